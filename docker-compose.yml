@@ -58,11 +58,17 @@ services:
       net-b: { ipv4_address: "${QUIRE_NET:-10.213}.2.1" }
       upstream: { ipv4_address: "${QUIRE_NET:-10.213}.3.1" }
 
+  # The nodes differ only in name and address. One whose volume is deleted joins again by itself.
   n1:
     <<: *node
-    command: [first]
+    command: [node]
     environment: &n1
       NET: ${QUIRE_NET:-10.213}
+      QUIRE_CLUSTER: compose
+      QUIRE_PEERS: ${QUIRE_NET:-10.213}.1.11,${QUIRE_NET:-10.213}.1.12,${QUIRE_NET:-10.213}.2.13
+      QUIRE_SECRET: "@/handover/secret"
+      QUIRE_CONNECT: "@/handover/connect"
+      QUIRE_SETTINGS: /handover/settings.toml
       NAME: n1
       ADDRESS: ${QUIRE_NET:-10.213}.1.11
       ROUTER: ${QUIRE_NET:-10.213}.1.1
@@ -72,7 +78,7 @@ services:
 
   n2:
     <<: *node
-    command: [join]
+    command: [node]
     environment:
       <<: *n1
       NAME: n2
@@ -83,9 +89,9 @@ services:
 
   n3:
     <<: *node
-    command: [join]
+    command: [node]
     environment: &n3
-      NET: ${QUIRE_NET:-10.213}
+      <<: *n1
       NAME: n3
       ADDRESS: ${QUIRE_NET:-10.213}.2.13
       ROUTER: ${QUIRE_NET:-10.213}.2.1

@@ -1,5 +1,5 @@
 #!/bin/bash
-# The one start script of docker-compose.yml: `start.sh router|admin|first|join|printers`.
+# The one start script of docker-compose.yml: `start.sh router|admin|node|printers`.
 #
 # Root only sets the addresses and the one route (to the router; none leads out), then the script starts itself anew
 # as the user `quire` with no capability left. Secrets pass between containers as files on the volume /handover, mode
@@ -11,8 +11,6 @@ role=$1
 data=/var/lib/quire
 handover=/handover
 : "${NET:=10.213}"
-first=$NET.1.11
-admin=$NET.3.31
 printers=30
 others=5
 
@@ -51,7 +49,6 @@ wait_until() {
 }
 
 alive() { QUIRE_CONSOLE=127.0.0.1:7480 quire-healthcheck 2>/dev/null; }
-has_quorum() { quire --data-dir "$data" status --format json 2>/dev/null | grep -q '"quorum": *true'; }
 
 # put NAME: stdin becomes a file of the handover volume, whole or not at all.
 put() {
@@ -59,51 +56,23 @@ put() {
     [ -s "$handover/.$1" ] && mv "$handover/.$1" "$handover/$1"
 }
 
-# Beside the first node: tokens for the others, the settings, the enrolment; each once.
-settle() {
-    wait_until "the first node" has_quorum
-    for peer in n2 n3; do
-        [ -e "$handover/token-$peer" ] ||
-            quire --data-dir "$data" token create --ttl 24h | tail -n 1 | put "token-$peer"
-    done
-    [ ! -e "$handover/settled" ] || return 0
-    sed "s/10\.213\./$NET./g" /usr/local/lib/quire/settings.toml >/tmp/settings.toml
-    quire --data-dir "$data" settings apply /tmp/settings.toml
-    wait_until "the Web Admin's code" test -e "$handover/site"
-    if [ ! -e "$handover/enrolled" ]; then
-        quire --data-dir "$data" enroll \
-            --upstream "https://$admin:8443" --code "@$handover/code" --pin "$(cat "$handover/pin")"
-        echo compose | put enrolled
-    fi
-    quire --data-dir "$data" sweep || say "the first sweep waits for its schedule"
-    echo compose | put settled
-    say "settled: consoles http://$first:7480 http://$NET.1.12:7480 http://$NET.2.13:7480, Web Admin http://$admin:7480"
-}
-
-# Beside the Web Admin: the site, and what the first node needs to enrol.
+# Beside the Web Admin: the site, and the files of the nodes' template.
 open_site() {
     wait_until "the Web Admin" alive
-    [ ! -e "$handover/site" ] || return 0
-    local site
-    site=$(quire-admin --data-dir "$data" site add compose)
-    sed -n 's/^code: //p' <<<"$site" | put code
-    sed -n 's/^pin: //p' <<<"$site" | put pin
-    echo compose | put site
+    [ ! -e "$handover/secret" ] || return 0
+    # A volume from before 0.6.0 has an enrolled site already.
+    if [ ! -e "$handover/site" ] && [ ! -e "$handover/connect" ]; then
+        quire-admin --data-dir "$data" site add compose | sed -n 's/^connect: //p' | put connect
+    fi
+    sed "s/10\.213\./$NET./g" /usr/local/lib/quire/settings.toml | put settings.toml
+    quire secret create | put secret
 }
 
 # Runs `start.sh STEP` beside the program that this shell becomes, and ends that when the step fails.
 beside() { { "$0" "$1" || kill "$$"; } & }
 
-# Later starts know everything from the data directory; node.json is what a finished first start leaves in it.
-node() {
-    local flags=()
-    [ -e "$data/node.json" ] ||
-        flags=(--name "$NAME" --zone demo --listen 0.0.0.0:7440 --advertise "$ADDRESS:7440" --console 0.0.0.0:7480 "$@")
-    exec quire node --data-dir "$data" "${flags[@]}"
-}
-
 case $role in
-    router | printers | first | join | admin) if [ "$(id -u)" = 0 ]; then prepare "$@"; fi ;;
+    router | printers | node | admin) if [ "$(id -u)" = 0 ]; then prepare "$@"; fi ;;
 esac
 case $role in
     printers)
@@ -111,19 +80,15 @@ case $role in
         exec quire-fleet --base "${ADDRESS%.*}.101" --port 161 --printers "$printers" --others "$others" \
             --per-net $((printers + others)) --any-address --seed "$(cut -d. -f3 <<<"$ADDRESS")"
         ;;
-    first)
-        beside settle
-        node --init compose
-        ;;
-    join)
-        wait_until "a join token" test -e "$handover/token-$NAME"
-        node --join "$first:7440" --token "@$handover/token-$NAME"
+    node)
+        wait_until "the template's files" test -e "$handover/secret"
+        exec quire node --data-dir "$data" --name "$NAME" --zone demo --listen 0.0.0.0:7440 --advertise "$ADDRESS:7440" --console 0.0.0.0:7480
         ;;
     admin)
         beside open_site
-        exec quire-admin serve --data-dir "$data" --listen 0.0.0.0:8443 --console 0.0.0.0:7480
+        exec quire-admin serve --data-dir "$data" --listen 0.0.0.0:8443 --public-address "$ADDRESS:8443" --console 0.0.0.0:7480
         ;;
-    settle | open_site) "$role" ;;
+    open_site) open_site ;;
     *)
         say "unknown role"
         exit 2

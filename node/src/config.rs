@@ -9,10 +9,12 @@ use quire_coordinator::settings::syntax_hint;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::cluster::{StartOptions, VoteOption, holds_node};
+use crate::backups::DailyBackups;
+use crate::cluster::{ClusterTemplate, StartOptions, VoteOption, holds_node};
+use crate::first_run::FirstRun;
 
 /// The options of `quire node`.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct NodeOptions {
     pub data_dir: PathBuf,
     /// `None` keeps the stored name, which is the host's name at first.
@@ -31,6 +33,10 @@ pub(crate) struct NodeOptions {
     pub init: Option<String>,
     /// Join an existing cluster.
     pub join: Option<JoinOptions>,
+    /// Join or found this cluster whenever the data directory has no usable node.
+    pub template: Option<ClusterTemplate>,
+    pub first_run: FirstRun,
+    pub backups: Option<DailyBackups>,
     /// Serve the set-up page if the data directory holds no node.
     pub setup: bool,
     /// Vote and keep the log, collect nothing.
@@ -42,6 +48,7 @@ pub(crate) struct NodeOptions {
 }
 
 /// The values of `--join` and `--token`.
+#[derive(Clone)]
 pub(crate) struct JoinOptions {
     /// The address of a member.
     pub seed: String,
@@ -49,14 +56,25 @@ pub(crate) struct JoinOptions {
 }
 
 impl NodeOptions {
-    /// Whether this start begins with the set-up page. `--init` and `--join` take precedence.
+    /// Whether this start begins with the set-up page. `--init`, `--join` and `--cluster` take precedence.
     pub(crate) fn needs_setup(&self) -> bool {
-        self.setup && self.init.is_none() && self.join.is_none() && !holds_node(&self.data_dir)
+        self.setup
+            && self.init.is_none()
+            && self.join.is_none()
+            && self.template.is_none()
+            && !holds_node(&self.data_dir)
     }
 
-    /// The options for a restart within the running process. All other options are stored in the data directory.
+    /// The options for a restart within the running process.
     pub(crate) fn for_restart(&self) -> NodeOptions {
-        NodeOptions { data_dir: self.data_dir.clone(), login: self.login, ..NodeOptions::default() }
+        let options = NodeOptions { init: None, join: None, recover: false, ..self.clone() };
+        match self.needs_setup() {
+            // The set-up may choose other values, which the data directory stores.
+            true => {
+                NodeOptions { name: None, zone: None, listen: None, advertise: None, vote: None, ..options }
+            }
+            false => options,
+        }
     }
 
     /// The options that the cluster needs.
@@ -76,7 +94,7 @@ impl NodeOptions {
 
 /// The file of `--config`, and the one in the data directory that remembers the console.
 #[serde_with::skip_serializing_none]
-#[derive(Debug, Default, Deserialize, Serialize)]
+#[derive(Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ConfigFile {
     pub(crate) name: Option<String>,
@@ -87,6 +105,15 @@ pub(crate) struct ConfigFile {
     pub(crate) setup: Option<bool>,
     pub(crate) login: Option<bool>,
     pub(crate) vote: Option<VoteOption>,
+    pub(crate) cluster: Option<String>,
+    pub(crate) peers: Option<Vec<String>>,
+    pub(crate) secret: Option<String>,
+    pub(crate) settings: Option<PathBuf>,
+    pub(crate) connect: Option<String>,
+    pub(crate) backup_dir: Option<PathBuf>,
+    pub(crate) backup_hour: Option<i8>,
+    pub(crate) backup_keep: Option<usize>,
+    pub(crate) backup_passphrase: Option<String>,
 }
 
 /// The console's default address, which only this machine can reach.
@@ -108,7 +135,9 @@ impl ConfigFile {
                 Some(span) if !is_toml => syntax_hint(&text, span.start),
                 _ => None,
             };
-            anyhow::anyhow!("understand {}: {error}{}", path.display(), hint.unwrap_or_default())
+            // The error's own text quotes the line, which may hold a secret.
+            let line = error.span().map_or(1, |span| text[..span.start].matches('\n').count() + 1);
+            anyhow::anyhow!("understand {}: line {line}: {}", path.display(), hint.unwrap_or(error.message()))
         };
         toml::from_str(&text).map_err(explain)
     }

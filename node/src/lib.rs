@@ -5,7 +5,8 @@
 //!
 //! `run` starts a node and supervises its top-level tasks: when one ends, the node stops. Other modules, such
 //! as `cluster` and the SNMP engine, spawn long-lived tasks of their own. If the cluster refuses this node's
-//! data directory for good, the node records that there, exits, and does not start from it again.
+//! data directory for good, the node records that there, and does not start from it again. It exits, unless the cluster secret
+//! lets it join again.
 //!
 //! Layers, lowest first. A module imports only from lower layers, except that modules of the top layer also
 //! import each other. `tests/tests/tidy.rs` enforces this.
@@ -13,11 +14,12 @@
 //! 1. `clock tls telemetry`
 //! 2. `net`
 //! 3. `cluster routes`
-//! 4. `doctor hints privacy update web_probe`
+//! 4. `backups doctor hints privacy update web_probe`
 //! 5. `collector leader upstream discovery recorder console alerts`
-//! 6. `config cli fuzz sim lib main`
+//! 6. `config cli first_run fuzz sim lib main`
 
 mod alerts;
+mod backups;
 pub mod cli;
 mod clock;
 pub mod cluster;
@@ -26,6 +28,7 @@ mod config;
 mod console;
 mod discovery;
 mod doctor;
+mod first_run;
 #[doc(hidden)]
 pub mod fuzz;
 mod hints;
@@ -83,7 +86,7 @@ pub(crate) enum AfterStop {
     Exit,
     /// The node starts again, as the only member of its cluster.
     Recover,
-    /// The node starts again, which announces its new address to the other members.
+    /// The node starts again, to announce its new address or to replace its data directory.
     Restart,
 }
 
@@ -111,7 +114,7 @@ struct CollectionHandles {
 /// Runs a node until it gets a stop signal or must restart. The top-level tasks are spawned here, each under a name.
 /// Fails if the node cannot start, or a task ends unexpectedly.
 pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
-    let Some(started) = start_node(options).await? else { return Ok(AfterStop::Exit) };
+    let Some(started) = start_node(options.clone()).await? else { return Ok(AfterStop::Exit) };
     let StartedNode { cluster, data_dir, console_address, console_socket, is_open, signals } = started;
     // The data directory remembers this, so later starts need no flag.
     let witness = cluster.me().witness;
@@ -169,6 +172,16 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     let chunks = upstream_context.chunks.clone();
     tasks.spawn("update", update::run(cluster.clone(), data_dir.clone(), chunks, stop.clone()));
     tasks.spawn("upstream", upstream::run(upstream_context, held_claim.clone(), link_sender, stop.clone()));
+    tasks.spawn(
+        "first run",
+        options.first_run.run(cluster.clone(), held_claim.clone(), data_dir.clone(), stop.clone()),
+    );
+    match options.backups {
+        Some(daily) => {
+            tasks.spawn("backups", backups::run(cluster.clone(), daily, data_dir.clone(), stop.clone()))
+        }
+        None => _ = cluster::ProblemFile::Backup.set(&data_dir, None),
+    }
     tasks.spawn("alerts", alerts::run_evaluator(cluster.clone(), held_claim.clone(), stop.clone()));
     tasks.spawn("notifications", alerts::run_notifier(cluster.clone(), held_claim, stop.clone()));
     tasks.spawn("outage alert", alerts::run_no_leader_alert(cluster.clone(), data_dir.clone(), stop.clone()));
@@ -206,6 +219,10 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     browser.close().await;
     cluster.shutdown().await;
     work.shut_down(WORK_SHUTDOWN_TIMEOUT).await;
+
+    if result.is_err() && options.template.is_some() && refusal::may_heal(&data_dir) {
+        return Ok(AfterStop::Restart);
+    }
     result.map(|()| if recover.is_cancelled() { AfterStop::Recover } else { after_stop })
 }
 
@@ -218,7 +235,7 @@ async fn start_node(options: NodeOptions) -> anyhow::Result<Option<StartedNode>>
     net::dns::persist_in(&data_dir);
 
     // A set-up or a join can wait for a long time. A service manager or container must be able to stop it.
-    let can_wait = options.needs_setup() || options.join.is_some();
+    let can_wait = options.needs_setup() || options.join.is_some() || options.template.is_some();
     let mut signals = if can_wait { Some(listen_for_stop()?) } else { None };
     let (cluster, console_socket) = tokio::select! {
         started = start_cluster(options, console_address) => started?,
@@ -400,11 +417,11 @@ async fn start_cluster(
 async fn open_cluster(options: NodeOptions) -> anyhow::Result<Cluster> {
     let data_dir = options.data_dir.clone();
     let start = options.start_options();
-    let opened = match (options.init, options.join) {
-        (Some(name), _) => Cluster::init(start, &name).await,
+    let opened = match (&options.init, &options.join) {
+        (Some(name), _) => Cluster::init(start, name).await,
         (None, Some(join)) => Cluster::join(start, &join.seed, &join.token).await,
         (None, None) => match refusal::permanent_reason(&data_dir) {
-            Some(why) => return Err(OpenError::Fenced(why).into()),
+            Some(why) => Err(OpenError::Fenced(why)),
             None => Cluster::open(start).await,
         },
     };
@@ -414,7 +431,15 @@ async fn open_cluster(options: NodeOptions) -> anyhow::Result<Cluster> {
         Err(error @ OpenError::Start(..)) => refusal::record_damage(&data_dir, &error.to_string()),
         Ok(_) | Err(_) => {}
     }
-    Ok(opened?)
+
+    let (Err(error), Some(template)) = (&opened, &options.template) else { return Ok(opened?) };
+    if cluster::holds_node(&data_dir) {
+        if !cluster::may_replace_directory(&data_dir, error) {
+            return Ok(opened?);
+        }
+        tracing::warn!(%error, "this node cannot use its data, and joins again by itself if its cluster has a quorum");
+    }
+    Ok(Cluster::join_or_found(options.start_options(), template).await?)
 }
 
 /// The long-lived tasks. When one ends, all are stopped.
@@ -479,7 +504,7 @@ type TaskExit = Result<(&'static str, anyhow::Result<()>), tokio::task::JoinErro
 /// Transfers leadership and waits until the spool is committed. The wait is short, because neither is
 /// possible without a quorum.
 async fn graceful_shutdown(cluster: &Cluster) {
-    cluster.hand_over_only_vote(VOTE_HANDOVER_TIMEOUT).await;
+    cluster.settle_only_vote(VOTE_HANDOVER_TIMEOUT).await;
 
     let deadline = tokio::time::Instant::now() + HANDOVER_TIMEOUT;
     cluster.hand_over(HANDOVER_TIMEOUT).await;

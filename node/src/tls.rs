@@ -4,7 +4,8 @@
 //! `ring` provider. During a CA rotation the old CA can cross-sign the new one's key, so that a member that
 //! knows only the old CA still accepts the new certificates.
 //!
-//! Invariant: no certificate is accepted unless it chains to a configured or pinned CA. Only the public key
+//! Invariant: no certificate is accepted unless it chains to a configured or pinned CA, except by
+//! `Connector::unverified`. Only the public key
 //! is taken from a signing request. A private key is never printed, and leaves this module only as PKCS#8
 //! bytes: a node's key for its own file on that node, the CA's key to be sealed.
 
@@ -315,6 +316,7 @@ impl TimeProvider for UnixEpochClock {
 enum ServerTrust {
     Trusted(Arc<TrustStore>),
     Pinned([u8; 32]),
+    Unverified,
 }
 
 impl Connector {
@@ -334,6 +336,12 @@ impl Connector {
     /// not checked, because a client with only a pin cannot know it.
     pub fn pinned(ca_pin: [u8; 32]) -> Self {
         Connector { identity: None, servers: ServerTrust::Pinned(ca_pin), ignore_expiry: false }
+    }
+
+    /// Accepts any certificate. The server must prove the cluster secret for the [`session_binding`] before the caller
+    /// trusts it.
+    pub(crate) fn unverified() -> Self {
+        Connector { identity: None, servers: ServerTrust::Unverified, ignore_expiry: false }
     }
 
     /// Performs the handshake. The server's certificate must be valid for the DNS name `server_name`.
@@ -368,7 +376,8 @@ impl Connector {
     fn verifier(&self) -> Arc<dyn ServerCertVerifier> {
         match &self.servers {
             ServerTrust::Trusted(trust) => trust.current().servers.clone(),
-            ServerTrust::Pinned(ca_pin) => Arc::new(PinnedCa { pin: *ca_pin, provider: provider() }),
+            ServerTrust::Pinned(ca_pin) => Arc::new(PinnedCa { pin: Some(*ca_pin), provider: provider() }),
+            ServerTrust::Unverified => Arc::new(PinnedCa { pin: None, provider: provider() }),
         }
     }
 
@@ -400,6 +409,15 @@ impl Connector {
     }
 }
 
+/// A value that only the two ends of one TLS session share (RFC 9266). A relayed connection has two different ones.
+#[derive(Clone)]
+pub(crate) struct SessionBinding(pub(crate) [u8; 32]);
+
+/// `None` before the end of the handshake.
+pub(crate) fn session_binding<Side>(session: &rustls::ConnectionCommon<Side>) -> Option<SessionBinding> {
+    session.export_keying_material([0; 32], b"EXPORTER-Channel-Binding", None).ok().map(SessionBinding)
+}
+
 fn parse_name(name: &str) -> Result<ServerName<'static>, TlsError> {
     ServerName::try_from(name.to_owned())
         .map_err(|reason| invalid_material("check the server's name", reason))
@@ -408,7 +426,8 @@ fn parse_name(name: &str) -> Result<ServerName<'static>, TlsError> {
 /// Verifies a server's chain against the CA certificate in that chain that matches the pin.
 #[derive(Debug)]
 struct PinnedCa {
-    pin: [u8; 32],
+    /// `None` for [`Connector::unverified`].
+    pin: Option<[u8; 32]>,
     provider: Arc<CryptoProvider>,
 }
 
@@ -421,9 +440,11 @@ impl ServerCertVerifier for PinnedCa {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        let Some(ca_pin) = self.pin else { return Ok(ServerCertVerified::assertion()) };
+
         let unknown = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
         // During a CA rotation, a cross-signed CA may stand between the pinned one and the server.
-        let ca = intermediates.iter().find(|der| pin(der) == self.pin).ok_or(unknown)?;
+        let ca = intermediates.iter().find(|der| pin(der) == ca_pin).ok_or(unknown)?;
         let mut roots = RootCertStore::empty();
         roots.add(ca.clone().into_owned())?;
 

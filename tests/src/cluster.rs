@@ -365,7 +365,7 @@ impl TestCluster {
     }
 
     /// Starts a node for the first time, with its name, its addresses and these options.
-    fn spawn_new(&mut self, name: &str, options: &[&str]) -> Result<()> {
+    pub fn spawn_new(&mut self, name: &str, options: &[&str]) -> Result<()> {
         let node = self.node(name)?;
         let listen = node.listen.to_string();
         let console = node.console.to_string();

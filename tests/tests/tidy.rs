@@ -17,9 +17,9 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["cluster", "routes"],
     // The re-exported crates. Consensus and routes know nothing of devices.
     &["snmp", "device"],
-    &["doctor", "hints", "privacy", "update", "web_probe"],
+    &["backups", "doctor", "hints", "privacy", "update", "web_probe"],
     &["collector", "leader", "upstream", "discovery", "recorder", "console", "alerts"],
-    &["config", "cli", "fuzz", "scale_tests", "sim", "lib", "main"],
+    &["config", "cli", "first_run", "fuzz", "scale_tests", "sim", "lib", "main"],
 ];
 
 /// Layers of `admin/src`, in the same form.

@@ -36,6 +36,7 @@ mod chart;
 pub mod columns;
 mod conn_limit;
 pub mod csrf;
+pub mod daily_backup;
 pub mod date;
 mod escape;
 mod expiring;

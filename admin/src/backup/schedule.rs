@@ -13,8 +13,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context as _;
 use jiff::Timestamp;
-use jiff::civil::Date;
-use jiff::tz::TimeZone;
+use quire_web::daily_backup::{DailyFiles, backup_day, file_names};
 use tokio_util::sync::CancellationToken;
 
 use crate::authority::AdminCa;
@@ -30,7 +29,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 /// A partial file that has not grown for this long was left by a process that was killed.
 const MAX_PARTIAL_AGE: Duration = Duration::from_secs(3600);
 const MAX_UPGRADE_BACKUP_AGE: Duration = Duration::from_secs(30 * 86_400);
-const DAILY_PREFIX: &str = "daily-";
 /// A file that exists in the data directory while the latest daily backup has failed.
 const FAILURE_MARKER: &str = "backup-failed";
 
@@ -102,14 +100,13 @@ async fn back_up_if_due(
     let day = backup_day(Timestamp::from_millisecond(int(now.0)?)?, &store.zone(), schedule.hour)?;
     let suffix =
         format!("-{:.8}.backup", AdminCa::open(&store.dir, now)?.pin().trim_start_matches("sha256:"));
-    let path_of = |day: Date| dir.join(format!("{DAILY_PREFIX}{day}{suffix}"));
-    let path = path_of(day);
-    let day_of = |name: String| name.strip_prefix(DAILY_PREFIX)?.strip_suffix(&suffix)?.parse::<Date>().ok();
+    let daily = DailyFiles { dir: dir.clone(), suffix };
+    let path = daily.path(day);
 
     let mut is_due = !path.exists();
     let mut encryption_result = Ok(());
     if !is_passphrase_applied && let Some(passphrase) = &schedule.passphrase {
-        let files: Vec<PathBuf> = file_names(dir).filter_map(day_of).map(path_of).collect();
+        let files: Vec<PathBuf> = daily.days().into_iter().map(|day| daily.path(day)).collect();
         // A failure prevents neither the day's backup nor the removal of old ones.
         encryption_result = encrypt_plain_backups(&files, passphrase).await;
         is_due = BackupFileReader::open(&path, Some(passphrase)).await.is_err();
@@ -127,13 +124,7 @@ async fn back_up_if_due(
         Box::pin(turn::back_up_in_turn(store, day, write)).await?;
     }
 
-    // Files of later days, which a wrong clock wrote, must not displace the real ones.
-    let mut earlier: Vec<Date> = file_names(dir).filter_map(day_of).filter(|other| *other < day).collect();
-    earlier.sort();
-    let keep_earlier = schedule.keep.saturating_sub(path.exists().into());
-    for old in earlier.into_iter().rev().skip(keep_earlier) {
-        remove(&path_of(old));
-    }
+    daily.expired(day, schedule.keep).iter().for_each(|old| remove(old));
 
     let written_here =
         path.metadata().ok().and_then(|file| file.modified().ok()?.duration_since(UNIX_EPOCH).ok());
@@ -156,16 +147,6 @@ async fn encrypt_plain_backups(files: &[PathBuf], passphrase: &BackupPassphrase)
     outcome
 }
 
-/// The latest day on which `hour` has begun.
-fn backup_day(now: Timestamp, zone: &TimeZone, hour: i8) -> Result<Date, jiff::Error> {
-    let local = zone.to_datetime(now);
-    if local.hour() >= hour { Ok(local.date()) } else { local.date().yesterday() }
-}
-
-fn file_names(dir: &Path) -> impl Iterator<Item = String> {
-    fs::read_dir(dir).into_iter().flatten().filter_map(|entry| entry.ok()?.file_name().into_string().ok())
-}
-
 fn remove_older_than(dir: &Path, prefix: &str, max_age: Duration) {
     for path in file_names(dir).filter(|name| name.starts_with(prefix)).map(|name| dir.join(name)) {
         let changed = path.metadata().and_then(|metadata| metadata.modified());
@@ -184,6 +165,8 @@ fn remove(path: &Path) {
 
 #[cfg(test)]
 mod tests {
+    use jiff::tz::TimeZone;
+
     use super::*;
 
     #[test]

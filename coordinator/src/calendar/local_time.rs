@@ -11,7 +11,7 @@ use quire_proto::id::Millis;
 
 /// The time zone of the schedule and of working hours.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SiteTimeZone(TimeZone);
+pub struct SiteTimeZone(pub TimeZone);
 
 impl Default for SiteTimeZone {
     fn default() -> Self {

@@ -139,6 +139,7 @@ pub struct NodeHealth {
     hint_problems: BTreeMap<&'static str, String>,
     settings_unusable: Stopwatch,
     is_work_stuck: bool,
+    is_stopping: bool,
     rate_demand: u32,
     /// The rate demand has changed so much that the leader should get a report at once.
     is_report_urgent: bool,
@@ -175,6 +176,16 @@ impl NodeHealth {
     pub fn set_work_stuck(&mut self, is_stuck: bool) {
         self.is_work_stuck = is_stuck;
         self.is_report_urgent = true;
+    }
+
+    /// Lets this node's reports say that it has got a stop signal.
+    pub fn begin_stop(&mut self) {
+        self.is_stopping = true;
+    }
+
+    /// Whether a member's latest report said so.
+    pub fn is_stopping(&self, node: NodeId) -> bool {
+        self.reports.latest(node).is_some_and(|report| report.is_stopping)
     }
 
     fn follow_claim(&mut self, view: &HealthView, now: Millis) {
@@ -257,6 +268,7 @@ impl NodeHealth {
         HealthReport {
             results_waiting_ms: self.results_waiting.elapsed_ms(),
             is_work_stuck: self.is_work_stuck,
+            is_stopping: self.is_stopping,
             has_unusable_settings: self.settings_unusable.elapsed_ms() >= SETTINGS_GRACE_MS,
             rate_demand: self.rate_demand,
             uptime_ms: self.first_tick.map_or(0, |first| now.0.saturating_sub(first.at.0)),

@@ -165,13 +165,23 @@ pub fn next_change(view: &MembershipView) -> Option<MembershipChange> {
     }
 
     let desired = desired_voters(view, &members);
-    if desired == view.voters {
+    if desired == view.voters || (desired.len() == 1 && awaits_replacement(view)) {
         return None;
     }
     let is_safe = matches!(desired.len(), 1 | 3 | 5)
         && is_majority_alive(&desired, &members)
         && is_majority_alive(&view.voters, &members);
     is_safe.then_some(MembershipChange::SetVoters(desired))
+}
+
+/// Whether a learner is about to take the place of one of three voters. Meanwhile the other two keep their votes, so
+/// that nothing is committed on one disk alone.
+fn awaits_replacement(view: &MembershipView) -> bool {
+    let will_vote = |member: &&MemberView| {
+        let is_expected = member.alive || !member.since.has_lasted(REPLACE_AFTER_MS, view.now);
+        is_expected && !member.draining && member.vote != VotePreference::Never
+    };
+    view.voters.len() == 3 && view.members.iter().filter(will_vote).count() >= 3
 }
 
 /// Whether a member may be given the leadership. One that is draining or short of disk space would only pass

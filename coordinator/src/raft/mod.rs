@@ -12,10 +12,12 @@
 //! - `divergence`: detection of a rolled-back majority.
 //! - `rotation`, `upgrade`: rotation of the cluster key and the CA, and rolling upgrades.
 
+pub mod admission;
 pub mod claim;
 pub mod clock_skew;
 pub mod divergence;
 pub mod fast_election;
+pub mod founding;
 pub mod liveness;
 pub mod log_retention;
 pub mod membership;

@@ -280,6 +280,12 @@ pub(crate) fn reseal(
         return Ok(refuse("the proxy changed meanwhile: what is sealed is read again"));
     }
 
+    let secret_id = super::admission::row(tables)?.secret.map(|secret| secret.id);
+    if reseal.cluster_secret.as_ref().map(|secret| &secret.id) != secret_id.as_ref() {
+        return Ok(refuse("the cluster secret changed meanwhile: what is sealed is read again"));
+    }
+
+    super::admission::update(tables, |row| row.secret.clone_from(&reseal.cluster_secret))?;
     meta.upstream_proxy.clone_from(&reseal.upstream_proxy);
     let origins = settings_text::read(tables, &meta)?.origins;
     settings_text::put(tables, &mut meta, SealedSettings { toml: reseal.settings_toml.clone(), origins });

@@ -186,6 +186,9 @@ fn diff_site_sections(old: &Settings, new: &Settings, changes: &mut Vec<String>)
     diff_value("privacy.mask", list(&old.privacy.words()), list(&new.privacy.words()), changes);
     diff_value("privacy.send_exposure", old.privacy.send_exposure, new.privacy.send_exposure, changes);
     diff_value("exposure.check", old.exposure.check, new.exposure.check, changes);
+
+    let removal = |after_ms: Option<u64>| after_ms.map_or_else(|| "never".to_owned(), format_duration_ms);
+    diff_value("cluster.remove_after", removal(old.remove_after_ms), removal(new.remove_after_ms), changes);
 }
 
 fn diff_value(key: &str, old: impl Display, new: impl Display, changes: &mut Vec<String>) {

@@ -225,6 +225,12 @@ fn segment_item(label: &NetworkLabel) -> String {
     if item.len() == 1 { Value::from(&label.network).to_string() } else { item.to_string() }
 }
 
+/// The key `segments` with these items, one a line, so that a diff shows each network.
+pub fn segments_key(items: &[String]) -> String {
+    let lines: Vec<String> = items.iter().map(|item| format!("    {item},\n")).collect();
+    format!("segments = [\n{}]\n", lines.concat())
+}
+
 #[cfg(test)]
 mod tests {
     use quire_proto::input::parse_network_list;
@@ -239,7 +245,7 @@ mod tests {
 
     fn import(settings: &str, version: u32) -> (NetworkImport, String) {
         let import = NetworkImport::new(parse_network_list(TABLE, |_| false).unwrap(), settings, version);
-        let addition = format!("[discovery]\nsegments = [{}]\n", import.segment_items().join(", "));
+        let addition = format!("[discovery]\n{}", segments_key(&import.segment_items()));
         let merged = merge(settings, &addition).unwrap();
         (import, merged)
     }
@@ -283,5 +289,13 @@ mod tests {
         assert_eq!(import.warnings.len(), 1);
         assert!(Settings::parse_new_at(&merged, VERSION_12 - 1).is_ok(), "{merged}");
         assert!(Settings::parse_new_at(STORED, VERSION_12 - 1).is_err());
+    }
+
+    #[test]
+    fn network_import_writes_one_network_a_line() {
+        for stored in ["", "[discovery]\nsegments = [\"10.7.9.0/24\"]\n"] {
+            let (_, merged) = import(stored, VERSION_12 - 1);
+            assert_eq!(merged.lines().map(|line| line.matches("/24").count()).max(), Some(1), "{merged}");
+        }
     }
 }

@@ -228,7 +228,7 @@ fn relabel(stored: &mut Value, added: &Value) {
     }
 }
 
-/// Appends an item, on a line of its own if the list spans lines, or the item has a comment or a name.
+/// Appends an item, on a line of its own if it had one, the list spans lines, or the item has a comment or a name.
 fn push_item(list: &mut Array, item: Value, comment: Option<&str>) {
     // The white space and comments after the last item.
     let mut after = String::new();
@@ -240,7 +240,8 @@ fn push_item(list: &mut Array, item: Value, comment: Option<&str>) {
 
     let has_label =
         item.as_inline_table().is_some_and(|item| LABEL_KEYS.iter().any(|key| item.contains_key(key)));
-    if after.contains('\n') || comment.is_some() || has_label {
+    let had_own_line = raw(item.decor().prefix()).contains('\n');
+    if after.contains('\n') || had_own_line || comment.is_some() || has_label {
         list.push_formatted(item.decorated(format!("{}\n    ", after.trim_end()), ""));
         list.set_trailing(format!("{}\n", comment.unwrap_or_default()));
         list.set_trailing_comma(true);

@@ -41,6 +41,7 @@ pub(crate) mod origins;
 mod placement;
 mod remote;
 mod revision;
+mod secret_sources;
 mod secrets;
 mod segments;
 mod syntax_hint;
@@ -49,14 +50,14 @@ mod targets;
 use crate::calendar::Schedule;
 use crate::calendar::hours::WorkingHours;
 use crate::calendar::local_time::SiteTimeZone;
-use crate::version::{VERSION_9, VERSION_10, VERSION_12};
+use crate::version::{VERSION_9, VERSION_10, VERSION_12, VERSION_13};
 pub use alerts::{AlertRule, BuiltinRule, MailOAuth, MailSettings, MailTls, NotifyTarget};
 pub(crate) use credentials::assign_credential_numbers;
 pub use credentials::{HttpLogin, SnmpCredential, V3User, credential_numbers, kept_credential_numbers};
 pub use form::SettingsProblem;
 use form::{ProblemCollector, TomlField, TomlTable};
 pub use hints::HintSettings;
-pub use import::{ImportEffect, NetworkImport};
+pub use import::{ImportEffect, NetworkImport, segments_key};
 pub use labels::{NetworkLabel, NetworkLabels, written_labels};
 pub use masked::{check_masked, show};
 pub use merge::{is_blank, merge, without_alert_rule};
@@ -70,6 +71,7 @@ pub use revision::{
     RevisionError, SettingsFile, SettingsInForce, SettingsRevision, has_site_sections, name_list,
     removal_warnings,
 };
+pub use secret_sources::{SecretSource, literal_secret_warnings, resolve_secret_sources};
 pub use secrets::{Secret, open_secrets, redact, seal_secrets};
 pub use segments::{AcceptPolicy, Segment};
 pub use syntax_hint::syntax_hint;
@@ -105,6 +107,8 @@ pub struct Settings {
     pub update: UpdateSettings,
     /// Whether known printers are checked for the exposure report.
     pub exposure: ExposureSettings,
+    /// `[cluster] remove_after`: the milliseconds after which an offline member is removed.
+    pub remove_after_ms: Option<u64>,
     /// Whether each part came from the site or the Web Admin. It is stored beside the text; `None` means that all came
     /// from the site.
     pub provenance: Option<Provenance>,
@@ -263,6 +267,7 @@ impl Settings {
 
         let text = &*normalize(text);
         let root = DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
+        secret_sources::refuse_unresolved(text, root.get_ref())?;
 
         let problems = ProblemCollector::of(text, is_new).at_version(cluster_version);
         let settings = read_settings(TomlTable::new("", 0, root.get_ref(), &problems), &problems);
@@ -310,6 +315,7 @@ impl Default for Settings {
             privacy: PrivacySettings::default(),
             update: UpdateSettings::default(),
             exposure: ExposureSettings::default(),
+            remove_after_ms: None,
             provenance: None,
         }
     }
@@ -377,6 +383,12 @@ fn read_settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Se
     if let Some(table) = root.take_since(VERSION_12, "exposure").and_then(|field| field.table()) {
         settings.exposure = remote::exposure(table);
     }
+    if let Some(mut table) = root.take_since(VERSION_13, "cluster").and_then(|field| field.table()) {
+        let duration = duration_within(60 * SECOND_MS, 365 * DAY_MS);
+        settings.remove_after_ms =
+            table.take("remove_after").and_then(|field| field.parsed("\"7d\"", duration));
+        table.finish(&["remove_after"]);
+    }
 
     root.finish(&[
         "[discovery]",
@@ -393,6 +405,7 @@ fn read_settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Se
         "[privacy]",
         "[update]",
         "[exposure]",
+        "[cluster]",
     ]);
     settings
 }

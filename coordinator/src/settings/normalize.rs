@@ -63,6 +63,7 @@ const KEYS: &[(&str, &str, Shape)] = &[
     ("alerts", "builtin", Shape::Bare(boolean)),
     ("upstream", "mode", Shape::Text(keyword)),
     ("upstream", "check_in", Shape::Text(duration)),
+    ("cluster", "remove_after", Shape::Text(duration)),
     ("exposure", "check", Shape::Bare(boolean)),
 ];
 

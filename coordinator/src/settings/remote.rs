@@ -6,7 +6,7 @@ use crate::calendar::local_time::SiteTimeZone;
 use crate::version::{VERSION_10, VERSION_11};
 
 /// The sections that settings from the Web Admin never change.
-pub(super) const SITE_SECTIONS: [&str; 4] = ["remote", "privacy", "update", "exposure"];
+pub(super) const SITE_SECTIONS: [&str; 5] = ["remote", "privacy", "update", "exposure", "cluster"];
 
 /// The kinds of job, as `[remote] deny` names them.
 pub const JOB_KINDS: [&str; 11] = [

@@ -104,6 +104,7 @@ impl SettingsInForce<'_> {
         next.settings.provenance = Some(self.provenance_after(file, &unmasked, &next)?);
         self.check_site_passwords(file, &next.settings)?;
 
+        next.warnings.extend(super::literal_secret_warnings(file.text));
         next.warnings.extend(removal_warnings(self.settings, &next.settings));
         Ok(next)
     }
@@ -170,6 +171,7 @@ impl SettingsInForce<'_> {
             before.privacy != after.privacy,
             before.update.differs_from(&after.update),
             before.exposure != after.exposure,
+            before.remove_after_ms != after.remove_after_ms,
         ];
         for (section, is_changed) in SITE_SECTIONS.into_iter().zip(is_changed) {
             if is_changed && file.contains_key(section) {

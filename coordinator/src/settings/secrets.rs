@@ -42,7 +42,7 @@ impl fmt::Debug for Secret {
 }
 
 /// The keys whose values are secrets, by section.
-const SECRET_KEYS: [(&str, &[&str]); 4] = [
+pub(super) const SECRET_KEYS: [(&str, &[&str]); 4] = [
     ("snmp", &["community", "auth_pass", "priv_pass"]),
     ("http_login", &["password"]),
     ("mail", &["password", "client_secret"]),
@@ -182,7 +182,7 @@ pub(super) fn secrets<'a>(root: &'a DeTable<'a>) -> Vec<SecretSpan<'a>> {
 }
 
 /// The entries of a list of tables, or a single table as one entry.
-fn section_entries<'a>(root: &'a DeTable<'a>, section: &str) -> Vec<&'a DeValue<'a>> {
+pub(super) fn section_entries<'a>(root: &'a DeTable<'a>, section: &str) -> Vec<&'a DeValue<'a>> {
     match root.get(section).map(|value| value.get_ref()) {
         Some(DeValue::Array(entries)) => entries.iter().map(|entry| entry.get_ref()).collect(),
         // This includes `[snmp]` written for `[[snmp]]`, which is invalid but must not reveal its secrets.

@@ -31,6 +31,7 @@
 //! operator is waiting for the result, and the next scheduled sweep may be days away.
 
 pub(crate) mod job_dedup;
+mod members;
 pub(crate) mod prefetch;
 pub(crate) mod put_settings;
 mod reach;
@@ -47,15 +48,17 @@ use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
     Ack, ApiTokenRow, Ask, Bootstrap, Claim, Command, CreateApiToken, CreateToken, DeviceRow, Enroll,
-    ForgetReaches, Grant, Join, Link, Member, Meta, Outcome, Plan, PutUpstreamIdentities, ReachRow, Releases,
-    RemoveMember, SetUpstreamMode, TokenRow, UnitRow, UpdateMember,
+    ForgetReaches, Grant, Link, Meta, Outcome, Plan, PutUpstreamIdentities, Releases, SetUpstreamMode,
+    TokenRow, UnitRow,
 };
+#[cfg(test)]
+use quire_proto::store::{Join, Member, RemoveMember, UpdateMember};
 
 use crate::discovery::segments;
 use crate::identity::{lookup, overrides, review};
 use crate::metering::{expiry, history};
 use crate::planner::{cost, unit_index, unit_probes};
-use crate::raft::{divergence, rotation, upgrade};
+use crate::raft::{admission, divergence, rotation, upgrade};
 use crate::schedule::{coverage, usm_refusals};
 use crate::store::events::{self, IdAllocator};
 use crate::store::outcome::{audit, changed, refuse, rejected};
@@ -113,9 +116,12 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::Claim(claim)) => apply_claim(tables, index, at_ms, claim)?,
         Some(Kind::PutSettings(settings)) => put_settings::put_settings(tables, index, led_at_ms, settings)?,
         Some(Kind::CreateToken(token)) => create_token(tables, index, at_ms, led_at_ms, token),
-        Some(Kind::Join(join)) => apply_join(tables, index, led_at_ms, join)?,
-        Some(Kind::UpdateMember(update)) => update_member(tables, index, at_ms, update)?,
-        Some(Kind::RemoveMember(remove)) => remove_member(tables, index, at_ms, remove)?,
+        Some(Kind::Join(join)) => members::apply_join(tables, index, led_at_ms, join)?,
+        Some(Kind::UpdateMember(update)) => members::update_member(tables, index, at_ms, update)?,
+        Some(Kind::RemoveMember(remove)) => members::remove_member(tables, index, at_ms, remove)?,
+        Some(Kind::JoinWithSecret(join)) => members::join_with_secret(tables, index, led_at_ms, join)?,
+        Some(Kind::RemoveOffline(remove)) => members::remove_offline(tables, index, led_at_ms, remove)?,
+        Some(Kind::SetClusterSecret(set)) => members::set_secret(tables, index, led_at_ms, set)?,
         Some(Kind::Ack(ack)) => apply_ack(tables, led_at_ms, ack)?,
         Some(Kind::Enroll(enroll)) => apply_enroll(tables, index, at_ms, enroll)?,
         Some(Kind::SetUpstreamProxy(set)) => crate::upstream::proxy::apply(tables, index, at_ms, set)?,
@@ -181,6 +187,8 @@ fn apply_bootstrap(tables: &mut Overlay<'_>, bootstrap: &Bootstrap) -> Result<An
         tables.put(Table::Members, &number_key(first.id), first);
     }
     rows::put_meta(tables, &meta);
+
+    admission::update(tables, |row| row.secret.clone_from(&bootstrap.secret))?;
     Ok(Answer::Done(true))
 }
 
@@ -358,6 +366,7 @@ fn apply_claim(
     // `epoch` and `ahead` serve only the rollback check above, and are not stored.
     meta.link = claim.link.is_some().then_some(Link { epoch: 0, ahead: 0, ..link });
     rows::put_meta(tables, &meta);
+    admission::track_offline(tables, &meta)?;
 
     if meta.trials > 0 {
         profile::evaluate_trials(tables, index, at_ms)?;
@@ -406,117 +415,6 @@ fn create_token(
     tables.put(Table::Tokens, token.id.as_bytes(), &row);
     audit(tables, index, led_at_ms, &token.by, format!("created join token {}", token.id));
     Answer::Done(true)
-}
-
-/// Admits a node that has a valid token. The log index of the join becomes the node's id.
-fn apply_join(tables: &mut Overlay<'_>, index: u64, at_ms: u64, join: &Join) -> Result<Answer, TableError> {
-    let Some(mut token) = tables.row::<TokenRow>(Table::Tokens, join.token_id.as_bytes())? else {
-        return Ok(refuse("the token is not known here: make a new one with `quire token create`"));
-    };
-    let Some(member) = &join.member else { return Ok(refuse("the join names no member")) };
-    if token.secret_sha256 != join.token_secret_sha256 {
-        return Ok(refuse("the token is not known here: make a new one with `quire token create`"));
-    }
-    if token.used_by != 0 {
-        return Ok(refuse("the token was used before: make a new one with `quire token create`"));
-    }
-    if at_ms >= token.expires_at_ms {
-        return Ok(refuse("the token has expired: make a new one with `quire token create`"));
-    }
-
-    if let Err(why) = upgrade::check(&rows::meta(tables)?, member.cluster_version) {
-        return Ok(refuse(why));
-    }
-    for other in rows::members(tables)? {
-        if other.name == member.name {
-            return Ok(refuse(format!(
-                "a node named `{0}` is a member already: choose another --name, or, if that one is gone and its \
-                 directory with it, `quire remove {0}` first",
-                member.name
-            )));
-        }
-        if other.address == member.address {
-            return Ok(refuse(format!(
-                "node `{}` has the address {} already: choose another --advertise",
-                other.name, member.address
-            )));
-        }
-    }
-
-    token.used_by = index;
-    tables.put(Table::Tokens, token.id.as_bytes(), &token);
-    tables.put(Table::Members, &number_key(index), &Member { id: index, ..member.clone() });
-    audit(tables, index, at_ms, &member.name, rows::join_audit_text(&member.name));
-    Ok(Answer::Node(index))
-}
-
-/// Changes only the fields that the update has, so that concurrent updates of one member do not undo each other.
-fn update_member(
-    tables: &mut Overlay<'_>,
-    index: u64,
-    at_ms: u64,
-    update: &UpdateMember,
-) -> Result<Answer, TableError> {
-    let Some(mut member) = rows::member(tables, NodeId(update.id))? else {
-        return Ok(refuse(format!("node {} is not a member", update.id)));
-    };
-
-    let text_fields = [
-        (&mut member.name, &update.name),
-        (&mut member.zone, &update.zone),
-        (&mut member.address, &update.address),
-        (&mut member.version, &update.version),
-        (&mut member.trouble, &update.trouble),
-    ];
-    for (field, value) in text_fields {
-        if let Some(value) = value {
-            field.clone_from(value);
-        }
-    }
-
-    member.cluster_version = update.cluster_version.unwrap_or(member.cluster_version);
-    member.vote = update.vote.unwrap_or(member.vote);
-    member.witness = update.witness.unwrap_or(member.witness);
-    member.draining = update.draining.unwrap_or(member.draining);
-    if let Some(capabilities) = &update.capabilities {
-        member.capabilities.clone_from(&capabilities.names);
-    }
-    rotation::update_member(&mut member, update);
-    tables.put(Table::Members, &number_key(update.id), &member);
-
-    if !update.by.is_empty() {
-        let what = if member.draining { "drained" } else { "resumed" };
-        audit(tables, index, at_ms, &update.by, format!("{what} node `{}`", member.name));
-    }
-    Ok(Answer::Done(true))
-}
-
-fn remove_member(
-    tables: &mut Overlay<'_>,
-    index: u64,
-    at_ms: u64,
-    remove: &RemoveMember,
-) -> Result<Answer, TableError> {
-    let Some(member) = rows::member(tables, NodeId(remove.id))? else {
-        return Ok(refuse(format!("node {} is not a member", remove.id)));
-    };
-
-    let mut meta = rows::meta(tables)?;
-    if meta.cluster_version >= crate::version::VERSION_9 {
-        rows::keep_former_name(tables, &mut meta, &member)?;
-        rows::put_meta(tables, &meta);
-    }
-
-    tables.delete(Table::Members, &number_key(remove.id));
-    let reaches: Vec<ReachRow> = tables.all(Table::Reach, &number_key(remove.id))?;
-    for reach in reaches.iter().filter_map(|row| row.reach.as_ref()) {
-        tables.delete(Table::Reach, &rows::reach_key(NodeId(remove.id), &reach.segment));
-    }
-    segments::forget_node(tables, index, NodeId(remove.id))?;
-    rotation::handle_member_removed(tables)?;
-
-    audit(tables, index, at_ms, &remove.by, format!("removed node `{}`", member.name));
-    Ok(Answer::Done(true))
 }
 
 /// Drops the outbox entries that the Web Admin has acknowledged.

@@ -11,7 +11,7 @@ use crate::store::outcome::{audit, refuse};
 use crate::store::rows;
 use crate::store::settings_text::{self, SealedSettings};
 use crate::store::tables::{Overlay, Table, TableError};
-use crate::version::VERSION_9;
+use crate::version::{VERSION_9, VERSION_13};
 use crate::{alert, network};
 
 pub(crate) fn put_settings(
@@ -26,6 +26,13 @@ pub(crate) fn put_settings(
     let mut meta = rows::meta(tables)?;
     if settings.base_index.is_some_and(|base| base != meta.settings_index) {
         return Ok(refuse(history::STALE_BASE_MESSAGE));
+    }
+
+    // Configuration management applies the same file again and again.
+    let may_repeat =
+        meta.cluster_version >= VERSION_13 && settings.base_index.is_some() && !settings.sweep_again;
+    if may_repeat && !history::is_new_version(tables, &meta, settings)? {
+        return Ok(Answer::Done(true));
     }
 
     history::record(tables, &mut meta, at_ms, settings)?;

@@ -13,7 +13,7 @@ use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Link, Member, Recover};
 
 use crate::metering::expiry;
-use crate::raft::rotation;
+use crate::raft::{admission, rotation};
 use crate::state::tokens;
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows::{self, number_key};
@@ -70,6 +70,7 @@ pub(crate) fn apply(
     rotation::handle_member_removed(tables)?;
     forget_other_nodes_reach(tables, keep)?;
     tokens::revoke_unused_join_tokens(tables)?;
+    admission::update(tables, |row| row.may_return.clear())?;
 
     meta.outbox_base = recover.base;
     // `claim_epoch` stays, so that the next claim gets a higher one.

@@ -15,6 +15,7 @@ use super::*;
 use crate::store::tables::{MemoryTables, TableRead};
 
 mod clock_jump;
+mod healing;
 mod hide;
 mod settings_size;
 mod upkeep;

@@ -231,7 +231,7 @@ pub(crate) fn join_audit_text(name: &str) -> String {
 /// The name with which a node joined, even after its removal; `None` for the first node, which never joined.
 pub fn joined_as(tables: &(impl TableRead + ?Sized), node: NodeId) -> Result<Option<String>, TableError> {
     let entry: Option<AuditRow> = tables.row(Table::Audit, &number_key(node.0))?;
-    Ok(entry.filter(|entry| entry.what == join_audit_text(&entry.by)).map(|entry| entry.by))
+    Ok(entry.filter(|entry| entry.what.starts_with(&join_audit_text(&entry.by))).map(|entry| entry.by))
 }
 
 /// The last name of a former member.

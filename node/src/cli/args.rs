@@ -59,7 +59,7 @@ pub(crate) struct Arguments {
 
 /// The sections of `--help`.
 pub(super) const COMMAND_GROUPS: &[quire_web::packaging::CommandGroup] = &[
-    ("Set up", "init join enroll settings login-link api-token proxy node"),
+    ("Set up", "init join secret enroll settings login-link api-token proxy node"),
     ("Find printers", "discover networks segments sweep why units reachability plan"),
     ("Printers and their readings", "devices device read readings alerts events exposure"),
     ("Duplicates", "review merge split decisions undo"),
@@ -67,7 +67,7 @@ pub(super) const COMMAND_GROUPS: &[quire_web::packaging::CommandGroup] = &[
         "Run the cluster",
         "status members timeline token drain resume remove transfer-leader certificates rotate",
     ),
-    ("Diagnose and recover", "doctor bundle audit backup restore recover"),
+    ("Diagnose and recover", "doctor bundle audit backup restore recover rejoin"),
     ("Support more models", "record script"),
 ];
 
@@ -92,7 +92,7 @@ pub(crate) enum CliCommand {
     Record(Box<RecordArgs>),
     /// Run a node of a cluster
     ///
-    /// The first start needs --setup, --init or --join. `quire run` is an alias.
+    /// The first start needs --cluster, --setup, --init or --join. `quire run` is an alias.
     #[command(alias = "run")]
     Node(Box<NodeArgs>),
     /// Create a cluster with this machine's new node
@@ -105,6 +105,16 @@ pub(crate) enum CliCommand {
     /// The node must be waiting for set-up, as the service does after installation. The command returns when the node has
     /// contact with a leader. If the node is already a member, it changes nothing and exits with 1.
     Join(super::setup::JoinArgs),
+    /// Create, set or revoke the secret with which nodes join by themselves
+    Secret {
+        #[command(subcommand)]
+        command: super::template::ClusterSecretCommand,
+    },
+    /// Let a refused or damaged node join again; its data is set aside
+    ///
+    /// Paste the line that `quire token create` shows on a member, with `rejoin` in place of `join`. The node keeps its name,
+    /// zone and address, and runs again at its next start. A node with --secret needs no arguments.
+    Rejoin(super::setup::RejoinArgs),
     /// Print a one-time link that logs a browser in to this node's console
     LoginLink(super::login::LoginLinkArgs),
     /// Create, list and revoke join tokens
@@ -514,7 +524,8 @@ pub(crate) struct NodeArgs {
     /// Require a login on a loopback address, too; needed at every start behind a reverse proxy
     #[arg(long)]
     login: bool,
-    /// The options of this command as TOML: name, zone, listen, advertise, console, login, setup
+    /// The options of this command as TOML: name, zone, listen, advertise, console, login, setup, vote, cluster, peers,
+    /// secret, settings, connect, backup_dir, backup_hour, backup_keep, backup_passphrase
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// If the data directory holds no node yet, print a link to a page that creates or joins a cluster
@@ -535,7 +546,11 @@ pub(crate) struct NodeArgs {
     /// Whether this node votes; later starts remember it [default: auto]
     #[arg(long, ignore_case = true)]
     vote: Option<VoteOption>,
-    /// How `quire recover` lets a running node start again
+    #[command(flatten)]
+    template: super::template::TemplateArgs,
+    #[command(flatten)]
+    backups: super::template::NodeBackupArgs,
+    /// First make this node the only member, as `quire recover` does
     #[arg(long, hide = true, conflicts_with_all = ["init", "join"])]
     recover: bool,
 }
@@ -543,7 +558,13 @@ pub(crate) struct NodeArgs {
 impl NodeArgs {
     /// The options of the Windows service.
     pub(super) fn for_service(config: PathBuf) -> NodeArgs {
-        NodeArgs { config: Some(config).filter(|file| file.exists()), setup: true, ..NodeArgs::default() }
+        let backups = super::template::NodeBackupArgs::on_by_default();
+        NodeArgs {
+            config: Some(config).filter(|file| file.exists()),
+            setup: true,
+            backups,
+            ..NodeArgs::default()
+        }
     }
 }
 
@@ -573,7 +594,12 @@ pub(crate) fn node_options(data_dir: Option<PathBuf>, node: NodeArgs) -> anyhow:
     let data_dir = require_data_dir(data_dir)?;
     let file = node.config.as_deref().map(crate::config::ConfigFile::read).transpose()?.unwrap_or_default();
 
+    let (template, first_run) = node.template.read(&file, &data_dir)?;
+
     Ok(NodeOptions {
+        template,
+        first_run,
+        backups: node.backups.read(&file, &data_dir)?,
         data_dir,
         name: node.name.or(file.name),
         zone: node.zone.or(file.zone),

@@ -92,7 +92,7 @@ pub(super) async fn enroll(node: &NodeClient, args: EnrollArgs) -> anyhow::Resul
     Ok(())
 }
 
-fn read_connect_string(value: &str) -> anyhow::Result<EnrollRequest> {
+pub(super) fn read_connect_string(value: &str) -> anyhow::Result<EnrollRequest> {
     let text = match value.strip_prefix('@') {
         Some(path) => quire_web::input_file::read_text(Path::new(path), MAX_CONNECT_BYTES)
             .with_context(|| format!("--connect: read {path}"))?,

@@ -25,6 +25,7 @@ mod settings;
 mod setup;
 mod status;
 mod targets;
+mod template;
 mod time;
 
 use std::path::PathBuf;
@@ -98,7 +99,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
             crate::telemetry::init(log_format, NODE_LOG_FILTER);
             let options = args::node_options(data_dir, *node)?;
             become_owner(&options.data_dir, LOCK, true)?;
-            recovery::run_node(options, log_format)
+            recovery::run_node(options)
         }
         command => {
             crate::telemetry::init(log_format, "warn");
@@ -133,6 +134,7 @@ fn default_data_dir(command: &CliCommand) -> Option<PathBuf> {
         CliCommand::Restore(_) | CliCommand::Recover { .. } => None,
         // `script test` needs no node. It compares with a node's profiles only if `--data-dir` is given.
         CliCommand::Script { command: args::ScriptCommand::Test { .. } } => None,
+        CliCommand::Secret { command: template::ClusterSecretCommand::Create } => None,
         _ => quire_platform::process::service_data_dir(),
     }
 }
@@ -142,7 +144,14 @@ async fn dispatch(
     format: output::OutputFormat,
     command: CliCommand,
 ) -> anyhow::Result<()> {
+    let has_node = || data_dir.as_deref().and_then(crate::cluster::is_data_dir_locked) == Some(true);
     match command {
+        CliCommand::Settings { command: settings::SettingsCommand::Validate { args, skip_secrets } }
+            if skip_secrets || !has_node() =>
+        {
+            args.validate_without_node(skip_secrets)
+        }
+        CliCommand::Secret { command } => template::run(data_dir, command).await,
         CliCommand::Manual(manual) => Ok(manual.run(Arguments::command())?),
         CliCommand::Discover(discover) => discover::run(*discover, format).await,
         CliCommand::Record(args) => record::run(*args).await,
@@ -152,6 +161,7 @@ async fn dispatch(
             let remote = match command {
                 CliCommand::Init(args) => return setup::init(&data_dir, args).await,
                 CliCommand::Join(args) => return setup::join(&data_dir, args).await,
+                CliCommand::Rejoin(args) => return setup::rejoin(&data_dir, args).await,
                 CliCommand::Doctor => return doctor::run(&data_dir, format).await,
                 CliCommand::Bundle { file, with_devices, force } => {
                     return doctor::bundle(&data_dir, file, with_devices, force).await;

@@ -1,12 +1,11 @@
 //! The `quire recover`, `quire backup` and `quire restore` commands.
 //!
-//! Also runs `quire node`, because recovery from a lost quorum and a new address re-execute the node's process.
+//! Also runs `quire node`, which starts again within its process for a recovery.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
-use clap::ValueEnum as _;
+use anyhow::bail;
 
 use super::args::RestoreArgs;
 use super::file::AtomicFile;
@@ -18,15 +17,14 @@ use crate::cluster::{Cluster, StartOptions};
 use crate::config::NodeOptions;
 use crate::console::check_socket_path;
 use crate::console::messages::{BackupOptions, ChangesReply};
-use crate::telemetry::LogFormat;
 
 /// Time limit for a recovery. A single voter elects itself at once, but may have to apply its log first.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time between two polls of the node's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs a node. To recover, or at a new address, it starts again in this process, so that the supervisor sees no exit.
-pub(super) fn run_node(mut options: NodeOptions, log_format: LogFormat) -> anyhow::Result<()> {
+/// Runs a node. To recover or heal, or at a new address, it starts again in this process, so that the supervisor sees no exit.
+pub(super) fn run_node(mut options: NodeOptions) -> anyhow::Result<()> {
     loop {
         let mut restart = options.for_restart();
         let runtime = super::runtime()?;
@@ -35,9 +33,7 @@ pub(super) fn run_node(mut options: NodeOptions, log_format: LogFormat) -> anyho
             next => restart.recover = next == AfterStop::Recover,
         }
 
-        execute_again(&restart, log_format)?;
-        // This system cannot replace a process, so the node restarts in this one. Ending all tasks closes the database
-        // and the ports, too.
+        // Ending all tasks closes the database and the ports, too.
         runtime.shutdown_timeout(RECOVERY_TIMEOUT);
         options = restart;
     }
@@ -52,39 +48,22 @@ async fn recover_and_run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     crate::run(options).await
 }
 
-/// Replaces this process with `quire node`, where the system can.
-fn execute_again(options: &NodeOptions, log_format: LogFormat) -> anyhow::Result<()> {
-    let program = std::env::current_exe().context("find this program")?;
-    let format = log_format.to_possible_value();
-    let format = format.as_ref().map_or("text", |value| value.get_name());
-
-    let mut command = std::process::Command::new(program);
-    command.arg("--data-dir").arg(&options.data_dir).args(["--log-format", format, "node"]);
-    command.args(options.recover.then_some("--recover"));
-    command.args(options.login.then_some("--login"));
-    // The options of the first start must not apply to the restart.
-    for option in ["INIT", "JOIN", "TOKEN"] {
-        command.env_remove(format!("QUIRE_{option}"));
-    }
-
-    quire_platform::process::replace(&mut command).context("start this node again")
-}
-
 /// Makes the node on `data_dir` its cluster's only member, whether it runs or not.
 pub(super) async fn recover(data_dir: &Path) -> anyhow::Result<()> {
-    let Some((node, _)) = NodeClient::running(data_dir).await else {
+    let Some((node, before)) = NodeClient::running(data_dir).await else {
         crate::net::dns::persist_in(data_dir);
         return print_recovered(&Cluster::recover(data_dir, false).await?);
     };
 
     node.post::<ChangesReply>("control/recover", &()).await?;
 
+    let first_index = quire_coordinator::state::recover::next_base(before.applied);
     let deadline = tokio::time::Instant::now() + RECOVERY_TIMEOUT;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         if let Some((_, status)) = NodeClient::running(data_dir).await
             && status.quorum
-            && status.members.len() == 1
+            && status.applied >= first_index
         {
             return print_recovered(&status.node);
         }

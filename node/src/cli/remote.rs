@@ -119,6 +119,8 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         | CliCommand::Bundle { .. }
         | CliCommand::Recover { .. }
         | CliCommand::Backup { .. }
+        | CliCommand::Rejoin(_)
+        | CliCommand::Secret { .. }
         | CliCommand::Restore(_) => Ok(()),
     }
 }
@@ -281,6 +283,9 @@ fn not_running_error(data_dir: &Path) -> anyhow::Error {
         );
     }
     if is_data_dir_locked(data_dir) == Some(true) {
+        if let Some(why) = crate::cluster::ProblemFile::Waiting.read(data_dir) {
+            return anyhow!("the node on {shown} waits for its cluster: {why}");
+        }
         return anyhow!(
             "the node on {shown} does not answer yet: it is starting, and looks for the other members first, or it is about \
              to end. Try again in a moment"

@@ -149,8 +149,17 @@ impl TypedValueParser for SecretParser {
 }
 
 /// Options whose value other users of the machine can see in the process list.
-const SECRET_OPTIONS: [&str; 7] =
-    ["community", "v3_auth_pass", "v3_priv_pass", "token", "code", "connect", "passphrase"];
+const SECRET_OPTIONS: [&str; 9] = [
+    "community",
+    "v3_auth_pass",
+    "v3_priv_pass",
+    "token",
+    "code",
+    "connect",
+    "passphrase",
+    "secret",
+    "backup_passphrase",
+];
 
 /// Warns about each secret that was typed in clear on the command line. The community `public` is not a secret.
 pub(crate) fn warn_about_clear_text(matches: &ArgMatches) {

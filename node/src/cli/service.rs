@@ -131,7 +131,7 @@ pub(super) fn run(command: ServiceCommand, log_format: LogFormat) -> anyhow::Res
             let node = move || {
                 let options =
                     node_options(Some(paths.data.clone()), NodeArgs::for_service(paths.config.clone()));
-                let result = options.and_then(|options| recovery::run_node(options, log_format));
+                let result = options.and_then(recovery::run_node);
                 result.inspect(|()| tracing::info!("stopped")).inspect_err(log_error).is_ok()
             };
             service

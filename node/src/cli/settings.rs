@@ -1,10 +1,11 @@
 //! `quire settings`: its arguments, and the commands that show, change and roll back the settings.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use quire_coordinator::settings::{MAX_SETTINGS_BYTES, is_blank};
+use quire_coordinator::settings::{self, MAX_SETTINGS_BYTES, SecretSource, is_blank};
 use serde::de::IgnoredAny;
+use zeroize::Zeroizing;
 
 use super::file::{read_text, rejected_file_error};
 use super::output::{self, Column, OutputFormat};
@@ -20,8 +21,14 @@ pub(crate) enum SettingsCommand {
     Show,
     /// Check and apply a settings file; a file with an error changes nothing
     Apply(SettingsFileArgs),
-    /// Check a file and change nothing
-    Validate(SettingsFileArgs),
+    /// Check a file and change nothing; with a running node, also list what it would change
+    Validate {
+        #[command(flatten)]
+        args: SettingsFileArgs,
+        /// Do not read the files and variables that secrets name, and do not ask a node
+        #[arg(long)]
+        skip_secrets: bool,
+    },
     /// List the versions of the settings, oldest first; the last one is current
     History,
     /// Restore an earlier version, with its secrets
@@ -66,7 +73,7 @@ pub(super) async fn run(
         SettingsCommand::Apply(args) => {
             print_outcome(&args.send(node, "control/settings").await?, None, "no change")
         }
-        SettingsCommand::Validate(args) => print_outcome(
+        SettingsCommand::Validate { args, .. } => print_outcome(
             &args.send(node, "control/settings/validate").await?,
             Some("valid; nothing was changed. `settings apply` would mean:"),
             "valid; `settings apply` would change nothing",
@@ -87,9 +94,52 @@ pub(super) async fn run(
     }
 }
 
+/// Reads a settings file, and the secrets whose sources it names.
+pub(super) fn read_with_secrets(file: &Path, skip_secrets: bool) -> anyhow::Result<Zeroizing<String>> {
+    /// Valid as a community, as a password and in `notify`.
+    const PLACEHOLDER: &str = "webhook:https://example.org/x";
+
+    let text = Zeroizing::new(read_text(file, MAX_SETTINGS_BYTES)?);
+    if is_blank(&text) {
+        return Ok(text);
+    }
+
+    let read = |source: SecretSource<'_>| match source {
+        _ if skip_secrets => Ok(PLACEHOLDER.to_owned().into()),
+        SecretSource::File(name) => {
+            let path = file.parent().unwrap_or(file).join(name);
+            quire_web::input_file::read_secret(&path)
+                .map_err(|error| format!("read {}: {error}", path.display()))
+        }
+        SecretSource::Env(name) => match std::env::var(name) {
+            Ok(value) if !value.trim().is_empty() => {
+                Ok(value.trim_end_matches(['\r', '\n']).to_owned().into())
+            }
+            _ => {
+                Err(format!("the variable {name} is not set: export it, and give sudo --preserve-env={name}"))
+            }
+        },
+    };
+    settings::resolve_secret_sources(&text, read).map_err(|bad| rejected_file_error(file, &bad.into()))
+}
+
 impl SettingsFileArgs {
+    /// Checks the file by itself, as this release would in a new cluster.
+    pub(super) fn validate_without_node(&self, skip_secrets: bool) -> anyhow::Result<()> {
+        let text = read_with_secrets(&self.file, skip_secrets)?;
+        anyhow::ensure!(
+            self.force || !is_blank(&text),
+            "{} is empty: check that it is the right one, or add --force",
+            self.file.display()
+        );
+        settings::check_masked(&text).map_err(|bad| rejected_file_error(&self.file, &bad.into()))?;
+
+        settings::literal_secret_warnings(&text).iter().for_each(|warning| output::warn(warning));
+        Ok(output::line("valid; it was not compared with the settings of a running node")?)
+    }
+
     async fn send(&self, node: &NodeClient, path: &str) -> anyhow::Result<SettingsOutcome> {
-        let text = read_text(&self.file, MAX_SETTINGS_BYTES)?;
+        let text = read_with_secrets(&self.file, false)?;
         if self.merge || is_blank(&text) && !self.force {
             // A node that still runs release 0.1.0 would ignore the options and replace the settings. That release has
             // no history, so this request fails first.
@@ -99,7 +149,7 @@ impl SettingsFileArgs {
         }
 
         let path = format!("{path}?merge={}&force={}", self.merge, self.force);
-        node.post_text(&path, text).await.map_err(|why| rejected_file_error(&self.file, &why))
+        node.post_text(&path, text.to_string()).await.map_err(|why| rejected_file_error(&self.file, &why))
     }
 }
 

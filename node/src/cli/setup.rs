@@ -16,8 +16,8 @@ use super::args::UsageError;
 use super::output;
 use super::remote::NodeClient;
 use super::secret::SecretText;
-use crate::cluster::VoteOption;
-use crate::cluster::{holds_node, is_data_dir_locked};
+use crate::cluster::admission::refusal;
+use crate::cluster::{Cluster, DataDir, OpenError, StartOptions, VoteOption, holds_node, is_data_dir_locked};
 use crate::console::messages::{JoinTokenOptions, JoinTokenReply};
 use crate::console::objects::StatusObject;
 use crate::console::{ClusterChoice, JoinLine, SetupRequest};
@@ -53,6 +53,23 @@ pub(crate) struct JoinArgs {
     witness: bool,
     #[command(flatten)]
     node: NewNodeArgs,
+}
+
+/// `quire rejoin`.
+#[derive(Debug, Args)]
+pub(crate) struct RejoinArgs {
+    /// A member of the cluster
+    #[arg(value_name = "ADDR:PORT")]
+    member: Option<String>,
+    /// The token that `quire token create` printed on a member, or @FILE [default: read from standard input]
+    #[arg(long, requires = "member")]
+    token: Option<SecretText>,
+    /// Another name, as a clone needs
+    #[arg(long, requires = "member")]
+    name: Option<String>,
+    /// Another address for other nodes to connect to
+    #[arg(long, value_name = "ADDR:PORT", requires = "member")]
+    advertise: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -94,6 +111,49 @@ pub(super) async fn join(data_dir: &Path, args: JoinArgs) -> anyhow::Result<()> 
     let token = args.token.map_or_else(read_token, |token| Ok(token.into_inner()))?;
     let line = JoinLine { member: args.member, token };
     set_up(data_dir, &args.node.request(ClusterChoice::Existing(line), args.witness)).await
+}
+
+pub(super) async fn rejoin(data_dir: &Path, args: RejoinArgs) -> anyhow::Result<()> {
+    let Some(member) = args.member else {
+        if refusal::explain(data_dir).is_none() && refusal::check_damage(data_dir).is_ok() {
+            bail!(
+                "this node is not known to be refused or damaged, so its data stays. To let it join again anyway, stop it, and paste the line of `quire token create` with `rejoin` in place of `join`"
+            );
+        }
+        when_stopped(async || DataDir::lock(data_dir, false)?.set_aside()).await?;
+        return Ok(output::line(
+            "the data is set aside: with --secret, the node joins at its next start; otherwise use `quire join`",
+        )?);
+    };
+
+    let token = args.token.map_or_else(read_token, |token| Ok(token.into_inner()))?;
+    let start = StartOptions {
+        data_dir: data_dir.to_owned(),
+        name: args.name,
+        advertise: args.advertise,
+        ..StartOptions::default()
+    };
+    let cluster = when_stopped(async || Cluster::rejoin(start.clone(), &member, &token).await).await?;
+
+    let name = cluster.me().name.clone();
+    cluster.shutdown().await;
+    Ok(output::line(&format!(
+        "{name} is a member again. If its service is stopped, start it with {START_SERVICE}"
+    ))?)
+}
+
+/// Runs a step that locks the data directory. The service of a refused node holds that lock for a moment at each restart.
+async fn when_stopped<T>(step: impl AsyncFn() -> Result<T, OpenError>) -> Result<T, OpenError> {
+    /// Longer than it takes to refuse a clone.
+    const TIMEOUT: Duration = Duration::from_secs(15);
+
+    let began = Instant::now();
+    loop {
+        match step().await {
+            Err(OpenError::InUse(_)) if began.elapsed() < TIMEOUT => sleep(POLL_INTERVAL).await,
+            result => return result,
+        }
+    }
 }
 
 fn read_token() -> anyhow::Result<Zeroizing<String>> {

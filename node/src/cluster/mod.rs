@@ -78,7 +78,9 @@ pub(crate) use hint_board::{HintBoard, count_hint};
 pub(crate) use lifecycle::addresses::{DEFAULT_PORT, default_name, detect_address};
 pub(crate) use lifecycle::join_retry::JoinRetry;
 pub use lifecycle::open_error::OpenError;
+pub(crate) use lifecycle::template::{ClusterTemplate, may_replace_directory};
 pub use pki::cluster_key::{ClusterKeys, KeyError};
+pub(crate) use pki::cluster_secret::ClusterSecret;
 pub use pki::join_token::BadJoinToken;
 pub use quire_coordinator::settings::SettingsOrigin;
 pub use raft::propose::{MAX_PROPOSAL_BYTES, ProposeError};
@@ -90,12 +92,13 @@ pub use settings::{PutSettingsError, SettingsChange, SettingsError, SettingsOutc
 pub(crate) use settings::{open_settings, settings_secrets};
 pub use storage::change_feed::{ChangeFeed, ChangeSet, ChangeSubscriber, ChangedRow};
 pub use storage::data_dir::VoteOption;
-pub(crate) use storage::data_dir::{DataDir, LOCK, holds_node, write_file_atomically};
+pub(crate) use storage::data_dir::{DataDir, LOCK, SET_ASIDE, holds_node, write_file_atomically};
 pub use storage::db::DbView;
 pub use storage::disk_space::DiskSpace;
 pub(crate) use storage::disk_space::resume_threshold;
 pub(crate) use storage::inspect::{DataDirInspection, SECRET_FILES, is_data_dir_locked, last_claim_renewal};
 pub(crate) use storage::newer_format;
+pub(crate) use storage::problem_file::ProblemFile;
 pub(crate) use storage::releases::{MAX_RELEASE_PART_BYTES, ReleaseCache};
 pub use storage::spool::{MAX_SPOOLED_OBSERVATIONS, Spool, SpoolError};
 
@@ -184,6 +187,21 @@ impl Cluster {
         lifecycle::start::join(start, seed, token, raft::RaftTuning::default())
             .await
             .map(Cluster::from_running)
+    }
+
+    /// Like [`Cluster::join`], for a stopped node whose data is then set aside.
+    pub(crate) async fn rejoin(start: StartOptions, seed: &str, token: &str) -> Result<Cluster, OpenError> {
+        lifecycle::start::rejoin(start, seed, token, raft::RaftTuning::default())
+            .await
+            .map(Cluster::from_running)
+    }
+
+    /// Starts a node without a usable data directory in the template's cluster.
+    pub(crate) async fn join_or_found(
+        start: StartOptions,
+        template: &ClusterTemplate,
+    ) -> Result<Cluster, OpenError> {
+        Box::pin(lifecycle::template::join_or_found(start, template)).await.map(Cluster::from_running)
     }
 
     /// Starts the node in an existing data directory.

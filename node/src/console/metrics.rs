@@ -7,10 +7,11 @@ use super::ConsoleState;
 use crate::cluster::{DiskSpace, RaftRole};
 
 /// The name and help text of each metric.
-const METRICS: [(&str, &str); 25] = [
+const METRICS: [(&str, &str); 26] = [
     ("quire_quorum", "1 with quorum, else 0"),
     ("quire_leader", "1 on the leader, else 0"),
     ("quire_disk_low", "1 while this node's disk is nearly full, else 0"),
+    ("quire_backup_failed", "1 if this node's latest daily backup failed, else 0"),
     ("quire_enrolled", "1 if the cluster reports to a Web Admin, else 0"),
     ("quire_outbox_acked", "Number of the last entry that the Web Admin confirmed"),
     ("quire_members_down", "Members that do not answer"),
@@ -49,6 +50,7 @@ pub(crate) fn describe_metrics() {
 
     // Present from the start, so that `increase()` sees the first failure.
     metrics::counter!("quire_browser_failures_total").increment(0);
+    metrics::gauge!("quire_backup_failed").set(0);
     for target in ["mail", "webhook"] {
         for outcome in ["told", "failed", "given_up"] {
             metrics::counter!("quire_alert_notifications_total", "target" => target, "outcome" => outcome)

@@ -18,19 +18,21 @@ use serde_with::skip_serializing_none;
 
 use super::ConsoleState;
 use super::control::messages::{
-    ApiTokenOptions, ApiTokenReply, JoinTokenOptions, JoinTokenReply, LoginLinkOptions, LoginLinkReply,
-    RevokeOptions,
+    ApiTokenOptions, ApiTokenReply, ClusterSecretOptions, JoinTokenOptions, JoinTokenReply, LoginLinkOptions,
+    LoginLinkReply, RevokeOptions,
 };
 use super::control::{AUDIT_ACTOR, ApiError, JsonResult, bad_request, commit, propose_change};
 use super::guard::sessions;
 use super::objects::{self, NodeNames};
 use crate::clock;
+use crate::cluster::ClusterSecret;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
         .route("/control/token", get(list_join_tokens).merge(post(create_join_token)))
         .route("/control/token/revoke", post(revoke))
         .route("/control/api-token", get(list_api_tokens).merge(post(handle_create_api_token)))
+        .route("/control/secret", post(set_cluster_secret))
         .route("/control/login-link", post(create_login_link))
 }
 
@@ -40,6 +42,16 @@ async fn create_join_token(
 ) -> JsonResult<JoinTokenReply> {
     let token = state.cluster.create_token(Duration::from_millis(options.ttl_ms), AUDIT_ACTOR).await?;
     Ok(Json(JoinTokenReply { token, member: state.cluster.me().address.clone() }))
+}
+
+async fn set_cluster_secret(
+    State(state): State<Arc<ConsoleState>>,
+    Json(options): Json<ClusterSecretOptions>,
+) -> JsonResult {
+    let secret = options.secret.map(|text| ClusterSecret::parse(&text)).transpose();
+    let command = secret.and_then(|secret| state.cluster.secret_command(secret.as_ref(), AUDIT_ACTOR));
+    let command = command.map_err(|error| bad_request(error.to_string()))?;
+    propose_change(&state, Kind::SetClusterSecret(command)).await
 }
 
 async fn handle_create_api_token(

@@ -8,7 +8,7 @@ use quire_platform::{advice, checks, files};
 use quire_proto::message;
 
 use super::DoctorFinding;
-use crate::cluster::{SECRET_FILES, resume_threshold};
+use crate::cluster::{ProblemFile, SECRET_FILES, SET_ASIDE, resume_threshold};
 
 /// RocksDB creates and deletes files all the time, so it needs free inodes.
 const MIN_FREE_INODES: u64 = 1_000;
@@ -22,11 +22,38 @@ pub(super) fn check(dir: &Path) -> Vec<DoctorFinding> {
     let mut found = vec![check_access(dir)];
     found.extend(check_secret_files(dir));
     found.push(check_space(dir));
+    found.extend(check_background_work(dir));
     found.push(DoctorFinding::from_diagnosis(
         "file-system",
         checks::file_system(dir),
         message::file_system_unsuitable,
     ));
+    found
+}
+
+/// What the daily backup, the template's options and a repair have left in the directory.
+fn check_background_work(dir: &Path) -> Vec<DoctorFinding> {
+    let mut found = Vec::new();
+    if let Some(error) = ProblemFile::Backup.read(dir) {
+        let fix = "check the free space and the permissions of --backup-dir; the node tries again every hour, and at its start";
+        found.push(DoctorFinding::problem("backup", message::backup_failed(error), fix));
+    }
+    if let Some(error) = ProblemFile::Template.read(dir) {
+        found.push(DoctorFinding::problem(
+            "template",
+            message::template_failed(error),
+            "correct or remove that option, and restart the node",
+        ));
+    }
+
+    let aside = dir.join(SET_ASIDE);
+    if aside.exists() {
+        found.push(DoctorFinding::note(
+            "set-aside",
+            message::data_set_aside(aside.display()),
+            "delete that folder",
+        ));
+    }
     found
 }
 

@@ -63,6 +63,12 @@ fn check_process(dir: &Path, inspection: &DataDirInspection) -> DoctorFinding {
         return DoctorFinding::problem(CHECK, format!("no node runs on {shown}, {what}"), fix).about(name);
     }
 
+    if let Some(why) = crate::cluster::ProblemFile::Waiting.read(dir)
+        && inspection.locked == Some(true)
+    {
+        return DoctorFinding::problem(CHECK, "the node waits for its cluster", why).about(name);
+    }
+
     let finding = match inspection.locked {
         Some(true) => DoctorFinding::problem(
             CHECK,

@@ -13,14 +13,14 @@ use quire_coordinator::raft::membership::{
     self, MAX_CAUGHT_UP_LAG, MemberView, MembershipChange, MembershipView,
 };
 use quire_coordinator::raft::timing::NodeLatency;
-use quire_coordinator::raft::upgrade;
+use quire_coordinator::raft::{admission, upgrade};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_coordinator::update::{may_roll_back, row as update_row};
 use quire_proto::id::{Epoch, Millis, NodeId};
 use quire_proto::store::command::Kind;
-use quire_proto::store::{Link, Member, Meta, Outcome, Upgrade};
+use quire_proto::store::{Link, Member, Meta, Outcome, RemoveOffline, Upgrade};
 use tokio::sync::watch;
 
 use super::plan::LastPlan;
@@ -192,6 +192,7 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
         // The plan comes first, so that a lost node's units are reassigned before its vote is.
         self.plan(epoch, &members).await?;
         self.reconcile_membership(&members).await;
+        self.remove_offline_member().await?;
         self.advance_update(&members).await?;
         self.upgrade(&members).await?;
 
@@ -234,6 +235,23 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
             Either::Left((outcome, _)) => outcome,
             Either::Right(_) => Err(ProposeError::Timeout),
         }
+    }
+
+    /// Removes one member that has been offline for longer than the settings allow.
+    async fn remove_offline_member(&self) -> anyhow::Result<()> {
+        let settings = self.host.settings_in_force().ok().flatten();
+        let Some(after_ms) = settings.and_then(|settings| settings.remove_after_ms) else { return Ok(()) };
+        let Some(id) = self.host.read(|tables| admission::offline_for(tables, after_ms))?.pop() else {
+            return Ok(());
+        };
+
+        match self.commit(Kind::RemoveOffline(RemoveOffline { id, after_ms })).await {
+            Ok(_) => {
+                tracing::warn!(node = id, "removed a node that was offline for longer than `remove_after`")
+            }
+            Err(error) => tracing::debug!(%error, "an offline node is not removed yet"),
+        }
+        Ok(())
     }
 
     /// Raises the cluster version once every member knows a later one.

@@ -27,6 +27,24 @@ catalogue! {
             "The collector uses the last address that it knows, if any.",
             Customer("Check the name and the collector's name servers."),
         );
+    backup_failed(error): "the daily backup failed: {error}"
+        => Finding(
+            "A collector's daily backup failed",
+            "After the loss of all collectors, recent settings would be missing.",
+            Customer("Check the free space and the permissions of the backup folder."),
+        );
+    template_failed(error): "an option of this node does not work: {error}"
+        => Finding(
+            "A start option of a collector does not work",
+            "The collector may not be set up, or repair itself, automatically.",
+            Customer("Correct the options with which that computer was installed."),
+        );
+    data_set_aside(folder): "this node has joined again, and {folder} holds its former data"
+        => Finding(
+            "A collector has repaired itself",
+            "Its former data still takes disk space.",
+            Optional("The customer can delete that folder."),
+        );
     disk_space(free, database): "{free} MiB free, the database has {database} MiB"
         => Finding(
             "A collector has only {free} MiB of disk space left",

@@ -59,6 +59,7 @@ mod site_buttons;
 mod space;
 mod stuck_work;
 mod sweep_results;
+mod template;
 mod topology;
 mod typed_input;
 mod upgrade;

@@ -15,9 +15,9 @@ const PACKAGING_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Packages this build's programs as `make dist` does, and checks the result, with lintian too. `None` after a skip.
 pub(crate) fn build_and_check() -> Result<Option<TempDir>> {
-    let tools = ["-c", "cargo deb --version && command -v lintian"];
+    let tools = ["-c", "cargo deb --version && command -v lintian && command -v rpmbuild"];
     if run(Path::new("/bin/sh"), &tools, COMMAND_TIMEOUT)?.code != 0 {
-        skip(Need::Tool, "cargo-deb or lintian is not installed");
+        skip(Need::Tool, "cargo-deb, lintian or rpm is not installed");
         return Ok(None);
     }
 

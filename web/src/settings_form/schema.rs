@@ -537,8 +537,19 @@ const EXPOSURE: SectionSpec = SectionSpec {
     .doc("Try the web ports, the communities and `public` on known printers [once a week](exposure.md#the-weekly-check).")],
 };
 
+const CLUSTER: SectionSpec = SectionSpec {
+    id: "cluster",
+    title: "Offline nodes",
+    intro: "A removed node that has the cluster secret joins again when it returns.",
+    path: "cluster",
+    rows: None,
+    fields: &[field("remove_after", "Remove an offline node after", Duration, "Such as 7d.")
+        .if_empty("Never")
+        .doc("Remove a node that has been offline for this long, from a minute to a year. Time without a quorum does not count. Unset, none is removed.")],
+};
+
 /// The cards, in the order of the page.
-pub(super) const SECTIONS: [&SectionSpec; 17] = [
+pub(super) const SECTIONS: [&SectionSpec; 18] = [
     &NETWORKS,
     &EXCLUSIONS,
     &SNMP,
@@ -555,5 +566,6 @@ pub(super) const SECTIONS: [&SectionSpec; 17] = [
     &REMOTE,
     &PRIVACY,
     &EXPOSURE,
+    &CLUSTER,
     &UPDATE,
 ];

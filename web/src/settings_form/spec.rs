@@ -97,7 +97,7 @@ impl SectionSpec {
 
     /// Whether only the site itself may change it.
     pub(super) fn is_site_only(&self) -> bool {
-        matches!(self.path, "remote" | "privacy" | "update" | "exposure")
+        matches!(self.path, "remote" | "privacy" | "update" | "exposure" | "cluster")
     }
 }
 

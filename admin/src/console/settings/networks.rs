@@ -83,7 +83,7 @@ async fn submit(caller: AdminCaller, Path(site): Path<String>, Form(form): Form<
         return ImportPage { preview: Some(import), ..page }.respond();
     }
 
-    let text = format!("[discovery]\nsegments = [{}]\n", import.segment_items().join(", "));
+    let text = format!("[discovery]\n{}", quire_coordinator::settings::segments_key(&import.segment_items()));
     let sent = send_to_all(&caller.store, std::slice::from_ref(&page.site), &text).await?;
     match sent.into_iter().collect::<Result<String, String>>() {
         Ok(job) => {

@@ -339,3 +339,14 @@ fn designated_next_leader_becomes_a_voter_even_if_it_is_draining() {
     site.next_leader = Some(NodeId(4));
     assert_eq!(next_change(&site), set_voters(&[1, 2, 4]));
 }
+
+#[test]
+fn two_voters_keep_their_votes_while_the_replacement_of_the_third_catches_up() {
+    let mut view = view(4, &[1, 2, 3]);
+    view.members.remove(2);
+    view.members[2].caught_up = false;
+    assert_eq!(next_change(&view), None);
+
+    view.members[2].caught_up = true;
+    assert_eq!(next_change(&view), set_voters(&[1, 2, 4]));
+}

@@ -1,9 +1,7 @@
 //! This process: its heap, its signals, and the user who runs it.
 
 use std::io;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -50,12 +48,6 @@ impl StopSignals {
             _ = self.terminate.recv() => StopSignal::Terminate,
         }
     }
-}
-
-/// Replaces this process with another program. Returns only if that fails. `Ok` would mean that the system cannot do
-/// it.
-pub fn replace(command: &mut Command) -> io::Result<()> {
-    Err(command.exec())
 }
 
 /// The login name of the person who started this process.

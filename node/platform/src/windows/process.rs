@@ -2,7 +2,6 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::process::Command;
 use std::sync::LazyLock;
 
 use tokio::signal::windows::{CtrlBreak, CtrlC, CtrlClose, ctrl_break, ctrl_c, ctrl_close};
@@ -46,11 +45,6 @@ impl StopSignals {
             _ = self.service.wait_for(|stop| *stop) => StopSignal::Terminate,
         }
     }
-}
-
-/// Windows cannot replace a process with another program, which `Ok` reports.
-pub fn replace(_command: &mut Command) -> io::Result<()> {
-    Ok(())
 }
 
 /// The login name of the person who started this process.

@@ -43,16 +43,16 @@ const DUPLICATE_EXPIRY_FAILURES: u32 = 6;
 const DUPLICATE_EXPIRY_TIME: Duration = Duration::from_secs(15);
 
 pub(super) const REMOVED_MESSAGE: &str = "this node was removed from the cluster: what this directory holds is out of use. Let \
-    this machine join anew with an empty directory and a new token";
+    it join anew with `quire rejoin`";
 pub(super) const DUPLICATE_MESSAGE: &str = "duplicate node id: the other members are in touch with another process of this node. This directory \
     is a copy of one that is in use: stop one of the two, and let it join anew with an empty directory";
 pub(super) const ROLLED_BACK_MESSAGE: &str = "data directory is older than acknowledged: the other members know a later state of it than it holds. \
-    It was restored from a copy or a snapshot, and would break promises that this node made. Remove this node from the \
-    cluster, and join anew with an empty directory";
+    It was restored from a copy or a snapshot, and would break promises that this node made. Let it join anew with \
+    `quire rejoin`";
 /// See the `divergence` module.
 pub(super) const DIVERGED_MESSAGE: &str = "most other nodes were put back to an earlier day and went on from there: they have \
-    other entries than this node, and cannot take over what it knows. Remove this node from the cluster, and join anew \
-    with an empty directory";
+    other entries than this node, and cannot take over what it knows. To give up this node's state, let it join anew \
+    with `quire rejoin`";
 
 /// Whether this process may take part in Raft.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -59,6 +59,17 @@ pub(crate) fn permanent_reason(data_dir: &Path) -> Option<String> {
     read(data_dir).filter(|why| !why.starts_with(DUPLICATE_PREFIX))
 }
 
+/// Whether a refusal says that the cluster has gone on without this directory. A clone's original still runs, and a node
+/// whose log has diverged may hold the newest state.
+pub(crate) fn is_outdated(why: &str) -> bool {
+    ["this node was removed", "data directory is older"].iter().any(|start| why.starts_with(start))
+}
+
+/// Whether a node that has just stopped may join again by itself at its next start.
+pub(crate) fn may_heal(data_dir: &Path) -> bool {
+    read(data_dir).map_or_else(|| check_damage(data_dir).is_err(), |why| is_outdated(&why))
+}
+
 /// For a refused node, the text that follows "no node runs on DIR", and the advice for the operator.
 pub(crate) fn explain(data_dir: &Path) -> Option<(String, String)> {
     let why = read(data_dir)?;

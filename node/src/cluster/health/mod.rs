@@ -1,5 +1,6 @@
 //! The node's I/O for `quire_coordinator::health`, and the hand-over of a leader that stops.
 
+mod only_vote;
 pub(crate) mod task;
 
 use std::sync::MutexGuard;
@@ -26,8 +27,6 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const NETWORK_TEST_TIMEOUT: Duration = Duration::from_secs(16);
 /// A node that stops has two seconds for its hand-over.
 const SHUTDOWN_TEST_TIMEOUT_MS: u64 = 700;
-/// When a whole site shuts down, the other nodes are known to be gone after this time.
-const SHUTDOWN_NOTICE_DELAY: Duration = Duration::from_millis(500);
 
 impl Cluster {
     /// Probes the other members and reacts to partial faults, until `stop` is cancelled.
@@ -68,35 +67,6 @@ impl Cluster {
             Ok(reply) if reply.web_admin_error.is_empty() => RouteVerdict::Works,
             Err(status) if status.code() == Code::Unimplemented => RouteVerdict::Unknown,
             Ok(_) | Err(_) => RouteVerdict::Fails,
-        }
-    }
-
-    /// Gives the only vote, and so the leadership, to another node before this one stops. Otherwise the other nodes
-    /// would have no quorum. Waits up to `timeout`, plus time for slow disks. The leader task must still be running.
-    pub(crate) async fn hand_over_only_vote(&self, timeout: Duration) {
-        let host = NodeHost { cluster: self, claim: None };
-        let view = host.view();
-        if view.leader != Some(view.me) || view.voters.len() > 1 || view.lags.is_empty() {
-            return;
-        }
-
-        let handover = async {
-            tokio::time::sleep(SHUTDOWN_NOTICE_DELAY).await;
-            let view = host.view();
-            let plan = self.health().plan_handover(&view, HandoverReason::Unfit, host.now())?;
-            let verdicts =
-                task::test_candidates(&host, &view, &plan.candidates, SHUTDOWN_TEST_TIMEOUT_MS).await;
-            let successor = plan.choose(RouteVerdict::Fails, &verdicts)?;
-
-            task::hand_over_to(&host, &view, successor, plan.reason).await;
-            Some(())
-        };
-
-        let disk_allowance = Duration::from_millis(4 * view.commit_delay_ms);
-        if tokio::time::timeout(timeout + disk_allowance, handover).await.is_err() {
-            tracing::warn!(
-                "the vote was not handed over in time: the other nodes may have no quorum until this one is back"
-            );
         }
     }
 

@@ -1,38 +1,45 @@
 //! Joining a cluster: the join handler (gRPC service `Door`) and the new node's client.
 //!
 //! The new node's private key stays on that node. The cluster key comes with the reply, inside a TLS session
-//! whose CA the join token pins. The member decrypts the CA's key for one signature at a time and does not
+//! whose CA the join token pins, or in which both sides have proved the cluster secret.
+//! The member decrypts the CA's key for one signature at a time and does not
 //! keep it.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use quire_coordinator::raft::rotation;
+use quire_coordinator::raft::{admission, rotation};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt};
 use quire_coordinator::version::VERSION_11;
 use quire_proto::cluster::door_client::DoorClient;
 use quire_proto::cluster::door_server::Door;
-use quire_proto::cluster::{ClockReply, ClockRequest, JoinReply, JoinRequest, RaftNode};
+use quire_proto::cluster::{
+    ClockReply, ClockRequest, GreetReply, GreetRequest, JoinReply, JoinRequest, RaftNode,
+};
 use quire_proto::id::NodeId;
-use quire_proto::store::{Join, Member, Meta, Outcome, RotationRow, TokenRow, command, outcome};
-use tokio::sync::Semaphore;
+use quire_proto::store::{
+    Join, JoinWithSecret, Member, Meta, Outcome, RotationRow, TokenRow, command, outcome,
+};
+use tokio::sync::{Semaphore, watch};
 use tonic::{Code, Request, Response, Status};
 
+use super::greeting::ProofChecker;
 use super::join_retry::JoinRetry;
 use crate::clock;
-use crate::cluster::OpenError;
 use crate::cluster::pki::cluster_key::ClusterKeys;
+use crate::cluster::pki::cluster_secret::ClusterSecret;
 use crate::cluster::pki::join_token::JoinToken;
 use crate::cluster::pki::renewal::{certificate_expiry, signing_ca};
 use crate::cluster::pki::trust_roots::TrustRoots;
 use crate::cluster::raft::propose::Proposer;
 use crate::cluster::rpc::client::{channel_over, dial, is_handshake_interrupted, node_uri, server_name};
+use crate::cluster::{OpenError, RaftStatus};
 use crate::tls::{self, CertNames, Connector};
 
 /// Joins handled concurrently; further ones wait. Each costs a proposal and two signatures.
 const MAX_CONCURRENT_JOINS: usize = 2;
-const JOIN_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const JOIN_COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a member waits for its own tables before it tells the new node to ask again.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -75,11 +82,36 @@ pub(crate) struct JoinService {
     keys: ClusterKeys,
     certificate_life: Duration,
     permits: Semaphore,
+    proofs: ProofChecker,
+    status: watch::Receiver<RaftStatus>,
 }
 
 impl JoinService {
-    pub(crate) fn new(proposer: Proposer, keys: ClusterKeys, certificate_life: Duration) -> Self {
-        JoinService { proposer, keys, certificate_life, permits: Semaphore::new(MAX_CONCURRENT_JOINS) }
+    pub(crate) fn new(
+        proposer: Proposer,
+        keys: ClusterKeys,
+        certificate_life: Duration,
+        status: watch::Receiver<RaftStatus>,
+    ) -> Self {
+        JoinService {
+            proposer,
+            keys,
+            certificate_life,
+            permits: Semaphore::new(MAX_CONCURRENT_JOINS),
+            proofs: ProofChecker::default(),
+            status,
+        }
+    }
+
+    /// Checks a proof of the secret in force. Returns that secret's id, and this node's own proof.
+    fn check_proof<T>(&self, request: &Request<T>, proof: &[u8]) -> Result<(String, Bytes), Status> {
+        let view = self.proposer.store.view().map_err(|error| Status::internal(error.to_string()))?;
+        let secret = ClusterSecret::load(&view, &self.keys).map_err(|_| Status::unavailable(CATCHING_UP))?;
+        let secret = secret.ok_or_else(|| {
+            Status::permission_denied("its cluster has no secret: run `quire secret set @FILE` there")
+        })?;
+
+        Ok((secret.id(), self.proofs.check(&secret, request.extensions().get(), proof, clock::monotonic())?))
     }
 
     fn read_rows(&self) -> Result<(Meta, RotationRow), Status> {
@@ -107,7 +139,13 @@ impl JoinService {
         (is_same_join && clock::now().0 < token.expires_at_ms).then_some(member.id)
     }
 
-    async fn commit_join(&self, request: &JoinRequest, certificate: Vec<u8>) -> Result<u64, Status> {
+    /// `secret_id` names the secret that the node has proved; without one, its token counts.
+    async fn commit_join(
+        &self,
+        request: &JoinRequest,
+        secret_id: Option<String>,
+        certificate: Vec<u8>,
+    ) -> Result<u64, Status> {
         let public_key = tls::parse_cert(&certificate).map(|(info, _)| info.public_key).unwrap_or_default();
         let (meta, _) = self.read_rows()?;
         let join = Join {
@@ -130,12 +168,23 @@ impl JoinService {
             }),
         };
 
-        let committed = self.proposer.commit(command::Kind::Join(join), JOIN_COMMIT_TIMEOUT).await;
+        let command = match secret_id {
+            Some(secret_id) => command::Kind::JoinWithSecret(JoinWithSecret {
+                secret_id,
+                member: join.member,
+                former_id: request.former_id,
+            }),
+            None => command::Kind::Join(join),
+        };
+        let committed = self.proposer.commit(command, JOIN_COMMIT_TIMEOUT).await;
         let Outcome { index, result, .. } =
             committed.map_err(|error| Status::unavailable(error.to_string()))?;
 
         match result {
             Some(outcome::Result::Node(node)) => Ok(node),
+            Some(outcome::Result::Rejected(why)) if why.ends_with(admission::RETRY_ADVICE) => {
+                Err(Status::unavailable(why))
+            }
             Some(outcome::Result::Rejected(why)) => {
                 // An earlier attempt may have used the token, and a follower's tables may not show that yet.
                 let wait = self.proposer.raft.wait(Some(CATCH_UP_TIMEOUT));
@@ -183,6 +232,9 @@ fn validate_request(request: &JoinRequest) -> Result<(), String> {
 #[tonic::async_trait]
 impl Door for JoinService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
+        let proof = &request.get_ref().secret_proof;
+        let secret_id = if proof.is_empty() { None } else { Some(self.check_proof(&request, proof)?.0) };
+
         let _permit = self.permits.acquire().await.map_err(|_| Status::unavailable("closing"))?;
         let request = request.into_inner();
         validate_request(&request).map_err(Status::invalid_argument)?;
@@ -190,7 +242,7 @@ impl Door for JoinService {
         // A trial certificate is signed first, because a malformed request must not use up the operator's token.
         let (meta, row) = self.read_rows()?;
         let trial_certificate = self.certify(&meta, &row, 0, &request.csr_der)?;
-        let node = self.commit_join(&request, trial_certificate).await?;
+        let node = self.commit_join(&request, secret_id, trial_certificate).await?;
         tracing::info!(node, name = request.name, "a node joined");
 
         // The rows are read again: a CA rotation may have been committed before the join, and retired the old CA.
@@ -210,6 +262,14 @@ impl Door for JoinService {
                 .collect(),
             host,
         }))
+    }
+
+    async fn greet(&self, request: Request<GreetRequest>) -> Result<Response<GreetReply>, Status> {
+        let (Meta { cluster_name, cluster_id, .. }, _) = self.read_rows()?;
+        let (_, proof) = self.check_proof(&request, &request.get_ref().proof)?;
+
+        let has_quorum = self.status.borrow().quorum;
+        Ok(Response::new(GreetReply { proof, cluster_name, cluster_id, has_quorum, ..GreetReply::default() }))
     }
 
     async fn clock(&self, _: Request<ClockRequest>) -> Result<Response<ClockReply>, Status> {
@@ -266,13 +326,13 @@ pub(crate) async fn request_join(
     }
 }
 
-/// Checks a join reply against the token, and returns the CAs to trust.
-pub(crate) fn verify_reply(token: &JoinToken, reply: &JoinReply) -> Result<TrustRoots, OpenError> {
+/// Checks a join reply against the token, if there was one, and returns the CAs to trust.
+pub(crate) fn verify_reply(token: Option<&JoinToken>, reply: &JoinReply) -> Result<TrustRoots, OpenError> {
     let bad_reply = |what: &str| OpenError::Refused(format!("the answer to the join {what}"));
 
     let trust_roots =
         TrustRoots::from_certificates(&reply.authorities_der).ok_or_else(|| bad_reply("brings no CA"))?;
-    if !trust_roots.roots().iter().any(|root| tls::pin(root) == token.ca_pin) {
+    if token.is_some_and(|token| !trust_roots.roots().iter().any(|root| tls::pin(root) == token.ca_pin)) {
         return Err(bad_reply("brings another CA than the token names"));
     }
 

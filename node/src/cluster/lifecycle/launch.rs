@@ -267,7 +267,12 @@ impl RpcContext {
             trust: node_keys.trust(),
             status: self.status.clone(),
         };
-        let join_service = JoinService::new(proposer.clone(), node_keys.keys().clone(), certificate_life);
+        let join_service = JoinService::new(
+            proposer.clone(),
+            node_keys.keys().clone(),
+            certificate_life,
+            self.status.clone(),
+        );
 
         let (stop, stopped) = oneshot::channel();
         let serving = listener::serve(tcp_listener, acceptor, raft_service, join_service, stopped);

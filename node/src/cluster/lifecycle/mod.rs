@@ -3,10 +3,12 @@
 //! - `start`: the three ways to start (`init`, `join` and `open`). They fail with the errors in `open_error`.
 //! - `node_identity` and `addresses`: the keys, metadata and addresses that a start needs.
 //! - `join`: both sides of the join protocol.
+//! - `template`: the start with `--peers`, which founds, joins or heals. `greeting` has its proofs of the secret.
 //! - `launch`: starts and stops Raft, the listener and the background tasks.
 //! - `recover`: forced recovery after a permanent loss of quorum.
 
 pub(super) mod addresses;
+pub(super) mod greeting;
 pub(super) mod join;
 pub(super) mod join_retry;
 pub(super) mod launch;
@@ -14,3 +16,4 @@ pub(super) mod node_identity;
 pub(super) mod open_error;
 pub(super) mod recover;
 pub(super) mod start;
+pub(super) mod template;

@@ -27,7 +27,7 @@ pub enum OpenError {
     Empty(PathBuf),
     #[error("data directory {} is in use by another process: stop it first", .0.display())]
     InUse(PathBuf),
-    #[error("{} is damaged: {reason}. This node will not run on it: remove it from the cluster, and join anew with an empty directory; if it is the only node, restore a backup", file.display())]
+    #[error("{} is damaged: {reason}. This node will not run on it: let it join anew with `quire rejoin`; if it is the only node, restore a backup", file.display())]
     Damaged { file: PathBuf, reason: String },
     /// A database in a format that this build does not know, and RocksDB's error.
     #[error("{} cannot be read: {}. (RocksDB: {})", .0.display(), newer_format::ADVICE, .1)]

@@ -15,7 +15,7 @@ use quire_coordinator::raft::upgrade;
 use quire_coordinator::store::rows;
 use quire_coordinator::version;
 use quire_platform::files::is_environment_error;
-use quire_proto::cluster::{JoinRequest, RaftNode};
+use quire_proto::cluster::{JoinReply, JoinRequest, RaftNode};
 use quire_proto::store::{Bootstrap, Member, Meta, UpdateMember, command};
 use rocksdb::WriteBatch;
 
@@ -27,6 +27,7 @@ use super::node_identity::{NewNodeIdentity, NodeIdentity, random_id};
 use crate::cluster::admission::AdmissionState;
 use crate::cluster::admission::refusal;
 use crate::cluster::pki::cluster_key::{self, ClusterKeys};
+use crate::cluster::pki::cluster_secret::ClusterSecret;
 use crate::cluster::pki::join_token::JoinToken;
 use crate::cluster::pki::renewal::{certificate_expiry, renew_if_overdue};
 use crate::cluster::pki::trust_roots::TrustRoots;
@@ -100,17 +101,35 @@ pub(crate) async fn init(
     cluster_name: &str,
     tuning: RaftTuning,
 ) -> Result<RunningNode, OpenError> {
-    if cluster_name.is_empty() || cluster_name.len() > 100 || cluster_name.chars().any(char::is_control) {
-        return Err(OpenError::Address("--init needs a name of 1 to 100 printable characters".into()));
-    }
-
-    let (name, zone) = name_and_zone(&start)?;
+    check_cluster_name("--init", cluster_name)?;
+    name_and_zone(&start)?;
     let directory = DataDir::lock(&start.data_dir, true)?;
+    found(start, directory, cluster_name, None, tuning).await
+}
+
+pub(super) fn check_cluster_name(option: &str, name: &str) -> Result<(), OpenError> {
+    if name.is_empty() || name.len() > 100 || name.chars().any(char::is_control) {
+        return Err(OpenError::Address(format!("{option} needs a name of 1 to 100 printable characters")));
+    }
+    Ok(())
+}
+
+/// Like [`init`], in a directory that is locked already.
+pub(super) async fn found(
+    start: StartOptions,
+    directory: DataDir,
+    cluster_name: &str,
+    secret: Option<&ClusterSecret>,
+    tuning: RaftTuning,
+) -> Result<RunningNode, OpenError> {
+    let (name, zone) = name_and_zone(&start)?;
     directory.prepare_for_new_node()?;
     let addresses = NodeAddresses::bind(start.listen, start.advertise).await?;
 
     let new_node = NewNodeIdentity::new(name, zone, start.witness, start.vote)?;
-    let (mut identity, bootstrap) = generate_cluster(cluster_name, new_node, &addresses, &tuning)?;
+    let (mut identity, mut bootstrap) = generate_cluster(cluster_name, new_node, &addresses, &tuning)?;
+    let sealed = secret.map(|secret| secret.seal(&identity.keys, cluster_key::FIRST_GENERATION));
+    bootstrap.secret = sealed.transpose().map_err(OpenError::during("seal the cluster secret"))?;
 
     let store = open_database(&directory.db(), &identity.metadata, true).await?;
     let me = identity.local_node(addresses.listen)?;
@@ -150,6 +169,7 @@ fn generate_cluster(
         cluster_id: cluster_id.clone(),
         ca_certificate_der: ca.certificate().to_vec().into(),
         ca_private_key_sealed: sealed.into(),
+        secret: None,
         first: Some(Member {
             id: 1,
             name: new_node.name.clone(),
@@ -196,52 +216,122 @@ pub(crate) async fn join(
         }
     };
 
-    let new_node = NewNodeIdentity::new(name, zone, start.witness, start.vote)?;
-    let request = JoinRequest {
-        token_id: token.id.clone(),
-        token_secret: Bytes::copy_from_slice(&token.secret),
-        csr_der: new_node.csr(&new_node.node_key)?.into(),
-        name: new_node.name.clone(),
-        zone: new_node.zone.clone(),
-        address: addresses.advertise.clone(),
-        version: VERSION.to_owned(),
-        witness: new_node.witness,
-        vote: new_node.vote.stored(),
-        incarnation: new_node.incarnation.clone(),
-        upstream_csr_der: new_node.csr(&new_node.upstream_key)?.into(),
-        wire_version: quire_proto::WIRE_VERSION,
-        cluster_version: tuning.cluster_version,
-    };
-    let reply = join::request_join(seed, &token, request, retry).await?;
+    let joining =
+        JoiningNode { identity: NewNodeIdentity::new(name, zone, start.witness, start.vote)?, addresses };
+    let reply = join::request_join(seed, &token, joining.request(Some(&token), &tuning)?, retry).await?;
+    joining.launch(directory, &reply, Some(&token), &tuning).await
+}
 
-    let trust_roots = join::verify_reply(&token, &reply)?;
-    let keys = ClusterKeys::from_bytes(&reply.cluster_key)
-        .ok_or_else(|| OpenError::Refused("the answer to the join brings no cluster key".into()))?;
-    let mut identity = NodeIdentity {
-        metadata: new_node.metadata(reply.node, &reply.cluster_id, &reply.cluster_name, &addresses),
-        keys,
-        node_key: new_node.node_key,
-        upstream_key: new_node.upstream_key,
-        certificate: reply.certificate_der.to_vec(),
-        trust_roots,
-    };
-
-    let store = open_database(&directory.db(), &identity.metadata, true).await?;
-    if let Some(host) = &reply.host {
-        store_join_host(&store, host).map_err(OpenError::during("note who let this node in"))?;
+/// Lets the stopped node in a data directory join again, as a new member with the options that it had. Its data is set
+/// aside only once the cluster has admitted it.
+pub(crate) async fn rejoin(
+    mut start: StartOptions,
+    seed: &str,
+    token: &str,
+    tuning: RaftTuning,
+) -> Result<RunningNode, OpenError> {
+    let token = JoinToken::parse(token)?;
+    let directory = DataDir::lock(&start.data_dir, false)?;
+    if let Ok(former) = directory.read_metadata() {
+        inherit_options(&mut start, former);
     }
-    identity.save(&directory)?;
 
-    let running = launch(identity, directory, addresses, store, &tuning, AdmissionState::Open).await?;
-    if !running.me.vote.is_auto() {
-        // A cluster at an earlier version has not stored the vote option with the join.
-        running.spawn(update_member_row(
-            running.proposer.clone(),
-            running.me.clone(),
-            tuning.cluster_version,
-        ));
+    let joining = JoiningNode::new(&start).await?;
+    let request = joining.request(Some(&token), &tuning)?;
+    let reply = join::request_join(seed, &token, request, JoinRetry::new(false)).await?;
+
+    directory.set_aside()?;
+    joining.launch(directory, &reply, Some(&token), &tuning).await
+}
+
+/// Fills in the options that were not given from the `node.json` of a former member.
+pub(super) fn inherit_options(start: &mut StartOptions, former: NodeMetadata) {
+    start.name.get_or_insert(former.name);
+    start.zone.get_or_insert(former.zone);
+    start.vote.get_or_insert(former.vote);
+    start.witness |= former.witness;
+
+    if !former.detected && start.listen.is_none() {
+        start.listen = former.listen.parse().ok();
+        start.advertise.get_or_insert(former.advertise);
     }
-    Ok(running)
+}
+
+/// A node that asks a member to admit it.
+pub(super) struct JoiningNode {
+    identity: NewNodeIdentity,
+    addresses: NodeAddresses,
+}
+
+impl JoiningNode {
+    pub(super) async fn new(start: &StartOptions) -> Result<Self, OpenError> {
+        let (name, zone) = name_and_zone(start)?;
+        let addresses = NodeAddresses::bind(start.listen, start.advertise.clone()).await?;
+        Ok(JoiningNode { identity: NewNodeIdentity::new(name, zone, start.witness, start.vote)?, addresses })
+    }
+
+    pub(super) fn request(
+        &self,
+        token: Option<&JoinToken>,
+        tuning: &RaftTuning,
+    ) -> Result<JoinRequest, OpenError> {
+        let new_node = &self.identity;
+        Ok(JoinRequest {
+            token_id: token.map(|token| token.id.clone()).unwrap_or_default(),
+            token_secret: token.map(|token| Bytes::copy_from_slice(&token.secret)).unwrap_or_default(),
+            csr_der: new_node.csr(&new_node.node_key)?.into(),
+            name: new_node.name.clone(),
+            zone: new_node.zone.clone(),
+            address: self.addresses.advertise.clone(),
+            version: VERSION.to_owned(),
+            witness: new_node.witness,
+            vote: new_node.vote.stored(),
+            incarnation: new_node.incarnation.clone(),
+            upstream_csr_der: new_node.csr(&new_node.upstream_key)?.into(),
+            wire_version: quire_proto::WIRE_VERSION,
+            cluster_version: tuning.cluster_version,
+            ..JoinRequest::default()
+        })
+    }
+
+    /// Stores the admission in a directory that is prepared for a new node, and launches the node.
+    pub(super) async fn launch(
+        self,
+        directory: DataDir,
+        reply: &JoinReply,
+        token: Option<&JoinToken>,
+        tuning: &RaftTuning,
+    ) -> Result<RunningNode, OpenError> {
+        let JoiningNode { identity: new_node, addresses } = self;
+        let trust_roots = join::verify_reply(token, reply)?;
+        let keys = ClusterKeys::from_bytes(&reply.cluster_key)
+            .ok_or_else(|| OpenError::Refused("the answer to the join brings no cluster key".into()))?;
+        let mut identity = NodeIdentity {
+            metadata: new_node.metadata(reply.node, &reply.cluster_id, &reply.cluster_name, &addresses),
+            keys,
+            node_key: new_node.node_key,
+            upstream_key: new_node.upstream_key,
+            certificate: reply.certificate_der.to_vec(),
+            trust_roots,
+        };
+
+        let store = open_database(&directory.db(), &identity.metadata, true).await?;
+        if let Some(host) = &reply.host {
+            store_join_host(&store, host).map_err(OpenError::during("note who let this node in"))?;
+        }
+        identity.save(&directory)?;
+
+        let running = launch(identity, directory, addresses, store, tuning, AdmissionState::Open).await?;
+        if !running.me.vote.is_auto() {
+            // A cluster at an earlier version has not stored the vote option with the join.
+            running.spawn(update_member_row(
+                running.proposer.clone(),
+                running.me.clone(),
+                tuning.cluster_version,
+            ));
+        }
+        Ok(running)
+    }
 }
 
 /// Stores the member that handled the join, which is the only peer that the new node knows at first.

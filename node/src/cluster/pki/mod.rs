@@ -29,6 +29,7 @@
 //! renewed for the same key, which needs no other node.
 
 pub(super) mod cluster_key;
+pub(super) mod cluster_secret;
 mod job_keys;
 pub(super) mod join_token;
 pub(super) mod node_keys;

@@ -125,6 +125,7 @@ impl Cluster {
                 Some(proxy) => Some(self.reseal_proxy(proxy, generation)?),
                 None => None,
             },
+            cluster_secret: self.resealed_secret(generation)?,
             settings_history: self.resealed_settings_history(generation)?,
         }))
         .await

@@ -4,22 +4,25 @@
 //! (`Door`), with one small request at a time. At most [`MAX_UNAUTHENTICATED_CONNECTIONS`] of those are open,
 //! and a new one evicts the oldest.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::serve::Listener as _;
-use futures::FutureExt as _;
 use futures::future::try_join;
-use quire_proto::cluster::door_server::DoorServer;
+use futures::{FutureExt as _, TryStreamExt as _};
+use quire_proto::cluster::door_server::{Door, DoorServer};
 use quire_proto::cluster::raft_server::RaftServer;
 use quire_web::{ConnLimit, LimitedListener, LimitedStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Server;
 
+use super::anonymous::AnonymousStream;
 use super::client::MAX_MESSAGE_BYTES;
 use super::server::RaftService;
 use crate::cluster::lifecycle::join::JoinService;
-use crate::tls::Acceptor;
+use crate::tls::{Acceptor, TlsError};
 
 /// Connections that have not presented a certificate, or not yet. For a hostile one, TLS, one request and
 /// [`JOIN_WINDOW_BYTES`] take 150 KiB, so 38 MiB in total. At the limit, a new connection evicts the oldest.
@@ -53,13 +56,11 @@ pub(crate) async fn serve(
     let _connections = EvictOnDrop([listener.limit(), member_limit.clone()]);
     let stopped = stop.map(drop).shared();
 
-    let server = tonic::transport::Server::builder();
     let raft_server = RaftServer::new(raft_service)
         .accept_compressed(tonic::codec::CompressionEncoding::Zstd)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    let raft = server
-        .clone()
+    let raft = Server::builder()
         .http2_keepalive_interval(Some(IDLE_PING_INTERVAL))
         .initial_stream_window_size(Some(4 << 20))
         .initial_connection_window_size(Some(8 << 20))
@@ -67,22 +68,49 @@ pub(crate) async fn serve(
         .add_service(raft_server)
         .serve_with_incoming_shutdown(ReceiverStream::new(member_connections), stopped.clone());
 
-    let door = server
-        .http2_keepalive_interval(Some(Duration::from_secs(2)))
-        .http2_keepalive_timeout(Some(Duration::from_secs(4)))
-        .initial_connection_window_size(JOIN_WINDOW_BYTES)
-        .max_concurrent_streams(Some(1))
-        .add_service(DoorServer::new(join_service).max_decoding_message_size(MAX_JOIN_REQUEST_BYTES))
-        .serve_with_incoming_shutdown(ReceiverStream::new(anonymous_connections), stopped);
+    let door = serve_door(join_service, anonymous_connections, stopped);
+    let log_refusal = |peer, reason| tracing::info!(%peer, %reason, "refused a connection");
 
     let served = tokio::select! {
         served = try_join(raft, door) => served,
         // Not a task of its own, so the port is free once this function ends, however it does.
-        () = accept(listener, acceptor, member_limit, member_sender, anonymous_sender) => return,
+        () = accept(listener, acceptor, member_limit, member_sender, anonymous_sender, log_refusal) => return,
     };
     if let Err(reason) = served {
         tracing::error!(%reason, "serve other nodes");
     }
+}
+
+/// Serves a node that is no member yet, until it is dropped. `on_refusal` gets each handshake that fails.
+pub(crate) async fn serve_without_raft(
+    listener: LimitedListener,
+    acceptor: Acceptor,
+    service: impl Door,
+    on_refusal: impl Fn(SocketAddr, TlsError) + Clone + Send + 'static,
+) {
+    let (sender, connections) = mpsc::channel(64);
+    let limit = listener.limit();
+    let _connections = EvictOnDrop([limit.clone(), limit.clone()]);
+
+    tokio::select! {
+        _ = serve_door(service, connections, std::future::pending()) => {}
+        () = accept(listener, acceptor, limit, sender.clone(), sender, on_refusal) => {}
+    }
+}
+
+async fn serve_door(
+    service: impl Door,
+    connections: mpsc::Receiver<std::io::Result<TlsStream<LimitedStream>>>,
+    stopped: impl Future<Output = ()>,
+) -> Result<(), tonic::transport::Error> {
+    Server::builder()
+        .http2_keepalive_interval(Some(Duration::from_secs(2)))
+        .http2_keepalive_timeout(Some(Duration::from_secs(4)))
+        .initial_connection_window_size(JOIN_WINDOW_BYTES)
+        .max_concurrent_streams(Some(1))
+        .add_service(DoorServer::new(service).max_decoding_message_size(MAX_JOIN_REQUEST_BYTES))
+        .serve_with_incoming_shutdown(ReceiverStream::new(connections).map_ok(AnonymousStream), stopped)
+        .await
 }
 
 /// Aborts the remaining connections when the server ends. Each has its own task, which holds the database open for as long as
@@ -104,6 +132,7 @@ async fn accept(
     member_limit: ConnLimit,
     members: ConnectionSender,
     anonymous: ConnectionSender,
+    on_refusal: impl Fn(SocketAddr, TlsError) + Clone + Send + 'static,
 ) {
     loop {
         let (connection, peer) = listener.accept().await;
@@ -112,6 +141,7 @@ async fn accept(
         let member_limit = member_limit.clone();
         let members = members.clone();
         let anonymous = anonymous.clone();
+        let on_refusal = on_refusal.clone();
         tokio::spawn(async move {
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(connection)).await {
                 Ok(Ok(mut stream)) => {
@@ -123,7 +153,7 @@ async fn accept(
                     let server = if has_certificate { members } else { anonymous };
                     let _ = server.send(Ok(stream)).await;
                 }
-                Ok(Err(reason)) => tracing::info!(%peer, %reason, "refused a connection"),
+                Ok(Err(reason)) => on_refusal(peer, reason),
                 Err(_) => tracing::info!(%peer, "a handshake took too long"),
             }
         });

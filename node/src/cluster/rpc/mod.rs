@@ -10,6 +10,7 @@
 //! Invariant: the server checks cluster id, sender (from its certificate), receiver and incarnation before
 //! Raft sees a message. A client without a certificate can only ask to join, or ask for the time.
 
+pub(super) mod anonymous;
 pub(super) mod client;
 pub(super) mod health_server;
 pub(super) mod listener;

@@ -28,6 +28,8 @@ pub(crate) const LOCK: &str = "lock";
 pub(crate) const DB: &str = "db";
 /// A marker file that exists from the first write of `--init` or `--join` until `node.json` is written.
 const UNFINISHED: &str = "unfinished";
+/// The folder with the files of the node that this directory held before it joined again.
+pub(crate) const SET_ASIDE: &str = "set-aside";
 const FORMAT: u32 = 1;
 
 /// The values of `--vote`.
@@ -177,6 +179,31 @@ impl DataDir {
         }
         refusal::clear_all(&self.path).map_err(failed)?;
         write_file_atomically(&self.path, UNFINISHED, b"").map_err(failed)
+    }
+
+    /// Moves the node, if there is one, into [`SET_ASIDE`], and prepares the directory for a new node. Only the latest
+    /// copy is kept. `node.json` moves last, so after a crash the node counts as damaged, and this continues.
+    pub(crate) fn set_aside(&self) -> Result<(), OpenError> {
+        let aside = self.path.join(SET_ASIDE);
+        let move_files = || {
+            if self.db().exists() && aside.exists() {
+                fs::remove_dir_all(&aside)?;
+            }
+            files::create_private_dir_all(&aside)?;
+
+            let names =
+                [DB, NODE_KEY, NODE_CERTIFICATE, CA_CERTIFICATE, CLUSTER_KEY, UPSTREAM_KEY, NODE_JSON];
+            for name in names.into_iter().filter(|name| self.path.join(name).exists()) {
+                fs::rename(self.path.join(name), aside.join(name))?;
+            }
+            files::sync_dir(&aside)
+        };
+
+        if holds_node(&self.path) {
+            move_files().map_err(|reason| OpenError::Directory(self.path.clone(), reason))?;
+            tracing::warn!(folder = %aside.display(), "this node's former data is set aside: delete it once the node works");
+        }
+        self.prepare_for_new_node()
     }
 
     /// Writes the files and `node.json`, so that a crash leaves either all old or all new files. Each file is

@@ -19,5 +19,6 @@ pub(super) mod disk_space;
 pub(super) mod inspect;
 pub(super) mod merge_operator;
 pub(crate) mod newer_format;
+pub(super) mod problem_file;
 pub(super) mod releases;
 pub(super) mod spool;

@@ -208,3 +208,9 @@ pub(crate) struct ExplainedNode {
     pub(crate) lost_percent: Option<f64>,
     pub(crate) units: usize,
 }
+
+#[derive(Deserialize, Serialize)]
+pub(crate) struct ClusterSecretOptions {
+    /// `None` revokes the secret.
+    pub(crate) secret: Option<Zeroizing<String>>,
+}

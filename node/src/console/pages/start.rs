@@ -261,7 +261,7 @@ fn settings_to_merge(
 ) -> Result<Zeroizing<String>, String> {
     let mut text = Zeroizing::new("[discovery]\n".to_owned());
     if !segments.is_empty() {
-        text.push_str(&format!("segments = [{}]\n", segments.join(", ")));
+        text.push_str(&quire_coordinator::settings::segments_key(segments));
     }
     if !fields.port.is_empty() {
         let port = fields.port.parse::<std::num::NonZeroU16>();
