@@ -16,7 +16,7 @@ use super::damping::{FORGET_AFTER_MS, HoldDown, Stopwatch};
 use super::members::NO_PATH_AFTER_MS;
 use super::{HealthView, NodeHealth};
 use crate::raft::membership::{MAX_CAUGHT_UP_LAG, is_fit_to_lead};
-use crate::store::rows::{self, CLOCK_TOLERANCE_MS};
+use crate::store::rows::{self, CLOCK_TOLERANCE_MS, MAX_BATCH_INTERVAL_MS};
 
 /// A leader resigns after this many heartbeats without a claim.
 const RESIGN_AFTER_BEATS: u64 = 40;
@@ -240,7 +240,9 @@ impl NodeHealth {
         let missing_paths = if view.has_claim { self.missing_paths(view, view.me, now).len() } else { 0 };
         let watch = &mut self.leadership;
         let awaited_ack = (view.has_claim && view.is_upload_waiting()).then_some(view.meta.outbox_acked);
-        let is_upload_stuck = watch.upload_stuck.track(awaited_ack, now) >= UPLOAD_STUCK_MS;
+        let is_connected = view.meta.link.as_ref().is_some_and(|link| link.state == "connected");
+        let ack_delay_ms = if is_connected { MAX_BATCH_INTERVAL_MS } else { 0 };
+        let is_upload_stuck = watch.upload_stuck.track(awaited_ack, now) >= UPLOAD_STUCK_MS + ack_delay_ms;
         let is_unreachable = watch.unreachable.run_while(missing_paths > 0, now) >= NO_PATH_AFTER_MS;
         let led_ms = watch.with_claim.run_while(view.has_claim, now);
 

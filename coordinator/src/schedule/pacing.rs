@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quire_proto::id::Millis;
 
-const MAX_BATCH_INTERVAL_MS: u64 = 5_000;
+use crate::store::rows::MAX_BATCH_INTERVAL_MS;
 
 /// How often scheduled readings, sweep marks and acknowledgements are committed. Each commit costs every node a synced
 /// write and several packets. A reading waits for at most a twentieth of the read interval.

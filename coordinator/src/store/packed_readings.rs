@@ -15,8 +15,8 @@ use super::{patch, rows};
 /// The key of the [`PackedHistory`] in [`Table::Meta`].
 const TOTALS_KEY: &[u8] = b"packed-history";
 const PERIOD_MS: u64 = 64 * rows::DAY_MS;
-/// The latest bases that are tried before a reading becomes a new one. A device may alternate between some messages.
-const MAX_TRIED_BASES: usize = 4;
+/// Bases of one device in a period. It may alternate between some messages, but dropping a reading frees no base.
+const MAX_BASES: usize = 4;
 
 /// The reading under a key of [`Table::Readings`].
 pub fn get(tables: &(impl TableRead + ?Sized), key: &[u8]) -> Result<Option<ReadingRow>, TableError> {
@@ -71,7 +71,7 @@ pub(crate) fn pack_until(tables: &mut Overlay<'_>, until_ms: u64, limit: usize) 
     Ok(())
 }
 
-/// Packs a reading. It becomes a new base if it resembles none.
+/// Packs a reading. It becomes a new base if it resembles none, and there is room.
 fn pack(
     tables: &mut Overlay<'_>,
     totals: &mut PackedHistory,
@@ -84,10 +84,12 @@ fn pack(
     let content = ReadingRow { id: String::new(), replaces: Bytes::new(), ..row }.encode_to_vec();
 
     let prefix = base_prefix(&device, at_ms);
-    let bases = tables.between(Table::ReadingBases, &prefix, &prefix_end(&prefix), MAX_TRIED_BASES)?;
+    let bases = tables.between(Table::ReadingBases, &prefix, &prefix_end(&prefix), MAX_BASES)?;
     let patches =
         bases.iter().filter_map(|(key, base)| Some((base_number(key), patch::diff(base, &content)?)));
-    if let Some((base, patch)) = patches.min_by_key(|(_, patch)| patch.len()) {
+    let whole =
+        || bases.get(MAX_BASES - 1).map(|(key, base)| (base_number(key), patch::replacement(base, &content)));
+    if let Some((base, patch)) = patches.min_by_key(|(_, patch)| patch.len()).or_else(whole) {
         return Ok(PackedReading { device, at_ms, outbox_seq, patch: patch.into(), base });
     }
 

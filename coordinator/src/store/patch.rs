@@ -22,6 +22,16 @@ pub(crate) fn unchanged(row: &[u8]) -> Vec<u8> {
     patch
 }
 
+/// The patch that keeps nothing of `old`.
+pub(crate) fn replacement(old: &[u8], new: &[u8]) -> Vec<u8> {
+    let mut patch = unchanged(old);
+    for length in [0, old.len(), new.len()] {
+        prost::encoding::encode_varint(length as u64, &mut patch);
+    }
+    patch.extend_from_slice(new);
+    patch
+}
+
 /// The patch that turns `old` into `new`. `None` if the whole row should be written instead.
 pub fn diff(mut old: &[u8], mut new: &[u8]) -> Option<Vec<u8>> {
     let max_patch_bytes = new.len() / 3;

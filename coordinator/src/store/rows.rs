@@ -28,6 +28,9 @@ pub const DAY_MS: u64 = 24 * 3_600_000;
 /// How far a node's wall clock may differ from the leader's before its times are corrected, in milliseconds.
 pub const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
+/// The longest time for which a routine commit waits for others.
+pub(crate) const MAX_BATCH_INTERVAL_MS: u64 = 5_000;
+
 /// True for an address that the operator hides from the Web Admin.
 pub fn is_hidden_address(meta: &Meta, address: &str) -> bool {
     if meta.hide.is_empty() {

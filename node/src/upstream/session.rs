@@ -598,13 +598,14 @@ impl ActiveSession {
         let meta = rows::meta(&tables)?;
         let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         let nodes: Vec<u64> = rows::members(&tables)?.into_iter().map(|member| member.id).collect();
+        let uncommitted_acks = self.received_through.saturating_sub(meta.outbox_acked);
         let check_in = CheckIn {
             at_ms: clock::now().0,
             members: count(nodes.len()),
             alive: count(meta.heard.len()),
             devices: rows::active_device_count(&meta),
             units: self.session.cluster.with_unit_totals(UnitTotals::count)?,
-            pending: rows::outbox_pending(&meta),
+            pending: rows::outbox_pending(&meta).saturating_sub(uncommitted_acks),
             nodes,
         };
 

@@ -96,3 +96,17 @@ fn packed_readings_move_whole_to_another_device() {
     assert_eq!(device_readings(&tables, "other", 99).unwrap(), Vec::from_iter(moved));
     assert_eq!(packed_readings::totals(&tables).unwrap().readings, 0);
 }
+
+#[test]
+fn device_whose_readings_never_resemble_each_other_has_four_bases() {
+    let mut tables = MemoryTables::default();
+    let mut meta = Meta { cluster_version: VERSION_13, ..Meta::default() };
+    let rows =
+        Vec::from_iter((0..20).map(|day| ReadingRow { face: day.to_string().repeat(500), ..daily_row(day) }));
+    for row in &rows {
+        store(&mut tables, &mut meta, row, row.at_ms, &LIMITS);
+    }
+
+    assert_eq!(kept(&tables), rows);
+    assert_eq!(tables.range(Table::ReadingBases, &[], 99).unwrap().len(), 4);
+}
