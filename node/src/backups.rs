@@ -30,7 +30,8 @@ pub(crate) struct DailyBackups {
     /// In the site's time zone.
     pub(crate) hour: i8,
     pub(crate) keep: usize,
-    pub(crate) passphrase: Option<Zeroizing<String>>,
+    /// An error says why its file was unusable at the start.
+    pub(crate) passphrase: Option<Result<Zeroizing<String>, String>>,
 }
 
 /// Runs until `stop` is cancelled.
@@ -68,6 +69,7 @@ pub(crate) async fn run(
 }
 
 fn back_up_if_due(cluster: &Cluster, options: &DailyBackups, stop: &CancellationToken) -> anyhow::Result<()> {
+    let passphrase = options.passphrase.clone().transpose().map_err(anyhow::Error::msg)?;
     let settings = cluster.settings().ok().flatten().unwrap_or_default();
     let now = Timestamp::from_millisecond(clock::now().0.cast_signed())?;
     let today = backup_day(now, &settings.discovery.schedule.time_zone().0, options.hour)?;
@@ -84,7 +86,7 @@ fn back_up_if_due(cluster: &Cluster, options: &DailyBackups, stop: &Cancellation
         let write = || {
             let mut writer =
                 GuardedWriter { file: files::create_private(&partial)?, daily: &daily, today, stop };
-            cluster.backup(options.passphrase.as_ref().map(|text| text.as_str()), &mut writer)?;
+            cluster.backup(passphrase.as_ref().map(|text| text.as_str()), &mut writer)?;
             writer.file.sync_all()?;
             drop(writer);
             files::rename(&partial, &path)?;

@@ -166,7 +166,10 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     let mut tasks = Tasks { running: JoinSet::new(), work: work.handle.clone() };
     tasks.spawn_beside_raft("leader", leader::run(cluster.clone(), claim_sender, link, stop.clone()));
     tasks.spawn_beside_raft("health", cluster.clone().watch_health(held_claim.clone(), stop.clone()));
-    tasks.spawn_beside_raft(IDENTITY_TASK, exit_if_fenced(cluster.clone(), data_dir.clone(), stop.clone()));
+    tasks.spawn_beside_raft(
+        IDENTITY_TASK,
+        exit_if_fenced(cluster.clone(), options.template.clone(), data_dir.clone(), stop.clone()),
+    );
     tasks.spawn_beside_raft("watchdog", watch_work(cluster.clone(), work.handle.clone(), stop.clone()));
 
     let chunks = upstream_context.chunks.clone();
@@ -317,15 +320,22 @@ const IDENTITY_TASK: &str = "identity";
 
 /// Ends the process if other members find its data directory stale or cloned, or if its Raft has failed. The
 /// supervisor then starts a new process, which continues as soon as the disk allows.
-async fn exit_if_fenced(cluster: Cluster, data_dir: PathBuf, stop: CancellationToken) -> anyhow::Result<()> {
-    tokio::select! {
-        why = cluster.wait_fenced() => {
-            refusal::record(&data_dir, &why);
-            Err(anyhow!(why))
-        }
-        why = wait_for_failure(cluster.watch_status()) => Err(stopped_error(&why)),
-        () = stop.cancelled() => Ok(()),
-    }
+async fn exit_if_fenced(
+    cluster: Cluster,
+    template: Option<cluster::ClusterTemplate>,
+    data_dir: PathBuf,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
+    let outdated = OptionFuture::from(template.as_ref().map(|template| template.wait_outdated(&cluster)));
+    let why = tokio::select! {
+        why = cluster.wait_fenced() => why,
+        Some(why) = outdated => why,
+        why = wait_for_failure(cluster.watch_status()) => return Err(stopped_error(&why)),
+        () = stop.cancelled() => return Ok(()),
+    };
+
+    refusal::record(&data_dir, &why);
+    Err(anyhow!(why))
 }
 
 fn stopped_error(why: &str) -> anyhow::Error {

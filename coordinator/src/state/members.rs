@@ -45,7 +45,7 @@ pub(super) fn apply_join(
         return Ok(refuse("the token has expired: make a new one with `quire token create`"));
     }
 
-    let answer = admit(tables, index, at_ms, member, "")?;
+    let answer = admit(tables, index, at_ms, member, None)?;
     if answer == Answer::Node(index) {
         token.used_by = index;
         tables.put(Table::Tokens, token.id.as_bytes(), &token);
@@ -80,22 +80,17 @@ pub(super) fn join_with_secret(
         return Ok(refuse(admission::MAY_NOT_RETURN));
     }
 
-    admit(
-        tables,
-        index,
-        at_ms,
-        member,
-        &format!(" from {} with cluster secret {}", member.address, join.secret_id),
-    )
+    admit(tables, index, at_ms, member, Some(&join.secret_id))
 }
 
-/// Adds a member in place of the offline ones that have its name or its address. `how` continues the audit line.
+/// Adds a member in place of the offline ones that have its name. With the secret, its address is enough, because
+/// the replaced node can then return by itself.
 fn admit(
     tables: &mut Overlay<'_>,
     index: u64,
     at_ms: u64,
     member: &Member,
-    how: &str,
+    secret_id: Option<&str>,
 ) -> Result<Answer, TableError> {
     if let Err(why) = upgrade::check(&rows::meta(tables)?, member.cluster_version) {
         return Ok(refuse(why));
@@ -104,12 +99,18 @@ fn admit(
     let mut replaced = rows::members(tables)?;
     replaced.retain(|other| other.name == member.name || other.address == member.address);
     for other in &replaced {
+        if other.name != member.name && secret_id.is_none() {
+            return Ok(refuse(address_in_use(other)));
+        }
         if let Some(why) = why_not_replaced(tables, other, member)? {
             return Ok(refuse(why));
         }
     }
 
-    let mut what = rows::join_audit_text(&member.name) + how;
+    let mut what = rows::join_audit_text(&member.name);
+    if let Some(id) = secret_id {
+        what += &format!(" from {} with cluster secret {id}", member.address);
+    }
     for other in &replaced {
         delete_offline(tables, index, other)?;
         what += &format!(", and replaced the offline node `{}` (id {})", other.name, other.id);
@@ -137,8 +138,12 @@ fn why_not_replaced(tables: &Overlay<'_>, old: &Member, new: &Member) -> Result<
              with it, `quire remove {name}` first"
         )
     } else {
-        format!("node `{name}` has the address {address} already: choose another --advertise")
+        address_in_use(old)
     }))
+}
+
+fn address_in_use(member: &Member) -> String {
+    format!("node `{}` has the address {} already: choose another --advertise", member.name, member.address)
 }
 
 pub(super) fn set_secret(

@@ -595,6 +595,11 @@ pub(crate) fn node_options(data_dir: Option<PathBuf>, node: NodeArgs) -> anyhow:
     let file = node.config.as_deref().map(crate::config::ConfigFile::read).transpose()?.unwrap_or_default();
 
     let (template, first_run) = node.template.read(&file, &data_dir)?;
+    if template.is_some() && (node.init.is_some() || node.join.is_some()) {
+        return Err(
+            UsageError("--config names a cluster and its peers: leave out --init and --join".into()).into()
+        );
+    }
 
     Ok(NodeOptions {
         template,

@@ -115,14 +115,10 @@ pub(super) async fn join(data_dir: &Path, args: JoinArgs) -> anyhow::Result<()> 
 
 pub(super) async fn rejoin(data_dir: &Path, args: RejoinArgs) -> anyhow::Result<()> {
     let Some(member) = args.member else {
-        if refusal::explain(data_dir).is_none() && refusal::check_damage(data_dir).is_ok() {
-            bail!(
-                "this node is not known to be refused or damaged, so its data stays. To let it join again anyway, stop it, and paste the line of `quire token create` with `rejoin` in place of `join`"
-            );
-        }
-        when_stopped(async || DataDir::lock(data_dir, false)?.set_aside()).await?;
+        let _lock = when_stopped(async || DataDir::lock(data_dir, false)).await?;
+        refusal::request_rejoin(data_dir).with_context(|| format!("write to {}", data_dir.display()))?;
         return Ok(output::line(
-            "the data is set aside: with --secret, the node joins at its next start; otherwise use `quire join`",
+            "a node with --secret joins again at its next start, and then sets its data aside; any other needs a token",
         )?);
     };
 

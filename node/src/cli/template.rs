@@ -84,6 +84,12 @@ fn read_secret(value: &str) -> anyhow::Result<Zeroizing<String>> {
     Ok(SecretParser::ONE_LINE.read(value.as_ref()).map_err(anyhow::Error::msg)?.into_inner())
 }
 
+fn read_passphrase(value: &str) -> anyhow::Result<Zeroizing<String>> {
+    let passphrase = read_secret(value).context("--backup-passphrase")?;
+    ensure!(!passphrase.trim().is_empty(), "--backup-passphrase is empty: give one, or leave it out");
+    Ok(passphrase)
+}
+
 fn read_template(name: String, peers: &[String], secret: &str) -> anyhow::Result<ClusterTemplate> {
     let secret = read_secret(secret).and_then(|text| ClusterSecret::parse(&text)).context("--secret")?;
     Ok(ClusterTemplate::new(name, peers, secret)?)
@@ -130,11 +136,7 @@ impl NodeBackupArgs {
             passphrase.is_none() || dir.is_some(),
             UsageError("--backup-passphrase needs --backup-dir".into())
         );
-        let passphrase = passphrase.as_deref().map(read_secret).transpose().context("--backup-passphrase")?;
-        ensure!(
-            passphrase.as_ref().is_none_or(|text| !text.trim().is_empty()),
-            "--backup-passphrase is empty: give one, or leave it out"
-        );
+        let passphrase = defer_error(passphrase.as_deref().map(read_passphrase), holds_node(data_dir))?;
 
         Ok(dir.filter(|_| keep > 0).map(|dir| DailyBackups { dir, hour, keep, passphrase }))
     }

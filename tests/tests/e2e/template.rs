@@ -57,10 +57,32 @@ impl TemplateSite {
         Ok(fs::remove_dir_all(&self.cluster.node(name)?.data)?)
     }
 
+    fn take_snapshot(&mut self, name: &str) -> Result<()> {
+        self.cluster.stop(name)?;
+        let arguments = [Path::new("-a"), &self.cluster.node(name)?.data, &self.cluster.scratch("snapshot")];
+        run(Path::new("cp"), &arguments, COMMAND_TIMEOUT)?.ok()?;
+
+        self.boot(name)?;
+        self.await_whole(name)
+    }
+
+    fn revert(&mut self, name: &str) -> Result<()> {
+        let data = self.cluster.node(name)?.data.clone();
+        self.destroy(name)?;
+        fs::rename(self.cluster.scratch("snapshot"), &data)?;
+
+        self.boot(name)?;
+        self.await_whole(name)?;
+        ensure!(data.join("set-aside/db/CURRENT").exists());
+        self.check_uploads(name)
+    }
+
     /// Waits until all three vote, as `name` sees it.
     fn await_whole(&self, name: &str) -> Result<()> {
         wait("three live voters", 2 * TRANSITION_TIMEOUT, || {
-            let members = self.cluster.status_of(name)?.members;
+            let status = self.cluster.status_of(name)?;
+            ensure!(status.quorum, "no quorum");
+            let members = status.members;
             let voters = members.iter().filter(|member| member.alive && member.role == "voter");
             ensure!(members.len() == 3 && voters.count() == 3, "{members:?}");
             Ok(())
@@ -131,6 +153,7 @@ fn three_machines_from_one_template_are_rebuilt_reverted_and_damaged_without_a_c
     site.await_whole("n2")?;
     site.check_uploads("n2")?;
 
+    site.take_snapshot("n2")?;
     for name in NODES {
         site.destroy(name)?;
         let began = Instant::now();
@@ -140,18 +163,10 @@ fn three_machines_from_one_template_are_rebuilt_reverted_and_damaged_without_a_c
         site.check_uploads(name)?;
     }
 
-    let data = site.cluster.node("n2")?.data.clone();
-    let snapshot = site.cluster.scratch("snapshot");
-    site.cluster.stop("n2")?;
-    run(Path::new("cp"), &[Path::new("-a"), &data, &snapshot], COMMAND_TIMEOUT)?.ok()?;
-    site.boot("n2")?;
-    site.await_whole("n2")?;
-    site.destroy("n2")?;
-    fs::rename(&snapshot, &data)?;
-    site.boot("n2")?;
-    site.await_whole("n2")?;
-    site.check_uploads("n2")?;
-    ensure!(data.join("set-aside/db/CURRENT").exists());
+    // This snapshot knows none of the present members.
+    site.revert("n2")?;
+    site.take_snapshot("n2")?;
+    site.revert("n2")?;
 
     site.cluster.kill("n3")?;
     fs::write(site.cluster.node("n3")?.data.join("node.json"), "damaged")?;
@@ -161,7 +176,7 @@ fn three_machines_from_one_template_are_rebuilt_reverted_and_damaged_without_a_c
 
     site.cluster.quire(&site.cluster.leader()?, &["settings", "apply", &settings_file])?.ok()?;
     for (text, count) in
-        [("enrolled at", 1), ("applied settings", 1), ("with cluster secret", 7), ("replaced", 5)]
+        [("enrolled at", 1), ("applied settings", 1), ("with cluster secret", 8), ("replaced", 6)]
     {
         ensure!(site.audit_lines(text)? == count, "{text}: {:?}", site.cluster.list(&["audit"]));
     }

@@ -20,6 +20,17 @@ const REFUSED_FILE: &str = "refused";
 const DUPLICATE_PREFIX: &str = "duplicate node id";
 /// The operator deletes this file after repairing the database.
 const DAMAGED_FILE: &str = "damaged";
+const REJOIN_REQUESTED: &str = "an operator has asked this node to join again, for which it needs --secret or a token. Paste the \
+    line of `quire token create` with `rejoin` in place of `join`, or delete `refused` in the data directory to keep its data";
+
+/// Lets a node with the cluster secret give up its data, once a cluster has admitted it.
+pub(crate) fn request_rejoin(data_dir: &Path) -> io::Result<()> {
+    write_file_atomically(data_dir, REFUSED_FILE, REJOIN_REQUESTED.as_bytes())
+}
+
+pub(crate) fn is_rejoin_requested(data_dir: &Path) -> bool {
+    read(data_dir).is_some_and(|why| why == REJOIN_REQUESTED)
+}
 
 /// Records why this directory's node was refused.
 pub(crate) fn record(data_dir: &Path, why: &str) {
@@ -62,7 +73,9 @@ pub(crate) fn permanent_reason(data_dir: &Path) -> Option<String> {
 /// Whether a refusal says that the cluster has gone on without this directory. A clone's original still runs, and a node
 /// whose log has diverged may hold the newest state.
 pub(crate) fn is_outdated(why: &str) -> bool {
-    ["this node was removed", "data directory is older"].iter().any(|start| why.starts_with(start))
+    ["this node was removed", "data directory is older", REJOIN_REQUESTED]
+        .iter()
+        .any(|start| why.starts_with(start))
 }
 
 /// Whether a node that has just stopped may join again by itself at its next start.

@@ -269,7 +269,17 @@ impl Door for JoinService {
         let (_, proof) = self.check_proof(&request, &request.get_ref().proof)?;
 
         let has_quorum = self.status.borrow().quorum;
-        Ok(Response::new(GreetReply { proof, cluster_name, cluster_id, has_quorum, ..GreetReply::default() }))
+        let view = self.proposer.store.view().map_err(|error| Status::internal(error.to_string()))?;
+        let members = rows::members(&view).map_err(|error| Status::internal(error.to_string()))?;
+        let certificates = members.into_iter().map(|member| member.certificate_der).collect();
+        Ok(Response::new(GreetReply {
+            proof,
+            cluster_name,
+            cluster_id,
+            has_quorum,
+            certificates,
+            ..GreetReply::default()
+        }))
     }
 
     async fn clock(&self, _: Request<ClockRequest>) -> Result<Response<ClockReply>, Status> {

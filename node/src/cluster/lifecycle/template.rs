@@ -21,15 +21,20 @@ use super::join::{JOIN_COMMIT_TIMEOUT, check_address};
 use super::launch::RunningNode;
 use super::node_identity::random_id;
 use super::start::{self, JoiningNode};
-use crate::cluster::admission::refusal;
+use crate::cluster::admission::{ROLLED_BACK_MESSAGE, refusal};
 use crate::cluster::raft::RaftTuning;
 use crate::cluster::storage::data_dir::{SET_ASIDE, decode_hex16, read_metadata};
-use crate::cluster::{ClusterSecret, DataDir, OpenError, ProblemFile, StartOptions, holds_node};
+use crate::cluster::{Cluster, ClusterSecret, DataDir, OpenError, ProblemFile, StartOptions, holds_node};
 
 /// The pause between two rounds of greetings. It lets the members of an earlier cluster call this node.
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after the cluster has refused a join, which costs a log entry.
 const REFUSED_INTERVAL: Duration = Duration::from_secs(15);
+
+/// How often a member without a quorum asks its peers whether they have one.
+const OUTDATED_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Several, because the cluster learns of a renewed certificate only once its node is in touch.
+const OUTDATED_AFTER_ROUNDS: u32 = 3;
 
 /// The options that name a cluster.
 #[derive(Clone)]
@@ -63,6 +68,28 @@ impl ClusterTemplate {
             .map_err(|why| OpenError::Address(format!("--peers: {why}")))?;
         Ok(ClusterTemplate { name, peers, secret })
     }
+
+    /// Waits until the cluster turns out to work without this node, and returns the refusal. A snapshot can be so old that
+    /// it accepts the certificate of no member, and then none can refuse it.
+    pub(crate) async fn wait_outdated(&self, cluster: &Cluster) -> String {
+        let mut rounds = 0;
+        while rounds < OUTDATED_AFTER_ROUNDS {
+            tokio::time::sleep(OUTDATED_CHECK_INTERVAL).await;
+            let has_quorum = cluster.watch_status().borrow().quorum;
+            rounds = if !has_quorum && self.is_unknown_to_quorum(cluster).await { rounds + 1 } else { 0 };
+        }
+        ROLLED_BACK_MESSAGE.to_owned()
+    }
+
+    async fn is_unknown_to_quorum(&self, cluster: &Cluster) -> bool {
+        let greeted = join_all(self.peers.iter().map(|peer| greeting::greet(peer, &self.secret))).await;
+        let own = cluster.certificate().into();
+        greeted.into_iter().flatten().any(|GreetedPeer { reply, .. }| {
+            reply.has_quorum
+                && reply.cluster_id == cluster.me().cluster_id
+                && !reply.certificates.contains(&own)
+        })
+    }
 }
 
 /// Whether a data directory that fails to open with this error may be replaced.
@@ -93,14 +120,17 @@ pub(crate) async fn join_or_found(
     let directory = DataDir::lock(&start.data_dir, true)?;
     let aside = start.data_dir.join(SET_ASIDE);
     let former = directory.read_metadata().ok();
-    let former_id = holds_node(&start.data_dir).then(|| former.as_ref().map_or(0, |former| former.id));
-    let former_cluster = former.as_ref().and_then(|former| decode_hex16(&former.cluster_id));
+    let has_node = holds_node(&start.data_dir);
+    let is_returning = has_node && !refusal::is_rejoin_requested(&start.data_dir);
+    let former_id = is_returning.then(|| former.as_ref().map_or(0, |former| former.id));
+    let former_cluster =
+        former.as_ref().filter(|_| is_returning).and_then(|former| decode_hex16(&former.cluster_id));
     if let Some(former) = former.or_else(|| read_metadata(&aside).ok()) {
         start::inherit_options(&mut start, former);
     }
     name_and_zone(&start)?;
 
-    let was_member = former_id.is_some() || aside.exists();
+    let was_member = has_node || aside.exists();
     let node =
         Newcomer { start, template, tuning: RaftTuning::default(), was_member, former_id, former_cluster };
     ProblemFile::Waiting.set(&node.start.data_dir, None);
@@ -132,6 +162,7 @@ impl Newcomer<'_> {
                     return joining.launch(directory, &reply, None, &self.tuning).await;
                 }
                 Err(status) if status.message() == MAY_NOT_RETURN => {
+                    refusal::record(&self.start.data_dir, MAY_NOT_RETURN);
                     return Err(OpenError::Refused(MAY_NOT_RETURN.to_owned()));
                 }
                 Err(status) => {

@@ -201,7 +201,7 @@ impl DataDir {
 
         if holds_node(&self.path) {
             move_files().map_err(|reason| OpenError::Directory(self.path.clone(), reason))?;
-            tracing::warn!(folder = %aside.display(), "this node's former data is set aside: delete it once the node works");
+            tracing::warn!(folder = %aside.display(), "this node's former data is set aside, with any readings that it had not committed: delete it once the node works");
         }
         self.prepare_for_new_node()
     }
@@ -289,7 +289,7 @@ pub(crate) fn read_metadata(path: &Path) -> Result<NodeMetadata, OpenError> {
         Err(reason) if reason.kind() == io::ErrorKind::NotFound && !path.join(DB).exists() => {
             return Err(OpenError::Empty(path.to_owned()));
         }
-        Err(reason) => return Err(damaged(reason.to_string())),
+        Err(reason) => return Err(unreadable(file.clone(), reason)),
     };
 
     // The format is checked first, because a later format may have other fields.
@@ -311,6 +311,14 @@ pub(crate) fn read_metadata(path: &Path) -> Result<NodeMetadata, OpenError> {
     Ok(stored.node)
 }
 
+/// A file that this user may not read is not damaged.
+fn unreadable(file: PathBuf, reason: io::Error) -> OpenError {
+    match reason.kind() {
+        io::ErrorKind::PermissionDenied => OpenError::Directory(file, reason),
+        _ => OpenError::Damaged { file, reason: reason.to_string() },
+    }
+}
+
 /// Reads and verifies a file listed in `node.json`.
 pub(crate) fn read_file(
     path: &Path,
@@ -325,7 +333,8 @@ pub(crate) fn read_file(
         return Ok(bytes);
     }
 
-    let bytes = Zeroizing::new(fs::read(path.join(name)).map_err(|why| damaged(why.to_string()))?);
+    let bytes =
+        Zeroizing::new(fs::read(path.join(name)).map_err(|reason| unreadable(path.join(name), reason))?);
     match expected {
         Some(_) if has_listed_hash(&bytes) => Ok(bytes),
         Some(_) => Err(damaged("its SHA-256 is not the one that node.json names".into())),
