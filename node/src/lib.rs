@@ -134,6 +134,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     let scripts = ProfileRegistry::with_recordings(data_dir.join("recordings"));
     let browser = Browser::new(&data_dir);
 
+    let console_url = console::console_url(console_address, &cluster.me().address);
     let console_state = Arc::new(ConsoleState {
         cluster: cluster.clone(),
         scripts: scripts.clone(),
@@ -142,6 +143,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         metrics: metrics_handle()?,
         sessions: console::ConsoleSessions::open(&data_dir, cluster.me()),
         enroll: enroll_fn(cluster.clone()),
+        test_alerts: test_alerts_fn(cluster.clone(), console_url.clone()),
         doctor: CheckContext {
             cluster: cluster.clone(),
             browser: browser.clone(),
@@ -186,7 +188,8 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         None => _ = cluster::ProblemFile::Backup.set(&data_dir, None),
     }
     tasks.spawn("alerts", alerts::run_evaluator(cluster.clone(), held_claim.clone(), stop.clone()));
-    tasks.spawn("notifications", alerts::run_notifier(cluster.clone(), held_claim, stop.clone()));
+    tasks
+        .spawn("notifications", alerts::run_notifier(cluster.clone(), console_url, held_claim, stop.clone()));
     tasks.spawn("outage alert", alerts::run_no_leader_alert(cluster.clone(), data_dir.clone(), stop.clone()));
     tasks.spawn("dns", cluster.clone().prefetch_host_names(stop.clone()));
     tasks.spawn("hints", hints::run(cluster.clone(), snmp.clone(), stop.clone()));
@@ -360,6 +363,10 @@ async fn wait_for_failure(mut status: watch::Receiver<RaftStatus>) -> String {
 /// The callback with which the console enrols the cluster at a Web Admin.
 fn enroll_fn(cluster: Cluster) -> console::EnrollFn {
     Box::new(move |request| Box::pin(upstream::enroll(cluster.clone(), request)))
+}
+
+fn test_alerts_fn(cluster: Cluster, console_url: String) -> console::TestAlertsFn {
+    Box::new(move || Box::pin(alerts::send_test_message(cluster.clone(), console_url.clone())))
 }
 
 /// The source of `doctor`'s findings for the site report.

@@ -30,7 +30,7 @@ pub(crate) use self::preview::preview_alert_rule;
 const UPSTREAM: &str = "upstream";
 
 /// Name and description of each built-in rule, in the order in which they are listed.
-const BUILTIN_DESCRIPTIONS: [(&str, &str); 12] = [
+const BUILTIN_DESCRIPTIONS: [(&str, &str); 13] = [
     ("low toner", "Toner or ink is low, by its level or as the printer reports"),
     ("toner empty", "Toner or ink is empty, by its level or as the printer reports"),
     ("waste box full", "The waste box is full, by its level or as the printer reports"),
@@ -42,6 +42,7 @@ const BUILTIN_DESCRIPTIONS: [(&str, &str); 12] = [
     ("node stalled", "A collector answers, but has done no work for a minute"),
     ("readings overdue", "Printers were not read for two read intervals, or have no collector"),
     ("upload overdue", "Readings have waited a minute for the Web Admin; shown only at the site"),
+    ("leader unstable", "The leading collector has changed more than five times in an hour"),
     (SITE_OVERDUE, "The site has missed its contact with the Web Admin by two minutes"),
 ];
 
@@ -115,7 +116,7 @@ impl ReportedRule {
 #[serde(default)]
 struct ReportedRules {
     alert: Vec<ReportedRule>,
-    alerts: BTreeMap<String, bool>,
+    alerts: toml::Table,
 }
 
 impl ReportedRules {
@@ -131,7 +132,7 @@ impl ReportedRules {
     /// The names of the built-in rules that are in force alongside the site's own rules.
     fn builtin_names(&self, cluster_version: u32) -> Vec<String> {
         let alerts = self.alert.iter().filter_map(|rule| rule.draft().parse().ok()).collect();
-        let builtin_alerts = self.alerts.get("builtin") != Some(&false);
+        let builtin_alerts = self.alerts.get("builtin").and_then(toml::Value::as_bool) != Some(false);
         let settings = Settings { alerts, builtin_alerts, ..Settings::default() };
 
         let rules = rules_in_force(&settings, cluster_version);
@@ -335,5 +336,12 @@ mod tests {
     #[test]
     fn every_built_in_alert_rule_has_a_description() {
         assert_eq!(BUILTIN_DESCRIPTIONS.map(|rule| rule.0)[..BUILTIN_RULE_NAMES.len()], BUILTIN_RULE_NAMES);
+    }
+
+    #[test]
+    fn reported_rules_are_read_beside_default_targets() {
+        let rules: ReportedRules =
+            toml::from_str("[alerts]\nbuiltin = false\nnotify = ['mailto:it@x']").unwrap();
+        assert!(rules.builtin_names(quire_proto::CLUSTER_VERSION).is_empty());
     }
 }

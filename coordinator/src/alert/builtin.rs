@@ -1,7 +1,7 @@
 //! The built-in alert rules, and how they combine with a site's own.
 //!
-//! They notify at most the Web Admin, so an upgrade sends nothing new to a site's webhooks and mailboxes. Two rules
-//! have no notification target, so their alerts are listed only at the site.
+//! All but two notify the Web Admin. Their webhooks and mailboxes are those of `[alerts] notify`
+//! ([`Settings::targets_of`]).
 //!
 //! The rules are in force from cluster version 9: a leader of an
 //! earlier release would clear their alerts as those of a removed rule, and the next leader would raise them again.
@@ -12,9 +12,9 @@ use crate::calendar::hours::WorkingHours;
 use crate::condition::AlertCondition;
 use crate::settings::{AlertRule, BuiltinRule, NotifyTarget, Settings};
 use crate::store::rows::DAY_MS;
-use crate::version::{VERSION_9, VERSION_11};
+use crate::version::{VERSION_9, VERSION_11, VERSION_13};
 
-pub const BUILTIN_RULE_NAMES: [&str; 11] = [
+pub const BUILTIN_RULE_NAMES: [&str; 12] = [
     LOW_TONER,
     TONER_EMPTY,
     WASTE_FULL,
@@ -26,6 +26,7 @@ pub const BUILTIN_RULE_NAMES: [&str; 11] = [
     NODE_STALLED,
     READINGS_OVERDUE,
     UPLOAD_OVERDUE,
+    LEADER_UNSTABLE,
 ];
 
 const LOW_TONER: &str = "low toner";
@@ -44,6 +45,10 @@ const UPLOAD_OVERDUE: &str = "upload overdue";
 /// readings, every short jam would raise it.
 const CANNOT_PRINT: &str = "cannot print";
 const CANNOT_PRINT_AFTER_MS: u64 = 15 * 60_000;
+
+const LEADER_UNSTABLE: &str = "leader unstable";
+/// A rolling restart of five voters may move the leadership this often.
+const MAX_LEADER_CHANGES: u32 = 5;
 
 const SILENT_AFTER_MS: u64 = 3 * DAY_MS;
 /// Longer than the restart of a node's service.
@@ -65,6 +70,9 @@ pub fn rules_in_force(settings: &Settings, cluster_version: u32) -> Vec<AlertRul
         let needs_version_11 =
             [LOGIN_REJECTED, NODE_STALLED, READINGS_OVERDUE, UPLOAD_OVERDUE].contains(&rule.name.as_str());
         if needs_version_11 && cluster_version < VERSION_11 {
+            continue;
+        }
+        if rule.name == LEADER_UNSTABLE && cluster_version < VERSION_13 {
             continue;
         }
         if rule.name == CANNOT_PRINT && settings.metering.status_every_ms.is_none() {
@@ -128,6 +136,7 @@ fn builtin_rules(read_every_ms: u64, hours: &WorkingHours) -> Vec<AlertRule> {
                 .to_owned(),
             None,
         ),
+        (LEADER_UNSTABLE, format!("cluster.leader_changes > {MAX_LEADER_CHANGES}"), None),
     ];
 
     rules
@@ -168,10 +177,11 @@ mod tests {
     #[test]
     fn builtin_alert_rules_are_on_by_default_from_their_cluster_version() {
         assert_eq!(names("", VERSION_11 - 1).last().unwrap(), NODE_DOWN);
+        assert_eq!(names("", VERSION_12).last().unwrap(), UPLOAD_OVERDUE);
         assert!(!names("", VERSION_12).contains(&CANNOT_PRINT.to_owned()));
 
-        let mut all = names("[metering]\nstatus_every = '2m'", VERSION_12);
-        assert_eq!(all.len(), 14, "every condition parses");
+        let mut all = names("[metering]\nstatus_every = '2m'", VERSION_13);
+        assert_eq!(all.len(), 15, "every condition parses");
         all.dedup();
         assert_eq!(all, BUILTIN_RULE_NAMES);
 

@@ -38,6 +38,9 @@ const FIRST_CLAIM_GRACE_MS: u64 = 5_000;
 /// heartbeat), and its claims lack the state of the Web Admin link.
 const NEW_LEADER_GRACE_MS: u64 = 10_000;
 
+/// The period that `cluster.leader_changes` covers.
+const LEADER_CHANGE_WINDOW_MS: u64 = 3_600_000;
+
 /// The result of one rule for one subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleResult {
@@ -174,6 +177,9 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
             }
         }
 
+        let cluster =
+            AlertSubject::Cluster { meta: &self.meta, leader_changes: self.count_leader_changes()? };
+
         let mut results = Vec::new();
         for rule in self.rules {
             match rule.condition.scope() {
@@ -182,15 +188,23 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
                         results.push(self.evaluate_node(rule, member, *is_new, &open));
                     }
                 }
-                RuleScope::Cluster => {
-                    results.push(self.evaluate_rule(rule, AlertSubject::Cluster(&self.meta), &open))
-                }
+                RuleScope::Cluster => results.push(self.evaluate_rule(rule, cluster, &open)),
                 RuleScope::Device | RuleScope::Supply | RuleScope::Unit | RuleScope::Network => {}
             }
         }
 
         self.clear_orphans(&mut results, &open, |_| false);
         Ok(results)
+    }
+
+    /// How often a leader took over within [`LEADER_CHANGE_WINDOW_MS`]. The cluster's first leader does not count.
+    fn count_leader_changes(&self) -> Result<u64, TableError> {
+        let now = Millis(self.meta.claim_renewed_at_ms);
+        let entries = rows::timeline(self.tables)?.entries;
+
+        let changes = entries.iter().filter(|entry| entry.units == 0 && !entry.former.is_empty());
+        let recent = changes.filter(|entry| !Millis(entry.at_ms).has_lasted(LEADER_CHANGE_WINDOW_MS, now));
+        Ok(recent.count() as u64)
     }
 
     fn evaluate_node(
@@ -319,7 +333,8 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
             Some(holds) if holds != is_open => describe(rule, subject),
             _ => String::new(),
         };
-        let waits = if is_open { 0 } else { pending::long_rule_hash(rule).unwrap_or(0) };
+        let waits =
+            if is_open { 0 } else { pending::timer_hash(rule, self.meta.cluster_version).unwrap_or(0) };
         let change = AlertChange {
             rule: rule.name.clone(),
             subject: name,
@@ -420,8 +435,8 @@ fn forced_clear(alert: &AlertRow, why: &str) -> RuleResult {
     RuleResult { change, holds: Some(false), open: true, for_ms: 0, held_ms: None }
 }
 
-/// Turns rule results into changes, and times each rule's `for` duration. The timers are in memory, so a new
-/// leader restarts them, except for the long ones that `pending` stores.
+/// Turns rule results into changes, and times each rule's `for` duration. The timers run in memory, and a new
+/// leader continues them from the start times that `pending` stores.
 #[derive(Clone, Debug, Default)]
 pub struct AlertDebouncer {
     /// The running timers, by the alert's table key.
@@ -475,7 +490,7 @@ impl AlertDebouncer {
         }
         self.timers.insert(key, ForTimer { due_at, subject: change.subject.clone() });
 
-        // The start of a long timer is proposed only once, even if the table has no room to store it.
+        // The start of a timer is proposed only once, even if the table has no room to store it.
         let must_store_timer = change.waits > 0 && held_ms.is_none();
         must_store_timer.then_some(AlertChange { raised: true, ..change })
     }
@@ -509,7 +524,7 @@ impl AlertDebouncer {
     }
 
     /// Call when changes were not committed. An alert that was to be raised stays due, and the start of a
-    /// long timer is proposed again.
+    /// stored timer is proposed again.
     pub fn handle_commit_failed(&mut self, changes: &[AlertChange], now: Millis) {
         for change in changes.iter().filter(|change| change.raised) {
             let key = key(true, &change.subject, &change.rule);

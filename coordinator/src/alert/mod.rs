@@ -2,7 +2,7 @@
 //!
 //! The leader evaluates rules against the tables ([`RuleEvaluator`], [`AlertDebouncer`]) and proposes
 //! changes; only `apply` writes them. `apply` never evaluates rules, because another version of the program
-//! may evaluate them differently. `subject` supplies the values of a condition's fields, `pending` stores long
+//! may evaluate them differently. `subject` supplies the values of a condition's fields, `pending` stores the
 //! `for` timers, and `builtin` has the rules that need no settings.
 //!
 //! Invariant: open alerts follow from the last readings, not from which node led when. A change names the row
@@ -32,8 +32,8 @@ pub(crate) use apply::MAX_ALERTS;
 pub(crate) use apply::{apply, record_deliveries};
 pub use builtin::{BUILTIN_RULE_NAMES, rules_in_force};
 pub use evaluate::{AlertDebouncer, RuleEvaluator, RuleResult, preview_device};
-pub use pending::long_rule_hash;
 pub(crate) use pending::retain_pending;
+pub use pending::timer_hashes;
 
 use crate::store::alert_keys::{OPEN, key};
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};

@@ -1,4 +1,4 @@
-//! Replicated start times of conditions with a long `for` duration.
+//! Replicated start times of conditions with a `for` duration.
 //!
 //! They are stored in the alerts table, so the next leader continues the count. They use the cluster's served
 //! time (`metering::expiry`), because no rule is evaluated while there is no leader. At most [`MAX_PENDING`]
@@ -7,13 +7,14 @@
 use quire_proto::id::fnv1a;
 use quire_proto::store::{AlertChange, AlertRow, Meta};
 
-use crate::settings::AlertRule;
+use super::rules_in_force;
+use crate::settings::{AlertRule, Settings};
 use crate::store::alert_keys::PENDING;
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
+use crate::version::VERSION_13;
 
-/// Shorter `for` timers restart under a new leader. That costs at most an hour, and keeps flapping conditions
-/// out of the log.
+/// Before cluster version 13, shorter timers are not stored: a leader of an earlier release would not stop them.
 const MIN_STORED_FOR_MS: u64 = 3_600_000;
 
 /// No rule waits for more than a week, so an older row belongs to a subject that is gone.
@@ -22,10 +23,17 @@ const MAX_PENDING_AGE_MS: u64 = 8 * rows::DAY_MS;
 /// Row limit. A row has about 100 bytes with its key.
 const MAX_PENDING: u64 = 10_000;
 
-/// The hash of a rule's name and condition, which identifies it in rows; `None` if its `for` is short.
-pub fn long_rule_hash(rule: &AlertRule) -> Option<u64> {
+/// The hash of a rule's name and condition, which identifies it in rows; `None` if its timers are not stored.
+pub(super) fn timer_hash(rule: &AlertRule, cluster_version: u32) -> Option<u64> {
+    let min_for_ms = if cluster_version >= VERSION_13 { 1 } else { MIN_STORED_FOR_MS };
     let hash = || fnv1a([rule.name.as_bytes(), &rule.condition.hash().to_be_bytes()].concat());
-    (rule.for_ms >= MIN_STORED_FOR_MS).then(hash)
+    (rule.for_ms >= min_for_ms).then(hash)
+}
+
+/// The hashes of the rules whose stored timers continue under these settings, including the built-in ones.
+pub fn timer_hashes(settings: &Settings, cluster_version: u32) -> Vec<u64> {
+    let rules = rules_in_force(settings, cluster_version);
+    rules.iter().filter_map(|rule| timer_hash(rule, cluster_version)).collect()
 }
 
 /// Drops the timers of all rules except those with these hashes. The other rules are no longer evaluated, and one that

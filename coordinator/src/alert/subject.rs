@@ -53,7 +53,10 @@ pub(super) enum AlertSubject<'a> {
         /// Whether the node joined too recently for the leader to have heard it.
         is_new: bool,
     },
-    Cluster(&'a Meta),
+    Cluster {
+        meta: &'a Meta,
+        leader_changes: u64,
+    },
 }
 
 /// The subject of every rule about the cluster.
@@ -80,7 +83,7 @@ impl<'a> AlertSubject<'a> {
                 format!("{NETWORKS}{}:{}{suffix}", network.zone, network.name)
             }
             AlertSubject::Node { member, .. } => format!("node/{}", member.id),
-            AlertSubject::Cluster(_) => CLUSTER.to_owned(),
+            AlertSubject::Cluster { .. } => CLUSTER.to_owned(),
         }
     }
 
@@ -92,7 +95,7 @@ impl<'a> AlertSubject<'a> {
             AlertSubject::Unit(unit) => format!("unit {}", unit.unit),
             AlertSubject::Network(subject) => format!("network {}", subject.network.label()),
             AlertSubject::Node { member, .. } => format!("node {}", member.name),
-            AlertSubject::Cluster(meta) => format!("cluster {}", meta.cluster_name),
+            AlertSubject::Cluster { meta, .. } => format!("cluster {}", meta.cluster_name),
         }
     }
 
@@ -111,7 +114,9 @@ impl<'a> AlertSubject<'a> {
             (AlertSubject::Node { member, meta, is_new }, Field::Node(field)) => {
                 node_value(member, meta, *is_new, field)
             }
-            (AlertSubject::Cluster(meta), Field::Cluster(field)) => cluster_value(meta, field),
+            (AlertSubject::Cluster { meta, leader_changes }, Field::Cluster(field)) => {
+                cluster_value(meta, *leader_changes, field)
+            }
             // A condition names fields of one scope only.
             _ => FieldValue::Unknown,
         }
@@ -238,10 +243,11 @@ fn node_value<'a>(member: &'a Member, meta: &'a Meta, is_new: bool, field: NodeF
     }
 }
 
-fn cluster_value(meta: &Meta, field: ClusterField) -> FieldValue<'_> {
+fn cluster_value(meta: &Meta, leader_changes: u64, field: ClusterField) -> FieldValue<'_> {
     match field {
         ClusterField::Devices => FieldValue::Number(rows::active_device_count(meta)),
         ClusterField::Pending => FieldValue::Number(rows::outbox_pending(meta)),
+        ClusterField::LeaderChanges => FieldValue::Number(leader_changes),
         ClusterField::Overdue => FieldValue::text(Some(meta.overdue.as_ref().map_or("", |it| &it.what))),
         ClusterField::Upstream => match (&meta.upstream, &meta.link) {
             (None, _) => FieldValue::Word("disabled", true),

@@ -31,6 +31,9 @@ pub(crate) fn describe_field(field: Field, value: &FieldValue<'_>) -> String {
         (Field::Cluster(ClusterField::Pending), FieldValue::Number(entries)) => {
             format!("entries that wait for the Web Admin: {entries}")
         }
+        (Field::Cluster(ClusterField::LeaderChanges), FieldValue::Number(changes)) => {
+            format!("changes of the leader in the last hour: {changes}")
+        }
         (Field::Cluster(ClusterField::Upstream), value) => format!("link to the Web Admin {value}"),
         (Field::Cluster(ClusterField::Overdue) | Field::Node(NodeField::Stall), FieldValue::Text(what)) => {
             if what.is_empty() { "nothing is stuck" } else { what }.to_owned()

@@ -221,6 +221,8 @@ fields! {
         Upstream = "cluster.upstream", Word;
         /// Why readings do not reach the leader; empty if they do.
         Overdue = "cluster.overdue", Text;
+        /// How often a leader took over in the last hour.
+        LeaderChanges = "cluster.leader_changes", Number;
     }
 }
 

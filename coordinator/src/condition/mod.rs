@@ -16,7 +16,7 @@ use self::describe::describe_field;
 use self::field::{ClusterField, DeviceField, Field, FieldType, FieldValue, NodeField, RuleScope};
 use self::lexer::{ConditionToken, tokenize};
 use self::spelling::{TextPattern, never_matches};
-use crate::version::{VERSION_9, VERSION_11};
+use crate::version::{VERSION_9, VERSION_11, VERSION_13};
 
 pub use lexer::ConditionError;
 pub(crate) use spelling::normalize_condition;
@@ -192,6 +192,7 @@ impl AlertCondition {
             Field::Network(_) | Field::Cluster(ClusterField::Overdue) | Field::Node(NodeField::Stall) => {
                 cluster_version < VERSION_11
             }
+            Field::Cluster(ClusterField::LeaderChanges) => cluster_version < VERSION_13,
             _ => false,
         })
     }

@@ -2,11 +2,11 @@
 //!
 //! The part of a webhook URL after the host is a secret: it is sealed, redacted, and never quoted.
 
-use super::duration_within;
 use super::form::{TomlField, TomlTable};
 use super::secrets::{REDACTED, Secret};
+use super::{Settings, duration_within, set_if_some};
 use crate::condition::AlertCondition;
-use crate::version::VERSION_10;
+use crate::version::{VERSION_10, VERSION_13};
 
 /// One `[[alert]]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,6 +82,8 @@ const MAX_RULES: usize = 100;
 const MAX_TARGETS: usize = 16;
 /// Length limit of a rule's name, which appears in keys, listings and mail subjects.
 const MAX_RULE_NAME_BYTES: usize = 100;
+/// Length limit of `console_url`, which every alert of a message repeats.
+const MAX_CONSOLE_URL_BYTES: usize = 200;
 /// The longest `for`: a week.
 const MAX_FOR_MS: u64 = 7 * 86_400_000;
 
@@ -135,17 +137,35 @@ fn read_condition(field: &TomlField<'_>, rule_name: &str) -> Option<AlertConditi
     Some(condition)
 }
 
-/// The value of `builtin` in `[alerts]`.
-pub(super) fn builtin(section: &TomlField<'_>) -> Option<bool> {
+/// Reads `[alerts]`.
+pub(super) fn read_section(section: &TomlField<'_>, into: &mut Settings) {
     if !section.is_table() {
-        section.reject("is a section with the key `builtin`: for a rule, write [[alert]]");
-        return None;
+        section.reject("is a section with the keys `builtin` and `notify`: for a rule, write [[alert]]");
+        return;
+    }
+    let Some(mut table) = section.table() else { return };
+
+    set_if_some(&mut into.builtin_alerts, table.take("builtin").and_then(|field| field.boolean()));
+    if let Some(field) = table.take_since(VERSION_13, "notify") {
+        into.default_targets = read_targets(&field);
+    }
+    if let Some(field) = table.take_since(VERSION_13, "console_url") {
+        into.console_url = field.parsed("\"https://quire.example.org\"", parse_console_url);
     }
 
-    let mut table = section.table()?;
-    let builtin = table.take("builtin").and_then(|field| field.boolean());
-    table.finish(&["builtin"]);
-    builtin
+    table.finish(&["builtin", "notify", "console_url"]);
+}
+
+/// The error does not quote the text, which may be a pasted login link.
+fn parse_console_url(text: &str) -> Result<String, &'static str> {
+    let url = text.trim().trim_end_matches('/');
+    let host = url.strip_prefix("https://").or(url.strip_prefix("http://")).unwrap_or_default();
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".-_:[]".contains(c);
+
+    if host.is_empty() || url.len() > MAX_CONSOLE_URL_BYTES || !host.chars().all(is_allowed) {
+        return Err("is no address of a console: write https://HOST or http://HOST:PORT, without a path");
+    }
+    Ok(url.to_owned())
 }
 
 fn parse_rule_name(text: &str) -> Result<String, String> {
@@ -357,7 +377,7 @@ pub struct BuiltinRule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::{Settings, redact, seal_secrets};
+    use crate::settings::{redact, seal_secrets};
 
     const TEXT: &str = "[[alert]]\nname = \"low\"\nwhen = 'supply.percent < 15'\nfor = \"10m\"\n\
         notify = [\"upstream\", \"webhook:https://hooks.example:8443/T0/secret?x=1\", \"mailto:it@example.org\"]\n\
@@ -460,5 +480,25 @@ mod tests {
 
         assert!(Settings::parse(&notifying("webhook:http://127.0.0.9:8080/y")).is_ok());
         assert!(Settings::parse(&notifying("webhook:http://[::1]:8080/y")).is_ok());
+    }
+
+    #[test]
+    fn default_alert_targets_are_sealed_and_wait_for_their_cluster_version() {
+        let text = "[alerts]\nnotify = [\"webhook:https://hooks.example/hush\"]\n";
+
+        let sealed = seal_secrets(text, &mut |path, _| format!("sealed:{path}")).unwrap();
+        assert_eq!(sealed, text.replace("hush", "sealed:alerts[1].notify[1]"));
+        assert_eq!(redact(text), text.replace("hush", REDACTED));
+
+        let refused = Settings::parse_new_at(text, VERSION_13 - 1).unwrap_err().to_string();
+        assert!(refused.contains("alerts.notify: the cluster is at version 12"), "{refused}");
+    }
+
+    #[test]
+    fn console_url_has_only_a_scheme_a_host_and_a_port() {
+        assert_eq!(parse_console_url("http://[::1]:7480/").unwrap(), "http://[::1]:7480");
+        for bad in ["quire", "https://", "ftp://h", "https://u:p@h", "https://h/login?code=1", "http://a b"] {
+            assert!(parse_console_url(bad).is_err(), "{bad}");
+        }
     }
 }

@@ -70,7 +70,7 @@ impl Settings {
         let mut notes = Vec::new();
 
         let is_mail = |notify: &NotifyTarget| matches!(notify, NotifyTarget::Mail(_));
-        if new.mail.is_none() && new.alerts.iter().any(|rule| rule.notify.iter().any(is_mail)) {
+        if new.mail.is_none() && new.targets().any(is_mail) {
             notes.push("note: nobody gets mail until [mail] names a relay and a sender".to_owned());
         }
 
@@ -117,7 +117,7 @@ impl Settings {
         diff_http(self, new, &mut changes);
         diff_logins(self, new, &mut changes);
         diff_alerts(self, new, &mut changes);
-        diff_value("alerts.builtin", self.builtin_alerts, new.builtin_alerts, &mut changes);
+        diff_alerts_section(self, new, &mut changes);
         diff_placements(self, new, &mut changes);
         diff_mail(self.mail.as_ref(), new.mail.as_ref(), &mut changes);
         diff_value("upstream.mode", self.upstream.mode.as_str(), new.upstream.mode.as_str(), &mut changes);
@@ -301,6 +301,16 @@ fn diff_alerts(old: &Settings, new: &Settings, changes: &mut Vec<String>) {
     if changes.len() == count_before && old.alerts != new.alerts {
         changes.push("alert: order changed".to_owned());
     }
+}
+
+fn diff_alerts_section(old: &Settings, new: &Settings, changes: &mut Vec<String>) {
+    diff_value("alerts.builtin", old.builtin_alerts, new.builtin_alerts, changes);
+    if old.default_targets != new.default_targets {
+        changes.push("alerts: the default targets changed".to_owned());
+    }
+
+    let url = |settings: &Settings| settings.console_url.as_deref().unwrap_or("none").to_owned();
+    diff_value("alerts.console_url", url(old), url(new), changes);
 }
 
 fn diff_mail(old: Option<&MailSettings>, new: Option<&MailSettings>, changes: &mut Vec<String>) {

@@ -93,6 +93,10 @@ pub struct Settings {
     pub alerts: Vec<AlertRule>,
     /// `[alerts] builtin`: whether the built-in rules also apply.
     pub builtin_alerts: bool,
+    /// `[alerts] notify`: the targets of the rules that have no mailbox or webhook of their own.
+    pub default_targets: Vec<NotifyTarget>,
+    /// `[alerts] console_url`: the start of the links in notifications, without a final slash.
+    pub console_url: Option<String>,
     /// Which nodes should own which units. The first entry that matches a unit applies.
     pub placements: Vec<Placement>,
     /// The mail server. Without it, no mail is sent.
@@ -308,6 +312,8 @@ impl Default for Settings {
             http_logins: Vec::new(),
             alerts: Vec::new(),
             builtin_alerts: true,
+            default_targets: Vec::new(),
+            console_url: None,
             placements: Vec::new(),
             mail: None,
             upstream: UpstreamSettings { mode: UpstreamMode::default(), check_in_ms: 300 * SECOND_MS },
@@ -358,7 +364,7 @@ fn read_settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Se
         settings.alerts = alerts::rules(&entries);
     }
     if let Some(section) = root.take_since(VERSION_9, "alerts") {
-        set_if_some(&mut settings.builtin_alerts, alerts::builtin(&section));
+        alerts::read_section(&section, &mut settings);
     }
     if let Some(table) = root.section("mail") {
         settings.mail = alerts::mail(table);

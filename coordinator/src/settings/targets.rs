@@ -6,15 +6,23 @@
 use std::collections::BTreeSet;
 
 use super::origins::WEB_ADMIN_ACTOR;
-use super::{NotifyTarget, Provenance, Settings, SettingsOrigin};
+use super::{AlertRule, NotifyTarget, Provenance, Settings, SettingsOrigin};
 
 /// The positions of the Web Admin's targets in [`Settings::targets`]. `None` if there are no targets, or no record.
 pub(super) type RemotePositions = Option<BTreeSet<u32>>;
 
 impl Settings {
-    /// The webhooks and mailboxes of all rules, in the order of the text.
-    pub(super) fn targets(&self) -> impl Iterator<Item = &NotifyTarget> {
-        self.alerts.iter().flat_map(|rule| &rule.notify).filter(|target| **target != NotifyTarget::Upstream)
+    /// The webhooks and mailboxes of all rules in the order of the text, and then the default ones.
+    pub fn targets(&self) -> impl Iterator<Item = &NotifyTarget> {
+        let of_rules = self.alerts.iter().flat_map(|rule| &rule.notify);
+        of_rules.chain(&self.default_targets).filter(|target| **target != NotifyTarget::Upstream)
+    }
+
+    /// The list that has a rule's webhooks and mailboxes. A rule that names only the Web Admin gets the default ones,
+    /// so the site's staff still hear of a built-in rule that the dealer has replaced.
+    pub fn targets_of<'a>(&'a self, rule: &'a AlertRule) -> &'a [NotifyTarget] {
+        let uses_defaults = rule.builtin.is_some() || rule.notify == [NotifyTarget::Upstream];
+        if uses_defaults { &self.default_targets } else { &rule.notify }
     }
 
     /// The positions of the targets that `selects` picks. `None` if there are no targets.

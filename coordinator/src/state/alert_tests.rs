@@ -341,7 +341,8 @@ fn rules_raise_and_clear_alerts_for_nodes_address_ranges_and_the_cluster() {
     state.grant(0);
     let mut debouncer = AlertDebouncer::default();
     let summary = |changes: &[AlertChange]| {
-        changes.iter().map(|change| (change.rule.clone(), change.raised)).collect::<Vec<_>>()
+        let without_timers = changes.iter().filter(|change| change.waits == 0);
+        without_timers.map(|change| (change.rule.clone(), change.raised)).collect::<Vec<_>>()
     };
 
     let changes = proposed_changes(&state.tables, &rules, &mut debouncer, 20_000);

@@ -13,8 +13,6 @@ use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
 use crate::version::VERSION_12;
 
-/// The timeline's key in [`Table::Meta`].
-const KEY: &[u8] = b"timeline";
 /// Older entries are dropped. Each takes about 120 bytes.
 const MAX_ENTRIES: usize = 100;
 /// The prefixes that an entry lists. The others are only counted.
@@ -22,14 +20,10 @@ const MAX_PREFIXES: usize = 4;
 /// Moves between the same nodes for the same reason are one entry within this time: a large move takes several plans.
 const SAME_MOVE_MS: u64 = 30_000;
 
-fn load(tables: &impl TableRead) -> Result<Timeline, TableError> {
-    Ok(tables.row(Table::Meta, KEY)?.unwrap_or_default())
-}
-
 fn store(tables: &mut Overlay<'_>, mut timeline: Timeline) {
     let excess = timeline.entries.len().saturating_sub(MAX_ENTRIES);
     timeline.entries.drain(..excess);
-    tables.put(Table::Meta, KEY, &timeline);
+    tables.put(Table::Meta, rows::TIMELINE, &timeline);
 }
 
 /// A current or former member's name. Empty for node 0, which stands for no node.
@@ -58,7 +52,7 @@ pub(super) fn record_claim(
         return Ok(());
     }
 
-    let mut timeline = load(tables)?;
+    let mut timeline = rows::timeline(tables)?;
     timeline.absences.retain(|absence| !heard.contains(&absence.node));
     let lost = heard_before.into_iter().filter(|node| !heard.contains(node));
     timeline.absences.extend(lost.map(|node| NodeAbsence { node, since_ms: at_ms }));
@@ -131,7 +125,7 @@ pub(super) fn record_plan(
         return Ok(());
     }
 
-    let mut timeline = load(tables)?;
+    let mut timeline = rows::timeline(tables)?;
     for ((from, to), grants) in moves {
         let is_handed_over = grants.iter().all(|grant| grant.hand_over);
         let absence = timeline.absences.iter().find(|absence| absence.node == from && !is_handed_over);
@@ -212,7 +206,7 @@ pub fn takeovers(tables: &impl TableRead, hide: &[IpNet]) -> Result<Vec<Reported
         took_ms: entry.took_ms,
     };
 
-    Ok(load(tables)?.entries.into_iter().rev().map(takeover).collect())
+    Ok(rows::timeline(tables)?.entries.into_iter().rev().map(takeover).collect())
 }
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ use quire_proto::address;
 use quire_proto::id::{DeviceId, Millis, NodeId, UnitId};
 use quire_proto::reading::Status;
 use quire_proto::store::{
-    AuditRow, DeviceRow, EventRow, Heard, Member, Meta, ReachRow, RouterRow, ScriptRow, SegmentRow, UnitRow,
+    AuditRow, DeviceRow, EventRow, Heard, Member, Meta, ReachRow, RouterRow, ScriptRow, SegmentRow, Timeline,
+    UnitRow,
 };
 
 use crate::network::topology::{ReachMap, SegmentLinks, SegmentReach};
@@ -19,6 +20,8 @@ use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt, 
 
 /// The key of the `Meta` row in [`Table::Meta`].
 const META: &[u8] = b"meta";
+/// The key of the `Timeline` row in [`Table::Meta`].
+pub(crate) const TIMELINE: &[u8] = b"timeline";
 
 /// Consecutive missed reads after which a device counts as offline. A single miss never does.
 const OFFLINE_AFTER_MISSES: u32 = 2;
@@ -277,6 +280,11 @@ pub fn last_address(device: &DeviceRow) -> &str {
         Some(last) if device.address.is_empty() => last,
         _ => &device.address,
     }
+}
+
+/// The latest changes of the leader and of the owners of units.
+pub(crate) fn timeline(tables: &(impl TableRead + ?Sized)) -> Result<Timeline, TableError> {
+    Ok(tables.row(Table::Meta, TIMELINE)?.unwrap_or_default())
 }
 
 /// A device's status as far as it is known. `reported` is the status in its latest reading.

@@ -12,6 +12,7 @@ use quire_web::outgoing::mail::{RelaySecurity, SmtpRelay};
 use quire_web::outgoing::oauth::ClientCredentials;
 use zeroize::Zeroizing;
 
+use super::notifier::OutgoingAlert;
 use super::webhook::{WebhookClient, resolve};
 use crate::net::dns;
 
@@ -89,14 +90,14 @@ pub(super) fn state(row: &AlertRow) -> &'static str {
 }
 
 /// The text of one alert in a mail.
-pub(super) fn mail_paragraph(row: &AlertRow) -> String {
-    let mut text = format!(
-        "{}: {}\n  {}\n  raised {}\n",
-        state(row),
-        row.rule,
-        row.what,
-        Millis(row.raised_at_ms).rfc3339()
-    );
+pub(super) fn mail_paragraph(alert: &OutgoingAlert) -> String {
+    let row = &alert.shown;
+    let mut text = format!("{}: {}\n  {}\n", state(row), row.rule, row.what);
+    for detail in alert.details.known() {
+        text.push_str(&format!("  {}: {}\n", detail.label, detail.value));
+    }
+
+    text.push_str(&format!("  raised {}\n", Millis(row.raised_at_ms).rfc3339()));
     if !row.open {
         text.push_str(&format!("  cleared {}: {}\n", Millis(row.cleared_at_ms).rfc3339(), row.why));
     }

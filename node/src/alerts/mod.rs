@@ -16,9 +16,11 @@
 //!
 //! Invariant: a secret in a target's address is sent only to that target's host.
 
+mod details;
 mod mail;
 mod no_leader;
 mod notifier;
+mod test_message;
 mod webhook;
 
 use std::collections::BTreeSet;
@@ -44,6 +46,7 @@ use crate::cluster::{AlertTargets, ChangeSet, Cluster, DbView, SettingsError, wh
 
 pub(crate) use no_leader::run_no_leader_alert;
 use notifier::Notifier;
+pub(crate) use test_message::send_test_message;
 
 /// Evaluation interval while the log is idle, for conditions that must last a while or depend on age.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -70,13 +73,18 @@ pub(crate) async fn run_evaluator(
     while_claim_held(held_claim, &stop, |epoch| EvaluationTask::new(cluster.clone(), epoch).run()).await
 }
 
-/// Sends pending notifications while `held_claim` has an epoch, until `stop` is cancelled.
+/// Sends pending notifications while `held_claim` has an epoch, until `stop` is cancelled. `own_console` is the URL
+/// of this node's console.
 pub(crate) async fn run_notifier(
     cluster: Cluster,
+    own_console: String,
     held_claim: watch::Receiver<Option<Epoch>>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    while_claim_held(held_claim, &stop, |epoch| Notifier::new(cluster.clone(), epoch).run()).await
+    while_claim_held(held_claim, &stop, |epoch| {
+        Notifier::new(cluster.clone(), own_console.clone(), epoch).run()
+    })
+    .await
 }
 
 /// Position of a scan of all subjects.

@@ -1,6 +1,6 @@
 //! The alert that a node sends by itself while the cluster has no working leader.
 //!
-//! It goes to every webhook and mailbox that a rule names, once when it is raised and once when it ends. Nothing
+//! It goes to every webhook and mailbox of the settings, once when it is raised and once when it ends. Nothing
 //! can be committed meanwhile, so a file in the data directory records across restarts which targets were notified.
 
 use std::collections::BTreeSet;
@@ -129,7 +129,7 @@ impl NoLeaderAlert {
 
         let due = targets.deliverable().filter(|(name, _)| outage.notified.contains(*name) != row.open);
         let sends = due.map(|(name, target)| {
-            let alerts = vec![OutgoingAlert { stored: row.clone(), shown: row.clone() }];
+            let alerts = vec![OutgoingAlert::plain(row.clone())];
             let sending = send_to_target(&self.cluster, &settings, WebhookClient::new(), target, alerts);
             async move { (name, sending.await) }
         });

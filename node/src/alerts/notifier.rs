@@ -28,21 +28,26 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::command::Kind;
-use quire_proto::store::{AlertDelivery, AlertRow, AlertTold, AlertsTold};
+use quire_proto::store::{AlertDelivery, AlertRow, AlertTold, AlertsTold, DeviceRow};
 use quire_web::outgoing::chat::WebhookPayload;
 use quire_web::outgoing::mail::MAX_RELAY_CONNECTIONS;
 use tokio::sync::Semaphore;
 
-use super::COMMIT_TIMEOUT;
+use super::details::AlertDetails;
 use super::mail::{self, OutgoingMail, RelayRoute, mail_paragraph, state};
-use super::webhook::{WebhookClient, WebhookError, request_body, teams_card};
+use super::webhook::{WebhookClient, WebhookError, request_body, slack_message, teams_card};
+use super::{COMMIT_TIMEOUT, MAX_CHANGES_PER_COMMAND};
 use crate::clock;
 use crate::cluster::{AlertTargets, ChangeSet, Cluster};
 
 /// Notifications sent to one webhook before they are committed. A crash may repeat this many.
 const WEBHOOK_BATCH: usize = 10;
-/// Alerts in one mail or card; more go into the next.
-const MAX_ALERTS_PER_MAIL: usize = 100;
+/// Alerts in one mail or chat message; more go into the next. A mail then has about 300 KB.
+const MAX_ALERTS_PER_MESSAGE: usize = 1_000;
+/// A burst has ended when no alert has changed for this long.
+const BURST_GAP_MS: u64 = 5_000;
+/// The longest time that an alert waits for the end of a burst.
+const MAX_BURST_WAIT_MS: u64 = 30_000;
 /// Webhooks served concurrently.
 const MAX_CONCURRENT_TARGETS: usize = 8;
 /// Interval between polls. Thousands of alerts may wait for an unreachable target, and each poll reads them
@@ -51,7 +56,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The first delay after a failure.
 pub(super) const MIN_RETRY_BACKOFF_MS: u64 = 1_000;
 pub(super) const MAX_RETRY_BACKOFF_MS: u64 = 600_000;
-/// A mailbox gets at most one message a minute. So does Teams, which accepts and drops cards beyond 25 in 300 seconds.
+/// A mailbox or chat gets at most one message a minute. Teams accepts and drops cards beyond 25 in 300 seconds.
 const BATCH_PAUSE_MS: u64 = 60_000;
 /// A notification is dropped if its target has not accepted it for this long.
 pub(super) const GIVE_UP_MS: u64 = 24 * 3_600_000;
@@ -76,6 +81,8 @@ struct TargetRetryState {
 /// Delivers notifications under one claim.
 pub(super) struct Notifier {
     cluster: Cluster,
+    /// The URL of this node's console.
+    own_console: String,
     claim: Epoch,
     settings: Option<Arc<Settings>>,
     targets: AlertTargets,
@@ -95,9 +102,10 @@ pub(super) struct Notifier {
 type PendingNotifications = BTreeMap<String, Vec<AlertRow>>;
 
 impl Notifier {
-    pub(super) fn new(cluster: Cluster, claim: Epoch) -> Self {
+    pub(super) fn new(cluster: Cluster, own_console: String, claim: Epoch) -> Self {
         Notifier {
             cluster,
+            own_console,
             claim,
             settings: None,
             targets: AlertTargets::default(),
@@ -165,13 +173,24 @@ impl Notifier {
         }
         self.pending_alerts.retain(|key| !delivered.contains(key));
 
+        due.retain(|target, rows| !(self.is_batched(target) && is_burst_running(rows, now)));
         for (target, rows) in &mut due {
             let was_refused = |row: &AlertRow| self.refused.contains(&(target.clone(), notification_id(row)));
             rows.sort_by_key(|row| (was_refused(row), row.serial));
             // One delivery sends no more than this. The rest stay pending for the next.
-            rows.truncate(MAX_ALERTS_PER_MAIL);
+            rows.truncate(if self.is_batched(target) { MAX_ALERTS_PER_MESSAGE } else { WEBHOOK_BATCH });
         }
         Ok(due)
+    }
+
+    /// Whether people read the target, so that it gets several alerts in one message.
+    fn is_batched(&self, name: &str) -> bool {
+        match self.targets.get(name) {
+            Some(NotifyTarget::Webhook { url, .. }) => {
+                WebhookPayload::of_url(url.expose()) != WebhookPayload::Json
+            }
+            _ => name.starts_with("mailto:"),
+        }
     }
 
     /// The usable targets that have not received the alert's current state, each with its due time.
@@ -214,13 +233,14 @@ impl Notifier {
         let client = self.client.clone();
         let gone_reason = self.retry_state.get(&name).and_then(|state| state.gone_reason.clone());
         let cluster = self.cluster.clone();
+        let own_console = self.own_console.clone();
 
         self.busy.insert(name.clone());
         Some(async move {
             // The semaphore is never closed.
             let _permit = permits.acquire().await;
 
-            let (alerts, hidden) = match outgoing_alerts(&cluster, &rows, settings.masks_for(&target)) {
+            let (alerts, hidden) = match outgoing_alerts(&cluster, &settings, &own_console, &target, &rows) {
                 Ok(prepared) => prepared,
                 Err(error) => return (name, DeliveryResult::failure(rows, &error.to_string())),
             };
@@ -242,10 +262,7 @@ impl Notifier {
 
     fn update_retry_state(&mut self, name: String, result: &DeliveryResult, committed: bool) {
         let now = clock::now().0;
-        let is_batched = match self.targets.get(&name) {
-            Some(NotifyTarget::Webhook { url, .. }) => is_teams(url),
-            _ => name.starts_with("mailto:"),
-        };
+        let is_batched = self.is_batched(&name);
 
         let state = self.retry_state.entry(name.clone()).or_insert_with(|| TargetRetryState {
             backoff: Backoff::new(MIN_RETRY_BACKOFF_MS, MAX_RETRY_BACKOFF_MS),
@@ -278,6 +295,13 @@ impl Notifier {
     }
 }
 
+/// Whether more alerts are likely to follow these, and the oldest can still wait for them.
+fn is_burst_running(rows: &[AlertRow], now: Millis) -> bool {
+    let is_within = |row: &AlertRow, period_ms: u64| !Millis(row.changed_at_ms).has_lasted(period_ms, now);
+    rows.iter().any(|row| is_within(row, BURST_GAP_MS))
+        && rows.iter().all(|row| is_within(row, MAX_BURST_WAIT_MS))
+}
+
 /// Result of sending one batch to one target.
 #[derive(Default)]
 pub(super) struct DeliveryResult {
@@ -305,25 +329,45 @@ impl DeliveryResult {
 pub(super) struct OutgoingAlert {
     pub(super) stored: AlertRow,
     pub(super) shown: AlertRow,
+    pub(super) details: AlertDetails,
+}
+
+impl OutgoingAlert {
+    /// An alert that needs no masking, without details.
+    pub(super) fn plain(row: AlertRow) -> Self {
+        OutgoingAlert { stored: row.clone(), shown: row, details: AlertDetails::default() }
+    }
 }
 
 /// Splits `due` into the alerts that a target may get under the current privacy mask, and those hidden from it.
 fn outgoing_alerts(
     cluster: &Cluster,
+    settings: &Settings,
+    own_console: &str,
+    target: &NotifyTarget,
     due: &[AlertRow],
-    is_masked: bool,
 ) -> Result<(Vec<OutgoingAlert>, Vec<AlertRow>), TableError> {
     let tables = cluster.view();
     let meta = rows::meta(&tables)?;
+    let is_masked = settings.masks_for(target);
 
     let mut alerts = Vec::new();
     let mut hidden = Vec::new();
     for stored in due.iter().cloned() {
         let shown = if is_masked { mask_alert_row(&tables, &meta, &stored)? } else { Some(stored.clone()) };
-        match shown {
-            Some(shown) => alerts.push(OutgoingAlert { stored, shown }),
-            None => hidden.push(stored),
-        }
+        let Some(shown) = shown else {
+            hidden.push(stored);
+            continue;
+        };
+
+        // Any mask withholds all details, because a printer's name often contains its room, address or MAC address.
+        let details = if is_masked && meta.mask != 0 {
+            AlertDetails::default()
+        } else {
+            let device: Option<DeviceRow> = tables.row(Table::Devices, stored.device.as_bytes())?;
+            AlertDetails::new(settings, own_console, device.as_ref())
+        };
+        alerts.push(OutgoingAlert { stored, shown, details });
     }
     Ok((alerts, hidden))
 }
@@ -351,11 +395,7 @@ pub(super) async fn send_to_target(
     }
 }
 
-fn is_teams(url: &Secret) -> bool {
-    WebhookPayload::of_url(url.expose()) == WebhookPayload::Teams
-}
-
-/// Posts one card with several alerts to Teams. Other webhooks get one request per alert, up to [`WEBHOOK_BATCH`].
+/// Posts one message with several alerts to a chat. Other webhooks get one request per alert, up to [`WEBHOOK_BATCH`].
 async fn post_to_webhook(
     client: &Result<WebhookClient, String>,
     cluster: &str,
@@ -363,18 +403,17 @@ async fn post_to_webhook(
     alerts: Vec<OutgoingAlert>,
 ) -> DeliveryResult {
     let payload = WebhookPayload::of_url(url.expose());
-    let (stored, shown): (Vec<_>, Vec<_>) =
-        alerts.into_iter().map(|alert| (alert.stored, alert.shown)).unzip();
-    let max_requests = if is_teams(url) { 1 } else { WEBHOOK_BATCH };
+    let stored: Vec<AlertRow> = alerts.iter().map(|alert| alert.stored.clone()).collect();
+    let max_requests = if payload == WebhookPayload::Json { WEBHOOK_BATCH } else { 1 };
 
     let mut result = DeliveryResult::default();
-    for first in 0..max_requests.min(shown.len()) {
-        let (body, count) = if is_teams(url) {
-            teams_card(cluster, &shown)
-        } else {
-            (request_body(payload, cluster, &shown[first]), 1)
+    for first in 0..max_requests.min(alerts.len()) {
+        let (body, count) = match payload {
+            WebhookPayload::Teams => teams_card(cluster, &alerts),
+            WebhookPayload::Slack => (slack_message(cluster, &alerts), alerts.len()),
+            WebhookPayload::Json => (request_body(payload, cluster, &alerts[first]), 1),
         };
-        let id = match &shown[first..first + count] {
+        let id = match &stored[first..first + count] {
             [row] => notification_id(row),
             rows => mail_message_id("", rows),
         };
@@ -409,17 +448,16 @@ async fn send_mail(
     to: &str,
     alerts: Vec<OutgoingAlert>,
 ) -> DeliveryResult {
-    let (stored, rows): (Vec<_>, Vec<_>) =
-        alerts.into_iter().map(|alert| (alert.stored, alert.shown)).unzip();
     let Some(settings) = settings else { return DeliveryResult::default() };
-    let Some(first) = rows.first() else { return DeliveryResult::default() };
+    let Some(first) = alerts.first() else { return DeliveryResult::default() };
 
-    let subject = match rows.len() {
-        1 => format!("[Quire {cluster}] {}: {}", state(first), first.rule),
+    let subject = match alerts.len() {
+        1 => format!("[Quire {cluster}] {}: {}", state(&first.shown), first.shown.rule),
         count => format!("[Quire {cluster}] {count} alerts"),
     };
-    let paragraphs: Vec<String> = rows.iter().map(mail_paragraph).collect();
-    let id = mail_message_id(to, &rows);
+    let paragraphs: Vec<String> = alerts.iter().map(mail_paragraph).collect();
+    let stored: Vec<AlertRow> = alerts.into_iter().map(|alert| alert.stored).collect();
+    let id = mail_message_id(to, &stored);
     let message = OutgoingMail { to: to.to_owned(), id, subject, text: paragraphs.join("\n") };
 
     match mail::send(route, settings, message).await {
@@ -499,17 +537,15 @@ async fn commit(cluster: &Cluster, claim: Epoch, target: &str, result: &Delivery
         }
     }
 
-    if updates.is_empty() {
-        return true;
+    for chunk in updates.chunks(MAX_CHANGES_PER_COMMAND) {
+        let command = Kind::AlertsTold(AlertsTold { claim: claim.0, told: chunk.to_vec() });
+        if let Err(error) = cluster.propose_as_leader(command, COMMIT_TIMEOUT).await {
+            // The notifications are sent again, under the same ids.
+            tracing::debug!(%error, "what was told is not committed");
+            return false;
+        }
     }
-
-    let command = Kind::AlertsTold(AlertsTold { claim: claim.0, told: updates });
-    let committed = cluster.propose_as_leader(command, COMMIT_TIMEOUT).await;
-    if let Err(error) = &committed {
-        // The notifications are sent again, under the same ids.
-        tracing::debug!(%error, "what was told is not committed");
-    }
-    committed.is_ok()
+    true
 }
 
 #[cfg(test)]
@@ -562,7 +598,7 @@ mod tests {
         drop(rustls::crypto::ring::default_provider().install_default());
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = crate::cluster::tests::init(&dir, "n1").await;
-        let mut notifier = Notifier::new(cluster.clone(), Epoch(1));
+        let mut notifier = Notifier::new(cluster.clone(), String::new(), Epoch(1));
 
         for port in [25, 2525] {
             let text = format!(
@@ -593,5 +629,16 @@ mod tests {
         assert_eq!(id("it@x", &["a"]), id("it@x", &["a"]));
         assert_ne!(id("it@x", &["a"]), id("it@x", &["a", "b"]));
         assert_ne!(id("it@x", &["a"]), id("oncall@x", &["a"]));
+    }
+
+    #[test]
+    fn burst_of_alerts_is_held_until_it_pauses_but_at_most_30_seconds() {
+        let is_held = |changed_s: [u64; 2], now_s: u64| {
+            let rows = changed_s.map(|at_s| AlertRow { changed_at_ms: at_s * 1_000, ..AlertRow::default() });
+            is_burst_running(&rows, Millis(now_s * 1_000))
+        };
+
+        assert_eq!([is_held([0, 3], 7), is_held([0, 3], 8)], [true, false]);
+        assert_eq!([is_held([0, 28], 29), is_held([0, 28], 30)], [true, false]);
     }
 }

@@ -114,7 +114,7 @@ async fn refused_alert_webhook_is_retried_with_the_same_id_and_an_accepted_one_i
     let (held, claims) = watch::channel(Some(commit_claim(&cluster).await));
     let stop = CancellationToken::new();
     let evaluator = tokio::spawn(run_evaluator(cluster.clone(), claims.clone(), stop.clone()));
-    let notifier = tokio::spawn(run_notifier(cluster.clone(), claims, stop.clone()));
+    let notifier = tokio::spawn(run_notifier(cluster.clone(), String::new(), claims, stop.clone()));
 
     let raised = wait_delivered(&cluster, "link", true).await;
     assert_eq!(
@@ -167,7 +167,7 @@ async fn silent_mail_relay_does_not_delay_webhooks() {
     let (_held, claims) = watch::channel(Some(commit_claim(&cluster).await));
     let stop = CancellationToken::new();
     let evaluator = tokio::spawn(run_evaluator(cluster.clone(), claims.clone(), stop.clone()));
-    let notifier = tokio::spawn(run_notifier(cluster.clone(), claims, stop.clone()));
+    let notifier = tokio::spawn(run_notifier(cluster.clone(), String::new(), claims, stop.clone()));
 
     let _connection = relay.accept().await.unwrap();
     put([mailed, rule("hooked", &format!("webhook:http://{hook}/secret")), mail].concat()).await.unwrap();
@@ -176,6 +176,29 @@ async fn silent_mail_relay_does_not_delay_webhooks() {
     stop.cancel();
     evaluator.await.unwrap().unwrap();
     notifier.await.unwrap().unwrap();
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn test_message_reports_the_result_of_each_target_without_its_secret() {
+    drop(rustls::crypto::ring::default_provider().install_default());
+    let dir = tempfile::TempDir::new().unwrap();
+    let cluster = init(&dir, "n1").await;
+    let (hook, keys) = start_webhook(1).await;
+    let send = || send_test_message(cluster.clone(), String::new());
+    assert!(send().await.unwrap_err().starts_with("nobody to notify"));
+
+    let text = format!("[alerts]\nnotify = ['webhook:http://{hook}/secret']\n");
+    cluster.put_settings(&text, "test", "", Duration::from_secs(20)).await.unwrap();
+    let refused = send().await.unwrap_err();
+    assert!(refused.contains(": 503") && !refused.contains("secret"), "{refused}");
+    assert!(send().await.unwrap().starts_with(&format!("sent to webhook:{hook}#")));
+    assert_eq!(keys.lock().unwrap().len(), 2);
+
+    let text = "[alerts]\nnotify = ['mailto:it@example.org']\n";
+    cluster.put_settings(text, "test", "", Duration::from_secs(20)).await.unwrap();
+    assert_eq!(send().await.unwrap_err(), "not sent to mailto:it@example.org: the settings have no [mail]");
+
     cluster.shutdown().await;
 }
 

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use quire_coordinator::alert::notification_id;
 use quire_coordinator::settings::Secret;
 use quire_proto::id::Millis;
-use quire_proto::store::AlertRow;
 pub(super) use quire_web::outgoing::SendFailure as WebhookError;
 use quire_web::outgoing::chat::{WebhookPayload, entries_that_fit};
 use quire_web::outgoing::{is_public, root_cause, webhook};
@@ -17,6 +16,7 @@ use reqwest::{Client, Url};
 use serde_json::{Value, json};
 
 use super::mail::{mail_paragraph, state};
+use super::notifier::OutgoingAlert;
 use crate::net::{dns, proxy};
 
 /// Posts to webhooks: directly to this machine, and to other hosts through the cluster's proxy, or else the
@@ -123,12 +123,13 @@ impl Resolve for CachedResolver {
 }
 
 /// The body that a webhook expects.
-pub(super) fn request_body(payload: WebhookPayload, cluster: &str, row: &AlertRow) -> Value {
-    let fields = webhook_body(cluster, row);
-    let text = mail_paragraph(row);
+pub(super) fn request_body(payload: WebhookPayload, cluster: &str, alert: &OutgoingAlert) -> Value {
+    let fields = webhook_body(cluster, alert);
+    let text = mail_paragraph(alert);
+    let link = alert.details.link.as_deref();
     let (title, details) = text.split_once('\n').unwrap_or_default();
 
-    match (payload.chat_body(&format!("[Quire {cluster}] {title}"), details, None), fields) {
+    match (payload.chat_body(&format!("[Quire {cluster}] {title}"), details, link), fields) {
         // The hosts of Teams also run other workflows, which read the alert's fields.
         (Some(Value::Object(card)), Value::Object(fields)) if payload == WebhookPayload::Teams => {
             card.into_iter().chain(fields).collect()
@@ -137,24 +138,44 @@ pub(super) fn request_body(payload: WebhookPayload, cluster: &str, row: &AlertRo
     }
 }
 
-/// Builds one Teams card from as many leading `rows` as fit. Returns the card and the number of rows in it.
-pub(super) fn teams_card(cluster: &str, rows: &[AlertRow]) -> (Value, usize) {
-    let line = |row: &AlertRow| format!("{}: {}: {}", state(row), row.rule, row.what).replace('\n', " ");
-    let sizes = rows.iter().map(|row| line(row).len() + webhook_body(cluster, row).to_string().len());
-    let rows = &rows[..entries_that_fit(sizes).min(rows.len())];
-    if let [row] = rows {
-        return (request_body(WebhookPayload::Teams, cluster, row), 1);
+/// An alert in a chat message that has several.
+fn chat_line(alert: &OutgoingAlert) -> String {
+    let row = &alert.shown;
+    format!("{}: {}: {}{}", state(row), row.rule, row.what, alert.details.suffix()).replace('\n', " ")
+}
+
+/// Builds one Slack message for all `alerts`. Those that do not fit are counted in its last line.
+pub(super) fn slack_message(cluster: &str, alerts: &[OutgoingAlert]) -> Value {
+    if let [alert] = alerts {
+        return request_body(WebhookPayload::Slack, cluster, alert);
     }
 
-    let title = format!("[Quire {cluster}] {} alerts", rows.len());
-    let text = rows.iter().map(line).collect::<Vec<_>>().join("\n");
-    let mut card = WebhookPayload::Teams.chat_body(&title, &text, None).unwrap_or_default();
-    card["alerts"] = rows.iter().map(|row| webhook_body(cluster, row)).collect();
-    (card, rows.len())
+    let title = format!("[Quire {cluster}] {} alerts", alerts.len());
+    let link = alerts.first().and_then(|alert| alert.details.list_link.clone());
+    let lines: Vec<String> = link.into_iter().chain(alerts.iter().map(chat_line)).collect();
+    WebhookPayload::Slack.chat_body(&title, &lines.join("\n"), None).unwrap_or_default()
+}
+
+/// Builds one Teams card from as many leading `alerts` as fit. Returns the card and the number of alerts in it.
+pub(super) fn teams_card(cluster: &str, alerts: &[OutgoingAlert]) -> (Value, usize) {
+    let sizes =
+        alerts.iter().map(|alert| chat_line(alert).len() + webhook_body(cluster, alert).to_string().len());
+    let alerts = &alerts[..entries_that_fit(sizes).min(alerts.len())];
+    if let [alert] = alerts {
+        return (request_body(WebhookPayload::Teams, cluster, alert), 1);
+    }
+
+    let title = format!("[Quire {cluster}] {} alerts", alerts.len());
+    let text = alerts.iter().map(chat_line).collect::<Vec<_>>().join("\n");
+    let link = alerts.first().and_then(|alert| alert.details.list_link.as_deref());
+    let mut card = WebhookPayload::Teams.chat_body(&title, &text, link).unwrap_or_default();
+    card["alerts"] = alerts.iter().map(|alert| webhook_body(cluster, alert)).collect();
+    (card, alerts.len())
 }
 
 /// The JSON for a webhook: the fields of the alert listing, and nothing about other targets.
-fn webhook_body(cluster: &str, row: &AlertRow) -> Value {
+fn webhook_body(cluster: &str, alert: &OutgoingAlert) -> Value {
+    let row = &alert.shown;
     let mut body = json!({
         "id": notification_id(row),
         "alert": row.id,
@@ -170,6 +191,9 @@ fn webhook_body(cluster: &str, row: &AlertRow) -> Value {
     if !row.device.is_empty() {
         body["device"] = json!(row.device);
     }
+    for detail in alert.details.known() {
+        body[detail.key] = json!(detail.value);
+    }
     if !row.open {
         body["cleared_at"] = json!(Millis(row.cleared_at_ms).rfc3339());
         body["why"] = json!(row.why);
@@ -183,6 +207,7 @@ mod tests {
     use axum::Router;
     use axum::http::{HeaderMap, StatusCode};
     use axum::routing::post;
+    use quire_proto::store::AlertRow;
     use std::sync::Mutex;
 
     #[tokio::test]
@@ -236,12 +261,12 @@ mod tests {
     #[test]
     fn teams_webhook_card_contains_exactly_the_alerts_reported_as_included() {
         let row = |number: u32| AlertRow { what: format!("tray {number} is empty"), ..AlertRow::default() };
-        let rows: Vec<AlertRow> = (0..100).map(row).collect();
+        let rows: Vec<OutgoingAlert> = (0..100).map(row).map(OutgoingAlert::plain).collect();
 
         let (card, count) = teams_card("demo", &rows);
         assert!((20..100).contains(&count) && card.to_string().len() < 28_000, "{count}");
         assert_eq!(card["alerts"].as_array().unwrap().len(), count);
-        assert!(card["attachments"].to_string().contains(&rows[count - 1].what), "{card}");
+        assert!(card["attachments"].to_string().contains(&rows[count - 1].shown.what), "{card}");
         assert_eq!(teams_card("demo", &rows[..1]).0["what"], "tray 0 is empty");
     }
 }

@@ -17,7 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::args::{ApiTokenCommand, CliCommand, SegmentsCommand, TokenCommand};
+use super::args::{ApiTokenCommand, CliCommand, SegmentsCommand, SiteAlertsCommand, TokenCommand};
 use super::file::AtomicFile;
 use super::output::{self, Column, OutputFormat, columns, format_duration, pluralize};
 use super::{devices, rotate, status};
@@ -73,7 +73,10 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
             let path = format!("readings?since={}", since.rfc3339());
             node.list(&path, columns(READINGS, format), format).await
         }
-        CliCommand::Alerts => node.list("alerts", ALERTS, format).await,
+        CliCommand::Alerts { command: Some(SiteAlertsCommand::Test) } => {
+            node.change("control/alerts/test", &()).await
+        }
+        CliCommand::Alerts { command: None } => node.list("alerts", ALERTS, format).await,
         CliCommand::Audit => node.list("audit", AUDIT, format).await,
         CliCommand::Token { command: TokenCommand::Create { ttl, line } } => {
             super::setup::create_token(&node, ttl, line).await

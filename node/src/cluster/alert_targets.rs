@@ -27,11 +27,13 @@ impl AlertTargets {
     pub(crate) fn from_settings(settings: &Settings) -> AlertTargets {
         let mut targets = AlertTargets { has_relay: settings.mail.is_some(), ..AlertTargets::default() };
 
-        for rule in &settings.alerts {
-            let named: Vec<(String, &NotifyTarget)> =
-                rule.notify.iter().filter_map(|notify| Some((target_name(notify)?, notify))).collect();
-            targets.by_name.extend(named.iter().map(|(name, notify)| (name.clone(), (*notify).clone())));
-            targets.by_rule.insert(rule.name.clone(), named.into_iter().map(|(name, _)| name).collect());
+        for target in settings.targets() {
+            targets.by_name.extend(target_name(target).map(|name| (name, target.clone())));
+        }
+        // A rule that the cluster is too old for has no alerts, so its entry is never used.
+        for rule in alert::rules_in_force(settings, quire_proto::CLUSTER_VERSION) {
+            let names = settings.targets_of(&rule).iter().filter_map(target_name).collect();
+            targets.by_rule.insert(rule.name, names);
         }
 
         let masked = targets.by_name.iter().filter(|(_, target)| settings.masks_for(target));
@@ -70,6 +72,11 @@ impl AlertTargets {
     pub(crate) fn undeliverable_reason(&self, name: &str) -> Option<&'static str> {
         let is_mail = matches!(self.get(name), Some(NotifyTarget::Mail(_)));
         (is_mail && !self.has_relay).then_some("the settings have no [mail]")
+    }
+
+    /// The default targets and those of all rules, by name.
+    pub(crate) fn all(&self) -> &BTreeMap<String, NotifyTarget> {
+        &self.by_name
     }
 
     /// The targets of all rules that can be notified, by name.
@@ -115,5 +122,21 @@ mod tests {
         assert!(!format!("{targets:?}").contains("secret"), "{targets:?}");
         assert!(matches!(targets.get(&a[0]), Some(NotifyTarget::Webhook { .. })));
         assert!(targets.of_rule("d").is_empty() && targets.get("webhook:elsewhere#0").is_none());
+    }
+
+    #[test]
+    fn default_targets_serve_builtin_rules_and_rules_that_name_only_the_web_admin() {
+        let mut text = "[alerts]\nnotify = ['mailto:it@x']\n".to_owned();
+        for (name, notify) in [("dealer", "'upstream'"), ("own", "'mailto:ann@x'"), ("node down", "")] {
+            text += &format!("[[alert]]\nname = '{name}'\nwhen = '!node.alive'\nnotify = [{notify}]\n");
+        }
+
+        let targets = AlertTargets::from_settings(&Settings::parse(&text).unwrap());
+
+        for rule in ["low toner", "upload overdue", "dealer"] {
+            assert_eq!(targets.of_rule(rule), ["mailto:it@x"], "{rule}");
+        }
+        assert_eq!(targets.of_rule("own"), ["mailto:ann@x"]);
+        assert!(targets.of_rule("node down").is_empty());
     }
 }

@@ -98,7 +98,7 @@ impl Cluster {
 
         if let Ok(Some(settings)) = self.settings() {
             hosts.extend(settings.mail.as_ref().map(|mail| mail.host.clone()));
-            for target in settings.alerts.iter().flat_map(|rule| &rule.notify) {
+            for target in settings.targets() {
                 if let NotifyTarget::Webhook { url, .. } = target {
                     hosts.extend(proxy::first_hop(url.expose()));
                 }

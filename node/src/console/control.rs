@@ -40,10 +40,15 @@ pub(super) const AUDIT_ACTOR: &str = "operator";
 pub(crate) type EnrollFn =
     Box<dyn Fn(EnrollRequest) -> BoxFuture<'static, anyhow::Result<String>> + Send + Sync>;
 
+/// Sends a test message to all webhooks and mailboxes, and returns the results in words. A callback, because this
+/// module does not import `alerts`.
+pub(crate) type TestAlertsFn = Box<dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
+
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
         .route("/control/members/{name}/{verb}", post(super::members::act))
         .route("/control/enroll", post(enroll))
+        .route("/control/alerts/test", post(test_alerts))
         .route("/control/proxy", post(super::proxy::change))
         .route("/control/sweep", post(sweep).merge(get(sweep_progress)))
         .route("/control/read", post(read))
@@ -131,6 +136,10 @@ async fn enroll(
 
     let proxy = rows::meta(&state.cluster.view())?.upstream_proxy.map(|proxy| proxy.url);
     Ok(Json(EnrollReply { site: name, proxy }))
+}
+
+async fn test_alerts(State(state): State<Arc<ConsoleState>>) -> JsonResult {
+    changes_response((state.test_alerts)().await.map_err(bad_request)?)
 }
 
 async fn sweep(State(state): State<Arc<ConsoleState>>, Json(options): Json<SweepOptions>) -> JsonResult {

@@ -48,11 +48,11 @@ use crate::doctor::CheckContext;
 use crate::snmp::Snmp;
 
 pub(crate) use self::metrics::describe_metrics;
-pub(crate) use control::{EnrollFn, messages};
+pub(crate) use control::{EnrollFn, TestAlertsFn, messages};
 pub(crate) use control_socket::{CONTROL_SOCKET, check_socket_path};
 pub(crate) use device_index::DeviceIndex;
 pub(crate) use guard::TokenRole;
-pub(crate) use guard::sessions::ConsoleSessions;
+pub(crate) use guard::sessions::{ConsoleSessions, console_url};
 pub(crate) use setup::join_line::JoinLine;
 pub(crate) use setup::socket::{ClusterChoice, SETUP_SOCKET, SetupRequest};
 pub(crate) use setup::{SETUP_LINK_FILE, SetupServer, remove_setup_link};
@@ -64,6 +64,7 @@ pub(crate) struct ConsoleState {
     pub(crate) scripts: ProfileRegistry,
     pub(crate) metrics: PrometheusHandle,
     pub(crate) enroll: EnrollFn,
+    pub(crate) test_alerts: TestAlertsFn,
     pub(crate) sessions: ConsoleSessions,
     pub(crate) devices: DeviceIndex,
     /// What the doctor's checks inspect.

@@ -44,6 +44,7 @@ async fn console_state(dir: &TempDir, is_open: bool) -> Arc<ConsoleState> {
         devices: DeviceIndex::default(),
         metrics: PrometheusBuilder::new().build_recorder().handle(),
         enroll: Box::new(|_| Box::pin(async { Err(anyhow::anyhow!("there is no Web Admin")) })),
+        test_alerts: Box::new(|| Box::pin(async { Err("nobody to notify".to_owned()) })),
         doctor,
         is_open,
         stop: CancellationToken::new(),

@@ -322,14 +322,32 @@ const BUILTIN_ALERTS: SectionSpec = SectionSpec {
     intro: "Toner low or empty, waste box full, service needed, printer silent for three days, node offline.",
     path: "alerts",
     rows: None,
-    fields: &[field(
-        "builtin",
-        "Use the built-in rules",
-        Flag,
-        "Their alerts are listed here and at the Web Admin. The site sends no mail or webhook for them.",
-    )
-    .doc("Use the [built-in rules](alerts.md#built-in-rules).")
-    .or("true")],
+    fields: &[
+        field(
+            "builtin",
+            "Use the built-in rules",
+            Flag,
+            "Their alerts are listed here and at the Web Admin.",
+        )
+        .doc("Use the [built-in rules](alerts.md#built-in-rules).")
+        .or("true"),
+        field(
+            "notify",
+            "Default mailboxes",
+            Mailboxes,
+            "For built-in rules, and rules that notify only the Web Admin. Needs a mail server.",
+        )
+        .doc("Up to 16 [default targets](alerts.md#notify-the-sites-staff), written as in a rule."),
+        field(
+            "notify",
+            "Default webhooks",
+            Webhooks,
+            "One https:// address on each line. What follows the host is kept secret.",
+        )
+        .named("webhook"),
+        field("console_url", "Console address for links", Text, "Such as https://quire.example.org.")
+            .doc("The start of the links in messages. Unset, it is the address of the leader's console."),
+    ],
 };
 
 const MAIL: SectionSpec = SectionSpec {

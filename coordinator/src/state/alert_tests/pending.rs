@@ -1,8 +1,10 @@
-//! Tests of long `for` timers across leader changes.
+//! Tests of `for` timers across leader changes.
 
+use quire_proto::reading::Status;
 use quire_proto::store::{Enroll, Link, PutSettings};
 
 use super::*;
+use crate::version::{VERSION_12, VERSION_13};
 
 const HOUR: u64 = 3_600_000;
 
@@ -95,7 +97,8 @@ fn pending_alert_timer_restarts_when_its_rule_is_removed_and_added_again() {
     let mut state = StateFixture::new();
     let rules = low_for(3, 15);
     let put = |state: &mut StateFixture, rules: &[AlertRule]| {
-        let waits = rules.iter().filter_map(alert::long_rule_hash).collect();
+        let settings = Settings { alerts: rules.to_vec(), ..Settings::default() };
+        let waits = alert::timer_hashes(&settings, VERSION_13);
         state.apply_ok(Kind::PutSettings(PutSettings { waits, ..PutSettings::default() }));
     };
     state.record(1, &[read(1, 5, &[Some(3)])]);
@@ -137,4 +140,50 @@ fn new_leader_clears_no_node_or_cluster_alert_during_its_grace_period() {
         state.stored_timers() == 0 && state.alerts().iter().all(|row| !row.open),
         "the grace period is over"
     );
+}
+
+#[test]
+fn cannot_print_opens_after_15_minutes_despite_new_leaders_and_new_settings() {
+    const MINUTE: u64 = 60_000;
+    let settings = Settings::parse("[metering]\nstatus_every = '2m'").unwrap();
+    let rules = alert::rules_in_force(&settings, VERSION_13);
+    assert!(alert::timer_hashes(&settings, VERSION_12).is_empty());
+
+    let mut observation = read(1, 5, &[]);
+    let Some(What::Reading(stored)) = &mut observation.what else { panic!("no reading") };
+    let mut reading = convert::decode(stored).unwrap();
+    reading.status = Some(Status::Stopped);
+    *stored = convert::encode(&reading);
+
+    let mut state = StateFixture::new();
+    state.record(1, &[observation]);
+    assert!(!state.is_open_under_new_leader(0, &rules));
+
+    state.add_served_time(14 * MINUTE);
+    let waits = alert::timer_hashes(&settings, VERSION_13);
+    state.apply_ok(Kind::PutSettings(PutSettings { waits, ..PutSettings::default() }));
+    assert!(!state.is_open_under_new_leader(14 * MINUTE, &rules));
+
+    state.add_served_time(MINUTE);
+    assert!(state.is_open_under_new_leader(15 * MINUTE, &rules));
+    assert_eq!(state.alerts()[0].rule, "cannot print");
+}
+
+#[test]
+fn sixth_leader_change_within_an_hour_opens_an_alert_that_clears_an_hour_later() {
+    let mut state = StateFixture::new();
+    let rules = alert::rules_in_force(&Settings::default(), VERSION_13);
+
+    for change in 1..=6 {
+        let at_ms = change * 60_000;
+        let answer = state.apply_at(at_ms, Kind::Claim(Claim { node: 1, ..Claim::default() }));
+        let Answer::Epoch(claim) = answer else { panic!("{answer:?}") };
+        state.claim = claim;
+        assert_eq!(state.is_open_under_new_leader(at_ms, &rules), change == 6, "{change}");
+    }
+    assert_eq!(state.alerts()[0].rule, "leader unstable");
+
+    let renewal = Claim { node: 1, renews: state.claim, ..Claim::default() };
+    state.apply_at(HOUR + 60_000, Kind::Claim(renewal));
+    assert!(!state.is_open_under_new_leader(HOUR + 60_000, &rules));
 }

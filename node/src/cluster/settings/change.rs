@@ -407,7 +407,7 @@ impl Cluster {
             key_generation,
             credentials,
             asks_like: if has_same_queries { meta.settings_index } else { 0 },
-            waits: new.alerts.iter().filter_map(alert::long_rule_hash).collect(),
+            waits: alert::timer_hashes(new, meta.cluster_version),
             mask,
             pseudonym_key: pseudonym_key.into(),
             base_index: is_version_9.then_some(meta.settings_index),

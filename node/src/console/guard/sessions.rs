@@ -193,7 +193,7 @@ pub(in crate::console) fn hash(secret: &str) -> String {
 }
 
 /// Returns the console's URL. If it listens on all addresses, the host is that of the node's `advertised` address.
-pub(in crate::console) fn console_url(console: SocketAddr, advertised: &str) -> String {
+pub(crate) fn console_url(console: SocketAddr, advertised: &str) -> String {
     if !console.ip().is_unspecified() {
         return format!("http://{console}");
     }

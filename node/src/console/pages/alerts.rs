@@ -5,19 +5,20 @@ use std::sync::Arc;
 use askama::Template;
 use axum::Router;
 use axum::extract::State;
+use axum::response::Response;
 use quire_coordinator::alert;
 use quire_coordinator::store::rows;
 use quire_proto::id::Millis;
 use quire_web::JsonRow;
 use quire_web::columns::Column;
 use quire_web::list::{ListAddress, ListTable, csv_response};
-use quire_web::routing::get;
+use quire_web::routing::{get, post};
 
-use super::{ListQuery, PageHeader, PageResult, render_page};
+use super::{ListQuery, Operator, PageHeader, PageResult, render_page, show_result};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::console::ConsoleState;
-use crate::console::control::ApiError;
+use crate::console::control::{ApiError, bad_request};
 use crate::console::objects::AlertObject;
 
 /// The number of alerts shown for each rule while the list is not filtered.
@@ -34,7 +35,12 @@ const CSV_COLUMNS: [Column; 7] = [
 ];
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
-    Router::new().route("/alerts", get(list_alerts))
+    Router::new().route("/alerts", get(list_alerts)).route("/alerts/test", post(send_test))
+}
+
+async fn send_test(State(state): State<Arc<ConsoleState>>, _: Operator) -> Response {
+    let result = (state.test_alerts)().await.map_err(bad_request);
+    show_result("/alerts", result.map(|sent| format!("The test message was {sent}.")))
 }
 
 /// The open or the cleared alerts of one rule.
@@ -71,6 +77,8 @@ struct AlertsPage {
     /// How often the limit has dropped an alert; 0 unless it did so within the last day.
     dropped: u64,
     rules: usize,
+    /// The settings name a mailbox or a webhook.
+    has_targets: bool,
 }
 
 async fn list_alerts(
@@ -102,6 +110,7 @@ fn respond(cluster: &Cluster, head: PageHeader, address: ListAddress) -> PageRes
     let meta = rows::meta(&cluster.view())?;
     let settings = cluster.settings().ok().flatten().unwrap_or_default();
     let rules = alert::rules_in_force(&settings, meta.cluster_version).len();
+    let has_targets = settings.targets().next().is_some();
     let is_drop_recent = !Millis(meta.alert_dropped_at_ms).has_lasted(rows::DAY_MS, clock::now());
 
     Ok(render_page(&AlertsPage {
@@ -113,6 +122,7 @@ fn respond(cluster: &Cluster, head: PageHeader, address: ListAddress) -> PageRes
         open: meta.alerts_open,
         dropped: if is_drop_recent { meta.alerts_dropped } else { 0 },
         rules,
+        has_targets,
     }))
 }
 

@@ -118,7 +118,7 @@ fn alert_targets_added_by_the_web_admin_get_masked_text_and_need_consent_for_pri
     let full = bodies(&runtime, &own, 2);
     let masked = bodies(&runtime, &dealer, 1);
     ensure!(masked.contains("SHOWN0005") && mail.contains("SHOWN0005"), "{masked} {mail}");
-    for private in ["Payroll", "127.77.61.", "HIDDEN006"] {
+    for private in ["Payroll", "127.77.61.", "HIDDEN006", "/devices/"] {
         ensure!(
             full.contains(private) && !masked.contains(private) && !mail.contains(private),
             "{full} {masked} {mail}"
@@ -146,7 +146,9 @@ fn node_sends_oauth_mail_and_chat_messages_and_does_not_retry_at_once_after_410_
     targets.push("mailto:it@example.com".to_owned());
     merge_on_site(&cluster, &[rule("<all>", &targets), oauth_relay(&relay, &provider)].concat())?;
 
-    ensure!(bodies(&runtime, &slack, 2).starts_with(r#"{"text":"[Quire demo] open: &lt;all&gt;\n"#));
+    let burst = bodies(&runtime, &slack, 1);
+    ensure!(burst.starts_with(r#"{"text":"[Quire demo] 2 alerts\nhttp://"#), "{burst}");
+    ensure!(burst.matches("open: &lt;all&gt;").count() == 2, "{burst}");
     let card = bodies(&runtime, &teams, 1);
     ensure!(card.contains(r#""type":"AdaptiveCard""#) && card.contains(r#""state":"open""#), "{card}");
     ensure!(runtime.block_on(relay.wait_for_mails(1))[0].text().contains("Payroll"));
