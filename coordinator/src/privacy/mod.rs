@@ -31,6 +31,14 @@ pub fn has_token(text: &str) -> bool {
     text.contains(TOKEN_PREFIX)
 }
 
+/// An actor of the audit log without the name of the site's user or token: `operator` for `operator, ann`.
+pub fn anonymous_actor(by: &str) -> &str {
+    match by.split_once(", ") {
+        Some((kind @ ("operator" | "console"), _)) => kind,
+        _ => by,
+    }
+}
+
 /// The kinds of value that stay on site.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PrivacyMask {

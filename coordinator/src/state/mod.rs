@@ -7,7 +7,7 @@
 //! - `reach` stores which networks each node can reach.
 //! - `job_dedup` makes retried jobs idempotent.
 //! - `timeline` records changes of the leader and of units' owners.
-//! - `tokens` revokes tokens.
+//! - `tokens` creates API tokens, and revokes tokens.
 //!
 //! Invariant: only [`apply`] writes tables, and only from the log. It is a function of the tables, the log
 //! index and the command, which carries the time. A rejected command is a normal outcome; an error means that
@@ -47,9 +47,8 @@ use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
-    Ack, ApiTokenRow, Ask, Bootstrap, Claim, Command, CreateApiToken, CreateToken, DeviceRow, Enroll,
-    ForgetReaches, Grant, Link, Meta, Outcome, Plan, PutUpstreamIdentities, Releases, SetUpstreamMode,
-    TokenRow, UnitRow,
+    Ack, Ask, Bootstrap, Claim, Command, CreateToken, DeviceRow, Enroll, ForgetReaches, Grant, Link, Meta,
+    Outcome, Plan, PutUpstreamIdentities, Releases, SetUpstreamMode, TokenRow, UnitRow,
 };
 #[cfg(test)]
 use quire_proto::store::{Join, Member, RemoveMember, UpdateMember};
@@ -131,7 +130,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::ReportReach(report)) => reach::apply_report(tables, report)?,
         Some(Kind::ReportProbes(report)) => unit_probes::apply(tables, report)?,
         Some(Kind::Ask(ask)) => return apply_ask(tables, index, led_at_ms, ask),
-        Some(Kind::CreateApiToken(token)) => create_api_token(tables, index, at_ms, token),
+        Some(Kind::CreateApiToken(token)) => tokens::create_api_token(tables, index, at_ms, token),
         Some(Kind::SetUpstreamMode(mode)) => set_upstream_mode(tables, index, at_ms, mode)?,
         Some(Kind::PutScript(script)) => return profile::put(tables, index, led_at_ms, script),
         Some(Kind::RemoveScript(script)) => return profile::remove(tables, index, at_ms, script),
@@ -548,17 +547,6 @@ fn request_sweeps(tables: &mut Overlay<'_>, at_ms: u64, name: &str) -> Result<us
         }
     }
     Ok(count)
-}
-
-fn create_api_token(tables: &mut Overlay<'_>, index: u64, at_ms: u64, token: &CreateApiToken) -> Answer {
-    let row = ApiTokenRow {
-        id: token.id.clone(),
-        secret_sha256: token.secret_sha256.clone(),
-        role: token.role.clone(),
-    };
-    tables.put(Table::ApiTokens, token.id.as_bytes(), &row);
-    audit(tables, index, at_ms, &token.by, format!("created API token {} ({})", token.id, token.role));
-    Answer::Done(true)
 }
 
 fn set_upstream_mode(

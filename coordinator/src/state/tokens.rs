@@ -1,12 +1,37 @@
-//! Revocation of unused join tokens and of HTTP API tokens.
+//! Creation of HTTP API tokens, and revocation of those and of unused join tokens.
 //!
-//! A token is named by its id alone. Its secret is stored only as a hash, which is deleted with its row.
+//! A token is identified by its id alone. Its secret is stored only as a hash, which is deleted with its row.
 
 use quire_proto::store::outcome::Result as Answer;
-use quire_proto::store::{RevokeToken, TokenRow};
+use quire_proto::store::{ApiTokenRow, CreateApiToken, RevokeToken, TokenRow};
 
 use crate::store::outcome::{audit, refuse};
-use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt};
+use crate::store::tables::{Overlay, Table, TableError, TableReadExt};
+
+pub(super) fn create_api_token(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    at_ms: u64,
+    token: &CreateApiToken,
+) -> Answer {
+    let row = ApiTokenRow {
+        id: token.id.clone(),
+        secret_sha256: token.secret_sha256.clone(),
+        role: token.role.clone(),
+        name: token.name.clone(),
+        expires_at_ms: token.expires_at_ms,
+    };
+    tables.put(Table::ApiTokens, token.id.as_bytes(), &row);
+
+    let what = format!("created API token {} ({})", label(&token.id, &token.name), token.role);
+    audit(tables, index, at_ms, &token.by, what);
+    Answer::Done(true)
+}
+
+/// A token in the audit log. The name is quoted, so that a support bundle can leave it out.
+fn label(id: &str, name: &str) -> String {
+    if name.is_empty() { id.to_owned() } else { format!("{id} `{name}`") }
+}
 
 pub(crate) fn revoke(
     tables: &mut Overlay<'_>,
@@ -17,9 +42,9 @@ pub(crate) fn revoke(
     let id = &revoke.id;
     let key = id.as_bytes();
 
-    let what = if tables.get(Table::ApiTokens, key)?.is_some() {
+    let what = if let Some(token) = tables.row::<ApiTokenRow>(Table::ApiTokens, key)? {
         tables.delete(Table::ApiTokens, key);
-        format!("took back API token {id}")
+        format!("took back API token {}", label(id, &token.name))
     } else if let Some(token) = tables.row::<TokenRow>(Table::Tokens, key)? {
         if token.used_by != 0 {
             let why = format!("node {} joined with it: `quire remove` shuts that node out", token.used_by);
@@ -48,10 +73,10 @@ pub(crate) fn revoke_unused_join_tokens(tables: &mut Overlay<'_>) -> Result<(), 
 
 #[cfg(test)]
 mod tests {
-    use quire_proto::store::{ApiTokenRow, AuditRow};
+    use quire_proto::store::AuditRow;
 
     use super::*;
-    use crate::store::tables::MemoryTables;
+    use crate::store::tables::{MemoryTables, TableRead as _};
 
     #[test]
     fn revoke_deletes_api_tokens_and_unused_join_tokens_only() {

@@ -400,10 +400,16 @@ pub(crate) enum ApiTokenCommand {
     /// Print a token for the HTTP API and the console
     Create {
         /// A viewer can only read; an operator or admin can also make changes in the console
-        #[arg(long, value_parser = ["viewer", "operator", "admin"])]
+        #[arg(long, default_value = "viewer", value_parser = ["viewer", "operator", "admin"])]
         role: String,
+        /// Who or what uses the token, for the audit log
+        #[arg(long, value_name = "TEXT")]
+        name: Option<String>,
+        /// How long the token is valid, such as 90d [default: until it is revoked]
+        #[arg(long, value_parser = parse_duration, value_name = "TIME")]
+        ttl: Option<Duration>,
     },
-    /// List valid tokens, without their secrets
+    /// List tokens, without their secrets
     List,
     /// Revoke a token on all nodes
     Revoke {

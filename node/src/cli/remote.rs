@@ -12,6 +12,7 @@ use quire_web::api::ApiErrorBody;
 use quire_web::columns::READINGS;
 use quire_web::exposure::EXPOSURE;
 use quire_web::list::percent_encode;
+use reqwest::header::{HeaderMap, HeaderValue};
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -25,7 +26,7 @@ use crate::cluster::admission::refusal;
 use crate::cluster::is_data_dir_locked;
 use crate::console::messages::{
     ApiTokenOptions, ApiTokenReply, ChangesReply, ExplainedUnit, MergeOptions, ReadOptions, RevokeOptions,
-    SegmentDecisionRequest, SettleOptions, SplitOptions, SweepOptions, SweepReply, UndoOptions,
+    SegmentDecisionRequest, SettleOptions, SplitOptions, SweepOptions, SweepReply, USER_HEADER, UndoOptions,
 };
 use crate::console::objects::StatusObject;
 use crate::console::{CONTROL_SOCKET, SETUP_SOCKET};
@@ -91,8 +92,9 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         | CliCommand::ApiToken { command: ApiTokenCommand::Revoke { id } } => {
             node.change("control/token/revoke", &RevokeOptions { id }).await
         }
-        CliCommand::ApiToken { command: ApiTokenCommand::Create { role } } => {
-            node.create_api_token(role).await
+        CliCommand::ApiToken { command: ApiTokenCommand::Create { role, name, ttl } } => {
+            let ttl_ms = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
+            node.create_api_token(ApiTokenOptions { role, name: name.unwrap_or_default(), ttl_ms }).await
         }
         CliCommand::Settings { command } => super::settings::run(&node, command, format).await,
         CliCommand::Drain { node: name } => node.change_member(&name, "drain").await,
@@ -210,7 +212,8 @@ const REACHABILITY: &[Column] = &[
 ];
 const TOKENS: &[Column] =
     &[("ID", "id"), ("STATE", "state"), ("EXPIRES", "expires_at"), ("USED BY", "used_by")];
-const API_TOKENS: &[Column] = &[("ID", "id"), ("ROLE", "role")];
+const API_TOKENS: &[Column] =
+    &[("ID", "id"), ("ROLE", "role"), ("NAME", "name"), ("EXPIRES", "expires_at"), ("STATE", "state")];
 const ALERTS: &[Column] = &[
     ("STATE", "state"),
     ("NAME", "name"),
@@ -360,8 +363,15 @@ impl NodeClient {
         let socket = data_dir.join(name);
         check_socket(data_dir, socket.try_exists())?;
 
+        let user = quire_platform::process::user_name().unwrap_or_default();
+        let mut headers = HeaderMap::new();
+        headers.insert(
+            USER_HEADER,
+            HeaderValue::from_str(&percent_encode(&user)).context("encode the user's name")?,
+        );
+
         // The socket has no TLS, so the system's CAs are not loaded.
-        let builder = Client::builder().tls_certs_only([]);
+        let builder = Client::builder().tls_certs_only([]).default_headers(headers);
         let builder = ipc::connect(builder, &socket).map_err(|error| match error.kind() {
             io::ErrorKind::PermissionDenied => permission_error(data_dir),
             _ => not_running_error(data_dir),
@@ -584,8 +594,12 @@ impl NodeClient {
     }
 
     /// Prints a token alone on the last line, so that scripts can take it.
-    async fn create_api_token(&self, role: String) -> anyhow::Result<()> {
-        let ApiTokenReply { token } = self.post("control/api-token", &ApiTokenOptions { role }).await?;
+    async fn create_api_token(&self, options: ApiTokenOptions) -> anyhow::Result<()> {
+        // A node of an earlier release would ignore the name and the expiry. It refuses their route instead.
+        let is_plain = options.name.is_empty() && options.ttl_ms.is_none();
+        let path = if is_plain { "control/api-token" } else { "control/api-token/with-options" };
+
+        let ApiTokenReply { token } = self.post(path, &options).await?;
         if std::io::stdout().is_terminal() {
             output::line("Keep this secret; it is not shown again:")?;
         }

@@ -17,7 +17,7 @@ use super::ConsoleState;
 use super::control::messages::{
     CertificatesReply, NodeCertificate, PendingRotation, RotateOptions, RotatedSecret,
 };
-use super::control::{AUDIT_ACTOR, JsonResult, bad_request, propose_change};
+use super::control::{JsonResult, audit_actor, bad_request, propose_change};
 use crate::clock;
 use crate::doctor::EXPIRY_WARNING_MS;
 use crate::tls;
@@ -32,7 +32,7 @@ async fn rotate(State(state): State<Arc<ConsoleState>>, Json(options): Json<Rota
         "ca" => What::Authority,
         other => return Err(bad_request(format!("`{other}` cannot be rotated: there are `key` and `ca`"))),
     };
-    propose_change(&state, Kind::Rotate(Rotate { what: what.into(), by: AUDIT_ACTOR.to_owned() })).await
+    propose_change(&state, Kind::Rotate(Rotate { what: what.into(), by: audit_actor() })).await
 }
 
 async fn list(State(state): State<Arc<ConsoleState>>) -> JsonResult<CertificatesReply> {

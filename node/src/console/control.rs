@@ -2,6 +2,7 @@
 //!
 //! Every client counts as an administrator. This module also defines [`ApiError`], the error type of the console's handlers.
 
+mod actor;
 pub(crate) mod messages;
 
 use std::sync::Arc;
@@ -15,12 +16,14 @@ use futures::future::BoxFuture;
 use quire_coordinator::identity::lookup;
 use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::store::rows;
+use quire_coordinator::version::VERSION_13;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Ask, UnitRow};
 use quire_web::routing::{get, post};
 
+pub(super) use self::actor::{audit_actor, identify_user};
 use self::messages::{ChangesReply, EnrollReply, ReadOptions, SweepOptions, SweepReply};
 use super::api::error_response;
 use super::objects::{self, DeviceObject, SweepsObject};
@@ -31,9 +34,6 @@ use crate::net::EnrollRequest;
 
 /// How long a change may take before the client is told that it failed.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The actor that the audit log names for changes made over the control socket.
-pub(super) const AUDIT_ACTOR: &str = "operator";
 
 /// Enrolls the cluster at a Web Admin and returns the site's name. A callback, because this module does not
 /// import `upstream`.
@@ -115,6 +115,16 @@ pub(super) fn bad_request(why: impl Into<String>) -> ApiError {
     ApiError(StatusCode::BAD_REQUEST, why.into())
 }
 
+/// Refuses a feature until all members can apply it.
+pub(super) fn require_version_13(state: &ConsoleState, feature: &str) -> Result<(), ApiError> {
+    if rows::meta(&state.cluster.view())?.cluster_version < VERSION_13 {
+        return Err(bad_request(format!(
+            "{feature} needs cluster version {VERSION_13}: update all nodes first"
+        )));
+    }
+    Ok(())
+}
+
 pub(super) type JsonResult<T = ChangesReply> = Result<Json<T>, ApiError>;
 
 /// Responds with a description of what changed.
@@ -131,7 +141,7 @@ async fn enroll(
     State(state): State<Arc<ConsoleState>>,
     Json(request): Json<EnrollRequest>,
 ) -> JsonResult<EnrollReply> {
-    let registered = (state.enroll)(EnrollRequest { by: AUDIT_ACTOR.to_owned(), ..request }).await;
+    let registered = (state.enroll)(EnrollRequest { by: audit_actor(), ..request }).await;
     let name = registered.map_err(|error| bad_request(format!("{error:#}")))?;
 
     let proxy = rows::meta(&state.cluster.view())?.upstream_proxy.map(|proxy| proxy.url);
@@ -143,7 +153,7 @@ async fn test_alerts(State(state): State<Arc<ConsoleState>>) -> JsonResult {
 }
 
 async fn sweep(State(state): State<Arc<ConsoleState>>, Json(options): Json<SweepOptions>) -> JsonResult {
-    changes_response(request_sweep(&state, &options.segment.unwrap_or_default(), AUDIT_ACTOR).await?)
+    changes_response(request_sweep(&state, &options.segment.unwrap_or_default(), &audit_actor()).await?)
 }
 
 /// Asks for a sweep of a segment, or of all if `segment` is empty. Returns a message that gives its size.
@@ -202,13 +212,13 @@ async fn read_and_wait(
     Json(options): Json<ReadOptions>,
 ) -> JsonResult<DeviceObject> {
     let device = find_readable_device_id(&state, &options.device)?;
-    let outcome = state.cluster.read_and_wait(&device, AUDIT_ACTOR, READ_TIMEOUT).await?;
+    let outcome = state.cluster.read_and_wait(&device, &audit_actor(), READ_TIMEOUT).await?;
     let row = outcome.into_result().map_err(bad_request)?;
     Ok(Json(DeviceObject::new(&row, &objects::node_names(&state.cluster.view())?)))
 }
 
 pub(super) async fn propose_ask(state: &ConsoleState, what: AskWhat) -> JsonResult {
-    let command = Ask { by: AUDIT_ACTOR.to_owned(), what: Some(what) };
+    let command = Ask { by: audit_actor(), what: Some(what) };
     changes_response(commit(state, Kind::Ask(command)).await?)
 }
 

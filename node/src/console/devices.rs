@@ -27,7 +27,7 @@ use super::ConsoleState;
 use super::api::{DocumentedRoutes, StrictQuery};
 use super::control::messages::{MergeOptions, SettleOptions, SplitOptions, UndoOptions};
 use super::control::{
-    AUDIT_ACTOR, ApiError, JsonResult, bad_request, changes_response, commit, propose, wait_applied,
+    ApiError, JsonResult, audit_actor, bad_request, changes_response, commit, propose, wait_applied,
 };
 use super::listing::{TableListing, list_response};
 use super::objects::{
@@ -164,7 +164,7 @@ pub(super) async fn decide(state: &ConsoleState, what: What, by: &str) -> Result
 }
 
 async fn merge(State(state): State<Arc<ConsoleState>>, Json(options): Json<MergeOptions>) -> JsonResult {
-    changes_response(merge_devices(&state, &options.into, &options.from, AUDIT_ACTOR).await?)
+    changes_response(merge_devices(&state, &options.into, &options.from, &audit_actor()).await?)
 }
 
 /// Merges two devices, each named by its id, address or serial number.
@@ -193,16 +193,16 @@ pub(super) async fn merge_devices(
 async fn split(State(state): State<Arc<ConsoleState>>, Json(options): Json<SplitOptions>) -> JsonResult {
     let device = resolve_device(&state.cluster.view(), &options.device)?;
     changes_response(
-        decide(&state, What::Split(Split { device, evidence: options.evidence }), AUDIT_ACTOR).await?,
+        decide(&state, What::Split(Split { device, evidence: options.evidence }), &audit_actor()).await?,
     )
 }
 
 async fn settle(State(state): State<Arc<ConsoleState>>, Json(options): Json<SettleOptions>) -> JsonResult {
-    changes_response(decide(&state, What::Settle(options.case), AUDIT_ACTOR).await?)
+    changes_response(decide(&state, What::Settle(options.case), &audit_actor()).await?)
 }
 
 async fn undo(State(state): State<Arc<ConsoleState>>, Json(options): Json<UndoOptions>) -> JsonResult {
-    changes_response(decide(&state, What::Undo(options.decision), AUDIT_ACTOR).await?)
+    changes_response(decide(&state, What::Undo(options.decision), &audit_actor()).await?)
 }
 
 async fn set(
@@ -210,7 +210,7 @@ async fn set(
     Path(device): Path<String>,
     Json(values): Json<BTreeMap<String, String>>,
 ) -> JsonResult {
-    changes_response(set_values(&state, &device, values, AUDIT_ACTOR).await?)
+    changes_response(set_values(&state, &device, values, &audit_actor()).await?)
 }
 
 /// Overrides fields of a device. An empty value removes the override, so that readings set the field again.
@@ -340,7 +340,7 @@ mod tests {
         }
 
         let merge = Some(What::Merge(Merge { into, from: from.clone() }));
-        propose(&cluster, Kind::DecideIdentity(DecideIdentity { by: AUDIT_ACTOR.into(), what: merge })).await;
+        propose(&cluster, Kind::DecideIdentity(DecideIdentity { by: audit_actor(), what: merge })).await;
         assert!(listed(&cluster, Some(&from)).await.0.len() >= 300, "the events of both devices");
         assert_eq!(count_readings(&from).unwrap_or(0), 2, "the readings of both devices");
 

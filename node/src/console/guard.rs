@@ -7,6 +7,7 @@ pub(super) mod sessions;
 
 use axum::http::HeaderMap;
 use quire_coordinator::store::tables::{Table, TableRead, TableReadExt as _};
+use quire_proto::id::Millis;
 use quire_proto::store::ApiTokenRow;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -98,25 +99,28 @@ pub(crate) const LOGIN_COOKIE: &str = "quire_token";
 /// Returns the caller that the request's token identifies, if the token is valid.
 fn authenticate_token(tables: &impl TableRead, headers: &HeaderMap) -> Option<Caller> {
     let token = bearer(headers).or_else(|| cookie(headers, LOGIN_COOKIE))?;
-    let id = token.split_once('.').map_or("", |(id, _)| id);
-    role_of(tables, token).map(|role| Caller {
-        role,
-        by: format!("console, token {id}"),
-        login: LoginKind::Token,
-        local: false,
-    })
+    token_caller(tables, token, clock::now())
 }
 
-/// Returns the role of a token, or `None` if the token is not valid.
-pub(super) fn role_of(tables: &impl TableRead, token: &str) -> Option<TokenRole> {
+pub(super) fn is_expired(token: &ApiTokenRow, now: Millis) -> bool {
+    token.expires_at_ms > 0 && token.expires_at_ms <= now.0
+}
+
+/// Returns the caller that a token identifies, or `None` if the token is not valid at `now`.
+pub(super) fn token_caller(tables: &impl TableRead, token: &str, now: Millis) -> Option<Caller> {
     let (id, secret) = token.split_once('.')?;
     let row: ApiTokenRow = tables.row(Table::ApiTokens, id.as_bytes()).ok()??;
 
     // Digests are compared, so the timing reveals nothing about the secret.
-    if digest(&SHA256, secret.as_bytes()).as_ref() != row.secret_sha256.as_ref() {
+    if digest(&SHA256, secret.as_bytes()).as_ref() != row.secret_sha256.as_ref() || is_expired(&row, now) {
         return None;
     }
-    TokenRole::from_word(&row.role)
+
+    let by = match row.name.as_str() {
+        "" => format!("console, token {id}"),
+        name => format!("console, token {name} ({id})"),
+    };
+    Some(Caller { role: TokenRole::from_word(&row.role)?, by, login: LoginKind::Token, local: false })
 }
 
 fn bearer(headers: &HeaderMap) -> Option<&str> {
@@ -180,5 +184,23 @@ mod tests {
             assert!(!is_loopback_host(&host(bad)), "{bad}");
         }
         assert!(!is_loopback_host(&HeaderMap::new()));
+    }
+
+    #[test]
+    fn named_token_acts_under_its_name_until_it_expires() {
+        let row = ApiTokenRow {
+            id: "abc".into(),
+            secret_sha256: digest(&SHA256, b"hush").as_ref().to_vec().into(),
+            role: "viewer".into(),
+            name: "Grafana".into(),
+            expires_at_ms: 1_000,
+        };
+        let mut tables = MemoryTables::default();
+        tables.change(|tables| tables.put(Table::ApiTokens, b"abc", &row));
+
+        let caller = token_caller(&tables, "abc.hush", Millis(999)).unwrap();
+        assert_eq!(caller.by, "console, token Grafana (abc)");
+        assert_eq!(quire_coordinator::privacy::anonymous_actor(&caller.by), "console");
+        assert_eq!(token_caller(&tables, "abc.hush", Millis(1_000)), None);
     }
 }

@@ -12,7 +12,7 @@ use quire_proto::store::command::Kind;
 use quire_proto::store::{Member, RemoveMember, UpdateMember};
 
 use super::control::{
-    AUDIT_ACTOR, ApiError, COMMAND_TIMEOUT, JsonResult, bad_request, changes_response, propose_ask,
+    ApiError, COMMAND_TIMEOUT, JsonResult, audit_actor, bad_request, changes_response, propose_ask,
     wait_applied,
 };
 use super::{ConsoleState, explain};
@@ -29,7 +29,7 @@ pub(super) async fn act(
 ) -> JsonResult {
     match verb.as_str() {
         "drain" => {
-            let warning = match drain(&state, &name, AUDIT_ACTOR).await? {
+            let warning = match drain(&state, &name, &audit_actor()).await? {
                 (0, _) => String::new(),
                 (unassigned, all) => format!(
                     ". No node can take {unassigned} of {all} address ranges now, so their devices are not read: `quire doctor` says why"
@@ -38,11 +38,11 @@ pub(super) async fn act(
             changes_response(format!("{name} is drained: it gets no work{warning}"))
         }
         "resume" => {
-            resume(&state, &name, AUDIT_ACTOR).await?;
+            resume(&state, &name, &audit_actor()).await?;
             changes_response(format!("{name} gets work again"))
         }
         "remove" => {
-            remove(&state, &name, AUDIT_ACTOR).await?;
+            remove(&state, &name, &audit_actor()).await?;
             changes_response(format!("{name} is removed, and shuts down. {REMOVAL_ADVICE}"))
         }
         "lead" => transfer_leader(&state, &name, find_member_id(&state, &name)?).await,

@@ -117,16 +117,22 @@ pub(crate) async fn serve(
     Ok(())
 }
 
+fn control_router(state: Arc<ConsoleState>) -> Router {
+    api::listing_routes()
+        .merge(control::routes())
+        .layer(middleware::from_fn(control::identify_user))
+        .with_state(state)
+}
+
 /// Serves the control socket in the data directory until `stop` is cancelled.
 pub(crate) async fn serve_control(
     state: Arc<ConsoleState>,
     data_dir: std::path::PathBuf,
 ) -> anyhow::Result<()> {
     let listener = ControlListener::bind(&data_dir.join(CONTROL_SOCKET))?;
-    let router = api::listing_routes().merge(control::routes());
     let stop = state.stop.clone();
 
-    axum::serve(listener, router.with_state(state))
+    axum::serve(listener, control_router(state))
         .with_graceful_shutdown(async move { stop.cancelled().await })
         .await
         .context("serve the control socket")

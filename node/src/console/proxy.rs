@@ -8,7 +8,7 @@ use quire_coordinator::store::rows;
 
 use super::ConsoleState;
 use super::control::messages::ProxyOptions;
-use super::control::{AUDIT_ACTOR, JsonResult, bad_request, changes_response};
+use super::control::{JsonResult, audit_actor, bad_request, changes_response};
 use crate::cluster::Cluster;
 use crate::net::proxy::HttpProxy;
 use crate::net::route;
@@ -40,7 +40,7 @@ async fn apply(cluster: &Cluster, options: ProxyOptions) -> anyhow::Result<Strin
         }
     }
 
-    cluster.set_upstream_proxy(proxy.as_ref(), AUDIT_ACTOR).await?;
+    cluster.set_upstream_proxy(proxy.as_ref(), &audit_actor()).await?;
     Ok(match proxy {
         Some(proxy) => format!("the cluster reaches the Web Admin through {proxy}"),
         None => "removed the proxy".to_owned(),

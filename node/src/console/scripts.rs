@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
 use super::ConsoleState;
-use super::control::{AUDIT_ACTOR, JsonResult, bad_request, propose_change};
+use super::control::{JsonResult, audit_actor, bad_request, propose_change};
 use super::objects::{self, NodeNames};
 use crate::device::script::{self as script_runs, Profile, ProfileRegistry};
 
@@ -117,7 +117,7 @@ pub(super) async fn put(
 ) -> JsonResult {
     let committed = rows::scripts(&state.cluster.view())?;
     let accepted =
-        script_runs::precheck_profile(&state.scripts, &committed, source, AUDIT_ACTOR, options.now).await;
+        script_runs::precheck_profile(&state.scripts, &committed, source, &audit_actor(), options.now).await;
     let (mut command, tried) = accepted.map_err(|refused| bad_request(refused.to_string()))?;
 
     command.matches = script_runs::matching_devices(state.cluster.view(), &command.source).await?;
@@ -135,7 +135,7 @@ pub(super) async fn remove(State(state): State<Arc<ConsoleState>>, Path(name): P
         return Err(bad_request(format!("`{name}` is built in: put another of its name instead")));
     }
 
-    let remove = RemoveScript { name, by: AUDIT_ACTOR.to_owned(), trial_only: false };
+    let remove = RemoveScript { name, by: audit_actor(), trial_only: false };
     propose_change(&state, Kind::RemoveScript(remove)).await
 }
 
@@ -147,6 +147,6 @@ pub(super) async fn stop(State(state): State<Arc<ConsoleState>>, Path(name): Pat
         ));
     }
 
-    let stop = RemoveScript { name, by: AUDIT_ACTOR.to_owned(), trial_only: true };
+    let stop = RemoveScript { name, by: audit_actor(), trial_only: true };
     propose_change(&state, Kind::RemoveScript(stop)).await
 }

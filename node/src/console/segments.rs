@@ -6,6 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use quire_coordinator::discovery::routers::SegmentVerdict;
 use quire_coordinator::discovery::segments::{self, ACCEPTED, EvaluatedSegment, REFUSED, SegmentState};
+use quire_coordinator::privacy::anonymous_actor;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
@@ -19,7 +20,7 @@ use utoipa::ToSchema;
 
 use super::ConsoleState;
 use super::control::messages::SegmentDecisionRequest;
-use super::control::{AUDIT_ACTOR, ApiError, JsonResult, bad_request, changes_response, propose_ask};
+use super::control::{ApiError, JsonResult, audit_actor, bad_request, changes_response, propose_ask};
 use super::listing::order;
 use super::objects::{self, NodeNames};
 
@@ -45,6 +46,14 @@ pub(super) struct SegmentObject {
     last_seen: Option<ApiTime>,
     decided_by: Option<String>,
     decided_at: Option<ApiTime>,
+}
+
+impl SegmentObject {
+    pub(super) fn remove_user_name(&mut self) {
+        let Some(by) = self.decided_by.take() else { return };
+        self.why = self.why.replace(&by, anonymous_actor(&by));
+        self.decided_by = Some(anonymous_actor(&by).to_owned());
+    }
 }
 
 /// How one node found a network.
@@ -146,7 +155,7 @@ pub(super) async fn decide(
     State(state): State<Arc<ConsoleState>>,
     Json(decision): Json<SegmentDecisionRequest>,
 ) -> JsonResult {
-    changes_response(commit(&state, decision, AUDIT_ACTOR).await?)
+    changes_response(commit(&state, decision, &audit_actor()).await?)
 }
 
 pub(super) async fn explore(State(state): State<Arc<ConsoleState>>) -> JsonResult {

@@ -12,7 +12,7 @@ use quire_web::routing::{get, post};
 use serde::{Deserialize, Serialize};
 
 use super::ConsoleState;
-use super::control::{AUDIT_ACTOR, ApiError, COMMAND_TIMEOUT, JsonResult, bad_request};
+use super::control::{ApiError, COMMAND_TIMEOUT, JsonResult, audit_actor, bad_request};
 use crate::cluster::{PutSettingsError, SettingsChange, SettingsOrigin, SettingsOutcome};
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
@@ -32,14 +32,9 @@ struct ApplyFlags {
 }
 
 impl ApplyFlags {
-    fn change(self, text: &str, dry_run: bool) -> SettingsChange<'_> {
+    fn change<'a>(self, text: &'a str, by: &'a str, dry_run: bool) -> SettingsChange<'a> {
         let ApplyFlags { merge, force } = self;
-        SettingsChange {
-            merge,
-            force,
-            dry_run,
-            ..SettingsChange::new(text, AUDIT_ACTOR, SettingsOrigin::Site)
-        }
+        SettingsChange { merge, force, dry_run, ..SettingsChange::new(text, by, SettingsOrigin::Site) }
     }
 }
 
@@ -53,7 +48,8 @@ async fn apply(
     Query(flags): Query<ApplyFlags>,
     text: String,
 ) -> JsonResult<SettingsOutcome> {
-    respond(state.cluster.change_settings(flags.change(&text, false), COMMAND_TIMEOUT).await)
+    let by = audit_actor();
+    respond(state.cluster.change_settings(flags.change(&text, &by, false), COMMAND_TIMEOUT).await)
 }
 
 async fn validate(
@@ -61,7 +57,8 @@ async fn validate(
     Query(flags): Query<ApplyFlags>,
     text: String,
 ) -> JsonResult<SettingsOutcome> {
-    respond(state.cluster.change_settings(flags.change(&text, true), COMMAND_TIMEOUT).await)
+    let by = audit_actor();
+    respond(state.cluster.change_settings(flags.change(&text, &by, true), COMMAND_TIMEOUT).await)
 }
 
 #[derive(Serialize)]
@@ -87,11 +84,11 @@ async fn rollback(
     State(state): State<Arc<ConsoleState>>,
     Path(version): Path<u64>,
 ) -> JsonResult<SettingsOutcome> {
-    respond(state.cluster.rollback_settings(version, AUDIT_ACTOR, COMMAND_TIMEOUT).await)
+    respond(state.cluster.rollback_settings(version, &audit_actor(), COMMAND_TIMEOUT).await)
 }
 
 async fn adopt(State(state): State<Arc<ConsoleState>>) -> JsonResult<SettingsOutcome> {
-    respond(state.cluster.adopt_settings(AUDIT_ACTOR, COMMAND_TIMEOUT).await)
+    respond(state.cluster.adopt_settings(&audit_actor(), COMMAND_TIMEOUT).await)
 }
 
 fn respond(result: Result<SettingsOutcome, PutSettingsError>) -> JsonResult<SettingsOutcome> {

@@ -55,8 +55,13 @@ async fn console_state(dir: &TempDir, is_open: bool) -> Arc<ConsoleState> {
 /// Creates an API token with this role, and returns its text.
 async fn create_token(state: &ConsoleState, role: &str) -> String {
     let secret_sha256 = digest(&SHA256, b"secret").as_ref().to_vec().into();
-    let token =
-        CreateApiToken { id: role.to_owned(), secret_sha256, role: role.to_owned(), by: "test".to_owned() };
+    let token = CreateApiToken {
+        id: role.to_owned(),
+        secret_sha256,
+        role: role.to_owned(),
+        by: "test".to_owned(),
+        ..CreateApiToken::default()
+    };
     state.cluster.propose(Kind::CreateApiToken(token), Duration::from_secs(20)).await.unwrap();
     format!("{role}.secret")
 }
@@ -396,6 +401,35 @@ async fn every_console_form_refuses_cross_site_requests_and_needs_the_operator_r
         );
         assert_eq!(post(&[local_host]).await.0 == StatusCode::FORBIDDEN, path != "/segments", "{path}");
     }
+
+    state.cluster.clone().shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn audit_page_names_the_system_user_and_the_token() {
+    let dir = TempDir::new().unwrap();
+    let state = console_state(&dir, false).await;
+    let request = Request::post("/control/api-token/with-options")
+        .header(header::CONTENT_TYPE, "application/json")
+        .header(messages::USER_HEADER, "j%C3%B6rg%0A")
+        .body(Body::from(r#"{"role": "operator", "name": "<Desk>"}"#))
+        .unwrap();
+    let response = control_router(Arc::clone(&state)).oneshot(request).await.unwrap();
+    let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
+    let reply: messages::ApiTokenReply = serde_json::from_slice(&body).unwrap();
+
+    let router = router(Arc::clone(&state));
+    let bearer = format!("Bearer {}", reply.token);
+    let headers = [("authorization", bearer.as_str())];
+    let (status, _, page) = send(&router, "/access", &headers, Some("role=viewer&name=Wall&days=30")).await;
+    assert_eq!(status, StatusCode::OK, "{page}");
+    assert!(page.contains(r#"value="viewer" selected"#), "{page}");
+    assert_eq!(page.matches("<td>Never</td>").count(), 1, "{page}");
+
+    let (_, _, page) = send(&router, "/audit", &headers, None).await;
+    assert!(page.contains("<td>operator, jörg</td>"), "{page}");
+    let (_, _, page) = send(&router, "/audit?q=wall", &headers, None).await;
+    assert!(page.contains("console, token &#60;Desk&#62; (") && !page.contains("jörg"), "{page}");
 
     state.cluster.clone().shutdown().await;
 }

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::{Json, Router, extract::State};
+use quire_coordinator::store::rows::DAY_MS;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::Millis;
+use quire_proto::input::clean_label;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{ApiTokenRow, CreateApiToken, RevokeToken, TokenRow};
 use quire_web::api::ApiTime;
@@ -21,17 +23,22 @@ use super::control::messages::{
     ApiTokenOptions, ApiTokenReply, ClusterSecretOptions, JoinTokenOptions, JoinTokenReply, LoginLinkOptions,
     LoginLinkReply, RevokeOptions,
 };
-use super::control::{AUDIT_ACTOR, ApiError, JsonResult, bad_request, commit, propose_change};
-use super::guard::sessions;
+use super::control::{
+    ApiError, JsonResult, audit_actor, bad_request, commit, propose_change, require_version_13,
+};
+use super::guard::{is_expired, sessions};
 use super::objects::{self, NodeNames};
 use crate::clock;
 use crate::cluster::ClusterSecret;
+
+const MAX_API_TOKEN_DAYS: u64 = 3_660;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
         .route("/control/token", get(list_join_tokens).merge(post(create_join_token)))
         .route("/control/token/revoke", post(revoke))
         .route("/control/api-token", get(list_api_tokens).merge(post(handle_create_api_token)))
+        .route("/control/api-token/with-options", post(handle_create_api_token))
         .route("/control/secret", post(set_cluster_secret))
         .route("/control/login-link", post(create_login_link))
 }
@@ -40,7 +47,7 @@ async fn create_join_token(
     State(state): State<Arc<ConsoleState>>,
     Json(options): Json<JoinTokenOptions>,
 ) -> JsonResult<JoinTokenReply> {
-    let token = state.cluster.create_token(Duration::from_millis(options.ttl_ms), AUDIT_ACTOR).await?;
+    let token = state.cluster.create_token(Duration::from_millis(options.ttl_ms), &audit_actor()).await?;
     Ok(Json(JoinTokenReply { token, member: state.cluster.me().address.clone() }))
 }
 
@@ -49,7 +56,7 @@ async fn set_cluster_secret(
     Json(options): Json<ClusterSecretOptions>,
 ) -> JsonResult {
     let secret = options.secret.map(|text| ClusterSecret::parse(&text)).transpose();
-    let command = secret.and_then(|secret| state.cluster.secret_command(secret.as_ref(), AUDIT_ACTOR));
+    let command = secret.and_then(|secret| state.cluster.secret_command(secret.as_ref(), &audit_actor()));
     let command = command.map_err(|error| bad_request(error.to_string()))?;
     propose_change(&state, Kind::SetClusterSecret(command)).await
 }
@@ -58,15 +65,24 @@ async fn handle_create_api_token(
     State(state): State<Arc<ConsoleState>>,
     Json(options): Json<ApiTokenOptions>,
 ) -> JsonResult<ApiTokenReply> {
-    Ok(Json(ApiTokenReply { token: create_api_token(&state, options.role, AUDIT_ACTOR).await? }))
+    Ok(Json(ApiTokenReply { token: create_api_token(&state, options, &audit_actor()).await? }))
 }
 
 /// Commits a new API token and returns its text.
 pub(super) async fn create_api_token(
     state: &ConsoleState,
-    role: String,
+    options: ApiTokenOptions,
     by: &str,
 ) -> Result<String, ApiError> {
+    // The audit log puts the name in backticks.
+    let name = clean_label(&options.name).replace('`', "'");
+    if !name.is_empty() || options.ttl_ms.is_some() {
+        require_version_13(state, "a token with a name or an expiry")?;
+    }
+    if options.ttl_ms.is_some_and(|ttl_ms| ttl_ms > MAX_API_TOKEN_DAYS * DAY_MS) {
+        return Err(bad_request(format!("a token expires within {MAX_API_TOKEN_DAYS} days, or never")));
+    }
+
     let mut random = [0u8; 38];
     getrandom::fill(&mut random).map_err(|error| bad_request(format!("draw random numbers: {error}")))?;
     let id = data_encoding::BASE32_NOPAD.encode(&random[..6]).to_lowercase();
@@ -75,7 +91,9 @@ pub(super) async fn create_api_token(
     let command = CreateApiToken {
         id: id.clone(),
         secret_sha256: digest(&SHA256, secret.as_bytes()).as_ref().to_vec().into(),
-        role,
+        role: options.role,
+        name,
+        expires_at_ms: options.ttl_ms.map_or(0, |ttl_ms| clock::now().0 + ttl_ms),
         by: by.to_owned(),
     };
     commit(state, Kind::CreateApiToken(command)).await?;
@@ -130,20 +148,37 @@ fn join_token_object(row: &TokenRow, names: &NodeNames, now: Millis) -> JoinToke
     JoinTokenObject { id: row.id.clone(), state, expires_at: ApiTime(row.expires_at_ms), used_by }
 }
 
+#[skip_serializing_none]
 #[derive(Serialize)]
-struct ApiTokenObject {
+pub(super) struct ApiTokenObject {
     id: String,
     role: String,
+    name: Option<String>,
+    expires_at: Option<ApiTime>,
+    /// `valid` or `expired`.
+    state: &'static str,
+}
+
+pub(super) fn api_tokens(state: &ConsoleState) -> Result<Vec<ApiTokenObject>, ApiError> {
+    let rows: Vec<ApiTokenRow> = state.cluster.view().all(Table::ApiTokens, &[])?;
+    let now = clock::now();
+
+    let to_object = |row: ApiTokenRow| ApiTokenObject {
+        state: if is_expired(&row, now) { "expired" } else { "valid" },
+        expires_at: ApiTime::known(row.expires_at_ms),
+        id: row.id,
+        role: row.role,
+        name: Some(row.name).filter(|name| !name.is_empty()),
+    };
+    Ok(rows.into_iter().map(to_object).collect())
 }
 
 async fn list_api_tokens(State(state): State<Arc<ConsoleState>>) -> JsonResult<Vec<ApiTokenObject>> {
-    let rows: Vec<ApiTokenRow> = state.cluster.view().all(Table::ApiTokens, &[])?;
-    Ok(Json(rows.into_iter().map(|row| ApiTokenObject { id: row.id, role: row.role }).collect()))
+    Ok(Json(api_tokens(&state)?))
 }
 
 async fn revoke(State(state): State<Arc<ConsoleState>>, Json(options): Json<RevokeOptions>) -> JsonResult {
-    propose_change(&state, Kind::RevokeToken(RevokeToken { id: options.id, by: AUDIT_ACTOR.to_owned() }))
-        .await
+    propose_change(&state, Kind::RevokeToken(RevokeToken { id: options.id, by: audit_actor() })).await
 }
 
 #[cfg(test)]

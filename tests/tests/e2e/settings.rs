@@ -145,7 +145,7 @@ fn settings_survive_an_empty_file_mangled_secret_placeholders_and_a_restore() ->
     ensure!(history.iter().map(|row| row["version"].as_u64()).eq((1..=4).map(Some)), "{history:?}");
     ensure!(
         history[1]["what"] == "alert added: low"
-            && history[1]["by"] == "operator"
+            && history[1]["by"].as_str().is_some_and(|by| by.starts_with("operator"))
             && history[1]["at"].is_string()
     );
     let unknown = cluster.quire_any(&["settings", "rollback", "9"])?;

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use bytes::Bytes;
+use quire_coordinator::privacy::anonymous_actor;
 use quire_coordinator::profile;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead as _, TableReadExt as _, key_after};
@@ -190,7 +191,10 @@ impl<W: Write> BundleWriter<'_, W> {
         let sealed = self.input.sealed_settings()?;
         let keys = self.input.keys.as_ref();
         let settings = keys.and_then(|keys| cluster::open_settings(keys, &sealed));
-        let found = segments::list(view, settings.as_ref()).map_err(io::Error::other)?;
+        let mut found = segments::list(view, settings.as_ref()).map_err(io::Error::other)?;
+        if renderer.options.upstream {
+            found.iter_mut().for_each(segments::SegmentObject::remove_user_name);
+        }
         self.add_jsonl("segments.jsonl", "networks found through interfaces and routers", found)?;
 
         let description = "what operators and the Web Admin did";
@@ -295,6 +299,9 @@ impl RowRenderer<'_> {
         let mut entry = AuditEntryObject::new(key, decode(Table::Audit, stored)?);
         if !self.options.with_devices {
             entry.what = mask::redact_quoted(&entry.what);
+        }
+        if self.options.upstream {
+            entry.by = anonymous_actor(&entry.by).to_owned();
         }
         Ok(Some(entry))
     }

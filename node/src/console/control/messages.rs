@@ -14,6 +14,9 @@ use zeroize::Zeroizing;
 use crate::console::guard::TokenRole;
 use crate::console::objects::SweepsObject;
 
+/// The request header with the command's system user, percent-encoded.
+pub(crate) const USER_HEADER: &str = "x-quire-user";
+
 /// The reply to most commands: what changed, in words.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct ChangesReply {
@@ -108,6 +111,10 @@ pub(crate) struct JoinTokenReply {
 #[derive(Deserialize, Serialize)]
 pub(crate) struct ApiTokenOptions {
     pub(crate) role: String,
+    #[serde(default)]
+    pub(crate) name: String,
+    /// `None`: it never expires.
+    pub(crate) ttl_ms: Option<u64>,
 }
 
 #[derive(Deserialize, Serialize)]

@@ -73,7 +73,7 @@ pub(super) struct AuditEntryObject {
     /// Its place in the Raft log.
     index: u64,
     at: ApiTime,
-    by: String,
+    pub(super) by: String,
     pub(super) what: String,
 }
 

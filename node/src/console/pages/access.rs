@@ -6,10 +6,11 @@ use askama::Template;
 use axum::Router;
 use axum::extract::{Form, State};
 use axum::response::Response;
-use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_coordinator::store::rows::DAY_MS;
 use quire_proto::id::Millis;
+use quire_proto::store::RevokeToken;
 use quire_proto::store::command::Kind;
-use quire_proto::store::{ApiTokenRow, RevokeToken};
+use quire_web::JsonRow;
 use quire_web::routing::{get, post};
 use serde::Deserialize;
 
@@ -17,10 +18,15 @@ use super::{Operator, PageHeader, PageResult, render_page, show_result};
 use crate::clock;
 use crate::console::control::{bad_request, commit};
 use crate::console::guard::{Caller, LoginKind};
+use crate::console::messages::ApiTokenOptions;
 use crate::console::{ConsoleState, tokens};
 
 const ROLES: [(&str, &str); 2] =
-    [("operator", "Operator: can change everything"), ("viewer", "Viewer: can only view")];
+    [("viewer", "Viewer: can only view"), ("operator", "Operator: can change everything")];
+
+/// A token's lifetime in days.
+const LIFETIMES: [(&str, &str); 5] =
+    [("0", "Never"), ("1", "In a day"), ("30", "In 30 days"), ("90", "In 90 days"), ("365", "In a year")];
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
@@ -38,7 +44,7 @@ struct AccessPage {
     is_open: bool,
     /// A token that was just created. It is shown only this once.
     new_token: String,
-    tokens: Vec<ApiTokenRow>,
+    tokens: Vec<JsonRow>,
     sessions: Vec<SessionLine>,
 }
 
@@ -60,7 +66,7 @@ fn render(state: &ConsoleState, head: PageHeader, caller: &Caller, new_token: St
         expires_at: Millis(session.expires_at_ms).rfc3339(),
         name: session.name,
     });
-    let tokens = state.cluster.view().all(Table::ApiTokens, &[])?;
+    let tokens = tokens::api_tokens(state)?.iter().map(JsonRow::of).collect();
 
     Ok(render_page(&AccessPage {
         head,
@@ -81,21 +87,28 @@ async fn show(
 }
 
 #[derive(Deserialize)]
-struct RoleForm {
+struct NewTokenForm {
     role: String,
+    #[serde(default)]
+    name: String,
+    /// 0: it never expires.
+    #[serde(default)]
+    days: u32,
 }
 
 async fn create_token(
     State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     head: PageHeader,
-    Form(form): Form<RoleForm>,
+    Form(form): Form<NewTokenForm>,
 ) -> PageResult {
     if !ROLES.iter().any(|(role, _)| *role == form.role) {
         return Ok(show_result("/access", Err(bad_request("choose the role operator or viewer"))));
     }
 
-    match tokens::create_api_token(&state, form.role, &caller.by).await {
+    let ttl_ms = (form.days > 0).then_some(u64::from(form.days) * DAY_MS);
+    let options = ApiTokenOptions { role: form.role, name: form.name, ttl_ms };
+    match tokens::create_api_token(&state, options, &caller.by).await {
         Ok(token) => render(&state, head, &caller, token),
         Err(error) => Ok(show_result("/access", Err(error))),
     }

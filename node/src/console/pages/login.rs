@@ -158,9 +158,9 @@ async fn log_in_by_token(
     Form(form): Form<TokenForm>,
 ) -> Response {
     let token = form.token.trim();
-    match guard::role_of(&state.cluster.view(), token) {
+    match guard::token_caller(&state.cluster.view(), token, clock::now()) {
         Some(_) => replace_login(&state, &headers, token, ""),
-        None => login_form(&state, "This token is not valid. It may be cut off, or revoked."),
+        None => login_form(&state, "This token is not valid. It may be cut off, expired or revoked."),
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod access;
 mod alerts;
+mod audit;
 mod cluster;
 mod credentials;
 mod device_list;
@@ -71,6 +72,7 @@ pub(super) fn routes(state: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
     let guarded = Router::new()
         .merge(access::routes())
         .merge(alerts::routes())
+        .merge(audit::routes())
         .merge(cluster::routes())
         .merge(credentials::routes())
         .merge(device_list::routes())
@@ -163,6 +165,7 @@ fn tab_of(path: &str) -> &'static str {
         "" | "nodes" | "start" => "/",
         "duplicates" | "exposure" | "supplies" | "usage" => "/devices",
         "units" | "reachability" | "credential-test" => "/segments",
+        "audit" => "/access",
         "privacy" => "/web-admin",
         first => TABS.iter().map(|(tab, ..)| *tab).find(|tab| tab[1..] == *first).unwrap_or_default(),
     }

@@ -7,6 +7,7 @@ use quire_coordinator::discovery::routers::SegmentVerdict;
 use quire_coordinator::discovery::segments::{self, SegmentState};
 use quire_coordinator::exposure;
 use quire_coordinator::health;
+use quire_coordinator::privacy::anonymous_actor;
 use quire_coordinator::profile;
 use quire_coordinator::schedule::progress;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
@@ -294,6 +295,7 @@ fn all_networks(
     let mut all: Vec<ReportedNetwork> =
         named.collect::<BTreeSet<_>>().into_iter().map(|(name, zone)| take(&name, zone)).collect();
 
+    let meta = rows::meta(tables)?;
     let found = rows::segments(tables)?;
     let (reach, _) = rows::reach_map(tables)?;
     for (row, evaluated) in segments::evaluate(&found, discovery, &reach, &segments::zones(members)) {
@@ -303,8 +305,11 @@ fn all_networks(
 
         let is_decided = matches!(evaluated.state, SegmentState::Accepted | SegmentState::Refused)
             && evaluated.verdict != SegmentVerdict::Excluded;
-        let SiteMessage { text: why, coded } =
-            if is_decided { message::network_decided(&row.decided_by) } else { evaluated.verdict.reason() };
+        let SiteMessage { text: why, coded } = if is_decided {
+            message::network_decided(reported_actor(&meta, &row.decided_by))
+        } else {
+            evaluated.verdict.reason()
+        };
         let state = evaluated.state.as_str().to_owned();
         all.push(ReportedNetwork { state, why, coded, hops: evaluated.hops, ..take(&row.prefix, &row.zone) });
     }
@@ -373,6 +378,11 @@ fn duplicates(
     Ok(reported)
 }
 
+/// Any mask withholds the names of the site's users and tokens.
+fn reported_actor<'a>(meta: &Meta, by: &'a str) -> &'a str {
+    if meta.mask == 0 { by } else { anonymous_actor(by) }
+}
+
 fn decisions(tables: &impl TableRead, meta: &Meta) -> Result<Vec<ReportedDecision>, TableError> {
     let hidden = HiddenAddresses::of(meta);
     let mut reported = Vec::new();
@@ -380,7 +390,8 @@ fn decisions(tables: &impl TableRead, meta: &Meta) -> Result<Vec<ReportedDecisio
         if let Some(devices) = visible_devices_of_decision(tables, meta, &row)? {
             let at = timestamp(row.at_ms);
             let (what, coded) = hidden.redact_message(row.what, row.coded);
-            reported.push(ReportedDecision { id: row.index, at, by: row.by, what, coded, devices });
+            let by = reported_actor(meta, &row.by).to_owned();
+            reported.push(ReportedDecision { id: row.index, at, by, what, coded, devices });
         }
     }
     Ok(reported)

@@ -192,6 +192,7 @@ fn review_duplicates(browser: &TestBrowser) {
 
 fn change_the_settings(browser: &TestBrowser) {
     browser.click("Settings");
+    browser.open_group("readings");
     browser.fill("Read every", "2h");
     browser.click("Review changes");
     browser.wait_for_text("Read every: 1 hour → 2 hours");
@@ -260,6 +261,12 @@ fn add_and_remove_a_node(browser: &TestBrowser, cluster: &mut TestCluster) -> Re
 
 fn log_in_again(browser: &TestBrowser) {
     browser.click("Access");
+    browser.click("Audit log");
+    browser.wait_for_text("console, Ann");
+    browser.inspect("audit");
+
+    browser.click("Access");
+    browser.fill("Role", "operator");
     browser.click("Create a token");
     let token = browser.value("New token");
     browser.inspect("access");
@@ -292,7 +299,10 @@ fn revoke_the_open_pages_token(browser: &TestBrowser, cluster: &TestCluster) -> 
 fn check_listings(cluster: &TestCluster) -> Result<()> {
     for entry in cluster.list(&["audit"])? {
         let by = entry["by"].as_str().unwrap_or_default();
-        ensure!(by != "operator" && (!by.starts_with("console") || by == "console, Ann"), "{entry}");
+        ensure!(
+            !by.starts_with("operator") && (!by.starts_with("console") || by == "console, Ann"),
+            "{entry}"
+        );
     }
 
     let csv = |listing| cluster.quire("n1", &[listing, "--format", "csv"])?.ok();
