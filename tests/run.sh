@@ -67,7 +67,6 @@ print_skips() {
             remedy["docker"] = "a Docker engine with compose: install and start one"
             remedy["ipv6"] = "IPv6 on loopback: sysctl net.ipv6.conf.lo.disable_ipv6=0"
             remedy["nat"] = "address translation in the kernel: modprobe nft_chain_nat"
-            remedy["device-support"] = "support for a recorded device: see the case named above"
         }
         { need = $2; sub(/:.*/, "", need); if (!seen[$1 need]++) count[need]++ }
         END { for (need in count) print count[need] " skipped for lack of " remedy[need] }' "$scratch/skips" | sort -rn

@@ -1,5 +1,5 @@
 //! name: ricoh
-//! version: 3
+//! version: 4
 //! match: family ricoh
 //! about: Ricoh and its brands (Gestetner, Lanier, NRG, Savin, Infotec, Rex-Rotary), which share one sysObjectID.
 //! printers: E.367.1.1
@@ -20,10 +20,10 @@
 //! rows faxes: Counter:FAX:Total
 //! rows scans: Counter:Transmission:Total
 //! rows duplex: No. of Printed Sides in Duplex
-//! types mono: 609 401 + 201? + 301?
-//! rows mono: "Counter:Print:Black & White" + "Counter:Copy:Black & White"? + "Counter:FAX:Black & White"?
-//! types color: 608 403 + 402? + 203? + 202?
-//! rows color: "Counter:Print:Full Color" + "Counter:Print:Single/Two-col."? + "Counter:Copy:Full Color"? + "Counter:Copy:Single/Two-color"?
+//! types mono: 609 401? + 201? + 301?
+//! rows mono: "Counter:Print:Black & White"? + "Counter:Copy:Black & White"? + "Counter:FAX:Black & White"?
+//! types color: 608 403? + 402? + 203? + 202? + 303? + 302?
+//! rows color: "Counter:Print:Full Color"? + "Counter:Print:Single/Two-col."? + "Counter:Copy:Full Color"? + "Counter:Copy:Single/Two-color"? + "Counter:FAX:Full Color"? + "Counter:FAX:Single/Two-color"?
 //! types scans: 870
 //! types duplex: 701 841
 //! types large: 840 700

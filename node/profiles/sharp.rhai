@@ -1,5 +1,5 @@
 //! name: sharp
-//! version: 5
+//! version: 6
 //! match: family sharp
 //! about: MX, BP, AR.
 //! printers: E.2385.3.1
@@ -8,7 +8,7 @@
 //! firmware: E.2385.2.1.1.2.1.2.1
 //! total: E.2385.1.1.19.2.1.3.5.4.61 + E.2385.1.1.19.2.1.3.5.4.63? + E.2385.1.1.19.2.1.3.5.4.64? + E.2385.1.1.19.2.1.3.5.4.80?
 //! mono: E.2385.1.1.19.2.1.3.5.4.61
-//! color: E.2385.1.1.19.2.1.3.5.4.63 + E.2385.1.1.19.2.1.3.5.4.64? + E.2385.1.1.19.2.1.3.5.4.80?
+//! color: E.2385.1.1.19.2.1.3.5.4.63? + E.2385.1.1.19.2.1.3.5.4.64? + E.2385.1.1.19.2.1.3.5.4.80?
 //! prints: E.2385.1.1.19.2.1.3.1.4.60
 //! copies: E.2385.1.1.19.2.1.3.4.4.60
 //! scans: E.2385.1.1.19.2.1.3.7.4.50
@@ -16,7 +16,7 @@
 //! table: names E.2385.1.1.19.2.1.4 values E.2385.1.1.19.2.1.3
 //! rows total: "Black & White Total Count" + "Full Color Total Count"? + "Two Color Total Count"? + "Single Color Total Count"?
 //! rows mono: Black & White Total Count
-//! rows color: "Full Color Total Count" + "Two Color Total Count"? + "Single Color Total Count"?
+//! rows color: "Full Color Total Count"? + "Two Color Total Count"? + "Single Color Total Count"?
 //! rows prints: Prints
 //! rows copies: Copies
 //! rows faxes: "Fax Receive"? + "I-Fax Receive Count"?

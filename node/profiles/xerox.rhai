@@ -1,5 +1,5 @@
 //! name: xerox
-//! version: 3
+//! version: 4
 //! match: family xerox
 //! about: Xerox, Fuji Xerox, Fujifilm.
 //! printers: E.253.8.62.1 | E.297.1.11.93
@@ -26,11 +26,11 @@
 //! rows faxes: Fax Impressions | Faxed Impressions
 //! rows faxes: "Embedded Fax Impressions"? + "Server Fax Impressions"? + "Internet Fax Impressions"?
 //! sum faxes: index 20.71 | index 20.14
-//! rows scans: "Network Scanning Images Sent"? + "E-mail Images Sent"?
+//! rows scans: "Network Scanning Images Sent"? + "E-mail Images Sent"? + "Email Images Sent"?
 //! sum scans: index 20.11, 20.12
 //! rows duplex: 2 Sided Sheets
 //! sum duplex: index 20.39
-//! sum duplex: name Black Printed 2 Sided Sheets, Color Printed 2 Sided Sheets, Black Copied 2 Sided Sheets, Color Copied 2 Sided Sheets, Embedded Fax 2 Sided Sheets
+//! sum duplex: name Black Printed 2 Sided Sheets, Color Printed 2 Sided Sheets, Black Copied 2 Sided Sheets, Color Copied 2 Sided Sheets, Embedded Fax 2 Sided Sheets, Server Fax 2 Sided Sheets, Internet Fax 2 Sided Sheets
 //! rows large: "Black Large Impressions" + "Color Large Impressions"? | Large Impressions
 //! sum large: index 20.43, 20.44 | index 20.47
 //! rows large_mono: Black Large Impressions

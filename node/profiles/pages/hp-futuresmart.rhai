@@ -1,5 +1,5 @@
 //! name: hp-futuresmart
-//! version: 1
+//! version: 2
 //! pages: hp
 //! about: The usage and supplies pages of HP's Enterprise and Managed models, whose values have element ids.
 //! about: Impressions are added up from the tables by paper size, because the table of equivalents counts a large sheet twice.
@@ -35,7 +35,10 @@ fn whole(text) {
 fn impressions(sums, faxes) {
     let functions = sums.functions;
     if functions.is_empty() { return (); }
-    let sum = if "Fax" in functions || functions.len() > 2 { 0 } else { faxes ?? 0 };
+
+    // In another language than English, a third function is taken to be the fax.
+    let has_faxes = "Fax" in functions || (functions.len() > 2 && !("Print" in functions));
+    let sum = if has_faxes { 0 } else { faxes ?? 0 };
     for value in functions.values() { sum += value; }
     sum
 }

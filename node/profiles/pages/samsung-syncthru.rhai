@@ -1,5 +1,5 @@
 //! name: samsung-syncthru
-//! version: 1
+//! version: 2
 //! pages: samsung | hp
 //! about: The counter tables of the SyncThru version on Samsung's larger models, read by position in any language.
 
@@ -30,10 +30,8 @@ let printed = totals(doc, "counterTotalList");
 if printed.is_empty() { return; }
 meter("total", printed[-1], COUNTERS);
 meter("prints", printed[0], COUNTERS);
-if printed.len() == 5 {
-    meter("copies", printed[1], COUNTERS);
-    meter("faxes", printed[2], COUNTERS);
-}
+if printed.len() in [4, 5] { meter("copies", printed[1], COUNTERS); }
+if printed.len() == 5 { meter("faxes", printed[2], COUNTERS); }
 let sent = totals(doc, "counterSendList");
 if !sent.is_empty() { meter("scans", sent[-1], COUNTERS); }
 

@@ -1,5 +1,5 @@
 //! name: xerox-centreware
-//! version: 2
+//! version: 3
 //! pages: xerox
 //! about: CentreWare Internet Services, on the WorkCentre, PrimeLink, DocuCentre, ApeosPort and DocuPrint models that Fuji Xerox built.
 //! about: Scripts write every table of these pages, from arrays whose layout differs by model, so serial number and supplies need Chromium.
@@ -86,9 +86,12 @@ if !is_labelled {
 
 let prints = counts["total printed impressions"] ?? sum(counts, ["black printed impressions", "color printed impressions"]);
 let copies = counts["total copied impressions"] ?? sum(counts, ["black copied impressions", "color copied impressions"]);
-let faxes = counts["total fax impressions"];
+let faxes = counts["total fax impressions"] ?? counts["fax impressions"]
+    ?? sum(counts, ["black fax impressions", "color fax impressions"])
+    ?? sum(counts, ["embedded fax impressions", "server fax impressions", "internet fax impressions"]);
 let total = counts["total impressions"];
-if total == () && prints != () { total = prints + (copies ?? 0) + (faxes ?? 0); }
+let is_copier_only = copies != () && !counts.keys().some(|label| label.contains("print"));
+if total == () && (prints != () || is_copier_only) { total = (prints ?? 0) + (copies ?? 0) + (faxes ?? 0); }
 
 let scanned = ["scan", "escan", "numéris", "digitaliz"];
 let two_sided = ["2 sided", "2-sided", "duplex", "dúplex", "seitig", "recto", "caras", "retro", "verso", "zijdig"];
@@ -105,8 +108,9 @@ set_meter("faxes", faxes, COUNTERS);
 set_meter("scans", scans, COUNTERS);
 set_meter("duplex", duplex, COUNTERS);
 
-let black = counts["black impressions"] ?? sum(counts, ["black printed impressions", "black copied impressions", "total fax impressions"]);
-let color = counts["color impressions"] ?? sum(counts, ["color printed impressions", "color copied impressions"]);
+if faxes != () { counts["black fax impressions"] = faxes - (counts["color fax impressions"] ?? 0); }
+let black = counts["black impressions"] ?? sum(counts, ["black printed impressions", "black copied impressions", "black fax impressions"]);
+let color = counts["color impressions"] ?? sum(counts, ["color printed impressions", "color copied impressions", "color fax impressions"]);
 // Parts that do not make the total count something else.
 if black != () && black + (color ?? 0) == total {
     meter("mono", black, COUNTERS);

@@ -21,8 +21,6 @@ pub enum Need {
     Nat,
     /// A program or library that `deploy/setup.sh` installs.
     Tool,
-    /// Support for a device whose case records a known fault. This skip is always allowed.
-    DeviceSupport,
 }
 
 impl Need {
@@ -35,7 +33,6 @@ impl Need {
             Need::Ipv6 => "ipv6",
             Need::Nat => "nat",
             Need::Tool => "tool",
-            Need::DeviceSupport => "device-support",
         }
     }
 }
@@ -62,9 +59,7 @@ pub fn skip(need: Need, reason: &str) {
 }
 
 fn is_allowed(need: Need, require_all: &str, may_skip: &str) -> bool {
-    require_all != "1"
-        || matches!(need, Need::DeviceSupport)
-        || may_skip.split(',').any(|name| name.trim() == need.name())
+    require_all != "1" || may_skip.split(',').any(|name| name.trim() == need.name())
 }
 
 /// The names of the test program and of the running test. The runner names each thread after its test.

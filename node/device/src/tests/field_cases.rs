@@ -2,14 +2,10 @@
 //!
 //! The cases are in the folder `field` next to the recordings. Those with web pages or several SNMP agents need a
 //! running node, and are left to the end-to-end tests.
-//!
-//! A case with `"passes": false` records a known bug. The test counts as skipped if it finds the case's `observed`
-//! value, and fails on any other wrong value.
 
 use std::path::Path;
 
 use quire_proto::reading::Via;
-use quire_test_support::{Need, skip};
 use serde_json::Value as Json;
 
 use super::recordings::files;
@@ -60,10 +56,7 @@ fn mismatches(recording: &Path, case: &Json) -> Vec<String> {
                 "devices" => Json::from(u8::from(!device.is_null())),
                 _ => look_up(&device, key),
             };
-            if found != *expected && case["passes"] == false && case["observed"].get(key) == Some(&found) {
-                let name = recording.parent().and_then(Path::file_name).unwrap().display();
-                skip(Need::DeviceSupport, &format!("{name}: {key} is {found}, not {expected}"));
-            } else if found != *expected {
+            if found != *expected {
                 mismatches
                     .push(format!("{}, read {read}: {key} is {found}, not {expected}", recording.display()));
             }

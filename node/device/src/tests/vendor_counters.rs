@@ -416,3 +416,75 @@ fn serial_number_suffix_is_removed_only_if_the_device_description_confirms_it() 
     assert_eq!(serial("Lexmark MX711 7463AB1204XYZ LW62"), "7463AB1204XYZ");
     assert_eq!(serial("Lexmark MX711"), "7463AB1204XYZ-130-0");
 }
+
+/// Reads a Konica Minolta with a total of 900 and these further counters.
+fn read_konica(cells: &[(&str, i64)]) -> Reading {
+    let root = "18334.1.1.1.5.7.2";
+    read("18334.1.1.1.2.1.1", &(numbers(root, &[("1.1.0", 900)]) + numbers(root, cells).as_str()))
+}
+
+#[test]
+fn konica_without_a_copier_or_a_printer_gives_mono_and_colour() {
+    let prints =
+        read_konica(&[("2.1.5.1.2", 600), ("2.1.5.2.2", 280), ("2.1.5.3.2", -1), ("2.1.5.4.2", 20)]).counters;
+    assert_eq!((colors(&prints), prints.copies), ([600, 300].map(Some), None));
+
+    let copies =
+        read_konica(&[("2.1.5.1.1", 600), ("2.1.5.2.1", 300), ("2.1.7.1.1", 20), ("2.1.7.2.1", 10)]).counters;
+    assert_eq!((colors(&copies), large(&copies)), ([600, 300].map(Some), [30, 20, 10].map(Some)));
+}
+
+#[test]
+fn konica_printed_faxes_are_added_once_and_only_if_the_total_has_them() {
+    for (prints, column_7, column_12) in [(560, 40, -1), (560, 0, 40), (560, 45, 40), (600, 40, 40)] {
+        let cells = [
+            ("2.1.5.1.2", prints),
+            ("2.1.5.2.2", 295),
+            ("3.1.7.1", column_7),
+            ("3.1.11.1", 5),
+            ("3.1.12.1", column_12),
+        ];
+        assert_eq!(colors(&read_konica(&cells).counters), [600, 300].map(Some), "{cells:?}");
+    }
+
+    let no_faxes = read_konica(&[("2.1.5.1.2", 890), ("3.1.7.1", 0)]);
+    assert_eq!(no_faxes.sources["counters.mono"], "1.3.6.1.4.1.18334.1.1.1.5.7.2.2.1.5.1.2");
+}
+
+#[test]
+fn mono_and_colour_add_up_the_functions_and_modes_that_a_model_has() {
+    let kyocera = |cells: &[(&str, i64)]| numbers("1347.42.3.1.2.1.1", cells);
+    let ricoh = |rows: &[[i64; 2]]| table("367.3.2.1.2.19.5.1", [2, 9], rows);
+
+    for (make, objects) in [
+        ("1347.41", kyocera(&[("2.1", 600), ("2.3", 300)])),
+        ("1347.41", kyocera(&[("1.1", 590), ("1.3", 293), ("3.1", 10), ("3.3", 4), ("4.3", 3)])),
+        ("367.1.1", ricoh(&[[201, 600], [203, 300]])),
+        ("367.1.1", ricoh(&[[401, 600], [403, 290], [302, 4], [303, 6]])),
+        ("2385.3.1.1", numbers("2385.1.1.19.2.1.3.5.4", &[("61", 600), ("64", 300)])),
+        ("1129.2.3.1", numbers("1129.2.3.50.1.3.21.6.1.2.1", &[("2", 300), ("3", 600)])),
+    ] {
+        assert_eq!(colors(&read(make, &objects).counters), [600, 300].map(Some), "{objects}");
+    }
+}
+
+#[test]
+fn scans_and_duplex_add_up_the_parts_that_a_model_has() {
+    for (make, oid) in [
+        ("11.2.3.9.1", "11.2.3.9.4.2.1.2.2.1.20.0"),
+        ("11.2.3.9.1", "11.2.3.9.4.2.1.2.2.1.21.0"),
+        ("11.2.3.9.1", "11.2.3.9.4.2.1.2.2.1.44.0"),
+        ("1347.41", "1347.42.3.1.4.1.1.1"),
+    ] {
+        assert_eq!(read(make, &format!("1.3.6.1.4.1.{oid}|2|23\n")).counters.scans, Some(23), "{oid}");
+    }
+
+    let rows = [
+        ("1.20.9", "Black Printed 2 Sided Sheets", 50),
+        ("102.20.11", "Network Scanning Images Sent", 11),
+        ("102.20.12", "Email Images Sent", 12),
+        ("139.20.16", "Server Fax 2 Sided Sheets", 10),
+    ];
+    let xerox = read("253.8.62.1.1", &named("253.8.53.13.2.1.8", "253.8.53.13.2.1.6", &rows)).counters;
+    assert_eq!((xerox.scans, xerox.duplex), (Some(23), Some(60)));
+}

@@ -194,6 +194,27 @@ async fn samsung_and_konica_web_counter_tables_yield_page_counters() {
     );
 }
 
+#[tokio::test]
+async fn web_page_sums_have_the_functions_that_a_model_has() {
+    let no_fax =
+        "<table id=swstable_counterTotalList_contentTB><tr><td>Total<td>700<td>196<td>4<td>900</table>";
+    let samsung = summary_of(&[("/sws.application/information/countersView.sws", no_fax)]).await;
+    assert_eq!(samsung[3], json!({"total": 900, "prints": 700, "copies": 196}));
+
+    let no_printer = "<script>var info=['Black Copied Impressions',590,'Color Copied Impressions',295,\
+        'Black Fax Impressions',10,'Color Fax Impressions',5];</script>";
+    let centreware = summary_of(&[("/prcnt.htm", no_printer)]).await;
+    assert_eq!(centreware[3], json!({"total": 900, "mono": 600, "color": 300, "copies": 885, "faxes": 15}));
+
+    let third_function = hp_usage(&[
+        ("ImpressionsByMediaSizeTable.Print.A4.Total", "800"),
+        ("ImpressionsByMediaSizeTable.Copy.A4.Total", "90"),
+        ("ImpressionsByMediaSizeTable.Other.A4.Total", "5"),
+        ("EquivalentImpressionsTable.Fax.Total", "5.0"),
+    ]);
+    assert_eq!(summary_of(&[(HP_USAGE, &third_function)]).await[3]["total"], 900);
+}
+
 /// Serves CentreWare pages, which hold arrays from which JavaScript writes nested tables.
 async fn serve_centreware() -> WebReadOptions {
     let page = |array: &str, rows: &str| {
