@@ -9,12 +9,13 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use quire_coordinator::exposure::ExposureInputs;
+use quire_coordinator::metering::meters;
 use quire_coordinator::settings::{NetworkLabel, Settings};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::id::ANY_ZONE;
-use quire_proto::reading::{Reading, Status};
-use quire_proto::store::{DeviceRow, MonthPages, UnitRow};
+use quire_proto::reading::{Counters, Reading, Status};
+use quire_proto::store::{DeviceRow, Meter, MonthPages, UnitRow};
 use quire_proto::{address, convert};
 use quire_web::search::{DeviceSearchText, NOT_REPORTED};
 use serde_json::Value;
@@ -25,6 +26,24 @@ use crate::cluster::{ChangeSet, ChangeSubscriber, Cluster};
 
 /// The cache is freed after this long without a request.
 const IDLE_AFTER: Duration = Duration::from_secs(15 * 60);
+
+/// What one meter has counted since the device was first seen.
+pub(super) struct CountedUsage {
+    pub(super) meter: &'static str,
+    /// Empty for impressions.
+    pub(super) unit: Box<str>,
+    pub(super) used: u64,
+}
+
+fn counted_usage(stored: &[Meter]) -> Box<[CountedUsage]> {
+    let names = meters::fields(&Counters::default()).map(|(name, _)| name);
+    let usage = names.into_iter().filter_map(|name| {
+        let meter = stored.iter().find(|meter| meter.field == name)?;
+        Some(CountedUsage { meter: name, unit: meter.unit.as_str().into(), used: meters::usage(meter) })
+    });
+
+    usage.collect()
+}
 
 /// A device without its history.
 pub(super) struct DeviceSummary {
@@ -39,6 +58,7 @@ pub(super) struct DeviceSummary {
     pub(super) metered_at_ms: u64,
     pub(super) is_expired: bool,
     pub(super) months: Vec<MonthPages>,
+    pub(super) usage: Box<[CountedUsage]>,
     pub(super) exposure: ExposureInputs,
     search_text: OnceLock<String>,
 }
@@ -54,6 +74,7 @@ impl DeviceSummary {
             status: rows::status(&row, reading.status),
             metered_at_ms: row.metered_at_ms,
             is_expired: row.expired_at_ms > 0,
+            usage: counted_usage(&row.meters),
             exposure: ExposureInputs::new(&row, &reading),
             reading: Reading { sources: Default::default(), others: Vec::new(), ..reading },
             search_text: OnceLock::new(),

@@ -27,9 +27,15 @@ const CHUNK_DEVICES: usize = 512;
 type WriteSamples = fn(&mut Samples<'_>, &DeviceSummary);
 
 /// The name, type, description and writer of each metric.
-const FAMILIES: [(&str, &str, &str, WriteSamples); 7] = [
+const FAMILIES: [(&str, &str, &str, WriteSamples); 8] = [
     ("quire_device_info", "gauge", "Always 1; the labels describe the device", write_info),
     ("quire_device_meter_total", "counter", "A meter as the device shows it", write_meters),
+    (
+        "quire_device_usage_total",
+        "counter",
+        "What a meter has counted since the device was first seen",
+        write_usage,
+    ),
     (
         "quire_device_supply_level_ratio",
         "gauge",
@@ -139,6 +145,12 @@ fn write_meters(samples: &mut Samples<'_>, device: &DeviceSummary) {
     }
 }
 
+fn write_usage(samples: &mut Samples<'_>, device: &DeviceSummary) {
+    for usage in &device.usage {
+        samples.add(device, &[("meter", usage.meter), ("unit", &*usage.unit)], usage.used);
+    }
+}
+
 /// Returns the first supply of each index. Prometheus would reject the second of two samples with the same labels.
 fn distinct_supplies(device: &DeviceSummary) -> impl Iterator<Item = &Supply> {
     let supplies = &device.reading.supplies;
@@ -205,6 +217,7 @@ pub(super) async fn scrape(State(state): State<Arc<ConsoleState>>) -> Result<Res
 
 #[cfg(test)]
 mod tests {
+    use quire_coordinator::metering::meters;
     use quire_proto::reading::{Counters, Facts, Reading};
     use quire_proto::store::DeviceRow;
 
@@ -228,5 +241,23 @@ mod tests {
             r#"quire_device_reading_age_seconds{device="d1"} 60"#,
         ];
         assert_eq!(samples, expected);
+    }
+
+    #[test]
+    fn usage_metric_counts_no_pages_for_a_meter_that_reads_zero_once() {
+        let mut row = DeviceRow { id: "d1".into(), ..DeviceRow::default() };
+
+        for (hour, total, used) in [(1, 500_000, 0), (2, 0, 0), (3, 500_010, 10)] {
+            let counters = Counters { total: Some(total), ..Counters::default() };
+            let reading = Reading { counters, ..Reading::default() };
+            meters::advance(&mut row.meters, &reading, hour * 3_600_000);
+
+            let device = summary(row.clone(), &reading, "");
+            let text: String = render_chunks([device].into(), Millis(0)).collect();
+            let samples: Vec<&str> =
+                text.lines().filter(|line| line.starts_with("quire_device_usage")).collect();
+            let expected = format!(r#"quire_device_usage_total{{device="d1",meter="total"}} {used}"#);
+            assert_eq!(samples, [expected.as_str()]);
+        }
     }
 }

@@ -82,3 +82,37 @@ fn every_metric_in_the_prometheus_rules_and_grafana_dashboard_is_served() -> Res
     }
     cluster.finish()
 }
+
+#[test]
+#[ignore = "full tier"]
+fn fleet_dashboard_invents_no_pages_for_a_zero_meter_or_a_split_device() -> Result<()> {
+    let promtool = Path::new("/usr/bin/promtool");
+    if !promtool.exists() {
+        skip(Need::Tool, "promtool is not installed");
+        return Ok(());
+    }
+
+    let text = std::fs::read_to_string(file("quire-fleet-dashboard.json"))?;
+    ensure!(!text.contains("quire_device_meter_total"), "chart pages from quire_device_usage_total");
+
+    let dashboard: Value = serde_json::from_str(&text)?;
+    let panels = dashboard["panels"].as_array().context("no panels")?;
+    let panel = panels.iter().find(|panel| panel["title"] == "Pages in the last day").context("no panel")?;
+    let query = panel["targets"][0]["expr"].as_str().context("no query")?;
+    let query = query.replace("$site", ".*").replace("$location", ".*");
+
+    let series = [
+        ("quire_device_info{device='zero'}", "1x24"),
+        ("quire_device_meter_total{device='zero',meter='total'}", "500000x11 0 500010x11"),
+        ("quire_device_usage_total{device='zero',meter='total'}", "0x12 10x11"),
+        ("quire_device_info{device='split'}", "1x24"),
+        ("quire_device_usage_total{device='split',meter='total'}", "9000x12 7000x11"),
+    ];
+    let series = series.map(|(name, values)| json!({"series": name, "values": values}));
+    let check = json!({"expr": query, "eval_time": "24h", "exp_samples": [{"labels": "{}", "value": 10}]});
+    let test = json!({"interval": "1h", "input_series": series, "promql_expr_test": [check]});
+
+    let tests = tempfile::NamedTempFile::new()?;
+    std::fs::write(&tests, json!({"tests": [test]}).to_string())?;
+    run(promtool, &["test", "rules", &tests.path().to_string_lossy()], TRANSITION_TIMEOUT)?.ok().map(drop)
+}
