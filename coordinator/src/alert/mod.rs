@@ -32,8 +32,8 @@ pub(crate) use apply::MAX_ALERTS;
 pub(crate) use apply::{apply, record_deliveries};
 pub use builtin::{BUILTIN_RULE_NAMES, rules_in_force};
 pub use evaluate::{AlertDebouncer, RuleEvaluator, RuleResult, preview_device};
-pub(crate) use pending::retain_pending;
 pub use pending::timer_hashes;
+pub(crate) use pending::{retain_pending, stop_device_timers};
 
 use crate::store::alert_keys::{OPEN, key};
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};

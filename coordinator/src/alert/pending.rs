@@ -9,7 +9,7 @@ use quire_proto::store::{AlertChange, AlertRow, Meta};
 
 use super::rules_in_force;
 use crate::settings::{AlertRule, Settings};
-use crate::store::alert_keys::PENDING;
+use crate::store::alert_keys::{PENDING, device_subject_name};
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
 use crate::version::VERSION_13;
@@ -43,8 +43,31 @@ pub(crate) fn retain_pending(
     meta: &mut Meta,
     rule_hashes: &[u64],
 ) -> Result<(), TableError> {
+    drop_timers(tables, meta, PENDING, rule_hashes)
+}
+
+/// Drops the timers of a device and its supplies, so that it does not resume them when it returns.
+pub(crate) fn stop_device_timers(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    id: &str,
+) -> Result<(), TableError> {
+    let subject = device_subject_name(id);
+    for separator in ["\0", "/"] {
+        drop_timers(tables, meta, &[PENDING, subject.as_bytes(), separator.as_bytes()].concat(), &[])?;
+    }
+    Ok(())
+}
+
+/// Drops the timers under a key prefix, except those of the rules with these hashes.
+fn drop_timers(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    prefix: &[u8],
+    rule_hashes: &[u64],
+) -> Result<(), TableError> {
     let mut obsolete_keys = Vec::new();
-    tables.each(Table::Alerts, PENDING, |key, row: AlertRow| {
+    tables.each(Table::Alerts, prefix, |key, row: AlertRow| {
         if !rule_hashes.contains(&row.waits) {
             obsolete_keys.push(key.to_vec());
         }

@@ -217,7 +217,7 @@ pub(crate) fn enter_unit(
     Ok(())
 }
 
-fn device_event(at_ms: u64, device: &DeviceRow, kind: &str, what: &str) -> EventRow {
+pub(crate) fn device_event(at_ms: u64, device: &DeviceRow, kind: &str, what: &str) -> EventRow {
     EventRow {
         at_ms,
         device: device.id.clone(),
@@ -267,27 +267,31 @@ fn scan_devices(tables: &mut Overlay<'_>, meta: &mut Meta, ids: &mut IdAllocator
         device_updates::announce_status(tables, meta, &mut device)?;
 
         if idle_ms(tables, meta, &device)? > limit_ms {
-            expire(tables, meta, ids, &key, device)?;
+            let event = device_event(
+                ids.at_ms,
+                &device,
+                "expired",
+                "was not read for too long: it leaves the reports",
+            );
+            expire(tables, meta, ids, device, &event)?;
         }
     }
     Ok(())
 }
 
-/// Takes the device stored under `key` out of the reports.
-fn expire(
+/// Takes a device out of the reports, with an event that says why.
+pub(crate) fn expire(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     ids: &mut IdAllocator,
-    key: &[u8],
     mut device: DeviceRow,
+    event: &EventRow,
 ) -> Result<(), TableError> {
     device.expired_at_ms = ids.at_ms;
     meta.expired += 1;
-    tables.put(Table::Devices, key, &device);
+    tables.put(Table::Devices, device.id.as_bytes(), &device);
 
-    let event =
-        device_event(ids.at_ms, &device, "expired", "was not read for too long: it leaves the reports");
-    ids.put_event(tables, &event);
+    ids.put_event(tables, event);
     device_updates::announce_device(tables, meta, &device.id)
 }
 

@@ -5,6 +5,7 @@
 //! - `record` applies observations, and `prefetch` batches their reads.
 //! - `put_settings` applies new settings, and `recover` a recovery.
 //! - `reach` stores which networks each node can reach.
+//! - `retire` retires a device.
 //! - `job_dedup` makes retried jobs idempotent.
 //! - `timeline` records changes of the leader and of units' owners.
 //! - `tokens` creates API tokens, and revokes tokens.
@@ -37,6 +38,7 @@ pub(crate) mod put_settings;
 mod reach;
 pub(crate) mod record;
 pub mod recover;
+mod retire;
 pub mod timeline;
 pub(crate) mod tokens;
 
@@ -143,6 +145,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::Recover(recover)) => recover::apply(tables, index, at_ms, recover)?,
         Some(Kind::DecideIdentity(decide)) => return review::apply_decision(tables, index, at_ms, decide),
         Some(Kind::SetDevice(set)) => overrides::set(tables, index, at_ms, set)?,
+        Some(Kind::RetireDevice(retire)) => retire::apply(tables, index, led_at_ms, retire)?,
         Some(Kind::NoteExposure(note)) => {
             crate::exposure::apply::note_changes(tables, index, led_at_ms, note)?
         }

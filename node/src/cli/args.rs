@@ -158,11 +158,11 @@ pub(crate) enum CliCommand {
     },
     /// List the devices
     Devices {
-        /// Include expired devices, which have not been read for too long
+        /// Include retired devices, and expired ones, which have not been read for too long
         #[arg(long)]
         all: bool,
     },
-    /// Show one device, or set its name, location or asset number
+    /// Show or retire one device, or set its name, location or asset number
     Device {
         #[command(subcommand)]
         command: DeviceCommand,
@@ -460,6 +460,11 @@ pub(crate) enum SegmentsCommand {
 pub(crate) enum DeviceCommand {
     /// Print a device with its evidence, meters and events
     Show {
+        /// The device's id, address, serial number or MAC address
+        device: String,
+    },
+    /// Retire a printer that has left: no searches or alerts; its history stays, and it returns when it answers again
+    Retire {
         /// The device's id, address, serial number or MAC address
         device: String,
     },

@@ -1,4 +1,4 @@
-//! Device commands: `quire devices`, `quire read --wait`, `quire device show` and `quire device set`.
+//! Device commands: `quire devices`, `quire read --wait` and `quire device`.
 //!
 //! Also defines the columns of the review list, of operators' identity decisions and of device events.
 
@@ -52,6 +52,9 @@ pub(super) async fn device(
                 .map(|value| parse_assignment(value))
                 .collect::<anyhow::Result<BTreeMap<_, _>>>()?;
             node.change(&format!("control/device/{}", percent_encode(&device)), &values).await
+        }
+        DeviceCommand::Retire { device } => {
+            node.change(&format!("control/device/{}/retire", percent_encode(&device)), &()).await
         }
         DeviceCommand::Show { device } => {
             let details: Value = node.get(&format!("api/v1/device/{}", percent_encode(&device))).await?;

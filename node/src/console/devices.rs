@@ -16,7 +16,9 @@ use quire_coordinator::store::{reading_index, rows};
 use quire_proto::id::{DeviceId, Millis};
 use quire_proto::store::command::Kind;
 use quire_proto::store::decide_identity::What;
-use quire_proto::store::{DecideIdentity, DecisionRow, DeviceRow, Merge, ReviewRow, SetDevice, Split, Typed};
+use quire_proto::store::{
+    DecideIdentity, DecisionRow, DeviceRow, Merge, RetireDevice, ReviewRow, SetDevice, Split, Typed,
+};
 use quire_web::api::ApiErrorBody;
 use quire_web::routes;
 use quire_web::routing::post;
@@ -27,7 +29,8 @@ use super::ConsoleState;
 use super::api::{DocumentedRoutes, StrictQuery};
 use super::control::messages::{MergeOptions, SettleOptions, SplitOptions, UndoOptions};
 use super::control::{
-    ApiError, JsonResult, audit_actor, bad_request, changes_response, commit, propose, wait_applied,
+    ApiError, JsonResult, audit_actor, bad_request, changes_response, commit, propose, require_version_13,
+    wait_applied,
 };
 use super::listing::{TableListing, list_response};
 use super::objects::{
@@ -46,6 +49,7 @@ pub(super) fn control_routes() -> Router<Arc<ConsoleState>> {
         .route("/control/identity/settle", post(settle))
         .route("/control/identity/undo", post(undo))
         .route("/control/device/{id}", post(set))
+        .route("/control/device/{id}/retire", post(retire))
 }
 
 /// List the devices that may be duplicates.
@@ -211,6 +215,18 @@ async fn set(
     Json(values): Json<BTreeMap<String, String>>,
 ) -> JsonResult {
     changes_response(set_values(&state, &device, values, &audit_actor()).await?)
+}
+
+async fn retire(State(state): State<Arc<ConsoleState>>, Path(device): Path<String>) -> JsonResult {
+    changes_response(retire_device(&state, &device, &audit_actor()).await?)
+}
+
+/// Takes a device out of the lists, searches and alerts until it answers again.
+pub(super) async fn retire_device(state: &ConsoleState, device: &str, by: &str) -> Result<String, ApiError> {
+    require_version_13(state, "retiring a device")?;
+
+    let device = resolve_device(&state.cluster.view(), device)?;
+    commit(state, Kind::RetireDevice(RetireDevice { device, by: by.to_owned() })).await
 }
 
 /// Overrides fields of a device. An empty value removes the override, so that readings set the field again.

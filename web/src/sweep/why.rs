@@ -111,7 +111,7 @@ const OUTCOMES: [OutcomeText; 18] = [
     OutcomeText {
         outcome: "expired",
         searched: true,
-        what: "The printer at this address was not read for so long that it has left the list.",
+        what: "The printer at this address was retired, or was not read for so long that it has left the list.",
         remedy: "Switch it on, and check its network cable and its SNMP credentials. It returns when it answers.",
     },
     OutcomeText {

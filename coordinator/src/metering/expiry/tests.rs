@@ -11,7 +11,7 @@ use quire_proto::store::command::Kind;
 use quire_proto::store::observation::What;
 use quire_proto::store::{
     Ack, Bootstrap, Claim, Command, Enroll, Grant, Member, Observation, OutboxEntry, Plan, PutSettings,
-    Reach, Record, Recover, ReportReach, Silence,
+    Reach, Record, Recover, ReportReach, RetireDevice, Silence,
 };
 
 use super::*;
@@ -180,6 +180,25 @@ fn long_unread_device_expires_and_comes_back_with_the_same_id() {
     let events: Vec<EventRow> = world.tables.all(Table::Events, &[]).unwrap();
     assert_eq!(events.iter().map(|event| event.kind.as_str()).collect::<Vec<_>>(), ["expired", "came-back"]);
     assert_eq!(rows::meta(&world.tables).unwrap().events, 2);
+}
+
+#[test]
+fn retired_device_keeps_its_data_and_comes_back_with_the_same_id() {
+    let mut world = ready();
+    let before = world.device();
+
+    for device in [before.id.as_str(), before.id.as_str(), "unknown"] {
+        world.apply(Kind::RetireDevice(RetireDevice { device: device.into(), by: "operator".into() }));
+    }
+    world.miss(UNIT);
+    assert_eq!((world.device().expired_at_ms, world.device().reading), (world.at_ms, before.reading));
+    assert_eq!(rows::meta(&world.tables).unwrap().expired, 1);
+
+    world.renew(world.claim, 1_000, true);
+    world.read();
+    assert_eq!((world.device().id, world.device().expired_at_ms), (before.id, 0));
+    let events: Vec<EventRow> = world.tables.all(Table::Events, &[]).unwrap();
+    assert_eq!(events.iter().map(|event| event.kind.as_str()).collect::<Vec<_>>(), ["retired", "came-back"]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests of `for` timers across leader changes.
 
 use quire_proto::reading::Status;
-use quire_proto::store::{Enroll, Link, PutSettings};
+use quire_proto::store::{Enroll, Link, PutSettings, RetireDevice};
 
 use super::*;
 use crate::version::{VERSION_12, VERSION_13};
@@ -186,4 +186,19 @@ fn sixth_leader_change_within_an_hour_opens_an_alert_that_clears_an_hour_later()
     let renewal = Claim { node: 1, renews: state.claim, ..Claim::default() };
     state.apply_at(HOUR + 60_000, Kind::Claim(renewal));
     assert!(!state.is_open_under_new_leader(HOUR + 60_000, &rules));
+}
+
+#[test]
+fn retired_device_has_no_alerts_or_timers_until_it_answers_again() {
+    let mut state = StateFixture::new();
+    let rules = [low_toner(), low_for(3, 15)].concat();
+    state.record(1, &[read(1, 5, &[Some(3)])]);
+    assert!(state.is_open_under_new_leader(0, &rules) && state.stored_timers() == 1);
+
+    let device = state.devices().remove(0).id;
+    state.apply(Kind::RetireDevice(RetireDevice { device, by: "operator".into() }));
+    assert!(!state.is_open_under_new_leader(HOUR, &rules) && state.stored_timers() == 0);
+
+    state.record(1, &[read(2, 5, &[Some(3)])]);
+    assert!(state.is_open_under_new_leader(2 * HOUR, &rules));
 }

@@ -1,4 +1,4 @@
-//! The page of one device, with "Read now" and the form for its name and location.
+//! The page of one device, with "Read now", "Retire" and the form for its name and location.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,6 +29,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
         .route("/devices/{id}", get(show))
         .route("/devices/{id}/read", post(read_now))
+        .route("/devices/{id}/retire", post(retire))
         .route("/devices/{id}/edit", get(edit).merge(post(save)))
 }
 
@@ -118,6 +119,18 @@ async fn read_device(state: &ConsoleState, id: &str, by: &str) -> Result<String,
         Some(total) => format!("The device was read just now. Its total is {}.", quire_web::grouped(&total)),
         None => "The device was read just now.".to_owned(),
     })
+}
+
+async fn retire(
+    State(state): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    head: PageHeader,
+    Path(id): Path<String>,
+) -> PageResult {
+    let Some(row) = find(&state, &id)? else { return Ok(not_found(head)) };
+
+    let retired = devices::retire_device(&state, &row.id, &caller.by).await;
+    Ok(show_result(&format!("/devices/{}", row.id), retired.map(|_| "The device is retired.".to_owned())))
 }
 
 #[derive(Default, Deserialize)]
