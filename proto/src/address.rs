@@ -129,6 +129,9 @@ pub enum BadTarget {
     /// A line with an address after a leading semicolon.
     #[error("`{0}` may be a comment or a target: remove the `;`, or start the comment with `#`")]
     Semicolon(String),
+    /// The heading of a table of networks, with nothing below it.
+    #[error("the table has no rows below its heading “{0}”: export it again with its networks")]
+    NoRows(String),
     /// Port 0 is reserved (RFC 6335 section 6).
     #[error("`{0}` names port 0: ports go from 1 to 65535")]
     NoPort(String),

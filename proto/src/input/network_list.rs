@@ -3,7 +3,7 @@
 //!
 //! `cells` splits a text into rows, `columns` finds the meaning of each column, and `table` reads the rows.
 //!
-//! Invariant: a text that is a valid list of targets is read as that list.
+//! Invariant: a text that is a valid list of targets is read as that list, unless its words are a table's heading.
 
 mod cells;
 mod columns;
@@ -63,7 +63,11 @@ pub fn parse_network_list(text: &str, is_host: impl Fn(&str) -> bool) -> Result<
         return list.map(plain_list);
     }
 
-    let Some(table) = table::read(text) else { return list.map(plain_list) };
+    let Some(table) = table::read(text) else {
+        table::refuse_empty(text)?;
+        return list.map(plain_list);
+    };
+
     // `is_host` may query a name server, so it is not called for the words of a heading.
     let is_heading = |line: usize| table.known_heading_line.is_some_and(|heading| line <= heading);
     let is_list = list.is_ok() && names.iter().all(|(line, name)| !is_heading(*line) && is_host(name));

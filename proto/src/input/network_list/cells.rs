@@ -1,9 +1,13 @@
 //! Splits an exported table into rows and cells, once for each layout that it may have.
 
+use std::net::Ipv4Addr;
+
 use crate::input::text::{csv_unguarded, normalize_name};
 
 /// Maximum number of lines that one quoted cell may span.
 const MAX_CELL_LINES: usize = 20;
+/// The width of the column in which `netsh` prints a scope's name.
+const NETSH_NAME_CHARS: usize = 21;
 
 /// One row with at least one cell that is not empty.
 #[derive(Clone, Debug)]
@@ -60,9 +64,8 @@ pub(super) fn layouts(text: &str) -> impl Iterator<Item = Vec<TextRow>> {
 
     let mut layouts = vec![underlined(&lines), property_blocks(&lines)];
     layouts.extend(delimiters.map(|delimiter| delimited(&lines, delimiter)));
-    if text.contains(" - ") {
-        // `netsh dhcp server show scope`
-        layouts.push(split_lines(&lines, |line| line.split(" -").collect()));
+    if text.contains(" - ") || text.contains("- 255.") {
+        layouts.push(netsh_scopes(&lines));
     }
     layouts
         .push(split_lines(&lines, |line| line.split("  ").filter(|cell| !cell.trim().is_empty()).collect()));
@@ -71,7 +74,7 @@ pub(super) fn layouts(text: &str) -> impl Iterator<Item = Vec<TextRow>> {
 
 /// Blanks a comment line, PowerShell's `#TYPE` line and Excel's `sep=` line. A lone `#` is not a comment: it is the
 /// heading of a column of row numbers.
-fn without_comment(line: &str) -> &str {
+pub(super) fn without_comment(line: &str) -> &str {
     let start = line.trim_start().trim_start_matches('"');
     let is_comment = start.strip_prefix('#').is_some_and(|rest| !rest.starts_with([',', ';', '\t', '"']));
 
@@ -80,6 +83,45 @@ fn without_comment(line: &str) -> &str {
 
 fn split_lines(lines: &[&str], split: impl Fn(&str) -> Vec<&str>) -> Vec<TextRow> {
     (1..).zip(lines).filter_map(|(number, line)| TextRow::new(number, split(line).into_iter())).collect()
+}
+
+/// Whether a line has something like an address, valid or not.
+pub(super) fn has_address_text(line: &str) -> bool {
+    let is_dotted = |part: &[u8]| matches!(part, [b'0'..=b'9', b'.', b'0'..=b'9']);
+    line.as_bytes().windows(3).any(is_dotted) || line.matches(':').count() > 1
+}
+
+/// `netsh dhcp server show scope`: columns with dashes between them, below a rule. The sentences around the table are
+/// left out.
+fn netsh_scopes(lines: &[&str]) -> Vec<TextRow> {
+    let has_rule = lines.iter().any(|line| line.trim_start().starts_with("====="));
+
+    split_lines(lines, |line| {
+        if !has_rule || has_address_text(line) {
+            netsh_scope(line).unwrap_or_else(|| line.split(" -").collect())
+        } else if line.contains("- ") {
+            line.split("- ").collect()
+        } else {
+            Vec::new()
+        }
+    })
+}
+
+/// The cells of one scope. No space follows a value that fills its column, and a name may contain dashes.
+fn netsh_scope(line: &str) -> Option<Vec<&str>> {
+    let (address, rest) = line.split_once('-')?;
+    let (mask, rest) = rest.split_once('-')?;
+    let is_mask = mask.trim().parse::<Ipv4Addr>().is_ok_and(|mask| mask.octets()[0] == 255);
+    if !is_mask || rest.starts_with(' ') {
+        return None;
+    }
+
+    let (state, rest) = rest.split_once('-').unwrap_or((rest, ""));
+    let (name, comment) = match rest.char_indices().nth(NETSH_NAME_CHARS) {
+        Some((at, '-')) => (&rest[..at], &rest[at + 1..]),
+        _ => rest.split_once(" -").unwrap_or((rest, "")),
+    };
+    Some(vec![address, mask, state, name, comment])
 }
 
 /// Reads the lines as CSV. A quote that is never closed is dropped, so that it does not swallow the rows after it.

@@ -6,11 +6,11 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::cells::{TextRow, layouts, plain_text};
+use super::cells::{TextRow, has_address_text, layouts, plain_text, without_comment};
 use super::columns::{AddressColumns, Content, Role, TableColumns, role_of, target_of};
 use super::{ListedNetwork, NetworkList, SkippedRow, clean_label};
 use crate::address::{BadTarget, ScanTarget, has_hosts};
-use crate::input::targets::TargetKind;
+use crate::input::targets::{BadTargetList, TargetKind};
 use crate::input::text::fold_word;
 
 /// A table must have its first address within this many rows.
@@ -52,6 +52,34 @@ pub(super) fn read(text: &str) -> Option<ParsedTable> {
 
     let (_, rows) = best?;
     read_rows(&rows, text.contains('#'))
+}
+
+/// Fails if the text is a table that ends with its heading. The heading's words would otherwise be host names.
+pub(super) fn refuse_empty(text: &str) -> Result<(), BadTargetList> {
+    let text = plain_text(text);
+    if text.lines().map(without_comment).any(has_address_text) {
+        return Ok(());
+    }
+
+    for rows in layouts(&text) {
+        if let Some(last) = rows.last()
+            && is_clear_heading(last, rows.len() == 1)
+        {
+            return Err(BadTargetList { line: last.line, cause: BadTarget::NoRows(row_text(last)) });
+        }
+    }
+    Ok(())
+}
+
+/// Whether a row is a heading rather than host names. A word such as `printserver` does not count as known, and
+/// one known word is enough only in a text's only row.
+fn is_clear_heading(row: &TextRow, is_only_row: bool) -> bool {
+    let roles: Vec<Role> = row.cells.iter().map(|cell| role_of(cell).0).collect();
+    let known =
+        roles.iter().filter(|role| !matches!(role, Role::Unknown | Role::Gateway | Role::Start | Role::End));
+    let has_range = roles.contains(&Role::Start) && roles.contains(&Role::End);
+
+    known.count() > 1 || has_range || (is_only_row && roles.contains(&Role::Network))
 }
 
 /// Counts the cells of the first rows that are a known heading, addresses or a netmask.

@@ -88,6 +88,50 @@ fn plain_network_list_is_not_parsed_as_a_table() {
     assert_eq!(parse("10.7.1.20,10.7.1.90\n10.7.2.20").warning, None);
 }
 
+/// The output of `netsh dhcp server show scope` with these rows.
+fn netsh(rows: &[&str]) -> String {
+    format!(
+        "=======\n Scope Address  - Subnet Mask    - State        - Scope Name          -  Comment\n=======\n\n{}\n\n \
+         Total No. of Scopes = {}\nCommand completed successfully.\n",
+        rows.join("\n"),
+        rows.len()
+    )
+}
+
+#[test]
+fn netsh_scopes_are_read_when_values_fill_their_columns() {
+    let text = netsh(&[
+        " 10.7.1.0       - 255.255.255.0  -Active        -Sales - east         -",
+        " 10.7.2.128     - 255.255.255.128-Active        -Ward 2               -",
+        " 192.168.100.192- 255.255.255.192-Active        -Accounts and payrolls-Old",
+    ]);
+
+    let expected =
+        ["10.7.1.0/24|Sales - east", "10.7.2.128/25|Ward 2", "192.168.100.192/26|Accounts and payrolls"];
+    assert_eq!(networks(&text), expected);
+    assert!(skipped(&text).is_empty(), "{:?}", skipped(&text));
+}
+
+#[test]
+fn network_table_without_rows_is_refused_at_its_heading() {
+    let no_scopes = netsh(&[]);
+    for (text, line) in [
+        ("Prefix,Status,Description\r\n", 1),
+        ("Prefix", 1),
+        ("Start;End\n;\n", 1),
+        ("#TYPE Subnet\n\"Name\",\"Site\",\"Location\"", 2),
+        ("header-network,address*,netmask*", 1),
+        ("\nScopeId  SubnetMask  Name\n-------  ----------  ----\n", 2),
+        (no_scopes.as_str(), 2),
+    ] {
+        let error = parse_network_list(text, |_| true).unwrap_err().to_string();
+        assert!(error.starts_with(&format!("line {line}: the table has no rows")), "{text}: {error}");
+    }
+
+    assert_eq!(networks("printserver1,printserver2"), ["printserver1", "printserver2"]);
+    assert_eq!(networks("lobby\nred"), ["lobby", "red"]);
+}
+
 proptest! {
     #[test]
     fn network_list_parser_yields_only_canonical_targets_for_any_text(text in "(Prefix|Name|Mask|10\\.7\\.1\\.0|/24|--|é|[ ,;:|\"\t\n]){0,30}") {
