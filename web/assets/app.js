@@ -53,6 +53,15 @@
   });
   window.addEventListener("pageshow", updateSelection);
 
+  // Marks the links of the settings' groups that are shown.
+  function updateIndex() {
+    for (const link of document.querySelectorAll(".settings .index a")) {
+      link.ariaCurrent = document.getElementById(link.hash.slice(1)).offsetParent ? "true" : null;
+    }
+  }
+  window.addEventListener("pageshow", updateIndex);
+  window.addEventListener("hashchange", updateIndex);
+
   // Forms that the user has typed in. They are not updated, so their hidden fields keep matching what the user saw.
   const edited = new WeakSet();
   document.addEventListener("input", ({ target }) => target.form && edited.add(target.form));
@@ -162,6 +171,7 @@
     patch(old, fresh, inUse.filter(([, found]) => found));
     updateAges();
     updateSelection();
+    updateIndex();
   }
 
   // One fetch at a time; a change during a fetch causes one more.

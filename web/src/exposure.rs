@@ -165,6 +165,8 @@ pub struct ExposureSummary {
     pub kinds: Vec<(ExposureKind, u64)>,
     /// What was checked, as sentences.
     pub coverage: String,
+    /// How far the weekly check has come, if it is known to be on.
+    pub progress: Option<String>,
 }
 
 impl ExposureSummary {
@@ -191,6 +193,10 @@ impl ExposureSummary {
                 grouped(&(devices - web_checked))
             );
         }
-        ExposureSummary { kinds: counts.into_iter().collect(), coverage }
+        ExposureSummary { kinds: counts.into_iter().collect(), coverage, progress: None }
+    }
+
+    pub fn remedy(&self, kind: &ExposureKind) -> &str {
+        self.progress.as_deref().filter(|_| *kind == ExposureKind::NotChecked).unwrap_or(kind.remedy())
     }
 }

@@ -78,6 +78,11 @@ impl ExposureInputs {
         }
     }
 
+    /// Whether the weekly check has reached the device. `None` if it does not apply.
+    pub fn was_checked(&self) -> Option<bool> {
+        (!self.is_usb).then_some(self.check.is_some())
+    }
+
     /// The detail of a finding about communities, if it is open. The evidence is the current read, else the last
     /// check, else the earlier finding.
     fn community_detail(&self, read: Option<&str>, has_answered: bool, was_open: bool) -> Option<String> {

@@ -106,6 +106,12 @@ impl TestBrowser {
         self.page().click(text);
     }
 
+    /// Shows a group of the settings through its link.
+    #[track_caller]
+    pub fn open_group(&self, id: &str) {
+        self.eval(&format!("document.querySelector('.index a[href=\"#{id}\"]').click()"));
+    }
+
     /// See [`PageScope::confirm`].
     #[track_caller]
     pub fn confirm(&self, label: &str) {

@@ -82,9 +82,12 @@ fn edit_on_site(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
 /// Returns the settings as `quire settings show` prints them after the change.
 fn edit_the_form(browser: &TestBrowser, cluster: &TestCluster) -> Result<String> {
     // The printer is found only if the second of the two masked communities is the one that is kept.
+    browser.open_group("snmp");
     browser.click("Remove credential 1");
+    browser.open_group("networks");
     browser.click("Add a network");
     browser.fill("Network", "127.173.0.0/44");
+    browser.open_group("snmp");
     browser.click("Add an SNMP credential");
     let user = browser.within("Credential 2");
     user.fill("SNMP version", "3");
@@ -92,16 +95,22 @@ fn edit_the_form(browser: &TestBrowser, cluster: &TestCluster) -> Result<String>
     user.fill("Authentication", "SHA-256");
     user.fill("Authentication password", "hush-typed");
     user.fill("Permitted by", "Ann");
+    browser.open_group("alerts");
     browser.click("Add “Low toner”");
     browser.fill("Webhooks", "http://127.0.0.1:9/hush-hook");
+    browser.open_group("search");
     browser.fill("Time zone", "Europe/Berlin");
+    browser.open_group("readings");
     browser.fill("Read every", "2 hours");
 
     browser.press("Enter");
     browser.wait_for_text("Network 1: “127.173.0.0/44” is not a prefix");
-    ensure!(browser.value("User") == "<meter>" && !browser.html().contains("hush"), "{}", browser.text());
+    ensure!(browser.value("Network") == "127.173.0.0/44" && !browser.text().contains("Read every"));
     browser.inspect("node-settings-error");
+    browser.open_group("snmp");
+    ensure!(browser.value("User") == "<meter>" && !browser.html().contains("hush"), "{}", browser.text());
 
+    browser.open_group("networks");
     browser.fill("Network", "127.173.0.0/30");
     browser.click("Review changes");
     browser.wait_for_text("Adds the network 127.173.0.0/30");
@@ -181,7 +190,9 @@ fn edit_at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result
     browser.click("Log in");
 
     browser.goto(&format!("{console}{SITE_PATH}"));
+    browser.open_group("privacy");
     browser.wait_for_text("Only the site can change this.");
+    browser.open_group("readings");
     ensure!(browser.value("Read every") == "2h" && !browser.html().contains("hush"));
     browser.inspect("admin-settings");
 
@@ -198,7 +209,9 @@ fn edit_at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result
     browser.within("Your change, not saved").wait_for_text("Read every: 2 hours → 5 hours");
     browser.inspect("admin-settings-conflict");
 
+    browser.open_group("readings");
     browser.fill("Read every", "5h");
+    browser.open_group("networks");
     browser.click("Add a network");
     browser.within("Network 2").fill("Network", "127.173.1.0/30");
     browser.click("Review changes");
@@ -247,6 +260,7 @@ fn edit_several_sites(browser: &TestBrowser, cluster: &TestCluster) -> Result<()
     browser.check(SITE, true);
     browser.check("Waiting", true);
     browser.click("Change the chosen sites");
+    browser.open_group("alerts");
     browser.click("Add “Paper jam”");
     browser.inspect("admin-settings-merge");
 

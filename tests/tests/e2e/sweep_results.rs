@@ -81,6 +81,7 @@ fn enter_a_wrong_password(browser: &TestBrowser, cluster: &TestCluster) -> Resul
     browser.click("Settings");
     browser.click("Add a network");
     browser.fill("Network", "127.174.0.1-10");
+    browser.open_group("snmp");
     browser.click("Add an SNMP credential");
     for (label, value) in [
         ("SNMP version", "3"),

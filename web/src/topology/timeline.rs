@@ -5,7 +5,7 @@ use quire_proto::upstream::ReportedTakeover;
 use crate::{counted, format_duration, grouped};
 
 /// Entries that a page shows until the user asks for more.
-pub const RECENT_ENTRIES: usize = 6;
+pub const RECENT_ENTRIES: usize = 4;
 
 /// What happened: `n2 took the lead from n1`.
 pub fn what(takeover: &ReportedTakeover) -> String {

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use super::credentials::{CredentialCache, ScopedCredentials};
 use super::{Collector, is_excluded};
 use crate::clock;
-use crate::cluster::Cluster;
+use crate::cluster::{ChangeSet, Cluster, DbView};
 use crate::snmp::Snmp;
 use crate::web_probe::WebProbe;
 
@@ -43,6 +43,9 @@ const MAX_ROUND_DEVICES: usize = 4_096;
 /// The pause after a search for due printers is this many times its duration, which bounds the load at a large site.
 const PAUSE_PER_SEARCH: u32 = 100;
 const MIN_PAUSE: Duration = Duration::from_secs(2);
+const REQUEST_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// After this time, the rounds take over a requested check.
+const REQUEST_TIMEOUT_MS: u64 = 60_000;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a failure. Results that were not committed are checked again.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(300);
@@ -88,8 +91,38 @@ impl ExposureChecker {
             }
         };
 
-        let _: Option<()> = stop.run_until_cancelled(rounds).await;
+        let _: Option<((), ())> =
+            stop.run_until_cancelled(futures::future::join(rounds, self.serve_requests())).await;
         Ok(())
+    }
+
+    /// Checks a printer at once after *Read now*, also while a long round is under way.
+    async fn serve_requests(&self) {
+        let mut credentials = CredentialCache::default();
+        let mut changes = self.cluster.changes();
+        loop {
+            let changed = changes.take();
+            if let Err(error) = self.check_requested(changed, &mut credentials).await {
+                tracing::warn!(%error, "a requested exposure check failed, and is repeated with the next round");
+            }
+            tokio::time::sleep(REQUEST_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn check_requested(
+        &self,
+        changed: ChangeSet,
+        credentials: &mut CredentialCache,
+    ) -> anyhow::Result<()> {
+        let Some(settings) = self.settings() else { return Ok(()) };
+
+        let mut due = Vec::new();
+        for (_, id) in changed.rows.iter().filter(|(table, _)| *table == Table::Devices) {
+            let tables = self.cluster.view();
+            let device = tables.row(Table::Devices, id)?.filter(|device| is_requested(device, clock::now()));
+            due.extend(device.and_then(|device| as_due(&self.cluster, &tables, &settings, device)));
+        }
+        self.check_all(due, &settings, credentials).await
     }
 
     /// The settings, if they allow checks and the results can be committed.
@@ -110,18 +143,29 @@ impl ExposureChecker {
         };
         let due = search.await??;
         let pause = (clock::monotonic().duration_since(started) * PAUSE_PER_SEARCH).max(MIN_PAUSE);
+
+        self.check_all(due, &settings, credentials).await?;
+        Ok(pause)
+    }
+
+    async fn check_all(
+        &self,
+        due: Vec<DueDevice>,
+        settings: &Arc<Settings>,
+        credentials: &mut CredentialCache,
+    ) -> anyhow::Result<()> {
         if due.is_empty() {
-            return Ok(pause);
+            return Ok(());
         }
 
-        let credentials = credentials.get(&self.cluster, &settings)?;
+        let credentials = credentials.get(&self.cluster, settings)?;
         let checks =
-            futures::stream::iter(due).map(|device| self.check(device, &settings, credentials.clone()));
+            futures::stream::iter(due).map(|device| self.check(device, settings, credentials.clone()));
         let mut results = checks.buffer_unordered(MAX_CONCURRENT_CHECKS).ready_chunks(MAX_CONCURRENT_CHECKS);
         while let Some(checked) = results.next().await {
             self.commit(checked.into_iter().flatten().collect()).await?;
         }
-        Ok(pause)
+        Ok(())
     }
 
     /// `None` if the settings have changed since the round began. The next round has the new ones.
@@ -169,26 +213,35 @@ fn due_devices(cluster: &Cluster, settings: &Settings) -> Result<Vec<DueDevice>,
     }
 
     let now = clock::now();
-    let is_own = |device: &DeviceRow, peer: SocketAddr| -> Result<bool, TableError> {
-        let unit: Option<UnitRow> = tables.row(Table::Units, device.unit.as_bytes())?;
-        Ok(unit.is_some_and(|unit| unit.node == cluster.me().id.0)
-            && !segments::is_refused(&tables, &device.unit, peer.ip())?)
-    };
-    let may_contact = |peer: &SocketAddr| {
-        peer.port() == settings.discovery.port && !is_excluded(peer.ip(), &settings.discovery.exclude)
-    };
-
     let mut due = Vec::new();
     tables.each(Table::Devices, &[], |_, device: DeviceRow| {
-        if let Some(peer) = address::socket(&device.address).filter(may_contact)
-            && is_due(&device, settings, now)
-            && is_own(&device, peer).unwrap_or(false)
-        {
-            due.push(DueDevice { id: device.id, address: device.address, peer });
+        let is_being_served = is_requested(&device, now) && now.0 < device.asked_at_ms + REQUEST_TIMEOUT_MS;
+        if !is_being_served {
+            due.extend(as_due(cluster, &tables, settings, device));
         }
         due.len() < MAX_ROUND_DEVICES
     })?;
     Ok(due)
+}
+
+/// `None` unless the device's check is due, and is this node's work.
+fn as_due(cluster: &Cluster, tables: &DbView, settings: &Settings, device: DeviceRow) -> Option<DueDevice> {
+    let peer = address::socket(&device.address).filter(|peer| peer.port() == settings.discovery.port)?;
+    if !is_due(&device, settings, clock::now()) || is_excluded(peer.ip(), &settings.discovery.exclude) {
+        return None;
+    }
+
+    let unit: UnitRow = tables.row(Table::Units, device.unit.as_bytes()).ok()??;
+    let is_own =
+        unit.node == cluster.me().id.0 && !segments::is_refused(tables, &device.unit, peer.ip()).ok()?;
+    is_own.then_some(DueDevice { id: device.id, address: device.address, peer })
+}
+
+/// Whether "Read now" was pressed since the last check. Without one, only a recent press counts.
+fn is_requested(device: &DeviceRow, now: Millis) -> bool {
+    let since_ms =
+        device.exposure_check.as_ref().map_or(now.0.saturating_sub(REQUEST_TIMEOUT_MS), |last| last.at_ms);
+    (since_ms + 1..=now.0 + rows::CLOCK_TOLERANCE_MS).contains(&device.asked_at_ms)
 }
 
 /// "Read now" and a new web port make a check due early. Only "Read now" starts one outside working hours.
@@ -196,14 +249,16 @@ fn is_due(device: &DeviceRow, settings: &Settings, now: Millis) -> bool {
     if device.expired_at_ms > 0 || device.misses > 0 {
         return false;
     }
+    if is_requested(device, now) {
+        return true;
+    }
 
     let is_working_time = settings.metering.hours.contains(now);
     let Some(last) = &device.exposure_check else { return is_working_time };
     let interval_ms = if last.conclusive { CHECK_INTERVAL_MS } else { RETRY_INTERVAL_MS };
     let has_new_port = settings.http.ports.iter().any(|port| !last.ports.contains(&u32::from(*port)));
 
-    let is_requested = (last.at_ms + 1..=now.0 + rows::CLOCK_TOLERANCE_MS).contains(&device.asked_at_ms);
-    is_requested || is_working_time && (has_new_port || now.0.abs_diff(last.at_ms) >= interval_ms)
+    is_working_time && (has_new_port || now.0.abs_diff(last.at_ms) >= interval_ms)
 }
 
 #[cfg(test)]

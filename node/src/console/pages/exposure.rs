@@ -120,6 +120,19 @@ async fn show(
         .await
 }
 
+fn check_progress(devices: &[Arc<DeviceSummary>]) -> String {
+    let checks = Vec::from_iter(devices.iter().filter_map(|device| device.exposure.was_checked()));
+    let done = checks.iter().filter(|was_checked| **was_checked).count();
+
+    let rest = if done < checks.len() {
+        "The others follow during working hours, if they are online."
+    } else {
+        "These did not answer on all ports: a firewall may block them."
+    };
+    let all = quire_web::counted(&(checks.len() as u64), "printer");
+    format!("The weekly check has reached {} of {all}. {rest}", quire_web::grouped(&(done as u64)))
+}
+
 fn respond(
     cluster: &Cluster,
     mut devices: Vec<Arc<DeviceSummary>>,
@@ -133,6 +146,7 @@ fn respond(
     }
 
     let report = evaluate(cluster, &devices)?;
+    let progress = check_progress(&devices);
     let mut choices = apply_filters(&mut devices, &address);
     choices.retain(|choice| choice.name != "status");
 
@@ -165,7 +179,10 @@ fn respond(
     Ok(render_page(&ExposurePage {
         head,
         made_at: quire_web::exact(&clock::now().rfc3339()),
-        summary: ExposureSummary::new(kinds, unchecked.len(), report.devices, report.web_checked),
+        summary: ExposureSummary {
+            progress: settings.exposure.check.then_some(progress),
+            ..ExposureSummary::new(kinds, unchecked.len(), report.devices, report.web_checked)
+        },
         lines: shown.iter().map(exposure_line).collect(),
         table,
         choices,
