@@ -1,6 +1,6 @@
 //! Recognition of traps and informs (RFC 1157, RFC 3416).
 //!
-//! A notification only shows that its sender should be read. So its values are not decoded, and neither its community
+//! A notification only shows that its sender should be read. So only an agent's address is decoded, and neither its community
 //! nor its SNMPv3 digest is checked.
 
 use std::net::Ipv4Addr;
@@ -14,11 +14,13 @@ const IP_ADDRESS: u8 = 0x40;
 const TRAP_V1: u8 = 0xa4;
 const INFORM: u8 = 0xa6;
 const TRAP_V2: u8 = 0xa7;
+/// snmpTrapAddress.0 (RFC 3584), encoded.
+const TRAP_ADDRESS: &[u8] = &[43, 6, 1, 6, 3, 18, 1, 3, 0];
 
 /// A trap or an inform.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnmpNotification {
-    /// The agent that an SNMPv1 trap names. It differs from the sender if the trap was forwarded.
+    /// The agent that it names. It differs from the sender if the trap was forwarded.
     pub agent: Option<Ipv4Addr>,
     /// The response to an SNMPv2c inform, which is no longer than the inform.
     pub response: Option<Vec<u8>>,
@@ -42,25 +44,41 @@ fn parse(datagram: &[u8]) -> Result<SnmpNotification, Malformed> {
 
     let tag_at = length - message.bytes_left();
     let tag = message.peek_byte()?;
-    let mut pdu = AsnReader::from_bytes(message.read_raw(tag)?);
-    match (version, tag) {
-        (0, TRAP_V1) => {
-            pdu.read_raw(ber::OBJECT_IDENTIFIER)?;
-            let agent = <[u8; 4]>::try_from(pdu.read_raw(IP_ADDRESS)?).ok().map(Ipv4Addr::from);
-            Ok(SnmpNotification { agent, response: None })
-        }
-        (1, TRAP_V2) => Ok(SnmpNotification::default()),
-        (1, INFORM) => {
-            // The response repeats the request id and the values.
-            let mut response = datagram[..length].to_vec();
-            response[tag_at] = RESPONSE;
-            Ok(SnmpNotification { agent: None, response: Some(response) })
-        }
-        _ => Err(Malformed),
+    let pdu = message.read_raw(tag)?;
+    // Some devices send the PDU of one version in the message of the other.
+    if !matches!((version, tag), (0 | 1, TRAP_V1 | TRAP_V2) | (1, INFORM)) {
+        return Err(Malformed);
     }
+
+    // The response repeats the request id and the values.
+    let response =
+        (tag == INFORM).then(|| [&datagram[..tag_at], &[RESPONSE], &datagram[tag_at + 1..length]].concat());
+    let agent = forwarded_agent(pdu).or_else(|| first_address(pdu));
+    Ok(SnmpNotification { agent, response })
 }
 
-/// A v1 trap from 10.1.2.3, a v2c trap and an inform, for tests and as seeds of the fuzzer.
+/// The tags and contents of a list of elements, up to the first bad one.
+fn elements(bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+    let mut reader = AsnReader::from_bytes(bytes);
+    std::iter::from_fn(move || {
+        let tag = reader.peek_byte().ok()?;
+        Some((tag, reader.read_raw(tag).ok()?))
+    })
+}
+
+fn first_address(list: &[u8]) -> Option<Ipv4Addr> {
+    let (_, address) = elements(list).find(|(tag, _)| *tag == IP_ADDRESS)?;
+    <[u8; 4]>::try_from(address).ok().map(Ipv4Addr::from)
+}
+
+fn forwarded_agent(pdu: &[u8]) -> Option<Ipv4Addr> {
+    let (_, bindings) = elements(pdu).find(|(tag, _)| *tag == ber::SEQUENCE)?;
+    let (_, binding) = elements(bindings)
+        .find(|(_, binding)| elements(binding).next() == Some((ber::OBJECT_IDENTIFIER, TRAP_ADDRESS)))?;
+    first_address(binding)
+}
+
+/// A v1 trap from 10.1.2.3, a v2c trap, an inform, and two odd forms of the first. For tests and as seeds of the fuzzer.
 #[doc(hidden)]
 pub fn sample_notifications() -> Vec<Vec<u8>> {
     let message = |version, tag, contents: &[u8]| {
@@ -75,7 +93,15 @@ pub fn sample_notifications() -> Vec<Vec<u8>> {
 
     let v1 = [6, 3, 43, 6, 1, IP_ADDRESS, 4, 10, 1, 2, 3, 2, 1, 0, 2, 1, 0, 0x43, 1, 0, 0x30, 0];
     let v2 = [2, 1, 77, 2, 1, 0, 2, 1, 0, 0x30, 0];
-    vec![message(0, TRAP_V1, &v1), message(1, TRAP_V2, &v2), message(1, INFORM, &v2)]
+    let forwarded =
+        [&v2[..9], &[0x30, 19, 0x30, 17, 6, 9], TRAP_ADDRESS, &[IP_ADDRESS, 4, 10, 1, 2, 3]].concat();
+    vec![
+        message(0, TRAP_V1, &v1),
+        message(1, TRAP_V2, &v2),
+        message(1, INFORM, &v2),
+        message(1, TRAP_V1, &v1),
+        message(1, TRAP_V2, &forwarded),
+    ]
 }
 
 #[cfg(test)]
@@ -89,6 +115,7 @@ mod tests {
             sample_notifications().iter().map(|datagram| parse_notification(datagram).unwrap()).collect();
         assert_eq!(parsed[0], SnmpNotification { agent: Some(Ipv4Addr::new(10, 1, 2, 3)), response: None });
         assert_eq!(parsed[1], SnmpNotification::default());
+        assert_eq!([&parsed[3], &parsed[4]], [&parsed[0]; 2]);
 
         let response = parsed[2].response.as_deref().unwrap();
         assert!(matches!(message::parse(response), Ok(ParsedMessage::Community { pdu, .. }) if pdu.id == 77));

@@ -1,10 +1,11 @@
 //! The mDNS messages (RFC 6762, RFC 6763) by which printers announce themselves.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use quire_proto::store::FoundBy;
 use simple_dns::rdata::{A, PTR, RData, SRV};
-use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, ResourceRecord, TYPE};
+use simple_dns::{CLASS, Name, Packet, Question, ResourceRecord, TYPE};
 
 use super::nearby::{Announcement, NearbyProtocol};
 
@@ -29,29 +30,93 @@ fn query() -> Vec<u8> {
     packet.build_bytes_vec_compressed().unwrap_or_default()
 }
 
-fn is_printer_service(name: &Name<'_>) -> bool {
-    let name = name.to_string().to_ascii_lowercase();
-    PRINTER_SERVICES.iter().any(|service| name.ends_with(service))
+const HEADER_BYTES: usize = 12;
+/// Labels and pointers in one name. Pointers can form a loop.
+const MAX_NAME_STEPS: usize = 32;
+
+struct Record<'d> {
+    /// Empty if it is malformed.
+    name: Vec<u8>,
+    kind: TYPE,
+    data: &'d [u8],
+}
+
+/// The name at the start of `rest`, in lower case and with a dot before each label.
+fn read_name<'d>(datagram: &'d [u8], mut rest: &'d [u8]) -> Option<Vec<u8>> {
+    let mut name = Vec::new();
+    for _ in 0..MAX_NAME_STEPS {
+        rest = match rest {
+            [0, ..] => return Some(name),
+            [high @ 0xc0..=0xff, low, ..] => {
+                datagram.get(usize::from(u16::from_be_bytes([high & 0x3f, *low]))..)?
+            }
+            [length, after @ ..] => {
+                let (label, after) = after.split_at_checked(usize::from(*length))?;
+                name.push(b'.');
+                name.extend(label.to_ascii_lowercase());
+                after
+            }
+            [] => return None,
+        };
+    }
+    None
+}
+
+fn skip_name(mut rest: &[u8]) -> Option<&[u8]> {
+    loop {
+        rest = match rest.split_first()? {
+            (0, after) => return Some(after),
+            (0xc0.., after) => return after.get(1..),
+            (length, after) => after.get(usize::from(*length)..)?,
+        };
+    }
+}
+
+/// The live records of a response, up to where it is cut off. DNS libraries reject a whole message for one bad record.
+fn records(datagram: &[u8]) -> Option<Vec<Record<'_>>> {
+    let (header, mut rest) = datagram.split_first_chunk::<HEADER_BYTES>()?;
+    let is_response = header[2] & 0x80 != 0;
+    if !is_response {
+        return None;
+    }
+    for _question in 0..u16::from_be_bytes([header[4], header[5]]) {
+        rest = skip_name(rest)?.get(4..)?;
+    }
+
+    let mut records = Vec::new();
+    // Type, class, time to live and length.
+    while let Some((fields, after)) = skip_name(rest).and_then(<[u8]>::split_first_chunk::<10>) {
+        let length = u16::from_be_bytes([fields[8], fields[9]]);
+        let Some((data, after)) = after.split_at_checked(length.into()) else { break };
+
+        // A time to live of 0 withdraws a record.
+        if fields[4..8] != [0; 4] {
+            let kind = u16::from_be_bytes([fields[0], fields[1]]).into();
+            records.push(Record { name: read_name(datagram, rest).unwrap_or_default(), kind, data });
+        }
+        rest = after;
+    }
+    Some(records)
 }
 
 /// Parses a response that offers a printer service. Returns the addresses of the service's hosts, or else the sender's.
 pub(crate) fn parse(datagram: &[u8], sender: IpAddr) -> Option<Announcement> {
-    let packet = Packet::parse(datagram).ok().filter(|packet| packet.has_flags(PacketFlag::RESPONSE))?;
-    // A time to live of 0 withdraws a record.
-    let records = || packet.answers.iter().chain(&packet.additional_records).filter(|record| record.ttl > 0);
-
-    let services: Vec<_> = records().filter(|record| is_printer_service(&record.name)).collect();
+    let is_service = |record: &Record<'_>| {
+        PRINTER_SERVICES.iter().any(|service| record.name.ends_with(service.as_bytes()))
+    };
+    let (services, others): (Vec<_>, Vec<_>) = records(datagram)?.into_iter().partition(is_service);
     if services.is_empty() {
         return None;
     }
 
-    let is_host = |name: &Name<'_>| {
-        services.iter().any(|service| matches!(&service.rdata, RData::SRV(srv) if srv.target == *name))
-    };
+    // The host follows the priority, the weight and the port.
+    let locations = services.iter().filter(|service| service.kind == TYPE::SRV);
+    let hosts =
+        BTreeSet::from_iter(locations.filter_map(|service| read_name(datagram, service.data.get(6..)?)));
     let host_addresses =
-        records().filter(|record| is_host(&record.name)).filter_map(|record| match &record.rdata {
-            RData::A(a) => Some(IpAddr::from(Ipv4Addr::from(a.address))),
-            RData::AAAA(aaaa) => Some(Ipv6Addr::from(aaaa.address).into()),
+        others.iter().filter(|record| hosts.contains(&record.name)).filter_map(|record| match record.kind {
+            TYPE::A => <[u8; 4]>::try_from(record.data).ok().map(IpAddr::from),
+            TYPE::AAAA => <[u8; 16]>::try_from(record.data).ok().map(IpAddr::from),
             _ => None,
         });
     Announcement::from_addresses(host_addresses, true)
@@ -89,5 +154,24 @@ mod tests {
         assert_eq!(addresses(sample("_ipps._tcp.local", 0)), None);
         assert_eq!(addresses(sample("_ssh._tcp.local", 120)), None);
         assert_eq!(addresses(query()), None);
+    }
+
+    #[test]
+    fn one_bad_record_does_not_drop_an_mdns_announcement() {
+        let whole = sample("_ipp._tcp.local", 120);
+        let (before, address) = whole.split_at(whole.len() - 16);
+        let overlong_text: &[u8] = &[0xc0, 12, 0, 16, 0, 1, 0, 0, 0, 9, 0, 2, 200, b'a'];
+        let looping_name: &[u8] = &[0xc0, before.len() as u8, 0, 1, 0, 77, 0, 0, 0, 9, 0, 0];
+
+        for parts in [
+            [before, overlong_text, address],
+            [before, looping_name, address],
+            [before, address, &overlong_text[..13]],
+        ] {
+            let mut datagram = parts.concat();
+            datagram[7] += 1;
+            let announced = parse(&datagram, IpAddr::from([10, 9, 9, 9])).unwrap();
+            assert_eq!(announced.addresses, [IpAddr::from([10, 1, 2, 3])]);
+        }
     }
 }

@@ -15,12 +15,17 @@ const CLUSTER_RULE: &str = "Quire node";
 /// from another.
 const SNMP_RULE: &str = "Quire SNMP responses";
 const CONSOLE_RULE: &str = "Quire console";
+/// Traps, WS-Discovery and mDNS. The service may not change rules, but it opens these ports only while their sources are on.
+const HINTS_RULE: &str = "Quire hints";
 
 /// Adds or updates the rules, and returns a message for each one that failed.
 pub(super) fn set_rules(ports: ServicePorts) -> Vec<String> {
     let tcp = |port| format!("protocol=TCP localport={port}");
-    let mut rules =
-        vec![(CLUSTER_RULE, tcp(ports.cluster)), (SNMP_RULE, "protocol=UDP remoteport=161".to_owned())];
+    let mut rules = vec![
+        (CLUSTER_RULE, tcp(ports.cluster)),
+        (SNMP_RULE, "protocol=UDP remoteport=161".to_owned()),
+        (HINTS_RULE, "protocol=UDP localport=162,3702,5353".to_owned()),
+    ];
     match ports.console {
         Some(port) => rules.push((CONSOLE_RULE, tcp(port))),
         None => delete_rule(CONSOLE_RULE),
@@ -38,7 +43,7 @@ pub(super) fn set_rules(ports: ServicePorts) -> Vec<String> {
 }
 
 pub(super) fn delete_rules() {
-    [CLUSTER_RULE, SNMP_RULE, CONSOLE_RULE].into_iter().for_each(delete_rule);
+    [CLUSTER_RULE, SNMP_RULE, CONSOLE_RULE, HINTS_RULE].into_iter().for_each(delete_rule);
 }
 
 /// An existing rule keeps the addresses and profiles to which an administrator has limited it.
