@@ -1,7 +1,8 @@
-//! The search for a known printer that has missed a read.
+//! The search for a known printer that has missed a read or lost its address.
 //!
 //! A search first probes the printer's address with all credentials, resolves its name, and looks for its MAC address.
-//! If the printer is still lost after that, its address range gets one pass of probes. Most silent printers are only
+//! If the printer is still lost after that, its address range gets one pass of probes, and then the nearest ranges do
+//! (`wide_search`). Most silent printers are only
 //! switched off, so repeated searches become rare, and the printers of one range share a pass.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,8 @@ use quire_proto::address::Mac;
 use quire_proto::id::{DeviceId, Millis, UnitId};
 
 use super::Hint;
+use super::wide_search::WideSearch;
+use crate::planner::unit_index::UnitIndex;
 
 /// The pauses after a printer's first searches. The last one repeats.
 const SEARCH_PAUSES_MS: [u64; 3] = [30 * 60_000, 4 * 3_600_000, 12 * 3_600_000];
@@ -27,6 +30,16 @@ const MAX_PASS_PAUSE_MS: u64 = 15 * 60_000;
 const SOUGHT_FOR_MS: u64 = 16 * 60_000;
 const MAX_SOUGHT: usize = 4_096;
 
+#[derive(Clone, Debug)]
+pub struct LostPrinter {
+    pub id: DeviceId,
+    pub last_ip: IpAddr,
+    /// The number of the credential that it answered.
+    pub credential: u32,
+    /// The range of `last_ip`, if this node has it.
+    pub own_unit: Option<UnitId>,
+}
+
 /// The backoff between the searches for one printer.
 #[derive(Clone, Debug, Default)]
 struct SearchBackoff {
@@ -36,8 +49,8 @@ struct SearchBackoff {
 
 #[derive(Clone, Debug, Default)]
 struct RangeSearch {
-    /// The printers that the next pass looks for.
-    lost: BTreeSet<DeviceId>,
+    /// The printers that the next pass looks for, with their credentials.
+    lost: BTreeMap<DeviceId, u32>,
     /// When the next pass is due.
     due: Millis,
     /// Passes in a row, for the backoff.
@@ -50,20 +63,23 @@ struct RangeSearch {
 pub struct LostPrinters {
     searches: BTreeMap<DeviceId, SearchBackoff>,
     ranges: BTreeMap<UnitId, RangeSearch>,
+    wide: WideSearch,
 }
 
 impl LostPrinters {
     /// Records a missed read, and returns whether a search begins.
-    pub fn handle_miss(&mut self, device: &DeviceId, unit: &UnitId, now: Millis) -> bool {
-        let backoff = self.searches.entry(device.clone()).or_default();
+    pub fn handle_miss(&mut self, printer: &LostPrinter, now: Millis) -> bool {
+        let backoff = self.searches.entry(printer.id.clone()).or_default();
         if now < backoff.not_before {
             return false;
         }
 
         let pause_ms = SEARCH_PAUSES_MS[backoff.searches.min(SEARCH_PAUSES_MS.len() - 1)];
         backoff.not_before = Millis(now.0 + pause_ms);
+        self.wide.begin(printer, backoff.searches, now);
         backoff.searches += 1;
 
+        let Some(unit) = &printer.own_unit else { return true };
         let range = self.ranges.entry(unit.clone()).or_default();
         if now.0 > range.not_before.0 + MAX_PASS_PAUSE_MS {
             range.passes = 0;
@@ -71,7 +87,7 @@ impl LostPrinters {
         if range.lost.is_empty() {
             range.due = range.not_before.max(Millis(now.0 + PASS_DELAY_MS));
         }
-        range.lost.insert(device.clone());
+        range.lost.insert(printer.id.clone(), printer.credential);
         true
     }
 
@@ -80,13 +96,27 @@ impl LostPrinters {
         self.searches.remove(device);
     }
 
-    /// Returns a range whose pass is due, with the printers that are still lost there. `is_free` says whether a pass
-    /// may start in a range now.
+    /// Returns a range whose pass is due, with the credentials to send. `units` are this node's ranges, and `is_free` says
+    /// whether a pass may start in one now.
     pub fn poll_pass(
+        &mut self,
+        units: &UnitIndex,
+        is_free: impl Fn(&UnitId) -> bool,
+        now: Millis,
+    ) -> Option<(UnitId, BTreeSet<u32>)> {
+        self.poll_own_range(&is_free, now).or_else(|| {
+            let (unit, credential) =
+                self.wide.poll(units, |device| self.searches.contains_key(device), now)?;
+            // A sweep under way does the work of this pass.
+            is_free(&unit).then(|| (unit, BTreeSet::from([credential])))
+        })
+    }
+
+    fn poll_own_range(
         &mut self,
         is_free: impl Fn(&UnitId) -> bool,
         now: Millis,
-    ) -> Option<(UnitId, Vec<DeviceId>)> {
+    ) -> Option<(UnitId, BTreeSet<u32>)> {
         self.ranges
             .retain(|_, range| !range.lost.is_empty() || now.0 <= range.not_before.0 + MAX_PASS_PAUSE_MS);
 
@@ -95,8 +125,8 @@ impl LostPrinters {
                 return None;
             }
 
-            let mut lost = Vec::from_iter(std::mem::take(&mut range.lost));
-            lost.retain(|device| self.searches.contains_key(device));
+            let mut lost = std::mem::take(&mut range.lost);
+            lost.retain(|device, _| self.searches.contains_key(device));
             if lost.is_empty() {
                 return None;
             }
@@ -104,7 +134,7 @@ impl LostPrinters {
             let pause_ms = (FIRST_PASS_PAUSE_MS << range.passes.min(8)).min(MAX_PASS_PAUSE_MS);
             range.not_before = Millis(now.0 + pause_ms);
             range.passes += 1;
-            Some((unit.clone(), lost))
+            Some((unit.clone(), lost.into_values().collect()))
         })
     }
 }

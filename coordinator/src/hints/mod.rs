@@ -17,6 +17,7 @@ pub mod proposal;
 mod queue;
 mod route;
 pub mod status;
+mod wide_search;
 
 use std::net::IpAddr;
 

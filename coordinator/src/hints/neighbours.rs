@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::ops::Bound;
 
 use quire_proto::address::Mac;
 use quire_proto::id::{Millis, NodeId, rendezvous_weight};
-use quire_proto::store::RouterRow;
+use quire_proto::store::{FoundBy, RouterRow};
 
-use super::is_unicast;
+use super::{Hint, is_unicast};
 use crate::settings::DiscoverySettings;
 
 /// The time between two reads of a router's table.
@@ -17,6 +18,7 @@ pub const ROWS_PER_REQUEST: u8 = 40;
 
 /// The most pairs of IP and MAC address that a node remembers, at about 50 bytes each.
 pub const MAX_PAIRS: usize = 262_144;
+pub const PAIRS_PER_MESSAGE: usize = 4_096;
 /// A host that was away for longer counts as new. A laptop that returns after the weekend does not.
 const FORGET_AFTER_MS: u64 = 7 * 24 * 3_600_000;
 
@@ -50,9 +52,16 @@ impl SeenPairs {
         self.pairs.insert(ip, SeenMac { mac, at: now }).is_none_or(|before| before.mac != mac)
     }
 
-    /// Makes an address count as new again.
-    pub fn remove(&mut self, ip: IpAddr) {
-        self.pairs.remove(&ip);
+    /// How long ago a pair was recorded.
+    pub(super) fn age_ms(&self, hint: Hint, now: Millis) -> Option<u64> {
+        let seen = self.pairs.get(&hint.ip).filter(|seen| seen.mac == hint.mac)?;
+        Some(now.0.saturating_sub(seen.at.0)).filter(|age_ms| *age_ms < FORGET_AFTER_MS)
+    }
+
+    /// The pairs after an address, in order.
+    pub fn after(&self, ip: IpAddr) -> impl Iterator<Item = Hint> {
+        let later = self.pairs.range((Bound::Excluded(ip), Bound::Unbounded));
+        later.map(|(ip, seen)| Hint { mac: seen.mac, ..Hint::new(*ip, FoundBy::Router) })
     }
 }
 

@@ -3,6 +3,9 @@
 //! An address is queued once, however many hints name it. After each probe or read it pauses, twice as long for each
 //! hint in a row. Each lane has a capacity, beyond which hints are refused, and a pace that follows the node's packet
 //! rate.
+//!
+//! Invariant: a router's pair of address and MAC counts as *probed* only after its last retry. Until then every read of the
+//! router offers it again, so no restart loses it. The nodes of a zone share the probed pairs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,8 +14,9 @@ use std::time::Duration;
 use quire_proto::id::Millis;
 use quire_proto::store::FoundBy;
 
-use super::neighbours::SeenPairs;
+use super::neighbours::{MAX_PAIRS, SeenPairs};
 use super::{Hint, HintLane};
+use crate::store::rows::DAY_MS;
 
 /// The most addresses that wait in one lane.
 const MAX_WAITING: usize = 4_096;
@@ -80,8 +84,9 @@ struct Lane {
 pub struct HintQueue {
     entries: BTreeMap<IpAddr, Entry>,
     lanes: [Lane; 3],
-    /// Filters repeated hints from routers. Several nodes may read one router, or take it over from each other.
-    seen: SeenPairs,
+    pub probed: SeenPairs,
+    /// The probed pairs that the other nodes have not been sent.
+    unshared: Vec<Hint>,
     pruned_at: Millis,
 }
 
@@ -98,7 +103,12 @@ impl HintQueue {
         if !has_room && !is_merged {
             return false;
         }
-        if lane == HintLane::Routers && !self.seen.insert(hint.ip, hint.mac, now) {
+        if lane == HintLane::Routers && self.probed.age_ms(hint, now).is_some() {
+            // Its sender has missed that.
+            self.mark_probed(hint, now);
+            return true;
+        }
+        if lane == HintLane::Routers && is_merged && known.is_some_and(|entry| entry.hint == hint) {
             return true;
         }
 
@@ -188,8 +198,46 @@ impl HintQueue {
         // A router's hint for an address comes only once, so its pause need not be remembered.
         if entry.due.is_none() && lane == HintLane::Routers {
             self.entries.remove(&ip);
+            self.mark_probed(entry.hint, now);
         } else {
             self.entries.insert(ip, entry);
+        }
+    }
+
+    /// Forgets a released hint whose address belongs to another node.
+    pub fn give_up(&mut self, hint: Hint) {
+        if self.entries.remove(&hint.ip).is_some() {
+            self.lanes[HintLane::of(hint.source) as usize].running -= 1;
+        }
+    }
+
+    /// The unfinished traps and announcements, which no one repeats.
+    pub fn announced(&self) -> Vec<Hint> {
+        let unfinished = self.entries.values().filter(|entry| entry.is_running || entry.due.is_some());
+        unfinished
+            .map(|entry| entry.hint)
+            .filter(|hint| HintLane::of(hint.source) == HintLane::Announced)
+            .collect()
+    }
+
+    /// Whether a pair in a router's table needs a probe. One that does not is renewed daily at all nodes.
+    pub fn is_new_pair(&mut self, hint: Hint, now: Millis) -> bool {
+        let age_ms = self.probed.age_ms(hint, now);
+        if age_ms.is_some_and(|age_ms| age_ms > DAY_MS) {
+            self.mark_probed(hint, now);
+        }
+        age_ms.is_none()
+    }
+
+    /// Takes up to `limit` probed pairs to send to the other nodes.
+    pub fn take_unshared(&mut self, limit: usize) -> Vec<Hint> {
+        self.unshared.split_off(self.unshared.len().saturating_sub(limit))
+    }
+
+    fn mark_probed(&mut self, hint: Hint, now: Millis) {
+        self.probed.insert(hint.ip, hint.mac, now);
+        if self.unshared.len() < MAX_PAIRS {
+            self.unshared.push(hint);
         }
     }
 

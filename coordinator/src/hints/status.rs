@@ -16,10 +16,26 @@ pub struct StatusDigest {
     pub has_condition: bool,
 }
 
+/// The result of a printer's latest read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LatestRead {
+    Ready,
+    WithCondition,
+    Missed,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct PolledDevice {
+    /// Of its latest answer.
+    hash: Option<u64>,
+    /// Requests without an answer since then.
+    silences: u32,
+}
+
 /// The status requests of one node. It polls its devices round-robin, evenly spread over the interval.
 #[derive(Clone, Debug, Default)]
 pub struct StatusPoller {
-    hashes: BTreeMap<DeviceId, u64>,
+    devices: BTreeMap<DeviceId, PolledDevice>,
     /// The device that had the last turn.
     pub cursor: Option<DeviceId>,
     next_us: u64,
@@ -41,27 +57,29 @@ impl StatusPoller {
         true
     }
 
-    /// Records an answer, or `None` for silence, and returns whether the device must be read. `had_condition` comes
-    /// from its latest reading, because a first answer has no earlier hash to be compared with.
+    /// Records an answer, or `None` for silence, and returns whether the device must be read.
     pub fn handle_answer(
         &mut self,
         device: &DeviceId,
         answer: Option<StatusDigest>,
-        had_condition: bool,
+        latest: LatestRead,
     ) -> bool {
+        let polled = self.devices.entry(device.clone()).or_default();
         let Some(answer) = answer else {
-            self.hashes.remove(device);
-            return true;
+            // A printer that answers reads, but not these requests, is read ever less often.
+            polled.silences = polled.silences.saturating_add(1);
+            return latest != LatestRead::Missed && polled.silences.is_power_of_two();
         };
 
-        match self.hashes.insert(device.clone(), answer.hash) {
-            Some(before) => before != answer.hash,
-            None => answer.has_condition || had_condition,
+        let before = std::mem::replace(polled, PolledDevice { hash: Some(answer.hash), silences: 0 });
+        match before.hash {
+            Some(hash) => hash != answer.hash || (latest == LatestRead::Missed && before.silences > 0),
+            None => answer.has_condition || latest != LatestRead::Ready,
         }
     }
 
     /// Forgets all devices for which `keep` is false.
     pub fn retain(&mut self, keep: impl Fn(&DeviceId) -> bool) {
-        self.hashes.retain(|device, _| keep(device));
+        self.devices.retain(|device, _| keep(device));
     }
 }

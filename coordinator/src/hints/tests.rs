@@ -7,10 +7,11 @@ use std::time::Duration;
 use quire_proto::id::{DeviceId, Millis, NodeId, UnitId};
 use quire_proto::store::{Member, Meta, ReportHeard, UnitRow};
 
-use super::lost::{LostPrinters, SoughtMacs, host_name};
-use super::status::{StatusDigest, StatusPoller};
+use super::lost::{LostPrinter, LostPrinters, SoughtMacs, host_name};
+use super::status::{LatestRead, StatusDigest, StatusPoller};
 use super::*;
 use crate::discovery::segments::{self, SegmentState};
+use crate::planner::unit_index::UnitIndex;
 use crate::settings::Settings;
 use crate::store::rows;
 use crate::store::tables::{MemoryTables, Table};
@@ -157,31 +158,85 @@ fn networks_from_discovery_hints_are_only_proposed_and_at_most_64_per_zone() {
     assert!(proposal::is_new(&tables, "hq", ip(900_000), 31 * rows::DAY_MS).unwrap());
 }
 
-#[test]
-fn printers_that_are_off_for_a_night_share_three_searches_of_their_subnet() {
-    let unit: UnitId = "any:10.0.0.0/24".parse().unwrap();
+fn range(number: u32) -> UnitId {
+    UnitId::new("any", ipnet::IpNet::new(ip(number << 8), 24).unwrap())
+}
+
+fn lost_printer(range_number: u32, host: u32) -> LostPrinter {
+    let last_ip = ip(range_number * 256 + host);
+    LostPrinter {
+        id: last_ip.to_string().into(),
+        last_ip,
+        credential: 1,
+        own_unit: Some(range(range_number)),
+    }
+}
+
+/// The second and the range of each pass of a node that has this many ranges. `misses` gives those of each minute.
+fn passes(ranges: u32, minutes: u64, misses: impl Fn(u64) -> Vec<LostPrinter>) -> Vec<(u64, UnitId)> {
+    let units = UnitIndex::of(Vec::from_iter((0..ranges).map(range)).iter());
     let mut lost = LostPrinters::default();
     let mut passes = Vec::new();
-    for now in (0..14 * HOUR_MS).step_by(1_000).map(Millis) {
-        if now.0 % 60_000 == 0 {
-            for device in ["a", "b", "c"] {
-                lost.handle_miss(&DeviceId::from(device.to_owned()), &unit, now);
-            }
+    for second in 0..minutes * 60 {
+        let now = Millis(second * 1_000);
+        if second % 60 == 0 {
+            misses(second / 60).iter().for_each(|printer| _ = lost.handle_miss(printer, now));
         }
-        passes.extend(lost.poll_pass(|_| true, now).map(|(_, devices)| (now.0 / 1_000, devices.len())));
+        passes.extend(lost.poll_pass(&units, |_| true, now).map(|(unit, _)| (second, unit)));
     }
-
-    assert_eq!(passes, [(10, 3), (1_810, 3), (16_210, 3)]);
+    passes
 }
 
 #[test]
-fn lost_printer_that_is_found_again_early_causes_no_search_of_its_subnet() {
-    let device = DeviceId::from("a".to_owned());
-    let mut lost = LostPrinters::default();
-    lost.handle_miss(&device, &"any:10.0.0.0/24".parse().unwrap(), Millis(0));
-    lost.forget(&device);
+fn printers_that_are_off_for_a_night_share_three_searches_of_their_subnet() {
+    let passes = passes(1, 14 * 60, |_| (1..=3).map(|host| lost_printer(0, host)).collect());
+    assert_eq!(passes, [10, 1_810, 16_210].map(|second| (second, range(0))));
+}
 
-    assert_eq!(lost.poll_pass(|_| true, Millis(60_000)), None);
+#[test]
+fn search_for_a_moved_floor_widens_to_the_nearest_ranges_once_for_all_its_printers() {
+    let passes = passes(1_000, 15, |minute| vec![lost_printer(500, 1 + minute as u32)]);
+
+    let wide = Vec::from_iter(passes.into_iter().map(|(_, unit)| unit).filter(|unit| *unit != range(500)));
+    assert_eq!(wide[..4], [499, 501, 498, 502].map(range));
+    assert_eq!(wide.len(), 32);
+}
+
+#[test]
+fn wide_searches_of_a_night_keep_to_their_budget_and_leave_some_for_the_morning() {
+    let elsewhere = |number| LostPrinter { own_unit: None, ..lost_printer(number, 1) };
+    let passes = passes(1_000, 14 * 60 + 2, |minute| match minute {
+        ..840 => (1..=5).map(|number| elsewhere(number * 150)).collect(),
+        _ => vec![elsewhere(990)],
+    });
+
+    let morning = passes.iter().filter(|(second, _)| *second >= 14 * 3_600).count();
+    assert_eq!((passes.len() - morning, morning), (64 + 256 * 14 / 24, 32));
+}
+
+#[test]
+fn lost_printer_that_is_found_again_early_causes_no_pass() {
+    let printer = lost_printer(0, 1);
+    let mut lost = LostPrinters::default();
+    lost.handle_miss(&printer, Millis(0));
+    lost.forget(&printer.id);
+
+    assert_eq!(lost.poll_pass(&UnitIndex::of([0, 1].map(range).iter()), |_| true, Millis(60_000)), None);
+}
+
+#[test]
+fn routers_pair_stays_new_until_its_last_probe_and_is_then_shared() {
+    let pair = Hint { mac: mac(1), ..Hint::new(ip(1), FoundBy::Router) };
+    let mut queue = HintQueue::default();
+    for now in [0, 120_000].map(Millis) {
+        assert!(queue.is_new_pair(pair, now));
+        queue.offer(pair, now);
+        assert_eq!(queue.poll(PACKET_INTERVAL, now), Some(pair));
+        queue.finish(pair.ip, HintOutcome::Silent, now);
+    }
+
+    assert!(!queue.is_new_pair(pair, Millis(300_000)));
+    assert_eq!(queue.take_unshared(9), [pair]);
 }
 
 #[test]
@@ -208,6 +263,20 @@ fn printer_status_polls_are_spread_out_and_only_a_change_causes_a_full_read() {
     let device = DeviceId::from("a".to_owned());
     let answer = |hash| Some(StatusDigest { hash, has_condition: hash > 0 });
     let reads = [answer(0), answer(0), answer(7), answer(7), answer(0), None]
-        .map(|it| rota.handle_answer(&device, it, false));
+        .map(|it| rota.handle_answer(&device, it, LatestRead::Ready));
     assert_eq!(reads, [false, false, true, false, true, true]);
+}
+
+#[test]
+fn silent_status_requests_cause_few_reads_and_a_printer_that_is_switched_on_causes_one() {
+    let device = DeviceId::from("a".to_owned());
+    let mut poller = StatusPoller::default();
+    let mut reads =
+        |answer, latest| (0..54).filter(|_| poller.handle_answer(&device, answer, latest)).count();
+    let ready = Some(StatusDigest { hash: 1, has_condition: false });
+
+    assert_eq!(reads(ready, LatestRead::Ready), 0);
+    assert_eq!(reads(None, LatestRead::Ready), 6);
+    assert_eq!(reads(None, LatestRead::Missed), 0);
+    assert_eq!(reads(ready, LatestRead::Missed), 1);
 }

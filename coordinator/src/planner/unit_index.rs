@@ -4,7 +4,7 @@
 //! the longest prefix wins.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use quire_proto::id::{ANY_ZONE, NodeId, UnitId};
@@ -47,6 +47,31 @@ impl UnitIndex {
         if units.is_empty() {
             self.units.remove(&prefix.trunc());
         }
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.units.len()
+    }
+
+    /// Up to `limit` IPv4 units around an address, nearest first, without the one that contains it.
+    pub(crate) fn nearest(&self, ip: Ipv4Addr, limit: usize) -> Vec<&UnitId> {
+        let host = IpNet::from(IpAddr::V4(ip));
+        let below = self.units.range(..host).rev().take(limit + 1);
+        let above = self.units.range(host..).take(limit + 1);
+
+        let mut around = Vec::new();
+        for (prefix, units) in below.chain(above) {
+            if let IpNet::V4(network) = prefix
+                && !network.contains(&ip)
+            {
+                let distance =
+                    ip.clamp(network.network(), network.broadcast()).to_bits().abs_diff(ip.to_bits());
+                around.extend(units.iter().max().map(|unit| (distance, unit)));
+            }
+        }
+
+        around.sort();
+        around.into_iter().take(limit).map(|(_, unit)| unit).collect()
     }
 
     /// The unit that contains an address.

@@ -284,19 +284,6 @@ impl Scheduler {
         self.may_sweep() && self.sweeps.first_due().is_some_and(|due| due <= now)
     }
 
-    /// Makes a unit's sweep due now instead of at its next slot. Returns false if an early sweep is already pending,
-    /// or the unit is not this node's.
-    pub fn sweep_early(&mut self, unit: &UnitId, now: Millis) -> bool {
-        let Some(entry) = self.units.get_mut(unit) else { return false };
-        if entry.early_sweep_at.is_some_and(|at| at <= now) {
-            return false;
-        }
-
-        entry.early_sweep_at = Some(now);
-        self.queue_sweep(unit);
-        true
-    }
-
     /// Replaces all of this node's units. A running sweep of a unit that is not among them continues until the caller
     /// stops it.
     pub fn set_units(&mut self, rows: &[OwnedUnit]) {

@@ -3,9 +3,11 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quire_coordinator::hints::lost::SoughtMacs;
+use quire_coordinator::hints::neighbours::PAIRS_PER_MESSAGE;
 use quire_coordinator::hints::{Hint, HintLane, HintOutbox, HintQueue, source_name};
-use quire_proto::cluster::{HintReply, HintRequest};
+use quire_proto::cluster::{AddressHint, HintReply, HintRequest};
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 use crate::clock;
 
@@ -15,6 +17,8 @@ pub(crate) struct HintBoard {
     queue: Mutex<HintQueue>,
     outbox: Mutex<HintOutbox>,
     sought: Mutex<SoughtMacs>,
+    /// Cancelled once the other nodes were asked for the pairs that they have probed.
+    pub(crate) fetched_pairs: CancellationToken,
     /// Notified when `queue` has got hints.
     pub(crate) queued: Notify,
     /// Notified when `outbox` has got a hint; one for each [`HintLane`].
@@ -52,6 +56,8 @@ impl HintBoard {
             self.sought().insert(lost, now);
         }
 
+        self.add_probed(&request.probed);
+
         let mut queue = self.queue();
         let mut refused = Vec::new();
         for (position, encoded) in (0..).zip(&request.hints) {
@@ -63,7 +69,19 @@ impl HintBoard {
         }
 
         self.queued.notify_one();
-        HintReply { refused }
+
+        let after = request.probed_after.iter().filter_map(Hint::decode);
+        let page = after.flat_map(|after| queue.probed.after(after.ip)).take(PAIRS_PER_MESSAGE);
+        HintReply { refused, probed: page.map(|pair| pair.encode()).collect() }
+    }
+
+    /// Records pairs that another node has probed.
+    pub(crate) fn add_probed(&self, pairs: &[AddressHint]) {
+        let now = clock::monotonic_millis();
+        let mut queue = self.queue();
+        for pair in pairs.iter().filter_map(Hint::decode) {
+            queue.probed.insert(pair.ip, pair.mac, now);
+        }
     }
 }
 

@@ -398,7 +398,9 @@ impl Collector {
             if let Some(row) = tables.row::<DeviceRow>(Table::Devices, id)? {
                 self.sync_device(tables, &row)?;
             } else {
-                self.scheduler.remove_device(&DeviceId::from(String::from_utf8_lossy(id).into_owned()));
+                let id = DeviceId::from(String::from_utf8_lossy(id).into_owned());
+                self.scheduler.remove_device(&id);
+                self.lost.printers.forget(&id);
             }
         }
         Ok(())
@@ -412,7 +414,7 @@ impl Collector {
         }
 
         self.load_displaced(tables)?;
-        self.scheduler.retain_devices(|id| owned.contains(id) || self.displaced.contains(id));
+        self.scheduler.retain_devices(|id| owned.contains(id) || self.lost.displaced.contains(id));
         Ok(())
     }
 
@@ -431,15 +433,13 @@ impl Collector {
 
     /// Updates the scheduler from a device's row. True if this node reads the device.
     fn sync_device(&mut self, tables: &DbView, row: &DeviceRow) -> anyhow::Result<bool> {
-        self.follow_misses(tables, row)?;
+        self.follow_lost(tables, row)?;
 
         let id = DeviceId::from(row.id.clone());
         if row.address.is_empty() {
             // `search_displaced` decides whether this node looks for it.
-            self.displaced.insert(id);
             return Ok(false);
         }
-        self.displaced.remove(&id);
 
         let unit = self.unit_of(tables, row)?;
         let Some(unit) = unit.filter(|_| may_contact(&row.address, &self.context.settings.discovery.exclude))

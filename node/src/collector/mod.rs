@@ -16,7 +16,6 @@ mod addresses;
 mod capability;
 mod credentials;
 mod cross_sweep;
-mod displaced;
 mod explore;
 mod exposure_check;
 mod firewall_probe;
@@ -81,7 +80,6 @@ use crate::web_probe::WebProbe;
 
 pub(crate) use capability::publish_capabilities;
 use cross_sweep::CrossSweeps;
-use displaced::DisplacedDevices;
 pub(crate) use explore::RouterExplorer;
 pub use handover::Handover;
 pub(crate) use local::LocalPrinters;
@@ -289,7 +287,7 @@ pub(crate) struct Collector {
     /// Log index of the settings that were last loaded, or found unreadable.
     settings_index: u64,
     scheduler: Scheduler,
-    displaced: DisplacedDevices,
+    lost: hinted::LostSearch,
     /// Only the units that this node works on.
     units: BTreeMap<UnitId, UnitRow>,
     unit_index: UnitIndex,
@@ -361,7 +359,7 @@ impl Collector {
             has_settings: false,
             settings_index: 0,
             scheduler,
-            displaced: DisplacedDevices::new(),
+            lost: hinted::LostSearch::default(),
             units: BTreeMap::new(),
             unit_index: UnitIndex::default(),
             neighbours_read_at: None,
@@ -457,7 +455,7 @@ impl Collector {
         // The tasks end at their next await. Their results so far are in the spool.
         self.tasks.shutdown().await;
         self.hinted.tasks.shutdown().await;
-        Ok(())
+        Ok(hinted::pass_on_hints(&self.cluster).await?)
     }
 
     /// Whether new tasks may start; running ones finish in any case. On a full disk, a new task would use space for
@@ -629,12 +627,12 @@ impl Collector {
                 return self.scheduler.handle_failed(task, clock::now());
             }
         };
-        self.displaced.record_query(id, &device.address);
+        self.lost.displaced.record_query(id, &device.address);
 
         let unit_row = self.units.get(&unit);
         let epoch = Epoch(unit_row.map_or(0, |row| row.epoch));
         // In these cases silence proves nothing: the device may be at another address, or answer only another node.
-        let may_be_elsewhere = self.displaced.contains(id)
+        let may_be_elsewhere = self.lost.displaced.contains(id)
             || self.stand_in.units.contains(&unit)
             || unit_row.is_some_and(|row| planner::is_found_by_cross_sweep(row, &device, clock::now()));
 

@@ -34,6 +34,11 @@ fn source_finding(problem: &str, leaves_site: bool) -> DoctorFinding {
     let what = if leaves_site { format!("{source}: this source does not work") } else { problem.to_owned() };
 
     match source {
+        "routers" if problem.contains("only in part") => DoctorFinding::note(
+            CHECK,
+            what,
+            "check its SNMP rate limit and firmware; sweeps still find its other printers",
+        ),
         // A gateway without SNMP is common, and the other routers are still read.
         "routers" => {
             DoctorFinding::note(CHECK, what, "let it answer one of the credentials, or exclude its address")

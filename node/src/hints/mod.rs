@@ -9,6 +9,7 @@
 mod forward;
 pub(crate) mod mdns;
 pub(crate) mod nearby;
+mod probed_pairs;
 mod traps;
 pub(crate) mod wsd;
 
@@ -18,13 +19,16 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quire_coordinator::hints::Hint;
 use quire_coordinator::hints::neighbours::SeenPairs;
+use quire_coordinator::hints::{Hint, HintDestination};
 use quire_coordinator::settings::Settings;
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::TableError;
+use quire_proto::id::NodeId;
 use quire_proto::store::FoundBy;
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, DbView};
 use crate::snmp::Snmp;
 use crate::{clock, routes};
 use nearby::{Announcement, NearbyProtocol};
@@ -47,12 +51,31 @@ pub(crate) async fn run(cluster: Cluster, snmp: Snmp, stop: CancellationToken) -
     let work = async {
         tokio::select! {
             ended = forward::run(&cluster) => ended,
+            ended = probed_pairs::run(&cluster) => ended,
             never = traps => match never {},
             never = watch_links(&cluster, &snmp, &mdns::PROTOCOL) => match never {},
             never = watch_links(&cluster, &snmp, &wsd::PROTOCOL) => match never {},
         }
     };
     stop.run_until_cancelled(work).await.unwrap_or(Ok(()))
+}
+
+/// The other live nodes that collect in this node's zone.
+pub(crate) fn zone_peers(cluster: &Cluster, tables: &DbView) -> Result<Vec<NodeId>, TableError> {
+    let me = cluster.me();
+    let meta = rows::meta(tables)?;
+
+    let mut members = rows::members(tables)?;
+    members.retain(|member| {
+        member.zone == me.zone && !member.witness && rows::node_liveness(&meta, member.id).is_some()
+    });
+    Ok(members.iter().map(|member| NodeId(member.id)).filter(|id| *id != me.id).collect())
+}
+
+/// Whether any of the addresses is in a searched network.
+fn is_searched(cluster: &Cluster, addresses: &[IpAddr]) -> bool {
+    let found = forward::destinations(cluster, addresses.iter().copied()).unwrap_or_default();
+    found.iter().any(|destination| matches!(destination, HintDestination::Owners(_)))
 }
 
 fn settings_of(cluster: &Cluster) -> Arc<Settings> {
@@ -106,8 +129,10 @@ async fn watch_links(cluster: &Cluster, snmp: &Snmp, protocol: &'static NearbyPr
             let mut answered = answered.lock().unwrap_or_else(PoisonError::into_inner);
             !announcement.is_answer || answered.insert(*ip, None, clock::monotonic_millis())
         };
+        // A printer may also name an address that no one reaches, such as that of its Wi-Fi Direct.
+        let is_covered = announcement.addresses.len() > 1 && is_searched(cluster, &announcement.addresses);
         for ip in announcement.addresses.iter().copied().filter(is_new) {
-            cluster.hints().learn(Hint::new(ip, protocol.source), announcement.may_be_printer);
+            cluster.hints().learn(Hint::new(ip, protocol.source), announcement.may_be_printer && !is_covered);
         }
     };
 

@@ -4,12 +4,12 @@ use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use quire_coordinator::hints::{Hint, HintDestination, is_unicast};
+use quire_coordinator::hints::{Hint, is_unicast};
 use quire_proto::store::FoundBy;
 use socket2::{Domain, Socket, Type};
 use tokio::net::UdpSocket;
 
-use super::forward::destinations;
+use super::is_searched;
 use super::nearby::DatagramReader;
 use crate::cluster::Cluster;
 use crate::snmp::{Snmp, parse_notification};
@@ -47,17 +47,12 @@ pub(super) async fn listen(cluster: &Cluster, snmp: &Snmp, port: u16) -> io::Res
         }
         if responses_this_second < MAX_RESPONSES_PER_SECOND {
             responses_this_second += 1;
-            if is_searched(cluster, sender_ip) {
+            if is_searched(cluster, &[sender_ip]) {
                 snmp.count_external_packet();
                 let _ = socket.try_send_to(&response, sender);
             }
         }
     }
-}
-
-fn is_searched(cluster: &Cluster, ip: IpAddr) -> bool {
-    destinations(cluster, [ip].into_iter())
-        .is_ok_and(|found| matches!(found[..], [HintDestination::Owners(_)]))
 }
 
 /// Binds `ip`. The unspecified address binds all IPv4 and IPv6 addresses, or only IPv4 if IPv6 fails.

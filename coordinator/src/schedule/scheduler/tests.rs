@@ -300,25 +300,6 @@ fn sweep_that_gets_no_answers_is_repeated_a_limited_number_of_times() {
 }
 
 #[test]
-fn repeated_requests_for_an_early_sweep_cause_one_sweep() {
-    let mut scheduler = new_scheduler(1);
-    scheduler.set_units(&[swept(1)]);
-    assert_eq!(scheduler.poll(NOW), None);
-
-    assert!(scheduler.sweep_early(&unit(1), NOW));
-    assert!(!scheduler.sweep_early(&unit(1), Millis(NOW.0 + 1)), "it waits for its turn");
-
-    let task = scheduler.poll(NOW).unwrap();
-    assert_eq!(sweep_of(Some(task.clone())), (unit(1), NOW));
-    // The rows do not show yet that the sweep has begun.
-    assert!(!scheduler.sweep_early(&unit(1), NOW));
-
-    scheduler.handle_done(&task, NOW);
-    let tonight: Millis = "2026-11-23T02:00:00Z".parse().unwrap();
-    assert_eq!((scheduler.poll(NOW), scheduler.poll_timeout()), (None, Some(tonight)));
-}
-
-#[test]
 fn sweeps_run_concurrently_up_to_their_limit() {
     let mut scheduler = Scheduler::new(Schedule::default(), HOUR, TaskLimits { sweeps: 3, reads: 1 });
     scheduler.set_units(&[owned_unit(1, 0), owned_unit(2, 0), owned_unit(3, 0), owned_unit(4, 0)]);

@@ -22,7 +22,7 @@ pub(super) struct UnitEntry {
     pub(super) served_request: Millis,
     /// The earliest retry after a failure.
     pub(super) not_before: Millis,
-    /// The time of a sweep ahead of the schedule, because the unit was silent or lost devices.
+    /// The time of a sweep ahead of the schedule, because the unit was silent.
     pub(super) early_sweep_at: Option<Millis>,
     /// The number of consecutive silent sweeps.
     pub(super) repeats: u8,

@@ -27,7 +27,7 @@ pub async fn read_status(
 ) -> Result<StatusDigest, SnmpError> {
     let predecessor = |column: &[u32]| oids::oid(&[column, &[index.saturating_sub(1)]].concat());
     let request = SnmpRequest::GetNext(COLUMNS.map(predecessor).to_vec());
-    let answer = snmp.request(peer, credential, request, RetryPolicy::Normal).await?;
+    let answer = snmp.request(peer, credential, request, RetryPolicy::WakeSleeping).await?;
 
     let mut hasher = DefaultHasher::new();
     let mut has_condition = false;

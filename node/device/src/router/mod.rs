@@ -25,7 +25,7 @@ use crate::mib::oids;
 use crate::read::answers::{SnmpAnswers, number};
 use crate::read::walk::Walk;
 
-pub use neighbour_table::read_neighbour_table;
+pub use neighbour_table::{NeighbourTable, read_neighbour_table};
 
 /// Limit on the requests to one router. At the limit, the view holds what has been read.
 ///

@@ -9,12 +9,14 @@ mod status;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 
-use quire_coordinator::hints::lost::LostPrinters;
-use quire_coordinator::hints::status::{StatusDigest, StatusPoller};
+use quire_coordinator::hints::status::{LatestRead, StatusDigest, StatusPoller};
 use quire_coordinator::hints::{Hint, HintOutcome};
+use quire_coordinator::planner::unit_index;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
+use quire_proto::cluster::HintRequest;
 use quire_proto::id::{DeviceId, UnitId};
 use quire_proto::store::{DeviceRow, FoundBy, UnitRow};
 use tokio::task::JoinSet;
@@ -23,8 +25,13 @@ use tokio_util::sync::CancellationToken;
 use super::sweep::{HintedProbe, UnitSweep};
 use super::{Collector, catch_panic, follow, is_excluded, read};
 use crate::clock;
-use crate::cluster::{DbView, count_hint};
+use crate::cluster::{Cluster, DbView, count_hint};
+use crate::hints::zone_peers;
+pub(super) use lost::LostSearch;
 pub(crate) use routers::NeighbourWatcher;
+
+/// How long a node that stops tries to pass on its hints.
+const PASS_ON_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The tasks and the state of the work between sweeps.
 #[derive(Default)]
@@ -32,7 +39,6 @@ pub(super) struct HintedWork {
     pub(super) tasks: JoinSet<HintedResult>,
     /// Stops the probes under way, when the settings or the units change.
     stop: CancellationToken,
-    lost: LostPrinters,
     running_range_passes: usize,
     running_name_lookups: usize,
     status: StatusPoller,
@@ -44,7 +50,7 @@ pub(super) enum HintedResult {
     Probed(Vec<(Hint, HintOutcome)>),
     RangePass,
     NameLookup,
-    Status { device: DeviceId, answer: Option<StatusDigest>, had_condition: bool },
+    Status { device: DeviceId, answer: Option<StatusDigest>, latest: LatestRead },
 }
 
 impl HintedWork {
@@ -73,9 +79,9 @@ impl Collector {
             }
             HintedResult::RangePass => self.hinted.running_range_passes -= 1,
             HintedResult::NameLookup => self.hinted.running_name_lookups -= 1,
-            HintedResult::Status { device, answer, had_condition } => {
+            HintedResult::Status { device, answer, latest } => {
                 self.hinted.running_status_requests -= 1;
-                if self.hinted.status.handle_answer(&device, answer, had_condition) {
+                if self.hinted.status.handle_answer(&device, answer, latest) {
                     self.scheduler.read_soon(&device, clock::now());
                 }
             }
@@ -96,8 +102,7 @@ impl Collector {
         let mut probes: BTreeMap<UnitId, Vec<Hint>> = BTreeMap::new();
         for hint in due {
             let Some(unit) = self.unit_index.unit_at(hint.ip).cloned() else {
-                // The unit may be moving to this node, so the hint is retried as if the address were silent.
-                self.finish_hint(hint, HintOutcome::Silent);
+                self.redirect_hint(&tables, hint)?;
                 continue;
             };
 
@@ -113,6 +118,18 @@ impl Collector {
         }
 
         probes.into_iter().try_for_each(|(unit, hints)| self.start_probe(&tables, &unit, hints))
+    }
+
+    /// Handles a hint outside this node's units. It waits if its unit is moving here, and otherwise goes to the owner.
+    fn redirect_hint(&self, tables: &DbView, hint: Hint) -> Result<(), TableError> {
+        let me = self.cluster.me();
+        if unit_index::units_around(tables, &me.zone, hint.ip)?.iter().any(|unit| unit.node == me.id.0) {
+            self.finish_hint(hint, HintOutcome::Deferred);
+        } else {
+            self.cluster.hints().queue().give_up(hint);
+            self.cluster.hints().learn(hint, false);
+        }
+        Ok(())
     }
 
     /// A probe may try SNMPv3 users. That needs a quorum, and must not coincide with the attempts of a sweep.
@@ -190,6 +207,21 @@ impl Collector {
         }
         self.cluster.hints().queue().finish(hint.ip, outcome, clock::monotonic_millis());
     }
+}
+
+/// Sends the unfinished hints of a node that stops to the others, which deliver them to its successor.
+pub(super) async fn pass_on_hints(cluster: &Cluster) -> Result<(), TableError> {
+    let hints = Vec::from_iter(cluster.hints().queue().announced().iter().map(Hint::encode));
+    if hints.is_empty() {
+        return Ok(());
+    }
+
+    let request = HintRequest { hints, ..HintRequest::default() };
+    let peers = zone_peers(cluster, &cluster.view())?;
+    let sends =
+        futures::future::join_all(peers.into_iter().map(|peer| cluster.send_hints(peer, request.clone())));
+    let _ = tokio::time::timeout(PASS_ON_TIMEOUT, sends).await;
+    Ok(())
 }
 
 /// Whether a router only confirms that an answering printer is where it was.

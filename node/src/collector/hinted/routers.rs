@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use quire_coordinator::hints::Hint;
-use quire_coordinator::hints::neighbours::{ROUTER_INTERVAL_MS, RouterChoice, SeenPairs};
+use quire_coordinator::hints::neighbours::{ROUTER_INTERVAL_MS, RouterChoice};
 use quire_coordinator::planner::NodeView;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster::Cluster;
 use crate::collector::credentials::CredentialCache;
 use crate::collector::explore::{RouterLogin, round_start};
-use crate::device::{self, LockoutGuard, RouterOutcome, UsmRound};
+use crate::device::{self, LockoutGuard, NeighbourTable, RouterOutcome, UsmRound};
 use crate::snmp::{Credential, Snmp};
 use crate::{clock, routes};
 
@@ -35,8 +35,6 @@ const CHOICE_INTERVAL: Duration = Duration::from_secs(30);
 /// The time between two reads of a router that only serve the search for lost printers' MAC addresses.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(15 * 60);
 const MAX_CONCURRENT_ROUTERS: usize = 8;
-
-type NeighbourTable = Vec<(IpAddr, Mac)>;
 
 #[derive(Default)]
 struct RouterState {
@@ -53,7 +51,7 @@ struct NeighbourRead {
     router: IpAddr,
     state: RouterState,
     /// Empty if the read failed.
-    table: NeighbourTable,
+    table: Vec<(IpAddr, Mac)>,
 }
 
 /// The inputs and the time of a choice of routers.
@@ -71,7 +69,6 @@ pub(crate) struct NeighbourWatcher {
     lockout_guard: LockoutGuard,
     credentials: CredentialCache,
     routers: BTreeMap<IpAddr, RouterState>,
-    seen: SeenPairs,
     last_choice: Option<LastChoice>,
 }
 
@@ -84,7 +81,6 @@ impl NeighbourWatcher {
             lockout_guard,
             credentials,
             routers: BTreeMap::new(),
-            seen: SeenPairs::default(),
             last_choice: None,
         }
     }
@@ -101,6 +97,7 @@ impl NeighbourWatcher {
             }
         };
         let routers = async {
+            cluster.hints().fetched_pairs.cancelled().await;
             loop {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 self.poll().await?;
@@ -179,7 +176,6 @@ impl NeighbourWatcher {
         if last.is_none() {
             // New settings may bring credentials that work, and other networks to search.
             self.routers.values_mut().for_each(|state| state.read_at = None);
-            self.seen = SeenPairs::default();
         }
 
         let mut known = rows::routers(&tables)?;
@@ -238,18 +234,20 @@ impl NeighbourWatcher {
         Ok(async move {
             state.read_at = Some(clock::monotonic());
             let table = read_table(&login, &mut state).await;
-            state.problem = table.as_ref().err().cloned();
-            NeighbourRead { router, state, table: table.unwrap_or_default() }
+            state.problem = match &table {
+                Ok(table) => table.gap.map(|why| format!("was read only in part, because {why}")),
+                Err(why) => Some(why.clone()),
+            };
+            NeighbourRead { router, state, table: Vec::from_iter(table.unwrap_or_default().pairs) }
         })
     }
 
-    fn learn_new_pairs(&mut self, table: &[(IpAddr, Mac)]) {
+    fn learn_new_pairs(&self, table: &[(IpAddr, Mac)]) {
         for &(ip, mac) in table {
             let hint = Hint { mac: Some(mac), ..Hint::new(ip, FoundBy::Router) };
-            if self.seen.insert(ip, hint.mac, clock::monotonic_millis())
-                && !self.cluster.hints().learn(hint, false)
-            {
-                self.seen.remove(ip);
+            let is_new = self.cluster.hints().queue().is_new_pair(hint, clock::monotonic_millis());
+            if is_new {
+                self.cluster.hints().learn(hint, false);
             }
         }
     }
@@ -260,7 +258,7 @@ impl NeighbourWatcher {
         let problem = match failed.next() {
             Some((router, why)) if is_router_source_on => Some(match failed.count() {
                 0 => format!("routers: {router} {why}"),
-                more => format!("routers: {router} {why}, and {more} more are not read"),
+                more => format!("routers: {router} {why}, and {more} more are not read in full"),
             }),
             _ => None,
         };

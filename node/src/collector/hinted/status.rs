@@ -1,20 +1,23 @@
 //! The status requests between reads (`[metering] status_every`).
 //!
-//! Only a printer that answered its last read is polled, with the credential of that read. Any failure leads to a full
-//! read, which handles silence and refused logins.
+//! A printer is polled with the credential of its last read. A failure leads to a full read, which handles silence and
+//! refused logins. An offline printer is polled for a week, so that it is read as soon as it is switched on.
 
+use quire_coordinator::hints::lost::GIVE_UP_AFTER_MS;
+use quire_coordinator::hints::status::LatestRead;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::id::DeviceId;
 use quire_proto::reading::Status;
+use quire_proto::store::DeviceRow;
 use quire_proto::{address, convert};
 
 use super::HintedResult;
-use crate::collector::{Collector, may_contact};
+use crate::collector::{Collector, may_contact, usm_attempts};
 use crate::{clock, device};
 
-/// A quarter of the limit for concurrent reads, so that these requests cannot crowd out the reads.
-const MAX_STATUS_REQUESTS: usize = 64;
+/// A sleeping or offline printer holds its request for seconds. The offline ones get half of these.
+const MAX_STATUS_REQUESTS: usize = 512;
 
 impl Collector {
     pub(super) fn start_status_requests(&mut self) -> Result<(), TableError> {
@@ -37,10 +40,17 @@ impl Collector {
         Ok(())
     }
 
+    fn is_worth_polling(&self, row: &DeviceRow) -> bool {
+        let is_recent = clock::now().0.saturating_sub(row.metered_at_ms) < GIVE_UP_AFTER_MS;
+        let has_room = self.hinted.running_status_requests < MAX_STATUS_REQUESTS / 2;
+        row.expired_at_ms == 0 && (row.misses == 0 || (is_recent && has_room))
+    }
+
     fn start_status_request(&mut self, id: DeviceId) -> Result<(), TableError> {
         let row = rows::device(&self.cluster.view(), &id)?;
         let exclude = &self.context.settings.discovery.exclude;
-        let Some(row) = row.filter(|row| row.misses == 0 && may_contact(&row.address, exclude)) else {
+        let Some(row) = row.filter(|row| self.is_worth_polling(row) && may_contact(&row.address, exclude))
+        else {
             return Ok(());
         };
         let Some((peer, index)) = address::parse_endpoint(&row.address) else { return Ok(()) };
@@ -52,15 +62,26 @@ impl Collector {
         let Some(credential) = usable.cloned() else { return Ok(()) };
 
         let reading = convert::decode(&row.reading).unwrap_or_default();
-        let had_condition = !reading.conditions.is_empty() || reading.status == Some(Status::Stopped);
+        let latest = if row.misses > 0 {
+            LatestRead::Missed
+        } else if !reading.conditions.is_empty() || reading.status == Some(Status::Stopped) {
+            LatestRead::WithCondition
+        } else {
+            LatestRead::Ready
+        };
 
         self.hinted.running_status_requests += 1;
         self.hinted.tasks.spawn(async move {
+            // Another device may have the address by now, and would count a wrong password.
+            if latest == LatestRead::Missed && !usm_attempts::engine_matches(&context, &row, peer).await {
+                return HintedResult::Status { device: id, answer: None, latest };
+            }
+
             let answer = device::read_status(&context.snmp, peer, index, &credential).await;
             if let Some(why) = answer.as_ref().err().and_then(device::usm_rejection) {
                 context.access.record_miss(peer, &credential, why, clock::monotonic());
             }
-            HintedResult::Status { device: id, answer: answer.ok(), had_condition }
+            HintedResult::Status { device: id, answer: answer.ok(), latest }
         });
         Ok(())
     }

@@ -1,4 +1,7 @@
-//! Tests of displaced devices, whose addresses other devices have taken.
+//! Tests of displaced devices, whose addresses other devices have taken, and of the other work between sweeps.
+
+use quire_coordinator::hints::{Hint, HintLane};
+use quire_proto::store::FoundBy;
 
 use super::*;
 
@@ -86,4 +89,69 @@ async fn two_devices_that_swap_addresses_are_both_read_again() {
     }
     drop(collector);
     fixture.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
+async fn printer_is_found_at_a_free_address_after_a_new_one_took_its_own() {
+    const NET: &str = "127.77.41.0/28";
+    let mut net = SilentNetwork::new([127, 77, 41]);
+    let mut fixture = Fixture::new(NET, &settings(NET, net.port, "")).await;
+    spool_known_device(&fixture, &format!("127.77.41.1:{}", net.port), "", None).await;
+    let reporter = fixture.start_reporter();
+    fixture.wait_until("known and swept", |row| is_swept(row) && row.devices == 1).await;
+    fixture.start_collector(reporter).await;
+
+    let [old, free] = [1, 9].map(|host| net.sockets.remove(&host).unwrap());
+    let [newcomer, moved] = ["CNB1002", "A1"].map(printer);
+    tokio::select! {
+        () = fixture.wait_until("both read", |row| row.devices == 2) => (),
+        () = answer_at(old, |datagram| serve(datagram, |request| Some(newcomer.answer(request)))) => (),
+        () = answer_at(free, |datagram| serve(datagram, |request| Some(moved.answer(request)))) => (),
+    }
+
+    assert_eq!(fixture.device().address, format!("127.77.41.9:{}", net.port));
+    fixture.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hint_whose_range_has_moved_is_sent_to_the_new_owner() {
+    let mut fixture = Fixture::new(NET, &settings(NET, 16_161, "")).await;
+    let hint = Hint::new([127, 77, 15, 3].into(), FoundBy::Trap);
+    fixture.cluster.hints().queue().offer(hint, clock::monotonic_millis());
+    fixture.grant(9, false).await;
+
+    let reporter = fixture.start_reporter();
+    let mut collector = fixture.new_collector(reporter).await;
+    collector.sync().unwrap();
+    collector.start_hinted().unwrap();
+
+    let outgoing = fixture.cluster.hints().outbox().take(HintLane::Announced, 9);
+    assert_eq!(Vec::from_iter(outgoing.iter().map(|outgoing| outgoing.hint)), [hint]);
+    assert_eq!(fixture.cluster.hints().queue().pending(), 0);
+    drop(collector);
+    fixture.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
+async fn status_request_waits_for_a_sleeping_printer_to_wake() {
+    let socket = SilentNetwork::new([127, 77, 42]).sockets.remove(&1).unwrap();
+    let peer = socket.local_addr().unwrap();
+    let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
+    let settings = Settings::parse(&settings(NET, 161, "")).unwrap();
+    let (credentials, _) = credentials::numbered(&settings, &Default::default());
+
+    let sleeper = printer("CNB1001");
+    let mut packets = 0;
+    let waking = answer_at(socket, |datagram| {
+        packets += 1;
+        serve(datagram, |request| {
+            (packets > 1 + SnmpOptions::default().retries).then(|| sleeper.answer(request))
+        })
+    });
+    tokio::select! {
+        status = device::read_status(&snmp, peer, 0, &credentials[0]) => assert!(!status.unwrap().has_condition),
+        () = waking => (),
+    }
 }

@@ -57,7 +57,8 @@ fn simulated_day() -> Result<BenchRow> {
     let sweep_packets = u64::from(Sweep::packets_in_silent_network(&credentials, &options, false)) << 24;
 
     let rounds = DAY_MS / ROUTER_INTERVAL_MS;
-    let requests = rounds * u64::from(ROUTERS * (HOSTS / ROUTERS / u32::from(ROWS_PER_REQUEST) + 1));
+    // Each router has its hosts in both of its tables.
+    let requests = 2 * rounds * u64::from(ROUTERS * (HOSTS / ROUTERS / u32::from(ROWS_PER_REQUEST) + 1));
     let packets = requests + probes_in_a_day()? * per_probe;
 
     let share = packets as f64 / sweep_packets as f64;

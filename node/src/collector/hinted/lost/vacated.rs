@@ -1,4 +1,6 @@
-//! The search for displaced devices: those that have no address because another device was found at theirs.
+//! The search's step for a displaced device, which has no address because another device was found at its own: reads at
+//! the addresses that known devices have left. A hint could not do that, because the sweep has used up the attempts with
+//! SNMPv3 users there.
 //!
 //! `quire_coordinator::identity::displaced` gives the candidate addresses, and this node queries those in its
 //! own units. A new candidate is queried at once, but only one per device in each pass, because a device
@@ -17,9 +19,9 @@ use quire_coordinator::store::tables::TableError;
 use quire_proto::id::{ANY_ZONE, DeviceId, Millis, UnitId};
 use quire_proto::store::DeviceRow;
 
-use super::{Collector, may_contact};
 use crate::clock;
 use crate::cluster::DbView;
+use crate::collector::{Collector, may_contact};
 
 /// Time between two passes over all displaced devices.
 const PASS_INTERVAL: Duration = Duration::from_secs(60);
@@ -29,14 +31,12 @@ const PASS_INTERVAL: Duration = Duration::from_secs(60);
 const BATCH_SIZE: usize = 64;
 
 /// The devices without an address, and the state of the search for them.
-pub(super) struct DisplacedDevices {
+#[derive(Default)]
+pub(in crate::collector) struct DisplacedDevices {
     devices: BTreeMap<DeviceId, SearchState>,
-    next_pass_at: Instant,
+    next_pass_at: Option<Instant>,
     /// The last device that the current pass has reached. `None` at its start.
     cursor: Option<DeviceId>,
-    /// By unit: the time of the last reading of each device that was queried there without success, as found in this
-    /// pass.
-    unanswered: BTreeMap<UnitId, Vec<Millis>>,
 }
 
 /// Where and how often this node has queried a displaced device.
@@ -48,15 +48,6 @@ struct SearchState {
 }
 
 impl DisplacedDevices {
-    pub(super) fn new() -> DisplacedDevices {
-        DisplacedDevices {
-            devices: BTreeMap::new(),
-            next_pass_at: clock::monotonic(),
-            cursor: None,
-            unanswered: BTreeMap::new(),
-        }
-    }
-
     /// The next devices of the current pass. Empty at its end, after which a new pass begins.
     fn next_batch(&mut self) -> Vec<DeviceId> {
         let start = self.cursor.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -67,20 +58,20 @@ impl DisplacedDevices {
         batch
     }
 
-    pub(super) fn insert(&mut self, id: DeviceId) {
+    pub(in crate::collector) fn insert(&mut self, id: DeviceId) {
         self.devices.entry(id).or_default();
     }
 
-    pub(super) fn remove(&mut self, id: &DeviceId) {
+    pub(in crate::collector) fn remove(&mut self, id: &DeviceId) {
         self.devices.remove(id);
     }
 
-    pub(super) fn contains(&self, id: &DeviceId) -> bool {
+    pub(in crate::collector) fn contains(&self, id: &DeviceId) -> bool {
         self.devices.contains_key(id)
     }
 
     /// Records that a device is now queried at this address. Does nothing for a device that is not displaced.
-    pub(super) fn record_query(&mut self, id: &DeviceId, address: &str) {
+    pub(in crate::collector) fn record_query(&mut self, id: &DeviceId, address: &str) {
         if let Some(search) = self.devices.get_mut(id) {
             search.queried.retain(|other| other != address);
             search.queried.push(address.to_owned());
@@ -101,10 +92,10 @@ impl DisplacedDevices {
 
 impl Collector {
     /// Loads all displaced devices that may be in this node's zone.
-    pub(super) fn load_displaced(&mut self, tables: &DbView) -> Result<(), TableError> {
+    pub(in crate::collector) fn load_displaced(&mut self, tables: &DbView) -> Result<(), TableError> {
         for zone in BTreeSet::from([ANY_ZONE, self.cluster.me().zone.as_str()]) {
             rows::displaced_devices(tables, zone, |row| {
-                self.displaced.insert(DeviceId::from(row.id));
+                self.lost.displaced.insert(DeviceId::from(row.id));
                 true
             })?;
         }
@@ -113,15 +104,14 @@ impl Collector {
 
     /// Schedules reads of one batch of displaced devices at their candidate addresses. Does nothing if the
     /// last pass ended recently.
-    pub(super) fn search_displaced(&mut self, now: Instant) -> Result<(), TableError> {
-        if now < self.displaced.next_pass_at {
+    pub(in crate::collector) fn search_displaced(&mut self, now: Instant) -> Result<(), TableError> {
+        if self.lost.displaced.next_pass_at.is_some_and(|at| now < at) {
             return Ok(());
         }
 
-        let batch = self.displaced.next_batch();
+        let batch = self.lost.displaced.next_batch();
         if batch.is_empty() {
-            self.displaced.next_pass_at = now + PASS_INTERVAL;
-            self.sweep_for_displaced(clock::now());
+            self.lost.displaced.next_pass_at = Some(now + PASS_INTERVAL);
             return Ok(());
         }
 
@@ -133,24 +123,20 @@ impl Collector {
     fn schedule_search(&mut self, tables: &DbView, id: DeviceId, now: Millis) -> Result<(), TableError> {
         let row = rows::device(tables, &id)?;
         let Some(row) = row.filter(|row| row.address.is_empty() && row.expired_at_ms == 0) else {
-            self.displaced.remove(&id);
+            self.lost.displaced.remove(&id);
             self.scheduler.remove_device(&id);
             return Ok(());
         };
 
-        let last_read_at = Millis(row.metered_at_ms);
-        let targets = self.read_targets(tables, row)?;
-        let queried = targets.iter().find(|(device, _)| self.displaced.was_queried(&id, &device.address));
-        if let Some((_, unit)) = queried {
-            self.displaced.unanswered.entry(unit.clone()).or_default().push(last_read_at);
-        }
+        // It misses no read that would repeat the other steps.
+        self.follow_lost(tables, &row)?;
 
-        let Some((device, unit)) = targets.into_iter().next() else {
+        let Some((device, unit)) = self.read_target(tables, row)? else {
             self.scheduler.remove_device(&id);
             return Ok(());
         };
-        let misses = if self.displaced.was_queried(&id, &device.address) {
-            self.displaced.devices.get(&id).map_or(0, |search| search.query_count)
+        let misses = if self.lost.displaced.was_queried(&id, &device.address) {
+            self.lost.displaced.devices.get(&id).map_or(0, |search| search.query_count)
         } else {
             // Query a new candidate at once: the scheduler does that for a device that it does not know.
             self.scheduler.remove_device(&id);
@@ -163,33 +149,13 @@ impl Collector {
         Ok(())
     }
 
-    /// Sweeps a unit early if the pass found that several devices were queried there without success.
-    fn sweep_for_displaced(&mut self, now: Millis) {
-        for (unit, last_reads) in std::mem::take(&mut self.displaced.unanswered) {
-            let is_due =
-                self.units.get(&unit).is_some_and(|row| displaced::is_sweep_due(row, &last_reads, now));
-            if is_due && self.scheduler.sweep_early(&unit, now) {
-                tracing::info!(%unit, "several devices have lost their addresses: the unit is swept early");
-            }
-        }
-    }
-
     /// The device's row, with the address at which this node should read it, and that address's unit. `None` if this
-    /// node does not read the device.
-    pub(super) fn read_target(
+    /// node does not read the device. Of several candidates, it is one never queried, or else the least recently queried.
+    pub(in crate::collector) fn read_target(
         &self,
         tables: &DbView,
         device: DeviceRow,
     ) -> Result<Option<(DeviceRow, UnitId)>, TableError> {
-        Ok(self.read_targets(tables, device)?.into_iter().next())
-    }
-
-    /// Like `read_target`, for every candidate address: first those never queried, then the least recently queried.
-    fn read_targets(
-        &self,
-        tables: &DbView,
-        device: DeviceRow,
-    ) -> Result<Vec<(DeviceRow, UnitId)>, TableError> {
         let id = DeviceId::from(device.id.clone());
         let mut targets = Vec::new();
         for candidate in displaced::candidates(tables, device)? {
@@ -200,8 +166,8 @@ impl Collector {
             }
         }
 
-        targets.sort_by_key(|(candidate, _)| self.displaced.query_order(&id, &candidate.address));
-        Ok(targets)
+        targets.sort_by_key(|(candidate, _)| self.lost.displaced.query_order(&id, &candidate.address));
+        Ok(targets.into_iter().next())
     }
 }
 
@@ -211,7 +177,7 @@ mod tests {
 
     #[test]
     fn search_for_a_displaced_device_queries_new_addresses_first_then_all_in_turn() {
-        let mut devices = DisplacedDevices::new();
+        let mut devices = DisplacedDevices::default();
         let id = DeviceId::from("one".to_owned());
         devices.insert(id.clone());
 
@@ -228,7 +194,7 @@ mod tests {
 
     #[test]
     fn displaced_device_search_returns_every_device_in_bounded_batches_on_each_pass() {
-        let mut devices = DisplacedDevices::new();
+        let mut devices = DisplacedDevices::default();
         let count = 2 * BATCH_SIZE + 1;
         let ids: Vec<DeviceId> = (0..count).map(|n| DeviceId::from(format!("{n:09}"))).collect();
         ids.iter().for_each(|id| devices.insert(id.clone()));
