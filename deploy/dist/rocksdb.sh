@@ -23,10 +23,13 @@ flags=(-std=c++20 -O2 -w -ffunction-sections -fdata-sections -include cstdint -f
     -DNDEBUG=1 -DLZ4=1 -DZSTD=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION)
 mapfile -t sources < <(grep -vx util/build_version.cc "$rocksdb/rocksdb_lib_sources.txt" | grep .)
 prelude=
+old_symbol=
 case $target in
     *-linux | *-linux-*)
         flags+=(-fPIC -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX
             -DROCKSDB_{SCHED_GETCPU,AUXV_GETAUXVAL,FALLOCATE,RANGESYNC}_PRESENT)
+        # The default version of std::condition_variable::wait is newer than the C++ library of RHEL 9.
+        old_symbol=_ZNSt18condition_variable4waitERSt11unique_lockISt5mutexE@GLIBCXX_3.4.11
         ;;
     *-mingw32)
         flags+=("-Wa,-mbig-obj" -DDWIN32 -DOS_WIN -D_MBCS -DWIN64 -DNOMINMAX -DROCKSDB_WINDOWS_UTF8_FILENAMES
@@ -39,7 +42,7 @@ case $target in
     *) echo "rocksdb.sh: $cxx compiles for $target; set CXX to a compiler for Linux or MinGW" >&2; exit 1 ;;
 esac
 
-key=$({ "$cxx" --version; echo "${flags[*]} ${rocksdb##*/} ${lz4##*/} ${zstd##*/}"; } | sha256sum | cut -c1-12)
+key=$({ "$cxx" --version; echo "${flags[*]} ${rocksdb##*/} ${lz4##*/} ${zstd##*/}$old_symbol"; } | sha256sum | cut -c1-12)
 directory=${QUIRE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/quire}/rocksdb-$target-$key
 mkdir -p "$directory"
 # A second run waits for the first.
@@ -53,6 +56,7 @@ if [ ! -e "$directory/librocksdb.a" ]; then
         "$cxx" "${flags[@]}" -I. -Iinclude -Ithird-party/gtest-1.8.1/fused-src -I"$lz4/liblz4/lib" -I"$zstd/zstd/lib" \
             -x c++ -c - -o "$directory/rocksdb.o"
     cd "$directory"
+    [ -z "$old_symbol" ] || "$("$cxx" -print-prog-name=objcopy)" --redefine-sym "${old_symbol%@*}=$old_symbol" rocksdb.o
     rm -f partial.a
     "${AR:-ar}" rcsD partial.a rocksdb.o
     mv partial.a librocksdb.a
