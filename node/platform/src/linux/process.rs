@@ -53,7 +53,8 @@ impl StopSignals {
 /// The login name of the person who started this process.
 #[must_use]
 pub fn user_name() -> Option<String> {
-    ["SUDO_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok())
+    let by_id = || Some(nix::unistd::User::from_uid(nix::unistd::getuid()).ok()??.name);
+    ["SUDO_USER", "USER"].into_iter().find_map(|name| std::env::var(name).ok()).or_else(by_id)
 }
 
 /// The service's data directory, if this process is the installed program. One that runs from a build directory
