@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use quire_coordinator::hints::neighbours::{MAX_PAIRS, ROWS_PER_REQUEST};
 use quire_proto::address::Mac;
-use quire_snmp::{Credential, Oid, RetryPolicy, Snmp, SnmpError, SnmpRequest, SnmpResponse, SnmpValue};
+use quire_proto::oid::Oid;
+use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpError, SnmpRequest, SnmpResponse, SnmpValue};
 
 use super::{IP_NET_TO_MEDIA, IP_NET_TO_PHYSICAL, parse_bytes, parse_inet_address};
 use crate::mib::oids;
