@@ -42,7 +42,7 @@ const BUILTIN_DESCRIPTIONS: [(&str, &str); 13] = [
     ("node stalled", "A collector answers, but has done no work for a minute"),
     ("readings overdue", "Printers were not read for two read intervals, or have no collector"),
     ("upload overdue", "Readings have waited a minute for the Web Admin; shown only at the site"),
-    ("leader unstable", "The leading collector has changed more than five times in an hour"),
+    ("frequent takeovers", "The leading collector has changed more than five times in an hour"),
     (SITE_OVERDUE, "The site has missed its contact with the Web Admin by two minutes"),
 ];
 

@@ -26,7 +26,7 @@ pub const BUILTIN_RULE_NAMES: [&str; 12] = [
     NODE_STALLED,
     READINGS_OVERDUE,
     UPLOAD_OVERDUE,
-    LEADER_UNSTABLE,
+    FREQUENT_TAKEOVERS,
 ];
 
 const LOW_TONER: &str = "low toner";
@@ -46,7 +46,7 @@ const UPLOAD_OVERDUE: &str = "upload overdue";
 const CANNOT_PRINT: &str = "cannot print";
 const CANNOT_PRINT_AFTER_MS: u64 = 15 * 60_000;
 
-const LEADER_UNSTABLE: &str = "leader unstable";
+const FREQUENT_TAKEOVERS: &str = "frequent takeovers";
 /// A rolling restart of five voters may move the leadership this often.
 const MAX_LEADER_CHANGES: u32 = 5;
 
@@ -72,7 +72,7 @@ pub fn rules_in_force(settings: &Settings, cluster_version: u32) -> Vec<AlertRul
         if needs_version_11 && cluster_version < VERSION_11 {
             continue;
         }
-        if rule.name == LEADER_UNSTABLE && cluster_version < VERSION_13 {
+        if rule.name == FREQUENT_TAKEOVERS && cluster_version < VERSION_13 {
             continue;
         }
         if rule.name == CANNOT_PRINT && settings.metering.status_every_ms.is_none() {
@@ -136,7 +136,7 @@ fn builtin_rules(read_every_ms: u64, hours: &WorkingHours) -> Vec<AlertRule> {
                 .to_owned(),
             None,
         ),
-        (LEADER_UNSTABLE, format!("cluster.leader_changes > {MAX_LEADER_CHANGES}"), None),
+        (FREQUENT_TAKEOVERS, format!("cluster.leader_changes > {MAX_LEADER_CHANGES}"), None),
     ];
 
     rules

@@ -45,6 +45,7 @@ fn resealed(state: &StateFixture, generation: u64) -> Reseal {
     let next = next_ca(&row);
 
     Reseal {
+        cluster_secret: None,
         claim: state.claim,
         generation,
         settings_index: meta.settings_index,

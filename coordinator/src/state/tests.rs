@@ -525,7 +525,7 @@ fn join_needs_a_known_unused_unexpired_token_and_a_free_name() {
     assert!(state.apply_rejected(Kind::Join(join("x", b"secret", "n2"))).contains("not known"));
     assert!(state.apply_rejected(Kind::Join(join("a", b"guess", "n2"))).contains("not known"));
     let taken = state.apply_rejected(Kind::Join(join("a", b"secret", "n1")));
-    assert!(taken.contains("named `n1`") && taken.contains("is gone") && taken.contains("`quire remove n1`"));
+    assert!(taken.contains("node `n1`") && taken.contains("was alive a moment ago"), "{taken}");
 
     state.apply_ok(Kind::Join(join("a", b"secret", "n2")));
     let index = state.index;
@@ -654,7 +654,7 @@ fn forgetting_reachability_deletes_the_named_networks_and_needs_the_leader_epoch
     assert!(state.apply_rejected(forget(state.claim + 1)).contains("not in force"));
     state.apply_ok(forget(state.claim));
 
-    let left: Vec<ReachRow> = state.tables.all(Table::Reach, &[]).unwrap();
+    let left: Vec<quire_proto::store::ReachRow> = state.tables.all(Table::Reach, &[]).unwrap();
     let left: Vec<String> = left.into_iter().filter_map(|row| row.reach).map(|reach| reach.segment).collect();
     assert_eq!(left, ["10.2.0.0/24"]);
 }

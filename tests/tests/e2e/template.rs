@@ -188,6 +188,7 @@ fn three_machines_from_one_template_are_rebuilt_reverted_and_damaged_without_a_c
 fn empty_nodes_wait_for_an_adopted_secret_and_beside_a_survivor_and_a_removed_node_stays_out() -> Result<()> {
     let mut site = TemplateSite::new()?;
     site.cluster.spawn_new("n1", &["--init", "Acme"])?;
+    site.cluster.await_quorum("n1")?;
     site.boot("n2")?;
     site.await_waiting("n2", "its cluster has no secret")?;
 

@@ -181,7 +181,7 @@ fn sixth_leader_change_within_an_hour_opens_an_alert_that_clears_an_hour_later()
         state.claim = claim;
         assert_eq!(state.is_open_under_new_leader(at_ms, &rules), change == 6, "{change}");
     }
-    assert_eq!(state.alerts()[0].rule, "leader unstable");
+    assert_eq!(state.alerts()[0].rule, "frequent takeovers");
 
     let renewal = Claim { node: 1, renews: state.claim, ..Claim::default() };
     state.apply_at(HOUR + 60_000, Kind::Claim(renewal));

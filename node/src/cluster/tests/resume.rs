@@ -78,7 +78,9 @@ impl Relay {
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_snapshot_resumes_and_the_log_is_kept_meanwhile() {
     let dir = TempDir::new().unwrap();
-    let tuning = RaftTuning { snapshot_entries: 20, keep_entries: 0, ..RaftTuning::default() };
+    // Cluster version 12 does not compress, so the relay can count the rows.
+    let tuning =
+        RaftTuning { snapshot_entries: 20, keep_entries: 0, cluster_version: 12, ..RaftTuning::default() };
     let one = init_tuned(&dir, "n1", tuning).await;
     for n in 0..400_u64 {
         let reaches = vec![Reach { segment: format!("{n:060000}"), ..Reach::default() }];

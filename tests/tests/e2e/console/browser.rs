@@ -200,6 +200,7 @@ fn change_the_settings(browser: &TestBrowser) {
     browser.click("Save settings");
 
     browser.click("Settings");
+    browser.open_group("readings");
     assert_eq!(browser.value("Read every"), "2h");
 }
 
