@@ -235,20 +235,24 @@ fn settings(net: &str, port: u16, more: &str) -> String {
 /// Spools a device that was read two hours ago with the first credential, and a sweep of the unit that has just
 /// finished. The reading came by SNMPv3 unless `user` is empty. `total` is a counter with its source.
 async fn spool_known_device(fixture: &Fixture, address: &str, user: &str, total: Option<(u64, &str)>) {
-    let unit = fixture.unit.to_string();
-    let epoch = fixture.unit_row().epoch;
-    let now = clock::now().0;
-
     let facts = Facts { serial: Some("A1".into()), ..Facts::default() };
     let via = vec![if user.is_empty() { Via::SnmpV2c } else { Via::SnmpV3 }];
     let mut reading = Reading { facts: facts.into(), via, ..Reading::default() };
     reading.counters.total = total.map(|(total, _)| total);
     reading.sources.extend(total.map(|(_, source)| ("counters.total".to_owned(), source.to_owned())));
+    spool_old_reading(fixture, address, &reading);
+}
+
+fn spool_old_reading(fixture: &Fixture, address: &str, reading: &Reading) {
+    let unit = fixture.unit.to_string();
+    let epoch = fixture.unit_row().epoch;
+    let now = clock::now().0;
+
     let read = Observation {
         address: address.into(),
         at_ms: now - 2 * 3_600_000,
         credential: 1,
-        what: Some(What::Reading(convert::encode(&reading))),
+        what: Some(What::Reading(convert::encode(reading))),
         ..Observation::default()
     };
 

@@ -303,6 +303,7 @@ fn edit_through_the_api(browser: &TestBrowser, cluster: &TestCluster) -> Result<
 
     browser.goto(&format!("http://{}{SITE_PATH}", cluster.admin().context("no Web Admin")?.console));
     browser.wait_for_text(&format!("Version {}", base + 1));
+    browser.open_group("readings");
     ensure!(browser.value("Read every") == "6h");
 
     merge_on_site(cluster, "[remote]\ndeny = [\"settings\"]\n")?;

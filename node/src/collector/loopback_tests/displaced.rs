@@ -97,13 +97,14 @@ async fn printer_is_found_at_a_free_address_after_a_new_one_took_its_own() {
     const NET: &str = "127.77.41.0/28";
     let mut net = SilentNetwork::new([127, 77, 41]);
     let mut fixture = Fixture::new(NET, &settings(NET, net.port, "")).await;
-    spool_known_device(&fixture, &format!("127.77.41.1:{}", net.port), "", None).await;
+    let [moved, newcomer] = ["CNB1001", "CNB1002"].map(printer);
+    let reading = moved.read(Via::SnmpV2c, None).0.reading.unwrap();
+    spool_old_reading(&fixture, &format!("127.77.41.1:{}", net.port), &reading);
     let reporter = fixture.start_reporter();
     fixture.wait_until("known and swept", |row| is_swept(row) && row.devices == 1).await;
     fixture.start_collector(reporter).await;
 
     let [old, free] = [1, 9].map(|host| net.sockets.remove(&host).unwrap());
-    let [newcomer, moved] = ["CNB1002", "A1"].map(printer);
     tokio::select! {
         () = fixture.wait_until("both read", |row| row.devices == 2) => (),
         () = answer_at(old, |datagram| serve(datagram, |request| Some(newcomer.answer(request)))) => (),
