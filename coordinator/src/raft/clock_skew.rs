@@ -15,8 +15,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_proto::id::{Millis, NodeId};
+use quire_proto::store::Observation;
 
-use crate::store::rows::CLOCK_TOLERANCE_MS;
+use crate::store::rows::{self, CLOCK_TOLERANCE_MS};
+use crate::version::VERSION_13;
 
 /// Clocks that differ by no more than this many milliseconds count as agreeing: a reply that took seconds
 /// allows no finer comparison.
@@ -139,6 +141,34 @@ impl PeerClocks {
     }
 }
 
+/// Shifts an observation's time by the offset between the node's and the leader's clock at submission, so
+/// spooled observations keep their order and spacing. A time that is still in the future becomes the
+/// leader's time. The original is kept in `said_at_ms`.
+pub(crate) fn correct_clock_skew(
+    observation: Observation,
+    sent_ms: u64,
+    led_at_ms: u64,
+    cluster_version: u32,
+) -> Observation {
+    let said_at_ms = observation.at_ms;
+    // The node's clock may have jumped while the observation waited for its batch.
+    let just_now =
+        led_at_ms.saturating_sub(CLOCK_TOLERANCE_MS)..=led_at_ms.saturating_add(rows::MAX_BATCH_INTERVAL_MS);
+    if cluster_version >= VERSION_13 && just_now.contains(&said_at_ms) {
+        return observation;
+    }
+
+    let mut at_ms = said_at_ms;
+    if sent_ms.abs_diff(led_at_ms) > CLOCK_TOLERANCE_MS {
+        at_ms = at_ms.saturating_add(led_at_ms).saturating_sub(sent_ms);
+    }
+    if at_ms > led_at_ms.saturating_add(CLOCK_TOLERANCE_MS) {
+        at_ms = led_at_ms;
+    }
+
+    if at_ms == said_at_ms { observation } else { Observation { at_ms, said_at_ms, ..observation } }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -217,5 +247,15 @@ mod tests {
         assert_eq!(stamps(1, right), [50, 50, 50]);
         assert_eq!(stamps(0, right), [50, 50, 53]);
         assert_eq!(stamps(1, 60 * YEAR), [50, 47, 53], "one other clock is not enough");
+    }
+
+    #[test]
+    fn reading_from_just_before_a_clock_jump_keeps_its_time() {
+        let now_ms = 900 * rows::DAY_MS;
+        let sent_ms = now_ms + rows::DAY_MS;
+        for at_ms in [now_ms - 4_000, sent_ms - 4_000] {
+            let observation = Observation { at_ms, ..Observation::default() };
+            assert_eq!(correct_clock_skew(observation, sent_ms, now_ms, VERSION_13).at_ms, now_ms - 4_000);
+        }
     }
 }

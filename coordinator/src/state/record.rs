@@ -41,6 +41,7 @@ use crate::identity::billed_agent::AgentChoice;
 use crate::identity::faces::{self, DeviceMatch, agents, fast_path};
 use crate::identity::observation::ParsedObservation;
 use crate::metering::{expiry, history, meters, monthly, replacements, supplies};
+use crate::raft::clock_skew::correct_clock_skew;
 use crate::state::prefetch;
 use crate::store::address_index;
 use crate::store::events::{self, IdAllocator};
@@ -48,7 +49,7 @@ use crate::store::projection::{ReadingView, UnitGrantView};
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS, is_hidden_address};
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
 use crate::upstream::{device_updates, outbox};
-use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_13};
+use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_12};
 
 /// An observation that holds a reading, with what is known of it before its device is looked up.
 struct IncomingReading<'a> {
@@ -125,34 +126,6 @@ pub(crate) fn apply(
 
     rows::put_meta(tables, &meta);
     Ok(through)
-}
-
-/// Shifts an observation's time by the offset between the node's and the leader's clock at submission, so
-/// spooled observations keep their order and spacing. A time that is still in the future becomes the
-/// leader's time. The original is kept in `said_at_ms`.
-fn correct_clock_skew(
-    observation: Observation,
-    sent_ms: u64,
-    led_at_ms: u64,
-    cluster_version: u32,
-) -> Observation {
-    let said_at_ms = observation.at_ms;
-    // The node's clock may have jumped while the observation waited for its batch.
-    let just_now =
-        led_at_ms.saturating_sub(CLOCK_TOLERANCE_MS)..=led_at_ms.saturating_add(rows::MAX_BATCH_INTERVAL_MS);
-    if cluster_version >= VERSION_13 && just_now.contains(&said_at_ms) {
-        return observation;
-    }
-
-    let mut at_ms = said_at_ms;
-    if sent_ms.abs_diff(led_at_ms) > CLOCK_TOLERANCE_MS {
-        at_ms = at_ms.saturating_add(led_at_ms).saturating_sub(sent_ms);
-    }
-    if at_ms > led_at_ms.saturating_add(CLOCK_TOLERANCE_MS) {
-        at_ms = led_at_ms;
-    }
-
-    if at_ms == said_at_ms { observation } else { Observation { at_ms, said_at_ms, ..observation } }
 }
 
 fn apply_observation(
@@ -768,19 +741,4 @@ fn record_sweep_progress(
     unit.sweep = Some(mark);
     unit.marked_at_ms = at_ms;
     tables.put(Table::Units, unit.unit.as_bytes(), &unit);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn reading_from_just_before_a_clock_jump_keeps_its_time() {
-        let now_ms = 900 * rows::DAY_MS;
-        let sent_ms = now_ms + rows::DAY_MS;
-        for at_ms in [now_ms - 4_000, sent_ms - 4_000] {
-            let observation = Observation { at_ms, ..Observation::default() };
-            assert_eq!(correct_clock_skew(observation, sent_ms, now_ms, VERSION_13).at_ms, now_ms - 4_000);
-        }
-    }
 }
