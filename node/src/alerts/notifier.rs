@@ -410,7 +410,7 @@ async fn post_to_webhook(
     for first in 0..max_requests.min(alerts.len()) {
         let (body, count) = match payload {
             WebhookPayload::Teams => teams_card(cluster, &alerts),
-            WebhookPayload::Slack => (slack_message(cluster, &alerts), alerts.len()),
+            WebhookPayload::Slack => slack_message(cluster, &alerts),
             WebhookPayload::Json => (request_body(payload, cluster, &alerts[first]), 1),
         };
         let id = match &stored[first..first + count] {

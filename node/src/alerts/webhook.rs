@@ -144,16 +144,18 @@ fn chat_line(alert: &OutgoingAlert) -> String {
     format!("{}: {}: {}{}", state(row), row.rule, row.what, alert.details.suffix()).replace('\n', " ")
 }
 
-/// Builds one Slack message for all `alerts`. Those that do not fit are counted in its last line.
-pub(super) fn slack_message(cluster: &str, alerts: &[OutgoingAlert]) -> Value {
+/// Builds one Slack message from as many leading `alerts` as fit. Returns it and the number of alerts in it.
+pub(super) fn slack_message(cluster: &str, alerts: &[OutgoingAlert]) -> (Value, usize) {
+    let sizes = alerts.iter().map(|alert| chat_line(alert).len());
+    let alerts = &alerts[..entries_that_fit(sizes).min(alerts.len())];
     if let [alert] = alerts {
-        return request_body(WebhookPayload::Slack, cluster, alert);
+        return (request_body(WebhookPayload::Slack, cluster, alert), 1);
     }
 
     let title = format!("[Quire {cluster}] {} alerts", alerts.len());
     let link = alerts.first().and_then(|alert| alert.details.list_link.clone());
     let lines: Vec<String> = link.into_iter().chain(alerts.iter().map(chat_line)).collect();
-    WebhookPayload::Slack.chat_body(&title, &lines.join("\n"), None).unwrap_or_default()
+    (WebhookPayload::Slack.chat_body(&title, &lines.join("\n"), None).unwrap_or_default(), alerts.len())
 }
 
 /// Builds one Teams card from as many leading `alerts` as fit. Returns the card and the number of alerts in it.

@@ -232,8 +232,8 @@ impl NeighbourWatcher {
         }
 
         Ok(async move {
-            state.read_at = Some(clock::monotonic());
             let table = read_table(&login, &mut state).await;
+            state.read_at = Some(clock::monotonic());
             state.problem = match &table {
                 Ok(table) => table.gap.map(|why| format!("was read only in part, because {why}")),
                 Err(why) => Some(why.clone()),
