@@ -37,7 +37,7 @@ fn extend(name, source, more) {
 }
 
 // Printed faxes and scans have a table of their own. Column 11 is colour; public programs take 12, 7 or both for black.
-// The columns that bring mono and colour nearest to the total are added.
+// The columns that bring mono and colour nearest to the total are added, if they come within 20 pages of it.
 const BLACK = ["1.3.6.1.4.1.18334.1.1.1.5.7.2.3.1.12.1", "1.3.6.1.4.1.18334.1.1.1.5.7.2.3.1.7.1"];
 const COLOR = ["1.3.6.1.4.1.18334.1.1.1.5.7.2.3.1.11.1"];
 
@@ -50,7 +50,7 @@ if missing <= 0 { return; }
 get(BLACK + COLOR);
 let color = sum_of(COLOR);
 let black = ();
-let smallest_gap = missing;
+let smallest_gap = if missing > 20 { 21 } else { missing };
 for oids in [[], [BLACK[0]], [BLACK[1]], BLACK] {
     let sum = sum_of(oids);
     let gap = abs(missing - sum.pages - color.pages);

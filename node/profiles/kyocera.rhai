@@ -71,7 +71,7 @@ fn extend(name, source, more) {
     meter(name, sum.pages, sum.oids.reduce(|all, oid| if all == () { oid } else { all + "+" + oid }));
 }
 
-// Function 3 and colour faxes are 0 on most models. They are added if that brings mono and colour nearer to the total.
+// Function 3 and colour faxes are 0 on most models. They are added if that brings mono and colour within 20 pages of the total.
 const BY_FUNCTION = "1.3.6.1.4.1.1347.42.3.1.2.1.1.";
 
 let counters = reading.counters;
@@ -85,7 +85,8 @@ let color_oids = [BY_FUNCTION + "3.2", BY_FUNCTION + "3.3", BY_FUNCTION + "4.2",
 get(black_oids + color_oids);
 let black = sum_of(black_oids);
 let color = sum_of(color_oids);
-if abs(missing - black.pages - color.pages) >= missing { return; }
+let gap = abs(missing - black.pages - color.pages);
+if gap >= missing || gap > 20 { return; }
 
 extend("mono", reading.sources["counters.mono"], black);
 extend("color", reading.sources["counters.color"], color);

@@ -447,6 +447,9 @@ fn konica_printed_faxes_are_added_once_and_only_if_the_total_has_them() {
         assert_eq!(colors(&read_konica(&cells).counters), [600, 300].map(Some), "{cells:?}");
     }
 
+    let other_gap = read_konica(&[("2.1.5.1.2", 600), ("3.1.7.1", 100), ("3.1.12.1", 100)]);
+    assert_eq!(other_gap.counters.mono, Some(600));
+
     let no_faxes = read_konica(&[("2.1.5.1.2", 890), ("3.1.7.1", 0)]);
     assert_eq!(no_faxes.sources["counters.mono"], "1.3.6.1.4.1.18334.1.1.1.5.7.2.2.1.5.1.2");
 }
