@@ -68,13 +68,19 @@ async fn costs_of_site(networks: u32) -> Vec<(&'static str, usize)> {
         .await
         .unwrap();
 
+    let term = cluster
+        .watch_status()
+        .wait_for(|status| status.leading_term().is_some())
+        .await
+        .unwrap()
+        .leading_term();
     let host = NodeHost { cluster: &cluster, claim: None };
     let held_claim = watch::Sender::new(None);
     let mut leader = Leader::new(&host, &held_claim, watch::Sender::default().subscribe());
     let deadline = clock::monotonic() + TIMEOUT;
     while rows::units(&cluster.view()).unwrap().len() < networks as usize {
         assert!(clock::monotonic() < deadline, "no plan");
-        leader.tick(Some(1)).await.unwrap();
+        leader.tick(term).await.unwrap();
     }
 
     let units = rows::units(&cluster.view()).unwrap();
@@ -85,7 +91,7 @@ async fn costs_of_site(networks: u32) -> Vec<(&'static str, usize)> {
     let mut tick_rows = Vec::new();
     for _ in 0..21 {
         ROWS_READ.set(0);
-        leader.tick(Some(1)).await.unwrap();
+        leader.tick(term).await.unwrap();
         tick_rows.push(ROWS_READ.get());
     }
     tick_rows.sort_unstable();
@@ -101,10 +107,12 @@ async fn costs_of_site(networks: u32) -> Vec<(&'static str, usize)> {
     let [reading_rows, reading_bytes] = cost_of_entry(&cluster, record(&units[..1], 9_999));
     cluster.shutdown().await;
 
+    // A claim examines up to 64 devices for their expiry, at three rows each.
+    assert!((1..4 * 64).contains(&claim_rows), "a claim reads {claim_rows} rows");
+
     vec![
         ("rows of a tick", tick_rows[10]),
         ("rows of a status", status_rows),
-        ("rows of a claim", claim_rows),
         ("bytes of a claim", claim_bytes),
         ("rows of a reading", reading_rows),
         ("bytes of a reading", reading_bytes),
@@ -117,8 +125,8 @@ async fn tick_status_claim_and_reading_cost_the_same_with_64_and_6400_networks_a
     let small_site = costs_of_site(64).await;
     let large_site = costs_of_site(6_400).await;
 
-    for ((what, small), (_, large)) in small_site.into_iter().zip(large_site) {
+    for (&(what, small), &(_, large)) in small_site.iter().zip(&large_site) {
         // Larger numbers take a few more bytes.
-        assert!(small > 0 && large <= small + small / 10, "{what}: {small} and {large}");
+        assert!(small > 0 && large <= small + small / 10, "{what}: {small_site:?} and {large_site:?}");
     }
 }
