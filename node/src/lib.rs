@@ -313,7 +313,8 @@ async fn after_catch_up(
 /// Reports to the other nodes whether this node's work is stuck.
 async fn watch_work(cluster: Cluster, work: Handle, stop: CancellationToken) -> anyhow::Result<()> {
     let set_stuck = |is_stuck| cluster.health().set_work_stuck(is_stuck);
-    stop.run_until_cancelled(work_runtime::run_watchdog(work, work_runtime::WATCHDOG_INTERVAL, set_stuck))
+    let wait_interval = || tokio::time::sleep(work_runtime::WATCHDOG_INTERVAL);
+    stop.run_until_cancelled(work_runtime::run_watchdog(work, wait_interval, set_stuck))
         .await;
     Ok(())
 }

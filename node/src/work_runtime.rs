@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 
 pub(crate) const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
-/// The runtime is stuck if it has not run a new task for this many intervals. Counting them, instead of reading the
+/// The runtime is stuck if it has run no task for this many intervals. Counting them, instead of reading the
 /// clock, ignores a pause of the whole process.
 const STUCK_AFTER_INTERVALS: u32 = 15;
 
@@ -43,14 +43,25 @@ impl Drop for WorkRuntime {
 }
 
 /// Calls `set_stuck` when `work` gets stuck, and when it recovers. Runs on another runtime, until it is dropped.
-pub(crate) async fn run_watchdog(work: Handle, interval: Duration, set_stuck: impl Fn(bool)) {
+pub(crate) async fn run_watchdog<F: Future>(
+    work: Handle,
+    mut wait_interval: impl FnMut() -> F,
+    set_stuck: impl Fn(bool),
+) {
     loop {
         let probe = work.spawn(async {});
-        for _ in 0..STUCK_AFTER_INTERVALS {
-            tokio::time::sleep(interval).await;
+        let mut last_busy_time = busy_time(&work);
+        let mut stuck_intervals = 0;
+        while stuck_intervals < STUCK_AFTER_INTERVALS {
+            wait_interval().await;
             if probe.is_finished() {
                 break;
             }
+
+            // A runtime that works off a long queue is only slow. Moving its work would overload the next node.
+            let busy_time = busy_time(&work);
+            stuck_intervals = if busy_time == last_busy_time { stuck_intervals + 1 } else { 0 };
+            last_busy_time = busy_time;
         }
         if probe.is_finished() {
             continue;
@@ -66,6 +77,12 @@ pub(crate) async fn run_watchdog(work: Handle, interval: Duration, set_stuck: im
     }
 }
 
+/// The workers add to this time only between tasks, so it stands still while all of them are blocked.
+fn busy_time(work: &Handle) -> Duration {
+    let metrics = work.metrics();
+    (0..metrics.num_workers()).map(|worker| metrics.worker_total_busy_duration(worker)).sum()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -79,10 +96,32 @@ mod tests {
         let (sender, reports) = std::sync::mpsc::channel();
         let set_stuck = move |is_stuck| sender.send(is_stuck).unwrap();
         let main = Runtime::new().unwrap();
-        main.spawn(run_watchdog(work.handle().clone(), Duration::from_millis(1), set_stuck));
+        main.spawn(run_watchdog(
+            work.handle().clone(),
+            || tokio::time::sleep(Duration::from_millis(1)),
+            set_stuck,
+        ));
         assert_eq!(reports.recv_timeout(TIMEOUT), Ok(true));
 
         work.block_on(work.spawn(async {})).unwrap();
         assert_eq!(reports.recv_timeout(TIMEOUT), Ok(false));
+    }
+
+    #[test]
+    fn watchdog_does_not_report_a_runtime_that_works_off_a_long_queue() {
+        // Each `block_on` runs one of the queued tasks.
+        let work = Builder::new_current_thread().event_interval(1).build().unwrap();
+        let queue: Vec<_> = (0..1_000).map(|_| work.spawn(async {})).collect();
+        let mut runnable = queue.into_iter().take(100);
+        let mut intervals = 0;
+        let wait_interval = || {
+            intervals += 1;
+            std::future::ready(runnable.next().map(|task| work.block_on(task)))
+        };
+
+        // It first yields when it has reported the runtime as stuck.
+        let watchdog = run_watchdog(work.handle().clone(), wait_interval, |is_stuck| assert!(is_stuck));
+        assert_eq!(futures::FutureExt::now_or_never(watchdog), None);
+        assert_eq!(intervals, 100 + STUCK_AFTER_INTERVALS);
     }
 }

@@ -3,7 +3,7 @@
 //! Invariant: a leader that reaches the Web Admin never hands over to a node that is known not to, whatever else is
 //! wrong with the leader. So two different reasons cannot pass the leadership back and forth.
 //!
-//! Invariant: hand-overs for network faults are spaced ever further apart, whichever nodes make them.
+//! Invariant: hand-overs for network faults and stuck work are spaced ever further apart, whichever nodes make them.
 
 use std::collections::BTreeMap;
 
@@ -54,6 +54,8 @@ pub enum HandoverReason {
     NoWebAdmin,
     /// The leader is draining, is short of disk space, may not vote, or cannot apply the settings.
     Unfit,
+    /// The leader's work is stuck. A shortage of CPU can cause that on every node in turn.
+    Stuck,
     /// The leader has no certificate for the Web Admin.
     NoCertificate,
     /// The leader's clock is far from the majority's.
@@ -70,6 +72,7 @@ impl HandoverReason {
         match self {
             HandoverReason::NoWebAdmin => "it could not reach the Web Admin",
             HandoverReason::Unfit => "it was stopped, drained or no longer able to lead",
+            HandoverReason::Stuck => "its work was stuck",
             HandoverReason::NoCertificate => "it had no certificate for the Web Admin",
             HandoverReason::WrongClock => "its clock was wrong",
             HandoverReason::Unreachable => "it reached fewer nodes",
@@ -251,11 +254,12 @@ impl NodeHealth {
         }
         let own = view.members.iter().find(|member| member.id == view.me.0)?;
 
-        // A defect of the leader counts even while hand-overs are paused.
+        // Any other defect of the leader than stuck work counts even while hand-overs are paused.
         let is_paused = self.is_handover_paused(now);
         let is_interim_leader =
             view.voters.len() == 1 && own.vote() != VotePreference::Prefer && led_ms >= MIN_INTERIM_LEAD_MS;
         let reason = match self.defect(view, own, now) {
+            Some(HandoverReason::Stuck) if is_paused => None,
             Some(defect) => Some(defect),
             None if is_paused => None,
             None if is_unreachable => Some(HandoverReason::Unreachable),
@@ -319,9 +323,11 @@ impl NodeHealth {
             lost.iter()
                 .all(|to| *to == node || report.reachable.contains(&to.0) || report.relayed.contains(&to.0))
         };
+        let can_work = !matches!(defect, Some(HandoverReason::Unfit | HandoverReason::Stuck));
         let is_better = match reason {
             HandoverReason::NoWebAdmin => member.vote() != VotePreference::Never,
-            HandoverReason::Unfit => defect != Some(HandoverReason::Unfit),
+            HandoverReason::Unfit => can_work,
+            HandoverReason::Stuck => can_work && !self.is_held_down(node, now),
             HandoverReason::NoCertificate => matches!(defect, None | Some(HandoverReason::WrongClock)),
             HandoverReason::WrongClock => defect.is_none(),
             HandoverReason::Unreachable => {
@@ -354,7 +360,8 @@ impl NodeHealth {
         let watch = &mut self.leadership;
         watch.successor = Some((successor, Millis(now.0 + timeout_ms)));
 
-        if matches!(reason, HandoverReason::NoWebAdmin | HandoverReason::Unreachable) {
+        if matches!(reason, HandoverReason::NoWebAdmin | HandoverReason::Unreachable | HandoverReason::Stuck)
+        {
             watch.handovers.retain(|at| now.0.saturating_sub(at.0) < FORGET_AFTER_MS);
             watch.handovers.push(now);
         }
@@ -384,13 +391,12 @@ impl NodeHealth {
     fn defect(&self, view: &HealthView, member: &Member, now: Millis) -> Option<HandoverReason> {
         let node = NodeId(member.id);
         let clock_off_ms = rows::node_liveness(&view.meta, member.id).map_or(0, |heard| heard.clock_off_ms);
-        let cannot_work = self
-            .reports
-            .fresh(node, now)
-            .is_some_and(|report| report.has_unusable_settings || report.is_work_stuck);
+        let report = self.reports.fresh(node, now);
 
-        if !is_fit_to_lead(member) || cannot_work {
+        if !is_fit_to_lead(member) || report.is_some_and(|report| report.has_unusable_settings) {
             Some(HandoverReason::Unfit)
+        } else if report.is_some_and(|report| report.is_work_stuck) {
+            Some(HandoverReason::Stuck)
         } else if !view.has_certificate(node) {
             Some(HandoverReason::NoCertificate)
         } else if clock_off_ms.unsigned_abs() > CLOCK_TOLERANCE_MS {

@@ -448,8 +448,22 @@ fn node_whose_work_is_stuck_loses_its_address_ranges_and_its_lead() {
     leader.report_of(2).is_work_stuck = true;
     assert_eq!(leader.run(10), None);
     leader.health.set_work_stuck(true);
-    assert_eq!(leader.run(10), Some((HandoverReason::Unfit, vec![3, 4])));
+    assert_eq!(leader.run(10), Some((HandoverReason::Stuck, vec![3, 4])));
 
     let is_held_down = [1, 2, 3].map(|node| leader.health.is_held_down(NodeId(node), leader.now));
     assert_eq!(is_held_down, [true, true, false]);
+}
+
+#[test]
+fn nodes_that_are_stuck_in_turn_do_not_pass_the_lead_back_and_forth() {
+    let mut leader = LeaderFixture::new();
+    leader.report_of(2).is_work_stuck = true;
+    leader.run(10);
+    leader.report_of(2).is_work_stuck = false;
+    leader.health.set_work_stuck(true);
+    assert_eq!(leader.run(10), Some((HandoverReason::Stuck, vec![3, 4])));
+
+    leader.health.begin_handover(HandoverReason::Stuck, NodeId(3), leader.now);
+    assert_eq!(leader.run(25), None);
+    assert_eq!(leader.run(15), Some((HandoverReason::Stuck, vec![2, 3, 4])));
 }

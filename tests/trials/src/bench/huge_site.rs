@@ -144,6 +144,8 @@ struct HugeSite {
     _responder: ResponderProcess,
     office: String,
     conditions: String,
+    /// Raft's term before the first printer was found.
+    first_term: u64,
     rows: Vec<BenchRow>,
 }
 
@@ -180,6 +182,7 @@ impl HugeSite {
         cluster.join_with(BRANCH, &["--vote", "never"])?;
         cluster.start_admin()?;
         cluster.enroll("huge")?;
+        let first_term = cluster.status()?.term;
 
         cluster.apply(&settings(&named_networks(printers.div_ceil(PRINTERS_PER_NETWORK)), "rate = 0"))?;
         wait("all printers", TIMEOUT, || {
@@ -192,6 +195,7 @@ impl HugeSite {
             _responder: responder,
             office: namespaces.full_name(OFFICE),
             conditions,
+            first_term,
             rows: Vec::new(),
         })
     }
@@ -244,7 +248,6 @@ impl HugeSite {
         let branch_id = self.process_id(BRANCH)?;
 
         let began = Instant::now();
-        let term = self.cluster.status()?.term;
         let cpu_before = cpu_of(leader_id)?;
         let before = byte_counters(branch_id)?;
         let uploaded_before = self.uploaded_bytes(&leader, token)?;
@@ -262,7 +265,7 @@ impl HugeSite {
         let cpu = cpu_of(leader_id)? - cpu_before;
         let after = byte_counters(branch_id)?;
         let uploaded = self.uploaded_bytes(&leader, token)? - uploaded_before;
-        let elections = self.cluster.status()?.term - term;
+        let elections = self.cluster.status()?.term - self.first_term;
         let peak_kib = memory_of(leader_id, "VmHWM").context("read the leader's memory")?;
         let per_day = |bytes: u64| bytes as f64 * 86_400.0 / seconds;
 
