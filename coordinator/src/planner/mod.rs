@@ -11,7 +11,7 @@
 //! 3. A node gets no unit to which it has no route, or whose devices answer other nodes but not this one
 //!    (`unit_probes`).
 //! 4. A stalled node comes last, and otherwise a pinned node first.
-//! 5. Then come the nodes with the fewest hops, and those with unknown hops last.
+//! 5. Then come the nodes with the fewest hops, and those with unknown hops last, except in a huge segment.
 //! 6. The cost is balanced.
 //! 7. As few units as possible move.
 //!
@@ -367,8 +367,18 @@ fn rank_by_path(
     Some(match Distance::of(own_links, route.and_then(|route| route.hops), spec.prefix) {
         Distance::Hops(hops) => hops.saturating_add(1).min(RANK_UNKNOWN),
         Distance::Inside => RANK_INSIDE,
-        Distance::Unknown => RANK_UNKNOWN,
+        Distance::Unknown => rank_without_hops(view, routes, spec),
     })
+}
+
+/// Where more than a /16 is searched, a node without a measurement ranks like the farthest node. Otherwise the first
+/// node to measure would get all units, and return most of them when the others have measured.
+fn rank_without_hops(view: &PlanView, routes: Option<&ReachByNode>, spec: &UnitSpec) -> u32 {
+    let is_huge = view.wanted.len() > 256 && spec.segment.prefix_len() < 16;
+    let Some(routes) = routes.filter(|_| is_huge) else { return RANK_UNKNOWN };
+
+    let farthest = routes.values().filter_map(|route| route.hops).max();
+    farthest.map_or(RANK_UNKNOWN, |hops| hops.saturating_add(1).min(RANK_UNKNOWN))
 }
 
 /// Whether the segment's devices answer another node that could own the unit, but not the node with `own_route`: a
