@@ -13,6 +13,7 @@ use sqlx::{Any, Transaction};
 use crate::billing::ledger::history::MeterHistory;
 use crate::billing::ledger::load;
 use crate::billing::ledger::rows::LedgerRow;
+use crate::billing::ledger::typed_chain::LedgerMeter;
 use crate::database::{insert_all, uint};
 use crate::equipment::terms::{ContractState, ContractTerms};
 use crate::model::tally;
@@ -49,13 +50,14 @@ pub(crate) async fn advance(
     .await
 }
 
-async fn get(tx: Tx<'_, '_>, site: i64, device: &str) -> Result<Option<Tally>, sqlx::Error> {
-    let mark = sqlx::query_scalar("SELECT tally FROM billed WHERE site = $1 AND device = $2");
-    let mark: Option<Vec<u8>> = mark.bind(site).bind(device).fetch_optional(&mut **tx).await?;
-    Ok(mark.as_deref().map(tally::decode))
+async fn get(tx: Tx<'_, '_>, site: i64, device: &str) -> Result<Option<LedgerMeter>, sqlx::Error> {
+    let mark = sqlx::query_as("SELECT tally, typed FROM billed WHERE site = $1 AND device = $2");
+    let mark: Option<(Vec<u8>, i64)> = mark.bind(site).bind(device).fetch_optional(&mut **tx).await?;
+    Ok(mark.map(|(stored, typed)| LedgerMeter::decode(&stored, typed == 1)))
 }
 
-/// Stores a device's mark. `is_typed` is stored only if the device has no mark yet.
+/// Stores a device's mark. The next bill shows it as its start meter, so `is_typed` is that of the meter whose time and
+/// values it has.
 async fn put(
     tx: Tx<'_, '_>,
     site: i64,
@@ -64,7 +66,8 @@ async fn put(
     is_typed: bool,
 ) -> Result<(), sqlx::Error> {
     let put = sqlx::query(
-        "INSERT INTO billed (site, device, tally, typed) VALUES ($1, $2, $3, $4) ON CONFLICT (site, device) DO UPDATE SET tally = excluded.tally",
+        "INSERT INTO billed (site, device, tally, typed) VALUES ($1, $2, $3, $4)
+         ON CONFLICT (site, device) DO UPDATE SET tally = excluded.tally, typed = excluded.typed",
     );
     put.bind(site)
         .bind(device)
@@ -189,7 +192,10 @@ pub(crate) async fn adopt(
     reported: &str,
 ) -> Result<(), sqlx::Error> {
     let Some(mut sum) = remove(tx, site, manual).await? else { return Ok(()) };
-    tally::add_used(&mut sum, &get(tx, site, reported).await?.unwrap_or_default());
+    if let Some(own) = get(tx, site, reported).await? {
+        tally::add_used(&mut sum, &own.tally);
+    }
+
     put(tx, site, reported, &sum, true).await
 }
 
@@ -215,7 +221,8 @@ pub(crate) async fn move_credit(
     holder_site: i64,
     holder_device: &str,
 ) -> Result<(), sqlx::Error> {
-    let mark = get(tx, site, device).await?.filter(|mark| terms.at(mark.at_ms) == ContractState::Managed);
+    let mark = get(tx, site, device).await?.map(|mark| mark.tally);
+    let mark = mark.filter(|mark| terms.at(mark.at_ms) == ContractState::Managed);
     let Some(mut credit) = mark else { return Ok(()) };
     let Some(counted) = history_at(tx, site, device, i64::MAX).await?.counted(u64::MAX) else {
         return Ok(());
@@ -230,10 +237,41 @@ pub(crate) async fn move_credit(
     // A holder without a mark gets the credit on top of the meter at which its billing starts.
     let (since_ms, _) = billed_times(tx, holder_site).await?;
     let start = history_at(tx, holder_site, holder_device, since_ms).await?.start(uint(since_ms));
-    let start = start.map(|start| start.tally);
     let Some(mut holder_mark) = get(tx, holder_site, holder_device).await?.or(start) else { return Ok(()) };
-    tally::add_used(&mut holder_mark, &credit);
+    tally::add_used(&mut holder_mark.tally, &credit);
 
-    put(tx, site, device, &due, false).await?;
-    put(tx, holder_site, holder_device, &holder_mark, false).await
+    put(tx, site, device, &due, counted.is_typed).await?;
+    put(tx, holder_site, holder_device, &holder_mark.tally, holder_mark.is_typed).await
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_proto::id::Millis;
+
+    use super::*;
+    use crate::sites::add_site;
+    use crate::store::AdminStore;
+
+    #[tokio::test]
+    async fn mark_is_typed_if_the_meter_that_replaced_it_is() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
+        add_site(&store, "acme", Millis(1)).await.unwrap();
+        let meter = |at_ms| Tally { at_ms, stands: Vec::new() };
+
+        let mut tx = store.begin().await.unwrap();
+        put(&mut tx, 1, "reported", &meter(5), false).await.unwrap();
+        put(&mut tx, 1, "manual", &meter(7), true).await.unwrap();
+
+        adopt(&mut tx, 1, "manual", "reported").await.unwrap();
+        let mark = get(&mut tx, 1, "reported").await.unwrap().unwrap();
+        assert_eq!((mark.tally.at_ms, mark.is_typed), (7, true));
+
+        put(&mut tx, 1, "reported", &meter(9), false).await.unwrap();
+        let mark = get(&mut tx, 1, "reported").await.unwrap().unwrap();
+        assert_eq!((mark.tally.at_ms, mark.is_typed), (9, false));
+
+        tx.commit().await.unwrap();
+        store.close().await;
+    }
 }
