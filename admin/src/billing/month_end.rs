@@ -40,6 +40,29 @@ pub enum BillState {
     Done,
 }
 
+/// Whether the checks cover a bill. With several sites, it is the last of their stages in this order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum CheckStage {
+    /// The bill is final, or its site is revoked.
+    #[default]
+    Closed,
+    /// An earlier period must become final first.
+    Waiting,
+    Running,
+}
+
+impl CheckStage {
+    fn of(site_period: &SitePeriod) -> Self {
+        if site_period.is_final || site_period.site.revoked_at_ms.is_some() {
+            CheckStage::Closed
+        } else if site_period.site.open_period().is_some_and(|open| open.period.to < site_period.period.to) {
+            CheckStage::Waiting
+        } else {
+            CheckStage::Running
+        }
+    }
+}
+
 /// One customer's month.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, Serialize, ToSchema)]
@@ -60,6 +83,13 @@ pub struct MonthEndLine {
     pub currency: Option<String>,
     /// Pages that the amount lacks, because they have no price.
     pub unpriced_pages: Option<i64>,
+    /// One for each currency.
+    #[serde(skip)]
+    pub(crate) amounts: Vec<AmountSum>,
+    #[serde(skip)]
+    pub(crate) check_stage: CheckStage,
+    #[serde(skip)]
+    pub(crate) accepted_checks: u64,
 }
 
 /// The final bills to mark as done.
@@ -141,8 +171,12 @@ pub async fn month_end(
     add_previous_totals(store, &mut lines, month, filter, now).await?;
 
     for check in billing_checks(store, filter.site.clone(), filter.customer.clone(), now).await? {
-        let is_open = check.accepted_by.is_none() && check.month == month.short();
-        lines.entry(check.customer).and_modify(|line| line.open_checks += u64::from(is_open));
+        if check.month == month.short()
+            && let Some(line) = lines.get_mut(&check.customer)
+        {
+            line.open_checks += u64::from(check.accepted_by.is_none());
+            line.accepted_checks += u64::from(check.accepted_by.is_some());
+        }
     }
     for site in store.current_sites(now).await? {
         lines.entry(site.customer).and_modify(|line| line.overdue_sites += u64::from(site.overdue));
@@ -185,6 +219,7 @@ fn customer_lines(report: &UsageReport, sums: &BTreeMap<String, CustomerSum>) ->
         line.days =
             if line.days.is_empty() || line.days == days { days } else { "Several periods".to_owned() };
         line.bill = line.bill.max(if site_period.is_final { BillState::Final } else { BillState::Open });
+        line.check_stage = line.check_stage.max(CheckStage::of(site_period));
     }
     lines
 }
@@ -236,12 +271,13 @@ async fn add_delivery_states(
     Ok(())
 }
 
-/// Gives each line its amount. A customer with amounts in several currencies gets none.
+/// Gives each line its amounts. A customer with several currencies gets no single `amount`.
 fn add_amounts(lines: &mut LinesByCustomer, amounts: &[AmountSum]) {
     for of_customer in amounts.chunk_by(|one, next| one.customer == next.customer) {
-        if let [sum] = of_customer
-            && let Some(line) = lines.get_mut(&sum.customer)
-        {
+        let Some(line) = lines.get_mut(&of_customer[0].customer) else { continue };
+        line.amounts = of_customer.to_vec();
+
+        if let [sum] = of_customer {
             line.amount = Some(sum.amount);
             line.currency = Some(sum.currency.clone());
             line.unpriced_pages = Some(sum.unpriced_pages).filter(|pages| *pages != 0);

@@ -98,7 +98,7 @@ fn price_plan_with_a_shared_allowance_gives_the_right_statement_and_the_month_cl
 
     browser.goto(&month_end);
     browser.within("Acme").wait_for_text("Not final");
-    ensure!(!browser.text().contains("Amount"), "an amount is shown without a price");
+    ensure!(!browser.within("Last period").text().contains("Amount"), "an amount is shown without a price");
 
     enter_price_plan(&browser);
     assign_cost_centre(&browser);
@@ -106,6 +106,7 @@ fn price_plan_with_a_shared_allowance_gives_the_right_statement_and_the_month_cl
     ensure!(runtime.block_on(Box::pin(finalize_month(&store, at("2024-01-06"))))?, "December is not final");
     browser.goto(&month_end);
     browser.within("Acme").wait_for_text("65.00 EUR");
+    browser.within("Total").wait_for_text("65.00 EUR");
     browser.inspect("priced-month-end");
     check_statement(&browser)?;
 
@@ -127,7 +128,7 @@ fn price_plan_with_a_shared_allowance_gives_the_right_statement_and_the_month_cl
 }
 
 fn enter_price_plan(browser: &TestBrowser) {
-    for step in ["Periods", "Prices", "Add a price plan"] {
+    for step in ["Prices", "Add a price plan"] {
         browser.click(step);
     }
     for (label, text) in [
@@ -175,6 +176,7 @@ fn check_statement(browser: &TestBrowser) -> Result<()> {
         "Cost centre Sales",
         "41.00 EUR",
         "24.00 EUR",
+        "1 month 20.00 20.00",
         "Monochrome pages, included 1 000",
         "Further monochrome pages 500 0.05 25.00",
         "Further monochrome pages 500 0.02 10.00",

@@ -15,7 +15,7 @@ use crate::billing::ledger::rows::all_rows;
 use crate::billing::money::Money;
 use crate::billing::prices::bill::{LineToPrice, decode_price, price_bill};
 use crate::billing::prices::lookup::CustomerPlans;
-use crate::billing::prices::rating::{LinePrice, PriceCharge};
+use crate::billing::prices::rating::{ChargeKind, LinePrice, PriceCharge};
 use crate::billing::report::{UsageCursor, UsageReport};
 use crate::billing::usage::UsageLine;
 use crate::database::{AdminStoreError, fold_case, int};
@@ -43,10 +43,24 @@ pub(crate) struct AmountSum {
     pub(crate) unpriced_pages: i64,
     /// They add up to `amount`.
     pub(crate) charges: Vec<PriceCharge>,
+    /// The base fees among them, with how often each was charged.
+    #[serde(skip)]
+    pub(crate) base_fees: BTreeMap<ChargedFee, u64>,
+}
+
+/// A base fee on one line: the line's days, and the fields of the [`PriceCharge`].
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ChargedFee {
+    pub(crate) first_day: String,
+    pub(crate) days: u32,
+    pub(crate) price: Money,
+    pub(crate) amount: Money,
+    pub(crate) shared_plan: Option<String>,
+    pub(crate) late_period: Option<String>,
 }
 
 impl AmountSum {
-    fn add(&mut self, price: &LinePrice) {
+    pub(super) fn add(&mut self, price: &LinePrice) {
         self.amount = self.amount.plus(price.amount);
         self.unpriced_pages = self.unpriced_pages.saturating_add(price.unpriced_pages());
 
@@ -61,6 +75,18 @@ impl AmountSum {
                 }
                 Err(n) => self.charges.insert(n, PriceCharge { shared_plan: None, ..charge.clone() }),
             }
+        }
+
+        for charge in price.charges.iter().filter(|charge| charge.kind == ChargeKind::BaseFee) {
+            let fee = ChargedFee {
+                first_day: price.first_day.clone(),
+                days: price.days,
+                price: charge.price.unwrap_or_default(),
+                amount: charge.amount,
+                shared_plan: charge.shared_plan.clone(),
+                late_period: charge.late_period.clone(),
+            };
+            *self.base_fees.entry(fee).or_default() += 1;
         }
     }
 }

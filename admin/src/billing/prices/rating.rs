@@ -63,13 +63,6 @@ pub struct PriceCharge {
     pub late_period: Option<String>,
 }
 
-impl PriceCharge {
-    /// Whether it has pages, and not only an amount.
-    pub fn has_pages(&self) -> bool {
-        !matches!(self.kind, ChargeKind::BaseFee | ChargeKind::Adjustment)
-    }
-}
-
 /// What a line of a bill costs.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

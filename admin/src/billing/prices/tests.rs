@@ -5,9 +5,11 @@ use proptest::prelude::*;
 
 use crate::billing::ledger::days::LineDays;
 use crate::billing::money::Money;
+use crate::billing::prices::book::AmountSum;
 use crate::billing::prices::lookup::{CustomerPlans, MachinePlan};
 use crate::billing::prices::rating::{self, ChargeKind, LinePrice, PriceCharge, RatedLine, rate_late};
 use crate::billing::prices::terms::{PagePrices, PlanTerms, PriceStep};
+use crate::billing::statement::charges::{ChargeRow, charge_rows};
 
 const FIRST: Date = date(2026, 11, 1);
 
@@ -155,7 +157,108 @@ fn pages_printed_before_the_first_price_plan_have_no_price() {
     assert_eq!((amounts(&prices).as_str(), last.kind, last.pages), ("20.00", ChargeKind::Unpriced, 600));
 }
 
+fn statement_rows(prices: &[LinePrice]) -> Vec<ChargeRow> {
+    let mut bill = AmountSum { currency: prices[0].currency.clone(), ..AmountSum::default() };
+    for price in prices {
+        bill.add(price);
+    }
+    charge_rows(&bill)
+}
+
+/// The rows of a statement that have an amount.
+fn statement(prices: &[LinePrice]) -> String {
+    let text = |row: &ChargeRow| match row.price {
+        Some(price) => Some(format!("{} × {price} = {}", row.quantity, row.amount?)),
+        None => Some(format!("{} {}", row.label, row.amount?)),
+    };
+
+    statement_rows(prices).iter().filter_map(text).collect::<Vec<_>>().join("; ")
+}
+
+#[test]
+fn statement_multiplies_quantities_and_has_the_rounding_in_its_own_row() {
+    let mono = PagePrices::parse("", "0.072").unwrap();
+    let plans = plans(PlanTerms { mono, ..terms("9", false) });
+
+    for (pages, wanted) in [
+        (100, "200 × 0.072 = 14.40"),
+        (103, "206 × 0.072 = 14.83; Rounding by machine 0.01"),
+        (102, "204 × 0.072 = 14.69; Rounding by machine -0.01"),
+        (-103, "−206 × 0.072 = -14.83; Rounding by machine -0.01"),
+    ] {
+        let prices = rate(&plans, 1, &[line("a", 1, 30, pages), line("b", 1, 30, pages)], &[]);
+        assert_eq!(statement(&prices), format!("2 × 1 month × 9.00 = 18.00; {wanted}"));
+    }
+}
+
+#[test]
+fn statement_gives_the_months_of_each_base_fee() {
+    let mut plans = plans(terms("100", false));
+    for (billing_day, first, days, wanted) in [
+        (1, 21, 10, "1 × 10/30 month × 100.00 = 33.33"),
+        (15, 5, 10, "1 × 10/31 month × 100.00 = 32.26"),
+        (1, 1, 92, "1 × 3 months × 100.00 = 300.00"),
+        (1, 21, 72, "1 × (2 + 10/30) months × 100.00 = 233.33"),
+        // 10/30 and 10/31.
+        (1, 21, 20, "1 × 0.6559 month × 100.00 = 65.59"),
+    ] {
+        assert_eq!(statement(&rate(&plans, billing_day, &[line("a", first, days, 0)], &[])), wanted);
+    }
+
+    plans.general.insert(date(2026, 11, 11), terms("60", false));
+    assert_eq!(
+        statement(&rate(&plans, 1, &[line("a", 1, 30, 0), line("b", 1, 30, 0)], &[])),
+        "2 × 10/30 month × 100.00 = 66.67; 2 × 20/30 month × 60.00 = 80.00; Rounding by machine -0.01"
+    );
+}
+
+#[test]
+fn statement_has_a_shared_fee_once_or_the_part_of_its_machines() {
+    let lines = ["a", "b", "c", "d"].map(|machine| line(machine, 1, 30, 0));
+    let prices = rate(&plans(terms("20", true)), 1, &lines, &[]);
+
+    assert_eq!(statement(&prices), "1 month × 20.00 = 20.00");
+    assert_eq!(statement(&prices[..1]), "0.25 month × 20.00 = 5.00");
+}
+
+#[test]
+fn statement_needs_only_what_released_versions_stored() {
+    let stored = r#"{"currency": "JPY", "amount": "4312.00", "first_day": "2026-11-01", "days": 30, "charges": [
+        {"kind": "base-fee", "pages": 0, "price": "2500.00", "amount": "2500.00"},
+        {"kind": "mono", "pages": 3, "price": "1.50", "amount": "5.00"},
+        {"kind": "base-fee", "pages": 0, "price": "2500.00", "amount": "2097.00", "late_period": "2026-10-31"},
+        {"kind": "adjustment", "pages": 0, "amount": "-290.00"}]}"#;
+
+    assert_eq!(
+        statement(&[serde_json::from_str(stored).unwrap()]),
+        "1 × 1 month × 2500.00 = 2500.00; 3 × 1.50 = 5.00; Credits and further charges -290.00; \
+         1 × 26/31 month × 2500.00 = 2097.00"
+    );
+}
+
 proptest! {
+    #[test]
+    fn statement_rounding_is_at_most_a_cent_for_each_charge(
+        shared: bool,
+        base_fee in 1..500_000_000_i64,
+        billing_day in 1..=31_i8,
+        machines in prop::collection::vec((1..=30_i8, 0..93_u32, -300..5_000_i64), 1..8),
+    ) {
+        let mono = PagePrices::parse("1000", "500 at 0.0533; 0.0217").unwrap();
+        let plans = plans(PlanTerms { base_fee: Money(base_fee), shared, mono, ..PlanTerms::default() });
+        let mut lines = Vec::new();
+        for (n, (first, days, pages)) in machines.into_iter().enumerate() {
+            lines.push(line(&n.to_string(), first, days, pages));
+        }
+        let prices = rate(&plans, billing_day, &lines, &[]);
+
+        let rows = statement_rows(&prices);
+        let products = rows.iter().filter(|row| row.price.is_some()).map(|row| row.amount.unwrap().0);
+        let rounding = prices.iter().map(|price| price.amount.0).sum::<i64>() - products.sum::<i64>();
+        let charges: usize = prices.iter().map(|price| price.charges.len()).sum();
+        prop_assert!(rounding.unsigned_abs() <= charges as u64 * 10_000);
+    }
+
     #[test]
     fn late_reported_pages_cost_what_they_would_have_added_to_their_original_bill(
         shared: bool,

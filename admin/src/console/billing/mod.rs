@@ -19,6 +19,7 @@ mod prices;
 mod prices_api;
 mod requests;
 mod statement;
+pub(crate) mod tabs;
 mod usage;
 
 use std::collections::BTreeSet;
@@ -34,9 +35,9 @@ use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, UsageSubset, 
 use crate::billing::typed_meters::metered_device;
 use crate::billing::usage::UsageLine;
 use crate::clock;
+use crate::console::RouteTable;
 use crate::console::change_form::ChangeField;
 use crate::console::list::{ListAddress, ListRequest};
-use crate::console::{PageFrame, RouteTable, TabLink};
 use crate::database::AdminStoreError;
 use crate::list::ListFilter;
 use crate::model::ActionError;
@@ -47,38 +48,6 @@ use crate::store::AdminStore;
 const MANAGED: [(&str, &str); 3] = [("yes", "Managed"), ("no", "Not managed"), ("all", "All")];
 /// How many months the month filter lists. Its arrows lead to all others.
 const LISTED_MONTHS: i32 = 36;
-
-/// One page in the sub-navigation of billing.
-struct Tab {
-    path: &'static str,
-    label: &'static str,
-    /// The filters that a link to the page keeps.
-    kept_filters: &'static [&'static str],
-}
-
-/// The last tab is for operators only.
-const TABS: [Tab; 9] = [
-    Tab { path: "/usage", label: "Usage", kept_filters: &["customer", "month"] },
-    Tab { path: "/usage/month-end", label: "Month end", kept_filters: &["month"] },
-    Tab { path: "/usage/checks", label: "Checks", kept_filters: &["customer"] },
-    Tab { path: "/usage/machines", label: "Machines", kept_filters: &["customer"] },
-    Tab { path: "/usage/meters", label: "Typed meters", kept_filters: &["customer"] },
-    Tab { path: "/usage/devices", label: "Manual devices", kept_filters: &["customer"] },
-    Tab { path: "/usage/periods", label: "Periods", kept_filters: &[] },
-    Tab { path: "/exports", label: "Export", kept_filters: &["customer", "site", "month", "from", "to"] },
-    Tab { path: "/usage/requests", label: "Meter requests", kept_filters: &["customer"] },
-];
-
-/// The links of the sub-navigation that the caller may see.
-pub(crate) fn tabs(frame: &PageFrame, address: &ListAddress) -> Vec<TabLink> {
-    let visible = if frame.can_operate { TABS.len() } else { TABS.len() - 1 };
-    let link = |tab: &Tab| TabLink {
-        href: address.at(tab.path).only(tab.kept_filters),
-        label: tab.label.to_owned(),
-        is_current: tab.path == frame.path,
-    };
-    TABS.iter().take(visible).map(link).collect()
-}
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()

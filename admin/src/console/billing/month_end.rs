@@ -1,10 +1,13 @@
-//! The month end page: one row for each customer.
+//! The month end page: one row for each customer, and their total.
+
+use std::collections::BTreeMap;
 
 use askama::Template;
 use axum::extract::Form;
 use quire_web::Notice;
 
-use crate::billing::month_end::{BillState, DoneMark, MonthEndLine, mark_done, month_end};
+use crate::billing::money::Money;
+use crate::billing::month_end::{BillState, CheckStage, DoneMark, MonthEndLine, mark_done, month_end};
 use crate::clock;
 use crate::console::billing::{UsageParams, month_choices, month_href};
 use crate::console::list::{ListRequest, TableColumn, TableView};
@@ -55,7 +58,37 @@ struct MonthEndPage {
     frame: PageFrame,
     month: Month,
     has_amounts: bool,
+    month_total: MonthTotal,
     table: TableView<MonthEndLine>,
+}
+
+/// The sum of the matching customers, on all pages of the list.
+#[derive(Default)]
+struct MonthTotal {
+    /// By currency.
+    amounts: BTreeMap<String, Money>,
+    pages: i64,
+    color: i64,
+    previous: Option<i64>,
+}
+
+impl MonthTotal {
+    fn of(lines: &[MonthEndLine]) -> Self {
+        let mut total = MonthTotal::default();
+        for line in lines {
+            total.pages = total.pages.saturating_add(line.pages.total);
+            total.color = total.color.saturating_add(line.pages.color);
+            if let Some(previous) = line.previous_total {
+                total.previous = Some(total.previous.unwrap_or(0).saturating_add(previous));
+            }
+
+            for sum in &line.amounts {
+                let amount = total.amounts.entry(sum.currency.clone()).or_default();
+                *amount = amount.plus(sum.amount);
+            }
+        }
+        total
+    }
 }
 
 impl MonthEndPage {
@@ -94,11 +127,12 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
 
     // The filter has already chosen the machines that are summed.
     list.scope.managed = None;
-    let has_amounts = lines.iter().any(|line| line.amount.is_some());
+    let has_amounts = lines.iter().any(|line| !line.amounts.is_empty());
+    let has_csv_amounts = lines.iter().any(|line| line.amount.is_some());
     let table = TableView::new(lines, &list, if has_amounts { PRICED_COLUMNS } else { COLUMNS }).await?;
 
     let mut csv_columns = MONTH_END_COLUMNS.to_vec();
-    if has_amounts {
+    if has_csv_amounts {
         csv_columns.extend([
             ("AMOUNT", "amount"),
             ("CURRENCY", "currency"),
@@ -106,7 +140,8 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
         ]);
     }
 
-    let page = MonthEndPage { frame: caller.frame(), month, has_amounts, table };
+    let month_total = MonthTotal::of(table.all_rows());
+    let page = MonthEndPage { frame: caller.frame(), month, has_amounts, month_total, table };
     page.table.export("month-end", &csv_columns)?.map_or_else(|| render(&page), Ok)
 }
 

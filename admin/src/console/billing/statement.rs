@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::billing::pages::AdjustedPages;
 use crate::billing::prices::book::{AmountGroup, AmountSum, PriceBook};
-use crate::billing::prices::rating::ChargeKind;
 use crate::billing::report::{UsageCursor, UsageReport};
+use crate::billing::statement::charges::charge_rows;
 use crate::billing::statement::{StatementEntryKind, StatementLine, StatementMeter, final_day, with_meters};
 use crate::billing::usage::{SiteUsage, UsageLine};
 use crate::clock;

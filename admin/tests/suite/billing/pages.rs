@@ -89,3 +89,31 @@ async fn monthly_billing_pages_share_one_date_format_and_link_to_other_months() 
     assert!(file.contains("1 to 31 December 2023"), "{file}");
     admin.stop().await;
 }
+
+#[apply(test_on_both)]
+async fn billing_tabs_lead_to_every_page_that_the_role_may_see() {
+    let (_world, admin, client) = start().await;
+    let usage = client.send("GET /usage", "").await.text;
+
+    for (tab, pages) in [
+        ("Month end", &["month-end", "amounts", "periods"][..]),
+        ("Checks", &["checks", "requests"]),
+        ("Machines", &["machines", "meters", "devices"]),
+        ("Prices", &["prices", "cost-centres"]),
+    ] {
+        assert!(usage.contains(&format!(">{tab}</a>")), "{tab}: {usage}");
+        for path in pages {
+            let page = client.send(&format!("GET /usage/{path}"), "").await.text;
+            let (tabs, rest) = page.split_once("billing-pages").unwrap();
+            let (links, _) = rest.split_once("</nav>").unwrap();
+            assert!(tabs.contains(&format!(r#"aria-current="true">{tab}<"#)), "{path}: {tabs}");
+            assert!(pages.iter().all(|other| links.contains(&format!("/usage/{other}"))), "{path}: {links}");
+        }
+    }
+
+    let viewer =
+        ConsoleClient::new(&admin).with_token(&admin.add_token("reader", AdminRole::Viewer, &[]).await);
+    let page = viewer.send("GET /usage/checks", "").await.text;
+    assert!(page.contains(">Prices<") && !page.contains("Meter requests"), "{page}");
+    admin.stop().await;
+}

@@ -62,6 +62,9 @@ async fn final_bill_keeps_its_prices_and_a_seller_pays_for_late_pages_without_a_
     while world.end_month("2024-01-05").await {}
 
     save_plan(&root, "99").await;
+    let page = seller.send("GET /usage/statement?month=2023-12", "").await.text;
+    assert!(page.contains(r#">1 × 26/31 month</td><td class="number">31.00<"#), "{page}");
+
     world.read_all(&[("2023-12-31", 1_800), ("2024-01-30", 2_700)]).await;
     for _ in 0..2 {
         for (month, owed) in [("month=2023-12", "27.00"), ("month=2024-01", "7.00")] {
@@ -358,5 +361,51 @@ async fn cost_centre_form_saves_all_changed_rows_or_shows_them_again() {
 
     let centres = root.expect(200, "GET /api/v1/billing/cost-centres", "").await;
     assert_eq!(json!([centres[0]["cost_centre"], centres[1]["cost_centre"]]), json!(["Sales", "Legal"]));
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn month_end_says_why_pages_without_a_price_have_no_open_check() {
+    let mut world = BillingFixture::with_machine().await;
+    let admin = world.serve().await;
+    let root = client(&admin, &[]).await;
+    save_plan(&root, "31").await;
+    let get = async |month: &str| root.send(&format!("GET /usage/month-end?month={month}"), "").await.text;
+
+    root.expect(303, "POST /usage/checks", "finding=unpriced/d/acme").await;
+    let page = get("2023-12").await;
+    assert!(page.contains("100 pages without a price") && page.contains(">1&nbsp;accepted<"), "{page}");
+    let page = get("2024-01").await;
+    assert!(page.contains(">Not yet<"), "{page}");
+
+    while world.end_month("2024-01-05").await {}
+    let page = get("2023-12").await;
+    assert!(page.contains("100 pages not charged") && page.contains(">Closed<"), "{page}");
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn month_end_totals_the_matching_customers_by_currency() {
+    let mut world = BillingFixture::with_machine().await;
+    let paris = world.enrol("paris", "Bolt", "2023-12-06").await;
+    world.switch_to(paris);
+    world.read_total("2023-12-06T09:00", "e", 50_000).await;
+    world.read_total("2023-12-10T09:00", "e", 50_040).await;
+    let admin = world.serve().await;
+    let root = client(&admin, &[]).await;
+
+    save_plan(&root, "31").await;
+    let terms = json!({"currency": "CHF", "base_fee": "62"});
+    let plan = json!({"customer": "Bolt", "first_day": "2023-12-01", "terms": terms});
+    root.expect(201, "POST /api/v1/billing/prices", &plan.to_string()).await;
+
+    for (search, amounts, pages) in [
+        ("", ">52.00&nbsp;CHF</div><div>26.00&nbsp;EUR</div></td>", ">140<"),
+        ("&q=Bolt", ">52.00&nbsp;CHF</div></td>", ">40<"),
+    ] {
+        let page = root.send(&format!("GET /usage/month-end?month=2023-12{search}"), "").await.text;
+        let (_, total) = page.split_once("<tfoot>").unwrap();
+        assert!(total.contains(amounts) && total.contains(pages), "{total}");
+    }
     admin.stop().await;
 }

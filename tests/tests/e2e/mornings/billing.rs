@@ -43,12 +43,15 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.within(RESET).click("Accept");
     browser.within(RESET).wait_for_text("Accepted by billing@example.com");
 
-    for (tab, text) in
-        [("Typed meters", OFFLINE), ("Manual devices", "Example Copier 20"), ("Periods", CUSTOMER)]
-    {
+    for (tab, page, text) in [
+        ("Machines", "Typed meters", OFFLINE),
+        ("Machines", "Manual devices", "Example Copier 20"),
+        ("Month end", "Periods", CUSTOMER),
+    ] {
         browser.click(tab);
+        browser.click(page);
         browser.wait_for_text(text);
-        browser.inspect(&format!("admin-billing-{}", tab.to_lowercase().replace(' ', "-")));
+        browser.inspect(&format!("admin-billing-{}", page.to_lowercase().replace(' ', "-")));
     }
 
     browser.click("Change");

@@ -4,6 +4,8 @@
 //!
 //! Invariant: a final line's statement is stored, so it stays the same when readings arrive late, are merged or are thinned out.
 
+pub(crate) mod charges;
+
 use std::collections::BTreeMap;
 
 use jiff::civil::Date;
