@@ -59,39 +59,50 @@ pub(crate) async fn migrate_to(
     Ok(migrator(kind).run_direct(Some(version), connection, false).await?)
 }
 
-/// The free bytes on the database's disk, if known. PostgreSQL shows its data directory only to privileged users, and
-/// may run on another machine.
-async fn free_bytes(kind: DatabaseKind, connection: &mut AnyConnection) -> Result<Option<u64>, sqlx::Error> {
+/// The free bytes on the database's disk, or why they are unknown.
+type FreeBytes = Result<u64, String>;
+
+async fn free_bytes(kind: DatabaseKind, connection: &mut AnyConnection) -> Result<FreeBytes, sqlx::Error> {
+    if kind == DatabaseKind::Postgres {
+        let remote = sqlx::query("SELECT 1 WHERE inet_server_addr() IS DISTINCT FROM inet_client_addr()");
+        if remote.fetch_optional(&mut *connection).await?.is_some() {
+            return Ok(Err("PostgreSQL runs on another machine".to_owned()));
+        }
+    }
+
     let query = sqlx::query_scalar(match kind {
         DatabaseKind::Sqlite => "SELECT file FROM pragma_database_list WHERE name = 'main'",
-        DatabaseKind::Postgres => {
-            "SELECT setting FROM pg_settings WHERE name = 'data_directory' AND inet_server_addr() IS NOT DISTINCT FROM inet_client_addr()"
-        }
+        DatabaseKind::Postgres => "SELECT setting FROM pg_settings WHERE name = 'data_directory'",
     });
     let path: Option<String> = query.fetch_optional(connection).await?;
+    let Some(path) = path else {
+        return Ok(Err(
+            "the URL's user cannot see `data_directory` without the role `pg_read_all_settings`".to_owned()
+        ));
+    };
 
-    let disk = path.and_then(|path| nix::sys::statvfs::statvfs(path.as_str()).ok());
-    Ok(disk.map(|disk| disk.blocks_available().saturating_mul(disk.fragment_size())))
+    Ok(match nix::sys::statvfs::statvfs(path.as_str()) {
+        Ok(disk) => Ok(disk.blocks_available().saturating_mul(disk.fragment_size())),
+        Err(error) => Err(format!("{path} cannot be read ({error})")),
+    })
 }
 
-/// Refuses to begin the move of the readings on a disk that cannot hold it.
-async fn require_space(
-    connection: &mut AnyConnection,
-    free_bytes: Option<u64>,
-) -> Result<(), AdminStoreError> {
+/// Refuses to begin the move of the readings on a disk that cannot hold it. Warns if that is unknown.
+async fn require_space(connection: &mut AnyConnection, free_bytes: FreeBytes) -> Result<(), AdminStoreError> {
     let readings: i64 = sqlx::query_scalar("SELECT count(*) FROM readings").fetch_one(connection).await?;
     let needed_mb = (MOVE_BYTES + uint(readings) * MOVE_BYTES_PER_READING) >> 20;
 
     match free_bytes.map(|bytes| bytes >> 20) {
-        Some(free_mb) if readings > 0 && free_mb < needed_mb => {
+        Ok(free_mb) if readings > 0 && free_mb < needed_mb => {
             Err(AdminStoreError::Space { needed_mb, free_mb })
         }
-        Some(_) => Ok(()),
-        None => {
-            tracing::info!(
+        Ok(_) => Ok(()),
+        Err(why) => {
+            tracing::warn!(
                 readings,
                 needed_mb,
-                "cannot see the database's disk: if it fills, free some space and start again"
+                "the upgrade needs {needed_mb} MB on the database's disk. The free space was not checked, because {why}. \
+                 Check it now: if the disk fills, free some space and start again"
             );
             Ok(())
         }
@@ -144,9 +155,9 @@ mod tests {
         let fill = "CREATE TABLE readings AS WITH RECURSIVE n (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 50000) SELECT n FROM n";
         connection.execute(fill).await.unwrap();
 
-        let refusal = require_space(&mut connection, Some(65 << 20)).await.unwrap_err().to_string();
+        let refusal = require_space(&mut connection, Ok(65 << 20)).await.unwrap_err().to_string();
 
         assert!(refusal.contains("needs 66 MB") && refusal.contains("has 65 MB"), "{refusal}");
-        require_space(&mut connection, Some(66 << 20)).await.unwrap();
+        require_space(&mut connection, Ok(66 << 20)).await.unwrap();
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use sqlx::migrate::Migrator;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{AssertSqlSafe, Executor as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -192,6 +193,31 @@ async fn missing_create_privilege_is_reported_with_the_grant_that_fixes_it() {
     owner.execute(AssertSqlSafe(format!("GRANT USAGE, CREATE ON SCHEMA public TO {role}"))).await.unwrap();
     let (succeeded, stderr) = run_on(dir.path(), &url, "site list").await;
     assert!(succeeded, "{stderr}");
+}
+
+#[apply(test_on_postgres)]
+async fn upgrade_warns_with_the_space_needed_if_the_user_cannot_see_the_disk() {
+    let migrator =
+        Migrator::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("migrations/postgres")).await.unwrap();
+
+    for (membership, is_checked) in [("", false), ("IN ROLE pg_read_all_settings", true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let url = database::url(dir.path());
+        let role = url.rsplit('/').next().unwrap();
+        let create = format!(
+            "CREATE ROLE {role} LOGIN {membership}; ALTER DATABASE {role} OWNER TO {role}; SET ROLE {role}"
+        );
+        let mut owner = database::connect(dir.path()).await;
+        owner.execute(AssertSqlSafe(create)).await.unwrap();
+        migrator.run_to(32, &mut owner).await.unwrap();
+
+        let (succeeded, stderr) =
+            run_on(dir.path(), &format!("{url}?user={role}"), "--no-upgrade-backup site list").await;
+
+        let parts = ["WARN", "needs 64 MB", "not checked", "pg_read_all_settings"];
+        let has_warning = stderr.lines().any(|line| parts.iter().all(|part| line.contains(part)));
+        assert!(succeeded && has_warning != is_checked, "{stderr}");
+    }
 }
 
 /// Backups and restores connect as migrations do. The test uses a migration, because only that fires a trigger that
