@@ -1,5 +1,5 @@
-//! The Web Admin's tests, as one program. `suite` runs on both databases, `postgres` on PostgreSQL, and the others on
-//! SQLite.
+//! The Web Admin's tests, as one program. `suite` runs on both databases, `postgres` and `failover` on PostgreSQL, and
+//! the others on SQLite.
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 
@@ -41,6 +41,7 @@ macro_rules! test_on_postgres {
 }
 
 mod commands;
+mod failover;
 mod postgres;
 mod site;
 mod suite;

@@ -2,6 +2,7 @@
 # PostgreSQL for tests. The server, or the database, lasts until this script's standard input closes, however its user ends.
 #
 #     postgres.sh server FSYNC                   starts a server that listens on a Unix socket only
+#     postgres.sh standby DIR                    starts a streaming standby of the server in DIR
 #     postgres.sh database DIR NAME TEMPLATE     creates a database on the server in DIR
 #
 # The one line of output is `ready DIR`, or `missing` where PostgreSQL is not installed. DIR has the socket, and the programs in `bin`.
@@ -23,7 +24,11 @@ server() {
         chown nobody: "$dir"
         as=(setpriv --reuid=nobody --regid="$(id -g nobody)" --clear-groups)
     fi
-    "${as[@]}" "$dir/bin/initdb" -D "$dir/data" -U quire -A trust --no-locale -E UTF8 --no-sync >/dev/null
+    if [ $# = 2 ]; then
+        "${as[@]}" "$dir/bin/pg_basebackup" -D "$dir/data" -h "$2" -p 5432 -U quire --write-recovery-conf --checkpoint=fast --no-sync
+    else
+        "${as[@]}" "$dir/bin/initdb" -D "$dir/data" -U quire -A trust --no-locale -E UTF8 --no-sync >/dev/null
+    fi
     # Each of the tests that run at once may have two Web Admins with their pools.
     "${as[@]}" "$dir/bin/postgres" -D "$dir/data" -k "$dir" -p 5432 -c listen_addresses= -c max_connections=1000 -c fsync="$1" \
         -c full_page_writes="$1" </dev/null >"$dir/log" 2>&1 &
@@ -37,6 +42,10 @@ server() {
     exit 1
 }
 
+standby() {
+    server off "$1"
+}
+
 database() {
     dir=$1 name=$2
     export PGHOST=$dir PGPORT=5432 PGUSER=quire
@@ -45,8 +54,8 @@ database() {
 }
 
 case $#:${1:-} in
-    2:server | 4:database) "$@" ;;
-    *) echo "usage: postgres.sh server FSYNC | database DIR NAME TEMPLATE" >&2; exit 2 ;;
+    2:server | 2:standby | 4:database) "$@" ;;
+    *) echo "usage: postgres.sh server FSYNC | standby DIR | database DIR NAME TEMPLATE" >&2; exit 2 ;;
 esac
 echo "ready $dir"
 read -r _ || true

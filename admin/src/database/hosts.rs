@@ -1,35 +1,47 @@
 //! Host selection for a PostgreSQL URL with several hosts. As in libpq, they are tried in order, each for
-//! `connect_timeout`, until one matches `target_session_attrs`.
+//! `connect_timeout`, until one matches `target_session_attrs`. Unlike in libpq, the primary that is in use comes first,
+//! and a host that was silent a moment ago comes last.
 
 use std::io;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use sqlx::postgres::PgConnectOptions;
 use sqlx::{ConnectOptions as _, Error, Executor as _, PgConnection, Row as _};
 use sqlx_core::Url;
 
+use crate::database::host_watch::{PostgresHostWatch, is_silent, set_silent};
+use crate::database::keepalive::PostgresKeepalive;
 use crate::database::tls::connect_secured;
 use crate::database::url::{DRIVER_PARAMETERS, parameter, setting};
 
 /// Timeout per host if the URL has several and no `connect_timeout`, so that a silent host does not block the others.
 const SEVERAL_HOSTS_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the other hosts are tried again while an attempt waits for a silent one.
+const PROMOTION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The properties of a server that `target_session_attrs` tests.
+/// The properties of a server that `target_session_attrs` tests, and its start.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PostgresRole {
     is_standby: bool,
     is_read_only: bool,
+    /// Tells apart the servers that have had one address.
+    pub(super) started_us: i64,
 }
 
 impl PostgresRole {
     pub(crate) async fn of(connection: &mut PgConnection) -> Result<Self, Error> {
         // The simple protocol needs no prepared statement.
-        let row = connection
-            .fetch_one("SELECT pg_is_in_recovery(), current_setting('transaction_read_only') = 'on'")
-            .await?;
+        let sql = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only') = 'on',
+            CAST(extract(epoch FROM pg_postmaster_start_time()) * 1000000 AS BIGINT)";
+        let row = connection.fetch_one(sql).await?;
 
-        Ok(PostgresRole { is_standby: row.try_get(0)?, is_read_only: row.try_get(1)? })
+        Ok(PostgresRole {
+            is_standby: row.try_get(0)?,
+            is_read_only: row.try_get(1)?,
+            started_us: row.try_get(2)?,
+        })
     }
 
     fn satisfies(self, wanted: &str) -> bool {
@@ -46,6 +58,16 @@ impl PostgresRole {
 /// Opens a session or a pool, and returns it with the role of its server.
 pub(crate) type OpenPostgres<T> =
     fn(PgConnectOptions) -> BoxFuture<'static, Result<(T, PostgresRole), Error>>;
+
+pub(super) fn open_connection(
+    options: PgConnectOptions,
+) -> BoxFuture<'static, Result<(PgConnection, PostgresRole), Error>> {
+    Box::pin(async move {
+        let mut connection = options.connect().await?;
+        let role = PostgresRole::of(&mut connection).await?;
+        Ok((connection, role))
+    })
+}
 
 /// Splits `url` into one URL per host. It must give no port, one port for all hosts, or one for each.
 pub(super) fn each_host(url: &Url) -> Result<Vec<Url>, Error> {
@@ -97,43 +119,134 @@ fn driver_options(url: &Url) -> Result<PgConnectOptions, Error> {
     Ok(PgConnectOptions::from_url(&known)?.extra_float_digits(None))
 }
 
-/// Calls `open` for each host of `url` until one matches `target_session_attrs`.
-pub(crate) async fn connect_postgres<T>(url: &Url, open: OpenPostgres<T>) -> Result<T, Error> {
-    let hosts = each_host(url)?;
-    let timeout = match setting(url, "connect_timeout").and_then(|seconds| seconds.parse::<i64>().ok()) {
-        Some(seconds @ 1..) => Duration::from_secs(seconds.unsigned_abs()),
-        None if hosts.len() > 1 => SEVERAL_HOSTS_TIMEOUT,
-        _ => Duration::MAX,
-    };
+/// One host of a URL.
+#[derive(Clone)]
+pub(super) struct PostgresHost {
+    pub(super) url: Url,
+    pub(super) keepalive: Option<PostgresKeepalive>,
+    options: PgConnectOptions,
+    connect_timeout: Duration,
+}
 
-    let wanted = setting(url, "target_session_attrs").unwrap_or_default();
-    let passes = if wanted == "prefer-standby" { vec!["standby", "any"] } else { vec![wanted.as_str()] };
-    let attempts =
-        Vec::from_iter(passes.iter().flat_map(|wanted| hosts.iter().map(move |host| (wanted, host))));
+impl PostgresHost {
+    fn all_of(url: &Url) -> Result<Vec<Self>, Error> {
+        let urls = each_host(url)?;
+        let keepalive =
+            PostgresKeepalive::of(url, urls.len()).map_err(|why| Error::Configuration(why.into()))?;
+        let connect_timeout =
+            match setting(url, "connect_timeout").and_then(|seconds| seconds.parse::<i64>().ok()) {
+                Some(seconds @ 1..) => Duration::from_secs(seconds.unsigned_abs()),
+                None if urls.len() > 1 => SEVERAL_HOSTS_TIMEOUT,
+                _ => Duration::MAX,
+            };
 
-    let mut failures = Vec::new();
-    for (wanted, host) in attempts {
-        let options = driver_options(host)?;
-        let name = format!("{}:{}", options.get_host(), options.get_port());
-        let attempt = tokio::time::timeout(timeout, Box::pin(connect_secured(host, options, open))).await;
-
-        let failure = match attempt {
-            Ok(Ok((opened, role))) if role.satisfies(wanted) => return Ok(opened),
-            Ok(Ok(_)) => Error::Io(io::Error::other(format!(
-                "the server is not what `target_session_attrs={wanted}` asks for"
-            ))),
-            Ok(Err(error)) => error,
-            Err(_) => Error::Io(io::Error::new(
-                io::ErrorKind::TimedOut,
-                format!("no answer within {} s", timeout.as_secs()),
-            )),
-        };
-        if hosts.len() * passes.len() == 1 {
-            return Err(failure);
-        }
-        failures.push(format!("{name}: {failure}"));
+        urls.into_iter()
+            .map(|url| Ok(PostgresHost { options: driver_options(&url)?, url, keepalive, connect_timeout }))
+            .collect()
     }
 
+    pub(super) fn name(&self) -> String {
+        format!("{}:{}", self.options.get_host(), self.options.get_port())
+    }
+
+    pub(super) fn connect<T: Send + 'static>(
+        &self,
+        open: OpenPostgres<T>,
+    ) -> BoxFuture<'_, Result<(T, PostgresRole), Error>> {
+        Box::pin(connect_secured(&self.url, self.options.clone(), open))
+    }
+}
+
+/// The function that opens a session, and the `target_session_attrs` that its host must match.
+struct HostSearch<T> {
+    open: OpenPostgres<T>,
+    wanted: String,
+}
+
+/// A session or a pool, with the watch that must guard its operations.
+type Watched<T> = (T, Arc<PostgresHostWatch>);
+
+impl<T: Send + 'static> HostSearch<T> {
+    async fn try_host(&self, host: &PostgresHost, wanted: &str) -> Result<Watched<T>, Error> {
+        let began = Instant::now();
+        let watch = PostgresHostWatch::find(host);
+        let connecting = match &watch {
+            Some(watch) => watch.guard(host.connect(self.open)),
+            None => host.connect(self.open),
+        };
+
+        let Ok(connected) = tokio::time::timeout(host.connect_timeout, connecting).await else {
+            set_silent(host, true);
+            let why = format!("no answer within {} s", host.connect_timeout.as_secs());
+            return Err(Error::Io(io::Error::new(io::ErrorKind::TimedOut, why)));
+        };
+        let (opened, role) = connected?;
+        set_silent(host, false);
+
+        if !role.satisfies(wanted) {
+            let why = format!("the server is not what `target_session_attrs={wanted}` asks for");
+            return Err(Error::Io(io::Error::other(why)));
+        }
+        Ok((opened, PostgresHostWatch::join(host, role.started_us, began.elapsed())))
+    }
+
+    /// Tries hosts in order. The error lists each failure.
+    async fn try_hosts(&self, hosts: &[PostgresHost]) -> Result<Watched<T>, Vec<String>> {
+        let wanted = self.wanted.as_str();
+        let passes = if wanted == "prefer-standby" { vec!["standby", "any"] } else { vec![wanted] };
+
+        let mut failures = Vec::new();
+        for wanted in passes {
+            for host in hosts {
+                match self.try_host(host, wanted).await {
+                    Ok(found) => return Ok(found),
+                    Err(failure) => failures.push(format!("{}: {failure}", host.name())),
+                }
+            }
+        }
+        Err(failures)
+    }
+
+    /// Tries hosts until one matches. The caller bounds the time.
+    async fn wait_for_promotion(&self, hosts: &[PostgresHost]) -> Watched<T> {
+        loop {
+            tokio::time::sleep(PROMOTION_POLL_INTERVAL).await;
+            if let Ok(found) = self.try_hosts(hosts).await {
+                return found;
+            }
+        }
+    }
+}
+
+/// Calls `open` for each host of `url` until one matches `target_session_attrs`.
+pub(crate) async fn connect_postgres<T: Send + 'static>(
+    url: &Url,
+    open: OpenPostgres<T>,
+) -> Result<Watched<T>, Error> {
+    let search = HostSearch { open, wanted: setting(url, "target_session_attrs").unwrap_or_default() };
+    let mut hosts = PostgresHost::all_of(url)?;
+    if hosts.len() == 1 && search.wanted != "prefer-standby" {
+        return search.try_host(&hosts[0], &search.wanted).await;
+    }
+
+    // A former primary that returns may still accept writes.
+    if matches!(search.wanted.as_str(), "read-write" | "primary") {
+        hosts.sort_by_cached_key(|host| PostgresHostWatch::find(host).is_none());
+    }
+    let (silent, others): (Vec<_>, Vec<_>) = hosts.into_iter().partition(is_silent);
+
+    let mut failures = match search.try_hosts(&others).await {
+        Ok(found) => return Ok(found),
+        Err(failures) => failures,
+    };
+    let outcome = tokio::select! {
+        outcome = search.try_hosts(&silent) => outcome,
+        found = search.wait_for_promotion(&others) => Ok(found),
+    };
+
     // A pool retries after this kind of error, as it must while a standby is being promoted.
-    Err(Error::Io(io::Error::new(io::ErrorKind::ConnectionRefused, failures.join("; "))))
+    outcome.map_err(|silent_failures| {
+        failures.extend(silent_failures);
+        Error::Io(io::Error::new(io::ErrorKind::ConnectionRefused, failures.join("; ")))
+    })
 }

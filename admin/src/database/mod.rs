@@ -5,7 +5,9 @@
 
 mod conditions;
 mod error;
+mod host_watch;
 mod hosts;
+mod keepalive;
 pub(crate) mod migrations;
 mod postgres_driver;
 mod tls;
@@ -53,7 +55,7 @@ const MAX_READ_CONNECTIONS: u32 = 4;
 /// site gives up if it has no `Welcome` after a minute.
 const MAX_STREAM_CONNECTIONS: u32 = 2;
 /// Pool size for reports, each of which keeps its connection until it ends.
-const MAX_SNAPSHOT_CONNECTIONS: u32 = 6;
+pub(crate) const MAX_SNAPSHOT_CONNECTIONS: u32 = 6;
 /// Pool size for writes on PostgreSQL, and so the bound on concurrent batches. SQLite has one writer.
 const MAX_WRITE_CONNECTIONS: u32 = 8;
 /// Timeout for a query that costs the database almost nothing.

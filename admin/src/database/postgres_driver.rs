@@ -2,17 +2,20 @@
 //!
 //! `sqlx::Any` builds its options from a URL, and supports only one host and few of libpq's parameters. So this module
 //! registers its own driver for `postgres://`: [`PgOptions`] keeps the URL, and [`PgSession`] forwards everything to
-//! `PgConnection`.
+//! `PgConnection`. Whatever waits for the server is guarded by `host_watch`: sqlx has no timeout for a statement, nor
+//! for the test of a connection that returns to its pool.
 
 use std::borrow::Cow;
+use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use sqlx::any::{AnyArguments, AnyConnectOptions, AnyQueryResult, AnyRow, AnyStatement, AnyTypeInfo};
 use sqlx::error::BoxDynError;
-use sqlx::postgres::PgConnectOptions;
+use sqlx::migrate::{AppliedMigration, Migrate, MigrateError, Migration};
 use sqlx::{
     Any, Arguments, Column, ColumnIndex, ConnectOptions, Connection, Database, Describe, Either, Encode,
     Error, PgConnection, Postgres, Result, Row, SqlStr, Sqlite, Statement, Transaction, Type, Value,
@@ -24,7 +27,8 @@ use sqlx_core::any::driver::AnyDriver;
 use sqlx_core::transaction::TransactionManager;
 use tracing::log::LevelFilter;
 
-use crate::database::{PostgresRole, connect_postgres};
+use crate::database::host_watch::PostgresHostWatch;
+use crate::database::hosts::{connect_postgres, open_connection};
 
 /// Registers this driver and SQLite's. Later calls do nothing.
 pub(super) fn install() {
@@ -36,7 +40,16 @@ pub(super) fn install() {
 /// Implements the listed methods by the same methods of `$trait` on the wrapped value.
 macro_rules! forward {
     ($trait:ident: $(fn $name:ident(&mut self $(, $arg:ident: $type:ty)*) -> $out:ty;)*) => {
-        $(fn $name(&mut self $(, $arg: $type)*) -> $out { $trait::$name(&mut self.0 $(, $arg)*) })*
+        $(fn $name(&mut self $(, $arg: $type)*) -> $out { $trait::$name(&mut self.connection $(, $arg)*) })*
+    };
+}
+
+/// Like `forward`, for methods that wait for the server.
+macro_rules! forward_guarded {
+    ($trait:ident: $(fn $name:ident$(<$life:lifetime>)?(&mut self $(, $arg:ident: $type:ty)*) -> $out:ty;)*) => {
+        $(fn $name$(<$life>)?(&$($life)? mut self $(, $arg: $type)*) -> $out {
+            self.watch.guard($trait::$name(&mut self.connection $(, $arg)*))
+        })*
     };
 }
 
@@ -72,7 +85,8 @@ impl ConnectOptions for PgOptions {
     }
 
     async fn connect(&self) -> Result<PgSession> {
-        connect_postgres(&self.0, open_session).await
+        let (connection, watch) = connect_postgres(&self.0, open_connection).await?;
+        Ok(PgSession { connection, watch })
     }
 
     // Nothing changes the driver's default levels.
@@ -85,32 +99,51 @@ impl ConnectOptions for PgOptions {
     }
 }
 
-#[derive(Debug)]
-struct PgSession(PgConnection);
+struct PgSession {
+    connection: PgConnection,
+    watch: Arc<PostgresHostWatch>,
+}
 
-fn open_session(options: PgConnectOptions) -> BoxFuture<'static, Result<(PgSession, PostgresRole)>> {
-    Box::pin(async move {
-        let mut connection = options.connect().await?;
-        let role = PostgresRole::of(&mut connection).await?;
-        Ok((PgSession(connection), role))
-    })
+/// Leaves out the watch, whose URL can hold a password.
+impl fmt::Debug for PgSession {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PgSession")
+    }
 }
 
 impl AnyConnectionBackend for PgSession {
     forward! { AnyConnectionBackend:
+        fn start_rollback(&mut self) -> ();
+        fn shrink_buffers(&mut self) -> ();
+    }
+
+    forward_guarded! { AnyConnectionBackend:
         fn ping(&mut self) -> BoxFuture<'_, Result<()>>;
         fn begin(&mut self, statement: Option<SqlStr>) -> BoxFuture<'_, Result<()>>;
         fn commit(&mut self) -> BoxFuture<'_, Result<()>>;
         fn rollback(&mut self) -> BoxFuture<'_, Result<()>>;
-        fn start_rollback(&mut self) -> ();
-        fn shrink_buffers(&mut self) -> ();
         fn flush(&mut self) -> BoxFuture<'_, Result<()>>;
-        fn as_migrate(&mut self) -> Result<&mut (dyn sqlx::migrate::Migrate + Send + 'static)>;
         fn describe(&mut self, sql: SqlStr) -> BoxFuture<'_, Result<Describe<Any>>>;
-        fn fetch_many(&mut self, sql: SqlStr, persistent: bool, arguments: Option<AnyArguments>)
-            -> BoxStream<'_, Result<Either<AnyQueryResult, AnyRow>>>;
         fn fetch_optional(&mut self, sql: SqlStr, persistent: bool, arguments: Option<AnyArguments>)
             -> BoxFuture<'_, Result<Option<AnyRow>>>;
+    }
+
+    fn fetch_many(
+        &mut self,
+        sql: SqlStr,
+        persistent: bool,
+        arguments: Option<AnyArguments>,
+    ) -> BoxStream<'_, Result<Either<AnyQueryResult, AnyRow>>> {
+        self.watch.guard_rows(AnyConnectionBackend::fetch_many(
+            &mut self.connection,
+            sql,
+            persistent,
+            arguments,
+        ))
+    }
+
+    fn as_migrate(&mut self) -> Result<&mut (dyn Migrate + Send + 'static)> {
+        Ok(self)
     }
 
     fn name(&self) -> &str {
@@ -118,19 +151,19 @@ impl AnyConnectionBackend for PgSession {
     }
 
     fn close(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
-        Box::pin(Connection::close(self.0))
+        Box::pin(Connection::close(*self))
     }
 
     fn close_hard(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
-        Box::pin(Connection::close_hard(self.0))
+        Box::pin(Connection::close_hard(*self))
     }
 
     fn get_transaction_depth(&self) -> usize {
-        self.0.get_transaction_depth()
+        self.connection.get_transaction_depth()
     }
 
     fn should_flush(&self) -> bool {
-        Connection::should_flush(&self.0)
+        Connection::should_flush(&self.connection)
     }
 
     fn prepare_with<'c, 'q: 'c>(
@@ -138,7 +171,22 @@ impl AnyConnectionBackend for PgSession {
         sql: SqlStr,
         parameters: &[AnyTypeInfo],
     ) -> BoxFuture<'c, Result<AnyStatement>> {
-        AnyConnectionBackend::prepare_with(&mut self.0, sql, parameters)
+        self.watch.guard(AnyConnectionBackend::prepare_with(&mut self.connection, sql, parameters))
+    }
+}
+
+type MigrateFuture<'e, T> = BoxFuture<'e, Result<T, MigrateError>>;
+
+impl Migrate for PgSession {
+    forward_guarded! { Migrate:
+        fn lock(&mut self) -> MigrateFuture<'_, ()>;
+        fn unlock(&mut self) -> MigrateFuture<'_, ()>;
+        fn create_schema_if_not_exists<'e>(&mut self, schema: &'e str) -> MigrateFuture<'e, ()>;
+        fn ensure_migrations_table<'e>(&mut self, table: &'e str) -> MigrateFuture<'e, ()>;
+        fn dirty_version<'e>(&mut self, table: &'e str) -> MigrateFuture<'e, Option<i64>>;
+        fn list_applied_migrations<'e>(&mut self, table: &'e str) -> MigrateFuture<'e, Vec<AppliedMigration>>;
+        fn apply<'e>(&mut self, table: &'e str, migration: &'e Migration) -> MigrateFuture<'e, Duration>;
+        fn revert<'e>(&mut self, table: &'e str, migration: &'e Migration) -> MigrateFuture<'e, Duration>;
     }
 }
 
@@ -179,11 +227,11 @@ impl Connection for PgSession {
     }
 
     async fn close(self) -> Result<()> {
-        Connection::close(self.0).await
+        self.watch.guard(Box::pin(Connection::close(self.connection))).await
     }
 
     async fn close_hard(self) -> Result<()> {
-        Connection::close_hard(self.0).await
+        self.watch.guard(Box::pin(Connection::close_hard(self.connection))).await
     }
 
     fn begin(&mut self) -> impl Future<Output = Result<Transaction<'_, PgDriver>>> + Send + '_ {
@@ -191,7 +239,7 @@ impl Connection for PgSession {
     }
 
     fn should_flush(&self) -> bool {
-        Connection::should_flush(&self.0)
+        Connection::should_flush(&self.connection)
     }
 }
 

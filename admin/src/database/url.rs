@@ -7,6 +7,7 @@ use sqlx::any::AnyConnectOptions;
 use sqlx_core::Url;
 
 use crate::database::error::AdminStoreError;
+use crate::database::keepalive::{KEEPALIVE_PARAMETERS, PostgresKeepalive};
 use crate::secret;
 
 /// The query parameters that the driver knows.
@@ -195,6 +196,7 @@ fn check_parameters(url: &Url, variable: impl Fn(&str) -> Option<String>) -> Res
     let is_known = |name: &str| {
         name == "connect_timeout"
             || DRIVER_PARAMETERS.contains(&name)
+            || KEEPALIVE_PARAMETERS.contains(&name)
             || LIBPQ_PARAMETERS.iter().any(|known| known.name == name)
     };
 
@@ -205,6 +207,7 @@ fn check_parameters(url: &Url, variable: impl Fn(&str) -> Option<String>) -> Res
     if setting(url, "connect_timeout").is_some_and(|seconds| seconds.parse::<i64>().is_err()) {
         return Err("`connect_timeout` is a number of seconds".to_owned());
     }
+    PostgresKeepalive::of(url, 1)?;
 
     for LibpqParameter { name, variable: variable_name, accepted, remedy } in LIBPQ_PARAMETERS {
         let in_url = parameter(url, name).map(|value| (name, value));

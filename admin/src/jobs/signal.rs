@@ -99,8 +99,13 @@ async fn listen_for_datagrams(store: &AdminStore, handle: &(impl Fn(&str) + Sync
 
 async fn listen_for_notifications(store: &AdminStore, handle: &(impl Fn(&str) + Sync)) -> anyhow::Result<()> {
     let url = store.read.connect_options().database_url.clone();
-    let pool = connect_postgres(&url, open_pool).await?;
-    let mut listener = PgListener::connect_with(&pool).await?;
+    let (pool, watch) = connect_postgres(&url, open_pool).await?;
+
+    watch.guard(Box::pin(receive_notifications(&pool, handle))).await
+}
+
+async fn receive_notifications(pool: &PgPool, handle: &(impl Fn(&str) + Sync)) -> anyhow::Result<()> {
+    let mut listener = PgListener::connect_with(pool).await?;
     // The pool's options are valid for only one connection, so the caller reconnects.
     listener.eager_reconnect(false);
     listener.listen(CHANNEL).await?;

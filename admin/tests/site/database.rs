@@ -88,6 +88,8 @@ async fn make_postgres_template() {
         let url = server().shared_url(POSTGRES_TEMPLATE).parse().unwrap();
         let data_dir = tempfile::tempdir().unwrap();
         AdminStore::open(data_dir.path(), Some(&url)).await.unwrap().close().await;
+        // Lets the task that probes the host close its connection: a template must have none.
+        tokio::task::yield_now().await;
     };
     make_once(&server().dir().join(POSTGRES_TEMPLATE), migrate).await;
 }

@@ -30,17 +30,25 @@ impl Postgres {
     pub fn start() -> io::Result<Option<Postgres>> {
         match std::env::var_os("QUIRE_TEST_POSTGRES") {
             Some(dir) => Ok(Some(Postgres { dir: dir.into(), databases: Mutex::default(), _server: None })),
-            None => Postgres::start_private("off"),
+            None => Postgres::start_private(&["server", "off"]),
         }
     }
 
     /// Starts a private server whose commits wait for the disk, as in production.
     pub fn start_durable() -> io::Result<Option<Postgres>> {
-        Postgres::start_private("on")
+        Postgres::start_private(&["server", "on"])
     }
 
-    fn start_private(fsync: &str) -> io::Result<Option<Postgres>> {
-        let Some(server) = RunningScript::start(&["server", fsync])? else {
+    /// Starts a private primary and its streaming standby, which `SELECT pg_promote()` promotes.
+    pub fn start_with_standby() -> io::Result<Option<(Postgres, Postgres)>> {
+        let Some(primary) = Postgres::start_private(&["server", "off"])? else { return Ok(None) };
+
+        let standby = Postgres::start_private(&["standby", &primary.dir.display().to_string()])?;
+        Ok(standby.map(|standby| (primary, standby)))
+    }
+
+    fn start_private(args: &[&str]) -> io::Result<Option<Postgres>> {
+        let Some(server) = RunningScript::start(args)? else {
             skip(Need::Tool, "PostgreSQL is not installed");
             return Ok(None);
         };
