@@ -176,11 +176,13 @@ pub async fn usage_report(
         Some(name) => Some(store.customer(name).await?.name),
         None => None,
     };
+
+    let permit = store.report_permit().await?;
     if !store.has_snapshot() && !matches!(query.period, UsagePeriod::Billed(_)) {
         try_refresh_machines(store).await;
     }
 
-    let store = &store.with_snapshot().await?;
+    let store = &store.with_snapshot(permit).await?;
     let mut sites = every_site(store, &mut *store.reader().await?).await?;
     let mut billed = final_periods(store, query.period).await?;
     retain_selected_sites(store, query, &billed, &mut sites)?;

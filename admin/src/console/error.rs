@@ -21,6 +21,11 @@ impl IntoResponse for AdminApiError {
 
 impl From<AdminStoreError> for AdminApiError {
     fn from(error: AdminStoreError) -> Self {
+        if matches!(error, AdminStoreError::TooManyReports) {
+            tracing::warn!(%error, "answer a request");
+            return AdminApiError(StatusCode::SERVICE_UNAVAILABLE, error.to_string());
+        }
+
         tracing::error!(%error, "answer a request");
         AdminApiError(StatusCode::SERVICE_UNAVAILABLE, "the database failed".to_owned())
     }

@@ -27,6 +27,9 @@ pub enum AdminStoreError {
         "the upgrade of the database needs {needed_mb} MB on its disk, which has {free_mb} MB: free some space. Nothing was changed"
     )]
     Space { needed_mb: u64, free_mb: u64 },
+    /// A report waited too long for its turn.
+    #[error("too many reports are running: try again in a minute")]
+    TooManyReports,
     /// A received number is too large for the database.
     #[error("a number is out of range: {0}")]
     Range(u64),

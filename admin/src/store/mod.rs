@@ -59,7 +59,9 @@ pub struct AdminStore {
     /// A second read pool, reserved for the streams of sites.
     pub(crate) streams: AnyPool,
     snapshots: AnyPool,
-    snapshot: Option<snapshot::SharedSnapshot>,
+    snapshot: Option<Arc<snapshot::SharedSnapshot>>,
+    report_capacity: Arc<snapshot::ReportCapacity>,
+    report_owner: Arc<snapshot::ReportOwner>,
     /// The data directory.
     pub(crate) dir: PathBuf,
     /// The directory of support bundles.
@@ -107,6 +109,8 @@ impl AdminStore {
             streams,
             snapshots,
             snapshot: None,
+            report_capacity: Arc::default(),
+            report_owner: Arc::new(snapshot::ReportOwner::Server),
             dir: dir.to_owned(),
             bundles: dir.join("bundles"),
             zone: watch::Sender::new(TimeZone::UTC),

@@ -18,6 +18,7 @@ use crate::database::{AdminStoreError, DatabaseKind};
 use crate::model::ActionError;
 use crate::store::AdminStore;
 use crate::store::audit::AuditActor;
+use crate::store::snapshot::ReportOwner;
 
 /// The customers that a user, a token or an audit entry belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,8 +92,15 @@ pub(super) fn prefix_tables(tables: &[String], sql: &str) -> AssertSqlSafe<Strin
 impl AdminStore {
     /// A handle that sees only `scope`, and whose changes are audited as those of `actor`.
     pub(crate) fn restricted(&self, scope: CustomerScope, actor: AuditActor) -> AdminStore {
+        let report_owner = Arc::new(ReportOwner::of(&scope, &actor));
         let scope = Arc::new(scope);
-        AdminStore { caller_scope: Arc::clone(&scope), scope, actor: Arc::new(actor), ..self.clone() }
+        AdminStore {
+            caller_scope: Arc::clone(&scope),
+            scope,
+            actor: Arc::new(actor),
+            report_owner,
+            ..self.clone()
+        }
     }
 
     /// Whether this handle sees all customers.
