@@ -113,6 +113,17 @@ struct BillLabelRow {
     labels: LabelRow,
 }
 
+#[derive(sqlx::FromRow)]
+struct AlertTextRow {
+    id: String,
+    name: String,
+    device: String,
+    subject: String,
+    what: String,
+    why: String,
+    notes: String,
+}
+
 /// Deletes a site's report, which the site sends again with its mask applied.
 pub(super) async fn drop_report(tx: &mut Transaction<'_, Any>, site: i64) -> Result<(), sqlx::Error> {
     sqlx::query("UPDATE site_reports SET report = NULL WHERE site = $1")
@@ -310,22 +321,24 @@ impl Forgetting<'_> {
     }
 
     async fn mask_alerts(&mut self) -> BatchEnd {
-        let rows: Vec<(String, String, String, String, String, String)> = self
+        let rows: Vec<AlertTextRow> = self
             .rows_after_id(
-                "SELECT id, device, subject, what, why, notes FROM alerts WHERE site = $1 AND id > $2 ORDER BY id LIMIT $3",
+                "SELECT id, name, device, subject, what, why, notes FROM alerts
+                 WHERE site = $1 AND id > $2 ORDER BY id LIMIT $3",
             )
             .await?;
-        let last = rows.last().map(|row| after_id(&row.0));
+        let last = rows.last().map(|row| after_id(&row.id));
 
-        for (id, device, subject, what, why, notes) in rows {
+        for AlertTextRow { id, name, device, subject, what, why, notes } in rows {
             let values = self.masked_values_of(&device).await?;
-            let mut alert = AlertNews { device, subject, what, why, ..AlertNews::default() };
+            let mut alert = AlertNews { rule: name, device, subject, what, why, ..AlertNews::default() };
             mask_alert(&values, &mut alert);
 
             let update = sqlx::query(
-                "UPDATE alerts SET subject = $1, what = $2, why = $3, notes = $4 WHERE site = $5 AND id = $6",
+                "UPDATE alerts SET name = $1, subject = $2, what = $3, why = $4, notes = $5
+                 WHERE site = $6 AND id = $7",
             );
-            let update = update.bind(alert.subject).bind(alert.what).bind(alert.why);
+            let update = update.bind(alert.rule).bind(alert.subject).bind(alert.what).bind(alert.why);
             let update = update.bind(alerts::redact_notes(&values, &notes));
             update.bind(self.site).bind(id).execute(&mut **self.tx).await?;
         }

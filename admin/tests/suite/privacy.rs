@@ -150,8 +150,13 @@ async fn privacy_mask_erases_stored_fields_without_changing_bills_or_device_merg
     let news =
         DeviceNews { device: "d0".into(), address: "10.44.7.10:161".into(), typed, ..Default::default() };
     let what = "M404 at 10.44.7.10: offline, location Former-room".to_owned();
-    let alert =
-        AlertNews { id: "a".into(), rule: "r".into(), device: "d0".into(), what, ..Default::default() };
+    let alert = AlertNews {
+        id: "a".into(),
+        rule: "Jam in 10.44.7.x".into(),
+        device: "d0".into(),
+        what,
+        ..Default::default()
+    };
     let alert = OutboxEntry { alert: Some(alert), ..OutboxEntry::default() };
     let mut conflict = reading(7, 2);
     "7-0".clone_into(&mut conflict.row.as_mut().unwrap().id);

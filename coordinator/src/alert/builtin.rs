@@ -10,43 +10,16 @@ use quire_proto::input::same_name;
 
 use crate::calendar::hours::WorkingHours;
 use crate::condition::AlertCondition;
+use crate::settings::rule_names::{
+    BUILTIN_SUFFIX, CANNOT_PRINT, FREQUENT_TAKEOVERS, LOGIN_REJECTED, LOW_TONER, NODE_DOWN, NODE_STALLED,
+    PRINTER_SILENT, READINGS_OVERDUE, SERVICE_NEEDED, TONER_EMPTY, UPLOAD_OVERDUE, WASTE_FULL,
+};
 use crate::settings::{AlertRule, BuiltinRule, NotifyTarget, Settings};
 use crate::store::rows::DAY_MS;
 use crate::version::{VERSION_9, VERSION_11, VERSION_13};
 
-pub const BUILTIN_RULE_NAMES: [&str; 12] = [
-    LOW_TONER,
-    TONER_EMPTY,
-    WASTE_FULL,
-    SERVICE_NEEDED,
-    PRINTER_SILENT,
-    CANNOT_PRINT,
-    LOGIN_REJECTED,
-    NODE_DOWN,
-    NODE_STALLED,
-    READINGS_OVERDUE,
-    UPLOAD_OVERDUE,
-    FREQUENT_TAKEOVERS,
-];
-
-const LOW_TONER: &str = "low toner";
-const TONER_EMPTY: &str = "toner empty";
-const WASTE_FULL: &str = "waste box full";
-const SERVICE_NEEDED: &str = "service needed";
-const PRINTER_SILENT: &str = "printer silent";
-const LOGIN_REJECTED: &str = "login rejected";
-const NODE_DOWN: &str = "node down";
-const NODE_STALLED: &str = "node stalled";
-const READINGS_OVERDUE: &str = "readings overdue";
-/// Not sent to the Web Admin, which would receive it only after the outage, and has its own `site overdue` alert.
-const UPLOAD_OVERDUE: &str = "upload overdue";
-
-/// Not sent to the Web Admin, because the people at the site clear a jam. It needs `status_every`: with hourly
-/// readings, every short jam would raise it.
-const CANNOT_PRINT: &str = "cannot print";
 const CANNOT_PRINT_AFTER_MS: u64 = 15 * 60_000;
 
-const FREQUENT_TAKEOVERS: &str = "frequent takeovers";
 /// A rolling restart of five voters may move the leadership this often.
 const MAX_LEADER_CHANGES: u32 = 5;
 
@@ -80,7 +53,7 @@ pub fn rules_in_force(settings: &Settings, cluster_version: u32) -> Vec<AlertRul
         }
 
         if site_rule(&rule.name).is_some_and(|own| own.condition.scope() != rule.condition.scope()) {
-            rule.name += " (built-in)";
+            rule.name += BUILTIN_SUFFIX;
         }
         // This looks up the longer name if the rule was just renamed.
         if site_rule(&rule.name).is_none() {
@@ -166,6 +139,7 @@ fn parse_rule(name: &str, when: &str, covered_by: Option<&str>) -> Option<AlertR
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::alert::BUILTIN_RULE_NAMES;
     use crate::condition::field::FieldValue;
     use crate::version::VERSION_12;
 

@@ -26,11 +26,12 @@ mod subject;
 use quire_proto::id::Millis;
 use quire_proto::store::AlertRow;
 
+pub use crate::settings::rule_names::BUILTIN_RULE_NAMES;
 pub use apply::CLEARED_RETENTION_MS;
 #[cfg(test)]
 pub(crate) use apply::MAX_ALERTS;
 pub(crate) use apply::{apply, record_deliveries};
-pub use builtin::{BUILTIN_RULE_NAMES, rules_in_force};
+pub use builtin::rules_in_force;
 pub use evaluate::{AlertDebouncer, RuleEvaluator, RuleResult, preview_device};
 pub use pending::timer_hashes;
 pub(crate) use pending::{retain_pending, stop_device_timers};

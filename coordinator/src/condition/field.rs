@@ -77,12 +77,12 @@ macro_rules! fields {
     ($($(#[$about:meta])* $scope:ident, $of:ident { $($(#[$doc:meta])* $field:ident = $name:literal, $kind:ident;)* })*) => {
         $(
             $(#[$about])*
-            #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+            #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
             pub enum $of { $($(#[$doc])* $field,)* }
         )*
 
         /// Everything that a condition may name.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Field { $($(#[$about])* $scope($of),)* }
 
         impl Field {
@@ -232,6 +232,74 @@ const UPSTREAM_STATES: [&str; 4] = ["connected", "connecting", "disabled", "refu
 impl Field {
     pub(crate) fn by_name(name: &str) -> Option<Field> {
         Field::ALL.iter().copied().find(|field| field.name() == name)
+    }
+
+    /// The words of `[privacy] mask` whose values a condition on this field can reveal. The match has no wildcard, so
+    /// that a new field does not compile until it is classified.
+    pub(crate) fn masks(self) -> &'static [&'static str] {
+        match self {
+            // Default host names end with the MAC address.
+            Field::Device(DeviceField::Name) => &["name", "mac"],
+            // A panel may show a user, a document or the printer's address.
+            Field::Device(DeviceField::Display) => &["name", "address"],
+            Field::Device(DeviceField::Location) => &["location"],
+            Field::Device(DeviceField::Address)
+            | Field::Unit(UnitField::Id | UnitField::Segment)
+            | Field::Network(NetworkField::Name | NetworkField::Rejected) => &["address"],
+            Field::Device(
+                DeviceField::Id
+                | DeviceField::Zone
+                | DeviceField::Node
+                | DeviceField::Hops
+                | DeviceField::Vendor
+                | DeviceField::Model
+                | DeviceField::Serial
+                | DeviceField::Firmware
+                | DeviceField::Asset
+                | DeviceField::SilentFor
+                | DeviceField::Status
+                | DeviceField::Conditions
+                | DeviceField::Total
+                | DeviceField::Mono
+                | DeviceField::Color
+                | DeviceField::Prints
+                | DeviceField::Copies
+                | DeviceField::Faxes
+                | DeviceField::Scans
+                | DeviceField::Duplex
+                | DeviceField::Large
+                | DeviceField::LargeMono
+                | DeviceField::LargeColor,
+            )
+            | Field::Supply(
+                SupplyField::Index
+                | SupplyField::Name
+                | SupplyField::Kind
+                | SupplyField::Color
+                | SupplyField::Level
+                | SupplyField::Max
+                | SupplyField::Percent
+                | SupplyField::Unit
+                | SupplyField::State,
+            )
+            | Field::Unit(UnitField::Zone | UnitField::Owned)
+            | Field::Node(
+                NodeField::Name
+                | NodeField::Zone
+                | NodeField::Alive
+                | NodeField::Lag
+                | NodeField::Draining
+                | NodeField::Version
+                | NodeField::Stall,
+            )
+            | Field::Cluster(
+                ClusterField::Devices
+                | ClusterField::Pending
+                | ClusterField::Upstream
+                | ClusterField::Overdue
+                | ClusterField::LeaderChanges,
+            ) => &[],
+        }
     }
 
     /// The words that the field's values are limited to. `None` if it has no such list.

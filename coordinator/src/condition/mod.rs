@@ -7,6 +7,7 @@
 pub(crate) mod describe;
 pub mod field;
 mod lexer;
+mod literals;
 mod spelling;
 
 use quire_proto::id::fnv1a;
@@ -19,7 +20,8 @@ use self::spelling::{TextPattern, never_matches};
 use crate::version::{VERSION_9, VERSION_11, VERSION_13};
 
 pub use lexer::ConditionError;
-pub(crate) use spelling::normalize_condition;
+pub(crate) use literals::map_literals;
+pub(crate) use spelling::{normalize_condition, parse_networks};
 
 /// Length limit of a condition. Typical ones have about 60 characters.
 const MAX_CONDITION_CHARS: usize = 1_000;
@@ -124,9 +126,9 @@ struct LocatedOperand {
 }
 
 impl AlertCondition {
-    /// Whether it uses the field with this name.
-    pub(crate) fn uses(&self, name: &str) -> bool {
-        self.fields.iter().any(|field| field.name() == name)
+    /// The first of its fields that can reveal what these words of `[privacy] mask` withhold.
+    pub(crate) fn masked_field(&self, mask: &[&str]) -> Option<Field> {
+        self.fields.iter().copied().find(|field| field.masks().iter().any(|word| mask.contains(word)))
     }
 
     /// Parses a condition such as `supply.kind == "toner" && supply.percent < 15`.

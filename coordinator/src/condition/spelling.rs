@@ -6,6 +6,7 @@ use quire_proto::input::{self, TargetKind, fold_word};
 
 use crate::condition::field::{DeviceField, Field, SupplyField, UnitField};
 use crate::condition::lexer::{ConditionToken, tokenize_spans};
+use crate::condition::literals::{compared_field, field_at};
 
 /// Pairs of an alias and the vendor name that readings use, both folded. Only aliases with a different first word are
 /// listed.
@@ -131,7 +132,7 @@ fn is_address(field: Field) -> bool {
 }
 
 /// Parses a list of addresses, prefixes and ranges. A port is ignored, because listings show addresses with one.
-fn parse_networks(text: &str) -> Option<Vec<IpNet>> {
+pub(crate) fn parse_networks(text: &str) -> Option<Vec<IpNet>> {
     let mut networks = Vec::new();
     for target in input::parse_targets(text).ok()? {
         let TargetKind::Addresses(word) = target.kind else { return None };
@@ -216,16 +217,6 @@ pub(crate) fn normalize_condition(text: &str) -> Option<String> {
     let chars: Vec<char> = text.chars().collect();
     let tokens = tokenize_spans(text).ok()?;
 
-    let field_at = |index: Option<usize>| match tokens.get(index?) {
-        Some((_, ConditionToken::Name(name))) => Field::by_name(name),
-        _ => None,
-    };
-    let is_operator = |index: Option<usize>| match index.and_then(|index| tokens.get(index)) {
-        Some((_, ConditionToken::Sign(sign))) => matches!(*sign, "==" | "!="),
-        Some((_, ConditionToken::Name(name))) => name == "in" || name == "contains",
-        _ => false,
-    };
-
     let mut out = String::new();
     let mut copied_to = 0;
     for (index, (span, token)) in tokens.iter().enumerate() {
@@ -236,14 +227,12 @@ pub(crate) fn normalize_condition(text: &str) -> Option<String> {
             }
             ConditionToken::Name(name) if name == "in" => {
                 let has_text = matches!(tokens.get(index + 1), Some((_, ConditionToken::Text(_))));
-                let follows_address = field_at(index.checked_sub(1)).is_some_and(is_address);
+                let follows_address = field_at(&tokens, index.checked_sub(1)).is_some_and(is_address);
                 (follows_address && has_text).then(|| "==".to_owned())
             }
             ConditionToken::Text(word) => {
-                // The field is on the other side of the operator.
-                let field_index =
-                    if is_operator(index.checked_sub(1)) { index.checked_sub(2) } else { Some(index + 2) };
-                let allowed = field_at(field_index).and_then(Field::allowed_words).unwrap_or_default();
+                let allowed =
+                    compared_field(&tokens, index).and_then(Field::allowed_words).unwrap_or_default();
                 let canonical = allowed.into_iter().find(|known| fold_word(known) == fold_word(word));
                 canonical.filter(|known| known != word).map(|known| format!("\"{known}\""))
             }

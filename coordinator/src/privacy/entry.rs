@@ -15,9 +15,12 @@ use quire_proto::store::{
 };
 use quire_proto::{convert, origin, reading_wire};
 
+use super::hidden::HiddenNetworks;
+use super::site::configured_values;
 use super::text::MaskedValues;
 use super::{KeyedHash, MASK_PLACEHOLDER, PrivacyMask};
 use crate::identity::controller::is_controller;
+use crate::settings::rule_names::is_builtin_rule_name;
 use crate::store::reading_index;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use crate::upstream::{alert_updates, device_updates, outbox};
@@ -33,8 +36,76 @@ const ANCHORS_PER_FACE: usize = 3;
 /// How many of a device's readings are searched for anchors: first a few, then many if a face still has none.
 const ANCHOR_SEARCH_DEPTHS: [usize; 2] = [16, 4_096];
 
-/// Masks an outbox entry for sending, and replaces its faces with pseudonyms.
-pub fn mask_outgoing(
+/// Masks what is sent from one view of the tables. Use one for a whole batch, because it may parse the settings.
+pub struct EntryMasker<'a, T> {
+    tables: &'a T,
+    meta: &'a Meta,
+    /// What the names of rules are searched for. It is loaded for the first alert of a rule that is not built in.
+    configured: Option<(MaskedValues, HiddenNetworks)>,
+}
+
+impl<'a, T: TableRead> EntryMasker<'a, T> {
+    pub fn new(tables: &'a T, meta: &'a Meta) -> Self {
+        EntryMasker { tables, meta, configured: None }
+    }
+
+    /// Masks an encoded outbox entry for sending.
+    pub fn encoded(&mut self, hash: KeyedHash<'_>, encoded: Bytes) -> Result<Bytes, TableError> {
+        let was_never_masked = self.meta.mask == 0 && self.meta.pseudonym_key.is_empty();
+        if was_never_masked && self.meta.hide.is_empty() {
+            return Ok(encoded);
+        }
+
+        let clear = OutboxEntry::decode(encoded.clone())
+            .map_err(|reason| TableError::Damaged { table: Table::Outbox, reason })?;
+        if was_never_masked && clear.alert.is_none() {
+            return Ok(encoded);
+        }
+        Ok(self.entry(hash, clear)?.encode_to_vec().into())
+    }
+
+    /// Masks an alert for a webhook or mailbox that the Web Admin added. `None` if it is about a hidden segment.
+    pub fn alert_row(&mut self, row: &AlertRow) -> Result<Option<AlertRow>, TableError> {
+        if alert_updates::is_in_hidden_segment(self.tables, self.meta, row)? {
+            return Ok(None);
+        }
+
+        let entry = OutboxEntry { alert: Some(alert_updates::to_news(row)), ..OutboxEntry::default() };
+        // Only faces are hashed, and an alert has none.
+        let masked = self.entry(&|_| String::new(), entry)?.alert;
+        Ok(masked.map(|AlertNews { rule, subject, what, why, .. }| AlertRow {
+            rule,
+            subject,
+            what,
+            why,
+            ..row.clone()
+        }))
+    }
+
+    fn entry(&mut self, hash: KeyedHash<'_>, mut entry: OutboxEntry) -> Result<OutboxEntry, TableError> {
+        if let Some(alert) = &mut entry.alert
+            && !is_builtin_rule_name(&alert.rule)
+        {
+            alert.rule = self.rule_name(&alert.rule)?;
+        }
+        mask_outgoing(self.tables, self.meta, hash, entry)
+    }
+
+    fn rule_name(&mut self, name: &str) -> Result<String, TableError> {
+        let configured = match self.configured.take() {
+            Some(configured) => configured,
+            None => {
+                (configured_values(self.tables, self.meta)?, HiddenNetworks::load(self.tables, self.meta)?)
+            }
+        };
+
+        let (values, hidden) = self.configured.insert(configured);
+        Ok(values.redact(&hidden.redact(name)))
+    }
+}
+
+/// Masks an outbox entry with the values of its device, and replaces its faces with pseudonyms.
+fn mask_outgoing(
     tables: &(impl TableRead + ?Sized),
     meta: &Meta,
     hash: KeyedHash<'_>,
@@ -77,20 +148,13 @@ fn device_id(entry: &OutboxEntry) -> &str {
     of_reading.or(of_update).or(of_alert).map_or("", String::as_str)
 }
 
-/// Masks an alert for a webhook or mailbox that the Web Admin added. `None` if it is about a hidden segment.
+/// [`EntryMasker::alert_row`] for a single alert.
 pub fn mask_alert_row(
     tables: &impl TableRead,
     meta: &Meta,
     row: &AlertRow,
 ) -> Result<Option<AlertRow>, TableError> {
-    if alert_updates::is_in_hidden_segment(tables, meta, row)? {
-        return Ok(None);
-    }
-
-    let entry = OutboxEntry { alert: Some(alert_updates::to_news(row)), ..OutboxEntry::default() };
-    // Only faces are hashed, and an alert has none.
-    let masked = mask_outgoing(tables, meta, &|_| String::new(), entry)?.alert;
-    Ok(masked.map(|AlertNews { subject, what, why, .. }| AlertRow { subject, what, why, ..row.clone() }))
+    EntryMasker::new(tables, meta).alert_row(row)
 }
 
 /// The entries that describe a device now, before masking: its latest reading, its update and its open alerts.
@@ -263,8 +327,8 @@ fn mask_model(values: &MaskedValues, facts: &mut reading_wire::Facts, unmasked: 
     }
 }
 
-/// Replaces the host in each URL of a source.
-fn without_host(source: &str) -> String {
+/// Replaces the host in each URL of a line.
+pub fn without_host(source: &str) -> String {
     let mut parts = source.split("://");
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |text, rest| {
@@ -273,8 +337,12 @@ fn without_host(source: &str) -> String {
     })
 }
 
-/// Masks the subject and the texts of an alert.
+/// Masks the name of the rule, the subject and the texts of an alert.
 pub fn mask_alert(values: &MaskedValues, alert: &mut AlertNews) {
+    // The Web Admin knows the built-in rules by their names.
+    if !is_builtin_rule_name(&alert.rule) {
+        alert.rule = values.redact(&alert.rule);
+    }
     if alert.device.is_empty() {
         alert.subject = values.redact(&alert.subject);
     }

@@ -1,7 +1,8 @@
 //! `[privacy] mask`: removal of names, locations, addresses and MAC addresses from what the Web Admin gets.
 //!
-//! `text` finds masked values in free text, `entry` masks outbox entries, `site` masks reports and settings
-//! with the values of all devices, and `apply` stores the mask. The site's own tables are never masked.
+//! `text` and `addresses` find masked values in free text, and `settings` classifies the keys of the settings. `entry`
+//! masks outbox entries, `site` masks reports and settings with the values of all devices, and `apply` stores the mask.
+//! `hidden` does the like for `[discovery] hide`. The site's own tables are never masked.
 //!
 //! Invariant: the site masks when it sends, so the mask also covers what was queued before it was set. The Web Admin
 //! uses the same functions to erase what it already has, and masking twice changes nothing.
@@ -9,11 +10,16 @@
 //! Invariant: masking changes no device id, reading id, counter or time, and no source of a counter except for
 //! the host in a URL, which meters ignore. Usage is therefore the same with and without a mask.
 
+mod addresses;
 pub(crate) mod apply;
 pub mod entry;
+pub mod hidden;
+pub mod settings;
 pub mod site;
 pub mod text;
 
+#[cfg(test)]
+mod settings_tests;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +28,9 @@ pub const MASK_PLACEHOLDER: &str = "…";
 
 /// The prefix of the pseudonym that replaces a masked value in reports, settings and bundles.
 pub const TOKEN_PREFIX: &str = "masked-";
+
+/// The prefix of the alias that replaces a hidden value in reported settings.
+pub const ALIAS_PREFIX: &str = "masked:";
 
 /// A keyed hash of a text in at least 32 hexadecimal digits. The node provides it.
 pub type KeyedHash<'a> = &'a dyn Fn(&str) -> String;

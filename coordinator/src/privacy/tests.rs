@@ -4,9 +4,9 @@ use quire_proto::convert;
 use quire_proto::reading::{Facts, Reading};
 use quire_proto::store::{AlertNews, ReadingRow};
 
+use super::PrivacyMask;
 use super::entry::{mask_alert, mask_row};
 use super::text::MaskedValues;
-use super::{PrivacyMask, site};
 use crate::identity::controller::is_controller;
 
 const ALL: PrivacyMask = PrivacyMask { name: true, location: true, address: true, mac: true };
@@ -123,23 +123,33 @@ fn privacy_mask_cuts_alert_text_at_a_location_that_the_device_no_longer_has() {
 }
 
 #[test]
-fn placeholders_in_privacy_masked_settings_resolve_to_the_original_values() {
-    let text =
-        "[discovery]\nsegments = [\"10.1.0.0/16\"]\n[[alert]]\nwhen = 'device.location == \"Ward 3\"'\n";
+fn privacy_mask_finds_a_network_in_every_spelling() {
+    let values = MaskedValues::new(ALL);
+
+    for (text, expected) in [
+        ("Floor 10.1.2.x, 141.20.3.XXX/24.", "Floor …, …/24."),
+        ("141.20.*.* 141.20.* 10.* 10.x.x.x", "… … … …"),
+        ("141.20.2-5.* 141.20.2–5.x", "… …"),
+        ("141.20.3/24 141.20 / 16", "…/24 … / 16"),
+        ("10.1.2.1..10.1.2.9", "…..…"),
+        ("VLAN 192.168.7, vlan10.1.2.", "VLAN …, vlan…."),
+        ("Büro １４１．２０.３.０/２４ 141.\u{200b}20.3.4", "Büro …/２４ …"),
+    ] {
+        assert_eq!(values.redact(text), expected);
+    }
+
+    let harmless = "0.5.0 2.x 1.2.xml 10.5 1.5/2 3/8 10.11.2026 1.3.6.1.2.*";
+    assert_eq!(values.redact(harmless), harmless);
+}
+
+#[test]
+fn privacy_mask_covers_the_name_of_a_rule_unless_it_is_built_in() {
     let mut values = MaskedValues::new(ALL);
-    site::add_rule_values(&mut values, text);
+    values.add_field("name", "printer");
 
-    let mut known = std::collections::BTreeMap::new();
-    let shown = site::map_strings(text, &mut |text| {
-        values.replace(text, &mut |value| {
-            let token = site::token(&|value| format!("{:032x}", value.len() << 60).split_off(16), value);
-            known.insert(token.clone(), value.to_owned());
-            token
-        })
-    });
-
-    assert!(["10.1", "Ward"].iter().all(|value| !shown.contains(value)), "{shown}");
-
-    let resolved = site::map_strings(&shown, &mut |text| site::resolve_tokens(text, &known));
-    assert_eq!(resolved.parse::<toml::Table>().unwrap(), text.parse::<toml::Table>().unwrap());
+    for (rule, expected) in [("printer in 10.1.2.x", "… in …"), ("printer silent", "printer silent")] {
+        let mut alert = AlertNews { rule: rule.to_owned(), ..AlertNews::default() };
+        mask_alert(&values, &mut alert);
+        assert_eq!(alert.rule, expected);
+    }
 }

@@ -5,13 +5,14 @@
 //! `10.0.0.5` also finds `10-0-0-5`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::ops::Range;
 
 use quire_proto::address::{self, Mac};
 use quire_proto::reading::Facts;
 use quire_proto::store::Typed;
 
+use super::addresses::find_ip_addresses;
 use super::{MASK_PLACEHOLDER, PrivacyMask};
 use crate::identity::evidence::normalize_model;
 
@@ -93,7 +94,8 @@ impl MaskedValues {
         }
     }
 
-    fn add_phrase(&mut self, value: &str) {
+    /// Adds a value, whatever the mask.
+    pub(super) fn add_phrase(&mut self, value: &str) {
         // One letter or a small number would match all over a text, and identifies nothing there.
         let plain = normalize_model(value);
         let is_small_number = plain.len() < 3 && plain.bytes().all(|c| c.is_ascii_digit());
@@ -140,7 +142,7 @@ impl MaskedValues {
     }
 
     /// Finds known values and separated MAC addresses.
-    fn find_known(&self, text: &str) -> Vec<Range<usize>> {
+    pub(super) fn find_known(&self, text: &str) -> Vec<Range<usize>> {
         let mut found = if self.mask.mac { find_separated_macs(text) } else { Vec::new() };
         if self.phrases.is_empty() {
             return found;
@@ -173,7 +175,7 @@ impl MaskedValues {
 }
 
 /// The byte ranges of the maximal runs of characters that `is_part` accepts.
-fn runs(text: &str, is_part: impl Fn(char) -> bool) -> Vec<Range<usize>> {
+pub(super) fn runs(text: &str, is_part: impl Fn(char) -> bool) -> Vec<Range<usize>> {
     let mut found: Vec<Range<usize>> = Vec::new();
     for (at, c) in text.char_indices().filter(|(_, c)| is_part(*c)) {
         match found.last_mut() {
@@ -185,7 +187,11 @@ fn runs(text: &str, is_part: impl Fn(char) -> bool) -> Vec<Range<usize>> {
 }
 
 /// Replaces parts of a text. Parts that overlap are replaced as one.
-fn splice(text: &str, mut parts: Vec<Range<usize>>, with: &mut dyn FnMut(&str) -> String) -> String {
+pub(super) fn splice(
+    text: &str,
+    mut parts: Vec<Range<usize>>,
+    with: &mut dyn FnMut(&str) -> String,
+) -> String {
     parts.sort_by_key(|part| part.start);
     let mut parts = parts.into_iter().peekable();
 
@@ -200,37 +206,6 @@ fn splice(text: &str, mut parts: Vec<Range<usize>>, with: &mut dyn FnMut(&str) -
         copied_to = part.end;
     }
     out + &text[copied_to..]
-}
-
-fn find_ip_addresses(text: &str) -> Vec<Range<usize>> {
-    let mut found = Vec::new();
-
-    // IPv4: exactly four numbers, because an OID has more.
-    for run in runs(text, |c| c.is_ascii_digit() || c == '.') {
-        let without_leading_dots = text[run.clone()].trim_start_matches('.');
-        let start = run.end - without_leading_dots.len();
-        let bare = without_leading_dots.trim_end_matches('.');
-        // Some devices pad the numbers with zeros.
-        let is_byte = |part: &str| part.len() <= 3 && part.parse::<u8>().is_ok();
-        if bare.split('.').count() == Ipv4Addr::LOCALHOST.octets().len() && bare.split('.').all(is_byte) {
-            found.push(start..start + bare.len());
-        }
-    }
-
-    // IPv6.
-    for run in runs(text, |c| c.is_alphanumeric() || matches!(c, ':' | '.' | '_')) {
-        // A zone may precede the address, as in `hq:fd00::/64`, and punctuation may follow it.
-        let after_colon = text[run.clone()].match_indices(':').take(2).map(|(at, _)| run.start + at + 1);
-        let address = std::iter::once(run.start).chain(after_colon).find_map(|start| {
-            let whole = text[start..run.end].trim_end_matches('.');
-            let is_address = |candidate: &&str| candidate.len() > 2 && candidate.parse::<Ipv6Addr>().is_ok();
-            let address = [whole, whole.trim_end_matches(':')].into_iter().find(is_address)?;
-            // `module::add` is a path, not a zone and an address.
-            (start == run.start || !address.starts_with(':')).then_some(start..start + address.len())
-        });
-        found.extend(address);
-    }
-    found
 }
 
 /// Finds `00:1b:a9:12:34:56`, `00-1B-A9-12-34-56` and `001b.a912.3456`.

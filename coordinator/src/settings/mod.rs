@@ -41,6 +41,7 @@ pub(crate) mod origins;
 mod placement;
 mod remote;
 mod revision;
+pub(crate) mod rule_names;
 mod secret_sources;
 mod secrets;
 mod segments;

@@ -21,6 +21,7 @@ use super::{
     AlertRule, BadSettings, HttpLogin, MAX_LISTED_PROBLEMS, MailSettings, MailTls, NotifyTarget, Settings,
     SettingsProblem, credentials,
 };
+use crate::condition::field::Field;
 use crate::settings;
 use crate::version::VERSION_9;
 
@@ -192,18 +193,12 @@ impl SettingsInForce<'_> {
 
     /// Refuses a new condition on a masked field: whether it raises an alert would reveal the value.
     fn check_masked_conditions(&self, next: &Settings) -> Result<(), RevisionError> {
-        let mask = self.settings.privacy;
-        let mut masked: Vec<String> = mask.words().iter().map(|word| format!("device.{word}")).collect();
-        // The panel may show the name of a user or a document.
-        if mask.name {
-            masked.push("display".to_owned());
-        }
-
+        let mask = self.settings.privacy.words();
         let is_new =
             |rule: &&AlertRule| self.settings.alerts.iter().all(|old| old.condition != rule.condition);
 
         for rule in next.alerts.iter().filter(is_new) {
-            if let Some(field) = masked.iter().find(|field| rule.condition.uses(field)) {
+            if let Some(field) = rule.condition.masked_field(&mask).map(Field::name) {
                 return Err(RevisionError::Denied(format!(
                     "the rule \"{}\" uses {field}, which the site keeps private: ask the site's administrator to set this rule",
                     rule.name

@@ -10,7 +10,7 @@
 //! memory (1 MiB), so a secret must never be logged.
 //!
 //! Data that identifies devices is included only if an operator on site asks for it. Hidden devices and
-//! addresses, and the values that `[privacy]` masks, are never in a bundle for the Web Admin.
+//! networks, and the values that `[privacy]` masks, are never in a bundle for the Web Admin.
 
 mod archive;
 mod content;
@@ -24,6 +24,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
+use quire_coordinator::privacy::hidden::HiddenNetworks;
 use quire_coordinator::store::{rows, settings_text};
 use quire_proto::id::NodeId;
 use serde::{Deserialize, Serialize};
@@ -35,8 +36,7 @@ use super::objects::StatusObject;
 use super::recovery::{MAX_QUEUED_CHUNKS, write_chunked};
 use crate::cluster::{Cluster, ClusterKeys, DbView};
 use crate::doctor::DoctorFinding;
-use crate::privacy::SiteMasker;
-use crate::telemetry;
+use crate::{privacy, telemetry};
 
 pub(crate) use archive::{ManifestEntry, verify};
 use mask::Scrubber;
@@ -90,12 +90,12 @@ pub(crate) fn write(input: &BundleInput, out: impl io::Write) -> io::Result<()> 
         Some(keys) => crate::cluster::settings_secrets(keys, &settings),
         None => Vec::new(),
     };
-    let hide: &[String] = if input.options.upstream { &meta.hide } else { &[] };
-    let mut scrubber = Scrubber::new(&secrets, &settings, hide);
+    let mut scrubber = Scrubber::new(&secrets, &settings);
     if input.options.upstream
         && let Some(view) = &input.view
     {
-        scrubber.privacy = SiteMasker::load(view, &meta).map_err(io::Error::other)?;
+        scrubber.hidden = HiddenNetworks::load(view, &meta).map_err(io::Error::other)?;
+        scrubber.privacy = privacy::site_masker(view, &meta).map_err(io::Error::other)?;
     }
 
     content::write(input, &meta, &scrubber, out)

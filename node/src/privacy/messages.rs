@@ -4,7 +4,7 @@
 //! decided here whether it can hold a masked value.
 
 use quire_coordinator::privacy::entry::FACE_PSEUDONYM_PREFIX;
-use quire_coordinator::privacy::{has_token, site};
+use quire_coordinator::privacy::has_token;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::message;
@@ -15,7 +15,7 @@ use quire_proto::upstream::job::What as JobWhat;
 use quire_proto::upstream::settings_job::Text;
 use quire_proto::upstream::{IdentityJob, Job, SettingsJob, SiteReport, SplitDevice};
 
-use super::{SiteMasker, keyed_hash};
+use super::{keyed_hash, site_masker};
 
 /// The mask of one stream.
 pub(crate) struct OutboundMask {
@@ -33,7 +33,7 @@ impl OutboundMask {
         match message {
             Up::JobResult(result) => {
                 // The result may quote a value that was typed a moment ago.
-                if let Some(masker) = SiteMasker::load(tables, &rows::meta(tables)?)? {
+                if let Some(masker) = site_masker(tables, &rows::meta(tables)?)? {
                     message::redact(&mut result.detail, result.coded.as_mut(), &|text| masker.text(text));
                 }
             }
@@ -55,7 +55,7 @@ impl OutboundMask {
 
 /// Masks a site report with the mask in force. Reads every device.
 pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> Result<(), TableError> {
-    let Some(masker) = SiteMasker::load(tables, &rows::meta(tables)?)? else { return Ok(()) };
+    let Some(masker) = site_masker(tables, &rows::meta(tables)?)? else { return Ok(()) };
     let SiteReport {
         cluster: _,
         version: _,
@@ -75,8 +75,12 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
         timeline,
     } = report;
 
+    for label in networks.iter_mut().flat_map(|network| [&mut network.name, &mut network.location]) {
+        *label = masker.label(label);
+    }
     for outcome in networks.iter_mut().flat_map(|network| &mut network.last_sweep) {
         outcome.reason = masker.text(&outcome.reason);
+        outcome.fix = masker.text(&outcome.fix);
         // A list of tokens is useless to a reader, so masked addresses are only counted.
         if outcome.addresses.iter().any(|address| masker.text(address) != *address) {
             outcome.addresses = Vec::new();
@@ -102,9 +106,7 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
     // Plain texts.
     let findings = doctor.iter_mut().flat_map(|doctor| &mut doctor.findings);
     let node_texts = nodes.iter_mut().flat_map(|node| [&mut node.address, &mut node.trouble]);
-    let network_texts = networks.iter_mut().flat_map(|network| {
-        [&mut network.id, &mut network.network, &mut network.name, &mut network.location]
-    });
+    let network_texts = networks.iter_mut().flat_map(|network| [&mut network.id, &mut network.network]);
     let texts = node_texts
         .chain(network_texts)
         .chain(timeline.iter_mut().flat_map(|event| event.ranges.iter_mut().chain([&mut event.why])))
@@ -119,7 +121,7 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
     }
 
     if let Some(settings) = settings {
-        settings.toml = site::map_strings(&settings.toml, &mut |text| masker.text(text));
+        settings.toml = masker.settings(&settings.toml);
     }
     Ok(())
 }
@@ -143,9 +145,9 @@ pub(crate) fn resolve_job(tables: &impl TableRead, job: &mut Job) -> Result<(), 
 
     let meta = rows::meta(tables)?;
     if has_token(argument)
-        && let Some(masker) = SiteMasker::load(tables, &meta)?
+        && let Some(masker) = site_masker(tables, &meta)?
     {
-        *argument = site::resolve_tokens(argument, &masker.known_tokens(tables)?);
+        *argument = masker.resolve_argument(tables, argument)?;
     }
     Ok(())
 }
@@ -156,10 +158,9 @@ fn resolve_settings(tables: &impl TableRead, text: &mut String) -> Result<(), Ta
     let meta = rows::meta(tables)?;
     if has_token(text)
         && text.parse::<toml::Table>().is_ok()
-        && let Some(masker) = SiteMasker::load(tables, &meta)?
+        && let Some(masker) = site_masker(tables, &meta)?
     {
-        let known = masker.known_tokens(tables)?;
-        *text = site::map_strings(text, &mut |text| site::resolve_tokens(text, &known));
+        *text = masker.resolve_settings(tables, text)?;
     }
     Ok(())
 }
@@ -225,6 +226,6 @@ mod tests {
 
         mask_report(&tables, &mut report).unwrap();
 
-        assert_eq!(report, report_about(&site::token(&keyed_hash(&meta), "10.1.0.7")));
+        assert_eq!(report, report_about(&format!("masked-{:.8}", keyed_hash(&meta)("10.1.0.7"))));
     }
 }

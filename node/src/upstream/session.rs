@@ -631,12 +631,13 @@ fn has_changed(old: &CheckIn, new: &CheckIn) -> bool {
 pub fn outbox_batch(tables: &impl TableRead, range: BatchRange) -> anyhow::Result<(Vec<Bytes>, u64)> {
     let max_entries = usize::try_from(MAX_BATCH_ENTRIES).unwrap_or(usize::MAX);
     let meta = rows::meta(tables)?;
+    let mut mask_entry = privacy::entry_masker(tables, &meta);
 
     let mut entries: Vec<Bytes> = Vec::new();
     let mut next_seq = range.from;
     let mut bytes = 0;
     for (seq, entry) in outbox::pending_entries(tables, range.from, max_entries)? {
-        let entry = privacy::mask_entry(tables, &meta, entry)?;
+        let entry = mask_entry(entry)?;
         bytes += entry.len();
         if bytes > MAX_BATCH_BYTES && !entries.is_empty() {
             return Ok((entries, next_seq - 1));

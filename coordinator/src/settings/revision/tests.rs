@@ -291,6 +291,32 @@ fn web_admin_cannot_add_an_alert_rule_on_a_privacy_masked_field() {
 }
 
 #[test]
+fn web_admin_cannot_add_a_rule_that_reveals_an_address_but_keeps_a_stored_one() {
+    for (mask, field) in [
+        ("address", "device.address"),
+        ("address", "unit.id"),
+        ("address", "unit.segment"),
+        ("address", "network.name"),
+        ("address", "network.rejected"),
+        ("address", "display"),
+        ("mac", "device.name"),
+    ] {
+        let guess =
+            format!("[[alert]]\nname = 'guess'\nwhen = '{field} contains \"10.1\"'\nnotify = ['upstream']\n");
+        let mut site = TestSite::new(&format!("[privacy]\nmask = ['{mask}']\n"));
+        let meta = Meta { cluster_version: crate::version::VERSION_12, ..site.meta() };
+        site.tables.change(|tables| rows::put_meta(tables, &meta));
+
+        let refused = site.merge(WebAdmin, &guess).unwrap_err();
+        assert!(refused.contains(&format!("uses {field}, which the site keeps private")), "{refused}");
+
+        site.merge(Site, &guess).unwrap();
+        site.merge(WebAdmin, &rule("low", "upstream")).unwrap();
+        assert_eq!(site.settings.alerts.len(), 2);
+    }
+}
+
+#[test]
 fn web_admin_cannot_change_site_only_settings_or_remove_exclusions() {
     let sections = "[remote]\ndeny = [\"script\"]\n[privacy]\nmask = [\"mac\"]\n";
     let mut site = TestSite::new(&format!("{NETWORK}hide = [\"10.1.9.0/24\"]\n{sections}"));

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use bytes::Bytes;
 use quire_coordinator::privacy::anonymous_actor;
+use quire_coordinator::privacy::entry::without_host;
 use quire_coordinator::profile;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead as _, TableReadExt as _, key_after};
@@ -57,7 +58,7 @@ pub(super) fn write<W: Write>(
     bundle.add_text("log.txt", "the last lines of this process' log", &(input.log.join("\n") + "\n"))?;
     bundle.add_other_logs()?;
 
-    let settings = mask::settings(&input.sealed_settings()?);
+    let settings = scrubber.withhold_settings(mask::settings(&input.sealed_settings()?));
     bundle.add_text("settings.toml", "the settings, without comments and secrets", &settings)?;
     if let Some(view) = &input.view {
         bundle.add_tables(view, meta)?;
@@ -246,7 +247,7 @@ impl RowRenderer<'_> {
     /// A bundle for the Web Admin leaves out a unit whose whole range is hidden.
     fn unit(&self, _: &[u8], stored: &Bytes) -> RenderedRow<UnitObject> {
         let row: UnitRow = decode(Table::Units, stored)?;
-        let hidden = self.options.upstream && self.scrubber.hides_prefix(&row.prefix);
+        let hidden = self.options.upstream && self.scrubber.hidden.covers_network(&row.prefix);
         Ok((!hidden).then(|| UnitObject::new(row, &self.names)))
     }
 
@@ -302,6 +303,10 @@ impl RowRenderer<'_> {
         }
         if self.options.upstream {
             entry.by = anonymous_actor(&entry.by).to_owned();
+        }
+        // The log names earlier proxies, whose hosts the masker no longer knows.
+        if self.scrubber.privacy.as_ref().is_some_and(|privacy| privacy.mask().address) {
+            entry.what = without_host(&entry.what);
         }
         Ok(Some(entry))
     }

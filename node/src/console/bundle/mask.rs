@@ -2,11 +2,11 @@
 //!
 //! Settings lose their comments and all secrets, and URLs such as those of webhooks keep only scheme and
 //! host. All other text is searched for the settings' secrets, in case one has leaked into it. In a bundle
-//! for the Web Admin, it is also searched for hidden addresses and for what `[privacy]` masks.
+//! for the Web Admin, it is also searched for hidden networks and for what `[privacy]` masks.
 
-use std::net::{IpAddr, SocketAddr};
-
-use ipnet::IpNet;
+use quire_coordinator::privacy::hidden::HiddenNetworks;
+use quire_coordinator::privacy::settings::rewrite_strings;
+use quire_coordinator::privacy::site::SiteMasker;
 use quire_coordinator::settings;
 use quire_coordinator::store::rows;
 use quire_proto::address;
@@ -14,8 +14,6 @@ use quire_proto::store::DeviceRow;
 use serde_json::{Map, Value};
 use toml::{Table, Value as Toml};
 use zeroize::Zeroizing;
-
-use crate::privacy::SiteMasker;
 
 /// Replaces redacted text.
 pub(super) const PLACEHOLDER: &str = "…";
@@ -95,15 +93,15 @@ fn collect_secret_urls(value: &Toml, found: &mut Vec<String>) {
 pub(super) struct Scrubber {
     /// Sorted longest first, so that a secret that contains another one is removed as a whole.
     secrets: Vec<Zeroizing<String>>,
-    hide: Vec<IpNet>,
+    /// Empty unless the bundle is for the Web Admin.
+    pub(super) hidden: HiddenNetworks,
     /// The site's privacy mask, in a bundle for the Web Admin.
     pub(super) privacy: Option<SiteMasker>,
 }
 
 impl Scrubber {
-    /// Creates a scrubber for `secrets`, the secret URLs in the settings `toml`, and the addresses in the networks
-    /// `hide`.
-    pub(super) fn new(secrets: &[Zeroizing<String>], toml: &str, hide: &[String]) -> Scrubber {
+    /// Creates a scrubber for `secrets` and the secret URLs in the settings `toml`.
+    pub(super) fn new(secrets: &[Zeroizing<String>], toml: &str) -> Scrubber {
         let mut all: Vec<String> = secrets.iter().map(|secret| secret.to_string()).collect();
         if let Ok(table) = toml.parse::<Table>() {
             collect_secret_urls(&Toml::Table(table), &mut all);
@@ -115,11 +113,7 @@ impl Scrubber {
         all.dedup();
 
         let secrets = all.into_iter().map(Zeroizing::new).collect();
-        Scrubber {
-            secrets,
-            hide: hide.iter().filter_map(|prefix| prefix.parse().ok()).collect(),
-            privacy: None,
-        }
+        Scrubber { secrets, hidden: HiddenNetworks::default(), privacy: None }
     }
 
     /// Returns `text` without secrets, hidden addresses and masked values.
@@ -131,10 +125,7 @@ impl Scrubber {
             }
         }
 
-        if !self.hide.is_empty() {
-            text = self.redact_hidden_addresses(&text);
-        }
-
+        let text = self.hidden.redact(&text);
         match &self.privacy {
             Some(privacy) => privacy.text(&text),
             None => text,
@@ -151,52 +142,25 @@ impl Scrubber {
         }
     }
 
-    /// Whether all of a prefix is hidden.
-    pub(super) fn hides_prefix(&self, prefix: &str) -> bool {
-        prefix.parse::<IpNet>().is_ok_and(|prefix| self.hide.iter().any(|hide| hide.contains(&prefix)))
+    /// Removes from the settings what the site report withholds, too. A search of the text would miss short values.
+    pub(super) fn withhold_settings(&self, mut settings: String) -> String {
+        if !self.hidden.prefixes().is_empty() {
+            let visible = rewrite_strings(&settings, &mut |path, value| {
+                self.hidden.withholds_setting(path, value).then(|| PLACEHOLDER.to_owned())
+            });
+            settings = visible.unwrap_or_else(|| format!("# {PLACEHOLDER}\n"));
+        }
+
+        match &self.privacy {
+            Some(privacy) => privacy.settings(&settings),
+            None => settings,
+        }
     }
 
     /// Whether the current settings hide the device's last address.
     pub(super) fn hides_device(&self, device: &DeviceRow) -> bool {
         let socket = address::socket(rows::last_address(device));
-        socket.is_some_and(|socket| self.hide.iter().any(|hide| hide.contains(&socket.ip())))
-    }
-
-    fn redact_hidden_addresses(&self, text: &str) -> String {
-        let is_address_char = |c: char| c.is_ascii_hexdigit() || matches!(c, '.' | ':');
-        let mut out = String::with_capacity(text.len());
-        let mut rest = text;
-        while let Some(start) = rest.find(is_address_char) {
-            let (before, tail) = rest.split_at(start);
-            out.push_str(before);
-
-            let end = tail.find(|c| !is_address_char(c)).unwrap_or(tail.len());
-            let (word, after) = tail.split_at(end);
-            match self.find_hidden_address(word) {
-                Some(address) => out.push_str(&word.replacen(address, PLACEHOLDER, 1)),
-                None => out.push_str(word),
-            }
-            rest = after;
-        }
-
-        out.push_str(rest);
-        out
-    }
-
-    /// The part of a word that is a hidden address, its port included.
-    fn find_hidden_address<'a>(&self, word: &'a str) -> Option<&'a str> {
-        let parse_ip = |text: &str| {
-            text.parse::<IpAddr>().ok().or_else(|| text.parse::<SocketAddr>().ok().map(|socket| socket.ip()))
-        };
-
-        // Dots and colons around an address are usually punctuation. The whole word is tried too, for `::1`.
-        let trimmed = word.trim_matches(|c| matches!(c, '.' | ':'));
-        // In `warehouse:10.1.9.7` the word is `e:10.1.9.7`, because the zone's last letter is a hexadecimal digit.
-        let after_colons = trimmed.match_indices(':').map(|(at, _)| &trimmed[at + 1..]);
-        let mut candidates = [trimmed, word].into_iter().chain(after_colons);
-
-        let (text, ip) = candidates.find_map(|text| parse_ip(text).map(|ip| (text, ip)))?;
-        self.hide.iter().any(|prefix| prefix.contains(&ip)).then_some(text)
+        socket.is_some_and(|socket| self.hidden.prefixes().iter().any(|hide| hide.contains(&socket.ip())))
     }
 }
 
@@ -266,18 +230,17 @@ pub(super) fn keep_keys(row: Value, keys: &[&str]) -> Value {
     Value::Object(row.into_iter().filter(|(key, _)| keys.contains(&key.as_str())).collect::<Map<_, _>>())
 }
 
-/// Redacts text between backticks, which is how the audit log quotes what operators typed.
+/// Redacts from the first backtick to the last. The audit log quotes what operators typed, which may have backticks.
 pub(super) fn redact_quoted(text: &str) -> String {
-    let mut out = String::new();
-    for (n, part) in text.split('`').enumerate() {
-        out.push_str(if n % 2 == 1 { PLACEHOLDER } else { part });
-    }
-    out
+    let Some((before, quoted)) = text.split_once('`') else { return text.to_owned() };
+    let after = quoted.rsplit_once('`').map_or("", |(_, after)| after);
+    format!("{before}{PLACEHOLDER}{after}")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quire_proto::store::Meta;
     use serde_json::json;
 
     #[test]
@@ -304,7 +267,7 @@ mod tests {
         let secrets =
             ["hunter22", "abc", "public", "hunter22-and-more"].map(|text| Zeroizing::new(text.to_owned()));
         let toml = "[[alert]]\nnotify = [\"webhook:https://hooks.example/T0K3N\"]\n";
-        let scrubber = Scrubber::new(&secrets, toml, &[]);
+        let scrubber = Scrubber::new(&secrets, toml);
         let clean = |text: &str| scrubber.scrub_text(text);
 
         assert_eq!(clean("pw=hunter22xx, abc; abcd public"), "pw=…xx, …; abcd public");
@@ -318,12 +281,13 @@ mod tests {
 
     #[test]
     fn support_bundle_scrubber_removes_hidden_addresses_and_recognizes_hidden_devices() {
-        let scrubber = Scrubber::new(&[], "", &["10.1.9.0/24".to_owned(), "fd00:9::/64".to_owned()]);
+        let meta = Meta { hide: vec!["10.1.9.0/24".into(), "fd00:9::/64".into()], ..Meta::default() };
+        let scrubber = Scrubber { hidden: HiddenNetworks::without_labels(&meta), ..Scrubber::new(&[], "") };
         let clean = |text: &str| scrubber.scrub_text(text);
 
-        assert_eq!(clean("10.1.9.7:161: no answer; 10.1.8.7:161"), "…: no answer; 10.1.8.7:161");
+        assert_eq!(clean("10.1.9.7:161: no answer; 10.1.8.7:161"), "…:161: no answer; 10.1.8.7:161");
         assert_eq!(clean("unit any:10.1.9.0/24 of 10.1.9.255."), "unit any:…/24 of ….");
-        assert_eq!(clean("warehouse:10.1.9.7, e:10.1.9.8:161"), "warehouse:…, e:…");
+        assert_eq!(clean("warehouse:10.1.9.7, e:10.1.9.8:161"), "warehouse:…, e:…:161");
         assert_eq!(clean("[fd00:9::5]:161 fd00:8::5 at 12:30:10"), "[…]:161 fd00:8::5 at 12:30:10");
 
         let lost = DeviceRow { addresses: vec!["10.1.9.7:161".to_owned()], ..DeviceRow::default() };
@@ -340,7 +304,7 @@ mod tests {
 
         assert_eq!(anonymize_device(row), expected);
         assert_eq!(
-            redact_quoted("set location to `Room 7`, cleared name"),
+            redact_quoted("set location to `Ann`s room`, cleared name"),
             "set location to …, cleared name"
         );
     }

@@ -18,6 +18,8 @@ use std::time::Duration;
 
 use quire_coordinator::discovery::segments::{ACCEPTED, REFUSED};
 use quire_coordinator::identity::lookup;
+use quire_coordinator::privacy::hidden::HiddenNetworks;
+use quire_coordinator::privacy::site::unresolved_token;
 use quire_coordinator::profile::PROFILE_JOB;
 use quire_coordinator::settings::{JOB_KINDS, SettingsOrigin, UpstreamMode, redact};
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
@@ -37,7 +39,7 @@ use quire_proto::text::sanitize;
 use quire_proto::upstream::job::What as JobWhat;
 use quire_proto::upstream::{DeviceJob, Job, JobResult, JobSupport, SegmentJob, SettingsJob, settings_job};
 
-use super::report::{HiddenAddresses, keep_comments, restore_withheld};
+use super::report::{keep_comments, restore_withheld};
 use super::{UpstreamContext, enroll, session};
 use crate::cluster::{Cluster, ProposeError, PutSettingsError, SettingsChange, SettingsError};
 use crate::device::script;
@@ -235,7 +237,14 @@ impl JobRunner {
         let id = job.id.clone();
         let accepted = self.run(job).await;
 
-        let hidden = HiddenAddresses::of(&rows::meta(&self.cluster.view()).unwrap_or_default());
+        let tables = self.cluster.view();
+        let hidden = match rows::meta(&tables).and_then(|meta| HiddenNetworks::load(&tables, &meta)) {
+            Ok(hidden) => hidden,
+            Err(error) => {
+                tracing::warn!(job = id, %error, "a job's result cannot be checked for hidden networks");
+                return JobProgress::Interrupted;
+            }
+        };
         let result = |ok, what: SiteMessage| {
             let (detail, coded) = hidden.redact_message(what.text, what.coded);
             JobResult { id: id.clone(), ok, detail, coded, read: None }
@@ -416,7 +425,7 @@ impl JobRunner {
     async fn sweep(&self, id: &str, by: &str, segment: &str) -> Result<Accepted, JobFailure> {
         let mut units = rows::units(&self.cluster.view())?;
         let settings = session::settings(&self.cluster);
-        let hidden = HiddenAddresses::of(&rows::meta(&self.cluster.view())?);
+        let hidden = HiddenNetworks::without_labels(&rows::meta(&self.cluster.view())?);
         if segment.parse::<std::net::IpAddr>().is_ok() {
             // The answer must not reveal which addresses are hidden.
             units.retain(|unit| !hidden.covers_network(&unit.prefix));
@@ -449,9 +458,16 @@ impl JobRunner {
             refusal("the settings were encrypted to a key that the site no longer has: send them again")
         })?);
 
+        let stored = settings_text::toml(&self.cluster.view())?;
+        if let Some(token) = unresolved_token(&text, &stored) {
+            return Err(refusal(format!(
+                "`{token}` stands for no value in this place: get the settings again, and leave the text that has it \
+                 unchanged, or replace all of that text"
+            )));
+        }
+
         let text = zeroize::Zeroizing::new(restore_withheld(&self.cluster, &text)?.map_err(refusal)?);
         let text = if job.base_version.is_some() && !job.merge {
-            let stored = settings_text::toml(&self.cluster.view())?;
             zeroize::Zeroizing::new(keep_comments(&redact(&stored), &text))
         } else {
             text
@@ -489,7 +505,7 @@ impl JobRunner {
             let found = rows::segments(&tables)?;
             Ok::<_, TableError>(found.iter().any(|row| row.prefix == network.trunc().to_string()))
         };
-        let is_hidden = HiddenAddresses::of(&rows::meta(&tables)?).covers_network(&prefix);
+        let is_hidden = HiddenNetworks::without_labels(&rows::meta(&tables)?).covers_network(&prefix);
         if let Ok(network) = prefix.parse()
             && (is_hidden || !is_found(network)?)
         {

@@ -8,6 +8,7 @@ use quire_coordinator::discovery::segments::{self, SegmentState};
 use quire_coordinator::exposure;
 use quire_coordinator::health;
 use quire_coordinator::privacy::anonymous_actor;
+use quire_coordinator::privacy::hidden::HiddenNetworks;
 use quire_coordinator::profile;
 use quire_coordinator::schedule::progress;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
@@ -25,7 +26,7 @@ use quire_proto::upstream::{
 };
 use ring::hmac;
 
-use super::{HiddenAddresses, are_visible, is_hidden_device, settings, visible_devices_of_decision};
+use super::{are_visible, is_hidden_device, settings, visible_devices_of_decision};
 use crate::cluster::{Cluster, DbView, SettingsError};
 use crate::doctor::{DoctorFinding, FindingState, check_sweeps};
 use crate::upstream::session;
@@ -54,7 +55,7 @@ pub(super) fn build(
     let meta = rows::meta(&tables)?;
     let members = rows::members(&tables)?;
     let units = rows::units(&tables)?;
-    let hidden = HiddenAddresses::of(&meta);
+    let hidden = HiddenNetworks::load(&tables, &meta)?;
     let settings_in_force = session::settings(cluster);
     let discovery = &settings_in_force.discovery;
 
@@ -67,7 +68,7 @@ pub(super) fn build(
     let sweep = progress::summarize(units.iter().filter(|unit| is_due(unit)), discovery);
 
     let mut truncated = Vec::new();
-    let (toml, _) = settings::for_report(&meta, &settings_text::toml(&tables)?, &secret);
+    let (toml, _) = settings::for_report(&meta, &hidden, &settings_text::toml(&tables)?, &secret);
     let reported_settings = if toml.len() <= MAX_SETTINGS_BYTES {
         Some(ReportedSettings { version: history::current_version(&meta), toml })
     } else {
@@ -88,9 +89,9 @@ pub(super) fn build(
         _ => None,
     };
 
-    let visible = UnitTotals::new(discovery, &hidden.0).with_units(&units);
+    let visible = UnitTotals::new(discovery, hidden.prefixes()).with_units(&units);
     let activity = cluster.activity(&meta, &members, &visible);
-    let mut takeovers = timeline::takeovers(&tables, &hidden.0)?;
+    let mut takeovers = timeline::takeovers(&tables, hidden.prefixes())?;
     for takeover in &mut takeovers {
         takeover.why = hidden.redact(&takeover.why);
     }
@@ -99,7 +100,7 @@ pub(super) fn build(
         cluster: meta.cluster_name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         cluster_version: meta.cluster_version,
-        nodes: bounded("nodes", nodes(cluster, &meta, &members), &mut truncated),
+        nodes: bounded("nodes", nodes(cluster, &meta, &hidden, &members), &mut truncated),
         activity: bounded("activity", activity, &mut truncated),
         timeline: bounded("timeline", takeovers, &mut truncated),
         networks: bounded_networks(networks, &mut truncated),
@@ -109,8 +110,8 @@ pub(super) fn build(
             seconds_left: sweep.seconds_left,
         }),
         doctor: findings.map(|cached| checks(&tables, discovery, &hidden, cached, &mut truncated)),
-        duplicates: bounded("duplicates", duplicates(&tables, &meta, &secret)?, &mut truncated),
-        decisions: bounded("decisions", decisions(&tables, &meta)?, &mut truncated),
+        duplicates: bounded("duplicates", duplicates(&tables, &meta, &hidden, &secret)?, &mut truncated),
+        decisions: bounded("decisions", decisions(&tables, &meta, &hidden)?, &mut truncated),
         profiles: bounded("profiles", profiles(&tables, &hidden, &members)?, &mut truncated),
         settings: reported_settings,
         update: crate::update::status(cluster)?,
@@ -127,7 +128,7 @@ pub(super) fn build(
 fn checks(
     tables: &DbView,
     discovery: &DiscoverySettings,
-    hidden: &HiddenAddresses,
+    hidden: &HiddenNetworks,
     cached: &[DoctorFinding],
     truncated: &mut Vec<String>,
 ) -> ReportedChecks {
@@ -203,8 +204,7 @@ fn timestamp(at_ms: u64) -> String {
     if at_ms == 0 { String::new() } else { Millis(at_ms).rfc3339() }
 }
 
-fn nodes(cluster: &Cluster, meta: &Meta, members: &[Member]) -> Vec<ReportedNode> {
-    let hidden = HiddenAddresses::of(meta);
+fn nodes(cluster: &Cluster, meta: &Meta, hidden: &HiddenNetworks, members: &[Member]) -> Vec<ReportedNode> {
     let node = |member: &Member| ReportedNode {
         name: member.name.clone(),
         address: hidden.redact(&member.address),
@@ -235,14 +235,14 @@ fn network(prefix: &str, zone: &str) -> ReportedNetwork {
 /// The networks that have units, each with the totals of its units.
 fn searched_networks(
     tables: &impl TableRead,
-    hidden: &HiddenAddresses,
+    hidden: &HiddenNetworks,
     discovery: &DiscoverySettings,
     units: &[UnitRow],
     members: &[Member],
     is_due: impl Fn(&UnitRow) -> bool,
 ) -> Result<NetworkMap, TableError> {
     let mut hidden_devices: BTreeMap<String, u32> = BTreeMap::new();
-    for prefix in ipnet::IpNet::aggregate(&hidden.0) {
+    for prefix in ipnet::IpNet::aggregate(&hidden.prefixes().to_vec()) {
         for zone in rows::zones_in(tables, Table::Places)? {
             rows::devices_in(tables, &zone, prefix, |device| {
                 *hidden_devices.entry(device.unit).or_default() += 1;
@@ -255,7 +255,7 @@ fn searched_networks(
         u64::from(unit.devices.saturating_sub(hidden_devices.get(&unit.unit).copied().unwrap_or(0)))
     };
 
-    let summed = networks::searched(units, discovery, &hidden.0).into_iter().map(|searched| {
+    let summed = networks::searched(units, discovery, hidden.prefixes()).into_iter().map(|searched| {
         let name = &searched.name;
         let zone = searched.zone;
         let units = &searched.units;
@@ -269,7 +269,7 @@ fn searched_networks(
             devices: units.iter().map(visible_devices).sum(),
             swept_at: timestamp(swept_at_ms.unwrap_or(0)),
             sweeping: units.iter().any(|unit| is_due(unit)),
-            last_sweep: searched.outcomes(&discovery.exclude, AddressScope::Without(&hidden.0)),
+            last_sweep: searched.outcomes(&discovery.exclude, AddressScope::Without(hidden.prefixes())),
             nodes: owners.map(|member| member.name.clone()).collect(),
             ..network(name, zone)
         };
@@ -282,7 +282,7 @@ fn searched_networks(
 /// truncation keeps them.
 fn all_networks(
     tables: &impl TableRead,
-    hidden: &HiddenAddresses,
+    hidden: &HiddenNetworks,
     discovery: &DiscoverySettings,
     members: &[Member],
     mut searched: NetworkMap,
@@ -290,8 +290,10 @@ fn all_networks(
     let mut take = |prefix: &str, zone: &str| {
         searched.remove(&(prefix.to_owned(), zone.to_owned())).unwrap_or_else(|| network(prefix, zone))
     };
-    let named =
-        discovery.segments.iter().map(|segment| (networks::network_name(segment, &hidden.0), &segment.zone));
+    let named = discovery
+        .segments
+        .iter()
+        .map(|segment| (networks::network_name(segment, hidden.prefixes()), &segment.zone));
     let mut all: Vec<ReportedNetwork> =
         named.collect::<BTreeSet<_>>().into_iter().map(|(name, zone)| take(&name, zone)).collect();
 
@@ -321,6 +323,10 @@ fn all_networks(
             network.name = hidden.redact(&label.name);
             network.location = hidden.redact(&label.location);
         }
+        for outcome in &mut network.last_sweep {
+            outcome.reason = hidden.redact(&outcome.reason);
+            outcome.fix = hidden.redact(&outcome.fix);
+        }
     }
 
     let is_proposed = |network: &ReportedNetwork| network.state == SegmentState::Proposed.as_str();
@@ -333,7 +339,7 @@ fn all_networks(
     Ok(all)
 }
 
-fn problems_and_notes(findings: &[DoctorFinding], hidden: &HiddenAddresses) -> Vec<ReportedFinding> {
+fn problems_and_notes(findings: &[DoctorFinding], hidden: &HiddenNetworks) -> Vec<ReportedFinding> {
     let shown = findings
         .iter()
         .filter(|finding| finding.state != FindingState::Ok && !hidden.is_named_in(&finding.about));
@@ -354,10 +360,9 @@ fn problems_and_notes(findings: &[DoctorFinding], hidden: &HiddenAddresses) -> V
 fn duplicates(
     tables: &impl TableRead,
     meta: &Meta,
+    hidden: &HiddenNetworks,
     secret: &hmac::Key,
 ) -> Result<Vec<ReportedDuplicate>, TableError> {
-    let hidden = HiddenAddresses::of(meta);
-
     let mut reported = Vec::new();
     for case in tables.all::<ReviewRow>(Table::Review, &[])? {
         if are_visible(tables, meta, &case.devices)? {
@@ -383,8 +388,11 @@ fn reported_actor<'a>(meta: &Meta, by: &'a str) -> &'a str {
     if meta.mask == 0 { by } else { anonymous_actor(by) }
 }
 
-fn decisions(tables: &impl TableRead, meta: &Meta) -> Result<Vec<ReportedDecision>, TableError> {
-    let hidden = HiddenAddresses::of(meta);
+fn decisions(
+    tables: &impl TableRead,
+    meta: &Meta,
+    hidden: &HiddenNetworks,
+) -> Result<Vec<ReportedDecision>, TableError> {
     let mut reported = Vec::new();
     for row in tables.all::<DecisionRow>(Table::Decisions, &[])?.into_iter().rev() {
         if let Some(devices) = visible_devices_of_decision(tables, meta, &row)? {
@@ -399,7 +407,7 @@ fn decisions(tables: &impl TableRead, meta: &Meta) -> Result<Vec<ReportedDecisio
 
 fn profiles(
     tables: &impl TableRead,
-    hidden: &HiddenAddresses,
+    hidden: &HiddenNetworks,
     members: &[Member],
 ) -> Result<Vec<ReportedProfile>, TableError> {
     let name_of =

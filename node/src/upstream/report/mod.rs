@@ -34,7 +34,7 @@ use crate::{clock, tls};
 
 pub(super) use comments::keep_comments;
 pub(super) use content::case_alias;
-pub(super) use hidden::{HiddenAddresses, are_visible, is_hidden_device, visible_devices_of_decision};
+pub(super) use hidden::{are_visible, is_hidden_device, visible_devices_of_decision};
 pub(super) use settings::restore_withheld;
 
 /// Interval between checks for a change, and so also between reports during a sweep.

@@ -5,22 +5,21 @@
 //! hash of the value and its key. The alias is resolved only under that key, so a job cannot move the value to a place
 //! from which it would be sent upstream.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
+use quire_coordinator::privacy::ALIAS_PREFIX;
+use quire_coordinator::privacy::hidden::HiddenNetworks;
+use quire_coordinator::privacy::settings::{last_key, rewrite_strings};
 use quire_coordinator::settings;
 use quire_coordinator::store::{rows, settings_text};
 use quire_proto::store::Meta;
 use ring::hmac;
-use toml_edit::visit_mut::{self, VisitMut};
-use toml_edit::{DocumentMut, Formatted, Item, KeyMut};
 use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
 
-use super::HiddenAddresses;
 use crate::cluster::{Cluster, SettingsError};
 
-const ALIAS_PREFIX: &str = "masked:";
 /// The bytes of the hash that an alias shows.
 const ALIAS_BYTES: usize = 6;
 
@@ -33,21 +32,21 @@ pub(super) fn alias(secret: &hmac::Key, key: &str, value: &str) -> String {
 type Withheld = BTreeMap<(String, String), String>;
 
 /// Returns the settings text for the report, and the values that it replaces with aliases.
-pub(super) fn for_report(meta: &Meta, toml: &str, secret: &hmac::Key) -> (String, Withheld) {
+pub(super) fn for_report(
+    meta: &Meta,
+    hidden: &HiddenNetworks,
+    toml: &str,
+    secret: &hmac::Key,
+) -> (String, Withheld) {
     let shown = settings::show(meta, &without_comments(toml));
 
-    let hidden = HiddenAddresses::of(meta);
-    let labels = settings::written_labels(&shown);
-    let hidden_labels = labels.iter().filter(|label| hidden.is_named_in(&label.network));
-    let hidden_labels: BTreeSet<(&str, &str)> =
-        hidden_labels.flat_map(|label| [("name", &*label.name), ("location", &*label.location)]).collect();
-
     let mut withheld = Withheld::new();
-    let text = rewrite_strings(&shown, &mut |key, value| {
-        let is_secret = key == "hide" || hidden_labels.contains(&(key, value));
-        if !is_secret && !hidden.is_named_in(value) && !has_user_info(value) {
+    let text = rewrite_strings(&shown, &mut |path, value| {
+        if !hidden.withholds_setting(path, value) && !has_user_info(value) {
             return None;
         }
+
+        let key = last_key(path);
         let alias = format!("{ALIAS_PREFIX}{}", alias(secret, key, value));
         withheld.insert((key.to_owned(), alias.clone()), value.to_owned());
         Some(alias)
@@ -88,15 +87,17 @@ pub(in crate::upstream) fn restore_withheld(
     }
 
     let tables = cluster.view();
-    let (_, withheld) =
-        for_report(&rows::meta(&tables)?, &settings_text::toml(&tables)?, &cluster.alias_key()?);
+    let meta = rows::meta(&tables)?;
+    let hidden = HiddenNetworks::load(&tables, &meta)?;
+    let (_, withheld) = for_report(&meta, &hidden, &settings_text::toml(&tables)?, &cluster.alias_key()?);
     Ok(restore(text, &withheld))
 }
 
 fn restore(text: &str, withheld: &Withheld) -> Result<String, String> {
     let mut unknown = None;
-    let restored = rewrite_strings(text, &mut |key, value| {
+    let restored = rewrite_strings(text, &mut |path, value| {
         let code = HEXLOWER.decode(value.strip_prefix(ALIAS_PREFIX)?.as_bytes()).ok()?;
+        let key = last_key(path);
         let known = withheld.get(&(key.to_owned(), value.to_owned())).cloned();
         if known.is_none() && code.len() == ALIAS_BYTES {
             unknown = Some(format!(
@@ -114,36 +115,6 @@ fn restore(text: &str, withheld: &Withheld) -> Result<String, String> {
     Ok(restored.unwrap_or_else(|| text.to_owned()))
 }
 
-/// Gets a string's key and value, and returns the new value, if any.
-type StringRewrite<'a> = dyn FnMut(&str, &str) -> Option<String> + 'a;
-
-/// Rewrites string values and keeps the layout. `None` if the text is not TOML.
-fn rewrite_strings(text: &str, rewrite: &mut StringRewrite<'_>) -> Option<String> {
-    struct Visitor<'a, 'b> {
-        key: String,
-        rewrite: &'a mut StringRewrite<'b>,
-    }
-    impl VisitMut for Visitor<'_, '_> {
-        fn visit_table_like_kv_mut(&mut self, key: KeyMut<'_>, node: &mut Item) {
-            let outer = std::mem::replace(&mut self.key, key.get().to_owned());
-            visit_mut::visit_table_like_kv_mut(self, key, node);
-            self.key = outer;
-        }
-
-        fn visit_string_mut(&mut self, node: &mut Formatted<String>) {
-            if let Some(value) = (self.rewrite)(&self.key, node.value()) {
-                let decor = node.decor().clone();
-                *node = Formatted::new(value);
-                *node.decor_mut() = decor;
-            }
-        }
-    }
-
-    let mut document: DocumentMut = text.parse().ok()?;
-    Visitor { key: String::new(), rewrite }.visit_document_mut(&mut document);
-    Some(document.to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -159,8 +130,10 @@ mod tests {
             hide = [\"10.9.0.0/24\"]\n[[snmp]]\nversion = \"2c\"\ncommunity = \"secret-3\"\n[[alert]]\nname = \"low\"\n\
             notify = [\"webhook:https://u:secret-4@hooks.example/secret-5?t=secret-6\"]\n";
         let meta = Meta { settings_index: 1, hide: vec!["10.9.0.0/24".into()], ..Meta::default() };
+        let hidden = HiddenNetworks::without_labels(&meta);
 
-        let (shown, withheld) = for_report(&meta, settings_toml, &hmac::Key::new(hmac::HMAC_SHA256, b"key"));
+        let (shown, withheld) =
+            for_report(&meta, &hidden, settings_toml, &hmac::Key::new(hmac::HMAC_SHA256, b"key"));
         assert!(
             !shown.contains("secret-") && !shown.contains("10.9.") && shown.contains("10.1.0.0/16"),
             "{shown}"
