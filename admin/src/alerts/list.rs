@@ -1,4 +1,7 @@
 //! The list of alerts with their customers and devices: filters, search, order and counts.
+//!
+//! Triggers count each site's open alerts in `alert_counts`. Those counts include what is hidden from a caller of only some
+//! customers, so such a caller counts the alerts themselves.
 
 use quire_proto::id::Millis;
 use serde::{Deserialize, Serialize};
@@ -386,6 +389,11 @@ pub(crate) async fn count_alert_work(
     filter: &AlertFilter,
     now: Millis,
 ) -> Result<[u64; 3], AdminStoreError> {
+    let is_narrowed = [&filter.device, &filter.q].into_iter().any(|text| non_empty(text).is_some());
+    if scope.caller.is_unrestricted() && !is_narrowed {
+        return sum_site_counts(scope, non_empty(&filter.rule), now).await;
+    }
+
     let (conditions, now) = filter.conditions(scope, int(now.0)?);
     let counts = [AlertView::Todo, AlertView::Acknowledged, AlertView::Snoozed]
         .map(|view| format!("count(CASE WHEN {} THEN 1 END)", view.sql(&now)));
@@ -403,32 +411,58 @@ pub(crate) async fn count_alert_work(
     Ok(<[i64; 3]>::from(counts).map(uint))
 }
 
+/// [`count_alert_work`] from the stored counts, for one rule or for all.
+async fn sum_site_counts(
+    scope: &ListScope,
+    rule: Option<&str>,
+    now: Millis,
+) -> Result<[u64; 3], AdminStoreError> {
+    let mut conditions = scope.conditions("a.site", "a.managed");
+    conditions.and_if("lower(a.name) = lower(?)", rule);
+    let now = conditions.bind(int(now.0)?);
+
+    let views =
+        ["a.acknowledged = 0 AND a.snoozed_until_ms <= ?", "a.acknowledged = 1", "a.snoozed_until_ms > ?"];
+    let sums =
+        views.map(|view| format!("CAST(coalesce(sum(CASE WHEN {view} THEN a.number END), 0) AS BIGINT)"));
+    let sql = format!(
+        "SELECT {} FROM alert_counts a JOIN sites s ON s.key = a.site WHERE {}",
+        sums.join(", ").replace('?', &now),
+        conditions.sql()
+    );
+
+    let counts: (i64, i64, i64) =
+        conditions.query(scope.store.scoped(sql)).fetch_one(&scope.store.read).await?;
+    Ok(<[i64; 3]>::from(counts).map(uint))
+}
+
 /// Counts the alerts that wait for a user, and lists the newest of them.
 pub async fn alerts_to_do(store: &AdminStore, now: Millis) -> Result<AlertsToDo, AdminStoreError> {
     let scope = ListScope { managed: Some(ManagedFilter::Yes), ..ListScope::new(store, None) };
     let filter = AlertFilter { state: Some(AlertView::Todo), ..AlertFilter::default() };
 
-    let count = sqlx::query_scalar(store.scoped(format!(
-        "SELECT count(*) FROM alerts a JOIN sites s ON s.key = a.site WHERE {} AND {UNMANAGED_SQL} IS FALSE",
-        AlertView::Todo.sql("$1")
-    )));
-    let count: i64 = count.bind(int(now.0)?).fetch_one(&store.read).await?;
+    let [count, ..] = count_alert_work(&scope, &filter, now).await?;
+    let first = filtered_alerts(&scope, &filter, ListPage::first(SUMMARY_ROWS), now).await?;
+    Ok(AlertsToDo { count, first })
+}
 
-    Ok(AlertsToDo {
-        count: uint(count),
-        first: filtered_alerts(&scope, &filter, ListPage::first(SUMMARY_ROWS), now).await?,
-    })
+/// A table of the open alerts in scope, in which a row stands for `number` alerts of the rule `name`.
+fn open_alerts_sql(store: &AdminStore) -> &'static str {
+    if store.is_unrestricted() {
+        return "alert_counts";
+    }
+    "(SELECT a.name, 1 AS number FROM alerts a JOIN sites s ON s.key = a.site WHERE a.open = 1) counted"
 }
 
 /// The names of the rules that have open alerts.
 pub(crate) async fn rules_with_alerts(store: &AdminStore) -> Result<Vec<String>, AdminStoreError> {
-    let rules = "SELECT DISTINCT a.name FROM alerts a JOIN sites s ON s.key = a.site WHERE a.open = 1
-                 ORDER BY a.name LIMIT 200";
+    let rules = format!("SELECT DISTINCT name FROM {} ORDER BY name LIMIT 200", open_alerts_sql(store));
     Ok(sqlx::query_scalar(store.scoped(rules)).fetch_all(&store.read).await?)
 }
 
 pub async fn count_open_alerts(store: &AdminStore) -> Result<u64, AdminStoreError> {
-    let sql = store.scoped("SELECT count(*) FROM alerts a JOIN sites s ON s.key = a.site WHERE a.open = 1");
+    let sql = store
+        .scoped(format!("SELECT CAST(coalesce(sum(number), 0) AS BIGINT) FROM {}", open_alerts_sql(store)));
     let count: i64 = sqlx::query_scalar(sql).fetch_one(&store.read).await?;
     Ok(uint(count))
 }

@@ -7,7 +7,7 @@ use quire_proto::id::Millis;
 
 use crate::alerts::announce::{OPENING_DUE, announce};
 use crate::database::{AdminStoreError, int};
-use crate::model::period;
+use crate::model::{format_time, period};
 use crate::store::AdminStore;
 use crate::store::sites::lock_site_keeping_sums;
 
@@ -22,16 +22,22 @@ macro_rules! current_id {
 
 /// Raises the alert for each overdue site that has none.
 pub async fn raise_overdue_alerts(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
-    let raised = sqlx::query_scalar("SELECT site FROM alerts WHERE own = 1 AND open = 1 AND name = $1");
-    let raised: Vec<i64> = raised.bind(SITE_OVERDUE).fetch_all(&store.read).await?;
+    let overdue = sqlx::query_as(
+        "SELECT s.key, coalesce(s.last_message_ms, s.enrolled_at_ms) FROM sites s
+         WHERE s.revoked_at_ms IS NULL AND s.enrolled_at_ms IS NOT NULL
+             AND coalesce(s.last_message_ms, s.enrolled_at_ms) + s.overdue_after_ms < $2 - coalesce(s.check_in_ms, 0)
+             AND s.key NOT IN (SELECT site FROM live_links)
+             AND s.key NOT IN (SELECT site FROM alerts WHERE own = 1 AND open = 1 AND name = $1)
+         ORDER BY s.folded",
+    );
+    let overdue: Vec<(i64, i64)> =
+        overdue.bind(SITE_OVERDUE).bind(int(now.0)?).fetch_all(&store.read).await?;
 
-    for site in store.sites(now).await?.iter().filter(|site| site.overdue && !raised.contains(&site.key)) {
-        let last_contact = site.last_message.as_ref().or(site.enrolled_at.as_ref());
-        let Some(last_contact) = last_contact.and_then(|at| at.parse::<Millis>().ok()) else { continue };
-        let since = period::local_time(&last_contact.rfc3339(), &store.zone());
+    for (site, last_contact_ms) in overdue {
+        let since = period::local_time(&format_time(last_contact_ms), &store.zone());
 
         let mut tx = store.begin().await?;
-        lock_site_keeping_sums(&mut tx, site.key).await?;
+        lock_site_keeping_sums(&mut tx, site).await?;
         // The SELECT yields no row if the site's delay has not passed, or if the site has sent a message or was
         // revoked since it was listed.
         let insert = sqlx::query_scalar(concat!(
@@ -44,11 +50,11 @@ pub async fn raise_overdue_alerts(store: &AdminStore, now: Millis) -> Result<(),
                AND $2 + s.overdue_after_ms < $5 - coalesce(s.check_in_ms, 0)
              ON CONFLICT (site, id) DO NOTHING RETURNING id"
         ));
-        let insert = insert.bind(site.key).bind(int(last_contact.0)?).bind(SITE_OVERDUE);
+        let insert = insert.bind(site).bind(last_contact_ms).bind(SITE_OVERDUE);
         let insert = insert.bind(format!("No contact with the site since {since}")).bind(int(now.0)?);
         let id: Option<String> = insert.bind(OPENING_DUE).fetch_optional(&mut *tx).await?;
         if let Some(id) = id {
-            announce(&mut tx, site.key, &id, int(now.0)?).await?;
+            announce(&mut tx, site, &id, int(now.0)?).await?;
         }
 
         tx.commit().await?;

@@ -10,10 +10,10 @@ use quire_proto::id::Millis;
 
 use crate::billing::calendar::{SiteBilling, SitePeriod, every_site, stored_zone};
 use crate::billing::ledger::rows::{DeviceRange, LedgerRow, all_rows, late_candidates, site_rows};
-use crate::billing::ledger::sums::{self, PeriodSums};
+use crate::billing::ledger::sums::{self, PeriodSums, RankedLine};
 use crate::billing::machine::refresh::try_refresh_machines;
 use crate::billing::usage::{SiteUsage, UsageLine, UsageTotals};
-use crate::database::{self, AdminStoreError, fold_case, int, uint};
+use crate::database::{self, AdminStoreError, DatabaseKind, fold_case, int, uint};
 use crate::list::{ListFilter, ManagedFilter, PAGE_ROWS};
 use crate::model::ActionError;
 use crate::model::period::{DAY_MS, Month, Period};
@@ -136,6 +136,15 @@ struct HighLine {
     period_index: usize,
 }
 
+/// Keeps one page of the lines with the highest totals, in any order.
+fn keep_highest(lines: &mut Vec<HighLine>) {
+    let count = PAGE_ROWS as usize;
+    if lines.len() > count {
+        lines.select_nth_unstable_by(count, |one, other| other.cmp(one));
+        lines.truncate(count);
+    }
+}
+
 /// A row of `bill_periods`, or the late lines of a former customer in it.
 #[derive(sqlx::FromRow)]
 struct FinalPeriodRow {
@@ -157,7 +166,6 @@ pub struct UsageReport {
     query: UsageQuery,
     /// The words of the query's text.
     terms: Vec<String>,
-    now: Millis,
     /// The selected periods, ordered by site key. A site may have several.
     pub(crate) sites: Vec<SitePeriod>,
 }
@@ -216,7 +224,7 @@ pub async fn usage_report(
     }
 
     let terms = quire_web::search::terms(&query.text);
-    Ok(UsageReport { store: store.clone(), query: query.clone(), terms, now, sites: periods })
+    Ok(UsageReport { store: store.clone(), query: query.clone(), terms, sites: periods })
 }
 
 /// Keeps the sites that the caller may see and the query selects. `billed` are the final periods by site.
@@ -468,7 +476,7 @@ impl UsageReport {
         let is_stored =
             *managed == ManagedFilter::Yes && only.is_none() && devices.is_none() && self.terms.is_empty();
         let stored = if is_stored && wanted != WantedLines::All {
-            sums::load(&self.store, &self.sites, (wanted == WantedLines::Highest).then_some(self.now)).await?
+            sums::load(&self.store, &self.sites, wanted == WantedLines::Highest).await?
         } else {
             Vec::new()
         };
@@ -490,15 +498,7 @@ impl UsageReport {
 
             let sums = known.unwrap_or(computed);
             sums.add_to(&mut totals, site_period);
-            let first_position = self.position(n);
-            for (total, part, id) in sums.highest {
-                highest.push(HighLine {
-                    total,
-                    position: first_position + (part << PART_SHIFT),
-                    id,
-                    period_index: n,
-                });
-            }
+            highest.extend(sums.highest.into_iter().map(|line| self.high_line(n, line)));
         }
 
         if wanted == WantedLines::Highest {
@@ -507,18 +507,28 @@ impl UsageReport {
         Ok(totals)
     }
 
-    /// Loads one page of the candidates with the highest totals, and passes their lines to `each`.
+    fn high_line(&self, period_index: usize, (total, part, id): RankedLine) -> HighLine {
+        HighLine { total, position: self.position(period_index) + (part << PART_SHIFT), id, period_index }
+    }
+
+    /// Passes one page of the lines with the highest totals to `each`. `candidates` has the highest line of each period.
     async fn load_highest(
         &self,
         mut candidates: Vec<HighLine>,
         each: &mut impl FnMut(UsageLine),
     ) -> Result<(), AdminStoreError> {
-        let count = PAGE_ROWS as usize;
-        if candidates.len() > count {
-            candidates.select_nth_unstable_by(count, |one, other| other.cmp(one));
-            candidates.truncate(count);
+        // A period has no line on the page unless its highest is on it.
+        keep_highest(&mut candidates);
+        let indexes: BTreeSet<usize> = candidates.iter().map(|line| line.period_index).collect();
+        let periods: Vec<&SitePeriod> = indexes.iter().map(|n| &self.sites[*n]).collect();
+        let next_highest = sums::load_next_highest(&self.store, &periods).await?;
+        for (n, lines) in indexes.into_iter().zip(next_highest) {
+            candidates.extend(lines.into_iter().map(|line| self.high_line(n, line)));
         }
+        keep_highest(&mut candidates);
 
+        // Planning the query of a single line takes several times as long as running it.
+        self.set_on_postgres("SET LOCAL plan_cache_mode = force_generic_plan").await?;
         for HighLine { position, id, period_index, .. } in candidates {
             let mut pick = |line: UsageLine| {
                 if line.position == position && line.id == id {
@@ -529,6 +539,14 @@ impl UsageReport {
             // In a final period, the limit counts lines.
             let range = DeviceRange { first_id: &id, limit: (position >> PART_SHIFT) + 1 };
             self.site_lines(period_index, range, &mut pick).await?;
+        }
+        self.set_on_postgres("SET LOCAL plan_cache_mode TO DEFAULT").await
+    }
+
+    /// Changes a setting of the snapshot's transaction.
+    async fn set_on_postgres(&self, sql: &'static str) -> Result<(), AdminStoreError> {
+        if self.store.kind == DatabaseKind::Postgres {
+            sqlx::query(sql).execute(&mut *self.store.reader().await?).await?;
         }
         Ok(())
     }

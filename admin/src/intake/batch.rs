@@ -66,7 +66,7 @@ pub(crate) async fn store_batch(
 struct BatchChanges {
     /// The change in the number of listed devices.
     devices: i64,
-    /// The batch held more than further readings of listed devices, so the site's sums and machines are outdated.
+    /// The batch held more than further readings and states of listed devices, so the site's sums and machines are outdated.
     is_edit: bool,
 }
 
@@ -149,8 +149,9 @@ async fn put_entries(
             }
             // News and alerts have no ids. When one is resent, so are all later entries, and the last one wins.
             Payload::News(news) => {
-                changes.devices += identity::apply_news(tx, target.site, news, target.now).await?;
-                changes.is_edit = true;
+                let applied = identity::apply_news(tx, target.site, news, target.now).await?;
+                changes.devices += applied.listed;
+                changes.is_edit |= applied.is_edit;
             }
             Payload::Alert(alert) => alerts::put(tx, target.site, alert, target.now).await?,
             Payload::Superseded(_) => {}

@@ -70,18 +70,26 @@ pub(crate) async fn face_owner(
     Ok(query.fetch_one(&mut **tx).await?)
 }
 
-/// Moves readings to the device of their face and updates the affected devices. Returns the change in the
-/// number of listed devices.
+/// What an update of a device has changed.
+pub(crate) struct AppliedNews {
+    /// The change in the number of listed devices.
+    pub(crate) listed: i64,
+    /// False if only the status, address or labels of a listed device changed, on which no sum depends.
+    pub(crate) is_edit: bool,
+}
+
+/// Moves readings to the device of their face and updates the affected devices.
 pub(crate) async fn apply_news(
     tx: &mut Transaction<'_, Any>,
     site: i64,
     news: &DeviceNews,
     now: Millis,
-) -> Result<i64, LinkError> {
+) -> Result<AppliedNews, LinkError> {
     let listed_before = listed_count(tx, site, &news.device).await?;
     if news.gone {
         retire_device(tx, site, &news.device, now).await?;
-        return Ok(listed_count(tx, site, &news.device).await? - listed_before);
+        let listed = listed_count(tx, site, &news.device).await? - listed_before;
+        return Ok(AppliedNews { listed, is_edit: true });
     }
 
     faces::apply_anchors(tx, site, news).await?;
@@ -91,7 +99,9 @@ pub(crate) async fn apply_news(
     put_typed_fields(tx, site, news).await?;
     put_state(tx, site, news).await?;
 
-    Ok(others_change + listed_count(tx, site, &news.device).await? - listed_before)
+    let listed_after = listed_count(tx, site, &news.device).await?;
+    let is_edit = !others.is_empty() || listed_before == 0 || listed_after == 0;
+    Ok(AppliedNews { listed: others_change + listed_after - listed_before, is_edit })
 }
 
 /// The other devices that still hold readings of the faces in `news`.
@@ -124,7 +134,9 @@ async fn put_typed_fields(
     sqlx::query(
         "INSERT INTO typed (site, device, name, location, asset, search) VALUES ($1, $2, $3, $4, $5, $6)
          ON CONFLICT (site, device) DO UPDATE SET name = excluded.name, location = excluded.location,
-             asset = excluded.asset, search = excluded.search",
+             asset = excluded.asset, search = excluded.search
+         WHERE (typed.name, typed.location, typed.asset, typed.search)
+             IS DISTINCT FROM (excluded.name, excluded.location, excluded.asset, excluded.search)",
     )
     .bind(site)
     .bind(&news.device)

@@ -159,22 +159,12 @@ struct CodeRow {
     request_sha256: Option<Vec<u8>>,
 }
 
-/// Finds the site of a code. It compares with every site's code in constant time, so that timing reveals nothing.
+const FIND_CODE_SQL: &str = "SELECT key, id, name, code_sha256, request_sha256 FROM sites WHERE code_sha256 = $1 AND revoked_at_ms IS NULL";
+
+/// Finds the site of a code. The lookup's timing can reveal only part of a hash, from which no code follows.
 async fn find_code(tx: &mut Transaction<'_, Any>, code: &str) -> Result<Option<CodeRow>, sqlx::Error> {
     let hash = secret::sha256(secret::ungrouped(code).as_bytes());
-    let rows: Vec<CodeRow> = sqlx::query_as(
-        "SELECT key, id, name, code_sha256, request_sha256 FROM sites WHERE revoked_at_ms IS NULL",
-    )
-    .fetch_all(&mut **tx)
-    .await?;
-
-    let mut found = None;
-    for row in rows {
-        if secret::constant_time_eq(&row.code_sha256, &hash) {
-            found = Some(row);
-        }
-    }
-    Ok(found)
+    sqlx::query_as(FIND_CODE_SQL).bind(hash).fetch_optional(&mut **tx).await
 }
 
 /// Binds the site of a code to a cluster. Returns the site's id and name.
@@ -303,4 +293,21 @@ async fn bind_cluster(
         return Err(RegisterError::Used);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn enrolment_code_is_found_by_index() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = AdminStore::open(dir.path(), None).await.unwrap();
+
+        let sql = AssertSqlSafe(format!("EXPLAIN QUERY PLAN {FIND_CODE_SQL}"));
+        let plan: Vec<(i64, i64, i64, String)> = sqlx::query_as(sql).fetch_all(&store.read).await.unwrap();
+
+        assert!(plan.iter().any(|step| step.3.contains("sites_by_code (code_sha256=?)")), "{plan:?}");
+        store.close().await;
+    }
 }

@@ -116,6 +116,13 @@ impl AdminStore {
         Ok(rows.into_iter().map(line).collect())
     }
 
+    /// The names of the customers in scope that are billed quarterly, and not archived.
+    pub(crate) async fn quarterly_customers(&self) -> Result<Vec<String>, AdminStoreError> {
+        let sql =
+            "SELECT name FROM customers WHERE archived_ms IS NULL AND billing_months <> 1 ORDER BY folded";
+        Ok(sqlx::query_scalar(self.scoped(sql)).fetch_all(&self.read).await?)
+    }
+
     /// A customer in scope, by its name in any letter case.
     pub(crate) async fn customer(&self, name: &str) -> Result<CustomerLine, ActionError> {
         find(&self.customers().await?, name).cloned()

@@ -242,6 +242,16 @@ pub(crate) async fn supplies(
     Ok((rows.into_iter().map(|row| row.into_line(store, now)).collect(), count))
 }
 
+/// The length of a list of supplies.
+pub(crate) async fn count_supplies(
+    scope: &ListScope,
+    query: &SupplyQuery,
+    now: Millis,
+) -> Result<SupplyCount, ActionError> {
+    let selection = select_supplies(scope, query, ListedTable::Supplies, now).await?;
+    Ok(selection.count_all(&scope.store).await?)
+}
+
 /// Returns a page of replaced cartridges, and the length of the whole list.
 pub(crate) async fn cartridges(
     scope: &ListScope,

@@ -24,7 +24,8 @@ mod selection;
 pub(crate) use self::filter::SupplyFilter;
 pub use self::list::{CartridgeLine, DueSupplies, SupplyLine, SupplyPlace, supplies_due};
 pub(crate) use self::list::{
-    cartridges, device_supplies, each_cartridge, each_supply, has_uncomputed_supplies, supplies,
+    cartridges, count_supplies, device_supplies, each_cartridge, each_supply, has_uncomputed_supplies,
+    supplies,
 };
 pub(crate) use self::orders::{OrderAction, SupplyName, change_orders, move_orders};
 pub use self::refresh::refresh_supplies;

@@ -2,9 +2,9 @@
 //!
 //! There are two query plans. If many rows match, the index of the list's order is walked until the page is full.
 //! Otherwise the devices are scanned in key order, which is several times faster per row, and the matches are sorted.
-//! A sample of the index decides between the two. SQLite keeps the order of a `CROSS JOIN`, but PostgreSQL goes by its
-//! statistics. Those cannot predict how many supplies a search finds, so for a search a lateral subquery fixes the
-//! join order.
+//! The whole fleet's list takes the first plan; for any other, a sample of the index decides.
+//! SQLite keeps the order of a `CROSS JOIN`, but PostgreSQL goes by its statistics. Those cannot predict how many
+//! supplies a search finds, so for a search a lateral subquery fixes the join order.
 
 use clap::ValueEnum;
 use quire_proto::id::Millis;
@@ -215,9 +215,7 @@ pub(super) async fn select_supplies<'q>(
     selection.narrow_kind()?;
 
     if query.sort == SupplySort::Date && query.page != ListPage::ALL && query.device.is_none() {
-        let sample = selection.filtered(ListPlan::Sample);
-        let matches = selection.count_up_to(store, &sample, SAMPLE_MATCHES).await?;
-        selection.walks_index = matches == SAMPLE_MATCHES;
+        selection.walks_index = selection.has_many_matches(scope).await?;
     }
 
     // These conditions are added after the sample, because they depend on the position in the index.
@@ -226,6 +224,17 @@ pub(super) async fn select_supplies<'q>(
 }
 
 impl SupplySelection<'_> {
+    async fn has_many_matches(&self, scope: &ListScope) -> Result<bool, AdminStoreError> {
+        // A sample would mislead here: the supplies of expired devices collect at the start of the index.
+        let is_whole_fleet = scope.store.is_unrestricted() && scope.site.is_none();
+        if is_whole_fleet && self.managed != ManagedFilter::No && !self.device_conditions.has_parameters() {
+            return Ok(true);
+        }
+
+        let sample = self.filtered(ListPlan::Sample);
+        Ok(self.count_up_to(&scope.store, &sample, SAMPLE_MATCHES).await? == SAMPLE_MATCHES)
+    }
+
     fn narrow_devices(&mut self, sites: &[SiteNames]) {
         let query = self.query;
         let conditions = &mut self.device_conditions;
@@ -379,10 +388,20 @@ impl SupplySelection<'_> {
             return None;
         }
 
+        let is_listed = match self.kind {
+            DatabaseKind::Sqlite => {
+                "NOT EXISTS (SELECT 1 FROM device_list l
+                     WHERE l.site + 0 = p.site + 0 AND l.id = p.device AND (l.managed = 0 OR l.expired_at_ms > 0))"
+            }
+            // With `NOT`, PostgreSQL plans a join, and sorts all matches before it counts the first.
+            DatabaseKind::Postgres => {
+                "(EXISTS (SELECT 1 FROM equipment e WHERE e.site = p.site AND e.device = p.device AND e.managed = 0)
+                  OR EXISTS (SELECT 1 FROM device_list l WHERE l.site = p.site AND l.id = p.device AND l.expired_at_ms > 0)) IS FALSE"
+            }
+        };
         let more: String = self.row_conditions.iter().map(|condition| format!(" AND {condition}")).collect();
         Some(format!(
-            "FROM supplies p WHERE p.urgency >= 0 AND p.site + 0 IN ({}){more} AND NOT EXISTS (SELECT 1 FROM device_list l
-                     WHERE l.site + 0 = p.site + 0 AND l.id = p.device AND (l.managed = 0 OR l.expired_at_ms > 0))",
+            "FROM supplies p WHERE p.urgency >= 0 AND p.site + 0 IN ({}){more} AND {is_listed} ORDER BY p.urgency",
             self.sites
         ))
     }
@@ -420,6 +439,11 @@ impl SupplySelection<'_> {
             return Ok(SupplyCount { count: offset + listed, capped: false });
         }
 
+        self.count_all(store).await
+    }
+
+    /// The length of the list.
+    pub(super) async fn count_all(&self, store: &AdminStore) -> Result<SupplyCount, AdminStoreError> {
         let most = if self.is_plain() { MAX_COUNT } else { MAX_COUNT / 10 };
         let (store, filtered) = match self.filtered_in_index() {
             // This query excludes the supplies of expired devices, so it must also see the devices that a sale hides.
@@ -512,12 +536,12 @@ mod tests {
     async fn long_supply_list_is_read_and_counted_through_indexes() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
-        let query = SupplyQuery { view: SupplyStage::Due, ..SupplyQuery::new(ListPage::ALL) };
+        let query = SupplyQuery { view: SupplyStage::Due, ..SupplyQuery::new(ListPage::first(1)) };
         let selection =
             select_supplies(&ListScope::new(&store, None), &query, ListedTable::Supplies, Millis(1))
                 .await
                 .unwrap();
-        let selection = SupplySelection { walks_index: true, ..selection };
+        assert!(selection.walks_index, "the whole fleet needs no match in a sample");
 
         for (filtered, device_lookup) in [
             (selection.filtered(ListPlan::Index), "SEARCH l USING PRIMARY KEY (site=? AND id=?)"),

@@ -664,7 +664,7 @@ async fn usage_in_sheets_and_feet_is_summed_separately_from_impressions() {
 
 #[apply(test_on_both)]
 async fn large_fleet_shows_stale_usage_sums_on_the_usage_page_but_nowhere_else() {
-    let (_dir, admin, cluster) = enrolled().await;
+    let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let now = crate::site::now();
     let mut next = 1;
@@ -681,10 +681,34 @@ async fn large_fleet_shows_stale_usage_sums_on_the_usage_page_but_nowhere_else()
     assert!(!admin.get(&format!("/usage?month={month}")).await.contains("Sums as of"));
 
     send(&mut link, &mut next, &[("d7", &now.rfc3339(), 177)]).await;
+    // Neither a printer that is switched off nor the age of the sums makes the page compute them.
+    let offline = DeviceNews { status: "offline".to_owned(), ..news("d8", &["d8"]) };
+    assert_eq!(received(link.batch(5, next, vec![news_entry(next, offline)]).await), next);
+    database::execute(dir.path(), "UPDATE ledger_sums SET computed_ms = computed_ms - 3600000").await;
 
     let page = admin.get(&format!("/usage?month={month}")).await;
     assert!(page.contains("Sums as of") && page.contains("<dt>Pages</dt><dd>0<"), "{page}");
     let sums = admin.get(&format!("/api/v1/usage/sums?month={month}")).await;
     assert!(sums.contains(r#""used":{"total":77,"#), "{sums}");
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn usage_page_from_stored_sums_lists_the_hundred_highest_lines() {
+    let devices = Vec::from_iter((0..120).map(|n| format!("d{n}")));
+    let mut readings = Vec::new();
+    for (pages, device) in (0..).zip(&devices) {
+        readings.push((device.as_str(), "2023-12-02T00:00:00Z", 100));
+        readings.push((device.as_str(), "2023-12-10T00:00:00Z", 100 + pages));
+    }
+    let (_dir, admin, _link) = with_readings(&readings).await;
+    quire_admin::sim::store_sums(&admin.store, "2023-12-20T00:00:00Z".parse().unwrap()).await.unwrap();
+
+    let page = admin.get("/usage?month=2023-12").await;
+    let links = page.split("/devices/d").skip(1);
+    let listed: Vec<u32> = links
+        .filter_map(|rest| rest.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok())
+        .collect();
+    assert_eq!(listed, Vec::from_iter((20..120_u32).rev()));
     admin.stop().await;
 }

@@ -3,6 +3,7 @@
 //! Invariant: sums from before an edit are never used. Those that only lack some readings are shown on the usage page of a large fleet,
 //! with their time. Bills, exports, commands and the API compute them again.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use quire_proto::id::Millis;
@@ -21,8 +22,13 @@ const PERIODS_PER_TRANSACTION: usize = 20;
 
 /// A page recomputes outdated sums instead of showing them, if they have at most this many lines in all.
 const MAX_COMPUTED_LINES: u64 = 2_000;
-/// Sums that lack readings are stored again after this time, and are not shown after three times that.
+/// Sums that lack readings are stored again after this time.
 const REFRESH_MS: u64 = 5 * 60_000;
+/// One pass refreshes the oldest of those, until it has computed this many lines. The others wait for a later pass.
+const MAX_REFRESHED_LINES: u64 = 25_000;
+
+/// A line's total, part and id. The tuple is part of the stored JSON.
+pub(crate) type RankedLine = (i64, i64, String);
 
 /// The sums of the lines of one site and period.
 #[derive(Default, Serialize, Deserialize)]
@@ -30,8 +36,8 @@ pub(crate) struct PeriodSums {
     usage: SiteUsage,
     /// The number of devices and their unclassified pages, by reason.
     reasons: BTreeMap<UnclassifiedReason, (u64, i64)>,
-    /// Total, part and id of the lines with the most pages, the highest first. The tuples are part of the stored JSON.
-    pub(crate) highest: Vec<(i64, i64, String)>,
+    /// The lines with the most pages, the highest first. Stored sums have one, and [`load_next_highest`] loads the others.
+    pub(crate) highest: Vec<RankedLine>,
     /// When they were computed, if readings have arrived since.
     #[serde(skip)]
     outdated_since: Option<Millis>,
@@ -147,15 +153,14 @@ async fn load_rows(
         .collect())
 }
 
-/// The valid sums of these periods. For a page that is shown at `shown_at`, they include recent ones that only lack readings.
+/// The valid sums of these periods. If they `may_lack_readings`, they include those that are only outdated.
 pub(crate) async fn load(
     store: &AdminStore,
     periods: &[SitePeriod],
-    shown_at: Option<Millis>,
+    may_lack_readings: bool,
 ) -> Result<Vec<Option<PeriodSums>>, sqlx::Error> {
-    let is_recent = |since: Millis| shown_at.is_some_and(|now| now.0.abs_diff(since.0) < 3 * REFRESH_MS);
     let decode = |(site_period, row): (&SitePeriod, Option<SumsRow>)| {
-        let row = row.filter(|row| row.outdated_since(site_period).is_none_or(is_recent))?;
+        let row = row.filter(|row| may_lack_readings || row.outdated_since(site_period).is_none())?;
         Some(PeriodSums {
             outdated_since: row.outdated_since(site_period),
             ..serde_json::from_str(&row.sums).ok()?
@@ -174,6 +179,33 @@ pub(crate) async fn load(
         }
     }
     Ok(all)
+}
+
+/// For each period, the lines that follow [`PeriodSums::highest`]. The caller has loaded its sums from the same snapshot.
+pub(crate) async fn load_next_highest(
+    store: &AdminStore,
+    periods: &[&SitePeriod],
+) -> Result<Vec<Vec<RankedLine>>, sqlx::Error> {
+    if periods.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let mut keys = Vec::new();
+    for (n, site_period) in periods.iter().enumerate() {
+        let SumsKey { until_ms, site, customer } = key_of(site_period);
+        keys.push(format!("({n}, {until_ms}, {site}, {customer})"));
+    }
+    let sql = format!(
+        "SELECT (SELECT next_highest FROM ledger_sums WHERE until_ms = k.column2 AND site = k.column3 AND customer = k.column4)
+         FROM (VALUES {}) k ORDER BY k.column1",
+        keys.join(", ")
+    );
+
+    let query = sqlx::query_scalar(AssertSqlSafe(sql)).persistent(false);
+    let rows: Vec<String> = query.fetch_all(&mut *store.reader().await?).await?;
+    rows.iter()
+        .map(|json| serde_json::from_str(json).map_err(|error| sqlx::Error::Decode(error.into())))
+        .collect()
 }
 
 async fn compute(store: &AdminStore, site_period: &SitePeriod) -> Result<PeriodSums, AdminStoreError> {
@@ -199,36 +231,64 @@ pub(crate) async fn store_outdated(
     periods: &[SitePeriod],
     now: Millis,
 ) -> Result<(), AdminStoreError> {
+    let mut missing = Vec::new();
     let mut outdated = Vec::new();
     for (site_period, row) in periods.iter().zip(load_rows(store, periods, "''").await?) {
-        let is_old = |since: Millis| now.0.abs_diff(since.0) >= REFRESH_MS;
-        if row.is_none_or(|row| row.outdated_since(site_period).is_some_and(is_old))
-            && site_period.site.ended_ms.is_some()
-        {
-            outdated.push(site_period);
+        match row.map(|row| row.outdated_since(site_period)) {
+            _ if site_period.site.ended_ms.is_none() => {}
+            None => missing.push(site_period),
+            Some(Some(since)) if now.0.abs_diff(since.0) >= REFRESH_MS => outdated.push((since, site_period)),
+            Some(_) => {}
         }
     }
 
-    for periods in outdated.chunks(PERIODS_PER_TRANSACTION) {
-        let mut computed = Vec::new();
-        for site_period in periods {
-            computed.push(serde_json::to_string(&compute(store, site_period).await?).unwrap_or_default());
-        }
+    for periods in missing.chunks(PERIODS_PER_TRANSACTION) {
+        compute_and_store(store, periods, now).await?;
+    }
 
-        let mut tx = store.begin().await?;
-        for (site_period, sums) in periods.iter().zip(computed) {
-            let SumsKey { until_ms, site, customer } = key_of(site_period);
-            let put = sqlx::query(
-                "INSERT INTO ledger_sums (until_ms, site, customer, stamp, sums, intake_revision, computed_ms) VALUES ($1, $2, $3, $4, $5, $6, $7)
-                 ON CONFLICT (until_ms, site, customer) DO UPDATE SET stamp = excluded.stamp, sums = excluded.sums,
-                     intake_revision = excluded.intake_revision, computed_ms = excluded.computed_ms",
-            );
-            let put = put.bind(until_ms).bind(site).bind(customer).bind(stamp_of(site_period)).bind(sums);
-            put.bind(site_period.site.intake_revision).bind(int(now.0)?).execute(&mut *tx).await?;
+    outdated.sort_by_key(|(since, _)| Reverse(now.0.abs_diff(since.0)));
+    let oldest_first: Vec<&SitePeriod> = outdated.into_iter().map(|(_, site_period)| site_period).collect();
+    let mut lines = 0;
+    for periods in oldest_first.chunks(PERIODS_PER_TRANSACTION) {
+        lines += compute_and_store(store, periods, now).await?;
+        if lines >= MAX_REFRESHED_LINES {
+            break;
         }
-        tx.commit().await?;
     }
     Ok(())
+}
+
+/// Stores the sums of some periods in one transaction, and returns the number of their lines.
+async fn compute_and_store(
+    store: &AdminStore,
+    periods: &[&SitePeriod],
+    now: Millis,
+) -> Result<u64, AdminStoreError> {
+    // Rows are locked in the order of their keys, so that two servers cannot deadlock.
+    let mut computed = BTreeMap::new();
+    for &site_period in periods {
+        computed.insert(key_of(site_period), (site_period, compute(store, site_period).await?));
+    }
+
+    let mut lines = 0;
+    let mut tx = store.begin().await?;
+    for (SumsKey { until_ms, site, customer }, (site_period, mut sums)) in computed {
+        lines += sums.usage.devices;
+        let next_highest = sums.highest.split_off(sums.highest.len().min(1));
+
+        let put = sqlx::query(
+            "INSERT INTO ledger_sums (until_ms, site, customer, stamp, sums, next_highest, intake_revision, computed_ms)
+             VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
+             ON CONFLICT (until_ms, site, customer) DO UPDATE SET stamp = excluded.stamp, sums = excluded.sums,
+                 next_highest = excluded.next_highest, intake_revision = excluded.intake_revision, computed_ms = excluded.computed_ms",
+        );
+        let put = put.bind(until_ms).bind(site).bind(customer).bind(stamp_of(site_period));
+        let put = put.bind(serde_json::to_string(&sums).unwrap_or_default());
+        let put = put.bind(serde_json::to_string(&next_highest).unwrap_or_default());
+        put.bind(site_period.site.intake_revision).bind(int(now.0)?).execute(&mut *tx).await?;
+    }
+    tx.commit().await?;
+    Ok(lines)
 }
 
 /// Deletes the sums of the periods that ended before a time.

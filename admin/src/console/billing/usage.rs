@@ -12,7 +12,6 @@ use quire_web::JsonRow;
 use serde::{Deserialize, Serialize};
 
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, WantedLines, usage_report};
-use crate::billing::schedule::{self, billing_schedules};
 use crate::billing::usage::{SiteUsage, UnclassifiedReason, UsageLine, UsageTotals};
 use crate::clock;
 use crate::console::billing::{
@@ -244,20 +243,19 @@ async fn absent_customers(
     store: &AdminStore,
     query: &UsageQuery,
     report: Option<&UsageReport>,
-    now: Millis,
 ) -> Result<Vec<String>, PageError> {
-    let mut schedules = billing_schedules(store, now).await?;
-    schedules.retain(|line| {
-        query.site.is_none()
-            && query.customer.as_ref().is_none_or(|customer| fold_case(customer) == fold_case(&line.customer))
-    });
+    if query.site.is_some() {
+        return Ok(Vec::new());
+    }
 
+    let mut quarterly = store.quarterly_customers().await?;
     let periods = report.into_iter().flat_map(|report| &report.sites);
     let present: BTreeSet<&str> = periods.filter_map(|period| period.customer.as_deref()).collect();
-    schedules.retain(|line| {
-        line.period == schedule::PeriodLength::Quarterly && !present.contains(&*line.customer)
+    quarterly.retain(|name| {
+        !present.contains(name.as_str())
+            && query.customer.as_ref().is_none_or(|customer| fold_case(customer) == fold_case(name))
     });
-    Ok(schedules.into_iter().map(|line| line.customer).collect())
+    Ok(quarterly)
 }
 
 async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
@@ -302,7 +300,7 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
     let offset =
         if is_backwards { sums.all.devices - window.skipped - devices.len() as u64 } else { window.skipped };
 
-    let absent = absent_customers(store, &query, report.as_ref(), now).await?;
+    let absent = absent_customers(store, &query, report.as_ref()).await?;
     let shown_zone = match report.as_ref().and_then(|report| report.sites.first()) {
         Some(first) if query.customer.is_some() => &first.zone,
         _ => zone,

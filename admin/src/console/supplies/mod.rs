@@ -23,7 +23,8 @@ use crate::model::choice::word_of;
 use crate::model::href::{device_href, percent_encode};
 use crate::supplies::{
     CartridgeLine, EARLY_PERCENT, OrderAction, SupplyCount, SupplyFilter, SupplyLine, SupplyName,
-    SupplyQuery, SupplyStage, change_orders, each_cartridge, each_supply, has_uncomputed_supplies,
+    SupplyQuery, SupplyStage, change_orders, count_supplies, each_cartridge, each_supply,
+    has_uncomputed_supplies,
 };
 
 const NOTHING_SELECTED: &str = "Nothing is selected. Tick the box of each supply first.";
@@ -234,18 +235,21 @@ async fn show(caller: AdminCaller, list: ListRequest) -> SupplyPageResult {
     }
 
     let query = filter.query(list.address.page())?;
-    let (supplies, cartridges, count) = if list.address.path == CARTRIDGES_PATH {
-        let (cartridges, count) = crate::supplies::cartridges(&list.scope, &query, now).await?;
-        (Vec::new(), cartridges, count)
-    } else {
+    let rows = async {
+        if list.address.path == CARTRIDGES_PATH {
+            let (cartridges, count) = crate::supplies::cartridges(&list.scope, &query, now).await?;
+            return Ok((Vec::new(), cartridges, count));
+        }
         let (supplies, count) = crate::supplies::supplies(&list.scope, &query, now).await?;
-        (supplies, Vec::new(), count)
+        Ok::<_, ActionError>((supplies, Vec::new(), count))
     };
+    let ((supplies, cartridges, count), due) =
+        tokio::try_join!(Box::pin(rows), Box::pin(count_due(&list, &filter)))?;
 
     let page = SuppliesPage {
         frame: caller.frame(),
         clock: PageClock { now, zone: store.zone() },
-        due: count_due(&list, &filter).await?,
+        due,
         address: list.address,
         filter,
         customers: store.customers().await?.into_iter().map(|customer| customer.name).collect(),
@@ -269,8 +273,7 @@ async fn count_due(list: &ListRequest, filter: &SupplyFilter) -> Result<Option<S
         view: SupplyStage::Due,
         ..SupplyQuery::new(ListPage::first(1))
     };
-    let (_, count) = crate::supplies::supplies(&list.scope, &query, clock::now()).await?;
-    Ok(Some(count))
+    Ok(Some(count_supplies(&list.scope, &query, clock::now()).await?))
 }
 
 async fn download(list: &ListRequest, query: &SupplyQuery) -> SupplyPageResult {

@@ -120,6 +120,33 @@ async fn each_count_on_the_home_and_sites_pages_equals_the_length_of_its_linked_
 }
 
 #[apply(test_on_both)]
+async fn stored_alert_counts_follow_alerts_and_contracts() {
+    let mut fleet = TwoSites::new().await;
+    fleet.berlin.send(["a", "b", "c", "d", "a"].map(low_toner).to_vec()).await;
+
+    for (change, [to_do, acknowledged, snoozed]) in [
+        ("UPDATE alerts SET acknowledged_at_ms = 1 WHERE device IN ('a', 'b')", [2, 2, 0]),
+        ("INSERT INTO equipment (site, device, managed) VALUES (1, 'a', 0), (1, 'c', 0)", [1, 1, 0]),
+        ("UPDATE alerts SET snoozed_until_ms = 9000000000000 WHERE device = 'c'", [1, 1, 0]),
+        ("UPDATE equipment SET managed = 1 WHERE device = 'c'", [1, 1, 1]),
+        ("UPDATE alerts SET snoozed_until_ms = 1 WHERE device = 'c'", [2, 1, 0]),
+        ("DELETE FROM equipment WHERE device = 'a'", [2, 2, 0]),
+        ("UPDATE alerts SET open = 0 WHERE device IN ('a', 'd')", [1, 1, 0]),
+    ] {
+        database::execute(fleet.dir.path(), change).await;
+
+        // A search counts the alerts themselves.
+        for path in ["/alerts", "/alerts?q=toner", "/alerts?customer=Zenith&rule=low+toner"] {
+            let page = fleet.page(path).await;
+            for (tab, count) in [("To do", to_do), ("Acknowledged", acknowledged), ("Snoozed", snoozed)] {
+                assert!(page.contains(&format!("{tab} ({count})")), "{tab} on {path} after {change}: {page}");
+            }
+        }
+    }
+    fleet.admin.stop().await;
+}
+
+#[apply(test_on_both)]
 async fn alert_shows_the_current_supply_level_and_plain_words() {
     let mut fleet = TwoSites::new().await;
     let entries = vec![
