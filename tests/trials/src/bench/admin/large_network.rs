@@ -65,7 +65,7 @@ async fn cluster_rows(settings: &str, baseline_seconds: f64) -> Result<Vec<Bench
     cluster.finish()?;
     let alerts = await_count(&admin, OPEN_ALERTS_SQL, 1).await?;
 
-    for row in summary_pages(&admin).await? {
+    for row in summary_pages(&admin, 100.0).await {
         let conditions = format!("that site, with {alerts} open alerts");
         rows.push(BenchRow { who: "quire-admin, SQLite".to_owned(), conditions, ..row });
     }

@@ -144,10 +144,15 @@ impl AdminProcess {
         Ok(post.send().await?.error_for_status()?.json().await?)
     }
 
-    /// Creates a new enrolment code for a site. The response is like that of [`Self::add_site`].
-    pub(super) async fn renew_code(&self, name: &str) -> Result<Value> {
-        let post = self.request(Method::POST, &format!("/api/v1/sites/{name}/code"));
-        Ok(post.send().await?.error_for_status()?.json().await?)
+    /// The ids of PostgreSQL's processes; none for SQLite.
+    pub(super) async fn database_processes(&self) -> Result<Vec<u32>> {
+        if self.database.starts_with("sqlite:") {
+            return Ok(Vec::new());
+        }
+
+        let query = sqlx::query_scalar("SELECT pid FROM pg_stat_activity");
+        let ids: Vec<i32> = query.fetch_all(&mut PgConnection::connect(&self.database).await?).await?;
+        Ok(ids.into_iter().map(i32::cast_unsigned).collect())
     }
 
     /// Enrols a cluster as a new site.

@@ -9,8 +9,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, bail};
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
-use quire_proto::id::{DeviceId, NodeId, reading_id};
-use quire_proto::reading::{Counters, Facts};
+use quire_admin::authority::{AdminCa, VerifiedCsr};
+use quire_proto::id::{DeviceId, Millis, NodeId, reading_id};
+use quire_proto::reading::Counters;
 use quire_proto::store::{OutboxEntry, ReadingRow};
 use quire_proto::upstream::enrollment_client::EnrollmentClient;
 use quire_proto::upstream::from_site::What as SiteMessage;
@@ -64,6 +65,7 @@ pub(super) struct HourlyFleet {
     pub(super) uses_supplies: bool,
     cluster_id: [u8; 16],
     rng: StdRng,
+    devices: usize,
     /// Each device's last entry.
     last: Vec<OutboxEntry>,
     next_seq: u64,
@@ -96,35 +98,25 @@ impl HourlyFleet {
         };
 
         let last = (0..devices).map(entry).collect();
-        HourlyFleet { uses_supplies: false, cluster_id, rng, last, next_seq: 1, slot_start_ms }
-    }
-
-    /// A fleet that continues the history of a site from now on. `rename` gives the printers the serial numbers, names
-    /// and locations that they have at that site.
-    pub(super) fn continuing(
-        site: u32,
-        printers: &[HistoryPrinter],
-        rename: impl Fn(&mut Facts),
-    ) -> HourlyFleet {
-        let entry = |printer: &HistoryPrinter| {
-            let mut reading = printer.latest.clone();
-            rename(&mut reading.facts);
-
-            let row =
-                ReadingRow { node: NODE, epoch: EPOCH, reading: convert::encode(&reading), ..printer.row() };
-            OutboxEntry {
-                row: Some(row),
-                zone: printer.zone.clone(),
-                first_seen_ms: printer.first_read_at.0,
-                ..OutboxEntry::default()
-            }
-        };
-
         HourlyFleet {
             uses_supplies: false,
-            cluster_id: u128::from(site).to_be_bytes(),
+            cluster_id,
+            rng,
+            devices: devices as usize,
+            last,
+            next_seq: 1,
+            slot_start_ms,
+        }
+    }
+
+    /// A fleet that continues the history of a site from now on, by [`Self::next_alone`].
+    pub(super) fn continuing(site: u32, cluster_id: [u8; 16], devices: usize) -> HourlyFleet {
+        HourlyFleet {
+            uses_supplies: false,
+            cluster_id,
             rng: StdRng::seed_from_u64(site.into()),
-            last: printers.iter().map(entry).collect(),
+            devices,
+            last: Vec::new(),
             next_seq: 1,
             slot_start_ms: now_ms(),
         }
@@ -132,29 +124,47 @@ impl HourlyFleet {
 
     /// The time between two readings.
     pub(super) fn slot(&self) -> Duration {
-        Duration::from_millis((HOUR_MS / self.last.len() as u64).max(1))
+        Duration::from_millis((HOUR_MS / self.devices as u64).max(1))
     }
 
     /// The next hour's readings, spread over that hour, in batches of at most `size`.
     pub(super) fn next_hour(&mut self, size: usize, form: BatchForm) -> Result<Vec<SiteMessage>> {
-        let devices = self.last.len();
+        let devices = self.devices;
+        let slot_ms = self.slot().as_millis() as u64;
 
         (0..devices)
             .step_by(size)
-            .map(|first| self.next_batch(first..devices.min(first + size), form))
+            .map(|first| self.next_batch(first..devices.min(first + size), slot_ms, form))
             .collect()
     }
 
-    /// A batch with only the next device's reading, taken now.
-    pub(super) fn next_alone(&mut self) -> Result<SiteMessage> {
-        let device = self.next_seq as usize % self.last.len();
-        self.slot_start_ms = now_ms() - self.slot().as_millis() as u64;
+    /// A batch with only the next device's reading, taken now. `printer_at` gives a device when it is first read.
+    pub(super) fn next_alone(
+        &mut self,
+        printer_at: impl FnOnce(usize) -> HistoryPrinter,
+    ) -> Result<SiteMessage> {
+        let device = (self.next_seq - 1) as usize % self.devices;
+        if device == self.last.len() {
+            let printer = printer_at(device);
+            let row = ReadingRow {
+                node: NODE,
+                epoch: EPOCH,
+                reading: convert::encode(&printer.latest),
+                ..printer.row()
+            };
+            self.last.push(OutboxEntry {
+                row: Some(row),
+                zone: printer.zone,
+                first_seen_ms: printer.first_read_at.0,
+                ..OutboxEntry::default()
+            });
+        }
 
-        self.next_batch(device..device + 1, BatchForm::Delta)
+        self.slot_start_ms = now_ms();
+        self.next_batch(device..device + 1, 1, BatchForm::Delta)
     }
 
-    fn next_batch(&mut self, devices: Range<usize>, form: BatchForm) -> Result<SiteMessage> {
-        let slot_ms = self.slot().as_millis() as u64;
+    fn next_batch(&mut self, devices: Range<usize>, slot_ms: u64, form: BatchForm) -> Result<SiteMessage> {
         let mut batch = Batch { first_seq: self.next_seq, entries: Vec::new() };
         let mut bases = Vec::new();
 
@@ -206,7 +216,7 @@ fn print_pages(counters: &mut Counters, rng: &mut StdRng) {
     }
 }
 
-async fn connect(address: SocketAddr, mut config: ClientConfig) -> Result<Channel> {
+async fn connect(address: SocketAddr, mut config: ClientConfig, ping_interval: Duration) -> Result<Channel> {
     config.alpn_protocols = vec![b"h2".to_vec()];
     let connector = TlsConnector::from(Arc::new(config));
     let dial = tower::service_fn(move |_| {
@@ -220,7 +230,7 @@ async fn connect(address: SocketAddr, mut config: ClientConfig) -> Result<Channe
     });
 
     let endpoint = Endpoint::from_shared(format!("http://{SERVER_NAME}"))?;
-    let endpoint = endpoint.http2_keep_alive_interval(PING_INTERVAL).keep_alive_while_idle(true);
+    let endpoint = endpoint.http2_keep_alive_interval(ping_interval).keep_alive_while_idle(true);
     endpoint.connect_with_connector(dial).await.context("connect to the Web Admin")
 }
 
@@ -240,20 +250,23 @@ impl SimulatedSite {
     ) -> Result<SimulatedSite> {
         let name = format!("site-{}", data_encoding::HEXLOWER.encode(&fleet.cluster_id[..8]));
         let added = admin.add_site(&name).await?;
+        let tls = register(admin, bytes::Bytes::copy_from_slice(&fleet.cluster_id), &added).await?;
 
-        SimulatedSite::enrol(admin, fleet, address, &added).await
+        SimulatedSite::open(fleet, connect(address, tls, PING_INTERVAL).await?).await
     }
 
-    /// Enrols the fleet with the code in a response of the API, and opens its stream through `address`.
-    pub(super) async fn enrol(
-        admin: &AdminProcess,
+    /// Opens the stream of a site that is enrolled already. It leaves the pings to the Web Admin, because those of
+    /// thousands of sites would take much of the CPU time that both programs share.
+    pub(super) async fn resume(
         fleet: &HourlyFleet,
         address: SocketAddr,
-        response: &serde_json::Value,
+        tls: ClientConfig,
     ) -> Result<SimulatedSite> {
-        let cluster_id = bytes::Bytes::copy_from_slice(&fleet.cluster_id);
-        let tls = register(admin, cluster_id.clone(), response).await?;
+        SimulatedSite::open(fleet, connect(address, tls, RUN_TIMEOUT).await?).await
+    }
 
+    async fn open(fleet: &HourlyFleet, channel: Channel) -> Result<SimulatedSite> {
+        let cluster_id = bytes::Bytes::copy_from_slice(&fleet.cluster_id);
         let (to_admin, outgoing) = mpsc::channel(16);
         let hello = Hello {
             cluster_id,
@@ -266,13 +279,12 @@ impl SimulatedSite {
         };
         to_admin.send(FromSite { epoch: EPOCH, what: Some(SiteMessage::Hello(hello)) }).await?;
 
-        let mut client =
-            LinkClient::new(connect(address, tls).await?).send_compressed(CompressionEncoding::Zstd);
+        let mut client = LinkClient::new(channel).send_compressed(CompressionEncoding::Zstd);
         let mut from_admin = client.stream(ReceiverStream::new(outgoing)).await?.into_inner();
         let welcome = next_reply(&mut from_admin).await?;
         anyhow::ensure!(matches!(welcome, AdminMessage::Welcome(_)), "no welcome: {welcome:?}");
 
-        let check_ins = tokio::spawn(check_in(to_admin.clone(), fleet.last.len() as u64));
+        let check_ins = tokio::spawn(check_in(to_admin.clone(), fleet.devices as u64));
         Ok(SimulatedSite { to_admin, from_admin, _check_ins: AbortOnDropHandle::new(check_ins) })
     }
 
@@ -286,6 +298,36 @@ impl SimulatedSite {
             }
         }
         Ok(())
+    }
+}
+
+/// Issues certificates with the benchmark's own Web Admin authority, for sites that were added by SQL. An enrolment
+/// would clear their alerts and invalidate their sums.
+pub(super) struct SiteCertifier {
+    authority: AdminCa,
+    key: rcgen::KeyPair,
+    request: VerifiedCsr,
+}
+
+impl SiteCertifier {
+    pub(super) fn new(admin: &AdminProcess) -> Result<SiteCertifier> {
+        let authority = AdminCa::open(&admin.data, Millis(now_ms()))?;
+        let key = rcgen::KeyPair::generate()?;
+        let request = rcgen::CertificateParams::default().serialize_request(&key)?;
+        let request = authority.verify_csr(NODE, request.der())?;
+        Ok(SiteCertifier { authority, key, request })
+    }
+
+    pub(super) fn tls_for(&self, site_id: &str) -> Result<ClientConfig> {
+        let mut roots = RootCertStore::empty();
+        roots.add(self.authority.certificate().clone())?;
+        let certificate =
+            CertificateDer::from(self.authority.sign(&self.request, site_id, Millis(now_ms()))?);
+        let key = PrivatePkcs8KeyDer::from(self.key.serialize_der());
+
+        Ok(ClientConfig::builder()
+            .with_root_certificates(roots)
+            .with_client_auth_cert(vec![certificate], key.into())?)
     }
 }
 
@@ -308,7 +350,7 @@ async fn register(
     let requests = vec![CertificateRequest { node: NODE, name: "n1".to_owned(), csr_der }];
     let request = RegisterRequest { code, cluster_id, cluster_name, requests };
 
-    let anonymous = connect(admin.listen, tls.clone().with_no_client_auth()).await?;
+    let anonymous = connect(admin.listen, tls.clone().with_no_client_auth(), PING_INTERVAL).await?;
     let reply = EnrollmentClient::new(anonymous).register(request).await.context("enrol")?.into_inner();
     let chain = reply.certificates.iter().map(|issued| issued.certificate_der.to_vec().into()).collect();
     Ok(tls.with_client_auth_cert(chain, PrivatePkcs8KeyDer::from(key.serialize_der()).into())?)

@@ -1,13 +1,15 @@
 //! Dealer benchmark: the daily pages and a month's usage, from a real `quire-admin serve` with a large fleet that reports.
 //!
-//! Each response is checked for its rows, so that a fast but empty page does not count.
+//! Each response is checked for its rows, so that a fast but empty page does not count. Each figure is printed as it is
+//! measured, and a page that fails gets a row that says so.
 
+mod copy;
 mod fill;
 mod traffic;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use quire_test_support::Postgres;
@@ -20,6 +22,8 @@ use quire_tests::process::{print_stderr, raise_file_limit};
 
 /// How often each page is requested after the first time.
 const REPEATS: usize = 9;
+/// A slow page is not requested again after this time.
+const MAX_PAGE_TIME: Duration = Duration::from_secs(5);
 /// The month that contains the day this many days ago is final.
 const FINAL_AFTER_DAYS: u32 = 36;
 
@@ -47,9 +51,33 @@ pub struct DealerBenchSizes {
     /// Only this database [default: both]
     #[arg(long, value_enum)]
     pub dealer_database: Option<BenchDatabase>,
+    /// Copy only each device's first and last reading, and download no month.
+    #[arg(long)]
+    pub dealer_short: bool,
 }
 
-/// All rows, for SQLite and, where it is installed, PostgreSQL. Fails if a response lacks its rows.
+impl DealerBenchSizes {
+    fn devices(self) -> usize {
+        (self.dealer_sites * self.dealer_site_devices) as usize
+    }
+
+    /// The goal for a page: 100 ms up to 100,000 devices, and a second for a million.
+    fn goal_ms(self) -> f64 {
+        (self.devices() as f64 / 1_000.0).max(100.0)
+    }
+}
+
+fn printed(row: BenchRow) -> BenchRow {
+    print_stderr(&format!("{}: {}", row.what, row.value));
+    row
+}
+
+fn failed_row(what: &str, error: &anyhow::Error) -> BenchRow {
+    let cause = format!("{error:#}");
+    printed(BenchRow::absent(what, "", &format!("FAILED: {cause:.300}")))
+}
+
+/// All rows, for SQLite and, where it is installed, PostgreSQL.
 pub fn rows(sizes: DealerBenchSizes) -> Result<Vec<BenchRow>> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start tokio")?;
 
@@ -76,16 +104,18 @@ async fn rows_on(postgres: Option<&Postgres>, sizes: DealerBenchSizes) -> Result
     print_stderr(&format!("{who}: filling the database took {:.0} s", began.elapsed().as_secs_f64()));
 
     let pages = Box::pin(page_rows(&admin, &filled.serial, sizes));
-    let rows = traffic::measure_under_load(&admin, sizes.dealer_sites, &filled.printers, pages)
+    let mut rows = traffic::measure_under_load(&admin, sizes.dealer_sites, &filled.printers, pages)
         .await
         .context(who)?;
-    admin.finish()?;
+    if let Err(error) = admin.finish() {
+        rows.push(failed_row("the server's log", &error));
+    }
 
-    let devices = (sizes.dealer_sites * sizes.dealer_site_devices) as usize;
     let conditions = format!(
-        "{} devices at {} sites, {} daily readings each, now reporting hourly",
-        with_commas(devices as f64),
+        "{} devices at {} sites, {} readings each in {} days, now reporting hourly",
+        with_commas(sizes.devices() as f64),
         sizes.dealer_sites,
+        if sizes.dealer_short { 2 } else { sizes.dealer_days },
         sizes.dealer_days
     );
 
@@ -104,43 +134,52 @@ async fn rows_on(postgres: Option<&Postgres>, sizes: DealerBenchSizes) -> Result
     Ok(rows)
 }
 
-async fn page_rows(admin: &AdminProcess, serial: &str, sizes: DealerBenchSizes) -> Result<Vec<BenchRow>> {
-    let devices = (sizes.dealer_sites * sizes.dealer_site_devices) as usize;
+async fn page_rows(admin: &AdminProcess, serial: &str, sizes: DealerBenchSizes) -> Vec<BenchRow> {
+    let devices = sizes.devices();
     let any = 1..=usize::MAX;
     let full_page = devices.min(20)..=usize::MAX;
 
-    let mut rows = summary_pages(admin).await?;
+    // The slowest come last, because a query that has timed out may still be running.
+    let mut rows = summary_pages(admin, sizes.goal_ms()).await;
     for (what, path, shown, text) in [
+        ("supplies list", "/supplies", any.clone(), "site-"),
+        ("supplies that are due", "/supplies?show=due", any.clone(), "site-"),
         ("device list", "/devices", full_page, "site-"),
+        ("metrics", "/metrics", 0..=0, "quire_admin_alerts_open"),
+        ("search for one serial number", &format!("/devices?q={serial}"), 1..=1, "site-"),
+        ("replaced cartridges", "/supplies/cartridges", any.clone(), "site-"),
         ("search for make and model", "/devices?q=m605+hp", any.clone(), "LaserJet M605"),
         ("search for a part number", "/devices?q=Q5942X", any.clone(), "LaserJet 4250"),
         ("search for a condition", "/devices?q=low+toner", any.clone(), "site-"),
-        ("search for one serial number", &format!("/devices?q={serial}"), 1..=1, "site-"),
-        ("supplies list", "/supplies", any.clone(), "site-"),
-        ("supplies that are due", "/supplies?show=due", any.clone(), "site-"),
-        ("search in supplies", "/supplies?q=CF281X", any.clone(), "LaserJet M605"),
-        ("replaced cartridges", "/supplies/cartridges", any, "site-"),
+        ("search in supplies", "/supplies?q=CF281X", any, "LaserJet M605"),
     ] {
-        rows.push(time_page(admin, what, path, shown, text).await.with_context(|| path.to_owned())?);
+        rows.push(page_row(what, time_page(admin, path, shown, text).await, sizes.goal_ms()));
+    }
+    if sizes.dealer_short {
+        return rows;
     }
 
     let months = [("a final month's usage", FINAL_AFTER_DAYS), ("this month's usage", 0)];
     for (what, days_ago) in months.into_iter().filter(|(_, days_ago)| *days_ago < sizes.dealer_days) {
         let day = days_before(now(), days_ago);
         let month = &day.rfc3339()[..7];
-        rows.extend(measure_usage_download(admin, what, month, devices).await.context(what)?);
+        let found_later = if days_ago == 0 { 0 } else { devices / fill::NEW_EVERY };
+        match measure_usage_download(admin, what, month, devices - found_later..=devices).await {
+            Ok(measured) => rows.extend(measured.map(printed)),
+            Err(error) => rows.push(failed_row(what, &error)),
+        }
     }
-    Ok(rows)
+    rows
 }
 
 /// Times the pages that summarise the whole fleet.
-pub(super) async fn summary_pages(admin: &AdminProcess) -> Result<Vec<BenchRow>> {
+pub(super) async fn summary_pages(admin: &AdminProcess, goal_ms: f64) -> Vec<BenchRow> {
     let usage = format!("/usage?month={}", &now().rfc3339()[..7]);
     let mut rows = Vec::new();
     for (what, path) in [("home", "/"), ("alerts", "/alerts"), ("this month's usage page", &usage)] {
-        rows.push(time_page(admin, what, path, 1..=usize::MAX, "site-").await.context(what)?);
+        rows.push(page_row(what, time_page(admin, path, 1..=usize::MAX, "site-").await, goal_ms));
     }
-    Ok(rows)
+    rows
 }
 
 /// The number of distinct devices that a page links to.
@@ -150,14 +189,14 @@ fn linked_devices(page: &str) -> usize {
     devices.map(|(site, rest)| (site, rest.split('/').next())).collect::<BTreeSet<_>>().len()
 }
 
-/// Times a page, which must link to `shown` devices and contain `text`.
+/// The milliseconds of each request for a page, which must link to `shown` devices and contain `text`.
 async fn time_page(
     admin: &AdminProcess,
-    what: &str,
     path: &str,
     shown: RangeInclusive<usize>,
     text: &str,
-) -> Result<BenchRow> {
+) -> Result<Vec<f64>> {
+    let deadline = Instant::now() + MAX_PAGE_TIME;
     let mut times = Vec::new();
     for _ in 0..=REPEATS {
         let began = Instant::now();
@@ -167,12 +206,24 @@ async fn time_page(
         let linked = linked_devices(&page);
         ensure!(shown.contains(&linked), "the page shows {linked} devices");
         ensure!(page.contains(text), "the page lacks `{text}`");
+        if Instant::now() > deadline {
+            break;
+        }
     }
+    Ok(times)
+}
 
-    let first = times.remove(0);
+fn page_row(what: &str, times: Result<Vec<f64>>, goal_ms: f64) -> BenchRow {
+    let mut times = match times {
+        Ok(times) => times,
+        Err(error) => return failed_row(what, &error),
+    };
+
+    let first = if times.len() > 1 { times.remove(0) } else { times[0] };
+    let count = times.len();
     let typical = median(times);
-    let value = format!("{typical:.0} ms; the first {first:.0} ms");
-    Ok(BenchRow::new(what, "", value, "").against(goal_at_most(typical, 100.0, " ms")))
+    let value = format!("{typical:.0} ms, median of {count}; the first {first:.0} ms");
+    printed(BenchRow::new(what, "", value, "").against(goal_at_most(typical, goal_ms, " ms")))
 }
 
 /// Measures the time and the server's peak memory for the download of a month, which must have a line for each device.
@@ -180,18 +231,18 @@ async fn measure_usage_download(
     admin: &AdminProcess,
     what: &str,
     month: &str,
-    devices: usize,
+    devices: RangeInclusive<usize>,
 ) -> Result<[BenchRow; 2]> {
     std::fs::write(format!("/proc/{}/clear_refs", admin.id()), "5").context("reset the peak memory")?;
 
     let began = Instant::now();
     let mut download = admin.get(&format!("/usage.csv?month={month}")).await?;
-    let mut lines = 0;
+    let mut lines = 0_usize;
     while let Some(chunk) = download.chunk().await? {
         lines += chunk.iter().filter(|byte| **byte == b'\n').count();
     }
     let seconds = began.elapsed().as_secs_f64();
-    ensure!(lines == devices + 1, "the file has {lines} lines for {devices} devices");
+    ensure!(devices.contains(&lines.saturating_sub(1)), "the file has {lines} lines for {devices:?} devices");
 
     let peak = memory_of(admin.id(), "VmHWM").context("no memory")? as f64 * 1024.0 / 1e6;
     Ok([
