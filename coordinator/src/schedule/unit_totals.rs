@@ -112,6 +112,11 @@ impl UnitTotals {
         }
     }
 
+    /// Whether these settings would give the same totals.
+    pub fn is_valid_for(&self, discovery: &DiscoverySettings) -> bool {
+        self.schedule == discovery.schedule && self.ranges == progress::range_segments(discovery)
+    }
+
     #[must_use]
     pub fn with_units(mut self, rows: &[UnitRow]) -> UnitTotals {
         for row in rows {

@@ -218,6 +218,7 @@ fn apply_plan(tables: &mut Overlay<'_>, index: u64, at_ms: u64, plan: &Plan) -> 
         return Ok(refuse(format!("the plan's claim {} is not in force", plan.claim)));
     }
 
+    prefetch::load_units(tables, plan)?;
     timeline::record_plan(tables, &meta, at_ms, plan)?;
 
     let mut new_units: Vec<&str> = Vec::new();
@@ -305,9 +306,12 @@ fn release_units(tables: &mut Overlay<'_>, releases: &Releases) -> Result<Answer
 /// Counts the devices that new units already have: a network that was removed from the settings and added again keeps
 /// its devices.
 fn count_devices(tables: &mut Overlay<'_>, new_units: &[&str]) -> Result<(), TableError> {
+    let prefixes = new_units.iter().filter_map(|unit| unit.parse::<UnitId>().ok()?.prefix());
+    let populated = rows::prefixes_with_devices(tables, prefixes)?;
+
     for unit in new_units {
         let Ok(id) = unit.parse::<UnitId>() else { continue };
-        let Some(prefix) = id.prefix() else { continue };
+        let Some(prefix) = id.prefix().filter(|prefix| populated.contains(prefix)) else { continue };
 
         let mut devices = 0;
         rows::devices_in(tables, id.zone(), prefix, |device| {
@@ -479,9 +483,10 @@ fn forget_reaches(tables: &mut Overlay<'_>, forget: &ForgetReaches) -> Result<An
         return Ok(refuse(format!("the claim {} is not in force", forget.claim)));
     }
 
+    let segments: std::collections::BTreeSet<&String> = forget.segments.iter().collect();
     for row in rows::reaches(tables)? {
         if let Some(reach) = row.reach
-            && forget.segments.contains(&reach.segment)
+            && segments.contains(&reach.segment)
         {
             tables.delete(Table::Reach, &rows::reach_key(NodeId(row.node), &reach.segment));
         }

@@ -1,4 +1,4 @@
-//! Batched prefetch of the rows that a run of observations will read.
+//! Batched prefetch of the rows that a plan or a run of observations will read.
 //!
 //! The keys are worked out before any observation is applied. Read together and in key order, the rows cost
 //! the store a fraction of what single reads cost.
@@ -8,6 +8,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
+use quire_proto::store::Plan;
 use quire_proto::store::observation::What;
 
 use crate::identity::faces::{attached_faces_key, fast_path};
@@ -20,6 +21,12 @@ pub(crate) const BATCH_SIZE: usize = 512;
 
 fn key(table: Table, key: &str) -> RowKey {
     (table, Bytes::copy_from_slice(key.as_bytes()))
+}
+
+/// Prefetches the row and the clock of each unit in a plan.
+pub(super) fn load_units(tables: &Overlay<'_>, plan: &Plan) -> Result<(), TableError> {
+    let units = plan.grants.iter().map(|grant| &grant.unit).chain(&plan.drop_units);
+    tables.prefetch(units.flat_map(|unit| [key(Table::Units, unit), key(Table::Service, unit)]).collect())
 }
 
 /// Prefetches the rows that applying `batch` will read. Each round uses the rows of the round before to find its keys.

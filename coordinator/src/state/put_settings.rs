@@ -52,7 +52,8 @@ pub(crate) fn put_settings(
     crate::privacy::apply::set_mask(tables, &mut meta, settings)?;
     rows::put_meta(tables, &meta);
 
-    for mut unit in rows::units(tables)? {
+    let units = if settings.sweep_again { rows::units(tables)? } else { rows::ipv6_units(tables)? };
+    for mut unit in units {
         // A unit that probes only known neighbours skips the addresses that another network names, so any new settings
         // may change what it sweeps.
         let is_neighbours_only = unit.prefix.parse().is_ok_and(network::is_neighbours_only);

@@ -2,7 +2,7 @@
 //!
 //! Any module may read through them. The functions that write are for the state machine only.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use bytes::Bytes;
@@ -135,6 +135,33 @@ pub fn devices_in(
     devices_between(tables, bound(prefix.network()), &to, visit)
 }
 
+/// The prefixes that contain a device of any zone. Consecutive empty prefixes cost one seek together.
+pub fn prefixes_with_devices(
+    tables: &(impl TableRead + ?Sized),
+    prefixes: impl Iterator<Item = IpNet>,
+) -> Result<BTreeSet<IpNet>, TableError> {
+    let mut prefixes: Vec<IpNet> = prefixes.collect();
+    prefixes.sort_by_key(IpNet::network);
+    let zones = if prefixes.is_empty() { Vec::new() } else { zones_in(tables, Table::Places)? };
+
+    let mut populated = BTreeSet::new();
+    for zone in zones {
+        let bound = |ip: IpAddr| [zone_key(&zone), ip_key(ip)].concat();
+        let mut next_key = Bytes::new();
+        for prefix in &prefixes {
+            let from = bound(prefix.network());
+            if next_key[..] < from[..] {
+                let Some((key, _)) = tables.range(Table::Places, &from, 1)?.pop() else { break };
+                next_key = key;
+            }
+            if next_key[..] < prefix_end(&bound(prefix.broadcast()))[..] {
+                populated.insert(*prefix);
+            }
+        }
+    }
+    Ok(populated)
+}
+
 /// Visits the devices that were last in a zone and have no address now. Reads only their rows.
 pub fn displaced_devices(
     tables: &(impl TableRead + ?Sized),
@@ -264,6 +291,28 @@ pub(crate) fn keep_former_name(
 /// All units, by id.
 pub fn units(tables: &(impl TableRead + ?Sized)) -> Result<Vec<UnitRow>, TableError> {
     tables.all(Table::Units, &[])
+}
+
+/// The IPv6 units, by id. Reads at most a page of each IPv4 /8.
+pub(crate) fn ipv6_units(tables: &(impl TableRead + ?Sized)) -> Result<Vec<UnitRow>, TableError> {
+    let mut units = Vec::new();
+    let mut from = Vec::new();
+    loop {
+        let page = tables.range(Table::Units, &from, PAGE)?;
+        let Some((last, _)) = page.last() else { return Ok(units) };
+        from = through_first_octet(last).map_or_else(|| key_after(last), prefix_end);
+
+        for (key, _) in page.iter().filter(|(key, _)| through_first_octet(key).is_none()) {
+            units.extend(tables.row::<UnitRow>(Table::Units, key)?);
+        }
+    }
+}
+
+/// The start of an IPv4 unit's id, such as `hq:10.`. `None` for IPv6.
+fn through_first_octet(id: &[u8]) -> Option<&[u8]> {
+    let start = id.iter().position(|byte| *byte == b':')? + 1;
+    let end = start + id[start..].iter().position(|byte| !byte.is_ascii_digit())?;
+    (id[end] == b'.').then_some(&id[..=end])
 }
 
 pub fn unit(tables: &(impl TableRead + ?Sized), id: &UnitId) -> Result<Option<UnitRow>, TableError> {
@@ -405,4 +454,41 @@ pub(crate) fn request_sweep(unit: &mut UnitRow, at_ms: u64) {
         move_back(&mut sweep.started_at_ms);
     }
     move_back(&mut unit.swept_at_ms);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::tables::MemoryTables;
+
+    #[test]
+    fn prefixes_with_devices_are_found_in_any_zone_order_and_nesting() {
+        let mut tables = MemoryTables::default();
+        for (zone, address) in
+            [("a", "10.0.1.0:161"), ("a", "[fd00::5]:161"), ("a", ""), ("b", "10.0.9.255:161")]
+        {
+            let key = address_index_key(zone, address, "d");
+            tables.change(|tables| tables.put_bytes(Table::Places, &key, Bytes::new()));
+        }
+        let net = |text: &str| text.parse::<IpNet>().unwrap();
+        let populated = ["fd00::/64", "10.0.9.0/24", "10.0.1.0/24", "10.0.0.0/16"].map(net);
+        let empty = ["10.0.0.0/24", "10.0.2.0/24", "10.0.10.0/24", "255.255.255.0/24", "fd01::/64"].map(net);
+
+        let found = prefixes_with_devices(&tables, populated.into_iter().chain(empty)).unwrap();
+        assert_eq!(found, BTreeSet::from(populated));
+    }
+
+    #[test]
+    fn ipv6_units_are_found_among_pages_of_ipv4_units() {
+        let ipv6 = ["a.b:100::/64", "a.b:10::/64", "a.b:::ffff:10.0.0.0/104", "c:fd00::/64"];
+        let ipv4 = (0..600).map(|n| format!("a.b:10.{}.{}.0/24", n / 256, n % 256));
+        let mut tables = MemoryTables::default();
+        for unit in ipv4.chain(ipv6.map(str::to_owned)) {
+            let row = UnitRow { unit, ..UnitRow::default() };
+            tables.change(|tables| tables.put(Table::Units, row.unit.as_bytes(), &row));
+        }
+
+        let found: Vec<String> = ipv6_units(&tables).unwrap().into_iter().map(|row| row.unit).collect();
+        assert_eq!(found, ipv6);
+    }
 }

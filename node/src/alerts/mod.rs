@@ -139,6 +139,8 @@ impl EvaluationTask {
     }
 
     async fn run(mut self) -> anyhow::Result<()> {
+        tokio::time::sleep(self.cluster.scan_delay()).await;
+
         let mut changes = self.cluster.changes();
         let mut tick = tokio::time::interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -163,7 +165,7 @@ impl EvaluationTask {
 
     fn restart_scan(&mut self) {
         self.scan = Some(FullScan::Devices(Vec::new()));
-        self.networks_due = Some(clock::monotonic());
+        self.networks_due = Some(clock::monotonic() + self.cluster.scan_delay());
     }
 
     /// Evaluates the changed subjects, those that are due, and the next page of a full scan if one is
@@ -222,11 +224,12 @@ impl EvaluationTask {
     /// Returns the cluster, the devices and units whose rows have changed, and the networks if they are due.
     fn changed_subjects(&mut self, changed: &ChangeSet) -> BTreeSet<String> {
         let mut subjects = BTreeSet::from(["cluster".to_owned()]);
+        let has_unit_rules = self.has_rules_for(RuleScope::Unit);
         for (table, key) in &changed.rows {
             let name = String::from_utf8_lossy(key);
             match table {
                 Table::Devices => subjects.insert(format!("device/{name}")),
-                Table::Units => subjects.insert(format!("unit/{name}")),
+                Table::Units if has_unit_rules => subjects.insert(format!("unit/{name}")),
                 _ => false,
             };
         }

@@ -114,6 +114,13 @@ impl Cluster {
 
     /// Parses and caches the settings, unless another thread has just done so.
     fn load_settings(&self, tables: &DbView, meta: &Meta) -> Result<Option<Arc<Settings>>, SettingsError> {
+        // Threads wait for the parser as readers. As writers, they would keep all later callers off the fast path.
+        if let Ok(Some((index, settings))) = self.settings.0.read().as_deref()
+            && *index == meta.settings_index
+        {
+            return Ok(Some(Arc::clone(settings)));
+        }
+
         let mut cached = self.settings.0.write().unwrap_or_else(PoisonError::into_inner);
         if let Some((index, settings)) = &*cached
             && *index == meta.settings_index
@@ -123,7 +130,10 @@ impl Cluster {
 
         let stored = history::version_in_force(tables, meta)?.unwrap_or_default();
         let settings = Arc::new(self.parse_version(meta, &stored)?);
-        *cached = Some((meta.settings_index, Arc::clone(&settings)));
+        // A caller with an old view must not evict the settings in force.
+        if rows::meta(&self.view())?.settings_index == meta.settings_index {
+            *cached = Some((meta.settings_index, Arc::clone(&settings)));
+        }
         Ok(Some(settings))
     }
 

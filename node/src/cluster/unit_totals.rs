@@ -1,9 +1,12 @@
 //! This node's [`UnitTotals`], which catch up with the change feed whenever they are used.
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
+use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::Settings;
+use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::store::UnitRow;
 
@@ -28,7 +31,7 @@ impl CurrentTotals {
         }
     }
 
-    /// Reads the units that have changed, or all of them under new settings.
+    /// Reads the units that have changed, or all of them if new settings change the totals.
     fn update(
         &mut self,
         tables: &impl TableRead,
@@ -36,10 +39,12 @@ impl CurrentTotals {
         settings: Option<Arc<Settings>>,
     ) -> Result<(), TableError> {
         let has_new_settings = settings.as_ref().map(Arc::as_ptr) != self.settings.as_ref().map(Arc::as_ptr);
-        if changes.everything || has_new_settings {
-            self.totals = UnitTotals::new(&settings.clone().unwrap_or_default().discovery, &[]);
-            self.settings = settings;
-            self.networks_version += 1;
+        self.networks_version += u64::from(changes.everything || has_new_settings);
+        self.settings.clone_from(&settings);
+
+        let settings = settings.unwrap_or_default();
+        if changes.everything || (has_new_settings && !self.totals.is_valid_for(&settings.discovery)) {
+            self.totals = UnitTotals::new(&settings.discovery, &[]);
             return tables.each(Table::Units, &[], |key, row: UnitRow| {
                 self.totals.set(key, Some(&row));
                 true
@@ -64,6 +69,13 @@ impl Cluster {
     /// A number that changes whenever the searched networks or their failures may have. Take the view after this call.
     pub(crate) fn networks_version(&self) -> Result<u64, TableError> {
         self.with_current_totals(|current| current.networks_version)
+    }
+
+    /// The [`pacing::scan_delay`] of this site. It reads no unit. An error is left for the scan to report.
+    pub(crate) fn scan_delay(&self) -> Duration {
+        let settings = self.settings().ok().flatten().unwrap_or_default();
+        let devices = rows::meta(&self.view()).map_or(0, |meta| meta.devices);
+        pacing::scan_delay(&settings.discovery, devices)
     }
 
     fn with_current_totals<T>(&self, reader: impl FnOnce(&CurrentTotals) -> T) -> Result<T, TableError> {
@@ -131,7 +143,8 @@ mod tests {
                 .change(|tables| tables.put(Table::Units, b"7", &UnitRow { node: 2, ..UnitRow::default() }));
             let tables = CountingTables { tables, rows_read: Cell::new(0) };
             let changes = ChangeSet { everything: false, rows: vec![(Table::Units, "7".into())] };
-            current.update(&tables, &changes, None).unwrap();
+            // Other settings with the same schedule need no scan either.
+            current.update(&tables, &changes, Some(Arc::default())).unwrap();
 
             assert_eq!(tables.rows_read.get(), 1);
             assert_eq!((current.totals.count(), current.totals.of_node(NodeId(2)).units), (count, 1));

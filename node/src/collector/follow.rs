@@ -251,7 +251,8 @@ impl Collector {
             .map(|own| &own.unit)
             .filter(|id| id.prefix().is_some_and(network::is_neighbours_only));
 
-        for unit in gained.iter().map(|own| &own.unit).chain(dropped_ipv6).chain(updated_large) {
+        let units = gained.iter().map(|own| &own.unit).chain(dropped_ipv6).chain(updated_large);
+        for unit in &units_with_devices(tables, units)? {
             self.sync_unit_devices(tables, unit)?;
         }
         Ok(())
@@ -378,9 +379,9 @@ impl Collector {
 
     /// Releases units that moved to another node, once none of their tasks runs here.
     pub(super) fn release_moved_units(&mut self) {
-        let has_tasks = |id: &UnitId| {
-            self.sweeps.contains_key(id) || self.reads.values().any(|read| read.unit.as_ref() == Some(id))
-        };
+        let reading = self.reads.values().filter_map(|read| read.unit.as_ref());
+        let busy: BTreeSet<&UnitId> = self.sweeps.keys().chain(reading).collect();
+        let has_tasks = |id: &UnitId| busy.contains(id);
         self.handover.propose_releases(&self.cluster, has_tasks, clock::monotonic());
     }
 
@@ -407,7 +408,7 @@ impl Collector {
     }
 
     fn sync_all_devices(&mut self, tables: &DbView) -> anyhow::Result<()> {
-        let units: Vec<UnitId> = self.units.keys().cloned().collect();
+        let units = units_with_devices(tables, self.units.keys())?;
         let mut owned = HashSet::new();
         for unit in &units {
             owned.extend(self.sync_unit_devices(tables, unit)?);
@@ -483,6 +484,18 @@ impl Collector {
         let is_ours = unit_index::is_read_in_zone(tables, row, &self.cluster.me().zone, unit.zone())?;
         Ok(is_ours.then(|| unit.clone()))
     }
+}
+
+/// The units that may have devices. Nearly all units of a large network are empty.
+fn units_with_devices<'u>(
+    tables: &DbView,
+    units: impl Iterator<Item = &'u UnitId> + Clone,
+) -> Result<Vec<UnitId>, TableError> {
+    let populated = rows::prefixes_with_devices(tables, units.clone().filter_map(UnitId::prefix))?;
+    Ok(units
+        .filter(|unit| unit.prefix().is_some_and(|prefix| populated.contains(&prefix)))
+        .cloned()
+        .collect())
 }
 
 /// The devices that may be in a unit of `unit_zone`, for a node in `node_zone`. Those of the unit's zone come last. A

@@ -121,8 +121,12 @@ impl Handover {
         now: Instant,
     ) {
         while self.proposals.try_join_next().is_some() {}
+        if !self.proposals.is_empty() {
+            return;
+        }
+
         let releases = self.releases(has_tasks, now);
-        if releases.is_empty() || !self.proposals.is_empty() {
+        if releases.is_empty() {
             return;
         }
 
@@ -144,6 +148,7 @@ impl Handover {
         self.outgoing
             .iter()
             .filter(|(_, unit)| unit.quiet_since.is_some_and(|since| now >= since + QUIET_PERIOD))
+            .take(MAX_UNITS_PER_ENTRY)
             .map(|(id, unit)| (id.clone(), unit.epoch))
             .collect()
     }

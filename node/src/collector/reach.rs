@@ -171,7 +171,7 @@ impl ReachMonitor {
             if has_new_settings {
                 std::mem::take(&mut self.stop_measuring).cancel();
                 self.recent_probes.clear();
-                self.routes = RouteCache::new();
+                self.poll_routes();
             }
 
             if settings_index > 0 && (is_due || has_new_settings) {
@@ -292,6 +292,7 @@ impl ReachMonitor {
     /// Reads the segments, and schedules their measurements and the next report.
     fn reload_targets(&mut self, settings: &Settings) -> anyhow::Result<Arc<TargetSegments>> {
         self.targets = Arc::new(TargetSegments::load(&self.cluster, settings)?);
+        self.routes.retain(|segment| self.targets.router_hops.contains_key(segment));
         self.distances.retain(|segment, _| self.targets.router_hops.contains_key(segment));
 
         let now = clock::monotonic();

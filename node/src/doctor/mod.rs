@@ -179,21 +179,23 @@ impl CheckContext {
         found.extend(readings::check(&self.cluster));
         found.extend(dns_findings);
         found.extend(chromium.into_iter().flatten());
-        found.extend(cluster::check_status(&self.cluster, &probes));
+        let mut cheap_findings = Vec::new();
         // A node that knows no members has no cluster data yet: neither a CA nor settings.
         if !probes.is_empty() {
-            found.extend(certificate::check(&self.cluster, !cluster::are_clocks_apart(&probes)));
-            found.extend(settings::check(&self.cluster, &settings));
+            cheap_findings.extend(certificate::check(&self.cluster, !cluster::are_clocks_apart(&probes)));
+            cheap_findings.extend(settings::check(&self.cluster, &settings));
         }
-        found.extend(machine::check_console(self.console));
-        found.extend(machine::check_log());
+        cheap_findings.extend(machine::check_console(self.console));
+        cheap_findings.extend(machine::check_log());
 
         let cluster = self.cluster.clone();
         let data_dir = self.data_dir.clone();
         let rate = valid_settings.as_ref().map(|settings| settings.discovery.rate);
         let local = valid_settings.as_ref().is_none_or(|settings| settings.discovery.local);
         let blocking_checks = tokio::task::spawn_blocking(move || {
-            let mut found = directory::check(&data_dir);
+            let mut found = cluster::check_status(&cluster, &probes);
+            found.extend(cheap_findings);
+            found.extend(directory::check(&data_dir));
             found.extend(machine::check(rate, local));
 
             // Without a quorum, silent devices are not recorded and no notifications are sent.

@@ -39,9 +39,12 @@ fn check_assignment(
     let wholly_reached = reached(reaches, members, |reach| reach.reachable);
     let reached_at_all = reached(reaches, members, |reach| reach.reachable || !reach.links.is_empty());
 
+    let named: BTreeSet<(String, &str)> =
+        discovery.segments.iter().map(|named| (named.prefix.to_string(), named.zone.as_str())).collect();
     let unreached = segments.iter().filter(|segment| reached_at_all.get(*segment) == Some(&false));
-    let mut found: Vec<DoctorFinding> =
-        unreached.map(|(segment, zone)| unreachable(segment, zone, discovery)).collect();
+    let mut found: Vec<DoctorFinding> = unreached
+        .map(|&(segment, zone)| unreachable(segment, zone, named.contains(&(segment.to_owned(), zone))))
+        .collect();
 
     let is_partly_reached =
         |segment: &&(&str, &str)| wholly_reached.get(*segment) != reached_at_all.get(*segment);
@@ -109,13 +112,11 @@ fn reached<'r>(
     reached
 }
 
-fn unreachable(segment: &str, zone: &str, discovery: &DiscoverySettings) -> DoctorFinding {
+fn unreachable(segment: &str, zone: &str, is_named: bool) -> DoctorFinding {
     let what = match zone {
         ANY_ZONE => message::network_unreachable(),
         zone => message::network_unreachable_in_zone(zone),
     };
-    let is_named =
-        discovery.segments.iter().any(|named| named.zone == zone && named.prefix.to_string() == segment);
     let fix = match is_named {
         true => "give a node a route there, or take it out of [discovery] segments".to_owned(),
         false => format!("give a node a route there, or `quire segments refuse {segment} --zone {zone}`"),

@@ -7,6 +7,7 @@ use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_coordinator::update::row as update_row;
+use quire_coordinator::version::VERSION_13;
 use quire_proto::id::{Epoch, Millis, NodeId, UnitId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{ForgetReaches, Member};
@@ -14,8 +15,10 @@ use quire_proto::store::{ForgetReaches, Member};
 use super::stale_reach;
 use super::task::{Leader, LeaderHost};
 
-/// Rows in one plan entry: about 100 KB, so that one entry does not delay a heartbeat.
+/// Rows in one plan entry: about 30 KB, which the slowest link carries in a second.
 const MAX_PLAN_ROWS: usize = 500;
+/// The same limit once replication is compressed.
+const MAX_COMPRESSED_PLAN_ROWS: usize = 2_000;
 
 /// The shortest pause before a plan that can only improve the balance.
 const MIN_REPLAN_INTERVAL_MS: u64 = 5_000;
@@ -151,7 +154,10 @@ impl<H: LeaderHost> Leader<'_, H> {
 
     /// Returns whether all changes were committed.
     async fn commit_changes(&mut self, claim: Epoch, changes: &[PlanChange]) -> anyhow::Result<bool> {
-        for chunk in changes.chunks(MAX_PLAN_ROWS) {
+        let is_compressed = self.host.read(rows::meta)?.cluster_version >= VERSION_13;
+        let max_rows = if is_compressed { MAX_COMPRESSED_PLAN_ROWS } else { MAX_PLAN_ROWS };
+
+        for chunk in changes.chunks(max_rows) {
             // A large plan takes many entries, and the claim must outlive them.
             self.renew_claim().await?;
 

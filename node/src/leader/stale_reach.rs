@@ -23,7 +23,8 @@ pub(super) fn stale_segments(
         reported.into_iter().filter(|segment| !known.contains(*segment)).map(ToOwned::to_owned).collect();
 
     if !unknown.is_empty() {
-        let planned: BTreeSet<String> = wanted.values().map(|spec| spec.segment.to_string()).collect();
+        let segments: BTreeSet<_> = wanted.values().map(|spec| spec.segment).collect();
+        let planned: BTreeSet<String> = segments.iter().map(ToString::to_string).collect();
         unknown.retain(|segment| !planned.contains(segment));
     }
     unknown

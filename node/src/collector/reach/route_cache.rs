@@ -42,6 +42,10 @@ impl<Host: PartialEq> RouteCache<Host> {
         has_changed
     }
 
+    pub(super) fn retain(&mut self, keep: impl Fn(&IpNet) -> bool) {
+        self.has_route.retain(|segment, _| keep(segment));
+    }
+
     pub(super) fn has_route(&mut self, segment: IpNet, look_up: impl Fn(IpNet) -> bool) -> bool {
         *self.has_route.entry(segment).or_insert_with(|| look_up(segment))
     }
