@@ -16,9 +16,8 @@ use anyhow::{Context as _, Result, ensure};
 use quire_tests::cluster::{Ports, ProgramPlacement, TestCluster};
 use quire_tests::lab::ResponderProcess;
 use quire_tests::netns::{NamespaceSet, VethEnd, in_netns};
-use quire_tests::process::{http_get_with_token, print_stderr, wait};
+use quire_tests::process::{http_get_with_token, print_stderr, run, wait};
 use quire_tests::responder::ResponderSpec;
-use serde_json::Value;
 
 use super::measure::{cpu_of, memory_of};
 use super::sweep::sparse;
@@ -33,8 +32,8 @@ const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 0);
 const PRINTERS_PER_NETWORK: u32 = 32;
 /// The pause between two rounds of requests to the leader.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(5);
-/// Longer than the interval between two check-ins.
-const TIMEOUT: Duration = Duration::from_secs(600);
+/// Enough to find or upload 100,000 printers on two busy cores.
+const TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// The networks of a site.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -95,8 +94,7 @@ pub fn rows(sizes: &HugeSiteSizes) -> Result<Vec<BenchRow>> {
         for &printers in &sizes.huge_printers {
             let conditions = format!("{layout:?}, {printers} printers, {} s", sizes.huge_seconds);
             let mut site = HugeSite::start(&namespaces, printers, conditions)?;
-            site.cluster.apply(&layout.settings())?;
-            site.await_owners(layout.ranges(), None)?;
+            site.prepare_layout(layout)?;
             std::thread::sleep(Duration::from_secs(sizes.huge_settle));
 
             site.measure_sweep(Duration::from_secs(sizes.huge_seconds))?;
@@ -211,6 +209,55 @@ impl HugeSite {
         self.cluster.node(name)?.process_id().context("the node does not run")
     }
 
+    /// Runs a program on the data directory of a node or of `admin`, with more time than a test's command has.
+    fn run(&self, program: &str, name: &str, args: &[&str]) -> Result<String> {
+        let data = self.cluster.scratch(name).display().to_string();
+        run(&self.cluster.programs().path(program), &[&["--data-dir", &data], args].concat(), TIMEOUT)?.ok()
+    }
+
+    fn first_running(&self) -> Result<&str> {
+        VOTERS.into_iter().find(|name| self.process_id(name).is_ok()).context("no voter runs")
+    }
+
+    fn apply(&self, settings: &str) -> Result<()> {
+        let file = self.cluster.scratch("settings.toml");
+        std::fs::write(&file, settings).context("write the settings")?;
+        self.run("quire", self.first_running()?, &["settings", "apply", &file.display().to_string()])
+            .map(drop)
+    }
+
+    /// Puts the layout in force. The search without a rate limit leaves a backlog, behind which a commit may time out.
+    fn prepare_layout(&self, layout: Layout) -> Result<()> {
+        wait("the layout's settings", Duration::from_secs(180), || {
+            self.apply(&layout.settings()).inspect_err(|error| print_stderr(&format!("{error:#}")))
+        })?;
+        self.await_owners(layout.ranges(), None)
+    }
+
+    /// Fails if a reading is listed twice. The rest of each line is not parsed, because this program may be unoptimised.
+    fn reading_ids(&self, program: &str, name: &str) -> Result<BTreeSet<String>> {
+        let mut ids = BTreeSet::new();
+        for line in self.run(program, name, &["readings", "--format", "json"])?.lines() {
+            let id = line.split_once("\"id\":\"").and_then(|(_, rest)| rest.split('"').next());
+            let id = id.with_context(|| format!("a reading has no id: {line}"))?;
+            ensure!(ids.insert(id.to_owned()), "{name} lists the reading {id} twice");
+        }
+
+        ensure!(!ids.is_empty(), "{name} lists no reading");
+        Ok(ids)
+    }
+
+    /// Waits until the Web Admin has acknowledged all that is in the outbox now.
+    fn await_upload(&self) -> Result<()> {
+        let upstream = self.cluster.status()?.upstream;
+        let last = upstream.acked + upstream.pending;
+        wait("the upload to the Web Admin", TIMEOUT, || {
+            let acked = self.cluster.status()?.upstream.acked;
+            ensure!(acked >= last, "it has {acked} of {last} entries");
+            Ok(())
+        })
+    }
+
     /// Waits until the voters, without the `lost` one, own all ranges.
     fn await_owners(&self, ranges: u32, lost: Option<&str>) -> Result<()> {
         wait("an owner for each range", TIMEOUT, || {
@@ -246,6 +293,8 @@ impl HugeSite {
         let leader = self.cluster.leader()?;
         let leader_id = self.process_id(&leader)?;
         let branch_id = self.process_id(BRANCH)?;
+        let backlog = self.cluster.status()?.upstream.pending;
+        self.add_row("entries not yet uploaded at the start", backlog as f64, "", None);
 
         let began = Instant::now();
         let cpu_before = cpu_of(leader_id)?;
@@ -292,8 +341,11 @@ impl HugeSite {
 
     fn measure_failover(&mut self, layout: Layout) -> Result<()> {
         let leader = self.cluster.leader()?;
-        let committed = reading_ids(&self.cluster.list_of(&leader, &["readings"])?)?;
-        let members = self.cluster.status()?.members;
+        let committed = self.reading_ids("quire", &leader)?;
+
+        // A node's first status reads all ranges, which is no part of a fail-over.
+        let survivor = VOTERS.into_iter().find(|name| *name != leader).context("no voter would be left")?;
+        let members = self.cluster.status_of(survivor)?.members;
         let owned = members.iter().find(|member| member.name == leader).map_or(0, |member| member.units);
         self.add_row("the leader's address ranges", owned as f64, "", None);
 
@@ -307,30 +359,18 @@ impl HugeSite {
             Some(2.0),
         );
 
-        ensure!(
-            reading_ids(&self.cluster.list(&["readings"])?)?.is_superset(&committed),
-            "the site lost readings"
-        );
-        wait("all readings at the Web Admin", TIMEOUT, || {
-            ensure!(
-                reading_ids(&self.cluster.admin_list("readings")?)?.is_superset(&committed),
-                "some are missing"
-            );
-            Ok(())
-        })
+        ensure!(self.reading_ids("quire", survivor)?.is_superset(&committed), "the site lost readings");
+        self.await_upload()?;
+        let missing = committed.difference(&self.reading_ids("quire-admin", "admin")?).count();
+        ensure!(missing == 0, "the Web Admin lacks {missing} readings that it acknowledged");
+        Ok(())
     }
 
     fn measure_settings_change(&mut self, layout: Layout) -> Result<()> {
         let changed = layout.settings() + "[metering]\nevery = \"2h\"\n";
         let began = Instant::now();
-        self.cluster.apply(&changed)?;
+        self.apply(&changed)?;
         self.add_row("a change of the settings", began.elapsed().as_secs_f64(), " s", Some(1.0));
         Ok(())
     }
-}
-
-fn reading_ids(readings: &[Value]) -> Result<BTreeSet<String>> {
-    let ids: BTreeSet<String> = readings.iter().map(|reading| reading["id"].to_string()).collect();
-    ensure!(ids.len() == readings.len(), "a reading is listed twice");
-    Ok(ids)
 }
