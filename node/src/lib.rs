@@ -314,8 +314,7 @@ async fn after_catch_up(
 async fn watch_work(cluster: Cluster, work: Handle, stop: CancellationToken) -> anyhow::Result<()> {
     let set_stuck = |is_stuck| cluster.health().set_work_stuck(is_stuck);
     let wait_interval = || tokio::time::sleep(work_runtime::WATCHDOG_INTERVAL);
-    stop.run_until_cancelled(work_runtime::run_watchdog(work, wait_interval, set_stuck))
-        .await;
+    stop.run_until_cancelled(work_runtime::run_watchdog(work, wait_interval, set_stuck)).await;
     Ok(())
 }
 

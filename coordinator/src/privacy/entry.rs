@@ -148,15 +148,6 @@ fn device_id(entry: &OutboxEntry) -> &str {
     of_reading.or(of_update).or(of_alert).map_or("", String::as_str)
 }
 
-/// [`EntryMasker::alert_row`] for a single alert.
-pub fn mask_alert_row(
-    tables: &impl TableRead,
-    meta: &Meta,
-    row: &AlertRow,
-) -> Result<Option<AlertRow>, TableError> {
-    EntryMasker::new(tables, meta).alert_row(row)
-}
-
 /// The entries that describe a device now, before masking: its latest reading, its update and its open alerts.
 pub fn entries_of_device(
     tables: &impl TableRead,

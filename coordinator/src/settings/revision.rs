@@ -143,7 +143,10 @@ impl SettingsInForce<'_> {
         };
         let text = Zeroizing::new(if is_merge { merge(self.text, file)? } else { file.to_owned() });
 
-        let found = problems_of(&text);
+        let found = match Settings::parse_new_at(&text, self.cluster_version) {
+            Ok(settings) => return Ok(SettingsRevision { settings, text, warnings: Vec::new() }),
+            Err(bad) => bad.problems,
+        };
         let known = problems_of(self.text);
         let is_known = |problem: &SettingsProblem| known.iter().any(|known| known.reason == problem.reason);
         let (tolerated, mut problems): (Vec<_>, Vec<_>) = found.into_iter().partition(is_known);

@@ -21,7 +21,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use quire_coordinator::alert::notification_id;
-use quire_coordinator::privacy::entry::mask_alert_row;
+use quire_coordinator::privacy::entry::EntryMasker;
 use quire_coordinator::schedule::backoff::Backoff;
 use quire_coordinator::settings::{MailSettings, NotifyTarget, Secret, Settings};
 use quire_coordinator::store::rows;
@@ -350,11 +350,12 @@ fn outgoing_alerts(
     let tables = cluster.view();
     let meta = rows::meta(&tables)?;
     let is_masked = settings.masks_for(target);
+    let mut masker = EntryMasker::new(&tables, &meta);
 
     let mut alerts = Vec::new();
     let mut hidden = Vec::new();
     for stored in due.iter().cloned() {
-        let shown = if is_masked { mask_alert_row(&tables, &meta, &stored)? } else { Some(stored.clone()) };
+        let shown = if is_masked { masker.alert_row(&stored)? } else { Some(stored.clone()) };
         let Some(shown) = shown else {
             hidden.push(stored);
             continue;

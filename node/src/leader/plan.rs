@@ -187,7 +187,7 @@ fn compute_plan(
     if view.wanted.len() >= network::MAX_UNITS && !changes.is_empty() {
         tracing::warn!(
             units = view.wanted.len(),
-            "the largest segments are searched in part: they are too large"
+            "the site has the most address ranges that Quire supports; any beyond them are not searched"
         );
     }
 
