@@ -42,7 +42,7 @@ pub struct SiteIdentity {
 /// Why a certificate request was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum CsrError {
-    #[error("the certificate request of node {0} is longer than {MAX_CSR_BYTES} octets")]
+    #[error("the certificate request of node {0} is longer than {MAX_CSR_BYTES} bytes")]
     TooLong(u64),
     /// Not PKCS#10, an unknown key type, or not signed by its own key.
     #[error("the certificate request of node {0} is not valid: {1}")]
@@ -143,7 +143,7 @@ impl AdminCa {
 
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut roots = RootCertStore::empty();
-        roots.add(self.certificate.clone()).context("trust the own authority")?;
+        roots.add(self.certificate.clone()).context("add the Web Admin's CA to the trusted roots")?;
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
             .allow_unauthenticated()
             .build()

@@ -76,12 +76,12 @@ fn append_part(dir: &Path, id: &str, part: &BundlePart) -> io::Result<PartOutcom
     let stored_bytes = file.metadata()?.len();
     if part.offset != stored_bytes {
         return Ok(PartOutcome::Invalid(format!(
-            "a part at {} came behind {stored_bytes} octets",
+            "the upload continued at byte {} instead of {stored_bytes}: request a new bundle",
             part.offset
         )));
     }
     if stored_bytes + part.data.len() as u64 > MAX_BUNDLE_BYTES {
-        return Ok(PartOutcome::Invalid(format!("the bundle is larger than {MAX_BUNDLE_BYTES} octets")));
+        return Ok(PartOutcome::Invalid(format!("the bundle is larger than {MAX_BUNDLE_BYTES} bytes")));
     }
 
     io::Seek::seek(&mut file, io::SeekFrom::End(0))?;
@@ -93,7 +93,7 @@ fn append_part(dir: &Path, id: &str, part: &BundlePart) -> io::Result<PartOutcom
     file.sync_all()?;
     let sha256 = hash_and_copy(&path, io::sink())?;
     if sha256 != part.sha256 {
-        return Ok(PartOutcome::Invalid("the bundle is not what the site hashed".to_owned()));
+        return Ok(PartOutcome::Invalid("the bundle has a wrong checksum: request a new one".to_owned()));
     }
 
     fs::rename(&path, dir.join(bundle_file_name(id)))?;
@@ -136,7 +136,7 @@ pub(crate) async fn receive_bundle_part(
     now: Millis,
 ) -> Result<(), LinkError> {
     if part.data.len() > MAX_PART_BYTES {
-        return Err(malformed(format!("a part of a bundle of {} octets", part.data.len())));
+        return Err(malformed(format!("a part of a bundle is too large: {} bytes", part.data.len())));
     }
     store.check_link(link).await?;
 
@@ -161,7 +161,7 @@ pub(crate) async fn receive_bundle_part(
         }
         Ok(PartOutcome::Invalid(why)) => fail_bundle(store, link, &id, &why, now).await,
         Err(error) => {
-            tracing::error!(%error, job = id, "store a part of a bundle");
+            tracing::error!(%error, job = id, "cannot store a support bundle: its job fails");
             let why = format!("the Web Admin could not store the bundle: {error}");
             fail_bundle(store, link, &id, &why, now).await
         }
@@ -246,7 +246,7 @@ pub async fn get_bundle(store: &AdminStore, id: &str, to: &Path, force: bool) ->
         bail!("no bundle `{id}`: `quire-admin bundles` lists them");
     };
     if !force && as_caller(to, || fs::symlink_metadata(to)).is_ok() {
-        bail!("{} is there already: name another file, or say --force", to.display());
+        bail!("{} exists: name another file, or add --force", to.display());
     }
 
     let from = store.bundles.join(&bundle.name);

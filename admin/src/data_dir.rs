@@ -39,7 +39,7 @@ pub(crate) async fn lock(dir: &Path) -> anyhow::Result<File> {
             Err(std::fs::TryLockError::Error(error)) => return Err(error).context("lock the data directory"),
         }
     }
-    anyhow::bail!("another quire-admin serves {} already", dir.display())
+    anyhow::bail!("another quire-admin serves {} already: stop it, or use another --data-dir", dir.display())
 }
 
 fn lock_file(dir: &Path) -> anyhow::Result<File> {

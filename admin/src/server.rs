@@ -177,12 +177,15 @@ impl Server {
         let join_rest = async {
             while let Some(ended) = self.tasks.join_next().await {
                 if let Err(error) = task_result(ended) {
-                    tracing::debug!(error = format!("{error:#}"), "while stopping");
+                    tracing::debug!(
+                        error = format!("{error:#}"),
+                        "a task ended with an error during shutdown"
+                    );
                 }
             }
         };
         if tokio::time::timeout(STOP_TIMEOUT, join_rest).await.is_err() {
-            tracing::warn!("not every connection ended in time");
+            tracing::warn!("some connections or tasks did not end in time: stopping anyway");
         }
 
         self.store.close().await;
@@ -198,9 +201,9 @@ async fn open_store(options: &ServerOptions, authority: &AdminCa) -> anyhow::Res
     data_dir::check_no_data_is_left_behind(dir, database).await?;
     let marker = dir.join(EXTERNAL_DATABASE_MARKER);
     if database.is_some() {
-        std::fs::write(&marker, "").context("note that the database is elsewhere")?;
+        std::fs::write(&marker, "").context("mark the data directory as using PostgreSQL")?;
     } else if marker.exists() && dir.join(data_dir::SQLITE_FILE).exists() {
-        std::fs::remove_file(&marker).context("note that the database is SQLite again")?;
+        std::fs::remove_file(&marker).context("mark the data directory as using SQLite")?;
     }
     check_database_location(dir, database)?;
 
@@ -213,7 +216,7 @@ async fn open_store(options: &ServerOptions, authority: &AdminCa) -> anyhow::Res
 
     let zone = options.time_zone.clone().unwrap_or_else(|| store.zone());
     set_time_zone(&store, &zone).await.context("store the time zone")?;
-    store.clear_links().await.context("forget old links")?;
+    store.clear_links().await.context("clear the list of connected sites")?;
     clear_bundle_parts(&store);
     prepare_job_encryption(&store, &jobs::ServerJobKey::of(authority))
         .await
@@ -249,7 +252,7 @@ fn spawn_link_server(
                 .max_decoding_message_size(MAX_LINK_MESSAGE_BYTES),
         )
         .serve_with_incoming_shutdown(incoming, stop.clone().cancelled_owned());
-    tasks.spawn(async move { ("link", serving.await.context("serve the link")) });
+    tasks.spawn(async move { ("link", serving.await.context("serve the sites' connections")) });
 }
 
 /// Starts the tasks that have no listener.
@@ -388,7 +391,7 @@ async fn poll_database(
             match &result {
                 Ok(()) if is_unreachable => tracing::info!("the database is back"),
                 Err(error) if !is_unreachable => {
-                    tracing::error!(%error, "the database is away: trying until it is back")
+                    tracing::error!(%error, "the database is unavailable: sites keep their readings until it is back")
                 }
                 Ok(()) | Err(_) => {}
             }
@@ -460,7 +463,7 @@ async fn run_maintenance(store: AdminStore, stop: CancellationToken) -> (&'stati
     let thin_out_loop = async {
         loop {
             let has_more = compact(&store, clock::now()).await.unwrap_or_else(|error| {
-                tracing::warn!(%error, "old readings cannot be thinned out: trying again in a minute");
+                tracing::warn!(%error, "cannot delete surplus old readings: trying again in a minute");
                 false
             });
             tokio::time::sleep(if has_more { THIN_OUT_PAUSE } else { THIN_OUT_INTERVAL }).await;

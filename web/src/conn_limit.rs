@@ -169,7 +169,7 @@ impl Listener for LimitedListener {
                     return (LimitedStream { stream, slot: self.limit.acquire() }, peer);
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "accept a connection");
+                    tracing::warn!(%error, "cannot accept a connection: trying again");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }

@@ -101,8 +101,8 @@ impl<W: Write> ListingSink<W> {
             return write_json_line(out, row);
         }
 
-        let row =
-            serde_json::to_value(row).map_err(|error| io::Error::other(format!("write a line: {error}")))?;
+        let row = serde_json::to_value(row)
+            .map_err(|error| io::Error::other(format!("cannot format a row: {error}")))?;
         self.write_value(&row)
     }
 

@@ -51,7 +51,7 @@ pub(crate) enum AlertRuleKind {
 pub(crate) struct AlertRuleDraft {
     /// The rule's name; it replaces a site's rule of this name
     pub(crate) name: String,
-    /// What it watches
+    /// What the rule watches
     #[arg(long, value_enum, default_value_t)]
     #[serde(default)]
     pub(crate) kind: AlertRuleKind,
@@ -61,7 +61,7 @@ pub(crate) struct AlertRuleDraft {
     /// The limit for supply-below, from 1 to 100
     #[arg(long)]
     pub(crate) percent: Option<u64>,
-    /// A word of a reading's conditions, such as jammed
+    /// The problem that a printer reports, such as jammed
     #[arg(long, value_name = "WORD")]
     pub(crate) problem: Option<String>,
     /// The time without an answer, such as 2d
@@ -98,7 +98,7 @@ impl AlertRuleDraft {
             "toner-or-ink" => Ok(format!("{TONER_OR_INK} && ")),
             kind if SupplyKind::from_word(kind).is_some() => Ok(format!("supply.kind == \"{kind}\" && ")),
             kind => Err(format!(
-                "`{kind}` is no supply: write one of {}",
+                "`{kind}` is not a kind of supply: write one of {}",
                 SUPPLY_CHOICES.map(|(value, _)| value).join(", ")
             )),
         }
@@ -276,7 +276,7 @@ mod tests {
         for (invalid, expected) in [
             (AlertRuleDraft { name: " ".to_owned(), ..draft.clone() }, "the name is empty"),
             (AlertRuleDraft { percent: Some(101), ..draft.clone() }, "the percent is missing or wrong"),
-            (AlertRuleDraft { supply: some("paper"), ..draft.clone() }, "`paper` is no supply"),
+            (AlertRuleDraft { supply: some("paper"), ..draft.clone() }, "`paper` is not a kind of supply"),
             (AlertRuleDraft { model: some("\" || true"), ..draft.clone() }, "the model has a quotation mark"),
             (AlertRuleDraft { delay: some("9d"), ..draft.clone() }, "the delay: `9d` is too long"),
             (AlertRuleDraft::from_condition("low", "supply.precent < 5", None), "the condition: rule `low`"),

@@ -156,14 +156,15 @@ impl BackupFileWriter {
         path: &Path,
         passphrase: Option<&BackupPassphrase>,
     ) -> anyhow::Result<Self> {
-        let dir = std::path::absolute(path)?.parent().context("name a file")?.to_owned();
+        let dir = std::path::absolute(path)?.parent().context("the path has no file name")?.to_owned();
         let created = as_caller(&dir, || tempfile::Builder::new().prefix(PARTIAL_PREFIX).tempfile_in(&dir))?;
         let (file, partial) = created.keep().map_err(|failed| failed.error)?;
         let partial = PartialBackupFile(partial);
         let mut file = File::from_std(file);
 
         let mut salt = [0; SALT_BYTES];
-        getrandom::fill(&mut salt).map_err(|error| anyhow!("draw a random number: {error}"))?;
+        getrandom::fill(&mut salt)
+            .map_err(|error| anyhow!("the system's random generator failed: {error}"))?;
         file.write_all(&[MAGIC, &[u8::from(passphrase.is_some())], &salt].concat()).await?;
 
         let cipher = FrameCipher::new(passphrase.cloned(), salt).await?;

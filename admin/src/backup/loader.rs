@@ -151,7 +151,11 @@ async fn finish_sqlite_table(
     // The `sqlite3` shell checks no foreign keys, so the original database may have had orphans. They must not make
     // its backups useless, so they only cause a warning.
     if orphans > 0 {
-        tracing::warn!(table, rows = orphans, "restored rows refer to rows that the database did not have");
+        tracing::warn!(
+            table,
+            rows = orphans,
+            "the backup has rows with broken foreign keys: restored anyway"
+        );
     }
     Ok(())
 }

@@ -383,7 +383,7 @@ pub async fn change_equipment(
 ) -> Result<(Vec<EquipmentLine>, Vec<BillEffect>), ActionError> {
     let (lines, mut edit) = equipment::checked_edit(store, devices, edit).await?;
     if date.from.is_some() && edit.managed.is_none() {
-        return invalid("a day is for the managed flag: say whether the device is managed from then on");
+        return invalid("a first day applies only to the managed flag: also set that, or omit the day");
     }
 
     let mut site_names: Vec<String> = lines.iter().map(|line| fold_case(&line.site)).collect();

@@ -125,7 +125,7 @@ pub struct CheckAcceptance {
     /// What was found
     #[arg(value_enum)]
     pub kind: CheckKind,
-    /// Take the acceptance back
+    /// Reopen an accepted finding
     #[arg(long)]
     #[serde(default)]
     pub undo: bool,
@@ -357,7 +357,7 @@ fn missing_finding(store: &AdminStore, row: MissingRow) -> BillingFinding {
     let day = |at_ms| period::long_day(Millis(uint(at_ms)), &store.zone());
     let what = match row.last_ms() {
         Some(at_ms) => {
-            format!("The last meter is of {}. Pages since then go on a later bill.", day(at_ms))
+            format!("The last meter is from {}. Pages since then go on a later bill.", day(at_ms))
         }
         None => "No meter was typed in yet. Pages count from the first one on.".to_owned(),
     };

@@ -30,7 +30,7 @@ fn require_unambiguous(text: &str, marks: &[char]) -> Result<(), String> {
 }
 
 fn not_an_amount(text: &str) -> String {
-    format!("`{text}` is no amount: type it as in 1250.00 or 0.0085, with at most six decimals")
+    format!("`{text}` is not an amount: type it as in 1250.00 or 0.0085, with at most six decimals")
 }
 
 /// Strips a currency sign or code from an amount, and replaces the dash of `49,-` with zeros.

@@ -70,7 +70,7 @@ pub(super) enum PublisherCommand {
     },
     /// Sign the packages in a directory, for `release add`
     Sign {
-        /// It has one version's .deb, tarball, or MSI with quire.exe
+        /// The directory with one version's .deb, tarball, or MSI with quire.exe
         directory: PathBuf,
         /// The private key, from `release keygen`
         #[arg(long, value_name = "FILE")]

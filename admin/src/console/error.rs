@@ -22,11 +22,11 @@ impl IntoResponse for AdminApiError {
 impl From<AdminStoreError> for AdminApiError {
     fn from(error: AdminStoreError) -> Self {
         if matches!(error, AdminStoreError::TooManyReports) {
-            tracing::warn!(%error, "answer a request");
+            tracing::warn!(%error, "refused a request for a report");
             return AdminApiError(StatusCode::SERVICE_UNAVAILABLE, error.to_string());
         }
 
-        tracing::error!(%error, "answer a request");
+        tracing::error!(%error, "a console or API request failed with a database error");
         AdminApiError(StatusCode::SERVICE_UNAVAILABLE, "the database failed".to_owned())
     }
 }
@@ -62,9 +62,9 @@ pub(crate) enum PageError {
     Action(#[from] ActionError),
     #[error("the database failed")]
     Store(#[from] AdminStoreError),
-    #[error("the page could not be made")]
+    #[error("the page cannot be shown: the server's log has the cause")]
     Template(#[from] askama::Error),
-    #[error("the file could not be made")]
+    #[error("the file cannot be created: the server's log has the cause")]
     File(#[from] anyhow::Error),
 }
 
@@ -83,11 +83,11 @@ impl From<PageError> for AdminApiError {
             PageError::Action(error) => error.into(),
             PageError::Store(error) => error.into(),
             PageError::Template(error) => {
-                tracing::error!(%error, "make a page");
+                tracing::error!(%error, "cannot render a page: the request fails");
                 AdminApiError(StatusCode::INTERNAL_SERVER_ERROR, text)
             }
             PageError::File(error) => {
-                tracing::error!(error = format!("{error:#}"), "make a file");
+                tracing::error!(error = format!("{error:#}"), "cannot create a file: the download fails");
                 AdminApiError(StatusCode::INTERNAL_SERVER_ERROR, text)
             }
         }

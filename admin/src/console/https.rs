@@ -87,7 +87,10 @@ impl ReloadingCertificate {
                 Err(error) => format!("{error:#}"),
             };
             if !problem.is_empty() && problem != last_logged {
-                tracing::warn!(error = problem, "the console keeps its previous certificate");
+                tracing::warn!(
+                    error = problem,
+                    "cannot load the new certificate: the console keeps its previous certificate"
+                );
             }
             last_logged = problem;
         }

@@ -145,7 +145,7 @@ async fn not_found(uri: Uri) -> Response {
     if !is_api(&uri) {
         return PageError::NotFound.into_response();
     }
-    AdminApiError(StatusCode::NOT_FOUND, format!("{} is not served", uri.path())).into_response()
+    AdminApiError(StatusCode::NOT_FOUND, format!("the API has no route {}", uri.path())).into_response()
 }
 
 /// Middleware that adds the security headers. On the open loopback console, it also refuses any host name but this
@@ -158,7 +158,7 @@ async fn check_host(State(console): State<AdminConsoleState>, mut request: Reque
 
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     let mut response = if console.is_open_to(&request) && !host.is_some_and(quire_web::is_loopback_host) {
-        let message = "this address is for the machine itself: `serve --login` admits other host names\n";
+        let message = "this console answers only as localhost: `serve --login` allows other host names\n";
         (StatusCode::MISDIRECTED_REQUEST, message).into_response()
     } else {
         next.run(request).await

@@ -16,11 +16,11 @@ pub enum AdminStoreError {
     Unreachable(String, sqlx::Error, &'static str),
     /// The database belongs to another certificate authority. Sites recognize their Web Admin by its authority.
     #[error(
-        "this database belongs to the authority {0}: copy ca.pem from the data directory of the server that has it"
+        "this database needs another CA ({0}): copy ca.pem from the data directory of the server that has it"
     )]
     Authority(String),
     /// A newer version wrote it, or a migration failed.
-    #[error("the database cannot be brought to this version{}", migration_hint(.0))]
+    #[error("the database cannot be migrated to this release{}", migration_hint(.0))]
     Migration(#[from] MigrateError),
     /// The disk is too full for the migration, which was not begun. Both sizes are in MiB.
     #[error(
@@ -34,10 +34,10 @@ pub enum AdminStoreError {
     #[error("a number is out of range: {0}")]
     Range(u64),
     /// The operating system's random number generator failed.
-    #[error("draw a random number: {0}")]
+    #[error("the system's random generator failed: {0}")]
     Random(getrandom::Error),
     /// Argon2 failed.
-    #[error("hash a password: {0}")]
+    #[error("cannot hash a password: {0}")]
     Hash(String),
 }
 

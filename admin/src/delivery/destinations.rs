@@ -498,7 +498,7 @@ async fn apply_content(
             return invalid("format, layout and delimiter are for bills, meters and statements");
         }
         sends if sends != DeliveryTopic::Alerts && line.digest_hour.is_some() => {
-            return invalid("a digest is for alerts");
+            return invalid("a digest is for alerts only: leave out its hour");
         }
         DeliveryTopic::Meters => line.feed = Some(line.feed.take().unwrap_or_default().with(&change.feed)?),
         _ if line.kind == DestinationKind::Folder => return invalid("a folder receives only meters"),
@@ -542,7 +542,7 @@ async fn apply_file_options(
     }
 
     if line.webhook.allow_internal && line.layout != layout_before {
-        store.require_all_customers("change the layout of a webhook that such an admin has entered")?;
+        store.require_all_customers("change the layout of this webhook")?;
     }
     Ok(())
 }

@@ -147,7 +147,7 @@ async fn take_automatic(
         Ok::<_, sqlx::Error>(customer)
     };
     taken.await.map_err(|error| {
-        tracing::error!(%error, "count a customer's mail");
+        tracing::error!(%error, "cannot check a customer's daily mail limit: the mail is not sent now");
         SendFailure::Unreachable("the database failed".to_owned())
     })
 }

@@ -115,7 +115,7 @@ impl DeliverySender {
                 let served = sender.serve(&id).await;
                 let released = release_leases(&sender.store, &sender.holder, Some(&id), now_ms()).await;
                 if let Err(error) = served.and(released) {
-                    tracing::warn!(destination = id, %error, "cannot work off the queue of a destination");
+                    tracing::warn!(destination = id, %error, "cannot process a destination's queue: trying again");
                 }
             });
         }
@@ -153,7 +153,7 @@ impl DeliverySender {
                 tracing::warn!(
                     destination = destination.name,
                     why = failure.reason(),
-                    "a message was not delivered"
+                    "a message was not delivered: see `quire-admin deliveries`"
                 );
             }
 
@@ -174,7 +174,10 @@ impl DeliverySender {
     ) -> Result<(), SendFailure> {
         // The cause may name files and tables, which a customer's admin must not read in the delivery log.
         let hide_cause = |error: anyhow::Error| {
-            tracing::error!(error = format!("{error:#}"), "write a message");
+            tracing::error!(
+                error = format!("{error:#}"),
+                "cannot compose a mail, webhook or feed file: it is not sent"
+            );
             SendFailure::Refused(
                 "the message could not be written: the server's log has the cause".to_owned(),
             )

@@ -128,7 +128,7 @@ impl<'a> RowGroup<'a> {
         let owned = |column| Ok::<_, String>(self.value(column)?.map(str::to_owned));
         let street = owned(Address)?.unwrap_or_default();
         if street.parse::<IpAddr>().is_ok() {
-            return Err("the address is an IP address: assign its column to `IP address`".to_owned());
+            return Err("the postal address is an IP address: assign its column to `IP address`".to_owned());
         }
 
         // Countries that name a state put the postal code last.

@@ -32,7 +32,7 @@ async fn mark_removed_nodes(
         return Ok(());
     }
     if members.len() > MAX_CERT_REQUESTS {
-        return Err(malformed(format!("a cluster of {} members", members.len())));
+        return Err(malformed(format!("a cluster of {} members is too large", members.len())));
     }
 
     let known: Vec<i64> =

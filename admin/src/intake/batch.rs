@@ -54,7 +54,7 @@ pub(crate) async fn store_batch(
     now: Millis,
 ) -> Result<BatchReceipt, LinkError> {
     if entries.len() > MAX_BATCH_ENTRIES {
-        return Err(malformed(format!("a batch of {} entries", entries.len())));
+        return Err(malformed(format!("a batch of {} entries is too large", entries.len())));
     }
 
     let entries = decode_batch(first_seq, entries)?;

@@ -37,7 +37,7 @@ pub(crate) async fn delta_bases(
     batch: &DeltaBatch,
 ) -> Result<HashMap<String, ReadingRow>, LinkError> {
     if batch.entries.len() > MAX_DELTA_ENTRIES {
-        return Err(malformed(format!("a delta batch of {} entries", batch.entries.len())));
+        return Err(malformed(format!("a delta batch of {} entries is too large", batch.entries.len())));
     }
     let wanted = delta::wanted_bases(batch);
     if wanted.iter().any(|(device, _)| device.len() > MAX_TEXT_BYTES || device.contains('\0')) {

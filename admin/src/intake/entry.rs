@@ -42,11 +42,11 @@ pub(super) fn decode_batch(first_seq: u64, entries: &[bytes::Bytes]) -> Result<V
     let mut next = Some(first_seq);
 
     for bytes in entries {
-        let seq = next.ok_or_else(|| malformed("the numbers of a batch end before its entries"))?;
+        let seq = next.ok_or_else(|| malformed("the sequence numbers of a batch overflow"))?;
         let wire = OutboxEntry::decode(bytes.clone())
             .map_err(|error| malformed(format!("entry {seq} cannot be decoded: {error}")))?;
         if wire.seq != seq {
-            return Err(malformed(format!("entry {} stands at {seq}", wire.seq)));
+            return Err(malformed(format!("got entry {} where entry {seq} was expected", wire.seq)));
         }
 
         let payload = parse_entry(wire)?;
@@ -65,7 +65,7 @@ pub(super) fn decode_batch(first_seq: u64, entries: &[bytes::Bytes]) -> Result<V
 pub(super) fn decode_history(entries: &[bytes::Bytes]) -> Result<Vec<BatchEntry>, LinkError> {
     let decode = |bytes: &bytes::Bytes| {
         let wire = OutboxEntry::decode(bytes.clone()).ok().filter(|wire| wire.row.is_some());
-        let wire = wire.ok_or_else(|| malformed("an entry of a replay is no reading"))?;
+        let wire = wire.ok_or_else(|| malformed("a resent entry is not a valid reading"))?;
         Ok(BatchEntry {
             seq: wire.seq,
             through: wire.seq,

@@ -51,7 +51,7 @@ pub(crate) fn validate(seq: u64, news: &DeviceNews) -> Result<(), LinkError> {
         || news.anchors.len() > MAX_ANCHORS
     {
         return Err(malformed(format!(
-            "entry {seq} holds news with a name that is empty, too long or no text"
+            "entry {seq} holds a device update with an empty, oversized or invalid field"
         )));
     }
     if i64::try_from(news.expired_at_ms).is_err() {

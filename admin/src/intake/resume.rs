@@ -80,7 +80,7 @@ pub(crate) async fn store_history(
     now: Millis,
 ) -> Result<BatchReceipt, LinkError> {
     if page.entries.len() > MAX_BATCH_ENTRIES {
-        return Err(malformed(format!("a page of {} readings", page.entries.len())));
+        return Err(malformed(format!("a page of {} readings is too large", page.entries.len())));
     }
 
     let source = BatchSource::History { completes: page.last.then_some(acked) };

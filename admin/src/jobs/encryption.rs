@@ -129,7 +129,7 @@ pub(crate) async fn prepare_job_encryption(
             DatabaseKind::Postgres => "VACUUM FULL jobs",
         };
         if let Err(error) = store.write.execute(erase).await {
-            tracing::warn!(%error, "the unencrypted copies could not be erased from the database's files");
+            tracing::warn!(%error, "unencrypted settings of jobs may remain in unused parts of the database's files");
         }
     }
     Ok(())

@@ -393,7 +393,7 @@ pub(crate) async fn put_status(
 ) -> Result<(), LinkError> {
     let received = status.report.as_ref().map(SiteReport::encode_to_vec);
     if received.as_ref().is_some_and(|bytes| bytes.len() > MAX_REPORT_BYTES) {
-        return Err(malformed(format!("a report of more than {MAX_REPORT_BYTES} bytes")));
+        return Err(malformed(format!("the site's report has more than {MAX_REPORT_BYTES} bytes")));
     }
 
     let (mut tx, _) = store.begin_fenced(holder, now).await?;

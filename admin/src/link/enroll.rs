@@ -57,7 +57,7 @@ impl Enrollment for EnrollmentService {
         let reply = self.enroll(&request.into_inner(), now).await;
         if reply.as_ref().is_err_and(|status| status.code() == tonic::Code::PermissionDenied) {
             self.wrong_codes.record_failure(peer, now);
-            tracing::warn!(?peer, "enrolment with a code that is not valid");
+            tracing::warn!(?peer, "enrolment refused: the code is wrong, expired or already used");
         }
         reply.map(Response::new)
     }
@@ -71,7 +71,7 @@ impl EnrollmentService {
 
     async fn enroll(&self, request: &RegisterRequest, now: Millis) -> Result<RegisterReply, Status> {
         if request.cluster_id.len() != 16 {
-            return Err(Status::invalid_argument("a cluster id is 16 octets"));
+            return Err(Status::invalid_argument("a cluster id must have 16 bytes"));
         }
         if request.cluster_name.len() > MAX_NAME_BYTES || request.code.len() > MAX_NAME_BYTES {
             return Err(Status::invalid_argument("the cluster name or the code is too long"));
@@ -88,8 +88,8 @@ impl EnrollmentService {
         let mut certificates = Vec::with_capacity(verified.len());
         for csr in &verified {
             let certificate_der = self.authority.sign(csr, &site_id, now).map_err(|error| {
-                tracing::error!(error = format!("{error:#}"), "sign a certificate");
-                Status::internal("signing failed")
+                tracing::error!(error = format!("{error:#}"), "cannot sign a certificate: enrolment fails");
+                Status::internal("the Web Admin cannot sign the certificate: see its log")
             })?;
             certificates.push(IssuedCertificate { node: csr.node, certificate_der: certificate_der.into() });
         }
@@ -125,7 +125,7 @@ impl EnrollmentService {
             register(&store, &registration, now).await
         });
 
-        let registered = task.await.map_err(|_| Status::internal("registering failed"))?;
+        let registered = task.await.map_err(|_| Status::internal("internal error in the Web Admin"))?;
         registered.map_err(refusal_status)
     }
 }
@@ -161,7 +161,7 @@ fn refusal_status(error: RegisterError) -> Status {
         }
         RegisterError::Enrolled(_) => Status::already_exists(error.to_string()),
         RegisterError::Store(error) => {
-            tracing::error!(%error, "register a site");
+            tracing::error!(%error, "cannot store a site's enrolment: enrol it again when the database works");
             Status::unavailable("the database failed")
         }
     }

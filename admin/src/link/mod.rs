@@ -179,7 +179,7 @@ impl LinkRegistry {
         self.remove(link);
         let delete_row = async { Ok(self.store.remove_link(link).await?) };
         if let Err(StreamEnd::Failed(error)) = with_timeout(delete_row).await {
-            tracing::error!(%error, "note the end of a link");
+            tracing::error!(%error, "cannot record a disconnect: the site may still be shown as connected");
         }
     }
 }
@@ -204,7 +204,7 @@ impl link_server::Link for LinkService {
             .ok_or_else(|| Status::unauthenticated("the link needs a site's certificate: enrol first"))?;
 
         let unavailable = |error: AdminStoreError| {
-            tracing::error!(%error, "look up a site");
+            tracing::error!(%error, "cannot look up a connecting site in the database: it will try again");
             Status::unavailable("the database failed")
         };
 
@@ -298,7 +298,7 @@ impl LinkSession {
         if let Some(attempt) = self.failed_attempt(&end, was_admitted) {
             let record = failures::record(&self.registry.store, self.site.key, attempt, clock::now());
             if !matches!(tokio::time::timeout(QUICK_QUERY_TIMEOUT, record).await, Ok(Ok(()))) {
-                tracing::debug!(site = self.site.name, "a failed attempt was not recorded");
+                tracing::debug!(site = self.site.name, "cannot record a site's failed connection");
             }
         }
 
@@ -323,7 +323,7 @@ impl LinkSession {
     async fn admit(&mut self) -> Result<RegisteredLink, StreamEnd> {
         let first = self.first_message().await?;
         let Some(from_site::What::Hello(hello)) = first.what else {
-            return Err(malformed("the first message is no Hello"));
+            return Err(malformed("the first message is not a Hello"));
         };
         self.check_hello(&hello).map_err(StreamEnd::Refused)?;
 
@@ -549,7 +549,7 @@ impl LinkSession {
     async fn close_job(&mut self, link: AdmittedLink, result: &JobResult) -> Result<(), StreamEnd> {
         let was_open = close_job(&self.registry.store, link, result, clock::now()).await?;
         if !was_open {
-            tracing::warn!(site = self.site.name, "the result of a job that is not open");
+            tracing::warn!(site = self.site.name, "ignored the result of a job that is unknown or has ended");
         }
         Ok(())
     }
@@ -596,7 +596,7 @@ impl LinkSession {
                 tracing::info!(site, why, "link closed");
                 return;
             }
-            StreamEnd::Stopping => Err(Status::unavailable("the server stops")),
+            StreamEnd::Stopping => Err(Status::unavailable("the Web Admin is stopping")),
             StreamEnd::Refused(refusal) => {
                 tracing::warn!(site, node = self.identity.node, %refusal, "link refused");
                 metrics::counter!("quire_admin_refused_total", "reason" => refusal.word()).increment(1);
@@ -604,7 +604,7 @@ impl LinkSession {
                 Ok(to_site_message(to_site::What::Refused(refused)))
             }
             StreamEnd::Failed(error) => {
-                tracing::error!(site, %error, "link failed");
+                tracing::error!(site, %error, "link failed with a database error: the site will reconnect");
                 Err(Status::unavailable("the database failed"))
             }
         };
@@ -629,9 +629,9 @@ fn to_site_message(what: to_site::What) -> ToSite {
 }
 
 /// Log message for readings whose ids belong to other stored readings. Tests of whole clusters look for it.
-pub const LOG_CONFLICTS: &str = "readings with the ids of others are kept aside";
+pub const LOG_CONFLICTS: &str = "readings with reused ids are kept aside: check for a copied collector";
 /// Log message for stored readings that arrived again under a new outbox number.
-pub const LOG_DUPLICATES: &str = "readings came again that are here already";
+pub const LOG_DUPLICATES: &str = "stored readings came again and were skipped";
 
 /// Logs the conflicts and duplicates of a batch.
 fn log_batch(site: &str, receipt: &BatchReceipt) {

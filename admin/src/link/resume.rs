@@ -113,7 +113,7 @@ impl LinkSession {
             site = self.site.name,
             stored = receipt.stored,
             last = page.last,
-            "lost readings arrived again"
+            "a site resent readings after a restore of the Web Admin"
         );
 
         self.reply(to_site::What::HistoryStored(true)).await

@@ -175,7 +175,7 @@ impl FromStr for Month {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match parse_date(text) {
             Ok(DateInput::Month(first)) => Ok(Month(first)),
-            Ok(_) | Err(_) => Err(format!("`{text}` is no month: expected 2026-12")),
+            Ok(_) | Err(_) => Err(format!("`{text}` is not a month: expected 2026-12")),
         }
     }
 }

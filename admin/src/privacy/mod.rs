@@ -177,7 +177,7 @@ async fn finish_forgetting(store: &AdminStore, site: i64, step: i64) -> Result<b
 
     let done = sqlx::query("UPDATE privacy SET forget = 0 WHERE site = $1 AND step = $2");
     store.execute(done.bind(site).bind(step)).await?;
-    tracing::info!(site, "the fields that a site masks are forgotten");
+    tracing::info!(site, "privacy cleanup finished: the fields that a site masks are forgotten");
     store.notify_changed();
     Ok(true)
 }
@@ -193,7 +193,7 @@ pub(crate) async fn run_forgetting(
                 Ok(true) => BATCH_PAUSE,
                 Ok(false) => POLL_INTERVAL,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot forget the fields that sites mask: trying again");
+                    tracing::warn!(%error, "cannot erase the values that sites' privacy settings mask: trying again");
                     RETRY_PAUSE
                 }
             };

@@ -146,7 +146,7 @@ fn describe(directory: &Path, name: &str) -> anyhow::Result<ReleaseFile> {
 
 /// Copies the program of one platform out of the first of its packages that can be unpacked.
 fn extract_program(directory: &Path, packages: &[ReleasePackage], name: &str) -> anyhow::Result<ReleaseFile> {
-    let work = tempfile::tempdir_in(directory).context("write to it")?;
+    let work = tempfile::tempdir_in(directory).context("create a temporary folder in it")?;
     for package in packages {
         if let Some(program) = package.unpack(directory, work.path())? {
             fs::copy(program, directory.join(name)).with_context(|| format!("write {name}"))?;

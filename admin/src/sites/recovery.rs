@@ -224,7 +224,7 @@ async fn find_returned(store: &AdminStore, id: &str, now: Millis) -> Result<Retu
     lines
         .into_iter()
         .find(|line| line.id == id)
-        .ok_or_else(|| ActionError::Conflict("that is not among what came back".to_owned()))
+        .ok_or_else(|| ActionError::Conflict("this entry is no longer listed under Recovery".to_owned()))
 }
 
 /// Runs a statement, and audits it if it changed anything.

@@ -139,7 +139,7 @@ impl AdminStore {
         if self.kind == DatabaseKind::Sqlite
             && let Err(error) = sqlx::query("PRAGMA wal_checkpoint(TRUNCATE)").execute(&self.write).await
         {
-            tracing::warn!(%error, "the database's write-ahead log could not be emptied");
+            tracing::warn!(%error, "cannot empty SQLite's write-ahead log: it may still hold settings of ended jobs");
         }
 
         self.write.close().await;

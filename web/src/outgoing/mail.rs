@@ -185,6 +185,6 @@ impl SmtpRelay<'_> {
                 builder.multipart(MultiPart::mixed().singlepart(text).singlepart(file))
             }
         };
-        message.map_err(|error| format!("write the mail: {error}"))
+        message.map_err(|error| format!("cannot compose the mail: {error}"))
     }
 }

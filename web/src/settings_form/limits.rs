@@ -66,7 +66,7 @@ pub(super) fn check_posted(posted: &BTreeMap<String, String>) -> Result<(), Stri
     let items: usize = values().map(|value| value.matches(['\n', ',', ';', ' ']).count()).sum();
     let bytes: usize = values().map(String::len).sum();
     if items > MAX_ITEMS || bytes > MAX_BYTES {
-        return Err(format!("settings have {MAX_BYTES} octets and {MAX_ITEMS} list items at the most"));
+        return Err(format!("settings can have at most {MAX_BYTES} bytes and {MAX_ITEMS} list items"));
     }
     Ok(())
 }

@@ -36,7 +36,7 @@ pub struct NewAdjustment {
     /// Money to add, in the currency of the customer's plans; negative for a credit
     #[arg(long, value_name = "AMOUNT", allow_hyphen_values = true, value_parser = Money::parse_typed)]
     pub amount: Option<Money>,
-    /// Why; it is shown on the bill
+    /// The reason, which is shown on the bill
     #[arg(long, value_name = "TEXT")]
     pub reason: String,
     /// Only show the effect on the bills

@@ -88,7 +88,7 @@ pub(crate) async fn refresh_and_record(store: &AdminStore) -> Result<(), AdminSt
 /// Like [`refresh_machines`], but only logs a failure: a database that accepts no writes must still show its bills.
 pub(crate) async fn try_refresh_machines(store: &AdminStore) {
     if let Err(error) = Box::pin(refresh_machines(store)).await {
-        tracing::warn!(%error, "cannot update the machines: open periods may lack their latest moves");
+        tracing::warn!(%error, "cannot match devices to machines: open bills may miss recent moves");
     }
 }
 

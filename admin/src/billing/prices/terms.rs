@@ -60,7 +60,10 @@ impl PagePrices {
         let count = |text: &str| {
             let pages = parse_count(text).ok().and_then(|pages| u32::try_from(pages).ok());
             pages.ok_or_else(|| {
-                ActionError::Invalid(format!("`{}` is no number of pages: type it as in 1000", text.trim()))
+                ActionError::Invalid(format!(
+                    "`{}` is not a number of pages: type it as in 1000",
+                    text.trim()
+                ))
             })
         };
 
@@ -123,7 +126,7 @@ pub(super) fn checked(terms: &PlanTerms, has_machine: bool) -> Result<PlanTerms,
     }
 
     if prices.iter().any(|price| price.0 < 0 || *price >= PRICE_LIMIT) {
-        return invalid("a price is not negative, and has at most nine digits before its decimals");
+        return invalid("a price must be 0 or more, with at most nine digits before its decimals");
     }
 
     Ok(PlanTerms { currency, ..terms.clone() })

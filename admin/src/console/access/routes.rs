@@ -300,7 +300,7 @@ async fn refuse_other_parameters(
             None => ActionError::Invalid(format!("{} does not know `{name}`", request.uri().path())),
             Some(known) if known.may_be_blank || !value.trim().is_empty() => continue,
             Some(_) if name == "site" || name == "customer" => {
-                ActionError::NotFound(format!("no {name} has an empty name"))
+                ActionError::NotFound(format!("`{name}` is empty: give a name, or leave it out"))
             }
             Some(_) => ActionError::Invalid(format!("`{name}` needs a value")),
         };

@@ -155,7 +155,7 @@ impl AcmeRenewal {
                 let problem = self.poll(&store, &key, &mut progress).await.err();
                 let problem = problem.map(|error| format!("{error:#}")).unwrap_or_default();
                 if !problem.is_empty() && problem != last_logged {
-                    tracing::warn!(error = problem, "cannot get a certificate by ACME");
+                    tracing::warn!(error = problem, "cannot get a certificate by ACME: trying again later");
                 }
                 last_logged = problem;
                 tokio::time::sleep(POLL_INTERVAL).await;

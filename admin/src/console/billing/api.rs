@@ -123,7 +123,7 @@ async fn type_meter(
            ("device" = String, Path, description = "The device's id or serial number"),
            ("date" = String, Path, description = "The day of the meter")),
     responses((status = 204, description = "Removed"),
-              (status = 400, description = "It is no day, or its period is final", body = ApiErrorBody)))]
+              (status = 400, description = "The day is invalid, or its period is final", body = ApiErrorBody)))]
 async fn remove_typed_meter(
     caller: AdminCaller,
     Path((site, device, date)): Path<(String, String, String)>,

@@ -103,7 +103,7 @@ async fn show(
     let is_this_device =
         |source: &SourceLine| source.site_key == device.site.key && source.device == device.id;
     let Some(index) = sources.iter().position(is_this_device) else {
-        let message = "this device has become another one: find its machine under Machines";
+        let message = "this device is now listed as another one: find its machine under Machines";
         return Err(ActionError::NotFound(message.to_owned()).into());
     };
     let source = sources.remove(index);
@@ -214,7 +214,7 @@ async fn change_form(
         }
         MachineChangeKind::Meters => {
             fields = meter_fields(&[("", "As for the customer")]).into();
-            ("Billing meters", "They hold for this machine in all open periods.")
+            ("Billing meters", "They apply to this machine in all open periods.")
         }
     };
     Ok(form_of(device, title, about, fields))

@@ -148,7 +148,7 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
 async fn mark(caller: AdminCaller, Form(form): Form<DoneMark>) -> FormResult {
     let back = format!("/usage/month-end?month={}", percent_encode(&form.month));
     let message = match mark_done(&caller.store, &form, clock::now()).await {
-        Ok(()) if form.undo => "The mark is taken back.",
+        Ok(()) if form.undo => "Marked as not done.",
         Ok(()) => "Marked as done.",
         Err(error) => return refuse_at(&back, error),
     };

@@ -23,8 +23,8 @@ pub(crate) struct CsvDownload {
 
 impl CsvDownload {
     pub(crate) fn new(store: &AdminStore, columns: &[Column]) -> anyhow::Result<Self> {
-        let mut file = tempfile::tempfile_in(&store.dir).context("make a file in the data directory")?;
-        file.write_all(UTF8_BOM).context("begin the file")?;
+        let mut file = tempfile::tempfile_in(&store.dir).context("create a file in the data directory")?;
+        file.write_all(UTF8_BOM).context("write the temporary CSV file")?;
 
         let writer = ListingWriter::new(ListingFormat::Csv, columns, BufWriter::new(file.try_clone()?))?;
         Ok(CsvDownload { writer, file })
@@ -49,7 +49,7 @@ impl CsvDownload {
     /// Responds with the file `name.csv`.
     pub(crate) fn finish(mut self, name: &str) -> FormResult {
         self.writer.finish()?;
-        self.file.rewind().context("go back to the file's beginning")?;
+        self.file.rewind().context("rewind the temporary CSV file")?;
 
         let headers = quire_web::list::csv_headers(name);
         Ok((headers, Body::from_stream(stream_file(self.file))).into_response())

@@ -125,7 +125,7 @@ async fn save(store: &AdminStore, new: &CompanySettings) -> Result<PublicAddress
 
     // Other servers pick up the address within a second.
     if let Err(error) = address.record(&store.dir) {
-        tracing::warn!(%error, "cannot record the public address");
+        tracing::warn!(%error, "cannot write the public address to the data directory: commands may print the old one");
     }
     Ok(address)
 }

@@ -143,7 +143,7 @@ struct SiteConnection {
 impl SiteConnection {
     fn new(console: &AdminConsoleState, caller: &AdminCaller, code: SiteCode) -> ManageResult<Self> {
         let connect = connection_string(console, caller, &code).map_err(|error| {
-            tracing::error!(error = format!("{error:#}"), "make a connection string");
+            tracing::error!(error = format!("{error:#}"), "cannot create a connection string: check ca.pem");
             AdminApiError(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "the server cannot read its CA certificate".to_owned(),
