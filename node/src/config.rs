@@ -137,7 +137,11 @@ impl ConfigFile {
             };
             // The error's own text quotes the line, which may hold a secret.
             let line = error.span().map_or(1, |span| text[..span.start].matches('\n').count() + 1);
-            anyhow::anyhow!("understand {}: line {line}: {}", path.display(), hint.unwrap_or(error.message()))
+            anyhow::anyhow!(
+                "cannot parse {}: line {line}: {}",
+                path.display(),
+                hint.unwrap_or(error.message())
+            )
         };
         toml::from_str(&text).map_err(explain)
     }
@@ -153,7 +157,7 @@ pub(crate) fn stored_console_address(data_dir: &Path) -> anyhow::Result<Option<S
 pub(crate) fn console_address(data_dir: &Path, given: Option<SocketAddr>) -> anyhow::Result<SocketAddr> {
     match given.or(stored_console_address(data_dir)?) {
         Some(address) => Ok(address),
-        None => DEFAULT_CONSOLE.parse().context("understand the default console"),
+        None => DEFAULT_CONSOLE.parse().context("parse the default console address"),
     }
 }
 

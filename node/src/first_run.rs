@@ -50,7 +50,10 @@ impl FirstRun {
                 if ProblemFile::Template.set(&data_dir, failure.as_deref())
                     && let Some(error) = &failure
                 {
-                    tracing::warn!(error, "an option of this node does not work yet");
+                    tracing::warn!(
+                        error,
+                        "--settings, --connect or --secret has not taken effect yet; retrying"
+                    );
                 }
 
                 pause = if failure.is_some() { MAX_PAUSE.min(2 * pause) } else { MIN_PAUSE };

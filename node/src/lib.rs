@@ -355,7 +355,7 @@ async fn wait_for_failure(mut status: watch::Receiver<RaftStatus>) -> String {
             return why.clone();
         }
         if status.changed().await.is_err() {
-            return "nothing follows its Raft any more".to_owned();
+            return "the task that watches Raft has ended".to_owned();
         }
     }
 }

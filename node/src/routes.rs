@@ -61,7 +61,7 @@ pub(crate) fn neighbours() -> BTreeSet<IpAddr> {
 /// The [`neighbours`] with their MAC addresses.
 pub(crate) fn neighbour_table() -> Vec<(IpAddr, Mac)> {
     let table = routes::neighbours()
-        .inspect_err(|error| tracing::debug!(%error, "the kernel's neighbours are not known"));
+        .inspect_err(|error| tracing::debug!(%error, "cannot read the kernel's neighbour table"));
     table.into_iter().flatten().collect()
 }
 

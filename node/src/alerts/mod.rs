@@ -353,7 +353,7 @@ impl EvaluationTask {
                 && !self.warned_of_limit
             {
                 self.warned_of_limit = true;
-                tracing::warn!(%why, "alerts are left out: narrow the conditions of [[alert]]");
+                tracing::warn!(%why, "the site has too many alerts, so some are not raised: narrow the conditions of [[alert]]");
             }
         }
         true

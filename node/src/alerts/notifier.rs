@@ -284,7 +284,7 @@ impl Notifier {
                 state.next_send_at = Millis(now + delay_ms);
                 state.gone_reason = result.is_gone.then(|| why.clone());
                 if state.backoff.failures() == 1 {
-                    tracing::warn!(to = %name, %why, "an alert is not told yet");
+                    tracing::warn!(to = %name, %why, "an alert notification was not delivered: `quire alerts test` checks the target");
                 }
             }
             None => state.next_send_at = Millis(if is_batched { now + BATCH_PAUSE_MS } else { 0 }),
@@ -530,7 +530,7 @@ async fn commit(cluster: &Cluster, claim: Epoch, target: &str, result: &Delivery
     for (row, why) in &result.failed {
         count("failed", 1);
         if result.is_gone || now.saturating_sub(failing_since(row, target, now)) > GIVE_UP_MS {
-            tracing::warn!(to = %target, alert = %row.id, %why, "an alert could not be told and is given up");
+            tracing::warn!(to = %target, alert = %row.id, %why, "an alert notification cannot be delivered, and is dropped: check its target in `notify`");
             count("given_up", 1);
             updates.push(final_update(row, why));
         } else {
@@ -542,7 +542,7 @@ async fn commit(cluster: &Cluster, claim: Epoch, target: &str, result: &Delivery
         let command = Kind::AlertsTold(AlertsTold { claim: claim.0, told: chunk.to_vec() });
         if let Err(error) = cluster.propose_as_leader(command, COMMIT_TIMEOUT).await {
             // The notifications are sent again, under the same ids.
-            tracing::debug!(%error, "what was told is not committed");
+            tracing::debug!(%error, "the delivery state of alerts is not committed");
             return false;
         }
     }

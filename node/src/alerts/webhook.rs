@@ -50,7 +50,7 @@ impl WebhookClient {
 
     /// The HTTP client for a URL.
     pub(super) async fn client_for(&self, url: &str) -> Result<Client, String> {
-        let url: Url = url.parse().map_err(|_| "the address is no URL".to_owned())?;
+        let url: Url = url.parse().map_err(|_| "the address is not a valid URL".to_owned())?;
         let host = url.host_str().unwrap_or_default();
         let public_addresses = if self.public_only { Some(resolve(host, 0, true).await?) } else { None };
 

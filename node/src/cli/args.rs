@@ -78,7 +78,7 @@ pub(crate) enum CliCommand {
     ///
     /// The exit status is 130 after Ctrl-C, and 143 after SIGTERM.
     Discover(Box<DiscoverArgs>),
-    /// Print an anonymised .snmprec of one device, for `script test` or a bug report
+    /// Print an anonymised .snmprec of one device, for `profile test` or a bug report
     ///
     /// Serial numbers, IP, MAC and mail addresses, names, locations and contacts are replaced by pseudonyms, also inside
     /// other texts and OID indexes. Numbers, product and supply descriptions and English counter labels are kept. All
@@ -147,11 +147,13 @@ pub(crate) enum CliCommand {
     },
     /// List the searched networks with what their last sweeps found; JSON has the addresses and remedies
     Networks,
-    /// List the address ranges (parts of networks, at most a /24) with their sweep progress
+    /// List the address ranges (parts of networks, at most a /24) with their sweep progress; alias: ranges
+    #[command(alias = "ranges")]
     Units,
     /// List each node's hop count, latency and packet loss to each network
     Reachability,
-    /// List, accept or refuse the networks that were found through interfaces and routers
+    /// List, accept or refuse the networks that were found through interfaces and routers; alias: found-networks
+    #[command(alias = "found-networks")]
     Segments {
         #[command(subcommand)]
         command: Option<SegmentsCommand>,
@@ -221,7 +223,8 @@ pub(crate) enum CliCommand {
         #[command(subcommand)]
         command: super::settings::SettingsCommand,
     },
-    /// List, add, test and remove profiles, which read a device family's vendor-specific values
+    /// List, add, test and remove profiles, which read a device family's vendor-specific values; alias: profile
+    #[command(aliases = ["profile", "profiles"])]
     Script {
         #[command(subcommand)]
         command: ScriptCommand,
@@ -263,6 +266,7 @@ pub(crate) enum CliCommand {
     /// Search one network for devices now, or all networks
     Sweep {
         /// A network as written in the settings, the prefix of an address range, or one address in it
+        #[arg(value_name = "NETWORK")]
         segment: Option<String>,
     },
     /// Read a device now; exit status 1 if no node can reach it
@@ -518,7 +522,7 @@ pub(crate) enum ScriptCommand {
     },
     /// Remove a profile; a built-in one of the same name becomes active again
     Remove {
-        /// The profile's name, from `script list`
+        /// The profile's name, from `profile list`
         name: String,
     },
 }
@@ -650,5 +654,14 @@ mod tests {
     #[test]
     fn cli_argument_definitions_pass_the_clap_consistency_checks() {
         quire_web::with_environment(Arguments::command()).debug_assert();
+    }
+
+    #[test]
+    fn cli_aliases_name_the_released_commands() {
+        let program = Arguments::command();
+        let names = ["ranges", "found-networks", "profile", "profiles"]
+            .map(|alias| program.find_subcommand(alias).unwrap().get_name());
+
+        assert_eq!(names, ["units", "segments", "script", "script"]);
     }
 }

@@ -61,7 +61,7 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
 
     let mut listing = ListingPrinter::new(format, output::columns(DEVICES, format))?;
     let printed = print_findings(findings, display, &mut listing).await;
-    let summary = pass.await.context("run the pass")?;
+    let summary = pass.await.context("the search failed")?;
 
     if let Ok(summary) = &summary
         && summary.devices == 0
@@ -77,8 +77,8 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
     let summary = summary?;
     // The summary is a separate file, so it is written even if the listing's pipe is closed or its disk is full.
     if let Some(mut file) = summary_file {
-        let text = serde_json::to_string(&summary).context("write the summary")?;
-        writeln!(file, "{text}").context("write the summary")?;
+        let text = serde_json::to_string(&summary).context("cannot write the summary")?;
+        writeln!(file, "{text}").context("cannot write the summary")?;
     }
     printed?;
 
@@ -91,7 +91,9 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
 
 /// Adds the addresses that answer on this machine's links to the targets.
 async fn add_nearby(options: &mut DiscoverOptions) -> anyhow::Result<()> {
-    let found = crate::hints::nearby::find_nearby().await.context("ask the networks of this machine")?;
+    let found = crate::hints::nearby::find_nearby()
+        .await
+        .context("cannot query this machine's networks by mDNS and WS-Discovery")?;
     if found.is_empty() {
         output::print_note("nothing answered mDNS or WS-Discovery: a firewall here may drop the answers");
     }

@@ -64,7 +64,7 @@ impl<'p> AtomicFile<'p> {
     /// Renames the finished file to its final path and returns its size in bytes.
     pub(super) fn persist(self) -> anyhow::Result<u64> {
         let bytes = as_caller(self.path, || fs::metadata(&self.temp_path))
-            .context("look at the finished file")?
+            .context("cannot read the size of the written file")?
             .len();
 
         let renamed = as_caller(self.path, || match self.force {

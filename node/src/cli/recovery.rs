@@ -43,7 +43,7 @@ async fn recover_and_run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     if options.recover {
         // The command that asked for this has checked the other members.
         let name = Cluster::recover(&options.data_dir, true).await?;
-        tracing::warn!(node = %name, "recovered: the only member of its cluster now");
+        tracing::warn!(node = %name, "recovered: this node is now the only member of its cluster");
     }
     crate::run(options).await
 }

@@ -329,7 +329,7 @@ fn check_socket(data_dir: &Path, socket: io::Result<bool>) -> anyhow::Result<()>
         Ok(true) => Ok(()),
         Ok(false) => Err(not_running_error(data_dir)),
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(permission_error(data_dir)),
-        Err(error) => Err(error).with_context(|| format!("look into {}", data_dir.display())),
+        Err(error) => Err(error).with_context(|| format!("cannot access {}", data_dir.display())),
     }
 }
 

@@ -203,7 +203,8 @@ fn load_pages(folder: &Path) -> anyhow::Result<BTreeMap<String, String>> {
         let entries = std::fs::read_dir(&next).with_context(|| format!("list {}", next.display()))?;
         for entry in entries {
             let entry = entry.with_context(|| format!("list {}", next.display()))?;
-            let kind = entry.file_type().with_context(|| format!("look at {}", entry.path().display()))?;
+            let kind =
+                entry.file_type().with_context(|| format!("cannot access {}", entry.path().display()))?;
             if pages.len() + folders.len() > MAX_PAGES {
                 bail!("{} holds more than {MAX_PAGES} files", folder.display());
             }

@@ -22,7 +22,7 @@ pub(crate) async fn while_claim_held<F: Future<Output = anyhow::Result<()>>>(
         };
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            changed = claims.changed() => changed.context("follow the claim")?,
+            changed = claims.changed() => changed.context("cannot watch the leader's lease")?,
             result = work_under_claim => result?,
         }
     }

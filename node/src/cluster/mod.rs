@@ -150,7 +150,7 @@ pub struct LocalNode {
 /// Why the membership or the leader did not change.
 #[derive(Debug, thiserror::Error)]
 pub enum MembershipChangeError {
-    #[error("this node does not lead{}", .0.map(|id| format!(", node {id} does")).unwrap_or_default())]
+    #[error("this node is not the leader{}", .0.map(|id| format!(", node {id} is")).unwrap_or_default())]
     NotLeader(Option<NodeId>),
     /// Raft's rules forbid the change. Retry later, or ask for another one.
     #[error("{0}")]
@@ -477,7 +477,7 @@ impl Cluster {
     /// # Errors
     /// When it may not. The message names those members and says what to do.
     pub(crate) async fn check_quorum_lost(&self) -> Result<(), OpenError> {
-        const FIX: &str = "`quire doctor` says what keeps this node from them";
+        const FIX: &str = "`quire doctor` shows why this node cannot reach them";
 
         admission::refusal::check_recoverable(self.inner.node_keys.path())?;
         let members = rows::members(&self.view()).map_err(OpenError::during("read the members"))?;

@@ -42,8 +42,8 @@ pub struct StoppedNodeDump {
 /// When it cannot be opened, or holds what this version does not understand.
 pub fn dump_stopped_node(dir: &Path) -> io::Result<StoppedNodeDump> {
     let store = NodeDb::open_read_only(&dir.join(DB))?;
-    let applied =
-        wire::decode_log_id("the applied mark", store.meta(key::APPLIED)?)?.map_or(0, |id| id.index);
+    let applied = wire::decode_log_id("the id of the last applied log entry", store.meta(key::APPLIED)?)?
+        .map_or(0, |id| id.index);
 
     let rows = store.view()?.raw_rows(&[], usize::MAX, usize::MAX)?;
     let mut tables = MemoryTables::default();

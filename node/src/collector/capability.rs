@@ -34,7 +34,7 @@ async fn sync_member_row(cluster: &Cluster) -> anyhow::Result<()> {
             let update =
                 Kind::UpdateMember(UpdateMember { id: row.id, capabilities, ..UpdateMember::default() });
             if let Err(error) = cluster.propose(update, COMMIT_TIMEOUT).await {
-                tracing::debug!(%error, "what this node has is not committed; it is said again");
+                tracing::debug!(%error, "this node's capabilities are not committed yet; retrying");
             }
         }
 

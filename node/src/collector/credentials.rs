@@ -38,7 +38,7 @@ pub(super) fn numbered(settings: &Settings, meta: &Meta) -> (Vec<Arc<Credential>
             Ok(credential) => Some((Arc::new(credential), number)),
             Err(error) => {
                 // Settings are checked before they are committed, so a newer version must have written these.
-                tracing::warn!(%error, "a credential of the settings is left out");
+                tracing::warn!(%error, "this node cannot use an SNMP credential of the settings, and skips it: upgrade this node");
                 None
             }
         })

@@ -105,7 +105,7 @@ impl Collector {
                 self.cross_sweeps.next_poll_at = clock::monotonic() + POLL_INTERVAL;
             }
             Err(fault) => {
-                tracing::error!(%fault, "the units of other nodes cannot be read");
+                tracing::error!(%fault, "cannot load other nodes' address ranges from the database, so this node does not cross-check them");
                 self.cross_sweeps.next_poll_at = clock::monotonic() + POLL_INTERVAL;
             }
         }

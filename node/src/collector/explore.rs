@@ -167,7 +167,11 @@ impl RouterExplorer {
         let survey = routers::survey(me, &state.origins, &state.known_routers(), &state.limits());
         if survey.done && survey.map.left_out > self.left_out {
             self.left_out = survey.map.left_out;
-            tracing::warn!(left_out = self.left_out, "more routers or segments than are explored");
+            tracing::warn!(
+                left_out = self.left_out,
+                "exploration reached its limit, so some routers or networks are left out: add missing \
+                networks to the settings"
+            );
         }
         if !survey.ask.is_empty() {
             let credentials = self.credentials.get(&self.cluster, &state.settings)?;
@@ -266,7 +270,7 @@ impl RouterExplorer {
 
             let Some(report) = self.answers.pop() else { break };
             if !report.refusal.is_empty() {
-                tracing::warn!(router = %report.address, reason = %report.refusal, "credentials refused");
+                tracing::warn!(router = %report.address, reason = %report.refusal, "a router refused the SNMP credentials, so its networks are not found: check [[snmp]] in the settings");
             }
             if let Ok(router) = report.address.parse() {
                 self.busy.remove(&router);
@@ -290,7 +294,7 @@ impl RouterExplorer {
         let fits = changed.len() <= MAX_SEGMENTS_PER_ENTRY;
         changed.truncate(MAX_SEGMENTS_PER_ENTRY);
         for segment in &changed {
-            tracing::info!(segment = %segment.prefix, hops = segment.hops, via = ?segment.chain, "segment found");
+            tracing::info!(segment = %segment.prefix, hops = segment.hops, via = ?segment.chain, "found a network");
         }
 
         let report =

@@ -144,7 +144,11 @@ impl Collector {
             Ok(Some(settings)) => self.apply_settings(settings, meta),
             Ok(None) => {}
             Err(error) => {
-                let effect = if self.has_settings { "the old ones stay" } else { "nothing is swept or read" };
+                let effect = if self.has_settings {
+                    "the previous settings stay in effect"
+                } else {
+                    "nothing is swept or read"
+                };
                 tracing::error!(%error, "the settings cannot be read: {effect}");
             }
         }

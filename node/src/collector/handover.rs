@@ -134,7 +134,7 @@ impl Handover {
         self.proposals.spawn(async move {
             let command = Kind::Release(Releases { releases });
             if let Err(error) = cluster.propose(command, COMMIT_TIMEOUT).await {
-                tracing::debug!(%error, "units not let go of yet; said again");
+                tracing::debug!(%error, "the release of address ranges is not committed yet; retrying");
             }
         });
     }

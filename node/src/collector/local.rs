@@ -78,7 +78,9 @@ impl LocalPrinters {
     }
 
     async fn scan(&self, exclude: &[IpNet]) -> Result<(), TableError> {
-        for found in catch_panic("printers on cables", local::find(&self.sources)).await.unwrap_or_default() {
+        for found in
+            catch_panic("USB and parallel printers", local::find(&self.sources)).await.unwrap_or_default()
+        {
             if !is_on_network(&self.cluster.view(), self.cluster.me(), exclude, &found)? {
                 let observation = observation(&self.reporter, self.cluster.me(), &found);
                 self.reporter.report(observation);

@@ -434,7 +434,7 @@ impl Collector {
                     self.finish_hinted(joined.context("follow a hint")?);
                 }
                 Some(joined) = self.cross_sweeps.task.join_next(), if !self.cross_sweeps.task.is_empty() => {
-                    self.cross_sweeps.finish(joined.context("visit a unit")?);
+                    self.cross_sweeps.finish(joined.context("sweep another node's address range")?);
                 }
                 Some(request) = next_render_request(&mut self.render_requests), if self.renders.len() < remote_render::MAX_CONCURRENT_RENDERS => {
                     // Dropping the request makes the peer ask another node.
@@ -445,7 +445,7 @@ impl Collector {
                 Some(rendered) = self.renders.join_next(), if !self.renders.is_empty() => {
                     // A render is aborted when the exclusions change, and the peer then gets an error.
                     if rendered.is_err_and(|error| error.is_panic()) {
-                        tracing::error!("a page that was shown for another node made a panic");
+                        tracing::error!("rendering a device's page for another node panicked: please report this bug");
                     }
                 }
                 () = tokio::time::sleep(idle_sleep) => {}
@@ -585,7 +585,7 @@ impl Collector {
         let sweep = match sweep::UnitSweep::new(&self.context, row, epoch, started_at, coverage) {
             Ok(sweep) => sweep.with_deferred_marks(self.units.len() > MAX_CONCURRENT_SWEEPS),
             Err(fault) => {
-                tracing::error!(%unit, %fault, "the devices of a unit cannot be read");
+                tracing::error!(%unit, %fault, "cannot load the devices of an address range from the database, so its sweep is postponed");
                 return self.scheduler.handle_failed(task, clock::now());
             }
         };
@@ -623,7 +623,7 @@ impl Collector {
             Ok(Some(target)) => target,
             Ok(None) => return self.scheduler.handle_done(task, clock::now()),
             Err(fault) => {
-                tracing::error!(device = %id, %fault, "a device cannot be read from the tables");
+                tracing::error!(device = %id, %fault, "cannot load a device from the database, so it is not read now");
                 return self.scheduler.handle_failed(task, clock::now());
             }
         };
@@ -695,7 +695,7 @@ fn is_excluded(ip: IpAddr, exclude: &[IpNet]) -> bool {
 async fn catch_panic<T>(about: impl Display, task: impl Future<Output = T>) -> Option<T> {
     // Unwind safety: only its reports outlive the task, so nothing is left half done.
     let result = AssertUnwindSafe(task).catch_unwind().await;
-    result.inspect_err(|_| tracing::error!(%about, "a task of the collector panicked")).ok()
+    result.inspect_err(|_| tracing::error!(%about, "a task of the collector panicked, and the other tasks continue: please report this bug")).ok()
 }
 
 #[cfg(test)]

@@ -78,7 +78,7 @@ pub(super) fn last_read_sibling(
     });
 
     if let Err(fault) = result {
-        tracing::error!(%peer, %fault, "the printers of a responder cannot be read from the tables");
+        tracing::error!(%peer, %fault, "cannot load the printers at this address from the database");
     }
     last
 }

@@ -484,7 +484,7 @@ fn lockout_refusal(device: &DeviceRow, user: &Credential, why: RequestMiss) -> R
         RequestMiss::Refused => "is refused now",
     };
     let reason = format!("user {}: was let in before, and {state}", user.user().unwrap_or_default());
-    tracing::warn!(peer = %device.address, %reason, "a known device lets its user in no more");
+    tracing::warn!(peer = %device.address, %reason, "a known device no longer accepts its SNMPv3 user: check the user on the device and in the settings");
 
     Refusal {
         reason,

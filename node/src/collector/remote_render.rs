@@ -65,7 +65,7 @@ async fn request_render(
     pin: Option<Fingerprint>,
 ) -> Option<RemoteRenderOutcome> {
     let peers = candidate_peers(&cluster, ip).unwrap_or_else(|fault| {
-        tracing::error!(%fault, "nobody can be asked for a page");
+        tracing::error!(%fault, "cannot look up the nodes with a browser in the database, so a device's page is not rendered");
         Vec::new()
     });
     let certificate = pin.map(|pin| pin.0.to_vec()).unwrap_or_default();
@@ -85,7 +85,7 @@ async fn request_render(
                 return Some(decode_reply(reply));
             }
             Err(status) => {
-                tracing::debug!(%node, %status, "a node does not show a page now");
+                tracing::debug!(%node, %status, "another node cannot render a page now");
                 refusals.push(status.code());
             }
         }
@@ -205,12 +205,12 @@ async fn render_for_peer(context: &TaskContext, page: &ShowRequest) -> ShowReply
         let miss = ShowMiss { why: Why::Browser.into(), detail: detail.to_owned() };
         ShowReply { result: Some(ShowResult::Miss(miss)), ..ShowReply::default() }
     };
-    let Ok(ip) = page.address.parse::<IpAddr>() else { return refused("the page has no address") };
-    let Some(path) = WebPath::new(&page.path) else { return refused("the page has no address") };
+    let Ok(ip) = page.address.parse::<IpAddr>() else { return refused("the page's address is not valid") };
+    let Some(path) = WebPath::new(&page.path) else { return refused("the page's address is not valid") };
     let units = unit_index::units_around(&context.cluster.view(), &context.cluster.me().zone, ip);
     let is_in_a_unit = units.is_ok_and(|units| !units.is_empty());
     if !is_in_a_unit || !Browser::is_installed() {
-        return refused("the page is not shown by that node");
+        return refused("the other node has no browser, or does not search this address");
     }
 
     let context = context.restricted_unless(context.scope.allows_address(ip));

@@ -102,7 +102,11 @@ impl ProfileSync {
             Ok(profile) => Some(profile),
             Err(error) => {
                 let version = &row.version;
-                tracing::warn!(profile = %name, version = %version, %error, "a script does not compile here");
+                tracing::warn!(
+                    profile = %name, version = %version, %error,
+                    "a profile does not compile on this node, which does not use it: upgrade this node, \
+                     or correct the profile"
+                );
                 None
             }
         });
@@ -131,7 +135,7 @@ impl ProfileSync {
         match self.cluster.propose(Kind::ReportScripts(report.clone()), COMMIT_TIMEOUT).await {
             Ok(_) => self.unsent = None,
             // Without a quorum this error is expected, and the report is sent again.
-            Err(error) => tracing::debug!(%error, "how scripts went is not committed yet"),
+            Err(error) => tracing::debug!(%error, "profile results are not committed yet"),
         }
         Ok(())
     }

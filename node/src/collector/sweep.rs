@@ -635,7 +635,7 @@ impl UnitSweep {
             return context.reporter.report_read(running, reading.counters.total, observation);
         }
 
-        tracing::debug!(%peer, "reads were lost in the middle");
+        tracing::debug!(%peer, "the device stopped answering during its reads");
         if self.known.contains_key(&peer) {
             return;
         }

@@ -128,7 +128,7 @@ pub(super) async fn try_remaining_users(
         Ok(Some(row)) => row,
         Ok(None) => return RemainingUsers::Exhausted,
         Err(fault) => {
-            tracing::error!(%unit, %fault, "a unit cannot be read from the tables");
+            tracing::error!(%unit, %fault, "cannot load an address range from the database");
             return RemainingUsers::Exhausted;
         }
     };
@@ -208,7 +208,7 @@ impl ReplicatedRefusals {
 impl RefusalExchange for ReplicatedRefusals {
     fn known_refusal(&self, sought: EngineRefusal) -> Option<String> {
         usm_refusals::refusal_reason(&self.0.view(), &self.in_own_zone(sought)).unwrap_or_else(|fault| {
-            tracing::error!(%fault, "what engines said to other nodes cannot be read");
+            tracing::error!(%fault, "cannot load other nodes' failed SNMPv3 logins from the database, so a refused user may be tried again");
             None
         })
     }
@@ -340,7 +340,7 @@ impl UsmAttempts {
             match cluster.propose(command, COMMIT_TIMEOUT).await {
                 Ok(_) => Some(attempts),
                 Err(error) => {
-                    tracing::info!(%error, "no user is tried");
+                    tracing::info!(%error, "no SNMPv3 user is tried now, because the attempt cannot be committed");
                     None
                 }
             }

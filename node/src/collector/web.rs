@@ -131,8 +131,9 @@ impl DeviceWebState {
 
         if findings.login_withheld && !self.login_withheld {
             tracing::warn!(%ip,
-                "the device wants its login without its pinned certificate, and does not get it; if you changed its \
-                 certificate or switched its TLS off: quire device set {ip} certificate=");
+                "the web login is not sent, because the device does not present its pinned \
+                 certificate; if you changed its certificate or switched its TLS off: quire device \
+                 set {ip} certificate=");
         }
         self.login_withheld |= findings.login_withheld;
     }

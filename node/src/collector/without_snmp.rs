@@ -91,7 +91,7 @@ fn known_elsewhere(context: &TaskContext, peer: SocketAddr, reading: &Reading) -
     }
 
     let known = device_of_uuid(&context.cluster.view(), uuid)
-        .inspect_err(|error| tracing::error!(%error, "the device of a UUID cannot be looked up"))
+        .inspect_err(|error| tracing::error!(%error, "cannot look up a device by its UUID in the database"))
         .ok()??;
     (known.address != peer.to_string()).then_some(known)
 }

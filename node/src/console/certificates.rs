@@ -30,7 +30,7 @@ async fn rotate(State(state): State<Arc<ConsoleState>>, Json(options): Json<Rota
     let what = match options.what.as_str() {
         "key" => What::ClusterKey,
         "ca" => What::Authority,
-        other => return Err(bad_request(format!("`{other}` cannot be rotated: there are `key` and `ca`"))),
+        other => return Err(bad_request(format!("`{other}` cannot be rotated: choose `key` or `ca`"))),
     };
     propose_change(&state, Kind::Rotate(Rotate { what: what.into(), by: audit_actor() })).await
 }

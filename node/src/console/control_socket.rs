@@ -51,7 +51,7 @@ impl axum::serve::Listener for ControlListener {
         loop {
             match self.0.accept().await {
                 Ok(stream) => return (stream, ()),
-                Err(error) => tracing::debug!(%error, "accept a connection of the command line"),
+                Err(error) => tracing::debug!(%error, "cannot accept a connection on the control socket"),
             }
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
         }

@@ -189,7 +189,7 @@ pub(super) async fn merge_devices(
         // The merged device keeps the older id, which may be either of the two.
         let into_exists = rows::device(&state.cluster.view(), &DeviceId::from(into.clone()))?.is_some();
         let (kept, alias) = if into_exists { (into, from) } else { (from, into) };
-        changes.push_str(&format!(": the device is {kept} now, and {alias} means it, too"));
+        changes.push_str(&format!(": the device is {kept} now, and {alias} is an alias of it"));
     }
     Ok(changes)
 }

@@ -19,8 +19,9 @@ use super::{ConsoleState, explain};
 use crate::cluster::{ProposeError, RaftStatus};
 
 /// The advice that `quire remove` prints last.
-const REMOVAL_ADVICE: &str = "If someone else may have its disk: check `quire token list`, then `quire rotate key`, \
-    then `quire rotate ca`, and make no join token before that; then other credentials on the devices and in the settings.";
+const REMOVAL_ADVICE: &str = "If someone else may have its disk: check `quire token list`, then `quire rotate key`, then `quire \
+    rotate ca`, and make no join token before that; then change the credentials on the devices and in \
+    the settings.";
 
 /// The control socket's handler for an action on a node.
 pub(super) async fn act(

@@ -30,7 +30,7 @@ pub(super) async fn recover(State(state): State<Arc<ConsoleState>>) -> JsonResul
     }
     state.cluster.check_quorum_lost().await.map_err(|why| bad_request(why.to_string()))?;
 
-    tracing::warn!("told to go on alone: starting again");
+    tracing::warn!("recovery requested: restarting as the only member of the cluster");
     state.recover.cancel();
     changes_response("starting again")
 }
@@ -61,7 +61,7 @@ pub(super) async fn write_chunked(
     });
 
     if let Err(error) = written.await.unwrap_or_else(|panicked| Err(io::Error::other(panicked))) {
-        tracing::warn!(%error, "a backup or a bundle breaks off");
+        tracing::warn!(%error, "a backup or support bundle was not sent completely: request it again");
         // The receiver may be gone already.
         let _ = sender.send(Err(error)).await;
     }
@@ -87,6 +87,6 @@ impl io::Write for ChunkWriter {
         if chunk.is_empty() {
             return Ok(());
         }
-        self.sender.blocking_send(Ok(chunk)).map_err(|_| io::Error::other("nobody takes it any more"))
+        self.sender.blocking_send(Ok(chunk)).map_err(|_| io::Error::other("the client closed the connection"))
     }
 }

@@ -124,7 +124,7 @@ pub(super) async fn put(
     let Json(mut reply) = propose_change(&state, Kind::PutScript(command)).await?;
 
     if tried > 0 {
-        reply.changes += &format!("; tried on {tried} recordings of this node before");
+        reply.changes += &format!("; first tested on {tried} recordings of this node");
     }
     Ok(Json(reply))
 }
@@ -132,7 +132,9 @@ pub(super) async fn put(
 pub(super) async fn remove(State(state): State<Arc<ConsoleState>>, Path(name): Path<String>) -> JsonResult {
     let was_put = rows::scripts(&state.cluster.view())?.iter().any(|row| row.name == name);
     if !was_put && ProfileRegistry::shipped().iter().any(|profile| profile.name == name) {
-        return Err(bad_request(format!("`{name}` is built in: put another of its name instead")));
+        return Err(bad_request(format!(
+            "`{name}` is built in and cannot be removed: to override it, put a profile of the same name"
+        )));
     }
 
     let remove = RemoveScript { name, by: audit_actor(), trial_only: false };

@@ -37,7 +37,7 @@ impl ScanBrowser {
 impl Drop for ScanBrowser {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.dir) {
-            tracing::debug!(%error, dir = %self.dir.display(), "the browser's directory stays");
+            tracing::debug!(%error, dir = %self.dir.display(), "cannot remove the browser's temporary directory");
         }
     }
 }

@@ -273,7 +273,7 @@ async fn emit_segments(map: &NetworkMap, events: &mpsc::Sender<DiscoverEvent>) {
         let chain: Vec<String> = segment.chain.iter().map(IpAddr::to_string).collect();
         let path = if chain.is_empty() { "own link".to_owned() } else { format!("via {}", chain.join(", ")) };
         let text =
-            format!("segment {}: {} hops{more}, {path}: {}", segment.prefix, segment.hops, segment.verdict);
+            format!("network {}: {} hops{more}, {path}: {}", segment.prefix, segment.hops, segment.verdict);
         // If the caller is gone, the scan ends soon.
         drop(events.send(DiscoverEvent::Segment(text)).await);
     }

@@ -18,11 +18,11 @@ pub(crate) const EXPIRY_WARNING_MS: u64 = 14 * 86_400_000;
 
 /// The fixes for an expiring certificate: a node's, the cluster's CA, the Web Admin's CA, and a node's for the Web
 /// Admin.
-pub(super) const NODE_FIX: &str = "start the node where it is off: it renews its own before anything else; where it runs, its log says why it does not";
+pub(super) const NODE_FIX: &str = "start the node if it is stopped: it renews its own certificate; if it runs, its log says why the renewal fails";
 const ROTATE_FIX: &str = "`quire rotate ca`";
-const ENROL_FIX: &str = "enrol the site anew at a Web Admin with another CA";
+const ENROL_FIX: &str = "enrol the site again at a Web Admin with another CA";
 const SIGN_FIX: &str =
-    "connect the leader to the Web Admin, which signs it anew: `quire status` shows the link";
+    "connect the leader to the Web Admin, which renews the certificate: `quire status` shows the link";
 
 /// A certificate whose validity is checked.
 pub(super) struct CheckedCertificate {

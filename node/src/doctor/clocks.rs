@@ -14,7 +14,7 @@ pub(crate) fn wrong_clocks(meta: &Meta, members: &[Member]) -> Vec<String> {
     let of_members = wrong.map(|heard| {
         let name = member_name(members, heard.node);
         let offset = format_clock_offset(heard.clock_off_ms);
-        format!("the clock of {name} is {offset} by those of others")
+        format!("the clock of {name} is {offset} compared with the other nodes")
     });
     of_members.chain(describe_web_admin_skew(meta).map(String::from)).collect()
 }
@@ -26,7 +26,7 @@ fn describe_web_admin_skew(meta: &Meta) -> Option<SiteMessage> {
 
 /// Checks the Web Admin's clock. The doctor checks the members' clocks by probing them directly.
 pub(super) fn check_web_admin(meta: &Meta) -> Option<DoctorFinding> {
-    let fix = format!("set whichever is wrong, and let NTP keep both ({})", advice::TIME_SERVICE);
+    let fix = format!("correct the wrong clock, and synchronise both by NTP ({})", advice::TIME_SERVICE);
     describe_web_admin_skew(meta).map(|what| DoctorFinding::problem("clock", what, fix))
 }
 

@@ -57,7 +57,8 @@ fn check_probe(result: &MemberProbeResult, is_me: bool) -> Vec<DoctorFinding> {
         // A router need not forward a host's packets to its own outer address back to it.
         Err(error) if is_me => {
             let what = message::own_address_unreachable(at, error);
-            let fix = "nothing, where the others reach it there (run doctor on one of them); else restart it with --advertise";
+            let fix = "nothing, if the other nodes reach it there (run `quire doctor` on one of them); \
+                otherwise restart it with --advertise";
             return vec![DoctorFinding::note(CHECK, what, fix).about(&member.name)];
         }
         Err(error) => {
@@ -84,10 +85,14 @@ fn check_probe(result: &MemberProbeResult, is_me: bool) -> Vec<DoctorFinding> {
     // The measured offset is uncertain by the time that the probe took.
     let uncertainty_ms = u64::try_from(probe.took.as_millis()).unwrap_or(u64::MAX);
     if !is_me && probe.ahead_ms.unsigned_abs() > SKEW_TOLERANCE_MS.saturating_add(uncertainty_ms) {
-        let expiry = if probe.quorum.is_none() { ", and by one of both certificates have ended" } else { "" };
+        let expiry = if probe.quorum.is_none() {
+            ", and by one of the two clocks the certificates have expired"
+        } else {
+            ""
+        };
         let what =
             message::node_clock_off(quire_web::format_clock_offset(probe.ahead_ms)).followed_by(expiry);
-        let fix = format!("let NTP keep both clocks ({})", advice::TIME_SERVICE);
+        let fix = format!("synchronise both clocks by NTP ({})", advice::TIME_SERVICE);
         found.push(DoctorFinding::problem("clock", what, fix).about(&member.name));
     }
     found
@@ -105,7 +110,9 @@ fn explain_unreachable(at: &str, error: &io::Error) -> (SiteMessage, String) {
         }
         _ if text.contains("xpired") => certificate::NODE_FIX,
         _ if text.contains("certificate") || text.contains("UnknownIssuer") => {
-            "something else answers there: two nodes with one address, or another cluster: restart it with the right --advertise; or one of both was removed, and the cluster's CA changed since: let it join anew with an empty directory"
+            "something else answers there: two nodes with one address, or another cluster: restart it \
+             with the right --advertise; or one of the two nodes was removed, and the cluster's CA \
+             changed since: let it join anew with an empty directory"
         }
         _ if text.contains("lookup") || text.contains("resolve") => {
             "give the host a name that every node can resolve"
@@ -224,15 +231,16 @@ fn quorum_advice(me: u64, address: &str, members: &[Member], probes: &[MemberPro
         );
     }
     if are_clocks_apart(probes) {
-        return "set the clocks, as `clock` says: nothing is lost".to_owned();
+        return "set the clocks, as the check `clock` says: nothing is lost".to_owned();
     }
     if successful_probes(probes).any(|probe| probe.quorum == Some(true)) {
         return format!("nothing is lost, others have a quorum: let them reach this node at {address}");
     }
     if let Some(own) = members.iter().find(|member| member.id == me && member.address != address) {
         return format!(
-            "this node was at {} before. If all have other addresses now, nobody finds anybody: start one at its old address \
-             for some seconds, and the others tell it where they are",
+            "this node was at {} before. If all nodes have new addresses, they cannot find each \
+             other: start one at its old address for some seconds, and the others tell it where they \
+             are",
             own.address
         );
     }
@@ -246,7 +254,7 @@ fn check_timing(beat_ms: u64, own: NodeLatency) -> DoctorFinding {
     const CHECK: &str = "timing";
     let disk = match own.fsync_us {
         0 => "this disk is not measured yet".to_owned(),
-        us => format!("synced writes here take {:.1} ms (99 of 100)", us as f64 / 1e3),
+        us => format!("synced writes here take {:.1} ms (99th percentile)", us as f64 / 1e3),
     };
     let silence = max_silence_ms(beat_ms);
     let what = message::heartbeat_timing(beat_ms, silence, disk);
@@ -255,8 +263,8 @@ fn check_timing(beat_ms: u64, own: NodeLatency) -> DoctorFinding {
     let disk_beat_ms = beat_of(own.fsync_us, RttPercentiles::default());
     if own.fsync_us > 0 && disk_beat_ms > DEFAULT_BEAT_MS {
         let fix = format!(
-            "put the data directory on a disk that syncs within 160 ms, or what else writes there elsewhere: this one alone \
-             makes the cluster wait up to {} ms",
+            "put the data directory on a disk that syncs within 160 ms, or move other load off this \
+             disk: it alone makes the cluster wait up to {} ms",
             max_silence_ms(disk_beat_ms)
         );
         return match disk_beat_ms {
@@ -266,7 +274,7 @@ fn check_timing(beat_ms: u64, own: NodeLatency) -> DoctorFinding {
     }
 
     if beat_ms > DEFAULT_BEAT_MS {
-        let fix = "see `quire members` for the member whose disk (FSYNC MS) or way (RTT MS) is slow";
+        let fix = "see `quire members` for the member whose disk (FSYNC MS) or network link (RTT MS) is slow";
         return DoctorFinding::note(CHECK, what, fix);
     }
     DoctorFinding::ok(CHECK, what)
@@ -296,7 +304,7 @@ fn check_liveness(members: &[Member], heard: &[Heard], me: u64) -> Vec<DoctorFin
                 DoctorFinding::problem(
                     "lag",
                     message::node_lags(heard.lag),
-                    "look at its disk and its way to the leader",
+                    "check its disk and its network link to the leader",
                 )
                 .about(&member.name),
             ),
@@ -313,14 +321,18 @@ fn check_liveness(members: &[Member], heard: &[Heard], me: u64) -> Vec<DoctorFin
     let low_on_space = members.iter().filter(|member| !member.trouble.is_empty());
     found.extend(low_on_space.map(|member| {
         let what = message::node_disk_full(&member.trouble);
-        DoctorFinding::problem("members", what, "make room there by hand; `doctor` there says how much")
-            .about(&member.name)
+        DoctorFinding::problem(
+            "members",
+            what,
+            "free disk space on that node by hand; `quire doctor` there says how much",
+        )
+        .about(&member.name)
     }));
 
     if found.is_empty() {
         found.push(DoctorFinding::ok(
             "members",
-            pluralize(members.len() as u64, "node, heard", "nodes, all heard"),
+            pluralize(members.len() as u64, "node, online", "nodes, all online"),
         ));
     }
     found
@@ -378,8 +390,7 @@ fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding
         "connected" if !link.detail.is_empty() => DoctorFinding::note(
             CHECK,
             message::site_restored(url, &link.detail),
-            "readings go on without a loss. Settings, names and members that were changed in between are as before: change \
-             them again",
+            "no readings are lost. Changes to settings, names and members since that day are undone: repeat them",
         ),
         "connected" => DoctorFinding::ok(CHECK, format!("{url} ({} mode), {pending}", link.mode)),
         // Between two check-ins the link counts as connected, and a failed attempt has a detail. So this is the first
@@ -396,8 +407,8 @@ fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding
         _ if link.detail.contains("certificate expired") => DoctorFinding::problem(
             "clock",
             message::web_admin_certificate_expired(url, &link.detail),
-            "set the leader's clock, and let NTP keep it; if it is right, restart the Web Admin: each start makes a new \
-             certificate",
+            "set the leader's clock, and synchronise it by NTP; if it is right, restart the Web \
+             Admin: each start makes a new certificate",
         ),
         _ if link.detail.contains(crate::net::route::INTERCEPTION) => DoctorFinding::problem(
             CHECK,
@@ -417,7 +428,7 @@ fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding
             format!(
                 "{url} shows a certificate of another CA than the one that was pinned (sha256:{pin}){because}"
             ),
-            "somebody else answers there, or the Web Admin was set up anew: compare pins, then enroll again",
+            "another server answers there, or the Web Admin was reinstalled: compare pins, then enroll again",
         ),
         _ => DoctorFinding::problem(
             CHECK,
@@ -469,7 +480,7 @@ fn check_spool(waiting: u64, dropped: u64) -> DoctorFinding {
         return DoctorFinding::problem(
             CHECK,
             what,
-            "bring back the quorum: a node keeps only so much by itself",
+            "bring back the quorum: without it, a node stores only a limited number of readings",
         );
     }
     if waiting > MAX_SPOOLED_OBSERVATIONS / 2 {

@@ -70,7 +70,7 @@ fn unreadable(check: &'static str, path: &Path, error: &io::Error) -> DoctorFind
     let fix = match error.kind() {
         io::ErrorKind::NotFound => "name the node's data directory with --data-dir",
         io::ErrorKind::PermissionDenied => advice::DENIED_FIX,
-        _ => "look at the disk",
+        _ => "check the disk",
     };
     DoctorFinding::problem(check, what, fix)
 }
@@ -126,13 +126,14 @@ fn evaluate_space(free: u64, enough: u64, inodes: Option<u64>, database: u64) ->
         );
     }
     if free < enough {
-        let fix =
-            format!("free at least {} MiB: with less, a node that stepped back stays away", mib(enough));
+        let fix = format!(
+            "free at least {} MiB: with less, a node that stopped collecting on a full disk does not resume",
+            mib(enough)
+        );
         return DoctorFinding::note(CHECK, what, fix);
     }
     if free < database {
-        let fix =
-            "a node that lagged far behind receives the tables anew, beside the old ones: keep as much free";
+        let fix = "keep as much space free as the database takes: a node that falls far behind receives a second copy of it";
         return DoctorFinding::note(CHECK, what, fix);
     }
     DoctorFinding::ok(CHECK, what)

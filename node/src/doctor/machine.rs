@@ -63,7 +63,7 @@ fn check_udp_buffer(rate: u32) -> DoctorFinding {
         Err(error) => DoctorFinding::problem(
             "udp-buffer",
             message::no_udp_socket(error),
-            "look at the limits of this process",
+            "check the resource limits of this process",
         ),
     }
 }
@@ -91,7 +91,7 @@ fn check_clock(now: Millis) -> DoctorFinding {
         return DoctorFinding::problem(
             CHECK,
             message::clock_wrong(now.rfc3339()),
-            format!("set the clock, and let NTP keep it ({})", advice::TIME_SERVICE),
+            format!("set the clock, and synchronise it by NTP ({})", advice::TIME_SERVICE),
         );
     }
     DoctorFinding::ok(CHECK, now.rfc3339())
@@ -108,7 +108,7 @@ fn check_links() -> Vec<DoctorFinding> {
     let listed = |items: &mut dyn Iterator<Item = String>| items.take(8).collect::<Vec<_>>().join(", ");
     let attached = listed(&mut own.attached.iter().map(ToString::to_string));
     if attached.is_empty() {
-        let fix = "nothing, where networks are reached otherwise; else look at the machine's network";
+        let fix = "nothing, if the printers are reached through routes; otherwise check this machine's network interfaces";
         return vec![DoctorFinding::note(CHECK, message::no_local_network(), fix)];
     }
 
@@ -118,7 +118,7 @@ fn check_links() -> Vec<DoctorFinding> {
         "" => DoctorFinding::note(
             "routes",
             message::no_default_route(),
-            "nothing, where all networks have routes of their own",
+            "nothing, if every network has its own route",
         ),
         gateways => {
             let routes = pluralize(own.routes.len() as u64, "route", "routes");
@@ -176,7 +176,7 @@ fn evaluate_log(count: u64, last: Option<String>, now: Millis) -> DoctorFinding 
     let what = message::errors_logged(errors, last);
 
     if at.is_some_and(|at| at.has_lasted(RECENT_ERROR_MS, now)) {
-        return DoctorFinding::note(CHECK, what, "nothing, if it is over: the last hour had none");
+        return DoctorFinding::note(CHECK, what, "nothing: the last hour had no error");
     }
     DoctorFinding::problem(CHECK, what, format!("read the node's log ({})", advice::READ_LOG))
 }

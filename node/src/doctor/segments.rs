@@ -85,7 +85,7 @@ fn check_unassigned(units: &[UnitRow], members: &[Member]) -> Vec<DoctorFinding>
         let fix = if has_collector {
             "see `quire plan --explain ADDRESS`: a node that is alive, not drained and not forbidden must reach them"
         } else {
-            "no node stands in this zone: start one with --zone, or correct the settings"
+            "no node is in this zone: start one with --zone, or correct the settings"
         };
         found.push(DoctorFinding::problem("units", what, fix).about(zone));
     }
@@ -182,7 +182,7 @@ mod tests {
         );
         assert!(bad[0].about == "10.1.0.0/24" && bad[0].fix.contains("out of [discovery]"), "{bad:?}");
         assert!(bad[1].fix.contains("`quire segments refuse 10.2.0.0/24 --zone a`"), "{bad:?}");
-        assert!(bad[2].about == "c" && bad[2].fix.contains("no node stands in this zone"), "{bad:?}");
+        assert!(bad[2].about == "c" && bad[2].fix.contains("no node is in this zone"), "{bad:?}");
         assert_eq!(bad[2].what, "1 address range has no node");
 
         let inside =

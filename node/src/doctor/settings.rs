@@ -27,7 +27,7 @@ pub(super) fn check(
         Err(error) => vec![DoctorFinding::problem(
             CHECK,
             message::settings_unusable(error),
-            "apply them anew, or upgrade this node",
+            "apply the settings again, or upgrade this node",
         )],
         Ok(None) => vec![DoctorFinding::note(CHECK, message::no_settings(), "`quire settings apply FILE`")],
         Ok(Some(settings)) => {
@@ -80,7 +80,11 @@ fn lint_discovery(settings: &Settings, site: &ClusterNames) -> Vec<DoctorFinding
     let mut found = Vec::new();
     let discovery = &settings.discovery;
     if discovery.segments.is_empty() && discovery.hops.is_none() {
-        found.push(DoctorFinding::note(CHECK, message::no_networks(), "name [discovery] segments"));
+        found.push(DoctorFinding::note(
+            CHECK,
+            message::no_networks(),
+            "list the printers' networks in [discovery] segments",
+        ));
     }
 
     let excluded = |part: &Segment| discovery.exclude.iter().any(|exclude| exclude.contains(&part.prefix));
@@ -106,7 +110,7 @@ fn lint_discovery(settings: &Settings, site: &ClusterNames) -> Vec<DoctorFinding
     }
 
     if discovery.rate == 0 {
-        let fix = "write a number, unless the networks are known to bear it";
+        let fix = "set a limit in [discovery] rate, unless the networks can take the load";
         found.push(DoctorFinding::note(CHECK, message::rate_unlimited(), fix));
     }
     found
@@ -116,7 +120,7 @@ fn lint_credentials(settings: &Settings) -> Vec<DoctorFinding> {
     let mut found = Vec::new();
     for (n, credential) in settings.snmp.iter().enumerate() {
         found.extend(describe_weak_usm(credential).map(|why| {
-            let fix = "use sha256 and aes where the devices know them";
+            let fix = "use sha256 and aes where the devices support them";
             DoctorFinding::note(CHECK, why, fix).about(format!("snmp[{}]", n + 1))
         }));
     }
@@ -125,7 +129,7 @@ fn lint_credentials(settings: &Settings) -> Vec<DoctorFinding> {
         if !is_searched(settings, &login.segment) {
             let what = message::web_login_unused(login.segment);
             found.push(
-                DoctorFinding::note(CHECK, what, "correct its segment")
+                DoctorFinding::note(CHECK, what, "correct the network in its `segment`")
                     .about(format!("http_login[{}]", n + 1)),
             );
         }

@@ -79,7 +79,7 @@ fn check_process(dir: &Path, inspection: &DataDirInspection) -> DoctorFinding {
         Some(false) if !inspection.damage.is_empty() => DoctorFinding::problem(
             CHECK,
             format!("no node runs on {shown}, and none can start there as it is"),
-            "do what `database` says",
+            "follow the advice of the check `database`",
         ),
         Some(false) => DoctorFinding::problem(
             CHECK,
@@ -100,7 +100,7 @@ fn check_database(dir: &Path, inspection: &DataDirInspection) -> Vec<DoctorFindi
             DoctorFinding::problem(
                 CHECK,
                 why.clone(),
-                "do what it says; `doctor` on another node shows whether the cluster is well",
+                "follow the advice in this message; `quire doctor` on another node shows whether the cluster is healthy",
             )
         })
         .collect();
@@ -137,7 +137,7 @@ fn check_last_heard(at: Millis, now: Millis) -> DoctorFinding {
     if now.0.saturating_add(60_000) < at.0 {
         return DoctorFinding::problem(
             CHECK,
-            format!("{what}, and here it is {}", now.rfc3339()),
+            format!("{what}, but this machine's clock says {}", now.rfc3339()),
             "set the clock",
         );
     }

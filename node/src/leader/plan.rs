@@ -88,7 +88,11 @@ impl<H: LeaderHost> Leader<'_, H> {
                     .as_ref()
                     .is_none_or(|last| last.inputs.settings_index != inputs.settings_index)
                 {
-                    tracing::error!(%error, "the settings cannot be read: the plan stays");
+                    tracing::error!(
+                        %error,
+                        "the settings cannot be read, so address ranges are not reassigned: upgrade this \
+                         node, or apply the settings again"
+                    );
                 }
                 self.planned = Some(LastPlan { inputs, units_version, ..LastPlan::default() });
                 return Ok(());
@@ -148,7 +152,7 @@ impl<H: LeaderHost> Leader<'_, H> {
 
         if let Err(error) = self.commit(Kind::ForgetReaches(ForgetReaches { claim: claim.0, segments })).await
         {
-            tracing::debug!(%error, "old ways not forgotten yet");
+            tracing::debug!(%error, "outdated reachability rows are not removed yet");
         }
     }
 
@@ -162,9 +166,13 @@ impl<H: LeaderHost> Leader<'_, H> {
             self.renew_claim().await?;
 
             let plan = planner::to_command(claim, chunk);
-            tracing::info!(grants = plan.grants.len(), drops = plan.drop_units.len(), "plan");
+            tracing::info!(
+                grants = plan.grants.len(),
+                drops = plan.drop_units.len(),
+                "planned which nodes get which address ranges"
+            );
             if let Err(error) = self.commit(Kind::Plan(plan)).await {
-                tracing::info!(%error, "plan not committed; the next look makes a new one");
+                tracing::info!(%error, "the assignment of address ranges was not committed; retrying");
                 return Ok(false);
             }
         }

@@ -44,7 +44,7 @@ impl<H: LeaderHost> Leader<'_, H> {
                 }
             }
             Err(ProposeError::Rejected(why)) => {
-                tracing::info!(%why, "claim refused");
+                tracing::info!(%why, "the cluster refused this node's lease as leader");
                 self.claim.handle_refused(proposal, self.host.now());
             }
             Err(error) => {

@@ -264,9 +264,11 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
         }
 
         match self.commit(Kind::Upgrade(Upgrade { version })).await {
-            Ok(_) => tracing::info!(version, "every node knows this cluster version: it is in force"),
+            Ok(_) => {
+                tracing::info!(version, "all nodes support a new cluster version, which is now in effect")
+            }
             Err(error) => {
-                tracing::info!(%error, version, "cluster version not raised; the next look tries again")
+                tracing::info!(%error, version, "cannot raise the cluster version yet; retrying")
             }
         }
         Ok(())
@@ -345,12 +347,14 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
             return;
         }
 
-        tracing::info!(?change, "membership");
+        tracing::info!(?change, "changing the cluster's membership");
         let changing = self.host.change_membership(change, members);
         // Raft completes the change even after this timeout. A longer wait would let the claim expire.
         match host_timeout(self.host, MEMBERSHIP_TIMEOUT_MS, changing).await {
             Some(Ok(())) => {}
-            Some(Err(error)) => tracing::info!(%error, "membership not changed; the next look tries again"),
+            Some(Err(error)) => {
+                tracing::info!(%error, "cannot change the cluster's membership yet; retrying")
+            }
             None => tracing::info!("membership is still changing"),
         }
     }

@@ -118,11 +118,11 @@ pub(crate) async fn run(
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             // A lost or new claim cancels the attempt, and so drops the connection.
-            changed = held_claim.changed() => changed.context("follow the claim")?,
+            changed = held_claim.changed() => changed.context("cannot watch the leader's lease")?,
             pause = run_link_once(&context, claim, &link, &mut published_enroll, &mut backoff) => {
                 tokio::select! {
                     () = stop.cancelled() => return Ok(()),
-                    changed = held_claim.changed() => changed.context("follow the claim")?,
+                    changed = held_claim.changed() => changed.context("cannot watch the leader's lease")?,
                     () = wait_for_next_attempt(&context.cluster, pause) => {}
                 }
             }
@@ -205,7 +205,7 @@ async fn run_link_once(
         }
         Err(error) => {
             let error = sanitize(&format!("{error:#}"));
-            tracing::debug!(%error, "no link");
+            tracing::debug!(%error, "not connected to the Web Admin");
             publisher.publish("connecting", error);
         }
     }
@@ -267,7 +267,7 @@ fn credentials(cluster: &Cluster) -> anyhow::Result<Option<(Enroll, Arc<TlsIdent
     let me = rows::member(&tables, cluster.me().id)?.unwrap_or_default();
     if me.upstream_certificate_der.is_empty() {
         anyhow::bail!(
-            "the Web Admin gave the leader no certificate, and gives it one when the site is enrolled again"
+            "the Web Admin gave the leader no certificate: run `quire enroll` with a new connection string"
         );
     }
 

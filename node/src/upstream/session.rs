@@ -192,17 +192,19 @@ impl UpstreamSession {
         let hello = Up::Hello(self.hello(&support, &mask)?);
 
         let (up, outgoing) = mpsc::channel(SEND_QUEUE_CAPACITY);
-        up.send(FromSite { epoch: self.epoch.0, what: Some(hello) }).await.context("say hello")?;
+        up.send(FromSite { epoch: self.epoch.0, what: Some(hello) })
+            .await
+            .context("send the first message to the Web Admin")?;
         let mut client = LinkClient::new(channel).send_compressed(CompressionEncoding::Zstd);
         let open = client.stream(ReceiverStream::new(outgoing));
         let mut down = match tokio::time::timeout(WELCOME_TIMEOUT, open).await {
-            Err(_) => anyhow::bail!("the Web Admin does not welcome the stream"),
+            Err(_) => anyhow::bail!("the Web Admin accepted the connection, but did not answer in time"),
             Ok(Err(status)) => return classify_rejection(&status),
             Ok(Ok(answer)) => answer.into_inner(),
         };
 
         let first = tokio::time::timeout(WELCOME_TIMEOUT, down.message()).await;
-        let welcome = match first.context("wait for the welcome")? {
+        let welcome = match first.context("wait for the Web Admin's first message")? {
             Ok(Some(ToSite { what: Some(Down::Welcome(welcome)), at_ms })) => {
                 self.cluster.timing().record_web_admin_clock(at_ms);
                 welcome
@@ -213,7 +215,7 @@ impl UpstreamSession {
                     preferred_epoch: refused.epoch,
                 });
             }
-            Ok(_) => anyhow::bail!("the Web Admin ended the link before its welcome"),
+            Ok(_) => anyhow::bail!("the Web Admin closed the connection before its first message"),
             Err(status) => return classify_rejection(&status),
         };
 
@@ -280,12 +282,12 @@ impl UpstreamSession {
             return Ok(UpstreamSessionEnd::refused(error.to_string()));
         }
 
-        tracing::info!(epoch = %self.epoch, through, "upstream link");
+        tracing::info!(epoch = %self.epoch, through, "connected to the Web Admin");
         if through > last_seq {
             let detail = format!(
                 "put back to an earlier day: it made {last_seq} entries, and the Web Admin has {through}"
             );
-            tracing::warn!(%detail, "this cluster goes on from there, and the Web Admin keeps what it has");
+            tracing::warn!(%detail, "this cluster was restored to an earlier state: uploads continue, and the Web Admin keeps what it has");
             on_connected(detail, through);
         } else {
             on_connected(String::new(), 0);

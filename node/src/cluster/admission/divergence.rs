@@ -71,7 +71,7 @@ fn log_diverges(
 /// tables in use.
 fn snapshot_diverges(store: &NodeDb, last: Option<LogId>, active: usize) -> io::Result<bool> {
     let ours = store.view()?;
-    let applied = wire::decode_log_id("the applied mark", ours.meta(key::APPLIED)?)?;
+    let applied = wire::decode_log_id("the id of the last applied log entry", ours.meta(key::APPLIED)?)?;
     let Some(applied) = applied else { return Ok(false) };
     let Some(last) = last else { return Ok(false) };
 
@@ -134,7 +134,7 @@ impl RaftService {
         if self.incarnations.is_connected(from) {
             self.fence_self(DIVERGED_MESSAGE);
         }
-        Err(Status::unavailable("this node has applied other entries than the leader has"))
+        Err(Status::unavailable("this node's log has diverged from the leader's"))
     }
 
     /// Detects the rollback of a sole voter, whose log holds every join. If a caller has a certificate of

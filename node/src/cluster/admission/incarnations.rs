@@ -146,7 +146,7 @@ impl IncarnationTable {
     /// The stored record of a node.
     pub(crate) fn last_seen(&self, node: u64) -> std::io::Result<Seen> {
         match self.store.meta(&key_of(node))? {
-            Some(stored) => wire::decode("who was seen", &stored),
+            Some(stored) => wire::decode("the stored record of another node", &stored),
             None => Ok(Seen::default()),
         }
     }

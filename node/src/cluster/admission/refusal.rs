@@ -35,14 +35,14 @@ pub(crate) fn is_rejoin_requested(data_dir: &Path) -> bool {
 /// Records why this directory's node was refused.
 pub(crate) fn record(data_dir: &Path, why: &str) {
     if let Err(error) = write_file_atomically(data_dir, REFUSED_FILE, why.as_bytes()) {
-        tracing::warn!(%error, "keep why this node is refused");
+        tracing::warn!(%error, "cannot write the file `refused` in the data directory: `quire doctor` will not show why this node was refused");
     }
 }
 
 /// Removes the refusal. The node was admitted after all, because the other process has ended.
 pub(crate) fn clear_refusal(data_dir: &Path) {
     if let Err(error) = remove(data_dir, REFUSED_FILE) {
-        tracing::warn!(%error, "forget why this node was refused");
+        tracing::warn!(%error, "cannot delete the outdated file `refused` in the data directory: delete it by hand");
     }
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn record_damage(data_dir: &Path, why: &str) {
     }
 
     if let Err(error) = write_file_atomically(data_dir, DAMAGED_FILE, found.as_bytes()) {
-        tracing::warn!(%error, "keep what is damaged");
+        tracing::warn!(%error, "cannot write the file `damaged` in the data directory: do not start this node on its damaged database");
     }
 }
 
@@ -133,7 +133,7 @@ pub(crate) fn check_damage(data_dir: &Path) -> Result<(), OpenError> {
         return Ok(());
     }
 
-    let reason = format!("{found} (if you have mended that, delete {})", marker.display());
+    let reason = format!("{found} (if you have repaired that, delete {})", marker.display());
     Err(OpenError::Damaged { file: data_dir.join(DB), reason })
 }
 

@@ -190,7 +190,7 @@ impl HealthHost for NodeHost<'_> {
         tracing::info!(%to, ?reason, "hand the leadership over");
         self.health().handle_transfer(reason.in_words(), self.now());
         if let Err(error) = self.cluster.transfer_leader(to).await {
-            tracing::info!(%error, "the leadership stays");
+            tracing::info!(%error, "the leadership transfer failed");
         }
     }
 

@@ -172,7 +172,7 @@ impl Door for WaitingNode {
     }
 
     async fn join(&self, _: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
-        Err(Status::unavailable("this node is no member yet"))
+        Err(Status::unavailable("this node is not a member yet"))
     }
 
     async fn clock(&self, _: Request<ClockRequest>) -> Result<Response<ClockReply>, Status> {

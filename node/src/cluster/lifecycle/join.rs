@@ -193,7 +193,7 @@ impl JoinService {
                     .map_err(|_| Status::unavailable(format!("{CATCHING_UP} (the leader says: {why})")))?;
                 self.find_earlier_join(request, &public_key).ok_or_else(|| Status::permission_denied(why))
             }
-            _ => Err(Status::internal("the join has an outcome that is no node id")),
+            _ => Err(Status::internal("the leader's answer to the join has no node id")),
         }
     }
 
@@ -340,15 +340,15 @@ pub(crate) async fn request_join(
 pub(crate) fn verify_reply(token: Option<&JoinToken>, reply: &JoinReply) -> Result<TrustRoots, OpenError> {
     let bad_reply = |what: &str| OpenError::Refused(format!("the answer to the join {what}"));
 
-    let trust_roots =
-        TrustRoots::from_certificates(&reply.authorities_der).ok_or_else(|| bad_reply("brings no CA"))?;
+    let trust_roots = TrustRoots::from_certificates(&reply.authorities_der)
+        .ok_or_else(|| bad_reply("has no CA certificate"))?;
     if token.is_some_and(|token| !trust_roots.roots().iter().any(|root| tls::pin(root) == token.ca_pin)) {
-        return Err(bad_reply("brings another CA than the token names"));
+        return Err(bad_reply("has a CA that does not match the token"));
     }
 
     let uri = tls::uri_of(&reply.certificate_der);
     if uri.as_deref() != Some(node_uri(&reply.cluster_id, reply.node).as_str()) {
-        return Err(bad_reply("brings a certificate for somebody else"));
+        return Err(bad_reply("has a certificate for another node"));
     }
     Ok(trust_roots)
 }

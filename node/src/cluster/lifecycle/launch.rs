@@ -101,7 +101,8 @@ impl RaftEngine {
         tuning: &RaftTuning,
         may_elect: bool,
     ) -> Result<RaftEngine, OpenError> {
-        let timing = RaftTiming::open(store).map_err(OpenError::during("read the pace"))?;
+        let timing =
+            RaftTiming::open(store).map_err(OpenError::during("read the stored heartbeat interval"))?;
         let writer =
             LogWriter::start(store, timing.clone()).map_err(OpenError::during("start the log's threads"))?;
         let joiner = writer.joiner();
@@ -190,7 +191,7 @@ fn spawn_critical(feed: &ChangeFeed, task: impl Future<Output = ()> + Send + 'st
     let feed = feed.clone();
     tokio::spawn(async move {
         if AssertUnwindSafe(task).catch_unwind().await.is_err() {
-            feed.set_fatal_error(&"a task of this node panicked; its log has it");
+            feed.set_fatal_error(&"a task of this node panicked: see its log");
         }
     })
 }
@@ -203,7 +204,7 @@ async fn run_db_cleanup(store: NodeDb, incoming: IncomingSnapshot) {
         let store = store.clone();
         let incoming = incoming.clone();
         if let Err(error) = run_blocking(move || clean_db_once(&store, &incoming, round == 0)).await {
-            tracing::debug!(%error, "the database takes more than it needs");
+            tracing::debug!(%error, "database clean-up failed; retrying later");
         }
 
         tokio::time::sleep(CLEANUP_INTERVAL).await;
@@ -323,7 +324,7 @@ async fn new_introduction(me: &LocalNode, store: &NodeDb) -> Result<Introduction
     let store = store.clone();
     let boot = run_blocking(move || Ok(store.increment_start_count()?))
         .await
-        .map_err(OpenError::during("count the start"))?;
+        .map_err(OpenError::during("update the start counter"))?;
 
     Ok(Introduction {
         session: random_id()?,

@@ -93,7 +93,7 @@ impl NewNodeIdentity {
 
 /// 16 random bytes, as the id of a cluster, a data directory or a process.
 pub(crate) fn random_id() -> Result<Bytes, OpenError> {
-    let bytes = cluster_key::random::<16>().map_err(OpenError::during("draw random octets"))?;
+    let bytes = cluster_key::random::<16>().map_err(OpenError::during("generate random bytes"))?;
     Ok(Bytes::copy_from_slice(bytes.as_slice()))
 }
 

@@ -72,7 +72,7 @@ pub enum OpenError {
     #[error("the member at {0} cannot admit a node now: {1}: check `quire status` there")]
     MemberNotReady(String, String),
     /// The routing table gives no address to advertise.
-    #[error("this host has no address that other nodes would reach: say it with --advertise HOST:PORT")]
+    #[error("this host has no address that other nodes would reach: give one with --advertise HOST:PORT")]
     NoRoute,
     /// A local step failed: the step, and its error.
     #[error("{0}: {1}")]

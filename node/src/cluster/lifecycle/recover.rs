@@ -178,8 +178,8 @@ fn reason_to_refuse(
     }
     if let Some(names) = names_where(|probe| matches!(probe, Ok(MemberProbe { quorum: None, .. }))) {
         return Some(format!(
-            "it is unknown whether there is a quorum, because the clocks here and there ({names}) are so far apart that \
-             certificates have ended: set them, and try again"
+            "it is unknown whether there is a quorum, because the clocks here and there ({names}) are \
+             so far apart that certificates count as expired: set the clocks, and try again"
         ));
     }
 
@@ -190,8 +190,8 @@ fn reason_to_refuse(
     let would_have_quorum = !voters.is_empty() && voters.iter().all(has_majority);
     would_have_quorum.then(|| {
         format!(
-            "with this node most voters are there again, and others wait for it ({names}): start it. If there is no quorum \
-             then, recover it while it runs"
+            "this node would complete a majority of the voters, and others wait for it ({names}): \
+             start it. If there is no quorum then, recover it while it runs"
         )
     })
 }
@@ -223,7 +223,7 @@ pub(crate) fn highest_number(store: &NodeDb) -> io::Result<u64> {
 }
 
 pub(crate) fn last_applied(store: &NodeDb) -> io::Result<Option<LogId>> {
-    wire::decode_log_id("the applied mark", store.meta(key::APPLIED)?)
+    wire::decode_log_id("the id of the last applied log entry", store.meta(key::APPLIED)?)
 }
 
 /// A membership with `me` as its only node.
@@ -253,7 +253,8 @@ fn force_single_voter(store: &NodeDb, me: &LocalNode) -> io::Result<()> {
 
 /// Makes the log continue after `base`, as if a snapshot through that index had been installed.
 fn skip_log_to(store: &NodeDb, base: u64) -> io::Result<()> {
-    let last = last_applied(store)?.ok_or_else(|| NodeDbError::new(WHAT, "nothing is applied"))?;
+    let last =
+        last_applied(store)?.ok_or_else(|| NodeDbError::new(WHAT, "this node has applied no log entry"))?;
     let base_id: wire_proto::LogId = wire::log_id(&LogId { index: base, ..last });
 
     let mut batch = WriteBatch::default();

@@ -71,7 +71,7 @@ fn open_database_blocking(path: &Path, owner: &str, is_new: bool) -> Result<Node
     let store = match NodeDb::open(path) {
         Ok(store) => store,
         Err(error) if is_environment_error(&error.reason) => {
-            let reason = format!("{}: its files are kept; mend this and start again", error.reason);
+            let reason = format!("{}: its files are kept; fix this and start again", error.reason);
             return Err(OpenError::Start(OPEN_DATABASE, reason));
         }
         Err(error) => return Err(damaged(error.to_string())),
@@ -305,7 +305,7 @@ impl JoiningNode {
         let JoiningNode { identity: new_node, addresses } = self;
         let trust_roots = join::verify_reply(token, reply)?;
         let keys = ClusterKeys::from_bytes(&reply.cluster_key)
-            .ok_or_else(|| OpenError::Refused("the answer to the join brings no cluster key".into()))?;
+            .ok_or_else(|| OpenError::Refused("the answer to the join has no cluster key".into()))?;
         let mut identity = NodeIdentity {
             metadata: new_node.metadata(reply.node, &reply.cluster_id, &reply.cluster_name, &addresses),
             keys,
@@ -317,7 +317,8 @@ impl JoiningNode {
 
         let store = open_database(&directory.db(), &identity.metadata, true).await?;
         if let Some(host) = &reply.host {
-            store_join_host(&store, host).map_err(OpenError::during("note who let this node in"))?;
+            store_join_host(&store, host)
+                .map_err(OpenError::during("store which member admitted this node"))?;
         }
         identity.save(&directory)?;
 
@@ -349,7 +350,8 @@ pub(crate) async fn open(start: StartOptions, tuning: RaftTuning) -> Result<Runn
     let addresses = apply_start_options(&start, &mut identity.metadata).await?;
 
     let store = open_database(&directory.db(), &identity.metadata, false).await?;
-    if store.meta(key::RECOVERING).map_err(OpenError::during("read the node's marks"))?.is_some() {
+    if store.meta(key::RECOVERING).map_err(OpenError::during("check for an interrupted recovery"))?.is_some()
+    {
         return Err(OpenError::HalfRecovered);
     }
 
@@ -447,7 +449,7 @@ pub(crate) fn renew_expired_certificate(identity: &mut NodeIdentity, view: &DbVi
     match renew_if_overdue(&identity.keys, view, node, &identity.node_key, &identity.certificate, life) {
         Ok(None) => false,
         Ok(Some(certificate)) => {
-            tracing::info!("this node's certificate had ended, or nearly: it has a new one");
+            tracing::info!("renewed this node's certificate, which had expired or was about to");
             identity.certificate = certificate;
             true
         }
@@ -455,7 +457,7 @@ pub(crate) fn renew_expired_certificate(identity: &mut NodeIdentity, view: &DbVi
             let why = format!("{why:#}");
             tracing::warn!(
                 why,
-                "this node's certificate has ended and cannot be renewed: others will refuse it"
+                "this node's certificate has expired and cannot be renewed: others will refuse it"
             );
             false
         }
@@ -499,7 +501,7 @@ async fn update_member_row(proposer: Proposer, me: LocalNode, cluster_version: u
             if (!matches_except_vote || stores_votes)
                 && let Err(reason) = proposer.propose(update, Duration::from_secs(10)).await
             {
-                tracing::info!(%reason, "tell the cluster about this start");
+                tracing::info!(%reason, "cannot update this node's details in the cluster yet; retrying");
             }
         }
 

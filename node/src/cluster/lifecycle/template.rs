@@ -242,12 +242,15 @@ impl Newcomer<'_> {
         if cluster_name != self.template.name {
             PeerAnswer::Unknown(format!("its cluster is named `{cluster_name}`: correct --cluster"))
         } else if cluster_id.is_empty() && peers != self.template.peers {
-            PeerAnswer::Unknown(format!("it has other --peers, {}: give all nodes the same", peers.join(",")))
+            PeerAnswer::Unknown(format!(
+                "it has different --peers, {}: give all nodes the same",
+                peers.join(",")
+            ))
         } else if cluster_id.is_empty() {
             PeerAnswer::Empty { session }
         } else if self.former_cluster.is_some_and(|former| former[..] != cluster_id) {
             PeerAnswer::Unknown(
-                "this node's data is of another cluster: stop this node, and run `quire rejoin`".into(),
+                "this node's data belongs to another cluster: stop this node, and run `quire rejoin`".into(),
             )
         } else {
             PeerAnswer::Member { cluster_id, has_quorum }

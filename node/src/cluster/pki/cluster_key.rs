@@ -48,7 +48,7 @@ pub enum KeyError {
     #[error("sealed in format {0}, which this version does not know: upgrade this node")]
     Format(u8),
     /// The system's random number generator failed.
-    #[error("draw random octets: {0}")]
+    #[error("cannot generate random bytes: {0}")]
     Random(String),
 }
 

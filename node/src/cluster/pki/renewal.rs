@@ -160,7 +160,7 @@ impl CertRenewer {
             if failure != last_failure
                 && let Some(why) = &failure
             {
-                tracing::info!(%why, "certificates and cluster keys are not as they should be yet");
+                tracing::info!(%why, "cannot update this node's certificate or cluster keys yet; retrying");
             }
             last_failure = failure;
         }
@@ -169,7 +169,7 @@ impl CertRenewer {
     fn read_rows(&self) -> anyhow::Result<Option<PkiRows>> {
         let view = self.proposer.store.view()?;
         let index_under = |meta_key: &[u8]| -> anyhow::Result<u64> {
-            Ok(wire::decode_log_id("a mark", view.meta(meta_key)?)?.map_or(0, |id| id.index))
+            Ok(wire::decode_log_id("a stored log position", view.meta(meta_key)?)?.map_or(0, |id| id.index))
         };
 
         // A node that has just joined replays the log from before its own join entry, whose index is its id.
@@ -216,7 +216,7 @@ impl CertRenewer {
         let Some(next) = self.node_keys.trust_roots().updated_by(committed) else { return Ok(()) };
         let presented = self.node_keys.certificate();
         if next.signer_of(&presented).is_none() {
-            bail!("this node's certificate is of a CA that counts no longer");
+            bail!("this node's certificate is from a CA that the cluster no longer trusts");
         }
 
         let trusted = next.roots().len();
@@ -249,12 +249,12 @@ impl CertRenewer {
         // The leader is asked first, then the members that report having this generation.
         others.sort_by_key(|member| (Some(member.id) != leader, member.key_generation < generation));
 
-        let mut why = "there is nobody to ask".to_owned();
+        let mut why = "there is no other member to ask".to_owned();
         for other in others {
             let request = self.proposer.net.fetch_cluster_key(other.id, generation);
             match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
                 Ok(Ok(key)) if matches_hash(generation, &key, hash) => return Ok(key),
-                Ok(Ok(_)) => why = format!("{} has another one", other.name),
+                Ok(Ok(_)) => why = format!("{} has a different key", other.name),
                 Ok(Err(status)) => why = format!("{}: {}", other.name, status.message()),
                 Err(_) => why = format!("{} does not answer", other.name),
             }
@@ -285,7 +285,7 @@ impl CertRenewer {
         match self.commit_next_certificate(&certificate, &presented).await {
             Ok(()) => self.install_certificate(certificate, new_key).await,
             Err(why) if need == RenewalNeed::Urgent => {
-                tracing::warn!(%why, "the certificate is renewed for the old key, as nobody takes note of another one");
+                tracing::warn!(%why, "renewing this node's certificate with its old key, because a new key cannot be committed");
                 let key = self.node_keys.private_key()?;
                 let certificate = self.certify(tables, &key)?;
                 self.install_certificate(certificate, key).await
@@ -365,7 +365,7 @@ impl CertRenewer {
         }
 
         self.update_node_keys(move |node_keys| node_keys.forget_before(in_force)).await?;
-        tracing::info!(in_force, "forgot the cluster keys before the one in force");
+        tracing::info!(in_force, "deleted the cluster keys that are no longer used");
         Ok(())
     }
 }

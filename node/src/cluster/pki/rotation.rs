@@ -65,8 +65,10 @@ impl Cluster {
             RotationStep::FinishCa => self.finish_ca(claim, &row).await,
         };
         match result {
-            Ok(()) => info!(?step, "rotation"),
-            Err(error) => info!(?step, error = %format!("{error:#}"), "rotation: the next look tries again"),
+            Ok(()) => info!(?step, "finished a step of the key or CA rotation"),
+            Err(error) => {
+                info!(?step, error = %format!("{error:#}"), "a step of the key or CA rotation failed; retrying")
+            }
         }
         Ok(())
     }

@@ -194,7 +194,7 @@ pub(crate) fn last_entry(store: &NodeDb) -> io::Result<Option<LogId>> {
 
 /// The last entry that was purged from the log in `store`.
 fn last_purged(store: &NodeDb) -> io::Result<Option<LogId>> {
-    wire::decode_log_id("the purge mark", store.meta(key::PURGED)?)
+    wire::decode_log_id("the id of the last purged log entry", store.meta(key::PURGED)?)
 }
 
 /// Runs `read` on Raft's state and returns its result. The caller may be dropped before the answer, as

@@ -53,7 +53,7 @@ pub enum ProposeError {
     #[error("{0}")]
     Rejected(SiteMessage),
     /// Longer than [`MAX_PROPOSAL_BYTES`].
-    #[error("a command of {0} octets is too long: split it")]
+    #[error("a change of {0} bytes is too large to replicate: split it")]
     TooLong(usize),
     /// This node's store failed and it has stopped.
     #[error("this node has stopped: {0}")]
@@ -105,7 +105,7 @@ fn single_observation(kind: &command::Kind) -> Option<Bytes> {
 /// spool would offer it forever and block all later ones. `None` if it cannot be decoded.
 fn drop_oversized(observation: Bytes, octets: usize) -> Option<Outcome> {
     let Observation { seq, unit, address, .. } = Observation::decode(observation).ok()?;
-    tracing::error!(device = %address, %unit, octets, "an observation is lost: no entry of the log can hold it");
+    tracing::error!(device = %address, %unit, octets, "a device's result is dropped, because it is too large to replicate");
     Some(Outcome { result: Some(outcome::Result::RecordedThrough(seq)), ..Outcome::default() })
 }
 
@@ -295,7 +295,7 @@ impl Proposer {
             Ok(propose_reply::Result::Leader(0)) => ProposeAttempt::NotLeader(None),
             Ok(propose_reply::Result::Leader(leader)) => ProposeAttempt::NotLeader(Some(leader)),
             Err(status) => {
-                tracing::debug!(node, %status, "forward a proposal");
+                tracing::debug!(node, %status, "cannot forward a proposal to the leader");
                 match status.code() {
                     tonic::Code::Unavailable
                     | tonic::Code::PermissionDenied

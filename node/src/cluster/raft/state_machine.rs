@@ -84,7 +84,7 @@ impl StateMachine {
 
 impl AppliedState {
     fn read(applied: Option<Vec<u8>>, membership: Option<Vec<u8>>) -> io::Result<Self> {
-        let applied = wire::decode_log_id("the applied mark", applied)?;
+        let applied = wire::decode_log_id("the id of the last applied log entry", applied)?;
         let membership = match membership {
             Some(stored) => wire::to_stored_membership(wire::decode("the membership", &stored)?)?,
             None => StoredMembership::default(),

@@ -261,15 +261,21 @@ impl RaftTiming {
             let beat_ms = self.heartbeat.beat_ms().min(MAX_BEAT_MS);
             if beat_ms != stored_ms {
                 if is_worth_logging(beat_ms, stored_ms) {
-                    tracing::info!(beat_ms, was_ms = stored_ms, "another pace");
+                    tracing::info!(
+                        beat_ms,
+                        was_ms = stored_ms,
+                        "changed the heartbeat interval to suit disk and network latency"
+                    );
                 } else {
-                    tracing::debug!(beat_ms, was_ms = stored_ms, "nearly the same pace");
+                    tracing::debug!(beat_ms, was_ms = stored_ms, "changed the heartbeat interval slightly");
                 }
 
                 let store = store.clone();
                 match run_blocking(move || Ok(store_beat(&store, beat_ms)?)).await {
                     Ok(()) => stored_ms = beat_ms,
-                    Err(error) => tracing::debug!(%error, "the pace is not kept for the next start"),
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot store the heartbeat interval for the next start")
+                    }
                 }
             }
         }

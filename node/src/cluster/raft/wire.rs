@@ -103,7 +103,7 @@ pub(crate) fn to_entry(entry: wire::Entry) -> io::Result<Entry> {
         Some(Payload::Blank(_)) => EntryPayload::Blank,
         Some(Payload::Command(bytes)) => EntryPayload::Normal(Proposal(bytes)),
         Some(Payload::Membership(change)) => EntryPayload::Membership(to_membership(change)?),
-        None => return Err(damaged("a log entry", "its payload is of no kind that this version knows")),
+        None => return Err(damaged("a log entry", "this release does not know its type")),
     };
     Ok(Entry { log_id: to_log_id(&id), payload })
 }

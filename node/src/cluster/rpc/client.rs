@@ -230,7 +230,9 @@ impl RpcClient {
         let reply = peer.client().cluster_key(request).await?.into_inner();
 
         let bytes = <[u8; 32]>::try_from(reply.key.as_ref());
-        bytes.map(Zeroizing::new).map_err(|_| Status::internal("a key of another length"))
+        bytes
+            .map(Zeroizing::new)
+            .map_err(|_| Status::internal("the received cluster key has the wrong length"))
     }
 
     /// Sends an encoded command to `target`, which should be the leader.

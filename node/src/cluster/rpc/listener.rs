@@ -77,7 +77,7 @@ pub(crate) async fn serve(
         () = accept(listener, acceptor, member_limit, member_sender, anonymous_sender, log_refusal) => return,
     };
     if let Err(reason) = served {
-        tracing::error!(%reason, "serve other nodes");
+        tracing::error!(%reason, "the server for other nodes has failed, so they cannot connect: restart this node");
     }
 }
 
@@ -154,7 +154,7 @@ async fn accept(
                     let _ = server.send(Ok(stream)).await;
                 }
                 Ok(Err(reason)) => on_refusal(peer, reason),
-                Err(_) => tracing::info!(%peer, "a handshake took too long"),
+                Err(_) => tracing::info!(%peer, "closed a connection whose TLS handshake timed out"),
             }
         });
     }

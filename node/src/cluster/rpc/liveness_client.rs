@@ -108,7 +108,7 @@ impl StartupState {
 
         let host = match store.meta(key::HOST).map_err(|error| error.to_string())? {
             Some(stored) if members.is_empty() => Some(
-                wire::decode::<RaftNode>("who let this node in", &stored)
+                wire::decode::<RaftNode>("the record of the member that admitted this node", &stored)
                     .map_err(|error| error.to_string())?,
             ),
             _ => None,
@@ -261,7 +261,7 @@ impl LivenessClient {
             from_renewal.chain(from_replication).filter(|(node, acked)| *node != self.me && *acked > 0);
 
         if let Err(error) = self.incarnations.record_acked(others) {
-            tracing::warn!(%error, "note what others acknowledged");
+            tracing::warn!(%error, "cannot store the log positions of other nodes: check this node's disk");
         }
     }
 
@@ -363,7 +363,7 @@ impl LivenessClient {
         let Ok(last) = end_of_log(&self.store) else { return false };
         let Ok(seen) = self.incarnations.last_seen(node) else { return false };
         if !reply_counts(reply, last, &seen) {
-            tracing::debug!(node, ?verdict, "an answer that does not count");
+            tracing::debug!(node, ?verdict, "ignored a peer's admission verdict");
             return false;
         }
 
@@ -398,7 +398,7 @@ impl LivenessClient {
         self.down_nodes.send_if_modified(|down| {
             let is_new = !down.contains_key(&NodeId(node));
             if is_new {
-                tracing::info!(node, "its process is gone");
+                tracing::info!(node, "another node's process is down");
                 down.insert(NodeId(node), clock::monotonic());
             }
             is_new

@@ -105,7 +105,7 @@ impl RaftService {
                 let verdict = refusal.verdict();
                 // An admitted process can get here too, if its log grew after it sent the introduction. It then
                 // retries.
-                tracing::info!(node, ?verdict, "a process of this node is not admitted");
+                tracing::info!(node, ?verdict, "refused to admit another node's process");
                 replies.send(Ok(*refusal)).await.map_err(unavailable)?;
             }
         }

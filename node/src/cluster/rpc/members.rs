@@ -26,7 +26,10 @@ impl MemberTable {
             return Ok(false);
         }
 
-        let applied = wire::decode_log_id("the applied mark", view.meta(key::APPLIED).map_err(unavailable)?);
+        let applied = wire::decode_log_id(
+            "the id of the last applied log entry",
+            view.meta(key::APPLIED).map_err(unavailable)?,
+        );
         let Some(applied) = applied.map_err(unavailable)? else { return Ok(false) };
         // The first node is in the tables from the bootstrap entry on, which is not entry 1.
         let bootstrapped = view.get(Table::Meta, b"meta").map_err(unavailable)?.is_some();

@@ -60,10 +60,12 @@ impl PeerRenderHandle {
     /// Queues the request and waits for the page. Dropping the future cancels the rendering.
     pub(crate) async fn render(&self, page: proto::ShowRequest) -> Result<proto::ShowReply, Status> {
         let (reply, rendered) = oneshot::channel();
-        let no_renderer = || Status::unavailable("this node shows no pages");
+        let no_renderer = || Status::unavailable("this node does not render pages");
 
         self.0.try_send(PeerRenderRequest { page, reply }).map_err(|error| match error {
-            TrySendError::Full(_) => Status::resource_exhausted("too many pages wait here"),
+            TrySendError::Full(_) => {
+                Status::resource_exhausted("this node's queue of pages to render is full")
+            }
             TrySendError::Closed(_) => no_renderer(),
         })?;
         rendered.await.map_err(|_| no_renderer())

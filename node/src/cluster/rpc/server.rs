@@ -151,10 +151,13 @@ impl RaftService {
         let certificates = request.peer_certs().ok_or_else(|| Status::unauthenticated("no certificate"))?;
         let leaf = certificates.first().ok_or_else(|| Status::unauthenticated("no certificate"))?;
         if !self.trust.verifies(&certificates, clock::now()) {
-            return Err(Status::unauthenticated("the certificate is of a CA that counts no longer"));
+            return Err(Status::unauthenticated(
+                "the certificate is from a CA that the cluster no longer trusts",
+            ));
         }
 
-        let uri = tls::uri_of(leaf).ok_or_else(|| Status::unauthenticated("a certificate without a node"))?;
+        let uri =
+            tls::uri_of(leaf).ok_or_else(|| Status::unauthenticated("the certificate names no node"))?;
         self.check_envelope(&uri, envelope)
     }
 
@@ -172,7 +175,7 @@ impl RaftService {
         // A sender that the local tables do not have yet cannot be verified, so it must retry, here or at another
         // member. Accepting it is unsafe: with a stolen CA key, anyone can make a certificate for a higher node id.
         let member = rows::member(&view, NodeId(from)).map_err(unavailable)?;
-        let member = member.ok_or_else(|| Status::unavailable("this node does not know you yet"))?;
+        let member = member.ok_or_else(|| Status::unavailable("this node does not know the caller yet"))?;
 
         if !presents_known_key(&request.peer_certs().unwrap_or_default(), &member) {
             return Err(Status::permission_denied(format!("node {from} is known by another certificate")));
@@ -234,7 +237,9 @@ impl RaftService {
             return Err(Status::failed_precondition(format!("node {} has another incarnation", self.me)));
         }
         if envelope.wire_version > quire_proto::WIRE_VERSION {
-            return Err(Status::failed_precondition("the sender speaks a later version: upgrade this node"));
+            return Err(Status::failed_precondition(
+                "the sender uses a later protocol version: upgrade this node",
+            ));
         }
         Ok(envelope.from)
     }
@@ -260,7 +265,7 @@ impl RaftService {
         loop {
             let part = tokio::time::timeout(SNAPSHOT_IDLE_TIMEOUT, parts.message())
                 .await
-                .map_err(|_| Status::deadline_exceeded("the snapshot stands still"))??;
+                .map_err(|_| Status::deadline_exceeded("the snapshot transfer timed out"))??;
 
             match part.and_then(|part| part.part) {
                 Some(Part::Rows(rows)) => {
@@ -277,9 +282,9 @@ impl RaftService {
                     return run_blocking(move || staging.finish(&end)).await.map_err(unavailable);
                 }
                 Some(Part::Head(_)) => {
-                    return Err(Status::invalid_argument("a snapshot part that does not belong here"));
+                    return Err(Status::invalid_argument("unexpected part in a snapshot"));
                 }
-                None => return Err(Status::data_loss("the snapshot ends before its end")),
+                None => return Err(Status::data_loss("the snapshot is incomplete")),
             }
         }
     }
@@ -315,7 +320,8 @@ impl Service for RaftService {
         let first = chunks.message().await?.ok_or_else(|| missing_field("a target"))?;
         self.authorize_by_key(&Request::from_parts(metadata, extensions, ()), first.envelope.as_ref())?;
 
-        let target = self.net.member(first.target).ok_or_else(|| unavailable("the target is no member"))?;
+        let target =
+            self.net.member(first.target).ok_or_else(|| unavailable("the target is not a member"))?;
         let returned = relay::forward(&target.address, chunks, self.leaving.clone()).await?;
         Ok(Response::new(returned.map(Ok).boxed()))
     }

@@ -83,7 +83,7 @@ fn build_head(view: &DbView, keys: &ClusterKeys, passphrase: Option<&str>) -> io
         ));
     }
 
-    let applied = wire::decode_log_id("the applied mark", view.meta(key::APPLIED)?)?;
+    let applied = wire::decode_log_id("the id of the last applied log entry", view.meta(key::APPLIED)?)?;
     let applied = applied.ok_or_else(|| invalid_data("this node has nothing to back up yet"))?;
 
     let mut head = BackupHead {
@@ -214,7 +214,7 @@ fn read_part(input: &mut impl BufRead) -> io::Result<Option<Part>> {
         let mut byte = [0];
         match input.read(&mut byte)? {
             0 if shift == 0 => return Ok(None),
-            0 => return Err(invalid_data("it ends within a part")),
+            0 => return Err(invalid_data("it is truncated within a record")),
             _ => length |= usize::from(byte[0] & 0x7f) << shift,
         }
         if byte[0] < 0x80 {
@@ -222,11 +222,11 @@ fn read_part(input: &mut impl BufRead) -> io::Result<Option<Part>> {
         }
         shift += 7;
         if shift > 28 {
-            return Err(invalid_data("a part has no length"));
+            return Err(invalid_data("a record has no valid length"));
         }
     }
     if length > MAX_PART_BYTES {
-        return Err(invalid_data(format!("a part of {length} octets")));
+        return Err(invalid_data(format!("a record has an invalid length of {length} bytes")));
     }
 
     let mut bytes = vec![0; length];

@@ -114,7 +114,7 @@ fn restrict_permissions(path: &Path) {
         Ok(false) => {}
         Ok(true) => tracing::info!(path = %path.display(), "closed the data directory to other users"),
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "close the data directory to other users")
+            tracing::warn!(path = %path.display(), %error, "cannot restrict the data directory, so other users may read it: check its owner and permissions")
         }
     }
 }
@@ -306,7 +306,7 @@ pub(crate) fn read_metadata(path: &Path) -> Result<NodeMetadata, OpenError> {
     let stored: Stored = serde_json::from_slice(&text).map_err(|reason| damaged(reason.to_string()))?;
     let serialized = serde_json::to_string(&stored.node).map_err(|reason| damaged(reason.to_string()))?;
     if sha256(serialized.as_bytes()) != stored.sha256 {
-        return Err(damaged("its check does not match; restore the file, don't edit it".into()));
+        return Err(damaged("its checksum does not match; restore the file, don't edit it".into()));
     }
     Ok(stored.node)
 }

@@ -230,7 +230,7 @@ impl NodeDb {
             let options = [("bottommost_compression_opts", DICTIONARY_BUFFER)];
             self.db
                 .set_options_cf(self.family(name)?, &options)
-                .map_err(|reason| NodeDbError::new("bound the buffers of dictionaries", reason))?;
+                .map_err(|reason| NodeDbError::new("limit the compression buffers", reason))?;
         }
         Ok(())
     }
@@ -554,6 +554,6 @@ fn read_page(
         iterator.next();
     }
 
-    iterator.status().map_err(|reason| NodeDbError::new("walk the state", reason))?;
+    iterator.status().map_err(|reason| NodeDbError::new("scan the tables", reason))?;
     Ok(rows)
 }

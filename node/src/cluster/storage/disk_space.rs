@@ -274,7 +274,7 @@ pub(crate) async fn monitor(dir: PathBuf, proposer: Proposer, sender: watch::Sen
         let (space, usage) = match run_blocking(move || check_and_update_reserve(&path, before)).await {
             Ok(checked) => checked,
             Err(error) => {
-                tracing::warn!(%error, "the room on the disk is not known");
+                tracing::warn!(%error, "cannot measure the free disk space, so a full disk may go unnoticed");
                 continue;
             }
         };
@@ -327,7 +327,7 @@ pub(crate) async fn run_last_resort(
         if shortage.given_up != compacted_through && shortage.free_bytes >= shortage.compaction_bytes {
             let store = proposer.store.clone();
             if let Err(error) = run_blocking(move || Ok(store.compact(Table::Readings)?)).await {
-                tracing::warn!(%error, "what the history gave up is still on the disk");
+                tracing::warn!(%error, "compaction failed, so deleted readings still take disk space");
             }
             timer = RemedyTimer::default();
             compacted_through = shortage.given_up;
@@ -339,16 +339,17 @@ pub(crate) async fn run_last_resort(
         match timer.due(shortage.remedy(), clock::monotonic()) {
             None => {}
             Some(ShortageRemedy::AskOperator) => tracing::error!(
-                "no node has room to collect, and old readings cannot make enough: make room by hand, until {needed_mb} MB \
-                 are free on the disk of {}",
+                "no node has disk space to collect, and deleting old readings would not free enough: \
+                 make room by hand, until {needed_mb} MB are free on the disk of {}",
                 dir.display()
             ),
             Some(ShortageRemedy::DeleteOldReadings) => {
                 tracing::warn!(
-                    "no node has room to collect: {count} old readings go, so that {needed_mb} MB are free here"
+                    "no node has disk space to collect: deleting {count} old readings, so that \
+                     {needed_mb} MB are free here"
                 );
                 if let Err(error) = delete_old_readings(&proposer, &space, shortage.given_up + count).await {
-                    tracing::warn!(%error, "not all of them went");
+                    tracing::warn!(%error, "not all old readings could be deleted: free disk space by hand");
                 }
                 timer = RemedyTimer::default();
             }
@@ -388,7 +389,7 @@ fn check_and_update_reserve(dir: &Path, before: DiskSpace) -> io::Result<(DiskSp
         DiskSpace::Enough if usage.free >= resume_threshold(usage.size) + RESERVE_BYTES => {
             if let Err(error) = create_reserve(dir) {
                 // The state does not depend on the reserve. The next poll tries again.
-                tracing::debug!(%error, dir = %dir.display(), "no reserve on the disk");
+                tracing::debug!(%error, dir = %dir.display(), "cannot create the file that reserves disk space");
             }
         }
         DiskSpace::Enough => {}
@@ -424,7 +425,7 @@ async fn report_problem(proposer: &Proposer, problem: String) {
 
     let update = UpdateMember { id: row.id, trouble: Some(problem), ..UpdateMember::default() };
     if let Err(error) = proposer.propose(command::Kind::UpdateMember(update), COMMIT_TIMEOUT).await {
-        tracing::debug!(%error, "the cluster does not know of this node's room yet; said again");
+        tracing::debug!(%error, "this node's disk state is not committed yet; retrying");
     }
 }
 

@@ -129,8 +129,10 @@ impl Spool {
         };
 
         let mut state = self.state();
-        let next =
-            state.next.checked_add(count).ok_or_else(|| SpoolError("all numbers are used up".to_owned()))?;
+        let next = state
+            .next
+            .checked_add(count)
+            .ok_or_else(|| SpoolError("the sequence numbers are used up".to_owned()))?;
         if next > state.reserved {
             let reserved = next.saturating_add(SEQUENCE_RESERVATION);
             let mut batch = WriteBatch::default();

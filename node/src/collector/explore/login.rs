@@ -81,11 +81,11 @@ impl RouterLogin {
         match self.commit_trial(0).await {
             Ok(_) => UsmPermission::Granted,
             Err(ProposeError::Rejected(why)) => {
-                tracing::info!(%router, %why, "no user is tried at the router");
+                tracing::info!(%router, %why, "this node tries no SNMPv3 user at the router in this round");
                 UsmPermission::AlreadyTried
             }
             Err(error) => {
-                tracing::info!(%router, %error, "no user is tried at the router yet");
+                tracing::info!(%router, %error, "SNMPv3 logins at the router are postponed, because the attempt cannot be committed");
                 UsmPermission::Undecided
             }
         }

@@ -266,7 +266,7 @@ impl NeighbourWatcher {
         if self.cluster.health().set_hint_problem("routers", problem.clone())
             && let Some(problem) = problem
         {
-            tracing::warn!(%problem, "a source of hints does not work");
+            tracing::warn!(%problem, "a source of hints does not work, so new printers may be found only by the next sweep");
         }
     }
 }

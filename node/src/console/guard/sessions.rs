@@ -183,7 +183,7 @@ fn add_login(
 pub(in crate::console) fn random_secret() -> io::Result<String> {
     let mut random = [0u8; 24];
     getrandom::fill(&mut random)
-        .map_err(|error| io::Error::other(format!("draw random numbers: {error}")))?;
+        .map_err(|error| io::Error::other(format!("cannot generate random numbers: {error}")))?;
     Ok(BASE64URL_NOPAD.encode(&random))
 }
 

@@ -241,7 +241,7 @@ impl JobRunner {
         let hidden = match rows::meta(&tables).and_then(|meta| HiddenNetworks::load(&tables, &meta)) {
             Ok(hidden) => hidden,
             Err(error) => {
-                tracing::warn!(job = id, %error, "a job's result cannot be checked for hidden networks");
+                tracing::warn!(job = id, %error, "cannot check a job's result for hidden networks, so it is not sent yet");
                 return JobProgress::Interrupted;
             }
         };
@@ -260,7 +260,11 @@ impl JobRunner {
             Ok(Accepted::Reading) => JobProgress::Deferred,
             Err(JobFailure::Refused(why)) => JobProgress::Ended(result(false, why)),
             Err(JobFailure::Unknown(why)) => {
-                tracing::info!(job = id, why, "a job is left for the next stream");
+                tracing::info!(
+                    job = id,
+                    why,
+                    "a job of the Web Admin was interrupted, and waits for the next connection"
+                );
                 JobProgress::Interrupted
             }
         }

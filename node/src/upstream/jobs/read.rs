@@ -83,7 +83,9 @@ impl PendingReads {
         loop {
             match self.tasks.join_next().await {
                 Some(Ok(result)) => return result,
-                Some(Err(error)) => tracing::error!(%error, "a read job is left for the next stream"),
+                Some(Err(error)) => {
+                    tracing::error!(%error, "a read job of the Web Admin failed, and waits for the next connection")
+                }
                 None => std::future::pending().await,
             }
         }

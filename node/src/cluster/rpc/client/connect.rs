@@ -124,7 +124,7 @@ impl RpcClient {
             };
 
             let (envelope, relay_address) =
-                relay.ok_or_else(|| io::Error::other("the relay is no member"))?;
+                relay.ok_or_else(|| io::Error::other("the relay node is not a member"))?;
             dial_through_relay(&relay_address, envelope, &connector, node).await
         }
     }

@@ -385,7 +385,7 @@ async fn stream_snapshot(
             }
             Err(reason) => {
                 // Without the `End` part, the receiver refuses the snapshot.
-                tracing::warn!(%reason, "read a snapshot to send");
+                tracing::warn!(%reason, "cannot read a snapshot, so a node that is behind cannot catch up: check this node's disk");
                 return;
             }
         }
