@@ -136,7 +136,7 @@ pub enum BadTarget {
     #[error("`{0}` names port 0: ports go from 1 to 65535")]
     NoPort(String),
     /// An exclusion with a port.
-    #[error("`{0}` names a port: what is excluded is excluded on all of them; leave the port out")]
+    #[error("`{0}` names a port: an exclusion covers all ports; leave the port out")]
     Port(String),
     #[error("`{0}` is an empty range: the end lies before the start")]
     EmptyRange(String),
@@ -157,11 +157,11 @@ pub fn canonical(net: IpNet) -> IpNet {
 
 /// Addresses that no host can have, each with a description (RFC 1122 section 3.2.1.3, RFC 4291 section 2.4).
 pub const NON_HOST_PREFIXES: [(IpNet, &str); 5] = [
-    (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 32)), "the address of nobody"),
+    (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 32)), "the unspecified address"),
     (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::BROADCAST, 32)), "the broadcast address"),
-    (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 4)), "for groups (multicast)"),
-    (IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::UNSPECIFIED, 128)), "the address of nobody"),
-    (IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0), 8)), "for groups (multicast)"),
+    (IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 4)), "reserved for multicast"),
+    (IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::UNSPECIFIED, 128)), "the unspecified address"),
+    (IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0), 8)), "reserved for multicast"),
 ];
 
 /// Checks that hosts can have addresses of this prefix. The error says why not.

@@ -103,7 +103,7 @@ impl fmt::Display for UnitId {
 
 /// A text that is not a valid unit id.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("`{0}` is not a unit: expected ZONE:PREFIX, for example hq:10.1.4.0/24")]
+#[error("`{0}` is not an address range: expected ZONE:PREFIX, for example hq:10.1.4.0/24")]
 pub struct BadUnit(String);
 
 impl FromStr for UnitId {

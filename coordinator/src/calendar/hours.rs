@@ -44,8 +44,9 @@ impl WorkingHours {
         let parsed: Option<Vec<WeeklyPeriod>> = parts.map(WeeklyPeriod::parse).collect();
         let Some(mut periods) = parsed.filter(|periods| (1..=MAX_PERIODS).contains(&periods.len())) else {
             return Err(format!(
-                "`{text}` are no working hours: write days and times such as \"Mon-Fri 07:00-19:00\" or \
-                 \"Mon-Fri 07:00-19:00; Sat 08:00-12:00\" ({MAX_PERIODS} periods at the most)"
+                "`{text}` is not a list of working hours: write days and times such as \"Mon-Fri \
+                 07:00-19:00\" or \"Mon-Fri 07:00-19:00; Sat 08:00-12:00\" ({MAX_PERIODS} periods at the \
+                 most)"
             ));
         };
 

@@ -106,7 +106,7 @@ fn lex_number(chars: &[char], from: usize) -> Result<(ConditionToken, usize), Co
     let length = text.len();
     let bad = |what: String| Err(ConditionError { at, what });
     match chars.get(from + length) {
-        Some('.') => return bad("fractions are not known here: write a whole number".to_owned()),
+        Some('.') => return bad("fractions are not supported: write a whole number".to_owned()),
         Some('%') => return bad(format!("write {text} for {text} percent")),
         _ => {}
     }
@@ -135,7 +135,7 @@ fn lex_sign(chars: &[char], from: usize, first: char) -> Result<(ConditionToken,
         '&' => "write && for and".to_owned(),
         '|' => "write || for or".to_owned(),
         '\u{2018}'..='\u{201f}' => "this is a typographic quote: write a straight one (\")".to_owned(),
-        '-' => "numbers below zero are not known here".to_owned(),
+        '-' => "negative numbers are not supported".to_owned(),
         other => format!("`{other}` has no meaning here"),
     };
     Err(ConditionError { at: from + 1, what })

@@ -229,7 +229,7 @@ fn common_scope(uses: &[(usize, Field)]) -> Result<RuleScope, ConditionError> {
 
 fn mixed_scopes_error(at: usize, first: Field, other: Field) -> ConditionError {
     let what = format!(
-        "`{}` is told of {}, `{}` of {}: write two rules",
+        "`{}` is about {}, but `{}` is about {}: write two rules",
         first.name(),
         first.scope().label(),
         other.name(),
@@ -296,7 +296,7 @@ impl Parser {
         if self.depth >= MAX_DEPTH {
             return Err(ConditionError {
                 at,
-                what: format!("more than {MAX_DEPTH} parentheses and `!` within each other"),
+                what: format!("more than {MAX_DEPTH} levels of parentheses and `!`: simplify the condition"),
             });
         }
 
@@ -395,9 +395,10 @@ fn bare_operand(at: usize, operand: Operand) -> Result<Expr, ConditionError> {
                 format!("`{}` is compared with nothing: it is {}", field.name(), field.kind().description());
             Err(ConditionError { at, what })
         }
-        Operand::Truth(_) | Operand::Number(_) | Operand::Span(_) | Operand::Text(_) => {
-            Err(ConditionError { at, what: "a value says nothing alone: compare a field with it".to_owned() })
-        }
+        Operand::Truth(_) | Operand::Number(_) | Operand::Span(_) | Operand::Text(_) => Err(ConditionError {
+            at,
+            what: "a value alone is not a condition: compare a field with it".to_owned(),
+        }),
     }
 }
 
@@ -415,7 +416,7 @@ fn check_comparison(
     {
         (field, op.flipped(), left)
     } else {
-        let what = "two values are always the same: compare a field with a value".to_owned();
+        let what = "both sides are values: compare a field with a value".to_owned();
         return Err(ConditionError { at: left.at, what });
     };
     let name = field.name();
@@ -442,7 +443,9 @@ fn check_comparison(
 fn operator_mismatch(op: Op, kind: FieldType) -> Option<String> {
     match op {
         Op::Contains if matches!(kind, FieldType::Text | FieldType::Words) => None,
-        Op::Contains => Some(format!("contains nothing: compare it by ==, it is {}", kind.description())),
+        Op::Contains => {
+            Some(format!("does not support `contains`: compare it with ==; it is {}", kind.description()))
+        }
         Op::Equal | Op::Unequal if kind == FieldType::Words => Some(format!("is {}", kind.description())),
         Op::Equal | Op::Unequal => None,
         Op::Less | Op::AtMost | Op::More | Op::AtLeast

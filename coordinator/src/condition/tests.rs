@@ -105,15 +105,15 @@ fn alert_condition_parse_errors_give_the_position_and_the_fix() {
         ("supply.percent = 15", "character 16: write == to compare"),
         ("supply.percent < \"15\"", "character 18: `supply.percent` is a number: write one without quotes"),
         ("supply.percent < 15%", "character 18: write 15 for 15 percent"),
-        ("supply.percent < 12.5", "character 18: fractions are not known here"),
-        ("supply.percent < -1", "character 18: numbers below zero"),
+        ("supply.percent < 12.5", "character 18: fractions are not supported"),
+        ("supply.percent < -1", "character 18: negative numbers"),
         ("supply.percent < 99999999999999999999", "character 18: `99999999999999999999` is too large"),
         (
             "supply.kind == \"tonner\"",
             "character 16: `supply.kind` is never \"tonner\": it is one of toner, ink, ",
         ),
         ("supply.kind < \"toner\"", "character 13: `supply.kind` has no order: compare it by == or !="),
-        ("supply.kind contains \"toner\"", "character 13: `supply.kind` contains nothing: compare it by =="),
+        ("supply.kind contains \"toner\"", "character 13: `supply.kind` does not support `contains`"),
         (
             "conditions == \"jammed\"",
             "character 12: `conditions` is a list of words: write one in quotes behind `contains`",
@@ -128,9 +128,9 @@ fn alert_condition_parse_errors_give_the_position_and_the_fix() {
         ),
         ("device.silent_for > 3x", "character 21: `3x` is not a duration"),
         ("supply.percent", "character 1: `supply.percent` is compared with nothing: it is a number"),
-        ("15", "character 1: a value says nothing alone"),
-        ("1 < 2", "character 1: two values are always the same"),
-        ("true", "character 1: a value says nothing alone"),
+        ("15", "character 1: a value alone is not a condition"),
+        ("1 < 2", "character 1: both sides are values"),
+        ("true", "character 1: a value alone is not a condition"),
         ("(supply.percent < 15", "character 21: the parenthesis is not closed"),
         ("supply.percent < 15)", "character 20: `)` is not expected here"),
         (
@@ -144,14 +144,14 @@ fn alert_condition_parse_errors_give_the_position_and_the_fix() {
         ("é", "character 1: `é` has no meaning here"),
         (
             "!node.alive && supply.percent < 3",
-            "character 16: `node.alive` is told of nodes, `supply.percent` of supplies: write two rules",
+            "character 16: `node.alive` is about nodes, but `supply.percent` is about supplies: write two rules",
         ),
     ] {
         let message = parse_error(text);
         assert!(message.starts_with(wanted), "{text}\n  wanted {wanted}\n  got    {message}");
     }
 
-    assert!(parse_error(&"(".repeat(100)).contains("more than 32 parentheses"));
+    assert!(parse_error(&"(".repeat(100)).contains("more than 32 levels of parentheses"));
     assert!(parse_error(&"supply.percent < 1 && ".repeat(99)).contains("1000 characters at most"));
 }
 

@@ -110,7 +110,7 @@ impl fmt::Display for Distance {
         match self {
             Distance::Hops(1) => f.write_str("1 hop"),
             Distance::Hops(hops) => write!(f, "{hops} hops"),
-            Distance::Inside => f.write_str("inside the segment"),
+            Distance::Inside => f.write_str("inside the network"),
             Distance::Unknown => f.write_str("unknown hops"),
         }
     }

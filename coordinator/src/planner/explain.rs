@@ -74,14 +74,14 @@ impl fmt::Display for CandidateVerdict {
             CandidateVerdict::Nearest(distance) => write!(f, "nearest, {distance}"),
             CandidateVerdict::Farther(distance) => write!(f, "possible, but others come first, {distance}"),
             CandidateVerdict::LastResort => {
-                f.write_str("last resort: may have no route beyond its own links")
+                f.write_str("last resort: may have no route beyond its local networks")
             }
             CandidateVerdict::Dead => f.write_str("does not answer"),
             CandidateVerdict::Draining => f.write_str("is draining"),
             CandidateVerdict::Witness => f.write_str("is a witness and collects nothing"),
             CandidateVerdict::Unable => f.write_str("cannot collect now"),
             CandidateVerdict::OtherZone => f.write_str("is in another zone"),
-            CandidateVerdict::Unreachable => f.write_str("gets no answer from the segment"),
+            CandidateVerdict::Unreachable => f.write_str("gets no answer from the network"),
         }
     }
 }

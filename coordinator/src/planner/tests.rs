@@ -121,7 +121,7 @@ fn nodes_inside_a_wide_segment_own_their_attached_subnets_and_share_the_rest() {
 
     let candidates = explain(&view, "10.0.0.7".parse().unwrap()).units.remove(0).candidates;
     let verdicts: Vec<String> = candidates.iter().map(|node| node.verdict.to_string()).collect();
-    assert_eq!(verdicts[..2], ["possible, but others come first, inside the segment", "nearest, 0 hops"]);
+    assert_eq!(verdicts[..2], ["possible, but others come first, inside the network", "nearest, 0 hops"]);
 
     // Printer networks without a router.
     view.reach.get_mut(&wide).unwrap().extend([(N1, route(None, false)), (N2, route(None, false))]);

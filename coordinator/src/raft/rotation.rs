@@ -237,7 +237,7 @@ pub(crate) fn begin_key(
     let mut row = row(tables)?;
     let is_unused_generation = begin.generation > current_generation(&row).max(row.key_begun);
     let Some(key) = row.key.as_mut().filter(|_| is_unused_generation) else {
-        return Ok(refuse("no such generation of the cluster key is wanted"));
+        return Ok(refuse("this change of the cluster key is not pending"));
     };
 
     key.generation = begin.generation;
@@ -263,7 +263,7 @@ pub(crate) fn reseal(
     let mut meta = rows::meta(tables)?;
     let mut row = row(tables)?;
     let Some(key) = row.key.take().filter(|key| key.generation == reseal.generation) else {
-        return Ok(refuse("no such generation of the cluster key is wanted"));
+        return Ok(refuse("this change of the cluster key is not pending"));
     };
 
     // The leader prepared the command from what it read earlier, which must still be current.
@@ -272,17 +272,17 @@ pub(crate) fn reseal(
         && reseal.ca_index == row.ca_index
         && reseal.next_ca_sha256 == next_ca_sha256;
     if !is_unchanged {
-        return Ok(refuse("settings or CA changed meanwhile: what is sealed is read again"));
+        return Ok(refuse("settings or CA changed meanwhile: the key rotation will try again"));
     }
 
     let version = |proxy: &Option<UpstreamProxy>| proxy.as_ref().map(|proxy| proxy.index);
     if version(&reseal.upstream_proxy) != version(&meta.upstream_proxy) {
-        return Ok(refuse("the proxy changed meanwhile: what is sealed is read again"));
+        return Ok(refuse("the proxy changed meanwhile: the key rotation will try again"));
     }
 
     let secret_id = super::admission::row(tables)?.secret.map(|secret| secret.id);
     if reseal.cluster_secret.as_ref().map(|secret| &secret.id) != secret_id.as_ref() {
-        return Ok(refuse("the cluster secret changed meanwhile: what is sealed is read again"));
+        return Ok(refuse("the cluster secret changed meanwhile: the key rotation will try again"));
     }
 
     super::admission::update(tables, |row| row.secret.clone_from(&reseal.cluster_secret))?;
@@ -332,7 +332,7 @@ pub(crate) fn begin_ca(tables: &mut Overlay<'_>, begin: &BeginCa) -> Result<Answ
         return Ok(refuse("the cluster key was changed meanwhile: the CA's key is sealed again"));
     }
     let Some(ca) = row.ca.as_mut().filter(|ca| ca.certificate_der.is_empty()) else {
-        return Ok(refuse("no new CA is wanted"));
+        return Ok(refuse("no change of the CA is pending"));
     };
 
     ca.certificate_der.clone_from(&begin.certificate_der);
@@ -363,7 +363,7 @@ pub(crate) fn finish_ca(
     let is_expected =
         |ca: &CaChange| !ca.certificate_der.is_empty() && ca.certificate_sha256 == finish.certificate_sha256;
     let Some(ca) = row.ca.take().filter(is_expected) else {
-        return Ok(refuse("no such CA is wanted"));
+        return Ok(refuse("this change of the CA is not pending"));
     };
 
     let mut meta = rows::meta(tables)?;

@@ -157,13 +157,13 @@ pub fn users_tried(row: &UnitRow, started_at_ms: u64, settings_index: u64, offse
 /// unit has another owner by now.
 pub(crate) fn apply_trial(tables: &mut Overlay<'_>, trial: &Trial) -> Result<Answer, TableError> {
     let Some(mut unit) = tables.row::<UnitRow>(Table::Units, trial.unit.as_bytes())? else {
-        return Ok(refuse(format!("no unit `{}`", trial.unit)));
+        return Ok(refuse(format!("no address range `{}`", trial.unit)));
     };
     if unit.node != trial.node || unit.epoch != trial.epoch {
         return Ok(refuse(format!("unit {} is not node {}'s any more", trial.unit, trial.node)));
     }
     if rows::query_settings_index(&rows::meta(tables)?) != trial.settings_index {
-        return Ok(refuse("the settings are others by now"));
+        return Ok(refuse("the settings have changed meanwhile"));
     }
 
     let is_same_sweep = unit.tried_at_ms == trial.started_at_ms && unit.tried_under == trial.settings_index;

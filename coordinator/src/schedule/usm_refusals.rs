@@ -46,7 +46,7 @@ pub(crate) fn record_refusal(
     refusal: &EngineRefusal,
 ) -> Result<Answer, TableError> {
     if rows::query_settings_index(&rows::meta(tables)?) != refusal.settings_index {
-        return Ok(refuse("the settings are others by now"));
+        return Ok(refuse("the settings have changed meanwhile"));
     }
 
     // A round from a clock that is ahead must not block the user in all rounds until that time.

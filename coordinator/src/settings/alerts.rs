@@ -163,7 +163,9 @@ fn parse_console_url(text: &str) -> Result<String, &'static str> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || ".-_:[]".contains(c);
 
     if host.is_empty() || url.len() > MAX_CONSOLE_URL_BYTES || !host.chars().all(is_allowed) {
-        return Err("is no address of a console: write https://HOST or http://HOST:PORT, without a path");
+        return Err(
+            "is not the address of a console: write https://HOST or http://HOST:PORT, without a path",
+        );
     }
     Ok(url.to_owned())
 }
@@ -172,7 +174,7 @@ fn parse_rule_name(text: &str) -> Result<String, String> {
     match text.trim() {
         "" => Err("is empty: write a text".to_owned()),
         text if text.len() > MAX_RULE_NAME_BYTES || text.chars().any(char::is_control) => {
-            Err(format!("is longer than {MAX_RULE_NAME_BYTES} octets, or not plain text"))
+            Err(format!("is longer than {MAX_RULE_NAME_BYTES} bytes, or not plain text"))
         }
         text => Ok(text.to_owned()),
     }
@@ -203,11 +205,11 @@ fn parse_target(text: &str) -> Result<NotifyTarget, &'static str> {
     if let Some(address) = text.strip_prefix("mailto:") {
         return parse_mailbox(address)
             .map(NotifyTarget::Mail)
-            .map_err(|_| "is no mail address: write \"mailto:NAME@HOST\"");
+            .map_err(|_| "is not a mail address: write \"mailto:NAME@HOST\"");
     }
     let Some(url) = text.strip_prefix("webhook:") else {
         return Err(
-            "nobody to notify: write \"upstream\", \"webhook:https://HOST/PATH\" or \"mailto:NAME@HOST\"",
+            "is not a recipient: write \"upstream\", \"webhook:https://HOST/PATH\" or \"mailto:NAME@HOST\"",
         );
     };
     parse_webhook(url)
@@ -217,22 +219,24 @@ fn parse_webhook(url: &str) -> Result<NotifyTarget, &'static str> {
     let (is_plain, rest) = match (url.strip_prefix("https://"), url.strip_prefix("http://")) {
         (Some(rest), _) => (false, rest),
         (None, Some(rest)) => (true, rest),
-        (None, None) => return Err("is no webhook: write \"webhook:https://HOST/PATH\""),
+        (None, None) => return Err("is not a webhook: write \"webhook:https://HOST/PATH\""),
     };
     let host = &rest[..rest.find(['/', '?', '#']).unwrap_or(rest.len())];
 
     let is_forbidden = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '"' | '<' | '>' | '\\');
     if host.is_empty() || url.chars().any(is_forbidden) {
-        return Err("is no webhook: write \"webhook:https://HOST/PATH\"");
+        return Err("is not a webhook: write \"webhook:https://HOST/PATH\"");
     }
     if host.contains('@') {
-        return Err("holds a user before the host: write secrets behind the host, where they are sealed");
+        return Err(
+            "has a login before the host: put secrets in the path or query, which are stored encrypted",
+        );
     }
     if rest.ends_with(REDACTED) {
         return Err("was blanked by `settings show`: write the whole address");
     }
     if is_plain && !is_loopback(host) {
-        return Err("is not protected: write webhook:https:// (http only to this machine, 127.0.0.1)");
+        return Err("is not encrypted: write webhook:https:// (http only to this machine, 127.0.0.1)");
     }
 
     Ok(NotifyTarget::Webhook { host: host.to_owned(), url: Secret::new(url) })
@@ -251,7 +255,7 @@ fn parse_mailbox(text: &str) -> Result<String, String> {
     };
     match text.split_once('@') {
         Some((user, host)) if text.len() <= 254 && is_valid(user) && is_valid(host) => Ok(text.to_owned()),
-        _ => Err(format!("`{text}` is no mail address: write NAME@HOST")),
+        _ => Err(format!("`{text}` is not a mail address: write NAME@HOST")),
     }
 }
 
@@ -276,7 +280,7 @@ pub(super) fn mail(mut table: TomlTable<'_>) -> Option<MailSettings> {
         oauth = read_oauth(&mut table, &client_id);
     }
     for field in ["client_secret", "token_url", "scope"].into_iter().filter_map(|key| table.take(key)) {
-        field.reject("stands alone: write both it and client_id, or neither");
+        field.reject("needs client_id: write both, or neither");
     }
 
     let login = read_login(user, password);
@@ -308,7 +312,7 @@ fn read_login(
             Some(Some((user?, password?)))
         }
         (Some(only), None) | (None, Some(only)) => {
-            only.reject("stands alone: write both user and password, or neither");
+            only.reject("cannot be used alone: write both user and password, or neither");
             None
         }
     }
@@ -340,7 +344,8 @@ struct Relay {
 fn parse_relay(text: &str) -> Result<Relay, String> {
     let bad = || {
         format!(
-            "`{text}` is no relay: write smtps://HOST, or smtp://HOST for STARTTLS, each perhaps with :PORT"
+            "`{text}` is not a relay: write smtps://HOST, or smtp://HOST for STARTTLS, each perhaps with \
+             :PORT"
         )
     };
 
@@ -452,23 +457,20 @@ mod tests {
                 alert("supply.percent < 15", "notify = []\nfor = \"8d\""),
                 "line 5: alert[1].for: `8d` is too long: 7d",
             ),
-            (notifying("fax:1"), "line 4: alert[1].notify[1]: nobody to notify"),
-            (notifying("mailto:it"), "line 4: alert[1].notify[1]: is no mail address"),
-            (notifying("mailto:a@b,c@d"), "line 4: alert[1].notify[1]: is no mail address"),
-            (notifying("webhook:https://"), "line 4: alert[1].notify[1]: is no webhook"),
-            (notifying("webhook:ftp://x/y"), "line 4: alert[1].notify[1]: is no webhook"),
-            (
-                notifying("webhook:https://u:p@x/y"),
-                "line 4: alert[1].notify[1]: holds a user before the host",
-            ),
-            (notifying("webhook:http://hooks.example/y"), "line 4: alert[1].notify[1]: is not protected"),
-            (mail("user = \"u\""), "line 4: mail.user: stands alone"),
+            (notifying("fax:1"), "line 4: alert[1].notify[1]: is not a recipient"),
+            (notifying("mailto:it"), "line 4: alert[1].notify[1]: is not a mail address"),
+            (notifying("mailto:a@b,c@d"), "line 4: alert[1].notify[1]: is not a mail address"),
+            (notifying("webhook:https://"), "line 4: alert[1].notify[1]: is not a webhook"),
+            (notifying("webhook:ftp://x/y"), "line 4: alert[1].notify[1]: is not a webhook"),
+            (notifying("webhook:https://u:p@x/y"), "line 4: alert[1].notify[1]: has a login before the host"),
+            (notifying("webhook:http://hooks.example/y"), "line 4: alert[1].notify[1]: is not encrypted"),
+            (mail("user = \"u\""), "line 4: mail.user: cannot be used alone"),
             (mail("user = \"u\"\npassword = \"\""), "line 5: mail.password: is empty"),
             ("[mail]\nfrom = \"a@b\"".to_owned(), "line 1: mail.relay: is missing"),
-            ("[mail]\nrelay = \"h\"\nfrom = \"a@b\"".to_owned(), "line 2: mail.relay: `h` is no relay"),
+            ("[mail]\nrelay = \"h\"\nfrom = \"a@b\"".to_owned(), "line 2: mail.relay: `h` is not a relay"),
             (
                 "[mail]\nrelay = \"smtps://h\"\nfrom = \"a b\"".to_owned(),
-                "line 3: mail.from: `a b` is no mail",
+                "line 3: mail.from: `a b` is not a mail",
             ),
         ] {
             let message = refusal(&text);

@@ -140,7 +140,7 @@ fn read_secret(field: &TomlField<'_>, min: usize) -> Option<Secret> {
 fn read_community(field: &TomlField<'_>) -> Option<Secret> {
     let text = field.text("\"public\"")?;
     if field.is_new() && text.len() > MAX_COMMUNITY_BYTES && !text.starts_with(SEALED_PREFIX) {
-        field.reject(format_args!("has {} octets: {MAX_COMMUNITY_BYTES} at the most", text.len()));
+        field.reject(format_args!("has {} bytes: the limit is {MAX_COMMUNITY_BYTES}", text.len()));
         return None;
     }
 
@@ -166,14 +166,15 @@ pub(super) fn snmp(item: &TomlField<'_>) -> Option<SnmpCredential> {
 fn parse_name(text: &str) -> Result<String, String> {
     match text.len() {
         1..=MAX_NAME_BYTES => Ok(text.to_owned()),
-        _ => Err(format!("has {} octets: 1 to {MAX_NAME_BYTES} are possible", text.len())),
+        _ => Err(format!("has {} bytes: 1 to {MAX_NAME_BYTES} are allowed", text.len())),
     }
 }
 
 fn read_v3_user(mut table: TomlTable<'_>) -> Option<V3User> {
     let user = table.require("user", "write user = \"NAME\"");
     let user = user.and_then(|field| field.parsed("\"meter\"", parse_name));
-    let permission = table.require("permission", "say who allowed it, because v3 users lock when they fail");
+    let permission =
+        table.require("permission", "say who allowed it, because failed logins can lock an SNMPv3 account");
     let permission = permission.and_then(|field| {
         field.parsed("\"granted by NAME\"", |text| match text.trim() {
             "" => Err("is empty: say who allowed it"),

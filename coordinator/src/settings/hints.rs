@@ -73,7 +73,7 @@ fn read_routers(list: &TomlField<'_>) -> BTreeSet<IpAddr> {
 
     let items = list.list("a list of addresses");
     if items.len() > MAX_NAMED_ROUTERS {
-        list.reject(format_args!("names {} routers: {MAX_NAMED_ROUTERS} are the most", items.len()));
+        list.reject(format_args!("names {} routers: the limit is {MAX_NAMED_ROUTERS}", items.len()));
     }
     items.iter().filter_map(|item| item.parsed("\"10.1.0.1\"", address)).collect()
 }

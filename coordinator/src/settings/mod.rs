@@ -545,7 +545,7 @@ fn read_metering(
         problems.add(
             at,
             "metering.expire_after",
-            "is shorter than metering.every: no device would live that long",
+            "is shorter than metering.every: devices would expire between two reads",
         );
     }
 

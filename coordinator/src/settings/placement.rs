@@ -61,7 +61,7 @@ fn read_placement(item: &TomlField<'_>) -> Option<Placement> {
     let forbid = forbid.unwrap_or_default();
 
     if pin.is_none() && forbid.is_empty() {
-        item.reject("says nothing: write pin = \"n1\", forbid = [\"n2\"], or both");
+        item.reject("has no effect: write pin = \"n1\", forbid = [\"n2\"], or both");
         return None;
     }
     if pin.as_ref().is_some_and(|name| forbid.contains(name)) {

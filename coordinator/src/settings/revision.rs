@@ -346,8 +346,8 @@ impl SettingsInForce<'_> {
             && let Some((index, _)) = next.site_logins().find(|(_, login)| !was_allowed(login))
         {
             return Err(RevisionError::Denied(format!(
-                "http_login[{}].password was entered on site, and is not offered in another segment or zone: \
-                 write the password itself",
+                "http_login[{}].password was entered on site, and is not offered in another network or \
+                 zone: write the password itself",
                 index + 1
             )));
         }

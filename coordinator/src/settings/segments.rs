@@ -320,7 +320,7 @@ pub(super) fn parse_prefix(text: &str) -> Result<IpNet, String> {
 
     let net = canonical(net);
     if net != net.trunc() {
-        return Err(format!("`{text}` has bits behind its prefix: write {} or {}", net.trunc(), net.addr()));
+        return Err(format!("`{text}` has host bits set: write {} or {}", net.trunc(), net.addr()));
     }
     Ok(net)
 }

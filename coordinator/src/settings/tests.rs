@@ -117,7 +117,7 @@ fn each_settings_mistake_is_reported_with_its_line_key_and_fix() {
         ),
         (
             "[discovery]\nsegments = [\"10.1.0.5/16\"]",
-            "line 2: discovery.segments[1]: `10.1.0.5/16` has bits behind",
+            "line 2: discovery.segments[1]: `10.1.0.5/16` has host bits set",
         ),
         (
             "[discovery]\nsegments = [\n\"10.1.0.0/16\",\n\"10.1.0.0/16\"]",
@@ -174,7 +174,7 @@ fn each_settings_mistake_is_reported_with_its_line_key_and_fix() {
         ),
         (
             "[[alert]]\nname = \"a\"\nwhen = \"node.alive\"\nnotify = [\"fax:1\"]",
-            "line 4: alert[1].notify[1]: nobody to notify",
+            "line 4: alert[1].notify[1]: is not a recipient",
         ),
         ("[upstream]\nmode = \"fast\"", "line 2: upstream.mode: `fast` is not a mode"),
         ("[upstream]\ncheck_in = \"1s\"", "line 2: upstream.check_in: `1s` is too short"),
@@ -255,11 +255,11 @@ fn non_host_addresses_and_overlong_communities_are_refused_in_new_settings() {
     let community = format!("[[snmp]]\nversion = \"2c\"\ncommunity = \"{}\"", "x".repeat(500_000));
 
     for (text, why) in [
-        (segment("224.0.0.0/28"), "line 2: discovery.segments[1]: 224.0.0.0/28 is for groups"),
-        (segment("224.0.0.1-9"), "line 2: discovery.segments[1]: 224.0.0.1/32 is for groups"),
+        (segment("224.0.0.0/28"), "line 2: discovery.segments[1]: 224.0.0.0/28 is reserved for multicast"),
+        (segment("224.0.0.1-9"), "line 2: discovery.segments[1]: 224.0.0.1/32 is reserved for multicast"),
         (segment("255.255.255.255"), "line 2: discovery.segments[1]: 255.255.255.255/32 is the broadcast"),
-        (segment("0.0.0.0"), "line 2: discovery.segments[1]: 0.0.0.0/32 is the address of nobody"),
-        (community, "line 3: snmp[1].community: has 500000 octets: 255 at the most"),
+        (segment("0.0.0.0"), "line 2: discovery.segments[1]: 0.0.0.0/32 is the unspecified address"),
+        (community, "line 3: snmp[1].community: has 500000 bytes: the limit is 255"),
     ] {
         let message = Settings::parse_new(&text).unwrap_err().to_string();
         assert!(message.starts_with(why), "{message}");
@@ -533,13 +533,13 @@ fn resweep_is_needed_only_when_new_settings_can_find_more_devices() {
 fn placement_rule_errors_in_settings_name_the_key_and_the_reason() {
     for (text, key, reason) in [
         ("pin = \"n1\"", "placement[1].segment", "is missing"),
-        ("segment = \"10.1.0.0/16\"", "placement[1]", "says nothing"),
+        ("segment = \"10.1.0.0/16\"", "placement[1]", "has no effect"),
         (
             "segment = \"10.1.0.0/16\"\npin = \"a\"\nforbid = [\"a\"]",
             "placement[1]",
             "pins and forbids the same",
         ),
-        ("segment = \"10.1.0.5/16\"\npin = \"a\"", "placement[1].segment", "has bits behind its prefix"),
+        ("segment = \"10.1.0.5/16\"\npin = \"a\"", "placement[1].segment", "has host bits set"),
         ("segment = \"10.1.0.0/16\"\npin = \"\"", "placement[1].pin", "is empty"),
     ] {
         let refused = Settings::parse(&format!("[[placement]]\n{text}\n")).unwrap_err();

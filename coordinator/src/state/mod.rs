@@ -98,7 +98,7 @@ pub fn apply(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<
 pub fn apply_encoded(tables: &mut Overlay<'_>, index: u64, encoded: Bytes) -> Result<Outcome, TableError> {
     match <Command as prost::Message>::decode(encoded) {
         Ok(command) => apply(tables, index, &command),
-        Err(reason) => Ok(Outcome { index, ..rejected(format!("not a command: {reason}")) }),
+        Err(reason) => Ok(Outcome { index, ..rejected(format!("cannot decode the command: {reason}")) }),
     }
 }
 

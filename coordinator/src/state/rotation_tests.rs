@@ -110,7 +110,7 @@ fn new_cluster_key_takes_effect_when_every_live_member_has_it() {
     assert_eq!(next_step(&state, &[1], &[1, 2, 3], 0), Some(RotationStep::MakeKey(2)));
 
     state.apply_ok(begin_key(&state, 2));
-    assert!(state.apply_rejected(begin_key(&state, 2)).contains("no such generation"), "no reuse");
+    assert!(state.apply_rejected(begin_key(&state, 2)).contains("key is not pending"), "no reuse");
     let begun = row(&state.tables).unwrap().key.unwrap().begun_at_ms;
     assert_eq!(next_step(&state, &[1, 2], &[1, 2, 3], begun), None, "nobody else has it");
 
@@ -159,7 +159,7 @@ fn new_cluster_key_that_no_live_member_has_is_replaced_by_the_next_generation() 
     assert_eq!(next_step(&state, &[1], &[1, 2], begun + KEY_FETCH_TIMEOUT_MS), None, "it is fetched from n2");
 
     state.apply_ok(begin_key(&state, 3));
-    assert!(state.apply_rejected(Kind::Reseal(resealed(&state, 2))).contains("no such generation"));
+    assert!(state.apply_rejected(Kind::Reseal(resealed(&state, 2))).contains("key is not pending"));
     assert_eq!(current_generation(&row(&state.tables).unwrap()), 1);
 }
 
@@ -172,7 +172,7 @@ fn removing_a_member_during_key_rotation_restarts_it_with_another_key() {
 
     state.apply_ok(Kind::RemoveMember(RemoveMember { id: 3, by: "operator".into() }));
 
-    assert!(state.apply_rejected(Kind::Reseal(resealed(&state, 2))).contains("no such generation"));
+    assert!(state.apply_rejected(Kind::Reseal(resealed(&state, 2))).contains("key is not pending"));
     assert_eq!(next_step(&state, &[1, 2], &[1, 2], 0), Some(RotationStep::MakeKey(3)));
 }
 
@@ -194,7 +194,7 @@ fn key_rotation_rejects_stale_reseals_and_settings_sealed_with_the_old_key() {
     let read_before = resealed(&state, 2);
     state.apply_ok(put(1));
     assert!(
-        state.apply_rejected(Kind::Reseal(read_before)).contains("read again"),
+        state.apply_rejected(Kind::Reseal(read_before)).contains("will try again"),
         "n1's settings would be lost"
     );
 
@@ -252,7 +252,7 @@ fn old_ca_is_dropped_once_every_member_has_the_new_one_or_is_removed() {
     assert_eq!(next_step(&state, &[1], &[1, 2, 3], 0), Some(RotationStep::MakeCa));
     assert!(state.apply_rejected(begin_ca(&state, 2)).contains("changed meanwhile"));
     state.apply_ok(begin_ca(&state, 1));
-    assert!(state.apply_rejected(begin_ca(&state, 1)).contains("no new CA"));
+    assert!(state.apply_rejected(begin_ca(&state, 1)).contains("no change of the CA"));
 
     for id in [1, 2, fourth] {
         state.apply_ok(member_report(id, None, Some(NEW_CA_SHA256)));

@@ -130,7 +130,7 @@ impl Table {
 #[derive(Debug, thiserror::Error)]
 pub enum TableError {
     /// The disk or the storage engine returned an error.
-    #[error("read table {table:?}: {reason}")]
+    #[error("cannot read table {table:?}: {reason}")]
     Store { table: Table, reason: String },
     /// A row that does not decode.
     #[error("table {table:?} holds a damaged row: {reason}")]

@@ -41,7 +41,7 @@ pub enum WindowError {
         acked: u64,
     },
     /// The server confirmed entries that were not sent.
-    #[error("the server confirmed entries through {through}, and only those through {sent} were sent")]
+    #[error("the Web Admin confirmed entries up to {through}, but only those up to {sent} were sent")]
     Ahead {
         /// The last entry that the server confirmed.
         through: u64,
@@ -49,7 +49,7 @@ pub enum WindowError {
         sent: u64,
     },
     /// The server sent a receipt before its welcome.
-    #[error("the server confirmed entries before its welcome")]
+    #[error("the Web Admin confirmed entries before it had accepted the link")]
     NoWelcome,
 }
 

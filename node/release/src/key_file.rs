@@ -69,7 +69,7 @@ fn random_key() -> Result<(PublisherKey, [u8; 32]), ManifestError> {
     let mut seed = [0; 32];
     SystemRandom::new()
         .fill(&mut seed)
-        .map_err(|_| std::io::Error::other("the system gives no random numbers"))?;
+        .map_err(|_| std::io::Error::other("the system's random number generator failed"))?;
     Ok((PublisherKeyPair::from_seed(&seed)?.public(), seed))
 }
 

@@ -65,22 +65,22 @@ pub struct UsmConfig<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadCredential {
     /// The community is empty or longer than 255 octets.
-    #[error("a community needs 1 to 255 octets")]
+    #[error("a community needs 1 to 255 bytes")]
     Community,
     /// The user name is empty or longer than 32 octets (RFC 3414 section 2.4).
-    #[error("a user name needs 1 to 32 octets")]
+    #[error("a user name needs 1 to 32 bytes")]
     UserName,
     /// RFC 3414 section 11.2.
-    #[error("an authentication password needs at least 8 octets")]
+    #[error("an authentication password needs at least 8 bytes")]
     AuthPassword,
     /// RFC 3414 section 11.2.
-    #[error("a privacy password needs at least 8 octets")]
+    #[error("a privacy password needs at least 8 bytes")]
     PrivPassword,
     /// There is no noAuthPriv (RFC 3411 section 3.4.3).
     #[error("privacy needs authentication")]
     PrivWithoutAuth,
     /// contextName is at most 255 octets here.
-    #[error("a context name has at most 255 octets")]
+    #[error("a context name has at most 255 bytes")]
     Context,
 }
 

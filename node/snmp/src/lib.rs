@@ -189,12 +189,12 @@ pub enum SnmpError {
         engine_id: Bytes,
     },
     /// Too many requests are already waiting, for this peer or in total.
-    #[error("too many requests wait already")]
+    #[error("too many requests are queued")]
     Busy,
     /// The answer to the request is not valid SNMP.
     #[error("malformed answer")]
     Malformed,
-    #[error("the engine was shut down")]
+    #[error("the SNMP engine was shut down")]
     Closed,
 }
 

@@ -65,7 +65,7 @@ impl ProgramFiles {
 
         copy_verified(staged, &self.new, expected).context("cannot copy the new program")?;
         copy_verified(File::open(&self.current)?, &self.previous, &from)
-            .context("cannot keep the current program")?;
+            .context("cannot back up the current program")?;
         files::sync_dir(&self.directory)?;
         Ok(ProgramChange { from, to: expected.clone() })
     }

@@ -70,7 +70,7 @@ pub fn parse_date(text: &str) -> Result<DateInput, String> {
         return Ok(DateInput::Instant(at));
     }
 
-    let invalid = || format!("`{text}` is no time: expected 2026-12-01, 2026-12 or 2026-12-01T08:00:00Z");
+    let invalid = || format!("`{text}` is not a time: expected 2026-12-01, 2026-12 or 2026-12-01T08:00:00Z");
     let is_utc = typed.ends_with('Z');
     let local = typed.strip_suffix('Z').unwrap_or(&typed);
     let (day, time) = split_time(local).ok_or_else(invalid)?;
@@ -229,7 +229,7 @@ mod tests {
             "2026-12 08:00",
             "äöüä",
         ] {
-            assert!(parse_date(text).unwrap_err().contains("is no time: expected"), "{text}");
+            assert!(parse_date(text).unwrap_err().contains("is not a time: expected"), "{text}");
         }
     }
 }

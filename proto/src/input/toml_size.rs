@@ -13,7 +13,7 @@ const MAX_TABLES: usize = 50_000;
 /// Checks the limits in linear time. The error names the limit that is exceeded.
 pub fn check(text: &str) -> Result<(), String> {
     if text.len() > MAX_BYTES {
-        return Err(format!("settings of {} octets: {MAX_BYTES} at the most", text.len()));
+        return Err(format!("the settings have {} bytes: the limit is {MAX_BYTES}", text.len()));
     }
 
     let mut items = 0;

@@ -25,30 +25,30 @@ const CERTIFICATE_INVALID: DealerText = Finding(
 );
 
 catalogue! {
-    single_node(): "1 of 1 votes: the loss of one that votes stops the cluster"
+    single_node(): "1 of 1 votes: the cluster stops if its only node fails"
         => Finding(
             "The site has one collector",
             "While its computer is off, no printers are read.",
             Optional("Run three collectors, so that one may fail."),
         );
-    voters_in_one_zone(voters, zone): "all {voters} voters stand in zone {zone}"
+    voters_in_one_zone(voters, zone): "all {voters} voters are in zone {zone}"
         => Finding(
             "All collectors may be in one place",
             "A power or network failure there would stop all readings.",
             Optional("Spread the collectors over three places."),
         );
-    too_few_voters(voters, nodes): "{voters} of {nodes}: the loss of one that votes stops the cluster"
+    too_few_voters(voters, nodes): "{voters} of {nodes}: the cluster stops if one voting node fails"
         => Finding(
             "The site depends on one of its collectors",
             "If that one fails, no readings arrive.",
             Optional("Run three collectors, so that any one may fail."),
         );
-    no_quorum(voters): "no leader that a majority of {voters} follows: nothing is swept, decided or sent"
+    no_quorum(voters): "no leader has a majority of {voters}: sweeps, changes and uploads have stopped"
         => NO_QUORUM;
     node_stopped(reason): "this node has stopped: {reason}"
         => NO_QUORUM;
     node_never_reached():
-        "no member has reached this node since it joined, so it has nothing of the cluster yet"
+        "no member has reached this node since it joined, so it has none of the cluster's data yet"
         => NO_QUORUM;
     node_drained(): "drained: it has no work"
         => Finding(
@@ -111,7 +111,7 @@ catalogue! {
             "If a collector fails, the others take longer to take over.",
             Customer("Move Quire's data to a faster disk, or check the network between the collectors."),
         );
-    version_changed(version, known): "it runs {version}, and the cluster knows it with {known}"
+    version_changed(version, known): "it runs {version}, and the member list still shows {known}"
         => Finding(
             "Collector {about} has just changed to version {version}",
             "The list of collectors will show that soon.",
@@ -130,14 +130,14 @@ catalogue! {
             Customer("Turn on time synchronisation on every collector."),
         );
     web_admin_clock_off(offset):
-        "the Web Admin's clock is {offset} by the leader's: one of both is wrong, and readings are billed \
-         by the leader's"
+        "the Web Admin's clock is {offset} by the leader's: one of the two is wrong, and readings are \
+         billed by the leader's"
         => Finding(
             "The Web Admin's clock is {offset}, compared with the site's",
             "Readings are billed by the site's time.",
             Customer("Check the collector's clock. If it is right, your server's clock is wrong."),
         );
-    clock_wrong(now): "it is {now} on this machine"
+    clock_wrong(now): "this machine's clock is wrong: it shows {now}"
         => CLOCK_WRONG;
     web_admin_certificate_expired(url, reason): "{url} is not connected: {reason}"
         => CLOCK_WRONG;

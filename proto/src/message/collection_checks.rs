@@ -123,7 +123,7 @@ catalogue! {
             "Values that only those pages have may be missing.",
             Customer("Check the devices that are listed under Support in the collector's console."),
         );
-    no_networks(): "neither networks nor hops: nothing is searched"
+    no_networks(): "they set neither networks nor `hops`: nothing is searched"
         => NO_NETWORKS;
     no_settings(): "none were applied: nothing is searched"
         => NO_NETWORKS;
@@ -159,7 +159,7 @@ catalogue! {
             "Only collectors of the named zones search it.",
             Dealer("Give the entry a zone in the site's settings, or remove it."),
         );
-    rate_unlimited(): "discovery.rate = 0: sweeps have no ceiling"
+    rate_unlimited(): "discovery.rate = 0: sweeps have no packet rate limit"
         => Finding(
             "Sweeps have no speed limit",
             "They can overload a slow network.",

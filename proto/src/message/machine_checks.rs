@@ -92,15 +92,15 @@ catalogue! {
             Dealer("Lower the packet rate in the site's settings, or ask the customer's IT for a larger \
                     UDP buffer."),
         );
-    no_udp_socket(error): "no UDP socket: {error}"
+    no_udp_socket(error): "cannot open a UDP socket: {error}"
         => Finding(
             "A collector cannot open a network socket",
             "It may read no printers.",
             Customer("Check the limits of Quire's process."),
         );
-    no_local_network(): "no link that could hold a printer is up"
+    no_local_network(): "no network interface that could reach a printer is up"
         => NO_LOCAL_NETWORK;
-    links_unknown(): "the kernel does not tell this process its links"
+    links_unknown(): "this process cannot list the network interfaces"
         => NO_LOCAL_NETWORK;
     no_default_route(): "no default route"
         => Finding(
@@ -120,7 +120,8 @@ catalogue! {
             "Printers on its USB ports may be missing.",
             Customer("Start the Print Spooler, if printers are attached there."),
         );
-    console_unencrypted(address): "{address} is reached from elsewhere, by token, over plain HTTP"
+    console_unencrypted(address):
+        "{address} is open to other machines over plain HTTP, so tokens are not encrypted"
         => Finding(
             "A collector's console is open to the network without encryption",
             "Others on that network could read its login.",

@@ -240,7 +240,7 @@ pub(crate) fn apply_router_trial(
         return Ok(refuse(format!("node {} is not a member", trial.node)));
     };
     if rows::query_settings_index(&rows::meta(tables)?) != trial.settings_index {
-        return Ok(refuse("the settings are others by now"));
+        return Ok(refuse("the settings have changed meanwhile"));
     }
 
     let key = rows::router_key(&member.zone, &trial.address);

@@ -455,7 +455,7 @@ fn web_admin_cannot_move_site_passwords_to_another_relay_or_segment() {
         site.merge(WebAdmin, "mail.relay = \"smtps://evil.example\"").unwrap_err().contains("another relay")
     );
     assert!(site.edit(WebAdmin, "mail.example", "mail.example:25").unwrap_err().contains("another relay"));
-    assert!(site.edit(WebAdmin, "10.1.1.0/24", "10.1.2.0/24").unwrap_err().contains("another segment"));
+    assert!(site.edit(WebAdmin, "10.1.1.0/24", "10.1.2.0/24").unwrap_err().contains("another network"));
 
     site.merge(WebAdmin, "mail.from = \"dealer@example\"").unwrap();
     site.merge(WebAdmin, "mail.relay = \"smtps://dealer.example\"\nmail.password = \"theirs\"").unwrap();

@@ -114,7 +114,7 @@ pub(crate) struct FamilyObjects {
 
 /// Parses `1.3.6.1.4.1.9` or its short form `E.9`.
 fn parse_oid(word: &str) -> Result<Oid, String> {
-    let error = || format!("`{word}` is no object identifier: write 1.3.6.1... or E. for 1.3.6.1.4.1.");
+    let error = || format!("`{word}` is not an object identifier: write 1.3.6.1... or E. for 1.3.6.1.4.1.");
     let expanded = word.strip_prefix("E.").map(|rest| format!("1.3.6.1.4.1.{rest}"));
     let oid: Oid = expanded.as_deref().unwrap_or(word).parse().map_err(|_| error())?;
     if oid.arcs().len() > 2 { Ok(oid) } else { Err(error()) }
@@ -145,7 +145,7 @@ fn parse_object_sums(text: &str) -> Result<Vec<CounterSource>, String> {
 }
 
 fn parse_number(word: &str) -> Result<i64, String> {
-    word.parse().map_err(|_| format!("`{word}` is no number"))
+    word.parse().map_err(|_| format!("`{word}` is not a number"))
 }
 
 /// The counters that a header can name: the usual ones, then the extra ones.
@@ -157,7 +157,7 @@ fn parse_counter_name(word: &str) -> Result<&'static str, String> {
     let all = || counter_names().collect::<Vec<_>>().join(", ");
     counter_names()
         .find(|known| *known == word)
-        .ok_or_else(|| format!("`{word}` is no counter: there are {}", all()))
+        .ok_or_else(|| format!("`{word}` is not a counter: there are {}", all()))
 }
 
 impl FamilyObjects {
@@ -242,7 +242,7 @@ impl FamilyObjects {
             "life-count-is-sum" => self.life_count_is_sum = true,
             _ => {
                 let known = "zero-is-no-total, total-is-billed, hex-serial and life-count-is-sum";
-                return Err(format!("`{value}` is no quirk: there are {known}"));
+                return Err(format!("`{value}` is not a quirk: there are {known}"));
             }
         }
         Ok(())

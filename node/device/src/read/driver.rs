@@ -368,7 +368,8 @@ pub async fn read_router_with(snmp: &Snmp, peer: SocketAddr, credential: &Arc<Cr
     }
 
     if read.is_truncated() {
-        tracing::info!(router = %peer.ip(), "the router has more addresses or routes than are read");
+        tracing::info!(router = %peer.ip(), "the router's tables were read only in part, so networks may be missing; add those in the \
+             settings");
     }
     read.finish().map_or(RouterOutcome::Silent, RouterOutcome::View)
 }

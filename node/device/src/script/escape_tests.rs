@@ -268,7 +268,7 @@ fn script_http_get_refuses_paths_that_could_name_another_host() {
         "/é",
     ] {
         let text = error_message(&format!("http_get(\"{}\");", path.replace("\\\\", "\\\\\\\\")));
-        assert!(text.contains("no path") || text.contains("escape"), "{path}: {text}");
+        assert!(text.contains("not a path") || text.contains("escape"), "{path}: {text}");
 
         let outcome = run(&format!("try {{ http_get(`{}`); }} catch {{ }}", path.replace("\\\\", "\\")));
         assert_eq!(outcome.requests, 0, "{path} reached the device");
@@ -327,24 +327,24 @@ fn cancelled_script_ends_as_timed_out_and_sends_nothing() {
 #[test]
 fn script_functions_that_set_reading_values_refuse_negative_and_invalid_ones() {
     for (body, expected) in [
-        ("meter(\"total\", -2, \"1.3.6.1.4.1.1.1\");", "is no count"),
+        ("meter(\"total\", -2, \"1.3.6.1.4.1.1.1\");", "is not a count"),
         (
             "meter(\"total\", \"12\", \"1.3.6.1.4.1.1.1\");",
-            "`12` is a text: make a number of it with parse_int",
+            "`12` is a text: convert it to a number with parse_int",
         ),
-        ("meter(\"total\", 1.5, \"1.3.6.1.4.1.1.1\");", "is no count"),
+        ("meter(\"total\", 1.5, \"1.3.6.1.4.1.1.1\");", "is not a count"),
         ("meter(\"total\", (), \"1.3.6.1.4.1.1.1\");", "there is no value"),
-        ("meter(\"pages\", 1, \"1.3.6.1.4.1.1.1\");", "is no meter"),
+        ("meter(\"pages\", 1, \"1.3.6.1.4.1.1.1\");", "is not a meter"),
         ("supply(#{ name: \"T\", kind: \"toner\", percent: 101, source: \"1.3.6.1.4.1.1.1\" });", "0 to 100"),
         (
             "supply(#{ name: \"T\", kind: \"toner\", level: -100, source: \"1.3.6.1.4.1.1.1\" });",
-            "is no amount",
+            "must not be negative",
         ),
-        ("supply(#{ name: \"T\", kind: \"cheese\", source: \"1.3.6.1.4.1.1.1\" });", "is no kind"),
+        ("supply(#{ name: \"T\", kind: \"cheese\", source: \"1.3.6.1.4.1.1.1\" });", "is not a kind"),
         ("supply(#{ nmae: \"T\", source: \"1.3.6.1.4.1.1.1\" });", "is unknown"),
-        ("status(\"fine\", \"1.3.6.1.4.1.1.1\");", "is no status"),
-        ("fact(\"serial\", \"N/A\", \"1.3.6.1.4.1.1.1\");", "is no serial"),
-        ("fact(\"maker\", \"X\", \"1.3.6.1.4.1.1.1\");", "is no fact"),
+        ("status(\"fine\", \"1.3.6.1.4.1.1.1\");", "is not a status"),
+        ("fact(\"serial\", \"N/A\", \"1.3.6.1.4.1.1.1\");", "is not a valid serial"),
+        ("fact(\"maker\", \"X\", \"1.3.6.1.4.1.1.1\");", "is not a fact"),
     ] {
         let text = error_message(&format!("get(\"1.3.6.1.4.1.1.1\"); {body}"));
         assert!(text.contains(expected), "{body}: {text}");

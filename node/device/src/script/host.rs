@@ -285,7 +285,7 @@ impl ScriptHost {
             return Ok(text.trim_start_matches('.').to_owned());
         }
 
-        Err(script_error(&format!("`{text}` is no source: nothing was heard from there")))
+        Err(script_error(&format!("`{text}` is not a valid source: this read got no value from it")))
     }
 
     fn set_meter(&mut self, name: &str, value: &Dynamic, source: &str) -> RhaiResult<()> {
@@ -293,13 +293,15 @@ impl ScriptHost {
         let count = value.as_int().ok().and_then(|n| u64::try_from(n).ok());
         let problem = || match value {
             value if value.is_unit() => "there is no value".to_owned(),
-            value if value.is_string() => format!("`{value}` is a text: make a number of it with parse_int"),
-            value => format!("`{value}` is no count"),
+            value if value.is_string() => {
+                format!("`{value}` is a text: convert it to a number with parse_int")
+            }
+            value => format!("`{value}` is not a count"),
         };
         let count = count.ok_or_else(|| script_error(&format!("meter {name}: {}", problem())))?;
         let source = self.resolve_source(source)?;
         let slot = counter_mut(&mut self.draft.counters, name).ok_or_else(|| {
-            script_error(&format!("`{name}` is no meter: there are {}", COUNTERS.join(", ")))
+            script_error(&format!("`{name}` is not a meter: there are {}", COUNTERS.join(", ")))
         })?;
 
         *slot = Some(count);
@@ -314,7 +316,7 @@ impl ScriptHost {
         let source = self.resolve_source(&string_field(fields, "source")?.unwrap_or_default())?;
         let next_index = self.draft.supplies.iter().map(|supply| supply.index).max().unwrap_or(0) + 1;
         let index = match integer_field(fields, "index")? {
-            Some(n) => u32::try_from(n).map_err(|_| script_error("supply: an index is 1 or more"))?,
+            Some(n) => u32::try_from(n).map_err(|_| script_error("supply: the index must be 1 or more"))?,
             None => next_index,
         };
 
@@ -327,7 +329,7 @@ impl ScriptHost {
         match position {
             Some(at) => self.draft.supplies[at] = supply,
             None if self.draft.supplies.len() >= MAX_SUPPLIES => {
-                return Err(script_error("supply: too many of them"));
+                return Err(script_error("supply: the device has too many supplies"));
             }
             None => self.draft.supplies.push(supply),
         }
@@ -337,7 +339,7 @@ impl ScriptHost {
 
     fn set_status(&mut self, word: &str, source: &str) -> RhaiResult<()> {
         let status =
-            Status::from_word(word).ok_or_else(|| script_error(&format!("`{word}` is no status")))?;
+            Status::from_word(word).ok_or_else(|| script_error(&format!("`{word}` is not a status")))?;
         let source = self.resolve_source(source)?;
 
         self.draft.status = Some(status);
@@ -346,8 +348,8 @@ impl ScriptHost {
     }
 
     fn add_condition(&mut self, word: &str, source: &str) -> RhaiResult<()> {
-        let condition =
-            Condition::from_word(word).ok_or_else(|| script_error(&format!("`{word}` is no condition")))?;
+        let condition = Condition::from_word(word)
+            .ok_or_else(|| script_error(&format!("`{word}` is not a condition")))?;
         let source = self.resolve_source(source)?;
 
         let draft = &mut self.draft;
@@ -384,7 +386,7 @@ impl ScriptHost {
                 (Some(slot), _) => *slot = None,
                 (None, Some(row)) => draft.supplies.retain(|supply| supply.index != row),
                 (None, None) => {
-                    return Err(script_error(&format!("`{field}` is no field that can be forgotten")));
+                    return Err(script_error(&format!("`{field}` is not a field that can be forgotten")));
                 }
             },
         }
@@ -400,7 +402,7 @@ impl ScriptHost {
     fn set_fact(&mut self, name: &str, value: &str, source: &str) -> RhaiResult<()> {
         let clean = text::clean(value.as_bytes(), None).filter(|text| text.chars().count() <= MAX_TEXT_CHARS);
         let clean = if name == "serial" { clean.and_then(|s| text::serial(&s)) } else { clean };
-        let value = clean.ok_or_else(|| script_error(&format!("`{value}` is no {name}")))?;
+        let value = clean.ok_or_else(|| script_error(&format!("`{value}` is not a valid {name}")))?;
         let source = self.resolve_source(source)?;
 
         let facts = &mut self.draft.facts;
@@ -415,7 +417,7 @@ impl ScriptHost {
             "vendor" => facts.vendor = Some(value),
             _ => {
                 let known = "vendor, model, serial, name, location, firmware, asset, display";
-                return Err(script_error(&format!("`{name}` is no fact: there are {known}")));
+                return Err(script_error(&format!("`{name}` is not a fact: there are {known}")));
             }
         }
 
@@ -450,7 +452,7 @@ impl ScriptHost {
         load: fn(&mut (dyn ScriptDevice + 'static), &WebPath, usize) -> Result<T, ScriptPageError>,
     ) -> RhaiResult<T> {
         let Some(path) = WebPath::new(path) else {
-            return Err(script_error(&format!("`{path}` is no path on the device: write `/path?query`")));
+            return Err(script_error(&format!("`{path}` is not a path on the device: write `/path?query`")));
         };
         self.charge_request()?;
 
@@ -528,7 +530,7 @@ fn to_dynamic(value: ValueRef<'_>) -> Dynamic {
 fn parse_oid(text: &str) -> RhaiResult<Oid> {
     let oid: Option<Oid> = text.parse().ok();
     oid.filter(|oid| oid.arcs().len() > 2)
-        .ok_or_else(|| script_error(&format!("`{text}` is no object identifier")))
+        .ok_or_else(|| script_error(&format!("`{text}` is not an object identifier")))
 }
 
 fn parse_oids(list: &Array, limit: usize) -> RhaiResult<Vec<Oid>> {

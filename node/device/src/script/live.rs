@@ -230,7 +230,7 @@ async fn with_deadline(
         }
     };
     joined.unwrap_or_else(|_| {
-        ScriptRun::failed(ScriptFailure::Script("the script's thread broke off".to_owned()))
+        ScriptRun::failed(ScriptFailure::Script("the profile's thread ended unexpectedly".to_owned()))
     })
 }
 
@@ -281,7 +281,8 @@ pub(super) fn report_failure(
 
     if registry.count_failure(profile, family) {
         tracing::warn!(profile = %profile.name, version = %profile.version, family, device = %peer, %why,
-            "a profile failed; further failures are only counted");
+            "a profile failed, so its values are missing from the reading; further failures are only \
+             counted");
     }
 }
 

@@ -115,7 +115,7 @@ pub(crate) trait ScriptDevice: Send {
     /// Like `fetch`, but returns the page as a browser shows it after the page's JavaScript has run.
     fn render(&mut self, path: &WebPath, max_bytes: usize) -> Result<RenderedScriptPage, ScriptPageError> {
         let _ = (path, max_bytes);
-        Err(ScriptPageError::Browser("there is no browser here".to_owned()))
+        Err(ScriptPageError::Browser("no browser is available".to_owned()))
     }
 
     /// The SNMP version in use. It matters because SNMPv1 has no GETBULK.
@@ -154,7 +154,7 @@ pub(crate) enum ScriptPageError {
     #[error("the device redirects to another host")]
     OffDevice,
     /// The page exists, but the browser is not available or could not render it.
-    #[error("the page is not shown: {0}")]
+    #[error("the browser cannot load the page: {0}")]
     Browser(String),
 }
 

@@ -20,7 +20,8 @@ const MAX_CELL_CHARS: usize = 120;
 
 /// Parses JSON into Rhai values.
 pub(super) fn json(text: &str) -> Result<Dynamic, String> {
-    let json: Json = serde_json::from_str(text).map_err(|error| format!("this is no JSON: {error}"))?;
+    let json: Json =
+        serde_json::from_str(text).map_err(|error| format!("this is not valid JSON: {error}"))?;
     Ok(from_json(&json))
 }
 
@@ -75,7 +76,7 @@ pub(super) struct Xml(Arc<str>);
 impl Xml {
     pub(super) fn parse(text: &str) -> Result<Xml, String> {
         let document = markup::xml(text.trim_start_matches('\u{feff}').trim_start());
-        document.map(|_| Xml(text.into())).map_err(|error| format!("this is no XML: {error}"))
+        document.map(|_| Xml(text.into())).map_err(|error| format!("this is not valid XML: {error}"))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -128,7 +129,8 @@ impl Html {
 
     /// Finds elements by CSS selector, in document order.
     pub(super) fn select(&self, selector: &str) -> Result<Array, String> {
-        let selector = Selector::parse(selector).map_err(|_| format!("`{selector}` is no CSS selector"))?;
+        let selector =
+            Selector::parse(selector).map_err(|_| format!("`{selector}` is not a CSS selector"))?;
         let tree = markup::html(&self.0);
 
         let found = tree.select(&selector).take(MAX_ELEMENTS);
@@ -143,7 +145,8 @@ impl Html {
     /// For each element that a CSS selector finds, the texts of its child elements: the cells of a table row,
     /// or the terms and values of a definition list.
     pub(super) fn rows(&self, selector: &str) -> Result<Array, String> {
-        let selector = Selector::parse(selector).map_err(|_| format!("`{selector}` is no CSS selector"))?;
+        let selector =
+            Selector::parse(selector).map_err(|_| format!("`{selector}` is not a CSS selector"))?;
         let tree = markup::html(&self.0);
 
         let mut cells_left = MAX_CELLS;

@@ -38,7 +38,7 @@ pub enum PrecheckError {
         why: String,
     },
     /// The check took too long, or its thread panicked.
-    #[error("the recordings of this node took too long: {0:?} are allowed")]
+    #[error("testing it on this node's recordings took longer than {0:?}")]
     TimedOut(Duration),
 }
 

@@ -36,7 +36,7 @@ const MAX_NAME_LEN: usize = 40;
 #[derive(Debug, thiserror::Error)]
 pub enum ProfileParseError {
     /// More than [`MAX_SOURCE_BYTES`].
-    #[error("the script has {0} octets, {MAX_SOURCE_BYTES} are allowed")]
+    #[error("the profile has {0} bytes: the limit is {MAX_SOURCE_BYTES}")]
     TooLong(usize),
     /// An invalid header line.
     #[error("line {line}: {reason}")]
@@ -112,7 +112,7 @@ impl MatchTerm {
             "object-id" => {
                 let full = value.strip_prefix("E.").map(|rest| format!("1.3.6.1.4.1.{rest}"));
                 let text = full.as_deref().unwrap_or(value);
-                let oid = text.parse().map_err(|_| format!("`{value}` is no object identifier"))?;
+                let oid = text.parse().map_err(|_| format!("`{value}` is not an object identifier"))?;
                 Ok(MatchTerm::ObjectId(oid))
             }
             "descr" => Ok(MatchTerm::Descr(value.to_lowercase())),
@@ -181,7 +181,7 @@ impl Profile {
                 }
                 "version" => version = Some(value.to_owned()),
                 "priority" => {
-                    priority = value.parse().map_err(|_| invalid(format!("`{value}` is no number")))?;
+                    priority = value.parse().map_err(|_| invalid(format!("`{value}` is not a number")))?;
                 }
                 "match" => rules.push(
                     value.split(" and ").map(MatchTerm::parse).collect::<Result<_, _>>().map_err(invalid)?,
@@ -291,7 +291,7 @@ fn is_code(line: &str) -> bool {
 fn parse_name(text: &str) -> Result<String, String> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     if text.is_empty() || text.len() > MAX_NAME_LEN || !text.chars().all(is_allowed) {
-        return Err(format!("`{text}` is no name: 1 to {MAX_NAME_LEN} of a-z, 0-9 and -"));
+        return Err(format!("`{text}` is not a valid name: use 1 to {MAX_NAME_LEN} of a-z, 0-9 and -"));
     }
     Ok(text.to_owned())
 }

@@ -12,13 +12,13 @@ use crate::mib::{supply, text};
 
 pub(super) fn string_field(fields: &Map, key: &str) -> RhaiResult<Option<String>> {
     let Some(value) = fields.get(key).filter(|value| !value.is_unit()) else { return Ok(None) };
-    let text = value.clone().into_string().map_err(|_| script_error(&format!("`{key}` is a text")))?;
+    let text = value.clone().into_string().map_err(|_| script_error(&format!("`{key}` must be a text")))?;
     Ok(text::clean(text.as_bytes(), None).filter(|text| text.chars().count() <= MAX_TEXT_CHARS))
 }
 
 pub(super) fn integer_field(fields: &Map, key: &str) -> RhaiResult<Option<i64>> {
     let Some(value) = fields.get(key).filter(|value| !value.is_unit()) else { return Ok(None) };
-    value.as_int().map(Some).map_err(|_| script_error(&format!("`{key}` is an integer")))
+    value.as_int().map(Some).map_err(|_| script_error(&format!("`{key}` must be an integer")))
 }
 
 /// Builds a supply from a script's map. Fields that the map lacks are taken from `previous`, the row that it replaces.
@@ -36,7 +36,7 @@ pub(super) fn supply_from_map(fields: &Map, index: u32, previous: Option<&Supply
         .or_else(|| previous.map(|supply| supply.name.clone()));
     let kind = match string_field(fields, "kind")? {
         Some(word) => {
-            let unknown = || script_error(&format!("supply: `{word}` is no kind"));
+            let unknown = || script_error(&format!("supply: `{word}` is not a kind"));
             Some(SupplyKind::from_word(&word).ok_or_else(unknown)?)
         }
         None => previous.map(|supply| supply.kind),
@@ -61,15 +61,15 @@ pub(super) fn supply_from_map(fields: &Map, index: u32, previous: Option<&Supply
 
     apply_level(fields, &mut supply)?;
     if let Some(word) = string_field(fields, "state")? {
-        supply.state =
-            SupplyState::from_word(&word).ok_or_else(|| script_error("supply: no such `state`"))?;
+        supply.state = SupplyState::from_word(&word)
+            .ok_or_else(|| script_error("supply: the value of `state` is unknown"))?;
     }
     Ok(supply)
 }
 
 fn apply_level(fields: &Map, supply: &mut Supply) -> RhaiResult<()> {
     let amount = |n: i64, what: &str| {
-        u64::try_from(n).map_err(|_| script_error(&format!("supply: {what} {n} is no amount")))
+        u64::try_from(n).map_err(|_| script_error(&format!("supply: {what} {n} must not be negative")))
     };
     let is_implausible = |max: u64, level: i64| {
         u64::try_from(level).is_ok_and(|level| max > 0 && !supply::is_plausible(level, max))

@@ -320,7 +320,7 @@ fn profile_script_page_call_counts_the_render_and_rejects_invalid_paths() {
     for path in ["http://10.0.0.9/", "//10.0.0.9/", "/../x", "file:///etc/passwd", "javascript:1", "/x y"] {
         let report = dry_run_printer(&[profile("away", 0, &format!("page(`{path}`);"))]);
         assert!(
-            matches!(&report.runs[0].result, Err(ScriptFailure::Script(text)) if text.contains("no path")),
+            matches!(&report.runs[0].result, Err(ScriptFailure::Script(text)) if text.contains("not a path")),
             "{path}"
         );
     }

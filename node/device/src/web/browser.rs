@@ -81,13 +81,13 @@ pub enum BrowserError {
     /// The page's scripts or its document exceed the size limits.
     #[error("the page is too big")]
     TooBig,
-    #[error("the page leads off the device")]
+    #[error("the page redirects away from the device")]
     LeftDevice,
     /// The browser's processes exceeded their memory limit, or sent this node too much DevTools traffic.
     #[error("the page took too much memory")]
     OutOfMemory,
     /// Too many other pages were queued, on this node and on the others that could have rendered the page.
-    #[error("no browser had time for the page")]
+    #[error("the browser is too busy to load the page")]
     Busy,
     /// Other nodes have a browser, and none of them answered.
     #[error("no node with a browser answers")]
@@ -221,7 +221,7 @@ impl Browser {
 
         if let Err(error) = &outcome {
             metrics::counter!("quire_browser_failures_total").increment(1);
-            tracing::debug!(url = %page.url, miss = %error, "a page was not shown");
+            tracing::debug!(url = %page.url, miss = %error, "the browser could not load a page");
         }
         outcome
     }
@@ -237,7 +237,7 @@ impl Browser {
         let version = running.devtools.execute(GetVersionParams::default());
         match tokio::time::timeout(CLOSE_TIMEOUT, version).await {
             Ok(Ok(version)) => Ok(version.product),
-            Ok(Err(error)) => Err(BrowserError::Broken(format!("ask for its version: {error}"))),
+            Ok(Err(error)) => Err(BrowserError::Broken(format!("cannot get its version: {error}"))),
             Err(_) => Err(BrowserError::Broken("it does not answer".to_owned())),
         }
     }

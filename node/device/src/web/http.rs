@@ -86,13 +86,13 @@ pub enum WebError {
     #[error("not an HTTP answer")]
     Garbled,
     /// The page is too large, or the session has used up its budget.
-    #[error("more than a visit may take")]
+    #[error("over the limits for one read")]
     LimitExceeded,
     /// The device redirects to another host or port, or the path is invalid.
-    #[error("leads off the device")]
+    #[error("redirect away from the device, or invalid path")]
     OffDevice,
     /// The device requires a login, and none is configured or it was withheld.
-    #[error("wants a login")]
+    #[error("needs a login")]
     WantsLogin,
     /// The configured login was refused; it is not offered again.
     #[error("refused the login")]

@@ -250,7 +250,7 @@ async fn visit_once(
         }
     };
     if tokio::time::timeout(READ_TIMEOUT, requests).await.is_err() {
-        tracing::debug!(%ip, "pages took longer than they may");
+        tracing::debug!(%ip, "reading the device's web pages timed out");
         log.record_out_of_time();
     }
 

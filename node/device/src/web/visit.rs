@@ -260,7 +260,7 @@ async fn parse_pages(parser: &'static EwsParser, pages: Vec<EwsPage>) -> Reading
     });
 
     parsing.await.unwrap_or_else(|error| {
-        tracing::error!(family = parser.id, %error, "a reader of pages broke off");
+        tracing::error!(family = parser.id, %error, "the parser of a device's web pages crashed; their values are missing from the reading");
         Reading::default()
     })
 }

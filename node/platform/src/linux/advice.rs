@@ -28,12 +28,14 @@ pub const SERVICE_DATA_DIR: &str = "/var/lib/quire";
 pub const NO_BROWSER: &str =
     "Chromium is not installed on this node (Debian: apt install chromium), or setpriv is not";
 /// The fix if the node cannot list its links.
-pub const ALLOW_LISTING_LINKS: &str = "allow netlink: AF_NETLINK in RestrictAddressFamilies of the unit";
+pub const ALLOW_LISTING_LINKS: &str =
+    "allow netlink: AF_NETLINK in RestrictAddressFamilies of the systemd unit";
 
 /// How to allow socket buffers of `bytes`.
 #[must_use]
 pub fn raise_socket_buffers(bytes: u64) -> String {
     format!(
-        "`sysctl -w net.core.rmem_max={bytes}` and the same in /etc/sysctl.d, then restart the node; or a lower rate"
+        "`sysctl -w net.core.rmem_max={bytes}` and the same in /etc/sysctl.d, then restart the node; or \
+         lower discovery.rate"
     )
 }

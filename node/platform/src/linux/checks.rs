@@ -30,7 +30,7 @@ pub fn data_directory(dir: &Path) -> io::Result<Diagnosis> {
     let shown = dir.display();
 
     if owner != me && me != 0 {
-        let what = format!("{shown} belongs to user {owner}, and this is user {me}");
+        let what = format!("{shown} belongs to user {owner}, but this process runs as user {me}");
         return Ok(problem(what, format!("run as user {owner}, or `chown -R {me} {shown}`")));
     }
     if mode & 0o077 != 0 {
@@ -78,13 +78,14 @@ fn evaluate_mounts(mounts: &str, dir: &Path) -> Diagnosis {
 
     match mount.kind.as_str() {
         "tmpfs" | "ramfs" => {
-            problem(format!("{what} is memory: everything is lost with a reboot"), local_disk_fix)
+            problem(format!("{what} is in memory: all data is lost at a reboot"), local_disk_fix)
         }
-        "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "virtiofs" | "ceph" | "glusterfs" => {
-            problem(format!("{what} is a network's: locks and fsync are not to be relied on"), local_disk_fix)
-        }
+        "nfs" | "nfs4" | "cifs" | "smb3" | "9p" | "virtiofs" | "ceph" | "glusterfs" => problem(
+            format!("{what} is a network file system: locks and fsync are unreliable"),
+            local_disk_fix,
+        ),
         kind if kind.starts_with("fuse") => {
-            problem(format!("{what}: locks and fsync of FUSE are not to be relied on"), local_disk_fix)
+            problem(format!("{what}: locks and fsync of FUSE are unreliable"), local_disk_fix)
         }
         "overlay" | "aufs" => note(
             format!("{what} is a container's own layer: the node is lost with its container"),
@@ -136,7 +137,7 @@ fn evaluate_limits(limits: &str, needed: u64) -> Diagnosis {
         Some(text) => match text.parse::<u64>() {
             Ok(limit) if limit < needed => problem(
                 format!("at most {limit} files and connections; {needed} are needed"),
-                "raise it: LimitNOFILE=65536 in the unit, or `ulimit -n 65536`",
+                "raise it: LimitNOFILE=65536 in the systemd unit, or `ulimit -n 65536`",
             ),
             _ => ok(format!("at most {text} files and connections")),
         },
@@ -148,7 +149,7 @@ fn evaluate_limits(limits: &str, needed: u64) -> Diagnosis {
 pub fn user() -> Diagnosis {
     match Uid::effective().is_root() {
         true => note(
-            "runs as root, and needs no privilege",
+            "runs as root, which it does not need",
             "give it a user of its own (deploy/quire.service does)",
         ),
         false => ok("not root"),
@@ -164,7 +165,7 @@ pub fn print_system(socket: &Path) -> Diagnosis {
     match UnixStream::connect(socket) {
         Ok(_) => ok(format!("{} answers", socket.display())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            ok("none on this machine: printers on its own cables are known by their ids alone")
+            ok("none on this machine: directly attached printers are known only by their device IDs")
         }
         Err(error) => problem(
             format!("{}: {error}", socket.display()),
@@ -176,7 +177,7 @@ pub fn print_system(socket: &Path) -> Diagnosis {
 /// The diagnosis if no browser is installed.
 #[must_use]
 pub fn missing_browser() -> Diagnosis {
-    let fix = "`apt install chromium util-linux`, where profiles want pages that need JavaScript";
+    let fix = "`apt install chromium util-linux`, if profiles read pages that need JavaScript";
     note("Chromium or setpriv is not installed", fix)
 }
 
@@ -198,7 +199,7 @@ fn sandbox_fix(read: &dyn Fn(&str) -> String) -> &'static str {
     } else if has_seccomp_filter {
         "its sandbox needs user namespaces: RestrictNamespaces=no in an override of the unit (`systemctl edit quire`)"
     } else {
-        "see that Chromium starts on this machine, or set [http] chromium = false"
+        "check that Chromium starts on this machine, or set [http] chromium = false"
     }
 }
 

@@ -39,7 +39,8 @@ pub fn become_owner(dir: &Path, lock_file: &str, is_server: bool) -> io::Result<
     switch_user(dir, owner).map_err(|error| {
         let shown = dir.display();
         io::Error::other(format!(
-            "open {shown} as its owner, user {owner}: {error}. Run this as that user, and let it enter the directories above"
+            "cannot open {shown} as its owner, user {owner}: {error}. Run this as that user, and let it \
+             enter the directories above"
         ))
     })
 }

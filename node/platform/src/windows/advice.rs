@@ -25,8 +25,8 @@ pub const SHOW_SETUP_LINK: &str = "quire login-link";
 /// The service's data directory.
 pub const SERVICE_DATA_DIR: &str = r"$env:ProgramData\Quire\data";
 /// The error for a page that needs a browser, if none is available.
-pub const NO_BROWSER: &str =
-    "neither Edge nor Chrome is installed, or this process is an administrator's, and starts no browser";
+pub const NO_BROWSER: &str = "neither Edge nor Chrome is installed, or this process runs as an administrator and so starts no \
+     browser";
 /// The fix if the node cannot list its links.
 pub const ALLOW_LISTING_LINKS: &str = "start the Network Store Interface service: `sc.exe start nsi`";
 

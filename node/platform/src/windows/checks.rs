@@ -18,7 +18,7 @@ pub fn data_directory(dir: &Path) -> io::Result<Diagnosis> {
         "" => Diagnosis::Ok(format!("{shown}, open to the node's account and administrators alone")),
         others => Diagnosis::Problem(
             format!("{shown} is open to other accounts: {others}"),
-            "restart the node, which closes it".to_owned(),
+            "restart the node, which removes their access".to_owned(),
         ),
     })
 }
@@ -72,10 +72,10 @@ pub fn file_system(dir: &Path) -> Diagnosis {
     match drive {
         Err(error) => Diagnosis::Note(format!("not known: {error}"), String::new()),
         Ok(_) if flags & FILE_READ_ONLY_VOLUME != 0 => problem("is read-only"),
-        Ok(DRIVE_RAMDISK) => problem("is memory: everything is lost with a reboot"),
-        Ok(DRIVE_REMOTE) => problem("is a network share: locks and flushes are not to be relied on"),
+        Ok(DRIVE_RAMDISK) => problem("is in memory: all data is lost at a reboot"),
+        Ok(DRIVE_REMOTE) => problem("is a network share: locks and flushes are unreliable"),
         Ok(_) if flags & FILE_PERSISTENT_ACLS == 0 => {
-            problem("has no access rights: every user can read the node's keys")
+            problem("has no access control: every user can read the node's keys")
         }
         Ok(_) => Diagnosis::Ok(what),
     }
@@ -96,7 +96,7 @@ pub fn user() -> Diagnosis {
     if access::is_elevated() {
         let fix = "run it as the service that the installer registers";
         return Diagnosis::Note(
-            "runs as an administrator, and needs no privilege".to_owned(),
+            "runs as an administrator, which it does not need".to_owned(),
             fix.to_owned(),
         );
     }
@@ -121,13 +121,13 @@ pub fn print_system(_cups_socket: &Path) -> Diagnosis {
 /// The diagnosis if no browser is available.
 #[must_use]
 pub fn missing_browser() -> Diagnosis {
-    let fix = "install Edge or Chrome for all users, where profiles want pages that need JavaScript";
+    let fix = "install Edge or Chrome for all users, if profiles read pages that need JavaScript";
     Diagnosis::Note(super::advice::NO_BROWSER.to_owned(), fix.to_owned())
 }
 
 /// What to do about a browser that does not start.
 #[must_use]
 pub fn browser_fix() -> &'static str {
-    "see that no policy forbids the browser's headless mode or remote debugging (HeadlessModeEnabled, \
+    "check that no policy forbids the browser's headless mode or remote debugging (HeadlessModeEnabled, \
      RemoteDebuggingAllowed, UserDataDir), or set [http] chromium = false"
 }

@@ -160,7 +160,7 @@ fn supervise() -> io::Result<()> {
     let awake_node = move || {
         // Windows cancels all power requests when a user puts the machine to sleep, so each start makes a new one.
         let _request =
-            keep_awake().inspect_err(|error| tracing::warn!(%error, "the machine may sleep when it is idle"));
+            keep_awake().inspect_err(|error| tracing::warn!(%error, "cannot keep the machine awake; it reads no printers while it sleeps, so turn sleep off"));
         node()
     };
     let (supervisor, requests) = NodeSupervisor::new(Arc::new(awake_node), SERVICE_STOP.clone());

@@ -65,7 +65,7 @@ pub(super) fn parse_names(text: &str) -> Result<Sum<String>, String> {
         return Ok(vec![Term { operand: label_key(text), optional: false }]);
     }
 
-    let error = || format!("`{text}` is no sum of names: write \"Name\" + \"Other name\"?");
+    let error = || format!("`{text}` is not a sum of names: write \"Name\" + \"Other name\"?");
     let mut parts = Vec::new();
     let mut rest = text;
     // Each iteration consumes at least the two quotes, so the loop ends.
@@ -139,13 +139,14 @@ impl CounterTable {
     }
 
     fn parse_condition(&self, text: &str) -> Result<RowCondition, String> {
-        let (key, list) =
-            text.split_once(' ').ok_or_else(|| format!("`{text}` is no condition: write `COLUMN 1, 2`"))?;
+        let (key, list) = text
+            .split_once(' ')
+            .ok_or_else(|| format!("`{text}` is not a condition: write `COLUMN 1, 2`"))?;
         let (list, negated) = list.trim().strip_prefix("not ").map_or((list, false), |list| (list, true));
         let list = list.split(',').map(str::trim);
 
         let parse_index = |word: &str| -> Result<Vec<u32>, String> {
-            word.split('.').map(|arc| arc.parse().map_err(|_| format!("`{word}` is no index"))).collect()
+            word.split('.').map(|arc| arc.parse().map_err(|_| format!("`{word}` is not an index"))).collect()
         };
         let test = match key {
             "name" if self.names.is_some() => RowTest::Name(list.map(label_key).collect()),

@@ -75,7 +75,7 @@ pub(super) async fn render(
     open.execute(NavigateParams::new(document.url.as_str())).await?;
     let extracted = open.extract(max_bytes.saturating_add(1)).await?;
     let (url, html, text): (String, String, String) = serde_json::from_value(extracted)
-        .map_err(|error| BrowserError::Broken(format!("take the page: {error}")))?;
+        .map_err(|error| BrowserError::Broken(format!("cannot read the page's content: {error}")))?;
 
     // A page that navigates away from the device ends up on one of Chromium's own pages.
     open.requests.session.permits(&url).map_err(|_| BrowserError::LeftDevice)?;

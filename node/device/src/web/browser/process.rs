@@ -77,7 +77,7 @@ pub(super) async fn connect_devtools(
     timeout: Duration,
 ) -> Result<DevToolsSession, String> {
     let (devtools, events) =
-        DevToolsSession::connect(pipes).map_err(|error| format!("talk to it: {error}"))?;
+        DevToolsSession::connect(pipes).map_err(|error| format!("cannot connect to it: {error}"))?;
     tokio::spawn(refuse_requests(devtools.clone(), events));
 
     let files = RequestPattern::builder().url_pattern("file:*").build();
@@ -114,10 +114,13 @@ impl RunningBrowser {
         let program = BrowserProgram::find().ok_or(BrowserError::Missing)?;
         let broken =
             |what: &str, reason: &dyn std::fmt::Display| BrowserError::Broken(format!("{what}: {reason}"));
-        let proxy = RefusingProxy::open(None).await.map_err(|error| broken("open its proxy", &error))?;
-        let profile = ProfileDir::create(parent_dir).map_err(|error| broken("make a profile", &error))?;
+        let proxy =
+            RefusingProxy::open(None).await.map_err(|error| broken("cannot open its proxy", &error))?;
+        let profile = ProfileDir::create(parent_dir)
+            .map_err(|error| broken("cannot create its temporary directory", &error))?;
 
-        let mut command = program.command(&profile.path).map_err(|error| broken("find its user", &error))?;
+        let mut command =
+            program.command(&profile.path).map_err(|error| broken("cannot find its user", &error))?;
         command.args(FLAGS);
         command
             .arg(format!("--proxy-server=http://{}", proxy.address))
@@ -125,16 +128,16 @@ impl RunningBrowser {
         command.arg(format!("--user-data-dir={}", profile.path.join("data").display()));
         command.arg(format!("--js-flags=--max-old-space-size={MAX_HEAP_MB}")).arg("about:blank");
         let log = std::fs::File::create(profile.path.join("log"))
-            .map_err(|error| broken("open its log", &error))?;
+            .map_err(|error| broken("cannot open its log", &error))?;
         command.stderr(log);
 
         let (process, pipes) =
-            Process::start(command, profile).await.map_err(|error| broken("start it", &error))?;
+            Process::start(command, profile).await.map_err(|error| broken("cannot start it", &error))?;
         let devtools = connect_devtools(pipes, START_TIMEOUT)
             .await
             .map_err(|what| broken(&what, &process.last_log_line()))?;
 
-        tracing::info!(pid = process.pid, "Chromium runs for pages that need JavaScript");
+        tracing::info!(pid = process.pid, "started Chromium for pages that need JavaScript");
         Ok(RunningBrowser { devtools, process, _proxy: proxy })
     }
 
@@ -191,7 +194,7 @@ impl PageContext {
         let traffic = running.devtools.track_page();
         let proxy = RefusingProxy::open(Some(device_authority))
             .await
-            .map_err(|error| BrowserError::Broken(format!("open a proxy: {error}")))?;
+            .map_err(|error| BrowserError::Broken(format!("cannot open a proxy: {error}")))?;
 
         let params = CreateBrowserContextParams::builder()
             .dispose_on_detach(true)
@@ -203,7 +206,7 @@ impl PageContext {
                 let id = created.browser_context_id;
                 Ok(PageContext { running: Arc::clone(running), id, proxy, traffic, is_open: true })
             }
-            Ok(Err(error)) => Err(BrowserError::Broken(format!("open a context: {error}"))),
+            Ok(Err(error)) => Err(BrowserError::Broken(format!("cannot open a browser context: {error}"))),
             Err(_) => Err(BrowserError::Broken("it does not answer".to_owned())),
         }
     }
@@ -275,7 +278,9 @@ impl Process {
             signal_exit.cancel();
         })?;
 
-        let (pid, group, pipes) = started.await.map_err(|_| std::io::Error::other("the thread ended"))??;
+        let (pid, group, pipes) = started
+            .await
+            .map_err(|_| std::io::Error::other("the thread that starts it ended unexpectedly"))??;
         Ok((Process { pid, group, exited, profile }, pipes))
     }
 
@@ -283,7 +288,7 @@ impl Process {
         let log = std::fs::read(self.profile.path.join("log")).unwrap_or_default();
         let log = String::from_utf8_lossy(&log).into_owned();
         let line = log.lines().rev().find(|line| !line.trim().is_empty() && !line.contains("dbus"));
-        line.unwrap_or("it said nothing").chars().take(300).collect()
+        line.unwrap_or("no message in its log").chars().take(300).collect()
     }
 
     fn kill(&self) {
@@ -295,7 +300,10 @@ impl Process {
     async fn terminate(&self) {
         self.kill();
         if tokio::time::timeout(CLOSE_TIMEOUT, self.exited.cancelled()).await.is_err() {
-            tracing::warn!(pid = self.pid, "Chromium does not end");
+            tracing::warn!(
+                pid = self.pid,
+                "Chromium did not exit after it was killed; it may still use memory"
+            );
         }
 
         let path = self.profile.path.clone();
@@ -356,5 +364,5 @@ fn remove_profile(path: &Path) {
         }
     }
 
-    tracing::warn!(path = %path.display(), "a profile of Chromium is left");
+    tracing::warn!(path = %path.display(), "cannot delete Chromium's temporary directory; it still uses disk space");
 }
