@@ -283,7 +283,7 @@ mod tests {
         assert!(period(Some("2026-12-18"), None).is_ok(), "it is still running");
 
         for text in ["", "soon", "2026-13-01", "2026-12-01T25:00:00"] {
-            assert!(period(Some(text), None).unwrap_err().contains("is no time: expected"), "{text}");
+            assert!(period(Some(text), None).unwrap_err().contains("is not a time: expected"), "{text}");
         }
     }
 

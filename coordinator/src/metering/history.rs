@@ -388,7 +388,7 @@ fn count_beyond(meta: &Meta, min_kept: u64) -> u64 {
 }
 
 /// Drops a batch of dispensable readings, for when no node has disk space to collect. Returns false when
-/// nothing more can be dropped.
+/// nothing more can be dropped. Freeing the space needs up to 450 MB of disk itself.
 pub(crate) fn free_disk_space(tables: &mut Overlay<'_>, now_ms: u64) -> Result<bool, TableError> {
     let mut meta = rows::meta(tables)?;
     let may_have_more = drop_batch(tables, &mut meta, now_ms, FREE_SPACE_BATCH, MIN_KEPT_ROWS)?;

@@ -3,7 +3,8 @@
 //! Every timeout is a multiple of one number, the leader's heartbeat interval (the "beat"), so nodes that have the
 //! same beat wait equally long. The leader derives it from the slowest disk and the slowest round trip among the
 //! voters. Heartbeats carry the beat, and their replies carry each node's measurements. A silent host counts as dead
-//! after 1.6 s on a healthy LAN, and after 8 s at most. openraft fixes its timeouts at startup, so the node scales
+//! after 1.6 s on a healthy LAN, after up to 8 s on slow links, and after up to 64 s while disks are slow.
+//! openraft fixes its timeouts at startup, so the node scales
 //! openraft's clock instead (`node/src/cluster/raft/scaled_clock.rs`). Safety does not depend on these timeouts:
 //! claims are committed, and timed by the machine's own clock.
 //!

@@ -32,7 +32,7 @@ mod tests {
         }
 
         for text in ["", "2026-13-01", "08:00:00", "5"] {
-            assert!(parse_past_time(text, now).unwrap_err().contains("is no time: expected"), "{text}");
+            assert!(parse_past_time(text, now).unwrap_err().contains("is not a time: expected"), "{text}");
         }
     }
 }

@@ -60,7 +60,7 @@ fn hop_count_behind_a_router_without_snmp_is_measured_by_probes() -> Result<()> 
     let DiscoverOutcome { found, printed, .. } = lab.discover(&["--hops", "5"])?;
     ensure!(printed.contains("10.77.102.2 does not report its routing tables"), "silent: {printed}");
     ensure!(found == printers(3), "silent: {found:?}\n{printed}");
-    ensure!(printed.contains("segment 10.77.8.0/24: 3 hops or more"), "circles: {printed}");
+    ensure!(printed.contains("network 10.77.8.0/24: 3 hops or more"), "circles: {printed}");
 
     // Asymmetric routing: replies take a shorter path than the requests, so a reply's TTL would suggest 0 hops.
     lab.link(
@@ -103,7 +103,7 @@ fn check_source_nat(lab: &RoutedLab) -> Result<()> {
 
     let DiscoverOutcome { found, printed, .. } = lab.discover(&["--hops", "5"])?;
     ensure!(found == printers(2), "translated: {found:?}\n{printed}");
-    ensure!(printed.contains("segment 10.77.3.0/24: 3 hops or more"), "translated: {printed}");
+    ensure!(printed.contains("network 10.77.3.0/24: 3 hops or more"), "translated: {printed}");
     Ok(())
 }
 
@@ -463,7 +463,7 @@ fn node_owns_the_range_of_its_own_subnet_unless_a_placement_rule_forbids_it() ->
     await_owners(&cluster, &[(0, "n1", Some(0)), (2, "n1", None), (3, "n3", Some(0))])?;
 
     let printed = cluster.quire_any(&["plan", "--explain", "10.77.2.10"])?.ok()?;
-    for (node, verdict) in [("n1", "pinned"), ("n2", "forbidden"), ("n3", "inside the segment")] {
+    for (node, verdict) in [("n1", "pinned"), ("n2", "forbidden"), ("n3", "inside the network")] {
         ensure!(
             printed.lines().any(|line| line.contains(node) && line.contains(verdict)),
             "{node}: {printed}"

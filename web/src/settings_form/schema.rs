@@ -196,7 +196,7 @@ const HINTS: SectionSpec = SectionSpec {
     rows: None,
     fields: &[
         field("hints", "Learn of printers", Set(HINT_SOURCES), "")
-            .doc("The sources of [hints](discovery.md#between-sweeps): `\"routers\"`, `\"traps\"`, `\"mdns\"`, `\"wsd\"`."),
+            .doc("The sources of [hints](discovery.md#between-sweeps)."),
         field("routers", "Further routers", Lines, "One address on each line. The nodes' gateways are read anyway.")
             .doc("Routers whose neighbour tables are read, besides the nodes' gateways and those that `hops` found."),
         field("trap_port", "Port for traps", Number, "UDP, on every node.").doc("The UDP port for traps.").or("162").advanced(),

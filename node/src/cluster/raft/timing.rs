@@ -3,8 +3,9 @@
 //! Invariant: Raft waits as long as disks and network need, and all members use the same timing. Heartbeat
 //! replies bring the leader each node's measurements. The leader derives the interval from the slowest voter
 //! and sends it with its heartbeats, and the followers adopt it. All other timeouts are multiples of it: a
-//! silent host is given up after 1.6 s on a healthy LAN, and after 8 s at most. Safety does not depend on
-//! this timing, because claims are committed and timed by the machine's unscaled clock.
+//! silent host is given up after 1.6 s on a healthy LAN, after up to 8 s on slow links, and after up to 64 s
+//! while disks are slow. Safety does not depend on this timing, because claims are committed and timed by the
+//! machine's unscaled clock.
 //!
 //! `quire_coordinator::raft::timing` computes the interval, and `scaled_clock` applies it to openraft. The
 //! replies also carry the peers' wall-clock times, which `quire_coordinator::raft::clock_skew` compares. No
