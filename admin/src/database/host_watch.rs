@@ -148,6 +148,8 @@ impl Prober {
             match timeout_in_steps(timeout, self.probe()).await {
                 Some(Ok(())) => {}
                 Some(Err(reason)) => break reason,
+                // The probe's first connection may be waiting in the queue of a full PgBouncer pool.
+                None if self.host.is_only_host && self.started_us.is_none() => {}
                 None => {
                     set_silent(&self.host, true);
                     break format!("no answer within {} s", timeout.as_secs());

@@ -124,6 +124,7 @@ fn driver_options(url: &Url) -> Result<PgConnectOptions, Error> {
 pub(super) struct PostgresHost {
     pub(super) url: Url,
     pub(super) keepalive: Option<PostgresKeepalive>,
+    pub(super) is_only_host: bool,
     options: PgConnectOptions,
     connect_timeout: Duration,
 }
@@ -140,8 +141,17 @@ impl PostgresHost {
                 _ => Duration::MAX,
             };
 
+        let is_only_host = urls.len() == 1;
         urls.into_iter()
-            .map(|url| Ok(PostgresHost { options: driver_options(&url)?, url, keepalive, connect_timeout }))
+            .map(|url| {
+                Ok(PostgresHost {
+                    options: driver_options(&url)?,
+                    url,
+                    keepalive,
+                    is_only_host,
+                    connect_timeout,
+                })
+            })
             .collect()
     }
 

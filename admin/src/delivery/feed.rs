@@ -237,7 +237,8 @@ pub(super) async fn feed_message(
 ) -> anyhow::Result<OutgoingMessage> {
     let now = Millis(uint(now_ms()));
     let console = store.console_url().await?;
-    let store = &store.restricted(destination.granted.scope(), AuditActor::command_line());
+    let store =
+        &store.restricted(destination.granted.scope(), AuditActor::command_line()).with_server_capacity();
     let max_age_days = destination.feed.clone().unwrap_or_default().max_age_days;
     let style = destination.style(store).await?.or_columns(FEED_COLUMNS);
 

@@ -60,7 +60,7 @@ pub(crate) async fn put(
          VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)
          ON CONFLICT (site, id) DO UPDATE SET
              what = excluded.what, why = excluded.why, open = excluded.open, raises = excluded.raises,
-             raised_at_ms = excluded.raised_at_ms, cleared_at_ms = excluded.cleared_at_ms
+             name = excluded.name, raised_at_ms = excluded.raised_at_ms, cleared_at_ms = excluded.cleared_at_ms
          RETURNING seen_raises",
     )
     .bind(site)

@@ -103,6 +103,11 @@ impl AdminStore {
         }
     }
 
+    /// A handle whose reports may use the reserve for bills.
+    pub(crate) fn with_server_capacity(self) -> AdminStore {
+        AdminStore { report_owner: Arc::new(ReportOwner::Server), ..self }
+    }
+
     /// Whether this handle sees all customers.
     pub(crate) fn is_unrestricted(&self) -> bool {
         *self.scope == CustomerScope::All

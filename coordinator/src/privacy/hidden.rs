@@ -106,8 +106,13 @@ impl HiddenNetworks {
         splice(text, found, &mut |_| MASK_PLACEHOLDER.to_owned())
     }
 
+    /// Removes only the hidden networks' names and locations.
+    pub fn redact_labels(&self, text: &str) -> String {
+        self.phrases.redact_known(text)
+    }
+
     /// A prefix that merely begins with a hidden address is not hidden.
-    fn has_address_in(&self, text: &str) -> bool {
+    pub fn has_address_in(&self, text: &str) -> bool {
         if text.parse::<IpNet>().is_ok() {
             self.covers_network(text)
         } else {

@@ -342,12 +342,12 @@ fn all_networks(
 fn problems_and_notes(findings: &[DoctorFinding], hidden: &HiddenNetworks) -> Vec<ReportedFinding> {
     let shown = findings
         .iter()
-        .filter(|finding| finding.state != FindingState::Ok && !hidden.is_named_in(&finding.about));
+        .filter(|finding| finding.state != FindingState::Ok && !hidden.has_address_in(&finding.about));
     let reported = |finding: &DoctorFinding| {
         let (what, coded) = hidden.redact_message(finding.what.clone(), finding.coded.clone());
         ReportedFinding {
             check: finding.check.to_owned(),
-            about: finding.about.clone(),
+            about: hidden.redact_labels(&finding.about),
             state: if finding.state == FindingState::Problem { "problem" } else { "note" }.to_owned(),
             what,
             coded,

@@ -66,7 +66,7 @@ fn marked_settings(hide: &str, mask: &str) -> String {
         user = "{TEXT}"
         client_id = "{TEXT}"
         client_secret = "{NEVER_SENT}-mail"
-        token_url = "https://zq-login.invalid/zq-town"
+        token_url = "https://zq-login.invalid/token"
         scope = "{TEXT}"
         [privacy]
         mask = [{mask}]
