@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The top-level folders with Rust sources.
-const FOLDERS: &[&str] = &["proto", "coordinator", "node", "web", "admin", "tests"];
+const FOLDERS: &[&str] = &["proto", "platform", "release", "coordinator", "node", "web", "admin", "tests"];
 
 /// Layers of `node/src`, lowest first. A module imports only from lower layers; the top layer imports from all.
 const NODE_LAYERS: &[&[&str]] = &[
@@ -86,7 +86,7 @@ const COORDINATOR_LAYERS: &[&[&str]] = &[
 /// Imports from axum that any module of the Web Admin may have: the URI parser, and the trait with `LimitedListener::accept`.
 const NOT_HANDLERS: &[&str] = &["use axum::http::Uri;", "use axum::serve::Listener as _;"];
 
-const WINDOWS_SOURCES: &str = "node/platform/src/windows";
+const WINDOWS_SOURCES: &str = "platform/src/windows";
 
 /// The most lines in one file, without blank lines, comments and tests.
 const MAX_LINES: usize = 600;
@@ -524,13 +524,13 @@ fn only_the_platform_crate_has_os_specific_code() {
                 .extend(os_specific.map(|(n, line)| format!("{}:{n}: {}", file.display(), line.trim())));
         }
     }
-    assert!(violations.is_empty(), "move these into node/platform:\n{}", violations.join("\n"));
+    assert!(violations.is_empty(), "move these into platform:\n{}", violations.join("\n"));
 }
 
 #[test]
 fn no_channel_is_unbounded() {
     let mut violations = Vec::new();
-    for folder in ["coordinator", "node", "node/platform", "node/snmp", "node/device", "web", "admin"] {
+    for folder in ["coordinator", "node", "platform", "node/snmp", "node/device", "web", "admin"] {
         for file in sources(&workspace().join(folder).join("src")) {
             for (n, line) in product_lines(&file) {
                 if line.contains("unbounded_channel(")
