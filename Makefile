@@ -69,7 +69,7 @@ windows: ## quire.exe and its MSI in target/dist; WINDOWS_SIGN_COMMAND or WINDOW
 windows-test: windows ## quire.exe and its MSI under Wine, beside Linux nodes; PARTS="discover" for a part; as root
 	@deploy/setup.sh windows-test
 	@tests/python-setup.sh
-	$(WINDOWS_CARGO) clippy --locked -p quire-node -p quire-platform -p quire-updater -- -D warnings
+	$(WINDOWS_CARGO) clippy --locked -p quire-node -p quire-cluster -p quire-platform -p quire-updater -- -D warnings
 	$(CARGO) build --locked $(PRODUCTS) --bin quire-fleet
 	$(WINDOWS_CARGO) build --release --locked -p quire-node -p quire-updater -p quire-platform --example stand_in_node
 	tests/windows/run.sh $(WINDOWS_EXE) target/debug $(PARTS)

@@ -5,6 +5,7 @@
 //! manifest and `.clippy.toml` enforce that. Time is an argument.
 
 pub mod alert;
+pub mod backoff;
 pub mod calendar;
 pub mod condition;
 pub mod discovery;

@@ -11,14 +11,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 use jiff::Timestamp;
 use jiff::civil::Date;
+use quire_cluster::{Cluster, ProblemFile, clock, resume_threshold};
 use quire_coordinator::store::rows;
 use quire_platform::files;
 use quire_web::daily_backup::{DailyFiles, backup_day};
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
-
-use crate::clock;
-use crate::cluster::{Cluster, ProblemFile, resume_threshold};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(3_600);

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use quire_cluster::{ClusterTemplate, StartOptions, VoteOption, holds_node};
 use quire_coordinator::settings::syntax_hint;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::backups::DailyBackups;
-use crate::cluster::{ClusterTemplate, StartOptions, VoteOption, holds_node};
 use crate::first_run::FirstRun;
 
 /// The options of `quire node`.

@@ -18,22 +18,22 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use ipnet::IpNet;
+use quire_cluster::clock;
 use quire_coordinator::discovery::routers::RouterView;
 use quire_coordinator::network::ip_set::{self, IpSet};
+use quire_device::local::{self, LocalSources};
+use quire_device::script::ProfileRegistry;
+use quire_device::web::{WebFindings, WebReadOptions};
+use quire_device::{DeviceClass, LockoutGuard, UsmLoginOutcome, UsmRound};
 use quire_proto::address::{self, ScanTarget};
+use quire_snmp::{Credential, Snmp, SnmpAnswer, Sweep, SweepEvent, SweepPass, SweepPasses};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock;
-use crate::device::local::{self, LocalSources};
-use crate::device::script::ProfileRegistry;
-use crate::device::web::{WebFindings, WebReadOptions};
-use crate::device::{self, DeviceClass, LockoutGuard, UsmLoginOutcome, UsmRound};
 use crate::routes;
-use crate::snmp::{self, Credential, Snmp, SnmpAnswer, Sweep, SweepEvent, SweepPass, SweepPasses};
 use crate::web_probe::{self, WebProbe};
 use browser::ScanBrowser;
 use dedup::AddressSighting;
@@ -83,13 +83,13 @@ impl DiscoverOptions {
         Sweep::duration_when_silent(&self.credentials, &self.snmp_options()).saturating_sub(self.timeout)
     }
 
-    fn snmp_options(&self) -> snmp::SnmpOptions {
-        snmp::SnmpOptions {
+    fn snmp_options(&self) -> quire_snmp::SnmpOptions {
+        quire_snmp::SnmpOptions {
             rate: self.rate,
             timeout: self.timeout,
             retries: self.retries,
             find_engines: self.find_engines,
-            ..snmp::SnmpOptions::default()
+            ..quire_snmp::SnmpOptions::default()
         }
     }
 }
@@ -332,7 +332,7 @@ fn start_sweep(snmp: &Snmp, options: &DiscoverOptions) -> mpsc::Receiver<SweepEv
     let passes = SweepPasses { pass: SweepPass::Both, live, thorough: options.thorough, alternate: false };
 
     let credentials = options.credentials.clone();
-    let sweep = Sweep { peers: Box::new(peers(options)), credentials, oids: device::probe_oids() };
+    let sweep = Sweep { peers: Box::new(peers(options)), credentials, oids: quire_device::probe_oids() };
     snmp.sweep_in_passes(sweep, passes)
 }
 
@@ -536,12 +536,14 @@ impl Scan {
         self.responders.insert(peer);
         self.answered.insert(peer.ip());
 
-        if device::classify_probe(&answer.response.varbinds) == DeviceClass::NotPrinter {
+        if quire_device::classify_probe(&answer.response.varbinds) == DeviceClass::NotPrinter {
             return;
         }
         if !self.read
-            && let Some(reading) =
-                device::reading_from_probe(device::protocol_of(&credential), &answer.response.varbinds)
+            && let Some(reading) = quire_device::reading_from_probe(
+                quire_device::protocol_of(&credential),
+                &answer.response.varbinds,
+            )
         {
             return self.add_sighting(peer, ScannedPrinter { index: 0, reading, is_complete: true });
         }
@@ -645,7 +647,7 @@ impl Scan {
             if let Some(mut reading) = reading {
                 self.responders.insert(peer);
                 let unread = &findings.unread_counters;
-                device::script::omit_unread_counters(&mut reading, unread, |_| false);
+                quire_device::script::omit_unread_counters(&mut reading, unread, |_| false);
                 let is_complete = !findings.is_cut_short && unread.is_empty();
                 self.add_sighting(peer, ScannedPrinter { index: 0, reading, is_complete });
             }

@@ -7,19 +7,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use quire_cluster::net::EnrollRequest;
+use quire_cluster::{Cluster, ProblemFile, SettingsChange, SettingsOrigin};
 use quire_coordinator::raft::admission;
+use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
 use quire_proto::id::Epoch;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
-use crate::cluster::{Cluster, ProblemFile, SettingsChange, SettingsOrigin};
-use crate::net::EnrollRequest;
 use crate::upstream;
 
 const AUDIT_ACTOR: &str = "template";
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause doubles after each failure, because a Web Admin limits wrong codes.
 const MIN_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
@@ -76,7 +76,7 @@ impl FirstRun {
                 base_version: Some(0),
                 ..SettingsChange::new(&text, AUDIT_ACTOR, SettingsOrigin::Site)
             };
-            let outcome = cluster.change_settings(change, COMMIT_TIMEOUT).await.context("--settings")?;
+            let outcome = cluster.change_settings(change, LONG_COMMIT_TIMEOUT).await.context("--settings")?;
             tracing::info!(warnings = outcome.warnings.join("; "), "applied the first settings");
         }
 

@@ -9,11 +9,13 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use prost::Message as _;
+use quire_cluster::fuzz as cluster;
 use quire_coordinator::calendar::Schedule;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::state;
 use quire_coordinator::store::tables::{MemoryTables, Overlay, Table};
 use quire_coordinator::upstream::window::SendWindow;
+use quire_device::fuzz as device;
 use quire_proto::address::{Mac, ScanTarget as Address};
 use quire_proto::id::{Millis, UnitId};
 use quire_proto::oid::Oid;
@@ -21,13 +23,11 @@ use quire_proto::reading::{Counters, Reading, Via};
 use quire_proto::store::{self as row, command::Kind, observation::What};
 use quire_proto::upstream::{FromSite, RegisterReply, ToSite, from_site, to_site};
 use quire_proto::{convert, reading_wire};
+use quire_snmp::fuzz as snmp;
+use quire_snmp::fuzz_input::{FuzzInput, encode_chunks};
 
-use crate::cluster::fuzz as cluster;
-use crate::device::fuzz as device;
 use crate::hints::nearby::Announcement;
 use crate::hints::{mdns, wsd};
-use crate::snmp::fuzz as snmp;
-use crate::snmp::fuzz_input::{FuzzInput, encode_chunks};
 
 /// One decoder, or a group of them.
 pub struct FuzzTarget {
@@ -53,7 +53,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "path", run: device::path, seeds: gate_seeds, rounds: 20_000 },
     FuzzTarget { name: "documents", run: device::documents, seeds: document_seeds, rounds: 600 },
     FuzzTarget { name: "script", run: device::script, seeds: script_seeds, rounds: 500 },
-    FuzzTarget { name: "trap", run: trap, seeds: |_| crate::snmp::sample_notifications(), rounds: 20_000 },
+    FuzzTarget { name: "trap", run: trap, seeds: |_| quire_snmp::sample_notifications(), rounds: 20_000 },
     FuzzTarget {
         name: "mdns",
         run: |data| announcement(mdns::parse, data),
@@ -73,9 +73,9 @@ pub const TARGETS: &[FuzzTarget] = &[
 ];
 
 fn trap(data: &[u8]) {
-    let response = crate::snmp::parse_notification(data).and_then(|notification| notification.response);
+    let response = quire_snmp::parse_notification(data).and_then(|notification| notification.response);
     if let Some(response) = response {
-        assert!(response.len() <= data.len() && crate::snmp::parse_notification(&response).is_none());
+        assert!(response.len() <= data.len() && quire_snmp::parse_notification(&response).is_none());
     }
 }
 
@@ -249,7 +249,7 @@ fn document_seeds(devices: Option<&Path>) -> Vec<Vec<u8>> {
 }
 
 fn script_seeds(_: Option<&Path>) -> Vec<Vec<u8>> {
-    let shipped = crate::device::script::ProfileRegistry::shipped();
+    let shipped = quire_device::script::ProfileRegistry::shipped();
     let mut seeds: Vec<Vec<u8>> = shipped.iter().map(|profile| profile.source.as_bytes().to_vec()).collect();
     seeds.extend(texts(&[
         "let x = get(`1.3.6.1.4.1.1.2`); meter(`total`, x, `1.3.6.1.4.1.1.2`);",

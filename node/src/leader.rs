@@ -2,7 +2,7 @@
 //! version, updates and key rotation.
 //!
 //! `task` has the loop, which the simulation runs too. This file gives that loop the I/O of a real node.
-//! `cluster::health` decides when the leadership moves.
+//! `quire_cluster::health` decides when the leadership moves.
 //!
 //! Invariant: Raft's role alone never proves leadership. The leader plans, and holds the upstream link, only
 //! under a claim that was committed in its current term and is renewed by further commits. The claim's
@@ -19,6 +19,10 @@ mod update;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quire_cluster::{
+    ChangeFeed, Cluster, DbView, NodeHost, ProposeError, RaftStatus, SettingsError, clock, while_claim_held,
+};
+use quire_coordinator::raft::deadlines::LEADER_COMMIT_TIMEOUT;
 use quire_coordinator::raft::membership::MembershipChange;
 use quire_coordinator::settings::Settings;
 use quire_proto::id::{Epoch, Millis, NodeId};
@@ -27,11 +31,7 @@ use quire_proto::store::{Link, Member, Outcome};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock;
-use crate::cluster::{
-    ChangeFeed, Cluster, DbView, NodeHost, ProposeError, RaftStatus, SettingsError, while_claim_held,
-};
-use task::{COMMIT_TIMEOUT, LeaderHost, MemberContact};
+use task::{LeaderHost, MemberContact};
 
 /// Does the leader's duties while this node leads, until `stop` is cancelled. `held_claim` publishes the claim's
 /// epoch, without which the upstream link closes. `link` is that link's state, which the claim carries to all nodes.
@@ -125,7 +125,7 @@ impl LeaderHost for NodeHost<'_> {
     }
 
     async fn commit(&self, command: Kind) -> Result<Outcome, ProposeError> {
-        self.cluster.propose_as_leader(command, COMMIT_TIMEOUT).await
+        self.cluster.propose_as_leader(command, LEADER_COMMIT_TIMEOUT).await
     }
 
     fn prepare_for_voters(&self, added: Vec<NodeId>) -> bool {

@@ -1,28 +1,25 @@
-//! The `quire` node: Raft runtime, RocksDB storage, gRPC, collector, console and command line.
+//! The `quire` node: collector, leader, link to the Web Admin, console and command line.
 //!
-//! `quire-coordinator` makes the decisions; this crate does the I/O. `snmp` and `device` are the re-exported
-//! crates `quire-snmp` and `quire-device`.
+//! `quire-coordinator` makes the decisions; this crate does the I/O, with `quire-cluster`, `quire-snmp` and
+//! `quire-device`.
 //!
-//! `run` starts a node and supervises its top-level tasks: when one ends, the node stops. Other modules, such
-//! as `cluster` and the SNMP engine, spawn long-lived tasks of their own. If the cluster refuses this node's
+//! `run` starts a node and supervises its top-level tasks: when one ends, the node stops. The cluster
+//! and the SNMP engine spawn long-lived tasks of their own. If the cluster refuses this node's
 //! data directory for good, the node records that there, and does not start from it again. It exits, unless the cluster secret
 //! lets it join again.
 //!
 //! Layers, lowest first. A module imports only from lower layers, except that modules of the top layer also
 //! import each other. `tests/tests/tidy.rs` enforces this.
 //!
-//! 1. `clock tls telemetry`
-//! 2. `net`
-//! 3. `cluster routes`
-//! 4. `backups doctor hints privacy update web_probe`
-//! 5. `collector leader upstream discovery recorder console alerts`
-//! 6. `config cli first_run fuzz sim lib main`
+//! 1. `alert_targets read_now routes telemetry work_runtime`
+//! 2. `backups doctor hints privacy update web_probe`
+//! 3. `collector leader upstream discovery recorder console alerts`
+//! 4. `config cli first_run fuzz sim lib main`
 
+mod alert_targets;
 mod alerts;
 mod backups;
 pub mod cli;
-mod clock;
-pub mod cluster;
 mod collector;
 mod config;
 mod console;
@@ -33,21 +30,17 @@ mod first_run;
 pub mod fuzz;
 mod hints;
 mod leader;
-mod net;
 mod privacy;
+mod read_now;
 mod recorder;
 mod routes;
 #[doc(hidden)]
 pub mod sim;
 mod telemetry;
-pub mod tls;
 mod update;
 mod upstream;
 mod web_probe;
 mod work_runtime;
-
-pub use quire_device as device;
-pub use quire_snmp as snmp;
 
 use std::io;
 use std::net::SocketAddr;
@@ -57,23 +50,22 @@ use std::sync::{Arc, OnceLock};
 use anyhow::{Context as _, anyhow};
 use futures::future::OptionFuture;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use quire_cluster::{Cluster, JoinRetry, OpenError, RaftStatus, is_data_dir_locked, net, refusal};
+use quire_device::script::ProfileRegistry;
+use quire_device::web::browser::Browser;
 use quire_platform::process::{Heap, StopSignals};
 use quire_proto::store::Link;
+use quire_snmp::Snmp;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use cluster::admission::refusal;
-use cluster::{Cluster, JoinRetry, OpenError, RaftStatus, is_data_dir_locked};
 use collector::{Collector, LocalPrinters, ProfileSync, ReachMonitor, Reporter};
 use config::NodeOptions;
 use console::ConsoleState;
 use console::bundle::BundleOptions;
-use device::script::ProfileRegistry;
-use device::web::browser::Browser;
 use doctor::CheckContext;
-use snmp::Snmp;
 use work_runtime::WorkRuntime;
 
 #[global_allocator]
@@ -122,7 +114,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     let work = WorkRuntime::start().context("start the threads for this node's work")?;
     let snmp = work
         .handle
-        .spawn(Snmp::bind(snmp::SnmpOptions::default()))
+        .spawn(Snmp::bind(quire_snmp::SnmpOptions::default()))
         .await?
         .context("open the SNMP sockets")?;
     let stop = CancellationToken::new();
@@ -185,7 +177,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         Some(daily) => {
             tasks.spawn("backups", backups::run(cluster.clone(), daily, data_dir.clone(), stop.clone()))
         }
-        None => _ = cluster::ProblemFile::Backup.set(&data_dir, None),
+        None => _ = quire_cluster::ProblemFile::Backup.set(&data_dir, None),
     }
     tasks.spawn("alerts", alerts::run_evaluator(cluster.clone(), held_claim.clone(), stop.clone()));
     tasks
@@ -325,7 +317,7 @@ const IDENTITY_TASK: &str = "identity";
 /// supervisor then starts a new process, which continues as soon as the disk allows.
 async fn exit_if_fenced(
     cluster: Cluster,
-    template: Option<cluster::ClusterTemplate>,
+    template: Option<quire_cluster::ClusterTemplate>,
     data_dir: PathBuf,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
@@ -342,8 +334,10 @@ async fn exit_if_fenced(
 }
 
 fn stopped_error(why: &str) -> anyhow::Error {
-    match cluster::newer_format::is_cause_of(why) {
-        true => anyhow!("this node cannot read its database ({why}): {}", cluster::newer_format::ADVICE),
+    match quire_cluster::newer_format::is_cause_of(why) {
+        true => {
+            anyhow!("this node cannot read its database ({why}): {}", quire_cluster::newer_format::ADVICE)
+        }
         false => anyhow!("this node has stopped: {why}"),
     }
 }
@@ -450,8 +444,8 @@ async fn open_cluster(options: NodeOptions) -> anyhow::Result<Cluster> {
     }
 
     let (Err(error), Some(template)) = (&opened, &options.template) else { return Ok(opened?) };
-    if cluster::holds_node(&data_dir) {
-        if !cluster::may_replace_directory(&data_dir, error) {
+    if quire_cluster::holds_node(&data_dir) {
+        if !quire_cluster::may_replace_directory(&data_dir, error) {
             return Ok(opened?);
         }
         tracing::warn!(%error, "this node cannot use its data, and joins again by itself if its cluster has a quorum");
@@ -566,7 +560,7 @@ mod tests {
 
         let (sender, status) = watch::channel(RaftStatus::default());
         drop(sender);
-        assert!(wait_for_failure(status).await.contains("any more"));
+        assert!(wait_for_failure(status).await.contains("has ended"));
     }
 
     #[tokio::test]

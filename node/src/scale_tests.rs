@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use prost::Message as _;
+use quire_cluster::test_support::{ROWS_READ, init};
+use quire_cluster::{Cluster, NodeHost, clock};
 use quire_coordinator::state;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::Overlay;
@@ -13,9 +15,6 @@ use quire_proto::store::observation::What;
 use quire_proto::store::{Claim, Command, Observation, Record, UnitRow};
 use tokio::sync::watch;
 
-use crate::clock;
-use crate::cluster::tests::{ROWS_READ, init};
-use crate::cluster::{Cluster, NodeHost};
 use crate::console::objects::StatusObject;
 use crate::leader::task::Leader;
 

@@ -4,11 +4,11 @@
 //! of their own, such as admission and the Raft configuration. Tests of real processes get access
 //! to the data directory that a stopped node left behind.
 
-pub use crate::cluster::sim::{
+pub use crate::collector::Handover;
+pub use crate::leader::task::{LeaderHost, MemberContact, run_leader};
+pub use crate::upstream::outbox_batch;
+pub use quire_cluster::sim::{
     AdmissionReplies, AdmissionState, ChangeFeed, HealthHost, LogPosition, StoppedNodeDump,
     check_introduction, dump_stopped_node, followed_beat_ms, raft_config, reply_counts, run_health,
     should_remember, store_uncommitted_key,
 };
-pub use crate::collector::Handover;
-pub use crate::leader::task::{COMMIT_TIMEOUT, LeaderHost, MemberContact, run_leader};
-pub use crate::upstream::outbox_batch;

@@ -3,15 +3,15 @@
 //! Invariant: no secret is ever logged. The last 2,000 lines, at most 1 MiB, are kept and may leave the host
 //! in a bundle.
 
-use std::collections::VecDeque;
 use std::io;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use clap::ValueEnum;
+use quire_cluster::recent_log;
 use quire_platform::ServiceManager;
-use tracing::{Level, Metadata};
+use tracing::Level;
+use tracing_subscriber::fmt::Layer as Lines;
 use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt as _};
-use tracing_subscriber::fmt::{Layer as Lines, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _};
@@ -25,16 +25,6 @@ pub(crate) enum LogFormat {
     /// One JSON object a line.
     Json,
 }
-
-/// Limits on the kept lines and on their total size: about half an hour of a busy node.
-const MAX_LOG_LINES: usize = 2_000;
-const MAX_LOG_BYTES: usize = 1 << 20;
-/// Longer lines are truncated.
-const MAX_LINE_CHARS: usize = 4 << 10;
-
-const EMPTY_LOG: LogBuffer = LogBuffer { lines: VecDeque::new(), bytes: 0, errors: 0, last_error: None };
-
-static RECENT_LOG: LogRing = LogRing(Mutex::new(EMPTY_LOG));
 
 /// Starts logging to stderr; `RUST_LOG` overrides `default`.
 pub(crate) fn init(format: LogFormat, default: &str) {
@@ -55,16 +45,36 @@ pub(crate) fn init_for_service(format: LogFormat, default: &str, service: &'stat
 }
 
 fn init_with(format: LogFormat, default: &str, writer: BoxMakeWriter) {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
+    let requested = std::env::var(EnvFilter::DEFAULT_ENV).ok();
+    let filter = requested.and_then(|text| EnvFilter::try_new(with_cluster_targets(&text)).ok());
+    let filter = filter.unwrap_or_else(|| EnvFilter::new(default));
+
     let output = Lines::new().with_writer(writer);
     let output = match format {
         LogFormat::Text => output.with_ansi(false).boxed(),
         LogFormat::Json => output.json().boxed(),
     };
 
-    let ring = Lines::new().with_ansi(false).with_writer(MakeRingWriter(&RECENT_LOG));
+    let ring = Lines::new().with_ansi(false).with_writer(recent_log::writer());
     // If logging is already set up in this process, as in tests, the first subscriber stays.
     drop(tracing_subscriber::registry().with(filter).with(output).with(ring).try_init());
+}
+
+/// Extends a filter that names `quire_node` to the modules of `quire_cluster`, which logged under that name up to 0.5.0.
+fn with_cluster_targets(filter: &str) -> String {
+    let renamed = |directive: &str| {
+        let rest = directive.trim().strip_prefix("quire_node")?;
+        let rest = rest.strip_prefix("::cluster").unwrap_or(rest);
+        Some(format!("quire_cluster{rest}"))
+    };
+
+    // Of two directives for one target the later counts, so the more specific ones come last.
+    let mut directives: Vec<&str> = filter.split(',').collect();
+    directives.sort_by_key(|directive| directive.contains("::"));
+
+    let mut extended: Vec<String> = directives.into_iter().filter_map(renamed).collect();
+    extended.push(filter.to_owned());
+    extended.join(",")
 }
 
 /// Writes each line to the system's log.
@@ -81,112 +91,20 @@ impl io::Write for FailureWriter {
     }
 }
 
-/// The last lines of this process' log, oldest first.
-pub(crate) fn last_lines() -> Vec<String> {
-    RECENT_LOG.lock().lines.iter().cloned().collect()
-}
-
-/// How many ERROR lines this process has logged, and the last of them.
-pub(crate) fn errors() -> (u64, Option<String>) {
-    let buffer = RECENT_LOG.lock();
-    (buffer.errors, buffer.last_error.clone())
-}
-
-/// Ring buffer of the most recent lines.
-struct LogRing(Mutex<LogBuffer>);
-
-struct LogBuffer {
-    lines: VecDeque<String>,
-    bytes: usize,
-    errors: u64,
-    last_error: Option<String>,
-}
-
-impl LogRing {
-    fn lock(&self) -> std::sync::MutexGuard<'_, LogBuffer> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl LogBuffer {
-    fn add(&mut self, line: &str, is_error: bool) {
-        let line: String = line.trim_end().chars().take(MAX_LINE_CHARS).collect();
-        if is_error {
-            self.errors += 1;
-            self.last_error = Some(line.clone());
-        }
-
-        self.bytes += line.len();
-        self.lines.push_back(line);
-        while self.lines.len() > MAX_LOG_LINES || self.bytes > MAX_LOG_BYTES {
-            self.bytes -= self.lines.pop_front().map_or(0, |line| line.len());
-        }
-    }
-}
-
-/// Makes the ring buffer a destination for `tracing`.
-struct MakeRingWriter(&'static LogRing);
-
-/// Writes one line to the ring buffer.
-struct RingWriter {
-    ring: &'static LogRing,
-    is_error: bool,
-}
-
-impl MakeWriter<'_> for MakeRingWriter {
-    type Writer = RingWriter;
-
-    fn make_writer(&self) -> RingWriter {
-        RingWriter { ring: self.0, is_error: false }
-    }
-
-    fn make_writer_for(&self, meta: &Metadata<'_>) -> RingWriter {
-        RingWriter { ring: self.0, is_error: *meta.level() == Level::ERROR }
-    }
-}
-
-impl io::Write for RingWriter {
-    /// The formatting layer passes one whole line per call.
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.ring.lock().add(&String::from_utf8_lossy(bytes), self.is_error);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn log_ring_buffer_keeps_only_the_latest_lines_and_counts_errors() {
-        let ring: &'static LogRing = Box::leak(Box::new(LogRing(Mutex::new(EMPTY_LOG))));
-        let subscriber = tracing_subscriber::registry()
-            .with(Lines::new().with_ansi(false).with_writer(MakeRingWriter(ring)));
-
-        tracing::subscriber::with_default(subscriber, || {
-            for n in 0..MAX_LOG_LINES + 3 {
-                tracing::info!(n, "a line");
-            }
-            tracing::error!("trouble\nof two lines");
-        });
-
-        let buffer = ring.lock();
-        assert_eq!((buffer.lines.len(), buffer.errors), (MAX_LOG_LINES, 1));
-        assert!(buffer.lines[0].contains("n=4"), "{}", buffer.lines[0]);
-        assert!(buffer.last_error.as_ref().is_some_and(|line| line.contains("trouble")));
-        assert_eq!(buffer.bytes, buffer.lines.iter().map(String::len).sum::<usize>());
-    }
-
-    #[test]
-    fn log_ring_buffer_truncates_long_lines_and_evicts_old_ones_at_its_byte_limit() {
-        let mut buffer = EMPTY_LOG;
-        for _ in 0..1_000 {
-            buffer.add(&"x".repeat(3 * MAX_LINE_CHARS), false);
+    fn log_filter_of_an_earlier_release_also_selects_the_cluster_crate() {
+        for (filter, added) in [
+            ("info,openraft=off", ""),
+            ("warn,quire_node=debug", "quire_cluster=debug,"),
+            ("quire_node::net::dns", "quire_cluster::net::dns,"),
+            ("quire_node::cluster::raft=trace", "quire_cluster::raft=trace,"),
+            ("quire_node::cluster=off,quire_node=info", "quire_cluster=info,quire_cluster=off,"),
+        ] {
+            assert_eq!(with_cluster_targets(filter), format!("{added}{filter}"));
         }
-        assert!(buffer.bytes <= MAX_LOG_BYTES && buffer.lines.len() == MAX_LOG_BYTES / MAX_LINE_CHARS);
     }
 }

@@ -13,12 +13,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use quire_coordinator::settings::PRINTING_PORTS;
+use quire_device::web::{self, RequestPacer, WebFindings, WebReadOptions};
 use quire_proto::reading::{Reading, Via};
+use quire_snmp::Snmp;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
-
-use crate::device::web::{self, RequestPacer, WebFindings, WebReadOptions};
-use crate::snmp::Snmp;
 
 /// The ports of IPP (RFC 8010 section 3) and of IPP over HTTPS.
 const IPP_PORTS: [u16; 2] = [631, 443];
@@ -159,9 +158,9 @@ impl WebProbe {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt as _;
+    use quire_snmp::SnmpOptions;
 
     use super::*;
-    use crate::snmp::SnmpOptions;
 
     #[test]
     fn web_probe_port_list_has_no_duplicates_and_no_raw_or_lpd_printing_ports() {

@@ -1,7 +1,7 @@
 //! The runtime for a node's work: collecting, alerts, the console and the upstream link.
 //!
 //! Raft, liveness and the leader's claim stay on the main runtime, so that no amount of work delays a heartbeat.
-//! Heartbeats thus do not prove that a node works. A watchdog checks that, and `cluster::health` moves the address
+//! Heartbeats thus do not prove that a node works. A watchdog checks that, and `quire_cluster::health` moves the address
 //! ranges and the leadership away from a node that stays stuck.
 
 use std::io;

@@ -12,11 +12,7 @@ const FOLDERS: &[&str] = &["proto", "platform", "release", "coordinator", "node"
 
 /// Layers of `node/src`, lowest first. A module imports only from lower layers; the top layer imports from all.
 const NODE_LAYERS: &[&[&str]] = &[
-    &["clock", "tls", "telemetry", "work_runtime"],
-    &["net"],
-    &["cluster", "routes"],
-    // The re-exported crates. Consensus and routes know nothing of devices.
-    &["snmp", "device"],
+    &["alert_targets", "read_now", "routes", "telemetry", "work_runtime"],
     &["backups", "doctor", "hints", "privacy", "update", "web_probe"],
     &["collector", "leader", "upstream", "discovery", "recorder", "console", "alerts"],
     &["config", "cli", "first_run", "fuzz", "scale_tests", "sim", "lib", "main"],
@@ -72,7 +68,7 @@ const BILLING_LAYERS: &[&[&str]] = &[
 
 /// Layers of `coordinator/src`, in the same form.
 const COORDINATOR_LAYERS: &[&[&str]] = &[
-    &["calendar", "network", "version"],
+    &["backoff", "calendar", "network", "version"],
     &["condition", "store"],
     &["profile", "settings"],
     &["discovery", "raft"],
@@ -216,8 +212,7 @@ fn upward_imports(src: &Path, layers: &[&[&str]]) -> Vec<String> {
             violations.push(format!("{}: its module is in no layer", relative.display()));
             continue;
         };
-        // Fuzz targets share their input decoder, which is in `snmp`.
-        if layer == layers.len() - 1 || relative.ends_with("fuzz.rs") {
+        if layer == layers.len() - 1 {
             continue;
         }
 
@@ -515,7 +510,7 @@ fn only_the_platform_crate_has_os_specific_code() {
     ];
 
     let mut violations = Vec::new();
-    for folder in ["proto", "coordinator", "node", "node/snmp", "node/device", "web"] {
+    for folder in ["proto", "coordinator", "node", "node/cluster", "node/snmp", "node/device", "web"] {
         for file in sources(&workspace().join(folder).join("src")) {
             let os_specific = product_lines(&file)
                 .into_iter()
@@ -530,7 +525,9 @@ fn only_the_platform_crate_has_os_specific_code() {
 #[test]
 fn no_channel_is_unbounded() {
     let mut violations = Vec::new();
-    for folder in ["coordinator", "node", "platform", "node/snmp", "node/device", "web", "admin"] {
+    for folder in
+        ["coordinator", "node", "platform", "node/cluster", "node/snmp", "node/device", "web", "admin"]
+    {
         for file in sources(&workspace().join(folder).join("src")) {
             for (n, line) in product_lines(&file) {
                 if line.contains("unbounded_channel(")

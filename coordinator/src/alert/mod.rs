@@ -26,6 +26,8 @@ mod subject;
 use quire_proto::id::Millis;
 use quire_proto::store::AlertRow;
 
+use crate::backoff::doubled_ms;
+
 pub use crate::settings::rule_names::BUILTIN_RULE_NAMES;
 pub use apply::CLEARED_RETENTION_MS;
 #[cfg(test)]
@@ -95,7 +97,7 @@ pub fn notification_due_at(row: &AlertRow, target: &str) -> Option<Millis> {
 fn backoff_ms(changes: u32) -> u64 {
     match changes.checked_sub(CHANGES_BEFORE_BACKOFF + 1) {
         None => 0,
-        Some(doublings) => INITIAL_BACKOFF_MS.saturating_mul(1 << doublings.min(16)).min(MAX_BACKOFF_MS),
+        Some(doublings) => doubled_ms(INITIAL_BACKOFF_MS, doublings, MAX_BACKOFF_MS),
     }
 }
 

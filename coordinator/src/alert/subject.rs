@@ -13,6 +13,7 @@ use crate::discovery::networks::SearchedNetwork;
 use crate::health::describe_stall;
 use crate::store::alert_keys::{HIDDEN_SUFFIX, NETWORKS, device_subject_name};
 use crate::store::rows;
+use crate::store::upstream_state::UpstreamState;
 
 /// A device with its latest reading.
 #[derive(Clone, Debug)]
@@ -250,7 +251,7 @@ fn cluster_value(meta: &Meta, leader_changes: u64, field: ClusterField) -> Field
         ClusterField::LeaderChanges => FieldValue::Number(leader_changes),
         ClusterField::Overdue => FieldValue::text(Some(meta.overdue.as_ref().map_or("", |it| &it.what))),
         ClusterField::Upstream => match (&meta.upstream, &meta.link) {
-            (None, _) => FieldValue::Word("disabled", true),
+            (None, _) => FieldValue::Word(UpstreamState::Disabled.as_str(), true),
             (Some(_), Some(link)) if !link.state.is_empty() => FieldValue::Word(&link.state, true),
             (Some(_), _) => FieldValue::Unknown,
         },

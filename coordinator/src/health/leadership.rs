@@ -13,10 +13,13 @@ use quire_proto::store::Member;
 use quire_proto::store::member::VotePreference;
 
 use super::damping::{FORGET_AFTER_MS, HoldDown, Stopwatch};
-use super::members::NO_PATH_AFTER_MS;
 use super::{HealthView, NodeHealth};
+use crate::backoff::doubled_ms;
+use crate::raft::deadlines::NO_PATH_AFTER_MS;
 use crate::raft::membership::{MAX_CAUGHT_UP_LAG, is_fit_to_lead};
+use crate::settings::UpstreamMode;
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS, MAX_BATCH_INTERVAL_MS};
+use crate::store::upstream_state::UpstreamState;
 
 /// A leader resigns after this many heartbeats without a claim.
 const RESIGN_AFTER_BEATS: u64 = 40;
@@ -197,8 +200,12 @@ impl HealthView {
         }
         let Some(link) = &self.meta.link else { return false };
 
-        link.state == "connecting"
-            || (link.state == "connected" && link.mode != "normal" && rows::outbox_pending(&self.meta) > 0)
+        let stays_open = UpstreamMode::parse(&link.mode) != Some(UpstreamMode::Normal);
+        match UpstreamState::parse(&link.state) {
+            Some(UpstreamState::Connecting) => true,
+            Some(UpstreamState::Connected) => stays_open && rows::outbox_pending(&self.meta) > 0,
+            Some(UpstreamState::Disabled | UpstreamState::Refused) | None => false,
+        }
     }
 }
 
@@ -243,7 +250,7 @@ impl NodeHealth {
         let missing_paths = if view.has_claim { self.missing_paths(view, view.me, now).len() } else { 0 };
         let watch = &mut self.leadership;
         let awaited_ack = (view.has_claim && view.is_upload_waiting()).then_some(view.meta.outbox_acked);
-        let is_connected = view.meta.link.as_ref().is_some_and(|link| link.state == "connected");
+        let is_connected = UpstreamState::committed(&view.meta) == Some(UpstreamState::Connected);
         let ack_delay_ms = if is_connected { MAX_BATCH_INTERVAL_MS } else { 0 };
         let is_upload_stuck = watch.upload_stuck.track(awaited_ack, now) >= UPLOAD_STUCK_MS + ack_delay_ms;
         let is_unreachable = watch.unreachable.run_while(missing_paths > 0, now) >= NO_PATH_AFTER_MS;
@@ -422,8 +429,8 @@ impl NodeHealth {
         });
         let recent: Vec<u64> = ages.filter(|age| *age < FORGET_AFTER_MS).collect();
 
-        let doublings = recent.len().saturating_sub(1).min(8);
-        let pause_ms = (HANDOVER_PAUSE_MS << doublings).min(MAX_HANDOVER_PAUSE_MS);
+        let doublings = recent.len().saturating_sub(1) as u32;
+        let pause_ms = doubled_ms(HANDOVER_PAUSE_MS, doublings, MAX_HANDOVER_PAUSE_MS);
         recent.iter().any(|age| *age < pause_ms)
     }
 }

@@ -9,15 +9,10 @@ use quire_proto::store::{Heard, Member, Meta};
 use super::damping::{HoldDown, Stopwatch};
 use super::steady::SUSPECT_AFTER_MS;
 use super::{HealthView, NodeHealth, Reports};
-use crate::raft::membership::{MembershipView, REPLACE_AFTER_MS, VoterLinks};
+use crate::raft::deadlines::{LATE_AFTER_MS, NO_PATH_AFTER_MS, PULL_AFTER_MS, REPLACE_AFTER_MS};
+use crate::raft::membership::{MembershipView, VoterLinks};
 use crate::store::rows;
 
-/// How long a path must be missing before it counts. Meanwhile another probe, or a relay, can succeed.
-pub(super) const NO_PATH_AFTER_MS: u64 = 5_000;
-/// How late the log or the results may be on a path that works. That allows for three commit timeouts.
-const LATE_AFTER_MS: u64 = 15_000;
-/// The leader fetches results that a node has failed to send in one commit timeout.
-const PULL_AFTER_MS: u64 = 7_000;
 /// A node gets no units for this long after a stall.
 const STALL_HOLD_MS: u64 = 20_000;
 /// How long a link between voters must fail before one of them is replaced.

@@ -33,16 +33,12 @@ use quire_proto::cluster::HealthReport;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{Member, Meta};
 
+use crate::raft::deadlines::REPORT_TTL_MS;
 use damping::Stopwatch;
 pub use leadership::{HandoverPlan, HandoverReason, MAX_HANDOVER_PAUSE_MS, RouteVerdict};
 pub use members::{describe_stall, member_problem};
-pub use outage::NO_LEADER_ALERT_AFTER_MS;
 pub use paths::{PathChange, PeerPaths, ProbeRoute, probe_timeout_ms};
 pub use steady::HeartbeatContent;
-
-/// How long a report stays valid: two of the leader's probe intervals and a timeout. While the cluster is steady,
-/// reports do not expire.
-const REPORT_TTL_MS: u64 = 7_000;
 
 /// A missing cluster key makes the settings unusable for a moment, until it is fetched.
 const SETTINGS_GRACE_MS: u64 = 5_000;

@@ -4,13 +4,8 @@ use quire_proto::id::{Millis, NodeId};
 
 use super::NodeHealth;
 use crate::planner::Survivors;
+use crate::raft::deadlines::MIN_STAND_IN_AFTER_MS;
 
-/// A node alerts the site after this time without a working leader.
-pub const NO_LEADER_ALERT_AFTER_MS: u64 = 300_000;
-
-/// The minimum time without a leader before a node stands in, however short the read interval. It leaves time for an
-/// election.
-const MIN_STAND_IN_AFTER_MS: u64 = 10_000;
 /// A peer with an older report counts as lost. That allows for one failed probe.
 const SURVIVOR_TTL_MS: u64 = 10_000;
 

@@ -12,10 +12,9 @@ use quire_proto::store::member::VotePreference;
 
 use super::damping::HoldDown;
 use super::{HealthView, Reports};
+use crate::raft::deadlines::{LEADER_PROBE_INTERVAL_MS, probe_hop_timeout_ms};
 
-/// The probe interval on paths to or from the leader.
-const LEADER_INTERVAL_MS: u64 = 2_000;
-/// Other paths are probed less often, so that a node sends about one such probe a second.
+/// Paths between followers are probed less often, so that a node sends about one such probe a second.
 const MIN_PEER_INTERVAL_MS: u64 = 4_000;
 const RETRY_INTERVAL_MS: u64 = 1_000;
 const RELAY_HOLD_MS: u64 = 30_000;
@@ -59,7 +58,7 @@ pub enum PathChange {
 /// Timeout of a probe, which may have to connect first.
 pub fn probe_timeout_ms(route: ProbeRoute, beat_ms: u64) -> u64 {
     let hops = if route.via.is_some() { 2 } else { 1 };
-    (2_000 + 8 * beat_ms) * hops
+    probe_hop_timeout_ms(beat_ms) * hops
 }
 
 /// The members that this node probes: all if it leads, otherwise the voters and the members likeliest to become
@@ -247,7 +246,7 @@ impl PeerPaths {
             } else if has_failed && path.relay.is_none() {
                 RETRY_INTERVAL_MS
             } else {
-                LEADER_INTERVAL_MS
+                LEADER_PROBE_INTERVAL_MS
             };
 
             let retry_ms = if is_leader_path { STEADY_LEADER_RETRY_MS } else { STEADY_PEER_RETRY_MS };

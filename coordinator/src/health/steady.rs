@@ -16,16 +16,13 @@ use quire_proto::id::{Millis, NodeId};
 use super::damping::Stopwatch;
 use super::rate::WHOLE_RATE;
 use super::{HealthView, NodeHealth};
+use crate::raft::deadlines::{LEARNER_PAUSE_MS, SETTLE_MS};
 
-/// Longer than it takes for a probe to fail, a relay to be probed, and both results to be reported.
-const SETTLE_MS: u64 = 12_000;
 /// Results or entries that wait this long are suspicious.
 pub(super) const SUSPECT_AFTER_MS: u64 = 1_000;
 
 /// Voters get every third heartbeat, so that a frozen leader is still replaced within a second.
 const VOTER_PAUSE_BEATS: u64 = 2;
-/// Well below the lease of a node's share of the rate, which steady heartbeats extend.
-const LEARNER_PAUSE_MS: u64 = 3_000;
 /// A follower suspects its leader if a heartbeat is this late.
 const LATE_BEATS: u64 = 5;
 

@@ -13,6 +13,7 @@ use quire_proto::id::{DeviceId, Millis, UnitId};
 
 use super::Hint;
 use super::wide_search::WideSearch;
+use crate::backoff::doubled_ms;
 use crate::planner::unit_index::UnitIndex;
 
 /// The pauses after a printer's first searches. The last one repeats.
@@ -131,7 +132,7 @@ impl LostPrinters {
                 return None;
             }
 
-            let pause_ms = (FIRST_PASS_PAUSE_MS << range.passes.min(8)).min(MAX_PASS_PAUSE_MS);
+            let pause_ms = doubled_ms(FIRST_PASS_PAUSE_MS, range.passes, MAX_PASS_PAUSE_MS);
             range.not_before = Millis(now.0 + pause_ms);
             range.passes += 1;
             Some((unit.clone(), lost.into_values().collect()))

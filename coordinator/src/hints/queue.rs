@@ -16,6 +16,7 @@ use quire_proto::store::FoundBy;
 
 use super::neighbours::{MAX_PAIRS, SeenPairs};
 use super::{Hint, HintLane};
+use crate::backoff::doubled_ms;
 use crate::store::rows::DAY_MS;
 
 /// The most addresses that wait in one lane.
@@ -284,7 +285,7 @@ fn pause_ms(entry: &Entry, outcome: HintOutcome) -> u64 {
     let first_ms = if is_printer { PRINTER_PAUSE_MS } else { OTHER_PAUSE_MS };
     let max_ms =
         if is_printer && entry.hint.source == FoundBy::Trap { MAX_TRAP_PAUSE_MS } else { MAX_PAUSE_MS };
-    (first_ms << entry.streak.min(16)).min(max_ms)
+    doubled_ms(first_ms, entry.streak, max_ms)
 }
 
 fn retries_ms(lane: HintLane) -> &'static [u64] {

@@ -18,6 +18,7 @@ use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{DeviceRow, EventRow, Heard, Meta, ReachRow, ServiceRow, UnitRow};
 
 use crate::planner::unit_index::{self, UnreadReason};
+use crate::raft::deadlines::MAX_RENEWAL_GAP_MS;
 use crate::store::events::IdAllocator;
 use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt};
@@ -25,9 +26,6 @@ use crate::upstream::device_updates;
 
 /// Takes the place of a node id when a clock follows the cluster's served time.
 const CLUSTER_CLOCK: u64 = NodeId::UNASSIGNED.0;
-
-/// Claims are renewed every one to eight seconds. A longer gap than this means that the quorum was lost.
-const MAX_RENEWAL_GAP_MS: u64 = 10_000;
 
 /// Six weeks. Applies until settings are first applied.
 const DEFAULT_EXPIRE_AFTER_MS: u64 = 42 * 24 * 3_600_000;

@@ -13,6 +13,7 @@ use std::time::Duration;
 use quire_proto::id::Millis;
 use quire_proto::store::{Member, Meta};
 
+use crate::raft::deadlines::{GROW_DELAY_MS, RESERVE_DELAY_MS, SHARE_LEASE_MS};
 use crate::settings::RatePer;
 use crate::store::rows;
 
@@ -20,18 +21,6 @@ use crate::store::rows;
 /// the node's position in join order. Such a node reads the devices that it knows, and sweeps nothing: at 500 packets
 /// a second, the third node of a zone still reads about 20,000 devices an hour.
 const RESERVE: f64 = 0.1;
-
-/// How long a claim renewal that lists a node gives it its full share. That is five renewals, so that an election on a
-/// healthy network costs no node its share.
-const SHARE_LEASE_MS: u64 = 5_000;
-
-/// The delay before a share grows. This long after an entry was committed, each node has either applied it, for which
-/// it has two seconds, or has lost its lease of [`SHARE_LEASE_MS`].
-const GROW_DELAY_MS: u64 = SHARE_LEASE_MS + 2_000;
-
-/// A node whose share was below its reserve gets the full reserve only this long after its lease has ended. The leader
-/// may still hear the node, and sets the reserve aside only once it finds the node stalled.
-const RESERVE_DELAY_MS: u64 = 15_000;
 
 /// The fraction of its zone's packets per second that one node may send.
 ///

@@ -23,17 +23,10 @@
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::{Claim, Heard, Link, Meta};
 
-/// How long a committed renewal holds, from when it was sent. Three renewals fit in this time, so one lost and one
-/// slow commit do not close the link. A leader that has lost its quorum stops within this time.
-pub const LEASE_MS: u64 = 3_000;
-/// The time between two renewals.
-pub const RENEW_EVERY_MS: u64 = 1_000;
-/// The longest time without a committed renewal. It is below the gap that `metering::expiry` treats as an outage.
-pub const MAX_SKIPPED_MS: u64 = 9_000;
+use crate::raft::deadlines::{LEASE_MS, MAX_SKIPPED_MS, PROPOSAL_TIMEOUT_MS, RENEW_EVERY_MS};
+
 /// The pause after a refused or failed proposal.
 pub const RETRY_AFTER_MS: u64 = 100;
-/// The timeout for an unanswered proposal. A late answer still counts.
-pub const PROPOSAL_TIMEOUT_MS: u64 = 1_000;
 
 /// Whether a renewal would change only times and measurements, and no pending work depends on renewals to advance.
 pub fn repeats_last_claim(claim: &Claim, meta: &Meta) -> bool {

@@ -26,11 +26,9 @@ use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::member::VotePreference;
 use quire_proto::store::{Member, Meta};
 
+use crate::raft::deadlines::REPLACE_AFTER_MS;
 use crate::store::rows;
 
-/// The time after which a dead voter is replaced. It is longer than a small VM's reboot: replacing a voter costs a
-/// snapshot, while waiting costs nothing as long as the others have a quorum.
-pub const REPLACE_AFTER_MS: u64 = 60_000;
 /// How long a node must have been alive without a break before it may become a voter.
 pub const PROMOTE_AFTER_MS: u64 = 1_000;
 /// A peer has caught up when it lags by at most this many entries, about what a busy second appends.

@@ -6,6 +6,7 @@
 //! - `membership`, `liveness`: which nodes vote.
 //! - `claim`: the leader's committed lease, whose log index is the fencing token.
 //! - `timing`, `fast_election`: heartbeat and election timeouts, and elections that skip the timeout.
+//! - `deadlines`: the fixed deadlines of a fail-over, and their order.
 //! - `clock_skew`: detection of wrong wall clocks.
 //! - `log_retention`: when the log is purged.
 //! - `slow_disk`: detection of slow disks.
@@ -15,6 +16,7 @@
 pub mod admission;
 pub mod claim;
 pub mod clock_skew;
+pub mod deadlines;
 pub mod divergence;
 pub mod fast_election;
 pub mod founding;

@@ -5,7 +5,7 @@
 //! voters. Heartbeats carry the beat, and their replies carry each node's measurements. A silent host counts as dead
 //! after 1.6 s on a healthy LAN, after up to 8 s on slow links, and after up to 64 s while disks are slow.
 //! openraft fixes its timeouts at startup, so the node scales
-//! openraft's clock instead (`node/src/cluster/raft/scaled_clock.rs`). Safety does not depend on these timeouts:
+//! openraft's clock instead (`node/cluster/src/raft/scaled_clock.rs`). Safety does not depend on these timeouts:
 //! claims are committed, and timed by the machine's own clock.
 //!
 //! The arithmetic, with a margin of 25% for rounding in the measurements:
@@ -70,7 +70,7 @@ const SHORTEN_AFTER_MS: u64 = 60_000;
 const SHORTEN_AFTER_TIMEOUTS_MS: u64 = 5_000;
 
 /// The longest time that followers wait for a dead host before they request votes, in milliseconds.
-pub fn max_silence_ms(beat_ms: u64) -> u64 {
+pub const fn max_silence_ms(beat_ms: u64) -> u64 {
     beat_ms * 2 * ELECTION_BEATS.1
 }
 

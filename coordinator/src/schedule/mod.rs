@@ -7,9 +7,7 @@
 //! - `coverage`: the addresses that a sweep has finished, and the SNMPv3 users that it has tried.
 //! - `progress`: progress and remaining time of sweeps, for display.
 //! - `usm_refusals`: SNMPv3 users that an engine has refused, shared between nodes.
-//! - `backoff`: exponential retry delays.
 
-pub mod backoff;
 pub mod coverage;
 pub mod pacing;
 pub mod progress;

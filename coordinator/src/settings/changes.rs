@@ -14,7 +14,7 @@ use quire_proto::id::ANY_ZONE;
 
 use super::{
     AcceptPolicy, DiscoverySettings, KeyExtension, MailSettings, MeteringSettings, NotifyTarget, Placement,
-    Segment, Settings, SnmpCredential, format_duration_ms,
+    Segment, Settings, SnmpCredential, UpstreamMode, format_duration_ms,
 };
 
 impl Settings {
@@ -96,9 +96,9 @@ impl Settings {
             notes.push(format!("note: the segments on the nodes' own links{and_routers} {becomes}"));
         }
 
-        let mode = new.upstream.mode.as_str();
-        if !asked.is_empty() && asked != mode {
-            let word = if mode == "service" { "on" } else { "off" };
+        let mode = new.upstream.mode;
+        if !asked.is_empty() && asked != mode.as_str() {
+            let word = if mode == UpstreamMode::Service { "on" } else { "off" };
             notes.push(format!(
                 "note: the link to the Web Admin stays in {asked} mode: its job set that, and counts more than \
                  upstream.mode; `quire-admin job SITE service-mode {word}` changes it"

@@ -191,6 +191,11 @@ pub enum UpstreamMode {
 }
 
 impl UpstreamMode {
+    /// The mode with this name.
+    pub fn parse(name: &str) -> Option<Self> {
+        [Self::Service, Self::Normal].into_iter().find(|mode| mode.as_str() == name)
+    }
+
     /// The mode's name in settings and status output.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -582,10 +587,9 @@ fn read_http(mut table: TomlTable<'_>, into: &mut HttpSettings) {
 }
 
 fn read_upstream(mut table: TomlTable<'_>, into: &mut UpstreamSettings) {
-    let parse_mode = |text: &str| match text {
-        "service" => Ok(UpstreamMode::Service),
-        "normal" => Ok(UpstreamMode::Normal),
-        _ => Err(format!("`{text}` is not a mode: write \"normal\" or \"service\"")),
+    let parse_mode = |text: &str| {
+        UpstreamMode::parse(text)
+            .ok_or_else(|| format!("`{text}` is not a mode: write \"normal\" or \"service\""))
     };
     set_if_some(&mut into.mode, table.take("mode").and_then(|field| field.parsed("\"normal\"", parse_mode)));
 

@@ -25,4 +25,5 @@ pub(crate) mod retention;
 pub mod rows;
 pub mod settings_text;
 pub mod tables;
+pub mod upstream_state;
 pub mod write_layer;

@@ -9,6 +9,7 @@ use quire_proto::store::{HealthBaseline, Meta};
 
 use crate::store::rows;
 use crate::store::tables::{TableError, TableRead};
+use crate::store::upstream_state::UpstreamState;
 
 /// The number of devices that a trial reads. One reading is enough; the others are spares for printers that are
 /// switched off meanwhile.
@@ -53,7 +54,7 @@ impl TrialEvidence {
 
 /// Whether the leader's stream is open, or its last check-in succeeded.
 pub fn is_linked(meta: &Meta) -> bool {
-    meta.link.as_ref().is_some_and(|link| link.state == "connected")
+    UpstreamState::committed(meta) == Some(UpstreamState::Connected)
 }
 
 /// Ids of a few devices in this unit that answered their last read.

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use quire_cluster::net::dns;
 use quire_coordinator::settings::{MailSettings, MailTls};
 use quire_proto::id::Millis;
 use quire_proto::store::AlertRow;
@@ -14,7 +15,6 @@ use zeroize::Zeroizing;
 
 use super::notifier::OutgoingAlert;
 use super::webhook::{WebhookClient, resolve};
-use crate::net::dns;
 
 /// Timeout for a whole mail.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);

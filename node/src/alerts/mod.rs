@@ -26,8 +26,10 @@ mod webhook;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quire_cluster::{ChangeSet, Cluster, DbView, SettingsError, clock, while_claim_held};
 use quire_coordinator::alert::{AlertDebouncer, RuleEvaluator, rules_in_force};
 use quire_coordinator::condition::field::RuleScope;
+use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::AlertRule;
@@ -41,8 +43,7 @@ use quire_proto::store::{Alert, AlertChange, Meta};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock;
-use crate::cluster::{AlertTargets, ChangeSet, Cluster, DbView, SettingsError, while_claim_held};
+use crate::alert_targets::AlertTargets;
 
 pub(crate) use no_leader::run_no_leader_alert;
 use notifier::Notifier;
@@ -62,7 +63,6 @@ const BATCH_PAUSE: Duration = Duration::from_millis(100);
 const SCAN_PAGE_SIZE: usize = 256;
 /// Alert changes in one command: 100 KB at 500 bytes each.
 const MAX_CHANGES_PER_COMMAND: usize = 200;
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Evaluates the rules while `held_claim` has an epoch, until `stop` is cancelled.
 pub(crate) async fn run_evaluator(

@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quire_coordinator::health::NO_LEADER_ALERT_AFTER_MS;
-use quire_coordinator::schedule::backoff::Backoff;
+use quire_cluster::{Cluster, clock, write_file_atomically};
+use quire_coordinator::backoff::Backoff;
+use quire_coordinator::raft::deadlines::NO_LEADER_ALERT_AFTER_MS;
 use quire_proto::id::Millis;
 use quire_proto::store::AlertRow;
 use serde::{Deserialize, Serialize};
@@ -18,8 +19,7 @@ use super::notifier::{
     GIVE_UP_MS, MAX_RETRY_BACKOFF_MS, MIN_RETRY_BACKOFF_MS, OutgoingAlert, send_to_target,
 };
 use super::webhook::WebhookClient;
-use crate::clock;
-use crate::cluster::{AlertTargets, Cluster, write_file_atomically};
+use crate::alert_targets::AlertTargets;
 
 const RULE: &str = "no leader";
 const FILE: &str = "no-leader.json";

@@ -20,9 +20,11 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use quire_cluster::{ChangeSet, Cluster, clock};
 use quire_coordinator::alert::notification_id;
+use quire_coordinator::backoff::Backoff;
 use quire_coordinator::privacy::entry::EntryMasker;
-use quire_coordinator::schedule::backoff::Backoff;
+use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::settings::{MailSettings, NotifyTarget, Secret, Settings};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
@@ -33,12 +35,11 @@ use quire_web::outgoing::chat::WebhookPayload;
 use quire_web::outgoing::mail::MAX_RELAY_CONNECTIONS;
 use tokio::sync::Semaphore;
 
+use super::MAX_CHANGES_PER_COMMAND;
 use super::details::AlertDetails;
 use super::mail::{self, OutgoingMail, RelayRoute, mail_paragraph, state};
 use super::webhook::{WebhookClient, WebhookError, request_body, slack_message, teams_card};
-use super::{COMMIT_TIMEOUT, MAX_CHANGES_PER_COMMAND};
-use crate::clock;
-use crate::cluster::{AlertTargets, ChangeSet, Cluster};
+use crate::alert_targets::AlertTargets;
 
 /// Notifications sent to one webhook before they are committed. A crash may repeat this many.
 const WEBHOOK_BATCH: usize = 10;
@@ -471,7 +472,7 @@ async fn send_mail(
 /// duplicates.
 fn mail_message_id(to: &str, rows: &[AlertRow]) -> String {
     let ids: Vec<String> = rows.iter().map(notification_id).collect();
-    let digest = crate::tls::pin(format!("{to}\n{}", ids.join("\n")).as_bytes());
+    let digest = quire_cluster::tls::pin(format!("{to}\n{}", ids.join("\n")).as_bytes());
     data_encoding::HEXLOWER.encode(&digest[..16])
 }
 
@@ -598,7 +599,7 @@ mod tests {
     async fn settings_change_clears_the_retry_backoff_of_a_failing_alert_recipient() {
         drop(rustls::crypto::ring::default_provider().install_default());
         let dir = tempfile::TempDir::new().unwrap();
-        let cluster = crate::cluster::tests::init(&dir, "n1").await;
+        let cluster = quire_cluster::test_support::init(&dir, "n1").await;
         let mut notifier = Notifier::new(cluster.clone(), String::new(), Epoch(1));
 
         for port in [25, 2525] {

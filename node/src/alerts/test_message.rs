@@ -1,13 +1,13 @@
 //! The test message, which any node sends to all webhooks and mailboxes on request. It is neither stored nor retried.
 
+use quire_cluster::{Cluster, clock};
 use quire_coordinator::settings::{NotifyTarget, Settings};
 use quire_proto::store::AlertRow;
 
 use super::details::AlertDetails;
 use super::notifier::{OutgoingAlert, send_to_target};
 use super::webhook::WebhookClient;
-use crate::clock;
-use crate::cluster::{AlertTargets, Cluster};
+use crate::alert_targets::AlertTargets;
 
 /// Sends the message, and returns each target's result in words. That text is an error if any target failed.
 pub(crate) async fn send_test_message(cluster: Cluster, own_console: String) -> Result<String, String> {

@@ -10,13 +10,13 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::post;
+use quire_cluster::test_support::init;
 use quire_coordinator::store::tables::TableReadExt as _;
 use quire_proto::store::{AlertRow, Claim};
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::cluster::tests::init;
 
 /// The idempotency keys that a webhook received, in order.
 type IdempotencyKeys = Arc<Mutex<Vec<String>>>;

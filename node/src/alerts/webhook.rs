@@ -5,6 +5,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quire_cluster::net::{dns, proxy};
 use quire_coordinator::alert::notification_id;
 use quire_coordinator::settings::Secret;
 use quire_proto::id::Millis;
@@ -17,7 +18,6 @@ use serde_json::{Value, json};
 
 use super::mail::{mail_paragraph, state};
 use super::notifier::OutgoingAlert;
-use crate::net::{dns, proxy};
 
 /// Posts to webhooks: directly to this machine, and to other hosts through the cluster's proxy, or else the
 /// environment's.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use ipnet::IpNet;
+use quire_cluster::{VoteOption, clock};
 use quire_platform::advice::SERVICE_DATA_DIR;
 use quire_proto::id::Millis;
 use quire_proto::input::parse_duration;
@@ -18,8 +19,6 @@ use super::output::OutputFormat;
 use super::secret::{SecretParser, SecretText};
 use super::targets::parse_one;
 use super::time::parse_past_time;
-use crate::clock;
-use crate::cluster::VoteOption;
 use crate::config::{JoinOptions, NodeOptions};
 use crate::telemetry::LogFormat;
 

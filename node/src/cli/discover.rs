@@ -12,6 +12,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use quire_platform::process::StopSignals;
 use quire_platform::{StopSignal, advice};
 use quire_proto::address::{NON_HOST_PREFIXES, ScanTarget, has_hosts};
+use quire_snmp::{Credential, PrivProtocol, UsmConfig};
 use quire_web::columns::DEVICES;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -22,7 +23,6 @@ use super::secret::SecretText;
 use crate::discovery::{
     self, DiscoverEstimate, DiscoverEvent, DiscoverOptions, DiscoverProgress, DiscoverSummary,
 };
-use crate::snmp::{Credential, PrivProtocol, UsmConfig};
 
 /// Capacity of the channel to the printing loop: enough for a burst, and small enough to slow the pass down
 /// when the terminal is slower.
@@ -367,7 +367,7 @@ fn options(discover: DiscoverArgs) -> anyhow::Result<DiscoverOptions> {
 /// Returns the credentials in the order in which they are tried: v2c, then v1 for addresses that stay silent, then v3.
 /// `--v3-user` alone means SNMPv3 only; a community or version that is named with it is tried, too.
 pub(super) fn credentials(snmp: &SnmpAccessArgs) -> anyhow::Result<Vec<Arc<Credential>>> {
-    let usage_error = |error: crate::snmp::BadCredential| UsageError(error.to_string());
+    let usage_error = |error: quire_snmp::BadCredential| UsageError(error.to_string());
     let mut credentials = Vec::new();
     let communities: Vec<&str> = match snmp.community.as_slice() {
         [] if snmp.v3_user.is_some() && !snmp.v1 && !snmp.v2c => Vec::new(),

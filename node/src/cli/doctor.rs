@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
+use quire_cluster::{DataDirInspection, recent_log};
 use quire_coordinator::store::rows;
 use quire_platform::owner::as_caller;
 use serde_json::{Value, json};
@@ -15,11 +16,9 @@ use serde_json::{Value, json};
 use super::file::AtomicFile;
 use super::output::{self, Column, OutputFormat};
 use super::remote::NodeClient;
-use crate::cluster::DataDirInspection;
 use crate::config;
 use crate::console::bundle::{self, BundleInput, BundleOptions, ManifestEntry};
 use crate::doctor::{DoctorFinding, check_stopped_node};
-use crate::telemetry;
 
 const FINDINGS: &[Column] = &[
     ("STATE", "state"),
@@ -100,7 +99,9 @@ pub(super) async fn bundle(
 ) -> anyhow::Result<()> {
     let file = &match file {
         Some(file) => file,
-        None => quire_web::bundle_download_name(&cluster_name(data_dir).await, crate::clock::now()).into(),
+        None => {
+            quire_web::bundle_download_name(&cluster_name(data_dir).await, quire_cluster::clock::now()).into()
+        }
     };
 
     let output_file = AtomicFile::new(file, force)?.for_user();
@@ -164,7 +165,7 @@ async fn bundle_from_data_dir(data_dir: &Path, options: BundleOptions, out: File
         keys: inspection.keys(),
         status: None,
         metrics: None,
-        log: telemetry::last_lines(),
+        log: recent_log::last_lines(),
     };
 
     let written = tokio::task::spawn_blocking(move || {

@@ -4,13 +4,13 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
+use quire_cluster::net::{EnrollRequest, proxy};
 
 use super::args::UsageError;
 use super::output;
 use super::remote::NodeClient;
 use super::secret::SecretText;
 use crate::console::messages::{EnrollReply, ProxyOptions};
-use crate::net::{EnrollRequest, proxy};
 
 /// Size limit of a file with a connection string, which may be a whole mail.
 const MAX_CONNECT_BYTES: usize = 1 << 20;

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use clap::Args;
+use quire_cluster::is_data_dir_locked;
 
 use super::output;
 use super::remote::NodeClient;
-use crate::cluster::is_data_dir_locked;
 use crate::console::messages::{LoginLinkOptions, LoginLinkReply};
 use crate::console::{SETUP_LINK_FILE, TokenRole};
 

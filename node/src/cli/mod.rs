@@ -33,12 +33,11 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{CommandFactory as _, FromArgMatches as _};
+use quire_cluster::LOCK;
 use quire_platform::owner::become_owner;
 
 use args::{Arguments, CliCommand};
 pub(crate) use login::print_setup_link;
-
-use crate::cluster::LOCK;
 
 /// Runs the program and returns its exit status.
 pub fn main() -> ExitCode {
@@ -144,7 +143,7 @@ async fn dispatch(
     format: output::OutputFormat,
     command: CliCommand,
 ) -> anyhow::Result<()> {
-    let has_node = || data_dir.as_deref().and_then(crate::cluster::is_data_dir_locked) == Some(true);
+    let has_node = || data_dir.as_deref().and_then(quire_cluster::is_data_dir_locked) == Some(true);
     match command {
         CliCommand::Settings { command: settings::SettingsCommand::Validate { args, skip_secrets } }
             if skip_secrets || !has_node() =>

@@ -4,12 +4,12 @@ use std::io::{self, Write as _};
 use std::net::SocketAddr;
 
 use quire_proto::address::has_hosts;
+use quire_snmp::SnmpOptions;
 
 use super::args::{RecordArgs, UsageError};
 use super::secret::SecretText;
 use super::{discover, output};
 use crate::recorder::{self, RecordOptions};
-use crate::snmp::SnmpOptions;
 
 pub(super) async fn run(args: RecordArgs) -> anyhow::Result<()> {
     let outcome = recorder::run(options(args)?).await?;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::bail;
+use quire_cluster::{Cluster, StartOptions};
 
 use super::args::RestoreArgs;
 use super::file::AtomicFile;
@@ -13,7 +14,6 @@ use super::output;
 use super::remote::NodeClient;
 use super::secret::SecretText;
 use crate::AfterStop;
-use crate::cluster::{Cluster, StartOptions};
 use crate::config::NodeOptions;
 use crate::console::check_socket_path;
 use crate::console::messages::{BackupOptions, ChangesReply};
@@ -51,7 +51,7 @@ async fn recover_and_run(options: NodeOptions) -> anyhow::Result<AfterStop> {
 /// Makes the node on `data_dir` its cluster's only member, whether it runs or not.
 pub(super) async fn recover(data_dir: &Path) -> anyhow::Result<()> {
     let Some((node, before)) = NodeClient::running(data_dir).await else {
-        crate::net::dns::persist_in(data_dir);
+        quire_cluster::net::dns::persist_in(data_dir);
         return print_recovered(&Cluster::recover(data_dir, false).await?);
     };
 

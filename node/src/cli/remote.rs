@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use indicatif::{ProgressBar, ProgressStyle};
+use quire_cluster::{is_data_dir_locked, refusal};
 use quire_platform::advice::{AS_NODE_USER, START_SERVICE};
 use quire_platform::ipc;
 use quire_web::api::ApiErrorBody;
@@ -22,8 +23,6 @@ use super::args::{ApiTokenCommand, CliCommand, SegmentsCommand, SiteAlertsComman
 use super::file::AtomicFile;
 use super::output::{self, Column, OutputFormat, columns, format_duration, pluralize};
 use super::{devices, rotate, status};
-use crate::cluster::admission::refusal;
-use crate::cluster::is_data_dir_locked;
 use crate::console::messages::{
     ApiTokenOptions, ApiTokenReply, ChangesReply, ExplainedUnit, MergeOptions, ReadOptions, RevokeOptions,
     SegmentDecisionRequest, SettleOptions, SplitOptions, SweepOptions, SweepReply, USER_HEADER, UndoOptions,
@@ -289,7 +288,7 @@ fn not_running_error(data_dir: &Path) -> anyhow::Error {
         );
     }
     if is_data_dir_locked(data_dir) == Some(true) {
-        if let Some(why) = crate::cluster::ProblemFile::Waiting.read(data_dir) {
+        if let Some(why) = quire_cluster::ProblemFile::Waiting.read(data_dir) {
             return anyhow!("the node on {shown} waits for its cluster: {why}");
         }
         return anyhow!(

@@ -9,7 +9,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use data_encoding::HEXLOWER;
+use quire_cluster::clock;
 use quire_coordinator::profile::MAX_SOURCE_BYTES;
+use quire_device::script::{
+    DryRunReport, MAX_RECORDING_BYTES, Profile, ProfileRegistry, Recording, ScriptLimits, dry_run,
+};
+use quire_device::{DeviceListingInfo, device_json};
 use quire_proto::input::decode_text;
 use quire_proto::reading::Reading;
 use quire_web::input_file;
@@ -20,12 +25,7 @@ use super::args::ScriptCommand;
 use super::file::read_text;
 use super::output::{self, Column, OutputFormat};
 use super::remote::NodeClient;
-use crate::clock;
 use crate::console::messages::ChangesReply;
-use crate::device::script::{
-    DryRunReport, MAX_RECORDING_BYTES, Profile, ProfileRegistry, Recording, ScriptLimits, dry_run,
-};
-use crate::device::{DeviceListingInfo, device_json};
 
 const COLUMNS: &[Column] = &[
     ("NAME", "name"),

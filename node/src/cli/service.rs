@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
 use clap::{Args, Subcommand};
+use quire_cluster::{DEFAULT_PORT, default_name, holds_node};
+use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_platform::{ServiceManager, ServicePorts};
 
 use super::args::{NodeArgs, UsageError, node_options};
@@ -15,7 +17,6 @@ use super::enroll::{self, EnrollArgs};
 use super::remote::NodeClient;
 use super::secret::{SecretParser, SecretText};
 use super::{NODE_LOG_FILTER, login, recovery, runtime, setup};
-use crate::cluster::{DEFAULT_PORT, default_name, holds_node};
 use crate::config::ConfigFile;
 use crate::console::{ClusterChoice, JoinLine, SetupRequest};
 use crate::telemetry::{self, LogFormat};
@@ -214,7 +215,7 @@ async fn set_up(data_dir: &Path, properties: &InstallerProperties) -> anyhow::Re
         }
         status => status?,
     };
-    if status.upstream.state != "disabled" {
+    if UpstreamState::parse(&status.upstream.state) != Some(UpstreamState::Disabled) {
         return Ok(());
     }
 

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use quire_cluster::SettingsOutcome;
 use quire_coordinator::settings::{self, MAX_SETTINGS_BYTES, SecretSource, is_blank};
 use serde::de::IgnoredAny;
 use zeroize::Zeroizing;
@@ -10,7 +11,6 @@ use zeroize::Zeroizing;
 use super::file::{read_text, rejected_file_error};
 use super::output::{self, Column, OutputFormat};
 use super::remote::NodeClient;
-use crate::cluster::SettingsOutcome;
 
 const HISTORY: &[Column] = &[("VERSION", "version"), ("AT", "at"), ("BY", "by"), ("WHAT", "what")];
 

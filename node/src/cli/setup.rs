@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
+use quire_cluster::{
+    Cluster, DataDir, OpenError, StartOptions, VoteOption, holds_node, is_data_dir_locked, refusal,
+};
 use quire_platform::advice::{AS_ADMINISTRATOR, START_SERVICE, SUDO};
 use serde::de::IgnoredAny;
 use tokio::time::{Instant, sleep};
@@ -16,8 +19,6 @@ use super::args::UsageError;
 use super::output;
 use super::remote::NodeClient;
 use super::secret::SecretText;
-use crate::cluster::admission::refusal;
-use crate::cluster::{Cluster, DataDir, OpenError, StartOptions, VoteOption, holds_node, is_data_dir_locked};
 use crate::console::messages::{JoinTokenOptions, JoinTokenReply};
 use crate::console::objects::StatusObject;
 use crate::console::{ClusterChoice, JoinLine, SetupRequest};

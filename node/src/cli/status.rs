@@ -1,5 +1,7 @@
 //! The `quire status` command and its human-readable summary.
 
+use quire_coordinator::store::upstream_state::UpstreamState;
+
 use super::output::{self, OutputFormat, format_duration, pluralize, strip_control_chars};
 use super::remote::{MEMBERS, NodeClient};
 use crate::console::objects::{StatusObject, SweepsObject, UpstreamObject};
@@ -77,7 +79,7 @@ fn format_sweeps(sweeps: &SweepsObject, quorum: bool) -> String {
 
 fn format_upstream(upstream: &UpstreamObject) -> String {
     let UpstreamObject { state, mode, mode_by, holder, pending, detail, proxy, .. } = upstream;
-    if state == "disabled" {
+    if UpstreamState::parse(state) == Some(UpstreamState::Disabled) {
         return "disabled: not enrolled at a Web Admin".to_owned();
     }
 

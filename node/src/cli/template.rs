@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand};
+use quire_cluster::{ClusterSecret, ClusterTemplate, holds_node};
 use quire_coordinator::settings::Settings;
 use zeroize::Zeroizing;
 
@@ -12,7 +13,6 @@ use super::remote::NodeClient;
 use super::secret::SecretParser;
 use super::{enroll, output, settings};
 use crate::backups::DailyBackups;
-use crate::cluster::{ClusterSecret, ClusterTemplate, holds_node};
 use crate::config::ConfigFile;
 use crate::console::messages::ClusterSecretOptions;
 use crate::first_run::FirstRun;

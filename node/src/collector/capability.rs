@@ -5,20 +5,19 @@
 
 use std::time::Duration;
 
+use quire_cluster::Cluster;
+use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
+use quire_device::web::browser::Browser;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Capabilities, UpdateMember};
 use tokio_util::sync::CancellationToken;
-
-use crate::cluster::Cluster;
-use crate::device::web::browser::Browser;
 
 /// Chromium, for pages that need JavaScript.
 pub(super) const CHROMIUM: &str = "chromium";
 
 /// How often the node's own row is compared with what is installed.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps the capabilities in this node's member row current until `stop` is cancelled.
 pub(crate) async fn publish_capabilities(cluster: Cluster, stop: CancellationToken) -> anyhow::Result<()> {
@@ -33,7 +32,7 @@ async fn sync_member_row(cluster: &Cluster) -> anyhow::Result<()> {
             let capabilities = Some(Capabilities { names });
             let update =
                 Kind::UpdateMember(UpdateMember { id: row.id, capabilities, ..UpdateMember::default() });
-            if let Err(error) = cluster.propose(update, COMMIT_TIMEOUT).await {
+            if let Err(error) = cluster.propose(update, LONG_COMMIT_TIMEOUT).await {
                 tracing::debug!(%error, "this node's capabilities are not committed yet; retrying");
             }
         }

@@ -9,15 +9,15 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quire_cluster::Cluster;
 use quire_coordinator::discovery::credential_scope::CredentialScope;
 use quire_coordinator::settings::{self, Settings, SnmpCredential, V3User};
 use quire_coordinator::store::tables::TableError;
 use quire_proto::address;
 use quire_proto::store::{DeviceRow, Meta};
+use quire_snmp::{Credential, UsmConfig};
 
 use super::TaskContext;
-use crate::cluster::Cluster;
-use crate::snmp::{self, Credential, UsmConfig};
 
 /// Returns the credentials in the order in which they are tried, with the number of each: all v2c, then v1,
 /// then v3.
@@ -165,7 +165,7 @@ impl CredentialCache {
     }
 }
 
-fn convert(credential: &SnmpCredential) -> Result<Credential, snmp::BadCredential> {
+fn convert(credential: &SnmpCredential) -> Result<Credential, quire_snmp::BadCredential> {
     match credential {
         SnmpCredential::V1(community) => Credential::v1(community.expose()),
         SnmpCredential::V2c(community) => Credential::v2c(community.expose()),
@@ -173,7 +173,7 @@ fn convert(credential: &SnmpCredential) -> Result<Credential, snmp::BadCredentia
     }
 }
 
-fn convert_v3(user: &V3User) -> Result<Credential, snmp::BadCredential> {
+fn convert_v3(user: &V3User) -> Result<Credential, quire_snmp::BadCredential> {
     Credential::v3(UsmConfig {
         user: &user.user,
         auth: user.auth.as_ref().map(|(protocol, pass)| (*protocol, pass.expose())),
@@ -228,7 +228,7 @@ mod tests {
             user.key_extension()
         };
 
-        assert_eq!(extension(""), Some(snmp::KeyExtension::Blumenthal));
-        assert_eq!(extension("priv_extension = \"reeder\""), Some(snmp::KeyExtension::Reeder));
+        assert_eq!(extension(""), Some(quire_snmp::KeyExtension::Blumenthal));
+        assert_eq!(extension("priv_extension = \"reeder\""), Some(quire_snmp::KeyExtension::Reeder));
     }
 }

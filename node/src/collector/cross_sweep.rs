@@ -11,6 +11,7 @@
 
 use std::time::{Duration, Instant};
 
+use quire_cluster::clock;
 use quire_coordinator::network::topology;
 use quire_coordinator::planner::{self, CrossSweepTurn};
 use quire_coordinator::store::rows;
@@ -22,7 +23,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::sweep::UnitSweep;
 use super::{Collector, TaskOutcome, catch_panic};
-use crate::clock;
 
 /// Time between two checks for a due cross-sweep. Each reads all units.
 const POLL_INTERVAL: Duration = Duration::from_secs(3_600);

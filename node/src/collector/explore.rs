@@ -20,27 +20,27 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use ipnet::IpNet;
+use quire_cluster::{Cluster, DbView, clock};
 use quire_coordinator::calendar::Schedule;
 use quire_coordinator::discovery::routers::{
     self, ExplorationLimits, KnownRouter, NetworkMap, RouterView, SegmentVerdict,
 };
 use quire_coordinator::discovery::segments;
 use quire_coordinator::planner::NodeView;
+use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::rows::CLOCK_TOLERANCE_MS;
+use quire_device::{LockoutGuard, RouterOutcome, UsmPermission, UsmRound};
 use quire_proto::id::{ANY_ZONE, Millis, NodeId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{FoundSegment, Meta, ReportExploration, RouterReport, RouterRow, SegmentRow};
+use quire_snmp::Snmp;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::{catch_panic, credentials};
-use crate::clock;
-use crate::cluster::{Cluster, DbView};
-use crate::device::{LockoutGuard, RouterOutcome, UsmPermission, UsmRound};
 use crate::routes;
-use crate::snmp::Snmp;
 pub(super) use login::RouterLogin;
 
 /// How often the tables and the kernel are polled. Reading the kernel's tables takes about 100 microseconds.
@@ -57,9 +57,6 @@ const MAX_SEGMENTS_PER_ENTRY: usize = 256;
 
 /// An answer that is not in the tables after this time was refused, because the zone has too many routers.
 const APPLY_TIMEOUT_MS: u64 = 60_000;
-
-/// Time limit for a commit. The next poll retries it.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The task that queries routers and reports their answers.
 pub(crate) struct RouterExplorer {

@@ -20,12 +20,11 @@ use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::{ReachRow, UnitRow};
+use quire_snmp::{Snmp, Sweep, SweepEvent};
 
 use super::credentials::ScopedCredentials;
 use super::is_excluded;
 use super::without_snmp::was_read_without_snmp;
-use crate::device;
-use crate::snmp::{Snmp, Sweep, SweepEvent};
 
 pub(super) use units::probe_silent_units;
 
@@ -145,7 +144,8 @@ async fn probe_peers(
             continue;
         }
 
-        let sweep = Sweep { peers: Box::new(peers.into_iter()), credentials, oids: device::probe_oids() };
+        let sweep =
+            Sweep { peers: Box::new(peers.into_iter()), credentials, oids: quire_device::probe_oids() };
         let mut events = snmp.sweep(sweep);
         while let Some(event) = events.recv().await {
             if let SweepEvent::Answered { peer, .. } | SweepEvent::NeedsCredentials { peer, .. } = event {
@@ -165,11 +165,11 @@ mod tests {
     use quire_coordinator::store::tables::MemoryTables;
     use quire_proto::id::NodeId;
     use quire_proto::store::{DeviceRow, Reach};
+    use quire_snmp::sim::V3TestAgent;
+    use quire_snmp::{AuthProtocol, Credential, SnmpOptions, UsmConfig};
     use tokio::net::UdpSocket;
 
     use super::*;
-    use crate::snmp::sim::V3TestAgent;
-    use crate::snmp::{AuthProtocol, Credential, SnmpOptions, UsmConfig};
 
     const SEGMENT: &str = "10.9.0.0/16";
     const NOW: u64 = 100 * FIREWALL_PROBE_INTERVAL_MS;

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use quire_cluster::{ChangeSet, DbView, SettingsError, clock};
 use quire_coordinator::discovery::credential_scope::CredentialScope;
 use quire_coordinator::discovery::segments;
 use quire_coordinator::health::rate::WHOLE_RATE;
@@ -24,15 +25,13 @@ use quire_coordinator::schedule::scheduler::{OwnedDevice, OwnedUnit};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
+use quire_device::web::browser::Browser;
 use quire_proto::address;
 use quire_proto::id::{ANY_ZONE, DeviceId, UnitId};
 use quire_proto::store::{DeviceRow, Meta, UnitRow};
 
 use super::read::AccessCache;
 use super::{Collector, credentials, is_excluded, may_contact};
-use crate::clock;
-use crate::cluster::{ChangeSet, DbView, SettingsError};
-use crate::device::web::browser::Browser;
 use crate::routes;
 
 /// How often neighbour tables are matched with the units while first passes start.

@@ -10,12 +10,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use quire_cluster::Cluster;
+use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_proto::id::{Epoch, UnitId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Release, Releases, UnitRow};
 use tokio::task::JoinSet;
-
-use crate::cluster::Cluster;
 
 /// A read of a silent device takes 8 s, then comes [`QUIET_PERIOD`]. The rest allows for a node that notices
 /// the move a second late.
@@ -23,8 +23,6 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for devices to finish the last requests; nearly all answer sooner. A cancelled task retransmits
 /// nothing.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
-/// Time limit for a commit, after which it is retried.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Releases in one log entry.
 const MAX_UNITS_PER_ENTRY: usize = 1_000;
 

@@ -9,10 +9,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use ipnet::IpNet;
+use quire_cluster::{Cluster, LocalNode, clock};
 use quire_coordinator::identity::evidence::DeviceEvidence;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
+use quire_device::local::{self, LocalPrinter, LocalSources};
 use quire_proto::convert;
 use quire_proto::id::{Epoch, UnitId};
 use quire_proto::reading::Via;
@@ -21,9 +23,6 @@ use quire_proto::store::{DeviceRow, FaceRow, KeyRow, Observation};
 use tokio_util::sync::CancellationToken;
 
 use super::{Reporter, catch_panic, may_contact};
-use crate::clock;
-use crate::cluster::{Cluster, LocalNode};
-use crate::device::local::{self, LocalPrinter, LocalSources};
 
 /// How often the task checks whether a scan is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -180,6 +179,7 @@ mod tests {
 
     use bytes::Bytes;
     use prost::Message as _;
+    use quire_cluster::StartOptions;
     use quire_coordinator::store::tables::MemoryTables;
     use quire_proto::id::NodeId;
     use quire_proto::reading::{Facts, Reading};
@@ -188,7 +188,6 @@ mod tests {
     use quire_proto::store::{Claim, Grant, Plan, Record, UnitRow};
 
     use super::*;
-    use crate::cluster::StartOptions;
 
     const NET: &str = "10.0.0.0/24";
     const UNIT: &str = "any:10.0.0.0/24";
@@ -201,7 +200,7 @@ mod tests {
             address: address.to_owned(),
             listen: "127.0.0.1:7440".parse().unwrap(),
             witness: false,
-            vote: crate::cluster::VoteOption::Auto,
+            vote: quire_cluster::VoteOption::Auto,
             cluster_id: bytes::Bytes::new(),
             cluster_name: String::new(),
             incarnation: bytes::Bytes::new(),

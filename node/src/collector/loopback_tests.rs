@@ -9,9 +9,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quire_cluster::StartOptions;
 use quire_coordinator::schedule::coverage::Coverage;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_device::RefusalExchange as _;
+use quire_device::responder::MemoryResponder;
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Facts, Reading, Via};
@@ -22,14 +25,11 @@ use quire_proto::store::{
     Claim, DeviceRow, EngineRefusal, EventRow, Grant, Observation, Plan, Release, Releases, SweepMark,
     UnitRow,
 };
+use quire_snmp::sim::{V3TestAgent, serve};
+use quire_snmp::{AuthProtocol, SnmpOptions, SnmpRequest, UsmConfig};
 use tempfile::TempDir;
 
 use super::*;
-use crate::cluster::StartOptions;
-use crate::device::RefusalExchange as _;
-use crate::device::responder::MemoryResponder;
-use crate::snmp::sim::{V3TestAgent, serve};
-use crate::snmp::{AuthProtocol, SnmpOptions, SnmpRequest, UsmConfig};
 
 mod cross_sweep;
 mod cut_short;
@@ -188,7 +188,7 @@ impl Fixture {
             snmp.unwrap(),
             reporter,
             ProfileRegistry::built_in(),
-            crate::device::web::browser::Browser::off(),
+            quire_device::web::browser::Browser::off(),
         )
     }
 

@@ -47,6 +47,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use futures::FutureExt as _;
 use ipnet::IpNet;
+use quire_cluster::{ChangeSubscriber, Cluster, DiskSpace, PeerRenderRequest, clock};
 use quire_coordinator::discovery::credential_scope::CredentialScope;
 use quire_coordinator::health::rate::DemandMeter;
 use quire_coordinator::identity::evidence::DeviceEvidence;
@@ -61,21 +62,20 @@ use quire_coordinator::schedule::scheduler::{Scheduler, Task, TaskLimits};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::version::VERSION_9;
+use quire_device::script::{self, ProfileRegistry};
+use quire_device::web::browser::Browser;
+use quire_device::{LockoutGuard, ReadOutcome, ReadPlan};
 use quire_proto::address;
 use quire_proto::id::{DeviceId, Epoch, Millis, UnitId};
 use quire_proto::reading::{Facts, Reading};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{DeviceRow, Meter, ReportCosts, UnitRow};
+use quire_snmp::{Credential, RetryPolicy, Snmp};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock;
-use crate::cluster::{ChangeSubscriber, Cluster, DiskSpace, PeerRenderRequest};
-use crate::device::script::{self, ProfileRegistry};
-use crate::device::web::browser::Browser;
-use crate::device::{self, LockoutGuard, ReadOutcome, ReadPlan};
-use crate::snmp::{Credential, RetryPolicy, Snmp};
+use crate::hints::hint_board;
 use crate::web_probe::WebProbe;
 
 pub(crate) use capability::publish_capabilities;
@@ -179,7 +179,8 @@ impl TaskContext {
         let profiles = self.scripts.profiles();
         let history = self.access.interruptions(peer);
         let plan = Some(history.adjust(plan.unwrap_or_default()));
-        let mut outcome = device::read(&self.snmp, peer, credential, plan, retry_policy, profiles).await;
+        let mut outcome =
+            quire_device::read(&self.snmp, peer, credential, plan, retry_policy, profiles).await;
 
         let mut web_options = self.web.read_options(&self.settings, peer.ip(), pin);
         web_options.skips_stalled_profiles = history.skips_stalled_profiles();
@@ -429,7 +430,7 @@ impl Collector {
                     let (task, outcome) = joined.context("collect from a device")?;
                     self.finish_task(&task, outcome);
                 }
-                () = self.cluster.hints().queued.notified() => {}
+                () = hint_board(&self.cluster).queued.notified() => {}
                 Some(joined) = self.hinted.tasks.join_next(), if !self.hinted.tasks.is_empty() => {
                     self.finish_hinted(joined.context("follow a hint")?);
                 }

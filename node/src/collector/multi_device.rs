@@ -10,14 +10,14 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use quire_coordinator::store::rows::{self, address_key};
 use quire_coordinator::store::tables::{Table, TableRead as _};
+use quire_device::RequestMiss;
 use quire_proto::id::{Epoch, UnitId};
 use quire_proto::store::observation::What;
 use quire_proto::store::{DeviceRow, Observation, Silence};
 use quire_proto::{address, convert};
+use quire_snmp::{Credential, RetryPolicy};
 
 use super::{TaskContext, TaskOutcome};
-use crate::device::{self, RequestMiss};
-use crate::snmp::{Credential, RetryPolicy};
 
 /// Where an agent is, as the observations of its printers state it.
 #[derive(Clone, Copy)]
@@ -46,7 +46,7 @@ pub(super) async fn discover(
         }
 
         let profiles = context.scripts.profiles();
-        let result = device::read_additional(
+        let result = quire_device::read_additional(
             &context.snmp,
             agent.peer,
             index,
@@ -92,7 +92,7 @@ pub(super) async fn read(
     credential: &Arc<Credential>,
 ) -> Result<TaskOutcome, RequestMiss> {
     let profiles = context.scripts.profiles();
-    let mut reading = device::read_additional(
+    let mut reading = quire_device::read_additional(
         &context.snmp,
         agent.peer,
         index,
@@ -125,7 +125,8 @@ async fn is_separate_printer(
     credential: &Arc<Credential>,
 ) -> bool {
     let profiles = context.scripts.profiles();
-    let outcome = device::read(&context.snmp, peer, credential, None, RetryPolicy::Normal, profiles).await;
+    let outcome =
+        quire_device::read(&context.snmp, peer, credential, None, RetryPolicy::Normal, profiles).await;
     outcome.plan.additional_indices().contains(&index)
 }
 

@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use quire_proto::store::Reach;
-
-use crate::snmp::PathStats;
+use quire_snmp::PathStats;
 
 /// How often times and losses are reported if nothing else changed. 10 nodes write at most 60 entries an
 /// hour, however many segments there are. An entry with 1,000 changed segments has 50 kB.

@@ -22,11 +22,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use ipnet::{IpNet, Ipv4Net};
+use quire_cluster::{Cluster, clock};
 use quire_coordinator::discovery::routers::SegmentVerdict;
 use quire_coordinator::discovery::segments::{self, NodeZones, SegmentState};
 use quire_coordinator::network::ip_set::IpSet;
 use quire_coordinator::network::topology::{self, FIREWALL_PROBE_INTERVAL_MS, ReachMap};
 use quire_coordinator::planner;
+use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::schedule::pacing;
 use quire_coordinator::settings::{DiscoverySettings, Segment, Settings};
 use quire_coordinator::store::rows;
@@ -34,22 +36,17 @@ use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Reach, ReachRow, ReportReach};
+use quire_snmp::Snmp;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::path_stats::{self, NetworkPathStats, ReportedPaths};
 use super::{credentials, firewall_probe};
-use crate::clock;
-use crate::cluster::Cluster;
 use crate::routes::{self, distance};
-use crate::snmp::Snmp;
 use route_cache::RouteCache;
 
 /// How often links and routes are polled. They change rarely, and asking the kernel is cheap.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Time limit for committing a report. The next poll retries it.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a measured distance is valid, and the time between two probes of one device: an hour.
 const PROBE_INTERVAL: Duration = Duration::from_millis(FIREWALL_PROBE_INTERVAL_MS);

@@ -17,21 +17,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
+use quire_cluster::clock;
+use quire_coordinator::backoff::doubled_ms;
+use quire_device::{InterruptionHistory, ReadInterruption, ReadOutcome, ReadPlan, RequestMiss};
 use quire_proto::id::Epoch;
 use quire_proto::reading::{Facts, Reading};
 use quire_proto::shared::Shared;
 use quire_proto::store::observation::What;
 use quire_proto::store::{DeviceRow, Observation, Refusal, Silence};
 use quire_proto::{address, convert};
+use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpRequest};
 
 use super::addresses::AddressMap;
 use super::multi_device::{self, AgentLocation};
 use super::report::RunningRead;
 use super::usm_attempts::{self, RemainingUsers};
 use super::{PreviousRead, TaskContext, TaskOutcome, web, without_snmp};
-use crate::clock;
-use crate::device::{self, InterruptionHistory, ReadInterruption, ReadOutcome, ReadPlan, RequestMiss};
-use crate::snmp::{Credential, RetryPolicy, Snmp, SnmpRequest};
 
 /// Read plans that are cached, including those of silent devices: about 400 bytes each, so 7 MB. A full cache
 /// evicts nothing: reads go round robin, so the least recently used plan would be needed next. Devices
@@ -63,13 +64,15 @@ struct IgnoredUser {
 
 /// How long a user is not offered after being ignored in two reads. It doubles with each further one, because
 /// devices lock users out. One read proves nothing: on a lossy path, one in fifty ends that way.
-const INITIAL_USER_BACKOFF: Duration = Duration::from_secs(600);
-const MAX_USER_BACKOFF: Duration = Duration::from_secs(12 * 3600);
+const INITIAL_USER_BACKOFF_MS: u64 = 600_000;
+const MAX_USER_BACKOFF_MS: u64 = 12 * 3_600_000;
 
 /// How long a user is not offered after being ignored in this many reads.
 fn user_backoff(reads: u32) -> Duration {
     match reads.checked_sub(2) {
-        Some(doublings) => INITIAL_USER_BACKOFF.saturating_mul(1 << doublings.min(10)).min(MAX_USER_BACKOFF),
+        Some(doublings) => {
+            Duration::from_millis(doubled_ms(INITIAL_USER_BACKOFF_MS, doublings, MAX_USER_BACKOFF_MS))
+        }
         None => Duration::ZERO,
     }
 }
@@ -500,9 +503,9 @@ async fn verify_user(snmp: &Snmp, peer: SocketAddr, access: &DeviceAccess) -> Re
         return Ok(());
     }
 
-    let request = SnmpRequest::Get(device::probe_oids());
+    let request = SnmpRequest::Get(quire_device::probe_oids());
     let answer = snmp.request(peer, &access.credential, request, RetryPolicy::WakeSleeping).await;
-    answer.map(drop).map_err(|failure| device::usm_rejection(&failure).unwrap_or(RequestMiss::Silent))
+    answer.map(drop).map_err(|failure| quire_device::usm_rejection(&failure).unwrap_or(RequestMiss::Silent))
 }
 
 /// The credentials and plans that a read tries, in order: the cached access alone, or else those of
@@ -524,7 +527,7 @@ fn access_candidates(
         if may_be_elsewhere { None } else { multi_device::last_read_sibling(context, device, peer) };
     let last_read = sibling.as_ref().unwrap_or(device);
     let via = convert::decode(&last_read.reading).map(|reading| reading.via).unwrap_or_default();
-    let has_last_protocol = |credential: &Credential| via.contains(&device::protocol_of(credential));
+    let has_last_protocol = |credential: &Credential| via.contains(&quire_device::protocol_of(credential));
 
     credentials_to_try(&context.credentials, context.credential(last_read.credential), has_last_protocol)
         .into_iter()
@@ -558,12 +561,12 @@ fn credentials_to_try(
 
 #[cfg(test)]
 mod tests {
+    use quire_device::responder::MemoryResponder;
     use quire_proto::reading::Via;
+    use quire_snmp::sim::V3TestAgent;
+    use quire_snmp::{AuthProtocol, PrivProtocol, SnmpOptions, UsmConfig};
 
     use super::*;
-    use crate::device::responder::MemoryResponder;
-    use crate::snmp::sim::V3TestAgent;
-    use crate::snmp::{AuthProtocol, PrivProtocol, SnmpOptions, UsmConfig};
 
     #[tokio::test]
     async fn snmpv3_user_check_wakes_a_sleeping_device_and_detects_a_refused_user() {
@@ -714,7 +717,7 @@ mod tests {
         assert_eq!(credentials_to_try(&all, None, is_v1).len(), 1);
         assert_eq!(credentials_to_try(&all[1..], None, is_v1).len(), 1, "the other one");
 
-        let user = Credential::v3(crate::snmp::UsmConfig { user: "meter", ..Default::default() }).unwrap();
+        let user = Credential::v3(quire_snmp::UsmConfig { user: "meter", ..Default::default() }).unwrap();
         let without_v1 = [all[1].clone(), Arc::new(user)];
         let offered = credentials_to_try(&without_v1, None, is_v1);
         assert!(offered.len() == 1 && Arc::ptr_eq(&offered[0], &all[1]), "users are for sweeps to try");

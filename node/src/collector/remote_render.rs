@@ -7,17 +7,22 @@
 //! The owner ends its own visit first. The peer then makes one visit to the device under the cluster's
 //! settings (ports, login, exclusions), and never forwards the request to a third node. It renders at most
 //! [`MAX_CONCURRENT_RENDERS`] pages at a time; the queue before that is bounded in
-//! `cluster::rpc::remote_render`.
+//! `quire_cluster::rpc::remote_render`.
 
 use std::net::IpAddr;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use quire_cluster::{Cluster, PeerRenderRequest};
 use quire_coordinator::network::topology;
 use quire_coordinator::planner::{NodeView, unit_index};
 use quire_coordinator::settings::Placement;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
+use quire_device::script::WebPath;
+use quire_device::web::browser::{Browser, BrowserError, BrowserOutput};
+use quire_device::web::http::{Fingerprint, HttpResponse, WebError};
+use quire_device::web::{DevicePages, PageRenderError, RemoteRenderOutcome, RemoteRenderer, WebFindings};
 use quire_proto::cluster::show_miss::Why;
 use quire_proto::cluster::show_reply::Result as ShowResult;
 use quire_proto::cluster::{ShowMiss, ShowReply, ShowRequest, ShownPage};
@@ -28,11 +33,6 @@ use tonic::Code;
 use super::TaskContext;
 use super::capability::CHROMIUM;
 use super::web::CertPin;
-use crate::cluster::{Cluster, PeerRenderRequest};
-use crate::device::script::WebPath;
-use crate::device::web::browser::{Browser, BrowserError, BrowserOutput};
-use crate::device::web::http::{Fingerprint, HttpResponse, WebError};
-use crate::device::web::{DevicePages, PageRenderError, RemoteRenderOutcome, RemoteRenderer, WebFindings};
 
 /// Peers that are tried in turn for one page. The second covers for a first one that has just gone down.
 const MAX_PEERS_TRIED: usize = 2;

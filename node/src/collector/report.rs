@@ -10,6 +10,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quire_cluster::{Cluster, ProposeError, clock};
+use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::schedule::pacing;
 use quire_coordinator::store::rows;
 use quire_proto::id::Epoch;
@@ -21,8 +23,6 @@ use tokio_util::sync::CancellationToken;
 
 pub(super) use self::overlap::RunningRead;
 use self::overlap::RunningReads;
-use crate::clock;
-use crate::cluster::{Cluster, ProposeError};
 
 /// Observations in one log entry. At 1 KB each that is half a megabyte, which a follower can fetch between
 /// two heartbeats.
@@ -40,9 +40,6 @@ const MIN_BATCH_BYTES: usize = 32 << 10;
 
 /// The pause after a commit, in which a busy node collects hundreds of observations for the next.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
-
-/// Time limit for a commit, after which the batch is proposed again. A duplicate counts only once.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time between two attempts while nothing can be committed.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -152,6 +149,7 @@ impl SpoolCommitter {
         let bytes: usize = observations.iter().map(Bytes::len).sum();
         let started_at = clock::monotonic();
         let record = Record { node: self.cluster.me().id.0, observations };
+        // After a timeout the batch is proposed again. A duplicate counts only once.
         let proposed = self.cluster.propose(Kind::Record(record), COMMIT_TIMEOUT).await;
 
         // Without a quorum, the time says nothing about the link.

@@ -5,16 +5,15 @@
 
 use std::time::Duration;
 
+use quire_cluster::{Cluster, DbView, clock};
 use quire_coordinator::profile;
+use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
 use quire_coordinator::version::VERSION_11;
+use quire_device::script::{Profile, ProfileRegistry, matching_devices};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{ReportScripts, ScriptRuns, TrialMatches};
 use tokio_util::sync::CancellationToken;
-
-use crate::clock;
-use crate::cluster::{Cluster, DbView};
-use crate::device::script::{Profile, ProfileRegistry, matching_devices};
 
 /// How often the task checks whether the tables have changed.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -25,9 +24,6 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Time between two counts of the devices that match a version on trial, until its first run.
 const MATCH_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Time limit for a commit, after which the report is proposed again. A duplicate counts only once.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The task that loads the committed profiles and reports their runs.
 pub(crate) struct ProfileSync {

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use quire_cluster::clock;
 use quire_coordinator::planner::Survivors;
 use quire_coordinator::planner::{NodeView, PlanView};
 use quire_coordinator::store::rows;
@@ -14,7 +15,6 @@ use quire_proto::id::{Millis, NodeId, UnitId};
 use quire_proto::store::Member;
 
 use super::Collector;
-use crate::clock;
 
 /// The units in which this node stands in, and the surviving nodes with which it shares that work.
 #[derive(Default)]

@@ -22,6 +22,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use quire_cluster::clock;
 use quire_coordinator::discovery::segments::{self, NodeZones, SegmentState};
 use quire_coordinator::discovery::sweep_result::UnitOutcomes;
 use quire_coordinator::network::topology::ReachMap;
@@ -30,11 +31,13 @@ use quire_coordinator::schedule::coverage::Coverage;
 use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
+use quire_device::{DeviceClass, ReadInterruption, ReadOutcome, ReadPlan, RequestMiss, UsmRejection};
 use quire_proto::address::ScanTarget;
 use quire_proto::convert;
 use quire_proto::id::{ANY_ZONE, Epoch, Millis, UnitId};
 use quire_proto::store::observation::What;
 use quire_proto::store::{AddressOutcome, Observation, SweepMark, UnitRow};
+use quire_snmp::{Credential, RetryPolicy, SnmpAnswer, Sweep, SweepCounts, SweepEvent};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -48,9 +51,6 @@ use super::usm_attempts::{UserAttempt, UsmAttempts};
 use super::web::{CertPin, ReadOrigin};
 use super::{TaskContext, TaskOutcome, catch_panic, is_excluded};
 use super::{explore, without_snmp};
-use crate::clock;
-use crate::device::{self, DeviceClass, ReadInterruption, ReadOutcome, ReadPlan, RequestMiss, UsmRejection};
-use crate::snmp::{Credential, RetryPolicy, SnmpAnswer, Sweep, SweepCounts, SweepEvent};
 
 /// Concurrent reads of new devices in one unit. All sweeps together have [`super::MAX_SWEEP_READS`].
 const MAX_READS_PER_UNIT: usize = 64;
@@ -284,7 +284,8 @@ impl UnitSweep {
             self.attempts = UsmAttempts::new(context, &self.row, Millis(self.mark.started_at_ms));
         }
 
-        let sweep = Sweep { peers: Box::new(peers.into_iter()), credentials, oids: device::probe_oids() };
+        let sweep =
+            Sweep { peers: Box::new(peers.into_iter()), credentials, oids: quire_device::probe_oids() };
         let mut events = context.snmp.sweep_in_passes(sweep, self.engine_passes());
         self.drain(context, &mut events, hosts).await
     }
@@ -423,14 +424,14 @@ impl UnitSweep {
         context: &TaskContext,
         peer: SocketAddr,
         credential: Arc<Credential>,
-        varbinds: &[crate::snmp::VarBind],
+        varbinds: &[quire_snmp::VarBind],
     ) {
         // An SNMPv3 agent was already counted when it asked for credentials.
         if !matches!(*credential, Credential::V3(_)) {
             self.mark.responders += 1;
         }
 
-        if device::classify_probe(varbinds) == DeviceClass::NotPrinter {
+        if quire_device::classify_probe(varbinds) == DeviceClass::NotPrinter {
             return self.finish_address(peer, AddressOutcome::OtherDevice);
         }
         let number = context.credential_number(&credential);
@@ -641,7 +642,7 @@ impl UnitSweep {
         }
 
         self.mark.devices += 1;
-        let what = What::Reading(convert::encode(&device::identity_only(*reading)));
+        let what = What::Reading(convert::encode(&quire_device::identity_only(*reading)));
         let observation = self.observation(context, peer, what);
         context.reporter.report(Observation { facts_only: true, credential: number, ..observation });
     }

@@ -20,24 +20,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quire_cluster::{Cluster, clock};
+use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::schedule::coverage::{self, Coverage};
 use quire_coordinator::schedule::usm_refusals;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_device::{RefusalExchange, UsmRejection, UsmRound};
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{AddressOutcome, DeviceRow, EngineRefusal, Trial, Tried, UnitRow};
+use quire_snmp::{Credential, SnmpAnswer, Sweep, SweepEvent};
 
 use super::{TaskContext, explore, read};
-use crate::clock;
-use crate::cluster::Cluster;
-use crate::device::{self, RefusalExchange, UsmRejection, UsmRound};
-use crate::snmp::{Credential, SnmpAnswer, Sweep, SweepEvent};
 
 /// A short wait for more attempts, so that a unit's devices share one commit.
 const BATCH_DELAY: Duration = Duration::from_millis(100);
-
-/// Time limit for a commit. An attempt whose commit is uncertain is not made.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reason given for a user that is skipped during its backoff.
 const IGNORED_IN_READS: &str = "ignored in several reads";
@@ -184,7 +181,7 @@ async fn discover_engine_id(
 ) -> Option<Bytes> {
     let peers = Box::new(std::iter::once(peer));
     let mut events =
-        context.snmp.sweep(Sweep { peers, credentials: users.to_vec(), oids: device::probe_oids() });
+        context.snmp.sweep(Sweep { peers, credentials: users.to_vec(), oids: quire_device::probe_oids() });
 
     let mut found = None;
     while let Some(event) = events.recv().await {
@@ -337,6 +334,7 @@ impl UsmAttempts {
 
         let cluster = context.cluster.clone();
         async move {
+            // An attempt whose commit is uncertain is not made.
             match cluster.propose(command, COMMIT_TIMEOUT).await {
                 Ok(_) => Some(attempts),
                 Err(error) => {
@@ -350,8 +348,9 @@ impl UsmAttempts {
 
 #[cfg(test)]
 mod tests {
+    use quire_snmp::UsmConfig;
+
     use super::*;
-    use crate::snmp::UsmConfig;
 
     #[test]
     fn snmpv3_login_attempt_reports_the_most_informative_rejection() {

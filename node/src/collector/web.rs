@@ -14,7 +14,13 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use quire_cluster::clock;
 use quire_coordinator::settings::Settings;
+use quire_device::script::ProfileRegistry;
+use quire_device::web::browser::Browser;
+use quire_device::web::http::{DeviceLogin, Fingerprint, is_secure};
+use quire_device::web::{self, RemoteRenderer, WebFindings, WebReadOptions};
+use quire_device::{has_gaps, merge};
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Counters, Reading};
@@ -23,12 +29,6 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::is_excluded;
 use super::web_ports::WebPortLog;
-use crate::clock;
-use crate::device::script::ProfileRegistry;
-use crate::device::web::browser::Browser;
-use crate::device::web::http::{DeviceLogin, Fingerprint, is_secure};
-use crate::device::web::{self, RemoteRenderer, WebFindings, WebReadOptions};
-use crate::device::{has_gaps, merge};
 
 /// Concurrent visits, each with one connection.
 const MAX_ACTIVE_VISITS: usize = 16;

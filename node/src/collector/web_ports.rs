@@ -4,13 +4,13 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use quire_cluster::tls;
 use quire_coordinator::store::rows;
 use quire_coordinator::version::{VERSION_11, VERSION_12};
+use quire_device::web::http::{PortObserver, PortOutcome};
 use quire_proto::store::WebPort;
 
 use super::TaskContext;
-use crate::device::web::http::{PortObserver, PortOutcome};
-use crate::tls;
 
 /// The limit of addresses in the log. Only reads that end without a reading leave their entry behind. A full log is
 /// emptied, and the reads under way then report their ports with their next visit.

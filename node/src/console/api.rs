@@ -13,6 +13,7 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
+use quire_cluster::DiskSpace;
 use quire_coordinator::state::timeline;
 use quire_coordinator::store::packed_readings;
 use quire_coordinator::store::rows;
@@ -38,7 +39,7 @@ use super::objects::{
 };
 use super::segments::{self, SegmentObject};
 use super::{ConsoleState, device_metrics, devices, why};
-use crate::cluster::{AlertTargets, DiskSpace};
+use crate::alert_targets::AlertTargets;
 
 /// A router that also collects the OpenAPI declarations of its handlers.
 pub(super) type DocumentedRoutes = OpenApiRouter<Arc<ConsoleState>>;

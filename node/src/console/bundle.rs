@@ -24,6 +24,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
+use quire_cluster::{Cluster, ClusterKeys, DbView, recent_log};
 use quire_coordinator::privacy::hidden::HiddenNetworks;
 use quire_coordinator::store::{rows, settings_text};
 use quire_proto::id::NodeId;
@@ -34,9 +35,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::ConsoleState;
 use super::objects::StatusObject;
 use super::recovery::{MAX_QUEUED_CHUNKS, write_chunked};
-use crate::cluster::{Cluster, ClusterKeys, DbView};
 use crate::doctor::DoctorFinding;
-use crate::{privacy, telemetry};
+use crate::privacy;
 
 pub(crate) use archive::{ManifestEntry, verify};
 use mask::Scrubber;
@@ -87,7 +87,7 @@ pub(crate) fn write(input: &BundleInput, out: impl io::Write) -> io::Result<()> 
 
     let settings = input.sealed_settings()?;
     let secrets = match &input.keys {
-        Some(keys) => crate::cluster::settings_secrets(keys, &settings),
+        Some(keys) => quire_cluster::settings_secrets(keys, &settings),
         None => Vec::new(),
     };
     let mut scrubber = Scrubber::new(&secrets, &settings);
@@ -118,7 +118,7 @@ pub(crate) fn stream(state: &Arc<ConsoleState>, options: BundleOptions) -> mpsc:
             keys: Some(state.cluster.keys()),
             status: StatusObject::of(&state.cluster).ok(),
             metrics: Some(state.metrics.render()),
-            log: telemetry::last_lines(),
+            log: recent_log::last_lines(),
             other_logs,
         };
 

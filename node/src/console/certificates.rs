@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::{Json, Router, extract::State};
 use data_encoding::HEXLOWER;
+use quire_cluster::{clock, tls};
 use quire_coordinator::raft::rotation;
 use quire_coordinator::store::rows::{self, DAY_MS};
 use quire_proto::id::{Millis, NodeId};
@@ -18,9 +19,7 @@ use super::control::messages::{
     CertificatesReply, NodeCertificate, PendingRotation, RotateOptions, RotatedSecret,
 };
 use super::control::{JsonResult, audit_actor, bad_request, propose_change};
-use crate::clock;
 use crate::doctor::EXPIRY_WARNING_MS;
-use crate::tls;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new().route("/control/certificates", get(list)).route("/control/rotate", post(rotate))
@@ -137,7 +136,7 @@ fn describe_node(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::{CertNames, ClusterCa, TlsKeyPair};
+    use quire_cluster::tls::{CertNames, ClusterCa, TlsKeyPair};
     use quire_proto::store::{CaChange, KeyChange};
     use serde_json::{Value, json};
 

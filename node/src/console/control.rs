@@ -6,14 +6,16 @@ mod actor;
 pub(crate) mod messages;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use futures::future::BoxFuture;
+use quire_cluster::net::EnrollRequest;
+use quire_cluster::{ProposeError, PutSettingsError, SettingsError};
 use quire_coordinator::identity::lookup;
+use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::store::rows;
 use quire_coordinator::version::VERSION_13;
@@ -28,12 +30,8 @@ use self::messages::{ChangesReply, EnrollReply, ReadOptions, SweepOptions, Sweep
 use super::api::error_response;
 use super::objects::{self, DeviceObject, SweepsObject};
 use super::{ConsoleState, bundle, certificates, devices, explain, recovery, scripts, segments, tokens};
-use crate::cluster::{ProposeError, READ_TIMEOUT};
 use crate::doctor::DoctorFinding;
-use crate::net::EnrollRequest;
-
-/// How long a change may take before the client is told that it failed.
-pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::read_now::{self, READ_TIMEOUT};
 
 /// Enrolls the cluster at a Web Admin and returns the site's name. A callback, because this module does not
 /// import `upstream`.
@@ -85,6 +83,24 @@ impl From<ProposeError> for ApiError {
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
         ApiError(status, error.to_string())
+    }
+}
+
+impl From<SettingsError> for ApiError {
+    fn from(error: SettingsError) -> Self {
+        match error {
+            SettingsError::Fault(_) | SettingsError::Key(_) => ApiError::internal(error),
+            _ => bad_request(error.to_string()),
+        }
+    }
+}
+
+impl From<PutSettingsError> for ApiError {
+    fn from(error: PutSettingsError) -> Self {
+        match error {
+            PutSettingsError::Settings(error) => error.into(),
+            PutSettingsError::Propose(error) => error.into(),
+        }
     }
 }
 
@@ -212,7 +228,7 @@ async fn read_and_wait(
     Json(options): Json<ReadOptions>,
 ) -> JsonResult<DeviceObject> {
     let device = find_readable_device_id(&state, &options.device)?;
-    let outcome = state.cluster.read_and_wait(&device, &audit_actor(), READ_TIMEOUT).await?;
+    let outcome = read_now::read_and_wait(&state.cluster, &device, &audit_actor(), READ_TIMEOUT).await?;
     let row = outcome.into_result().map_err(bad_request)?;
     Ok(Json(DeviceObject::new(&row, &objects::node_names(&state.cluster.view())?)))
 }
@@ -236,7 +252,7 @@ pub(super) async fn propose_change(state: &ConsoleState, kind: Kind) -> JsonResu
 
 /// Commits a command. Returns what changed, in words, and the index of its log entry.
 pub(super) async fn propose(state: &ConsoleState, kind: Kind) -> Result<(String, u64), ApiError> {
-    let outcome = state.cluster.propose(kind, COMMAND_TIMEOUT).await?;
+    let outcome = state.cluster.propose(kind, LONG_COMMIT_TIMEOUT).await?;
     let changes = match outcome.result {
         Some(Answer::Changes(changes)) => changes,
         _ => "done".to_owned(),
@@ -248,7 +264,7 @@ pub(super) async fn propose(state: &ConsoleState, kind: Kind) -> Result<(String,
 pub(super) async fn wait_applied(state: &ConsoleState, index: u64) -> bool {
     let mut status_watch = state.cluster.watch_status();
     let applied = status_watch.wait_for(|status| status.applied >= index);
-    tokio::time::timeout(COMMAND_TIMEOUT, applied).await.is_ok()
+    tokio::time::timeout(LONG_COMMIT_TIMEOUT, applied).await.is_ok()
 }
 
 #[cfg(test)]
@@ -273,5 +289,13 @@ mod tests {
 
         assert_eq!(counts(&[unit(1, 7), unit(2, 3), unit(0, 3)]), (1, 1, 1));
         assert_eq!(counts(&[unit(1, 7), unit(2, 8), unit(0, 3)]), (0, 2, 1));
+    }
+
+    #[test]
+    fn refused_change_is_a_bad_request_and_a_missing_key_is_a_server_error() {
+        let status = |error: SettingsError| ApiError::from(error).0;
+
+        assert_eq!(status(SettingsError::Refused("not now".to_owned())), StatusCode::BAD_REQUEST);
+        assert_eq!(status(quire_cluster::KeyError::Missing(2).into()), StatusCode::INTERNAL_SERVER_ERROR);
     }
 }

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
+use quire_cluster::{ChangeSet, ChangeSubscriber, Cluster};
 use quire_coordinator::exposure::ExposureInputs;
 use quire_coordinator::metering::meters;
 use quire_coordinator::settings::{NetworkLabel, Settings};
@@ -22,7 +23,6 @@ use serde_json::Value;
 
 use super::control::ApiError;
 use super::objects::{DeviceObject, NodeNames, apply_overrides};
-use crate::cluster::{ChangeSet, ChangeSubscriber, Cluster};
 
 /// The cache is freed after this long without a request.
 const IDLE_AFTER: Duration = Duration::from_secs(15 * 60);

@@ -12,13 +12,13 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
+use quire_cluster::clock;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Status, Supply, SupplyState};
 
 use super::ConsoleState;
 use super::control::ApiError;
 use super::device_index::DeviceSummary;
-use crate::clock;
 
 /// The number of devices whose samples go into one chunk of the response.
 const CHUNK_DEVICES: usize = 512;

@@ -10,6 +10,7 @@ use axum::extract::{Path, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::{Json, Router};
+use quire_cluster::Cluster;
 use quire_coordinator::identity::lookup;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_coordinator::store::{reading_index, rows};
@@ -36,7 +37,6 @@ use super::listing::{TableListing, list_response};
 use super::objects::{
     self, DecisionObject, DeviceObject, EventObject, ReadingObject, ReviewCaseObject, events_of,
 };
-use crate::cluster::Cluster;
 
 pub(super) fn listing_routes() -> DocumentedRoutes {
     DocumentedRoutes::new().routes(routes!(list_review)).routes(routes!(list_decisions)).routes(routes!(show))
@@ -115,7 +115,7 @@ fn events_response(
 /// Returns a device's readings since a time, oldest first. They need no paging: a device has all readings of the last
 /// two days, and one a day before that.
 pub(super) fn readings(
-    tables: &crate::cluster::DbView,
+    tables: &quire_cluster::DbView,
     device: &str,
     since: Millis,
 ) -> Result<Vec<ReadingObject>, ApiError> {
@@ -143,7 +143,7 @@ pub(super) fn first_devices(tables: &impl TableRead, limit: usize) -> Result<Vec
 }
 
 /// Resolves an id, address, serial number or MAC address to the id of exactly one device.
-fn resolve_device(tables: &crate::cluster::DbView, text: &str) -> Result<String, ApiError> {
+fn resolve_device(tables: &quire_cluster::DbView, text: &str) -> Result<String, ApiError> {
     lookup::find_device(tables, text, false)?.map_err(bad_request)
 }
 
@@ -252,6 +252,7 @@ mod tests {
     use bytes::Bytes;
     use futures::StreamExt as _;
     use prost::Message as _;
+    use quire_cluster::test_support::init;
     use quire_coordinator::store::tables::RawRow;
     use quire_proto::convert;
     use quire_proto::reading::{Facts, Reading};
@@ -261,7 +262,6 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::cluster::tests::init;
 
     async fn propose(cluster: &Cluster, kind: Kind) -> Option<Answer> {
         cluster.propose(kind, Duration::from_secs(20)).await.unwrap().result
@@ -290,7 +290,7 @@ mod tests {
 
     /// A view of the tables that counts the event rows that are scanned.
     struct EventScanCounter {
-        tables: crate::cluster::DbView,
+        tables: quire_cluster::DbView,
         scanned: Cell<usize>,
     }
 
@@ -324,7 +324,7 @@ mod tests {
     async fn device_events_are_streamed_in_chunks_and_a_merged_device_has_both_histories() {
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = init(&dir, "n1").await;
-        let at_ms = crate::clock::now().0;
+        let at_ms = quire_cluster::clock::now().0;
         let into = record_reading(&cluster, 1, "CNB1234567", at_ms).await;
         let from = record_reading(&cluster, 2, "CNB7654321", at_ms).await;
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
+use quire_cluster::clock;
 use quire_coordinator::network::topology;
 use quire_coordinator::planner::{self, NodeView, OwnerCandidate, PlanChange, PlanView, UnitExplanation};
 use quire_coordinator::settings::Settings;
@@ -16,9 +17,8 @@ use quire_proto::store::{Member, Reach, ReachRow};
 use quire_web::api::ApiTime;
 
 use super::control::messages::{ExplainedNode, ExplainedUnit};
-use super::control::{JsonResult, bad_request};
+use super::control::{ApiError, JsonResult, bad_request};
 use super::{ConsoleState, objects};
-use crate::clock;
 
 /// Responds with the unit that holds an address, its owner, and the planner's verdict on every node. If several zones
 /// have the address, the units of the other zones are in `others`.
@@ -27,8 +27,7 @@ pub(super) async fn explain(
     Path(address): Path<IpAddr>,
 ) -> JsonResult<ExplainedUnit> {
     let address = address.to_canonical();
-    let settings =
-        state.cluster.settings().map_err(|error| bad_request(error.to_string()))?.unwrap_or_default();
+    let settings = state.cluster.settings().map_err(ApiError::internal)?.unwrap_or_default();
     let excluded = settings.discovery.exclude.iter().find(|prefix| prefix.contains(&address));
 
     let mut units = explain_units(&state.cluster.view(), &settings, address)?.into_iter();

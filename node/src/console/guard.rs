@@ -6,6 +6,7 @@
 pub(super) mod sessions;
 
 use axum::http::HeaderMap;
+use quire_cluster::clock;
 use quire_coordinator::store::tables::{Table, TableRead, TableReadExt as _};
 use quire_proto::id::Millis;
 use quire_proto::store::ApiTokenRow;
@@ -13,7 +14,6 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use super::ConsoleState;
-use crate::clock;
 
 /// What a caller may do; each role includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]

@@ -13,11 +13,11 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use prost::Message;
+use quire_cluster::{Cluster, DbView};
 use quire_coordinator::store::tables::{RawRow, Table, TableError, TableRead, key_after};
 use serde::Serialize;
 
 use super::objects::{self, NodeNames};
-use crate::cluster::{Cluster, DbView};
 use order::ListedKey;
 
 /// Rows read at a time: half a megabyte, at about 2 KB of JSON each.
@@ -202,12 +202,12 @@ impl ListingCursor {
 
 #[cfg(test)]
 mod tests {
+    use quire_cluster::test_support::init;
     use quire_proto::store::CreateApiToken;
     use quire_proto::store::command::Kind;
     use serde_json::Value;
 
     use super::*;
-    use crate::cluster::tests::init;
 
     /// Returns the body of the audit log's listing. Tests make it longer by committing commands.
     async fn list_audit(cluster: &Cluster, ndjson: bool) -> String {

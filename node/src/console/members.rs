@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
+use quire_cluster::{ProposeError, RaftStatus};
 use quire_coordinator::planner::NodeView;
+use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::ask::What as AskWhat;
@@ -12,11 +14,9 @@ use quire_proto::store::command::Kind;
 use quire_proto::store::{Member, RemoveMember, UpdateMember};
 
 use super::control::{
-    ApiError, COMMAND_TIMEOUT, JsonResult, audit_actor, bad_request, changes_response, propose_ask,
-    wait_applied,
+    ApiError, JsonResult, audit_actor, bad_request, changes_response, propose_ask, wait_applied,
 };
 use super::{ConsoleState, explain};
-use crate::cluster::{ProposeError, RaftStatus};
 
 /// The advice that `quire remove` prints last.
 const REMOVAL_ADVICE: &str = "If someone else may have its disk: check `quire token list`, then `quire rotate key`, then `quire \
@@ -108,14 +108,14 @@ pub(super) async fn remove(state: &ConsoleState, name: &str, by: &str) -> Result
     }
 
     let command = RemoveMember { id: id.0, by: by.to_owned() };
-    let outcome = state.cluster.propose(Kind::RemoveMember(command), COMMAND_TIMEOUT).await?;
+    let outcome = state.cluster.propose(Kind::RemoveMember(command), LONG_COMMIT_TIMEOUT).await?;
 
     // Wait for the new set of voters, so that a script's next removal is checked against it. A node that removes itself
     // does not wait, because it has little time left to respond.
     if id != state.cluster.me().id {
         wait_applied(state, outcome.index).await;
         let lost_vote = status_watch.wait_for(|status| !status.voters.contains(&id));
-        let _ = tokio::time::timeout(COMMAND_TIMEOUT, lost_vote).await;
+        let _ = tokio::time::timeout(LONG_COMMIT_TIMEOUT, lost_vote).await;
     }
     Ok(())
 }
@@ -151,7 +151,7 @@ async fn transfer_leader(state: &ConsoleState, name: &str, id: NodeId) -> JsonRe
     state.cluster.request_leader_transfer(id).await.map_err(|error| bad_request(error.to_string()))?;
 
     let became_leader = status_watch.wait_for(|status| status.leader == Some(id));
-    if tokio::time::timeout(COMMAND_TIMEOUT, became_leader).await.is_err() {
+    if tokio::time::timeout(LONG_COMMIT_TIMEOUT, became_leader).await.is_err() {
         return Err(bad_request(format!("{name} was asked to lead, and does not yet: see `quire status`")));
     }
     changes_response(format!("{name} leads now"))
@@ -196,7 +196,7 @@ fn votes_are_moving(removed: NodeId, status: &RaftStatus, live_members: &[Member
 async fn set_draining(state: &ConsoleState, id: NodeId, draining: bool, by: &str) -> Result<(), ApiError> {
     let update =
         UpdateMember { id: id.0, draining: Some(draining), by: by.to_owned(), ..UpdateMember::default() };
-    let outcome = state.cluster.propose(Kind::UpdateMember(update), COMMAND_TIMEOUT).await?;
+    let outcome = state.cluster.propose(Kind::UpdateMember(update), LONG_COMMIT_TIMEOUT).await?;
     wait_applied(state, outcome.index).await;
     Ok(())
 }

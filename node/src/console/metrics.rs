@@ -1,10 +1,10 @@
 //! The node's Prometheus metrics: their descriptions, and the gauges that are set at each scrape.
 
+use quire_cluster::{DiskSpace, RaftRole};
 use quire_coordinator::store::rows;
 use quire_proto::id::NodeId;
 
 use super::ConsoleState;
-use crate::cluster::{DiskSpace, RaftRole};
 
 /// The name and help text of each metric.
 const METRICS: [(&str, &str); 26] = [
@@ -76,7 +76,8 @@ impl ConsoleState {
         let is_low = *self.cluster.disk_space().borrow() == DiskSpace::Short;
         metrics::gauge!("quire_disk_low").set(u8::from(is_low));
 
-        metrics::counter!("quire_upstream_sent_bytes_total").absolute(crate::net::traffic::sent_by_process());
+        metrics::counter!("quire_upstream_sent_bytes_total")
+            .absolute(quire_cluster::net::traffic::sent_by_process());
         metrics::counter!("quire_snmp_packets_sent_total").absolute(stats.packets_sent);
         metrics::counter!("quire_snmp_packets_received_total").absolute(stats.packets_received);
         metrics::counter!("quire_snmp_timeouts_total").absolute(stats.timeouts);

@@ -36,16 +36,16 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use axum::{Router, middleware};
 use metrics_exporter_prometheus::PrometheusHandle;
+use quire_cluster::Cluster;
+use quire_device::script::ProfileRegistry;
 use quire_platform::advice::LIST_PORTS;
+use quire_snmp::Snmp;
 use quire_web::{LimitedListener, MAX_CONSOLE_CONNECTIONS};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use self::control_socket::ControlListener;
-use crate::cluster::Cluster;
-use crate::device::script::ProfileRegistry;
 use crate::doctor::CheckContext;
-use crate::snmp::Snmp;
 
 pub(crate) use self::metrics::describe_metrics;
 pub(crate) use control::{EnrollFn, TestAlertsFn, messages};

@@ -4,25 +4,25 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use quire_cluster::Cluster;
+use quire_cluster::net::proxy::HttpProxy;
+use quire_cluster::net::route;
+use quire_cluster::tls::{Connector, TrustStore};
 use quire_coordinator::store::rows;
 
 use super::ConsoleState;
 use super::control::messages::ProxyOptions;
-use super::control::{JsonResult, audit_actor, bad_request, changes_response};
-use crate::cluster::Cluster;
-use crate::net::proxy::HttpProxy;
-use crate::net::route;
-use crate::tls::{Connector, TrustStore};
+use super::control::{ApiError, JsonResult, audit_actor, bad_request, changes_response};
 
 pub(super) async fn change(
     State(state): State<Arc<ConsoleState>>,
     Json(options): Json<ProxyOptions>,
 ) -> JsonResult {
-    changes_response(apply(&state.cluster, options).await.map_err(|error| bad_request(format!("{error:#}")))?)
+    changes_response(apply(&state.cluster, options).await?)
 }
 
-async fn apply(cluster: &Cluster, options: ProxyOptions) -> anyhow::Result<String> {
-    let proxy = options.proxy.as_deref().map(HttpProxy::parse).transpose().map_err(anyhow::Error::msg)?;
+async fn apply(cluster: &Cluster, options: ProxyOptions) -> Result<String, ApiError> {
+    let proxy = options.proxy.as_deref().map(HttpProxy::parse).transpose().map_err(bad_request)?;
     let meta = rows::meta(&cluster.view())?;
     if proxy.is_none() && meta.upstream_proxy.is_none() {
         return Ok("the cluster has no proxy".to_owned());
@@ -31,12 +31,13 @@ async fn apply(cluster: &Cluster, options: ProxyOptions) -> anyhow::Result<Strin
     if !options.force
         && let Some(enroll) = meta.upstream
     {
-        let connector = Connector::new(None, TrustStore::new(&[&enroll.ca_certificate_der])?);
+        let trusted = TrustStore::new(&[&enroll.ca_certificate_der]).map_err(ApiError::internal)?;
+        let connector = Connector::new(None, trusted);
         if let Err(why) = route::open(&enroll.url, &connector, proxy.as_ref()).await {
-            anyhow::bail!(
+            return Err(bad_request(format!(
                 "{} cannot be reached that way: {why}. Nothing was changed; --force skips this test",
                 enroll.url
-            );
+            )));
         }
     }
 

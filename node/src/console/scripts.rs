@@ -8,6 +8,7 @@ use data_encoding::HEXLOWER;
 use quire_coordinator::profile::{self, ListedVersion};
 use quire_coordinator::store::rows;
 use quire_coordinator::version::VERSION_11;
+use quire_device::script::{self as script_runs, Profile, ProfileRegistry};
 use quire_proto::store::RemoveScript;
 use quire_proto::store::command::Kind;
 use quire_web::api::{ApiTime, non_empty};
@@ -17,7 +18,6 @@ use serde_with::skip_serializing_none;
 use super::ConsoleState;
 use super::control::{JsonResult, audit_actor, bad_request, propose_change};
 use super::objects::{self, NodeNames};
-use crate::device::script::{self as script_runs, Profile, ProfileRegistry};
 
 /// One version of a profile.
 #[skip_serializing_none]

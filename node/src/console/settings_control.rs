@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use axum::extract::{Path, Query, State};
 use axum::{Json, Router};
+use quire_cluster::{SettingsChange, SettingsOrigin, SettingsOutcome};
+use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::settings;
 use quire_coordinator::store::{rows, settings_text};
 use quire_proto::store::SettingsVersion;
@@ -12,8 +14,7 @@ use quire_web::routing::{get, post};
 use serde::{Deserialize, Serialize};
 
 use super::ConsoleState;
-use super::control::{ApiError, COMMAND_TIMEOUT, JsonResult, audit_actor, bad_request};
-use crate::cluster::{PutSettingsError, SettingsChange, SettingsOrigin, SettingsOutcome};
+use super::control::{ApiError, JsonResult, audit_actor};
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
@@ -49,7 +50,7 @@ async fn apply(
     text: String,
 ) -> JsonResult<SettingsOutcome> {
     let by = audit_actor();
-    respond(state.cluster.change_settings(flags.change(&text, &by, false), COMMAND_TIMEOUT).await)
+    Ok(Json(state.cluster.change_settings(flags.change(&text, &by, false), LONG_COMMIT_TIMEOUT).await?))
 }
 
 async fn validate(
@@ -58,7 +59,7 @@ async fn validate(
     text: String,
 ) -> JsonResult<SettingsOutcome> {
     let by = audit_actor();
-    respond(state.cluster.change_settings(flags.change(&text, &by, true), COMMAND_TIMEOUT).await)
+    Ok(Json(state.cluster.change_settings(flags.change(&text, &by, true), LONG_COMMIT_TIMEOUT).await?))
 }
 
 #[derive(Serialize)]
@@ -70,7 +71,7 @@ struct VersionObject {
 }
 
 async fn history(State(state): State<Arc<ConsoleState>>) -> JsonResult<Vec<VersionObject>> {
-    let versions = state.cluster.settings_history().map_err(|error| bad_request(error.to_string()))?;
+    let versions = state.cluster.settings_history()?;
     let to_object = |row: SettingsVersion| VersionObject {
         version: row.version,
         at: ApiTime(row.at_ms),
@@ -84,17 +85,9 @@ async fn rollback(
     State(state): State<Arc<ConsoleState>>,
     Path(version): Path<u64>,
 ) -> JsonResult<SettingsOutcome> {
-    respond(state.cluster.rollback_settings(version, &audit_actor(), COMMAND_TIMEOUT).await)
+    Ok(Json(state.cluster.rollback_settings(version, &audit_actor(), LONG_COMMIT_TIMEOUT).await?))
 }
 
 async fn adopt(State(state): State<Arc<ConsoleState>>) -> JsonResult<SettingsOutcome> {
-    respond(state.cluster.adopt_settings(&audit_actor(), COMMAND_TIMEOUT).await)
-}
-
-fn respond(result: Result<SettingsOutcome, PutSettingsError>) -> JsonResult<SettingsOutcome> {
-    match result {
-        Ok(outcome) => Ok(Json(outcome)),
-        Err(PutSettingsError::Settings(error)) => Err(bad_request(error.to_string())),
-        Err(PutSettingsError::Propose(error)) => Err(error.into()),
-    }
+    Ok(Json(state.cluster.adopt_settings(&audit_actor(), LONG_COMMIT_TIMEOUT).await?))
 }

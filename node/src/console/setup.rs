@@ -20,6 +20,10 @@ use axum::extract::{DefaultBodyLimit, Form, Query, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::{Router, middleware};
+use quire_cluster::{
+    Cluster, DataDir, OpenError, StartOptions, clock, default_name, detect_address, holds_node,
+    write_file_atomically,
+};
 use quire_web::routing::{get, post};
 use quire_web::{LimitedListener, MAX_CONSOLE_CONNECTIONS};
 use serde::Deserialize;
@@ -33,11 +37,6 @@ use super::control_socket::ControlListener;
 use super::guard::sessions::{self, ConsoleSessions};
 use super::guard::{self, TokenRole};
 use super::pages::{self, render_page, sentence};
-use crate::clock;
-use crate::cluster::{
-    Cluster, DataDir, OpenError, StartOptions, default_name, detect_address, holds_node,
-    write_file_atomically,
-};
 
 /// The file in the data directory that holds the link while the node waits.
 pub(crate) const SETUP_LINK_FILE: &str = "setup-link";

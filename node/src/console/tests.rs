@@ -7,6 +7,8 @@ use axum::http::{HeaderMap, Request, StatusCode, header};
 use futures::StreamExt as _;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use prost::Message as _;
+use quire_cluster::test_support::init;
+use quire_device::web::browser::Browser;
 use quire_proto::convert;
 use quire_proto::reading::Reading;
 use quire_proto::store::command::Kind;
@@ -22,9 +24,6 @@ use tempfile::TempDir;
 use tower::ServiceExt as _;
 
 use super::*;
-use crate::cluster::tests::init;
-use crate::device::web::browser::Browser;
-use crate::snmp;
 
 /// Starts a node and builds its console's state. With `is_open`, pages need no login, as on a loopback address.
 async fn console_state(dir: &TempDir, is_open: bool) -> Arc<ConsoleState> {
@@ -39,7 +38,7 @@ async fn console_state(dir: &TempDir, is_open: bool) -> Arc<ConsoleState> {
     Arc::new(ConsoleState {
         sessions: ConsoleSessions::open(dir.path(), cluster.me()),
         cluster,
-        snmp: Snmp::bind(snmp::SnmpOptions::default()).await.unwrap(),
+        snmp: Snmp::bind(quire_snmp::SnmpOptions::default()).await.unwrap(),
         scripts: ProfileRegistry::built_in(),
         devices: DeviceIndex::default(),
         metrics: PrometheusBuilder::new().build_recorder().handle(),
@@ -299,7 +298,7 @@ async fn device_page_is_found_by_serial_number_and_pages_through_all_readings() 
         seq: 1,
         unit: "any:127.0.0.1/32".to_owned(),
         address: "127.0.0.1:161".to_owned(),
-        at_ms: crate::clock::now().0,
+        at_ms: quire_cluster::clock::now().0,
         local: true,
         what: Some(What::Reading(convert::encode(&reading))),
         ..Observation::default()

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::{Json, Router, extract::State};
+use quire_cluster::{ClusterSecret, clock};
 use quire_coordinator::store::rows::DAY_MS;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::Millis;
@@ -28,8 +29,6 @@ use super::control::{
 };
 use super::guard::{is_expired, sessions};
 use super::objects::{self, NodeNames};
-use crate::clock;
-use crate::cluster::ClusterSecret;
 
 const MAX_API_TOKEN_DAYS: u64 = 3_660;
 
@@ -56,8 +55,9 @@ async fn set_cluster_secret(
     Json(options): Json<ClusterSecretOptions>,
 ) -> JsonResult {
     let secret = options.secret.map(|text| ClusterSecret::parse(&text)).transpose();
-    let command = secret.and_then(|secret| state.cluster.secret_command(secret.as_ref(), &audit_actor()));
-    let command = command.map_err(|error| bad_request(error.to_string()))?;
+    let secret = secret.map_err(|error| bad_request(error.to_string()))?;
+
+    let command = state.cluster.secret_command(secret.as_ref(), &audit_actor())?;
     propose_change(&state, Kind::SetClusterSecret(command)).await
 }
 
@@ -84,7 +84,8 @@ pub(super) async fn create_api_token(
     }
 
     let mut random = [0u8; 38];
-    getrandom::fill(&mut random).map_err(|error| bad_request(format!("draw random numbers: {error}")))?;
+    getrandom::fill(&mut random)
+        .map_err(|error| ApiError::internal(format!("draw random numbers: {error}")))?;
     let id = data_encoding::BASE32_NOPAD.encode(&random[..6]).to_lowercase();
     let secret = data_encoding::BASE64URL_NOPAD.encode(&random[6..]);
 
@@ -105,11 +106,11 @@ async fn create_login_link(
     Json(options): Json<LoginLinkOptions>,
 ) -> JsonResult<LoginLinkReply> {
     if options.log_out_all {
-        state.sessions.end_all().map_err(|error| bad_request(format!("end the sessions: {error}")))?;
+        state.sessions.end_all().map_err(|error| ApiError::internal(format!("end the sessions: {error}")))?;
     }
 
     let code = state.sessions.create_link(&options.name, options.role, clock::now());
-    let code = code.map_err(|error| bad_request(error.to_string()))?;
+    let code = code.map_err(ApiError::internal)?;
 
     let url = sessions::console_url(state.doctor.console, &state.cluster.me().address);
     Ok(Json(LoginLinkReply {

@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 
-use crate::device::web::browser::Browser;
+use quire_device::web::browser::Browser;
 
 /// A browser and its directory, which is removed when this is dropped.
 pub(super) struct ScanBrowser {

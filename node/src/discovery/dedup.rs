@@ -8,12 +8,11 @@ use std::net::IpAddr;
 
 use quire_coordinator::identity::evidence::DeviceEvidence;
 use quire_coordinator::identity::{self, Face, controller};
+use quire_device::{DeviceListingInfo, device_json};
 use quire_proto::address;
 use quire_proto::id::{DeviceId, Millis};
 use quire_proto::reading::Reading;
 use serde_json::Value;
-
-use crate::device::{DeviceListingInfo, device_json};
 
 /// A printer as seen at one address.
 pub(super) struct AddressSighting {

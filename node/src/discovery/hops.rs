@@ -16,16 +16,16 @@ use quire_coordinator::discovery::routers::{
     self, Exploration, ExplorationLimits, MAX_ROUTERS, NetworkMap, RouterView, SegmentEvidence,
     SegmentVerdict,
 };
+use quire_device::{LockoutGuard, MAX_ROUTER_REQUESTS, RouterOutcome, UsmPermission, UsmRound};
 use quire_proto::address::ScanTarget;
+use quire_snmp::Snmp;
 use serde::Serialize;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::{DiscoverEvent, DiscoverOptions};
-use crate::device::{self, LockoutGuard, MAX_ROUTER_REQUESTS, RouterOutcome, UsmPermission, UsmRound};
 use crate::routes::{self, distance};
-use crate::snmp::Snmp;
 
 /// Routers queried concurrently; each has one request in flight.
 const MAX_CONCURRENT_ROUTERS: usize = 16;
@@ -170,7 +170,8 @@ pub(super) async fn explore(
                 // Without a cluster, no other node can have tried the users.
                 let permission = std::future::ready(UsmPermission::Granted);
                 let outcome =
-                    device::read_router(&snmp, peer, &credentials, &lockout_guard, round, permission).await;
+                    quire_device::read_router(&snmp, peer, &credentials, &lockout_guard, round, permission)
+                        .await;
                 (router, outcome)
             });
         }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::snmp::SweepWork;
+use quire_snmp::SweepWork;
 
 /// A step of the search.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,13 +5,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quire_device::script::{self, ProfileRegistry};
+use quire_device::web::{self, WebFindings, WebReadOptions};
+use quire_device::{InterruptionHistory, ReadOutcome, ReadPlan, RequestMiss};
 use quire_proto::reading::Reading;
+use quire_snmp::{Credential, RetryPolicy, Snmp, VarBind};
 use tokio::sync::Semaphore;
-
-use crate::device::script::{self, ProfileRegistry};
-use crate::device::web::{self, WebFindings, WebReadOptions};
-use crate::device::{self, InterruptionHistory, ReadOutcome, ReadPlan, RequestMiss};
-use crate::snmp::{Credential, RetryPolicy, Snmp, VarBind};
 
 /// One printer at an address.
 pub(super) struct ScannedPrinter {
@@ -42,7 +41,7 @@ impl ResponderRead {
         // Even an incomplete read may get its serial number from the pages.
         let mut reading = self.fill_gaps(*reading, &mut findings).await;
         if !outcome.complete {
-            let reading = device::identity_only(reading);
+            let reading = quire_device::identity_only(reading);
             return (vec![ScannedPrinter { index: 0, reading, is_complete: false }], findings);
         }
 
@@ -92,7 +91,8 @@ impl ResponderRead {
         let ResponderRead { snmp, peer, credential, scripts, .. } = self;
         let plan = history.adjust(plan);
         let mut outcome =
-            device::read(snmp, *peer, credential, Some(plan), RetryPolicy::Normal, scripts.profiles()).await;
+            quire_device::read(snmp, *peer, credential, Some(plan), RetryPolicy::Normal, scripts.profiles())
+                .await;
 
         let mut options = self.web_options.after(findings);
         options.skips_stalled_profiles = history.skips_stalled_profiles();
@@ -104,7 +104,7 @@ impl ResponderRead {
 
     /// Completes a reading that has gaps from the device's pages and IPP.
     async fn fill_gaps(&self, reading: Reading, findings: &mut WebFindings) -> Reading {
-        if !device::has_gaps(&reading) {
+        if !quire_device::has_gaps(&reading) {
             return reading;
         }
 
@@ -120,7 +120,7 @@ impl ResponderRead {
     async fn read_additional(&self, index: u32) -> Option<ScannedPrinter> {
         let read = || {
             let profiles = self.scripts.profiles();
-            device::read_additional(
+            quire_device::read_additional(
                 &self.snmp,
                 self.peer,
                 index,
@@ -135,7 +135,8 @@ impl ResponderRead {
         };
 
         let is_complete = result.is_ok();
-        let unread = || Reading { via: vec![device::protocol_of(&self.credential)], ..Reading::default() };
+        let unread =
+            || Reading { via: vec![quire_device::protocol_of(&self.credential)], ..Reading::default() };
         let reading = result.unwrap_or_else(|_| Some(unread()))?;
         Some(ScannedPrinter { index, reading, is_complete })
     }

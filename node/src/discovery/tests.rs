@@ -1,11 +1,11 @@
 //! Tests of `quire discover` scans against simulated devices on loopback.
 
+use quire_device::responder::MemoryResponder;
+use quire_snmp::SnmpRequest;
+use quire_snmp::sim::serve;
 use tokio::net::UdpSocket;
 
 use super::*;
-use crate::device::responder::MemoryResponder;
-use crate::snmp::SnmpRequest;
-use crate::snmp::sim::serve;
 
 /// Answers as an HP that ignores the first `silences` requests for its vendor's objects.
 async fn answer_as_hp(socket: UdpSocket, serial: &str, mut silences: usize) {
@@ -13,7 +13,7 @@ async fn answer_as_hp(socket: UdpSocket, serial: &str, mut silences: usize) {
         "1.3.6.1.2.1.1.1.0|4|HP ETHERNET MULTI-ENVIRONMENT\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.11.2.3.9.1\n\
          1.3.6.1.2.1.43.5.1.1.17.1|4|{serial}\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n"
     ));
-    let probe = SnmpRequest::Get(device::probe_oids());
+    let probe = SnmpRequest::Get(quire_device::probe_oids());
 
     let mut datagram = [0; 2048];
     loop {

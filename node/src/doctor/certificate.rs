@@ -1,5 +1,6 @@
 //! Checks of certificate validity and of CA or cluster key rotations in progress.
 
+use quire_cluster::{Cluster, clock, tls};
 use quire_coordinator::raft::rotation;
 use quire_coordinator::store::rows;
 use quire_proto::id::{Millis, NodeId};
@@ -7,9 +8,6 @@ use quire_proto::message;
 use quire_proto::store::{Member, RotationRow};
 
 use super::DoctorFinding;
-use crate::clock;
-use crate::cluster::Cluster;
-use crate::tls;
 
 const CHECK: &str = "certificates";
 /// How long before expiry an operator should act. A node starts to renew its own certificate with 30 days

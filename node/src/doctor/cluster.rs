@@ -5,6 +5,9 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use quire_cluster::{
+    Cluster, MAX_SPOOLED_OBSERVATIONS, MemberProbe, MemberProbeResult, RaftRole, RaftStatus,
+};
 use quire_coordinator::health::describe_stall;
 use quire_coordinator::raft::clock_skew::SKEW_TOLERANCE_MS;
 use quire_coordinator::raft::timing::{
@@ -12,15 +15,13 @@ use quire_coordinator::raft::timing::{
 };
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
+use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_platform::advice;
 use quire_proto::message::{self, SiteMessage};
 use quire_proto::store::heard::Stall;
 use quire_proto::store::{Heard, Link, Member, Meta};
 
 use super::{DoctorFinding, certificate, clocks, pluralize, segments};
-use crate::cluster::{
-    Cluster, MAX_SPOOLED_OBSERVATIONS, MemberProbe, MemberProbeResult, RaftRole, RaftStatus,
-};
 
 /// A member that lags by more log entries is a problem. This is about a minute of a busy cluster.
 const MAX_LAG_ENTRIES: u64 = 10_000;
@@ -385,20 +386,22 @@ fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding
     let because = if link.detail.is_empty() { String::new() } else { format!(": {}", link.detail) };
     let foreign_ca_errors = ["UnknownIssuer", "BadSignature", "invalid peer certificate"];
 
-    match link.state.as_str() {
+    match UpstreamState::parse(&link.state) {
         // No reading restores what operators changed after the backup.
-        "connected" if !link.detail.is_empty() => DoctorFinding::note(
+        Some(UpstreamState::Connected) if !link.detail.is_empty() => DoctorFinding::note(
             CHECK,
             message::site_restored(url, &link.detail),
             "no readings are lost. Changes to settings, names and members since that day are undone: repeat them",
         ),
-        "connected" => DoctorFinding::ok(CHECK, format!("{url} ({} mode), {pending}", link.mode)),
+        Some(UpstreamState::Connected) => {
+            DoctorFinding::ok(CHECK, format!("{url} ({} mode), {pending}", link.mode))
+        }
         // Between two check-ins the link counts as connected, and a failed attempt has a detail. So this is the first
         // attempt.
-        "connecting" if link.detail.is_empty() => {
+        Some(UpstreamState::Connecting) if link.detail.is_empty() => {
             DoctorFinding::ok(CHECK, format!("{url} is being reached for the first time, {pending}"))
         }
-        "refused" => DoctorFinding::problem(
+        Some(UpstreamState::Refused) => DoctorFinding::problem(
             CHECK,
             format!("{url} refuses this cluster{because}"),
             refusal_fix(&link.detail),
@@ -410,7 +413,7 @@ fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding
             "set the leader's clock, and synchronise it by NTP; if it is right, restart the Web \
              Admin: each start makes a new certificate",
         ),
-        _ if link.detail.contains(crate::net::route::INTERCEPTION) => DoctorFinding::problem(
+        _ if link.detail.contains(quire_cluster::net::route::INTERCEPTION) => DoctorFinding::problem(
             CHECK,
             format!("{url} is not connected{because}"),
             "the link uses mutual TLS with a pinned CA, so it cannot pass TLS inspection: ask the administrator of the \

@@ -4,11 +4,11 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use quire_cluster::{ProblemFile, SECRET_FILES, SET_ASIDE, resume_threshold};
 use quire_platform::{advice, checks, files};
 use quire_proto::message;
 
 use super::DoctorFinding;
-use crate::cluster::{ProblemFile, SECRET_FILES, SET_ASIDE, resume_threshold};
 
 /// RocksDB creates and deletes files all the time, so it needs free inodes.
 const MIN_FREE_INODES: u64 = 1_000;

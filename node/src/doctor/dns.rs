@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use quire_cluster::Cluster;
+use quire_cluster::net::dns::{self, NameState};
 use quire_platform::advice::NAME_SERVERS;
 use quire_proto::message;
 
 use super::DoctorFinding;
-use crate::cluster::Cluster;
-use crate::net::dns::{self, NameState};
 
 const CHECK: &str = "dns";
 /// A lookup this slow waited for a name server that did not answer: 1 s is the resolver's shortest timeout.

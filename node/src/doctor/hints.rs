@@ -1,10 +1,10 @@
 //! The check that the sources of hints work on all nodes.
 
+use quire_cluster::Cluster;
 use quire_coordinator::store::rows;
 
 use super::DoctorFinding;
 use super::cluster::member_name;
-use crate::cluster::Cluster;
 
 const CHECK: &str = "hints";
 

@@ -5,17 +5,17 @@
 
 use std::net::{SocketAddr, UdpSocket};
 
+use quire_cluster::{clock, recent_log};
 use quire_coordinator::settings::Settings;
+use quire_device::local::LocalSources;
+use quire_device::web::browser::{Browser, BrowserError};
 use quire_platform::{advice, checks, udp};
 use quire_proto::id::Millis;
 use quire_proto::message::{self, SiteMessage};
 use socket2::SockRef;
 
 use super::{DoctorFinding, pluralize};
-use crate::device::local::LocalSources;
-use crate::device::web::browser::{Browser, BrowserError};
 use crate::routes;
-use crate::{clock, telemetry};
 
 /// Descriptors for RocksDB (256), unauthenticated connections (256), the console (256), members and devices.
 const MIN_OPEN_FILES: u64 = 1_024;
@@ -55,7 +55,7 @@ pub(super) fn check(rate: Option<u32>, local: bool) -> Vec<DoctorFinding> {
 
 /// Compares the receive buffer that a socket really gets with what the rate needs.
 fn check_udp_buffer(rate: u32) -> DoctorFinding {
-    let wanted = crate::snmp::SnmpOptions::default().receive_buffer;
+    let wanted = quire_snmp::SnmpOptions::default().receive_buffer;
     let granted = UdpSocket::bind("127.0.0.1:0")
         .and_then(|socket| udp::granted_receive_buffer(&SockRef::from(&socket), wanted));
     match granted {
@@ -159,7 +159,7 @@ pub(super) fn check_console(address: SocketAddr) -> Vec<DoctorFinding> {
 
 /// Checks for ERROR lines, which need an operator's attention.
 pub(super) fn check_log() -> Vec<DoctorFinding> {
-    let (count, last) = telemetry::errors();
+    let (count, last) = recent_log::errors();
     vec![evaluate_log(count, last, clock::now())]
 }
 

@@ -28,13 +28,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use futures::future::OptionFuture;
+use quire_cluster::{Cluster, clock};
+use quire_device::web::browser::Browser;
 use quire_platform::Diagnosis;
 use quire_proto::message::{CodedMessage, SiteMessage};
 use serde::Serialize;
 
-use crate::clock;
-use crate::cluster::{AlertTargets, Cluster};
-use crate::device::web::browser::Browser;
+use crate::alert_targets::AlertTargets;
 
 pub(crate) use certificate::EXPIRY_WARNING_MS;
 pub(crate) use clocks::wrong_clocks;

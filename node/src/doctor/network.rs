@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quire_cluster::{Cluster, clock};
 use quire_coordinator::health::weak_points::{SiteGraph, WeakPoint};
 use quire_coordinator::raft::membership::VoterLinks;
 use quire_coordinator::store::rows;
@@ -14,8 +15,6 @@ use quire_proto::store::{Member, Meta};
 
 use super::cluster::member_name;
 use super::{DoctorFinding, pluralize};
-use crate::clock;
-use crate::cluster::Cluster;
 
 const REDUNDANCY_CHECK: &str = "redundancy";
 

@@ -9,7 +9,7 @@ use quire_proto::store::AlertRow;
 
 use super::cluster::unreadable_tables;
 use super::{DoctorFinding, pluralize};
-use crate::cluster::AlertTargets;
+use crate::alert_targets::AlertTargets;
 
 const CHECK: &str = "notifications";
 

@@ -1,10 +1,10 @@
 //! Check that readings reach the leader.
 
+use quire_cluster::Cluster;
 use quire_coordinator::store::rows;
 use quire_proto::message;
 
 use super::DoctorFinding;
-use crate::cluster::Cluster;
 
 const CHECK: &str = "readings";
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use quire_cluster::{Cluster, SettingsError};
 use quire_coordinator::discovery::credential_scope::withheld_credentials;
 use quire_coordinator::discovery::segments;
 use quire_coordinator::planner;
@@ -14,7 +15,6 @@ use quire_proto::message::{self, SiteMessage};
 use quire_proto::store::Member;
 
 use super::{DoctorFinding, pluralize};
-use crate::cluster::{Cluster, SettingsError};
 
 const CHECK: &str = "settings";
 

@@ -3,16 +3,14 @@
 use std::net::TcpListener;
 use std::path::Path;
 
+use quire_cluster::{DataDirInspection, clock, last_claim_renewal, refusal};
 use quire_coordinator::store::rows;
+use quire_device::web::browser::Browser;
 use quire_platform::advice::{LIST_PORTS, START_SERVICE};
 use quire_proto::id::Millis;
 
 use super::certificate::CheckedCertificate;
 use super::{DoctorFinding, certificate, directory, machine, pluralize, worst_first};
-use crate::clock;
-use crate::cluster::admission::refusal;
-use crate::cluster::{DataDirInspection, last_claim_renewal};
-use crate::device::web::browser::Browser;
 
 /// Checks the node on `dir`, given its `inspection`. `console` is the last address of its console.
 pub(crate) async fn check_stopped_node(
@@ -63,7 +61,7 @@ fn check_process(dir: &Path, inspection: &DataDirInspection) -> DoctorFinding {
         return DoctorFinding::problem(CHECK, format!("no node runs on {shown}, {what}"), fix).about(name);
     }
 
-    if let Some(why) = crate::cluster::ProblemFile::Waiting.read(dir)
+    if let Some(why) = quire_cluster::ProblemFile::Waiting.read(dir)
         && inspection.locked == Some(true)
     {
         return DoctorFinding::problem(CHECK, "the node waits for its cluster", why).about(name);
@@ -158,9 +156,10 @@ fn check_port(option: &'static str, address: std::net::SocketAddr) -> DoctorFind
 
 #[cfg(test)]
 mod tests {
+    use quire_cluster::test_support::init;
+    use quire_cluster::{Cluster, StartOptions};
+
     use super::*;
-    use crate::cluster::tests::init;
-    use crate::cluster::{Cluster, StartOptions};
     use crate::doctor::FindingState;
 
     /// Names, sizes and times of all files.

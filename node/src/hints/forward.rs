@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use quire_cluster::{Cluster, clock};
 use quire_coordinator::hints::{self, HintDestination, HintLane, OutgoingHint, proposal};
+use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::version::VERSION_12;
@@ -15,8 +17,7 @@ use quire_proto::store::command::Kind;
 use tonic::Code;
 
 use super::settings_of;
-use crate::clock;
-use crate::cluster::{Cluster, count_hint};
+use crate::hints::{count_hint, hint_board, send_hints};
 
 const BATCH_SIZE: usize = 512;
 /// Pause after a batch, during which a flood of hints is merged.
@@ -25,7 +26,6 @@ const BATCH_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 const MAX_PROPOSALS_PER_BATCH: usize = 8;
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Delivers the hints of all lanes until it is dropped.
 pub(super) async fn run(cluster: &Cluster) -> anyhow::Result<()> {
@@ -55,7 +55,7 @@ struct Forwarder<'c> {
 
 impl Forwarder<'_> {
     async fn run(self) -> anyhow::Result<()> {
-        let board = self.cluster.hints();
+        let board = hint_board(self.cluster);
         loop {
             let batch = board.outbox().take(self.lane, BATCH_SIZE);
             if batch.is_empty() {
@@ -79,7 +79,7 @@ impl Forwarder<'_> {
     fn resend_to_successors(&self) -> Result<(), TableError> {
         let meta = rows::meta(&self.cluster.view())?;
         let is_alive = |node: NodeId| rows::node_liveness(&meta, node.0).is_some();
-        self.cluster.hints().outbox().resend_to_successors(is_alive, clock::monotonic_millis());
+        hint_board(self.cluster).outbox().resend_to_successors(is_alive, clock::monotonic_millis());
         Ok(())
     }
 
@@ -121,7 +121,7 @@ impl Forwarder<'_> {
             hints: hints.iter().map(|outgoing| outgoing.hint.encode()).collect(),
             ..HintRequest::default()
         };
-        let refused: BTreeSet<u32> = match self.cluster.send_hints(owner, request).await {
+        let refused: BTreeSet<u32> = match send_hints(self.cluster, owner, request).await {
             Ok(reply) => reply.refused.into_iter().collect(),
             Err(status) if status.code() == Code::Unimplemented => return Vec::new(),
             Err(status) => {
@@ -135,7 +135,11 @@ impl Forwarder<'_> {
             if refused.contains(&position) {
                 undelivered.push(outgoing);
             } else if owner != self.cluster.me().id {
-                self.cluster.hints().outbox().handle_delivered(outgoing, owner, clock::monotonic_millis());
+                hint_board(self.cluster).outbox().handle_delivered(
+                    outgoing,
+                    owner,
+                    clock::monotonic_millis(),
+                );
             }
         }
         undelivered

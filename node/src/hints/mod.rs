@@ -6,6 +6,7 @@
 //!
 //! Invariant: no port is open unless the settings name its source.
 
+mod board;
 mod forward;
 pub(crate) mod mdns;
 pub(crate) mod nearby;
@@ -19,6 +20,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quire_cluster::{Cluster, DbView, clock};
 use quire_coordinator::hints::neighbours::SeenPairs;
 use quire_coordinator::hints::{Hint, HintDestination};
 use quire_coordinator::settings::Settings;
@@ -26,11 +28,11 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::id::NodeId;
 use quire_proto::store::FoundBy;
+use quire_snmp::Snmp;
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::{Cluster, DbView};
-use crate::snmp::Snmp;
-use crate::{clock, routes};
+use crate::routes;
+pub(crate) use board::{HintBoard, count_hint, hint_board, send_hints};
 use nearby::{Announcement, NearbyProtocol};
 
 /// How often a listener's configuration (settings and interfaces) is checked for changes.
@@ -132,7 +134,8 @@ async fn watch_links(cluster: &Cluster, snmp: &Snmp, protocol: &'static NearbyPr
         // A printer may also name an address that no one reaches, such as that of its Wi-Fi Direct.
         let is_covered = announcement.addresses.len() > 1 && is_searched(cluster, &announcement.addresses);
         for ip in announcement.addresses.iter().copied().filter(is_new) {
-            cluster.hints().learn(Hint::new(ip, protocol.source), announcement.may_be_printer && !is_covered);
+            hint_board(cluster)
+                .learn(Hint::new(ip, protocol.source), announcement.may_be_printer && !is_covered);
         }
     };
 

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use futures::future::join_all;
+use quire_cluster::Cluster;
 use quire_coordinator::hints::Hint;
 use quire_coordinator::hints::neighbours::{MAX_PAIRS, PAIRS_PER_MESSAGE};
 use quire_proto::cluster::{HintReply, HintRequest};
@@ -12,7 +13,7 @@ use quire_proto::id::NodeId;
 use quire_proto::store::FoundBy;
 
 use super::zone_peers;
-use crate::cluster::{Cluster, HintBoard};
+use crate::hints::{HintBoard, hint_board, send_hints};
 
 const SEND_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -20,13 +21,14 @@ const SEND_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn run(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.wait_caught_up().await;
     let peers = zone_peers(cluster, &cluster.view())?;
-    let fetch_from = |peer: NodeId| fetch(cluster.hints(), move |request| cluster.send_hints(peer, request));
+    let fetch_from =
+        |peer: NodeId| fetch(hint_board(cluster), move |request| send_hints(cluster, peer, request));
     join_all(peers.into_iter().map(fetch_from)).await;
-    cluster.hints().fetched_pairs.cancel();
+    hint_board(cluster).fetched_pairs.cancel();
 
     loop {
         tokio::time::sleep(SEND_INTERVAL).await;
-        let pairs = cluster.hints().queue().take_unshared(PAIRS_PER_MESSAGE);
+        let pairs = hint_board(cluster).queue().take_unshared(PAIRS_PER_MESSAGE);
         if pairs.is_empty() {
             continue;
         }
@@ -34,7 +36,7 @@ pub(super) async fn run(cluster: &Cluster) -> anyhow::Result<()> {
         let request =
             HintRequest { probed: pairs.iter().map(Hint::encode).collect(), ..HintRequest::default() };
         let peers = zone_peers(cluster, &cluster.view())?;
-        join_all(peers.into_iter().map(|peer| cluster.send_hints(peer, request.clone()))).await;
+        join_all(peers.into_iter().map(|peer| send_hints(cluster, peer, request.clone()))).await;
     }
 }
 
@@ -55,21 +57,23 @@ async fn fetch<F: Future<Output = Result<HintReply, tonic::Status>>>(
 
 #[cfg(test)]
 mod tests {
+    use quire_cluster::PeerService as _;
+    use quire_cluster::clock;
+
     use super::*;
-    use crate::clock;
 
     #[tokio::test]
     async fn restarted_node_probes_none_of_the_hosts_that_its_peer_knows() {
         let pairs =
             Vec::from_iter((1..=10_001).map(|host| Hint::new(Ipv4Addr::from(host).into(), FoundBy::Router)));
         let peer = HintBoard::default();
-        peer.receive(&HintRequest {
+        peer.answer(&HintRequest {
             probed: pairs[1..].iter().map(Hint::encode).collect(),
             ..HintRequest::default()
         });
 
         let restarted = HintBoard::default();
-        fetch(&restarted, |request| std::future::ready(Ok(peer.receive(&request)))).await;
+        fetch(&restarted, |request| std::future::ready(Ok(peer.answer(&request)))).await;
 
         let new =
             pairs.iter().filter(|pair| restarted.queue().is_new_pair(**pair, clock::monotonic_millis()));

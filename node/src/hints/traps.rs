@@ -4,15 +4,16 @@ use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use quire_cluster::Cluster;
 use quire_coordinator::hints::{Hint, is_unicast};
 use quire_proto::store::FoundBy;
+use quire_snmp::{Snmp, parse_notification};
 use socket2::{Domain, Socket, Type};
 use tokio::net::UdpSocket;
 
 use super::is_searched;
 use super::nearby::DatagramReader;
-use crate::cluster::Cluster;
-use crate::snmp::{Snmp, parse_notification};
+use crate::hints::hint_board;
 
 /// Limit on informs answered per second. The senders of the others retransmit them.
 const MAX_RESPONSES_PER_SECOND: u32 = 20;
@@ -34,12 +35,12 @@ pub(super) async fn listen(cluster: &Cluster, snmp: &Snmp, port: u16) -> io::Res
         let sender_ip = sender.ip().to_canonical();
         let agent =
             notification.agent.map(IpAddr::V4).filter(|agent| *agent != sender_ip && is_unicast(*agent));
-        cluster.hints().learn(Hint::new(sender_ip, FoundBy::Trap), agent.is_none());
+        hint_board(cluster).learn(Hint::new(sender_ip, FoundBy::Trap), agent.is_none());
         if let Some(agent) = agent {
-            cluster.hints().learn(Hint::new(agent, FoundBy::Trap), !agent.is_loopback());
+            hint_board(cluster).learn(Hint::new(agent, FoundBy::Trap), !agent.is_loopback());
         }
 
-        let second = crate::clock::monotonic_millis().0 / 1_000;
+        let second = quire_cluster::clock::monotonic_millis().0 / 1_000;
         let Some(response) = notification.response else { continue };
         if second != current_second {
             current_second = second;

@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
+use quire_cluster::{Cluster, clock};
 use quire_coordinator::exposure;
+use quire_coordinator::raft::deadlines::LEADER_COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
 use quire_coordinator::version::VERSION_11;
 use quire_proto::id::Epoch;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{ExposureChange, NoteExposure};
-
-use super::task::COMMIT_TIMEOUT;
-use crate::clock;
-use crate::cluster::Cluster;
 
 /// The pause after an evaluation is this many times its duration, which bounds the load at a large site.
 const PAUSE_PER_EVALUATION: u32 = 500;
@@ -43,7 +41,7 @@ async fn commit_changes(cluster: &Cluster, claim: Epoch) -> anyhow::Result<Durat
 
     for chunk in changes.chunks(MAX_CHANGES) {
         let note = NoteExposure { claim: claim.0, changes: chunk.to_vec() };
-        cluster.propose_as_leader(Kind::NoteExposure(note), COMMIT_TIMEOUT).await?;
+        cluster.propose_as_leader(Kind::NoteExposure(note), LEADER_COMMIT_TIMEOUT).await?;
     }
     Ok(pause.clamp(MIN_PAUSE, MAX_PAUSE))
 }

@@ -4,6 +4,7 @@
 //! shows both a second later without a request, and the nodes know which of them share a zone's rate limit. A steady
 //! cluster skips the renewals that would repeat the last one.
 
+use quire_cluster::ProposeError;
 use quire_coordinator::raft::claim::repeats_last_claim;
 use quire_coordinator::store::rows;
 use quire_coordinator::version::VERSION_12;
@@ -13,7 +14,6 @@ use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Claim, Heard, Link, Meta};
 
 use super::task::{Leader, LeaderHost};
-use crate::cluster::ProposeError;
 
 impl<H: LeaderHost> Leader<'_, H> {
     /// Acquires or renews the claim, if that is due.

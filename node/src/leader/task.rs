@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{Either, select};
+use quire_cluster::{ChangeFeed, HealthHost, ProposeError, RaftStatus, SettingsError, host_timeout};
 use quire_coordinator::health::overdue::WorkWatch;
 use quire_coordinator::raft::claim::ClaimLease;
 use quire_coordinator::raft::liveness::Liveness;
@@ -24,13 +25,9 @@ use quire_proto::store::{Link, Member, Meta, Outcome, RemoveOffline, Upgrade};
 use tokio::sync::watch;
 
 use super::plan::LastPlan;
-use crate::cluster::{ChangeFeed, HealthHost, ProposeError, RaftStatus, SettingsError, host_timeout};
 
 /// How often the leader runs its duties. A dead node is noticed at most this much later.
 const TICK_MS: u64 = 200;
-
-/// Timeout for one of the leader's own commits. Slow disks add the commit delay to it.
-pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for a membership change. It is short enough for the claim, which is renewed every second and expires after
 /// three.
@@ -82,7 +79,7 @@ pub trait LeaderHost: HealthHost {
     fn web_admin_clock_off_ms(&self) -> i64;
     /// The time that slow disks add to a commit.
     fn commit_delay_ms(&self) -> u64;
-    /// Commits a command if this node leads, within [`COMMIT_TIMEOUT`] and the commit delay.
+    /// Commits a command if this node leads, within `LEADER_COMMIT_TIMEOUT` and the commit delay.
     fn commit(&self, command: Kind) -> impl Future<Output = Result<Outcome, ProposeError>> + Send;
     /// Adapts the heartbeat interval to these future voters, and returns whether it fits them.
     fn prepare_for_voters(&self, added: Vec<NodeId>) -> bool;

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use prost::Message as _;
+use quire_cluster::net::traffic;
 use quire_coordinator::privacy::{PrivacyMask, entry};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead};
@@ -18,8 +19,6 @@ use serde::Serialize;
 use serde_json::Value;
 use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
-
-use crate::net::traffic;
 
 /// The mask and the traffic of the upstream link.
 #[serde_with::skip_serializing_none]

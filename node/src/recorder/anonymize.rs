@@ -8,8 +8,10 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
+use quire_device::script::{ProfileRegistry, Recording, ScriptLimits, dry_run};
 use quire_proto::oid::{MAX_ARCS, Oid};
 use quire_proto::reading::{Reading, Supply};
+use quire_snmp::SnmpValue;
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
@@ -17,8 +19,6 @@ use super::capture::ENTERPRISES;
 use super::identifiers::Identifiers;
 use super::vocabulary::Vocabulary;
 use super::{Objects, RecordOutcome, snmprec, source_oids};
-use crate::device::script::{ProfileRegistry, Recording, ScriptLimits, dry_run};
-use crate::snmp::SnmpValue;
 
 const IF_PHYS_ADDRESS: &[u32] = &[1, 3, 6, 1, 2, 1, 2, 2, 1, 6];
 const IP_ADDR_TABLE: &[u32] = &[1, 3, 6, 1, 2, 1, 4, 20];

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use quire_cluster::clock;
+use quire_device::script::{self, ProfileRegistry};
+use quire_device::web::WebReadOptions;
+use quire_device::{DeviceRead, RequestMiss};
 use quire_proto::oid::Oid;
 use quire_proto::reading::Via;
+use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpError, SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
 use super::{Objects, source_oids};
-use crate::clock;
-use crate::device::script::{self, ProfileRegistry};
-use crate::device::web::WebReadOptions;
-use crate::device::{self, DeviceRead, RequestMiss};
-use crate::snmp::{Credential, RetryPolicy, Snmp, SnmpError, SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
 pub(super) const ENTERPRISES: &[u32] = &[1, 3, 6, 1, 4, 1];
 
@@ -85,7 +85,7 @@ pub(super) async fn run(
         credential,
         objects: Objects::new(),
         warnings: Vec::new(),
-        uses_bulk: device::protocol_of(credential) != Via::SnmpV1,
+        uses_bulk: quire_device::protocol_of(credential) != Via::SnmpV1,
         requests: 0,
         bytes: 0,
         deadline: clock::monotonic() + MAX_WALK_TIME,
@@ -121,7 +121,7 @@ impl Capture<'_> {
         match self.snmp.request(self.peer, self.credential, request, RetryPolicy::Normal).await {
             Ok(answer) => Ok(answer.response),
             Err(SnmpError::Unreachable) => Err(RequestMiss::Refused),
-            Err(error) => Err(device::usm_rejection(&error).unwrap_or(RequestMiss::Silent)),
+            Err(error) => Err(quire_device::usm_rejection(&error).unwrap_or(RequestMiss::Silent)),
         }
     }
 
@@ -141,7 +141,7 @@ impl Capture<'_> {
     async fn read(&mut self) -> anyhow::Result<()> {
         let scripts = ProfileRegistry::built_in();
         let mut read =
-            DeviceRead::with_profiles(device::protocol_of(self.credential), None, scripts.profiles());
+            DeviceRead::with_profiles(quire_device::protocol_of(self.credential), None, scripts.profiles());
         while let Some(request) = read.poll_request() {
             let is_get = matches!(request, SnmpRequest::Get(_));
             let answer = self.send(request).await;

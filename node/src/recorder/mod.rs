@@ -18,12 +18,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
+use quire_device::{LockoutGuard, UsmRound};
 use quire_proto::oid::Oid;
 use quire_proto::reading::Reading;
+use quire_snmp::{Credential, Snmp, SnmpOptions, SnmpValue, Sweep, SweepEvent};
 use zeroize::Zeroizing;
-
-use crate::device::{self, LockoutGuard, UsmRound};
-use crate::snmp::{Credential, Snmp, SnmpOptions, SnmpValue, Sweep, SweepEvent};
 
 /// A device's objects in the order of a walk.
 type Objects = BTreeMap<Oid, SnmpValue>;
@@ -69,7 +68,7 @@ async fn find_credential(snmp: &Snmp, options: &RecordOptions) -> anyhow::Result
     let peer = options.peer;
     let credentials = options.credentials.clone();
     let peers = Box::new(std::iter::once(peer));
-    let mut events = snmp.sweep(Sweep { peers, credentials, oids: device::probe_oids() });
+    let mut events = snmp.sweep(Sweep { peers, credentials, oids: quire_device::probe_oids() });
 
     while let Some(event) = events.recv().await {
         match event {

@@ -1,9 +1,9 @@
 //! The `.snmprec` format of snmpsim: one line for each object, `OID|TAG|VALUE`, with BER tags in decimal.
 
 use data_encoding::HEXLOWER;
+use quire_snmp::SnmpValue;
 
 use super::Objects;
-use crate::snmp::SnmpValue;
 
 /// Formats these objects, one per line.
 pub(super) fn format(objects: &Objects) -> String {

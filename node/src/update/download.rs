@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quire_cluster::{Cluster, MAX_RELEASE_PART_BYTES, ReleaseCache};
 use quire_coordinator::store::rows;
 use quire_coordinator::update;
 use quire_proto::cluster::ReleasePartRequest;
@@ -23,7 +24,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::{POLL_INTERVAL, commit, signed};
-use crate::cluster::{Cluster, MAX_RELEASE_PART_BYTES, ReleaseCache};
 
 /// A part takes this long at the configured rate, so that it delays nothing else on the link for long.
 const PART_MS: u32 = 250;

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use quire_cluster::Cluster;
+use quire_cluster::net::route;
 use quire_coordinator::health::RouteVerdict;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
@@ -15,8 +17,7 @@ use quire_proto::store::{HealthBaseline, Meta, UnitRow, UpdateTurn};
 use tokio::time::Instant;
 
 use super::POLL_INTERVAL;
-use crate::cluster::{Cluster, READ_TIMEOUT, ReadResult};
-use crate::net::route;
+use crate::read_now::{self, READ_TIMEOUT, ReadResult};
 
 /// Time limit for the hand-over of the trial's unit before the installation.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(120);
@@ -103,7 +104,7 @@ fn owns_unit(cluster: &Cluster, turn: &UpdateTurn) -> bool {
 async fn reads_any(cluster: &Cluster, devices: &[String]) -> anyhow::Result<bool> {
     let mut reads = FuturesUnordered::new();
     for device in devices {
-        reads.push(cluster.read_and_wait(device, "update", READ_TIMEOUT));
+        reads.push(read_now::read_and_wait(cluster, device, "update", READ_TIMEOUT));
     }
 
     let mut outcome = Ok(false);

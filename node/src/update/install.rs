@@ -8,6 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use quire_cluster::{Cluster, ReleaseCache, clock};
+use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
 use quire_coordinator::update;
 use quire_coordinator::update::health::TrialEvidence;
@@ -23,9 +25,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::health::{self, TrialChecks};
-use super::{COMMIT_TIMEOUT, POLL_INTERVAL, commit, signed, with_view};
-use crate::clock;
-use crate::cluster::{Cluster, ReleaseCache};
+use super::{POLL_INTERVAL, commit, signed, with_view};
 
 /// A request that the updater has not taken is withdrawn after this time.
 const WITHDRAW_AFTER: Duration = Duration::from_secs(300);
@@ -219,7 +219,7 @@ impl Installer {
             cluster_version: Some(quire_proto::CLUSTER_VERSION),
             ..UpdateMember::default()
         };
-        self.cluster.propose(Kind::UpdateMember(member), COMMIT_TIMEOUT).await?;
+        self.cluster.propose(Kind::UpdateMember(member), LONG_COMMIT_TIMEOUT).await?;
         Ok(())
     }
 

@@ -12,6 +12,8 @@ mod install;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quire_cluster::{Cluster, ReleaseCache, clock};
+use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::update::UpdateView;
 use quire_proto::store::command::Kind;
@@ -21,13 +23,9 @@ use quire_proto::upstream::ReportedUpdate;
 use quire_release::SignedManifest;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock;
-use crate::cluster::{Cluster, ReleaseCache};
-
 pub(crate) use download::ChunkQueue;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Takes part in updates until `stop` is cancelled.
 pub(crate) async fn run(
@@ -65,9 +63,9 @@ pub(crate) fn signed(stored: &UpdateManifest) -> SignedManifest {
 /// Commits a step of the update, and waits until this node has applied it.
 async fn commit(cluster: &Cluster, what: What) -> anyhow::Result<()> {
     let step = SelfUpdate { by: cluster.me().name.clone(), what: Some(what) };
-    let index = cluster.propose(Kind::SelfUpdate(step), COMMIT_TIMEOUT).await?.index;
+    let index = cluster.propose(Kind::SelfUpdate(step), LONG_COMMIT_TIMEOUT).await?.index;
 
     let mut status = cluster.watch_status();
-    tokio::time::timeout(COMMIT_TIMEOUT, status.wait_for(|status| status.applied >= index)).await??;
+    tokio::time::timeout(LONG_COMMIT_TIMEOUT, status.wait_for(|status| status.applied >= index)).await??;
     Ok(())
 }

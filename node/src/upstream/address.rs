@@ -4,15 +4,15 @@
 
 use std::time::Duration;
 
+use quire_cluster::Cluster;
+use quire_cluster::net::route;
+use quire_cluster::tls::Connector;
 use quire_coordinator::store::rows;
 use quire_coordinator::upstream::resume;
 use quire_proto::store::update_upstream::What as Update;
 use tokio::time::Instant;
 
 use super::POLL_INTERVAL;
-use crate::cluster::Cluster;
-use crate::net::route;
-use crate::tls::Connector;
 
 /// Interval between probes of a new address that has not worked yet.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);

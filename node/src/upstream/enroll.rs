@@ -3,7 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use quire_cluster::Cluster;
+use quire_cluster::net::proxy::{self, HttpProxy};
+use quire_cluster::net::route::dial;
+use quire_cluster::net::{EnrollRequest, dns, host_of, route};
+use quire_cluster::tls::{Connector, pin};
+use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
+use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_coordinator::upstream::proxy::check_supported;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Enroll, Meta, UpstreamIdentity};
@@ -12,15 +19,6 @@ use quire_proto::upstream::enrollment_client::EnrollmentClient;
 use quire_proto::upstream::{CertificateRequest, RegisterRequest};
 use tonic::transport::{Channel, Uri};
 use tonic::{Code, Response, Status};
-
-use crate::cluster::Cluster;
-use crate::net::proxy::{self, HttpProxy};
-use crate::net::route::dial;
-use crate::net::{EnrollRequest, dns, host_of, route};
-use crate::tls::{Connector, pin};
-
-/// Timeout for committing an enrolment.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for registering a site. The Web Admin signs and stores a certificate for each node.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -80,7 +78,7 @@ pub(crate) async fn enroll(cluster: Cluster, request: EnrollRequest) -> anyhow::
     if let Some(proxy) = &new_proxy {
         cluster.set_upstream_proxy(Some(proxy), &command.by).await?;
     }
-    cluster.propose(Kind::Enroll(command), COMMIT_TIMEOUT).await?;
+    cluster.propose(Kind::Enroll(command), LONG_COMMIT_TIMEOUT).await?;
     Ok(site)
 }
 
@@ -146,7 +144,7 @@ pub(super) fn check_url(url: &str) -> anyhow::Result<()> {
 /// refused, so that it does not lose a site by mistake. The current Web Admin decides itself whether to enrol the site
 /// again, and one that is lost or has moved cannot be asked.
 fn check_may_switch(meta: &Meta, pin: &[u8]) -> anyhow::Result<()> {
-    let is_connected = meta.link.as_ref().is_some_and(|link| link.state == "connected");
+    let is_connected = UpstreamState::committed(meta) == Some(UpstreamState::Connected);
     match &meta.upstream {
         Some(current) if is_connected && current.pin_sha256 != *pin => bail!(
             "the cluster reports to another Web Admin, {}, as site {}: to leave it for this one, add --replace",
@@ -225,7 +223,7 @@ mod tests {
         assert!(why.contains("has not answered"), "{why}");
 
         let refusal = async { Err::<Response<()>, _>(Status::not_found("no\u{1b}[2Jsite")) };
-        let why = await_reply(refusal, COMMIT_TIMEOUT).await.unwrap_err().to_string();
+        let why = await_reply(refusal, LONG_COMMIT_TIMEOUT).await.unwrap_err().to_string();
         assert_eq!(why, "the Web Admin refuses: no [2Jsite");
     }
 

@@ -32,8 +32,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use quire_cluster::net::{dns, route};
+use quire_cluster::tls::{self, Connector, TlsIdentity, TrustStore};
+use quire_cluster::{Cluster, clock};
+use quire_coordinator::store::upstream_state::UpstreamState;
+use quire_device::script::ProfileRegistry;
 
-use quire_coordinator::schedule::backoff::Backoff;
+use quire_coordinator::backoff::Backoff;
 use quire_coordinator::settings::UpstreamMode;
 use quire_coordinator::store::rows;
 use quire_proto::id::Epoch;
@@ -43,12 +48,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::clock;
-use crate::cluster::Cluster;
-use crate::device::script::ProfileRegistry;
-
-use crate::net::{dns, route};
-use crate::tls::{self, Connector, TlsIdentity, TrustStore};
 use crate::update::{self, ChunkQueue};
 
 pub(crate) use enroll::enroll;
@@ -82,22 +81,22 @@ struct LinkPublisher<'a> {
 }
 
 impl LinkPublisher<'_> {
-    fn publish(self, state: &str, detail: String) {
+    fn publish(self, state: UpstreamState, detail: String) {
         let mode = self.mode.as_str().to_owned();
-        self.link.send_replace(Link { state: state.to_owned(), mode, detail, ..Link::default() });
+        self.link.send_replace(Link { state: state.as_str().to_owned(), mode, detail, ..Link::default() });
     }
 
     /// `ahead` is the Web Admin's last entry if this cluster never made it, else 0. When the next claim renewal commits
     /// it, the state machine queues all devices for the Web Admin again.
     fn publish_connected(self, detail: String, ahead: u64) {
-        self.publish("connected", detail);
+        self.publish(UpstreamState::Connected, detail);
         self.link.send_modify(|link| link.ahead = ahead);
     }
 
     /// When the next claim renewal commits `preferred_epoch`, the state machine raises the claim above it, if that epoch
     /// can only have been this cluster's own.
     fn publish_refused(self, why: String, preferred_epoch: u64) {
-        self.publish("refused", why);
+        self.publish(UpstreamState::Refused, why);
         self.link.send_modify(|link| link.epoch = preferred_epoch);
     }
 }
@@ -174,12 +173,12 @@ async fn run_link_once(
         Ok(Some(credentials)) => credentials,
         Ok(None) => return POLL_INTERVAL,
         Err(error) => {
-            publisher.publish("connecting", format!("{error:#}"));
+            publisher.publish(UpstreamState::Connecting, format!("{error:#}"));
             return POLL_INTERVAL;
         }
     };
     if published_enroll.as_ref() != Some(&enroll) {
-        publisher.publish("connecting", String::new());
+        publisher.publish(UpstreamState::Connecting, String::new());
         *published_enroll = Some(enroll.clone());
     }
 
@@ -191,7 +190,7 @@ async fn run_link_once(
         }
         Ok(UpstreamSessionEnd::Changed) => return Duration::ZERO,
         Ok(UpstreamSessionEnd::Replayed) => {
-            publisher.publish("connecting", String::new());
+            publisher.publish(UpstreamState::Connecting, String::new());
             backoff.reset();
         }
         Ok(UpstreamSessionEnd::Refused { reason, preferred_epoch }) => {
@@ -200,13 +199,13 @@ async fn run_link_once(
             publisher.publish_refused(why, preferred_epoch);
         }
         Ok(UpstreamSessionEnd::Lost) => {
-            publisher.publish("connecting", "the connection was lost".to_owned());
+            publisher.publish(UpstreamState::Connecting, "the connection was lost".to_owned());
             backoff.reset();
         }
         Err(error) => {
             let error = sanitize(&format!("{error:#}"));
             tracing::debug!(%error, "not connected to the Web Admin");
-            publisher.publish("connecting", error);
+            publisher.publish(UpstreamState::Connecting, error);
         }
     }
 

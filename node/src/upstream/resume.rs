@@ -5,6 +5,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use quire_cluster::{Cluster, ProposeError};
+use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::upstream::replay::HistoryReplay;
@@ -21,8 +23,7 @@ use ring::digest::{SHA256, digest};
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
-use super::session::{COMMIT_TIMEOUT, UpstreamSessionEnd};
-use crate::cluster::{Cluster, ProposeError};
+use super::session::UpstreamSessionEnd;
 use crate::privacy;
 
 /// A random id that distinguishes this process from one that runs on a copy of its data directory.

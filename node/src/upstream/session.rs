@@ -17,6 +17,9 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use bytes::Bytes;
 use prost::Message as _;
+use quire_cluster::net::traffic;
+use quire_cluster::{Cluster, clock, tls};
+use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::{Settings, UpstreamMode};
@@ -48,10 +51,7 @@ use super::jobs::{self, JobProgress, JobRunner};
 use super::release::ReleaseRequests;
 use super::report::{REPORT_POLL_INTERVAL, SiteReporter};
 use super::{UpstreamContext, address, alerts, resume};
-use crate::cluster::Cluster;
-use crate::net::traffic;
 use crate::privacy::{self, OutboundMask};
-use crate::{clock, tls};
 
 /// Capacity for outgoing messages: the window of four batches, as many deferrable messages, and job results. While the
 /// queue is half full, no deferrable message is sent, because a session blocked on a full queue would not notice that
@@ -79,9 +79,6 @@ const LINGER: Duration = Duration::from_secs(2);
 
 /// Timeout for the welcome. The Web Admin's database may be busy with other sites' batches.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Timeout for one commit on behalf of the link.
-pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How a session ended.
 pub(super) enum UpstreamSessionEnd {
@@ -116,11 +113,7 @@ pub(super) fn settings(cluster: &Cluster) -> Arc<Settings> {
 /// The mode in force: the last one that the Web Admin requested, else the one in the settings.
 pub(super) fn mode(cluster: &Cluster) -> UpstreamMode {
     let requested = rows::meta(&cluster.view()).map(|meta| meta.upstream_mode).unwrap_or_default();
-    match requested.as_str() {
-        "normal" => UpstreamMode::Normal,
-        "service" => UpstreamMode::Service,
-        _ => settings(cluster).upstream.mode,
-    }
+    UpstreamMode::parse(&requested).unwrap_or_else(|| settings(cluster).upstream.mode)
 }
 
 /// A stream up to the Web Admin's welcome.

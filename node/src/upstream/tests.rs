@@ -6,6 +6,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use prost::Message as _;
+use quire_cluster::net::route::SERVER_NAME;
+use quire_cluster::test_support::init;
+use quire_cluster::tls::{Acceptor, CertNames, ClusterCa, TlsKeyPair};
+use quire_cluster::{SettingsChange, SettingsOrigin};
 use quire_coordinator::alert;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::tables::{Table, TableRead as _};
@@ -30,10 +34,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::*;
-use crate::cluster::tests::init;
-use crate::cluster::{READ_TIMEOUT, SettingsChange, SettingsOrigin};
-use crate::net::route::SERVER_NAME;
-use crate::tls::{Acceptor, CertNames, ClusterCa, TlsKeyPair};
+use crate::read_now::READ_TIMEOUT;
 
 /// The site's messages, and the sender for the Web Admin's.
 type Stream = (Streaming<FromSite>, mpsc::Sender<Result<ToSite, Status>>);
@@ -236,7 +237,7 @@ fn reading_of(seq: u64, serial: &str, counters: Counters) -> Kind {
         seq,
         unit: "any:127.0.0.9/32".into(),
         address: "127.0.0.9:161".into(),
-        at_ms: crate::clock::now().0,
+        at_ms: quire_cluster::clock::now().0,
         local: true,
         what: Some(What::Reading(convert::encode(&reading))),
         ..Observation::default()
@@ -347,7 +348,7 @@ async fn join_or_removal_of_a_member_ends_the_wait_for_the_next_web_admin_check_
 
     let mut joined = Vec::new();
     for (name, address) in [("n2", "127.0.0.1:1"), ("n3", "127.0.0.1:2")] {
-        let expires_at_ms = crate::clock::now().0 + 3_600_000;
+        let expires_at_ms = quire_cluster::clock::now().0 + 3_600_000;
         let token = CreateToken { id: name.into(), expires_at_ms, ..CreateToken::default() };
         propose(&cluster, Kind::CreateToken(token)).await;
 

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_coordinator::raft::membership::REPLACE_AFTER_MS;
+use quire_coordinator::raft::deadlines::REPLACE_AFTER_MS;
 use quire_proto::CLUSTER_VERSION;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quire_node::snmp::sample_notifications;
+use quire_snmp::sample_notifications;
 
 use super::{ChangingSite, EXCLUDED, NODES};
 use crate::netns::in_netns;

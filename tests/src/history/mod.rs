@@ -15,10 +15,10 @@ use anyhow::{Context as _, Result, anyhow};
 use futures::{StreamExt as _, TryStreamExt as _};
 use quire_admin::import::equipment::{import_equipment, read_equipment};
 use quire_admin::store::AdminStore;
-use quire_node::device::script::{ProfileRegistry, apply_profiles};
-use quire_node::device::web::WebReadOptions;
-use quire_node::snmp::{Credential, RetryPolicy, Snmp, SnmpOptions};
+use quire_device::script::{ProfileRegistry, apply_profiles};
+use quire_device::web::WebReadOptions;
 use quire_proto::id::{ANY_ZONE, DeviceId, Millis};
+use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpOptions};
 
 use crate::fleet::{Fleet, FleetSpec};
 use crate::process::free_udp_port;
@@ -55,15 +55,9 @@ pub async fn read_fleet(fleet: &Fleet, spec: &FleetSpec, days: u32) -> Result<Ve
     let no_pages = WebReadOptions::default();
 
     let read = async |address: SocketAddr| {
-        let mut outcome = quire_node::device::read(
-            &snmp,
-            address,
-            &community,
-            None,
-            RetryPolicy::Normal,
-            profiles.profiles(),
-        )
-        .await;
+        let mut outcome =
+            quire_device::read(&snmp, address, &community, None, RetryPolicy::Normal, profiles.profiles())
+                .await;
         apply_profiles(&profiles, &snmp, address, &community, &no_pages, &mut outcome).await;
         let latest = *outcome.reading.with_context(|| format!("the printer at {address} does not answer"))?;
 

@@ -3,6 +3,7 @@
 use quire_proto::id::{DeviceId, Millis, fnv1a};
 
 use super::{DUE_NEW, DUE_REQUESTED, RETRY_AFTER_MS};
+use crate::backoff::doubled_ms;
 use crate::metering::levels::{CONFIRM_AFTER_MS, MAX_DIP_READINGS};
 
 #[derive(Clone, Debug)]
@@ -53,8 +54,8 @@ impl DeviceEntry {
         // A silent device is retried with backoff, and a failure doubles the wait like a miss. After failures alone,
         // the device waits for its usual turn.
         if self.misses > 0 && self.attempted_at > Millis(0) {
-            let doublings = (self.misses - 1).saturating_add(self.failures).min(32);
-            let backoff_ms = RETRY_AFTER_MS.saturating_mul(1 << doublings).min(every_ms);
+            let doublings = (self.misses - 1).saturating_add(self.failures);
+            let backoff_ms = doubled_ms(RETRY_AFTER_MS, doublings.into(), every_ms);
             return Millis(self.attempted_at.0.saturating_add(backoff_ms));
         }
 

@@ -3,15 +3,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quire_cluster::{Cluster, ProposeError};
+use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
 use quire_coordinator::version::VERSION_12;
+use quire_device::{LockoutGuard, RouterOutcome, UsmPermission, UsmRound};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Outcome, RouterRow, RouterTrial};
-
-use super::COMMIT_TIMEOUT;
-use crate::cluster::{Cluster, ProposeError};
-use crate::device::{self, LockoutGuard, RouterOutcome, UsmPermission, UsmRound};
-use crate::snmp::{Credential, Snmp};
+use quire_snmp::{Credential, Snmp};
 
 /// One router, and the credentials that may be offered to it.
 pub(in crate::collector) struct RouterLogin {
@@ -43,7 +42,7 @@ impl RouterLogin {
         };
 
         match found {
-            Ok(credential) => device::read_router_with(&self.snmp, self.peer, &credential).await,
+            Ok(credential) => quire_device::read_router_with(&self.snmp, self.peer, &credential).await,
             Err(outcome) => *outcome,
         }
     }
@@ -51,7 +50,7 @@ impl RouterLogin {
     /// Finds the credential, and commits it if it is an SNMPv3 user.
     pub(in crate::collector) async fn find_credential(&self) -> Result<Arc<Credential>, Box<RouterOutcome>> {
         let permission = self.request_attempt();
-        let found = device::find_router_credential(
+        let found = quire_device::find_router_credential(
             &self.snmp,
             self.peer,
             &self.credentials,

@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quire_device::probe_oids;
+use quire_device::web::RequestPacer;
+use quire_device::web::http::check_port;
 use quire_proto::store::{ExposureCheck, WebPort};
+use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpError, SnmpRequest, Sweep, SweepEvent};
 
 use crate::collector::web_ports::WebPortLog;
-use crate::device::probe_oids;
-use crate::device::web::RequestPacer;
-use crate::device::web::http::check_port;
-use crate::snmp::{Credential, RetryPolicy, Snmp, SnmpError, SnmpRequest, Sweep, SweepEvent};
 
 /// What one check needs.
 pub(super) struct DeviceCheck<'c> {

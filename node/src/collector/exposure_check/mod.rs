@@ -13,7 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use quire_cluster::{ChangeSet, Cluster, DbView, clock};
 use quire_coordinator::discovery::segments;
+use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows::{self, DAY_MS};
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
@@ -22,13 +24,11 @@ use quire_proto::address;
 use quire_proto::id::Millis;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{CheckedDevice, DeviceRow, RecordExposureChecks, UnitRow};
+use quire_snmp::Snmp;
 use tokio_util::sync::CancellationToken;
 
 use super::credentials::{CredentialCache, ScopedCredentials};
 use super::{Collector, is_excluded};
-use crate::clock;
-use crate::cluster::{ChangeSet, Cluster, DbView};
-use crate::snmp::Snmp;
 use crate::web_probe::WebProbe;
 
 const CHECK_INTERVAL_MS: u64 = 7 * DAY_MS;
@@ -46,7 +46,6 @@ const MIN_PAUSE: Duration = Duration::from_secs(2);
 const REQUEST_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After this time, the rounds take over a requested check.
 const REQUEST_TIMEOUT_MS: u64 = 60_000;
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a failure. Results that were not committed are checked again.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(300);
 
@@ -198,7 +197,7 @@ impl ExposureChecker {
         }
 
         let command = Kind::RecordExposureChecks(RecordExposureChecks { devices });
-        let index = self.cluster.propose(command, COMMIT_TIMEOUT).await?.index;
+        let index = self.cluster.propose(command, LONG_COMMIT_TIMEOUT).await?.index;
         let mut status = self.cluster.watch_status();
         status.wait_for(|status| status.applied >= index).await?;
         Ok(())

@@ -6,17 +6,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quire_cluster::{Cluster, clock};
 use quire_coordinator::planner::unit_probes::{ProbeContext, UnitProber, round_interval_ms};
+use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_proto::store::command::Kind;
 use quire_proto::store::unit_probe::State;
+use quire_snmp::Snmp;
 
-use crate::clock;
-use crate::cluster::Cluster;
 use crate::collector::credentials::CredentialCache;
 use crate::collector::without_snmp::was_read_without_snmp;
-use crate::snmp::Snmp;
 
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the settings are checked for a shorter read interval.
 const TICK: Duration = Duration::from_secs(1);
 

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use quire_cluster::{Cluster, DbView, clock};
 use quire_coordinator::hints::status::{LatestRead, StatusDigest, StatusPoller};
 use quire_coordinator::hints::{Hint, HintOutcome};
 use quire_coordinator::planner::unit_index;
@@ -24,9 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::sweep::{HintedProbe, UnitSweep};
 use super::{Collector, catch_panic, follow, is_excluded, read};
-use crate::clock;
-use crate::cluster::{Cluster, DbView, count_hint};
-use crate::hints::zone_peers;
+use crate::hints::{count_hint, hint_board, send_hints, zone_peers};
 pub(super) use lost::LostSearch;
 pub(crate) use routers::NeighbourWatcher;
 
@@ -90,7 +89,7 @@ impl Collector {
 
     fn act_on_hints(&mut self) -> Result<(), TableError> {
         let due: Vec<Hint> = {
-            let mut queue = self.cluster.hints().queue();
+            let mut queue = hint_board(&self.cluster).queue();
             std::iter::from_fn(|| queue.poll(self.context.snmp.interval(), clock::monotonic_millis()))
                 .collect()
         };
@@ -126,8 +125,8 @@ impl Collector {
         if unit_index::units_around(tables, &me.zone, hint.ip)?.iter().any(|unit| unit.node == me.id.0) {
             self.finish_hint(hint, HintOutcome::Deferred);
         } else {
-            self.cluster.hints().queue().give_up(hint);
-            self.cluster.hints().learn(hint, false);
+            hint_board(&self.cluster).queue().give_up(hint);
+            hint_board(&self.cluster).learn(hint, false);
         }
         Ok(())
     }
@@ -205,13 +204,13 @@ impl Collector {
             HintOutcome::NoPrinter | HintOutcome::Silent => count_hint(&hint, "no_printer"),
             HintOutcome::Deferred => {}
         }
-        self.cluster.hints().queue().finish(hint.ip, outcome, clock::monotonic_millis());
+        hint_board(&self.cluster).queue().finish(hint.ip, outcome, clock::monotonic_millis());
     }
 }
 
 /// Sends the unfinished hints of a node that stops to the others, which deliver them to its successor.
 pub(super) async fn pass_on_hints(cluster: &Cluster) -> Result<(), TableError> {
-    let hints = Vec::from_iter(cluster.hints().queue().announced().iter().map(Hint::encode));
+    let hints = Vec::from_iter(hint_board(cluster).queue().announced().iter().map(Hint::encode));
     if hints.is_empty() {
         return Ok(());
     }
@@ -219,7 +218,7 @@ pub(super) async fn pass_on_hints(cluster: &Cluster) -> Result<(), TableError> {
     let request = HintRequest { hints, ..HintRequest::default() };
     let peers = zone_peers(cluster, &cluster.view())?;
     let sends =
-        futures::future::join_all(peers.into_iter().map(|peer| cluster.send_hints(peer, request.clone())));
+        futures::future::join_all(peers.into_iter().map(|peer| send_hints(cluster, peer, request.clone())));
     let _ = tokio::time::timeout(PASS_ON_TIMEOUT, sends).await;
     Ok(())
 }

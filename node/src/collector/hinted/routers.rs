@@ -12,22 +12,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
+use quire_cluster::{Cluster, clock};
 use quire_coordinator::hints::Hint;
 use quire_coordinator::hints::neighbours::{ROUTER_INTERVAL_MS, RouterChoice};
 use quire_coordinator::planner::NodeView;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
+use quire_device::{LockoutGuard, NeighbourTable, RouterOutcome, UsmRound};
 use quire_proto::address::Mac;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{FoundBy, RouterRow};
+use quire_snmp::{Credential, Snmp};
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::Cluster;
 use crate::collector::credentials::CredentialCache;
 use crate::collector::explore::{RouterLogin, round_start};
-use crate::device::{self, LockoutGuard, NeighbourTable, RouterOutcome, UsmRound};
-use crate::snmp::{Credential, Snmp};
-use crate::{clock, routes};
+use crate::hints::hint_board;
+use crate::routes;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How often this node's routers are selected again while the settings and the members do not change.
@@ -91,13 +92,13 @@ impl NeighbourWatcher {
         let own_table = async {
             loop {
                 tokio::time::sleep(POLL_INTERVAL).await;
-                if cluster.hints().sought().has_any(clock::monotonic_millis()) {
+                if hint_board(&cluster).sought().has_any(clock::monotonic_millis()) {
                     find_sought(&cluster, &routes::neighbour_table());
                 }
             }
         };
         let routers = async {
-            cluster.hints().fetched_pairs.cancelled().await;
+            hint_board(&cluster).fetched_pairs.cancelled().await;
             loop {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 self.poll().await?;
@@ -118,7 +119,7 @@ impl NeighbourWatcher {
         self.report_problems(is_router_source_on);
 
         let is_wanted =
-            is_router_source_on || self.cluster.hints().sought().has_any(clock::monotonic_millis());
+            is_router_source_on || hint_board(&self.cluster).sought().has_any(clock::monotonic_millis());
         let has_quorum = self.cluster.watch_status().borrow().quorum;
         if !is_wanted || !has_quorum || !settings.metering.hours.contains(clock::now()) {
             return Ok(());
@@ -245,9 +246,9 @@ impl NeighbourWatcher {
     fn learn_new_pairs(&self, table: &[(IpAddr, Mac)]) {
         for &(ip, mac) in table {
             let hint = Hint { mac: Some(mac), ..Hint::new(ip, FoundBy::Router) };
-            let is_new = self.cluster.hints().queue().is_new_pair(hint, clock::monotonic_millis());
+            let is_new = hint_board(&self.cluster).queue().is_new_pair(hint, clock::monotonic_millis());
             if is_new {
-                self.cluster.hints().learn(hint, false);
+                hint_board(&self.cluster).learn(hint, false);
             }
         }
     }
@@ -283,12 +284,12 @@ async fn read_table(login: &RouterLogin, state: &mut RouterState) -> Result<Neig
         })?,
     };
 
-    match device::read_neighbour_table(&login.snmp, login.peer, &credential).await {
+    match quire_device::read_neighbour_table(&login.snmp, login.peer, &credential).await {
         Ok(table) => {
             state.credential = Some(credential);
             Ok(table)
         }
-        Err(error) if device::usm_rejection(&error).is_some() => {
+        Err(error) if quire_device::usm_rejection(&error).is_some() => {
             state.refused_in = Some(login.round.began);
             Err("no longer accepts its SNMPv3 user".to_owned())
         }
@@ -298,8 +299,8 @@ async fn read_table(login: &RouterLogin, state: &mut RouterState) -> Result<Neig
 
 /// Looks up the MAC addresses of lost printers in a table, and turns their addresses into hints.
 fn find_sought(cluster: &Cluster, table: &[(IpAddr, Mac)]) {
-    let found = cluster.hints().sought().find_in(table);
+    let found = hint_board(cluster).sought().find_in(table);
     for ip in found {
-        cluster.hints().learn(Hint::new(ip, FoundBy::MacAddress), false);
+        hint_board(cluster).learn(Hint::new(ip, FoundBy::MacAddress), false);
     }
 }

@@ -3,6 +3,7 @@
 //! A printer is polled with the credential of its last read. A failure leads to a full read, which handles silence and
 //! refused logins. An offline printer is polled for a week, so that it is read as soon as it is switched on.
 
+use quire_cluster::clock;
 use quire_coordinator::hints::lost::GIVE_UP_AFTER_MS;
 use quire_coordinator::hints::status::LatestRead;
 use quire_coordinator::store::rows;
@@ -14,7 +15,6 @@ use quire_proto::{address, convert};
 
 use super::HintedResult;
 use crate::collector::{Collector, may_contact, usm_attempts};
-use crate::{clock, device};
 
 /// A sleeping or offline printer holds its request for seconds. The offline ones get half of these.
 const MAX_STATUS_REQUESTS: usize = 512;
@@ -77,8 +77,8 @@ impl Collector {
                 return HintedResult::Status { device: id, answer: None, latest };
             }
 
-            let answer = device::read_status(&context.snmp, peer, index, &credential).await;
-            if let Some(why) = answer.as_ref().err().and_then(device::usm_rejection) {
+            let answer = quire_device::read_status(&context.snmp, peer, index, &credential).await;
+            if let Some(why) = answer.as_ref().err().and_then(quire_device::usm_rejection) {
                 context.access.record_miss(peer, &credential, why, clock::monotonic());
             }
             HintedResult::Status { device: id, answer: answer.ok(), latest }

@@ -4,6 +4,7 @@ use quire_coordinator::hints::{Hint, HintLane};
 use quire_proto::store::FoundBy;
 
 use super::*;
+use crate::hints::hint_board;
 
 const NET: &str = "127.77.15.0/28";
 
@@ -119,7 +120,7 @@ async fn printer_is_found_at_a_free_address_after_a_new_one_took_its_own() {
 async fn hint_whose_range_has_moved_is_sent_to_the_new_owner() {
     let mut fixture = Fixture::new(NET, &settings(NET, 16_161, "")).await;
     let hint = Hint::new([127, 77, 15, 3].into(), FoundBy::Trap);
-    fixture.cluster.hints().queue().offer(hint, clock::monotonic_millis());
+    hint_board(&fixture.cluster).queue().offer(hint, clock::monotonic_millis());
     fixture.grant(9, false).await;
 
     let reporter = fixture.start_reporter();
@@ -127,9 +128,9 @@ async fn hint_whose_range_has_moved_is_sent_to_the_new_owner() {
     collector.sync().unwrap();
     collector.start_hinted().unwrap();
 
-    let outgoing = fixture.cluster.hints().outbox().take(HintLane::Announced, 9);
+    let outgoing = hint_board(&fixture.cluster).outbox().take(HintLane::Announced, 9);
     assert_eq!(Vec::from_iter(outgoing.iter().map(|outgoing| outgoing.hint)), [hint]);
-    assert_eq!(fixture.cluster.hints().queue().pending(), 0);
+    assert_eq!(hint_board(&fixture.cluster).queue().pending(), 0);
     drop(collector);
     fixture.shutdown().await;
 }
@@ -152,7 +153,7 @@ async fn status_request_waits_for_a_sleeping_printer_to_wake() {
         })
     });
     tokio::select! {
-        status = device::read_status(&snmp, peer, 0, &credentials[0]) => assert!(!status.unwrap().has_condition),
+        status = quire_device::read_status(&snmp, peer, 0, &credentials[0]) => assert!(!status.unwrap().has_condition),
         () = waking => (),
     }
 }

@@ -1,10 +1,10 @@
 //! Tests of the measured and reported paths to segments.
 
 use quire_proto::oid::Oid;
+use quire_snmp::sim::serve;
+use quire_snmp::{SnmpOptions, SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
 use super::*;
-use crate::snmp::sim::serve;
-use crate::snmp::{SnmpOptions, SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
 #[test]
 fn loopback_is_zero_hops_away_and_routed_unless_its_link_is_down() {
@@ -86,7 +86,7 @@ async fn hop_count_comes_from_snmp_answers_when_traceroute_gives_none() {
     };
 
     let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
-    let public = Arc::new(crate::snmp::Credential::v2c("public").unwrap());
+    let public = Arc::new(quire_snmp::Credential::v2c("public").unwrap());
     let measurement = DistanceMeasurement {
         datagram_targets: Vec::new(),
         devices: vec![at],
@@ -155,7 +155,7 @@ fn hop_count_probe_goes_to_a_device_once_an_hour_even_for_several_segments() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reachability_monitor_skips_segments_of_other_zones() {
     let dir = tempfile::TempDir::new().unwrap();
-    let cluster = crate::cluster::tests::init(&dir, "n1").await;
+    let cluster = quire_cluster::test_support::init(&dir, "n1").await;
     let text = r#"[discovery]
             segments = ["10.1.0.0/24", { prefix = "10.2.0.0/24", zone = "hq" }, { prefix = "10.3.0.0/24", zone = "other" }]"#;
 
@@ -172,7 +172,7 @@ async fn reachability_monitor_skips_segments_of_other_zones() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stopping_the_reachability_monitor_cancels_its_hop_count_measurement() {
     let dir = tempfile::TempDir::new().unwrap();
-    let cluster = crate::cluster::tests::init(&dir, "n1").await;
+    let cluster = quire_cluster::test_support::init(&dir, "n1").await;
     let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
     let monitor = ReachMonitor::new(cluster.clone(), snmp);
     let stop_measuring = monitor.stop_measuring.clone();
@@ -188,7 +188,7 @@ async fn stopping_the_reachability_monitor_cancels_its_hop_count_measurement() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rtt_and_loss_stats_do_not_count_as_reported_when_their_commit_fails() {
     let dir = tempfile::TempDir::new().unwrap();
-    let cluster = crate::cluster::tests::init(&dir, "n1").await;
+    let cluster = quire_cluster::test_support::init(&dir, "n1").await;
     let text = "[discovery]\nsegments = [\"10.2.0.0/24\"]\n";
     let settings = Kind::PutSettings(cluster.seal_settings(text, "test").unwrap().0);
     cluster.propose(settings, Duration::from_secs(20)).await.unwrap();

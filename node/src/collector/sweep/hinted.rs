@@ -12,10 +12,10 @@ use quire_coordinator::schedule::coverage::Coverage;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::{AddressOutcome, FoundBy, UnitRow};
+use quire_snmp::Credential;
 
 use super::UnitSweep;
 use crate::collector::TaskContext;
-use crate::snmp::Credential;
 
 /// The addresses that a probe between two sweeps covers.
 pub(in crate::collector) enum HintedProbe {

@@ -3,14 +3,14 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use quire_cluster::clock;
+use quire_device::{RequestMiss, UsmRejection};
 use quire_proto::store::observation::What;
 use quire_proto::store::{AddressOutcome, Observation, Refusal};
 
 use super::{SweepStep, UnitSweep};
-use crate::clock;
 use crate::collector::TaskContext;
 use crate::collector::usm_attempts::UserAttempt;
-use crate::device::{RequestMiss, UsmRejection};
 
 impl UnitSweep {
     /// Handles an agent that answered only SNMPv3's engine discovery: queues its first user, if one may be tried.

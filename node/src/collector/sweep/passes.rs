@@ -12,10 +12,10 @@ use quire_coordinator::store::tables::TableError;
 use quire_coordinator::version::VERSION_9;
 use quire_proto::id::Millis;
 use quire_proto::store::{PassMark, UnitRow};
+use quire_snmp::{SnmpOptions, Sweep, SweepCounts, SweepPass, SweepPasses};
 
 use super::{HintedProbe, UnitSweep};
 use crate::collector::{MAX_CONCURRENT_SWEEPS, TaskContext};
-use crate::snmp::{SnmpOptions, Sweep, SweepCounts, SweepPass, SweepPasses};
 
 /// The state from which a unit's next pass starts; `None` for a single pass.
 pub(super) fn initial_mark(

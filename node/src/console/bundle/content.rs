@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use bytes::Bytes;
+use quire_cluster::{DbView, clock};
 use quire_coordinator::privacy::anonymous_actor;
 use quire_coordinator::privacy::entry::without_host;
 use quire_coordinator::profile;
@@ -17,14 +18,12 @@ use serde_json::{Value, json};
 use super::archive::BundleArchive;
 use super::mask::{self, Scrubber};
 use super::{BundleInput, BundleOptions};
-use crate::cluster::DbView;
 use crate::console::objects::{
     self, AuditEntryObject, DeviceObject, EventObject, NodeNames, ReachabilityObject, ReviewCaseObject,
     UnitObject, decode,
 };
 use crate::console::segments;
 use crate::doctor::DoctorFinding;
-use crate::{clock, cluster};
 
 /// Row limit of one listing: at 1 KB each, 20 MB before compression. The manifest says how many were left out.
 const MAX_ROWS: usize = 20_000;
@@ -191,7 +190,7 @@ impl<W: Write> BundleWriter<'_, W> {
 
         let sealed = self.input.sealed_settings()?;
         let keys = self.input.keys.as_ref();
-        let settings = keys.and_then(|keys| cluster::open_settings(keys, &sealed));
+        let settings = keys.and_then(|keys| quire_cluster::open_settings(keys, &sealed));
         let mut found = segments::list(view, settings.as_ref()).map_err(io::Error::other)?;
         if renderer.options.upstream {
             found.iter_mut().for_each(segments::SegmentObject::remove_user_name);

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
+use quire_cluster::{LocalNode, write_file_atomically};
 use quire_proto::id::Millis;
 use serde::{Deserialize, Serialize};
 
 use super::TokenRole;
-use crate::cluster::{LocalNode, write_file_atomically};
 
 const SESSIONS_FILE: &str = "sessions.json";
 
@@ -189,7 +189,7 @@ pub(in crate::console) fn random_secret() -> io::Result<String> {
 
 /// Secrets are compared by this hash, so the time of a comparison reveals nothing about them.
 pub(in crate::console) fn hash(secret: &str) -> String {
-    HEXLOWER.encode(&crate::tls::pin(secret.as_bytes()))
+    HEXLOWER.encode(&quire_cluster::tls::pin(secret.as_bytes()))
 }
 
 /// Returns the console's URL. If it listens on all addresses, the host is that of the node's `advertised` address.

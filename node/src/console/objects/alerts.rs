@@ -5,6 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use quire_cluster::{Cluster, clock};
 use quire_coordinator::alert::CLEARED_RETENTION_MS;
 use quire_coordinator::store::alert_keys;
 use quire_coordinator::store::tables::{Table, TableError, TableRead as _, prefix_end};
@@ -16,8 +17,7 @@ use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
 use super::decode;
-use crate::clock;
-use crate::cluster::{AlertTargets, Cluster};
+use crate::alert_targets::AlertTargets;
 
 /// An alert that is open, or was cleared in the last week.
 #[skip_serializing_none]

@@ -396,11 +396,11 @@ impl From<DecisionRow> for DecisionObject {
 
 #[cfg(test)]
 mod tests {
+    use quire_device::{DeviceListingInfo, device_json};
     use quire_proto::reading::{Facts, SupplyKind, SupplyState};
     use quire_proto::store::{Part, Typed};
 
     use super::*;
-    use crate::device::{DeviceListingInfo, device_json};
 
     fn supply(index: u32) -> Supply {
         Supply {

@@ -1,5 +1,6 @@
 //! The JSON objects for units and for the nodes' routes to networks.
 
+use quire_cluster::clock;
 use quire_coordinator::schedule::progress;
 use quire_proto::id::NodeId;
 use quire_proto::store::{Reach, ReachRow, UnitRow};
@@ -9,7 +10,6 @@ use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
 use super::{NodeNames, milliseconds, node_name};
-use crate::clock;
 
 /// An address range: a part of a network, at most a /24, that one node owns at a time.
 #[skip_serializing_none]

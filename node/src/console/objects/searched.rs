@@ -1,5 +1,6 @@
 //! The searched networks, with what their last sweeps found.
 
+use quire_cluster::Cluster;
 use quire_coordinator::discovery::networks::{self, AddressScope, SearchedNetwork};
 use quire_coordinator::schedule::progress;
 use quire_coordinator::settings::{DiscoverySettings, NetworkLabel};
@@ -10,8 +11,6 @@ use quire_web::api::{ApiTime, non_empty};
 use serde::Serialize;
 use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
-
-use crate::cluster::Cluster;
 
 /// A network that is searched for printers.
 #[skip_serializing_none]

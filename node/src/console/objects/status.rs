@@ -3,13 +3,16 @@
 //! Any node shows which members are alive, without asking a peer. The leader's claim renewals carry the members
 //! that it hears and the state of the upstream link, so every node knows both a second later.
 
+use quire_cluster::{Cluster, DbView, RaftRole, RaftStatus, clock};
 use quire_coordinator::health;
 use quire_coordinator::raft::timing::{ELECTION_BEATS, NodeLatency, max_silence_ms};
 use quire_coordinator::schedule::progress;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::DiscoverySettings;
+use quire_coordinator::settings::UpstreamMode;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
+use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_proto::id::NodeId;
 use quire_proto::store::{Member, Meta, UnitRow};
 use quire_web::api::{non_empty, non_empty_list};
@@ -19,8 +22,6 @@ use utoipa::ToSchema;
 
 use super::update::UpdateObject;
 use super::{NodeNames, milliseconds, node_name};
-use crate::clock;
-use crate::cluster::{Cluster, DbView, RaftRole, RaftStatus};
 use crate::doctor::wrong_clocks;
 
 /// The cluster as one node sees it.
@@ -248,20 +249,20 @@ fn upstream_object(meta: &Meta, names: &NodeNames, stale_reason: Option<&str>) -
     let mut link = meta.link.clone().unwrap_or_default();
     if let Some(reason) = stale_reason {
         link.detail = reason.to_owned();
-        if link.state == "connected" {
-            link.state = "connecting".to_owned();
+        if UpstreamState::parse(&link.state) == Some(UpstreamState::Connected) {
+            link.state = UpstreamState::Connecting.as_str().to_owned();
         }
     }
 
     let state = match (&meta.upstream, link.state.as_str()) {
-        (None, _) => "disabled",
-        (Some(_), "") => "connecting",
+        (None, _) => UpstreamState::Disabled.as_str(),
+        (Some(_), "") => UpstreamState::Connecting.as_str(),
         (Some(_), state) => state,
     };
 
     UpstreamObject {
         state: state.to_owned(),
-        mode: non_empty(&link.mode).unwrap_or_else(|| "service".to_owned()),
+        mode: non_empty(&link.mode).unwrap_or_else(|| UpstreamMode::Service.as_str().to_owned()),
         mode_by: non_empty(&meta.upstream_mode).map(|_| "web admin".to_owned()),
         holder: node_name(names, meta.claim_node),
         epoch: meta.claim_epoch,
@@ -320,12 +321,12 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
+    use quire_cluster::test_support::init;
     use quire_proto::store::command::Kind;
     use quire_proto::store::outcome::Result as Answer;
     use quire_proto::store::{Claim, CreateToken, Heard, Join, Record, RemoveMember};
 
     use super::*;
-    use crate::cluster::tests::init;
     use crate::console::objects::node_names;
 
     async fn propose(cluster: &Cluster, kind: Kind) -> Option<Answer> {

@@ -6,6 +6,7 @@ use askama::Template;
 use axum::Router;
 use axum::extract::{Form, State};
 use axum::response::Response;
+use quire_cluster::clock;
 use quire_coordinator::store::rows::DAY_MS;
 use quire_proto::id::Millis;
 use quire_proto::store::RevokeToken;
@@ -15,8 +16,7 @@ use quire_web::routing::{get, post};
 use serde::Deserialize;
 
 use super::{Operator, PageHeader, PageResult, render_page, show_result};
-use crate::clock;
-use crate::console::control::{bad_request, commit};
+use crate::console::control::{ApiError, bad_request, commit};
 use crate::console::guard::{Caller, LoginKind};
 use crate::console::messages::ApiTokenOptions;
 use crate::console::{ConsoleState, tokens};
@@ -136,6 +136,6 @@ async fn end_session(
     let ended = state
         .sessions
         .end(&id)
-        .map_err(|error| bad_request(format!("the sessions cannot be stored: {error}")));
+        .map_err(|error| ApiError::internal(format!("the sessions cannot be stored: {error}")));
     show_result("/access", ended.map(|()| "The session has ended.".to_owned()))
 }

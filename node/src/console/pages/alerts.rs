@@ -6,6 +6,7 @@ use askama::Template;
 use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
+use quire_cluster::{Cluster, clock};
 use quire_coordinator::alert;
 use quire_coordinator::store::rows;
 use quire_proto::id::Millis;
@@ -15,8 +16,6 @@ use quire_web::list::{ListAddress, ListTable, csv_response};
 use quire_web::routing::{get, post};
 
 use super::{ListQuery, Operator, PageHeader, PageResult, render_page, show_result};
-use crate::clock;
-use crate::cluster::Cluster;
 use crate::console::ConsoleState;
 use crate::console::control::{ApiError, bad_request};
 use crate::console::objects::AlertObject;

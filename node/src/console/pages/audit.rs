@@ -5,6 +5,7 @@ use std::sync::Arc;
 use askama::Template;
 use axum::Router;
 use axum::extract::State;
+use quire_cluster::{Cluster, clock};
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::Millis;
 use quire_proto::store::AuditRow;
@@ -14,8 +15,6 @@ use quire_web::list::{ListAddress, ListTable, TableColumn, csv_response};
 use quire_web::routing::get;
 
 use super::{ListQuery, Operator, PageHeader, PageResult, render_page};
-use crate::clock;
-use crate::cluster::Cluster;
 use crate::console::ConsoleState;
 use crate::console::control::ApiError;
 use crate::console::objects::AuditEntryObject;

@@ -8,10 +8,13 @@ use axum::Router;
 use axum::extract::{Form, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use quire_cluster::{Cluster, clock};
 use quire_coordinator::health;
+use quire_coordinator::settings::UpstreamMode;
 use quire_coordinator::state::timeline;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
+use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::Member;
 use quire_proto::upstream::{ReportedNode, ReportedTakeover};
@@ -21,8 +24,6 @@ use quire_web::{JsonRow, Notice};
 use serde::Deserialize;
 
 use super::{MessagePage, Operator, PageHeader, PageResult, render_page, show_result};
-use crate::clock;
-use crate::cluster::Cluster;
 use crate::console::control::bad_request;
 use crate::console::objects::{AlertObject, StatusObject};
 use crate::console::setup::join_line::JoinLine;
@@ -81,12 +82,13 @@ fn build_diagram(cluster: &Cluster, status: &StatusObject) -> Result<TopologyDia
         ..ReportedNode::default()
     };
 
-    let uplink = match status.upstream.state.as_str() {
-        "disabled" => None,
+    let checks_in = UpstreamMode::parse(&status.upstream.mode) == Some(UpstreamMode::Normal);
+    let uplink = match UpstreamState::parse(&status.upstream.state) {
+        Some(UpstreamState::Disabled) => None,
         // Until a new leader commits its claim, the state is that of its predecessor's link.
         _ if status.upstream.holder != status.leader => Some(UplinkCondition::Down),
-        "connected" if status.upstream.mode == "normal" => Some(UplinkCondition::ChecksIn),
-        "connected" => Some(UplinkCondition::Connected),
+        Some(UpstreamState::Connected) if checks_in => Some(UplinkCondition::ChecksIn),
+        Some(UpstreamState::Connected) => Some(UplinkCondition::Connected),
         _ => Some(UplinkCondition::Down),
     };
 

@@ -14,12 +14,12 @@ use quire_coordinator::discovery::credential_scope::CredentialScope;
 use quire_coordinator::settings::{Settings, SnmpCredential};
 use quire_coordinator::store::rows;
 use quire_proto::input::{parse_auth_protocol, parse_key_extension, parse_priv_protocol};
+use quire_snmp::{Credential, KeyExtension, UsmConfig};
 use quire_web::routing::{get, post};
 use serde::Deserialize;
 
 use super::{Operator, PageHeader, render_page, sentence};
 use crate::console::ConsoleState;
-use crate::snmp::{Credential, KeyExtension, UsmConfig};
 
 const AUTH_PROTOCOLS: [(&str, &str); 7] = [
     ("", "None"),

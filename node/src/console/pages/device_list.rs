@@ -8,6 +8,7 @@ use askama::Template;
 use axum::Router;
 use axum::extract::{Form, State};
 use axum::response::Response;
+use quire_cluster::{Cluster, clock};
 use quire_coordinator::store::tables::Table;
 use quire_proto::id::Millis;
 use quire_proto::reading::Status;
@@ -19,8 +20,6 @@ use quire_web::{JsonRow, search};
 use serde::Deserialize;
 
 use super::{ListQuery, Operator, PageHeader, PageResult, render_page, show_result};
-use crate::clock;
-use crate::cluster::Cluster;
 use crate::console::device_index::DeviceSummary;
 use crate::console::listing::order;
 use crate::console::{ConsoleState, control, objects, why};

@@ -8,6 +8,7 @@ use axum::Router;
 use axum::extract::{Form, Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
+use quire_cluster::clock;
 use quire_coordinator::identity::lookup;
 use quire_coordinator::store::reading_index;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
@@ -19,11 +20,10 @@ use quire_web::{Chart, JsonRow, ReadingPager};
 use serde::Deserialize;
 
 use super::{MessagePage, Operator, PageHeader, PageResult, render_page, sentence, show_result};
-use crate::clock;
-use crate::cluster::READ_TIMEOUT;
 use crate::console::control::{ApiError, bad_request};
 use crate::console::objects::{self, DeviceObject, ReadingObject};
 use crate::console::{ConsoleState, devices};
+use crate::read_now::{self, READ_TIMEOUT};
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
@@ -113,7 +113,10 @@ async fn read_device(state: &ConsoleState, id: &str, by: &str) -> Result<String,
     let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
     let id =
         lookup::find_readable_device(&state.cluster.view(), &settings, id, false)?.map_err(bad_request)?;
-    let row = state.cluster.read_and_wait(&id, by, READ_TIMEOUT).await?.into_result().map_err(bad_request)?;
+    let row = read_now::read_and_wait(&state.cluster, &id, by, READ_TIMEOUT)
+        .await?
+        .into_result()
+        .map_err(bad_request)?;
 
     Ok(match convert::decode(&row.reading).unwrap_or_default().counters.total {
         Some(total) => format!("The device was read just now. Its total is {}.", quire_web::grouped(&total)),

@@ -8,6 +8,7 @@ use askama::Template;
 use axum::Router;
 use axum::extract::{Form, Path, Query, State};
 use axum::response::Response;
+use quire_cluster::{DbView, clock};
 use quire_coordinator::identity::lookup;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::Millis;
@@ -19,8 +20,6 @@ use serde::Deserialize;
 
 use super::devices::{as_json, find, not_found};
 use super::{Operator, PageHeader, PageResult, field_values, render_page, sentence, show_result};
-use crate::clock;
-use crate::cluster::DbView;
 use crate::console::control::{ApiError, bad_request};
 use crate::console::{ConsoleState, devices};
 

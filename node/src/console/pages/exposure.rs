@@ -8,6 +8,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
+use quire_cluster::{Cluster, clock};
 use quire_coordinator::exposure::ExposureEvaluator;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
@@ -20,8 +21,6 @@ use serde_json::json;
 
 use super::device_list::{FilterChoice, apply_filters, sort_key};
 use super::{ListQuery, PageHeader, PageResult, render_page};
-use crate::clock;
-use crate::cluster::Cluster;
 use crate::console::ConsoleState;
 use crate::console::api::DocumentedRoutes;
 use crate::console::control::ApiError;

@@ -14,6 +14,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
 use futures::{Stream, StreamExt as _};
+use quire_cluster::{ChangeSet, ChangeSubscriber};
 use quire_coordinator::store::tables::Table;
 use quire_web::routing::get;
 use quire_web::stream_limit::{EventStreamLimit, EventStreamPermit};
@@ -21,7 +22,6 @@ use serde::Deserialize;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::{ChangeSet, ChangeSubscriber};
 use crate::console::ConsoleState;
 use crate::console::guard::{Caller, LoginKind};
 

@@ -9,11 +9,11 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, Version, header};
 use axum::middleware::Next;
 use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
+use quire_cluster::clock;
 use quire_web::routing::{get, post};
 use serde::Deserialize;
 
 use super::{MessagePage, PageHeader, render_page};
-use crate::clock;
 use crate::console::ConsoleState;
 use crate::console::guard::{self, Caller, LoginKind, TokenRole};
 

@@ -9,6 +9,7 @@ use axum::http::Uri;
 use axum::http::uri::PathAndQuery;
 use axum::response::{IntoResponse as _, Response};
 use axum::{Extension, Router};
+use quire_cluster::clock;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::{ANY_ZONE, Millis, NodeId};
@@ -22,10 +23,10 @@ use super::{
     ListQuery, MessagePage, Operator, PAGE_ROWS, PageHeader, PageResult, SearchQuery, cursor, render_page,
     sentence, show_result,
 };
-use crate::clock;
 use crate::console::ConsoleState;
+use crate::console::control;
+use crate::console::control::ApiError;
 use crate::console::control::messages::SegmentDecisionRequest;
-use crate::console::control::{self, bad_request};
 use crate::console::guard::Caller;
 use crate::console::listing::order;
 use crate::console::objects::{self, UnitObject};
@@ -228,7 +229,7 @@ async fn reachability(
         let is_alive = |node: &Member| cluster.is_alive(&meta, NodeId(node.id));
         ReachMatrix::read(&view, &prefix_start, &from, MATRIX_ROWS, is_alive)
     });
-    let (matrix, next) = read.await.map_err(|error| bad_request(error.to_string()))??;
+    let (matrix, next) = read.await.map_err(ApiError::internal)??;
 
     let has_networks = has_networks(&state);
     Ok(render_page(&ReachabilityPage { head, matrix, query, has_networks, next: cursor(next), later }))

@@ -7,7 +7,11 @@ use axum::Router;
 use axum::extract::{DefaultBodyLimit, Form, Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
+use quire_cluster::{
+    DbView, PutSettingsError, SettingsChange, SettingsError, SettingsOrigin, SettingsOutcome,
+};
 use quire_coordinator::discovery::credential_scope;
+use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::settings::{self, history};
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::store::{rows, settings_text};
@@ -22,11 +26,7 @@ use quire_web::settings_form::{
 use serde::Deserialize;
 
 use super::{MessagePage, Operator, PageHeader, PageResult, render_page, sentence};
-use crate::cluster::{
-    DbView, PutSettingsError, SettingsChange, SettingsError, SettingsOrigin, SettingsOutcome,
-};
 use crate::console::ConsoleState;
-use crate::console::control::COMMAND_TIMEOUT;
 
 const EDITOR_PATH: &str = "/settings";
 const HISTORY_PATH: &str = "/settings/history";
@@ -151,7 +151,7 @@ async fn submit_draft(
         base_version: Some(draft.version()),
         ..SettingsChange::new(draft.text(), by, SettingsOrigin::Site)
     };
-    state.cluster.change_settings(change, COMMAND_TIMEOUT).await
+    state.cluster.change_settings(change, LONG_COMMIT_TIMEOUT).await
 }
 
 fn form_problems(error: PutSettingsError) -> Vec<FormProblem> {
@@ -223,7 +223,7 @@ async fn adopt(
         return Notice::error(OUTDATED_NOTICE).redirect(EDITOR_PATH);
     }
 
-    let notice = match state.cluster.adopt_settings(&caller.by, COMMAND_TIMEOUT).await {
+    let notice = match state.cluster.adopt_settings(&caller.by, LONG_COMMIT_TIMEOUT).await {
         Ok(outcome) => saved_notice("The site's credentials are now used there, too", &outcome),
         Err(error) => Notice::error(sentence(&error.to_string())),
     };
@@ -314,7 +314,7 @@ async fn roll_back(
         return Notice::error(OUTDATED_NOTICE).redirect(&format!("{HISTORY_PATH}/{version}"));
     }
 
-    let notice = match state.cluster.rollback_settings(version, &caller.by, COMMAND_TIMEOUT).await {
+    let notice = match state.cluster.rollback_settings(version, &caller.by, LONG_COMMIT_TIMEOUT).await {
         Ok(outcome) => saved_notice(&format!("The settings of version {version} are restored"), &outcome),
         Err(error) => Notice::error(sentence(&error.to_string())),
     };

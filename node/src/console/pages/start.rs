@@ -12,6 +12,8 @@ use axum::extract::{DefaultBodyLimit, Form, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::IntoResponse as _;
 use ipnet::IpNet;
+use quire_cluster::{PutSettingsError, SettingsChange, SettingsError, SettingsOrigin, clock};
+use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::settings::{NetworkImport, Settings};
 use quire_coordinator::store::{rows, settings_text};
 use quire_proto::id::Millis;
@@ -20,11 +22,9 @@ use quire_web::{JsonRow, Notice, settings_form};
 use zeroize::Zeroizing;
 
 use super::{ListQuery, Operator, PageHeader, PageResult, field_values, networks, render_page, sentence};
-use crate::cluster::{PutSettingsError, SettingsChange, SettingsError, SettingsOrigin};
-use crate::console::control::COMMAND_TIMEOUT;
 use crate::console::objects::{NetworkObject, StatusObject};
 use crate::console::{ConsoleState, devices};
-use crate::{clock, routes};
+use crate::routes;
 
 /// The most devices that "Get started" shows.
 const MAX_DEVICES: usize = 10;
@@ -218,7 +218,7 @@ async fn apply(
     let text = settings_to_merge(fields, segments, current.as_deref(), networks::has_networks(state))?;
     let change = SettingsChange { merge: true, ..SettingsChange::new(&text, by, SettingsOrigin::Site) };
 
-    match state.cluster.change_settings(change, COMMAND_TIMEOUT).await {
+    match state.cluster.change_settings(change, LONG_COMMIT_TIMEOUT).await {
         Ok(outcome) if !outcome.warnings.is_empty() => {
             let warnings: Vec<String> = outcome.warnings.iter().map(|warning| sentence(warning)).collect();
             Ok(Notice::warning(format!("Saved. {}", warnings.join(" "))))

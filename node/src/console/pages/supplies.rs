@@ -5,6 +5,7 @@ use std::sync::Arc;
 use askama::Template;
 use axum::Router;
 use axum::extract::State;
+use quire_cluster::clock;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Supply, SupplyState};
 use quire_web::columns::{Column, NETWORK_LABELS};
@@ -15,7 +16,6 @@ use serde_json::{Value, json};
 
 use super::device_list::{FilterChoice, apply_filters, sort_key};
 use super::{ListQuery, PageHeader, PageResult, render_page};
-use crate::clock;
 use crate::console::ConsoleState;
 use crate::console::device_index::DeviceSummary;
 

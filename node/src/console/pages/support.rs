@@ -8,13 +8,13 @@ use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
+use quire_cluster::clock;
 use quire_coordinator::store::rows;
 use quire_web::routing::get;
 use serde::Deserialize;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{Operator, PageHeader, render_page, sentence};
-use crate::clock;
 use crate::console::ConsoleState;
 use crate::console::bundle::{self, BundleOptions};
 use crate::doctor::{DoctorFinding, FindingState};

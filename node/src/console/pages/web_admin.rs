@@ -7,6 +7,7 @@ use axum::Router;
 use axum::extract::{Form, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
+use quire_cluster::net::EnrollRequest;
 use quire_coordinator::store::rows;
 use quire_web::JsonRow;
 use quire_web::routing::{get, post};
@@ -15,7 +16,6 @@ use serde::Deserialize;
 use super::{Operator, PageHeader, PageResult, render_page, sentence, show_result};
 use crate::console::ConsoleState;
 use crate::console::objects::StatusObject;
-use crate::net::EnrollRequest;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new().route("/web-admin", get(show).merge(post(connect)))

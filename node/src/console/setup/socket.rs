@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::{Json, Router};
+use quire_cluster::{StartOptions, VoteOption};
 use quire_web::routing::{get, post};
 use serde::{Deserialize, Serialize};
 
 use super::SetupState;
-use crate::cluster::{StartOptions, VoteOption};
 use crate::console::control::{JsonResult, bad_request, changes_response};
 use crate::console::setup::join_line::JoinLine;
 

@@ -1,10 +1,10 @@
 //! Tests of anonymisation on made-up objects and on the recordings of real devices.
 
 use data_encoding::HEXLOWER;
+use quire_device::responder::MemoryResponder;
+use quire_snmp::SnmpRequest;
 
 use super::*;
-use crate::device::responder::MemoryResponder;
-use crate::snmp::SnmpRequest;
 
 /// Returns all objects of a recording, by walking it.
 fn objects(text: &str) -> Objects {

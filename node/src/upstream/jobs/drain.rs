@@ -2,6 +2,7 @@
 //!
 //! Jobs run one after the other on the leader, so the check of a second drain sees the first.
 
+use quire_cluster::{Cluster, clock};
 use quire_coordinator::planner::{NodeView, PlanView};
 use quire_coordinator::store::rows;
 use quire_proto::id::{Millis, NodeId};
@@ -10,8 +11,6 @@ use quire_proto::store::{Member, UpdateMember};
 use quire_proto::upstream::NodeJob;
 
 use super::{JobFailure, checked_name, refusal};
-use crate::clock;
-use crate::cluster::Cluster;
 
 /// Checks a node job, and returns the change to commit.
 pub(super) fn resolve(cluster: &Cluster, by: String, job: &NodeJob) -> Result<UpdateMember, JobFailure> {

@@ -1,5 +1,6 @@
 //! Identity jobs: resolves the devices, decisions and review cases that a job names, among those that are not hidden.
 
+use quire_cluster::Cluster;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::message;
@@ -9,7 +10,6 @@ use quire_proto::upstream::IdentityJob;
 use quire_proto::upstream::identity_job::What;
 
 use super::{JobFailure, checked_name, find_device, refusal};
-use crate::cluster::Cluster;
 use crate::upstream::report::{are_visible, case_alias, visible_devices_of_decision};
 
 /// Limit on the pieces of evidence in one split.

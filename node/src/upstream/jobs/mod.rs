@@ -14,19 +14,21 @@ mod read;
 mod update;
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
+use quire_cluster::{Cluster, ProposeError, PutSettingsError, SettingsChange, SettingsError};
 use quire_coordinator::discovery::segments::{ACCEPTED, REFUSED};
 use quire_coordinator::identity::lookup;
 use quire_coordinator::privacy::hidden::HiddenNetworks;
 use quire_coordinator::privacy::site::unresolved_token;
 use quire_coordinator::profile::PROFILE_JOB;
+use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::settings::{JOB_KINDS, SettingsOrigin, UpstreamMode, redact};
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_coordinator::store::{rows, settings_text};
 use quire_coordinator::update::UPDATE_JOB;
 use quire_coordinator::upstream::resume::{self, ADDRESS_JOB};
 use quire_coordinator::version::{VERSION_9, VERSION_10, VERSION_11};
+use quire_device::script;
 use quire_proto::message::{self, SiteMessage};
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
@@ -41,12 +43,7 @@ use quire_proto::upstream::{DeviceJob, Job, JobResult, JobSupport, SegmentJob, S
 
 use super::report::{keep_comments, restore_withheld};
 use super::{UpstreamContext, enroll, session};
-use crate::cluster::{Cluster, ProposeError, PutSettingsError, SettingsChange, SettingsError};
-use crate::device::script;
 use read::PendingReads;
-
-/// Timeout for one commit on behalf of a job.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Length limit of a job's id and of a segment's or device's name, because every node stores them, even for a refused
 /// job.

@@ -2,8 +2,10 @@
 //!
 //! The tasks end with the stream. The Web Admin then sends the open jobs to the next leader.
 
+use quire_cluster::Cluster;
 use quire_coordinator::identity::lookup;
 use quire_coordinator::metering::meters;
+use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::convert;
@@ -15,8 +17,8 @@ use quire_proto::store::{Ask, DeviceRow};
 use quire_proto::upstream::{JobResult, ReadResult};
 use tokio::task::JoinSet;
 
-use super::{COMMIT_TIMEOUT, JobFailure, refusal};
-use crate::cluster::{self, Cluster, READ_TIMEOUT};
+use super::{JobFailure, refusal};
+use crate::read_now::{self, READ_TIMEOUT};
 use crate::upstream::report::is_hidden_device;
 use crate::upstream::session;
 
@@ -98,13 +100,14 @@ async fn wait_for_meters(
     device: &str,
     asked_index: u64,
 ) -> Result<(SiteMessage, ReadResult), SiteMessage> {
-    let outcome =
-        cluster.wait_for_read(device, asked_index, READ_TIMEOUT).await.map_err(|error| error.to_string())?;
+    let outcome = read_now::wait_for_read(cluster, device, asked_index, READ_TIMEOUT)
+        .await
+        .map_err(|error| error.to_string())?;
 
     let meta = rows::meta(&cluster.view()).map_err(|error| error.to_string())?;
-    if let cluster::ReadResult::Read(row)
-    | cluster::ReadResult::Silent(row)
-    | cluster::ReadResult::Displaced(row, _) = &outcome
+    if let read_now::ReadResult::Read(row)
+    | read_now::ReadResult::Silent(row)
+    | read_now::ReadResult::Displaced(row, _) = &outcome
         && is_hidden_device(&meta, row)
     {
         return Err(message::device_unknown(device));

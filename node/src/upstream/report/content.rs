@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quire_cluster::{Cluster, DbView, SettingsError, clock};
 use quire_coordinator::discovery::networks::{self, AddressScope};
 use quire_coordinator::discovery::routers::SegmentVerdict;
 use quire_coordinator::discovery::segments::{self, SegmentState};
@@ -27,10 +28,9 @@ use quire_proto::upstream::{
 use ring::hmac;
 
 use super::{are_visible, is_hidden_device, settings, visible_devices_of_decision};
-use crate::cluster::{Cluster, DbView, SettingsError};
 use crate::doctor::{DoctorFinding, FindingState, check_sweeps};
+use crate::privacy;
 use crate::upstream::session;
-use crate::{clock, privacy};
 
 /// Size limits of the networks, of each other list, and of the settings. They keep a report at about 1 MiB.
 const MAX_NETWORKS_BYTES: usize = 160 << 10;

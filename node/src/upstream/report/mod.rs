@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use prost::Message as _;
+use quire_cluster::{ChangeSubscriber, Cluster, SettingsError, clock, tls};
 use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::store::rows;
@@ -28,9 +29,7 @@ use quire_proto::upstream::{
 };
 
 use super::{UpstreamContext, jobs};
-use crate::cluster::{ChangeSubscriber, Cluster, SettingsError};
 use crate::doctor::{DoctorFinding, FindingState};
-use crate::{clock, tls};
 
 pub(super) use comments::keep_comments;
 pub(super) use content::case_alias;

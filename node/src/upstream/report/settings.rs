@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
+use quire_cluster::{Cluster, SettingsError};
 use quire_coordinator::privacy::ALIAS_PREFIX;
 use quire_coordinator::privacy::hidden::HiddenNetworks;
 use quire_coordinator::privacy::settings::{last_key, rewrite_strings};
@@ -17,8 +18,6 @@ use quire_proto::store::Meta;
 use ring::hmac;
 use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
-
-use crate::cluster::{Cluster, SettingsError};
 
 /// The bytes of the hash that an alias shows.
 const ALIAS_BYTES: usize = 6;

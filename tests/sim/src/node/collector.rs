@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quire_cluster::ChangeSet;
 use quire_coordinator::health::rate::{DemandMeter, WHOLE_RATE};
 use quire_coordinator::schedule::scheduler::{OwnedDevice, OwnedUnit, Scheduler, Task, TaskLimits};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
-use quire_node::cluster::ChangeSet;
 use quire_node::sim::Handover;
 use quire_proto::id::{DeviceId, Epoch, Millis, UnitId};
 use quire_proto::store::command::Kind;

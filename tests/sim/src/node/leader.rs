@@ -6,11 +6,12 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use quire_cluster::{ProposeError, RaftRole, RaftStatus, SettingsError};
+use quire_coordinator::raft::deadlines::LEADER_COMMIT_TIMEOUT;
 use quire_coordinator::raft::membership::MembershipChange;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::tables::MemoryTables;
-use quire_node::cluster::{ProposeError, RaftRole, RaftStatus, SettingsError};
-use quire_node::sim::{COMMIT_TIMEOUT, LeaderHost, MemberContact, run_leader};
+use quire_node::sim::{LeaderHost, MemberContact, run_leader};
 use quire_proto::id::{Epoch, Millis, NodeId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Member, Outcome};
@@ -102,7 +103,7 @@ impl LeaderHost for SimNode {
     }
 
     async fn commit(&self, command: Kind) -> Result<Outcome, ProposeError> {
-        self.propose_local("", command, COMMIT_TIMEOUT).await.map_err(|error| match error {
+        self.propose_local("", command, LEADER_COMMIT_TIMEOUT).await.map_err(|error| match error {
             SimProposeError::NoQuorum => ProposeError::NoQuorum,
             SimProposeError::Unknown => ProposeError::Timeout,
             SimProposeError::Rejected(reason) => ProposeError::Rejected(reason.into()),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quire_coordinator::schedule::backoff::Backoff;
+use quire_coordinator::backoff::Backoff;
 use quire_coordinator::upstream::window::SendWindow;
 use quire_node::sim::outbox_batch;
 use quire_proto::id::Epoch;

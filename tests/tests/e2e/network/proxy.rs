@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, ensure};
-use quire_node::tls::{Acceptor, CertNames, ClusterCa, TlsIdentity, TlsKeyPair, TrustStore};
+use quire_cluster::tls::{Acceptor, CertNames, ClusterCa, TlsIdentity, TlsKeyPair, TrustStore};
 use quire_tests::cluster::{
     COMMAND_TIMEOUT, Ports, ProgramPlacement, TRANSITION_TIMEOUT, TestCluster, unique_loopback,
 };

@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quire_coordinator::hints::neighbours::{ROUTER_INTERVAL_MS, ROWS_PER_REQUEST, SeenPairs};
 use quire_coordinator::hints::{Hint, HintOutcome, HintQueue};
-use quire_node::snmp::{Credential, SnmpOptions, Sweep};
 use quire_proto::address::Mac;
 use quire_proto::id::Millis;
 use quire_proto::store::FoundBy;
+use quire_snmp::{Credential, SnmpOptions, Sweep};
 
 use super::{BenchRow, goal_at_most, with_commas};
 use quire_tests::changing::ChangingSite;

@@ -5,9 +5,9 @@
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, ValueEnum};
-use quire_node::device::script::ProfileSet;
-use quire_node::device::{self, ReadOutcome, ReadPlan};
-use quire_node::snmp::{Credential, RetryPolicy, Snmp, SnmpOptions};
+use quire_device::script::ProfileSet;
+use quire_device::{ReadOutcome, ReadPlan};
+use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpOptions};
 use quire_tests::process::{http_get, raise_file_limit};
 use quire_trials::bench::measure::{memory_of, own_cpu, reset_peak_memory};
 use serde_json::{Value as Json, json};
@@ -143,7 +143,8 @@ async fn read_all(
         let plan = pass.plans[n].take();
         reads.spawn(async move {
             let outcome =
-                device::read(&snmp, peer, &community, plan, RetryPolicy::Normal, ProfileSet::default()).await;
+                quire_device::read(&snmp, peer, &community, plan, RetryPolicy::Normal, ProfileSet::default())
+                    .await;
             (n, outcome)
         });
     }

@@ -6,6 +6,7 @@ mod vacated;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use quire_cluster::{Cluster, DbView, clock};
 use quire_coordinator::hints::Hint;
 use quire_coordinator::hints::lost::{GIVE_UP_AFTER_MS, LostPrinter, LostPrinters, host_name};
 use quire_coordinator::store::tables::TableError;
@@ -15,11 +16,9 @@ use quire_proto::id::{ANY_ZONE, DeviceId, UnitId};
 use quire_proto::store::{DeviceRow, FoundBy};
 
 use super::HintedResult;
-use crate::clock;
-use crate::cluster::{Cluster, DbView};
 use crate::collector::sweep::HintedProbe;
 use crate::collector::{Collector, is_excluded, read};
-use crate::hints::zone_peers;
+use crate::hints::{hint_board, send_hints, zone_peers};
 
 const MAX_RANGE_PASSES: usize = 8;
 /// Concurrent name lookups. If more printers go silent at once, the network has failed, and the rest are not looked
@@ -89,7 +88,7 @@ impl Collector {
     ) -> Result<(), TableError> {
         if !device.address.is_empty() {
             let hint = Hint::new(last_ip, FoundBy::OtherCredential);
-            self.cluster.hints().queue().offer(hint, clock::monotonic_millis());
+            hint_board(&self.cluster).queue().offer(hint, clock::monotonic_millis());
         }
 
         // No name server and no neighbour table knows a loopback address.
@@ -108,7 +107,7 @@ impl Collector {
         self.hinted.tasks.spawn(async move {
             let request =
                 sought.map(|lost| HintRequest { sought: vec![lost.encode()], ..HintRequest::default() });
-            let sends = peers.iter().filter_map(|peer| Some(cluster.send_hints(*peer, request.clone()?)));
+            let sends = peers.iter().filter_map(|peer| Some(send_hints(&cluster, *peer, request.clone()?)));
             tokio::join!(futures::future::join_all(sends), look_up_name(&cluster, name, last_ip));
             HintedResult::NameLookup
         });
@@ -152,6 +151,6 @@ async fn look_up_name(cluster: &Cluster, name: Option<String>, silent_ip: IpAddr
     };
 
     for resolved in found.filter(|resolved| resolved.ip() != silent_ip).take(MAX_ADDRESSES_PER_NAME) {
-        cluster.hints().learn(Hint::new(resolved.ip(), FoundBy::DnsName), false);
+        hint_board(cluster).learn(Hint::new(resolved.ip(), FoundBy::DnsName), false);
     }
 }

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
+use quire_cluster::{DbView, clock};
 use quire_coordinator::identity::displaced;
 use quire_coordinator::schedule::scheduler::OwnedDevice;
 use quire_coordinator::store::rows;
@@ -19,8 +20,6 @@ use quire_coordinator::store::tables::TableError;
 use quire_proto::id::{ANY_ZONE, DeviceId, Millis, UnitId};
 use quire_proto::store::DeviceRow;
 
-use crate::clock;
-use crate::cluster::DbView;
 use crate::collector::{Collector, may_contact};
 
 /// Time between two passes over all displaced devices.

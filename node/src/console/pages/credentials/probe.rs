@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_coordinator::settings::{Settings, SnmpCredential};
+use quire_device::DeviceClass;
+use quire_snmp::{BadCredential, Credential, RetryPolicy, SnmpAnswer, SnmpError, SnmpRequest, UsmConfig};
 
 use crate::console::ConsoleState;
-use crate::device::{self, DeviceClass};
-use crate::snmp::{BadCredential, Credential, RetryPolicy, SnmpAnswer, SnmpError, SnmpRequest, UsmConfig};
 
 /// How long a node that has just started may take to learn the current exclusions.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,7 +61,7 @@ pub(super) async fn run(
     }
 
     let credential = Arc::new(credential);
-    let request = SnmpRequest::Get(device::probe_oids());
+    let request = SnmpRequest::Get(quire_device::probe_oids());
     match state.snmp.request(peer, &credential, request, RetryPolicy::Normal).await {
         Ok(answer) => describe_answer(peer, &credential, &answer),
         Err(error) => Err(describe_error(peer, &credential, &error)),
@@ -75,9 +75,9 @@ fn describe_answer(peer: SocketAddr, credential: &Credential, answer: &SnmpAnswe
     }
 
     let varbinds = &answer.response.varbinds;
-    let kind = match device::classify_probe(varbinds) {
+    let kind = match quire_device::classify_probe(varbinds) {
         DeviceClass::Printer => {
-            let reading = device::reading_from_probe(device::protocol_of(credential), varbinds);
+            let reading = quire_device::reading_from_probe(quire_device::protocol_of(credential), varbinds);
             match reading.and_then(|reading| reading.facts.serial.clone()) {
                 Some(serial) => format!(" It is a printer with the serial number {serial}."),
                 None => " It is a printer.".to_owned(),

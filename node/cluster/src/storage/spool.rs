@@ -1,0 +1,353 @@
+//! The spool: a persistent queue of this node's observations that the cluster has not committed yet.
+//!
+//! Invariant: sequence numbers increase strictly and are never reused, even after a power cut, because they
+//! are reserved on disk before use. A gap is harmless, but a repeated number would be taken for a duplicate
+//! and its observation lost.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use prost::Message;
+use quire_coordinator::store::rows;
+use quire_proto::id::NodeId;
+use quire_proto::store::Observation;
+use rocksdb::WriteBatch;
+use tokio::sync::Notify;
+
+use super::db::{META, NodeDb, NodeDbError, SPOOL, key};
+use crate::clock;
+
+/// 1,000,000 observations of about 600 bytes are 600 MB, or four days without quorum for 10,000 devices read
+/// hourly. At the limit the oldest is dropped for the newest, because meters are lifetime totals.
+/// [`Spool::dropped`] counts these.
+pub const MAX_SPOOLED_OBSERVATIONS: u64 = 1_000_000;
+
+/// Numbers reserved by one synced write: so many that a slow disk seldom holds up an append.
+const SEQUENCE_RESERVATION: u64 = 1_000_000;
+
+/// So many deferred observations fill a log entry, and wait no longer.
+const MAX_DEFERRED: u64 = 500;
+
+/// The disk failed; the node cannot keep observations.
+#[derive(Debug, thiserror::Error)]
+#[error("spool: {0}")]
+pub struct SpoolError(String);
+
+impl From<NodeDbError> for SpoolError {
+    fn from(error: NodeDbError) -> Self {
+        SpoolError(error.to_string())
+    }
+}
+
+/// The node's spool; clones share it. Its calls take microseconds, except for one synced write in every million
+/// appends.
+#[derive(Clone)]
+pub struct Spool {
+    store: NodeDb,
+    state: Arc<Mutex<State>>,
+    changed: Arc<Notify>,
+}
+
+impl std::fmt::Debug for Spool {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Spool({} waiting)", self.len())
+    }
+}
+
+struct State {
+    /// The next sequence number to assign.
+    next: u64,
+    /// Numbers below this are reserved on disk.
+    reserved: u64,
+    /// No stored observation has a lower number. There may be gaps between this and `next`.
+    first: u64,
+    /// How many observations are stored.
+    len: u64,
+    dropped: u64,
+    limit: u64,
+    /// Until then, the stored observations wait for more.
+    due_at: Instant,
+}
+
+impl Spool {
+    /// Opens the spool of `node`. Numbering continues above every number that was used or committed before.
+    pub(crate) fn open(store: &NodeDb, node: NodeId, limit: u64) -> Result<Self, SpoolError> {
+        let parse_number = |bytes: &[u8]| bytes.try_into().map(u64::from_be_bytes).unwrap_or(0);
+        let reserved = store.meta(key::SPOOL_RESERVED)?.map_or(0, |bytes| parse_number(&bytes));
+        let committed = rows::recorded_through(&store.view()?, node);
+        let committed = committed.map_err(|error| SpoolError(error.to_string()))?;
+
+        let mut iterator = store.db().raw_iterator_cf(store.family(SPOOL)?);
+        let mut first = None;
+        let mut len = 0;
+        iterator.seek_to_first();
+        while let Some(bytes) = iterator.key() {
+            first = first.or_else(|| Some(parse_number(bytes)));
+            len += 1;
+            iterator.next();
+        }
+        iterator.status().map_err(|reason| NodeDbError::new("walk the spool", reason))?;
+
+        // If the committed number is `u64::MAX`, no number is left, and `append_all` reports that.
+        let next = reserved.max(committed.saturating_add(1)).max(1);
+        let state = State {
+            next,
+            reserved: 0,
+            first: first.unwrap_or(next),
+            len,
+            dropped: 0,
+            limit,
+            due_at: clock::monotonic(),
+        };
+        Ok(Spool { store: store.clone(), state: Arc::new(Mutex::new(state)), changed: Arc::default() })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Stores an observation under the next sequence number, and returns that number.
+    pub fn append(&self, observation: Observation) -> Result<u64, SpoolError> {
+        self.append_all(vec![observation])
+    }
+
+    /// Stores observations in one write, so that a failure stores none. Returns the number of the last one, or 0 if
+    /// there are none.
+    pub fn append_all(&self, observations: Vec<Observation>) -> Result<u64, SpoolError> {
+        self.append_deferred(observations, Duration::ZERO)
+    }
+
+    /// Like [`Spool::append_all`], for observations whose commit may wait for up to `delay`.
+    pub fn append_deferred(
+        &self,
+        observations: Vec<Observation>,
+        delay: Duration,
+    ) -> Result<u64, SpoolError> {
+        let Some(count) = u64::try_from(observations.len()).ok().filter(|count| *count > 0) else {
+            return Ok(0);
+        };
+
+        let mut state = self.state();
+        let next = state
+            .next
+            .checked_add(count)
+            .ok_or_else(|| SpoolError("the sequence numbers are used up".to_owned()))?;
+        if next > state.reserved {
+            let reserved = next.saturating_add(SEQUENCE_RESERVATION);
+            let mut batch = WriteBatch::default();
+            batch.put_cf(self.store.family(META)?, key::SPOOL_RESERVED, reserved.to_be_bytes());
+            self.store.write_synced(batch)?;
+            state.reserved = reserved;
+        }
+
+        let mut batch = WriteBatch::default();
+        let family = self.store.family(SPOOL)?;
+        let first = state.next;
+        for (seq, observation) in (first..next).zip(observations) {
+            let observation = Observation { seq, ..observation };
+            batch.put_cf(family, seq.to_be_bytes(), observation.encode_to_vec());
+        }
+        self.store.write(batch)?;
+
+        let delay = if state.len + count < MAX_DEFERRED { delay } else { Duration::ZERO };
+        let due_at = clock::monotonic() + delay;
+        if state.len == 0 || due_at < state.due_at || delay.is_zero() {
+            state.due_at = due_at;
+            self.changed.notify_one();
+        }
+
+        state.next = next;
+        if state.len == 0 {
+            state.first = first;
+        }
+        state.len += count;
+        self.drop_oldest(&mut state)?;
+        Ok(state.next - 1)
+    }
+
+    /// Makes the deferred observations due now.
+    pub fn flush(&self) {
+        self.state().due_at = clock::monotonic();
+        self.changed.notify_one();
+    }
+
+    /// Waits until observations are due for their commit. Only one task may call it.
+    pub async fn wait_until_due(&self) {
+        while self.head().is_none() {
+            let due_at = self.state().due_at;
+            tokio::select! {
+                () = self.changed.notified() => {}
+                () = tokio::time::sleep_until(due_at.into()), if !self.is_empty() => {}
+            }
+        }
+    }
+
+    fn drop_oldest(&self, state: &mut State) -> Result<(), SpoolError> {
+        let excess = state.len.saturating_sub(state.limit);
+        if excess == 0 {
+            return Ok(());
+        }
+
+        let family = self.store.family(SPOOL)?;
+        let mut batch = WriteBatch::default();
+        let mut iterator = self.store.db().raw_iterator_cf(family);
+        iterator.seek(state.first.to_be_bytes());
+        for _ in 0..excess {
+            let Some(bytes) = iterator.key() else { break };
+            batch.delete_cf(family, bytes);
+            let number = bytes.try_into().map_or(state.first, u64::from_be_bytes);
+            state.first = number.saturating_add(1);
+            iterator.next();
+        }
+
+        self.store.write(batch)?;
+        state.len -= excess;
+        state.dropped += excess;
+        Ok(())
+    }
+
+    /// Returns up to `limit` of the oldest observations, encoded.
+    pub fn peek(&self, limit: usize) -> Result<Vec<Bytes>, SpoolError> {
+        let (first, next) = {
+            let state = self.state();
+            (state.first, state.next)
+        };
+        if first == next {
+            return Ok(Vec::new());
+        }
+
+        let mut iterator = self.store.db().raw_iterator_cf(self.store.family(SPOOL)?);
+        // Seeking to `first` avoids iterating over the tombstones of trimmed observations.
+        iterator.seek(first.to_be_bytes());
+
+        let mut page = Vec::new();
+        while page.len() < limit {
+            let Some(bytes) = iterator.value() else { break };
+            page.push(Bytes::copy_from_slice(bytes));
+            iterator.next();
+        }
+
+        iterator.status().map_err(|reason| NodeDbError::new("walk the spool", reason))?;
+        Ok(page)
+    }
+
+    /// Deletes all observations up to and including this number.
+    pub fn trim(&self, through: u64) -> Result<(), SpoolError> {
+        let mut state = self.state();
+        let through = through.min(state.next.saturating_sub(1));
+        if state.len == 0 || through < state.first {
+            return Ok(());
+        }
+
+        let family = self.store.family(SPOOL)?;
+        let mut iterator = self.store.db().raw_iterator_cf(family);
+        iterator.seek(state.first.to_be_bytes());
+        let mut batch = WriteBatch::default();
+        let mut deleted = 0_u64;
+        // Keys are deleted one by one, not as a range. Trims happen several times a second, and RocksDB sorts a memtable's
+        // deleted ranges again for each reader. Where they overlap, that takes quadratic memory: 900 MB after half an hour
+        // with 60 devices.
+        while let Some(bytes) = iterator.key().filter(|bytes| **bytes <= through.to_be_bytes()[..]) {
+            batch.delete_cf(family, bytes);
+            deleted += 1;
+            iterator.next();
+        }
+
+        self.store.write(batch)?;
+        state.first = through.saturating_add(1);
+        state.len -= deleted.min(state.len);
+        Ok(())
+    }
+
+    /// A number that changes whenever the oldest observations are trimmed. `None` while none is due.
+    pub fn head(&self) -> Option<u64> {
+        let state = self.state();
+        let is_due = state.len > 0 && state.due_at <= clock::monotonic();
+        // Dropping the oldest at the limit is no progress.
+        is_due.then(|| state.first.saturating_sub(state.dropped))
+    }
+
+    /// How many observations are stored.
+    pub fn len(&self) -> u64 {
+        self.state().len
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// How many observations were dropped at the limit since this start.
+    pub fn dropped(&self) -> u64 {
+        self.state().dropped
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn numbers(spool: &Spool) -> Vec<u64> {
+        let page = spool.peek(100).unwrap();
+        page.iter().map(|stored| Observation::decode(stored.clone()).unwrap().seq).collect()
+    }
+
+    #[test]
+    fn spool_trim_leaves_no_range_deletions_and_sequence_numbers_survive_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = NodeDb::open(dir.path()).unwrap();
+        let spool = Spool::open(&store, NodeId(1), MAX_SPOOLED_OBSERVATIONS).unwrap();
+
+        for round in 0..20 {
+            let last = spool.append_all(vec![Observation::default(); 3]).unwrap();
+            spool.trim(last - 1).unwrap();
+            assert_eq!((numbers(&spool), spool.len()), (vec![last], 1), "round {round}");
+        }
+
+        let family = store.family(SPOOL).unwrap();
+        store.db().flush_cf(family).unwrap();
+        let properties =
+            store.db().property_value_cf(family, "rocksdb.aggregated-table-properties").unwrap().unwrap();
+        assert!(properties.contains("# range deletions=0;"), "readers pay for each: {properties}");
+
+        drop(spool);
+        let reopened = Spool::open(&store, NodeId(1), MAX_SPOOLED_OBSERVATIONS).unwrap();
+        assert_eq!(numbers(&reopened), [60], "the rest survives a restart");
+        let next = reopened.append(Observation::default()).unwrap();
+        assert!(next > 60, "no number is given twice");
+
+        reopened.trim(u64::MAX).unwrap();
+        assert!(reopened.is_empty() && numbers(&reopened).is_empty());
+        assert!(reopened.append(Observation::default()).unwrap() > next);
+    }
+
+    #[test]
+    fn full_spool_drops_the_oldest_observations() {
+        let dir = tempfile::tempdir().unwrap();
+        let spool = Spool::open(&NodeDb::open(dir.path()).unwrap(), NodeId(1), 3).unwrap();
+
+        let last = spool.append_all(vec![Observation::default(); 5]).unwrap();
+        assert_eq!(numbers(&spool), [last - 2, last - 1, last]);
+        assert_eq!((spool.len(), spool.dropped()), (3, 2));
+    }
+
+    #[test]
+    fn deferred_observation_is_stored_at_once_and_due_after_a_flush_an_urgent_one_or_a_full_batch() {
+        const HOUR: Duration = Duration::from_secs(3_600);
+        let dir = tempfile::TempDir::new().unwrap();
+        let spool = Spool::open(&NodeDb::open(dir.path()).unwrap(), NodeId(1), 1_000).unwrap();
+        let defer = |count| spool.append_deferred(vec![Observation::default(); count], HOUR).unwrap();
+        let causes: [&dyn Fn(); 3] =
+            [&|| spool.flush(), &|| _ = spool.append(Observation::default()), &|| _ = defer(499)];
+
+        for cause in causes {
+            let first = defer(1);
+            assert_eq!((spool.peek(9).unwrap().len(), spool.head()), (1, None));
+
+            cause();
+            let last = defer(1);
+            assert_eq!(spool.head(), Some(first));
+            spool.trim(last).unwrap();
+        }
+    }
+}
