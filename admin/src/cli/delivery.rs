@@ -14,7 +14,8 @@ use crate::delivery;
 use crate::delivery::destinations::{
     DESTINATION_COLUMNS, DeliveryTopic, DestinationChange, destinations, remove_destination, save_destination,
 };
-use crate::delivery::feed::{FeedChange, send_feed_now};
+use crate::delivery::feed::send_feed_now;
+use crate::delivery::feed_settings::FeedChange;
 use crate::delivery::log::{
     DELIVERY_COLUMNS, DeliveryFilter, DeliveryState, deliveries, retry_deliveries, test_destination,
 };

@@ -10,7 +10,7 @@ use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, fold_case, uint};
-use crate::delivery::feed::{FeedChange, FeedSettings, write_feed};
+use crate::delivery::feed_settings::{FeedChange, FeedSettings, write_feed};
 use crate::delivery::folder::checked_folder;
 use crate::delivery::relay::checked_mailbox;
 use crate::delivery::webhook_url;
@@ -328,7 +328,9 @@ pub(crate) async fn save_destination(
 
     let mut tx = store.begin().await?;
     write_destination(&mut tx, &line).await?;
-    write_feed(&mut tx, &line).await?;
+    if let Some(feed) = &line.feed {
+        write_feed(&mut tx, &line.id, feed).await?;
+    }
     if line.digest_hour != hour_before {
         let reschedule = sqlx::query(
             "UPDATE deliveries SET due_ms = NULL WHERE destination = $1 AND state = 'pending' AND kind <> 'test'",

@@ -16,7 +16,7 @@ use nix::sys::stat::{Mode, mkdirat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use quire_web::outgoing::SendFailure;
 
-use crate::delivery::message::OutgoingMessage;
+use crate::delivery::outgoing::OutgoingMessage;
 use crate::model::ActionError;
 
 const MAX_NAME_BYTES: usize = 64;

@@ -14,9 +14,10 @@ use crate::billing::usage::UsageLine;
 use crate::database::{AdminStoreError, uint};
 use crate::delivery::destinations::{DestinationKind, DestinationLine};
 use crate::delivery::feed::feed_message;
+use crate::delivery::outgoing::{MAX_ATTACHMENT_BYTES, MessageFile, OutgoingMessage};
 use crate::delivery::statement::{STATEMENT_COLUMNS, statement_text};
 use crate::export::ExportFormat;
-use crate::export::spool::{ExportFile, export_usage, export_with_names, file_name};
+use crate::export::spool::{export_usage, export_with_names, file_name};
 use crate::list::ManagedFilter;
 use crate::model::format_time;
 use crate::model::href::{device_href, percent_encode, site_href};
@@ -27,8 +28,6 @@ use crate::store::delivery_queue::covers_sql;
 
 /// Alerts in one mail or one digest; more go into the next.
 const MAX_ALERTS_PER_MESSAGE: i64 = 500;
-/// A larger bill is not attached to a mail. Base64 makes it 20 MB, which most relays accept.
-pub(super) const MAX_ATTACHMENT_BYTES: u64 = 14 << 20;
 
 /// The SQL condition that delivery `q` can be sent at `$1`. It waits while its site's masked fields are being erased.
 macro_rules! due_sql {
@@ -95,28 +94,6 @@ const QUEUED_SQL: &str = concat!(
      LEFT JOIN equipment e ON e.site = a.site AND e.device = a.device
      ORDER BY q.due_ms, q.key"
 );
-
-/// The file of a bill, a statement or a meter feed.
-pub(super) struct MessageFile {
-    pub(super) name: String,
-    pub(super) content_type: &'static str,
-    pub(super) export: ExportFile,
-    /// Headers that describe the file in a webhook's request.
-    pub(super) headers: Vec<(&'static str, String)>,
-}
-
-/// A message in both forms: as text for mail, and as JSON for a webhook.
-pub(super) struct OutgoingMessage {
-    /// Stays the same when the message is retried. A bill with different figures gets a different id.
-    pub(super) id: String,
-    /// `alert`, `digest`, `bill`, `meters` or `test`.
-    pub(super) event: &'static str,
-    pub(super) subject: String,
-    pub(super) text: String,
-    /// A webhook's body, unless there is a file.
-    pub(super) json: Value,
-    pub(super) file: Option<MessageFile>,
-}
 
 impl QueuedRow {
     pub(super) fn is_alert(&self) -> bool {

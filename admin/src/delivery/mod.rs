@@ -3,8 +3,8 @@
 //! - `relay` and `destinations` store what admins configure.
 //! - `store::delivery_queue` adds a message in the same transaction as its cause. `sender` is the task that drains the
 //!   queue, `attempts` records the results, and `log` lists them.
-//! - `message` composes a message, `transport` sends it, and `webhook_url` decides which URLs a webhook may have.
-//! - `feed` schedules meter feeds, and `folder` writes them to disk.
+//! - `message` composes an `outgoing` message, `transport` sends it, and `webhook_url` decides which URLs a webhook may have.
+//! - `feed` schedules meter feeds by their `feed_settings`, and `folder` writes them to disk.
 //! - `statement` and `meter_requests` are mail for customers.
 //! - `direct` sends single mails without the queue, for `install_links`, `invitation` and `totp_notice`.
 //! - `quota` limits the mail of users who see only some customers.
@@ -21,12 +21,14 @@ mod attempts;
 pub(crate) mod destinations;
 mod direct;
 pub(crate) mod feed;
+pub(crate) mod feed_settings;
 mod folder;
 pub(crate) mod install_links;
 pub(crate) mod invitation;
 pub(crate) mod log;
 mod message;
 pub(crate) mod meter_requests;
+mod outgoing;
 mod pacing;
 mod quota;
 pub(crate) mod relay;

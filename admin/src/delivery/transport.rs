@@ -15,7 +15,7 @@ use reqwest::{Body, Client, RequestBuilder, Url};
 use ring::hmac;
 
 use crate::delivery::destinations::DestinationLine;
-use crate::delivery::message::{MessageFile, OutgoingMessage};
+use crate::delivery::outgoing::{MessageFile, OutgoingMessage};
 use crate::delivery::pacing::wait_for_turn;
 use crate::delivery::relay::{PASSWORD_CONTEXT, RelayLine};
 use crate::delivery::webhook_url;

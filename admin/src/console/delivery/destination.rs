@@ -14,7 +14,7 @@ use crate::delivery::destinations::{
     DeliveryTopic, DestinationChange, DestinationKind, DestinationLine, destination, remove_destination,
     save_destination,
 };
-use crate::delivery::feed::{FeedChange, FeedSettings};
+use crate::delivery::feed_settings::{FeedChange, FeedSettings};
 use crate::delivery::log::{DeliveryState, retry_deliveries, test_destination};
 use crate::export::feed::parse_max_age;
 use crate::export::{CsvDelimiter, ExportFormat, layouts};
