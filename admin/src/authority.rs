@@ -262,7 +262,7 @@ pub(crate) fn open_private(path: &Path) -> anyhow::Result<fs::File> {
 }
 
 /// Writes a file atomically, with access for its owner only.
-pub(crate) fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
+pub fn write_private(path: &Path, text: &str) -> anyhow::Result<()> {
     let draft = path.with_extension("draft");
     let write = || -> io::Result<()> {
         let _ = fs::remove_file(&draft);

@@ -23,7 +23,7 @@ use crate::data_dir::bundle_file_name;
 use crate::database::{self, AdminStoreError, fold_case, int, uint};
 use crate::jobs::{close_job, commit_and_signal};
 use crate::model::error::malformed;
-use crate::model::{ActionError, LinkError};
+use crate::model::{ActionError, LinkError, SiteKey};
 use crate::store::AdminStore;
 use crate::store::links::AdmittedLink;
 
@@ -266,18 +266,18 @@ pub async fn get_bundle(store: &AdminStore, id: &str, to: &Path, force: bool) ->
     Ok(bundle.octets)
 }
 
-pub(crate) struct BundleDownload {
-    pub(crate) file: File,
+pub struct BundleDownload {
+    pub file: File,
     /// The file name that the client is offered.
-    pub(crate) name: String,
-    pub(crate) bytes: u64,
+    pub name: String,
+    pub bytes: u64,
 }
 
 /// Opens a bundle for a download, which is audited.
-pub(crate) async fn open_bundle(store: &AdminStore, id: &str) -> Result<BundleDownload, ActionError> {
+pub async fn open_bundle(store: &AdminStore, id: &str) -> Result<BundleDownload, ActionError> {
     let sql =
         store.scoped("SELECT b.id, b.site, s.name, b.received_at_ms FROM bundles b JOIN sites s ON s.key = b.site WHERE b.id = $1");
-    let row: Option<(String, i64, String, i64)> =
+    let row: Option<(String, SiteKey, String, i64)> =
         sqlx::query_as(sql).bind(database::strip_nul(id)).fetch_optional(&store.read).await?;
     let (id, site, site_name, received_at_ms) =
         row.ok_or_else(|| ActionError::NotFound(format!("no bundle `{id}`")))?;
@@ -296,7 +296,7 @@ pub(crate) async fn open_bundle(store: &AdminStore, id: &str) -> Result<BundleDo
 }
 
 /// Removes the partial files that interrupted transfers left.
-pub(crate) fn clear_bundle_parts(store: &AdminStore) {
+pub fn clear_bundle_parts(store: &AdminStore) {
     for entry in fs::read_dir(&store.bundles).into_iter().flatten().flatten() {
         if entry.path().extension().is_some_and(|extension| extension == "part") {
             drop(fs::remove_file(entry.path()));

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use quire_proto::id::Millis;
 
 /// The current time, in Unix milliseconds.
-pub(crate) fn now() -> Millis {
+pub fn now() -> Millis {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Millis(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }

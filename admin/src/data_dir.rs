@@ -10,11 +10,11 @@ use sqlx::Connection as _;
 use crate::authority;
 use crate::database::{self, AdminStoreError, DatabaseUrl, migrations};
 
-pub(crate) const SQLITE_FILE: &str = "admin.db";
+pub const SQLITE_FILE: &str = "admin.db";
 pub(crate) const CA_FILE: &str = "ca.pem";
-pub(crate) const LOCK_FILE: &str = "serve.lock";
+pub const LOCK_FILE: &str = "serve.lock";
 /// The options of the last `serve`, for backups.
-pub(crate) const SETTINGS_FILE: &str = "server-settings.env";
+pub const SETTINGS_FILE: &str = "server-settings.env";
 /// Exists while `restore` has put only a part of the keys and the database in place.
 pub(crate) const UNFINISHED_RESTORE_MARKER: &str = "restore-unfinished";
 /// Tells the next server that it runs on a backup. It holds the backup's time, in Unix milliseconds.
@@ -30,7 +30,7 @@ const LOCK_ATTEMPTS: u32 = 10;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
 /// Locks a data directory for one server. The operating system releases the lock when the process ends.
-pub(crate) async fn lock(dir: &Path) -> anyhow::Result<File> {
+pub async fn lock(dir: &Path) -> anyhow::Result<File> {
     let file = lock_file(dir)?;
     for _ in 0..LOCK_ATTEMPTS {
         match file.try_lock() {
@@ -47,12 +47,12 @@ fn lock_file(dir: &Path) -> anyhow::Result<File> {
 }
 
 /// Marker file in the data directory of a Web Admin that uses a database server.
-pub(crate) const EXTERNAL_DATABASE_MARKER: &str = "database-is-elsewhere";
+pub const EXTERNAL_DATABASE_MARKER: &str = "database-is-elsewhere";
 
 /// Fails if `--database` is missing although this Web Admin uses a database server. The command would
 /// otherwise use an empty or outdated SQLite file beside the keys, and print codes that no server accepts.
 /// Also fails after an interrupted restore.
-pub(crate) fn check_database_location(dir: &Path, server: Option<&DatabaseUrl>) -> anyhow::Result<()> {
+pub fn check_database_location(dir: &Path, server: Option<&DatabaseUrl>) -> anyhow::Result<()> {
     anyhow::ensure!(
         !dir.join(UNFINISHED_RESTORE_MARKER).exists(),
         "the restore into {} did not finish: run `quire-admin restore` again, with an empty directory and database",
@@ -72,10 +72,7 @@ pub(crate) fn check_database_location(dir: &Path, server: Option<&DatabaseUrl>) 
 }
 
 /// Fails if `--database` names an empty database while the SQLite file is in use: every site would be refused.
-pub(crate) async fn check_no_data_is_left_behind(
-    dir: &Path,
-    server: Option<&DatabaseUrl>,
-) -> anyhow::Result<()> {
+pub async fn check_no_data_is_left_behind(dir: &Path, server: Option<&DatabaseUrl>) -> anyhow::Result<()> {
     let file = dir.join(SQLITE_FILE);
     if server.is_none() || !file.exists() || is_used(&file, server).await? {
         return Ok(());
@@ -107,14 +104,14 @@ async fn is_used(file: &Path, server: Option<&DatabaseUrl>) -> Result<bool, Admi
 
 /// The space on a directory's file system.
 #[derive(Clone, Copy)]
-pub(crate) struct DataDiskSpace {
-    pub(crate) free_bytes: u64,
+pub struct DataDiskSpace {
+    pub free_bytes: u64,
     low_bytes: u64,
 }
 
 impl DataDiskSpace {
     /// `None` if the file system does not report its space.
-    pub(crate) fn of(dir: &Path) -> Option<Self> {
+    pub fn of(dir: &Path) -> Option<Self> {
         let disk = nix::sys::statvfs::statvfs(dir).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
         Some(DataDiskSpace {
@@ -124,7 +121,7 @@ impl DataDiskSpace {
     }
 
     /// Whether the operator is warned.
-    pub(crate) fn is_low(self) -> bool {
+    pub fn is_low(self) -> bool {
         self.free_bytes < self.low_bytes
     }
 
@@ -134,13 +131,13 @@ impl DataDiskSpace {
     }
 
     /// Whether writes fail, or are about to.
-    pub(crate) fn is_full(self) -> bool {
+    pub fn is_full(self) -> bool {
         self.is_exhausted() && self.free_bytes < FULL_BYTES
     }
 }
 
 /// True while a server runs on the data directory.
-pub(crate) fn is_served(dir: &Path) -> bool {
+pub fn is_served(dir: &Path) -> bool {
     lock_file(dir).is_ok_and(|file| matches!(file.try_lock_shared(), Err(std::fs::TryLockError::WouldBlock)))
 }
 

@@ -4,7 +4,7 @@
 use ring::digest::{SHA256, digest};
 
 /// SHA-256, the only form in which a secret is kept.
-pub(crate) fn sha256(bytes: &[u8]) -> Vec<u8> {
+pub fn sha256(bytes: &[u8]) -> Vec<u8> {
     digest(&SHA256, bytes).as_ref().to_vec()
 }
 
@@ -29,7 +29,7 @@ pub(crate) fn ungrouped(code: &str) -> String {
 }
 
 /// Compares in a time that does not depend on where the inputs differ.
-pub(crate) fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
+pub fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     let difference = a.iter().zip(b).fold(0, |all, (x, y)| std::hint::black_box(all | (x ^ y)));
     a.len() == b.len() && difference == 0
 }

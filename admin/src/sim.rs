@@ -7,12 +7,15 @@ use bytes::Bytes;
 use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use quire_proto::upstream::{CheckIn, Hello};
+use sqlx::Any;
+use sqlx::any::AnyArguments;
+use sqlx::query::Query;
 
 use crate::billing::prices::plans::{NewPricePlan, save_plan};
 use crate::billing::prices::terms::{PagePrices, PlanTerms};
 use crate::intake::{admit, check_in, store_batch};
 pub use crate::link::{LOG_CONFLICTS, LOG_DUPLICATES};
-use crate::model::LinkError;
+use crate::model::{LinkError, SiteState};
 use crate::secret;
 use crate::sites::enrolment::SiteRegistration;
 use crate::sites::{add_site_to, register};
@@ -95,7 +98,7 @@ impl EnrolledSite {
     ) -> anyhow::Result<EnrolledSite> {
         let code = match store.site(name, now).await {
             // An import has already added the site.
-            Ok(site) if site.state == "waiting" => {
+            Ok(site) if site.state == SiteState::Waiting => {
                 crate::sites::renew_site_code(store, name, now).await?.code
             }
             _ => add_site_to(store, name, customer, now).await?.code,
@@ -216,4 +219,22 @@ pub async fn store_sums(store: &AdminStore, now: Millis) -> anyhow::Result<()> {
 /// Queues the meter feeds that are due, as a server does.
 pub async fn schedule_feeds(store: &AdminStore, now: Millis) -> anyhow::Result<()> {
     Ok(crate::delivery::feed::schedule_feeds(store, now.0.cast_signed()).await?)
+}
+
+/// Stores one empty reading for each `site` and `device` of a query. Its face is the device's id.
+pub async fn insert_empty_readings(store: &AdminStore, devices: &str) -> anyhow::Result<()> {
+    let insert = format!(
+        "INSERT INTO former_readings (cluster_id, id, site, seq, device, unit, address, at_ms, node, epoch, late, reading,
+             received_at_ms, face, tally)
+         SELECT s.cluster_id, d.device, d.site, 1, d.device, '', '', 1, 1, 1, 0, x'', 1, d.device, x'0801'
+         FROM ({devices}) d JOIN sites s ON s.key = d.site"
+    );
+    store.execute(sqlx::query(sqlx::AssertSqlSafe(insert))).await?;
+    Ok(store.move_former_readings().await?)
+}
+
+/// Runs a statement that no feature has, to prepare a test.
+pub async fn execute(store: &AdminStore, statement: Query<'static, Any, AnyArguments>) -> anyhow::Result<()> {
+    store.execute(statement).await?;
+    Ok(())
 }

@@ -41,6 +41,7 @@ macro_rules! test_on_postgres {
 }
 
 mod commands;
+mod console;
 mod failover;
 mod postgres;
 mod site;

@@ -13,7 +13,9 @@ use quire_proto::upstream::{Batch, from_site, to_site};
 use sqlx::Executor as _;
 
 use crate::site::receivers::eventually;
-use crate::site::{self, AdminFixture, MockSiteCluster, database, enrolled, entries, received};
+use crate::site::{
+    self, AdminFixture, MockSiteCluster, database, enrolled, entries, first_site_key, received,
+};
 use crate::suite;
 
 /// Starts a second server on the database of the first.
@@ -350,7 +352,7 @@ async fn cancelled_transaction_loses_no_later_write() {
 
         // Enough writes to use every connection of the pool.
         for _ in 0..8 {
-            add_job(&admin.store, 1, &JobKind::Bundle, site::now()).await.unwrap();
+            add_job(&admin.store, first_site_key(), &JobKind::Bundle, site::now()).await.unwrap();
             added += 1;
         }
         assert_eq!(jobs(&ListScope::new(&other, None)).await.unwrap().len(), added, "gone at poll {polls}");
@@ -384,7 +386,8 @@ async fn server_with_another_certificate_authority_refuses_to_start() {
     let other = tempfile::tempdir().unwrap();
     let options = site::options(other.path(), database::url_for(dir.path()).await);
     let refused =
-        quire_admin::server::Server::start(&options, tokio_util::sync::CancellationToken::new()).await;
+        quire_admin_console::server::Server::start(&options, tokio_util::sync::CancellationToken::new())
+            .await;
 
     let error = format!("{:#}", refused.unwrap_err());
     assert!(error.contains(&admin.pin) && error.contains("ca.pem"), "{error}");
@@ -433,7 +436,7 @@ async fn server_that_used_postgres_refuses_to_start_without_the_database_option(
     admin.stop().await;
 
     let stop = tokio_util::sync::CancellationToken::new();
-    let refused = quire_admin::server::Server::start(&site::options(dir.path(), None), stop).await;
+    let refused = quire_admin_console::server::Server::start(&site::options(dir.path(), None), stop).await;
 
     let error = format!("{:#}", refused.unwrap_err());
     assert!(error.contains("--database") && !dir.path().join("admin.db").exists(), "{error}");

@@ -59,10 +59,10 @@ stage_files() {
 # In Debian's order, 1.0.0~rc1 comes before 1.0.0.
 version=${version/-/\~}
 stage_files quire quire-node node.env
-stage_files quire-admin quire-admin admin.env
+stage_files quire-admin quire-admin-console admin.env
 strip -o "$stage/release/quire-updater" "$programs/quire-updater"
 
-for crate in quire-node quire-admin; do
+for crate in quire-node quire-admin-console; do
     CARGO_TARGET_DIR=$stage cargo deb --quiet --locked --no-build --no-strip --compress-system "${compression[@]}" \
         --package "$crate" --deb-version "$version" --output "$out/"
 done

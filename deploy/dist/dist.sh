@@ -44,8 +44,8 @@ install -m 644 -t "$tree/share/doc/quire" LICENSE-APACHE deploy/README.md
 tar -C "$work" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --format=gnu -c "$name" |
     "${compressor[@]}" >"$files/$name.tar.$suffix"
 deploy/dist/third_party.py sbom quire-node >"$files/quire-$version.cdx.json"
-deploy/dist/third_party.py sbom quire-admin >"$files/quire-admin-$version.cdx.json"
-deploy/dist/third_party.py licenses quire-node quire-admin >"$files/THIRD-PARTY-LICENSES.txt"
+deploy/dist/third_party.py sbom quire-admin-console >"$files/quire-admin-$version.cdx.json"
+deploy/dist/third_party.py licenses quire-node quire-admin-console >"$files/THIRD-PARTY-LICENSES.txt"
 
 cd "$files"
 sha256sum -- * >"$work/SHA256SUMS"

@@ -21,7 +21,7 @@ ROOT = Path(__file__).resolve().parents[2]
 # What deploy/cargo.sh adds to a release.
 FEATURES = "--features=quire-node/jemalloc"
 LICENSE_FILE = re.compile(r"(un)?licen[sc]e|copying|copyright|notice", re.IGNORECASE)
-PROGRAMS = {"quire-node": "quire", "quire-admin": "quire-admin"}
+PROGRAMS = {"quire-node": "quire", "quire-admin-console": "quire-admin"}
 
 
 @dataclass(frozen=True)

@@ -111,6 +111,9 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     // The data directory remembers this, so later starts need no flag.
     let witness = cluster.me().witness;
 
+    // Peers get an error for their hints until the board exists.
+    hints::hint_board(&cluster);
+
     let work = WorkRuntime::start().context("start the threads for this node's work")?;
     let snmp = work
         .handle

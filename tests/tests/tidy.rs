@@ -32,10 +32,11 @@ const ADMIN_LAYERS: &[&[&str]] = &[
     &["alert_rules", "billing", "bundles", "releases"],
     &["export", "fleet", "intake", "sites"],
     &["delivery", "import", "link", "sso"],
-    &["console"],
-    &["server"],
-    &["cli", "sim", "lib", "main"],
+    &["login_throttle", "sim", "lib"],
 ];
+
+/// Layers of `admin/console/src`, in the same form.
+const ADMIN_CONSOLE_LAYERS: &[&[&str]] = &[&["console"], &["server"], &["cli", "lib", "main"]];
 
 /// Layers of `admin/src/billing`, lowest first, by file. A file imports only from lower layers.
 const BILLING_LAYERS: &[&[&str]] = &[
@@ -230,9 +231,12 @@ fn upward_imports(src: &Path, layers: &[&[&str]]) -> Vec<String> {
 
 #[test]
 fn modules_import_only_from_lower_layers() {
-    for (src, layers) in
-        [("coordinator/src", COORDINATOR_LAYERS), ("node/src", NODE_LAYERS), ("admin/src", ADMIN_LAYERS)]
-    {
+    for (src, layers) in [
+        ("coordinator/src", COORDINATOR_LAYERS),
+        ("node/src", NODE_LAYERS),
+        ("admin/src", ADMIN_LAYERS),
+        ("admin/console/src", ADMIN_CONSOLE_LAYERS),
+    ] {
         let violations = upward_imports(&workspace().join(src), layers);
         assert!(violations.is_empty(), "in {src}:\n{}", violations.join("\n"));
     }
@@ -291,15 +295,12 @@ fn billing_files_import_only_from_lower_layers() {
 fn import_layer_check_reports_an_import_from_a_higher_layer() {
     let src = tempfile::tempdir().unwrap();
     fs::create_dir(src.path().join("store")).unwrap();
-    let text = "use crate::model::SiteLine;\nuse crate::console::PageError;\nuse super::super::billing;\n";
+    let text = "use crate::model::SiteLine;\nuse crate::link::LinkService;\nuse super::super::billing;\n";
     fs::write(src.path().join("store/sites.rs"), text).unwrap();
 
     assert_eq!(
         upward_imports(src.path(), ADMIN_LAYERS),
-        [
-            "store/sites.rs:2: store must not import console",
-            "store/sites.rs:3: store must not import billing"
-        ]
+        ["store/sites.rs:2: store must not import link", "store/sites.rs:3: store must not import billing"]
     );
 }
 
@@ -330,7 +331,7 @@ fn web_admin_has_http_handlers_only_in_console_and_inserts_readings_only_in_inta
     let src = workspace().join("admin/src");
     let mut violations = Vec::new();
 
-    for (text, owner) in [("axum::", "console"), ("askama::", "console"), ("INTO readings", "intake")] {
+    for (text, owner) in [("axum::", "console"), ("INTO readings", "intake")] {
         for file in sources(&src).iter().filter(|file| module_of(&src, file) != owner) {
             let mut lines = product_lines(file);
             lines.retain(|(_, line)| line.contains(text) && !NOT_HANDLERS.contains(&line.as_str()));
@@ -525,9 +526,17 @@ fn only_the_platform_crate_has_os_specific_code() {
 #[test]
 fn no_channel_is_unbounded() {
     let mut violations = Vec::new();
-    for folder in
-        ["coordinator", "node", "platform", "node/cluster", "node/snmp", "node/device", "web", "admin"]
-    {
+    for folder in [
+        "coordinator",
+        "node",
+        "platform",
+        "node/cluster",
+        "node/snmp",
+        "node/device",
+        "web",
+        "admin",
+        "admin/console",
+    ] {
         for file in sources(&workspace().join(folder).join("src")) {
             for (n, line) in product_lines(&file) {
                 if line.contains("unbounded_channel(")

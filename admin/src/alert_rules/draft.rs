@@ -11,7 +11,7 @@ const SUPPLY_EMPTY: &str = r#"supply.state == "empty""#;
 const NODE_DOWN: &str = "!node.alive";
 
 /// Value and label of each choice of `supply`.
-pub(crate) const SUPPLY_CHOICES: [(&str, &str); 10] = [
+pub const SUPPLY_CHOICES: [(&str, &str); 10] = [
     ("toner-or-ink", "Toner or ink"),
     ("toner", "Toner"),
     ("ink", "Ink"),
@@ -27,7 +27,7 @@ pub(crate) const SUPPLY_CHOICES: [(&str, &str); 10] = [
 /// What a rule watches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ToSchema, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum AlertRuleKind {
+pub enum AlertRuleKind {
     /// A supply has less than `percent` left
     SupplyBelow,
     /// A supply must be replaced
@@ -48,41 +48,41 @@ pub(crate) enum AlertRuleKind {
 /// A rule that notifies the Web Admin. Keys that its kind does not use are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct AlertRuleDraft {
+pub struct AlertRuleDraft {
     /// The rule's name; it replaces a site's rule of this name
-    pub(crate) name: String,
+    pub name: String,
     /// What the rule watches
     #[arg(long, value_enum, default_value_t)]
     #[serde(default)]
-    pub(crate) kind: AlertRuleKind,
+    pub kind: AlertRuleKind,
     /// A kind of supply such as drum, or any; without it, toner-or-ink
     #[arg(long, value_name = "KIND")]
-    pub(crate) supply: Option<String>,
+    pub supply: Option<String>,
     /// The limit for supply-below, from 1 to 100
     #[arg(long)]
-    pub(crate) percent: Option<u64>,
+    pub percent: Option<u64>,
     /// The problem that a printer reports, such as jammed
     #[arg(long, value_name = "WORD")]
-    pub(crate) problem: Option<String>,
+    pub problem: Option<String>,
     /// The time without an answer, such as 2d
     #[arg(long, value_name = "TIME")]
-    pub(crate) silent_for: Option<String>,
+    pub silent_for: Option<String>,
     /// The total counter's limit
     #[arg(long)]
-    pub(crate) pages: Option<u64>,
+    pub pages: Option<u64>,
     /// A condition as in a settings file
     #[arg(long, value_name = "CONDITION")]
-    pub(crate) when: Option<String>,
+    pub when: Option<String>,
     /// Only printers whose model contains this text
     #[arg(long, value_name = "TEXT")]
-    pub(crate) model: Option<String>,
+    pub model: Option<String>,
     /// Only printers whose location contains this text
     #[arg(long, value_name = "TEXT")]
-    pub(crate) location: Option<String>,
+    pub location: Option<String>,
     /// How long it must hold before the alert opens, such as 10m
     #[arg(long = "for", value_name = "TIME")]
     #[serde(rename = "for")]
-    pub(crate) delay: Option<String>,
+    pub delay: Option<String>,
 }
 
 /// The trimmed text of an optional field, unless it is blank.
@@ -153,7 +153,7 @@ impl AlertRuleDraft {
 
     /// The inverse of [`Self::condition`]. A condition that it would not have written becomes a draft of the kind
     /// `Expression`.
-    pub(crate) fn from_condition(name: &str, when: &str, delay: Option<&str>) -> AlertRuleDraft {
+    pub fn from_condition(name: &str, when: &str, delay: Option<&str>) -> AlertRuleDraft {
         let base =
             AlertRuleDraft { name: name.to_owned(), delay: delay.map(str::to_owned), ..Self::default() };
 
@@ -179,7 +179,7 @@ impl AlertRuleDraft {
     }
 
     /// Describes the rule in words.
-    pub(crate) fn description(&self) -> String {
+    pub fn description(&self) -> String {
         let supply = non_blank(&self.supply).unwrap_or("toner-or-ink");
         let supply =
             SUPPLY_CHOICES.iter().find(|(value, _)| *value == supply).map_or(supply, |(_, label)| *label);

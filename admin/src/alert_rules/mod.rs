@@ -3,8 +3,8 @@
 //! The Web Admin stores no rules. It reads them from the sites' reports, and changes them with settings jobs, so
 //! `[remote] deny` and a site's history apply. `draft` translates the form, and `preview` evaluates a rule here.
 
-pub(crate) mod draft;
-pub(crate) mod preview;
+pub mod draft;
+pub mod preview;
 
 use std::collections::BTreeMap;
 
@@ -21,10 +21,10 @@ use crate::alerts::overdue::SITE_OVERDUE;
 use crate::database::{AdminStoreError, fold_case};
 use crate::jobs::{JobKind, JobLine, SettingsUpdate, SiteStatus, add_job, settings_jobs, site_status};
 use crate::list::PAGE_ROWS;
-use crate::model::{ActionError, SiteLine};
+use crate::model::{ActionError, SiteLine, SiteState};
 use crate::store::AdminStore;
 
-pub(crate) use self::preview::preview_alert_rule;
+pub use self::preview::preview_alert_rule;
 
 /// The name that stands for the Web Admin in a rule's `notify` list.
 const UPSTREAM: &str = "upstream";
@@ -49,22 +49,22 @@ const BUILTIN_DESCRIPTIONS: [(&str, &str); 13] = [
 /// A rule, and the sites that have it in this form.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct AlertRuleLine {
-    pub(crate) name: String,
+pub struct AlertRuleLine {
+    pub name: String,
     /// What it watches, in words.
-    pub(crate) description: String,
+    pub description: String,
     /// Its condition. Absent for a built-in rule.
-    pub(crate) when: Option<String>,
+    pub when: Option<String>,
     /// How long the condition must hold.
     #[serde(rename = "for")]
-    pub(crate) delay: Option<String>,
-    pub(crate) builtin: bool,
+    pub delay: Option<String>,
+    pub builtin: bool,
     /// Whether its alerts reach the Web Admin.
-    pub(crate) upstream: bool,
+    pub upstream: bool,
     /// The sites' names.
-    pub(crate) sites: Vec<String>,
+    pub sites: Vec<String>,
     /// How many they are.
-    pub(crate) site_count: u64,
+    pub site_count: u64,
 }
 
 impl AlertRuleLine {
@@ -86,13 +86,13 @@ impl AlertRuleLine {
 /// What one site got of a change.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct AlertRuleDispatch {
+pub struct AlertRuleDispatch {
     /// The site's name.
-    pub(crate) site: String,
+    pub site: String,
     /// The id of its settings job.
-    pub(crate) job: Option<String>,
+    pub job: Option<String>,
     /// Why it got none.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
 }
 
 /// An `[[alert]]` entry of the settings that a site reported. Its webhooks are masked.
@@ -148,20 +148,20 @@ fn refusal_reason(status: &SiteStatus) -> Option<String> {
 /// Which sites a change is for.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(required = true)]
-pub(crate) struct AlertRuleSites {
+pub struct AlertRuleSites {
     /// A site's name; repeat it for more
     #[arg(long = "site", value_name = "NAME")]
-    pub(crate) names: Vec<String>,
+    pub names: Vec<String>,
     /// All sites of this customer; repeat it for more
     #[arg(long = "customer", value_name = "NAME")]
-    pub(crate) customers: Vec<String>,
+    pub customers: Vec<String>,
     /// All sites
     #[arg(long = "all-sites")]
-    pub(crate) all: bool,
+    pub all: bool,
 }
 
 /// Lists the built-in rules, then the sites' own rules sorted by name, as the sites last reported them.
-pub(crate) async fn alert_rules(store: &AdminStore) -> Result<Vec<AlertRuleLine>, AdminStoreError> {
+pub async fn alert_rules(store: &AdminStore) -> Result<Vec<AlertRuleLine>, AdminStoreError> {
     let reports = sqlx::query_as(store.scoped(
         "SELECT s.name, r.report FROM sites s LEFT JOIN site_reports r ON r.site = s.key
          WHERE s.revoked_at_ms IS NULL AND s.enrolled_at_ms IS NOT NULL ORDER BY s.folded",
@@ -210,7 +210,7 @@ async fn chosen_sites(
     now: Millis,
 ) -> Result<Vec<SiteLine>, ActionError> {
     let mut sites = store.sites(now).await?;
-    sites.retain(|site| site.state != "revoked");
+    sites.retain(|site| site.state != SiteState::Revoked);
 
     let is_named = |site: &SiteLine, name: &String| site.folded == fold_case(name);
     let belongs_to = |site: &SiteLine, name: &String| fold_case(&site.customer) == fold_case(name);
@@ -258,7 +258,7 @@ async fn dispatch(
 
 /// Sends a rule to the chosen sites. If it replaces a rule of the same name, it keeps that rule's mailboxes and
 /// webhooks.
-pub(crate) async fn send_alert_rule(
+pub async fn send_alert_rule(
     store: &AdminStore,
     draft: &AlertRuleDraft,
     choice: &AlertRuleSites,
@@ -288,7 +288,7 @@ pub(crate) async fn send_alert_rule(
 
 /// Removes a rule from those of the chosen sites that have it. A merge cannot remove, so each job carries the
 /// reported settings without the rule, and their version.
-pub(crate) async fn remove_alert_rule(
+pub async fn remove_alert_rule(
     store: &AdminStore,
     name: &str,
     choice: &AlertRuleSites,

@@ -23,30 +23,30 @@ const MAX_LISTED: usize = 100;
 
 /// What a rule would open now, whatever its `for`.
 #[derive(Debug, Default, Serialize, ToSchema)]
-pub(crate) struct AlertRulePreview {
+pub struct AlertRulePreview {
     /// The rule's condition.
-    pub(crate) when: String,
+    pub when: String,
     /// Alerts at the sites that take the rule.
-    pub(crate) count: u64,
+    pub count: u64,
     /// The devices or nodes that were evaluated.
-    pub(crate) checked: u64,
+    pub checked: u64,
     /// The first 100 alerts.
-    pub(crate) alerts: Vec<PreviewedAlert>,
+    pub alerts: Vec<PreviewedAlert>,
     /// What the sender should know, such as which sites do not take the rule.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// An alert that a rule would open.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Default, Serialize, ToSchema)]
-pub(crate) struct PreviewedAlert {
-    pub(crate) site: String,
+pub struct PreviewedAlert {
+    pub site: String,
     /// The device's id, where it is about one.
-    pub(crate) device: Option<String>,
-    pub(crate) serial: Option<String>,
-    pub(crate) location: Option<String>,
+    pub device: Option<String>,
+    pub serial: Option<String>,
+    pub location: Option<String>,
     /// The alert's text.
-    pub(crate) what: String,
+    pub what: String,
 }
 
 impl AlertRulePreview {
@@ -116,7 +116,7 @@ impl PreviewRow {
 }
 
 /// Evaluates a rule for the chosen sites. Nothing is sent.
-pub(crate) async fn preview_alert_rule(
+pub async fn preview_alert_rule(
     store: &AdminStore,
     draft: &AlertRuleDraft,
     choice: &AlertRuleSites,

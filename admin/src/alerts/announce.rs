@@ -9,6 +9,7 @@ use quire_proto::store::AlertNews;
 use sqlx::{Any, Transaction};
 
 use crate::database::{AdminStoreError, int};
+use crate::model::SiteKey;
 use crate::store::AdminStore;
 use crate::store::delivery_queue::queue_alert;
 use crate::store::sites::lock_site_keeping_sums;
@@ -35,7 +36,7 @@ const MAX_PER_PASS: i64 = 1_000;
 /// openings that were handled before. A repeated report changes nothing.
 pub(crate) async fn handle_report(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     alert: &AlertNews,
     seen_raises: i64,
     now: Millis,
@@ -73,7 +74,7 @@ pub(crate) async fn handle_report(
 /// enrolled.
 async fn opening_due_ms(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     device: &str,
     raised_at_ms: Option<i64>,
     now_ms: i64,
@@ -101,7 +102,7 @@ async fn opening_due_ms(
 /// site's row.
 pub(super) async fn announce(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     id: &str,
     now_ms: i64,
 ) -> Result<(), sqlx::Error> {
@@ -142,7 +143,7 @@ pub async fn announce_due_alerts(store: &AdminStore, now: Millis) -> Result<(), 
          SELECT site, id FROM alerts WHERE announced > 0 AND announced = 2 AND open = 0 AND quiet_until_ms <= $1
          LIMIT $2",
     );
-    let mut due: Vec<(i64, String)> = due.bind(now_ms).bind(MAX_PER_PASS).fetch_all(&store.read).await?;
+    let mut due: Vec<(SiteKey, String)> = due.bind(now_ms).bind(MAX_PER_PASS).fetch_all(&store.read).await?;
     due.sort();
 
     for site_alerts in due.chunk_by(|one, other| one.0 == other.0) {

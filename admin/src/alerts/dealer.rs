@@ -8,16 +8,17 @@ use quire_proto::id::Millis;
 
 use crate::alerts::announce::{OPENING_DUE, announce};
 use crate::database::{AdminStoreError, int, strip_nul};
+use crate::model::SiteKey;
 use crate::store::AdminStore;
 use crate::store::sites::lock_site_keeping_sums;
 
 /// A condition that waits for an admin.
-pub(crate) struct DealerAlert {
+pub struct DealerAlert {
     /// Distinguishes this alert from earlier ones of the same rule, such as `rollout-3-17`.
-    pub(crate) cause: String,
+    pub cause: String,
     /// The key of the site under which it is listed. If that site is revoked or the key is 0, another site is used.
-    pub(crate) site: i64,
-    pub(crate) what: String,
+    pub site: SiteKey,
+    pub what: String,
 }
 
 /// Makes `current` the only open alert of `rule`. Any other open alert of the rule is cleared with the reason `why`.
@@ -30,7 +31,7 @@ pub(crate) async fn set_dealer_alert(
 ) -> Result<(), AdminStoreError> {
     let now_ms = int(now.0)?;
     let open = sqlx::query_as("SELECT site, id FROM alerts WHERE own = 1 AND open = 1 AND name = $1");
-    let open: Vec<(i64, String)> = open.bind(rule).fetch_all(&store.read).await?;
+    let open: Vec<(SiteKey, String)> = open.bind(rule).fetch_all(&store.read).await?;
 
     let prefix = current.as_ref().map(|alert| format!("{}-", alert.cause));
     let has_current_cause = |id: &str| prefix.as_ref().is_some_and(|prefix| id.starts_with(prefix));
@@ -63,7 +64,7 @@ async fn raise(
     let site = sqlx::query_scalar(
         "SELECT key FROM sites WHERE revoked_at_ms IS NULL ORDER BY key <> $1, key LIMIT 1",
     );
-    let site: Option<i64> = site.bind(alert.site).fetch_optional(&store.read).await?;
+    let site: Option<SiteKey> = site.bind(alert.site).fetch_optional(&store.read).await?;
     let Some(site) = site else { return Ok(()) };
 
     let id = format!("{}-{now_ms}", alert.cause);

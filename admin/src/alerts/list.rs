@@ -100,7 +100,7 @@ pub struct AlertLine {
     pub notes: Vec<AlertNote>,
     /// The supply of an open alert as it is now. `what` has its level when the alert opened.
     #[serde(skip)]
-    pub(crate) level: Option<PresentLevel>,
+    pub level: Option<PresentLevel>,
 }
 
 /// The open alerts that are neither acknowledged nor snoozed, without those of unmanaged devices.
@@ -115,7 +115,7 @@ pub struct AlertsToDo {
 /// A part of the list. `open` is `todo`, `acknowledged` and `snoozed` together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum AlertView {
+pub enum AlertView {
     Todo,
     Acknowledged,
     Snoozed,
@@ -142,7 +142,7 @@ impl AlertView {
 /// The column to sort by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum AlertOrder {
+pub enum AlertOrder {
     Rule,
     Customer,
     Model,
@@ -155,29 +155,29 @@ pub(crate) enum AlertOrder {
 #[derive(Clone, Debug, Default, Deserialize, IntoParams, clap::Args)]
 #[serde(default)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct AlertFilter {
+pub struct AlertFilter {
     /// Only the device with this id
     #[arg(long, value_name = "ID")]
-    pub(crate) device: Option<String>,
+    pub device: Option<String>,
     /// Only the rule of this name
     #[arg(long, value_name = "NAME")]
-    pub(crate) rule: Option<String>,
+    pub rule: Option<String>,
     /// Words to find in the alert, its notes, its site, its customer and its device
     #[arg(long = "search", value_name = "WORDS")]
-    pub(crate) q: Option<String>,
+    pub q: Option<String>,
     /// Only this part of the list; `open` is the first three together
     #[arg(long, value_enum)]
     #[param(inline)]
-    pub(crate) state: Option<AlertView>,
+    pub state: Option<AlertView>,
 
     /// The column to sort by; without it open alerts come first, newest first
     #[arg(long, value_enum)]
     #[param(inline)]
-    pub(crate) sort: Option<AlertOrder>,
+    pub sort: Option<AlertOrder>,
     /// Sort in descending order
     #[arg(long)]
     #[param(required = false)]
-    pub(crate) desc: bool,
+    pub desc: bool,
 }
 
 fn non_empty(text: &Option<String>) -> Option<&str> {
@@ -369,7 +369,7 @@ pub async fn alerts(
 }
 
 /// One page of the alerts that match a filter.
-pub(crate) async fn filtered_alerts(
+pub async fn filtered_alerts(
     scope: &ListScope,
     filter: &AlertFilter,
     page: ListPage,
@@ -384,7 +384,7 @@ pub(crate) async fn filtered_alerts(
 }
 
 /// Counts the alerts that match a filter, ignoring its `state`, as `[to do, acknowledged, snoozed]`.
-pub(crate) async fn count_alert_work(
+pub async fn count_alert_work(
     scope: &ListScope,
     filter: &AlertFilter,
     now: Millis,
@@ -455,7 +455,7 @@ fn open_alerts_sql(store: &AdminStore) -> &'static str {
 }
 
 /// The names of the rules that have open alerts.
-pub(crate) async fn rules_with_alerts(store: &AdminStore) -> Result<Vec<String>, AdminStoreError> {
+pub async fn rules_with_alerts(store: &AdminStore) -> Result<Vec<String>, AdminStoreError> {
     let rules = format!("SELECT DISTINCT name FROM {} ORDER BY name LIMIT 200", open_alerts_sql(store));
     Ok(sqlx::query_scalar(store.scoped(rules)).fetch_all(&store.read).await?)
 }

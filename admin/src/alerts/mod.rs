@@ -12,7 +12,7 @@ pub(crate) mod list;
 pub(crate) mod overdue;
 mod overdue_delay;
 mod wording;
-pub(crate) mod work;
+pub mod work;
 
 use std::time::Duration;
 
@@ -20,15 +20,16 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use self::announce::announce_due_alerts;
-pub(crate) use self::list::{
-    AlertFilter, AlertView, count_alert_work, filtered_alerts, ordered_sql, rules_with_alerts,
+pub(crate) use self::list::ordered_sql;
+pub use self::list::{
+    AlertFilter, AlertLine, AlertView, AlertsToDo, alerts, alerts_to_do, count_alert_work, count_open_alerts,
+    filtered_alerts, rules_with_alerts,
 };
-pub use self::list::{AlertLine, AlertsToDo, alerts, alerts_to_do, count_open_alerts};
 pub use self::overdue::{clear_overdue_alerts, raise_overdue_alerts};
-pub(crate) use self::overdue_delay::{OverdueDelay, overdue_delay, set_overdue_delay};
-pub(crate) use self::wording::rule_label;
-pub use self::work::AlertNote;
-pub(crate) use self::work::{AlertAction, AlertVerb, act_on_alerts, redact_notes};
+pub use self::overdue_delay::{OverdueDelay, overdue_delay, set_overdue_delay};
+pub use self::wording::rule_label;
+pub(crate) use self::work::redact_notes;
+pub use self::work::{AlertAction, AlertNote, AlertVerb, act_on_alerts};
 use crate::clock;
 use crate::database::AdminStoreError;
 use crate::store::AdminStore;
@@ -39,7 +40,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const RECONNECT_GRACE: Duration = Duration::from_secs(120);
 
 /// Raises and clears "site overdue", and queues the messages that were postponed. Every server runs this task.
-pub(crate) async fn run(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
+pub async fn run(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
     let check_loop = async {
         let mut up_since = Instant::now();
         loop {

@@ -7,7 +7,7 @@ use quire_proto::id::Millis;
 
 use crate::alerts::announce::{OPENING_DUE, announce};
 use crate::database::{AdminStoreError, int};
-use crate::model::{format_time, period};
+use crate::model::{SiteKey, format_time, period};
 use crate::store::AdminStore;
 use crate::store::sites::lock_site_keeping_sums;
 
@@ -30,7 +30,7 @@ pub async fn raise_overdue_alerts(store: &AdminStore, now: Millis) -> Result<(),
              AND s.key NOT IN (SELECT site FROM alerts WHERE own = 1 AND open = 1 AND name = $1)
          ORDER BY s.folded",
     );
-    let overdue: Vec<(i64, i64)> =
+    let overdue: Vec<(SiteKey, i64)> =
         overdue.bind(SITE_OVERDUE).bind(int(now.0)?).fetch_all(&store.read).await?;
 
     for (site, last_contact_ms) in overdue {
@@ -71,7 +71,7 @@ pub async fn clear_overdue_alerts(store: &AdminStore, now: Millis) -> Result<(),
         current_id!(),
         ")"
     ));
-    let reconnected: Vec<(i64, String)> = reconnected.bind(SITE_OVERDUE).fetch_all(&store.read).await?;
+    let reconnected: Vec<(SiteKey, String)> = reconnected.bind(SITE_OVERDUE).fetch_all(&store.read).await?;
 
     for (site, id) in reconnected {
         let mut tx = store.begin().await?;

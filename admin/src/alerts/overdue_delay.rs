@@ -14,7 +14,7 @@ const MAX_DELAY_MS: u64 = 90 * 86_400_000;
 
 /// A site's delay, in milliseconds. It displays as `16h`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct OverdueDelay(u64);
+pub struct OverdueDelay(u64);
 
 impl FromStr for OverdueDelay {
     type Err = ActionError;
@@ -38,16 +38,13 @@ impl fmt::Display for OverdueDelay {
     }
 }
 
-pub(crate) async fn overdue_delay(
-    store: &AdminStore,
-    site: &SiteLine,
-) -> Result<OverdueDelay, AdminStoreError> {
+pub async fn overdue_delay(store: &AdminStore, site: &SiteLine) -> Result<OverdueDelay, AdminStoreError> {
     let delay = sqlx::query_scalar("SELECT overdue_after_ms FROM sites WHERE key = $1").bind(site.key);
     Ok(OverdueDelay(uint(delay.fetch_one(&store.read).await?)))
 }
 
 /// Sets a site's delay. An alert that is already open stays open until the site connects again.
-pub(crate) async fn set_overdue_delay(
+pub async fn set_overdue_delay(
     store: &AdminStore,
     site: &SiteLine,
     delay: OverdueDelay,

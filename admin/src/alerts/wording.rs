@@ -52,7 +52,7 @@ fn capitalised(text: &str) -> String {
 }
 
 /// A rule's name on a dealer's page.
-pub(crate) fn rule_label(name: &str) -> String {
+pub fn rule_label(name: &str) -> String {
     match name {
         "node down" | "node down (built-in)" => name.replace("node down", "Collector offline"),
         "node stalled" => "Collector stalled".to_owned(),
@@ -72,7 +72,7 @@ impl AlertLine {
     }
 
     /// [`Self::detail`], or only the supply's name where its present level is shown beside it.
-    pub(crate) fn subject_text(&self) -> String {
+    pub fn subject_text(&self) -> String {
         self.level.as_ref().map_or_else(|| self.detail(), |level| level.name.clone())
     }
 
@@ -115,7 +115,7 @@ impl AlertLine {
     }
 
     /// The device's make and model.
-    pub(crate) fn device_title(&self) -> String {
+    pub fn device_title(&self) -> String {
         if self.model.is_some() || self.vendor.is_some() {
             JsonRow::of(self).title()
         } else {
@@ -124,7 +124,7 @@ impl AlertLine {
     }
 
     /// The CSS class and the text that show the alert's state.
-    pub(crate) fn state_label(&self, zone: &TimeZone) -> (&'static str, String) {
+    pub fn state_label(&self, zone: &TimeZone) -> (&'static str, String) {
         let by = self.handled_by.as_deref().unwrap_or_default();
         let date = |at: &String| local_time(at, zone);
         match (&self.cleared_at, &self.snoozed_until, &self.acknowledged_at) {

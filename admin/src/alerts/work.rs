@@ -10,12 +10,12 @@ use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
 use crate::database::{int, strip_nul, value_rows};
-use crate::model::ActionError;
+use crate::model::{ActionError, SiteKey};
 use crate::store::AdminStore;
 use crate::store::sites::lock_site_keeping_sums;
 
 /// The most alerts that one action may select.
-pub(crate) const MAX_SELECTED: usize = 5_000;
+pub const MAX_SELECTED: usize = 5_000;
 const IDS_PER_QUERY: usize = 500;
 const MAX_NOTE_CHARS: usize = 500;
 /// An alert takes no further note once its notes have this many characters.
@@ -56,7 +56,7 @@ pub(crate) fn redact_notes(values: &MaskedValues, stored: &str) -> String {
 /// What to do. `reset` takes an acknowledgement or a snooze back, and `note` only adds the note.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum AlertVerb {
+pub enum AlertVerb {
     Acknowledge,
     Snooze,
     Reset,
@@ -66,18 +66,18 @@ pub(crate) enum AlertVerb {
 /// An action on alerts.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct AlertAction {
+pub struct AlertAction {
     /// The alerts' ids.
     #[schema(min_items = 1, max_items = 5000)]
-    pub(crate) ids: Vec<String>,
-    pub(crate) action: AlertVerb,
+    pub ids: Vec<String>,
+    pub action: AlertVerb,
     /// How long to snooze: a year at most.
     #[serde(default, rename = "for")]
     #[schema(example = "3d")]
-    pub(crate) duration: String,
+    pub duration: String,
     /// A note to add, with any action: 500 characters at most.
     #[serde(default)]
-    pub(crate) note: String,
+    pub note: String,
 }
 
 impl AlertAction {
@@ -110,14 +110,14 @@ impl AlertAction {
 /// The result of an action.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Default, Serialize, ToSchema)]
-pub(crate) struct AlertActionResult {
+pub struct AlertActionResult {
     /// Alerts that were changed.
-    pub(crate) changed: u64,
+    pub changed: u64,
     /// Alerts that have cleared, and so were not acknowledged, snoozed or reset. They still got the note.
-    pub(crate) cleared: u64,
+    pub cleared: u64,
     /// The end of a snooze, RFC 3339.
     #[schema(format = DateTime)]
-    pub(crate) until: Option<String>,
+    pub until: Option<String>,
 }
 
 /// The values that acknowledging, snoozing or resetting writes to an alert.
@@ -128,7 +128,7 @@ struct WorkState<'a> {
 }
 
 /// Applies an action to all of its alerts, or to none.
-pub(crate) async fn act_on_alerts(
+pub async fn act_on_alerts(
     store: &AdminStore,
     action: &AlertAction,
     now: Millis,
@@ -187,7 +187,7 @@ pub(crate) async fn act_on_alerts(
 /// Writes `state` to an open alert. Returns false if the alert has cleared.
 async fn set_work_state(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     id: &str,
     state: &WorkState<'_>,
 ) -> Result<bool, ActionError> {
@@ -205,7 +205,7 @@ async fn set_work_state(
 /// Appends a line from [`note_line`] to an alert's notes. Fails if they have reached [`MAX_NOTES_CHARS`].
 async fn append_note(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     id: &str,
     line: &str,
 ) -> Result<(), ActionError> {
@@ -221,14 +221,14 @@ async fn append_note(
 }
 
 /// Looks up alerts by id, and returns `(site key, id)` pairs sorted by site. An unknown id is an error.
-async fn find_alerts(store: &AdminStore, ids: &[String]) -> Result<Vec<(i64, String)>, ActionError> {
-    let mut found: BTreeSet<(i64, String)> = BTreeSet::new();
+async fn find_alerts(store: &AdminStore, ids: &[String]) -> Result<Vec<(SiteKey, String)>, ActionError> {
+    let mut found: BTreeSet<(SiteKey, String)> = BTreeSet::new();
     for ids in ids.chunks(IDS_PER_QUERY) {
         let list = value_rows(1, 0, ids.len());
         let sql =
             format!("SELECT a.site, a.id FROM alerts a JOIN sites s ON s.key = a.site WHERE a.id IN {list}");
         let query = ids.iter().fold(sqlx::query_as(store.scoped(sql)), |query, id| query.bind(strip_nul(id)));
-        let rows: Vec<(i64, String)> = query.fetch_all(&store.read).await?;
+        let rows: Vec<(SiteKey, String)> = query.fetch_all(&store.read).await?;
 
         if let Some(missing) = ids.iter().find(|id| rows.iter().all(|row| row.1 != **id)) {
             return Err(ActionError::NotFound(format!("there is no alert `{missing}`")));

@@ -91,7 +91,7 @@ impl fmt::Debug for BackupPassphrase {
 impl BackupPassphrase {
     /// Reads the passphrase from the file that `value` names as `@FILE`. Errors name `option` but never repeat
     /// `value`, which may be the passphrase itself.
-    pub(crate) fn read(option: &str, value: &str) -> anyhow::Result<Self> {
+    pub fn read(option: &str, value: &str) -> anyhow::Result<Self> {
         let Some(path) = value.strip_prefix('@') else {
             bail!("{option} takes @FILE, or @- for standard input: other users can see a command line");
         };

@@ -11,14 +11,14 @@
 mod file;
 mod loader;
 mod restore;
-pub(crate) mod schedule;
+pub mod schedule;
 mod schema;
 mod snapshot;
 mod turn;
 mod upgrade;
 
 pub use self::file::BackupPassphrase;
-pub(crate) use self::restore::{RESTORED_SETTINGS_FILE, restore};
+pub use self::restore::{RESTORED_SETTINGS_FILE, restore};
 pub use self::schedule::BackupSchedule;
-pub(crate) use self::snapshot::back_up;
-pub(crate) use self::upgrade::back_up_before_migration;
+pub use self::snapshot::back_up;
+pub use self::upgrade::back_up_before_migration;

@@ -25,12 +25,12 @@ use crate::store::AdminStore;
 use crate::store::recovery::end_restored_links;
 
 /// A copy of the old server's settings that the next server does not overwrite.
-pub(crate) const RESTORED_SETTINGS_FILE: &str = "restored-settings.env";
+pub const RESTORED_SETTINGS_FILE: &str = "restored-settings.env";
 /// The subdirectory that holds the SQLite file while it is loaded.
 const STAGING_DIR: &str = "restore-staging";
 
 /// Restores a backup into a directory and a database that have no Web Admin, and returns the backup's time.
-pub(crate) async fn restore(
+pub async fn restore(
     dir: &Path,
     server: Option<&DatabaseUrl>,
     path: &Path,

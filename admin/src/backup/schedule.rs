@@ -48,11 +48,11 @@ pub struct BackupSchedule {
 }
 
 /// Whether the last daily backup of a data directory's server failed.
-pub(crate) fn has_failed(data_dir: &Path) -> bool {
+pub fn has_failed(data_dir: &Path) -> bool {
     data_dir.join(FAILURE_MARKER).exists()
 }
 
-pub(crate) async fn run(
+pub async fn run(
     store: AdminStore,
     server: Option<DatabaseUrl>,
     schedule: BackupSchedule,

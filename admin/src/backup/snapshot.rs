@@ -28,7 +28,7 @@ pub(super) const SAVED_FILES: [&str; 4] = [CA_FILE, "server.key", "public-addres
 const FRAME_BYTES: usize = 512 << 10;
 
 /// Writes a backup to `path`, replacing any file there, and returns its size.
-pub(crate) async fn back_up(
+pub async fn back_up(
     dir: &Path,
     server: Option<&DatabaseUrl>,
     path: &Path,

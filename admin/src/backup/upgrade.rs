@@ -13,7 +13,7 @@ use crate::database::{DatabaseUrl, migrations};
 pub(super) const UPGRADE_PREFIX: &str = "before-upgrade-";
 
 /// Writes a backup if opening the database would migrate it.
-pub(crate) async fn back_up_before_migration(dir: &Path, server: Option<&DatabaseUrl>) -> anyhow::Result<()> {
+pub async fn back_up_before_migration(dir: &Path, server: Option<&DatabaseUrl>) -> anyhow::Result<()> {
     let snapshot = DatabaseSnapshot::begin(dir, server).await;
     let Some(snapshot) = snapshot.with_context(|| format!("open the database of {}", dir.display()))? else {
         return Ok(());

@@ -24,8 +24,8 @@ use crate::billing::{checks, typed_meters};
 use crate::clock;
 use crate::database::{AdminStoreError, insert_all, int, uint};
 use crate::equipment::terms::ContractState;
-use crate::model::ActionError;
 use crate::model::period::{DAY_MS, Month};
+use crate::model::{ActionError, CustomerKey, SiteKey};
 use crate::store::delivery_queue::{QueuedBill, queue_bill};
 use crate::store::sites::lock_site;
 use crate::store::{AdminStore, recovery};
@@ -40,7 +40,7 @@ const REVIEW_MS: u64 = 14 * DAY_MS;
 const OLD_STATEMENTS: usize = 20;
 
 /// Stores the bills of periods that become final. It can be cancelled at any point: each step is a transaction.
-pub(crate) async fn run_finalizing(
+pub async fn run_finalizing(
     store: AdminStore,
     stop: CancellationToken,
 ) -> (&'static str, anyhow::Result<()>) {
@@ -132,7 +132,7 @@ pub async fn finalize_month(store: &AdminStore, now: Millis) -> Result<bool, Adm
     .await?;
     let last_read_ms = uint(last_read_ms.unwrap_or(0));
     let due = sites.iter().filter_map(|site| holds.due_period(site, now, last_read_ms));
-    let customers: BTreeSet<i64> = due.map(|due| due.customer_key).collect();
+    let customers: BTreeSet<CustomerKey> = due.map(|due| due.customer_key).collect();
 
     let mut has_stored = false;
     for customer in customers {
@@ -149,7 +149,7 @@ pub async fn finalize_month(store: &AdminStore, now: Millis) -> Result<bool, Adm
 /// The holds that keep periods from becoming final after a restore from a backup.
 struct BillingHolds {
     /// Sites that wait for readings.
-    sites: BTreeSet<i64>,
+    sites: BTreeSet<SiteKey>,
     restored_at: Option<Millis>,
 }
 
@@ -203,7 +203,7 @@ pub(crate) async fn customers_to_review(store: &AdminStore) -> Result<Vec<String
 /// Stores the bills of a customer's earliest due period, and queues their delivery. Returns false if none is due.
 async fn store_bills(
     store: &AdminStore,
-    customer: i64,
+    customer: CustomerKey,
     now: Millis,
     last_read_ms: u64,
 ) -> Result<bool, AdminStoreError> {
@@ -263,7 +263,7 @@ struct BillRecipients {
     /// Whether the period's own customer has any line.
     has_own_lines: bool,
     /// The former customers that have managed lines of late pages.
-    sellers: BTreeSet<i64>,
+    sellers: BTreeSet<CustomerKey>,
 }
 
 impl BillRecipients {
@@ -302,7 +302,7 @@ async fn store_site_bills(
     let from_ms = int(site_period.period.from.0)?;
     let until_ms = int(site_period.period.to.0)?;
 
-    let sellers: BTreeSet<i64> =
+    let sellers: BTreeSet<CustomerKey> =
         site_period.site.closed_sales().into_iter().map(|sale| sale.seller).collect();
     let late_periods: Vec<SitePeriod> =
         sellers.into_iter().filter_map(|seller| site_period.late_for(seller)).collect();
@@ -343,7 +343,7 @@ async fn store_site_bills(
 
 async fn insert_lines(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     from_ms: i64,
     until_ms: i64,
     rows: &[LedgerRow],
@@ -363,8 +363,12 @@ async fn insert_lines(
 
         let flags =
             [entry.state == ContractState::Managed, entry.start.is_typed, entry.end.is_typed].map(i64::from);
-        let numbers =
-            [entry.meters.stored(), *part, entry.late_customer.unwrap_or(0), entry.unclassified_before];
+        let numbers = [
+            entry.meters.stored(),
+            *part,
+            entry.late_customer.unwrap_or(CustomerKey::NONE).0,
+            entry.unclassified_before,
+        ];
         flags.into_iter().chain(numbers).fold(insert, |insert, number| insert.bind(number))
     })
     .await
@@ -378,7 +382,7 @@ async fn store_missing_statements(store: &AdminStore, max_old: usize) -> Result<
     let missing = sqlx::query_as(
         "SELECT site, until_ms, reading_key FROM bill_periods WHERE has_statements = 0 ORDER BY until_ms DESC",
     );
-    let missing: Vec<(i64, i64, Option<i64>)> = missing.fetch_all(&store.read).await?;
+    let missing: Vec<(SiteKey, i64, Option<i64>)> = missing.fetch_all(&store.read).await?;
     let (recent, old): (Vec<_>, Vec<_>) =
         missing.into_iter().partition(|(_, _, reading_key)| reading_key.is_some());
 

@@ -14,8 +14,8 @@ use sqlx::AnyConnection;
 
 use crate::billing::pages::BillingMeters;
 use crate::database::{fold_case, uint};
-use crate::model::ActionError;
 use crate::model::period::{self, Month, Period};
+use crate::model::{ActionError, CustomerKey, SiteKey};
 use crate::store::AdminStore;
 
 /// How many periods after a site's last final one are considered: a century of months.
@@ -60,7 +60,7 @@ impl BillingSchedule {
 /// A row of `customers`.
 #[derive(sqlx::FromRow)]
 pub(super) struct PayerRow {
-    key: i64,
+    key: CustomerKey,
     name: String,
     #[sqlx(flatten)]
     schedule: BillingSchedule,
@@ -72,14 +72,14 @@ pub(super) struct PayerRow {
 
 /// A customer as the payer of one site, for the time in which it has that site.
 #[derive(Clone, Debug)]
-pub(crate) struct SitePayer {
-    pub(super) key: i64,
+pub struct SitePayer {
+    pub(super) key: CustomerKey,
     /// `None` outside the caller's scope.
     pub(super) name: Option<String>,
     pub(super) schedule: BillingSchedule,
     pub(super) zone: TimeZone,
     pub(super) own_zone: Option<String>,
-    pub(crate) meters: BillingMeters,
+    pub meters: BillingMeters,
     /// When the site's schedule last changed. No period ends on a day that would have been final by then.
     pub(super) rescheduled_ms: i64,
     /// When the customer stops paying for the site, because the site moves or the contract ends.
@@ -120,7 +120,7 @@ impl PayerRow {
 pub(super) async fn load_payer(
     store: &AdminStore,
     db: &mut AnyConnection,
-    customer: i64,
+    customer: CustomerKey,
 ) -> Result<SitePayer, sqlx::Error> {
     let row: PayerRow =
         sqlx::query_as("SELECT * FROM customers WHERE key = $1").bind(customer).fetch_one(db).await?;
@@ -129,16 +129,16 @@ pub(super) async fn load_payer(
 
 /// The billing state of a site.
 #[derive(Clone, Debug)]
-pub(crate) struct SiteBilling {
-    pub(crate) key: i64,
-    pub(crate) name: String,
-    pub(crate) folded: String,
-    pub(crate) customer_key: i64,
-    pub(crate) customer: String,
+pub struct SiteBilling {
+    pub key: SiteKey,
+    pub name: String,
+    pub folded: String,
+    pub customer_key: CustomerKey,
+    pub customer: String,
     pub(crate) billed_from_ms: Option<i64>,
     pub(crate) ended_ms: Option<i64>,
     pub(crate) revoked_at_ms: Option<i64>,
-    pub(crate) payer: SitePayer,
+    pub payer: SitePayer,
     /// The customers from which the site has moved, in time order.
     former_payers: Vec<SitePayer>,
     ended_zone: TimeZone,
@@ -156,35 +156,35 @@ pub(crate) struct SiteBilling {
 pub(crate) struct ClosedSale {
     pub(crate) at_ms: u64,
     /// The key of the customer that had the site until then.
-    pub(crate) seller: i64,
+    pub(crate) seller: CustomerKey,
 }
 
 /// One period of a site, with the customer that pays it.
 #[derive(Clone, Debug)]
-pub(crate) struct SitePeriod {
-    pub(crate) site: SiteBilling,
+pub struct SitePeriod {
+    pub site: SiteBilling,
     /// `None` outside the caller's scope.
-    pub(crate) customer: Option<String>,
-    pub(crate) customer_key: i64,
-    pub(crate) period: Period,
+    pub customer: Option<String>,
+    pub customer_key: CustomerKey,
+    pub period: Period,
     /// The day after the last day of the previous period, which may have had another time zone.
-    pub(crate) first_day: Date,
-    pub(crate) zone: TimeZone,
+    pub first_day: Date,
+    pub zone: TimeZone,
     /// Its customer has price plans.
     pub(crate) has_plans: bool,
-    pub(crate) meters: BillingMeters,
+    pub meters: BillingMeters,
     pub(crate) gaps: Vec<Period>,
     /// Its customer has sold the site. The period then holds only pages from before the sale that arrived after the
     /// closing bill.
     pub(crate) is_late: bool,
-    pub(crate) is_final: bool,
+    pub is_final: bool,
     /// `None` unless it will become final.
-    pub(crate) final_at: Option<Millis>,
+    pub final_at: Option<Millis>,
 }
 
 impl SitePeriod {
     /// The value of `bills.late_customer` for its lines.
-    pub(crate) fn late_customer(&self) -> Option<i64> {
+    pub(crate) fn late_customer(&self) -> Option<CustomerKey> {
         self.is_late.then_some(self.customer_key)
     }
 
@@ -199,7 +199,7 @@ impl SitePeriod {
     }
 
     /// The same period for the late pages of a former customer.
-    pub(super) fn late_for(&self, seller: i64) -> Option<SitePeriod> {
+    pub(super) fn late_for(&self, seller: CustomerKey) -> Option<SitePeriod> {
         let payer = self.site.former_payers.iter().find(|payer| payer.key == seller)?;
 
         Some(SitePeriod {
@@ -211,12 +211,12 @@ impl SitePeriod {
         })
     }
 
-    pub(crate) fn month(&self) -> Month {
+    pub fn month(&self) -> Month {
         Month::of_period_end(self.period.to, &self.zone)
     }
 
     /// Describes the period's days, and whether it is final or when it will be.
-    pub(crate) fn status_text(&self, now: Millis) -> String {
+    pub fn status_text(&self, now: Millis) -> String {
         let finality = match self.final_at {
             _ if self.is_final => "final".to_owned(),
             None => "not final: these days are not a billing period".to_owned(),
@@ -232,7 +232,7 @@ impl SitePeriod {
 
 impl SiteBilling {
     /// The time zone of the site's present customer.
-    pub(crate) fn zone(&self) -> &TimeZone {
+    pub fn zone(&self) -> &TimeZone {
         &self.payer.zone
     }
 
@@ -263,7 +263,7 @@ impl SiteBilling {
     }
 
     /// Whether a customer has or had the site.
-    pub(super) fn is_paid_by(&self, customer: i64) -> bool {
+    pub(super) fn is_paid_by(&self, customer: CustomerKey) -> bool {
         self.payers().any(|payer| payer.key == customer)
     }
 
@@ -311,7 +311,7 @@ impl SiteBilling {
     }
 
     /// The first period that is not final. `None` before billing began, and after it ended.
-    pub(crate) fn open_period(&self) -> Option<SitePeriod> {
+    pub fn open_period(&self) -> Option<SitePeriod> {
         self.period_after(Millis(uint(self.ended_ms?)), &self.ended_zone)
     }
 
@@ -322,7 +322,7 @@ impl SiteBilling {
     }
 
     /// The first upcoming period that a customer pays.
-    pub(super) fn open_period_of(&self, customer: i64) -> Option<SitePeriod> {
+    pub(super) fn open_period_of(&self, customer: CustomerKey) -> Option<SitePeriod> {
         self.upcoming()
             .take_while(|open| open.period.from <= self.own_since())
             .find(|open| open.customer_key == customer)
@@ -423,7 +423,7 @@ impl SiteBilling {
 
 #[derive(sqlx::FromRow)]
 struct SiteRow {
-    site: i64,
+    site: SiteKey,
     site_name: String,
     site_folded: String,
     #[sqlx(flatten)]
@@ -440,7 +440,7 @@ struct SiteRow {
 
 #[derive(sqlx::FromRow)]
 struct MoveRow {
-    site: i64,
+    site: SiteKey,
     #[sqlx(flatten)]
     payer: PayerRow,
     until_ms: i64,
@@ -460,10 +460,12 @@ const SITES_SQL: &str =
 pub(crate) async fn site_billing(
     store: &AdminStore,
     db: &mut AnyConnection,
-    customer: Option<i64>,
+    customer: Option<CustomerKey>,
 ) -> Result<Vec<SiteBilling>, sqlx::Error> {
-    let rows =
-        sqlx::query_as(store.scoped(SITES_SQL)).bind(customer.unwrap_or(0)).fetch_all(&mut *db).await?;
+    let rows = sqlx::query_as(store.scoped(SITES_SQL))
+        .bind(customer.unwrap_or(CustomerKey::NONE))
+        .fetch_all(&mut *db)
+        .await?;
     with_payers(store, db, rows).await
 }
 
@@ -483,9 +485,9 @@ async fn with_payers(
     rows: Vec<SiteRow>,
 ) -> Result<Vec<SiteBilling>, sqlx::Error> {
     let gaps = sqlx::query_as("SELECT customer, from_ms, until_ms FROM contract_gaps ORDER BY from_ms");
-    let gaps: Vec<(i64, i64, i64)> = gaps.fetch_all(&mut *db).await?;
+    let gaps: Vec<(CustomerKey, i64, i64)> = gaps.fetch_all(&mut *db).await?;
     let priced = sqlx::query_scalar("SELECT DISTINCT customer FROM price_plans");
-    let priced: BTreeSet<i64> = priced.fetch_all(&mut *db).await?.into_iter().collect();
+    let priced: BTreeSet<CustomerKey> = priced.fetch_all(&mut *db).await?.into_iter().collect();
     let to_payer = |row: PayerRow| SitePayer {
         has_plans: priced.contains(&row.key),
         gaps: gaps
@@ -500,8 +502,8 @@ async fn with_payers(
     let moves = sqlx::query_as::<_, MoveRow>(
         "SELECT * FROM site_moves m JOIN customers c ON c.key = m.customer ORDER BY m.until_ms",
     );
-    let mut former_payers = BTreeMap::<i64, Vec<SitePayer>>::new();
-    let mut former_names = BTreeMap::<i64, String>::new();
+    let mut former_payers = BTreeMap::<SiteKey, Vec<SitePayer>>::new();
+    let mut former_names = BTreeMap::<SiteKey, String>::new();
     for row in moves.fetch_all(db).await? {
         if let Some(name) = row.site_name
             && store.sees_customer(row.payer.key)
@@ -549,7 +551,7 @@ pub(crate) async fn lock_billing(db: &mut AnyConnection) -> Result<(), sqlx::Err
 pub(crate) async fn begin_billing(
     store: &AdminStore,
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     now: Millis,
 ) -> Result<(), sqlx::Error> {
     // A period that a move closed says nothing about the customer's other sites.
@@ -558,7 +560,7 @@ pub(crate) async fn begin_billing(
              AND NOT EXISTS (SELECT 1 FROM site_moves m WHERE m.site = p.site AND m.until_ms = p.until_ms AND m.is_dated = 1))
          FROM sites s WHERE s.key = $1",
     );
-    let (customer, billed_ms): (i64, Option<i64>) = billed.bind(site).fetch_one(&mut *db).await?;
+    let (customer, billed_ms): (CustomerKey, Option<i64>) = billed.bind(site).fetch_one(&mut *db).await?;
 
     let payer = load_payer(store, db, customer).await?;
     let first_open = payer.schedule.first_not_final(None, now, &payer.zone);
@@ -613,16 +615,16 @@ mod tests {
             ("2026-10-01", "2026-12-20", (1, 1), "1 October to 31 December 2026"),
         ] {
             let site = SiteBilling {
-                key: 1,
+                key: SiteKey(1),
                 name: String::new(),
                 folded: String::new(),
-                customer_key: 1,
+                customer_key: CustomerKey(1),
                 customer: String::new(),
                 billed_from_ms: Some(0),
                 ended_ms: Some(at(ended).0.cast_signed()),
                 revoked_at_ms: None,
                 payer: SitePayer {
-                    key: 1,
+                    key: CustomerKey(1),
                     name: None,
                     schedule: schedule(day, months),
                     zone: TimeZone::UTC,

@@ -24,7 +24,7 @@ use crate::database::{fold_case, int, uint};
 use crate::equipment::terms::{ContractState, NewTerm, put_site_term};
 use crate::equipment::{self, EquipmentEdit, EquipmentLine};
 use crate::model::choice::parse_managed;
-use crate::model::{ActionError, period};
+use crate::model::{ActionError, SiteKey, period};
 use crate::store::AdminStore;
 
 /// What happened to a machine.
@@ -218,7 +218,7 @@ impl ChangeWriter<'_> {
              JOIN sites s ON s.key = o.site
              WHERE m.site = $1 AND m.device = $2 AND s.customer = $3 AND (o.key = m.key OR m.role <> 1 AND o.role <> 1)",
         );
-        let readers: Vec<(i64, String)> = readers
+        let readers: Vec<(SiteKey, String)> = readers
             .bind(device.site.key)
             .bind(&device.id)
             .bind(device.site.customer_key)

@@ -24,7 +24,7 @@ use crate::database::{self, AdminStoreError, fold_case, strip_nul, uint};
 use crate::jobs::site_status;
 use crate::list::SUMMARY_ROWS;
 use crate::model::period::{self, DAY_MS, TYPED_LISTING_MS};
-use crate::model::{ActionError, format_time};
+use crate::model::{ActionError, SiteKey, format_time};
 use crate::store::AdminStore;
 
 /// A meter is missing if the last reading is older than this at the period's end, or now if that is earlier.
@@ -57,7 +57,7 @@ pub enum CheckKind {
 }
 
 impl CheckKind {
-    pub(crate) const ALL: [CheckKind; 8] = [
+    pub const ALL: [CheckKind; 8] = [
         Self::Missing,
         Self::Reset,
         Self::Jump,
@@ -68,11 +68,11 @@ impl CheckKind {
         Self::Unpriced,
     ];
 
-    pub(crate) fn word(self) -> &'static str {
+    pub fn word(self) -> &'static str {
         ["missing", "reset", "jump", "duplicate", "unread", "removed", "large", "unpriced"][self as usize]
     }
 
-    pub(crate) fn label(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         [
             "Missing meter",
             "Counter reset",
@@ -159,7 +159,7 @@ pub struct MissingMeter {
 
 #[derive(sqlx::FromRow)]
 struct MissingRow {
-    site: i64,
+    site: SiteKey,
     id: String,
     vendor: Option<String>,
     model: Option<String>,
@@ -227,7 +227,7 @@ pub async fn meters_missing(store: &AdminStore, now: Millis) -> Result<MissingMe
     let rows = missing_rows(store, &sites, now, false, SUMMARY_ROWS.into()).await?;
 
     let site_name =
-        |key: i64| sites.iter().find(|open| open.site.key == key).map(|open| open.site.name.clone());
+        |key: SiteKey| sites.iter().find(|open| open.site.key == key).map(|open| open.site.name.clone());
     let meter = |row: &MissingRow| MissingMeter {
         site: site_name(row.site).unwrap_or_default(),
         id: row.id.clone(),
@@ -242,12 +242,12 @@ pub async fn meters_missing(store: &AdminStore, now: Millis) -> Result<MissingMe
 }
 
 /// The ids of the devices that [`meters_missing`] counts, in the given open periods, by site key.
-pub(crate) async fn devices_without_meter(
+pub async fn devices_without_meter(
     store: &AdminStore,
     sites: &[SitePeriod],
     now: Millis,
-) -> Result<BTreeMap<i64, Vec<String>>, AdminStoreError> {
-    let mut by_site = BTreeMap::<i64, Vec<String>>::new();
+) -> Result<BTreeMap<SiteKey, Vec<String>>, AdminStoreError> {
+    let mut by_site = BTreeMap::<SiteKey, Vec<String>>::new();
     for row in missing_rows(store, sites, now, false, i64::MAX).await? {
         by_site.entry(row.site).or_default().push(row.id);
     }
@@ -290,8 +290,8 @@ async fn missing_rows(
 /// The user who accepted each finding, by site, device and kind.
 async fn load_acceptances(
     store: &AdminStore,
-) -> Result<BTreeMap<(i64, String, String), String>, sqlx::Error> {
-    let rows: Vec<(i64, String, String, String)> = sqlx::query_as(store.scoped(
+) -> Result<BTreeMap<(SiteKey, String, String), String>, sqlx::Error> {
+    let rows: Vec<(SiteKey, String, String, String)> = sqlx::query_as(store.scoped(
         "SELECT a.site, a.device, a.kind, a.accepted_by FROM accepted_checks a JOIN sites s ON s.key = a.site",
     ))
     .fetch_all(&store.read)
@@ -315,7 +315,7 @@ pub async fn billing_checks(
 ) -> Result<Vec<CheckLine>, ActionError> {
     let query = UsageQuery { site, customer, ..UsageQuery::new(UsagePeriod::Open) };
     let mut report = usage_report(store, &query, now).await?;
-    let sites: BTreeMap<i64, SitePeriod> =
+    let sites: BTreeMap<SiteKey, SitePeriod> =
         report.sites.iter().map(|open| (open.site.key, open.clone())).collect();
     report.sites.retain(|open| open.site.revoked_at_ms.is_none());
     let accepted = load_acceptances(store).await?;
@@ -420,8 +420,8 @@ fn placement_finding(store: &AdminStore, open: OpenPlacement) -> BillingFinding 
 async fn site_duplicates(
     store: &AdminStore,
     report: &UsageReport,
-) -> Result<BTreeMap<i64, BTreeSet<String>>, AdminStoreError> {
-    let mut by_site = BTreeMap::<i64, BTreeSet<String>>::new();
+) -> Result<BTreeMap<SiteKey, BTreeSet<String>>, AdminStoreError> {
+    let mut by_site = BTreeMap::<SiteKey, BTreeSet<String>>::new();
     for open in &report.sites {
         let reported = site_status(store, open.site.key).await?.and_then(|status| status.report);
         let devices = reported.into_iter().flat_map(|report| report.duplicates).flat_map(|case| case.devices);
@@ -537,7 +537,7 @@ pub async fn accept_check(store: &AdminStore, acceptance: &CheckAcceptance) -> R
 
 /// A [`CheckLine`] without the fields that come from its site's period.
 struct BillingFinding {
-    site: i64,
+    site: SiteKey,
     device: String,
     title: String,
     serial: Option<String>,
@@ -595,7 +595,7 @@ fn price_finding(line: &UsageLine, prices: &PriceBook) -> Option<(CheckKind, Str
 }
 
 /// Deletes a site's acceptances when its period becomes final. Those about large pages stay.
-pub(super) async fn clear_accepted(db: &mut AnyConnection, site: i64) -> Result<(), sqlx::Error> {
+pub(super) async fn clear_accepted(db: &mut AnyConnection, site: SiteKey) -> Result<(), sqlx::Error> {
     sqlx::query("DELETE FROM accepted_checks WHERE site = $1 AND kind <> 'large'")
         .bind(site)
         .execute(db)

@@ -14,7 +14,7 @@ use crate::billing::effect::{BillChange, BillEffect};
 use crate::billing::machine::notes;
 use crate::database::{AdminStoreError, int};
 use crate::equipment;
-use crate::model::{ActionError, period};
+use crate::model::{ActionError, CustomerKey, SiteKey, period};
 use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
 use crate::store::customers::DEFAULT_CUSTOMER;
@@ -56,7 +56,10 @@ async fn refuse_sent_bill(
 }
 
 /// Refuses a new site for a customer whose contract ends.
-pub(crate) async fn require_contract(db: &mut AnyConnection, customer: i64) -> Result<(), ActionError> {
+pub(crate) async fn require_contract(
+    db: &mut AnyConnection,
+    customer: CustomerKey,
+) -> Result<(), ActionError> {
     let ended =
         sqlx::query_scalar::<_, String>("SELECT name FROM customers WHERE key = $1 AND ends_ms IS NOT NULL");
     match ended.bind(customer).fetch_optional(db).await? {
@@ -75,7 +78,7 @@ pub(crate) async fn record_move(
     store: &AdminStore,
     tx: &mut Transaction<'_, Any>,
     site: &SiteBilling,
-    to: i64,
+    to: CustomerKey,
     from: Option<&str>,
     now: Millis,
 ) -> Result<(), ActionError> {
@@ -168,7 +171,7 @@ async fn record_sale(
 async fn return_to(
     db: &mut AnyConnection,
     site: &SiteBilling,
-    customer: i64,
+    customer: CustomerKey,
     from: Millis,
 ) -> Result<(), ActionError> {
     if !site.is_paid_by(customer) {
@@ -199,7 +202,7 @@ async fn return_to(
 /// Records when a customer's schedule changed, for the sites that it has or had.
 pub(super) async fn record_rescheduled(
     db: &mut AnyConnection,
-    customer: i64,
+    customer: CustomerKey,
     now: Millis,
 ) -> Result<(), AdminStoreError> {
     for statement in [
@@ -273,12 +276,13 @@ pub(super) async fn archive_ended(store: &AdminStore, now: Millis) -> Result<(),
     let store = store.acting_as("Web Admin");
     lock_billing(&mut tx).await?;
 
-    let ended: Vec<(i64, String)> = sqlx::query_as(ENDED_SQL).bind(int(now.0)?).fetch_all(&mut *tx).await?;
+    let ended: Vec<(CustomerKey, String)> =
+        sqlx::query_as(ENDED_SQL).bind(int(now.0)?).fetch_all(&mut *tx).await?;
     for (key, name) in ended {
         let sites = sqlx::query_scalar(
             "SELECT key FROM sites WHERE customer = $1 AND revoked_at_ms IS NULL ORDER BY key",
         );
-        let sites: Vec<i64> = sites.bind(key).fetch_all(&mut *tx).await?;
+        let sites: Vec<SiteKey> = sites.bind(key).fetch_all(&mut *tx).await?;
         for site in sites {
             end_site(&mut tx, site, now).await?;
             store.audit_site_in(&mut tx, site, "site.revoke", "the contract ended").await?;

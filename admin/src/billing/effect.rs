@@ -17,6 +17,7 @@ use crate::billing::prices::lookup::CustomerPlans;
 use crate::billing::usage::{SiteUsage, UsageLine};
 use crate::database::AdminStoreError;
 use crate::equipment::terms::apply_due_terms;
+use crate::model::{CustomerKey, SiteKey};
 use crate::store::AdminStore;
 use crate::store::sites::lock_site;
 
@@ -59,7 +60,7 @@ pub struct BilledAmount {
 }
 
 impl BilledAmount {
-    pub(crate) fn shown(&self) -> String {
+    pub fn shown(&self) -> String {
         format!("{} {}", self.amount.shown(&self.currency), self.currency)
     }
 }
@@ -151,7 +152,7 @@ impl BillChange {
 
 impl BilledPages {
     /// Adds a sum of lines. A sheet counts as a page.
-    pub(crate) fn add(&mut self, sum: &SiteUsage) {
+    pub fn add(&mut self, sum: &SiteUsage) {
         let pages = |impressions: Option<i64>, sheets: Option<u64>| {
             impressions.unwrap_or(0).saturating_add_unsigned(sheets.unwrap_or(0))
         };
@@ -176,8 +177,8 @@ async fn price_periods(
     now: Millis,
 ) -> Result<PriceBook, AdminStoreError> {
     let mut book = PriceBook::default();
-    let changed: BTreeSet<i64> = periods.iter().map(|open| open.site.key).collect();
-    let customers: BTreeSet<i64> =
+    let changed: BTreeSet<SiteKey> = periods.iter().map(|open| open.site.key).collect();
+    let customers: BTreeSet<CustomerKey> =
         periods.iter().filter(|open| open.is_priced()).map(|open| open.customer_key).collect();
     if customers.is_empty() {
         return Ok(book);

@@ -18,11 +18,11 @@ use crate::billing::pages::UsedCounters;
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
 use crate::billing::usage::{CounterSnapshot, UsageLine};
 use crate::database::AdminStoreError;
-use crate::model::ActionError;
 use crate::model::device::decode_reading;
 use crate::model::packed_reading::unpack;
 use crate::model::period::DAY_MS;
 use crate::model::units::signed;
+use crate::model::{ActionError, CustomerKey, SiteKey};
 use crate::secret;
 use crate::store::AdminStore;
 use crate::store::reading_origins::of_device_sql;
@@ -160,7 +160,7 @@ impl Stay<'_> {
 
 impl MachineLines {
     /// A customer's billing meters before the first of the lines.
-    fn first_meters(&self, customer: i64) -> [i64; 3] {
+    fn first_meters(&self, customer: CustomerKey) -> [i64; 3] {
         let own = || self.lines.iter().filter(|line| line.managed && line.basis.customer_key == customer);
         let accounts = || self.accounts.iter().filter(|account| account.customer == customer);
 
@@ -208,7 +208,7 @@ impl MachineLines {
 
     /// The machine's stays in time order. A customer's billing meters continue from one of its stays to the next.
     fn stays(&self) -> Vec<Stay<'_>> {
-        let mut billing_by_customer = BTreeMap::<i64, [i64; 3]>::new();
+        let mut billing_by_customer = BTreeMap::<CustomerKey, [i64; 3]>::new();
         let mut stays = Vec::new();
 
         for lines in self.lines_by_stay() {
@@ -529,7 +529,7 @@ async fn add_extra_counters(store: &AdminStore, rows: &mut [FeedRow]) -> Result<
 /// A site's sources by device, and their accounts in scope by source.
 async fn site_sources(
     store: &AdminStore,
-    site: i64,
+    site: SiteKey,
 ) -> Result<(BTreeMap<String, FeedSourceRow>, BTreeMap<i64, Vec<MeterAccount>>), sqlx::Error> {
     let mut db = store.reader().await?;
     let sources = sqlx::query_as::<_, FeedSourceRow>(

@@ -10,11 +10,11 @@ use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
 use crate::billing::calendar::{SiteBilling, begin_billing};
-pub(crate) use crate::billing::typed_meters::is_manual;
+pub use crate::billing::typed_meters::is_manual;
 use crate::billing::typed_meters::{MANUAL_ID_PREFIX, billed_site, lock_billed_site, metered_device};
 use crate::database::{AdminStoreError, fold_case, insert_all, int};
 use crate::equipment::{self, EquipmentLine};
-use crate::model::ActionError;
+use crate::model::{ActionError, SiteKey};
 use crate::secret;
 use crate::store::AdminStore;
 
@@ -177,7 +177,7 @@ pub async fn remove_manual_device(
 /// Deletes a manual device whose serial number its site reports. False if either device is gone.
 pub(super) async fn delete_adopted(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     manual: &str,
     reported: &str,
 ) -> Result<bool, sqlx::Error> {

@@ -10,13 +10,14 @@ use crate::billing::machine::sources::{join_sources, separate_sources};
 use crate::billing::{manual_devices, typed_meters};
 use crate::database::AdminStoreError;
 use crate::equipment;
+use crate::model::SiteKey;
 use crate::store::AdminStore;
 use crate::store::sites::lock_site;
 
 /// Merges each manual device that is not removed into the one device of its site that reports its serial number. Once
 /// both are registered as sources, spaces and punctuation in the serial number do not matter.
 pub(super) async fn adopt_manual_devices(store: &AdminStore) -> Result<(), AdminStoreError> {
-    let found: Vec<(i64, String, String)> = sqlx::query_as(
+    let found: Vec<(SiteKey, String, String)> = sqlx::query_as(
         "SELECT m.site, m.id, min(l.id) FROM manual_devices m JOIN sites s ON s.key = m.site
          JOIN device_list l ON l.site = m.site AND l.serial = m.folded
          WHERE m.retired_at_ms = 0 AND l.expired_at_ms = 0 AND s.revoked_at_ms IS NULL GROUP BY m.site, m.id HAVING count(*) = 1
@@ -43,7 +44,7 @@ pub(super) async fn adopt_manual_devices(store: &AdminStore) -> Result<(), Admin
 /// Merges a manual device into a reported one. Returns false if either is gone by now.
 async fn adopt(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     manual: &str,
     reported: &str,
 ) -> Result<bool, sqlx::Error> {
@@ -62,7 +63,7 @@ async fn adopt(
 /// instead, and only the two machines are separated.
 pub(crate) async fn hand_over(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     from: &str,
     to: &str,
 ) -> Result<(), sqlx::Error> {

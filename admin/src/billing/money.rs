@@ -80,7 +80,7 @@ fn without_groups(whole: &str) -> Option<String> {
 impl Money {
     /// Parses an amount as a person writes it, perhaps with a currency and thousands separators. Unlike in JSON, a
     /// point may separate thousands.
-    pub(crate) fn parse_typed(text: &str) -> Result<Self, String> {
+    pub fn parse_typed(text: &str) -> Result<Self, String> {
         let number = without_currency(text);
         require_unambiguous(&number, &['.', ','])?;
 
@@ -95,7 +95,7 @@ impl Money {
     }
 
     /// Formats the amount so that [`Self::parse_typed`] reads it back. A trailing zero resolves an ambiguous one.
-    pub(crate) fn typed(self) -> String {
+    pub fn typed(self) -> String {
         let text = self.to_string();
         if Self::parse_typed(&text).is_ok() { text } else { text + "0" }
     }
@@ -104,11 +104,11 @@ impl Money {
         Money(i64::try_from(millionths).unwrap_or(if millionths < 0 { -i64::MAX } else { i64::MAX }))
     }
 
-    pub(crate) fn negated(self) -> Self {
+    pub fn negated(self) -> Self {
         Money(self.0.saturating_neg())
     }
 
-    pub(crate) fn plus(self, other: Money) -> Self {
+    pub fn plus(self, other: Money) -> Self {
         Money(self.0.saturating_add(other.0))
     }
 
@@ -127,12 +127,12 @@ impl Money {
     }
 
     /// Formats the amount for files, with the decimals of a currency.
-    pub(crate) fn in_currency(self, currency: &str) -> String {
+    pub fn in_currency(self, currency: &str) -> String {
         self.plain(decimals_of(currency))
     }
 
     /// Formats the amount for web pages, with the decimals of a currency and thousands separators.
-    pub(crate) fn shown(self, currency: impl AsRef<str>) -> String {
+    pub fn shown(self, currency: impl AsRef<str>) -> String {
         let sign = if self.0 < 0 { "−" } else { "" };
         let whole = quire_web::grouped(&(self.0.unsigned_abs() / MILLION));
 

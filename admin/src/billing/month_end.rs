@@ -15,8 +15,8 @@ use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report}
 use crate::billing::usage::{SiteUsage, UsageLine};
 use crate::database::{AdminStoreError, fold_case};
 use crate::list::{ListFilter, ManagedFilter};
-use crate::model::ActionError;
 use crate::model::period::Month;
+use crate::model::{ActionError, CustomerKey, SiteKey};
 use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
 use crate::store::scope::CustomerScope;
@@ -42,7 +42,7 @@ pub enum BillState {
 
 /// Whether the checks cover a bill. With several sites, it is the last of their stages in this order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum CheckStage {
+pub enum CheckStage {
     /// The bill is final, or its site is revoked.
     #[default]
     Closed,
@@ -85,32 +85,32 @@ pub struct MonthEndLine {
     pub unpriced_pages: Option<i64>,
     /// One for each currency.
     #[serde(skip)]
-    pub(crate) amounts: Vec<AmountSum>,
+    pub amounts: Vec<AmountSum>,
     #[serde(skip)]
-    pub(crate) check_stage: CheckStage,
+    pub check_stage: CheckStage,
     #[serde(skip)]
-    pub(crate) accepted_checks: u64,
+    pub accepted_checks: u64,
 }
 
 /// The final bills to mark as done.
 #[derive(Clone, Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct DoneMark {
+pub struct DoneMark {
     /// Such as `2026-12`.
-    pub(crate) month: String,
+    pub month: String,
     /// Without one, all customers whose bills of the month are final.
-    pub(crate) customer: Option<String>,
+    pub customer: Option<String>,
     /// Takes the mark back.
     #[serde(default)]
-    pub(crate) undo: bool,
+    pub undo: bool,
 }
 
 /// A bill whose last delivery attempt failed.
 #[derive(Clone, Debug, Serialize, ToSchema, sqlx::FromRow)]
-pub(crate) struct UndeliveredBill {
-    pub(crate) customer: String,
+pub struct UndeliveredBill {
+    pub customer: String,
     /// The name of its period.
-    pub(crate) month: String,
+    pub month: String,
 }
 
 const BILL_DELIVERIES_SQL: &str = "FROM deliveries d JOIN customers c ON c.key = d.customer
@@ -302,7 +302,7 @@ async fn done_customers(
     month: Month,
 ) -> Result<Vec<String>, sqlx::Error> {
     let marks = sqlx::query_as("SELECT customer, site, until_ms FROM done_bills WHERE month = $1");
-    let marks: Vec<(i64, i64, i64)> =
+    let marks: Vec<(CustomerKey, SiteKey, i64)> =
         marks.bind(month.short()).fetch_all(&mut *store.reader().await?).await?;
     let marks = BTreeSet::from_iter(marks);
 
@@ -320,7 +320,7 @@ async fn done_customers(
 }
 
 /// Marks the final bills of a month as done, or undoes that.
-pub(crate) async fn mark_done(store: &AdminStore, mark: &DoneMark, now: Millis) -> Result<(), ActionError> {
+pub async fn mark_done(store: &AdminStore, mark: &DoneMark, now: Millis) -> Result<(), ActionError> {
     let month: Month = mark.month.parse().map_err(ActionError::Invalid)?;
     let query = UsageQuery { customer: mark.customer.clone(), ..UsageQuery::new(UsagePeriod::Month(month)) };
     let report = usage_report(store, &query, now).await?;

@@ -78,7 +78,7 @@ impl From<Counters> for UsedCounters {
 
 impl UsedCounters {
     /// Total, mono and colour.
-    pub(crate) fn pages(&self) -> [i64; 3] {
+    pub fn pages(&self) -> [i64; 3] {
         [self.total, self.mono, self.color].map(|pages| pages.unwrap_or(0))
     }
 
@@ -149,7 +149,7 @@ impl BillingMeters {
         }
     }
 
-    pub(crate) fn describe(self) -> String {
+    pub fn describe(self) -> String {
         let rest = if self.unclassified_as_mono { ", unclassified pages as mono" } else { "" };
         format!("A3 counts {}{rest}", if self.large_twice { "twice" } else { "as on the machine" })
     }

@@ -15,8 +15,8 @@ use crate::billing::machine::refresh::try_refresh_machines;
 use crate::billing::usage::{SiteUsage, UsageLine, UsageTotals};
 use crate::database::{self, AdminStoreError, DatabaseKind, fold_case, int, uint};
 use crate::list::{ListFilter, ManagedFilter, PAGE_ROWS};
-use crate::model::ActionError;
 use crate::model::period::{DAY_MS, Month, Period};
+use crate::model::{ActionError, CustomerKey, SiteKey};
 use crate::store::AdminStore;
 
 /// The time that a report covers.
@@ -63,7 +63,7 @@ pub struct UsageQuery {
 impl UsageQuery {
     /// Selects the devices of a list's filter. Unlike in other lists, the filter's customer means the one that is
     /// billed.
-    pub(crate) fn of(period: UsagePeriod, filter: &ListFilter) -> Self {
+    pub fn of(period: UsagePeriod, filter: &ListFilter) -> Self {
         let ListFilter { site, customer, managed } = filter.clone();
         UsageQuery { site, customer, managed: managed.unwrap_or_default(), ..UsageQuery::new(period) }
     }
@@ -84,7 +84,7 @@ impl UsageQuery {
 
 /// Which lines [`UsageReport::summarize`] passes to its caller.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WantedLines {
+pub enum WantedLines {
     None,
     /// At least one page of those with the highest totals. The sums of a large fleet may then lack the latest readings.
     Highest,
@@ -108,7 +108,7 @@ pub type UsageCursor = (String, i64);
 /// The order of lines in a listing: by site, period, device and part.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct LineOrder {
-    site: i64,
+    site: SiteKey,
     /// The position without the line's part.
     period_position: i64,
     id: String,
@@ -118,7 +118,7 @@ struct LineOrder {
 impl LineOrder {
     fn new(id: &str, position: i64) -> Self {
         LineOrder {
-            site: position % (1 << PERIOD_SHIFT),
+            site: SiteKey(position % (1 << PERIOD_SHIFT)),
             period_position: position % (1 << PART_SHIFT),
             id: id.to_owned(),
             position,
@@ -148,10 +148,10 @@ fn keep_highest(lines: &mut Vec<HighLine>) {
 /// A row of `bill_periods`, or the late lines of a former customer in it.
 #[derive(sqlx::FromRow)]
 struct FinalPeriodRow {
-    site: i64,
+    site: SiteKey,
     from_ms: i64,
     until_ms: i64,
-    customer_key: Option<i64>,
+    customer_key: Option<CustomerKey>,
     time_zone: Option<String>,
     /// `None` outside the caller's scope.
     customer: Option<String>,
@@ -167,7 +167,7 @@ pub struct UsageReport {
     /// The words of the query's text.
     terms: Vec<String>,
     /// The selected periods, ordered by site key. A site may have several.
-    pub(crate) sites: Vec<SitePeriod>,
+    pub sites: Vec<SitePeriod>,
 }
 
 /// Resolves a selection to the periods that it means.
@@ -231,7 +231,7 @@ pub async fn usage_report(
 fn retain_selected_sites(
     store: &AdminStore,
     query: &UsageQuery,
-    billed: &BTreeMap<i64, Vec<FinalPeriodRow>>,
+    billed: &BTreeMap<SiteKey, Vec<FinalPeriodRow>>,
     sites: &mut Vec<SiteBilling>,
 ) -> Result<(), ActionError> {
     // A customer that has sold a site keeps its bills, but has nothing to check there.
@@ -260,7 +260,7 @@ fn retain_selected_sites(
 async fn final_periods(
     store: &AdminStore,
     period: UsagePeriod,
-) -> Result<BTreeMap<i64, Vec<FinalPeriodRow>>, AdminStoreError> {
+) -> Result<BTreeMap<SiteKey, Vec<FinalPeriodRow>>, AdminStoreError> {
     let mut conditions = database::SqlConditions::new(store.kind);
     match period {
         UsagePeriod::Open => return Ok(BTreeMap::new()),
@@ -286,7 +286,7 @@ async fn final_periods(
     ));
     let rows: Vec<FinalPeriodRow> = conditions.query(sql).fetch_all(&mut *store.reader().await?).await?;
 
-    let mut periods = BTreeMap::<i64, Vec<_>>::new();
+    let mut periods = BTreeMap::<SiteKey, Vec<_>>::new();
     for row in rows {
         periods.entry(row.site).or_default().push(row);
     }
@@ -386,7 +386,7 @@ pub async fn usage_sums(
 
 impl UsageReport {
     /// The periods of the sites whose billing has begun, or all periods if there is no such site.
-    pub(crate) fn billed_sites(&self) -> impl Iterator<Item = &SitePeriod> {
+    pub fn billed_sites(&self) -> impl Iterator<Item = &SitePeriod> {
         let any_began = self.sites.iter().any(|site_period| site_period.site.ended_ms.is_some());
         self.sites.iter().filter(move |site_period| !any_began || site_period.site.ended_ms.is_some())
     }
@@ -397,7 +397,7 @@ impl UsageReport {
     }
 
     /// Describes the days of its periods, and whether they are final. `None` without sites.
-    pub(crate) fn status_text(&self, now: Millis) -> Option<String> {
+    pub fn status_text(&self, now: Millis) -> Option<String> {
         let texts: BTreeSet<String> =
             self.billed_sites().map(|site_period| site_period.status_text(now)).collect();
         let sites = self.billed_sites().count();
@@ -467,7 +467,7 @@ impl UsageReport {
 
     /// The sums of all lines, from stored sums where possible. It passes the `wanted` lines to `each`, and perhaps
     /// more.
-    pub(crate) async fn summarize(
+    pub async fn summarize(
         &self,
         wanted: WantedLines,
         mut each: impl FnMut(UsageLine),
@@ -557,7 +557,7 @@ impl UsageReport {
         let earlier_periods =
             self.sites[..n].iter().rev().take_while(|site_period| site_period.site.key == key).count();
 
-        key + ((earlier_periods as i64) << PERIOD_SHIFT)
+        key.0 + ((earlier_periods as i64) << PERIOD_SHIFT)
     }
 
     /// Like [`site_rows`], for the selected lines of period `n`.
@@ -648,7 +648,7 @@ mod tests {
         ] {
             store.execute(sqlx::query(statement)).await.unwrap();
         }
-        store.insert_test_readings("SELECT site, id AS device FROM devices").await;
+        crate::sim::insert_empty_readings(&store, "SELECT site, id AS device FROM devices").await.unwrap();
 
         let mut lines = 0;
         let each = |_| {

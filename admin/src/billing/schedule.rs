@@ -82,7 +82,7 @@ pub struct ScheduleLine {
     /// For machines without their own.
     pub billing_meters: BillingMeters,
     #[serde(skip)]
-    pub(crate) zone: TimeZone,
+    pub zone: TimeZone,
     /// The open period.
     #[serde(skip)]
     pub open: Period,
@@ -165,7 +165,7 @@ pub async fn billing_schedules(
 }
 
 /// The schedule of one customer in scope.
-pub(crate) async fn billing_schedule(
+pub async fn billing_schedule(
     store: &AdminStore,
     name: &str,
     now: Millis,
@@ -190,7 +190,7 @@ pub async fn set_billing_schedule(
 }
 
 /// Like [`set_billing_schedule`], or its preview. Returns the effect on the bills.
-pub(crate) async fn change_schedule(
+pub async fn change_schedule(
     store: &AdminStore,
     customer: &str,
     change: &ScheduleChange,
@@ -240,7 +240,7 @@ pub(crate) async fn change_schedule(
 }
 
 /// Stores the Web Admin's time zone. Final periods keep the one in which they were billed.
-pub(crate) async fn set_time_zone(store: &AdminStore, zone: &TimeZone) -> Result<(), sqlx::Error> {
+pub async fn set_time_zone(store: &AdminStore, zone: &TimeZone) -> Result<(), sqlx::Error> {
     let mut tx = store.begin().await?;
     lock_billing(&mut tx).await?;
     bills::keep_time_zone(&mut tx, zone.iana_name().unwrap_or("UTC")).await?;

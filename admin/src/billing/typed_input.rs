@@ -26,7 +26,7 @@ fn unclassified(counts: TypedCounts) -> Option<i64> {
 }
 
 /// Parses a count as people write it: `48210`, `48 210`, `48,210`, `48.210` or `48'210`.
-pub(crate) fn parse_count(text: &str) -> Result<u64, String> {
+pub fn parse_count(text: &str) -> Result<u64, String> {
     let groups: Vec<&str> = text.trim().split(|c: char| c.is_whitespace() || ",.'’".contains(c)).collect();
     let is_digits = |group: &&str| !group.is_empty() && group.bytes().all(|byte| byte.is_ascii_digit());
     let is_grouped =

@@ -9,7 +9,7 @@ use crate::billing::machine::family::set_payer;
 use crate::billing::machine::placement::{GapPayer, pages_between, rises};
 use crate::billing::typed_meters::{MeteredDevice, set_next_payer};
 use crate::database::int;
-use crate::model::{ActionError, tally};
+use crate::model::{ActionError, SiteKey, tally};
 use crate::store::AdminStore;
 use crate::store::sites::lock_site;
 
@@ -17,7 +17,7 @@ use crate::store::sites::lock_site;
 /// another customer.
 #[derive(sqlx::FromRow)]
 pub(super) struct OpenPlacement {
-    pub(super) site: i64,
+    pub(super) site: SiteKey,
     pub(super) device: String,
     pub(super) vendor: Option<String>,
     pub(super) model: Option<String>,
@@ -25,7 +25,7 @@ pub(super) struct OpenPlacement {
     pub(super) other_site: String,
     pub(super) other_customer: String,
     pub(super) from_ms: i64,
-    other_site_key: i64,
+    other_site_key: SiteKey,
     source: i64,
     other: i64,
     role: i64,

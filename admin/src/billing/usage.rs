@@ -25,8 +25,8 @@ use crate::billing::prices::rating::LinePrice;
 use crate::database::fold_case;
 use crate::equipment::terms::ContractState;
 use crate::model::period::Period;
-use crate::model::tally;
 use crate::model::units::{self, UsageByUnit};
+use crate::model::{CustomerKey, SiteKey, tally};
 
 /// Why mono and colour do not add up to a device's total.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
@@ -158,16 +158,16 @@ pub struct UsageLine {
     pub position: i64,
     /// Of its site.
     #[serde(skip)]
-    pub key: i64,
+    pub key: SiteKey,
     #[serde(skip)]
-    pub(crate) basis: LineBasis,
+    pub basis: LineBasis,
 }
 
 /// What statements, checks and the feed need to know about a line's entry.
 #[derive(Clone, Debug)]
-pub(crate) struct LineBasis {
-    pub(crate) customer_key: i64,
-    pub(crate) until: Millis,
+pub struct LineBasis {
+    pub customer_key: CustomerKey,
+    pub until: Millis,
     pub(crate) part: i64,
     /// The time in which the machine is placed at this device under this contract; empty in a final period.
     pub(crate) span: Period,
@@ -178,7 +178,7 @@ pub(crate) struct LineBasis {
     pub(crate) may_count_large_twice: bool,
     pub(crate) withheld: Option<WithheldPages>,
     /// The days for which a base fee is due. `None` unless the present plans price the line.
-    pub(crate) days: Option<LineDays>,
+    pub days: Option<LineDays>,
     pub(crate) late: Vec<LatePages>,
 }
 
@@ -274,7 +274,7 @@ impl UsageLine {
             price: None,
             is_removed: entry.state == ContractState::Removed,
             zone: site_period.zone.clone(),
-            position: site_period.site.key,
+            position: site_period.site.key.0,
             id: labels.id,
             serial: labels.serial,
             vendor: labels.vendor,
@@ -346,7 +346,7 @@ impl UsageLine {
     }
 
     /// Make and model.
-    pub(crate) fn title(&self) -> String {
+    pub fn title(&self) -> String {
         device_title(self.vendor.as_deref(), self.model.as_deref(), self.serial.as_ref().unwrap_or(&self.id))
     }
 }
@@ -382,7 +382,7 @@ pub struct SiteUsage {
 }
 
 impl SiteUsage {
-    pub(crate) fn add(&mut self, line: &UsageLine) {
+    pub fn add(&mut self, line: &UsageLine) {
         let used = UsedCounters {
             total: line.by_unit.impressions,
             mono: line.mono_impressions(),
@@ -421,30 +421,30 @@ impl SiteUsage {
 
 /// Total usage by site, and of all sites.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct UsageTotals {
+pub struct UsageTotals {
     /// By name in lower case.
-    pub(crate) sites: BTreeMap<String, SiteUsage>,
-    pub(crate) all: SiteUsage,
+    pub sites: BTreeMap<String, SiteUsage>,
+    pub all: SiteUsage,
     /// Devices and their unclassified pages.
-    pub(crate) reasons: BTreeMap<UnclassifiedReason, (u64, i64)>,
+    pub reasons: BTreeMap<UnclassifiedReason, (u64, i64)>,
     /// If some stored sums lack the latest readings, when the oldest of those was computed.
-    pub(crate) as_of: Option<Millis>,
+    pub as_of: Option<Millis>,
 }
 
 impl UsageTotals {
-    pub(crate) fn site(&mut self, name: &str) -> &mut SiteUsage {
+    pub fn site(&mut self, name: &str) -> &mut SiteUsage {
         self.sites
             .entry(fold_case(name))
             .or_insert_with(|| SiteUsage { site: name.to_owned(), ..SiteUsage::default() })
     }
 
-    pub(crate) fn add(&mut self, line: &UsageLine) {
+    pub fn add(&mut self, line: &UsageLine) {
         self.all.add(line);
         self.site(&line.site).add(line);
     }
 
     /// The usage of each site. If there are several sites, their sum comes last.
-    pub(crate) fn lines(self) -> Vec<SiteUsage> {
+    pub fn lines(self) -> Vec<SiteUsage> {
         let mut lines: Vec<SiteUsage> = self.sites.into_values().collect();
         if lines.len() > 1 {
             lines.push(SiteUsage { site: "all sites".to_owned(), ..self.all });

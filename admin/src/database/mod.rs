@@ -21,13 +21,12 @@ use sqlx::any::{AnyConnectOptions, AnyPoolOptions};
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{AnyConnection, AnyPool, ConnectOptions as _, Connection as _, Executor as _, Row as _};
 
-pub(crate) use self::conditions::SqlConditions;
+pub(crate) use self::conditions::{SqlConditions, SqlValue};
 pub use self::error::AdminStoreError;
 pub(crate) use self::hosts::{PostgresRole, connect_postgres};
 pub use self::url::DatabaseUrl;
-pub(crate) use self::values::{
-    fold_case, insert_all, int, search_text, strip_nul, uint, union_all, value_rows,
-};
+pub use self::values::{fold_case, strip_nul};
+pub(crate) use self::values::{insert_all, int, search_text, uint, union_all, value_rows};
 
 /// Settings of every SQLite connection. Another process (the command line) may hold the write lock for the length of
 /// one transaction (`busy_timeout`). An acknowledged outbox number is on disk (`synchronous`), and blanked data is not
@@ -59,11 +58,11 @@ pub(crate) const MAX_SNAPSHOT_CONNECTIONS: u32 = 6;
 /// Pool size for writes on PostgreSQL, and so the bound on concurrent batches. SQLite has one writer.
 const MAX_WRITE_CONNECTIONS: u32 = 8;
 /// Timeout for a query that costs the database almost nothing.
-pub(crate) const QUICK_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+pub const QUICK_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The database backend in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DatabaseKind {
+pub enum DatabaseKind {
     Sqlite,
     Postgres,
 }
@@ -269,6 +268,7 @@ mod tests {
 
     use super::*;
     use crate::jobs::take_jobs;
+    use crate::model::SiteKey;
     use crate::store::AdminStore;
 
     #[tokio::test]
@@ -283,7 +283,7 @@ mod tests {
         assert!(store.authorized_site("nobody").await.unwrap().is_none());
         let authority = crate::authority::AdminCa::open(dir.path(), Millis(1)).unwrap();
         let key = crate::jobs::ServerJobKey::of(&authority);
-        assert!(take_jobs(&store, 1, &key, Millis(1)).await.unwrap().is_empty());
+        assert!(take_jobs(&store, SiteKey(1), &key, Millis(1)).await.unwrap().is_empty());
         assert!(store.idle_links().await.unwrap().is_empty());
 
         drop(reports);

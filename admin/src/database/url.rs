@@ -132,7 +132,7 @@ impl FromStr for DatabaseUrl {
 
 impl DatabaseUrl {
     /// Whether the URL contains a password.
-    pub(crate) fn has_password(&self) -> bool {
+    pub fn has_password(&self) -> bool {
         with_hosts_in_query(&self.0).parse::<AnyConnectOptions>().is_ok_and(|options| {
             let url = &options.database_url;
             url.password().is_some() || url.query_pairs().any(|(name, _)| name == "password")

@@ -14,12 +14,12 @@ pub(crate) fn union_all(count: usize, lookup: impl Fn(usize) -> String) -> Asser
 }
 
 /// Removes NUL, the one character that PostgreSQL cannot store in text, from external input.
-pub(crate) fn strip_nul(text: &str) -> String {
+pub fn strip_nul(text: &str) -> String {
     text.replace('\0', "")
 }
 
 /// Text in lower case and in NFC, for comparison: SQLite folds only ASCII, and neither database normalises.
-pub(crate) fn fold_case(text: &str) -> String {
+pub fn fold_case(text: &str) -> String {
     if text.is_ascii() {
         return strip_nul(&text.trim().to_ascii_lowercase());
     }

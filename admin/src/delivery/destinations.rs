@@ -31,7 +31,7 @@ const MAX_DESTINATIONS: usize = 1000;
 const MAX_RECIPIENTS: usize = 20;
 const DEFAULT_DIGEST_HOUR: u8 = 7;
 
-pub(crate) const DESTINATION_COLUMNS: &[Column] = &[
+pub const DESTINATION_COLUMNS: &[Column] = &[
     ("ID", "id"),
     ("NAME", "name"),
     ("KIND", "kind"),
@@ -48,7 +48,7 @@ pub(crate) const DESTINATION_COLUMNS: &[Column] = &[
 /// How a destination is reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum DestinationKind {
+pub enum DestinationKind {
     #[default]
     Mail,
     Webhook,
@@ -58,7 +58,7 @@ pub(crate) enum DestinationKind {
 /// What a destination receives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum DeliveryTopic {
+pub enum DeliveryTopic {
     /// Alerts that open or clear
     #[default]
     Alerts,
@@ -73,39 +73,39 @@ pub(crate) enum DeliveryTopic {
 /// A destination, without its URL and secret.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, Serialize, ToSchema)]
-pub(crate) struct DestinationLine {
-    pub(crate) id: String,
-    pub(crate) name: String,
-    pub(crate) kind: DestinationKind,
+pub struct DestinationLine {
+    pub id: String,
+    pub name: String,
+    pub kind: DestinationKind,
     /// The recipients, the host of the webhook, or the folder.
-    pub(crate) address: String,
+    pub address: String,
     /// Of a webhook.
-    pub(crate) payload: Option<WebhookPayload>,
+    pub payload: Option<WebhookPayload>,
     #[serde(flatten)]
-    pub(crate) granted: GrantedCustomers,
-    pub(crate) sends: DeliveryTopic,
+    pub granted: GrantedCustomers,
+    pub sends: DeliveryTopic,
     /// Whether alerts that clear are sent, too.
-    pub(crate) cleared: bool,
+    pub cleared: bool,
     /// The hour of the daily digest in the server's time zone; left out if alerts are sent at once.
-    pub(crate) digest_hour: Option<u8>,
+    pub digest_hour: Option<u8>,
     /// Of a bill.
-    pub(crate) format: ExportFormat,
+    pub format: ExportFormat,
     /// The id of a bill's layout; left out for the standard columns.
-    pub(crate) layout: Option<String>,
+    pub layout: Option<String>,
     /// Left out if the layout's delimiter is used.
-    pub(crate) delimiter: Option<CsvDelimiter>,
+    pub delimiter: Option<CsvDelimiter>,
     /// Of a meter feed.
-    pub(crate) feed: Option<FeedSettings>,
+    pub feed: Option<FeedSettings>,
     /// When the meter feed is due next, in RFC 3339.
     #[schema(format = DateTime)]
-    pub(crate) next_feed_at: Option<String>,
+    pub next_feed_at: Option<String>,
     /// Messages in its queue.
-    pub(crate) pending: u64,
+    pub pending: u64,
     /// RFC 3339.
     #[schema(format = DateTime)]
-    pub(crate) last_sent_at: Option<String>,
+    pub last_sent_at: Option<String>,
     /// Why the last attempt failed; left out if it succeeded.
-    pub(crate) last_error: Option<String>,
+    pub last_error: Option<String>,
     #[serde(skip)]
     pub(super) webhook: EncryptedWebhook,
     /// Failed attempts since the last success.
@@ -127,12 +127,12 @@ pub(super) struct EncryptedWebhook {
 
 impl DestinationLine {
     /// The defaults of a new destination.
-    pub(crate) fn empty(sends: DeliveryTopic) -> Self {
+    pub fn empty(sends: DeliveryTopic) -> Self {
         DestinationLine { sends, cleared: true, ..DestinationLine::default() }
     }
 
     /// Describes what the destination receives and when.
-    pub(crate) fn summary(&self) -> String {
+    pub fn summary(&self) -> String {
         match (self.sends, self.digest_hour) {
             (DeliveryTopic::Meters, _) => self.feed.clone().unwrap_or_default().summary(),
             (DeliveryTopic::Statements, _) => "Statements of final periods".to_owned(),
@@ -157,35 +157,35 @@ impl DestinationLine {
 /// A new destination, or the changes of one. What is left out stays as it is.
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct DestinationChange {
-    pub(crate) name: Option<String>,
+pub struct DestinationChange {
+    pub name: Option<String>,
     /// Recipients. A new destination needs these, `url` or `folder`.
-    pub(crate) mail: Option<Vec<String>>,
+    pub mail: Option<Vec<String>>,
     /// The webhook's URL. It is never returned.
-    pub(crate) url: Option<String>,
+    pub url: Option<String>,
     /// The webhook's signing secret, of at least 16 characters. It is never returned.
-    pub(crate) secret: Option<String>,
+    pub secret: Option<String>,
     /// What the webhook expects; by default its URL tells. `slack` and `teams` take only alerts, and need no secret.
-    pub(crate) payload: Option<WebhookPayload>,
+    pub payload: Option<WebhookPayload>,
     /// For meters: the name of a folder in the server's feed directory. It needs an admin of all customers.
-    pub(crate) folder: Option<String>,
+    pub folder: Option<String>,
     #[serde(default)]
-    pub(crate) feed: FeedChange,
+    pub feed: FeedChange,
     /// Customer names. A new destination needs either these or `all_customers`.
-    pub(crate) customers: Option<Vec<String>>,
-    pub(crate) all_customers: Option<bool>,
+    pub customers: Option<Vec<String>>,
+    pub all_customers: Option<bool>,
     /// `alerts` by default. It cannot be changed later.
-    pub(crate) sends: Option<DeliveryTopic>,
+    pub sends: Option<DeliveryTopic>,
     /// Whether alerts that clear are sent, too; true by default.
-    pub(crate) cleared: Option<bool>,
+    pub cleared: Option<bool>,
     /// True for one message a day, false for messages at once.
-    pub(crate) digest: Option<bool>,
+    pub digest: Option<bool>,
     /// The hour of the digest, from 0 to 23; 7 by default. It implies `digest`.
-    pub(crate) digest_hour: Option<u8>,
-    pub(crate) format: Option<ExportFormat>,
+    pub digest_hour: Option<u8>,
+    pub format: Option<ExportFormat>,
     /// The id or name of a layout, or an empty text for the standard columns. It resets `delimiter`.
-    pub(crate) layout: Option<String>,
-    pub(crate) delimiter: Option<CsvDelimiter>,
+    pub layout: Option<String>,
+    pub delimiter: Option<CsvDelimiter>,
 }
 
 #[derive(sqlx::FromRow)]
@@ -275,7 +275,7 @@ fn checked_recipients(texts: &[String]) -> Result<String, ActionError> {
 }
 
 /// Lists the destinations in scope, sorted by name. With `id`, returns only that one.
-pub(crate) async fn destinations(
+pub async fn destinations(
     store: &AdminStore,
     id: Option<&str>,
 ) -> Result<Vec<DestinationLine>, AdminStoreError> {
@@ -301,12 +301,12 @@ pub(crate) async fn destinations(
 }
 
 /// Finds a destination in scope by its id or name.
-pub(crate) async fn destination(store: &AdminStore, wanted: &str) -> Result<DestinationLine, ActionError> {
+pub async fn destination(store: &AdminStore, wanted: &str) -> Result<DestinationLine, ActionError> {
     pick_by_id_or_name(destinations(store, None).await?, "destination", wanted, |line| (&line.id, &line.name))
 }
 
 /// Adds a destination, or changes the one with the id or name `existing`. Its waiting messages are tried at once.
-pub(crate) async fn save_destination(
+pub async fn save_destination(
     store: &AdminStore,
     existing: Option<&str>,
     change: &DestinationChange,
@@ -550,7 +550,7 @@ async fn apply_file_options(
 }
 
 /// Removes a destination with its queue and its log, and returns its name.
-pub(crate) async fn remove_destination(store: &AdminStore, wanted: &str) -> Result<String, ActionError> {
+pub async fn remove_destination(store: &AdminStore, wanted: &str) -> Result<String, ActionError> {
     let line = destination(store, wanted).await?;
     if line.kind == DestinationKind::Folder {
         store.require_all_customers("remove the destination of a folder")?;

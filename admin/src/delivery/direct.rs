@@ -18,7 +18,7 @@ use crate::{clock, secret};
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Whether a mail relay is set.
-pub(crate) async fn has_relay(store: &AdminStore) -> Result<bool, AdminStoreError> {
+pub async fn has_relay(store: &AdminStore) -> Result<bool, AdminStoreError> {
     Ok(stored_relay(store).await?.is_some())
 }
 
@@ -33,12 +33,7 @@ fn open_existing_ca(store: &AdminStore) -> Option<AdminCa> {
 
 /// Sends one mail to one address, once, and returns when the relay has accepted it. A wrong address is
 /// [`ActionError::Invalid`]; a missing or failing relay, or a quota that is used up, is [`ActionError::Conflict`].
-pub(crate) async fn mail_now(
-    store: &AdminStore,
-    to: &str,
-    subject: &str,
-    text: &str,
-) -> Result<(), ActionError> {
+pub async fn mail_now(store: &AdminStore, to: &str, subject: &str, text: &str) -> Result<(), ActionError> {
     // Drops the display name, which would be free text.
     let to = checked_mailbox(to)?.email.to_string();
     let relay = stored_relay(store).await?.ok_or_else(|| ActionError::Conflict(NO_RELAY.to_owned()))?;

@@ -69,7 +69,7 @@ pub(crate) async fn schedule_feeds(store: &AdminStore, now_ms: i64) -> Result<()
 }
 
 /// Queues a destination's feed outside its schedule, and returns the destination's name.
-pub(crate) async fn send_feed_now(store: &AdminStore, wanted: &str) -> Result<String, ActionError> {
+pub async fn send_feed_now(store: &AdminStore, wanted: &str) -> Result<String, ActionError> {
     let line = destination(store, wanted).await?;
     if line.feed.is_none() {
         return Err(ActionError::Conflict(format!(

@@ -17,28 +17,28 @@ const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Frid
 
 /// When a meter feed is sent, and which readings it has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub(crate) struct FeedSettings {
+pub struct FeedSettings {
     /// `daily`, a weekday such as `monday`, a day of the month from `1` to `28`, or `last`.
-    pub(crate) day: String,
+    pub day: String,
     /// In the server's time zone.
-    pub(crate) hour: u8,
+    pub hour: u8,
     /// Machines whose latest reading is older are left out.
-    pub(crate) max_age_days: u16,
+    pub max_age_days: u16,
 }
 
 /// The changes of a feed's settings. What is left out stays as it is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct FeedChange {
+pub struct FeedChange {
     /// When meters are sent: daily, a weekday, a day of the month from 1 to 28, or last [default: daily]
     #[arg(long)]
-    pub(crate) day: Option<String>,
+    pub day: Option<String>,
     /// The hour at which meters are sent, in the server's time zone [default: 6]
     #[arg(long)]
-    pub(crate) hour: Option<u8>,
+    pub hour: Option<u8>,
     /// Leave out machines whose latest reading is older [default: 7]
     #[arg(long, value_name = "DAYS")]
-    pub(crate) max_age_days: Option<u16>,
+    pub max_age_days: Option<u16>,
 }
 
 impl Default for FeedSettings {
@@ -49,7 +49,7 @@ impl Default for FeedSettings {
 
 impl FeedSettings {
     /// Each value of `day` with its label.
-    pub(crate) fn days() -> Vec<(String, String)> {
+    pub fn days() -> Vec<(String, String)> {
         let mut days = vec![("daily".to_owned(), "every day".to_owned())];
         days.extend(WEEKDAYS.map(|name| (name.to_lowercase(), format!("every {name}"))));
         days.extend((1..=28).map(|day| (day.to_string(), format!("on day {day} of each month"))));

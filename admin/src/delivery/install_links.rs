@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::clock;
 use crate::delivery::transport::NO_RELAY;
 use crate::delivery::{has_relay, mail_now};
-use crate::model::ActionError;
+use crate::model::{ActionError, SiteState};
 use crate::sites::install_link::{self, NewInstallLink};
 use crate::store::AdminStore;
 
@@ -22,23 +22,20 @@ const MAX_FAILURES: usize = 3;
 
 /// A site that waits for its first collector.
 #[derive(Debug, Serialize)]
-pub(crate) struct UnconnectedSite {
-    pub(crate) site: String,
-    pub(crate) customer: String,
+pub struct UnconnectedSite {
+    pub site: String,
+    pub customer: String,
     /// The address of the site's first contact that has one.
-    pub(crate) email: Option<String>,
+    pub email: Option<String>,
     /// When its install link expires, if it has a valid one. RFC 3339.
-    pub(crate) link_expires_at: Option<String>,
+    pub link_expires_at: Option<String>,
 }
 
 /// The sites in scope that were never connected.
-pub(crate) async fn unconnected_sites(
-    store: &AdminStore,
-    now: Millis,
-) -> Result<Vec<UnconnectedSite>, ActionError> {
+pub async fn unconnected_sites(store: &AdminStore, now: Millis) -> Result<Vec<UnconnectedSite>, ActionError> {
     let details = store.effective_site_details().await?;
     let links = install_link::expiries(store, now).await?;
-    let waiting = store.sites(now).await?.into_iter().filter(|site| site.state == "waiting");
+    let waiting = store.sites(now).await?.into_iter().filter(|site| site.state == SiteState::Waiting);
 
     let lines = waiting.map(|site| UnconnectedSite {
         email: details
@@ -53,18 +50,18 @@ pub(crate) async fn unconnected_sites(
 
 /// The result of mailing install links to several sites.
 #[derive(Debug, Default)]
-pub(crate) struct MailedInstallLinks {
-    pub(crate) sent: u64,
+pub struct MailedInstallLinks {
+    pub sent: u64,
     /// The name of each site whose mail failed, and the reason.
-    pub(crate) failed: Vec<(String, String)>,
+    pub failed: Vec<(String, String)>,
     /// Sites that are connected, or have no contact with an email address.
-    pub(crate) skipped: u64,
+    pub skipped: u64,
     /// Sites that were not tried, because time ran out or too many mails had failed.
-    pub(crate) untried: u64,
+    pub untried: u64,
 }
 
 /// Mails each site's contact a new install link. A link whose mail fails is revoked, so that the site is listed without one.
-pub(crate) async fn mail_install_links(
+pub async fn mail_install_links(
     store: &AdminStore,
     names: &[&str],
 ) -> Result<MailedInstallLinks, ActionError> {

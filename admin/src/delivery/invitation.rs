@@ -5,30 +5,30 @@ use utoipa::ToSchema;
 
 use crate::clock;
 use crate::delivery::{has_relay, mail_now};
-use crate::model::ActionError;
+use crate::model::{ActionError, UserState};
 use crate::store::AdminStore;
 use crate::store::accounts::users::UserLine;
 
 /// A one-time link with which a user sets a password or connects a company account. It is returned only once.
 #[serde_with::skip_serializing_none]
 #[derive(Serialize, ToSchema)]
-pub(crate) struct UserLink {
-    pub(crate) email: String,
-    pub(crate) link: String,
+pub struct UserLink {
+    pub email: String,
+    pub link: String,
     /// RFC 3339.
     #[schema(format = DateTime)]
-    pub(crate) expires_at: String,
+    pub expires_at: String,
     /// Whether the mail relay accepted a mail with the link. If not, pass the link on.
-    pub(crate) mailed: bool,
+    pub mailed: bool,
     /// Why it was not mailed although there is a relay.
-    pub(crate) mail_error: Option<String>,
+    pub mail_error: Option<String>,
 }
 
 /// Creates a link for the user and tries to mail it. The link is valid even if the mail fails.
 ///
 /// `console_url` is used only for the returned link. It may come from a request's headers, so the mail uses the
 /// server's own URL.
-pub(crate) async fn send_user_link(
+pub async fn send_user_link(
     store: &AdminStore,
     user: &UserLine,
     console_url: &str,
@@ -42,7 +42,7 @@ pub(crate) async fn send_user_link(
         let link = format!("{}{}", store.console_url().await?, created.path);
         let company = store.dealer().await?.company.map(|name| format!(" at {name}")).unwrap_or_default();
         let (subject, reason) = match user.state {
-            "invited" => ("Your invitation to Quire", "You are invited to"),
+            UserState::Invited => ("Your invitation to Quire", "You are invited to"),
             _ => ("Reset your Quire password", "An admin has made a reset link for your account in"),
         };
         let text = format!(

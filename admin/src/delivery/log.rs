@@ -24,7 +24,7 @@ use crate::store::delivery_queue::now_ms;
 const TEST_TIMEOUT: Duration = Duration::from_secs(15);
 const TEST_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(crate) const DELIVERY_COLUMNS: &[Column] = &[
+pub const DELIVERY_COLUMNS: &[Column] = &[
     ("ID", "id"),
     ("QUEUED", "queued_at"),
     ("DESTINATION", "destination"),
@@ -39,7 +39,7 @@ pub(crate) const DELIVERY_COLUMNS: &[Column] = &[
 /// The state of a delivery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum DeliveryState {
+pub enum DeliveryState {
     /// It waits for its time or for another attempt
     #[default]
     Pending,
@@ -52,39 +52,39 @@ pub(crate) enum DeliveryState {
 /// One alert, bill or test for one destination.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct DeliveryLine {
+pub struct DeliveryLine {
     /// Later ones have higher numbers.
-    pub(crate) id: i64,
+    pub id: i64,
     /// The destination's name.
-    pub(crate) destination: String,
-    pub(crate) destination_id: String,
+    pub destination: String,
+    pub destination_id: String,
     /// `open` or `cleared` for an alert, `bill`, `statement`, `meters` or `test`.
-    pub(crate) kind: String,
+    pub kind: String,
     /// The subject in words.
-    pub(crate) about: String,
-    pub(crate) state: DeliveryState,
-    pub(crate) attempts: u64,
+    pub about: String,
+    pub state: DeliveryState,
+    pub attempts: u64,
     /// RFC 3339.
     #[schema(format = DateTime)]
-    pub(crate) queued_at: String,
+    pub queued_at: String,
     /// RFC 3339.
     #[schema(format = DateTime)]
-    pub(crate) next_attempt_at: Option<String>,
+    pub next_attempt_at: Option<String>,
     /// When it was sent or given up, in RFC 3339.
     #[schema(format = DateTime)]
-    pub(crate) closed_at: Option<String>,
+    pub closed_at: Option<String>,
     /// Why it is not sent.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
 }
 
 /// Which lines of the log are listed.
 #[derive(Debug, Default)]
-pub(crate) struct DeliveryFilter {
+pub struct DeliveryFilter {
     /// A destination's id.
-    pub(crate) destination: Option<String>,
-    pub(crate) state: Option<DeliveryState>,
+    pub destination: Option<String>,
+    pub state: Option<DeliveryState>,
     /// Lists only lines with a lower id.
-    pub(crate) before: Option<i64>,
+    pub before: Option<i64>,
 }
 
 #[derive(sqlx::FromRow)]
@@ -109,7 +109,7 @@ struct LogRow {
 }
 
 /// Lists up to `limit` deliveries to the destinations in scope, newest first.
-pub(crate) async fn deliveries(
+pub async fn deliveries(
     store: &AdminStore,
     filter: &DeliveryFilter,
     limit: u32,
@@ -172,7 +172,7 @@ fn delivery_line(store: &AdminStore, row: LogRow) -> DeliveryLine {
 
 /// Queues a test message ahead of all others, and waits for a server to send it. The returned line is still pending if
 /// no server did so in time. A failed test is not retried.
-pub(crate) async fn test_destination(store: &AdminStore, wanted: &str) -> Result<DeliveryLine, ActionError> {
+pub async fn test_destination(store: &AdminStore, wanted: &str) -> Result<DeliveryLine, ActionError> {
     let destination = destinations::destination(store, wanted).await?;
     if destination.kind == DestinationKind::Mail && stored_relay(store).await?.is_none() {
         return Err(ActionError::Conflict(NO_RELAY.to_owned()));
@@ -217,7 +217,7 @@ async fn queue_test(store: &AdminStore, destination: &DestinationLine) -> Result
 
 /// Makes a destination's failed and failing messages due at once, or only the one with the id `delivery`. Returns
 /// their number.
-pub(crate) async fn retry_deliveries(
+pub async fn retry_deliveries(
     store: &AdminStore,
     wanted: &str,
     delivery: Option<i64>,

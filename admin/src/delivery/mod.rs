@@ -18,24 +18,24 @@
 //! Invariant: passwords, secrets and URLs are stored encrypted, and only `transport` decrypts them.
 
 mod attempts;
-pub(crate) mod destinations;
+pub mod destinations;
 mod direct;
-pub(crate) mod feed;
-pub(crate) mod feed_settings;
+pub mod feed;
+pub mod feed_settings;
 mod folder;
-pub(crate) mod install_links;
-pub(crate) mod invitation;
-pub(crate) mod log;
+pub mod install_links;
+pub mod invitation;
+pub mod log;
 mod message;
-pub(crate) mod meter_requests;
+pub mod meter_requests;
 mod outgoing;
 mod pacing;
 mod quota;
-pub(crate) mod relay;
-pub(crate) mod sender;
-pub(crate) mod statement;
-pub(crate) mod totp_notice;
+pub mod relay;
+pub mod sender;
+pub mod statement;
+pub mod totp_notice;
 mod transport;
 mod webhook_url;
 
-pub(crate) use self::direct::{has_relay, mail_now};
+pub use self::direct::{has_relay, mail_now};

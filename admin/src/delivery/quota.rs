@@ -11,8 +11,8 @@ use sqlx::{AnyConnection, AssertSqlSafe};
 
 use crate::database::uint;
 use crate::delivery::destinations::{DestinationKind, DestinationLine};
-use crate::model::ActionError;
 use crate::model::period::DAY_MS;
+use crate::model::{ActionError, CustomerKey};
 use crate::store::AdminStore;
 use crate::store::delivery_queue::now_ms;
 
@@ -38,9 +38,9 @@ impl MailQuota {
     pub(super) async fn take(
         self,
         db: &mut AnyConnection,
-        customers: &[i64],
+        customers: &[CustomerKey],
         mails: i64,
-    ) -> Result<Option<i64>, sqlx::Error> {
+    ) -> Result<Option<CustomerKey>, sqlx::Error> {
         // No customer has key 0.
         let keys = customers.iter().fold("0".to_owned(), |list, key| format!("{list}, {key}"));
         let day = today();
@@ -48,7 +48,8 @@ impl MailQuota {
             "SELECT c.key FROM customers c LEFT JOIN mail_counts m ON m.customer = c.key AND m.quota = $1 AND m.day = $2
              WHERE c.key IN ({keys}) ORDER BY coalesce(m.mails, 0), c.key LIMIT 1"
         )));
-        let customer: Option<i64> = least_used.bind(self.name).bind(day).fetch_optional(&mut *db).await?;
+        let customer: Option<CustomerKey> =
+            least_used.bind(self.name).bind(day).fetch_optional(&mut *db).await?;
         let Some(customer) = customer else { return Ok(None) };
 
         let delete_old =
@@ -76,7 +77,7 @@ pub(super) async fn take_manual(
         return Ok(());
     }
 
-    let customers: Vec<i64> =
+    let customers: Vec<CustomerKey> =
         sqlx::query_scalar(store.scoped("SELECT key FROM customers")).fetch_all(&mut *db).await?;
     match MANUAL.take(db, &customers, mails).await? {
         Some(_) => Ok(()),
@@ -137,9 +138,9 @@ pub(super) async fn send_within_quota(
 
 async fn take_automatic(
     store: &AdminStore,
-    customers: &[i64],
+    customers: &[CustomerKey],
     mails: i64,
-) -> Result<Option<i64>, SendFailure> {
+) -> Result<Option<CustomerKey>, SendFailure> {
     let taken = async {
         let mut tx = store.begin().await?;
         let customer = AUTOMATIC.take(&mut tx, customers, mails).await?;

@@ -22,17 +22,17 @@ const MAX_FIELD_BYTES: usize = 254;
 
 /// The mail relay, without its password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub(crate) struct RelayLine {
-    pub(crate) host: String,
-    pub(crate) port: u16,
-    pub(crate) security: RelaySecurity,
+pub struct RelayLine {
+    pub host: String,
+    pub port: u16,
+    pub security: RelaySecurity,
     /// The sender of all mail.
-    pub(crate) from: String,
+    pub from: String,
     /// The login name, if the relay needs a login.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) user: Option<String>,
+    pub user: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) oauth: Option<RelayOAuth>,
+    pub oauth: Option<RelayOAuth>,
     /// The password or the client secret, encrypted.
     #[serde(skip)]
     pub(super) password: Option<Vec<u8>>,
@@ -42,12 +42,12 @@ pub(crate) struct RelayLine {
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct RelayOAuth {
+pub struct RelayOAuth {
     /// The token endpoint. The ID or domain of a Microsoft 365 tenant stands for that tenant's endpoint.
-    pub(crate) token_url: String,
-    pub(crate) client_id: String,
+    pub token_url: String,
+    pub client_id: String,
     /// By default that of Microsoft 365.
-    pub(crate) scope: Option<String>,
+    pub scope: Option<String>,
 }
 
 impl RelayOAuth {
@@ -84,33 +84,33 @@ impl RelayOAuth {
 /// Whether mail can be sent.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct RelayStatus {
-    pub(crate) configured: bool,
+pub struct RelayStatus {
+    pub configured: bool,
     /// Only for an admin of all customers.
-    pub(crate) relay: Option<RelayLine>,
+    pub relay: Option<RelayLine>,
 }
 
 /// A mail relay as an admin enters it.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct RelayChange {
-    pub(crate) host: String,
+pub struct RelayChange {
+    pub host: String,
     /// By default 587 with `starttls`, 465 with `tls` and 25 with `none`.
-    pub(crate) port: Option<u16>,
+    pub port: Option<u16>,
     #[serde(default)]
-    pub(crate) security: RelaySecurity,
-    pub(crate) from: String,
-    pub(crate) user: Option<String>,
+    pub security: RelaySecurity,
+    pub from: String,
+    pub user: Option<String>,
     /// May be left out while host, port, security and user stay the same.
-    pub(crate) password: Option<String>,
+    pub password: Option<String>,
     /// Logs in by OAuth instead of a password. `user` is then the mailbox, by default the sender.
-    pub(crate) oauth: Option<RelayOAuth>,
+    pub oauth: Option<RelayOAuth>,
     /// For `oauth`. It is never returned, and may be left out while only `from` changes.
-    pub(crate) client_secret: Option<String>,
+    pub client_secret: Option<String>,
 }
 
 /// Checks a mail address, which may have a display name.
-pub(crate) fn checked_mailbox(text: &str) -> Result<Mailbox, ActionError> {
+pub fn checked_mailbox(text: &str) -> Result<Mailbox, ActionError> {
     let text = text.trim();
     let invalid = || ActionError::Invalid(format!("`{text}` is not a mail address: write name@example.com"));
     if text.len() > MAX_FIELD_BYTES || text.contains(char::is_control) {
@@ -200,7 +200,7 @@ pub(super) async fn stored_relay(store: &AdminStore) -> Result<Option<RelayLine>
     }))
 }
 
-pub(crate) async fn mail_relay(store: &AdminStore) -> Result<RelayStatus, AdminStoreError> {
+pub async fn mail_relay(store: &AdminStore) -> Result<RelayStatus, AdminStoreError> {
     let relay = stored_relay(store).await?;
     Ok(RelayStatus { configured: relay.is_some(), relay: relay.filter(|_| store.is_unrestricted()) })
 }
@@ -229,7 +229,7 @@ async fn kept_password(store: &AdminStore, new: &RelayLine) -> Result<Vec<u8>, A
 }
 
 /// Replaces the relay. Mail that waits after a failure is tried at once.
-pub(crate) async fn set_mail_relay(store: &AdminStore, change: &RelayChange) -> Result<(), ActionError> {
+pub async fn set_mail_relay(store: &AdminStore, change: &RelayChange) -> Result<(), ActionError> {
     store.require_all_customers("set the mail relay")?;
     let line = change.checked()?;
     let password = match (&line.user, change.secret()?) {
@@ -268,7 +268,7 @@ pub(crate) async fn set_mail_relay(store: &AdminStore, change: &RelayChange) -> 
     Ok(tx.commit().await?)
 }
 
-pub(crate) async fn remove_mail_relay(store: &AdminStore) -> Result<(), ActionError> {
+pub async fn remove_mail_relay(store: &AdminStore) -> Result<(), ActionError> {
     store.require_all_customers("remove the mail relay")?;
 
     let mut tx = store.begin().await?;

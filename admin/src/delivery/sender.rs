@@ -53,7 +53,7 @@ struct DeliverySender {
 }
 
 /// Sends what is due until `stop` is cancelled. Returns the task's name and its result.
-pub(crate) async fn run(
+pub async fn run(
     store: AdminStore,
     key: ServerJobKey,
     feed_dir: Option<PathBuf>,

@@ -97,7 +97,7 @@ pub(super) async fn statement_text(
 }
 
 /// Whether the handle's user gets statements by mail.
-pub(crate) async fn is_subscribed(store: &AdminStore) -> Result<bool, AdminStoreError> {
+pub async fn is_subscribed(store: &AdminStore) -> Result<bool, AdminStoreError> {
     let found = sqlx::query(
         "SELECT d.id FROM destinations d JOIN users u ON u.key = d.subscriber WHERE u.email = $1",
     );
@@ -105,7 +105,7 @@ pub(crate) async fn is_subscribed(store: &AdminStore) -> Result<bool, AdminStore
 }
 
 /// Subscribes the handle's user to the statements of the customers that the user has now, or unsubscribes them.
-pub(crate) async fn set_subscribed(store: &AdminStore, wanted: bool) -> Result<(), ActionError> {
+pub async fn set_subscribed(store: &AdminStore, wanted: bool) -> Result<(), ActionError> {
     if is_subscribed(store).await? == wanted {
         return Ok(());
     }

@@ -7,7 +7,7 @@ use crate::store::AdminStore;
 use crate::store::accounts::users::UserLine;
 
 /// The result of trying to mail the notice.
-pub(crate) enum TotpNotice {
+pub enum TotpNotice {
     /// Two-step login was not on.
     NotNeeded,
     Mailed,
@@ -16,7 +16,7 @@ pub(crate) enum TotpNotice {
 }
 
 /// Turns off another user's two-step login, and tries to tell them. It stays off if the mail fails.
-pub(crate) async fn turn_off_totp(store: &AdminStore, user: &UserLine) -> Result<TotpNotice, ActionError> {
+pub async fn turn_off_totp(store: &AdminStore, user: &UserLine) -> Result<TotpNotice, ActionError> {
     store.remove_totp(user).await?;
     if !user.totp {
         return Ok(TotpNotice::NotNeeded);

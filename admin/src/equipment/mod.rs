@@ -17,7 +17,7 @@ use crate::clock;
 use crate::database::{AdminStoreError, fold_case, insert_all, uint};
 use crate::equipment::terms::{ContractState, NewTerm, put_site_term};
 use crate::list::{ListPage, limit_sql};
-use crate::model::ActionError;
+use crate::model::{ActionError, CustomerKey, SiteKey};
 use crate::store::machine_sources::{CopiedRecord, mark_copied};
 use crate::store::sites::{CURRENT_SITES_SQL, lock_site};
 use crate::store::{AdminStore, ListScope};
@@ -45,7 +45,7 @@ pub struct EquipmentLine {
     /// Its number in the dealer's accounting system.
     pub equipment_id: Option<String>,
     #[serde(skip)]
-    pub(crate) site_key: i64,
+    pub site_key: SiteKey,
     /// True if it left the reports, or its machine went to another site.
     #[serde(skip)]
     pub(crate) is_expired: bool,
@@ -53,7 +53,7 @@ pub struct EquipmentLine {
 
 impl EquipmentLine {
     /// A minimal line that only identifies a device, for [`write_edits`].
-    pub(crate) fn target(site_key: i64, device: String, serial: String) -> Self {
+    pub(crate) fn target(site_key: SiteKey, device: String, serial: String) -> Self {
         EquipmentLine {
             site: String::new(),
             device,
@@ -74,7 +74,7 @@ pub struct EquipmentQuery {
     pub device: Option<String>,
 
     /// The site key and the id of the last device on the previous page.
-    pub after: Option<(i64, String)>,
+    pub after: Option<(SiteKey, String)>,
     /// All devices if `None`.
     pub limit: Option<u32>,
 }
@@ -131,7 +131,7 @@ pub async fn equipment(
     scope: &ListScope,
     query: &EquipmentQuery,
 ) -> Result<Vec<EquipmentLine>, AdminStoreError> {
-    type Row = (i64, String, String, Option<String>, Option<String>, i64, i64, Option<String>);
+    type Row = (SiteKey, String, String, Option<String>, Option<String>, i64, i64, Option<String>);
 
     let mut conditions = scope.conditions("d.site", "coalesce(e.managed, 1)");
     conditions.and_if("d.id = ?", query.device.as_deref());
@@ -235,7 +235,7 @@ pub(crate) async fn write_edits(
     edits: &[(&EquipmentLine, EquipmentEdit)],
     action: &str,
 ) -> Result<(), AdminStoreError> {
-    let mut sites: BTreeMap<i64, Vec<&(&EquipmentLine, EquipmentEdit)>> = BTreeMap::new();
+    let mut sites: BTreeMap<SiteKey, Vec<&(&EquipmentLine, EquipmentEdit)>> = BTreeMap::new();
     for edit in edits.iter().filter(|(_, edit)| !edit.is_empty()) {
         sites.entry(edit.0.site_key).or_default().push(edit);
     }
@@ -260,7 +260,7 @@ pub(crate) async fn write_edits(
 /// that are the same machine.
 async fn edit_machines(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     edits: &[&(&EquipmentLine, EquipmentEdit)],
 ) -> Result<(), AdminStoreError> {
     let period_start = sqlx::query_as(
@@ -305,7 +305,7 @@ async fn edit_machines(
 /// Writes each value on its own, so that an edit never overwrites a value that it does not name.
 async fn upsert(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     edits: &[&(&EquipmentLine, EquipmentEdit)],
 ) -> Result<(), sqlx::Error> {
     let flags: Vec<_> = edits.iter().filter_map(|(line, edit)| Some((&line.device, edit.managed?))).collect();
@@ -324,7 +324,10 @@ async fn upsert(
 }
 
 /// Sets equipment IDs, given as `(site key, device id, equipment ID)`. An empty equipment ID removes the stored one.
-pub(crate) async fn put_ids(db: &mut AnyConnection, ids: &[(i64, &str, &str)]) -> Result<(), sqlx::Error> {
+pub(crate) async fn put_ids(
+    db: &mut AnyConnection,
+    ids: &[(SiteKey, &str, &str)],
+) -> Result<(), sqlx::Error> {
     let into = "equipment (site, device, equipment_id, search)";
     let on_conflict = "ON CONFLICT (site, device) DO UPDATE SET equipment_id = excluded.equipment_id, search = excluded.search";
     insert_all(db, into, on_conflict, ids, |insert, &(site, device, id)| {
@@ -337,8 +340,8 @@ pub(crate) async fn put_ids(db: &mut AnyConnection, ids: &[(i64, &str, &str)]) -
 /// it copied.
 pub(crate) async fn copy_id(
     db: &mut AnyConnection,
-    from: (i64, &str),
-    to: (i64, &str),
+    from: (SiteKey, &str),
+    to: (SiteKey, &str),
 ) -> Result<bool, sqlx::Error> {
     let copy = sqlx::query(
         "INSERT INTO equipment (site, device, equipment_id, search)
@@ -352,8 +355,8 @@ pub(crate) async fn copy_id(
 /// Moves the equipment IDs of a site that is being sold into the seller's records, and clears them at the site.
 pub(crate) async fn leave_ids_with_seller(
     db: &mut AnyConnection,
-    site: i64,
-    seller: i64,
+    site: SiteKey,
+    seller: CustomerKey,
 ) -> Result<(), sqlx::Error> {
     let keep = sqlx::query(
         "INSERT INTO former_equipment_ids (site, customer, device, equipment_id, search)
@@ -369,7 +372,11 @@ pub(crate) async fn leave_ids_with_seller(
 }
 
 /// Restores the equipment IDs that a customer had at a site, when the customer gets the site back.
-pub(crate) async fn return_ids(db: &mut AnyConnection, site: i64, customer: i64) -> Result<(), sqlx::Error> {
+pub(crate) async fn return_ids(
+    db: &mut AnyConnection,
+    site: SiteKey,
+    customer: CustomerKey,
+) -> Result<(), sqlx::Error> {
     for statement in [
         "INSERT INTO equipment (site, device, equipment_id, search)
          SELECT site, device, equipment_id, search FROM former_equipment_ids WHERE site = $1 AND customer = $2
@@ -392,7 +399,7 @@ struct MergedContract {
 }
 
 impl MergedContract {
-    async fn load(db: &mut AnyConnection, site: i64, device: &str) -> Result<Self, sqlx::Error> {
+    async fn load(db: &mut AnyConnection, site: SiteKey, device: &str) -> Result<Self, sqlx::Error> {
         let row = sqlx::query_as(
             "SELECT e.managed, e.flagged_ms, (SELECT CAST(max(CASE WHEN coalesce(b.managed, 1) = 1 THEN 1 ELSE 0 END) AS BIGINT) FROM bills b
                  WHERE b.until_ms = s.ended_ms AND b.site = $1 AND b.device = $2) AS billed
@@ -423,7 +430,7 @@ impl MergedContract {
 /// In a split, a new device is unmanaged if `from` is, and an equipment ID that both have stays with `to` alone.
 pub(crate) async fn follow_readings(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     from: &str,
     from_seen: Option<i64>,
     to: &str,
@@ -458,7 +465,7 @@ pub(crate) async fn follow_readings(
 
 async fn follow_split(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     from: &str,
     to: &str,
 ) -> Result<(), sqlx::Error> {

@@ -8,6 +8,7 @@ use sqlx::AnyConnection;
 
 use crate::clock;
 use crate::database::{AdminStoreError, int, uint};
+use crate::model::SiteKey;
 use crate::store::machine_sources::{CopiedRecord, mark_copied, mark_stale};
 
 /// The state of a device's contract.
@@ -58,7 +59,11 @@ impl ContractTerms {
     }
 
     /// Empty if nothing is recorded about the device.
-    pub(crate) async fn load(db: &mut AnyConnection, site: i64, device: &str) -> Result<Self, sqlx::Error> {
+    pub(crate) async fn load(
+        db: &mut AnyConnection,
+        site: SiteKey,
+        device: &str,
+    ) -> Result<Self, sqlx::Error> {
         let rows = sqlx::query_as(
             "SELECT coalesce(t.from_ms, 0), coalesce(t.state, e.managed) FROM equipment e
              LEFT JOIN contract_terms t ON t.site = e.site AND t.device = e.device
@@ -82,7 +87,7 @@ pub(crate) struct NewTerm<'a> {
 /// Stores a term, replacing all terms that begin at the same time or later.
 pub(crate) async fn put_term(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     device: &str,
     term: NewTerm<'_>,
 ) -> Result<(), AdminStoreError> {
@@ -123,7 +128,7 @@ macro_rules! outdated_sql {
 pub(crate) async fn sites_with_due_terms(
     db: &mut AnyConnection,
     now: Millis,
-) -> Result<Vec<i64>, AdminStoreError> {
+) -> Result<Vec<SiteKey>, AdminStoreError> {
     let sites = sqlx::query_scalar(concat!("SELECT DISTINCT site FROM equipment WHERE ", outdated_sql!()));
     Ok(sites.bind(int(now.0)?).fetch_all(db).await?)
 }
@@ -131,7 +136,7 @@ pub(crate) async fn sites_with_due_terms(
 /// Sets the managed flags of a locked site to the state at `now`.
 pub(crate) async fn apply_due_terms(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     now: Millis,
 ) -> Result<(), AdminStoreError> {
     let update = sqlx::query(concat!(
@@ -146,7 +151,7 @@ pub(crate) async fn apply_due_terms(
 /// reported it.
 pub(crate) async fn put_site_term(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     device: &str,
     term: NewTerm<'_>,
 ) -> Result<(), AdminStoreError> {
@@ -154,7 +159,7 @@ pub(crate) async fn put_site_term(
         "SELECT o.site, o.device FROM machine_sources m JOIN machine_sources o ON o.machine = m.machine AND o.key <> m.key
          WHERE m.site = $1 AND m.device = $2 AND +o.site = +m.site",
     );
-    let others: Vec<(i64, String)> = others.bind(site).bind(device).fetch_all(&mut *db).await?;
+    let others: Vec<(SiteKey, String)> = others.bind(site).bind(device).fetch_all(&mut *db).await?;
 
     for (site, device) in others {
         put_term(db, site, &device, term).await?;
@@ -165,7 +170,7 @@ pub(crate) async fn put_site_term(
 /// Replaces the terms of the device `to` with those of the device `from` at the same site.
 pub(super) async fn replace_terms(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     from: &str,
     to: &str,
 ) -> Result<(), sqlx::Error> {

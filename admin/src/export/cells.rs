@@ -15,7 +15,7 @@ const MAX_DECIMALS: u8 = 4;
 const MAX_TEXT_CHARS: usize = 40;
 
 /// The meters that can have a code, in the order of their rows: key and label.
-pub(crate) const METERS: [(&str, &str); USUAL_METERS.len() + EXTRA_COUNTERS.len()] = {
+pub const METERS: [(&str, &str); USUAL_METERS.len() + EXTRA_COUNTERS.len()] = {
     let mut all = [("", ""); USUAL_METERS.len() + EXTRA_COUNTERS.len()];
     let mut index = 0;
     while index < all.len() {
@@ -51,7 +51,7 @@ const USUAL_METERS: [(&str, &str); 16] = [
 /// What separates a number from its decimals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum DecimalMark {
+pub enum DecimalMark {
     #[default]
     #[value(alias = ".")]
     Point,
@@ -62,14 +62,14 @@ pub(crate) enum DecimalMark {
 /// The options of a layout beside its columns.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
-pub(crate) struct CellOptions {
+pub struct CellOptions {
     /// Such as `DD.MM.YYYY`; left out for ISO 8601.
-    pub(crate) date_pattern: Option<String>,
+    pub date_pattern: Option<String>,
     /// The decimals of numbers in CSV.
-    pub(crate) decimals: u8,
-    pub(crate) decimal_mark: DecimalMark,
+    pub decimals: u8,
+    pub decimal_mark: DecimalMark,
     /// The dealer's code of each meter that gets a row. Without codes, a machine has one row.
-    pub(crate) meter_codes: BTreeMap<String, String>,
+    pub meter_codes: BTreeMap<String, String>,
 }
 
 /// A date pattern, translated for the CSV writer (`strftime`) and the xlsx writer (`excel`).

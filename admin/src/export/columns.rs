@@ -17,19 +17,19 @@ const MAX_HEADER_CHARS: usize = 100;
 /// A column of a layout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct LayoutColumn {
+pub struct LayoutColumn {
     /// One of the names that `/api/v1/layout-columns` lists.
-    pub(crate) column: String,
+    pub column: String,
     /// Its header in this layout; the column's name if left out.
     #[serde(default)]
-    pub(crate) header: String,
+    pub header: String,
     /// The text of the column `constant`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(crate) value: String,
+    pub value: String,
 }
 
 impl LayoutColumn {
-    pub(crate) fn named(name: &str) -> Self {
+    pub fn named(name: &str) -> Self {
         LayoutColumn { column: name.to_owned(), header: name.to_owned(), value: String::new() }
     }
 }
@@ -102,7 +102,7 @@ pub(super) fn is_price(column: &str) -> bool {
 }
 
 /// The columns that a user can choose: [`names`], plus the price columns if there are prices in the store's scope.
-pub(crate) async fn offered(store: &AdminStore) -> Result<Vec<String>, AdminStoreError> {
+pub async fn offered(store: &AdminStore) -> Result<Vec<String>, AdminStoreError> {
     let has_prices = has_prices(store).await?;
 
     let mut offered = names();

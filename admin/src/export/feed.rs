@@ -10,11 +10,11 @@ use crate::export::spool::{ExportFile, ExportSpool, add_billing_meters};
 use crate::model::ActionError;
 use crate::store::AdminStore;
 
-pub(crate) const DEFAULT_MAX_AGE_DAYS: u16 = 7;
+pub const DEFAULT_MAX_AGE_DAYS: u16 = 7;
 const LONGEST_MAX_AGE_DAYS: u16 = 365;
 
 /// The columns of a feed without a layout.
-pub(crate) const FEED_COLUMNS: &[&str] = &[
+pub const FEED_COLUMNS: &[&str] = &[
     "account number",
     "customer",
     "site",
@@ -51,7 +51,7 @@ const PERIOD_KEYS: [&str; 10] = [
 ];
 
 /// Parses the age limit; an empty text is the default.
-pub(crate) fn parse_max_age(days: &str) -> Result<u16, ActionError> {
+pub fn parse_max_age(days: &str) -> Result<u16, ActionError> {
     let days = days.trim();
     let days = if days.is_empty() { Some(DEFAULT_MAX_AGE_DAYS) } else { days.parse().ok() };
     days.filter(|days| (1..=LONGEST_MAX_AGE_DAYS).contains(days)).ok_or_else(|| {
@@ -92,7 +92,7 @@ fn has_extra_counters(style: &ExportStyle) -> bool {
 }
 
 /// Writes the feed of the customers in scope. The file's `lines` and `left_out` count machines.
-pub(crate) async fn export_feed(
+pub async fn export_feed(
     store: &AdminStore,
     style: ExportStyle,
     query: &FeedQuery,

@@ -13,8 +13,8 @@ use crate::database::{AdminStoreError, fold_case};
 use crate::export::cells::{CellOptions, DecimalMark};
 use crate::export::columns::{self, LayoutColumn};
 use crate::export::{CsvDelimiter, ExportFormat, ExportStyle};
-use crate::model::ActionError;
 use crate::model::choice::{parse_choice, word_of};
+use crate::model::{ActionError, CustomerKey};
 use crate::secret;
 use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
@@ -24,7 +24,7 @@ use crate::store::scope::CustomerScope;
 /// No layout can be added once the store's scope has this many.
 const MAX_LAYOUTS: usize = 1000;
 
-pub(crate) const LAYOUT_COLUMNS: &[Column] = &[
+pub const LAYOUT_COLUMNS: &[Column] = &[
     ("ID", "id"),
     ("NAME", "name"),
     ("CUSTOMER", "customer"),
@@ -34,33 +34,33 @@ pub(crate) const LAYOUT_COLUMNS: &[Column] = &[
 
 /// A saved layout.
 #[derive(Clone, Debug, Default, Serialize, ToSchema)]
-pub(crate) struct LayoutLine {
-    pub(crate) id: String,
-    pub(crate) name: String,
+pub struct LayoutLine {
+    pub id: String,
+    pub name: String,
     /// The customer that it belongs to; left out if all customers share it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) customer: Option<String>,
-    pub(crate) columns: Vec<LayoutColumn>,
-    pub(crate) delimiter: CsvDelimiter,
+    pub customer: Option<String>,
+    pub columns: Vec<LayoutColumn>,
+    pub delimiter: CsvDelimiter,
     #[serde(flatten)]
-    pub(crate) cells: CellOptions,
+    pub cells: CellOptions,
     #[serde(skip)]
-    customer_key: Option<i64>,
+    customer_key: Option<CustomerKey>,
 }
 
 impl LayoutLine {
     /// The customers that the layout applies to.
-    pub(crate) fn scope(&self) -> CustomerScope {
+    pub fn scope(&self) -> CustomerScope {
         self.customer_key.map_or(CustomerScope::All, CustomerScope::one)
     }
 
     /// The headers in order, for lists and the audit log.
-    pub(crate) fn headers(&self) -> String {
+    pub fn headers(&self) -> String {
         self.columns.iter().map(|column| column.header.as_str()).collect::<Vec<_>>().join(", ")
     }
 
     /// The layout's name, followed by its customer if it has one.
-    pub(crate) fn label(&self) -> String {
+    pub fn label(&self) -> String {
         match &self.customer {
             Some(customer) => format!("{} ({customer})", self.name),
             None => self.name.clone(),
@@ -71,19 +71,19 @@ impl LayoutLine {
 /// A new layout, or the changes of one. What is left out stays as it is.
 #[derive(Clone, Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct LayoutChange {
-    pub(crate) name: Option<String>,
+pub struct LayoutChange {
+    pub name: Option<String>,
     /// The customer of a new layout. Without one, all customers share it.
-    pub(crate) customer: Option<String>,
-    pub(crate) columns: Option<Vec<LayoutColumn>>,
-    pub(crate) delimiter: Option<CsvDelimiter>,
+    pub customer: Option<String>,
+    pub columns: Option<Vec<LayoutColumn>>,
+    pub delimiter: Option<CsvDelimiter>,
     /// Such as `DD.MM.YYYY`; an empty text for ISO 8601.
-    pub(crate) date_pattern: Option<String>,
+    pub date_pattern: Option<String>,
     /// The decimals of numbers in CSV, from 0 to 4.
-    pub(crate) decimals: Option<u8>,
-    pub(crate) decimal_mark: Option<DecimalMark>,
+    pub decimals: Option<u8>,
+    pub decimal_mark: Option<DecimalMark>,
     /// The code of each meter that gets a row of its own, such as `{"mono": "BW"}`. It replaces all codes.
-    pub(crate) meter_codes: Option<BTreeMap<String, String>>,
+    pub meter_codes: Option<BTreeMap<String, String>>,
 }
 
 /// Picks the item whose id is `wanted`, or else the only one with that name. `what` names the kind of item in errors.
@@ -105,8 +105,8 @@ pub(crate) fn pick_by_id_or_name<T>(
 }
 
 /// The layouts in scope, sorted by name.
-pub(crate) async fn layouts(store: &AdminStore) -> Result<Vec<LayoutLine>, AdminStoreError> {
-    type Row = (String, String, Option<i64>, Option<String>, String, String, Option<String>);
+pub async fn layouts(store: &AdminStore) -> Result<Vec<LayoutLine>, AdminStoreError> {
+    type Row = (String, String, Option<CustomerKey>, Option<String>, String, String, Option<String>);
     let rows: Vec<Row> = sqlx::query_as(store.scoped(
         "SELECT l.id, l.name, c.key, c.name, l.columns, l.delimiter, l.cells FROM export_layouts l
          LEFT JOIN customers c ON c.key = l.customer WHERE l.customer IS NULL OR c.key IS NOT NULL",
@@ -130,12 +130,12 @@ pub(crate) async fn layouts(store: &AdminStore) -> Result<Vec<LayoutLine>, Admin
 }
 
 /// Looks a layout in scope up by its id or name.
-pub(crate) async fn layout(store: &AdminStore, wanted: &str) -> Result<LayoutLine, ActionError> {
+pub async fn layout(store: &AdminStore, wanted: &str) -> Result<LayoutLine, ActionError> {
     pick_by_id_or_name(layouts(store).await?, "layout", wanted, |line| (&line.id, &line.name))
 }
 
 /// The style of a file with a layout, or with the standard columns. `delimiter` overrides the layout's.
-pub(crate) async fn export_style(
+pub async fn export_style(
     store: &AdminStore,
     format: ExportFormat,
     layout: Option<&str>,
@@ -157,7 +157,7 @@ pub(crate) async fn export_style(
 }
 
 /// Adds a layout, or changes the one with the id or name `existing`.
-pub(crate) async fn save_layout(
+pub async fn save_layout(
     store: &AdminStore,
     existing: Option<&str>,
     change: &LayoutChange,
@@ -244,7 +244,7 @@ async fn check_conflicts(store: &AdminStore, line: &LayoutLine, is_new: bool) ->
 }
 
 /// Removes a layout that no destination uses, and returns its name.
-pub(crate) async fn remove_layout(store: &AdminStore, wanted: &str) -> Result<String, ActionError> {
+pub async fn remove_layout(store: &AdminStore, wanted: &str) -> Result<String, ActionError> {
     let line = layout(store, wanted).await?;
     check_layout_owner(store, &line)?;
 

@@ -9,11 +9,11 @@
 //!
 //! Invariant: no text becomes a formula. CSV cells and headers pass `csv_text`, and xlsx cells are typed.
 
-pub(crate) mod cells;
-pub(crate) mod columns;
-pub(crate) mod feed;
-pub(crate) mod layouts;
-pub(crate) mod spool;
+pub mod cells;
+pub mod columns;
+pub mod feed;
+pub mod layouts;
+pub mod spool;
 mod writer;
 
 use clap::ValueEnum;
@@ -26,7 +26,7 @@ use crate::export::columns::LayoutColumn;
 /// The type of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum ExportFormat {
+pub enum ExportFormat {
     /// Text in UTF-8
     #[default]
     Csv,
@@ -35,9 +35,9 @@ pub(crate) enum ExportFormat {
 }
 
 impl ExportFormat {
-    pub(crate) const CHOICES: [(&str, &str); 2] = [("xlsx", "Excel workbook (xlsx)"), ("csv", "CSV")];
+    pub const CHOICES: [(&str, &str); 2] = [("xlsx", "Excel workbook (xlsx)"), ("csv", "CSV")];
 
-    pub(crate) fn content_type(self) -> &'static str {
+    pub fn content_type(self) -> &'static str {
         match self {
             ExportFormat::Csv => "text/csv; charset=utf-8",
             ExportFormat::Xlsx => "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet",
@@ -48,7 +48,7 @@ impl ExportFormat {
 /// What separates the cells of a CSV file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum CsvDelimiter {
+pub enum CsvDelimiter {
     #[default]
     #[value(alias = ",")]
     Comma,
@@ -62,7 +62,7 @@ pub(crate) enum CsvDelimiter {
 
 impl CsvDelimiter {
     /// The options of the form field. The first one keeps the layout's delimiter.
-    pub(crate) const CHOICES: [(&str, &str); 5] = [
+    pub const CHOICES: [(&str, &str); 5] = [
         ("", "As in the layout"),
         ("comma", "Comma"),
         ("semicolon", "Semicolon"),
@@ -82,19 +82,19 @@ impl CsvDelimiter {
 
 /// How a file is written.
 #[derive(Clone, Debug)]
-pub(crate) struct ExportStyle {
-    pub(crate) format: ExportFormat,
+pub struct ExportStyle {
+    pub format: ExportFormat,
     /// Empty without a layout.
-    pub(crate) columns: Vec<LayoutColumn>,
-    pub(crate) cells: CellOptions,
-    pub(crate) delimiter: CsvDelimiter,
+    pub columns: Vec<LayoutColumn>,
+    pub cells: CellOptions,
+    pub delimiter: CsvDelimiter,
     /// Begins a CSV file with a byte order mark, by which spreadsheets recognise UTF-8.
-    pub(crate) byte_order_mark: bool,
+    pub byte_order_mark: bool,
 }
 
 impl ExportStyle {
     /// Uses the columns `names`, unless a layout has already chosen some.
-    pub(crate) fn or_columns(mut self, names: &[impl AsRef<str>]) -> Self {
+    pub fn or_columns(mut self, names: &[impl AsRef<str>]) -> Self {
         if self.columns.is_empty() {
             self.columns = names.iter().map(|name| LayoutColumn::named(name.as_ref())).collect();
         }

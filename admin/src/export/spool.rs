@@ -21,6 +21,7 @@ use crate::billing::usage::UsageLine;
 use crate::database::AdminStoreError;
 use crate::export::{ExportFormat, ExportStyle, columns, writer};
 use crate::model::choice::word_of;
+use crate::model::{CustomerKey, SiteKey};
 use crate::store::AdminStore;
 use crate::store::sites::ShortSiteNames;
 
@@ -33,22 +34,22 @@ const CHUNK_BYTES: usize = 64 * 1024;
 
 /// A complete export, positioned at its beginning.
 #[derive(Debug)]
-pub(crate) struct ExportFile {
-    pub(crate) file: File,
-    pub(crate) bytes: u64,
+pub struct ExportFile {
+    pub file: File,
+    pub bytes: u64,
     /// The lines of the report that have a row in the file.
-    pub(crate) lines: u64,
+    pub lines: u64,
     /// The lines of the report that have none.
-    pub(crate) left_out: u64,
+    pub left_out: u64,
 }
 
 /// The name of an export, such as `usage-acme-2026-12.xlsx`.
-pub(crate) fn file_name(customer: Option<&str>, period: &str, format: ExportFormat) -> String {
+pub fn file_name(customer: Option<&str>, period: &str, format: ExportFormat) -> String {
     format!("{}.{}", quire_web::file_stem(&["usage", customer.unwrap_or_default(), period]), word_of(&format))
 }
 
 /// Writes all lines of a report.
-pub(crate) async fn export_usage(
+pub async fn export_usage(
     store: &AdminStore,
     report: &UsageReport,
     style: ExportStyle,
@@ -108,7 +109,7 @@ pub(super) fn add_billing_meters(json: &mut Value, pages: [Option<i64>; 3]) {
 struct AccountNumbers {
     by_customer: BTreeMap<String, String>,
     /// By the site's key and the key of its current or former customer.
-    by_site: BTreeMap<(i64, i64), String>,
+    by_site: BTreeMap<(SiteKey, CustomerKey), String>,
 }
 
 impl AccountNumbers {
@@ -122,7 +123,8 @@ impl AccountNumbers {
              WHERE site_account_number IS NOT NULL AND customer IN (SELECT key FROM customers)
              UNION ALL SELECT key, customer, account_number, 9223372036854775807 FROM sites WHERE account_number IS NOT NULL ORDER BY 4",
         );
-        let sites: Vec<(i64, i64, String, i64)> = sqlx::query_as(sites).fetch_all(&store.read).await?;
+        let sites: Vec<(SiteKey, CustomerKey, String, i64)> =
+            sqlx::query_as(sites).fetch_all(&store.read).await?;
         let by_site =
             sites.into_iter().map(|(site, customer, number, _)| ((site, customer), number)).collect();
 
@@ -202,7 +204,7 @@ impl<T: Send + 'static> ExportSpool<T> {
 }
 
 /// Streams the rest of a file, reading only as fast as the receiver takes it.
-pub(crate) fn stream_file(file: File) -> impl Stream<Item = io::Result<Bytes>> {
+pub fn stream_file(file: File) -> impl Stream<Item = io::Result<Bytes>> {
     futures::stream::try_unfold(tokio::fs::File::from_std(file), |mut file| async move {
         let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
         let length = file.read_buf(&mut chunk).await?;

@@ -8,14 +8,14 @@ use crate::model::{device, tally};
 
 /// One thing that happened to a device.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
-pub(crate) struct DeviceEvent {
+pub struct DeviceEvent {
     /// The time of the first reading that showed it.
     #[schema(format = DateTime)]
-    pub(crate) at: String,
+    pub at: String,
     /// `first-seen`, `counter-reset`, `supply-replaced`, `condition`, `condition-ended`, `status`, `changed` or `gap`.
-    pub(crate) kind: &'static str,
+    pub kind: &'static str,
     /// The event's description.
-    pub(crate) what: String,
+    pub what: String,
 }
 
 /// The events between two consecutive readings.

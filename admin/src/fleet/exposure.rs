@@ -16,27 +16,27 @@ use crate::store::device_query::{DeviceOrder, DeviceQuery};
 
 /// The findings of the sites in a scope.
 #[derive(Default)]
-pub(crate) struct FleetExposure {
+pub struct FleetExposure {
     /// Sorted by kind of finding, then by site and address.
-    pub(crate) lines: Vec<ExposureLine>,
+    pub lines: Vec<ExposureLine>,
     /// This and `web_checked` are the sums of the sites' `ReportedExposure`.
-    pub(crate) devices: u64,
-    pub(crate) web_checked: u64,
+    pub devices: u64,
+    pub web_checked: u64,
     /// The number of sites that send their findings.
-    pub(crate) sending_sites: u64,
+    pub sending_sites: u64,
     /// The number of sites that do not.
-    pub(crate) other_sites: u64,
+    pub other_sites: u64,
     /// The sites that have more findings than they can send.
-    pub(crate) truncated_sites: Vec<String>,
+    pub truncated_sites: Vec<String>,
 }
 
-pub(crate) fn exposure_columns(format: ListingFormat) -> Vec<Column> {
+pub fn exposure_columns(format: ListingFormat) -> Vec<Column> {
     let customer: &[Column] = &[("CUSTOMER", "customer")];
     [customer, columns::with_site(EXPOSURE, format).as_slice()].concat()
 }
 
 /// The findings as the sites last reported them.
-pub(crate) async fn exposure(scope: &ListScope) -> anyhow::Result<FleetExposure> {
+pub async fn exposure(scope: &ListScope) -> anyhow::Result<FleetExposure> {
     let store = &scope.store;
     let reports = sqlx::query_as(store.scoped(
         "SELECT s.name, r.report FROM sites s LEFT JOIN site_reports r ON r.site = s.key

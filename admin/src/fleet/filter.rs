@@ -10,41 +10,41 @@ use crate::store::device_query::{DeviceOrder, DeviceQuery};
 
 #[derive(Clone, Debug, Default, clap::Args, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct DeviceFilter {
+pub struct DeviceFilter {
     /// Words that must all occur, in any order: make, model, serial, part number, condition, customer, equipment ID
     #[arg(long = "search", value_name = "WORDS")]
-    pub(crate) q: Option<String>,
+    pub q: Option<String>,
     /// Only this status: idle, printing, warmup, stopped, offline or unknown
     #[arg(long)]
-    pub(crate) status: Option<String>,
+    pub status: Option<String>,
     /// Only this make, such as HP
     #[arg(long)]
-    pub(crate) make: Option<String>,
+    pub make: Option<String>,
 
     /// Only devices that are offline or were not read for three days
     #[arg(long)]
     #[serde(default)]
-    pub(crate) silent: bool,
+    pub silent: bool,
     /// Only devices that were first seen in the last seven days
     #[arg(long)]
     #[serde(default)]
-    pub(crate) new: bool,
+    pub new: bool,
     /// Include expired devices, which have not been read for too long
     #[arg(long)]
     #[serde(default)]
-    pub(crate) all: bool,
+    pub all: bool,
     /// Order by id, model, address, serial, location, status, total, supplies, metered, site, customer, equipment_id or first_seen
     #[arg(long, value_name = "KEY")]
-    pub(crate) sort: Option<String>,
+    pub sort: Option<String>,
     /// Reverse the order
     #[arg(long)]
     #[serde(default)]
-    pub(crate) desc: bool,
+    pub desc: bool,
 }
 
 impl DeviceFilter {
     /// The query for [`ListScope::caller`], without a limit. It fails for an unknown status or sort key.
-    pub(crate) fn query(&self, scope: &ListScope) -> Result<DeviceQuery, ActionError> {
+    pub fn query(&self, scope: &ListScope) -> Result<DeviceQuery, ActionError> {
         let statuses = Status::ALL.iter().map(|status| (status.word(), *status));
         Ok(DeviceQuery {
             site: scope.site.clone(),

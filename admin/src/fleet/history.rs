@@ -26,7 +26,7 @@ use crate::store::sold_sites::SaleCutoff;
 use crate::supplies::{CartridgeLine, device_supplies};
 
 /// The selectable periods, as `(parameter value, (days, label))`. The first is the default.
-pub(crate) const HISTORY_PERIODS: [(&str, (i32, &str)); 5] = [
+pub const HISTORY_PERIODS: [(&str, (i32, &str)); 5] = [
     ("30d", (30, "30 days")),
     ("7d", (7, "7 days")),
     ("90d", (90, "90 days")),
@@ -44,7 +44,7 @@ const MAX_READING_TIMES: i64 = 150_000;
 const OF_DEVICE_SQL: &str = concat!("FROM readings WHERE ", of_device_sql!("$2", "$1"));
 
 /// The number of days in the period that `word` names.
-pub(crate) fn period_days(word: Option<&str>) -> Result<i32, ActionError> {
+pub fn period_days(word: Option<&str>) -> Result<i32, ActionError> {
     let chosen = choice::choose("period", word, HISTORY_PERIODS.into_iter())?;
     let (days, _) = chosen.unwrap_or(HISTORY_PERIODS[0].1);
     Ok(days)
@@ -53,59 +53,59 @@ pub(crate) fn period_days(word: Option<&str>) -> Result<i32, ActionError> {
 /// What a device used in a day or a month. The numbers are absent if it was not read in that time.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct PagesUsed {
+pub struct PagesUsed {
     /// `2026-12-24` or `2026-12`.
-    pub(crate) period: String,
-    pub(crate) total: Option<u64>,
-    pub(crate) mono: Option<u64>,
-    pub(crate) color: Option<u64>,
+    pub period: String,
+    pub total: Option<u64>,
+    pub mono: Option<u64>,
+    pub color: Option<u64>,
     /// `total` less `mono` and `color`. It is negative where those count more than the total.
-    pub(crate) unclassified: Option<i64>,
+    pub unclassified: Option<i64>,
     #[serde(skip)]
-    pub(crate) first_day: Date,
+    pub first_day: Date,
 }
 
 /// A supply's level at one reading.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct LevelPoint {
+pub struct LevelPoint {
     #[schema(format = DateTime)]
-    pub(crate) at: String,
-    pub(crate) percent: u8,
+    pub at: String,
+    pub percent: u8,
 }
 
 /// One supply of the latest reading over time.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct LevelHistory {
-    pub(crate) index: u32,
-    pub(crate) name: String,
-    pub(crate) color: Option<String>,
+pub struct LevelHistory {
+    pub index: u32,
+    pub name: String,
+    pub color: Option<String>,
     /// Oldest first.
-    pub(crate) levels: Vec<LevelPoint>,
+    pub levels: Vec<LevelPoint>,
     /// When it was replaced, RFC 3339.
-    pub(crate) replaced: Vec<String>,
+    pub replaced: Vec<String>,
 }
 
 /// One device over a period. Days and months are those of the Web Admin's time zone.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct DeviceHistory {
+pub struct DeviceHistory {
     #[schema(format = DateTime)]
-    pub(crate) from: String,
+    pub from: String,
     #[schema(format = DateTime)]
-    pub(crate) to: String,
+    pub to: String,
     /// Why the device does not report; absent if it does.
-    pub(crate) why_silent: Option<String>,
+    pub why_silent: Option<String>,
     /// What the total counts, unless that is impressions.
-    pub(crate) unit: Option<String>,
+    pub unit: Option<String>,
     /// Every day of the period, oldest first.
-    pub(crate) days: Vec<PagesUsed>,
+    pub days: Vec<PagesUsed>,
     /// The months of the period and at least twelve, from the first with a reading.
-    pub(crate) months: Vec<PagesUsed>,
+    pub months: Vec<PagesUsed>,
     /// Those that have a percentage.
-    pub(crate) supplies: Vec<LevelHistory>,
+    pub supplies: Vec<LevelHistory>,
     /// Newest first.
-    pub(crate) events: Vec<DeviceEvent>,
+    pub events: Vec<DeviceEvent>,
 }
 
 /// A decoded reading.
@@ -174,7 +174,7 @@ fn supply_levels(supply: &Supply, samples: &[DeviceSample], replaced: Vec<String
 }
 
 /// The history of a site's device, which is named by its id or its serial number.
-pub(crate) async fn device_history_by_name(
+pub async fn device_history_by_name(
     store: &AdminStore,
     site: &str,
     name: &str,
@@ -200,7 +200,7 @@ pub(crate) async fn device_history_by_name(
 }
 
 /// The history of the last `days` days of a device that the caller found in scope. It leaves `why_silent` empty.
-pub(crate) async fn device_history(
+pub async fn device_history(
     store: &AdminStore,
     device: &DeviceLine,
     days: i32,

@@ -17,44 +17,44 @@ use crate::supplies::{DueSupplies, supplies_due};
 
 /// The sites that have a problem.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct SitesToCheck {
-    pub(crate) count: u64,
+pub struct SitesToCheck {
+    pub count: u64,
     /// Those whose readings do not arrive first, then those that lack a node, then by silent devices.
-    pub(crate) first: Vec<SiteLine>,
+    pub first: Vec<SiteLine>,
 }
 
 /// Managed devices of one kind.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct DevicesToCheck {
-    pub(crate) count: u64,
+pub struct DevicesToCheck {
+    pub count: u64,
     /// The latest first.
-    pub(crate) first: Vec<DeviceLine>,
+    pub first: Vec<DeviceLine>,
 }
 
 /// What needs attention. Devices that are not managed are left out.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct HomeSummary {
+pub struct HomeSummary {
     /// Overdue, with a fault or a notice, lacking a node, with silent printers, a wrong clock or an expired connection string.
-    pub(crate) sites: SitesToCheck,
+    pub sites: SitesToCheck,
     /// Offline, or not read for three days.
-    pub(crate) silent: DevicesToCheck,
+    pub silent: DevicesToCheck,
     /// Running out soon, and not ordered.
-    pub(crate) supplies: DueSupplies,
+    pub supplies: DueSupplies,
     /// Open, and neither acknowledged nor snoozed.
-    pub(crate) alerts: AlertsToDo,
+    pub alerts: AlertsToDo,
     /// Missing for the next bill.
-    pub(crate) meters: MissingMeters,
+    pub meters: MissingMeters,
     /// Their last delivery attempt failed.
-    pub(crate) undelivered_bills: Vec<UndeliveredBill>,
+    pub undelivered_bills: Vec<UndeliveredBill>,
     /// First seen in the last seven days.
-    pub(crate) new: DevicesToCheck,
+    pub new: DevicesToCheck,
     /// Every site that is not revoked, the most urgent first.
     #[serde(skip)]
-    pub(crate) all_sites: Vec<SiteLine>,
+    pub all_sites: Vec<SiteLine>,
 }
 
 /// Sums up what needs attention in the scope of `store`.
-pub(crate) async fn home(store: &AdminStore, now: Millis) -> Result<HomeSummary, ActionError> {
+pub async fn home(store: &AdminStore, now: Millis) -> Result<HomeSummary, ActionError> {
     let managed = DeviceQuery {
         managed: ManagedFilter::Yes,
         descending: true,

@@ -7,8 +7,8 @@
 //! Invariant: this module only reads, and a device's pages in a month equal the difference of its tallies, as in a bill.
 
 pub(crate) mod events;
-pub(crate) mod exposure;
-pub(crate) mod filter;
-pub(crate) mod history;
-pub(crate) mod home;
-pub(crate) mod silence;
+pub mod exposure;
+pub mod filter;
+pub mod history;
+pub mod home;
+pub mod silence;

@@ -5,16 +5,16 @@ use jiff::tz::TimeZone;
 use quire_proto::reading::Status;
 
 use crate::model::period::local_time;
-use crate::model::{DeviceLine, SiteLine};
+use crate::model::{DeviceLine, SiteLine, SiteState};
 
 /// The cause and what to do about it; `None` for a device that reports.
-pub(crate) fn why_silent(device: &DeviceLine, site: &SiteLine, zone: &TimeZone) -> Option<String> {
+pub fn why_silent(device: &DeviceLine, site: &SiteLine, zone: &TimeZone) -> Option<String> {
     let cause = site_cause(site, zone).or_else(|| device_cause(device, site))?;
     Some(format!("No reading since {}. {cause}", local_time(&device.metered_at, zone)))
 }
 
 fn site_cause(site: &SiteLine, zone: &TimeZone) -> Option<String> {
-    if site.state != "enrolled" {
+    if site.state != SiteState::Enrolled {
         return Some("Its site was revoked, and sends nothing until it is connected again.".to_owned());
     }
 

@@ -60,7 +60,7 @@ pub async fn import_equipment(
 
 impl FleetImport {
     /// Summarises the counts of this mode in two sentences.
-    pub(crate) fn equipment_summary(&self) -> String {
+    pub fn equipment_summary(&self) -> String {
         let devices = counted(&self.changed, "device");
         let changed =
             if self.applied { format!("Changed {devices}") } else { format!("{devices} would change") };

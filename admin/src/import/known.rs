@@ -11,7 +11,7 @@ use crate::billing::manual_devices::is_manual;
 use crate::billing::typed_meters::opening::OpeningMeter;
 use crate::database::AdminStoreError;
 use crate::equipment::EquipmentLine;
-use crate::model::tally;
+use crate::model::{SiteKey, tally};
 use crate::sheet::values::serial_key;
 use crate::store::AdminStore;
 
@@ -31,7 +31,7 @@ const DEVICES_SQL: &str = "SELECT d.site, s.name AS site_name, s.revoked_at_ms, 
 
 #[derive(sqlx::FromRow)]
 struct DeviceRow {
-    site: i64,
+    site: SiteKey,
     site_name: String,
     revoked_at_ms: Option<i64>,
     id: String,
@@ -96,7 +96,7 @@ impl DeviceRow {
 struct ImportedRow {
     serial_key: String,
     /// The site's registration.
-    site: i64,
+    site: SiteKey,
     address: Option<String>,
 }
 
@@ -125,7 +125,7 @@ impl KnownDevice {
         if self.key.is_empty() { &self.line.device } else { &self.key }
     }
 
-    fn sort_key(&self) -> (&str, bool, Reverse<(i64, i64)>) {
+    fn sort_key(&self) -> (&str, bool, Reverse<(SiteKey, i64)>) {
         (self.key.as_str(), self.line.is_expired, Reverse((self.line.site_key, self.away)))
     }
 }
@@ -137,7 +137,7 @@ pub(super) struct KnownMachines {
     /// Sorted by key and site.
     imported: Vec<ImportedRow>,
     /// Registration, device and day of the meters that users typed in open periods.
-    pub(super) typed_days: HashSet<(i64, String, String)>,
+    pub(super) typed_days: HashSet<(SiteKey, String, String)>,
 }
 
 impl KnownMachines {
@@ -159,7 +159,7 @@ impl KnownMachines {
 
         let typed = store.scoped("SELECT t.site, t.device, t.day FROM typed_meters t JOIN sites s ON s.key = t.site WHERE t.opening = 0 AND t.locked = 0");
         let typed_days =
-            sqlx::query_as::<_, (i64, String, String)>(typed).fetch(&store.read).try_collect().await?;
+            sqlx::query_as::<_, (SiteKey, String, String)>(typed).fetch(&store.read).try_collect().await?;
         Ok(KnownMachines { devices, imported, typed_days })
     }
 
@@ -170,7 +170,7 @@ impl KnownMachines {
     }
 
     /// The address of a machine that was imported before, or an empty text if it had none. `None` if it was not imported.
-    pub(super) fn imported_address(&self, key: &str, site: i64) -> Option<&str> {
+    pub(super) fn imported_address(&self, key: &str, site: SiteKey) -> Option<&str> {
         let found =
             self.imported.binary_search_by(|row| (row.serial_key.as_str(), row.site).cmp(&(key, site)));
         Some(self.imported[found.ok()?].address.as_deref().unwrap_or_default())

@@ -42,13 +42,13 @@ use crate::equipment::EquipmentLine;
 use crate::import::known::KnownMachines;
 use crate::import::places::ImportPlaces;
 use crate::import::plan::ImportPlan;
-use crate::model::ActionError;
+use crate::model::{ActionError, SiteKey};
 use crate::sheet::{self, SheetColumn, SheetHeading, SheetRefusal, SheetRules, Spreadsheet};
 use crate::store::AdminStore;
 use crate::store::sites::lock_site;
 
 /// The columns of [`FleetImportRow`] in tables and CSV.
-pub(crate) const ROW_COLUMNS: &[Column] = &[
+pub const ROW_COLUMNS: &[Column] = &[
     ("SHEET", "sheet"),
     ("ROW", "row"),
     ("CUSTOMER", "customer"),
@@ -143,7 +143,7 @@ fn shared_text<S: serde::Serializer>(text: &str, out: S) -> Result<S::Ok, S::Err
 
 impl FleetImport {
     /// Summarises the counts in two sentences.
-    pub(crate) fn summary(&self) -> String {
+    pub fn summary(&self) -> String {
         let changed = counted(&self.changed, "row");
         let unchanged = counted(&self.unchanged, "row");
         let not_used = counted(&self.not_used, "row");
@@ -159,7 +159,7 @@ impl FleetImport {
 }
 
 /// Reads a fleet file. `assigned` has the columns that the user has assigned to headings.
-pub(crate) fn read_fleet(
+pub fn read_fleet(
     file: &[u8],
     assigned: &BTreeMap<String, SheetColumn>,
 ) -> Result<Spreadsheet, SheetRefusal> {
@@ -211,7 +211,7 @@ async fn plan_import(
 }
 
 /// Compares a file with the customers in scope. With `apply`, it makes all changes in one transaction.
-pub(crate) async fn import_fleet(
+pub async fn import_fleet(
     store: &AdminStore,
     sheet: Spreadsheet,
     date_order: Option<ImportDateOrder>,
@@ -225,7 +225,7 @@ pub(crate) async fn import_fleet(
         // Between the plan and its commit, no period becomes final, no device is adopted and no other import runs.
         let tx = tx.insert(store.begin_account_change().await?);
         lock_billing(tx).await?;
-        let sites: Vec<i64> = sqlx::query_scalar(store.scoped("SELECT key FROM sites ORDER BY key"))
+        let sites: Vec<SiteKey> = sqlx::query_scalar(store.scoped("SELECT key FROM sites ORDER BY key"))
             .fetch_all(&mut **tx)
             .await?;
         for site in sites {

@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 
 use crate::database::AdminStoreError;
 use crate::jobs::site_status;
+use crate::model::SiteKey;
 use crate::store::AdminStore;
 
 /// A network in which imported machines had their addresses.
@@ -42,9 +43,9 @@ fn prefixes_of(network: &str) -> Vec<IpNet> {
 }
 
 /// The networks of a site's imported addresses, without those that the site already searches or has refused.
-pub(crate) async fn proposed_networks(
+pub async fn proposed_networks(
     store: &AdminStore,
-    site: i64,
+    site: SiteKey,
 ) -> Result<Vec<ProposedNetwork>, AdminStoreError> {
     let addresses =
         sqlx::query_scalar("SELECT address FROM imported_machines WHERE site = $1 AND address IS NOT NULL");

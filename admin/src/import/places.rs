@@ -8,20 +8,21 @@ use quire_proto::input::{fold_word, same_name};
 use crate::database::{AdminStoreError, fold_case};
 use crate::import::contacts::contacts_of;
 use crate::import::rows::RowGroup;
+use crate::model::{CustomerKey, SiteKey};
 use crate::sheet::SheetColumn;
 use crate::sheet::values::check_identifier;
 use crate::store::AdminStore;
 use crate::store::customers::checked_name;
-use crate::store::details::{AccountDetails, ContactPerson, DetailsOwner, MAX_CONTACTS};
+use crate::store::details::{AccountDetails, ContactPerson, MAX_CONTACTS};
 
 /// Limit on the customers and sites that one import adds. Further rows are not used.
 const MAX_NEW_PLACES: usize = 10_000;
 
-/// A customer or a site.
+/// A customer or a site, with a key of type `K`.
 #[derive(Clone, Default)]
-pub(super) struct ImportPlace {
+pub(super) struct ImportPlace<K> {
     /// `None` until it is stored. For a site, the key of its latest registration.
-    pub(super) key: Option<i64>,
+    pub(super) key: Option<K>,
     /// For a site, the name within its customer.
     pub(super) name: String,
     /// For a site, the index of its customer.
@@ -36,15 +37,15 @@ pub(super) struct ImportPlace {
 }
 
 /// An edited copy of a place. It is kept only if the whole row can be used.
-pub(super) struct PlaceDraft {
+pub(super) struct PlaceDraft<K> {
     /// `None` for a place that this row adds.
     pub(super) index: Option<usize>,
-    pub(super) place: ImportPlace,
+    pub(super) place: ImportPlace<K>,
     changes: Vec<String>,
 }
 
-impl PlaceDraft {
-    fn of(places: &[ImportPlace], index: usize) -> Self {
+impl<K: Clone + Default> PlaceDraft<K> {
+    fn of(places: &[ImportPlace<K>], index: usize) -> Self {
         PlaceDraft { index: Some(index), place: places[index].clone(), changes: Vec::new() }
     }
 
@@ -135,7 +136,7 @@ impl PlaceDraft {
     }
 
     /// Writes the draft into `places`, appends its changes to `changes`, and returns its index.
-    fn keep(self, places: &mut Vec<ImportPlace>, changes: &mut Vec<String>) -> usize {
+    fn keep(self, places: &mut Vec<ImportPlace<K>>, changes: &mut Vec<String>) -> usize {
         changes.extend(self.changes);
         match self.index {
             Some(index) => places[index] = self.place,
@@ -155,20 +156,20 @@ fn covers_contact(own: &ContactPerson, given: &ContactPerson) -> bool {
 
 /// The customer and the site of a row.
 pub(super) struct RowPlace {
-    customer: PlaceDraft,
-    pub(super) site: Option<PlaceDraft>,
+    customer: PlaceDraft<CustomerKey>,
+    pub(super) site: Option<PlaceDraft<SiteKey>>,
     /// False if a contact, an email address or a phone number is left out.
     pub(super) has_all_contacts: bool,
 }
 
 /// All customers and sites, indexed by their names in lower case.
 pub(super) struct ImportPlaces {
-    pub(super) customers: Vec<ImportPlace>,
-    pub(super) sites: Vec<ImportPlace>,
+    pub(super) customers: Vec<ImportPlace<CustomerKey>>,
+    pub(super) sites: Vec<ImportPlace<SiteKey>>,
     customer_names: HashMap<String, usize>,
     site_names: HashMap<String, Vec<usize>>,
     /// Maps the key of each registration to the index of its site.
-    registrations: HashMap<i64, usize>,
+    registrations: HashMap<SiteKey, usize>,
     zone: TimeZone,
     may_add_customers: bool,
     /// How many customers and sites the import has added so far.
@@ -177,7 +178,7 @@ pub(super) struct ImportPlaces {
 
 impl ImportPlaces {
     pub(super) async fn load(store: &AdminStore) -> Result<Self, AdminStoreError> {
-        let mut details = store.details(DetailsOwner::Customer, None).await?;
+        let mut details = store.details::<CustomerKey>(None).await?;
         let mut customers = Vec::new();
         for line in store.customers().await? {
             customers.push(ImportPlace {
@@ -207,9 +208,9 @@ impl ImportPlaces {
     /// Loads the sites of `self.customers`. Registrations with the same customer and name are one site, which the latest
     /// of them describes.
     async fn load_sites(&mut self, store: &AdminStore) -> Result<(), AdminStoreError> {
-        let mut details = store.details(DetailsOwner::Site, None).await?;
+        let mut details = store.details::<SiteKey>(None).await?;
         let rows = store.scoped("SELECT key, customer, folded, coalesce(short_name, name), revoked_at_ms FROM sites ORDER BY key DESC");
-        let rows: Vec<(i64, i64, String, String, Option<i64>)> =
+        let rows: Vec<(SiteKey, CustomerKey, String, String, Option<i64>)> =
             sqlx::query_as(rows).fetch_all(&store.read).await?;
 
         for (key, owner, folded, name, revoked) in rows {
@@ -242,7 +243,7 @@ impl ImportPlaces {
     }
 
     /// The site to which a registration belongs.
-    pub(super) fn site_of(&self, registration: i64) -> Option<usize> {
+    pub(super) fn site_of(&self, registration: SiteKey) -> Option<usize> {
         self.registrations.get(&registration).copied()
     }
 
@@ -265,7 +266,11 @@ impl ImportPlaces {
     }
 
     /// The customer that the rows name, or else the owner of the site `current` or of the only site with the rows' site name.
-    fn find_customer(&self, rows: RowGroup<'_>, current: Option<usize>) -> Result<PlaceDraft, String> {
+    fn find_customer(
+        &self,
+        rows: RowGroup<'_>,
+        current: Option<usize>,
+    ) -> Result<PlaceDraft<CustomerKey>, String> {
         if let Some(name) = rows.value(SheetColumn::Customer)? {
             return match self.customer_names.get(&fold_case(name)) {
                 Some(index) => Ok(PlaceDraft::of(&self.customers, *index)),
@@ -291,9 +296,9 @@ impl ImportPlaces {
     fn implied_site(
         &self,
         rows: RowGroup<'_>,
-        customer: &PlaceDraft,
+        customer: &PlaceDraft<CustomerKey>,
         current: Option<usize>,
-    ) -> Result<PlaceDraft, String> {
+    ) -> Result<PlaceDraft<SiteKey>, String> {
         let is_own = |site: &usize| Some(self.sites[*site].customer) == customer.index;
         if let Some(site) = current.filter(is_own) {
             return Ok(PlaceDraft::of(&self.sites, site));
@@ -310,7 +315,11 @@ impl ImportPlaces {
         }
     }
 
-    fn named_site(&self, customer: &PlaceDraft, name: &str) -> Result<PlaceDraft, String> {
+    fn named_site(
+        &self,
+        customer: &PlaceDraft<CustomerKey>,
+        name: &str,
+    ) -> Result<PlaceDraft<SiteKey>, String> {
         match customer.index.and_then(|customer| self.site_named(customer, name)) {
             Some(site) => Ok(PlaceDraft::of(&self.sites, site)),
             None => PlaceDraft::new("site", name),
@@ -342,7 +351,7 @@ impl ImportPlaces {
             }
             None => None,
         };
-        if self.added >= MAX_NEW_PLACES && site.as_ref().unwrap_or(&customer).index.is_none() {
+        if self.added >= MAX_NEW_PLACES && site.as_ref().map_or(customer.index, |site| site.index).is_none() {
             return Err(format!(
                 "one import adds at most {MAX_NEW_PLACES} customers and sites: check the columns, or import the file again"
             ));
@@ -391,7 +400,7 @@ impl ImportPlaces {
     /// Notes on customers that share an account number or differ only in punctuation.
     pub(super) fn possible_duplicates(&self) -> Vec<String> {
         let mut by_name = HashMap::new();
-        let mut by_account = HashMap::<&str, &ImportPlace>::new();
+        let mut by_account = HashMap::<&str, &ImportPlace<CustomerKey>>::new();
         let mut notes = Vec::new();
 
         for customer in &self.customers {

@@ -16,6 +16,7 @@ use crate::import::matching::{DeviceMatcher, at_site, only_device};
 use crate::import::places::ImportPlaces;
 use crate::import::rows::RowGroup;
 use crate::import::{FleetImport, FleetImportRow, ImportMode};
+use crate::model::SiteKey;
 use crate::sheet::values::serial_key;
 use crate::sheet::{SheetColumn, SheetRow, Spreadsheet};
 
@@ -30,7 +31,7 @@ pub(super) struct PlannedMachine {
     /// An index into [`ImportPlaces::sites`].
     pub(super) site: usize,
     /// Its registration and id, unless it is new.
-    pub(super) device: Option<(i64, String)>,
+    pub(super) device: Option<(SiteKey, String)>,
     pub(super) serial: String,
     pub(super) title: Option<Arc<str>>,
     pub(super) edit: EquipmentEdit,
@@ -71,7 +72,7 @@ struct RowTarget<'a> {
 }
 
 impl RowTarget<'_> {
-    fn sort_key(&self) -> (&str, Option<(i64, &str)>) {
+    fn sort_key(&self) -> (&str, Option<(SiteKey, &str)>) {
         (self.key.as_str(), self.device.map(|device| (device.line.site_key, device.line.device.as_str())))
     }
 }

@@ -13,7 +13,7 @@ use crate::billing::typed_meters::opening::OpeningMeter;
 use crate::database::{AdminStoreError, uint};
 use crate::import::known::KnownMachines;
 use crate::model::period::DAY_MS;
-use crate::model::{format_time, tally};
+use crate::model::{SiteKey, format_time, tally};
 use crate::sheet::values::serial_key;
 use crate::store::AdminStore;
 use crate::store::sites::CURRENT_SITES_SQL;
@@ -24,7 +24,7 @@ const BASE_TOLERANCE: u64 = 5_000;
 const TOLERANCE_PER_DAY: u64 = 1_000;
 
 /// The columns of [`ImportComparison`] in tables and CSV.
-pub(crate) const REPORT_COLUMNS: &[Column] = &[
+pub const REPORT_COLUMNS: &[Column] = &[
     ("CUSTOMER", "customer"),
     ("SITE", "site"),
     ("SERIAL", "serial"),
@@ -60,7 +60,7 @@ pub enum ImportFinding {
 
 impl ImportFinding {
     /// Its label on pages, and the label's CSS class.
-    pub(crate) fn look(self) -> (&'static str, &'static str) {
+    pub fn look(self) -> (&'static str, &'static str) {
         match self {
             Self::MeterDiffers => ("Meter differs", "bad"),
             Self::OtherSite => ("At another site", "warn"),
@@ -96,7 +96,7 @@ pub struct ImportComparison {
 
 /// A reported device with the meters of its latest reading.
 struct FoundDevice {
-    site: i64,
+    site: SiteKey,
     id: String,
     serial: Option<String>,
     at_ms: i64,
@@ -108,7 +108,7 @@ struct FoundDevice {
 /// A machine of an earlier import.
 #[derive(sqlx::FromRow)]
 struct ImportedMachineRow {
-    site: i64,
+    site: SiteKey,
     serial_key: String,
     serial: String,
     address: Option<String>,
@@ -154,7 +154,7 @@ async fn found_devices(store: &AdminStore) -> Result<HashMap<String, Vec<FoundDe
          WHERE d.expired_at_ms = 0 AND {CURRENT_SITES_SQL}"
     ));
     let mut rows =
-        sqlx::query_as::<_, (i64, String, Option<String>, i64, Option<Vec<u8>>)>(sql).fetch(&store.read);
+        sqlx::query_as::<_, (SiteKey, String, Option<String>, i64, Option<Vec<u8>>)>(sql).fetch(&store.read);
 
     let mut found = HashMap::<String, Vec<FoundDevice>>::new();
     while let Some((site, id, serial, at_ms, latest)) = rows.try_next().await? {
@@ -176,10 +176,10 @@ async fn found_devices(store: &AdminStore) -> Result<HashMap<String, Vec<FoundDe
 }
 
 /// The names of the sites in scope, by the key of each registration.
-async fn site_labels(store: &AdminStore) -> Result<HashMap<i64, SiteLabel>, sqlx::Error> {
+async fn site_labels(store: &AdminStore) -> Result<HashMap<SiteKey, SiteLabel>, sqlx::Error> {
     let sql =
         store.scoped("SELECT s.key, c.name, s.name FROM sites s JOIN customers c ON c.key = s.customer");
-    let rows: Vec<(i64, String, String)> = sqlx::query_as(sql).fetch_all(&store.read).await?;
+    let rows: Vec<(SiteKey, String, String)> = sqlx::query_as(sql).fetch_all(&store.read).await?;
     Ok(rows.into_iter().map(|(key, customer, site)| (key, SiteLabel { customer, site })).collect())
 }
 
@@ -211,7 +211,7 @@ fn compare_machine(
     machine: ImportedMachineRow,
     read: Option<&FoundDevice>,
     known: &KnownMachines,
-    sites: &HashMap<i64, SiteLabel>,
+    sites: &HashMap<SiteKey, SiteLabel>,
 ) -> ImportComparison {
     let label = sites.get(&machine.site);
     let same_serial = known.with_key(&machine.serial_key);

@@ -11,11 +11,11 @@ use crate::billing::typed_meters::opening::{clear_opening, put_openings};
 use crate::database::{AdminStoreError, insert_all};
 use crate::equipment::{EquipmentLine, write_edits};
 use crate::import::plan::{ImportPlan, PlannedMachine};
-use crate::model::ActionError;
+use crate::model::{ActionError, SiteKey};
 use crate::sheet::values::serial_key;
 use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
-use crate::store::details::DetailsOwner;
+use crate::store::details::write_details;
 use crate::store::scope::CustomerScope;
 use crate::{secret, sites};
 
@@ -38,7 +38,7 @@ pub(super) async fn write(
             None => store.insert_customer(tx, &customer.name, now).await?,
         };
         if customer.has_new_details {
-            DetailsOwner::Customer.write(tx, key, &customer.details).await?;
+            write_details(tx, key, &customer.details).await?;
             let event = AuditEvent {
                 action: "customer.details",
                 target: &customer.name,
@@ -61,7 +61,7 @@ pub(super) async fn write(
             }
         };
         if site.has_new_details {
-            DetailsOwner::Site.write(tx, key, &site.details).await?;
+            write_details(tx, key, &site.details).await?;
             store.audit_site_in(tx, key, "site.details", "imported").await?;
         }
 
@@ -79,7 +79,7 @@ pub(super) async fn write(
 async fn write_machines(
     store: &AdminStore,
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     machines: &[PlannedMachine],
     now: Millis,
 ) -> Result<(), AdminStoreError> {

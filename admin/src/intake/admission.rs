@@ -8,7 +8,7 @@ use crate::database::{int, strip_nul, uint};
 use crate::intake::{alerts, copies, resume};
 use crate::jobs::put_job_support;
 use crate::model::error::malformed;
-use crate::model::{LinkError, LinkRefusal};
+use crate::model::{LinkError, LinkRefusal, SiteKey};
 use crate::privacy;
 use crate::store::AdminStore;
 use crate::store::links::{AdmittedLink, load_fence};
@@ -23,7 +23,7 @@ const STUCK_AFTER_MS: u64 = 15 * 60_000;
 /// Marks the known nodes that are no longer among the cluster's members as removed.
 async fn mark_removed_nodes(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     members: &[u64],
     now: Millis,
 ) -> Result<(), LinkError> {
@@ -119,7 +119,7 @@ pub(crate) async fn admit(
 /// Stores the site's release, check-in interval and URLs. This also locks the site's row.
 async fn record_hello(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     hello: &Hello,
     now: Millis,
 ) -> Result<(), LinkError> {
@@ -143,7 +143,11 @@ async fn record_hello(
     Ok(())
 }
 
-async fn refuse_removed_node(tx: &mut Transaction<'_, Any>, site: i64, node: u64) -> Result<(), LinkError> {
+async fn refuse_removed_node(
+    tx: &mut Transaction<'_, Any>,
+    site: SiteKey,
+    node: u64,
+) -> Result<(), LinkError> {
     let removed_at_ms: Option<Option<i64>> =
         sqlx::query_scalar("SELECT removed_at_ms FROM nodes WHERE site = $1 AND node = $2")
             .bind(site)

@@ -16,8 +16,8 @@ use sqlx::{Any, Transaction};
 
 use crate::alerts::announce;
 use crate::database::{int, strip_nul};
-use crate::model::LinkError;
 use crate::model::error::malformed;
+use crate::model::{LinkError, SiteKey};
 use crate::secret;
 use crate::store::AdminStore;
 use crate::store::links::AdmittedLink;
@@ -50,7 +50,7 @@ fn truncate(text: &str, max_bytes: usize) -> String {
 /// Inserts or updates an alert's row, and passes the report on to `announce`.
 pub(crate) async fn put(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     alert: &AlertNews,
     now: Millis,
 ) -> Result<(), LinkError> {
@@ -80,7 +80,7 @@ pub(crate) async fn put(
     Ok(announce::handle_report(tx, site, alert, seen_raises, now).await?)
 }
 
-async fn open_ids(tx: &mut Transaction<'_, Any>, site: i64) -> Result<BTreeSet<String>, sqlx::Error> {
+async fn open_ids(tx: &mut Transaction<'_, Any>, site: SiteKey) -> Result<BTreeSet<String>, sqlx::Error> {
     let ids: Vec<String> =
         sqlx::query_scalar("SELECT id FROM alerts WHERE site = $1 AND open = 1 AND own = 0")
             .bind(site)
@@ -90,7 +90,10 @@ async fn open_ids(tx: &mut Transaction<'_, Any>, site: i64) -> Result<BTreeSet<S
 }
 
 /// The digest for `Welcome.open_alerts`, by which a site checks that the same alerts are open on both sides.
-pub(crate) async fn digest_of_open(tx: &mut Transaction<'_, Any>, site: i64) -> Result<Vec<u8>, sqlx::Error> {
+pub(crate) async fn digest_of_open(
+    tx: &mut Transaction<'_, Any>,
+    site: SiteKey,
+) -> Result<Vec<u8>, sqlx::Error> {
     let ids = open_ids(tx, site).await?;
     let lines: String = ids.iter().flat_map(|id| [id.as_str(), "\n"]).collect();
     Ok(secret::sha256(lines.as_bytes()))

@@ -12,7 +12,7 @@ use crate::intake::entry::{BatchEntry, Payload, decode_batch};
 use crate::intake::reading::{Inserted, put_reading};
 use crate::intake::{alerts, identity, resume};
 use crate::model::error::malformed;
-use crate::model::{LinkError, LinkRefusal};
+use crate::model::{LinkError, LinkRefusal, SiteKey};
 use crate::store::AdminStore;
 use crate::store::links::{AdmittedLink, LinkFence};
 use crate::store::recovery::{RestoreSign, notice_restore};
@@ -164,7 +164,7 @@ async fn put_entries(
 /// Records how far the site's entries have arrived, after a batch that ends with `last`.
 async fn advance_mark(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     fence: &LinkFence,
     source: BatchSource,
     last: Option<&BatchEntry>,

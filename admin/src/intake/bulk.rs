@@ -14,7 +14,7 @@ use crate::intake::device::{DeviceUpdate, SiteReading, put_devices};
 use crate::intake::{history, identity, month_ends};
 use crate::model::packed_reading::pack;
 use crate::model::reading_id::SplitReadingId;
-use crate::model::{LinkError, tally};
+use crate::model::{LinkError, SiteKey, tally};
 use crate::store::reading_origins::{OriginKeys, ReadingOrigin, id_number_sql, put_origins};
 
 /// Rows in one statement. More gain nothing, because SQLite looks up each named parameter in a list.
@@ -25,7 +25,7 @@ const GROUP_SIZES: [usize; 3] = [GROUP_SIZE, 4, 1];
 /// The site whose readings are stored.
 #[derive(Clone, Copy)]
 pub(super) struct IntakeTarget<'a> {
-    pub(super) site: i64,
+    pub(super) site: SiteKey,
     pub(super) cluster_id: &'a [u8],
     pub(super) now: Millis,
     pub(super) zone: &'a TimeZone,
@@ -57,7 +57,7 @@ pub(super) struct StoredDevice {
 /// Loads those of `devices` that exist, in any order.
 pub(super) async fn find_devices(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     devices: &[&str],
 ) -> Result<Vec<StoredDevice>, sqlx::Error> {
     let sql = union_all(devices.len(), |n| {

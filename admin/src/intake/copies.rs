@@ -9,6 +9,7 @@ use quire_proto::upstream::Hello;
 use sqlx::{Any, Transaction};
 
 use crate::database::{AdminStoreError, int, uint};
+use crate::model::SiteKey;
 use crate::store::AdminStore;
 use crate::store::links::LinkFence;
 
@@ -21,7 +22,7 @@ const RECORD_COPIES_SQL: &str = "UPDATE sites SET copies_at_ms = $1 WHERE key = 
 /// Records that two copies run, if this process still connects after another process of the same node replaced it.
 pub(super) async fn detect(
     store: &AdminStore,
-    site: i64,
+    site: SiteKey,
     hello: &Hello,
     now: Millis,
 ) -> Result<(), AdminStoreError> {
@@ -42,7 +43,7 @@ pub(super) async fn detect(
 /// Records the process that was admitted.
 pub(super) async fn record_instance(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     hello: &Hello,
 ) -> Result<(), AdminStoreError> {
     let Some(resume) = &hello.resume else { return Ok(()) };
@@ -59,7 +60,7 @@ pub(super) async fn record_instance(
 /// stopped connecting. A cluster that a recovery has replaced stays refused.
 pub(super) async fn take_over(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     fence: &LinkFence,
     node: u64,
     epoch: u64,

@@ -9,9 +9,9 @@ use quire_proto::upstream::DeltaBatch;
 use crate::database::{int, uint, union_all};
 use crate::intake::bulk::GROUP_SIZE;
 use crate::intake::entry::MAX_TEXT_BYTES;
-use crate::model::LinkError;
 use crate::model::error::malformed;
 use crate::model::packed_reading::unpack;
+use crate::model::{LinkError, SiteKey};
 use crate::store::AdminStore;
 
 /// The query truncates a packed reading to this length. A condition on its length would make the view assemble it
@@ -33,7 +33,7 @@ struct StoredBase {
 /// Loads the bases of a batch, by device. Those that are not stored are left out.
 pub(crate) async fn delta_bases(
     store: &AdminStore,
-    site: i64,
+    site: SiteKey,
     batch: &DeltaBatch,
 ) -> Result<HashMap<String, ReadingRow>, LinkError> {
     if batch.entries.len() > MAX_DELTA_ENTRIES {

@@ -8,8 +8,8 @@ use quire_proto::store::{ReadingRow, Tally};
 use sqlx::{Any, Transaction};
 
 use crate::database::{int, strip_nul, value_rows};
-use crate::model::LinkError;
 use crate::model::device::{device_search_text, host_and_sort_key};
+use crate::model::{LinkError, SiteKey};
 
 /// A reading, with the device data that the site sends along.
 pub(crate) struct SiteReading {
@@ -23,7 +23,7 @@ pub(crate) struct SiteReading {
 /// Makes `incoming` the latest reading of its device, with the encoded `meters` and, if known, the `tally` after it.
 pub(crate) async fn put_device(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     incoming: &SiteReading,
     meters: &[u8],
     tally: Option<&Tally>,
@@ -41,7 +41,7 @@ pub(crate) struct DeviceUpdate<'a> {
 /// [`put_device`] for several different devices, in one statement.
 pub(crate) async fn put_devices(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     updates: &[DeviceUpdate<'_>],
 ) -> Result<(), LinkError> {
     let sql = format!(

@@ -20,9 +20,9 @@ use sqlx::{Any, AssertSqlSafe, Transaction};
 use crate::database::{AdminStoreError, int, uint};
 use crate::intake::device::SiteReading;
 use crate::intake::identity;
-use crate::model::LinkError;
 use crate::model::packed_reading::unpack;
 use crate::model::period::{self, DAY_MS, Period};
+use crate::model::{LinkError, SiteKey};
 use crate::store::AdminStore;
 use crate::store::reading_origins::of_device_sql;
 
@@ -63,7 +63,7 @@ const DAY_READINGS_SQL: &str = concat!(
 #[derive(sqlx::FromRow)]
 struct ThinningCandidate {
     key: i64,
-    site: i64,
+    site: SiteKey,
     device: String,
     at_ms: i64,
     received_at_ms: i64,
@@ -87,7 +87,7 @@ struct StoredReading {
 /// A device's readings of one day, preceded by the two before that day.
 async fn load_day(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     device: &str,
     day: Period,
 ) -> Result<Vec<StoredReading>, AdminStoreError> {
@@ -141,7 +141,7 @@ pub(crate) fn may_be_thinned_out(incoming: &SiteReading, now: Millis) -> bool {
 /// Whether an arriving reading was thinned out earlier, or would be.
 pub(crate) async fn is_thinned_out(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     incoming: &SiteReading,
     now: Millis,
     zone: &TimeZone,
@@ -178,7 +178,7 @@ pub async fn compact(store: &AdminStore, now: Millis) -> Result<bool, AdminStore
         return Ok(true);
     }
 
-    let mut by_site = BTreeMap::<i64, Vec<(String, Period)>>::new();
+    let mut by_site = BTreeMap::<SiteKey, Vec<(String, Period)>>::new();
     for row in old {
         let day = (row.device, period::day_of(Millis(uint(row.at_ms)), &store.zone()));
         let days = by_site.entry(row.site).or_default();
@@ -196,7 +196,11 @@ pub async fn compact(store: &AdminStore, now: Millis) -> Result<bool, AdminStore
 }
 
 /// Deletes the redundant readings of some days of a site's devices.
-async fn thin_out(store: &AdminStore, site: i64, days: &[(String, Period)]) -> Result<(), AdminStoreError> {
+async fn thin_out(
+    store: &AdminStore,
+    site: SiteKey,
+    days: &[(String, Period)],
+) -> Result<(), AdminStoreError> {
     let mut tx = store.begin().await?;
     // The revision changes, because a period of a customer in another time zone can begin between deleted readings.
     let lock = sqlx::query("UPDATE sites SET intake_revision = intake_revision + 1 WHERE key = $1");

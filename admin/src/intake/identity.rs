@@ -23,7 +23,7 @@ use crate::intake::tallies;
 use crate::model::device::host_and_sort_key;
 use crate::model::error::malformed;
 use crate::model::packed_reading::unpack;
-use crate::model::{LinkError, tally};
+use crate::model::{LinkError, SiteKey, tally};
 use crate::privacy::faces;
 use crate::store::faces::{FACE_OWNER_SQL, OTHER_OWNERS_SQL, move_faces};
 use crate::store::reading_origins::of_device_sql;
@@ -63,7 +63,7 @@ pub(crate) fn validate(seq: u64, news: &DeviceNews) -> Result<(), LinkError> {
 /// The device that now holds the readings of this reading's face. It may have changed since the read.
 pub(crate) async fn face_owner(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     row: &ReadingRow,
 ) -> Result<String, LinkError> {
     let query = sqlx::query_scalar(FACE_OWNER_SQL).bind(&row.device).bind(site).bind(&row.face);
@@ -81,7 +81,7 @@ pub(crate) struct AppliedNews {
 /// Moves readings to the device of their face and updates the affected devices.
 pub(crate) async fn apply_news(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     news: &DeviceNews,
     now: Millis,
 ) -> Result<AppliedNews, LinkError> {
@@ -107,7 +107,7 @@ pub(crate) async fn apply_news(
 /// The other devices that still hold readings of the faces in `news`.
 async fn other_owners(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     news: &DeviceNews,
 ) -> Result<BTreeSet<String>, LinkError> {
     let mut others: BTreeSet<String> = BTreeSet::new();
@@ -126,7 +126,7 @@ async fn other_owners(
 /// Stores the name, location and asset number that an operator typed in at the site.
 async fn put_typed_fields(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     news: &DeviceNews,
 ) -> Result<(), LinkError> {
     let typed = |field: &str| news.typed.iter().find(|typed| typed.field == field).map(|typed| &typed.value);
@@ -150,7 +150,7 @@ async fn put_typed_fields(
 }
 
 /// Stores the device's expiry, status and address.
-async fn put_state(tx: &mut Transaction<'_, Any>, site: i64, news: &DeviceNews) -> Result<(), LinkError> {
+async fn put_state(tx: &mut Transaction<'_, Any>, site: SiteKey, news: &DeviceNews) -> Result<(), LinkError> {
     // An update without a status withdraws the earlier one, so the latest reading's status applies again.
     let status = match Status::from_word(&news.status) {
         Some(status) => Some(status),
@@ -176,7 +176,7 @@ async fn put_state(tx: &mut Transaction<'_, Any>, site: i64, news: &DeviceNews) 
 /// Returns the change in how many of `others` are listed.
 pub(super) async fn reassign_faces(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     news: &DeviceNews,
     others: &BTreeSet<String>,
 ) -> Result<i64, LinkError> {
@@ -228,7 +228,7 @@ pub(super) async fn reassign_faces(
 /// When each device was first read; `None` for one that is new.
 async fn first_seen(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     devices: &[&str],
 ) -> Result<Vec<Option<i64>>, sqlx::Error> {
     let mut times = Vec::new();
@@ -249,7 +249,7 @@ pub(crate) fn is_other_agent(last: &[u8], incoming: &SiteReading) -> bool {
 /// Pages that final months have billed stay billed.
 pub(crate) async fn recount_if_other_agent(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     last: &[u8],
     incoming: &SiteReading,
 ) -> Result<(), LinkError> {
@@ -267,7 +267,7 @@ pub(crate) async fn recount_if_other_agent(
 /// marked as expired. Its open alerts are cleared, since the site would never report their end.
 async fn retire_device(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     device: &str,
     now: Millis,
 ) -> Result<(), LinkError> {
@@ -292,7 +292,7 @@ async fn retire_device(
 }
 
 /// 1 if the device is listed (it exists and has not expired), otherwise 0.
-async fn listed_count(tx: &mut Transaction<'_, Any>, site: i64, device: &str) -> Result<i64, LinkError> {
+async fn listed_count(tx: &mut Transaction<'_, Any>, site: SiteKey, device: &str) -> Result<i64, LinkError> {
     let query =
         sqlx::query_scalar("SELECT count(*) FROM devices WHERE site = $1 AND id = $2 AND expired_at_ms = 0");
     Ok(query.bind(site).bind(device).fetch_one(&mut **tx).await?)
@@ -301,7 +301,7 @@ async fn listed_count(tx: &mut Transaction<'_, Any>, site: i64, device: &str) ->
 /// The status in a device's latest reading.
 async fn last_read_status(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     device: &str,
 ) -> Result<Option<Status>, LinkError> {
     let reading: Option<Vec<u8>> =
@@ -326,7 +326,7 @@ struct LatestReadingRow {
 }
 
 /// Rebuilds a device's row after it gained or lost readings. A device without readings is deleted.
-async fn rebuild_device(tx: &mut Transaction<'_, Any>, site: i64, device: &str) -> Result<(), LinkError> {
+async fn rebuild_device(tx: &mut Transaction<'_, Any>, site: SiteKey, device: &str) -> Result<(), LinkError> {
     let expired_at_ms: Option<i64> =
         sqlx::query_scalar("SELECT expired_at_ms FROM devices WHERE site = $1 AND id = $2")
             .bind(site)
@@ -417,9 +417,12 @@ mod tests {
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         add_site(&store, "acme", Millis(1)).await.unwrap();
         store.execute(sqlx::query("UPDATE sites SET cluster_id = x'01', enrolled_at_ms = 1")).await.unwrap();
-        store
-            .insert_test_readings("SELECT key AS site, column1 AS device FROM sites, (VALUES ('a'), ('b'))")
-            .await;
+        crate::sim::insert_empty_readings(
+            &store,
+            "SELECT key AS site, column1 AS device FROM sites, (VALUES ('a'), ('b'))",
+        )
+        .await
+        .unwrap();
         let site = store.site_key("acme").await.unwrap().unwrap();
 
         for (device, faces, redirect) in [("a", vec!["a", "b"], Some("a")), ("b", vec!["b"], None)] {

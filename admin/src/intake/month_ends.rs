@@ -11,13 +11,13 @@ use quire_proto::store::Tally;
 use sqlx::{Any, Transaction};
 
 use crate::database::int;
-use crate::model::{LinkError, period};
+use crate::model::{LinkError, SiteKey, period};
 
 /// Caches a device's tally at the end of a month, if `next` is the tally of its first reading since then. `last`
 /// is the tally of the reading before.
 pub(crate) async fn record(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     device: &str,
     last: &Tally,
     next: &Tally,
@@ -44,7 +44,7 @@ pub(crate) async fn record(
 /// Drops a device's cached tally for the time of a late reading. `last` is the tally of its latest reading.
 pub(crate) async fn invalidate_at(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     device: &str,
     at_ms: u64,
     last: Option<&Tally>,
@@ -64,7 +64,7 @@ pub(crate) async fn invalidate_at(
 /// Drops a device's cached tallies for all times from `from_ms` to `to_ms`.
 pub(crate) async fn invalidate(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     device: &str,
     from_ms: i64,
     to_ms: i64,

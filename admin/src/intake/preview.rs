@@ -27,7 +27,7 @@ const LATER_DECISION: &str =
 const UNKNOWN_READINGS: &str = "the Web Admin does not know which readings will move";
 
 /// What a decision on identity would do to the bills.
-pub(crate) enum DecisionEffect {
+pub enum DecisionEffect {
     Known(Vec<BillEffect>),
     /// The effect is known only once the site has acted, for this reason.
     Unknown(&'static str),
@@ -88,7 +88,7 @@ async fn preview_move(
 }
 
 /// The effect of a merge of two devices.
-pub(crate) async fn preview_merge(
+pub async fn preview_merge(
     store: &AdminStore,
     site: &str,
     devices: [&str; 2],
@@ -107,7 +107,7 @@ pub(crate) async fn preview_merge(
 }
 
 /// The effect of splitting the `chosen` faces off a device.
-pub(crate) async fn preview_split(
+pub async fn preview_split(
     store: &AdminStore,
     site: &str,
     device: &str,
@@ -142,7 +142,7 @@ pub(crate) async fn preview_split(
 
 /// The effect of undoing one of the `decisions` in a site's report. Only a decision's text gives its kind, and every
 /// release uses the same wording.
-pub(crate) async fn preview_undo(
+pub async fn preview_undo(
     store: &AdminStore,
     site: &str,
     decision: &ReportedDecision,

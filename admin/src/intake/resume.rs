@@ -11,8 +11,8 @@ use sqlx::{Any, Transaction};
 use crate::database::{int, uint};
 use crate::intake::batch::{BatchReceipt, BatchSource, MAX_BATCH_ENTRIES, store_decoded};
 use crate::intake::entry::decode_history;
-use crate::model::LinkError;
 use crate::model::error::malformed;
+use crate::model::{LinkError, SiteKey};
 use crate::store::AdminStore;
 use crate::store::links::{AdmittedLink, LinkFence};
 use crate::store::recovery::{RestoreSign, notice_restore};
@@ -26,7 +26,7 @@ const MAX_EMPTY_STREAMS: i64 = 3;
 pub(super) async fn request_replay(
     store: &AdminStore,
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     fence: &LinkFence,
     hello: &Hello,
     now: Millis,
@@ -63,7 +63,7 @@ pub(super) async fn request_replay(
 
 /// Decides whether a site that cannot replay may continue wherever its outbox begins. If so, its next batch may leave
 /// a gap.
-pub(super) async fn allow_skip(tx: &mut Transaction<'_, Any>, site: i64) -> Result<bool, sqlx::Error> {
+pub(super) async fn allow_skip(tx: &mut Transaction<'_, Any>, site: SiteKey) -> Result<bool, sqlx::Error> {
     let update = sqlx::query(
         "UPDATE clusters SET may_skip = 1 WHERE cluster_id = (SELECT s.cluster_id FROM sites s
              WHERE s.key = $1 AND (s.empty_streams >= $2 OR s.caught_up < (SELECT number FROM recovery)))",
@@ -90,7 +90,7 @@ pub(crate) async fn store_history(
 /// Marks a site as caught up once its entries have arrived up to where its outbox ended when it connected.
 pub(super) async fn record_progress(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     through: u64,
 ) -> Result<(), LinkError> {
     let caught_up = sqlx::query(
@@ -104,7 +104,7 @@ pub(super) async fn record_progress(
 /// [`record_progress`] for a check-in, which also sets the number to reach if the `Hello` did not.
 pub(super) async fn record_pending(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     fence: &LinkFence,
     pending: u64,
 ) -> Result<(), LinkError> {

@@ -10,9 +10,9 @@ use sqlx::{Any, Transaction};
 use crate::database::{int, strip_nul, uint};
 use crate::intake::device::SiteReading;
 use crate::intake::month_ends;
-use crate::model::LinkError;
 use crate::model::packed_reading::unpack;
 use crate::model::tally::{advance, interpolate};
+use crate::model::{LinkError, SiteKey};
 use crate::store::reading_origins::of_device_sql;
 use crate::store::tallies::neighbours;
 
@@ -36,7 +36,7 @@ pub(crate) const BACKDATE_SQL: &str = concat!(
 /// Like [`advance`], for a device whose row has no tally. It continues from the tally of the last stored reading.
 pub(crate) async fn advance_from_stored(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     meters: &mut Vec<Meter>,
     incoming: &SiteReading,
     at_ms: u64,
@@ -52,7 +52,7 @@ pub(crate) async fn advance_from_stored(
 /// The tally of a late reading that is not stored yet.
 pub(crate) async fn for_late_reading(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     incoming: &SiteReading,
     at_ms: u64,
 ) -> Result<Tally, LinkError> {
@@ -64,7 +64,7 @@ pub(crate) async fn for_late_reading(
 /// counts on from all of them.
 pub(crate) async fn backdate(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     device: &str,
     at_ms: u64,
 ) -> Result<(), LinkError> {
@@ -101,7 +101,7 @@ pub(crate) struct Recounted {
 /// Recounts a device from its readings in time order, after readings moved to or from another device.
 pub(crate) async fn recount(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     device: &str,
 ) -> Result<Recounted, LinkError> {
     month_ends::invalidate(tx, site, device, 0, i64::MAX).await?;

@@ -9,7 +9,7 @@ use crate::jobs::signal::commit_and_signal;
 use crate::jobs::status::job_availability;
 use crate::jobs::update::attach_manifests;
 use crate::jobs::{JobAvailability, JobKind, JobMeters, SettingsUpdate};
-use crate::model::LinkError;
+use crate::model::{LinkError, SiteKey};
 use crate::privacy::jobs;
 use crate::store::AdminStore;
 use crate::store::accounts::AdminRole;
@@ -100,7 +100,7 @@ fn settings_into_wire(update: &SettingsUpdate, text: settings_job::Text) -> job:
 }
 
 /// Makes every open job of a site pending again, because the previous stream may have lost it.
-pub(crate) async fn reopen_jobs(store: &AdminStore, site: i64) -> Result<(), AdminStoreError> {
+pub(crate) async fn reopen_jobs(store: &AdminStore, site: SiteKey) -> Result<(), AdminStoreError> {
     let any_sent = sqlx::query("SELECT key FROM jobs WHERE site = $1 AND state = 'sent' LIMIT 1").bind(site);
     if any_sent.fetch_optional(&store.streams).await?.is_some() {
         let reopen = sqlx::query("UPDATE jobs SET state = 'pending' WHERE site = $1 AND state = 'sent'");
@@ -112,7 +112,7 @@ pub(crate) async fn reopen_jobs(store: &AdminStore, site: i64) -> Result<(), Adm
 /// Marks pending jobs of a site as sent and returns them. Those that the site does not know fail instead.
 pub(crate) async fn take_jobs(
     store: &AdminStore,
-    site: i64,
+    site: SiteKey,
     server_key: &ServerJobKey,
     now: Millis,
 ) -> Result<Vec<Job>, AdminStoreError> {

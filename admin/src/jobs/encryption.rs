@@ -20,7 +20,7 @@ const TO_SITE: &str = "site";
 pub(super) const TO_SERVER: &str = "server";
 
 /// The Web Admin's own key, which protects open jobs, the mail relay's password and the secrets of webhooks.
-pub(crate) struct ServerJobKey(Vec<u8>);
+pub struct ServerJobKey(Vec<u8>);
 
 impl std::fmt::Debug for ServerJobKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -29,7 +29,7 @@ impl std::fmt::Debug for ServerJobKey {
 }
 
 impl ServerJobKey {
-    pub(crate) fn of(authority: &AdminCa) -> Self {
+    pub fn of(authority: &AdminCa) -> Self {
         ServerJobKey(authority.derive_secret("quire server job key"))
     }
 
@@ -37,7 +37,7 @@ impl ServerJobKey {
         job_cipher::public_key(&self.0)
     }
 
-    pub(crate) fn decrypt(&self, context: &str, encrypted: &[u8]) -> Option<String> {
+    pub fn decrypt(&self, context: &str, encrypted: &[u8]) -> Option<String> {
         job_cipher::decrypt(&self.0, context, encrypted)
     }
 }
@@ -56,7 +56,7 @@ pub(super) async fn encrypt_settings(
 }
 
 /// Encrypts a text to the Web Admin's own key. It can be decrypted only with the same `context`.
-pub(crate) async fn encrypt_to_server(
+pub async fn encrypt_to_server(
     store: &AdminStore,
     context: &str,
     text: &str,
@@ -87,10 +87,7 @@ async fn public_key_from_data_dir(store: &AdminStore) -> Result<Vec<u8>, ActionE
 }
 
 /// Stores the server's public key, and encrypts the open settings jobs that the first release stored as plain text.
-pub(crate) async fn prepare_job_encryption(
-    store: &AdminStore,
-    key: &ServerJobKey,
-) -> Result<(), AdminStoreError> {
+pub async fn prepare_job_encryption(store: &AdminStore, key: &ServerJobKey) -> Result<(), AdminStoreError> {
     let public_key = key.public_key();
     let mut tx = store.begin().await?;
     sqlx::query(

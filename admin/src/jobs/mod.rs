@@ -14,7 +14,7 @@
 mod delivery;
 mod encryption;
 mod kind;
-pub(crate) mod signal;
+pub mod signal;
 mod status;
 pub(crate) mod update;
 
@@ -31,20 +31,20 @@ use crate::database::{AdminStoreError, SqlConditions, fold_case, int, strip_nul}
 use crate::jobs::encryption::encrypt_settings;
 use crate::jobs::status::job_availability;
 use crate::list::{ListPage, limit_sql};
-use crate::model::{ActionError, format_time};
+use crate::model::{ActionError, JobState, SiteKey, format_time};
 use crate::privacy::jobs;
 use crate::secret;
 use crate::store::{AdminStore, ListScope};
 
 pub(crate) use self::delivery::{close_job, reopen_jobs, take_jobs};
-pub(crate) use self::encryption::{ServerJobKey, encrypt_to_server, prepare_job_encryption};
+pub use self::encryption::{ServerJobKey, encrypt_to_server, prepare_job_encryption};
 pub use self::kind::{
     DeviceEdit, IdentityAction, JobKind, MAX_SCRIPT_BYTES, MAX_SETTINGS_BYTES, SegmentChoice, SegmentVerb,
     SettingsUpdate, check_settings,
 };
 pub(crate) use self::signal::commit_and_signal;
-pub use self::status::{DevicePart, JobAvailability, SiteStatus, device_parts, site_status};
-pub(crate) use self::status::{job_label, put_job_support, put_report_delta, put_status};
+pub use self::status::{DevicePart, JobAvailability, SiteStatus, device_parts, job_label, site_status};
+pub(crate) use self::status::{put_job_support, put_report_delta, put_status};
 
 /// The bounds of the polling interval while a caller waits for a job's result.
 const MIN_WAIT_PAUSE: Duration = Duration::from_millis(10);
@@ -65,7 +65,8 @@ pub struct JobLine {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub argument: String,
     /// `pending`, `sent`, `done` or `failed`. A cancelled job is `failed`.
-    pub state: String,
+    #[schema(value_type = String)]
+    pub state: JobState,
     /// RFC 3339.
     #[schema(format = DateTime)]
     pub created_at: String,
@@ -112,9 +113,9 @@ impl JobLine {
 
     /// The state as pages show it.
     pub fn state_label(&self) -> &'static str {
-        match self.state.as_str() {
-            "done" => "Done",
-            "failed" => "Failed",
+        match self.state {
+            JobState::Done => "Done",
+            JobState::Failed => "Failed",
             _ if self.can_cancel() => "Waiting",
             _ => "Running",
         }
@@ -157,14 +158,11 @@ impl JobLine {
 pub struct JobFilter {
     /// A device's id.
     pub device: Option<String>,
-    /// One of [`JOB_STATES`]. A job that waits to be sent again counts as `sent`.
+    /// The word of a [`JobState`]. A job that waits to be sent again counts as `sent`.
     pub state: Option<String>,
     /// A part of the site's name, the kind, the argument, the creator or the result.
     pub q: Option<String>,
 }
-
-/// The states of a job.
-pub const JOB_STATES: [&str; 4] = ["pending", "sent", "done", "failed"];
 
 /// Whether the device of job `j` is managed.
 const MANAGED_SQL: &str =
@@ -181,7 +179,8 @@ struct ListedJob {
     site: String,
     kind: String,
     argument: String,
-    state: String,
+    #[sqlx(try_from = "String")]
+    state: JobState,
     created_at_ms: i64,
     sent_at_ms: Option<i64>,
     closed_at_ms: Option<i64>,
@@ -229,7 +228,7 @@ impl From<ListedJob> for JobLine {
 /// When the job is invalid, the site is revoked or does not know the job, or the store fails.
 pub async fn add_job(
     store: &AdminStore,
-    site: i64,
+    site: SiteKey,
     kind: &JobKind,
     now: Millis,
 ) -> Result<String, ActionError> {
@@ -294,7 +293,7 @@ pub async fn cancel_job(store: &AdminStore, id: &str, now: Millis) -> Result<Job
     let job = job(store, id).await?.ok_or_else(not_found)?;
 
     let mut tx = store.begin().await?;
-    let site: Option<i64> = sqlx::query_scalar(
+    let site: Option<SiteKey> = sqlx::query_scalar(
         "UPDATE jobs SET state = 'failed', detail = $1, closed_at_ms = $2, encrypted = NULL,
                 argument = CASE kind WHEN 'settings' THEN '' ELSE argument END
          WHERE id = $3 AND closed_at_ms IS NULL AND sent_at_ms IS NULL RETURNING site",
@@ -373,7 +372,7 @@ pub async fn recent_jobs(
 }
 
 /// The latest `limit` settings jobs, of one site or of all.
-pub(crate) async fn settings_jobs(
+pub async fn settings_jobs(
     store: &AdminStore,
     site: Option<&str>,
     limit: u32,

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::database::PostgresRole;
 use crate::database::{DatabaseKind, connect_postgres};
+use crate::model::SiteKey;
 use crate::store::AdminStore;
 
 const CHANNEL: &str = "quire_jobs";
@@ -27,7 +28,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) async fn commit_and_signal(
     store: &AdminStore,
     mut tx: Transaction<'_, Any>,
-    waiting: Option<i64>,
+    waiting: Option<SiteKey>,
 ) -> Result<(), sqlx::Error> {
     let payload = waiting.map(|site| site.to_string()).unwrap_or_default();
     if store.kind == DatabaseKind::Postgres {
@@ -56,9 +57,9 @@ fn send_datagram(store: &AdminStore, payload: &str) -> io::Result<usize> {
 }
 
 /// Wakes streams and live pages at each signal until `stop` is cancelled. Returns the task's name and its result.
-pub(crate) async fn listen(
+pub async fn listen(
     store: AdminStore,
-    wake_site: impl Fn(i64) + Sync,
+    wake_site: impl Fn(SiteKey) + Sync,
     stop: CancellationToken,
 ) -> (&'static str, anyhow::Result<()>) {
     let handle = |payload: &str| {

@@ -13,7 +13,7 @@ use crate::database::{AdminStoreError, int, strip_nul};
 use crate::jobs::JobKind;
 use crate::model::error::malformed;
 use crate::model::packed_reading::unpack;
-use crate::model::{LinkError, format_time};
+use crate::model::{LinkError, SiteKey, format_time};
 use crate::secret;
 use crate::store::AdminStore;
 use crate::store::links::AdmittedLink;
@@ -114,7 +114,7 @@ impl JobAvailability {
 }
 
 /// Names a kind of job so that it fits as the object of a sentence.
-pub(crate) fn job_label(kind: &str) -> &str {
+pub fn job_label(kind: &str) -> &str {
     match kind {
         "sweep" => "sweeps",
         "read" => "reading a device",
@@ -213,7 +213,10 @@ fn node_versions(report: &SiteReport) -> String {
     serde_json::json!(counts).to_string()
 }
 
-pub(super) async fn job_availability(pool: &AnyPool, site: i64) -> Result<JobAvailability, AdminStoreError> {
+pub(super) async fn job_availability(
+    pool: &AnyPool,
+    site: SiteKey,
+) -> Result<JobAvailability, AdminStoreError> {
     let row: Option<(Option<String>, Option<Vec<u8>>)> = sqlx::query_as(
         "SELECT s.version, r.job_support FROM sites s LEFT JOIN site_reports r ON r.site = s.key WHERE s.key = $1",
     )
@@ -228,7 +231,7 @@ pub(super) async fn job_availability(pool: &AnyPool, site: i64) -> Result<JobAva
 /// far as it may see them.
 async fn restrict_decisions(
     store: &AdminStore,
-    site: i64,
+    site: SiteKey,
     report: &mut SiteReport,
 ) -> Result<(), AdminStoreError> {
     if !report.decisions.is_empty()
@@ -244,7 +247,7 @@ async fn restrict_decisions(
 }
 
 /// The connection and the latest report of a site (by key).
-pub async fn site_status(store: &AdminStore, site: i64) -> Result<Option<SiteStatus>, AdminStoreError> {
+pub async fn site_status(store: &AdminStore, site: SiteKey) -> Result<Option<SiteStatus>, AdminStoreError> {
     let row: Option<StatusRow> = sqlx::query_as(store.scoped(
         "SELECT s.name, s.version, s.last_message_ms, s.check_in_ms, l.mode AS link_mode,
                 r.job_support, r.report, r.reported_at_ms
@@ -285,7 +288,7 @@ pub async fn site_status(store: &AdminStore, site: i64) -> Result<Option<SiteSta
 /// The parts of a device, latest first. A device with two or more can be split.
 pub async fn device_parts(
     store: &AdminStore,
-    site: i64,
+    site: SiteKey,
     device: &str,
 ) -> Result<Vec<DevicePart>, AdminStoreError> {
     let rows: Vec<(String, String, i64, Vec<u8>)> = sqlx::query_as(store.scoped(concat!(
@@ -318,7 +321,7 @@ pub async fn device_parts(
 /// no `support` and would let the report go stale, so both are deleted in that case.
 pub(crate) async fn put_job_support(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     support: Option<&JobSupport>,
 ) -> Result<Vec<u8>, LinkError> {
     let Some(support) = support else {
@@ -351,7 +354,7 @@ fn is_not_collecting(report: &SiteReport) -> bool {
 /// snapshot or a backup, which is recorded too.
 async fn record_settings_version(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     version: u64,
     now: Millis,
 ) -> Result<(), AdminStoreError> {

@@ -7,6 +7,7 @@ use sqlx::{Any, Transaction};
 
 use crate::database::{AdminStoreError, int};
 use crate::jobs::JobKind;
+use crate::model::SiteKey;
 use crate::secret;
 use crate::store::AdminStore;
 
@@ -14,7 +15,7 @@ use crate::store::AdminStore;
 pub(crate) async fn queue_update(
     store: &AdminStore,
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     version: Option<&str>,
     now: Millis,
 ) -> Result<String, AdminStoreError> {
@@ -41,7 +42,7 @@ pub(crate) async fn queue_update(
 pub(crate) async fn withdraw_update(
     store: &AdminStore,
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     id: &str,
     now: Millis,
 ) -> Result<(), AdminStoreError> {

@@ -50,29 +50,29 @@ impl fmt::Display for PublicAddress {
 
 impl PublicAddress {
     /// `HOST:PORT`.
-    pub(crate) fn authority(&self) -> &str {
+    pub fn authority(&self) -> &str {
         &self.0
     }
 
     /// Stores this address in the data directory, for later connection strings.
-    pub(crate) fn record(&self, dir: &Path) -> anyhow::Result<()> {
+    pub fn record(&self, dir: &Path) -> anyhow::Result<()> {
         authority::write_private(&dir.join(ADDRESS_FILE), &format!("{self}\n"))
     }
 
     /// Why a customer's network will probably not reach this address.
-    pub(crate) fn warning(&self) -> Option<String> {
+    pub fn warning(&self) -> Option<String> {
         let (host, _) = self.host_and_port();
         (!host.trim_end_matches('.').contains(['.', ':'])).then(|| {
             format!("The name {host} has no dot, so customers' networks will not find it. Use a full name, such as quire.example.com.")
         })
     }
 
-    pub(crate) fn host_and_port(&self) -> (&str, &str) {
+    pub fn host_and_port(&self) -> (&str, &str) {
         self.0.rsplit_once(':').unwrap_or_default()
     }
 
     /// The listen address, or the host's name if that is the wildcard address.
-    pub(crate) fn of_listener(listen: SocketAddr) -> PublicAddress {
+    pub fn of_listener(listen: SocketAddr) -> PublicAddress {
         if !listen.ip().is_unspecified() {
             return PublicAddress(listen.to_string());
         }
@@ -83,23 +83,19 @@ impl PublicAddress {
 }
 
 /// Records the address for later connection strings: `public`, or else one derived from `listen`.
-pub(crate) fn record_address(
-    dir: &Path,
-    public: Option<&PublicAddress>,
-    listen: SocketAddr,
-) -> anyhow::Result<()> {
+pub fn record_address(dir: &Path, public: Option<&PublicAddress>, listen: SocketAddr) -> anyhow::Result<()> {
     let address = public.cloned().unwrap_or_else(|| PublicAddress::of_listener(listen));
     address.record(dir)
 }
 
 /// The address in connection strings. Before the first `serve` it assumes the default listen address.
-pub(crate) fn recorded_address(dir: &Path) -> PublicAddress {
+pub fn recorded_address(dir: &Path) -> PublicAddress {
     let recorded = fs::read_to_string(dir.join(ADDRESS_FILE)).ok().and_then(|text| text.parse().ok());
     recorded.unwrap_or_else(|| PublicAddress::of_listener(([0, 0, 0, 0], DEFAULT_PORT).into()))
 }
 
 /// The connection string for a one-time code.
-pub(crate) fn for_code(dir: &Path, code: &str) -> anyhow::Result<EnrollmentString> {
+pub fn for_code(dir: &Path, code: &str) -> anyhow::Result<EnrollmentString> {
     let address = recorded_address(dir);
     let hash = secret::sha256(AdminCa::open(dir, clock::now())?.certificate());
     let pin = hash[..].try_into().context("hash the CA certificate")?;

@@ -24,7 +24,7 @@ use crate::{clock, secret};
 
 /// Fits [`MAX_CERT_REQUESTS`] requests of about 350 bytes, names included. This much is buffered for each
 /// incomplete message, and any peer that reaches the port can begin one.
-pub(crate) const MAX_ENROLL_MESSAGE_BYTES: usize = 256 << 10;
+pub const MAX_ENROLL_MESSAGE_BYTES: usize = 256 << 10;
 /// Length limit of node and cluster names.
 const MAX_NAME_BYTES: usize = 256;
 /// Enough for an operator who mistypes, and useless for guessing 120 bits.
@@ -37,7 +37,7 @@ const MAX_CONCURRENT_REGISTRATIONS: usize = 3;
 
 /// The service that answers `Register`.
 #[derive(Debug)]
-pub(crate) struct EnrollmentService {
+pub struct EnrollmentService {
     authority: Arc<AdminCa>,
     store: AdminStore,
     wrong_codes: WrongCodeLimiter,
@@ -64,7 +64,7 @@ impl Enrollment for EnrollmentService {
 }
 
 impl EnrollmentService {
-    pub(crate) fn new(authority: Arc<AdminCa>, store: AdminStore) -> Self {
+    pub fn new(authority: Arc<AdminCa>, store: AdminStore) -> Self {
         let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_REGISTRATIONS));
         EnrollmentService { authority, store, wrong_codes: WrongCodeLimiter::default(), permits }
     }

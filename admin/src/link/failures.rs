@@ -3,6 +3,7 @@
 use quire_proto::id::Millis;
 
 use crate::database::{AdminStoreError, int};
+use crate::model::SiteKey;
 use crate::store::AdminStore;
 
 /// How an attempt failed. The words are those of `LinkRefusal::word`, or `database`.
@@ -18,7 +19,7 @@ pub(super) enum FailedAttempt {
 /// Records an attempt that ended at `now`, unless the site has another stream, or has had one since.
 pub(super) async fn record(
     store: &AdminStore,
-    site: i64,
+    site: SiteKey,
     attempt: FailedAttempt,
     now: Millis,
 ) -> Result<(), AdminStoreError> {

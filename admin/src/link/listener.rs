@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 const MAX_SITE_CONNECTIONS: usize = 16_384;
 /// Limit on connections without a certificate: enrolments, and sites that are still in the handshake. A
 /// hostile one costs two enrolment messages, so 256 MiB in all.
-pub(crate) const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 512;
+pub const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 512;
 /// Completed handshakes that tonic has not taken yet. It takes them at once, so the queue never fills.
 const MAX_READY_CONNECTIONS: usize = 64;
 /// A handshake takes two round trips. A peer that needs longer than this is not a node.
@@ -31,7 +31,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 type Connection = TlsStream<LimitedStream>;
 
 /// Accepts connections until `stop` is cancelled, and yields each after its TLS handshake.
-pub(crate) fn incoming(
+pub fn incoming(
     listener: LimitedListener,
     config: Arc<ServerConfig>,
     stop: CancellationToken,

@@ -16,9 +16,9 @@
 //! only node after its copy is gone (`crate::intake`).
 
 pub mod connect_string;
-pub(crate) mod enroll;
+pub mod enroll;
 mod failures;
-pub(crate) mod listener;
+pub mod listener;
 mod notes;
 mod restore_signs;
 mod resume;
@@ -48,14 +48,14 @@ use crate::intake::{self, admit, delta_bases, reconcile_alerts, store_batch};
 use crate::jobs::{ServerJobKey, close_job, put_report_delta, put_status, reopen_jobs, take_jobs};
 use crate::link::enroll::node_names;
 use crate::link::failures::FailedAttempt;
-use crate::model::{LinkError, LinkRefusal};
+use crate::model::{LinkError, LinkRefusal, SiteKey};
 use crate::releases::catalog::read_chunk;
 use crate::store::AdminStore;
 use crate::store::links::AdmittedLink;
 use crate::store::sites::AuthorizedSite;
 
 /// Size limit of a link message: a batch of 5,000 readings of about 1 KiB, with a margin.
-pub(crate) const MAX_LINK_MESSAGE_BYTES: usize = 16 << 20;
+pub const MAX_LINK_MESSAGE_BYTES: usize = 16 << 20;
 /// Replies that the site has not read yet, a few bytes each except for jobs. When the queue is full, the
 /// stream reads no further message, which slows the site down.
 const MAX_QUEUED_REPLIES: usize = 32;
@@ -72,14 +72,14 @@ const MAX_NAME_BYTES: usize = 256;
 
 /// The live streams, and the state that they share.
 #[derive(Debug)]
-pub(crate) struct LinkRegistry {
+pub struct LinkRegistry {
     authority: Arc<AdminCa>,
     job_key: ServerJobKey,
     store: AdminStore,
     stop: CancellationToken,
     /// The streams by site key. The connection numbers from the store decide which stream is newer, so this lock is
     /// never held during a database call, and one site's locked row cannot block other sites.
-    live: Mutex<HashMap<i64, LiveLink>>,
+    live: Mutex<HashMap<SiteKey, LiveLink>>,
     /// Batches queue here and not for a database connection, so that a `Hello` or a console user waits for at most one
     /// batch.
     batches: Semaphore,
@@ -101,7 +101,7 @@ struct LiveLink {
 }
 
 impl LinkRegistry {
-    pub(crate) fn new(authority: Arc<AdminCa>, store: AdminStore, stop: CancellationToken) -> Self {
+    pub fn new(authority: Arc<AdminCa>, store: AdminStore, stop: CancellationToken) -> Self {
         let writers = store.write.options().get_max_connections();
         let batches = Semaphore::new(writers.saturating_sub(1).max(1) as usize);
         let job_key = ServerJobKey::of(&authority);
@@ -126,7 +126,7 @@ impl LinkRegistry {
 
     /// Wakes the streams to look for jobs, revocation and newer streams, which other processes may have written to the
     /// database.
-    pub(crate) async fn wake(&self) -> Result<(), AdminStoreError> {
+    pub async fn wake(&self) -> Result<(), AdminStoreError> {
         self.check_for_restore().await?;
 
         let removals = notes::removals(&self.store, &self.authority).await?;
@@ -142,18 +142,18 @@ impl LinkRegistry {
     }
 
     /// Wakes a site's stream to look for jobs, if this server holds it.
-    pub(crate) fn wake_site(&self, site: i64) {
+    pub fn wake_site(&self, site: SiteKey) {
         if let Some(live) = self.live().get(&site) {
             live.wake.notify_one();
         }
     }
 
-    fn live(&self) -> MutexGuard<'_, HashMap<i64, LiveLink>> {
+    fn live(&self) -> MutexGuard<'_, HashMap<SiteKey, LiveLink>> {
         self.live.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Registers a stream and ends the one that it replaces. False if a newer one was registered first.
-    fn register(&self, site: i64, stream: LiveLink) -> bool {
+    fn register(&self, site: SiteKey, stream: LiveLink) -> bool {
         let mut live = self.live();
         if live.get(&site).is_some_and(|other| other.connection > stream.connection) {
             return false;
@@ -186,7 +186,7 @@ impl LinkRegistry {
 
 /// The service that answers `Stream`.
 #[derive(Debug)]
-pub(crate) struct LinkService(pub(crate) Arc<LinkRegistry>);
+pub struct LinkService(pub Arc<LinkRegistry>);
 
 #[tonic::async_trait]
 impl link_server::Link for LinkService {

@@ -5,7 +5,7 @@ use quire_web::listing::columns_for;
 
 use crate::list::writer::ListingFormat;
 
-pub(crate) const SCHEDULE_COLUMNS: &[Column] = &[
+pub const SCHEDULE_COLUMNS: &[Column] = &[
     ("CUSTOMER", "customer"),
     ("DAY", "day"),
     ("PERIOD", "period"),
@@ -15,7 +15,7 @@ pub(crate) const SCHEDULE_COLUMNS: &[Column] = &[
     ("TO", "to"),
     ("FINAL AT", "final_at"),
 ];
-pub(crate) const MACHINE_COLUMNS: &[Column] = &[
+pub const MACHINE_COLUMNS: &[Column] = &[
     ("ID", "id"),
     ("SERIAL", "serial"),
     ("EQUIPMENT ID", "equipment_id"),
@@ -25,7 +25,7 @@ pub(crate) const MACHINE_COLUMNS: &[Column] = &[
     ("TITLE", "title"),
     ("DEVICE", "device"),
 ];
-pub(crate) const MONTH_END_COLUMNS: &[Column] = &[
+pub const MONTH_END_COLUMNS: &[Column] = &[
     ("CUSTOMER", "customer"),
     ("DAYS", "days"),
     ("TOTAL", "total"),
@@ -37,7 +37,7 @@ pub(crate) const MONTH_END_COLUMNS: &[Column] = &[
     ("MISSING EQUIPMENT IDS", "missing_equipment_ids"),
     ("BILL", "bill"),
 ];
-pub(crate) const CHECK_COLUMNS: &[Column] = &[
+pub const CHECK_COLUMNS: &[Column] = &[
     ("KIND", "kind"),
     ("CUSTOMER", "customer"),
     ("SITE", "site"),
@@ -48,7 +48,7 @@ pub(crate) const CHECK_COLUMNS: &[Column] = &[
     ("ACCEPTED BY", "accepted_by"),
     ("WHAT", "what"),
 ];
-pub(crate) const TYPED_METER_COLUMNS: &[Column] = &[
+pub const TYPED_METER_COLUMNS: &[Column] = &[
     ("CUSTOMER", "customer"),
     ("SITE", "site"),
     ("DEVICE", "device"),
@@ -61,7 +61,7 @@ pub(crate) const TYPED_METER_COLUMNS: &[Column] = &[
     ("FINAL", "final"),
     ("BY", "by"),
 ];
-pub(crate) const MANUAL_DEVICE_COLUMNS: &[Column] = &[
+pub const MANUAL_DEVICE_COLUMNS: &[Column] = &[
     ("CUSTOMER", "customer"),
     ("SITE", "site"),
     ("DEVICE", "device"),
@@ -72,13 +72,13 @@ pub(crate) const MANUAL_DEVICE_COLUMNS: &[Column] = &[
 ];
 
 /// The columns of a listing that nodes also have, preceded by a column for the site.
-pub(crate) fn with_site(columns: Columns, format: ListingFormat) -> Vec<Column> {
+pub fn with_site(columns: Columns, format: ListingFormat) -> Vec<Column> {
     let site: &[Column] = &[("SITE", "site")];
     [site, columns_for(columns, format)].concat()
 }
 
 /// The columns of the device list. CSV ends with the fields that only the Web Admin has.
-pub(crate) fn device_columns(format: ListingFormat) -> Vec<Column> {
+pub fn device_columns(format: ListingFormat) -> Vec<Column> {
     let mut columns = with_site(quire_web::columns::DEVICES, format);
     if format == ListingFormat::Csv {
         columns.extend([
@@ -92,7 +92,7 @@ pub(crate) fn device_columns(format: ListingFormat) -> Vec<Column> {
     columns
 }
 
-pub(crate) const SITES: &[Column] = &[
+pub const SITES: &[Column] = &[
     ("SITE", "site"),
     ("STATE", "state"),
     ("CONNECTED", "connected"),
@@ -109,9 +109,9 @@ pub(crate) const SITES: &[Column] = &[
     ("NODES BY VERSION", "node_versions"),
     ("SILENT", "silent"),
 ];
-pub(crate) const CUSTOMERS: &[Column] =
+pub const CUSTOMERS: &[Column] =
     &[("CUSTOMER", "customer"), ("SITES", "sites"), ("DEVICES", "devices"), ("CREATED", "created_at")];
-pub(crate) const USERS: &[Column] = &[
+pub const USERS: &[Column] = &[
     ("EMAIL", "email"),
     ("ROLE", "role"),
     ("ALL CUSTOMERS", "all_customers"),
@@ -120,7 +120,7 @@ pub(crate) const USERS: &[Column] = &[
     ("TOTP", "totp"),
     ("LAST LOGIN", "last_login"),
 ];
-pub(crate) const TOKENS: &[Column] = &[
+pub const TOKENS: &[Column] = &[
     ("ID", "id"),
     ("ROLE", "role"),
     ("CREATED", "created_at"),
@@ -132,7 +132,7 @@ pub(crate) const TOKENS: &[Column] = &[
     ("CREATED BY", "created_by"),
     ("SUSPENDED", "suspended"),
 ];
-pub(crate) const AUDIT: &[Column] = &[
+pub const AUDIT: &[Column] = &[
     ("AT", "at"),
     ("BY", "by"),
     ("ADDRESS", "address"),
@@ -140,7 +140,7 @@ pub(crate) const AUDIT: &[Column] = &[
     ("TARGET", "target"),
     ("DETAIL", "detail"),
 ];
-pub(crate) const LINKS: &[Column] = &[
+pub const LINKS: &[Column] = &[
     ("SITE", "site"),
     ("NODE", "node"),
     ("EPOCH", "epoch"),
@@ -148,7 +148,7 @@ pub(crate) const LINKS: &[Column] = &[
     ("SINCE", "since"),
     ("LAST MESSAGE", "last_message"),
 ];
-pub(crate) const JOBS: &[Column] = &[
+pub const JOBS: &[Column] = &[
     ("SITE", "site"),
     ("ID", "id"),
     ("KIND", "kind"),
@@ -159,7 +159,7 @@ pub(crate) const JOBS: &[Column] = &[
     ("DETAIL", "detail"),
     ("BY", "by"),
 ];
-pub(crate) const ALERT_LIST: &[Column] = &[
+pub const ALERT_LIST: &[Column] = &[
     ("SITE", "site"),
     ("DEVICE", "device"),
     ("NAME", "name"),
@@ -171,7 +171,7 @@ pub(crate) const ALERT_LIST: &[Column] = &[
     ("SERIAL", "serial"),
     ("WORK", "work"),
 ];
-pub(crate) const ALERT_RULES: &[Column] = &[
+pub const ALERT_RULES: &[Column] = &[
     ("NAME", "name"),
     ("BUILTIN", "builtin"),
     ("DESCRIPTION", "description"),
@@ -179,15 +179,15 @@ pub(crate) const ALERT_RULES: &[Column] = &[
     ("FOR", "for"),
     ("SITES", "sites"),
 ];
-pub(crate) const ALERT_PREVIEW: &[Column] = &[
+pub const ALERT_PREVIEW: &[Column] = &[
     ("SITE", "site"),
     ("DEVICE", "device"),
     ("SERIAL", "serial"),
     ("LOCATION", "location"),
     ("WHAT", "what"),
 ];
-pub(crate) const ALERT_RULE_RESULTS: &[Column] = &[("SITE", "site"), ("JOB", "job"), ("ERROR", "error")];
-pub(crate) const ALERT_EXPORT: &[Column] = &[
+pub const ALERT_RULE_RESULTS: &[Column] = &[("SITE", "site"), ("JOB", "job"), ("ERROR", "error")];
+pub const ALERT_EXPORT: &[Column] = &[
     ("SITE", "site"),
     ("DEVICE", "device"),
     ("NAME", "name"),
@@ -208,7 +208,7 @@ pub(crate) const ALERT_EXPORT: &[Column] = &[
     ("HANDLED BY", "handled_by"),
     ("NOTE", "note"),
 ];
-pub(crate) const BUNDLES: &[Column] = &[
+pub const BUNDLES: &[Column] = &[
     ("SITE", "site"),
     ("ID", "id"),
     ("OCTETS", "octets"),
@@ -217,7 +217,7 @@ pub(crate) const BUNDLES: &[Column] = &[
 ];
 
 /// Each device's usage in a period. CSV also has every counter at the period's start and end.
-pub(crate) const USAGE: Columns = Columns {
+pub const USAGE: Columns = Columns {
     table: &[
         ("SITE", "site"),
         ("SERIAL", "serial"),
@@ -306,7 +306,7 @@ pub(crate) const USAGE: Columns = Columns {
 };
 
 /// The summed usage of each site.
-pub(crate) const SUMS: &[Column] = &[
+pub const SUMS: &[Column] = &[
     ("SITE", "site"),
     ("DEVICES", "devices"),
     ("SILENT", "silent"),
@@ -329,7 +329,7 @@ pub(crate) const SUMS: &[Column] = &[
     ("CUSTOMER", "customer"),
     ("FINAL", "final"),
 ];
-pub(crate) const IMPORTED_ROWS: &[Column] = &[
+pub const IMPORTED_ROWS: &[Column] = &[
     ("SHEET", "sheet"),
     ("ROW", "row"),
     ("SERIAL", "serial"),
@@ -362,7 +362,7 @@ macro_rules! with_place {
     };
 }
 
-pub(crate) const SUPPLIES: Columns = Columns {
+pub const SUPPLIES: Columns = Columns {
     table: &[
         ("SITE", "site"),
         ("DEVICE", "device"),
@@ -391,7 +391,7 @@ pub(crate) const SUPPLIES: Columns = Columns {
     ],
 };
 
-pub(crate) const CARTRIDGES: Columns = Columns {
+pub const CARTRIDGES: Columns = Columns {
     table: &[
         ("SITE", "site"),
         ("DEVICE", "device"),

@@ -9,7 +9,7 @@ use crate::database::SqlConditions;
 use crate::model::choice::parse_managed;
 
 /// Rows of a list that another page summarises, such as Home.
-pub(crate) const SUMMARY_ROWS: u32 = 5;
+pub const SUMMARY_ROWS: u32 = 5;
 
 /// Which devices' rows are listed. A row that is not about a device counts as managed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -33,7 +33,7 @@ impl ManagedFilter {
         }
     }
 
-    pub(crate) fn word(self) -> &'static str {
+    pub fn word(self) -> &'static str {
         match self {
             Self::All => "all",
             Self::Yes => "yes",
@@ -84,7 +84,7 @@ pub struct ListFilter {
 
 impl ListFilter {
     /// A copy in which an empty name means "all", as the lists of alerts and supplies expect.
-    pub(crate) fn without_blanks(&self) -> Self {
+    pub fn without_blanks(&self) -> Self {
         let non_empty = |name: &Option<String>| name.clone().filter(|name| !name.is_empty());
         ListFilter { site: non_empty(&self.site), customer: non_empty(&self.customer), managed: self.managed }
     }

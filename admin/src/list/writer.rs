@@ -3,9 +3,10 @@
 use std::io::{self, Write};
 
 use quire_web::columns::Column;
+pub use quire_web::list::UTF8_BOM;
+pub(crate) use quire_web::list::cell;
 use quire_web::list::cell_at;
-pub(crate) use quire_web::list::{UTF8_BOM, cell};
-pub(crate) use quire_web::listing::ListingFormat;
+pub use quire_web::listing::ListingFormat;
 use quire_web::listing::{ListingSink, ListingStyle};
 use serde::Serialize;
 use serde_json::Value;
@@ -14,23 +15,23 @@ const STYLE: ListingStyle =
     ListingStyle { csv_cell: cell_at, table_cell, block_rows: None, fit_terminal: false };
 
 /// Writes a line and ignores errors, because the reader may have closed the stream.
-pub(crate) fn print_line(mut stream: impl io::Write, text: &str) {
+pub fn print_line(mut stream: impl io::Write, text: &str) {
     let _ = writeln!(stream, "{text}");
 }
 
 /// Writes one listing. A table is buffered until the end; JSON and CSV lines are written as they come.
-pub(crate) struct ListingWriter<W: Write>(ListingSink<W>);
+pub struct ListingWriter<W: Write>(ListingSink<W>);
 
 impl<W: Write> ListingWriter<W> {
-    pub(crate) fn new(format: ListingFormat, columns: &[Column], out: W) -> anyhow::Result<Self> {
+    pub fn new(format: ListingFormat, columns: &[Column], out: W) -> anyhow::Result<Self> {
         Ok(ListingWriter(ListingSink::new(format, columns, STYLE, out)?))
     }
 
-    pub(crate) fn line(&mut self, line: &impl Serialize) -> anyhow::Result<()> {
+    pub fn line(&mut self, line: &impl Serialize) -> anyhow::Result<()> {
         Ok(self.0.write_item(line)?)
     }
 
-    pub(crate) fn finish(self) -> anyhow::Result<()> {
+    pub fn finish(self) -> anyhow::Result<()> {
         Ok(self.0.finish()?)
     }
 }
@@ -49,7 +50,7 @@ fn sanitize_cell(text: &str) -> String {
 }
 
 /// Whether the reader has closed stdout, as `head` does. That is not a failure of the command.
-pub(crate) fn is_broken_pipe(error: &anyhow::Error) -> bool {
+pub fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
         let io = cause.downcast_ref::<io::Error>();
         let json = cause.downcast_ref::<serde_json::Error>().and_then(serde_json::Error::io_error_kind);

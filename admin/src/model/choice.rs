@@ -6,12 +6,12 @@ use quire_proto::input::fold_word;
 use crate::model::error::ActionError;
 
 /// The word for a choice in forms, commands and the database.
-pub(crate) fn word_of(choice: &impl ValueEnum) -> String {
+pub fn word_of(choice: &impl ValueEnum) -> String {
     choice.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
 
 /// Parses a word of [`word_of`], in any case; `None` if it is empty.
-pub(crate) fn parse_choice<T: ValueEnum>(field: &str, word: &str) -> Result<Option<T>, ActionError> {
+pub fn parse_choice<T: ValueEnum>(field: &str, word: &str) -> Result<Option<T>, ActionError> {
     if word.is_empty() {
         return Ok(None);
     }
@@ -24,7 +24,7 @@ pub(crate) fn parse_choice<T: ValueEnum>(field: &str, word: &str) -> Result<Opti
 }
 
 /// The one of `choices` that `word` names, in any case. `name` is the parameter's name, for the error.
-pub(crate) fn choose<T>(
+pub fn choose<T>(
     name: &str,
     word: Option<&str>,
     choices: impl Iterator<Item = (&'static str, T)> + Clone,
@@ -79,7 +79,7 @@ const NO_WORDS: [&str; 16] = [
 ];
 
 /// Parses yes or no in one of their usual spellings.
-pub(crate) fn parse_managed(text: &str) -> Result<bool, String> {
+pub fn parse_managed(text: &str) -> Result<bool, String> {
     // A spreadsheet format with decimals shows 1 as 1.00. Numbers bypass `fold_word`, so that no other number folds to
     // 1 or 0.
     let number = text.trim().replace(',', ".").parse::<f64>().ok();

@@ -15,6 +15,7 @@ use quire_web::search::DeviceSearchText;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+use crate::model::SiteKey;
 use crate::model::period::DAY_MS;
 
 /// A device with its latest reading.
@@ -78,7 +79,7 @@ pub struct DeviceLine {
     pub(crate) is_unpolled: bool,
     /// The key of its site. Together with the id, it is the cursor for the next page.
     #[serde(skip)]
-    pub key: i64,
+    pub key: SiteKey,
 }
 
 /// One reading.

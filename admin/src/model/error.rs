@@ -28,7 +28,7 @@ pub enum ActionError {
 }
 
 impl ActionError {
-    pub(crate) fn no_site(name: &str) -> Self {
+    pub fn no_site(name: &str) -> Self {
         ActionError::NotFound(format!("no site named `{name}`"))
     }
 
@@ -126,7 +126,7 @@ impl LinkRefusal {
     }
 
     /// The word before the colon, for metrics.
-    pub(crate) fn word(&self) -> &'static str {
+    pub fn word(&self) -> &'static str {
         match self {
             LinkRefusal::Epoch { .. } => "epoch",
             LinkRefusal::Replaced { .. } => "replaced",

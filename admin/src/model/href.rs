@@ -1,16 +1,16 @@
 //! The URL paths of pages, which mail and webhooks link to as well.
 
-pub(crate) use quire_web::list::percent_encode;
+pub use quire_web::list::percent_encode;
 
-pub(crate) fn customer_href(customer: &str) -> String {
+pub fn customer_href(customer: &str) -> String {
     format!("/customers/{}", percent_encode(customer))
 }
 
-pub(crate) fn site_href(site: &str) -> String {
+pub fn site_href(site: &str) -> String {
     format!("/sites/{}", percent_encode(site))
 }
 
-pub(crate) fn device_href(site: &str, device: &str) -> String {
+pub fn device_href(site: &str, device: &str) -> String {
     format!("{}/devices/{}", site_href(site), percent_encode(device))
 }
 

@@ -8,7 +8,7 @@ use quire_proto::message::CodedMessage;
 
 /// The code that was `sent` with a text, or else that of the first pattern that matches it. `check` is empty unless
 /// the text is a finding.
-pub(crate) fn code_of(check: &str, text: &str, sent: Option<&CodedMessage>) -> Option<CodedMessage> {
+pub fn code_of(check: &str, text: &str, sent: Option<&CodedMessage>) -> Option<CodedMessage> {
     if let Some(sent) = sent {
         return Some(sent.clone());
     }

@@ -1,6 +1,7 @@
 //! The types that all features share. Nothing here does I/O.
 //!
 //! - `site` and `device`: the lines of listings.
+//! - `key` and `state`: the keys and states of rows.
 //! - `period`: the calendar.
 //! - `tally` and `units`: the arithmetic of meters.
 //! - `href`: the URLs of pages.
@@ -8,22 +9,26 @@
 //! - `error`: the reasons for refusing a user or a site.
 //! - `legacy_messages`: the codes for the texts of earlier releases.
 
-pub(crate) mod choice;
+pub mod choice;
 pub mod device;
 pub mod error;
-pub(crate) mod href;
-pub(crate) mod legacy_messages;
+pub mod href;
+mod key;
+pub mod legacy_messages;
 pub(crate) mod packed_reading;
 pub mod period;
 pub(crate) mod reading_id;
 mod restored_count;
 pub(crate) mod serial;
 pub mod site;
+mod state;
 pub(crate) mod supply_level;
 pub(crate) mod tally;
 pub mod units;
 
 pub use self::device::{DeviceLine, ReadingLine};
 pub use self::error::{ActionError, LinkError, LinkRefusal, RegisterError};
+pub use self::key::{CustomerKey, SiteKey};
 pub(crate) use self::period::format_time;
 pub use self::site::{LinkLine, SiteLine};
+pub use self::state::{JobState, MeterRequestState, ReleaseState, SiteState, UserState};

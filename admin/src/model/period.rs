@@ -24,7 +24,7 @@ pub struct Period {
 
 /// A bound of a period as the user types it. A day or a month stands for its first midnight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PeriodBound(DateInput);
+pub struct PeriodBound(DateInput);
 
 impl FromStr for PeriodBound {
     type Err = String;
@@ -35,7 +35,7 @@ impl FromStr for PeriodBound {
 }
 
 /// Looks up a time zone by name: `Europe/Berlin`.
-pub(crate) fn parse_time_zone(name: &str) -> Result<TimeZone, String> {
+pub fn parse_time_zone(name: &str) -> Result<TimeZone, String> {
     // UTC works even on a machine without a time zone database.
     if name.eq_ignore_ascii_case("UTC") {
         return Ok(TimeZone::UTC);
@@ -52,7 +52,7 @@ fn millis(at: &Zoned) -> Millis {
     Millis(u64::try_from(at.timestamp().as_millisecond()).unwrap_or(0))
 }
 
-pub(crate) fn local(at: Millis, zone: &TimeZone) -> Zoned {
+pub fn local(at: Millis, zone: &TimeZone) -> Zoned {
     let at = i64::try_from(at.0).ok().and_then(|at| Timestamp::from_millisecond(at).ok());
     at.unwrap_or(Timestamp::MAX).to_zoned(zone.clone())
 }
@@ -82,7 +82,7 @@ pub(crate) fn parse_day(text: &str, zone: &TimeZone, now: Millis) -> Result<Date
 }
 
 /// `5 Jan 2027`.
-pub(crate) fn long_day(at: Millis, zone: &TimeZone) -> String {
+pub fn long_day(at: Millis, zone: &TimeZone) -> String {
     quire_web::date::civil(local(at, zone).date())
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn whole_day(day: Date, zone: &TimeZone) -> Period {
 impl Period {
     /// The period between two bounds. A missing bound lies a month from the other; without both, the period is the
     /// last whole month. A period that has not begun is refused, because its report would show every device as unread.
-    pub(crate) fn between(
+    pub fn between(
         from: Option<PeriodBound>,
         to: Option<PeriodBound>,
         zone: &TimeZone,
@@ -126,7 +126,7 @@ impl Period {
         Ok(period)
     }
 
-    pub(crate) fn has_begun(self, now: Millis) -> bool {
+    pub fn has_begun(self, now: Millis) -> bool {
         self.from < now
     }
 
@@ -137,21 +137,21 @@ impl Period {
     }
 
     /// The day of [`Self::final_at`]: `5 Jan 2027`.
-    pub(crate) fn final_on(self, zone: &TimeZone) -> String {
+    pub fn final_on(self, zone: &TimeZone) -> String {
         long_day(self.final_at(zone), zone)
     }
 
-    pub(crate) fn last_day(self, zone: &TimeZone) -> Date {
+    pub fn last_day(self, zone: &TimeZone) -> Date {
         local(Millis(self.to.0.saturating_sub(1)), zone).date()
     }
 
     /// `1 to 31 Dec 2026`, for pages.
-    pub(crate) fn shown_days(self, zone: &TimeZone) -> String {
+    pub fn shown_days(self, zone: &TimeZone) -> String {
         quire_web::date::days(local(self.from, zone).date(), self.last_day(zone))
     }
 
     /// `1 to 31 December 2026`, or `15 November to 14 December 2026`, for JSON and CSV.
-    pub(crate) fn days(self, zone: &TimeZone) -> String {
+    pub fn days(self, zone: &TimeZone) -> String {
         let first = local(self.from, zone).date();
         let last = self.last_day(zone);
 
@@ -182,42 +182,42 @@ impl FromStr for Month {
 
 impl Month {
     /// The last month that has ended.
-    pub(crate) fn last_complete(zone: &TimeZone, now: Millis) -> Month {
+    pub fn last_complete(zone: &TimeZone, now: Millis) -> Month {
         Month(local(now, zone).date().first_of_month()).add_months(-1)
     }
 
     /// The month that is `months` later.
-    pub(crate) fn add_months(self, months: i32) -> Month {
+    pub fn add_months(self, months: i32) -> Month {
         Month(self.0.saturating_add(months.months()))
     }
 
     /// The month that names a period which ends at `end`: the month of its last day. `end` may be the midnight of
     /// another time zone.
-    pub(crate) fn of_period_end(end: Millis, zone: &TimeZone) -> Month {
+    pub fn of_period_end(end: Millis, zone: &TimeZone) -> Month {
         Month(nearest_day(end, zone).saturating_sub(1.days()).first_of_month())
     }
 
     /// 1 for January.
-    pub(crate) fn number(self) -> i8 {
+    pub fn number(self) -> i8 {
         self.0.month()
     }
 
     /// The given day of this month, or its last day if the month is shorter.
-    pub(crate) fn day_or_last(self, day: i8) -> Date {
+    pub fn day_or_last(self, day: i8) -> Date {
         self.0.with().day(day).build().unwrap_or_else(|_| self.0.last_of_month())
     }
 
-    pub(crate) fn period(self, zone: &TimeZone) -> Period {
+    pub fn period(self, zone: &TimeZone) -> Period {
         Period { from: midnight(self.0, zone), to: midnight(self.add_months(1).0, zone) }
     }
 
     /// `2026-12`, for forms and URLs.
-    pub(crate) fn short(self) -> String {
+    pub fn short(self) -> String {
         self.0.strftime("%Y-%m").to_string()
     }
 
     /// `December 2026`.
-    pub(crate) fn long(self) -> String {
+    pub fn long(self) -> String {
         self.0.strftime("%B %Y").to_string()
     }
 }
@@ -227,12 +227,12 @@ pub(crate) fn format_time(at_ms: i64) -> String {
 }
 
 /// An RFC 3339 time as pages show it: `30 Nov 2026, 23:58`.
-pub(crate) fn local_time(at: &str, zone: &TimeZone) -> String {
+pub fn local_time(at: &str, zone: &TimeZone) -> String {
     quire_web::date::time(at, zone)
 }
 
 /// Abbreviates the months in a text of the API, as pages show them: `5 January 2027` becomes `5 Jan 2027`.
-pub(crate) fn shorten_months(text: &str) -> String {
+pub fn shorten_months(text: &str) -> String {
     let mut words: Vec<String> = text.split(' ').map(str::to_owned).collect();
     for index in 1..words.len() {
         // In a leap year, so that 29 February exists.

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use quire_web::{counted, grouped};
 use serde::Serialize;
 
+use crate::model::{SiteKey, SiteState};
+
 /// Why a site's readings do not arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, utoipa::ToSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -50,7 +52,8 @@ pub struct SiteLine {
     #[serde(rename = "site")]
     pub name: String,
     /// `waiting` for its cluster to use the code, `enrolled` or `revoked`.
-    pub state: &'static str,
+    #[schema(value_type = String)]
+    pub state: SiteState,
     /// The cluster's name.
     pub cluster: Option<String>,
     /// True while it is connected.
@@ -119,25 +122,25 @@ pub struct SiteLine {
     pub next_web_admin_address: Option<String>,
     /// The site's database key, which stays the same when the site is enrolled again.
     #[serde(skip)]
-    pub(crate) key: i64,
+    pub key: SiteKey,
     /// The name in lower case.
     #[serde(skip)]
-    pub(crate) folded: String,
+    pub folded: String,
 }
 
 impl SiteLine {
     /// Whether the site is enrolled and not overdue, so that its last report still holds.
-    pub(crate) fn is_alive(&self) -> bool {
-        self.state == "enrolled" && !self.overdue
+    pub fn is_alive(&self) -> bool {
+        self.state == SiteState::Enrolled && !self.overdue
     }
 
     /// Whether its readings arrive.
-    pub(crate) fn is_reporting(&self) -> bool {
+    pub fn is_reporting(&self) -> bool {
         self.is_alive() && self.fault.is_none() && !self.catching_up
     }
 
     /// The site's fault. A fault that the site reported itself is out of date once the site is overdue.
-    pub(crate) fn current_fault(&self) -> Option<SiteFault> {
+    pub fn current_fault(&self) -> Option<SiteFault> {
         use SiteFault::{NoNetworks, NotCollecting, Stuck};
         self.fault.filter(|fault| !(self.overdue && matches!(fault, Stuck | NotCollecting | NoNetworks)))
     }
@@ -149,16 +152,16 @@ impl SiteLine {
     }
 
     /// The state of the site's connection as pages show it, and its CSS class. A site with a problem is never green.
-    pub(crate) fn connection(&self) -> (&'static str, &'static str) {
+    pub fn connection(&self) -> (&'static str, &'static str) {
         if let Some(fault) = self.current_fault() {
             return (fault.label(), "bad");
         }
 
         let tone = if self.problems.is_empty() { "good" } else { "warn" };
         match self.state {
-            "revoked" => ("revoked", "off"),
-            "waiting" if self.problems.is_empty() => ("not yet connected", "warn"),
-            "waiting" => ("connection string expired", "bad"),
+            SiteState::Revoked => ("revoked", "off"),
+            SiteState::Waiting if self.problems.is_empty() => ("not yet connected", "warn"),
+            SiteState::Waiting => ("connection string expired", "bad"),
             _ if self.connected => ("connected", tone),
             _ if self.overdue => ("overdue", "bad"),
             _ if self.checks_in() => ("checked in", tone),
@@ -167,12 +170,12 @@ impl SiteLine {
     }
 
     /// Its problems other than the one that [`Self::connection`] names.
-    pub(crate) fn other_problems(&self) -> Vec<&str> {
+    pub fn other_problems(&self) -> Vec<&str> {
         self.problems.iter().map(String::as_str).filter(|problem| *problem != self.connection().0).collect()
     }
 
     pub(crate) fn find_problems(&self, is_code_expired: bool) -> Vec<String> {
-        if self.state == "revoked" {
+        if self.state == SiteState::Revoked {
             return Vec::new();
         }
 
@@ -180,7 +183,8 @@ impl SiteLine {
         let down = self.nodes_down();
         let members = self.members.unwrap_or(0);
         let problems = [
-            (self.state == "waiting" && is_code_expired).then(|| "connection string expired".to_owned()),
+            (self.state == SiteState::Waiting && is_code_expired)
+                .then(|| "connection string expired".to_owned()),
             self.overdue.then(|| "overdue".to_owned()),
             self.current_fault().map(|fault| fault.label().to_owned()),
             self.catching_up.then(|| "catching up after a restore".to_owned()),
@@ -195,7 +199,7 @@ impl SiteLine {
     }
 
     /// Whether the site connects only for check-ins, and not permanently.
-    pub(crate) fn checks_in(&self) -> bool {
+    pub fn checks_in(&self) -> bool {
         self.mode == Some("normal")
     }
 }

@@ -4,12 +4,12 @@ use serde::Serialize;
 
 /// A supply as it was last read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct PresentLevel {
-    pub(crate) name: String,
-    pub(crate) color: Option<String>,
-    pub(crate) percent: Option<u64>,
+pub struct PresentLevel {
+    pub name: String,
+    pub color: Option<String>,
+    pub percent: Option<u64>,
     /// From [`level_text`].
-    pub(crate) text: String,
+    pub text: String,
 }
 
 /// `4 %`, `Some left`. With `fills`, the percentage rises with use.

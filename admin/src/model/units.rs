@@ -92,7 +92,7 @@ impl UsageByUnit {
     }
 
     /// Adds another device's usage.
-    pub(crate) fn add(&mut self, more: &UsageByUnit) {
+    pub fn add(&mut self, more: &UsageByUnit) {
         self.impressions = signed_sum(self.impressions, more.impressions);
         self.sheets = sum(self.sheets, more.sheets);
         for (unit, more) in &more.other {
@@ -106,7 +106,7 @@ pub(crate) fn sum(one: Option<u64>, other: Option<u64>) -> Option<u64> {
     one.into_iter().chain(other).reduce(u64::saturating_add)
 }
 
-pub(crate) fn signed(count: u64) -> i64 {
+pub fn signed(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 

@@ -9,6 +9,7 @@ use quire_proto::store::{DeviceNews, ReadingRow};
 use sqlx::{Any, AssertSqlSafe, Transaction};
 
 use crate::database::strip_nul;
+use crate::model::SiteKey;
 use crate::model::reading_id::SplitReadingId;
 use crate::store::faces::RENAME_FACE_SQL;
 use crate::store::reading_origins::id_number_sql;
@@ -17,7 +18,12 @@ use crate::store::reading_origins::id_number_sql;
 const LOCAL_PREFIX: &str = "forgotten:";
 
 /// Renames one face in the readings of the site's cluster. Returns the number of reading origins that changed.
-async fn rename(tx: &mut Transaction<'_, Any>, site: i64, from: &str, to: &str) -> Result<u64, sqlx::Error> {
+async fn rename(
+    tx: &mut Transaction<'_, Any>,
+    site: SiteKey,
+    from: &str,
+    to: &str,
+) -> Result<u64, sqlx::Error> {
     if from == to || to.is_empty() {
         return Ok(0);
     }
@@ -30,7 +36,7 @@ async fn rename(tx: &mut Transaction<'_, Any>, site: i64, from: &str, to: &str) 
 /// of origins changed.
 pub(super) async fn forget(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     face: &str,
     key: i64,
 ) -> Result<u64, sqlx::Error> {
@@ -45,7 +51,7 @@ pub(super) fn is_opaque(face: &str) -> bool {
 /// Renames the faces of the readings that a device update names as anchors.
 pub(crate) async fn apply_anchors(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     news: &DeviceNews,
 ) -> Result<(), sqlx::Error> {
     if news.anchors.is_empty() {
@@ -74,7 +80,7 @@ pub(crate) async fn apply_anchors(
 /// renames the stored face to the name that the site now uses.
 pub(crate) async fn match_remasked(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     face: &str,
     reading: &[u8],
     again: &ReadingRow,

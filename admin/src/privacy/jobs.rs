@@ -3,6 +3,7 @@
 use quire_coordinator::privacy::MASK_PLACEHOLDER;
 use sqlx::{Any, Transaction};
 
+use crate::model::SiteKey;
 use crate::privacy::tables::STEPS;
 
 /// The part of a job's argument that is kept: at most its verb.
@@ -45,7 +46,8 @@ pub(crate) async fn forget_closed(tx: &mut Transaction<'_, Any>, id: &str) -> Re
          FROM jobs j JOIN privacy p ON p.site = j.site
          WHERE j.id = $1 AND p.mask <> 0 AND j.kind NOT IN ('update', 'service-mode', 'script', 'profile', 'settings', 'bundle')",
     );
-    let row: Option<(i64, i64, String, String, i64, i64)> = row.bind(id).fetch_optional(&mut **tx).await?;
+    let row: Option<(i64, SiteKey, String, String, i64, i64)> =
+        row.bind(id).fetch_optional(&mut **tx).await?;
     let Some((key, site, kind, argument, created_at_ms, since_ms)) = row else { return Ok(()) };
 
     if created_at_ms > since_ms {

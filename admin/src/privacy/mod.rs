@@ -11,7 +11,7 @@
 
 pub(crate) mod faces;
 pub(crate) mod jobs;
-pub(crate) mod tables;
+pub mod tables;
 
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use sqlx::{Any, Transaction};
 use tokio_util::sync::CancellationToken;
 
 use crate::database::{AdminStoreError, int};
+use crate::model::SiteKey;
 use crate::privacy::tables::{ForgetCursor, Forgetting, STEPS};
 use crate::store::AdminStore;
 use crate::store::sites::lock_site;
@@ -72,12 +73,12 @@ fn stored_mask(bits: i64) -> PrivacyMask {
 /// restarts the forgetting, and forgetting stops for a field that is no longer masked.
 pub(crate) async fn record_mask(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     mask: u32,
     now: Millis,
 ) -> Result<(), AdminStoreError> {
     let mask = i64::from(PrivacyMask::from_bits(mask).bits());
-    let known: Vec<(i64, i64, i64)> = sqlx::query_as(
+    let known: Vec<(SiteKey, i64, i64)> = sqlx::query_as(
         "SELECT s.key, coalesce(p.mask, 0), coalesce(p.forget, 0) FROM sites s LEFT JOIN privacy p ON p.site = s.key
          WHERE s.cluster_id = (SELECT cluster_id FROM sites WHERE key = $1)",
     )
@@ -105,7 +106,7 @@ pub(crate) async fn record_mask(
 }
 
 /// The mask of a site, by its key.
-pub async fn site_privacy(store: &AdminStore, site: i64) -> Result<SitePrivacy, AdminStoreError> {
+pub async fn site_privacy(store: &AdminStore, site: SiteKey) -> Result<SitePrivacy, AdminStoreError> {
     let row = sqlx::query_as("SELECT mask, forget FROM privacy WHERE site = $1").bind(site);
     let (mask, forget): (i64, i64) = row.fetch_optional(&store.read).await?.unwrap_or_default();
     Ok(SitePrivacy { mask: stored_mask(mask), forgetting: forget != 0 })
@@ -123,7 +124,7 @@ pub async fn site_privacy_by_name(store: &AdminStore, name: &str) -> Result<Site
 async fn forget_batch(store: &AdminStore) -> Result<bool, AdminStoreError> {
     let next =
         sqlx::query_as("SELECT site, step FROM privacy WHERE forget <> 0 ORDER BY step, since_ms LIMIT 1");
-    let next: Option<(i64, i64)> = next.fetch_optional(&store.streams).await?;
+    let next: Option<(SiteKey, i64)> = next.fetch_optional(&store.streams).await?;
     let Some((site, step)) = next else { return Ok(false) };
     if usize::try_from(step).is_ok_and(|step| step >= STEPS.len()) {
         return finish_forgetting(store, site, step).await;
@@ -169,7 +170,7 @@ async fn forget_batch(store: &AdminStore) -> Result<bool, AdminStoreError> {
 
 /// Erases the old rows from the database's files, and ends the forgetting. Returns false while a reader still needs
 /// them.
-async fn finish_forgetting(store: &AdminStore, site: i64, step: i64) -> Result<bool, AdminStoreError> {
+async fn finish_forgetting(store: &AdminStore, site: SiteKey, step: i64) -> Result<bool, AdminStoreError> {
     if !store.erase_old_rows().await? {
         tokio::time::sleep(READER_PAUSE).await;
         return Ok(false);
@@ -177,13 +178,13 @@ async fn finish_forgetting(store: &AdminStore, site: i64, step: i64) -> Result<b
 
     let done = sqlx::query("UPDATE privacy SET forget = 0 WHERE site = $1 AND step = $2");
     store.execute(done.bind(site).bind(step)).await?;
-    tracing::info!(site, "privacy cleanup finished: the fields that a site masks are forgotten");
+    tracing::info!(site = site.0, "privacy cleanup finished: the fields that a site masks are forgotten");
     store.notify_changed();
     Ok(true)
 }
 
 /// Forgets the fields that sites mask, until `stop`.
-pub(crate) async fn run_forgetting(
+pub async fn run_forgetting(
     store: AdminStore,
     stop: CancellationToken,
 ) -> (&'static str, anyhow::Result<()>) {

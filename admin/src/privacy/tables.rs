@@ -13,6 +13,7 @@ use sqlx::{Any, Transaction};
 
 use crate::data_dir::bundle_file_name;
 use crate::database::{AdminStoreError, search_text, strip_nul};
+use crate::model::SiteKey;
 use crate::model::device::{device_search_text, host_and_sort_key};
 use crate::model::packed_reading::unpack;
 use crate::privacy::{faces, jobs};
@@ -26,7 +27,7 @@ const BATCH_ROWS: i64 = 200;
 /// A transaction renames no further face once it has changed this many reading origins.
 const MAX_RENAMED_ORIGINS: u64 = 2_000;
 /// Replaces the result of a job that ended before the mask was set.
-pub(crate) const FORGOTTEN_RESULT: &str = "Removed by the site's privacy settings.";
+pub const FORGOTTEN_RESULT: &str = "Removed by the site's privacy settings.";
 
 /// A table to rewrite.
 #[derive(Clone, Copy, Debug)]
@@ -125,7 +126,7 @@ struct AlertTextRow {
 }
 
 /// Deletes a site's report, which the site sends again with its mask applied.
-pub(super) async fn drop_report(tx: &mut Transaction<'_, Any>, site: i64) -> Result<(), sqlx::Error> {
+pub(super) async fn drop_report(tx: &mut Transaction<'_, Any>, site: SiteKey) -> Result<(), sqlx::Error> {
     sqlx::query("UPDATE site_reports SET report = NULL WHERE site = $1")
         .bind(site)
         .execute(&mut **tx)
@@ -136,7 +137,7 @@ pub(super) async fn drop_report(tx: &mut Transaction<'_, Any>, site: i64) -> Res
 /// One batch of forgetting.
 pub(super) struct Forgetting<'t> {
     pub(super) tx: &'t mut Transaction<'static, Any>,
-    pub(super) site: i64,
+    pub(super) site: SiteKey,
     pub(super) mask: PrivacyMask,
     /// The site itself has masked everything that arrived after this time.
     pub(super) since_ms: i64,

@@ -16,7 +16,7 @@ use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, int, strip_nul, uint};
-use crate::model::format_time;
+use crate::model::{ReleaseState, format_time};
 use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
 use crate::store::scope::CustomerScope;
@@ -33,7 +33,8 @@ pub struct ReleaseLine {
     /// `x86_64-linux` or `x86_64-windows`.
     pub platform: String,
     /// `ready`, `expired`, or `files-missing` on a server that was restored or is one of several.
-    pub state: &'static str,
+    #[schema(value_type = String)]
+    pub state: ReleaseState,
     /// The oldest version that it upgrades.
     pub upgrades_from: String,
     /// From then on, no node installs it.
@@ -53,8 +54,8 @@ pub struct ReleaseLine {
 }
 
 /// A manifest in the database.
-pub(crate) struct StoredRelease {
-    pub(crate) manifest: ReleaseManifest,
+pub struct StoredRelease {
+    pub manifest: ReleaseManifest,
     pub(crate) is_expired: bool,
     /// Whether this server has the release's files.
     pub(crate) has_files: bool,
@@ -72,9 +73,9 @@ impl StoredRelease {
             version: manifest.version.to_string(),
             platform: manifest.platform.clone(),
             state: match (self.is_expired, self.has_files) {
-                (true, _) => "expired",
-                (false, false) => "files-missing",
-                (false, true) => "ready",
+                (true, _) => ReleaseState::Expired,
+                (false, false) => ReleaseState::FilesMissing,
+                (false, true) => ReleaseState::Ready,
             },
             upgrades_from: manifest.upgrades_from.to_string(),
             expires_at: format_time(manifest.expires.as_millisecond()),
@@ -87,7 +88,7 @@ impl StoredRelease {
     }
 }
 
-pub(crate) fn file_path(dir: &Path, file: &ReleaseFile) -> PathBuf {
+pub fn file_path(dir: &Path, file: &ReleaseFile) -> PathBuf {
     dir.join(FOLDER).join(&file.sha256)
 }
 
@@ -121,18 +122,12 @@ pub(crate) async fn stored_releases(
 }
 
 /// All releases, newest first.
-pub(crate) async fn release_lines(
-    store: &AdminStore,
-    now: Millis,
-) -> Result<Vec<ReleaseLine>, AdminStoreError> {
+pub async fn release_lines(store: &AdminStore, now: Millis) -> Result<Vec<ReleaseLine>, AdminStoreError> {
     Ok(stored_releases(store, None, now).await?.iter().map(StoredRelease::line).collect())
 }
 
 /// The keys that the stored releases name, without those that a later release has replaced.
-pub(crate) async fn known_keys(
-    store: &AdminStore,
-    now: Millis,
-) -> Result<Vec<PublisherKey>, AdminStoreError> {
+pub async fn known_keys(store: &AdminStore, now: Millis) -> Result<Vec<PublisherKey>, AdminStoreError> {
     let releases = stored_releases(store, None, now).await?;
 
     let mut keys = Vec::new();
@@ -231,7 +226,7 @@ fn copy_file(from: &Path, dir: &Path, file: &ReleaseFile) -> anyhow::Result<()> 
 }
 
 /// Removes a version, and those of its files on this server that no other version uses.
-pub(crate) async fn remove_release(store: &AdminStore, version: &str, now: Millis) -> anyhow::Result<()> {
+pub async fn remove_release(store: &AdminStore, version: &str, now: Millis) -> anyhow::Result<()> {
     let removed = stored_releases(store, Some(version), now).await?;
     ensure!(!removed.is_empty(), "no release `{version}`: `release list` names them");
 

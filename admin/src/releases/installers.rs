@@ -7,42 +7,42 @@ use quire_proto::id::Millis;
 use quire_release::{PublisherKey, ReleaseFile, Version};
 
 use crate::database::AdminStoreError;
-use crate::model::ActionError;
+use crate::model::{ActionError, SiteKey};
 use crate::releases::catalog::{StoredRelease, stored_releases};
 use crate::store::AdminStore;
 
 /// A package for a first installation.
-pub(crate) struct OfferedInstaller {
-    pub(crate) is_windows: bool,
-    pub(crate) version: Version,
-    pub(crate) publisher: PublisherKey,
-    pub(crate) spare: Option<PublisherKey>,
-    pub(crate) file: ReleaseFile,
-    pub(crate) url: String,
-    pub(crate) command: String,
+pub struct OfferedInstaller {
+    pub is_windows: bool,
+    pub version: Version,
+    pub publisher: PublisherKey,
+    pub spare: Option<PublisherKey>,
+    pub file: ReleaseFile,
+    pub url: String,
+    pub command: String,
 }
 
 impl OfferedInstaller {
-    pub(crate) fn system(&self) -> &'static str {
+    pub fn system(&self) -> &'static str {
         if self.is_windows { "windows" } else { "debian" }
     }
 }
 
 /// The releases that may be installed, best first. A release whose roll-out is unfinished comes last, and one whose
 /// roll-out was stopped by a site is left out.
-pub(crate) async fn installable(
-    store: &AdminStore,
-    now: Millis,
-) -> Result<Vec<StoredRelease>, AdminStoreError> {
+pub async fn installable(store: &AdminStore, now: Millis) -> Result<Vec<StoredRelease>, AdminStoreError> {
     let unfinished = sqlx::query_as(
         "SELECT version, stopped_by FROM rollouts
          WHERE state <> 'done' AND number IN (SELECT max(number) FROM rollouts GROUP BY version)",
     );
-    let unfinished: Vec<(String, i64)> = unfinished.fetch_all(&store.read).await?;
+    let unfinished: Vec<(String, SiteKey)> = unfinished.fetch_all(&store.read).await?;
     // `None` if the release has no unfinished roll-out.
     let is_stopped = |release: &StoredRelease| {
         let version = release.manifest.version.to_string();
-        unfinished.iter().find(|(other, _)| *other == version).map(|(_, stopped_by)| *stopped_by != 0)
+        unfinished
+            .iter()
+            .find(|(other, _)| *other == version)
+            .map(|(_, stopped_by)| *stopped_by != SiteKey::NONE)
     };
 
     let mut releases = stored_releases(store, None, now).await?;
@@ -54,7 +54,7 @@ pub(crate) async fn installable(
 }
 
 /// The best package for each operating system. `downloads` is the URL under which the files are served.
-pub(crate) async fn offered_installers(
+pub async fn offered_installers(
     store: &AdminStore,
     downloads: &str,
     connect: &EnrollmentString,

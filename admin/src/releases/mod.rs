@@ -5,9 +5,9 @@
 //!
 //! Invariant: a manifest reaches a site unchanged. The Web Admin checks it for damage; only a node decides whether to trust it.
 
-pub(crate) mod catalog;
-pub(crate) mod installers;
-pub(crate) mod publisher;
+pub mod catalog;
+pub mod installers;
+pub mod publisher;
 pub mod rollout;
 
 pub use self::catalog::{ReleaseLine, add_release};

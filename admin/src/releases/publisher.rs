@@ -16,22 +16,19 @@ use zeroize::Zeroizing;
 const MAX_KEY_FILE_BYTES: usize = 1 << 16;
 const WINDOWS: &str = "x86_64-windows";
 
-pub(crate) fn read_key(path: &Path) -> anyhow::Result<PublisherKeyFile> {
+pub fn read_key(path: &Path) -> anyhow::Result<PublisherKeyFile> {
     let text = Zeroizing::new(read_text(path, MAX_KEY_FILE_BYTES)?);
     PublisherKeyFile::parse(&text).with_context(|| format!("read {}", path.display()))
 }
 
-pub(crate) fn spare_path(key: &Path) -> PathBuf {
+pub fn spare_path(key: &Path) -> PathBuf {
     let mut path = key.as_os_str().to_owned();
     path.push(".spare");
     path.into()
 }
 
 /// Writes a new key and its spare, which only their owner can read. Returns their public keys.
-pub(crate) fn write_keys(
-    path: &Path,
-    replaced: Option<&PublisherKeyFile>,
-) -> anyhow::Result<[PublisherKey; 2]> {
+pub fn write_keys(path: &Path, replaced: Option<&PublisherKeyFile>) -> anyhow::Result<[PublisherKey; 2]> {
     let paths = [path.to_owned(), spare_path(path)];
     if let Some(taken) = paths.iter().find(|path| path.symlink_metadata().is_ok()) {
         bail!("{} exists, and a key is never overwritten: choose another name", taken.display());
@@ -157,7 +154,7 @@ fn extract_program(directory: &Path, packages: &[ReleasePackage], name: &str) ->
 }
 
 /// Writes the program and the signed manifest of each platform beside the packages, and `publisher.pub`.
-pub(crate) fn sign_packages(
+pub fn sign_packages(
     directory: &Path,
     key: &PublisherKeyFile,
     upgrades_from: &Version,

@@ -44,7 +44,7 @@ pub enum SheetColumn {
 
 impl SheetColumn {
     /// Its name within a sentence.
-    pub(crate) fn noun(self) -> &'static str {
+    pub fn noun(self) -> &'static str {
         match self {
             Self::Unused => "not used",
             Self::Customer => "customer",

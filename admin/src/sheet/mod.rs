@@ -63,20 +63,20 @@ pub struct SheetHeading {
 /// The content of a file.
 #[derive(Debug, Default)]
 pub struct Spreadsheet {
-    pub(crate) rows: Vec<SheetRow>,
-    pub(crate) headings: Vec<SheetHeading>,
+    pub rows: Vec<SheetRow>,
+    pub headings: Vec<SheetHeading>,
     /// The columns, rows and sheets that are not read.
-    pub(crate) notes: Vec<String>,
+    pub notes: Vec<String>,
     /// The workbook counts its days from 1904, as old Excel for Mac did.
     pub(crate) has_1904_epoch: bool,
 }
 
 /// Why a file cannot be used.
 #[derive(Debug)]
-pub(crate) struct SheetRefusal {
-    pub(crate) why: String,
+pub struct SheetRefusal {
+    pub why: String,
     /// The headings that were found. Assigning columns to them may make the file usable.
-    pub(crate) headings: Vec<SheetHeading>,
+    pub headings: Vec<SheetHeading>,
 }
 
 /// The first character of a stored cell, which gives the type of the rest.
@@ -99,7 +99,7 @@ struct SheetTable {
 
 /// A row below a header.
 #[derive(Debug)]
-pub(crate) struct SheetRow {
+pub struct SheetRow {
     table: Arc<SheetTable>,
     /// The row number that a spreadsheet program shows.
     pub(crate) number: u32,
@@ -107,7 +107,7 @@ pub(crate) struct SheetRow {
     /// memory low for a large file.
     cells: Box<str>,
     /// Why the cells cannot be trusted.
-    pub(crate) problem: Option<&'static str>,
+    pub problem: Option<&'static str>,
 }
 
 impl SheetRow {
@@ -122,7 +122,7 @@ impl SheetRow {
     }
 
     /// Whether its header has this column.
-    pub(crate) fn has(&self, column: SheetColumn) -> bool {
+    pub fn has(&self, column: SheetColumn) -> bool {
         self.table.columns.contains(&column)
     }
 
@@ -139,7 +139,7 @@ impl SheetRow {
     }
 
     /// A cell's text; empty if its value is lost.
-    pub(crate) fn shown(&self, column: SheetColumn) -> &str {
+    pub fn shown(&self, column: SheetColumn) -> &str {
         match self.cell(column) {
             None | Some((mark::DAMAGED, _)) => "",
             Some((_, text)) => text,
@@ -148,7 +148,7 @@ impl SheetRow {
 
     /// A cell's value; `None` if it is empty or has a placeholder for "no value". The error says why the cell cannot
     /// be used.
-    pub(crate) fn value(&self, column: SheetColumn) -> Result<Option<&str>, String> {
+    pub fn value(&self, column: SheetColumn) -> Result<Option<&str>, String> {
         let Some((kind, text)) = self.cell(column) else { return Ok(None) };
 
         let unusable = |what: &str, fix: &str| Err(format!("the {} cell holds {what}: {fix}", column.noun()));
@@ -171,7 +171,7 @@ fn of_sheet(sheet: &str) -> String {
     if sheet.is_empty() { String::new() } else { format!(" of sheet `{sheet}`") }
 }
 
-pub(crate) fn too_large() -> String {
+pub fn too_large() -> String {
     format!("the file is larger than {} MB: split it, or remove other columns", MAX_SHEET_BYTES >> 20)
 }
 

@@ -5,23 +5,23 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::jobs::{JobKind, add_job};
-use crate::model::ActionError;
+use crate::model::{ActionError, SiteState};
 use crate::store::AdminStore;
 
 /// The result of sending the new address to one site.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct AddressJobLine {
+pub struct AddressJobLine {
     /// The site's name.
-    pub(crate) site: String,
+    pub site: String,
     /// The id of its job.
-    pub(crate) job: Option<String>,
+    pub job: Option<String>,
     /// Why it got none.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
 }
 
 /// Adds an `address` job for every enrolled site that knows this kind of job.
-pub(crate) async fn announce(
+pub async fn announce(
     store: &AdminStore,
     url: String,
     now: Millis,
@@ -30,7 +30,7 @@ pub(crate) async fn announce(
 
     let kind = JobKind::Address(url);
     let mut lines = Vec::new();
-    for site in store.sites(now).await?.into_iter().filter(|site| site.state == "enrolled") {
+    for site in store.sites(now).await?.into_iter().filter(|site| site.state == SiteState::Enrolled) {
         let (job, error) = match add_job(store, site.key, &kind, now).await {
             Ok(id) => (Some(id), None),
             Err(ActionError::Conflict(reason)) => (None, Some(reason)),

@@ -17,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const ALERT_TEXT: &str = "The Web Admin was restored, and bills wait for sites to catch up or for an admin. Open Recovery from Home";
 
 /// The alert to raise, if periods wait for sites or for a review, or if final bills are held back.
-pub(crate) async fn billing_hold(store: &AdminStore) -> Result<Option<DealerAlert>, AdminStoreError> {
+pub async fn billing_hold(store: &AdminStore) -> Result<Option<DealerAlert>, AdminStoreError> {
     let mut connection = store.read.acquire().await?;
     let Some(since) = undecided_since(&mut connection).await? else { return Ok(None) };
     let site = held_sites(&mut connection).await?.first().copied();
@@ -39,7 +39,7 @@ pub async fn check_billing_hold(store: &AdminStore, now: Millis) -> Result<(), A
 }
 
 /// Keeps the alert up to date until `stop` is cancelled. Every server runs it.
-pub(crate) async fn run(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
+pub async fn run(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
     let checking = async {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;

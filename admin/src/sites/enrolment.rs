@@ -6,7 +6,7 @@ use sqlx::{Any, AssertSqlSafe, Transaction};
 
 use crate::billing::calendar::begin_billing;
 use crate::database::{AdminStoreError, int};
-use crate::model::RegisterError;
+use crate::model::{RegisterError, SiteKey};
 use crate::secret;
 use crate::sites::{SITE_ID_CHARS, random_word};
 use crate::store::AdminStore;
@@ -28,7 +28,7 @@ pub(crate) struct SiteRegistration<'a> {
 /// the id, so those of the earlier cluster become invalid.
 pub(super) async fn reopen(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     now: Millis,
 ) -> Result<String, AdminStoreError> {
     end_enrolment(tx, site, now).await?;
@@ -47,7 +47,7 @@ pub(super) async fn reopen(
 /// Reactivates a revoked site under another id, and erases what it reported about its cluster.
 async fn clear_enrolment(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     id: &str,
     now: Millis,
 ) -> Result<(), AdminStoreError> {
@@ -84,12 +84,12 @@ async fn take_over_revoked(
     new: &CodeRow,
     cluster_id: &[u8],
     now: Millis,
-) -> Result<i64, AdminStoreError> {
+) -> Result<SiteKey, AdminStoreError> {
     let revoked = sqlx::query_as(
         "SELECT o.key, o.id FROM sites o JOIN sites n ON n.customer = o.customer AND n.key = $1 AND n.ended_ms IS NULL
          WHERE o.cluster_id = $2 AND o.revoked_at_ms IS NOT NULL ORDER BY o.enrolled_at_ms DESC, o.key DESC LIMIT 1",
     );
-    let revoked: Option<(i64, String)> =
+    let revoked: Option<(SiteKey, String)> =
         revoked.bind(new.key).bind(cluster_id).fetch_optional(&mut **tx).await?;
     let Some((key, old_id)) = revoked else { return Ok(new.key) };
 
@@ -97,7 +97,7 @@ async fn take_over_revoked(
     let spare = sqlx::query_scalar(AssertSqlSafe(format!(
         "INSERT INTO sites (id, revoked_at_ms, {LABELS_SQL}) SELECT $2, revoked_at_ms, {LABELS_SQL} FROM sites WHERE key = $1 RETURNING key"
     )));
-    let spare: i64 = spare.bind(key).bind(random_word(SITE_ID_CHARS)?).fetch_one(&mut **tx).await?;
+    let spare: SiteKey = spare.bind(key).bind(random_word(SITE_ID_CHARS)?).fetch_one(&mut **tx).await?;
     for (to, from, id) in [(key, new.key, random_word(SITE_ID_CHARS)?), (new.key, spare, old_id)] {
         let copy = sqlx::query(AssertSqlSafe(format!(
             "UPDATE sites SET id = $3, revoked_at_ms = (SELECT revoked_at_ms FROM sites WHERE key = $4),
@@ -121,7 +121,7 @@ async fn take_over_revoked(
 /// unauthorised node may have reported them.
 async fn retire_former_cluster(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     cluster_id: &[u8],
     now: Millis,
 ) -> Result<(), AdminStoreError> {
@@ -152,7 +152,7 @@ async fn retire_former_cluster(
 
 #[derive(sqlx::FromRow)]
 struct CodeRow {
-    key: i64,
+    key: SiteKey,
     id: String,
     name: String,
     code_sha256: Vec<u8>,
@@ -273,7 +273,7 @@ async fn lock_valid_code(
 /// Stores the cluster in the site's row. Fails if another cluster was quicker.
 async fn bind_cluster(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     registration: &SiteRegistration<'_>,
     now: Millis,
 ) -> Result<(), RegisterError> {

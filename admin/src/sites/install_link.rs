@@ -14,8 +14,8 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, int, uint};
-use crate::model::ActionError;
 use crate::model::period::DAY_MS;
+use crate::model::{ActionError, SiteKey, SiteState};
 use crate::secret;
 use crate::sites::{CODE_CHARS, SiteCode, add_site_to, random_word};
 use crate::store::AdminStore;
@@ -28,37 +28,37 @@ const MAX_DAYS: u64 = 30;
 /// An install link to create.
 #[derive(Debug, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct NewInstallLink {
+pub struct NewInstallLink {
     /// For how many days it is valid: 1 to 30, 14 by default
     #[arg(long, value_name = "N")]
-    pub(crate) days: Option<u64>,
+    pub days: Option<u64>,
     /// An email address to send it to
     #[arg(long, value_name = "ADDRESS")]
-    pub(crate) mail: Option<String>,
+    pub mail: Option<String>,
 }
 
 impl NewInstallLink {
-    pub(crate) fn recipient(&self) -> Option<&str> {
+    pub fn recipient(&self) -> Option<&str> {
         self.mail.as_deref().map(str::trim).filter(|address| !address.is_empty())
     }
 }
 
 /// The URL of a link's page.
-pub(crate) fn page_url(console_url: &str, code: &str) -> String {
+pub fn page_url(console_url: &str, code: &str) -> String {
     format!("{console_url}/install/{code}")
 }
 
-pub(crate) fn code_hash(code: &str) -> Vec<u8> {
+pub fn code_hash(code: &str) -> Vec<u8> {
     secret::sha256(secret::ungrouped(code).as_bytes())
 }
 
 /// The URL below which a link's packages are served.
-pub(crate) fn downloads_url(console_url: &str, code: &str) -> String {
+pub fn downloads_url(console_url: &str, code: &str) -> String {
     format!("{console_url}/download/{}", HEXLOWER.encode(&code_hash(code)))
 }
 
 /// Creates a site's link, which replaces its earlier link or connection string. A revoked site is added again.
-pub(crate) async fn create(
+pub async fn create(
     store: &AdminStore,
     name: &str,
     new: &NewInstallLink,
@@ -69,7 +69,7 @@ pub(crate) async fn create(
     if !(1..=MAX_DAYS).contains(&days) {
         return Err(ActionError::Invalid(format!("an install link is valid for 1 to {MAX_DAYS} days")));
     }
-    if site.state == "revoked" {
+    if site.state == SiteState::Revoked {
         add_site_to(store, &site.name, Some(&site.customer), now).await?;
         site = store.site(name, now).await?;
     }
@@ -105,7 +105,7 @@ pub(crate) async fn create(
 }
 
 /// Invalidates a site's link, and with it the commands that were copied from its page.
-pub(crate) async fn revoke(store: &AdminStore, name: &str, now: Millis) -> Result<(), ActionError> {
+pub async fn revoke(store: &AdminStore, name: &str, now: Millis) -> Result<(), ActionError> {
     let site = store.site(name, now).await?;
 
     let mut tx = store.begin().await?;
@@ -135,7 +135,7 @@ fn valid_links_sql(condition: &str) -> String {
 
 /// Finds the valid link with this hash, and returns its site's short name and its expiry. `store` must be
 /// unrestricted.
-pub(crate) async fn find(
+pub async fn find(
     store: &AdminStore,
     hash: &[u8],
     now: Millis,
@@ -143,22 +143,19 @@ pub(crate) async fn find(
     let condition =
         format!("l.code_sha256 = $2 AND {}", holds_sql("s.code_made_by", AdminRole::Admin, "s.customer"));
     let row = sqlx::query_as(store.scoped(valid_links_sql(&condition))).bind(int(now.0)?).bind(hash);
-    let row: Option<(i64, String, i64)> = row.fetch_optional(&store.read).await?;
+    let row: Option<(SiteKey, String, i64)> = row.fetch_optional(&store.read).await?;
     Ok(row.map(|(_, site, expires_ms)| (site, Millis(uint(expires_ms)))))
 }
 
 /// The expiry of each valid link in scope, by the key of its site.
-pub(crate) async fn expiries(
-    store: &AdminStore,
-    now: Millis,
-) -> Result<BTreeMap<i64, Millis>, AdminStoreError> {
+pub async fn expiries(store: &AdminStore, now: Millis) -> Result<BTreeMap<SiteKey, Millis>, AdminStoreError> {
     let rows = sqlx::query_as(store.scoped(valid_links_sql("1 = 1"))).bind(int(now.0)?);
-    let rows: Vec<(i64, String, i64)> = rows.fetch_all(&store.read).await?;
+    let rows: Vec<(SiteKey, String, i64)> = rows.fetch_all(&store.read).await?;
     Ok(rows.into_iter().map(|(site, _, expires_ms)| (site, Millis(uint(expires_ms)))).collect())
 }
 
 /// The subject and text of the mail to the customer's IT.
-pub(crate) async fn invitation(
+pub async fn invitation(
     store: &AdminStore,
     link: &SiteCode,
     url: &str,

@@ -3,12 +3,12 @@
 //!
 //! Invariant: a site's key is permanent. Enrolling, renaming and moving a site change its row, and copy nothing.
 
-pub(crate) mod address;
-pub(crate) mod billing_hold;
+pub mod address;
+pub mod billing_hold;
 pub(crate) mod enrolment;
-pub(crate) mod install_link;
+pub mod install_link;
 mod naming;
-pub(crate) mod recovery;
+pub mod recovery;
 pub(crate) mod unknown;
 
 use quire_proto::id::Millis;
@@ -18,7 +18,7 @@ use crate::billing::changes::ChangeDate;
 use crate::billing::contracts::{record_move, require_contract};
 use crate::billing::effect::{BillChange, BillEffect};
 use crate::database::{AdminStoreError, fold_case, int};
-use crate::model::{ActionError, SiteLine};
+use crate::model::{ActionError, CustomerKey, SiteKey, SiteLine};
 use crate::secret;
 use crate::sites::naming::{NamePurpose, SiteName, choose_name};
 use crate::store::AdminStore;
@@ -35,12 +35,12 @@ pub(crate) use self::enrolment::register;
 pub(crate) const CODE_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// A site's new one-time code, of which only a hash is stored.
-pub(crate) struct SiteCode {
-    pub(crate) site: String,
-    pub(crate) customer: String,
+pub struct SiteCode {
+    pub site: String,
+    pub customer: String,
     /// Split into groups, for easier typing.
-    pub(crate) code: String,
-    pub(crate) expires_at: Millis,
+    pub code: String,
+    pub expires_at: Millis,
 }
 
 /// 120 bits, which cannot be guessed within a day at any rate of attempts.
@@ -88,9 +88,9 @@ async fn rename(
 async fn insert_site(
     tx: &mut Transaction<'_, Any>,
     name: &str,
-    customer: i64,
+    customer: CustomerKey,
     now: Millis,
-) -> Result<i64, ActionError> {
+) -> Result<SiteKey, ActionError> {
     let insert = sqlx::query_scalar(
         "INSERT INTO sites (id, name, folded, created_at_ms, code_sha256, code_expires_ms, customer) VALUES ($1, $2, $3, $4, $5, 0, $6)
          RETURNING key",
@@ -112,10 +112,10 @@ pub(crate) async fn add_site_without_code(
     store: &AdminStore,
     tx: &mut Transaction<'_, Any>,
     name: &str,
-    customer_key: i64,
+    customer_key: CustomerKey,
     customer_name: &str,
     now: Millis,
-) -> Result<i64, ActionError> {
+) -> Result<SiteKey, ActionError> {
     let SiteName { full, short } =
         choose_name(tx, name, customer_key, customer_name, NamePurpose::Import).await?;
 
@@ -138,7 +138,7 @@ pub async fn add_site(store: &AdminStore, name: &str, now: Millis) -> Result<Str
 }
 
 /// Adds a site to a customer in scope. If that customer has a revoked site of this name, that site is reopened.
-pub(crate) async fn add_site_to(
+pub async fn add_site_to(
     store: &AdminStore,
     name: &str,
     customer: Option<&str>,
@@ -156,7 +156,7 @@ pub(crate) async fn add_site_to(
     require_contract(&mut tx, customer.key).await?;
     let SiteName { full: site, short } =
         choose_name(&mut tx, &site, customer.key, &customer.name, NamePurpose::Add).await?;
-    let revoked: Option<i64> =
+    let revoked: Option<SiteKey> =
         sqlx::query_scalar("SELECT max(key) FROM sites WHERE folded = $1 AND customer = $2")
             .bind(fold_case(&site))
             .bind(customer.key)
@@ -199,11 +199,7 @@ async fn implied_customer(store: &AdminStore, site: &str, now: Millis) -> Result
 
 /// Creates a new one-time code for a site, which replaces any earlier one. An enrolled cluster keeps reporting until
 /// the code is used. A revoked site is added again.
-pub(crate) async fn renew_site_code(
-    store: &AdminStore,
-    name: &str,
-    now: Millis,
-) -> Result<SiteCode, ActionError> {
+pub async fn renew_site_code(store: &AdminStore, name: &str, now: Millis) -> Result<SiteCode, ActionError> {
     let site = store.site(name, now).await?;
     let code = random_word(CODE_CHARS)?;
     let expires_at = Millis(now.0.saturating_add(CODE_TTL_MS));
@@ -317,7 +313,7 @@ pub async fn revoke_site(store: &AdminStore, name: &str, now: Millis) -> Result<
 }
 
 /// Dismisses a site's notices that two copies of it are running, and that it has lost its settings.
-pub(crate) async fn dismiss_notices(store: &AdminStore, name: &str, now: Millis) -> Result<(), ActionError> {
+pub async fn dismiss_notices(store: &AdminStore, name: &str, now: Millis) -> Result<(), ActionError> {
     let key = store.site(name, now).await?.key;
 
     let mut tx = store.begin().await?;

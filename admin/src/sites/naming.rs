@@ -4,7 +4,7 @@
 use sqlx::AnyConnection;
 
 use crate::database::fold_case;
-use crate::model::ActionError;
+use crate::model::{ActionError, CustomerKey};
 use crate::sites::name_taken;
 use crate::store::customers::MAX_NAME_CHARS;
 
@@ -48,7 +48,7 @@ fn qualified(name: &str, customer: &str, attempt: usize) -> String {
 pub(super) async fn choose_name(
     db: &mut AnyConnection,
     name: &str,
-    customer_key: i64,
+    customer_key: CustomerKey,
     customer: &str,
     purpose: NamePurpose<'_>,
 ) -> Result<SiteName, ActionError> {

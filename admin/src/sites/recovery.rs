@@ -19,37 +19,37 @@ use crate::store::scope::CustomerScope;
 /// What is left to do after a restore. Empty for a caller that sees only some customers.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Default, Serialize, ToSchema)]
-pub(crate) struct RecoveryState {
+pub struct RecoveryState {
     /// When the restore was noticed. Absent if there was none, or an admin has finished the recovery.
     #[schema(format = DateTime)]
-    pub(crate) noticed_at: Option<String>,
+    pub noticed_at: Option<String>,
     /// The time of the backup, where `quire-admin restore` was used.
     #[schema(format = DateTime)]
-    pub(crate) backup_at: Option<String>,
+    pub backup_at: Option<String>,
     /// Whether billing periods wait for the sites in the next two lists.
-    pub(crate) billing_held: bool,
+    pub billing_held: bool,
     /// The customers with a bill that was due before the restore, and may have been sent. It waits for `release` or `finish`.
-    pub(crate) bills_to_review: Vec<String>,
+    pub bills_to_review: Vec<String>,
     /// The names of the sites that have not caught up.
-    pub(crate) catching_up: Vec<String>,
+    pub catching_up: Vec<String>,
     /// Sites that were enrolled after the backup.
-    pub(crate) unknown_sites: Vec<UnknownSiteLine>,
+    pub unknown_sites: Vec<UnknownSiteLine>,
     /// What was removed or revoked after the backup, and works again.
-    pub(crate) came_back: Vec<ReturnedLine>,
+    pub came_back: Vec<ReturnedLine>,
 }
 
 /// A user, token or site that a restore has brought back.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct ReturnedLine {
+pub struct ReturnedLine {
     /// `user`, `disabled user`, `token` or `site`.
-    pub(crate) kind: &'static str,
+    pub kind: &'static str,
     /// A user's email address, or the id of a token or site.
-    pub(crate) id: String,
+    pub id: String,
     /// Its display name.
-    pub(crate) name: String,
+    pub name: String,
     /// When it was removed or revoked.
     #[schema(format = DateTime)]
-    pub(crate) removed_at: String,
+    pub removed_at: String,
     #[serde(skip)]
     fingerprint: i64,
 }
@@ -70,7 +70,7 @@ enum RecoveryAction {
 /// An admin's decision.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct RecoveryDecision {
+pub struct RecoveryDecision {
     action: RecoveryAction,
     /// The id of an entry of `unknown_sites` or `came_back`.
     id: Option<String>,
@@ -81,7 +81,7 @@ pub(crate) struct RecoveryDecision {
 }
 
 impl RecoveryState {
-    pub(crate) fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         self.noticed_at.is_some() || !self.unknown_sites.is_empty() || !self.came_back.is_empty()
     }
 }
@@ -94,7 +94,7 @@ struct RecoveryRow {
 }
 
 /// The state of the recovery. `sites` has all sites that are not revoked.
-pub(crate) async fn state(
+pub async fn state(
     store: &AdminStore,
     sites: &[SiteLine],
     now: Millis,
@@ -164,7 +164,7 @@ fn filled(text: Option<&str>) -> Option<&str> {
 }
 
 /// Carries out a decision, and returns its result in words.
-pub(crate) async fn decide(
+pub async fn decide(
     store: &AdminStore,
     decision: &RecoveryDecision,
     now: Millis,

@@ -8,7 +8,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, fold_case, strip_nul, uint};
-use crate::model::{ActionError, RegisterError, SiteLine, format_time};
+use crate::model::{ActionError, RegisterError, SiteLine, SiteState, format_time};
 use crate::secret;
 use crate::sites::enrolment::{SiteRegistration, register_as};
 use crate::sites::{add_site_to, name_taken, renew_site_code};
@@ -42,16 +42,16 @@ struct UnknownRow {
 /// A site that waits to be accepted.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct UnknownSiteLine {
+pub struct UnknownSiteLine {
     /// The site's id, as in its certificates.
-    pub(crate) id: String,
+    pub id: String,
     /// Its name. Without `customer`, this is only what the site calls itself.
-    pub(crate) site: String,
+    pub site: String,
     /// Its customer before the restore.
-    pub(crate) customer: Option<String>,
+    pub customer: Option<String>,
     /// When it was enrolled. Without `customer`, when it was first refused.
     #[schema(format = DateTime)]
-    pub(crate) since: String,
+    pub since: String,
 }
 
 async fn is_listed(store: &AdminStore, id: &str) -> Result<bool, sqlx::Error> {
@@ -192,7 +192,7 @@ fn check_existing_site(
     let is_successor = ticket.customer.is_some()
         && ticket.name == name
         && site.enrolled_at < Some(format_time(ticket.enrolled_at_ms));
-    if !is_in_backup && site.state != "waiting" && !is_successor {
+    if !is_in_backup && site.state != SiteState::Waiting && !is_successor {
         return Err(ActionError::Conflict(name_taken(name)));
     }
 

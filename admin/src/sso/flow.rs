@@ -33,7 +33,7 @@ type ProviderClient = CoreClient<
 
 /// What the second step needs from the first.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct AuthorizationSecrets {
+pub struct AuthorizationSecrets {
     issuer: String,
     console_url: String,
     state: String,
@@ -43,14 +43,14 @@ pub(crate) struct AuthorizationSecrets {
 
 impl AuthorizationSecrets {
     /// Whether a callback with this `state` answers this request, and the provider is still the same.
-    pub(crate) fn is_answered_by(&self, provider: &SsoProvider, state: &str) -> bool {
+    pub fn is_answered_by(&self, provider: &SsoProvider, state: &str) -> bool {
         secret::constant_time_eq(self.state.as_bytes(), state.as_bytes())
             && self.issuer == provider.settings.issuer
     }
 }
 
 /// A refusal that quotes the provider's reason.
-pub(crate) fn provider_error(what: &str, why: &str) -> ActionError {
+pub fn provider_error(what: &str, why: &str) -> ActionError {
     let why: String =
         why.chars().map(|c| if c.is_control() { ' ' } else { c }).take(MAX_ERROR_CHARS).collect();
     ActionError::Forbidden(format!("{what} ({}). Try again, or tell your admin", why.trim()))
@@ -81,7 +81,7 @@ impl SsoProvider {
     }
 
     /// Returns the provider's URL to which the browser is redirected, and the secrets that the callback needs.
-    pub(crate) async fn begin_login(
+    pub async fn begin_login(
         &self,
         console_url: &str,
     ) -> Result<(String, AuthorizationSecrets), ActionError> {
@@ -113,7 +113,7 @@ impl SsoProvider {
     }
 
     /// Exchanges the code, and verifies the ID token's signature, issuer, audience, expiry and nonce.
-    pub(crate) async fn finish_login(
+    pub async fn finish_login(
         &self,
         store: &AdminStore,
         secrets: AuthorizationSecrets,

@@ -6,10 +6,10 @@
 //! Invariant: no token of the provider is stored or logged.
 
 mod claims;
-pub(crate) mod flow;
+pub mod flow;
 mod http;
 mod id_token;
-pub(crate) mod settings;
+pub mod settings;
 
 /// The path of the redirect URI.
-pub(crate) const CALLBACK_PATH: &str = "/login/sso/callback";
+pub const CALLBACK_PATH: &str = "/login/sso/callback";

@@ -22,36 +22,36 @@ const ENTRA_PREFIX: &str = "https://login.microsoftonline.com/";
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Default, Serialize, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct SsoSettings {
+pub struct SsoSettings {
     /// The provider's issuer URL
     #[arg(long, value_name = "URL")]
-    pub(crate) issuer: String,
+    pub issuer: String,
     /// The Web Admin's client ID at the provider
     #[arg(long, value_name = "ID")]
-    pub(crate) client_id: String,
+    pub client_id: String,
     /// Never returned. It may be left out while issuer and client ID stay the same.
     #[arg(
         long,
         value_name = "@FILE",
         help = "A file that holds the client secret, or @- for standard input"
     )]
-    pub(crate) client_secret: Option<String>,
+    pub client_secret: Option<String>,
     /// The claim of the ID token that decides the role at each login; without it, admins set roles
     #[arg(long, value_name = "NAME")]
-    pub(crate) role_claim: Option<String>,
+    pub role_claim: Option<String>,
     /// The claim's value for admins, if not `admin`
     #[arg(long, value_name = "TEXT")]
-    pub(crate) admin_value: Option<String>,
+    pub admin_value: Option<String>,
     /// The claim's value for operators, if not `operator`
     #[arg(long, value_name = "TEXT")]
-    pub(crate) operator_value: Option<String>,
+    pub operator_value: Option<String>,
     /// The claim's value for viewers, if not `viewer`
     #[arg(long, value_name = "TEXT")]
-    pub(crate) viewer_value: Option<String>,
+    pub viewer_value: Option<String>,
     /// Add everybody who has a role at their first login, for all customers
     #[arg(long)]
     #[serde(default)]
-    pub(crate) add_users: bool,
+    pub add_users: bool,
 }
 
 impl std::fmt::Debug for SsoSettings {
@@ -132,14 +132,14 @@ impl SsoSettings {
 }
 
 /// The stored settings.
-pub(crate) struct SsoProvider {
+pub struct SsoProvider {
     /// Without the client secret.
-    pub(crate) settings: SsoSettings,
+    pub settings: SsoSettings,
     encrypted_secret: Vec<u8>,
 }
 
 impl SsoProvider {
-    pub(crate) async fn load(store: &AdminStore) -> Result<Option<Self>, ActionError> {
+    pub async fn load(store: &AdminStore) -> Result<Option<Self>, ActionError> {
         let row = sqlx::query_as::<_, (String, Vec<u8>)>("SELECT settings, client_secret FROM sso_provider");
         let Some((json, encrypted_secret)) = row.fetch_optional(&store.read).await? else { return Ok(None) };
         let settings = serde_json::from_str(&json).map_err(|error| sqlx::Error::Decode(error.into()))?;
@@ -160,13 +160,13 @@ impl SsoProvider {
 /// Whether users can log in with a company account.
 #[serde_with::skip_serializing_none]
 #[derive(Serialize, ToSchema)]
-pub(crate) struct SsoStatus {
-    pub(crate) configured: bool,
+pub struct SsoStatus {
+    pub configured: bool,
     /// Only for an admin of all customers.
-    pub(crate) provider: Option<SsoSettings>,
+    pub provider: Option<SsoSettings>,
 }
 
-pub(crate) async fn sso_status(store: &AdminStore) -> Result<SsoStatus, ActionError> {
+pub async fn sso_status(store: &AdminStore) -> Result<SsoStatus, ActionError> {
     let settings = SsoProvider::load(store).await?.map(|provider| provider.settings);
     let configured = settings.is_some();
     let provider = if store.is_unrestricted() { settings } else { None };
@@ -174,7 +174,7 @@ pub(crate) async fn sso_status(store: &AdminStore) -> Result<SsoStatus, ActionEr
 }
 
 /// Validates and stores the settings. Fails unless discovery at the provider succeeds.
-pub(crate) async fn set_provider(store: &AdminStore, settings: &SsoSettings) -> Result<(), ActionError> {
+pub async fn set_provider(store: &AdminStore, settings: &SsoSettings) -> Result<(), ActionError> {
     store.require_all_customers("set up single sign-on")?;
     let mut settings = settings.checked()?;
     if !store.has_admin().await? {
@@ -218,7 +218,7 @@ pub(crate) async fn set_provider(store: &AdminStore, settings: &SsoSettings) -> 
 
 /// Turns single sign-on off. Users stay linked to their identities at the provider, and can log in again once the same
 /// provider is set.
-pub(crate) async fn remove_provider(store: &AdminStore) -> Result<(), ActionError> {
+pub async fn remove_provider(store: &AdminStore) -> Result<(), ActionError> {
     store.require_all_customers("turn off single sign-on")?;
 
     let mut tx = store.begin_account_change().await?;

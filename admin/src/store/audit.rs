@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 use crate::clock;
 use crate::database::{AdminStoreError, SqlConditions, fold_case, int, strip_nul};
 use crate::list::{ListPage, limit_sql};
-use crate::model::format_time;
+use crate::model::{CustomerKey, SiteKey, format_time};
 use crate::store::AdminStore;
 use crate::store::scope::CustomerScope;
 
@@ -20,10 +20,10 @@ const MAX_DETAIL_BYTES: usize = 2000;
 
 /// Who acts through a store handle.
 #[derive(Clone, Debug)]
-pub(crate) struct AuditActor {
-    pub(crate) name: String,
+pub struct AuditActor {
+    pub name: String,
     /// The client's IP address; empty for a command.
-    pub(crate) address: String,
+    pub address: String,
 }
 
 impl AuditActor {
@@ -175,7 +175,7 @@ fn action_label(action: &str) -> &str {
 
 impl AuditLine {
     /// The action in words.
-    pub(crate) fn label(&self) -> &str {
+    pub fn label(&self) -> &str {
         action_label(&self.action)
     }
 }
@@ -193,12 +193,12 @@ struct AuditDbRow {
 
 impl AdminStore {
     /// The name under which this handle's changes are recorded.
-    pub(crate) fn actor(&self) -> &str {
+    pub fn actor(&self) -> &str {
         &self.actor.name
     }
 
     /// The same handle under another name, once a login or a link has shown who acts.
-    pub(crate) fn acting_as(&self, name: &str) -> AdminStore {
+    pub fn acting_as(&self, name: &str) -> AdminStore {
         let actor = AuditActor { name: name.to_owned(), address: self.actor.address.clone() };
         AdminStore { actor: Arc::new(actor), ..self.clone() }
     }
@@ -234,19 +234,19 @@ impl AdminStore {
     pub(crate) async fn audit_site_in(
         &self,
         tx: &mut Transaction<'_, Any>,
-        site: i64,
+        site: SiteKey,
         action: &str,
         detail: &str,
     ) -> Result<(), AdminStoreError> {
         let query = sqlx::query_as("SELECT name, customer FROM sites WHERE key = $1").bind(site);
-        let (target, customer): (String, i64) = query.fetch_one(&mut **tx).await?;
+        let (target, customer): (String, CustomerKey) = query.fetch_one(&mut **tx).await?;
 
         let concerns = &CustomerScope::one(customer);
         self.audit_in(tx, AuditEvent { action, target: &target, detail, concerns }).await
     }
 
     /// Writes an entry about a site, for an action that changes nothing else, such as a download.
-    pub async fn audit_site(&self, site: i64, action: &str, detail: &str) -> Result<(), AdminStoreError> {
+    pub async fn audit_site(&self, site: SiteKey, action: &str, detail: &str) -> Result<(), AdminStoreError> {
         let mut tx = self.begin().await?;
         self.audit_site_in(&mut tx, site, action, detail).await?;
         Ok(tx.commit().await?)
@@ -283,7 +283,7 @@ impl AdminStore {
     }
 
     /// Passes every entry that contains `search` to `each`, newest first, without holding them all.
-    pub(crate) async fn each_audit_line(
+    pub async fn each_audit_line(
         &self,
         search: &str,
         mut each: impl FnMut(&AuditLine) -> anyhow::Result<()>,

@@ -8,19 +8,19 @@ use crate::store::audit::AuditEvent;
 use crate::store::scope::CustomerScope;
 use crate::store::sites::ShortSiteNames;
 
-pub(crate) const MAX_LOGO_BYTES: usize = 256 << 10;
+pub const MAX_LOGO_BYTES: usize = 256 << 10;
 
 /// The heading of pages and mail for customers.
 #[derive(Clone, Debug)]
-pub(crate) struct DealerBrand {
-    pub(crate) name: String,
-    pub(crate) has_logo: bool,
+pub struct DealerBrand {
+    pub name: String,
+    pub has_logo: bool,
     /// Loaded only for a customer's viewer.
-    pub(crate) site_names: ShortSiteNames,
+    pub site_names: ShortSiteNames,
 }
 
 /// The media type of an image by its first bytes. SVG is not among them, because it can hold scripts.
-pub(crate) fn logo_type(image: &[u8]) -> Option<&'static str> {
+pub fn logo_type(image: &[u8]) -> Option<&'static str> {
     match image {
         [0x89, b'P', b'N', b'G', ..] => Some("image/png"),
         [0xff, 0xd8, 0xff, ..] => Some("image/jpeg"),
@@ -30,7 +30,7 @@ pub(crate) fn logo_type(image: &[u8]) -> Option<&'static str> {
 }
 
 impl AdminStore {
-    pub(crate) async fn brand(&self) -> Result<DealerBrand, AdminStoreError> {
+    pub async fn brand(&self) -> Result<DealerBrand, AdminStoreError> {
         let query = sqlx::query_as(
             "SELECT coalesce(company, 'Quire'), (SELECT count(*) FROM dealer_logo) FROM console",
         );
@@ -47,16 +47,16 @@ impl AdminStore {
     }
 
     /// A site's name for the text of a page. Links, forms and files need the full name.
-    pub(crate) fn shown_site(&self, site: &str) -> String {
+    pub fn shown_site(&self, site: &str) -> String {
         self.customer_view.as_ref().map_or_else(|| site.to_owned(), |brand| brand.site_names.of(site))
     }
 
-    pub(crate) async fn logo(&self) -> Result<Option<Vec<u8>>, AdminStoreError> {
+    pub async fn logo(&self) -> Result<Option<Vec<u8>>, AdminStoreError> {
         Ok(sqlx::query_scalar("SELECT image FROM dealer_logo").fetch_optional(&self.read).await?)
     }
 
     /// Replaces or removes the logo.
-    pub(crate) async fn set_logo(&self, image: Option<Vec<u8>>) -> Result<(), ActionError> {
+    pub async fn set_logo(&self, image: Option<Vec<u8>>) -> Result<(), ActionError> {
         self.require_all_customers("change the logo")?;
 
         let (change, action) = match image {

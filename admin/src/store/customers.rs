@@ -8,14 +8,14 @@ use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, fold_case, int, uint};
-use crate::model::{ActionError, format_time, period};
+use crate::model::{ActionError, CustomerKey, format_time, period};
 use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
 use crate::store::scope::CustomerScope;
 use crate::store::sites::CURRENT_SITES_SQL;
 
 /// The key of the customer that owns a site for which none was named.
-pub(crate) const DEFAULT_CUSTOMER: i64 = 1;
+pub(crate) const DEFAULT_CUSTOMER: CustomerKey = CustomerKey(1);
 /// Length limit of the name of a site or a customer.
 pub(crate) const MAX_NAME_CHARS: usize = 64;
 
@@ -43,22 +43,22 @@ pub struct CustomerLine {
     /// Its number in the accounting system.
     pub account_number: Option<String>,
     #[serde(skip)]
-    pub(crate) zone: TimeZone,
+    pub zone: TimeZone,
     /// Its row.
     #[serde(skip)]
-    pub(crate) key: i64,
+    pub key: CustomerKey,
 }
 
 impl CustomerLine {
     /// The last day of its contract.
-    pub(crate) fn last_day(&self) -> Option<String> {
+    pub fn last_day(&self) -> Option<String> {
         let ends: Millis = self.ends_at.as_ref()?.parse().ok()?;
         Some(period::long_day(Millis(ends.0.saturating_sub(1)), &self.zone))
     }
 }
 
 /// Normalises and checks a new name, which becomes one segment of a URL. `what` is "site" or "customer".
-pub(crate) fn checked_name(what: &str, name: &str) -> Result<String, ActionError> {
+pub fn checked_name(what: &str, name: &str) -> Result<String, ActionError> {
     let name = normalize_name(name);
     let fits = (1..=MAX_NAME_CHARS).contains(&name.chars().count());
     // Browsers resolve the segments `.` and `..`, even if they are percent-encoded.
@@ -85,7 +85,8 @@ fn name_taken(name: &str) -> impl FnOnce(sqlx::Error) -> ActionError {
 impl AdminStore {
     /// The customers in scope, by name.
     pub async fn customers(&self) -> Result<Vec<CustomerLine>, AdminStoreError> {
-        type Row = (i64, String, i64, i64, i64, Option<i64>, Option<i64>, Option<String>, Option<String>);
+        type Row =
+            (CustomerKey, String, i64, i64, i64, Option<i64>, Option<i64>, Option<String>, Option<String>);
 
         let rows: Vec<Row> = sqlx::query_as(self.scoped(format!(
             "SELECT c.key, c.name, c.created_at_ms, coalesce(o.sites, 0), coalesce(o.devices, 0), c.ends_ms, c.archived_ms,
@@ -117,14 +118,14 @@ impl AdminStore {
     }
 
     /// The names of the customers in scope that are billed quarterly, and not archived.
-    pub(crate) async fn quarterly_customers(&self) -> Result<Vec<String>, AdminStoreError> {
+    pub async fn quarterly_customers(&self) -> Result<Vec<String>, AdminStoreError> {
         let sql =
             "SELECT name FROM customers WHERE archived_ms IS NULL AND billing_months <> 1 ORDER BY folded";
         Ok(sqlx::query_scalar(self.scoped(sql)).fetch_all(&self.read).await?)
     }
 
     /// A customer in scope, by its name in any letter case.
-    pub(crate) async fn customer(&self, name: &str) -> Result<CustomerLine, ActionError> {
+    pub async fn customer(&self, name: &str) -> Result<CustomerLine, ActionError> {
         find(&self.customers().await?, name).cloned()
     }
 
@@ -146,7 +147,7 @@ impl AdminStore {
         tx: &mut Transaction<'_, Any>,
         name: &str,
         now: Millis,
-    ) -> Result<i64, ActionError> {
+    ) -> Result<CustomerKey, ActionError> {
         let sql = "INSERT INTO customers (name, folded, created_at_ms) VALUES ($1, $2, $3) RETURNING key";
         let insert = sqlx::query_scalar(sql).bind(name).bind(fold_case(name)).bind(int(now.0)?);
         let key = insert.fetch_one(&mut **tx).await.map_err(name_taken(name))?;
@@ -157,7 +158,7 @@ impl AdminStore {
     }
 
     /// Renames a customer, and returns the new name as it is stored.
-    pub(crate) async fn rename_customer(&self, name: &str, new_name: &str) -> Result<String, ActionError> {
+    pub async fn rename_customer(&self, name: &str, new_name: &str) -> Result<String, ActionError> {
         let customer = self.customer(name).await?;
         self.require_all_customers("rename a customer")?;
         let new_name = &checked_name("customer", new_name)?;
@@ -176,7 +177,7 @@ impl AdminStore {
     }
 
     /// Removes a customer to which nothing belongs.
-    pub(crate) async fn remove_customer(&self, name: &str) -> Result<(), ActionError> {
+    pub async fn remove_customer(&self, name: &str) -> Result<(), ActionError> {
         let customer = self.customer(name).await?;
         self.require_all_customers("remove a customer")?;
         let name = &customer.name;

@@ -10,22 +10,22 @@ use crate::store::scope::CustomerScope;
 
 /// Each value is absent until an admin has entered it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct DealerProfile {
-    pub(crate) company: Option<String>,
+pub struct DealerProfile {
+    pub company: Option<String>,
     /// Where sites connect, as `HOST:PORT`.
-    pub(crate) public_host: Option<String>,
+    pub public_host: Option<String>,
     /// The Reply-To address of mail.
-    pub(crate) reply_to: Option<String>,
+    pub reply_to: Option<String>,
 }
 
 impl AdminStore {
-    pub(crate) async fn dealer(&self) -> Result<DealerProfile, AdminStoreError> {
+    pub async fn dealer(&self) -> Result<DealerProfile, AdminStoreError> {
         let query = sqlx::query_as("SELECT company, public_address, reply_to FROM console");
         let (company, public_host, reply_to) = query.fetch_one(&self.read).await?;
         Ok(DealerProfile { company, public_host, reply_to })
     }
 
-    pub(crate) async fn set_dealer(
+    pub async fn set_dealer(
         &self,
         company: &str,
         public_host: &str,
@@ -47,19 +47,19 @@ impl AdminStore {
     }
 
     /// The time zone in which days and months begin.
-    pub(crate) fn zone(&self) -> TimeZone {
+    pub fn zone(&self) -> TimeZone {
         self.zone.borrow().clone()
     }
 
     /// Gives this handle alone another time zone, without storing it.
-    pub(crate) fn override_zone(&mut self, zone: Option<TimeZone>) {
+    pub fn override_zone(&mut self, zone: Option<TimeZone>) {
         if let Some(zone) = zone {
             self.zone = watch::Sender::new(zone);
         }
     }
 
     /// Loads the stored time zone into this handle and all its clones.
-    pub(crate) async fn reload_zone(&self) -> Result<(), sqlx::Error> {
+    pub async fn reload_zone(&self) -> Result<(), sqlx::Error> {
         let name: Option<String> =
             sqlx::query_scalar("SELECT time_zone FROM history").fetch_one(&self.streams).await?;
         self.zone.send_replace(name.and_then(|name| TimeZone::get(&name).ok()).unwrap_or(TimeZone::UTC));

@@ -5,6 +5,7 @@ use sqlx::{Any, Transaction};
 use crate::clock;
 use crate::database::{AdminStoreError, int};
 use crate::model::period::Period;
+use crate::model::{CustomerKey, SiteKey};
 use crate::store::AdminStore;
 
 /// The condition that destination `d` is for the customer in the SQL expression `$customer`, and that its subscriber, if it has
@@ -30,7 +31,7 @@ pub(crate) fn now_ms() -> i64 {
 
 /// Counts the destinations in scope with messages that await a retry, and the messages that failed for good in the
 /// last day.
-pub(crate) async fn count_delivery_failures(store: &AdminStore) -> Result<(i64, i64), AdminStoreError> {
+pub async fn count_delivery_failures(store: &AdminStore) -> Result<(i64, i64), AdminStoreError> {
     const DAY_MS: i64 = 86_400_000;
 
     let query = sqlx::query_as(store.scoped(
@@ -47,7 +48,7 @@ pub(crate) async fn count_delivery_failures(store: &AdminStore) -> Result<(i64, 
 /// Admin itself has the customer 0, which only destinations for all customers cover.
 pub(crate) async fn queue_alert(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     alert: &str,
     raises: i64,
     open: bool,
@@ -84,10 +85,10 @@ const HELD_AFTER_RESTORE: &str = "not sent, because it may have been sent with o
 /// The bill of a customer's period that has become final.
 #[derive(Clone, Copy)]
 pub(crate) struct QueuedBill {
-    pub(crate) customer: i64,
+    pub(crate) customer: CustomerKey,
     pub(crate) period: Period,
     /// The site that the customer has sold, for a bill of late readings.
-    pub(crate) sold_site: Option<i64>,
+    pub(crate) sold_site: Option<SiteKey>,
     /// It waits for [`send_held_bills`].
     pub(crate) is_held: bool,
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use quire_proto::id::Millis;
 use quire_proto::input::normalize_name;
 use serde::{Deserialize, Serialize};
-use sqlx::{Any, AssertSqlSafe, Transaction};
+use sqlx::{Any, AssertSqlSafe, Decode, Encode, Transaction, Type};
 use utoipa::ToSchema;
 
 use crate::database::AdminStoreError;
-use crate::model::ActionError;
+use crate::model::{ActionError, CustomerKey, SiteKey};
 use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
 use crate::store::scope::CustomerScope;
@@ -105,63 +105,60 @@ impl AccountDetails {
     }
 }
 
-/// The table that holds details.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DetailsOwner {
-    Customer,
-    Site,
+/// The key of a row that has details.
+pub(crate) trait DetailsOwner:
+    Copy + Default + Ord + Send + Unpin + Type<Any> + for<'q> Encode<'q, Any> + for<'r> Decode<'r, Any> + 'static
+{
+    const TABLE: &'static str;
 }
 
-impl DetailsOwner {
-    fn table(self) -> &'static str {
-        match self {
-            DetailsOwner::Customer => "customers",
-            DetailsOwner::Site => "sites",
-        }
-    }
+impl DetailsOwner for CustomerKey {
+    const TABLE: &'static str = "customers";
+}
 
-    /// Replaces the details of a row with checked ones.
-    pub(crate) async fn write(
-        self,
-        tx: &mut Transaction<'_, Any>,
-        key: i64,
-        details: &AccountDetails,
-    ) -> Result<(), sqlx::Error> {
-        let contacts =
-            if details.contacts.is_empty() { None } else { serde_json::to_string(&details.contacts).ok() };
+impl DetailsOwner for SiteKey {
+    const TABLE: &'static str = "sites";
+}
 
-        let sql = format!(
-            "UPDATE {} SET account_number = $1, address = $2, contacts = $3, notes = $4 WHERE key = $5",
-            self.table()
-        );
-        sqlx::query(AssertSqlSafe(sql))
-            .bind(details.account_number.clone())
-            .bind(details.address.clone())
-            .bind(contacts)
-            .bind(details.notes.clone())
-            .bind(key)
-            .execute(&mut **tx)
-            .await?;
-        Ok(())
-    }
+/// Replaces the details of a row with checked ones.
+pub(crate) async fn write_details<K: DetailsOwner>(
+    tx: &mut Transaction<'_, Any>,
+    key: K,
+    details: &AccountDetails,
+) -> Result<(), sqlx::Error> {
+    let contacts =
+        if details.contacts.is_empty() { None } else { serde_json::to_string(&details.contacts).ok() };
+
+    let sql = format!(
+        "UPDATE {} SET account_number = $1, address = $2, contacts = $3, notes = $4 WHERE key = $5",
+        K::TABLE
+    );
+    sqlx::query(AssertSqlSafe(sql))
+        .bind(details.account_number.clone())
+        .bind(details.address.clone())
+        .bind(contacts)
+        .bind(details.notes.clone())
+        .bind(key)
+        .execute(&mut **tx)
+        .await?;
+    Ok(())
 }
 
 impl AdminStore {
     /// The details in scope by key: all, or those of one row.
-    pub(crate) async fn details(
+    pub(crate) async fn details<K: DetailsOwner>(
         &self,
-        owner: DetailsOwner,
-        key: Option<i64>,
-    ) -> Result<BTreeMap<i64, AccountDetails>, AdminStoreError> {
-        type Row = (i64, Option<String>, Option<String>, Option<String>, Option<String>);
+        key: Option<K>,
+    ) -> Result<BTreeMap<K, AccountDetails>, AdminStoreError> {
+        type Row<K> = (K, Option<String>, Option<String>, Option<String>, Option<String>);
         let sql = format!(
             "SELECT key, account_number, address, contacts, notes FROM {} WHERE $1 IN (0, key)",
-            owner.table()
+            K::TABLE
         );
-        let rows: Vec<Row> =
-            sqlx::query_as(self.scoped(sql)).bind(key.unwrap_or(0)).fetch_all(&self.read).await?;
+        let rows: Vec<Row<K>> =
+            sqlx::query_as(self.scoped(sql)).bind(key.unwrap_or_default()).fetch_all(&self.read).await?;
 
-        let entry = |(key, account_number, address, contacts, notes): Row| {
+        let entry = |(key, account_number, address, contacts, notes): Row<K>| {
             let contacts = contacts.and_then(|json| serde_json::from_str(&json).ok()).unwrap_or_default();
             (key, AccountDetails { account_number, address, contacts, notes })
         };
@@ -170,13 +167,13 @@ impl AdminStore {
 
     /// The details of each site in scope by key, without notes. A site that has no account number, address or contacts
     /// gets those of its customer.
-    pub async fn effective_site_details(&self) -> Result<BTreeMap<i64, AccountDetails>, AdminStoreError> {
-        let customers = self.details(DetailsOwner::Customer, None).await?;
-        let mut sites = self.details(DetailsOwner::Site, None).await?;
-        let owners: Vec<(i64, i64)> =
+    pub async fn effective_site_details(&self) -> Result<BTreeMap<SiteKey, AccountDetails>, AdminStoreError> {
+        let customers = self.details::<CustomerKey>(None).await?;
+        let mut sites = self.details::<SiteKey>(None).await?;
+        let owners: Vec<(SiteKey, CustomerKey)> =
             sqlx::query_as(self.scoped("SELECT key, customer FROM sites")).fetch_all(&self.read).await?;
 
-        let effective = |(key, customer): (i64, i64)| {
+        let effective = |(key, customer): (SiteKey, CustomerKey)| {
             let site = sites.remove(&key)?;
             let customer = customers.get(&customer)?.clone();
             let details = AccountDetails {
@@ -193,13 +190,13 @@ impl AdminStore {
     /// The details of a customer in scope.
     pub async fn customer_details(&self, name: &str) -> Result<AccountDetails, ActionError> {
         let key = self.customer(name).await?.key;
-        Ok(self.details(DetailsOwner::Customer, Some(key)).await?.remove(&key).unwrap_or_default())
+        Ok(self.details(Some(key)).await?.remove(&key).unwrap_or_default())
     }
 
     /// The details of a site in scope, without those of its customer.
     pub async fn site_details(&self, name: &str, now: Millis) -> Result<AccountDetails, ActionError> {
         let key = self.site(name, now).await?.key;
-        Ok(self.details(DetailsOwner::Site, Some(key)).await?.remove(&key).unwrap_or_default())
+        Ok(self.details(Some(key)).await?.remove(&key).unwrap_or_default())
     }
 
     /// Replaces the details of a customer in scope.
@@ -208,7 +205,7 @@ impl AdminStore {
         let details = details.checked()?;
 
         let mut tx = self.begin().await?;
-        DetailsOwner::Customer.write(&mut tx, customer.key, &details).await?;
+        write_details(&mut tx, customer.key, &details).await?;
         let concerns = &CustomerScope::one(customer.key);
         let event = AuditEvent { action: "customer.details", target: &customer.name, detail: "", concerns };
         self.audit_in(&mut tx, event).await?;
@@ -226,7 +223,7 @@ impl AdminStore {
         let details = details.checked()?;
 
         let mut tx = self.begin().await?;
-        DetailsOwner::Site.write(&mut tx, key, &details).await?;
+        write_details(&mut tx, key, &details).await?;
         self.audit_site_in(&mut tx, key, "site.details", "").await?;
         Ok(tx.commit().await?)
     }

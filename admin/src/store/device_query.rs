@@ -14,6 +14,7 @@ use quire_web::search;
 use crate::database::{DatabaseKind, SqlConditions, fold_case};
 use crate::list::{ListPage, ManagedFilter, limit_sql};
 use crate::model::device::{address_sort_key, new_after, silent_before};
+use crate::model::{CustomerKey, SiteKey};
 use crate::store::AdminStore;
 use crate::store::sites::CURRENT_SITES_SQL;
 
@@ -26,7 +27,7 @@ pub struct DeviceQuery {
     /// A site's name.
     pub site: Option<String>,
     /// A customer's key.
-    pub customer: Option<i64>,
+    pub customer: Option<CustomerKey>,
     /// One device, even if it has expired.
     pub id: Option<String>,
     /// Includes expired devices.
@@ -50,7 +51,7 @@ pub struct DeviceQuery {
     pub limit: u32,
     pub offset: u32,
     /// Continues after the device with this id and site key (`DeviceLine::key`). Only for ascending order by id.
-    pub after: Option<(String, i64)>,
+    pub after: Option<(String, SiteKey)>,
 }
 
 /// The sort column of a list of devices.
@@ -295,7 +296,7 @@ fn address_condition(spans: &[AddressSpan]) -> String {
 
 impl DeviceQuery {
     /// Whether it excludes any listed devices of the chosen sites.
-    pub(crate) fn is_narrowed(&self) -> bool {
+    pub fn is_narrowed(&self) -> bool {
         self.id.is_some()
             || self.text.is_some()
             || self.status.is_some()
@@ -326,7 +327,7 @@ mod tests {
         let all = DeviceQuery { order: DeviceOrder::Model, ..DeviceQuery::default() };
         let site = DeviceQuery { site: Some("acme".to_owned()), ..all.clone() };
         let text = Some("hp m605".to_owned());
-        let after = Some(("d".to_owned(), 1));
+        let after = Some(("d".to_owned(), SiteKey(1)));
 
         for (query, expected_step) in [
             (all.clone(), "SCAN x USING INDEX device_list_by_title"),
@@ -334,7 +335,7 @@ mod tests {
             (DeviceQuery { order: DeviceOrder::Total, ..all.clone() }, "CO-ROUTINE x\nSCAN x\n"),
             (DeviceQuery { silent: true, ..all.clone() }, "device_list_by_heard"),
             (DeviceQuery { new: true, ..all.clone() }, "device_list_by_first_seen"),
-            (DeviceQuery { customer: Some(1), ..all }, "(site=?)"),
+            (DeviceQuery { customer: Some(CustomerKey(1)), ..all }, "(site=?)"),
             (site.clone(), "device_list_by_site_and_title (site=?)"),
             (DeviceQuery { descending: true, ..site.clone() }, "device_list_by_site_and_title (site=?)"),
             (DeviceQuery { text, ..site.clone() }, "SEARCH x USING PRIMARY KEY (site=?)"),

@@ -12,14 +12,14 @@ use crate::clock;
 use crate::database::{AdminStoreError, fold_case, strip_nul, uint};
 use crate::list::ListPage;
 use crate::model::device::{decode_reading, new_after, silent_before};
-use crate::model::{DeviceLine, format_time, tally};
+use crate::model::{DeviceLine, SiteKey, format_time, tally};
 use crate::store::device_query::{DeviceQuery, DeviceSql};
 use crate::store::sites::CURRENT_SITES_SQL;
 use crate::store::{AdminStore, ListScope};
 
 #[derive(sqlx::FromRow)]
 struct DeviceDbRow {
-    key: i64,
+    key: SiteKey,
     site: String,
     id: String,
     zone: String,
@@ -143,7 +143,7 @@ impl AdminStore {
 
     /// The page of a query, and the total number of devices that it matches. An offset past the last device moves to
     /// the last page, because devices may have left the list since a link was made.
-    pub(crate) async fn device_page(
+    pub async fn device_page(
         &self,
         query: &mut DeviceQuery,
     ) -> Result<(Vec<DeviceLine>, u64), AdminStoreError> {
@@ -173,7 +173,7 @@ impl AdminStore {
 
     /// Passes every device of a query to `each`, ignoring its limit, from one snapshot and without holding them all in
     /// memory.
-    pub(crate) async fn each_device(
+    pub async fn each_device(
         &self,
         query: &DeviceQuery,
         mut each: impl FnMut(&DeviceLine) -> anyhow::Result<()>,
@@ -188,7 +188,7 @@ impl AdminStore {
     }
 
     /// The makes of the devices in scope, or of one site's.
-    pub(crate) async fn device_makes(&self, site: Option<i64>) -> Result<Vec<String>, AdminStoreError> {
+    pub async fn device_makes(&self, site: Option<SiteKey>) -> Result<Vec<String>, AdminStoreError> {
         let query = sqlx::query_scalar(self.scoped(MAKES_SQL)).bind(site).bind(MAX_MAKES);
         let mut makes: Vec<String> = query.fetch_all(&self.read).await?;
         makes.dedup_by(|one, other| one.eq_ignore_ascii_case(other));
@@ -196,7 +196,7 @@ impl AdminStore {
     }
 
     /// The device of a site that took over the readings of the one that had this id.
-    pub(crate) async fn merged_into(&self, site: &str, id: &str) -> Result<Option<String>, AdminStoreError> {
+    pub async fn merged_into(&self, site: &str, id: &str) -> Result<Option<String>, AdminStoreError> {
         let query = sqlx::query_scalar(self.scoped(
             "SELECT b.device FROM became b JOIN sites s ON s.key = b.site
              WHERE s.folded = $1 AND b.id = $2 ORDER BY b.site DESC LIMIT 1",

@@ -2,6 +2,8 @@
 
 use sqlx::{Any, Transaction};
 
+use crate::model::SiteKey;
+
 /// The origins of face `$3` at site `$2`, without those of the site's earlier clusters. The `substr` is there because
 /// PostgreSQL's index holds only the beginning of a face.
 macro_rules! of_face {
@@ -59,7 +61,7 @@ const MOVE_ORIGINS_SQL: &str = concat!(
 /// Moves the readings of some faces to a device.
 pub(crate) async fn move_faces(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     faces: &[String],
     device: &str,
 ) -> Result<(), sqlx::Error> {

@@ -9,13 +9,13 @@ use quire_proto::id::Millis;
 use sqlx::{Any, Transaction};
 
 use crate::database::{AdminStoreError, DatabaseKind, fold_case, int, uint};
-use crate::model::{LinkError, LinkLine, LinkRefusal, format_time};
+use crate::model::{LinkError, LinkLine, LinkRefusal, SiteKey, format_time};
 use crate::store::AdminStore;
 
 /// Identifies a stream that was admitted. It is the fencing token of the stream's writes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AdmittedLink {
-    pub(crate) site: i64,
+    pub(crate) site: SiteKey,
     pub(crate) enrolment: i64,
     pub(crate) connection: i64,
     pub(crate) epoch: u64,
@@ -67,7 +67,7 @@ const POSTGRES_BATCH_FENCE_SQL: &str =
 /// Loads a site's fence. Fails if the enrolment with this number has ended.
 pub(crate) async fn load_fence(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     enrolment: i64,
 ) -> Result<LinkFence, LinkError> {
     query_fence(tx, FENCE_SQL, site, enrolment).await
@@ -76,7 +76,7 @@ pub(crate) async fn load_fence(
 async fn query_fence(
     tx: &mut Transaction<'_, Any>,
     sql: &'static str,
-    site: i64,
+    site: SiteKey,
     enrolment: i64,
 ) -> Result<LinkFence, LinkError> {
     let fence: Option<LinkFence> =
@@ -174,7 +174,7 @@ impl AdminStore {
 
     /// The streams, by site and connection, that need no wake-up: each is its site's current one, the site
     /// is not revoked, and no job is pending.
-    pub(crate) async fn idle_links(&self) -> Result<HashSet<(i64, i64)>, AdminStoreError> {
+    pub(crate) async fn idle_links(&self) -> Result<HashSet<(SiteKey, i64)>, AdminStoreError> {
         let query = sqlx::query_as(
             "SELECT l.site, l.connection FROM links l JOIN sites s ON s.key = l.site
              WHERE s.revoked_at_ms IS NULL
@@ -184,7 +184,7 @@ impl AdminStore {
     }
 
     /// Deletes the stream rows that a server left behind when it did not stop cleanly. Those of other servers stay.
-    pub(crate) async fn clear_links(&self) -> Result<(), AdminStoreError> {
+    pub async fn clear_links(&self) -> Result<(), AdminStoreError> {
         if !self.tracks_live_servers() {
             self.execute(sqlx::query("DELETE FROM links")).await?;
         }

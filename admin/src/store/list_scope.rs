@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::database::{AdminStoreError, SqlConditions, fold_case};
 use crate::list::{ListFilter, ManagedFilter};
-use crate::model::ActionError;
+use crate::model::{ActionError, CustomerKey};
 use crate::store::AdminStore;
 use crate::store::scope::CustomerScope;
 use crate::store::sites::CURRENT_SITES_SQL;
@@ -19,14 +19,14 @@ use crate::store::sites::CURRENT_SITES_SQL;
 #[derive(Clone, Debug)]
 pub struct ListScope {
     /// Restricted to the chosen customer.
-    pub(crate) store: AdminStore,
+    pub store: AdminStore,
     /// The caller's own handle, for a list that must see who owns a site now.
-    pub(crate) caller: AdminStore,
+    pub caller: AdminStore,
     /// The key of the chosen customer.
-    pub(crate) customer: Option<i64>,
-    pub(crate) site: Option<String>,
+    pub customer: Option<CustomerKey>,
+    pub site: Option<String>,
     /// `None` leaves the choice to the list.
-    pub(crate) managed: Option<ManagedFilter>,
+    pub managed: Option<ManagedFilter>,
 }
 
 impl ListScope {
@@ -78,7 +78,7 @@ impl ListScope {
     }
 
     /// Filters lines that were loaded through [`Self::store`], by their JSON keys `site` and `device`.
-    pub(crate) async fn keep<T: Serialize>(&self, mut lines: Vec<T>) -> Result<Vec<T>, AdminStoreError> {
+    pub async fn keep<T: Serialize>(&self, mut lines: Vec<T>) -> Result<Vec<T>, AdminStoreError> {
         let managed = self.managed.unwrap_or_default();
         let wanted_site = self.site.as_deref().map(fold_case);
         if managed == ManagedFilter::All && wanted_site.is_none() {

@@ -4,10 +4,11 @@
 use sqlx::AnyConnection;
 
 use crate::database::insert_all;
+use crate::model::SiteKey;
 
 /// A device that is registered as a machine of its own.
 pub(crate) struct SourceRegistration {
-    pub(crate) site: i64,
+    pub(crate) site: SiteKey,
     pub(crate) device: String,
     pub(crate) machine: String,
     pub(crate) family: String,
@@ -62,7 +63,7 @@ pub(crate) async fn link(
 /// Marks a device's placements as stale from `from_ms` on, so that they are derived again.
 pub(crate) async fn mark_stale(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     device: &str,
     from_ms: i64,
 ) -> Result<(), sqlx::Error> {
@@ -82,7 +83,7 @@ pub(crate) enum CopiedRecord {
 /// Stores whether a device's record is a copy. The device loses a copy if it turns out to be another machine.
 pub(crate) async fn mark_copied(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     device: &str,
     record: CopiedRecord,
     is_copied: bool,
@@ -101,7 +102,7 @@ pub(crate) async fn mark_copied(
 /// Gives the source of a device that is gone to the one that took its place.
 pub(crate) async fn hand_over(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     gone: &str,
     kept: &str,
 ) -> Result<(), sqlx::Error> {

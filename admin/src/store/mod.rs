@@ -9,11 +9,12 @@
 //! releases.
 
 pub mod accounts;
+pub mod acme_orders;
 pub mod audit;
-pub(crate) mod brand;
+pub mod brand;
 pub mod customers;
 pub(crate) mod dealer;
-pub(crate) mod delivery_queue;
+pub mod delivery_queue;
 pub mod details;
 pub mod device_query;
 mod devices;
@@ -25,7 +26,7 @@ pub(crate) mod reading_origins;
 pub mod readings;
 pub(crate) mod recovery;
 pub(crate) mod removals;
-pub(crate) mod scope;
+pub mod scope;
 pub(crate) mod sites;
 mod snapshot;
 pub(crate) mod sold_sites;
@@ -53,7 +54,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Handle to the Web Admin's database and data directory. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct AdminStore {
-    pub(crate) kind: DatabaseKind,
+    pub kind: DatabaseKind,
     pub(crate) write: AnyPool,
     pub(crate) read: AnyPool,
     /// A second read pool, reserved for the streams of sites.
@@ -63,7 +64,7 @@ pub struct AdminStore {
     report_capacity: Arc<snapshot::ReportCapacity>,
     report_owner: Arc<snapshot::ReportOwner>,
     /// The data directory.
-    pub(crate) dir: PathBuf,
+    pub dir: PathBuf,
     /// The directory of support bundles.
     pub(crate) bundles: PathBuf,
     /// The time zone in which months begin.
@@ -80,7 +81,7 @@ pub struct AdminStore {
     caller_scope: Arc<CustomerScope>,
     actor: Arc<AuditActor>,
     /// Set for a customer's viewer.
-    pub(crate) customer_view: Option<Arc<brand::DealerBrand>>,
+    pub customer_view: Option<Arc<brand::DealerBrand>>,
     account: Arc<accounts::grantor::ActingAccount>,
 }
 
@@ -146,12 +147,12 @@ impl AdminStore {
     }
 
     /// Subscribes to a counter that rises whenever a listing may have changed.
-    pub(crate) fn subscribe_changes(&self) -> watch::Receiver<u64> {
+    pub fn subscribe_changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
     /// Wakes the subscribers of [`Self::subscribe_changes`].
-    pub(crate) fn notify_changed(&self) {
+    pub fn notify_changed(&self) {
         self.changes.send_modify(|count| *count = count.wrapping_add(1));
     }
 
@@ -167,7 +168,7 @@ impl AdminStore {
 
     /// Why the database takes no writes, if it does not. A write transaction must begin in time, which also needs a
     /// disk that grants the lock.
-    pub(crate) async fn unready_reason(&self) -> Option<&'static str> {
+    pub async fn unready_reason(&self) -> Option<&'static str> {
         let is_read_only = async {
             let mut tx = self.begin().await?;
             let mut read_only = String::new();

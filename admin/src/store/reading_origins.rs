@@ -6,6 +6,7 @@
 use sqlx::{Any, AssertSqlSafe, Transaction};
 
 use crate::database::{union_all, value_rows};
+use crate::model::SiteKey;
 use crate::model::packed_reading::pack;
 use crate::secret::sha256;
 
@@ -86,7 +87,7 @@ impl ReadingOrigin {
 /// distinct length of it takes four of the connection's cached statements.
 pub(crate) async fn put_origins(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     origins: &[&ReadingOrigin],
 ) -> Result<Vec<OriginKeys>, sqlx::Error> {
     let count = origins.len();
@@ -157,7 +158,7 @@ fn insert_origins_sql(count: usize) -> String {
 /// Replaces the unit, the address and the content of a stored reading.
 pub(crate) async fn rewrite_reading(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     key: i64,
     row: &quire_proto::store::ReadingRow,
 ) -> Result<(), sqlx::Error> {
@@ -182,7 +183,7 @@ pub(crate) async fn rewrite_reading(
 /// Deletes a site's origins and bases that no reading has any more. It reads all of the site's readings.
 pub(crate) async fn delete_unused_origins(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
 ) -> Result<(), sqlx::Error> {
     for statement in [
         "DELETE FROM reading_origins WHERE key IN

@@ -10,7 +10,7 @@ use crate::database::{AdminStoreError, SqlConditions, fold_case, int, uint};
 use crate::list::{ListPage, limit_sql};
 use crate::model::device::decode_reading;
 use crate::model::packed_reading::unpack;
-use crate::model::{ActionError, ReadingLine, format_time};
+use crate::model::{ActionError, ReadingLine, SiteKey, format_time};
 use crate::store::{AdminStore, ListScope};
 
 #[derive(sqlx::FromRow)]
@@ -91,7 +91,7 @@ impl AdminStore {
     }
 
     /// A page of the readings of one device, newest first.
-    pub(crate) async fn history_page(
+    pub async fn history_page(
         &self,
         site: &str,
         device: &str,
@@ -137,7 +137,7 @@ impl ReadingFilter {
     fn select(
         &self,
         scope: &ListScope,
-        site: Option<i64>,
+        site: Option<SiteKey>,
         after: i64,
         last: i64,
         page: ListPage,
@@ -207,7 +207,7 @@ impl ListScope {
     }
 
     /// Passes every reading to `each`, in the order of arrival and without holding them all in memory.
-    pub(crate) async fn each_reading(
+    pub async fn each_reading(
         &self,
         filter: &ReadingFilter,
         mut each: impl FnMut(&ReadingLine) -> anyhow::Result<()>,
@@ -224,7 +224,7 @@ impl ListScope {
 
     /// The keys of the sites with the chosen name, to be queried one by one, because an index has each site's readings
     /// in order. A single `None` stands for all sites.
-    async fn site_keys(&self) -> Result<Vec<Option<i64>>, AdminStoreError> {
+    async fn site_keys(&self) -> Result<Vec<Option<SiteKey>>, AdminStoreError> {
         let Some(name) = &self.site else { return Ok(vec![None]) };
         Ok(self.store.keys_named(name).await?.into_iter().map(Some).collect())
     }
@@ -250,7 +250,7 @@ mod tests {
     #[tokio::test]
     async fn readings_query_for_one_site_uses_the_site_index_without_sorting() {
         let steps = query_plan(|scope| {
-            ReadingFilter::default().select(scope, Some(1), 0, 9, ListPage::ALL).unwrap().0
+            ReadingFilter::default().select(scope, Some(SiteKey(1)), 0, 9, ListPage::ALL).unwrap().0
         })
         .await;
 

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::clock;
 use crate::database::{AdminStoreError, int, uint};
+use crate::model::SiteKey;
 use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
 use crate::store::scope::CustomerScope;
@@ -34,7 +35,7 @@ pub(crate) enum RestoreSign {
     /// The database file is not the one of the last start.
     CopiedFile,
     /// The site with this key holds acknowledgements for entries that are missing here.
-    LostEntries(i64),
+    LostEntries(SiteKey),
     /// A site with a valid certificate is missing here.
     UnknownSite,
 }
@@ -106,7 +107,7 @@ pub(crate) async fn end_restored_links(
 
 /// The keys of the sites whose periods must not become final now. A customer gets one bill, so all its sites wait
 /// for any of them. A site that is not accepted yet may be any customer's.
-pub(crate) async fn held_sites(connection: &mut AnyConnection) -> Result<BTreeSet<i64>, sqlx::Error> {
+pub(crate) async fn held_sites(connection: &mut AnyConnection) -> Result<BTreeSet<SiteKey>, sqlx::Error> {
     let query = sqlx::query_scalar(AssertSqlSafe(format!(
         "SELECT key FROM sites WHERE (SELECT released FROM recovery) = 0
              AND (EXISTS (SELECT 1 FROM unknown_sites) OR customer IN (SELECT s.customer FROM sites s WHERE {AWAITED_SQL}))"

@@ -15,27 +15,27 @@ use std::sync::Arc;
 use sqlx::AssertSqlSafe;
 
 use crate::database::{AdminStoreError, DatabaseKind};
-use crate::model::ActionError;
+use crate::model::{ActionError, CustomerKey, SiteKey};
 use crate::store::AdminStore;
 use crate::store::audit::AuditActor;
 use crate::store::snapshot::ReportOwner;
 
 /// The customers that a user, a token or an audit entry belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum CustomerScope {
+pub enum CustomerScope {
     /// Including those that are added later.
     All,
     /// Customer keys.
-    Only(BTreeSet<i64>),
+    Only(BTreeSet<CustomerKey>),
 }
 
 impl CustomerScope {
-    pub(crate) fn one(customer: i64) -> Self {
+    pub fn one(customer: CustomerKey) -> Self {
         CustomerScope::Only(BTreeSet::from([customer]))
     }
 
     /// The listed keys; none for all customers.
-    pub(crate) fn keys(&self) -> Vec<i64> {
+    pub fn keys(&self) -> Vec<CustomerKey> {
         match self {
             CustomerScope::All => Vec::new(),
             CustomerScope::Only(keys) => keys.iter().copied().collect(),
@@ -50,7 +50,7 @@ impl CustomerScope {
     }
 
     /// The value of an `all_customers` column.
-    pub(crate) fn flag(&self) -> i64 {
+    pub fn flag(&self) -> i64 {
         i64::from(*self == CustomerScope::All)
     }
 
@@ -91,7 +91,7 @@ pub(super) fn prefix_tables(tables: &[String], sql: &str) -> AssertSqlSafe<Strin
 
 impl AdminStore {
     /// A handle that sees only `scope`, and whose changes are audited as those of `actor`.
-    pub(crate) fn restricted(&self, scope: CustomerScope, actor: AuditActor) -> AdminStore {
+    pub fn restricted(&self, scope: CustomerScope, actor: AuditActor) -> AdminStore {
         let report_owner = Arc::new(ReportOwner::of(&scope, &actor));
         let scope = Arc::new(scope);
         AdminStore {
@@ -109,12 +109,12 @@ impl AdminStore {
     }
 
     /// Whether this handle sees all customers.
-    pub(crate) fn is_unrestricted(&self) -> bool {
+    pub fn is_unrestricted(&self) -> bool {
         *self.scope == CustomerScope::All
     }
 
     /// Whether a customer is in this handle's scope.
-    pub(crate) fn sees_customer(&self, customer: i64) -> bool {
+    pub(crate) fn sees_customer(&self, customer: CustomerKey) -> bool {
         match &*self.scope {
             CustomerScope::All => true,
             CustomerScope::Only(keys) => keys.contains(&customer),
@@ -122,7 +122,7 @@ impl AdminStore {
     }
 
     /// Fails, with an error that names `action`, if this handle sees only some customers.
-    pub(crate) fn require_all_customers(&self, action: &str) -> Result<(), ActionError> {
+    pub fn require_all_customers(&self, action: &str) -> Result<(), ActionError> {
         if !self.is_unrestricted() {
             return Err(ActionError::Forbidden(format!("only an admin of all customers can {action}")));
         }
@@ -155,8 +155,8 @@ impl AdminStore {
 
     /// A number that changes with the data in scope, and not with that of other customers. Every message of a
     /// site updates its row, and every action of a user is audited.
-    pub(crate) async fn scope_fingerprint(&self) -> Result<u64, AdminStoreError> {
-        type SiteActivity = (i64, Option<i64>, i64, Option<i64>, i64);
+    pub async fn scope_fingerprint(&self) -> Result<u64, AdminStoreError> {
+        type SiteActivity = (SiteKey, Option<i64>, i64, Option<i64>, i64);
         let sites: Vec<SiteActivity> = sqlx::query_as(self.scoped(
             "SELECT s.key, s.last_message_ms, s.reading_count, l.connection,
                     (SELECT count(*) FROM jobs j WHERE j.site = s.key AND j.state IN ('pending', 'sent')

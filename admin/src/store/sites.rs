@@ -10,13 +10,13 @@ use crate::database::{AdminStoreError, fold_case, int, uint};
 use crate::model::device::silent_before;
 use crate::model::period::DAY_MS;
 use crate::model::site::SiteFault;
-use crate::model::{ActionError, SiteLine, format_time};
+use crate::model::{ActionError, SiteKey, SiteLine, SiteState, format_time};
 use crate::store::AdminStore;
 use crate::store::recovery::AWAITED_SQL;
 use crate::store::removals::Removal;
 
 /// Locks a site's row, as its stream does before it writes, and raises its revision.
-pub(crate) async fn lock_site(tx: &mut Transaction<'_, Any>, site: i64) -> Result<(), sqlx::Error> {
+pub(crate) async fn lock_site(tx: &mut Transaction<'_, Any>, site: SiteKey) -> Result<(), sqlx::Error> {
     let lock = sqlx::query("UPDATE sites SET revision = revision + 1 WHERE key = $1");
     lock.bind(site).execute(&mut **tx).await.map(drop)
 }
@@ -24,7 +24,7 @@ pub(crate) async fn lock_site(tx: &mut Transaction<'_, Any>, site: i64) -> Resul
 /// Like [`lock_site`], for a change that no bill depends on. The site's stored sums stay valid.
 pub(crate) async fn lock_site_keeping_sums(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
 ) -> Result<(), sqlx::Error> {
     let lock = sqlx::query("UPDATE sites SET revision = revision WHERE key = $1");
     lock.bind(site).execute(&mut **tx).await.map(drop)
@@ -38,10 +38,10 @@ const MAX_CLOCK_OFFSET_MS: u64 = 60_000;
 
 /// Site names as customers know them: `Head office` for `Head office (Acme)`.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ShortSiteNames(HashMap<String, String>);
+pub struct ShortSiteNames(HashMap<String, String>);
 
 impl ShortSiteNames {
-    pub(crate) fn of(&self, site: &str) -> String {
+    pub fn of(&self, site: &str) -> String {
         self.0.get(site).map_or(site, String::as_str).to_owned()
     }
 }
@@ -49,7 +49,7 @@ impl ShortSiteNames {
 #[derive(Default, sqlx::FromRow)]
 #[sqlx(default)]
 struct SiteRow {
-    key: i64,
+    key: SiteKey,
     id: String,
     name: String,
     folded: String,
@@ -116,9 +116,9 @@ impl SiteRow {
 
 fn site_line(row: SiteRow, now: Millis) -> SiteLine {
     let state = match (row.revoked_at_ms, row.enrolled_at_ms) {
-        (Some(_), _) => "revoked",
-        (None, Some(_)) => "enrolled",
-        (None, None) => "waiting",
+        (Some(_), _) => SiteState::Revoked,
+        (None, Some(_)) => SiteState::Enrolled,
+        (None, None) => SiteState::Waiting,
     };
     let connected = row.link.is_some();
 
@@ -135,7 +135,7 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
         settings_lost_at: row.settings_lost_at_ms.map(format_time),
         web_admin_address: row.link_url,
         next_web_admin_address: row.link_next_url,
-        silent: if state == "revoked" { 0 } else { row.silent.map_or(0, uint) },
+        silent: if state == SiteState::Revoked { 0 } else { row.silent.map_or(0, uint) },
         node_versions: row
             .node_versions
             .and_then(|json| serde_json::from_str(&json).ok())
@@ -150,9 +150,9 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
         cluster: row.cluster_name,
         connected,
         mode: check_in_ms.map(|every_ms| if every_ms == 0 { "service" } else { "normal" }),
-        overdue: state == "enrolled" && !connected && due_ms < now.0,
+        overdue: state == SiteState::Enrolled && !connected && due_ms < now.0,
         created_at: format_time(row.created_at_ms),
-        code_expires_at: row.code_expires_ms.filter(|_| state == "waiting").map(format_time),
+        code_expires_at: row.code_expires_ms.filter(|_| state == SiteState::Waiting).map(format_time),
         enrolled_at: row.enrolled_at_ms.map(format_time),
         last_message: row.last_message_ms.map(format_time),
         version: row.version,
@@ -178,7 +178,7 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
 /// An enrolled site that is not revoked, and so may open a link.
 #[derive(Clone, Debug, sqlx::FromRow)]
 pub(crate) struct AuthorizedSite {
-    pub(crate) key: i64,
+    pub(crate) key: SiteKey,
     pub(crate) name: String,
     pub(crate) cluster_id: Vec<u8>,
     /// The number of its enrolment.
@@ -187,7 +187,7 @@ pub(crate) struct AuthorizedSite {
 
 pub(crate) async fn put_node(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     node: u64,
     name: &str,
 ) -> Result<(), AdminStoreError> {
@@ -223,7 +223,7 @@ impl AdminStore {
     }
 
     /// [`Self::sites`], limited to those that have or had `name`.
-    pub(crate) async fn sites_named(
+    pub async fn sites_named(
         &self,
         name: Option<&str>,
         now: Millis,
@@ -261,7 +261,7 @@ impl AdminStore {
 
     /// The sites in scope whose devices' statuses are out of date: each one's key, and the reason, `overdue` or
     /// `revoked`.
-    pub(crate) async fn absent_sites(&self, now: Millis) -> Result<Vec<(i64, String)>, AdminStoreError> {
+    pub async fn absent_sites(&self, now: Millis) -> Result<Vec<(SiteKey, String)>, AdminStoreError> {
         let query = sqlx::query_as(self.scoped(
             "SELECT s.key, CASE WHEN s.revoked_at_ms IS NULL THEN 'overdue' ELSE 'revoked' END
              FROM sites s LEFT JOIN live_links l ON l.site = s.key
@@ -273,7 +273,7 @@ impl AdminStore {
     }
 
     /// The name of each site in scope that has devices, and of its customer.
-    pub(crate) async fn sites_with_devices(&self) -> Result<Vec<(String, String)>, AdminStoreError> {
+    pub async fn sites_with_devices(&self) -> Result<Vec<(String, String)>, AdminStoreError> {
         let query = sqlx::query_as(self.scoped(format!(
             "SELECT s.name, c.name FROM sites s JOIN customers c ON c.key = s.customer
              WHERE s.device_count > 0 AND {} ORDER BY s.folded",
@@ -283,7 +283,7 @@ impl AdminStore {
     }
 
     /// The short names of the sites that the customers in scope have or had.
-    pub(crate) async fn short_site_names(&self) -> Result<ShortSiteNames, AdminStoreError> {
+    pub async fn short_site_names(&self) -> Result<ShortSiteNames, AdminStoreError> {
         let sql = self.scoped(
             "SELECT name, short_name FROM sites WHERE short_name IS NOT NULL
              UNION SELECT site_name, site_short_name FROM site_moves
@@ -294,8 +294,8 @@ impl AdminStore {
     }
 
     /// The sites that are not revoked.
-    pub(crate) async fn current_sites(&self, now: Millis) -> Result<Vec<SiteLine>, ActionError> {
-        Ok(self.sites(now).await?.into_iter().filter(|site| site.state != "revoked").collect())
+    pub async fn current_sites(&self, now: Millis) -> Result<Vec<SiteLine>, ActionError> {
+        Ok(self.sites(now).await?.into_iter().filter(|site| site.state != SiteState::Revoked).collect())
     }
 
     /// Like [`Self::sites_named`], followed by the sites' ended enrolments as revoked sites.
@@ -317,7 +317,7 @@ impl AdminStore {
     }
 
     /// The key of a site in scope that is not revoked.
-    pub async fn site_key(&self, name: &str) -> Result<Option<i64>, AdminStoreError> {
+    pub async fn site_key(&self, name: &str) -> Result<Option<SiteKey>, AdminStoreError> {
         let query = sqlx::query_scalar(
             self.scoped("SELECT key FROM sites WHERE folded = $1 AND revoked_at_ms IS NULL"),
         );
@@ -325,7 +325,7 @@ impl AdminStore {
     }
 
     /// The name under which the cluster of a revoked site was enrolled since.
-    pub(crate) async fn successor(&self, site: i64) -> Result<Option<String>, AdminStoreError> {
+    pub async fn successor(&self, site: SiteKey) -> Result<Option<String>, AdminStoreError> {
         let query = sqlx::query_scalar(self.scoped(
             "SELECT later.name FROM sites old JOIN sites later ON later.cluster_id = old.cluster_id
              WHERE old.key = $1 AND later.enrolled_at_ms > old.enrolled_at_ms
@@ -345,7 +345,7 @@ impl AdminStore {
     /// Stores the names of nodes that got certificates, and the time of that.
     pub(crate) async fn put_certified_nodes(
         &self,
-        site: i64,
+        site: SiteKey,
         nodes: &[(u64, String)],
         now: Millis,
     ) -> Result<(), AdminStoreError> {
@@ -363,22 +363,22 @@ impl AdminStore {
     }
 
     /// The keys of the sites with a name. Revoked sites of other customers may have it too.
-    pub(crate) async fn keys_named(&self, name: &str) -> Result<Vec<i64>, AdminStoreError> {
+    pub async fn keys_named(&self, name: &str) -> Result<Vec<SiteKey>, AdminStoreError> {
         let query = sqlx::query_scalar(self.scoped("SELECT key FROM sites WHERE folded = $1 ORDER BY key"));
         Ok(query.bind(fold_case(name)).fetch_all(&self.read).await?)
     }
 
     /// Whether a site has this name, or had it.
-    pub(crate) async fn knows_site(&self, name: &str) -> Result<bool, AdminStoreError> {
+    pub async fn knows_site(&self, name: &str) -> Result<bool, AdminStoreError> {
         Ok(!self.keys_named(name).await?.is_empty())
     }
 
     /// The site in scope that has a name: the one that is not revoked, or else the latest.
-    pub(crate) async fn site(&self, name: &str, now: Millis) -> Result<SiteLine, ActionError> {
+    pub async fn site(&self, name: &str, now: Millis) -> Result<SiteLine, ActionError> {
         let named = self.sites_named(Some(name), now).await?;
         named
             .into_iter()
-            .max_by_key(|site| (site.state != "revoked", site.key))
+            .max_by_key(|site| (site.state != SiteState::Revoked, site.key))
             .ok_or_else(|| ActionError::no_site(name))
     }
 }
@@ -387,7 +387,7 @@ impl AdminStore {
 /// the site is added again.
 pub(crate) async fn end_site(
     tx: &mut Transaction<'_, Any>,
-    key: i64,
+    key: SiteKey,
     now: Millis,
 ) -> Result<(), AdminStoreError> {
     end_enrolment(tx, key, now).await?;
@@ -402,7 +402,7 @@ pub(crate) async fn end_site(
 /// Marks a site as revoked, and closes its jobs and alerts.
 pub(crate) async fn end_enrolment(
     tx: &mut Transaction<'_, Any>,
-    key: i64,
+    key: SiteKey,
     now: Millis,
 ) -> Result<(), AdminStoreError> {
     let revoke = sqlx::query(

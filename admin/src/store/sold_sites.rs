@@ -11,6 +11,7 @@ use quire_proto::id::Millis;
 use sqlx::AssertSqlSafe;
 
 use crate::database::{AdminStoreError, DatabaseKind, uint};
+use crate::model::SiteKey;
 use crate::model::period::TYPED_LISTING_MS;
 use crate::store::AdminStore;
 use crate::store::scope::{CustomerScope, prefix_tables, table_prefix};
@@ -222,14 +223,14 @@ impl AdminStore {
     }
 
     /// A handle for the same sites that also reads their past.
-    pub(crate) fn with_past(&self) -> AdminStore {
+    pub fn with_past(&self) -> AdminStore {
         AdminStore { caller_scope: Arc::new(CustomerScope::All), ..self.clone() }
     }
 
     /// The time up to which a site's past is hidden from this handle, for data that no shadow covers.
     pub(crate) async fn hidden_until(
         &self,
-        site: i64,
+        site: SiteKey,
         cutoff: SaleCutoff,
     ) -> Result<Option<Millis>, sqlx::Error> {
         let Some(customers) = self.caller_scope.sql_list() else { return Ok(None) };
@@ -243,7 +244,7 @@ impl AdminStore {
     }
 
     /// Whether a reported or manual device of a site in scope exists, and had not left before a sale.
-    pub(crate) async fn sees_device(&self, site: i64, id: &str) -> Result<bool, AdminStoreError> {
+    pub async fn sees_device(&self, site: SiteKey, id: &str) -> Result<bool, AdminStoreError> {
         let query = sqlx::query(self.without_past(
             "SELECT id FROM device_list WHERE site = $1 AND id = $2
              UNION ALL SELECT id FROM manual_devices WHERE site = $1 AND id = $2",
@@ -255,13 +256,14 @@ impl AdminStore {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::CustomerKey;
     use crate::store::audit::AuditActor;
 
     #[tokio::test]
     async fn sql_is_rewritten_to_hide_a_sold_sites_past_only_for_restricted_callers() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
-        let limited = store.restricted(CustomerScope::one(1), AuditActor::command_line());
+        let limited = store.restricted(CustomerScope::one(CustomerKey(1)), AuditActor::command_line());
         let sql = "SELECT count(*) FROM manual_devices";
 
         assert_eq!(store.without_past(sql).0, sql);

@@ -3,6 +3,7 @@
 use quire_proto::store::Tally;
 use sqlx::{Any, Transaction};
 
+use crate::model::SiteKey;
 use crate::model::tally::decode;
 
 /// Selects the tally of device `d` at the time `$at`, from its latest reading or from the `month_ends` cache. NULL if
@@ -49,7 +50,7 @@ pub(crate) const NEIGHBOURS_SQL: &str =
 /// A device's last tally up to a time, and its first one after that time.
 pub(crate) async fn neighbours(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     device: &str,
     at_ms: i64,
 ) -> Result<(Option<Tally>, Option<Tally>), sqlx::Error> {

@@ -59,9 +59,14 @@ impl AdminStore {
         Ok(last.unwrap_or(0))
     }
 
+    /// The key of the latest audit entry of any customer.
+    pub async fn last_audit_key(&self) -> Result<Option<i64>, sqlx::Error> {
+        sqlx::query_scalar("SELECT max(key) FROM audit").fetch_one(&self.streams).await
+    }
+
     /// A string that changes with every commit of any process. It uses a dedicated connection, which the caller keeps
     /// in `kept_connection`, because SQLite's answer differs between connections.
-    pub(crate) async fn change_marker(
+    pub async fn change_marker(
         &self,
         kept_connection: &mut Option<AnyConnection>,
     ) -> Result<String, AdminStoreError> {
@@ -101,13 +106,13 @@ impl AdminStore {
     }
 
     /// Whether `live_links` holds only the streams of servers that are running.
-    pub(crate) fn tracks_live_servers(&self) -> bool {
+    pub fn tracks_live_servers(&self) -> bool {
         self.kind == DatabaseKind::Postgres
     }
 
     /// Checks that all servers that share a database use the same authority, by which sites recognize their Web Admin.
     /// Fails with [`AdminStoreError::Authority`] if `pin` is not that of the first server.
-    pub(crate) async fn check_authority(&self, pin: &str) -> Result<(), AdminStoreError> {
+    pub async fn check_authority(&self, pin: &str) -> Result<(), AdminStoreError> {
         if self.kind == DatabaseKind::Sqlite {
             return Ok(());
         }

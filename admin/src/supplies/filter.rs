@@ -12,34 +12,34 @@ use crate::supplies::selection::{SupplyQuery, SupplySort, SupplyStage};
 #[derive(Clone, Debug, Default, Deserialize, IntoParams, clap::Args)]
 #[serde(default)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct SupplyFilter {
+pub struct SupplyFilter {
     /// Only the device with this id
     #[arg(long, value_name = "ID")]
-    pub(crate) device: Option<String>,
+    pub device: Option<String>,
     /// Words that must all occur in the supply, its device, site or customer
     #[arg(long = "search", value_name = "WORDS")]
-    pub(crate) q: Option<String>,
+    pub q: Option<String>,
     /// Only this kind: toner, ink, drum, waste-toner, fuser, transfer, maintenance-kit, staples or other
     #[arg(long)]
-    pub(crate) kind: Option<String>,
+    pub kind: Option<String>,
     /// Supplies that are empty within this time, or cartridges that were replaced within it: 14d
     #[arg(long, value_name = "TIME", value_parser = checked_duration)]
-    pub(crate) within: Option<String>,
+    pub within: Option<String>,
 
     /// The order [default: date]
     #[arg(long, value_enum)]
     #[param(inline)]
-    pub(crate) sort: Option<SupplySort>,
+    pub sort: Option<SupplySort>,
     /// Reverses the order
     #[arg(long)]
     #[param(required = false)]
-    pub(crate) desc: bool,
+    pub desc: bool,
     #[arg(skip)]
     #[param(ignore)]
-    pub(crate) show: Option<SupplyStage>,
+    pub show: Option<SupplyStage>,
     #[arg(skip)]
     #[param(ignore)]
-    pub(crate) early: bool,
+    pub early: bool,
 }
 
 fn checked_duration(text: &str) -> Result<String, String> {
@@ -47,7 +47,7 @@ fn checked_duration(text: &str) -> Result<String, String> {
 }
 
 impl SupplyFilter {
-    pub(crate) fn query(&self, page: ListPage) -> Result<SupplyQuery, ActionError> {
+    pub fn query(&self, page: ListPage) -> Result<SupplyQuery, ActionError> {
         let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         let within = given(&self.within).map(|text| parse_duration_ms(&text)).transpose();
 

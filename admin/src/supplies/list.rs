@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use crate::database::{AdminStoreError, uint};
 use crate::list::{ListPage, ManagedFilter, SUMMARY_ROWS};
 use crate::model::supply_level::{end_word, level_text};
-use crate::model::{ActionError, format_time};
+use crate::model::{ActionError, SiteKey, format_time};
 use crate::store::{AdminStore, ListScope};
 use crate::supplies::forecast::DAY_MS;
 use crate::supplies::selection::{
@@ -228,7 +228,7 @@ fn order_join() -> String {
 }
 
 /// Returns a page of supplies, and the length of the whole list.
-pub(crate) async fn supplies(
+pub async fn supplies(
     scope: &ListScope,
     query: &SupplyQuery,
     now: Millis,
@@ -243,7 +243,7 @@ pub(crate) async fn supplies(
 }
 
 /// The length of a list of supplies.
-pub(crate) async fn count_supplies(
+pub async fn count_supplies(
     scope: &ListScope,
     query: &SupplyQuery,
     now: Millis,
@@ -253,7 +253,7 @@ pub(crate) async fn count_supplies(
 }
 
 /// Returns a page of replaced cartridges, and the length of the whole list.
-pub(crate) async fn cartridges(
+pub async fn cartridges(
     scope: &ListScope,
     query: &SupplyQuery,
     now: Millis,
@@ -268,7 +268,7 @@ pub(crate) async fn cartridges(
 }
 
 /// Streams the supplies to `each`, without holding them all in memory.
-pub(crate) async fn each_supply(
+pub async fn each_supply(
     scope: &ListScope,
     query: &SupplyQuery,
     now: Millis,
@@ -284,7 +284,7 @@ pub(crate) async fn each_supply(
 }
 
 /// Streams the replaced cartridges to `each`, without holding them all in memory.
-pub(crate) async fn each_cartridge(
+pub async fn each_cartridge(
     scope: &ListScope,
     query: &SupplyQuery,
     now: Millis,
@@ -308,8 +308,8 @@ pub async fn supplies_due(store: &AdminStore, now: Millis) -> Result<DueSupplies
 }
 
 /// Whether the supplies of some devices in scope have yet to be computed for the first time.
-pub(crate) async fn has_uncomputed_supplies(store: &AdminStore) -> Result<bool, AdminStoreError> {
-    let site: Option<i64> = sqlx::query_scalar(store.scoped(
+pub async fn has_uncomputed_supplies(store: &AdminStore) -> Result<bool, AdminStoreError> {
+    let site: Option<SiteKey> = sqlx::query_scalar(store.scoped(
         "SELECT s.key FROM sites s WHERE s.revoked_at_ms IS NULL AND s.device_count > 0
              AND (s.key NOT IN (SELECT site FROM supply_progress) OR s.key IN (SELECT site FROM supply_rebuilds))
          LIMIT 1",
@@ -320,7 +320,7 @@ pub(crate) async fn has_uncomputed_supplies(store: &AdminStore) -> Result<bool, 
 }
 
 /// The supplies of one device in scope, and its replaced cartridges.
-pub(crate) async fn device_supplies(
+pub async fn device_supplies(
     store: &AdminStore,
     site: &str,
     device: &str,

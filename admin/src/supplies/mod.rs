@@ -13,21 +13,21 @@ mod filter;
 pub mod forecast;
 mod history;
 mod list;
-pub(crate) mod model_parts;
+pub mod model_parts;
 mod orders;
-pub(crate) mod packing;
+pub mod packing;
 mod part_number;
 mod refresh;
 mod rows;
 mod selection;
 
-pub(crate) use self::filter::SupplyFilter;
-pub use self::list::{CartridgeLine, DueSupplies, SupplyLine, SupplyPlace, supplies_due};
-pub(crate) use self::list::{
-    cartridges, count_supplies, device_supplies, each_cartridge, each_supply, has_uncomputed_supplies,
-    supplies,
+pub use self::filter::SupplyFilter;
+pub use self::list::{
+    CartridgeLine, DueSupplies, SupplyLine, SupplyPlace, cartridges, count_supplies, device_supplies,
+    each_cartridge, each_supply, has_uncomputed_supplies, supplies, supplies_due,
 };
-pub(crate) use self::orders::{OrderAction, SupplyName, change_orders, move_orders};
-pub use self::refresh::refresh_supplies;
-pub(crate) use self::refresh::{forget_names, refresh_supplies_of, request_rebuild, run_refresh};
-pub(crate) use self::selection::{EARLY_PERCENT, SupplyCount, SupplyQuery, SupplyStage};
+pub(crate) use self::orders::move_orders;
+pub use self::orders::{OrderAction, SupplyName, change_orders};
+pub(crate) use self::refresh::{forget_names, request_rebuild};
+pub use self::refresh::{refresh_supplies, refresh_supplies_of, run_refresh};
+pub use self::selection::{EARLY_PERCENT, SupplyCount, SupplyQuery, SupplyStage};

@@ -21,26 +21,26 @@ pub(super) const MODEL_PART_SQL: &str =
 /// One supply of a model.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema, sqlx::FromRow)]
-pub(crate) struct ModelPartLine {
-    pub(crate) model: String,
+pub struct ModelPartLine {
+    pub model: String,
     #[sqlx(rename = "slot")]
-    pub(crate) index: i64,
-    pub(crate) kind: String,
-    pub(crate) color: Option<String>,
+    pub index: i64,
+    pub kind: String,
+    pub color: Option<String>,
     /// Its description in one of the devices.
-    pub(crate) name: String,
+    pub name: String,
     /// The part number in such a description.
-    pub(crate) reported: Option<String>,
+    pub reported: Option<String>,
     /// The dealer's part number.
-    pub(crate) part_number: Option<String>,
-    pub(crate) devices: i64,
+    pub part_number: Option<String>,
+    pub devices: i64,
 }
 
 /// The dealer's part number for a supply, which is named as in the list.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct ModelPartChange {
-    pub(crate) model: String,
+pub struct ModelPartChange {
+    pub model: String,
     index: u32,
     kind: String,
     #[serde(default)]
@@ -50,7 +50,7 @@ pub(crate) struct ModelPartChange {
 }
 
 /// The supplies of the models in a list's scope.
-pub(crate) async fn model_parts(scope: &ListScope) -> Result<Vec<ModelPartLine>, AdminStoreError> {
+pub async fn model_parts(scope: &ListScope) -> Result<Vec<ModelPartLine>, AdminStoreError> {
     let conditions = scope.conditions("l.site", "l.managed");
     let sql = scope.store.scoped(format!(
         "SELECT d.model, p.slot, p.kind, p.color, min(p.name) AS name, min(p.part) AS reported, min(n.part) AS part_number,
@@ -65,7 +65,7 @@ pub(crate) async fn model_parts(scope: &ListScope) -> Result<Vec<ModelPartLine>,
 }
 
 /// Sets or removes a part number. All customers share them.
-pub(crate) async fn set_model_part(store: &AdminStore, change: &ModelPartChange) -> Result<(), ActionError> {
+pub async fn set_model_part(store: &AdminStore, change: &ModelPartChange) -> Result<(), ActionError> {
     if !store.is_unrestricted() {
         return Err(ActionError::Forbidden(
             "all customers share the part numbers: ask a user with access to all customers".to_owned(),

@@ -10,7 +10,7 @@ use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
 use crate::database::{fold_case, int, strip_nul};
-use crate::model::ActionError;
+use crate::model::{ActionError, SiteKey};
 use crate::store::AdminStore;
 use crate::supplies::selection::OPEN_ORDER_SQL;
 
@@ -20,25 +20,25 @@ const MAX_SUPPLIES: usize = 500;
 /// One supply of one device.
 #[derive(Clone, Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct SupplyName {
+pub struct SupplyName {
     /// The site's name.
-    pub(crate) site: String,
+    pub site: String,
     /// The device's id or serial number.
-    pub(crate) device: String,
+    pub device: String,
     /// The supply's `index`.
-    pub(crate) index: u32,
+    pub index: u32,
 }
 
 /// A change of orders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OrderAction {
+pub enum OrderAction {
     Order,
     Undo,
 }
 
 impl OrderAction {
     /// Describes the result for the user.
-    pub(crate) fn report(self, count: usize) -> String {
+    pub fn report(self, count: usize) -> String {
         let (supplies, it) = if count == 1 { ("supply", "It is") } else { ("supplies", "They are") };
         match self {
             OrderAction::Order => {
@@ -52,7 +52,7 @@ impl OrderAction {
 /// The database key of a supply.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SupplyKey {
-    pub(super) site: i64,
+    pub(super) site: SiteKey,
     pub(super) device: String,
     pub(super) index: u32,
 }
@@ -60,7 +60,7 @@ pub(super) struct SupplyKey {
 #[derive(sqlx::FromRow)]
 pub(super) struct FoundSupply {
     pub(super) site_name: String,
-    site: i64,
+    site: SiteKey,
     device: String,
     serial: Option<String>,
     name: String,
@@ -128,7 +128,7 @@ pub(super) async fn find_supplies(
 
 /// Orders supplies or undoes their orders, either for all of them or for none. Returns the number of distinct
 /// supplies.
-pub(crate) async fn change_orders(
+pub async fn change_orders(
     store: &AdminStore,
     action: OrderAction,
     supplies: &[SupplyName],
@@ -175,7 +175,7 @@ pub(crate) async fn change_orders(
 /// Moves the orders of a device that a merge has left without readings to the device that got those readings.
 pub(crate) async fn move_orders(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     from: &str,
     to: &str,
 ) -> Result<(), sqlx::Error> {

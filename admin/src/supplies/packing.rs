@@ -6,7 +6,7 @@ use quire_proto::id::Millis;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::model::ActionError;
+use crate::model::{ActionError, SiteKey};
 use crate::store::AdminStore;
 use crate::store::details::{AccountDetails, ContactPerson};
 use crate::supplies::orders::{SupplyKey, find_supplies};
@@ -15,32 +15,32 @@ use crate::supplies::{SupplyLine, SupplyName, device_supplies};
 /// What goes to one address of one customer.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Default, Serialize, ToSchema)]
-pub(crate) struct SupplyShipment {
-    pub(crate) customer: String,
-    pub(crate) account_number: Option<String>,
+pub struct SupplyShipment {
+    pub customer: String,
+    pub account_number: Option<String>,
     /// That of the site, or else of the customer.
-    pub(crate) address: Option<String>,
+    pub address: Option<String>,
     /// The sites at this address, and the main contact of each.
-    pub(crate) sites: Vec<String>,
-    pub(crate) contacts: Vec<ContactPerson>,
-    pub(crate) items: Vec<ShipmentItem>,
+    pub sites: Vec<String>,
+    pub contacts: Vec<ContactPerson>,
+    pub items: Vec<ShipmentItem>,
     #[serde(skip)]
-    pub(crate) site_keys: Vec<i64>,
+    pub(crate) site_keys: Vec<SiteKey>,
     /// `sites` as the customer knows them.
     #[serde(skip)]
-    pub(crate) short_sites: Vec<String>,
+    pub short_sites: Vec<String>,
 }
 
 /// One part in a shipment.
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct ShipmentItem {
-    pub(crate) part_number: Option<String>,
+pub struct ShipmentItem {
+    pub part_number: Option<String>,
     /// The description of the first supply.
-    pub(crate) name: String,
-    pub(crate) quantity: u32,
+    pub name: String,
+    pub quantity: u32,
     /// The supplies that it replaces.
-    pub(crate) supplies: Vec<SupplyLine>,
+    pub supplies: Vec<SupplyLine>,
 }
 
 /// Joins the texts that are present into one line.
@@ -71,7 +71,7 @@ impl ShipmentItem {
     }
 
     /// One line for each machine that gets this part.
-    pub(crate) fn machines(&self) -> Vec<String> {
+    pub fn machines(&self) -> Vec<String> {
         let places = self.supplies.iter().map(|line| &line.place);
         places
             .map(|place| {
@@ -82,7 +82,7 @@ impl ShipmentItem {
 }
 
 impl SupplyShipment {
-    fn add(&mut self, site: i64, details: AccountDetails, line: SupplyLine) {
+    fn add(&mut self, site: SiteKey, details: AccountDetails, line: SupplyLine) {
         if !self.site_keys.contains(&site) {
             self.site_keys.push(site);
             self.sites.push(line.place.site.clone());
@@ -107,7 +107,7 @@ impl SupplyShipment {
     }
 
     /// The contacts in one line.
-    pub(crate) fn contact(&self) -> String {
+    pub fn contact(&self) -> String {
         self.contacts
             .iter()
             .map(|contact| join_known([&contact.name, &contact.phone, &contact.email]))
@@ -116,7 +116,7 @@ impl SupplyShipment {
     }
 
     /// The shipment as plain text for a mail.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let address = self.address.as_deref().unwrap_or("No address is recorded");
         let mut text = format!("{} ({})\n{address}\n", self.customer, self.short_sites.join(", "));
         if let Some(number) = &self.account_number {
@@ -136,7 +136,7 @@ impl SupplyShipment {
 }
 
 /// The shipments for some supplies in scope, by customer. A supply that is named twice counts once.
-pub(crate) async fn packing_list(
+pub async fn packing_list(
     store: &AdminStore,
     named: &[SupplyName],
     now: Millis,
@@ -166,4 +166,19 @@ pub(crate) async fn packing_list(
         shipment.short_sites = shipment.sites.iter().map(|site| names.of(site)).collect();
     }
     Ok(shipments.into_values().collect())
+}
+
+/// Records in the audit log of each site on a packing list that the list was mailed.
+pub async fn audit_packing_list(
+    store: &AdminStore,
+    shipments: &[SupplyShipment],
+    to: &str,
+) -> Result<(), ActionError> {
+    let mut tx = store.begin().await?;
+    for shipment in shipments {
+        for site in &shipment.site_keys {
+            store.audit_site_in(&mut tx, *site, "supply.packing-list", &format!("to {to}")).await?;
+        }
+    }
+    Ok(tx.commit().await?)
 }

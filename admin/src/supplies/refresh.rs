@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::database::{AdminStoreError, uint};
+use crate::model::SiteKey;
 use crate::model::packed_reading::unpack;
 use crate::store::AdminStore;
 use crate::store::reading_origins::{of_device_sql, site_after_key_sql};
@@ -90,7 +91,7 @@ struct DeviceAndHistory {
 /// A row of [`STALE_SITES_SQL`].
 #[derive(Clone, Copy, sqlx::FromRow)]
 struct StaleSite {
-    site: i64,
+    site: SiteKey,
     intake_revision: i64,
     /// `None` before the site's first step.
     through_key: Option<i64>,
@@ -115,14 +116,11 @@ pub async fn refresh_supplies(store: &AdminStore, _now: Millis) -> Result<(), Ad
 }
 
 /// Like [`refresh_supplies`], for the site with the key `only`, or for all sites.
-pub(crate) async fn refresh_supplies_of(
-    store: &AdminStore,
-    only: Option<i64>,
-) -> Result<(), AdminStoreError> {
+pub async fn refresh_supplies_of(store: &AdminStore, only: Option<SiteKey>) -> Result<(), AdminStoreError> {
     let stale_sites =
-        |only: i64| sqlx::query_as::<_, StaleSite>(STALE_SITES_SQL).bind(only).fetch_all(&store.read);
+        |only: SiteKey| sqlx::query_as::<_, StaleSite>(STALE_SITES_SQL).bind(only).fetch_all(&store.read);
 
-    for site in refresh_once(store, stale_sites(only.unwrap_or(0)).await?).await? {
+    for site in refresh_once(store, stale_sites(only.unwrap_or(SiteKey::NONE)).await?).await? {
         // Each step makes progress, or fails because another process has made some.
         while !refresh_once(store, stale_sites(site).await?).await?.is_empty() {}
     }
@@ -130,7 +128,7 @@ pub(crate) async fn refresh_supplies_of(
 }
 
 /// Runs one step for each site. Returns the sites that need more steps.
-async fn refresh_once(store: &AdminStore, sites: Vec<StaleSite>) -> Result<Vec<i64>, AdminStoreError> {
+async fn refresh_once(store: &AdminStore, sites: Vec<StaleSite>) -> Result<Vec<SiteKey>, AdminStoreError> {
     let mut unfinished = Vec::new();
     let mut steps = Vec::new();
 
@@ -185,7 +183,7 @@ async fn compute_step(
 }
 
 /// Stores the steps whose sites have not changed meanwhile. Returns the sites that need more.
-async fn store_steps(store: &AdminStore, steps: Vec<RefreshStep>) -> Result<Vec<i64>, AdminStoreError> {
+async fn store_steps(store: &AdminStore, steps: Vec<RefreshStep>) -> Result<Vec<SiteKey>, AdminStoreError> {
     let mut unfinished = Vec::new();
     if steps.is_empty() {
         return Ok(unfinished);
@@ -220,7 +218,7 @@ async fn store_steps(store: &AdminStore, steps: Vec<RefreshStep>) -> Result<Vec<
 }
 
 /// Initialises a site: queues all its devices, and puts its cursor after the latest reading of any site.
-async fn queue_all_devices(store: &AdminStore, site: i64) -> Result<(), AdminStoreError> {
+async fn queue_all_devices(store: &AdminStore, site: SiteKey) -> Result<(), AdminStoreError> {
     let mut tx = store.begin().await?;
     // Locking the site's row blocks intake, and with it any merge.
     lock_site_keeping_sums(&mut tx, site).await?;
@@ -240,7 +238,7 @@ async fn queue_all_devices(store: &AdminStore, site: i64) -> Result<(), AdminSto
 /// from its stored readings.
 async fn compute_device(
     store: &AdminStore,
-    site: i64,
+    site: SiteKey,
     id: String,
     mut new: Vec<EncodedReading>,
 ) -> Result<ComputedDevice, AdminStoreError> {
@@ -295,7 +293,7 @@ async fn compute_device(
 /// Loads the readings from which a device's history is rebuilt. `latest_ms` is the time of its latest reading.
 async fn load_history_readings(
     store: &AdminStore,
-    site: i64,
+    site: SiteKey,
     device: &str,
     latest_ms: u64,
 ) -> Result<Vec<EncodedReading>, sqlx::Error> {
@@ -314,7 +312,7 @@ async fn load_history_readings(
 /// site's row.
 pub(crate) async fn request_rebuild(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     device: &str,
 ) -> Result<(), sqlx::Error> {
     // The new version discards any step that is being computed.
@@ -329,7 +327,7 @@ pub(crate) async fn request_rebuild(
 /// Deletes a device's supplies, whose names a privacy mask may have changed, and queues them to be computed again.
 pub(crate) async fn forget_names(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     device: &str,
 ) -> Result<(), sqlx::Error> {
     request_rebuild(tx, site, device).await?;
@@ -338,10 +336,7 @@ pub(crate) async fn forget_names(
 }
 
 /// Refreshes the supplies after every batch. It can be cancelled at any point: each step is a transaction.
-pub(crate) async fn run_refresh(
-    store: AdminStore,
-    stop: CancellationToken,
-) -> (&'static str, anyhow::Result<()>) {
+pub async fn run_refresh(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
     let mut changes = store.subscribe_readings();
     let refreshing = async {
         loop {

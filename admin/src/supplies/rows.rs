@@ -7,6 +7,7 @@ use sqlx::query::Query;
 use sqlx::{Any, AssertSqlSafe, Transaction};
 
 use crate::database::{fold_case, strip_nul, value_rows};
+use crate::model::SiteKey;
 use crate::secret::sha256;
 use crate::supplies::forecast::{CleanLevels, DAY_MS, SupplyForecast, UsedCartridge, forecast};
 use crate::supplies::history::SupplyHistory;
@@ -117,7 +118,7 @@ pub(super) fn signed(number: u64) -> i64 {
 /// Runs a statement for groups of rows. `sql` builds it for a number of rows; `$1` is the site.
 async fn for_groups<T: Sync>(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     rows: &[T],
     sql: impl Fn(usize) -> String,
     bind: impl for<'q> Fn(Statement<'q>, &T) -> Statement<'q>,
@@ -135,7 +136,7 @@ async fn for_groups<T: Sync>(
 
 pub(super) async fn store_devices(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     devices: &[ComputedDevice],
 ) -> Result<(), sqlx::Error> {
     let hashed: Vec<(&ComputedDevice, Option<i64>)> =
@@ -154,7 +155,7 @@ pub(super) async fn store_devices(
 
 async fn store_histories(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     devices: &[(&ComputedDevice, Option<i64>)],
 ) -> Result<(), sqlx::Error> {
     let (existing, deleted): (Vec<_>, Vec<_>) =
@@ -181,7 +182,7 @@ async fn store_histories(
 
 async fn store_supplies(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     devices: &[&ComputedDevice],
 ) -> Result<(), sqlx::Error> {
     // Deletes the slots that a device no longer has. Each device binds its id and its current slots, such as " 1 2 5 ".
@@ -225,7 +226,7 @@ async fn store_supplies(
 
 async fn store_cartridges(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     changed: &[&ComputedDevice],
 ) -> Result<(), sqlx::Error> {
     let mut cartridges = Vec::new();

@@ -17,7 +17,7 @@ use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, DatabaseKind, SqlConditions, fold_case, uint};
 use crate::list::{ListPage, ManagedFilter};
-use crate::model::ActionError;
+use crate::model::{ActionError, SiteKey};
 use crate::store::{AdminStore, ListScope};
 use crate::supplies::forecast::DAY_MS;
 use crate::supplies::model_parts::MODEL_PART_SQL;
@@ -25,7 +25,7 @@ use crate::supplies::model_parts::MODEL_PART_SQL;
 /// A supply is due to be ordered if it will be empty within this time.
 const DUE_WITHIN_MS: u64 = 14 * DAY_MS;
 /// A cartridge was replaced early if this percentage or more was left.
-pub(crate) const EARLY_PERCENT: u8 = 20;
+pub const EARLY_PERCENT: u8 = 20;
 /// The index is walked if `SAMPLE_MATCHES` of its first `SAMPLE_ROWS` rows match.
 const SAMPLE_ROWS: u64 = 1_000;
 const SAMPLE_MATCHES: u64 = 40;
@@ -40,7 +40,7 @@ pub(super) const OPEN_ORDER_SQL: &str =
 /// Which supplies are listed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum SupplyStage {
+pub enum SupplyStage {
     /// All that are not ordered
     #[default]
     Open,
@@ -55,7 +55,7 @@ pub(crate) enum SupplyStage {
 /// The order of a list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, ToSchema, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum SupplySort {
+pub enum SupplySort {
     /// The most urgent supply, or the latest replacement, first
     #[default]
     Date,
@@ -75,26 +75,26 @@ pub(crate) enum SupplySort {
 
 /// The filters in addition to those that every list has, the order and the page.
 #[derive(Clone, Debug)]
-pub(crate) struct SupplyQuery {
+pub struct SupplyQuery {
     /// A device's id. Its supplies are listed even if it has left the reports.
-    pub(crate) device: Option<String>,
+    pub device: Option<String>,
     /// Words that must all occur.
-    pub(crate) text: String,
-    pub(crate) kind: Option<String>,
+    pub text: String,
+    pub kind: Option<String>,
     /// Applies only to supplies.
-    pub(crate) view: SupplyStage,
+    pub view: SupplyStage,
     /// Supplies that are empty within this time, or cartridges that were replaced within it.
-    pub(crate) within_ms: Option<u64>,
+    pub within_ms: Option<u64>,
     /// Only cartridges that were replaced early.
-    pub(crate) early: bool,
-    pub(crate) sort: SupplySort,
-    pub(crate) descending: bool,
-    pub(crate) page: ListPage,
+    pub early: bool,
+    pub sort: SupplySort,
+    pub descending: bool,
+    pub page: ListPage,
 }
 
 impl SupplyQuery {
     /// A query without filters, sorted by date.
-    pub(crate) fn new(page: ListPage) -> Self {
+    pub fn new(page: ListPage) -> Self {
         SupplyQuery {
             device: None,
             text: String::new(),
@@ -111,10 +111,10 @@ impl SupplyQuery {
 
 /// The length of a list.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SupplyCount {
-    pub(crate) count: u64,
+pub struct SupplyCount {
+    pub count: u64,
     /// There are more than `count`.
-    pub(crate) capped: bool,
+    pub capped: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -151,7 +151,7 @@ pub(super) struct SupplySelection<'q> {
 
 /// A site's key, and its own and its customer's name in lower case.
 struct SiteNames {
-    key: i64,
+    key: SiteKey,
     site: String,
     customer: String,
 }
@@ -181,7 +181,7 @@ async fn supplied_sites(scope: &ListScope) -> Result<Vec<SiteNames>, AdminStoreE
         "SELECT s.key, s.folded, c.folded FROM sites s JOIN customers c ON c.key = s.customer
          WHERE s.revoked_at_ms IS NULL AND ($1 IS NULL OR s.folded = $1) ORDER BY s.key",
     ));
-    let rows: Vec<(i64, String, String)> =
+    let rows: Vec<(SiteKey, String, String)> =
         sites.bind(scope.site.as_deref().map(fold_case)).fetch_all(&scope.store.read).await?;
     Ok(rows.into_iter().map(|(key, site, customer)| SiteNames { key, site, customer }).collect())
 }

@@ -198,7 +198,7 @@ async fn missing_create_privilege_is_reported_with_the_grant_that_fixes_it() {
 #[apply(test_on_postgres)]
 async fn upgrade_warns_with_the_space_needed_if_the_user_cannot_see_the_disk() {
     let migrator =
-        Migrator::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("migrations/postgres")).await.unwrap();
+        Migrator::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../migrations/postgres")).await.unwrap();
 
     for (membership, is_checked) in [("", false), ("IN ROLE pg_read_all_settings", true)] {
         let dir = tempfile::tempdir().unwrap();

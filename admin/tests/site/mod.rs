@@ -16,8 +16,9 @@ use std::sync::Arc;
 use hyper_util::rt::TokioIo;
 use prost::Message as _;
 use quire_admin::database::DatabaseUrl;
-use quire_admin::server::{Server, ServerOptions};
+use quire_admin::model::SiteKey;
 use quire_admin::store::AdminStore;
+use quire_admin_console::server::{Server, ServerOptions};
 use quire_proto::reading::{Counters, Facts, Reading, Status, Supply, SupplyKind, SupplyState, Via};
 use quire_proto::upstream::enrollment_client::EnrollmentClient;
 use quire_proto::upstream::link_client::LinkClient;
@@ -450,4 +451,9 @@ pub fn reading(seq: u64) -> Reading {
         via: vec![Via::SnmpV2c],
         ..Reading::default()
     }
+}
+
+/// The key of the first site that a test adds.
+pub(crate) fn first_site_key() -> SiteKey {
+    "1".parse().unwrap()
 }

@@ -8,9 +8,9 @@ mod sso;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_admin::console::ConsoleTlsFiles;
-use quire_admin::server::Server;
 use quire_admin::store::accounts::AdminRole;
+use quire_admin_console::console::ConsoleTlsFiles;
+use quire_admin_console::server::Server;
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

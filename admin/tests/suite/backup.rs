@@ -49,7 +49,7 @@ impl Installation {
 
     /// Unpacks the data directory of an earlier release from the fixtures.
     fn from_release(scratch: &Path, archive: &str) -> Self {
-        let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures").join(archive);
+        let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures").join(archive);
         let mut tar = std::process::Command::new("tar");
         assert!(tar.current_dir(scratch).arg("xf").arg(archive).arg("admin").status().unwrap().success());
         Self::on_sqlite(scratch, "admin")

@@ -7,7 +7,7 @@ use quire_admin::store::ListScope;
 use quire_proto::upstream::{BundlePart, JobResult, from_site, job, to_site};
 use ring::digest::{SHA256, digest};
 
-use crate::site::{AdminFixture, MockSiteCluster, MockSiteLink, entries, received};
+use crate::site::{AdminFixture, MockSiteCluster, MockSiteLink, entries, first_site_key, received};
 
 const EPOCH: u64 = 5;
 
@@ -30,7 +30,7 @@ async fn start_with_link() -> BundleWorld {
 }
 
 async fn request_bundle(admin: &AdminFixture, link: &mut MockSiteLink) -> String {
-    let id = add_job(&admin.store, 1, &JobKind::Bundle, crate::site::now()).await.unwrap();
+    let id = add_job(&admin.store, first_site_key(), &JobKind::Bundle, crate::site::now()).await.unwrap();
     expect_bundle_job(link, &id).await;
     id
 }
@@ -70,7 +70,7 @@ async fn state(admin: &AdminFixture, id: &str) -> (String, String) {
         .into_iter()
         .find(|job| job.id == id)
         .unwrap();
-    (job.state, job.detail.unwrap_or_default())
+    (job.state.to_string(), job.detail.unwrap_or_default())
 }
 
 #[apply(test_on_both)]
@@ -135,7 +135,9 @@ async fn invalid_support_bundle_fails_its_job_and_leaves_no_file() {
     link.send(EPOCH, from_site::What::JobResult(result)).await;
 
     // Parts that belong to no bundle job.
-    let sweep = add_job(&admin.store, 1, &JobKind::Sweep(String::new()), crate::site::now()).await.unwrap();
+    let sweep = add_job(&admin.store, first_site_key(), &JobKind::Sweep(String::new()), crate::site::now())
+        .await
+        .unwrap();
     assert!(matches!(link.next().await, Some(to_site::What::Job(_))));
     for foreign in [sweep.as_str(), "../../serve", "no-such-job"] {
         link.send(EPOCH, part(foreign, 0, b"x", digest(&SHA256, b"x").as_ref())).await;

@@ -1,8 +1,8 @@
 //! Tests of sites and users that change their customer, and of the console behind a proxy.
 
-use quire_admin::server::Server;
 use quire_admin::store::accounts::AdminRole;
 use quire_admin::store::accounts::tokens::NewApiToken;
+use quire_admin_console::server::Server;
 use quire_proto::enrollment::EnrollmentString;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

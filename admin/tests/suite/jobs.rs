@@ -5,15 +5,14 @@ use quire_admin::sites::revoke_site;
 use quire_admin::store::ListScope;
 use quire_proto::upstream::{JobResult, from_site, job, to_site};
 
-use crate::site::{enrolled, entries, received};
+use crate::site::{enrolled, entries, first_site_key, received};
 
 #[apply(test_on_both)]
 async fn jobs_reach_the_site_and_are_closed_by_it() {
     let (dir, admin, cluster) = enrolled().await;
     let other = crate::site::open(dir.path()).await;
-    let site_key = 1;
     let kind = quire_admin::jobs::JobKind::Sweep("10.1.0.0/16".to_owned());
-    let id = add_job(&other, site_key, &kind, crate::site::now()).await.unwrap();
+    let id = add_job(&other, first_site_key(), &kind, crate::site::now()).await.unwrap();
 
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
     let job = |answer| match answer {
@@ -26,12 +25,12 @@ async fn jobs_reach_the_site_and_are_closed_by_it() {
 
     // A new job is sent at once. The first one is still open, and is not repeated.
     let kind = quire_admin::jobs::JobKind::ServiceMode(true);
-    let second_id = add_job(&other, site_key, &kind, crate::site::now()).await.unwrap();
+    let second_id = add_job(&other, first_site_key(), &kind, crate::site::now()).await.unwrap();
     assert_eq!(job(link.next().await).id, second_id);
 
     let source = "//! name: acme\n".to_owned();
     let kind = quire_admin::jobs::JobKind::Script(source.clone());
-    let script = add_job(&other, site_key, &kind, crate::site::now()).await.unwrap();
+    let script = add_job(&other, first_site_key(), &kind, crate::site::now()).await.unwrap();
     let sent = job(link.next().await);
     assert_eq!((sent.id, sent.what), (script.clone(), Some(job::What::ScriptSource(source))));
 
@@ -60,7 +59,7 @@ async fn each_new_site_connection_gets_all_open_jobs_even_beyond_a_hundred() {
     let (_dir, admin, cluster) = enrolled().await;
     let kind = quire_admin::jobs::JobKind::ServiceMode(true);
     for _ in 0..130 {
-        add_job(&admin.store, 1, &kind, crate::site::now()).await.unwrap();
+        add_job(&admin.store, first_site_key(), &kind, crate::site::now()).await.unwrap();
     }
 
     for epoch in [5, 6] {
@@ -84,7 +83,7 @@ async fn revoking_a_site_erases_the_text_of_its_unsent_jobs_from_disk() {
         text: format!("x = 1 # {secret}"),
         ..Default::default()
     });
-    add_job(&admin.store, 1, &kind, crate::site::now()).await.unwrap();
+    add_job(&admin.store, first_site_key(), &kind, crate::site::now()).await.unwrap();
 
     assert!(revoke_site(&admin.store, "acme-berlin", crate::site::now()).await.unwrap());
     let job = quire_admin::jobs::jobs(&ListScope::new(&admin.store, None)).await.unwrap().remove(0);

@@ -439,7 +439,8 @@ async fn second_server_on_the_same_data_directory_is_refused() {
 
     let options = crate::site::options(dir.path(), None);
     let second =
-        quire_admin::server::Server::start(&options, tokio_util::sync::CancellationToken::new()).await;
+        quire_admin_console::server::Server::start(&options, tokio_util::sync::CancellationToken::new())
+            .await;
     assert!(second.unwrap_err().to_string().contains("serves"));
 
     admin.stop().await;
@@ -520,7 +521,7 @@ async fn revoked_site_enrols_again_with_a_new_code_and_keeps_its_readings() {
     assert_eq!(admin.store.count_readings(None).await.unwrap(), 12);
 
     let sites: Vec<_> = admin.store.enrolments(None, crate::site::now()).await.unwrap();
-    let marks: Vec<_> = sites.iter().map(|site| (site.state, site.epoch, site.through)).collect();
+    let marks: Vec<_> = sites.iter().map(|site| (site.state.as_str(), site.epoch, site.through)).collect();
     assert_eq!(marks[1], ("revoked", None, None), "only the new enrolment has a position: {marks:?}");
     assert_eq!((marks[0].1, marks[0].2), (Some(6), Some(12)));
 

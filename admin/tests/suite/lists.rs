@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use quire_admin::console::route_list;
 use quire_admin::equipment::{EquipmentEdit, set_equipment};
 use quire_admin::sim::{EnrolledSite, SiteStream};
 use quire_admin::sites::revoke_site;
 use quire_admin::store::accounts::AdminRole;
+use quire_admin_console::console::route_list;
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Facts, Reading};
@@ -140,7 +140,7 @@ async fn devices_of_a_cluster_are_listed_only_for_its_current_customer() {
 async fn every_list_accepts_the_managed_and_customer_filters_and_refuses_invalid_ones() {
     let dir = tempfile::tempdir().unwrap();
     let ListWorld { admin, client, streams: _streams } = start_world(dir.path()).await;
-    let document = quire_admin::console::openapi();
+    let document = quire_admin_console::console::openapi();
     let is_listing = |path: &str| {
         let schema =
             &document["paths"][path]["get"]["responses"]["200"]["content"]["application/json"]["schema"];

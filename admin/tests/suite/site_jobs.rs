@@ -7,7 +7,7 @@ use quire_admin::jobs::{
     site_status, wait_for_job,
 };
 use quire_admin::list::ListPage;
-use quire_admin::model::ActionError;
+use quire_admin::model::{ActionError, JobState};
 use quire_admin::store::ListScope;
 use quire_proto::job_cipher;
 use quire_proto::upstream::{
@@ -15,7 +15,9 @@ use quire_proto::upstream::{
     settings_job, to_site,
 };
 
-use crate::site::{AdminFixture, MockSiteCluster, MockSiteLink, database, enrolled, entries, now, received};
+use crate::site::{
+    AdminFixture, MockSiteCluster, MockSiteLink, database, enrolled, entries, first_site_key, now, received,
+};
 
 const SECRET: &str = "correct-horse-battery-staple";
 pub(super) const SITE_SEED: [u8; 32] = [9; 32];
@@ -80,9 +82,9 @@ async fn site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
     // Its release is not known before it connects.
     let mut waiting = Vec::new();
     for kind in &unknown {
-        waiting.push(add_job(&admin.store, 1, kind, now()).await.unwrap());
+        waiting.push(add_job(&admin.store, first_site_key(), kind, now()).await.unwrap());
     }
-    let plain = add_job(&admin.store, 1, &settings(false, None), now()).await.unwrap();
+    let plain = add_job(&admin.store, first_site_key(), &settings(false, None), now()).await.unwrap();
     assert_no_secret(dir.path()).await;
 
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
@@ -91,12 +93,12 @@ async fn site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
 
     for (id, kind) in waiting.iter().zip(&unknown) {
         let job = quire_admin::jobs::job(&admin.store, id).await.unwrap().unwrap();
-        assert!(job.state == "failed" && job.detail.unwrap().contains("earlier release"), "{kind:?}");
-        let refused = add_job(&admin.store, 1, kind, now()).await;
+        assert!(job.state == JobState::Failed && job.detail.unwrap().contains("earlier release"), "{kind:?}");
+        let refused = add_job(&admin.store, first_site_key(), kind, now()).await;
         assert!(matches!(&refused, Err(ActionError::Conflict(why)) if why.contains("earlier release")));
     }
 
-    let status = site_status(&admin.store, 1).await.unwrap().unwrap();
+    let status = site_status(&admin.store, first_site_key()).await.unwrap().unwrap();
     assert!(status.report.is_none() && status.why_no_report().contains("earlier release"));
     assert!(status.jobs.why_not("read").is_none() && status.jobs.why_no_merge().is_some());
     admin.stop().await;
@@ -107,7 +109,7 @@ async fn queued_settings_job_is_encrypted_with_the_sites_key() {
     let (dir, admin, cluster) = enrolled().await;
     let (mut link, _) = connect(&admin, &cluster, 5).await;
 
-    let id = add_job(&admin.store, 1, &settings(true, Some(3)), now()).await.unwrap();
+    let id = add_job(&admin.store, first_site_key(), &settings(true, Some(3)), now()).await.unwrap();
     let Some(job::What::Settings(sent)) = next_job(&mut link).await.what else { panic!("no settings") };
     let Some(settings_job::Text::Encrypted(encrypted)) = &sent.text else { panic!("{sent:?}") };
 
@@ -136,13 +138,15 @@ async fn plaintext_settings_jobs_of_the_first_release_are_encrypted_at_server_st
 async fn site_job_can_be_cancelled_only_while_queued_and_otherwise_ends_with_its_result() {
     let (dir, admin, cluster) = enrolled().await;
     let command = crate::site::open(dir.path()).await;
-    let cancelled = add_job(&command, 1, &JobKind::Bundle, now()).await.unwrap();
+    let cancelled = add_job(&command, first_site_key(), &JobKind::Bundle, now()).await.unwrap();
     let job = cancel_job(&command, &cancelled, now()).await.unwrap();
-    assert!(job.state == "failed" && job.detail.unwrap() == format!("cancelled by {}", job.by.unwrap()));
+    assert!(
+        job.state == JobState::Failed && job.detail.unwrap() == format!("cancelled by {}", job.by.unwrap())
+    );
     assert!(matches!(cancel_job(&command, "none", now()).await, Err(ActionError::NotFound(_))));
 
     let (mut link, _) = connect(&admin, &cluster, 5).await;
-    let id = add_job(&command, 1, &JobKind::Read("CNB_1".into()), now()).await.unwrap();
+    let id = add_job(&command, first_site_key(), &JobKind::Read("CNB_1".into()), now()).await.unwrap();
     assert_eq!(next_job(&mut link).await.id, id, "the cancelled job was sent");
     assert!(matches!(cancel_job(&command, &id, now()).await, Err(ActionError::Conflict(_))));
     assert!(wait_for_job(&command, &id, Duration::from_millis(20)).await.unwrap().unwrap().is_open());
@@ -189,7 +193,7 @@ async fn report_delta_is_stored_if_it_fits_and_otherwise_the_report_is_requested
     link.send(5, from_site::What::Status(StatusUpdate { jobs: None, report: Some(report(12)) })).await;
     link.send(5, delta).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 1)).await), 1);
-    assert_eq!(site_status(&admin.store, 1).await.unwrap().unwrap().report, Some(report(13)));
+    assert_eq!(site_status(&admin.store, first_site_key()).await.unwrap().unwrap().report, Some(report(13)));
     admin.stop().await;
 }
 
@@ -202,13 +206,13 @@ async fn site_report_is_kept_until_a_leader_of_the_first_release_connects() {
     link.send(5, from_site::What::Status(StatusUpdate { jobs: None, report: Some(report.clone()) })).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 1)).await), 1);
 
-    let status = site_status(&admin.store, 1).await.unwrap().unwrap();
+    let status = site_status(&admin.store, first_site_key()).await.unwrap().unwrap();
     assert!(status.connected && status.next_check_in > status.last_contact, "{status:?}");
     assert!(
         status.jobs.why_not("script").unwrap().contains("refuses") && status.jobs.why_not("device").is_none()
     );
     assert_eq!(status.report, Some(report));
-    assert!(device_parts(&admin.store, 1, "nobody").await.unwrap().is_empty());
+    assert!(device_parts(&admin.store, first_site_key(), "nobody").await.unwrap().is_empty());
 
     let (mut link, welcome) = connect(&admin, &cluster, 6).await;
     assert_eq!(welcome.report_sha256.len(), 32);
@@ -217,7 +221,7 @@ async fn site_report_is_kept_until_a_leader_of_the_first_release_connects() {
     assert!(link.refused().await.0.starts_with("malformed"));
 
     let _old = cluster.welcomed(admin.listen, 2, 7).await;
-    let status = site_status(&admin.store, 1).await.unwrap().unwrap();
+    let status = site_status(&admin.store, first_site_key()).await.unwrap().unwrap();
     assert!(status.report.is_none() && status.jobs.earlier_release, "{status:?}");
     admin.stop().await;
 }

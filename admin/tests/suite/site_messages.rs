@@ -9,7 +9,7 @@ use quire_proto::upstream::{
 
 use super::site_jobs::{connect, next_job};
 use crate::site::http::ConsoleClient;
-use crate::site::{enrolled, entries, now, received};
+use crate::site::{enrolled, entries, first_site_key, now, received};
 
 #[apply(test_on_both)]
 async fn pages_reword_site_messages_with_a_known_code_and_show_others_verbatim() {
@@ -24,7 +24,7 @@ async fn pages_reword_site_messages_with_a_known_code_and_show_others_verbatim()
         ("the fan is loud: `quire fan` stops it", bare("fan_loud")),
         ("an argument is missing", bare("node_unknown")),
     ] {
-        add_job(&admin.store, 1, &JobKind::Read("d1".into()), now()).await.unwrap();
+        add_job(&admin.store, first_site_key(), &JobKind::Read("d1".into()), now()).await.unwrap();
         let id = next_job(&mut link).await.id;
         let result = JobResult { id, detail: detail.into(), coded, ..JobResult::default() };
         link.send(5, from_site::What::JobResult(result)).await;

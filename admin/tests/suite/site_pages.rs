@@ -9,7 +9,7 @@ use quire_proto::upstream::{
 
 use super::site_jobs::{connect, next_job};
 use crate::site::http::ConsoleClient;
-use crate::site::{database, enrolled, entries, now, received};
+use crate::site::{database, enrolled, entries, first_site_key, now, received};
 
 const SITE: &str = "/sites/acme-berlin";
 
@@ -129,7 +129,7 @@ async fn site_messages_are_reworded_on_pages_and_unchanged_in_the_api() {
         "device 0tdhqn95xjare does not answer at 10.1.0.5: check it. Its last reading is of 2026-11-30T23:58:00Z",
         "something <new> failed: `quire doctor` says why",
     ] {
-        add_job(&admin.store, 1, &JobKind::Read("0tdhqn95xjare".into()), now()).await.unwrap();
+        add_job(&admin.store, first_site_key(), &JobKind::Read("0tdhqn95xjare".into()), now()).await.unwrap();
         let result = JobResult {
             id: next_job(&mut link).await.id,
             ok: false,

@@ -115,7 +115,7 @@ async fn month_is_billed_from_midnight_to_midnight() {
     let first = quire_admin::billing::report::usage(&admin.store, Some("acme-berlin"), december(), None, 2)
         .await
         .unwrap();
-    let after = first.last().map(|last| (last.id.clone(), last.key));
+    let after = first.last().map(|last| (last.id.clone(), last.position));
     let rest = quire_admin::billing::report::usage(&admin.store, None, december(), after, 2).await.unwrap();
     assert_eq!((first.len(), rest.len(), rest[0].id.as_str()), (2, 1, "silent"));
     admin.stop().await;

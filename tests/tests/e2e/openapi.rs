@@ -20,8 +20,8 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 #[test]
 #[ignore = "full tier"]
 fn web_admin_openapi_document_lists_every_api_route() {
-    let document = quire_admin::console::openapi();
-    let mut routes = quire_admin::console::route_list();
+    let document = quire_admin_console::console::openapi();
+    let mut routes = quire_admin_console::console::route_list();
     routes.retain(|route| route.path.starts_with("/api/"));
     assert!(routes.iter().any(|route| route.path == "/api/v1/jobs"));
 

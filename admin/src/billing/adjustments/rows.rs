@@ -2,10 +2,12 @@
 
 use sqlx::AnyConnection;
 
+use crate::model::SiteKey;
+
 /// Moves the adjustments of the deleted device `from` to `to`, which took its place.
 pub(crate) async fn hand_over(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     from: &str,
     to: &str,
 ) -> Result<(), sqlx::Error> {

@@ -8,12 +8,13 @@ use sqlx::AnyConnection;
 use crate::billing::usage::{CounterSnapshot, UsageLine};
 use crate::database::insert_all;
 use crate::model::units::signed;
+use crate::model::{CustomerKey, SiteKey};
 
 /// A row of `meter_accounts`.
 #[derive(Clone, Debug, sqlx::FromRow)]
 pub(crate) struct MeterAccount {
     pub(crate) source: i64,
-    pub(crate) customer: i64,
+    pub(crate) customer: CustomerKey,
     pub(crate) opening_ms: i64,
     opening_total: i64,
     opening_mono: i64,
@@ -54,14 +55,14 @@ struct AccountUpdate {
 /// Adds a site's lines that become final to their accounts. Each device's lines must be in time order.
 pub(crate) async fn add(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     lines: impl Iterator<Item = UsageLine>,
 ) -> Result<(), sqlx::Error> {
     let sources =
         sqlx::query_as::<_, (String, i64)>("SELECT device, key FROM machine_sources WHERE site = $1");
     let sources = BTreeMap::from_iter(sources.bind(site).fetch_all(&mut *db).await?);
 
-    let mut updates = BTreeMap::<(i64, i64), AccountUpdate>::new();
+    let mut updates = BTreeMap::<(i64, CustomerKey), AccountUpdate>::new();
     for line in lines.filter(|line| line.managed) {
         let Some(&source) = sources.get(&line.id) else { continue };
         let update = updates.entry((source, line.basis.customer_key)).or_insert_with(|| AccountUpdate {

@@ -17,9 +17,9 @@ const MIDNIGHT_MARGIN_MS: u64 = 1_000;
 
 /// A run of consecutive days. If it is empty, `first` is the day whose prices apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LineDays {
-    pub(crate) first: Date,
-    pub(crate) count: u32,
+pub struct LineDays {
+    pub first: Date,
+    pub count: u32,
 }
 
 impl LineDays {
@@ -32,11 +32,11 @@ impl LineDays {
         LineDays { first, count: 0 }
     }
 
-    pub(crate) fn each(self) -> impl Iterator<Item = Date> {
+    pub fn each(self) -> impl Iterator<Item = Date> {
         self.first.series(1.days()).take(self.count as usize)
     }
 
-    pub(crate) fn last(self) -> Date {
+    pub fn last(self) -> Date {
         self.each().last().unwrap_or(self.first)
     }
 }

@@ -10,6 +10,7 @@ use crate::billing::ledger::typed_chain::LedgerMeter;
 use crate::billing::machine::placement::{GapPayer, MachinePlacement, SourceRole};
 use crate::billing::pages::{AdjustedPages, BillingMeters, UsedCounters};
 use crate::equipment::terms::{ContractState, ContractTerms};
+use crate::model::CustomerKey;
 use crate::model::period::{DAY_MS, Period};
 use crate::model::tally::{self, stand_of};
 
@@ -25,7 +26,7 @@ pub(crate) struct LedgerEntry {
     pub(crate) span: Period,
     pub(crate) state: ContractState,
     /// The former customer that had the site when these pages were read, if its closing bill lacks them.
-    pub(crate) late_customer: Option<i64>,
+    pub(crate) late_customer: Option<CustomerKey>,
     pub(crate) meters: BillingMeters,
     /// The source's unclassified pages before `start`.
     pub(crate) unclassified_before: i64,
@@ -50,7 +51,7 @@ pub(crate) struct EntryTiming {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ClosedPeriod {
     pub(crate) period: Period,
-    pub(crate) customer: i64,
+    pub(crate) customer: CustomerKey,
 }
 
 /// The period for which entries are computed.

@@ -13,7 +13,7 @@ use crate::database::uint;
 use crate::equipment::terms::ContractState;
 use crate::model::device::decode_reading;
 use crate::model::packed_reading::unpack;
-use crate::model::tally;
+use crate::model::{SiteKey, tally};
 use crate::store::reading_origins::of_device_sql;
 use crate::store::tallies::tally_sql;
 
@@ -107,7 +107,7 @@ struct PlacementWithTallies {
 /// tallies at the ends of its period.
 pub(crate) async fn histories(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     device: Option<&str>,
 ) -> Result<BTreeMap<String, MeterHistory>, sqlx::Error> {
     let mut by_device = BTreeMap::<String, MeterHistory>::new();
@@ -139,7 +139,7 @@ pub(crate) async fn histories(
 /// The history of one device.
 pub(crate) async fn history(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     device: &str,
 ) -> Result<MeterHistory, sqlx::Error> {
     Ok(histories(db, site, Some(device)).await?.remove(device).unwrap_or_default())
@@ -149,7 +149,7 @@ pub(crate) async fn history(
 /// before a second reading confirms it. A total of 0 is left out, because the device may be starting.
 pub(crate) async fn shown_meters(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     device: &str,
     since_ms: i64,
     until_ms: i64,

@@ -16,7 +16,7 @@ use crate::billing::ledger::rows::LedgerRow;
 use crate::billing::ledger::typed_chain::LedgerMeter;
 use crate::database::{insert_all, uint};
 use crate::equipment::terms::{ContractState, ContractTerms};
-use crate::model::tally;
+use crate::model::{SiteKey, tally};
 use crate::store::tallies;
 
 type Tx<'t, 'c> = &'t mut Transaction<'c, Any>;
@@ -24,7 +24,7 @@ type Tx<'t, 'c> = &'t mut Transaction<'c, Any>;
 /// Sets the marks of a site's devices to the end of their last rows, which become final at `until_ms`.
 pub(crate) async fn advance(
     tx: Tx<'_, '_>,
-    site: i64,
+    site: SiteKey,
     until_ms: i64,
     rows: &[LedgerRow],
 ) -> Result<(), sqlx::Error> {
@@ -50,7 +50,7 @@ pub(crate) async fn advance(
     .await
 }
 
-async fn get(tx: Tx<'_, '_>, site: i64, device: &str) -> Result<Option<LedgerMeter>, sqlx::Error> {
+async fn get(tx: Tx<'_, '_>, site: SiteKey, device: &str) -> Result<Option<LedgerMeter>, sqlx::Error> {
     let mark = sqlx::query_as("SELECT tally, typed FROM billed WHERE site = $1 AND device = $2");
     let mark: Option<(Vec<u8>, i64)> = mark.bind(site).bind(device).fetch_optional(&mut **tx).await?;
     Ok(mark.map(|(stored, typed)| LedgerMeter::decode(&stored, typed == 1)))
@@ -60,7 +60,7 @@ async fn get(tx: Tx<'_, '_>, site: i64, device: &str) -> Result<Option<LedgerMet
 /// values it has.
 async fn put(
     tx: Tx<'_, '_>,
-    site: i64,
+    site: SiteKey,
     device: &str,
     mark: &Tally,
     is_typed: bool,
@@ -79,14 +79,18 @@ async fn put(
 }
 
 /// Deletes a device's mark, and returns it.
-pub(crate) async fn remove(tx: Tx<'_, '_>, site: i64, device: &str) -> Result<Option<Tally>, sqlx::Error> {
+pub(crate) async fn remove(
+    tx: Tx<'_, '_>,
+    site: SiteKey,
+    device: &str,
+) -> Result<Option<Tally>, sqlx::Error> {
     let mark = sqlx::query_scalar("DELETE FROM billed WHERE site = $1 AND device = $2 RETURNING tally");
     let mark: Option<Vec<u8>> = mark.bind(site).bind(device).fetch_optional(&mut **tx).await?;
     Ok(mark.as_deref().map(tally::decode))
 }
 
 /// The time from which a site's devices without a mark count, and the end of its last final period.
-async fn billed_times(tx: Tx<'_, '_>, site: i64) -> Result<(i64, i64), sqlx::Error> {
+async fn billed_times(tx: Tx<'_, '_>, site: SiteKey) -> Result<(i64, i64), sqlx::Error> {
     let times = sqlx::query_as(
         "SELECT coalesce(billed_from_ms, 0), devices_from_ms, coalesce(ended_ms, 0) FROM sites WHERE key = $1",
     );
@@ -95,7 +99,7 @@ async fn billed_times(tx: Tx<'_, '_>, site: i64) -> Result<(i64, i64), sqlx::Err
 }
 
 /// What a device had counted when its billing began. It is part of every tally, and of no bill.
-async fn before_billing(tx: Tx<'_, '_>, site: i64, device: &str) -> Result<Tally, sqlx::Error> {
+async fn before_billing(tx: Tx<'_, '_>, site: SiteKey, device: &str) -> Result<Tally, sqlx::Error> {
     let (began_ms, _) = billed_times(tx, site).await?;
     Ok(tallies::neighbours(tx, site, device, began_ms).await?.0.unwrap_or_default())
 }
@@ -113,7 +117,7 @@ pub(crate) struct TakenMarks {
 /// Removes the marks of some devices, for [`redistribute`]. `None` if none of them has one.
 pub(crate) async fn take(
     tx: Tx<'_, '_>,
-    site: i64,
+    site: SiteKey,
     devices: &[&str],
 ) -> Result<Option<TakenMarks>, sqlx::Error> {
     let mut taken = None::<TakenMarks>;
@@ -136,7 +140,7 @@ pub(crate) async fn take(
 /// last final period, and the last one gets the rest. Pages that only an unmanaged duplicate had read are still due.
 pub(crate) async fn redistribute(
     tx: Tx<'_, '_>,
-    site: i64,
+    site: SiteKey,
     devices: &[&str],
     taken: Option<TakenMarks>,
 ) -> Result<(), sqlx::Error> {
@@ -168,7 +172,7 @@ pub(crate) async fn redistribute(
 /// Reduces a credit by the pages of a device's final lines that were not managed: they were never charged.
 async fn deduct_unmanaged(
     tx: Tx<'_, '_>,
-    site: i64,
+    site: SiteKey,
     device: &str,
     credit: &mut Tally,
 ) -> Result<(), sqlx::Error> {
@@ -187,7 +191,7 @@ async fn deduct_unmanaged(
 /// Adds a manual device's mark to that of the reported device that adopts it.
 pub(crate) async fn adopt(
     tx: Tx<'_, '_>,
-    site: i64,
+    site: SiteKey,
     manual: &str,
     reported: &str,
 ) -> Result<(), sqlx::Error> {
@@ -202,7 +206,7 @@ pub(crate) async fn adopt(
 /// A device's history, with the readings around one time.
 async fn history_at(
     tx: Tx<'_, '_>,
-    site: i64,
+    site: SiteKey,
     device: &str,
     at_ms: i64,
 ) -> Result<MeterHistory, sqlx::Error> {
@@ -215,10 +219,10 @@ async fn history_at(
 /// Moves a source's credit, which is what it was billed beyond its pages, to the machine's holder. `terms` are the source's.
 pub(crate) async fn move_credit(
     tx: Tx<'_, '_>,
-    site: i64,
+    site: SiteKey,
     device: &str,
     terms: &ContractTerms,
-    holder_site: i64,
+    holder_site: SiteKey,
     holder_device: &str,
 ) -> Result<(), sqlx::Error> {
     let mark = get(tx, site, device).await?.map(|mark| mark.tally);
@@ -260,15 +264,15 @@ mod tests {
         let meter = |at_ms| Tally { at_ms, stands: Vec::new() };
 
         let mut tx = store.begin().await.unwrap();
-        put(&mut tx, 1, "reported", &meter(5), false).await.unwrap();
-        put(&mut tx, 1, "manual", &meter(7), true).await.unwrap();
+        put(&mut tx, SiteKey(1), "reported", &meter(5), false).await.unwrap();
+        put(&mut tx, SiteKey(1), "manual", &meter(7), true).await.unwrap();
 
-        adopt(&mut tx, 1, "manual", "reported").await.unwrap();
-        let mark = get(&mut tx, 1, "reported").await.unwrap().unwrap();
+        adopt(&mut tx, SiteKey(1), "manual", "reported").await.unwrap();
+        let mark = get(&mut tx, SiteKey(1), "reported").await.unwrap().unwrap();
         assert_eq!((mark.tally.at_ms, mark.is_typed), (7, true));
 
-        put(&mut tx, 1, "reported", &meter(9), false).await.unwrap();
-        let mark = get(&mut tx, 1, "reported").await.unwrap().unwrap();
+        put(&mut tx, SiteKey(1), "reported", &meter(9), false).await.unwrap();
+        let mark = get(&mut tx, SiteKey(1), "reported").await.unwrap().unwrap();
         assert_eq!((mark.tally.at_ms, mark.is_typed), (9, false));
 
         tx.commit().await.unwrap();

@@ -15,7 +15,7 @@ use crate::billing::pages::{AdjustedPages, BillingMeters};
 use crate::database::{AdminStoreError, int, uint};
 use crate::equipment::terms::ContractState;
 use crate::model::period::{DAY_MS, Period, TYPED_LISTING_MS};
-use crate::model::tally;
+use crate::model::{CustomerKey, SiteKey, tally};
 use crate::store::reading_origins::of_device_sql;
 use crate::store::tallies::{kept_sql, tally_sql};
 
@@ -207,7 +207,7 @@ impl<'a> SiteLedger<'a> {
             return Ok(());
         }
 
-        let late = sqlx::query_as::<_, (String, i64, i64, i64, Vec<u8>)>(LATE_SQL);
+        let late = sqlx::query_as::<_, (String, i64, i64, CustomerKey, Vec<u8>)>(LATE_SQL);
         let late = late.bind(site.key).bind(int(self.period.since_ms)?).fetch_all(db).await?;
         for (device, from_ms, until_ms, customer, stored) in late {
             let period = Period { from: Millis(uint(from_ms)), to: Millis(uint(until_ms)) };
@@ -445,7 +445,7 @@ async fn final_rows<E: From<AdminStoreError>>(
 ) -> Result<Option<String>, E> {
     let until_ms = int(site_period.period.to.0)?;
     let rows = sqlx::query_as::<_, FinalDbRow>(BILLS_SQL)
-        .bind(site_period.late_customer().unwrap_or(0))
+        .bind(site_period.late_customer().unwrap_or(CustomerKey::NONE))
         .bind(until_ms);
     let mut rows =
         rows.bind(site_period.site.key).bind(range.first_id.to_owned()).bind(range.limit).fetch(db);
@@ -524,7 +524,9 @@ pub(crate) async fn all_rows(
 }
 
 /// The sold sites, with their sellers, that may have readings from before the sale which are on no bill.
-pub(crate) async fn late_candidates(db: &mut AnyConnection) -> Result<Vec<(i64, i64)>, sqlx::Error> {
+pub(crate) async fn late_candidates(
+    db: &mut AnyConnection,
+) -> Result<Vec<(SiteKey, CustomerKey)>, sqlx::Error> {
     let candidates = sqlx::query_as(concat!(
         "SELECT DISTINCT m.site, m.customer FROM site_moves m JOIN sites s ON s.key = m.site WHERE m.until_ms <= s.ended_ms AND EXISTS
             (SELECT 1 FROM device_list d LEFT JOIN billed b ON b.site = d.site AND b.device = d.id

@@ -15,6 +15,7 @@ use crate::billing::ledger::rows::{DeviceRange, site_rows};
 use crate::billing::usage::{SiteUsage, UnclassifiedReason, UsageLine, UsageTotals};
 use crate::database::{AdminStoreError, int, uint};
 use crate::list::PAGE_ROWS;
+use crate::model::{CustomerKey, SiteKey};
 use crate::store::AdminStore;
 
 /// Periods whose sums one transaction stores.
@@ -79,8 +80,8 @@ fn add_reason(
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct SumsKey {
     until_ms: i64,
-    site: i64,
-    customer: i64,
+    site: SiteKey,
+    customer: CustomerKey,
 }
 
 fn key_of(site_period: &SitePeriod) -> SumsKey {
@@ -109,8 +110,8 @@ fn stamp_of(site_period: &SitePeriod) -> String {
 #[derive(sqlx::FromRow)]
 struct SumsRow {
     until_ms: i64,
-    site: i64,
-    customer: i64,
+    site: SiteKey,
+    customer: CustomerKey,
     stamp: String,
     intake_revision: i64,
     computed_ms: i64,
@@ -142,7 +143,7 @@ async fn load_rows(
         "SELECT until_ms, site, customer, stamp, intake_revision, computed_ms, {sums} AS sums FROM ledger_sums
          WHERE until_ms BETWEEN $1 AND $2 AND site BETWEEN $3 AND $4"
     );
-    let bounds = range(|key| key.until_ms).into_iter().chain(range(|key| key.site));
+    let bounds = range(|key| key.until_ms).into_iter().chain(range(|key| key.site.0));
     let rows = bounds.fold(sqlx::query_as(AssertSqlSafe(sql)), |rows, bound| rows.bind(bound));
     let rows: Vec<SumsRow> = rows.fetch_all(&mut *store.reader().await?).await?;
 

@@ -16,7 +16,7 @@ use crate::database::{AdminStoreError, int, uint};
 use crate::equipment;
 use crate::equipment::terms::{ContractState, ContractTerms, NewTerm, apply_due_terms, put_term};
 use crate::model::period::DAY_MS;
-use crate::model::tally;
+use crate::model::{CustomerKey, SiteKey, tally};
 use crate::store::machine_sources::{self, CopiedRecord, mark_copied};
 use crate::store::reading_origins::of_device_sql;
 use crate::store::sites::lock_site;
@@ -63,7 +63,7 @@ const FIRST_METER_SQL: &str = concat!(
 #[derive(sqlx::FromRow)]
 struct SourceRow {
     key: i64,
-    site: i64,
+    site: SiteKey,
     device: String,
     own_machine: String,
     serial_chars: i64,
@@ -72,7 +72,7 @@ struct SourceRow {
     news_ms: Option<i64>,
     copied_id: i64,
     copied_terms: i64,
-    customer: i64,
+    customer: CustomerKey,
     folded: String,
     revoked_at_ms: Option<i64>,
     machines_from_ms: i64,
@@ -92,7 +92,7 @@ pub(super) async fn derive(
     machine_sources::limit_family(tx, family, MAX_SOURCES).await?;
     let sites =
         sqlx::query_scalar("SELECT DISTINCT site FROM machine_sources WHERE family = $1 ORDER BY site");
-    let sites: Vec<i64> = sites.bind(family).fetch_all(&mut **tx).await?;
+    let sites: Vec<SiteKey> = sites.bind(family).fetch_all(&mut **tx).await?;
     for site in sites {
         lock_site(tx, site).await?;
     }

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use jiff::civil::Date;
 use sqlx::AnyConnection;
 
+use crate::model::{CustomerKey, SiteKey};
+
 /// The most machines that one lookup visits.
 const MAX_CHAIN: usize = 64;
 
@@ -31,7 +33,7 @@ pub(crate) struct LinkedMachine<'a> {
 pub(crate) struct MachineLinks(BTreeMap<String, Vec<MachineLink>>);
 
 impl MachineLinks {
-    pub(crate) async fn load(db: &mut AnyConnection, customer: i64) -> Result<Self, sqlx::Error> {
+    pub(crate) async fn load(db: &mut AnyConnection, customer: CustomerKey) -> Result<Self, sqlx::Error> {
         let rows = sqlx::query_as::<_, (i64, String, String, Option<String>)>(
             "SELECT key, machine, predecessor, first_day FROM machine_links WHERE customer = $1",
         );
@@ -90,10 +92,10 @@ impl MachineLinks {
 /// Records that the new device's machine replaces the old device's from a day on.
 pub(crate) async fn link_replacement(
     db: &mut AnyConnection,
-    customer: i64,
-    old_site: i64,
+    customer: CustomerKey,
+    old_site: SiteKey,
     old_device: &str,
-    new_site: i64,
+    new_site: SiteKey,
     new_device: &str,
     day: Date,
 ) -> Result<(), sqlx::Error> {
@@ -110,8 +112,8 @@ pub(crate) async fn link_replacement(
 /// Records that a replaced machine returns on a day. From then on it inherits no other machine's plan or cost centre.
 pub(crate) async fn link_return(
     db: &mut AnyConnection,
-    customer: i64,
-    site: i64,
+    customer: CustomerKey,
+    site: SiteKey,
     device: &str,
     day: Date,
 ) -> Result<(), sqlx::Error> {
@@ -128,7 +130,7 @@ pub(crate) async fn link_return(
 /// Records that the source `dropped` is merged into the source `kept`, because a merge removed the device `gone`.
 pub(crate) async fn link_merge(
     db: &mut AnyConnection,
-    customer: i64,
+    customer: CustomerKey,
     dropped: i64,
     kept: i64,
     gone: &str,
@@ -144,9 +146,9 @@ pub(crate) async fn link_merge(
 /// Deletes the links of the merge that removed a device. Returns their customers and machines.
 pub(crate) async fn unlink_merge(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     device: &str,
-) -> Result<Vec<(i64, String)>, sqlx::Error> {
+) -> Result<Vec<(CustomerKey, String)>, sqlx::Error> {
     let delete = sqlx::query_as(
         "DELETE FROM machine_links WHERE site = $1 AND device = $2 RETURNING customer, machine",
     );

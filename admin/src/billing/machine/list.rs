@@ -8,7 +8,7 @@ use crate::billing::machine::placement::SourceRole;
 use crate::billing::machine::refresh::try_refresh_machines;
 use crate::billing::usage::device_title;
 use crate::database::{AdminStoreError, uint};
-use crate::model::{format_time, tally};
+use crate::model::{SiteKey, format_time, tally};
 use crate::store::sold_sites::SaleCutoff;
 use crate::store::{AdminStore, ListScope};
 
@@ -58,7 +58,7 @@ pub async fn machines(scope: &ListScope) -> Result<Vec<MachineLine>, AdminStoreE
 }
 
 /// Looks up those of `ids` that are devices in scope. Returns each id with the serial number, or else the model.
-pub(crate) async fn device_names(
+pub async fn device_names(
     store: &AdminStore,
     ids: &[&str],
 ) -> Result<Vec<(String, String)>, AdminStoreError> {
@@ -77,10 +77,7 @@ pub(crate) async fn device_names(
 }
 
 /// The ids of up to 10 devices in scope with this serial number.
-pub(crate) async fn devices_with_serial(
-    store: &AdminStore,
-    serial: &str,
-) -> Result<Vec<String>, AdminStoreError> {
+pub async fn devices_with_serial(store: &AdminStore, serial: &str) -> Result<Vec<String>, AdminStoreError> {
     let sql = store.scoped(
         "SELECT id FROM device_list WHERE site IN (SELECT key FROM sites) AND serial = $1
          UNION SELECT id FROM manual_devices WHERE site IN (SELECT key FROM sites) AND folded = $1 LIMIT 10",
@@ -90,29 +87,29 @@ pub(crate) async fn devices_with_serial(
 
 /// A source of a machine, at a site in scope.
 #[derive(Debug, sqlx::FromRow)]
-pub(crate) struct SourceLine {
-    pub(crate) site_key: i64,
-    pub(crate) site: String,
-    pub(crate) customer: String,
-    pub(crate) device: String,
-    pub(crate) equipment_id: Option<String>,
-    pub(crate) managed: i64,
-    pub(crate) billing_meters: Option<i64>,
+pub struct SourceLine {
+    pub site_key: SiteKey,
+    pub site: String,
+    pub customer: String,
+    pub device: String,
+    pub equipment_id: Option<String>,
+    pub managed: i64,
+    pub billing_meters: Option<i64>,
     key: i64,
     role: i64,
     first_ms: Option<i64>,
 }
 
 impl SourceLine {
-    pub(crate) fn is_holder(&self) -> bool {
+    pub fn is_holder(&self) -> bool {
         self.role == SourceRole::Holder as i64
     }
 }
 
 /// The sources of a device's machine, the oldest first.
-pub(crate) async fn machine_sources(
+pub async fn machine_sources(
     store: &AdminStore,
-    site: i64,
+    site: SiteKey,
     device: &str,
 ) -> Result<Vec<SourceLine>, sqlx::Error> {
     try_refresh_machines(store).await;
@@ -131,16 +128,16 @@ pub(crate) async fn machine_sources(
 
 /// Something that changed where or whether a machine is billed.
 #[derive(Debug)]
-pub(crate) struct MachineEvent {
-    pub(crate) at: String,
-    pub(crate) site: String,
-    pub(crate) customer: String,
-    pub(crate) what: String,
-    pub(crate) total: Option<u64>,
+pub struct MachineEvent {
+    pub at: String,
+    pub site: String,
+    pub customer: String,
+    pub what: String,
+    pub total: Option<u64>,
 }
 
 /// The placements and contract terms of these sources, latest first, without those from before a sale to the caller.
-pub(crate) async fn machine_events(
+pub async fn machine_events(
     store: &AdminStore,
     sources: &[SourceLine],
 ) -> Result<Vec<MachineEvent>, sqlx::Error> {

@@ -11,10 +11,10 @@
 pub(super) mod family;
 pub(crate) mod links;
 pub mod list;
-pub(crate) mod notes;
+pub mod notes;
 pub(crate) mod own_meters;
 pub mod placement;
-pub(crate) mod refresh;
+pub mod refresh;
 pub(crate) mod sources;
 #[cfg(test)]
 mod tests;

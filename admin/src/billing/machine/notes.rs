@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 
 use crate::billing::typed_meters::{MeteredDevice, lock_billed_site};
 use crate::database::AdminStoreError;
-use crate::model::{ActionError, period};
+use crate::model::{ActionError, CustomerKey, SiteKey, period};
 use crate::secret;
 use crate::store::AdminStore;
 
@@ -21,41 +21,41 @@ const MAX_NOTES: i64 = 500;
 /// A service note to add.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct NewServiceNote {
+pub struct NewServiceNote {
     /// The day of the service, such as `2026-11-30`; by default today. It cannot be in the future.
     #[serde(default)]
-    pub(crate) date: String,
+    pub date: String,
     /// At most 2,000 characters, on one or more lines.
-    pub(crate) text: String,
+    pub text: String,
 }
 
 /// A service note of a machine.
 #[derive(Debug, Serialize, ToSchema, sqlx::FromRow)]
-pub(crate) struct ServiceNoteLine {
-    pub(crate) id: String,
+pub struct ServiceNoteLine {
+    pub id: String,
     /// The day of the service.
     #[sqlx(rename = "day")]
-    pub(crate) date: String,
+    pub date: String,
     /// The user or token that added it.
     #[sqlx(rename = "author")]
-    pub(crate) by: String,
+    pub by: String,
     #[sqlx(rename = "note")]
-    pub(crate) text: String,
+    pub text: String,
     /// The site at which it was written.
-    pub(crate) site: String,
+    pub site: String,
 }
 
 impl ServiceNoteLine {
     /// Its day, formatted for users.
-    pub(crate) fn day(&self) -> String {
+    pub fn day(&self) -> String {
         self.date.parse().map(quire_web::date::civil).unwrap_or_default()
     }
 }
 
 /// The notes of a device's machine, latest first. A customer's viewer gets none.
-pub(crate) async fn service_notes(
+pub async fn service_notes(
     store: &AdminStore,
-    site: i64,
+    site: SiteKey,
     device: &str,
 ) -> Result<Vec<ServiceNoteLine>, AdminStoreError> {
     if store.customer_view.is_some() {
@@ -90,7 +90,7 @@ fn audit_detail(device: &MeteredDevice, note: &ServiceNoteLine) -> String {
 }
 
 /// Adds a note in the name of the store's actor.
-pub(crate) async fn add_note(
+pub async fn add_note(
     store: &AdminStore,
     device: &MeteredDevice,
     new: &NewServiceNote,
@@ -139,18 +139,14 @@ pub(crate) async fn add_note(
 }
 
 /// Removes one of the notes that the caller sees on a device's machine.
-pub(crate) async fn remove_note(
-    store: &AdminStore,
-    device: &MeteredDevice,
-    id: &str,
-) -> Result<(), ActionError> {
+pub async fn remove_note(store: &AdminStore, device: &MeteredDevice, id: &str) -> Result<(), ActionError> {
     let missing = || ActionError::NotFound("this machine has no such note".to_owned());
     let notes = service_notes(store, device.site.key, &device.id).await?;
     let note = notes.iter().find(|note| note.id == id).ok_or_else(missing)?;
 
     let mut tx = store.begin().await?;
     let delete = sqlx::query_scalar("DELETE FROM service_notes WHERE id = $1 RETURNING site");
-    let site: i64 = delete.bind(id).fetch_optional(&mut *tx).await?.ok_or_else(missing)?;
+    let site: SiteKey = delete.bind(id).fetch_optional(&mut *tx).await?.ok_or_else(missing)?;
     store.audit_site_in(&mut tx, site, "machine.remove-note", &audit_detail(device, note)).await?;
     tx.commit().await?;
     store.notify_changed();
@@ -160,7 +156,7 @@ pub(crate) async fn remove_note(
 /// Moves the notes of the deleted device `from` to `to`, which took its place.
 pub(crate) async fn hand_over(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     from: &str,
     to: &str,
 ) -> Result<(), sqlx::Error> {
@@ -171,8 +167,8 @@ pub(crate) async fn hand_over(
 /// Leaves the notes of a site that is sold with the seller.
 pub(crate) async fn leave_with_seller(
     db: &mut AnyConnection,
-    site: i64,
-    seller: i64,
+    site: SiteKey,
+    seller: CustomerKey,
 ) -> Result<(), sqlx::Error> {
     let update = sqlx::query(
         "UPDATE service_notes SET former_customer = $2 WHERE site = $1 AND former_customer IS NULL",

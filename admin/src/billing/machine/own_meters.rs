@@ -2,11 +2,13 @@
 
 use sqlx::AnyConnection;
 
+use crate::model::{CustomerKey, SiteKey};
+
 /// Deletes a machine's own billing meters, and returns them.
 pub(crate) async fn take(
     db: &mut AnyConnection,
-    customer: i64,
-    site: i64,
+    customer: CustomerKey,
+    site: SiteKey,
     device: &str,
 ) -> Result<Option<i64>, sqlx::Error> {
     let delete = sqlx::query_scalar(
@@ -18,8 +20,8 @@ pub(crate) async fn take(
 
 pub(crate) async fn put(
     db: &mut AnyConnection,
-    customer: i64,
-    site: i64,
+    customer: CustomerKey,
+    site: SiteKey,
     device: &str,
     meters: i64,
 ) -> Result<(), sqlx::Error> {
@@ -33,10 +35,10 @@ pub(crate) async fn put(
 /// Copies the old machine's own billing meters to the one that takes its place, unless a user gave that one its own.
 pub(crate) async fn copy(
     db: &mut AnyConnection,
-    customer: i64,
-    old_site: i64,
+    customer: CustomerKey,
+    old_site: SiteKey,
     old_device: &str,
-    new_site: i64,
+    new_site: SiteKey,
     new_device: &str,
 ) -> Result<(), sqlx::Error> {
     let copy = sqlx::query(
@@ -53,7 +55,7 @@ pub(crate) async fn copy(
 /// Deletes the billing meters that a machine has copied from a predecessor.
 pub(crate) async fn remove_copy(
     db: &mut AnyConnection,
-    customer: i64,
+    customer: CustomerKey,
     machine: &str,
 ) -> Result<(), sqlx::Error> {
     let delete =

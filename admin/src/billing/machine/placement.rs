@@ -17,6 +17,7 @@ use crate::billing::typed_input::{DEFAULT_PAGES_PER_DAY, is_unusual};
 use crate::equipment::terms::{ContractState, ContractTerms};
 use crate::model::period::DAY_MS;
 use crate::model::tally::{TOTAL, stand_of};
+use crate::model::{CustomerKey, SiteKey};
 use crate::secret;
 
 const HOUR_MS: u64 = DAY_MS / 24;
@@ -123,10 +124,10 @@ pub(super) struct MachineSource {
     /// Lower for a source that the Web Admin knew earlier.
     pub(super) key: i64,
     pub(super) own_machine: String,
-    pub(super) customer: i64,
+    pub(super) customer: CustomerKey,
     /// The site's folded name.
     pub(super) site: String,
-    pub(super) site_key: i64,
+    pub(super) site_key: SiteKey,
     /// When the source's cluster was replaced; 0 if it was not. With `site_key`, it identifies the cluster.
     pub(super) replaced_at_ms: i64,
     /// Folded; empty if unknown.

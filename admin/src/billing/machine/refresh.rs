@@ -11,6 +11,7 @@ use crate::billing::merges::adopt_manual_devices;
 use crate::clock;
 use crate::database::AdminStoreError;
 use crate::equipment::terms::{apply_due_terms, sites_with_due_terms};
+use crate::model::SiteKey;
 use crate::store::AdminStore;
 use crate::store::sites::lock_site;
 
@@ -68,7 +69,7 @@ pub(crate) async fn refresh_and_record(store: &AdminStore) -> Result<(), AdminSt
         "SELECT s.key, s.revision FROM sites s LEFT JOIN machine_progress p ON p.site = s.key WHERE p.site IS NULL OR p.revision <> s.revision
          ORDER BY s.key",
     );
-    let changed: Vec<(i64, i64)> = changed.fetch_all(&store.read).await?;
+    let changed: Vec<(SiteKey, i64)> = changed.fetch_all(&store.read).await?;
 
     refresh_machines(store).await?;
     if changed.is_empty() {
@@ -86,7 +87,7 @@ pub(crate) async fn refresh_and_record(store: &AdminStore) -> Result<(), AdminSt
 }
 
 /// Like [`refresh_machines`], but only logs a failure: a database that accepts no writes must still show its bills.
-pub(crate) async fn try_refresh_machines(store: &AdminStore) {
+pub async fn try_refresh_machines(store: &AdminStore) {
     if let Err(error) = Box::pin(refresh_machines(store)).await {
         tracing::warn!(%error, "cannot match devices to machines: open bills may miss recent moves");
     }

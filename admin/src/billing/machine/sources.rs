@@ -8,6 +8,7 @@ use crate::billing::machine::placement::derived_id;
 use crate::billing::machine::{links, own_meters};
 use crate::model::device::decode_reading;
 use crate::model::serial::as_labelled;
+use crate::model::{CustomerKey, SiteKey};
 use crate::store::machine_sources::{self, SourceRegistration};
 
 /// Devices that are not registered, or whose serial number became known, the oldest first. Only sites with a new revision have any.
@@ -24,7 +25,7 @@ const UNREGISTERED_SQL: &str = "WITH changed AS (SELECT s.key FROM sites s LEFT 
 /// A device to register.
 #[derive(sqlx::FromRow)]
 pub(super) struct NewSource {
-    site: i64,
+    site: SiteKey,
     site_id: String,
     device: String,
     serial: Option<String>,
@@ -80,7 +81,7 @@ pub(super) async fn register(db: &mut AnyConnection) -> Result<Vec<String>, sqlx
 /// survives, or else the one with a serial number, or else the older one.
 pub(crate) async fn join_sources(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     gone: &str,
     kept: &str,
 ) -> Result<(), sqlx::Error> {
@@ -88,7 +89,8 @@ pub(crate) async fn join_sources(
         "SELECT m.key, m.device, s.customer FROM machine_sources m JOIN sites s ON s.key = m.site
          WHERE m.site = $1 AND m.device IN ($2, $3) ORDER BY m.placed_ms = 0, m.serial_chars = 0, m.key",
     );
-    let both: Vec<(i64, String, i64)> = both.bind(site).bind(gone).bind(kept).fetch_all(&mut *db).await?;
+    let both: Vec<(i64, String, CustomerKey)> =
+        both.bind(site).bind(gone).bind(kept).fetch_all(&mut *db).await?;
 
     if let [(survivor, survivor_device, customer), (dropped, dropped_device, _)] = &both[..] {
         links::link_merge(db, *customer, *dropped, *survivor, gone).await?;
@@ -104,7 +106,7 @@ pub(crate) async fn join_sources(
 /// machine again.
 pub(crate) async fn separate_sources(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     holder: &str,
     returned: &str,
 ) -> Result<(), sqlx::Error> {

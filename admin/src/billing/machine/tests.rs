@@ -10,7 +10,7 @@ use crate::billing::ledger::entries::{LedgerPeriod, LedgerSource};
 use crate::billing::ledger::history::MeterHistory;
 use crate::equipment::terms::{ContractState, ContractTerms};
 use crate::model::period::{DAY_MS, Period};
-use crate::model::tally;
+use crate::model::{CustomerKey, SiteKey, tally};
 
 const HOUR_MS: u64 = DAY_MS / 24;
 /// The customer of each site.
@@ -28,9 +28,9 @@ fn placed(reads: &[Read], each_time: bool) -> Vec<MachineSource> {
     let source = |site: usize| MachineSource {
         key: reads.iter().position(|read| read.0 == site).unwrap_or(reads.len() + site) as i64,
         own_machine: site.to_string(),
-        customer: CUSTOMERS[site] as i64,
+        customer: CustomerKey(CUSTOMERS[site] as i64),
         site: site.to_string(),
-        site_key: site as i64,
+        site_key: SiteKey(site as i64),
         has_serial: true,
         ..MachineSource::default()
     };

@@ -19,13 +19,14 @@ use crate::billing::prices::rating::{
 use crate::billing::usage::{LatePages, UsageLine};
 use crate::database::{AdminStoreError, insert_all, int};
 use crate::model::period::Period;
+use crate::model::{CustomerKey, SiteKey};
 
 /// A managed line of a period that is open or is becoming final.
 pub(crate) struct LineToPrice {
-    pub(super) site: i64,
+    pub(super) site: SiteKey,
     pub(super) device: String,
     pub(super) part: i64,
-    pub(super) customer: i64,
+    pub(super) customer: CustomerKey,
     pub(super) is_late: bool,
     pub(super) period: Period,
     period_first_day: Date,
@@ -67,7 +68,7 @@ pub(super) fn decode_price(json: &str) -> Result<LinePrice, sqlx::Error> {
 /// A line of a final bill.
 struct BilledLine {
     until: Millis,
-    site: i64,
+    site: SiteKey,
     device: String,
     is_late: bool,
     price: LinePrice,
@@ -77,10 +78,10 @@ impl BilledLine {
     /// The lines of a customer's bills that end after a time.
     async fn load(
         db: &mut AnyConnection,
-        customer: i64,
+        customer: CustomerKey,
         after: Millis,
     ) -> Result<Vec<Self>, AdminStoreError> {
-        let rows = sqlx::query_as::<_, (i64, i64, String, i64, String)>(
+        let rows = sqlx::query_as::<_, (i64, SiteKey, String, CustomerKey, String)>(
             "SELECT until_ms, site, device, late_customer, price FROM bill_prices WHERE customer = $1 AND until_ms > $2",
         );
         let rows = rows.bind(customer).bind(int(after.0)?).fetch_all(db).await?;
@@ -92,7 +93,7 @@ impl BilledLine {
                 until,
                 site,
                 device,
-                is_late: late_customer > 0,
+                is_late: late_customer != CustomerKey::NONE,
                 price: decode_price(&json)?,
             });
         }
@@ -117,10 +118,10 @@ impl BilledLine {
 }
 
 /// The machine of each device of some sites, also of those that were merged into another.
-struct DeviceMachines(BTreeMap<i64, BTreeMap<String, String>>);
+struct DeviceMachines(BTreeMap<SiteKey, BTreeMap<String, String>>);
 
 impl DeviceMachines {
-    async fn load(db: &mut AnyConnection, sites: BTreeSet<i64>) -> Result<Self, sqlx::Error> {
+    async fn load(db: &mut AnyConnection, sites: BTreeSet<SiteKey>) -> Result<Self, sqlx::Error> {
         let mut machines = BTreeMap::new();
         for site in sites {
             // If a device has two rows, the later one wins, which is that of its own source.
@@ -134,7 +135,7 @@ impl DeviceMachines {
         Ok(DeviceMachines(machines))
     }
 
-    fn machine_of(&self, site: i64, device: &str) -> String {
+    fn machine_of(&self, site: SiteKey, device: &str) -> String {
         let machine = self.0.get(&site).and_then(|machines| machines.get(device));
 
         machine.map_or(device, String::as_str).to_owned()
@@ -312,7 +313,7 @@ pub(crate) async fn store_final(
     db: &mut AnyConnection,
     lines: Vec<LineToPrice>,
 ) -> Result<(), AdminStoreError> {
-    let mut bills = BTreeMap::<(i64, Option<i64>), Vec<LineToPrice>>::new();
+    let mut bills = BTreeMap::<(CustomerKey, Option<SiteKey>), Vec<LineToPrice>>::new();
     for line in lines {
         bills.entry((line.customer, line.is_late.then_some(line.site))).or_default().push(line);
     }
@@ -327,7 +328,7 @@ pub(crate) async fn store_final(
             let insert = insert.bind(line.period.to.0.cast_signed()).bind(line.site).bind(&line.device);
             let insert = insert.bind(line.part).bind(line.customer);
             insert
-                .bind(if line.is_late { line.customer } else { 0 })
+                .bind(if line.is_late { line.customer } else { CustomerKey::NONE })
                 .bind(serde_json::json!(price).to_string())
         })
         .await?;

@@ -19,10 +19,11 @@ use crate::billing::prices::rating::{ChargeKind, LinePrice, PriceCharge};
 use crate::billing::report::{UsageCursor, UsageReport};
 use crate::billing::usage::UsageLine;
 use crate::database::{AdminStoreError, fold_case, int};
+use crate::model::{CustomerKey, SiteKey};
 
 /// What amounts are summed by, within each customer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum AmountGroup {
+pub enum AmountGroup {
     Customer,
     #[default]
     Site,
@@ -32,15 +33,15 @@ pub(crate) enum AmountGroup {
 /// The amount of a customer, of one of its sites, or of one of its cost centres.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, Serialize, ToSchema)]
-pub(crate) struct AmountSum {
-    pub(crate) customer: String,
-    pub(crate) site: Option<String>,
+pub struct AmountSum {
+    pub customer: String,
+    pub site: Option<String>,
     /// Also absent for the machines without one.
-    pub(crate) cost_centre: Option<String>,
-    pub(crate) currency: String,
-    pub(crate) amount: Money,
+    pub cost_centre: Option<String>,
+    pub currency: String,
+    pub amount: Money,
     /// Unclassified pages, and those for which no plan has a price.
-    pub(crate) unpriced_pages: i64,
+    pub unpriced_pages: i64,
     /// They add up to `amount`.
     pub(crate) charges: Vec<PriceCharge>,
     /// The base fees among them, with how often each was charged.
@@ -96,31 +97,34 @@ impl AmountSum {
 struct LineKey {
     /// The end of its period.
     until: Millis,
-    site: i64,
-    customer: i64,
+    site: SiteKey,
+    customer: CustomerKey,
     device: String,
     part: i64,
 }
 
 /// The prices of a report's lines.
 #[derive(Default)]
-pub(crate) struct PriceBook {
+pub struct PriceBook {
     prices: BTreeMap<LineKey, LinePrice>,
 }
 
 impl PriceBook {
     /// Loads the prices of all periods of a report.
-    pub(crate) async fn load(report: &UsageReport) -> Result<Self, AdminStoreError> {
+    pub async fn load(report: &UsageReport) -> Result<Self, AdminStoreError> {
         Box::pin(Self::load_sites(report, None)).await
     }
 
-    async fn load_sites(report: &UsageReport, only: Option<&BTreeSet<i64>>) -> Result<Self, AdminStoreError> {
+    async fn load_sites(
+        report: &UsageReport,
+        only: Option<&BTreeSet<SiteKey>>,
+    ) -> Result<Self, AdminStoreError> {
         let mut book = PriceBook::default();
         let mut db = report.store.reader().await?;
         let any_final =
             sqlx::query("SELECT 1 FROM bill_prices LIMIT 1").fetch_optional(&mut *db).await?.is_some();
 
-        let mut open = BTreeMap::<i64, Vec<&SitePeriod>>::new();
+        let mut open = BTreeMap::<CustomerKey, Vec<&SitePeriod>>::new();
         for site_period in &report.sites {
             if only.is_some_and(|sites| !sites.contains(&site_period.site.key)) {
                 continue;
@@ -155,7 +159,7 @@ impl PriceBook {
         let rows = rows
             .bind(int(site_period.period.to.0)?)
             .bind(site_period.site.key)
-            .bind(site_period.late_customer().unwrap_or(0));
+            .bind(site_period.late_customer().unwrap_or(CustomerKey::NONE));
         let rows: Vec<(String, i64, String)> = rows.fetch_all(db).await?;
 
         for (device, part, json) in rows {
@@ -203,11 +207,11 @@ impl PriceBook {
         Ok(())
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.prices.is_empty()
     }
 
-    pub(crate) fn find(&self, line: &UsageLine) -> Option<&LinePrice> {
+    pub fn find(&self, line: &UsageLine) -> Option<&LinePrice> {
         self.prices.get(&LineKey {
             until: line.basis.until,
             site: line.key,
@@ -218,12 +222,12 @@ impl PriceBook {
     }
 
     /// A line of the report, with its price if it has one.
-    pub(crate) fn priced(&self, line: UsageLine) -> UsageLine {
+    pub fn priced(&self, line: UsageLine) -> UsageLine {
         UsageLine { price: self.find(&line).cloned(), ..line }
     }
 
     /// The amounts of the report's lines, by customer and name.
-    pub(crate) async fn sums(
+    pub async fn sums(
         &self,
         report: &UsageReport,
         by: AmountGroup,
@@ -255,8 +259,8 @@ impl PriceBook {
 
 /// The open bills of a customer that decide the prices of the `wanted` periods, in the order of their ends. Each is a
 /// list of periods.
-fn open_bills(sites: &[SiteBilling], customer: i64, wanted: &[&SitePeriod]) -> Vec<Vec<SitePeriod>> {
-    let mut bills = BTreeMap::<(Millis, Option<i64>), Vec<SitePeriod>>::new();
+fn open_bills(sites: &[SiteBilling], customer: CustomerKey, wanted: &[&SitePeriod]) -> Vec<Vec<SitePeriod>> {
+    let mut bills = BTreeMap::<(Millis, Option<SiteKey>), Vec<SitePeriod>>::new();
     let mut ends = BTreeSet::new();
     for &site_period in wanted {
         if site_period.is_late {
@@ -288,13 +292,13 @@ fn open_bills(sites: &[SiteBilling], customer: i64, wanted: &[&SitePeriod]) -> V
 }
 
 /// Like [`UsageReport::page`], with prices.
-pub(crate) async fn priced_page(
+pub async fn priced_page(
     report: &UsageReport,
     after: Option<UsageCursor>,
     limit: u32,
 ) -> Result<Vec<UsageLine>, AdminStoreError> {
     let lines = report.page(after, limit).await?;
-    let sites: BTreeSet<i64> = lines.iter().map(|line| line.key).collect();
+    let sites: BTreeSet<SiteKey> = lines.iter().map(|line| line.key).collect();
     let book = Box::pin(PriceBook::load_sites(report, Some(&sites))).await?;
     Ok(lines.into_iter().map(|line| book.priced(line)).collect())
 }

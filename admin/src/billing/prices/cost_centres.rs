@@ -19,30 +19,30 @@ use crate::store::{AdminStore, ListScope};
 /// A machine and its cost centre.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct CostCentreLine {
-    pub(crate) customer: String,
-    pub(crate) site: String,
+pub struct CostCentreLine {
+    pub customer: String,
+    pub site: String,
     /// The machine's id.
-    pub(crate) machine: String,
+    pub machine: String,
     /// Make and model.
-    pub(crate) title: String,
-    pub(crate) serial: Option<String>,
-    pub(crate) cost_centre: Option<String>,
+    pub title: String,
+    pub serial: Option<String>,
+    pub cost_centre: Option<String>,
 }
 
 /// The cost centre of a machine in all open periods.
 #[derive(Clone, Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct CostCentreChange {
-    pub(crate) customer: String,
+pub struct CostCentreChange {
+    pub customer: String,
     /// Its id, serial number or equipment ID.
-    pub(crate) machine: String,
+    pub machine: String,
     /// Empty for none.
-    pub(crate) cost_centre: String,
+    pub cost_centre: String,
 }
 
 /// The machines of a list, with the cost centres that they have after all recorded replacements.
-pub(crate) async fn cost_centres(scope: &ListScope) -> Result<Vec<CostCentreLine>, AdminStoreError> {
+pub async fn cost_centres(scope: &ListScope) -> Result<Vec<CostCentreLine>, AdminStoreError> {
     let customers: BTreeMap<String, CustomerPlans> = plans_by_customer(&scope.store).await?;
 
     let mut lines = Vec::new();
@@ -55,10 +55,7 @@ pub(crate) async fn cost_centres(scope: &ListScope) -> Result<Vec<CostCentreLine
 }
 
 /// Sets or removes the cost centres of some machines: all of them, or none. Final bills keep theirs.
-pub(crate) async fn set_cost_centres(
-    store: &AdminStore,
-    changes: &[CostCentreChange],
-) -> Result<(), ActionError> {
+pub async fn set_cost_centres(store: &AdminStore, changes: &[CostCentreChange]) -> Result<(), ActionError> {
     let mut checked = Vec::new();
     for of_customer in changes.chunk_by(|one, next| one.customer == next.customer) {
         let customer = store.customer(&of_customer[0].customer).await?;

@@ -7,6 +7,7 @@ use sqlx::AnyConnection;
 
 use crate::billing::machine::links::MachineLinks;
 use crate::billing::prices::terms::PlanTerms;
+use crate::model::CustomerKey;
 
 /// A plan that was entered for one machine.
 #[derive(Debug)]
@@ -46,7 +47,7 @@ fn decode_day(text: &str) -> Result<Date, sqlx::Error> {
 }
 
 impl CustomerPlans {
-    pub(crate) async fn load(db: &mut AnyConnection, customer: i64) -> Result<Self, sqlx::Error> {
+    pub(crate) async fn load(db: &mut AnyConnection, customer: CustomerKey) -> Result<Self, sqlx::Error> {
         let centres = sqlx::query_as("SELECT machine, name FROM cost_centres WHERE customer = $1");
         let cost_centres = centres.bind(customer).fetch_all(&mut *db).await?.into_iter().collect();
         let links = MachineLinks::load(db, customer).await?;

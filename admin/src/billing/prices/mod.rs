@@ -8,11 +8,11 @@
 //! Invariant: a final line's price is stored with the line, so no later plan changes it.
 
 pub(crate) mod bill;
-pub(crate) mod book;
-pub(crate) mod cost_centres;
+pub mod book;
+pub mod cost_centres;
 pub(crate) mod lookup;
-pub(crate) mod plans;
+pub mod plans;
 pub mod rating;
-pub(crate) mod terms;
+pub mod terms;
 #[cfg(test)]
 mod tests;

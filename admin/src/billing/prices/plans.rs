@@ -19,7 +19,7 @@ use crate::billing::prices::lookup::{CustomerPlans, decode_terms};
 use crate::billing::prices::terms::{PlanTerms, checked, invalid};
 use crate::database::{AdminStoreError, fold_case};
 use crate::list::ListFilter;
-use crate::model::{ActionError, period};
+use crate::model::{ActionError, CustomerKey, period};
 use crate::secret;
 use crate::store::audit::AuditEvent;
 use crate::store::customers::CustomerLine;
@@ -32,44 +32,44 @@ const MAX_PERIOD_MONTHS: i32 = 6;
 /// A plan to save. It replaces the one with the same customer, machine and first day.
 #[derive(Clone, Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct NewPricePlan {
-    pub(crate) customer: String,
+pub struct NewPricePlan {
+    pub customer: String,
     /// A machine's id, serial number or equipment ID. Without one, the plan is for all machines that have none of their own.
-    pub(crate) machine: Option<String>,
+    pub machine: Option<String>,
     /// By default that of the present billing month; for a customer's first plan, the first day that is not billed.
-    pub(crate) first_day: Option<String>,
+    pub first_day: Option<String>,
     /// Only for a machine's plan. After it, the machine has the customer's plan.
-    pub(crate) last_day: Option<String>,
-    pub(crate) terms: PlanTerms,
+    pub last_day: Option<String>,
+    pub terms: PlanTerms,
     /// Only show the effect on the bills.
     #[serde(default)]
-    pub(crate) preview: bool,
+    pub preview: bool,
 }
 
 /// A price plan. It holds until the first day of the next one, and not after its last day.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct PricePlanLine {
-    pub(crate) id: String,
-    pub(crate) customer: String,
+pub struct PricePlanLine {
+    pub id: String,
+    pub customer: String,
     /// The id of its machine; absent for the customer's plan.
-    pub(crate) machine: Option<String>,
+    pub machine: Option<String>,
     /// That machine's serial number, or else its model, while the customer has it.
-    pub(crate) machine_name: Option<String>,
+    pub machine_name: Option<String>,
     /// The machines that have this plan because they replaced that one, or were merged with it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) successors: Vec<String>,
-    pub(crate) first_day: String,
-    pub(crate) last_day: Option<String>,
-    pub(crate) terms: PlanTerms,
+    pub successors: Vec<String>,
+    pub first_day: String,
+    pub last_day: Option<String>,
+    pub terms: PlanTerms,
 }
 
 /// A plan as it is stored, and what it changes.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct SavedPricePlan {
+pub struct SavedPricePlan {
     #[serde(flatten)]
-    pub(crate) plan: PricePlanLine,
-    pub(crate) effects: Vec<BillEffect>,
+    pub plan: PricePlanLine,
+    pub effects: Vec<BillEffect>,
 }
 
 pub(super) fn machine_name(machine: &MachineLine) -> String {
@@ -160,7 +160,7 @@ pub(super) async fn plans_by_customer(
     store: &AdminStore,
 ) -> Result<BTreeMap<String, CustomerPlans>, sqlx::Error> {
     let mut db = store.read.acquire().await?;
-    let customers = sqlx::query_as::<_, (i64, String)>(store.scoped(
+    let customers = sqlx::query_as::<_, (CustomerKey, String)>(store.scoped(
         "SELECT key, name FROM customers
          WHERE key IN (SELECT customer FROM price_plans WHERE machine <> '' UNION SELECT customer FROM cost_centres)",
     ));
@@ -173,7 +173,7 @@ pub(super) async fn plans_by_customer(
 }
 
 /// The plans in scope, by customer, machine and first day.
-pub(crate) async fn price_plans(store: &AdminStore) -> Result<Vec<PricePlanLine>, AdminStoreError> {
+pub async fn price_plans(store: &AdminStore) -> Result<Vec<PricePlanLine>, AdminStoreError> {
     let rows = sqlx::query_as(store.scoped(
         "SELECT p.id, c.name, p.machine, p.first_day, p.last_day, p.terms FROM price_plans p JOIN customers c ON c.key = p.customer
          ORDER BY c.folded, p.machine, p.first_day",
@@ -286,7 +286,7 @@ fn checked_last_day(
 }
 
 /// Saves a plan, which prices the open periods from its first day on.
-pub(crate) async fn save_plan(
+pub async fn save_plan(
     store: &AdminStore,
     new: &NewPricePlan,
     now: Millis,
@@ -340,7 +340,7 @@ pub(crate) async fn save_plan(
 
 impl PricePlanLine {
     /// The machines that the plan is for, as a text for users.
-    pub(crate) fn subject(&self) -> &str {
+    pub fn subject(&self) -> &str {
         match (&self.machine_name, &self.machine) {
             (Some(name), _) => name,
             (None, Some(_)) => "A former machine",
@@ -350,7 +350,7 @@ impl PricePlanLine {
     }
 
     /// `1 Dec 2026`, or `1 Dec 2026 to 15 Jan 2027`.
-    pub(crate) fn days(&self) -> String {
+    pub fn days(&self) -> String {
         let days = std::iter::once(&self.first_day).chain(&self.last_day).filter_map(|day| day.parse().ok());
         days.map(quire_web::date::civil).collect::<Vec<_>>().join(" to ")
     }
@@ -366,7 +366,7 @@ impl PricePlanLine {
 }
 
 /// Removes a plan. Final bills keep its prices.
-pub(crate) async fn remove_plan(store: &AdminStore, customer: &str, id: &str) -> Result<(), ActionError> {
+pub async fn remove_plan(store: &AdminStore, customer: &str, id: &str) -> Result<(), ActionError> {
     let customer = store.customer(customer).await?;
     let line =
         price_plans(store).await?.into_iter().find(|plan| plan.id == id && plan.customer == customer.name);

@@ -14,40 +14,40 @@ pub(crate) const PRICE_LIMIT: Money = Money(1_000_000_000_000_000);
 /// The prices of a plan. Its base fee, included pages and steps are those of one month.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct PlanTerms {
+pub struct PlanTerms {
     /// Three letters, such as `EUR`.
-    pub(crate) currency: String,
+    pub currency: String,
     #[serde(default)]
-    pub(crate) base_fee: Money,
+    pub base_fee: Money,
     /// The customer's machines have one base fee and one allowance together. Otherwise each has its own.
     #[serde(default)]
-    pub(crate) shared: bool,
+    pub shared: bool,
     #[serde(default)]
-    pub(crate) mono: PagePrices,
+    pub mono: PagePrices,
     #[serde(default)]
-    pub(crate) color: PagePrices,
+    pub color: PagePrices,
 }
 
 /// The prices of monochrome or of colour pages.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct PagePrices {
+pub struct PagePrices {
     /// The allowance.
     #[serde(default)]
-    pub(crate) included: u32,
+    pub included: u32,
     /// For the further pages, in order. Without steps they are not priced.
     #[serde(default)]
-    pub(crate) steps: Vec<PriceStep>,
+    pub steps: Vec<PriceStep>,
 }
 
 /// The price of each of some further pages.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct PriceStep {
+pub struct PriceStep {
     /// How many; left out in the last step, which has the rest.
-    pub(crate) pages: Option<u32>,
-    pub(crate) price: Money,
+    pub pages: Option<u32>,
+    pub price: Money,
 }
 
 pub(super) fn invalid<T>(why: &str) -> Result<T, ActionError> {
@@ -56,7 +56,7 @@ pub(super) fn invalid<T>(why: &str) -> Result<T, ActionError> {
 
 impl PagePrices {
     /// Parses the fields of a form. `steps` is a price, or a list such as `500 at 0.05; 0.02`.
-    pub(crate) fn parse(included: &str, steps: &str) -> Result<Self, ActionError> {
+    pub fn parse(included: &str, steps: &str) -> Result<Self, ActionError> {
         let count = |text: &str| {
             let pages = parse_count(text).ok().and_then(|pages| u32::try_from(pages).ok());
             pages.ok_or_else(|| {
@@ -83,7 +83,7 @@ impl PagePrices {
     }
 
     /// The steps as [`Self::parse`] reads them.
-    pub(crate) fn steps_text(&self) -> String {
+    pub fn steps_text(&self) -> String {
         let text = |step: &PriceStep| match step.pages {
             Some(pages) => format!("{pages} at {}", step.price.typed()),
             None => step.price.typed(),
@@ -91,7 +91,7 @@ impl PagePrices {
         self.steps.iter().map(text).collect::<Vec<_>>().join("; ")
     }
 
-    pub(crate) fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         let steps = if self.steps.is_empty() { "no price".to_owned() } else { self.steps_text() };
         match self.included {
             0 => steps,

@@ -19,17 +19,17 @@ const MAX_DECIMALS: u32 = 12;
 
 /// A row of a statement's charges.
 #[derive(Debug, Default)]
-pub(crate) struct ChargeRow {
-    pub(crate) label: &'static str,
-    pub(crate) note: Option<&'static str>,
+pub struct ChargeRow {
+    pub label: &'static str,
+    pub note: Option<&'static str>,
     /// As in [`PriceCharge`].
-    pub(crate) late_period: Option<String>,
-    pub(crate) is_adjustment: bool,
+    pub late_period: Option<String>,
+    pub is_adjustment: bool,
     /// Pages or months; empty for a row that has only an amount.
-    pub(crate) quantity: String,
-    pub(crate) price: Option<Money>,
+    pub quantity: String,
+    pub price: Option<Money>,
     /// `None` for pages that cost nothing.
-    pub(crate) amount: Option<Money>,
+    pub amount: Option<Money>,
 }
 
 /// The time for which a base fee is charged.
@@ -146,7 +146,7 @@ fn fee_rows(bill: &AmountSum, charge: &PriceCharge, unit: i128) -> Vec<ChargeRow
 }
 
 /// The rows that add up to a bill's amount.
-pub(crate) fn charge_rows(bill: &AmountSum) -> Vec<ChargeRow> {
+pub fn charge_rows(bill: &AmountSum) -> Vec<ChargeRow> {
     let unit = minor_unit(&bill.currency);
 
     let mut rows = Vec::new();

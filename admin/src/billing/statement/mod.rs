@@ -4,7 +4,7 @@
 //!
 //! Invariant: a final line's statement is stored, so it stays the same when readings arrive late, are merged or are thinned out.
 
-pub(crate) mod charges;
+pub mod charges;
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ use crate::billing::report::{UsageCursor, UsagePeriod, UsageQuery, UsageReport, 
 use crate::billing::usage::UsageLine;
 use crate::database::{AdminStoreError, int, uint};
 use crate::model::units::signed;
-use crate::model::{ActionError, period, tally};
+use crate::model::{ActionError, SiteKey, period, tally};
 use crate::store::AdminStore;
 use crate::store::tallies::tally_sql;
 
@@ -360,7 +360,7 @@ pub async fn statement(
 
 /// The day on which the last period of a report became final; `None` while one is open. Earlier releases did not record it, so
 /// their periods have the day on which they were due.
-pub(crate) async fn final_day(report: &UsageReport) -> Result<Option<Date>, AdminStoreError> {
+pub async fn final_day(report: &UsageReport) -> Result<Option<Date>, AdminStoreError> {
     if !report.is_final() {
         return Ok(None);
     }
@@ -369,7 +369,7 @@ pub(crate) async fn final_day(report: &UsageReport) -> Result<Option<Date>, Admi
     let rows = sqlx::query_as(
         "SELECT site, until_ms, final_ms FROM bill_periods WHERE until_ms >= $1 AND final_ms IS NOT NULL",
     );
-    let rows: Vec<(i64, i64, i64)> =
+    let rows: Vec<(SiteKey, i64, i64)> =
         rows.bind(int(first_end.0)?).fetch_all(&mut *report.store.reader().await?).await?;
     let stored: BTreeMap<_, _> =
         rows.into_iter().map(|(site, until, at)| ((site, uint(until)), Millis(uint(at)))).collect();
@@ -382,7 +382,7 @@ pub(crate) async fn final_day(report: &UsageReport) -> Result<Option<Date>, Admi
 }
 
 /// Adds the meters to lines of a report.
-pub(crate) async fn with_meters(
+pub async fn with_meters(
     report: &UsageReport,
     page: Vec<UsageLine>,
 ) -> Result<Vec<StatementLine>, AdminStoreError> {
@@ -397,7 +397,7 @@ pub(crate) async fn with_meters(
 /// Stores the statements of a site's final period.
 pub(super) async fn store_statements(
     store: &AdminStore,
-    site: i64,
+    site: SiteKey,
     until: Millis,
 ) -> Result<(), AdminStoreError> {
     let mut report = match usage_report(store, &UsageQuery::new(UsagePeriod::Billed(until)), until).await {

@@ -17,21 +17,21 @@ use crate::billing::calendar::{SiteBilling, site_billing};
 use crate::billing::ledger::load::{self, shown_meters};
 use crate::billing::ledger::typed_chain::LedgerMeter;
 use crate::billing::machine::placement::GapPayer;
-pub(crate) use crate::billing::typed_input::parse_count;
+pub use crate::billing::typed_input::parse_count;
 use crate::billing::typed_input::{DEFAULT_PAGES_PER_DAY, TypedCounts, TypedNeighbours, complete, counts_of};
 use crate::billing::typed_time;
 use crate::billing::usage::{CounterSnapshot, device_title};
 use crate::database::{AdminStoreError, fold_case, int, strip_nul, uint};
 use crate::model::period::{self, DAY_MS};
 use crate::model::serial::as_labelled;
-use crate::model::{ActionError, format_time, tally};
+use crate::model::{ActionError, SiteKey, format_time, tally};
 use crate::store::machine_sources::mark_stale;
 use crate::store::{AdminStore, tallies};
 
 /// The prefix of a manual device's id. The ids that sites assign have no hyphen.
 pub(crate) const MANUAL_ID_PREFIX: &str = "manual-";
 
-pub(crate) fn is_manual(id: &str) -> bool {
+pub fn is_manual(id: &str) -> bool {
     id.starts_with(MANUAL_ID_PREFIX)
 }
 
@@ -122,11 +122,11 @@ struct DeviceMatchRow {
 
 /// A device for which meters can be typed.
 #[derive(Debug)]
-pub(crate) struct MeteredDevice {
-    pub(crate) site: SiteBilling,
-    pub(crate) id: String,
-    pub(crate) title: String,
-    pub(crate) serial: Option<String>,
+pub struct MeteredDevice {
+    pub site: SiteBilling,
+    pub id: String,
+    pub title: String,
+    pub serial: Option<String>,
     pub(crate) first_seen_ms: Option<i64>,
     /// When a manual device was removed.
     pub(super) removed_at: Option<Millis>,
@@ -146,7 +146,7 @@ pub(crate) async fn billed_site(store: &AdminStore, name: &str) -> Result<SiteBi
 
 /// Finds a reported or manual device of a site in scope, by its id or else by its serial number. Among devices with
 /// that serial number, a current one is preferred to an expired or removed one.
-pub(crate) async fn metered_device(
+pub async fn metered_device(
     store: &AdminStore,
     site: &str,
     device: &str,
@@ -211,7 +211,7 @@ pub(super) async fn find_metered_device(
 }
 
 /// Today, or the last day of the site's open period if that has ended and will soon be final.
-pub(crate) fn default_meter_day(site: &SiteBilling, now: Millis) -> Date {
+pub fn default_meter_day(site: &SiteBilling, now: Millis) -> Date {
     let today = period::local(now, site.zone()).date();
     let closing = site
         .open_period()
@@ -220,7 +220,7 @@ pub(crate) fn default_meter_day(site: &SiteBilling, now: Millis) -> Date {
 }
 
 /// A device's latest meters, read or typed.
-pub(crate) async fn latest_meters(
+pub async fn latest_meters(
     store: &AdminStore,
     device: &MeteredDevice,
 ) -> Result<Option<CounterSnapshot>, AdminStoreError> {
@@ -248,7 +248,7 @@ pub async fn type_meter(
 }
 
 /// Like [`type_meter`], but [`ActionError::Invalid`] if a meter of the device was typed after `asked_at_ms`.
-pub(crate) async fn type_first_meter(
+pub async fn type_first_meter(
     store: &AdminStore,
     new: &NewTypedMeter,
     asked_at_ms: Option<i64>,
@@ -556,7 +556,7 @@ pub(super) async fn set_next_payer(
 /// Locks a site's meters up to the end of a period that becomes final.
 pub(super) async fn lock_through(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     until_ms: i64,
 ) -> Result<(), sqlx::Error> {
     let lock =
@@ -568,7 +568,7 @@ pub(super) async fn lock_through(
 /// `to` stays.
 pub(super) async fn hand_over(
     db: &mut AnyConnection,
-    site: i64,
+    site: SiteKey,
     from: &str,
     to: &str,
 ) -> Result<(), sqlx::Error> {

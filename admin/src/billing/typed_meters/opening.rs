@@ -10,6 +10,7 @@ use sqlx::{Any, Transaction};
 use crate::billing::ledger::marks;
 use crate::database::{AdminStoreError, insert_all, int, strip_nul};
 use crate::equipment::EquipmentLine;
+use crate::model::SiteKey;
 use crate::store::AdminStore;
 use crate::store::machine_sources::mark_stale;
 
@@ -69,7 +70,7 @@ pub(crate) async fn put_openings(
 /// Removes a device's opening meter and its mark. The caller has checked that its bills had no pages.
 pub(crate) async fn clear_opening(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
     device: &str,
 ) -> Result<(), sqlx::Error> {
     let delete = sqlx::query("DELETE FROM typed_meters WHERE site = $1 AND device = $2 AND opening = 1");

@@ -17,8 +17,8 @@ use crate::delivery::quota::{AUTOMATIC, take_manual};
 use crate::delivery::relay::checked_mailbox;
 use crate::delivery::transport::NO_RELAY;
 use crate::jobs::encrypt_to_server;
-use crate::model::ActionError;
 use crate::model::period::DAY_MS;
+use crate::model::{ActionError, CustomerKey, SiteKey};
 use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
 use crate::store::scope::CustomerScope;
@@ -31,23 +31,23 @@ const MAX_DAYS_BEFORE_END: u8 = 9;
 /// Whose missing meters to request. Without a site or a customer, those of all.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct NewMeterRequests {
-    pub(crate) customer: Option<String>,
-    pub(crate) site: Option<String>,
+pub struct NewMeterRequests {
+    pub customer: Option<String>,
+    pub site: Option<String>,
     /// The recipient in place of the site's contact. It needs `site`.
-    pub(crate) email: Option<String>,
+    pub email: Option<String>,
     /// Only lists who would be asked.
     #[serde(default)]
-    pub(crate) preview: bool,
+    pub preview: bool,
 }
 
 /// A mail that a request would send.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct MeterRecipient {
-    pub(crate) customer: String,
-    pub(crate) site: String,
-    pub(crate) email: String,
-    pub(crate) machines: u64,
+pub struct MeterRecipient {
+    pub customer: String,
+    pub site: String,
+    pub email: String,
+    pub machines: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -59,33 +59,33 @@ enum RequestCause {
 
 /// What was requested. Machines that wait in an open request are not requested again.
 #[derive(Debug, Default, Serialize, ToSchema)]
-pub(crate) struct RequestedMeters {
+pub struct RequestedMeters {
     /// One for each site.
-    pub(crate) requests: u64,
-    pub(crate) machines: u64,
+    pub requests: u64,
+    pub machines: u64,
     /// Sites that lack meters, and have no contact with an email address.
-    pub(crate) sites_without_contact: Vec<String>,
+    pub sites_without_contact: Vec<String>,
     /// Only in a preview.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) recipients: Vec<MeterRecipient>,
+    pub recipients: Vec<MeterRecipient>,
 }
 
 /// When missing meters are requested automatically.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct MeterRequestSchedule {
+pub struct MeterRequestSchedule {
     /// Days before the end of each period, from 1 to 9; 0 turns it off.
-    pub(crate) days_before_end: u8,
+    pub days_before_end: u8,
 }
 
-pub(crate) async fn request_schedule(store: &AdminStore) -> Result<MeterRequestSchedule, AdminStoreError> {
+pub async fn request_schedule(store: &AdminStore) -> Result<MeterRequestSchedule, AdminStoreError> {
     let days: i64 =
         sqlx::query_scalar("SELECT meter_request_days FROM console").fetch_one(&store.read).await?;
     Ok(MeterRequestSchedule { days_before_end: u8::try_from(days).unwrap_or_default() })
 }
 
 /// Stores the schedule, and creates the requests that are due under it.
-pub(crate) async fn set_request_schedule(
+pub async fn set_request_schedule(
     store: &AdminStore,
     schedule: &MeterRequestSchedule,
 ) -> Result<(), ActionError> {
@@ -116,7 +116,7 @@ pub(crate) async fn set_request_schedule(
 }
 
 /// Requests the meters that the checks of the open periods report as missing.
-pub(crate) async fn request_meters(
+pub async fn request_meters(
     store: &AdminStore,
     new: NewMeterRequests,
 ) -> Result<RequestedMeters, ActionError> {
@@ -195,8 +195,8 @@ async fn request_for_sites(
 /// requested shortly before that end of a period.
 async fn requested_devices(
     db: &mut AnyConnection,
-    site: i64,
-    customer: i64,
+    site: SiteKey,
+    customer: CustomerKey,
     scheduled_end_ms: Option<i64>,
     now: Millis,
 ) -> Result<HashSet<String>, ActionError> {

@@ -14,13 +14,13 @@ use quire_web::JsonRow;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-pub(crate) use self::create::{
+pub use self::create::{
     MeterRequestSchedule, NewMeterRequests, RequestedMeters, request_meters, request_schedule,
     set_request_schedule,
 };
 pub(super) use self::mail::run;
 use crate::database::{AdminStoreError, fold_case, strip_nul, uint};
-use crate::model::{ActionError, format_time};
+use crate::model::{ActionError, CustomerKey, MeterRequestState, SiteKey, format_time};
 use crate::secret;
 use crate::store::AdminStore;
 use crate::store::accounts::AdminRole;
@@ -43,26 +43,27 @@ const REQUESTS_SQL: &str = "meter_requests r JOIN sites s ON s.key = r.site AND 
 /// A request to one site's contact.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct MeterRequestLine {
-    pub(crate) id: String,
-    pub(crate) customer: String,
-    pub(crate) site: String,
-    pub(crate) email: String,
+pub struct MeterRequestLine {
+    pub id: String,
+    pub customer: String,
+    pub site: String,
+    pub email: String,
     /// `queued`, `sent`, `reminded`, `complete`, or `expired`, which includes withdrawn ones.
-    pub(crate) state: &'static str,
-    pub(crate) machines: u64,
+    #[schema(value_type = String)]
+    pub state: MeterRequestState,
+    pub machines: u64,
     /// Those that still lack a meter.
-    pub(crate) waiting: u64,
+    pub waiting: u64,
     #[schema(format = DateTime)]
-    pub(crate) created_at: String,
+    pub created_at: String,
     #[schema(format = DateTime)]
-    pub(crate) expires_at: String,
+    pub expires_at: String,
     /// Why its last mail was not sent.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
 }
 
 /// Lists the requests in scope, newest first.
-pub(crate) async fn meter_requests(store: &AdminStore) -> Result<Vec<MeterRequestLine>, AdminStoreError> {
+pub async fn meter_requests(store: &AdminStore) -> Result<Vec<MeterRequestLine>, AdminStoreError> {
     let query = sqlx::query_as(store.scoped(format!(
         "SELECT r.id, c.name, s.name, r.email, r.created_at_ms, r.expires_at_ms, r.mails, r.last_error,
                 (SELECT count(*) FROM meter_request_devices x WHERE x.request = r.id),
@@ -79,11 +80,11 @@ type RequestRow = (String, String, String, String, i64, i64, i64, Option<String>
 fn request_line(row: RequestRow) -> MeterRequestLine {
     let (id, customer, site, email, created_ms, expires_ms, mails, error, machines, waiting) = row;
     let state = match mails {
-        _ if waiting == 0 => "complete",
-        _ if expires_ms <= now_ms() => "expired",
-        0 => "queued",
-        1 => "sent",
-        _ => "reminded",
+        _ if waiting == 0 => MeterRequestState::Complete,
+        _ if expires_ms <= now_ms() => MeterRequestState::Expired,
+        0 => MeterRequestState::Queued,
+        1 => MeterRequestState::Sent,
+        _ => MeterRequestState::Reminded,
     };
 
     MeterRequestLine {
@@ -101,15 +102,11 @@ fn request_line(row: RequestRow) -> MeterRequestLine {
 }
 
 /// Expires the link of the site's request `id` now, or the links of all its requests if `id` is `None`.
-pub(crate) async fn withdraw_requests(
-    store: &AdminStore,
-    site: &str,
-    id: Option<&str>,
-) -> Result<(), ActionError> {
+pub async fn withdraw_requests(store: &AdminStore, site: &str, id: Option<&str>) -> Result<(), ActionError> {
     let open = sqlx::query_as(store.scoped(format!(
         "SELECT r.id, r.site FROM {REQUESTS_SQL} WHERE s.folded = $1 AND ($2 IS NULL OR r.id = $2) AND r.expires_at_ms > $3"
     )));
-    let open: Vec<(String, i64)> =
+    let open: Vec<(String, SiteKey)> =
         open.bind(fold_case(site)).bind(id.map(strip_nul)).bind(now_ms()).fetch_all(&store.read).await?;
     if open.is_empty() {
         return Err(ActionError::Conflict(format!("`{site}` has no such request, or it has expired")));
@@ -128,8 +125,8 @@ pub(crate) async fn withdraw_requests(
 
 /// A machine whose meters are asked for.
 #[derive(Serialize, sqlx::FromRow)]
-pub(crate) struct RequestedMachine {
-    pub(crate) id: String,
+pub struct RequestedMachine {
+    pub id: String,
     vendor: Option<String>,
     model: Option<String>,
     serial: Option<String>,
@@ -138,7 +135,7 @@ pub(crate) struct RequestedMachine {
 }
 
 impl RequestedMachine {
-    pub(crate) fn title(&self) -> String {
+    pub fn title(&self) -> String {
         if self.model.is_some() || self.vendor.is_some() {
             JsonRow::of(self).title()
         } else {
@@ -147,7 +144,7 @@ impl RequestedMachine {
     }
 
     /// The serial number, equipment ID and location, which help the contact to find the machine.
-    pub(crate) fn marks(&self) -> String {
+    pub fn marks(&self) -> String {
         let marks =
             [("serial number ", &self.serial), ("equipment ID ", &self.equipment_id), ("", &self.location)];
         marks
@@ -160,23 +157,23 @@ impl RequestedMachine {
 
 /// A request whose link is still valid.
 #[derive(sqlx::FromRow)]
-pub(crate) struct OpenMeterRequest {
+pub struct OpenMeterRequest {
     id: String,
-    pub(crate) customer_key: i64,
-    pub(crate) customer: String,
-    pub(crate) site: String,
+    pub customer_key: CustomerKey,
+    pub customer: String,
+    pub site: String,
     /// The site's name as the customer knows it.
-    pub(crate) short_site: String,
-    pub(crate) email: String,
-    pub(crate) created_at_ms: i64,
+    pub short_site: String,
+    pub email: String,
+    pub created_at_ms: i64,
     expires_at_ms: i64,
     /// The machines that are still waiting for a reading.
     #[sqlx(skip)]
-    pub(crate) machines: Vec<RequestedMachine>,
+    pub machines: Vec<RequestedMachine>,
 }
 
 /// Finds the request for a link's code. Returns `None` if the code is unknown or has expired.
-pub(crate) async fn open_request(
+pub async fn open_request(
     store: &AdminStore,
     code: &str,
 ) -> Result<Option<OpenMeterRequest>, AdminStoreError> {

@@ -10,20 +10,21 @@ use quire_release::Version;
 
 use crate::database::{AdminStoreError, uint};
 use crate::jobs::{self, SiteStatus, site_status};
+use crate::model::{JobState, SiteKey};
 use crate::releases::catalog::StoredRelease;
 use crate::releases::rollout::progress::{RolloutSiteFacts, SiteProgress};
 use crate::store::AdminStore;
 
 pub(super) async fn load(
     store: &AdminStore,
-    site: i64,
+    site: SiteKey,
     is_offline: bool,
     progress: &SiteProgress,
     builds: &[StoredRelease],
 ) -> Result<RolloutSiteFacts, AdminStoreError> {
     let mut facts = RolloutSiteFacts { is_offline, ..RolloutSiteFacts::default() };
     if let Some(id) = &progress.job {
-        let failed_job = jobs::job(store, id).await?.filter(|job| job.state == "failed");
+        let failed_job = jobs::job(store, id).await?.filter(|job| job.state == JobState::Failed);
         facts.refusal =
             failed_job.map(|job| SiteMessage { text: job.detail.unwrap_or_default(), coded: job.coded });
         facts.printers = printers(store, site).await?;
@@ -51,7 +52,7 @@ pub(super) async fn load(
 /// The time of each printer's last reading; `None` if it is offline or gave no meter.
 pub(super) async fn printers(
     store: &AdminStore,
-    site: i64,
+    site: SiteKey,
 ) -> Result<BTreeMap<String, Option<u64>>, AdminStoreError> {
     let rows =
         sqlx::query_as("SELECT id, heard_ms, total FROM device_list WHERE site = $1 AND expired_at_ms = 0");

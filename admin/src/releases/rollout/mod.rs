@@ -17,26 +17,23 @@ use quire_proto::input::parse_duration_ms;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-pub(crate) use self::progress::RolloutSiteState;
+pub use self::progress::RolloutSiteState;
 use self::record::RolloutRecord;
-pub(crate) use self::record::RolloutState;
-pub(crate) use self::status::{
-    ROLLOUT_COLUMNS, RolloutSiteLine, RolloutStatus, rollout_status, stopped_version,
-};
-pub use self::waves::advance_rollout;
-pub(crate) use self::waves::run;
+pub use self::record::RolloutState;
+pub use self::status::{ROLLOUT_COLUMNS, RolloutSiteLine, RolloutStatus, rollout_status, stopped_version};
+pub use self::waves::{advance_rollout, run};
 use crate::database::int;
 use crate::jobs::commit_and_signal;
-use crate::model::ActionError;
 use crate::model::choice::word_of;
 use crate::model::period::DAY_MS;
+use crate::model::{ActionError, SiteKey};
 use crate::releases::catalog::{StoredRelease, audit, stored_releases};
 use crate::store::AdminStore;
 
-pub(crate) const DEFAULT_WAVE_SIZE: u32 = 25;
-pub(crate) const DEFAULT_OBSERVE: &str = "2h";
+pub const DEFAULT_WAVE_SIZE: u32 = 25;
+pub const DEFAULT_OBSERVE: &str = "2h";
 /// Covers a weekend.
-pub(crate) const DEFAULT_WAIT: &str = "3d";
+pub const DEFAULT_WAIT: &str = "3d";
 const MAX_WAVE_SIZE: u32 = 1000;
 const MAX_DAYS: u64 = 30;
 /// The most attempts at an admin's change, which can collide with a change by the background task.
@@ -45,29 +42,29 @@ const MAX_ATTEMPTS: usize = 5;
 /// A roll-out to start.
 #[derive(Debug, Deserialize, ToSchema, clap::Args)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct NewRollout {
+pub struct NewRollout {
     /// The release's version
     #[arg(id = "release", value_name = "VERSION")]
-    pub(crate) version: String,
+    pub version: String,
     /// The sites that go first; by default the smallest one that has printers
     #[arg(long = "canary", value_name = "SITE")]
     #[serde(default)]
-    pub(crate) canaries: Vec<String>,
+    pub canaries: Vec<String>,
     /// Sites in a wave; 25 by default
     #[arg(long, value_name = "N")]
-    pub(crate) wave_size: Option<u32>,
+    pub wave_size: Option<u32>,
     /// How long an updated site's printers are checked, at least; 2h by default
     #[arg(long, value_name = "TIME")]
-    pub(crate) observe: Option<String>,
+    pub observe: Option<String>,
     /// How long a wave waits for a site to update, and then for its printers to be read; 3d by default
     #[arg(long, value_name = "TIME")]
-    pub(crate) wait: Option<String>,
+    pub wait: Option<String>,
 }
 
 /// What an admin can do to the latest roll-out.
 #[derive(Clone, Copy, Debug, Deserialize, ToSchema, clap::Subcommand)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum RolloutAction {
+pub enum RolloutAction {
     /// Let no further node install
     Pause,
     /// Go on after a pause or a stop, without the sites that failed
@@ -135,11 +132,7 @@ async fn plan(store: &AdminStore, new: &NewRollout, now: Millis) -> Result<Rollo
 }
 
 /// Starts a roll-out. It replaces one that is done, stopped or cancelled.
-pub(crate) async fn start_rollout(
-    store: &AdminStore,
-    new: &NewRollout,
-    now: Millis,
-) -> Result<(), ActionError> {
+pub async fn start_rollout(store: &AdminStore, new: &NewRollout, now: Millis) -> Result<(), ActionError> {
     store.require_all_customers("start a roll-out")?;
 
     let mut record = plan(store, new, now).await?;
@@ -172,7 +165,7 @@ pub(crate) async fn start_rollout(
 }
 
 /// Pauses, resumes or cancels the latest roll-out.
-pub(crate) async fn act_on_rollout(
+pub async fn act_on_rollout(
     store: &AdminStore,
     action: RolloutAction,
     now: Millis,
@@ -184,8 +177,8 @@ pub(crate) async fn act_on_rollout(
             .await?
             .ok_or_else(|| ActionError::Conflict("there is no roll-out: start one".to_owned()))?;
         let (verb, is_allowed, state, stopped_by) = match action {
-            RolloutAction::Pause => ("pause", before.state.is_active(), RolloutState::Paused, 0),
-            RolloutAction::Resume => ("resume", before.state.is_held(), RolloutState::Running, 0),
+            RolloutAction::Pause => ("pause", before.state.is_active(), RolloutState::Paused, SiteKey::NONE),
+            RolloutAction::Resume => ("resume", before.state.is_held(), RolloutState::Running, SiteKey::NONE),
             RolloutAction::Cancel => (
                 "cancel",
                 before.state != RolloutState::Cancelled,

@@ -21,7 +21,7 @@ const MIN_SUSPECT_PRINTERS: usize = 3;
 /// Where a site is in a roll-out. Only `updating` and `observing` hold the next wave back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum RolloutSiteState {
+pub enum RolloutSiteState {
     /// A later wave takes it.
     #[default]
     Waiting,
@@ -45,7 +45,7 @@ pub(crate) enum RolloutSiteState {
 
 impl RolloutSiteState {
     /// The state's label on pages, and its CSS class.
-    pub(crate) fn label(self) -> (&'static str, &'static str) {
+    pub fn label(self) -> (&'static str, &'static str) {
         match self {
             Self::Waiting => ("Waiting for a wave", "off"),
             Self::Skipped => ("Skipped", "warn"),

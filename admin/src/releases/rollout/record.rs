@@ -10,6 +10,7 @@ use utoipa::ToSchema;
 
 use crate::database::AdminStoreError;
 use crate::jobs::update::{queue_update, withdraw_update};
+use crate::model::SiteKey;
 use crate::model::choice::word_of;
 use crate::releases::rollout::progress::{RolloutSiteState, SiteProgress};
 use crate::store::AdminStore;
@@ -17,7 +18,7 @@ use crate::store::AdminStore;
 /// The state of the latest roll-out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, ToSchema, ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum RolloutState {
+pub enum RolloutState {
     /// There never was one.
     #[default]
     None,
@@ -33,17 +34,17 @@ pub(crate) enum RolloutState {
 
 impl RolloutState {
     /// Whether sites may get jobs.
-    pub(crate) fn is_active(self) -> bool {
+    pub fn is_active(self) -> bool {
         matches!(self, Self::Running | Self::Done)
     }
 
     /// Whether it can be resumed.
-    pub(crate) fn is_held(self) -> bool {
+    pub fn is_held(self) -> bool {
         matches!(self, Self::Paused | Self::Stopped)
     }
 
     /// Whether another roll-out may take its place.
-    pub(crate) fn is_replaceable(self) -> bool {
+    pub fn is_replaceable(self) -> bool {
         !matches!(self, Self::Running | Self::Paused)
     }
 }
@@ -63,14 +64,14 @@ pub(super) struct RolloutRecord {
     #[sqlx(try_from = "String")]
     pub(super) state: RolloutState,
     /// The key of the site whose failure stopped the roll-out, or 0.
-    pub(super) stopped_by: i64,
+    pub(super) stopped_by: SiteKey,
     pub(super) wave_size: i64,
     pub(super) observe_ms: i64,
     pub(super) wait_ms: i64,
     pub(super) started_at_ms: i64,
     /// By site key.
     #[sqlx(skip)]
-    pub(super) sites: BTreeMap<i64, SiteProgress>,
+    pub(super) sites: BTreeMap<SiteKey, SiteProgress>,
 }
 
 impl RolloutRecord {
@@ -83,7 +84,7 @@ impl RolloutRecord {
         let Some(mut record): Option<Self> = row.fetch_optional(&store.read).await? else { return Ok(None) };
 
         let rows = sqlx::query_as(store.scoped("SELECT r.site, r.progress FROM rollout_sites r JOIN sites s ON s.key = r.site WHERE s.revoked_at_ms IS NULL"));
-        let rows: Vec<(i64, String)> = rows.fetch_all(&store.read).await?;
+        let rows: Vec<(SiteKey, String)> = rows.fetch_all(&store.read).await?;
         for (site, progress) in rows {
             let progress =
                 serde_json::from_str(&progress).map_err(|error| sqlx::Error::Decode(error.into()))?;

@@ -8,12 +8,12 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, uint};
-use crate::model::format_time;
+use crate::model::{SiteKey, format_time};
 use crate::releases::rollout::progress::RolloutSiteState;
 use crate::releases::rollout::record::{RolloutRecord, RolloutState};
 use crate::store::AdminStore;
 
-pub(crate) const ROLLOUT_COLUMNS: &[Column] = &[
+pub const ROLLOUT_COLUMNS: &[Column] = &[
     ("SITE", "site"),
     ("CUSTOMER", "customer"),
     ("VERSIONS", "versions"),
@@ -25,47 +25,44 @@ pub(crate) const ROLLOUT_COLUMNS: &[Column] = &[
 /// The latest roll-out.
 #[serde_with::skip_serializing_none]
 #[derive(Default, Serialize, ToSchema)]
-pub(crate) struct RolloutStatus {
-    pub(crate) state: RolloutState,
-    pub(crate) version: Option<String>,
+pub struct RolloutStatus {
+    pub state: RolloutState,
+    pub version: Option<String>,
     /// Why it stopped.
-    pub(crate) reason: Option<String>,
+    pub reason: Option<String>,
     #[schema(format = DateTime)]
-    pub(crate) started_at: Option<String>,
-    pub(crate) wave_size: Option<u64>,
-    pub(crate) observe: Option<String>,
-    pub(crate) wait: Option<String>,
+    pub started_at: Option<String>,
+    pub wave_size: Option<u64>,
+    pub observe: Option<String>,
+    pub wait: Option<String>,
     /// The caller's sites: failures first, then by wave.
-    pub(crate) sites: Vec<RolloutSiteLine>,
+    pub sites: Vec<RolloutSiteLine>,
 }
 
 /// A site in a roll-out.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Serialize, ToSchema)]
-pub(crate) struct RolloutSiteLine {
-    pub(crate) site: String,
-    pub(crate) customer: String,
+pub struct RolloutSiteLine {
+    pub site: String,
+    pub customer: String,
     /// What its nodes run now.
-    pub(crate) versions: Vec<String>,
+    pub versions: Vec<String>,
     /// 0 for a canary; absent until a wave takes the site.
-    pub(crate) wave: Option<u32>,
-    pub(crate) state: RolloutSiteState,
+    pub wave: Option<u32>,
+    pub state: RolloutSiteState,
     /// What it waits for, or why it was skipped or failed.
-    pub(crate) detail: Option<String>,
+    pub detail: Option<String>,
     /// The code of `detail`, if it has one.
-    pub(crate) coded: Option<CodedMessage>,
+    pub coded: Option<CodedMessage>,
     /// The ids of the printers that are no longer read.
-    pub(crate) lost_devices: Vec<String>,
+    pub lost_devices: Vec<String>,
 }
 
-pub(crate) async fn rollout_status(
-    store: &AdminStore,
-    now: Millis,
-) -> Result<RolloutStatus, AdminStoreError> {
+pub async fn rollout_status(store: &AdminStore, now: Millis) -> Result<RolloutStatus, AdminStoreError> {
     let Some(mut record) = RolloutRecord::load(store).await? else { return Ok(RolloutStatus::default()) };
 
     // The general reason remains if the site that failed is revoked, or outside the caller's scope.
-    let mut reason = (record.stopped_by != 0).then(|| "the update failed at a site".to_owned());
+    let mut reason = (record.stopped_by != SiteKey::NONE).then(|| "the update failed at a site".to_owned());
     let mut sites = Vec::new();
     for site in store.sites(now).await? {
         let Some(progress) = record.sites.remove(&site.key) else { continue };
@@ -106,7 +103,7 @@ pub(crate) async fn rollout_status(
 }
 
 /// The version whose roll-out has stopped and waits for an admin. Only an unrestricted caller sees it.
-pub(crate) async fn stopped_version(store: &AdminStore) -> Result<Option<String>, AdminStoreError> {
+pub async fn stopped_version(store: &AdminStore) -> Result<Option<String>, AdminStoreError> {
     let version = sqlx::query_scalar("SELECT version FROM rollouts WHERE state = 'stopped'");
     let version: Option<String> = version.fetch_optional(&store.read).await?;
     Ok(if store.is_unrestricted() { version } else { None })

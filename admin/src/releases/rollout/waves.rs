@@ -10,6 +10,7 @@ use crate::alerts::dealer::{DealerAlert, set_dealer_alert};
 use crate::clock;
 use crate::database::{AdminStoreError, uint};
 use crate::jobs::commit_and_signal;
+use crate::model::SiteKey;
 use crate::model::period::DAY_MS;
 use crate::releases::catalog::{audit, stored_releases};
 use crate::releases::rollout::facts;
@@ -24,7 +25,7 @@ const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(15);
 
 /// Advances the roll-out until `stop`. Every server runs it.
-pub(crate) async fn run(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
+pub async fn run(store: AdminStore, stop: CancellationToken) -> (&'static str, anyhow::Result<()>) {
     let advance_loop = async {
         let mut pause = MIN_PAUSE;
         loop {
@@ -112,12 +113,12 @@ pub(super) async fn follow_sites(
     store: &AdminStore,
     record: &mut RolloutRecord,
     now: Millis,
-) -> Result<Vec<i64>, AdminStoreError> {
+) -> Result<Vec<SiteKey>, AdminStoreError> {
     let sites = sqlx::query_scalar(
         "SELECT key FROM sites WHERE revoked_at_ms IS NULL AND cluster_id IS NOT NULL
          ORDER BY device_count = 0, device_count, folded",
     );
-    let mut sites: Vec<i64> = sites.fetch_all(&store.read).await?;
+    let mut sites: Vec<SiteKey> = sites.fetch_all(&store.read).await?;
     let absent = store.absent_sites(now).await?;
     let builds = stored_releases(store, Some(&record.version), now).await?;
     let timing = RolloutTiming { now, observe_ms: uint(record.observe_ms), wait_ms: uint(record.wait_ms) };
@@ -165,7 +166,7 @@ pub(super) async fn follow_sites(
 pub(super) async fn begin_due_wave(
     store: &AdminStore,
     record: &mut RolloutRecord,
-    waiting: &[i64],
+    waiting: &[SiteKey],
     now: Millis,
 ) -> Result<(), AdminStoreError> {
     if !record.state.is_active() {
@@ -192,7 +193,7 @@ pub(super) async fn begin_due_wave(
 pub(super) async fn begin_site(
     store: &AdminStore,
     record: &mut RolloutRecord,
-    site: i64,
+    site: SiteKey,
     wave: u32,
     now: Millis,
 ) -> Result<(), AdminStoreError> {

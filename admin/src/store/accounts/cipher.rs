@@ -12,14 +12,14 @@ use crate::database::AdminStoreError;
 use crate::model::ActionError;
 use crate::store::AdminStore;
 
-pub(crate) struct AccountCipher(LessSafeKey);
+pub struct AccountCipher(LessSafeKey);
 
 fn no_key() -> ActionError {
     ActionError::Conflict(format!("this needs the server's {CA_FILE}: give its directory as --data-dir"))
 }
 
 impl AccountCipher {
-    pub(crate) fn of(store: &AdminStore) -> Result<Self, ActionError> {
+    pub fn of(store: &AdminStore) -> Result<Self, ActionError> {
         // `AdminCa::open` would create a missing file.
         if !store.dir.join(CA_FILE).exists() {
             return Err(no_key());
@@ -32,7 +32,7 @@ impl AccountCipher {
     }
 
     /// The result can be decrypted only with the same `context`.
-    pub(crate) fn encrypt(&self, context: &str, clear: &[u8]) -> Result<Vec<u8>, ActionError> {
+    pub fn encrypt(&self, context: &str, clear: &[u8]) -> Result<Vec<u8>, ActionError> {
         let mut nonce = [0; NONCE_LEN];
         getrandom::fill(&mut nonce).map_err(AdminStoreError::Random)?;
 
@@ -43,7 +43,7 @@ impl AccountCipher {
         Ok([&nonce[..], &content].concat())
     }
 
-    pub(crate) fn decrypt(&self, context: &str, encrypted: &[u8]) -> Option<Vec<u8>> {
+    pub fn decrypt(&self, context: &str, encrypted: &[u8]) -> Option<Vec<u8>> {
         let (nonce, content) = encrypted.split_first_chunk::<NONCE_LEN>()?;
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let mut content = content.to_vec();

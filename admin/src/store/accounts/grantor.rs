@@ -8,6 +8,7 @@ use sqlx::{Any, AssertSqlSafe, Transaction};
 
 use crate::clock;
 use crate::database::{AdminStoreError, int};
+use crate::model::SiteKey;
 use crate::store::AdminStore;
 use crate::store::accounts::AdminRole;
 
@@ -23,7 +24,7 @@ const METER_LINKS: ExpiringGrants =
 
 /// The account that acts through a store handle. Commands and background tasks have the default.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ActingAccount {
+pub struct ActingAccount {
     /// The key of the user, or of the token's owner.
     pub(super) user: Option<i64>,
     pub(super) token: Option<String>,
@@ -70,7 +71,7 @@ pub(super) async fn end_lapsed_grants(tx: &mut Transaction<'_, Any>) -> Result<(
 /// Ends the grants that were issued for a site while it belonged to its previous customer.
 pub(crate) async fn end_grants_of_moved_site(
     tx: &mut Transaction<'_, Any>,
-    site: i64,
+    site: SiteKey,
 ) -> Result<(), AdminStoreError> {
     expire(tx, METER_LINKS, &format!("site = {site}")).await?;
     expire(tx, SITE_CODES, &format!("key = {site}")).await
@@ -92,7 +93,7 @@ async fn expire(
 
 impl AdminStore {
     /// The same handle, whose grants depend on `account`.
-    pub(crate) fn for_account(mut self, account: ActingAccount) -> AdminStore {
+    pub fn for_account(mut self, account: ActingAccount) -> AdminStore {
         self.account = account.into();
         self
     }
@@ -107,7 +108,7 @@ impl AdminStore {
     pub(crate) async fn record_code_grantor(
         &self,
         tx: &mut Transaction<'_, Any>,
-        site: i64,
+        site: SiteKey,
     ) -> Result<(), sqlx::Error> {
         let update = sqlx::query("UPDATE sites SET code_made_by = $1 WHERE key = $2");
         update.bind(self.grantor()).bind(site).execute(&mut **tx).await.map(drop)

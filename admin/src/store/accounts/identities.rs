@@ -7,7 +7,7 @@ use quire_proto::id::Millis;
 use sqlx::{Any, AssertSqlSafe, Transaction};
 
 use crate::database::{AdminStoreError, int};
-use crate::model::ActionError;
+use crate::model::{ActionError, UserState};
 use crate::store::AdminStore;
 use crate::store::accounts::grantor::lapsed_link_sql;
 use crate::store::accounts::links::spend_link;
@@ -15,16 +15,16 @@ use crate::store::accounts::users::{NewUserRow, UserLine, check_email, count_adm
 use crate::store::accounts::{AccountRights, AdminRole, GrantedCustomers};
 
 /// What a verified ID token says.
-pub(crate) struct ProviderIdentity {
-    pub(crate) issuer: String,
+pub struct ProviderIdentity {
+    pub issuer: String,
     pub(crate) subject: String,
-    pub(crate) email: Option<String>,
+    pub email: Option<String>,
     pub(crate) is_email_verified: bool,
-    pub(crate) role: ClaimedRole,
+    pub role: ClaimedRole,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ClaimedRole {
+pub enum ClaimedRole {
     /// No role claim is configured: admins set roles in the Web Admin.
     NotUsed,
     Missing,
@@ -45,7 +45,7 @@ impl ProviderIdentity {
 
 impl AdminStore {
     /// The user who logs in: the one with this identity, else an invited one, else a new one if `adds_users`.
-    pub(crate) async fn user_of_identity(
+    pub async fn user_of_identity(
         &self,
         identity: &ProviderIdentity,
         adds_users: bool,
@@ -73,7 +73,7 @@ impl AdminStore {
 
         let mut tx = self.begin_account_change().await?;
         match (existing, identity.role) {
-            (Some(user), _) if user.state == "invited" && identity.is_email_verified => {
+            (Some(user), _) if user.state == UserState::Invited && identity.is_email_verified => {
                 let invitation = format!(
                     "SELECT 1 FROM password_links WHERE owner = $1 AND expires_at_ms > $2 AND NOT {}",
                     lapsed_link_sql()
@@ -97,7 +97,7 @@ impl AdminStore {
     }
 
     /// Spends an invitation or reset link to connect its user. Like a new password, that leaves two-step login on.
-    pub(crate) async fn connect_by_link(
+    pub async fn connect_by_link(
         &self,
         code: &str,
         identity: &ProviderIdentity,
@@ -115,7 +115,7 @@ impl AdminStore {
     }
 
     /// Connects a user who is logged in. Two-step login ends with the password, and is then the provider's task.
-    pub(crate) async fn connect_own_account(
+    pub async fn connect_own_account(
         &self,
         user: &UserLine,
         identity: &ProviderIdentity,

@@ -6,8 +6,8 @@ use quire_proto::id::Millis;
 use sqlx::{Any, AssertSqlSafe, Transaction};
 
 use crate::database::{AdminStoreError, int};
-use crate::model::ActionError;
 use crate::model::period::DAY_MS;
+use crate::model::{ActionError, UserState};
 use crate::secret;
 use crate::store::AdminStore;
 use crate::store::accounts::grantor::lapsed_link_sql;
@@ -21,10 +21,10 @@ const INVITATION_TTL_MS: u64 = 7 * DAY_MS;
 const RESET_TTL_MS: u64 = DAY_MS;
 
 /// A link that was just made.
-pub(crate) struct PasswordLink {
+pub struct PasswordLink {
     /// The URL without scheme and host.
-    pub(crate) path: String,
-    pub(crate) expires_at: Millis,
+    pub path: String,
+    pub expires_at: Millis,
 }
 
 fn invalid_link() -> ActionError {
@@ -68,26 +68,23 @@ pub(super) async fn spend_link(tx: &mut Transaction<'_, Any>, code: &str) -> Res
 
 impl AdminStore {
     /// Records where browsers reach the console.
-    pub(crate) async fn set_console_url(&self, url: &str) -> Result<(), AdminStoreError> {
+    pub async fn set_console_url(&self, url: &str) -> Result<(), AdminStoreError> {
         self.execute(sqlx::query("UPDATE console SET url = $1").bind(url)).await?;
         Ok(())
     }
 
     /// Where browsers reach the console, according to the server that started last.
-    pub(crate) async fn console_url(&self) -> Result<String, AdminStoreError> {
+    pub async fn console_url(&self) -> Result<String, AdminStoreError> {
         Ok(sqlx::query_scalar("SELECT url FROM console").fetch_one(&self.read).await?)
     }
 
     /// Whether an admin of all customers can log in.
-    pub(crate) async fn has_admin(&self) -> Result<bool, AdminStoreError> {
+    pub async fn has_admin(&self) -> Result<bool, AdminStoreError> {
         Ok(sqlx::query_scalar::<_, i64>(COUNT_ADMINS_SQL).fetch_one(&self.read).await? > 0)
     }
 
     /// Makes the link that creates the first admin; `None` if there is an admin.
-    pub(crate) async fn create_setup_link(
-        &self,
-        now: Millis,
-    ) -> Result<Option<PasswordLink>, AdminStoreError> {
+    pub async fn create_setup_link(&self, now: Millis) -> Result<Option<PasswordLink>, AdminStoreError> {
         let mut tx = self.begin_account_change().await?;
         if count_admins(&mut tx).await? > 0 {
             return Ok(None);
@@ -114,7 +111,7 @@ impl AdminStore {
         }
 
         let (action, ttl_ms) = match user.state {
-            "invited" => ("user.invite", INVITATION_TTL_MS),
+            UserState::Invited => ("user.invite", INVITATION_TTL_MS),
             _ => ("user.reset-link", RESET_TTL_MS),
         };
         let expires_at = Millis(now.0 + ttl_ms);
@@ -128,7 +125,7 @@ impl AdminStore {
     }
 
     /// The user whose password a valid link sets; `None` for the first admin's link.
-    pub(crate) async fn link_owner(&self, code: &str, now: Millis) -> Result<Option<UserLine>, ActionError> {
+    pub async fn link_owner(&self, code: &str, now: Millis) -> Result<Option<UserLine>, ActionError> {
         let query = sqlx::query_scalar(AssertSqlSafe(format!(
             "SELECT u.email FROM password_links LEFT JOIN users u ON u.key = owner
              WHERE secret_sha256 = $1 AND expires_at_ms > $2 AND u.disabled_at_ms IS NULL AND NOT {}",
@@ -146,7 +143,7 @@ impl AdminStore {
 
     /// Spends a link to set a password, which ends the user's sessions. `email` names the first admin, and is
     /// ignored for other links.
-    pub(crate) async fn use_password_link(
+    pub async fn use_password_link(
         &self,
         code: &str,
         email: &str,

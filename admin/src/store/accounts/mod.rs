@@ -7,11 +7,11 @@
 //! Invariant: a handle grants only customers in its own scope. Secrets are stored as hashes, except for TOTP
 //! secrets, which the server needs to compute codes, and which `cipher` encrypts.
 
-pub(crate) mod cipher;
-pub(crate) mod grantor;
+pub mod cipher;
+pub mod grantor;
 pub(crate) mod identities;
 pub(crate) mod links;
-pub(crate) mod password;
+pub mod password;
 mod recovery_codes;
 pub mod sessions;
 pub mod tokens;
@@ -27,7 +27,7 @@ use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, strip_nul};
-use crate::model::ActionError;
+use crate::model::{ActionError, CustomerKey};
 use crate::secret;
 use crate::store::scope::CustomerScope;
 use crate::store::{AdminStore, customers};
@@ -45,7 +45,7 @@ pub enum AdminRole {
 }
 
 impl AdminRole {
-    pub(crate) fn word(self) -> &'static str {
+    pub fn word(self) -> &'static str {
         match self {
             AdminRole::Viewer => "viewer",
             AdminRole::Operator => "operator",
@@ -75,14 +75,14 @@ pub struct AccountRights {
 
 /// The account behind a valid session or token.
 #[derive(Clone, Debug)]
-pub(crate) struct Principal {
+pub struct Principal {
     /// For pages and the audit log.
-    pub(crate) name: String,
-    pub(crate) role: AdminRole,
-    pub(crate) scope: CustomerScope,
-    pub(crate) account: grantor::ActingAccount,
+    pub name: String,
+    pub role: AdminRole,
+    pub scope: CustomerScope,
+    pub account: grantor::ActingAccount,
     /// `None` for a token.
-    pub(crate) session: Option<String>,
+    pub session: Option<String>,
 }
 
 /// The customers of one user or token, as listings show them.
@@ -94,11 +94,11 @@ pub struct GrantedCustomers {
     pub customers: Vec<String>,
     /// Their keys.
     #[serde(skip)]
-    keys: BTreeSet<i64>,
+    keys: BTreeSet<CustomerKey>,
 }
 
 impl GrantedCustomers {
-    pub(crate) fn scope(&self) -> CustomerScope {
+    pub fn scope(&self) -> CustomerScope {
         if self.all_customers { CustomerScope::All } else { CustomerScope::Only(self.keys.clone()) }
     }
 }
@@ -152,7 +152,7 @@ impl AdminStore {
         table: &'static str,
         owner: Option<&str>,
     ) -> Result<HashMap<String, GrantedCustomers>, AdminStoreError> {
-        let rows: Vec<(String, i64, String)> = sqlx::query_as(self.scoped(format!(
+        let rows: Vec<(String, CustomerKey, String)> = sqlx::query_as(self.scoped(format!(
             "SELECT CAST(g.owner AS TEXT), c.key, c.name FROM {table} g JOIN customers c ON c.key = g.customer
              WHERE $1 IS NULL OR CAST(g.owner AS TEXT) = $1 ORDER BY c.folded"
         )))

@@ -22,7 +22,7 @@ const SALT_BYTES: usize = 16;
 
 /// A password's hash as a PHC string.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct HashedPassword(pub(super) String);
+pub struct HashedPassword(pub(super) String);
 
 impl fmt::Debug for HashedPassword {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -32,7 +32,7 @@ impl fmt::Debug for HashedPassword {
 
 impl HashedPassword {
     /// Checks the length of a new password, and hashes it.
-    pub(crate) async fn new(password: &str) -> Result<Self, ActionError> {
+    pub async fn new(password: &str) -> Result<Self, ActionError> {
         if !(MIN_CHARS..=MAX_CHARS).contains(&password.chars().count()) || password.contains(['\r', '\n']) {
             let why = format!("a password is one line of {MIN_CHARS} to {MAX_CHARS} characters");
             return Err(ActionError::Invalid(why));
@@ -48,7 +48,7 @@ impl HashedPassword {
 
     /// Whether `password` matches `hash`. Without a hash it takes just as long, so that the timing does not reveal
     /// whether a user exists.
-    pub(crate) async fn verify(hash: Option<&Self>, password: &str) -> Result<bool, AdminStoreError> {
+    pub async fn verify(hash: Option<&Self>, password: &str) -> Result<bool, AdminStoreError> {
         let hash = hash.cloned();
         let password = normalize(password);
 
@@ -66,7 +66,7 @@ impl HashedPassword {
 
     /// The value of the cookie that marks a browser in which this password was entered before. It is derived from the
     /// salted hash, so it reveals nothing about the password and becomes invalid when the password changes.
-    pub(crate) fn browser_mark(&self) -> String {
+    pub fn browser_mark(&self) -> String {
         let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, self.0.as_bytes());
         data_encoding::HEXLOWER.encode(ring::hmac::sign(&key, b"known browser").as_ref())
     }

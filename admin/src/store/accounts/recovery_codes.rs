@@ -39,7 +39,7 @@ pub(super) async fn replace_codes(
 
 impl AdminStore {
     /// Replaces a user's recovery codes, and returns the new ones.
-    pub(crate) async fn renew_recovery_codes(&self, user: &UserLine) -> Result<Vec<String>, ActionError> {
+    pub async fn renew_recovery_codes(&self, user: &UserLine) -> Result<Vec<String>, ActionError> {
         if !user.totp {
             return Err(ActionError::Conflict("set up two-step login first".to_owned()));
         }
@@ -52,17 +52,13 @@ impl AdminStore {
         Ok(codes)
     }
 
-    pub(crate) async fn count_recovery_codes(&self, user: &UserLine) -> Result<i64, AdminStoreError> {
+    pub async fn count_recovery_codes(&self, user: &UserLine) -> Result<i64, AdminStoreError> {
         let query = sqlx::query_scalar("SELECT count(*) FROM recovery_codes WHERE owner = $1");
         Ok(query.bind(user.key).fetch_one(&self.read).await?)
     }
 
     /// Deletes `code`, and returns whether it was one of the user's unused codes.
-    pub(crate) async fn spend_recovery_code(
-        &self,
-        user: &UserLine,
-        code: &str,
-    ) -> Result<bool, AdminStoreError> {
+    pub async fn spend_recovery_code(&self, user: &UserLine, code: &str) -> Result<bool, AdminStoreError> {
         let mut tx = self.begin().await?;
         let delete = sqlx::query("DELETE FROM recovery_codes WHERE owner = $1 AND code_sha256 = $2");
         let delete = delete.bind(user.key).bind(secret::sha256(secret::ungrouped(code).as_bytes()));

@@ -15,7 +15,7 @@ use crate::store::audit::AuditEvent;
 
 const PREFIX: &str = "qs";
 /// How long a login lasts.
-pub(crate) const SESSION_TTL_MS: u64 = 7 * 86_400_000;
+pub const SESSION_TTL_MS: u64 = 7 * 86_400_000;
 /// How long a login with single sign-on lasts. It is shorter, because the provider can refuse a user only at a login.
 const SSO_SESSION_TTL_MS: u64 = 12 * 3_600_000;
 /// The time allowed between the password and the TOTP code.
@@ -48,16 +48,16 @@ pub struct SessionLine {
 
 /// The progress of a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LoginStage {
+pub enum LoginStage {
     /// The password was right. The session grants only the attempt to enter a TOTP code.
     AwaitsCode,
     Complete,
 }
 
 /// A valid session.
-pub(crate) struct UserSession {
-    pub(crate) id: String,
-    pub(crate) user: UserLine,
+pub struct UserSession {
+    pub id: String,
+    pub user: UserLine,
     last_seen: Millis,
 }
 
@@ -73,7 +73,7 @@ struct SessionListRow {
 
 impl AdminStore {
     /// Opens a session, and returns its secret for the browser.
-    pub(crate) async fn open_session(
+    pub async fn open_session(
         &self,
         user: &UserLine,
         stage: LoginStage,
@@ -126,14 +126,14 @@ impl AdminStore {
     }
 
     /// Audits a refused login of an existing user. Unknown names are not recorded: they may be passwords.
-    pub(crate) async fn audit_failed_login(&self, user: &UserLine, why: &str) -> Result<(), AdminStoreError> {
+    pub async fn audit_failed_login(&self, user: &UserLine, why: &str) -> Result<(), AdminStoreError> {
         let mut tx = self.begin().await?;
         self.audit_user_in(&mut tx, user, "login.failed", why).await?;
         Ok(tx.commit().await?)
     }
 
     /// Audits a login with an API token, which has no session of its own.
-    pub(crate) async fn audit_token_login(&self, token: &Principal) -> Result<(), AdminStoreError> {
+    pub async fn audit_token_login(&self, token: &Principal) -> Result<(), AdminStoreError> {
         let mut tx = self.begin().await?;
         let event = AuditEvent { action: "login", target: &token.name, detail: "", concerns: &token.scope };
         self.acting_as(&token.name).audit_in(&mut tx, event).await?;
@@ -141,7 +141,7 @@ impl AdminStore {
     }
 
     /// The session with this secret, if it is at `stage` and has not expired.
-    pub(crate) async fn find_session(
+    pub async fn find_session(
         &self,
         text: &str,
         stage: LoginStage,
@@ -168,7 +168,7 @@ impl AdminStore {
     }
 
     /// The account of a session; `None` if the session is unknown, incomplete or expired.
-    pub(crate) async fn session_principal(
+    pub async fn session_principal(
         &self,
         text: &str,
         now: Millis,
@@ -193,11 +193,7 @@ impl AdminStore {
     }
 
     /// A user's sessions, newest first.
-    pub(crate) async fn sessions(
-        &self,
-        user: &UserLine,
-        now: Millis,
-    ) -> Result<Vec<SessionLine>, AdminStoreError> {
+    pub async fn sessions(&self, user: &UserLine, now: Millis) -> Result<Vec<SessionLine>, AdminStoreError> {
         let rows: Vec<SessionListRow> = sqlx::query_as(
             "SELECT id, address, browser, created_at_ms, last_seen_ms, expires_at_ms FROM sessions
              WHERE owner = $1 AND awaits_code = 0 AND expires_at_ms > $2 ORDER BY created_at_ms DESC",
@@ -219,7 +215,7 @@ impl AdminStore {
     }
 
     /// Ends one session of a user, or all of them, and audits that as `action`.
-    pub(crate) async fn end_sessions(
+    pub async fn end_sessions(
         &self,
         user: &UserLine,
         id: Option<&str>,

@@ -27,7 +27,7 @@ const PREFIX: &str = "qa";
 const MAX_NAME_CHARS: usize = 100;
 const MAX_TTL: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// The lifetime of a token for which none is given.
-pub(crate) const DEFAULT_TTL: &str = "365d";
+pub const DEFAULT_TTL: &str = "365d";
 
 /// A token to be made.
 #[derive(Clone, Debug)]
@@ -81,7 +81,7 @@ pub struct TokenLine {
 
 impl TokenLine {
     /// The token as pages and the audit log name it.
-    pub(crate) fn label(&self) -> String {
+    pub fn label(&self) -> String {
         label(self.name.as_deref(), &self.id)
     }
 }
@@ -91,7 +91,7 @@ fn label(name: Option<&str>, id: &str) -> String {
 }
 
 /// Parses a token's lifetime: a duration such as `90d`, or `never`.
-pub(crate) fn parse_ttl(text: &str) -> Result<Option<Duration>, ActionError> {
+pub fn parse_ttl(text: &str) -> Result<Option<Duration>, ActionError> {
     if text.trim().eq_ignore_ascii_case("never") {
         return Ok(None);
     }
@@ -223,7 +223,7 @@ impl AdminStore {
     }
 
     /// Makes the acting user a token's owner. From the command line, this leaves the token without an owner.
-    pub(crate) async fn take_over_api_token(&self, id: &str, now: Millis) -> Result<TokenLine, ActionError> {
+    pub async fn take_over_api_token(&self, id: &str, now: Millis) -> Result<TokenLine, ActionError> {
         let token = self.api_token(id, now).await?;
 
         let mut tx = self.begin_account_change().await?;
@@ -240,7 +240,7 @@ impl AdminStore {
     }
 
     /// The account of a token; `None` if the token is unknown, expired or suspended.
-    pub(crate) async fn token_principal(
+    pub async fn token_principal(
         &self,
         text: &str,
         now: Millis,

@@ -29,11 +29,11 @@ fn pending_context(session: &str) -> String {
 }
 
 /// What an authenticator app needs.
-pub(crate) struct TotpEnrollment {
+pub struct TotpEnrollment {
     /// In Base32, for typing.
-    pub(crate) key: String,
+    pub key: String,
     /// For the QR code.
-    pub(crate) url: String,
+    pub url: String,
 }
 
 /// The time step of `code`, if the code is valid at `now`.
@@ -44,7 +44,7 @@ fn matching_step(secret: Vec<u8>, code: &str, now: Millis) -> Option<u64> {
 
 impl AdminStore {
     /// Encrypts the secrets that an earlier release stored in clear, also those of a restored backup.
-    pub(crate) async fn encrypt_totp_secrets(&self) -> Result<(), ActionError> {
+    pub async fn encrypt_totp_secrets(&self) -> Result<(), ActionError> {
         let cipher = AccountCipher::of(self)?;
         let clear_length = int(SECRET_BYTES as u64)?;
 
@@ -91,7 +91,7 @@ impl AdminStore {
     }
 
     /// Draws a new secret. It is not required at login until [`Self::confirm_totp`].
-    pub(crate) async fn begin_totp(&self, user: &UserLine, session: &str) -> Result<(), ActionError> {
+    pub async fn begin_totp(&self, user: &UserLine, session: &str) -> Result<(), ActionError> {
         let mut secret = [0; SECRET_BYTES];
         getrandom::fill(&mut secret).map_err(AdminStoreError::Random)?;
         let encrypted = AccountCipher::of(self)?.encrypt(&pending_context(session), &secret)?;
@@ -102,7 +102,7 @@ impl AdminStore {
     }
 
     /// The secret that waits for its confirmation.
-    pub(crate) async fn pending_totp(
+    pub async fn pending_totp(
         &self,
         user: &UserLine,
         session: &str,
@@ -115,7 +115,7 @@ impl AdminStore {
     }
 
     /// Activates the pending secret if `code` shows that the user's app has it. Returns the new recovery codes.
-    pub(crate) async fn confirm_totp(
+    pub async fn confirm_totp(
         &self,
         user: &UserLine,
         session: &str,
@@ -138,12 +138,7 @@ impl AdminStore {
     }
 
     /// Whether `code` is valid now and was not used before.
-    pub(crate) async fn accept_totp(
-        &self,
-        user: &UserLine,
-        code: &str,
-        now: Millis,
-    ) -> Result<bool, ActionError> {
+    pub async fn accept_totp(&self, user: &UserLine, code: &str, now: Millis) -> Result<bool, ActionError> {
         let (Some(stored), _) = self.totp_secrets(user).await? else { return Ok(false) };
         let Some(secret) = AccountCipher::of(self)?.decrypt(&active_context(user.key), &stored) else {
             tracing::warn!(
@@ -164,7 +159,7 @@ impl AdminStore {
     }
 
     /// The same for the acting user, whose password the caller has checked.
-    pub(crate) async fn remove_own_totp(&self, user: &UserLine) -> Result<(), AdminStoreError> {
+    pub async fn remove_own_totp(&self, user: &UserLine) -> Result<(), AdminStoreError> {
         let mut tx = self.begin().await?;
         self.remove_totp_in(&mut tx, user).await?;
         Ok(tx.commit().await?)

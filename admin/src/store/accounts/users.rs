@@ -8,7 +8,7 @@ use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, fold_case, int};
-use crate::model::{ActionError, format_time};
+use crate::model::{ActionError, UserState, format_time};
 use crate::store::AdminStore;
 use crate::store::accounts::grantor::end_lapsed_grants;
 use crate::store::accounts::password::HashedPassword;
@@ -31,7 +31,8 @@ pub struct UserLine {
     #[serde(flatten)]
     pub granted: GrantedCustomers,
     /// `invited` until a password is set or a company account is connected, then `active`; or `disabled`.
-    pub state: &'static str,
+    #[schema(value_type = String)]
+    pub state: UserState,
     /// Whether a login needs a TOTP code.
     pub totp: bool,
     /// Whether a company account is connected for single sign-on.
@@ -45,15 +46,15 @@ pub struct UserLine {
     pub last_login: Option<String>,
     /// Its row.
     #[serde(skip)]
-    pub(crate) key: i64,
+    pub key: i64,
     /// `None` while invited, and with single sign-on.
     #[serde(skip)]
-    pub(crate) password: Option<HashedPassword>,
+    pub password: Option<HashedPassword>,
 }
 
 impl UserLine {
-    pub(crate) fn is_disabled(&self) -> bool {
-        self.state == "disabled"
+    pub fn is_disabled(&self) -> bool {
+        self.state == UserState::Disabled
     }
 
     /// Whether [`COUNT_ADMINS_SQL`] counts this user.
@@ -148,12 +149,12 @@ impl AdminStore {
     }
 
     /// A user in scope, by email address in any letter case.
-    pub(crate) async fn user(&self, email: &str) -> Result<UserLine, ActionError> {
+    pub async fn user(&self, email: &str) -> Result<UserLine, ActionError> {
         let user = self.find_user(email).await?;
         user.ok_or_else(|| ActionError::NotFound(format!("no user `{email}`")))
     }
 
-    pub(crate) async fn find_user(&self, email: &str) -> Result<Option<UserLine>, AdminStoreError> {
+    pub async fn find_user(&self, email: &str) -> Result<Option<UserLine>, AdminStoreError> {
         Ok(self.find_users(Some(fold_case(email.trim()))).await?.pop())
     }
 
@@ -169,9 +170,9 @@ impl AdminStore {
             role: AdminRole::from_column(&row.role),
             granted: take_grant(&mut grants, &row.key.to_string(), row.all_customers),
             state: match (row.disabled_at_ms, &row.password_hash, &row.sso_subject) {
-                (Some(_), ..) => "disabled",
-                (None, None, None) => "invited",
-                _ => "active",
+                (Some(_), ..) => UserState::Disabled,
+                (None, None, None) => UserState::Invited,
+                _ => UserState::Active,
             },
             sso: row.sso_subject.is_some(),
             totp: row.totp_secret.is_some(),
@@ -242,7 +243,7 @@ impl AdminStore {
     }
 
     /// Changes a user's role and customers, with effect on the next request of each session.
-    pub(crate) async fn set_user_rights(
+    pub async fn set_user_rights(
         &self,
         email: &str,
         rights: &AccountRights,
@@ -276,7 +277,7 @@ impl AdminStore {
     }
 
     /// Disables a user, which ends the user's sessions and grants, or enables one again with the same credentials.
-    pub(crate) async fn set_user_disabled(
+    pub async fn set_user_disabled(
         &self,
         email: &str,
         disabled: bool,
@@ -321,7 +322,7 @@ impl AdminStore {
     }
 
     /// Removes a user with all sessions and links. `force` also removes the last admin.
-    pub(crate) async fn remove_user(&self, email: &str, force: bool) -> Result<(), ActionError> {
+    pub async fn remove_user(&self, email: &str, force: bool) -> Result<(), ActionError> {
         let user = self.user(email).await?;
 
         let mut tx = self.begin_account_change().await?;
@@ -356,7 +357,7 @@ impl AdminStore {
     }
 
     /// Changes a user's own password. Only `kept_session` stays logged in.
-    pub(crate) async fn change_password(
+    pub async fn change_password(
         &self,
         user: &UserLine,
         password: &HashedPassword,

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::database::{AdminStoreError, MAX_SNAPSHOT_CONNECTIONS};
+use crate::model::CustomerKey;
 use crate::store::audit::AuditActor;
 use crate::store::scope::CustomerScope;
 
@@ -32,7 +33,7 @@ pub(in crate::store) enum ReportOwner {
     /// A user or token that sees all customers, by name.
     Staff(String),
     /// All users and tokens that see exactly these customers.
-    Customers(Vec<i64>),
+    Customers(Vec<CustomerKey>),
 }
 
 impl ReportOwner {
@@ -139,11 +140,12 @@ mod tests {
     async fn six_reports_of_one_customer_block_neither_the_dealer_nor_another_customer() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
-        let requests = Vec::from_iter((0..6).map(|n| request(user(&store, CustomerScope::one(1), n))));
+        let requests =
+            Vec::from_iter((0..6).map(|n| request(user(&store, CustomerScope::one(CustomerKey(1)), n))));
 
         report(user(&store, CustomerScope::All, 6)).await;
-        report(user(&store, CustomerScope::one(2), 7)).await;
-        assert!(!is_admitted_at_once(&user(&store, CustomerScope::one(1), 8)));
+        report(user(&store, CustomerScope::one(CustomerKey(2)), 7)).await;
+        assert!(!is_admitted_at_once(&user(&store, CustomerScope::one(CustomerKey(1)), 8)));
 
         // The customer's own reports run in turn.
         for requested in requests {
@@ -158,7 +160,8 @@ mod tests {
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         let dealer = user(&store, CustomerScope::All, 0);
 
-        let mut requests = Vec::from_iter((1..7).map(|n| request(user(&store, CustomerScope::one(n), n))));
+        let mut requests =
+            Vec::from_iter((1..7).map(|n| request(user(&store, CustomerScope::one(CustomerKey(n)), n))));
         report(dealer.clone()).await;
 
         requests.extend((7..13).map(|n| request(user(&store, CustomerScope::All, n))));
@@ -173,7 +176,7 @@ mod tests {
     async fn abandoned_report_keeps_its_permit_while_its_connection_is_busy() {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
-        let viewer = user(&store, CustomerScope::one(1), 1);
+        let viewer = user(&store, CustomerScope::one(CustomerKey(1)), 1);
         let running = report(viewer.clone()).await;
         let abandoned = viewer.with_snapshot(viewer.report_permit().await.unwrap()).await.unwrap();
         let busy = Arc::clone(&abandoned.snapshot.as_ref().unwrap().tx).lock_owned().await;

@@ -12,6 +12,7 @@ use sqlx::{Any, Executor as _, Transaction};
 
 use crate::database::migrations::PROGRESS_INTERVAL;
 use crate::database::{AdminStoreError, DatabaseKind, insert_all};
+use crate::model::SiteKey;
 use crate::model::packed_reading::{pack, unpack};
 use crate::model::reading_id::SplitReadingId;
 use crate::store::AdminStore;
@@ -29,7 +30,7 @@ const NEXT_SQL: &str =
 #[derive(sqlx::FromRow)]
 struct FormerReading {
     key: i64,
-    site: i64,
+    site: SiteKey,
     cluster_id: Vec<u8>,
     id: String,
     seq: i64,
@@ -51,7 +52,7 @@ struct FormerReading {
 }
 
 /// The keys of origins by site and hash.
-type OriginCache = HashMap<(i64, i64), OriginKeys>;
+type OriginCache = HashMap<(SiteKey, i64), OriginKeys>;
 
 impl FormerReading {
     /// Returns the reading's origin, and leaves only its values in `reading`.
@@ -110,8 +111,16 @@ async fn move_step(
         "readings (key, at_ms, received_at_ms, seq, id_number, origin, site, series, reading, tally, id)";
     insert_all(tx, into, "", &rows, |insert, (row, keys)| {
         let id = SplitReadingId::new(&row.cluster_id, &row.id);
-        let numbers =
-            [row.key, row.at_ms, row.received_at_ms, row.seq, id.number, keys.origin, row.site, keys.series];
+        let numbers = [
+            row.key,
+            row.at_ms,
+            row.received_at_ms,
+            row.seq,
+            id.number,
+            keys.origin,
+            row.site.0,
+            keys.series,
+        ];
         let insert = numbers.into_iter().fold(insert, |insert, number| insert.bind(number));
         insert.bind(&row.reading).bind(&row.tally).bind(id.text_at(row.at_ms).map(str::to_owned))
     })
@@ -124,7 +133,7 @@ async fn move_step(
 
 impl AdminStore {
     /// Moves all readings that are left, and logs its progress.
-    pub(in crate::store) async fn move_former_readings(&self) -> Result<(), AdminStoreError> {
+    pub(crate) async fn move_former_readings(&self) -> Result<(), AdminStoreError> {
         let last = sqlx::query_scalar("SELECT max(key) FROM former_readings").fetch_one(&self.read).await?;
         let Some(last): Option<i64> = last else { return Ok(()) };
         tracing::info!("moving the readings into a smaller table: after a stop, the next start continues");
@@ -150,25 +159,6 @@ impl AdminStore {
                 tracing::info!(percent = through.saturating_mul(100) / last.max(1), "still moving readings");
                 logged = Instant::now();
             }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    impl AdminStore {
-        /// Stores one empty reading for each `site` and `device` of a query. Its face is the device's id.
-        pub(crate) async fn insert_test_readings(&self, devices: &str) {
-            let insert = format!(
-                "INSERT INTO former_readings (cluster_id, id, site, seq, device, unit, address, at_ms, node, epoch, late, reading,
-                     received_at_ms, face, tally)
-                 SELECT s.cluster_id, d.device, d.site, 1, d.device, '', '', 1, 1, 1, 0, x'', 1, d.device, x'0801'
-                 FROM ({devices}) d JOIN sites s ON s.key = d.site"
-            );
-            self.execute(sqlx::query(sqlx::AssertSqlSafe(insert))).await.unwrap();
-            self.move_former_readings().await.unwrap();
         }
     }
 }

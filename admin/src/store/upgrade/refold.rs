@@ -37,6 +37,7 @@ mod tests {
     use quire_proto::id::Millis;
 
     use super::*;
+    use crate::model::SiteKey;
     use crate::sites::add_site;
 
     #[tokio::test]
@@ -52,7 +53,7 @@ mod tests {
 
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         for (name, key) in [("århus", 1), ("A\u{30a}rhus", 1), ("Müller (2)", 2), ("Mu\u{308}ller", 3)] {
-            assert_eq!(store.site_key(name).await.unwrap(), Some(key), "{name}");
+            assert_eq!(store.site_key(name).await.unwrap(), Some(SiteKey(key)), "{name}");
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Upgrade of `devices.search`. Release 0.1.0 stored it without supplies and conditions, which SQL cannot decode.
 
 use crate::database::AdminStoreError;
+use crate::model::SiteKey;
 use crate::model::device::{decode_reading, device_search_text};
 use crate::store::AdminStore;
 use crate::store::sites::lock_site_keeping_sums;
@@ -12,7 +13,7 @@ impl AdminStore {
     /// Rewrites the search text of the sites in `search_backfill`. It continues where an interrupted run ended.
     pub(in crate::store) async fn backfill_search(&self) -> Result<(), AdminStoreError> {
         let query = sqlx::query_scalar("SELECT site FROM search_backfill");
-        let sites: Vec<i64> = query.fetch_all(&self.read).await?;
+        let sites: Vec<SiteKey> = query.fetch_all(&self.read).await?;
 
         for site in sites {
             while self.backfill_search_batch(site).await? {}
@@ -21,7 +22,7 @@ impl AdminStore {
     }
 
     /// Rewrites the next batch of a site's devices. Returns false when the site is complete.
-    async fn backfill_search_batch(&self, site: i64) -> Result<bool, AdminStoreError> {
+    async fn backfill_search_batch(&self, site: SiteKey) -> Result<bool, AdminStoreError> {
         let mut tx = self.begin().await?;
         lock_site_keeping_sums(&mut tx, site).await?;
 

@@ -3,8 +3,8 @@
 use quire_admin::store::accounts::AdminRole;
 
 use super::BillingFixture;
-use crate::site::AdminFixture;
 use crate::site::http::ConsoleClient;
+use crate::site::{AdminFixture, first_site_key};
 
 /// The site `acme`, whose devices `one` and `two` were last read in December 2023, and an admin's client.
 async fn start() -> (BillingFixture, AdminFixture, ConsoleClient) {
@@ -37,7 +37,7 @@ async fn stored_audit_entries_are_shown_without_ids_and_in_the_dealers_zone() {
         ("equipment.set", "one: equipment ID 2023-01-02", "ONE: equipment ID 2023-01-02"),
         ("sso.set", r#"{"client_id":"quire","role_claim":"roles"}"#, "Client ID quire, role claim roles"),
     ] {
-        admin.store.audit_site(1, action, stored).await.unwrap();
+        admin.store.audit_site(first_site_key(), action, stored).await.unwrap();
         let page = client.send("GET /audit", "").await.text;
         assert!(
             page.contains(&format!(">{shown}</td>")) && page.contains(">API token “desk”<"),

@@ -96,7 +96,7 @@ fn rows(blob: impl Fn(&[u8]) -> String) -> String {
 async fn old_database(more: &[&str]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let is_postgres = database::url_for(dir.path()).await.is_some();
-    let folder = if is_postgres { "migrations/postgres" } else { "migrations/sqlite" };
+    let folder = if is_postgres { "../migrations/postgres" } else { "../migrations/sqlite" };
     let migrator =
         Migrator::new(std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).await.unwrap();
 

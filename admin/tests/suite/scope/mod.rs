@@ -9,8 +9,8 @@ mod world;
 
 use std::collections::BTreeSet;
 
-use quire_admin::console::{RouteAccess, route_list};
 use quire_admin::store::accounts::AdminRole;
+use quire_admin_console::console::{RouteAccess, route_list};
 
 use self::probes::{PROBES, RouteProbe};
 use self::world::{EPOCH, MARKER, ProbeNames, ScopeWorld};

@@ -8,7 +8,7 @@
 //! A body must be valid: a request that names another customer's things has to fail with 404, not with 400. A request
 //! without such names is carried out, so it must change nothing.
 
-use quire_admin::console::RouteAccess::{self, Admin, Operator, Public, User, Viewer};
+use quire_admin_console::console::RouteAccess::{self, Admin, Operator, Public, User, Viewer};
 
 /// One request.
 pub(super) struct RouteProbe {

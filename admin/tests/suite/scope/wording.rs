@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use quire_admin::console::RouteAccess;
 use quire_admin::store::accounts::AdminRole;
+use quire_admin_console::console::RouteAccess;
 
 use super::probes::PROBES;
 use super::world::ScopeWorld;

@@ -1,0 +1,167 @@
+//! The page of what to check before a period becomes final.
+
+use askama::Template;
+use axum::extract::Form;
+use jiff::tz::TimeZone;
+use quire_admin::billing::checks::{CheckAcceptance, CheckKind, CheckLine, accept_check, billing_checks};
+use quire_admin::billing::machine::placement::GapPayer;
+use quire_admin::billing::schedule::billing_schedules;
+use quire_admin::clock;
+use quire_admin::list::ListFilter;
+use quire_admin::list::columns::CHECK_COLUMNS;
+use quire_admin::model::ActionError;
+use quire_admin::model::choice::parse_choice;
+use quire_admin::model::href::{percent_encode, site_href};
+use quire_admin::model::period::shorten_months;
+use quire_web::{Notice, counted, grouped};
+
+use crate::console::billing::{customer_choices, local_time, machine_href, meters_href, own_href};
+use crate::console::job_view::return_href;
+use crate::console::list::{ListRequest, TableColumn, TableView};
+use crate::console::manage::rights::{PostedFields, field};
+use crate::console::manage::wording::actor_words;
+use crate::console::pages::{FormResult, refuse_at, render};
+use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
+
+/// The page searches and sorts in memory, so it shows at most this many findings, and says so. The API and the command
+/// line list all.
+const MAX_FINDINGS: usize = 20_000;
+
+const COLUMNS: &[TableColumn] = &[
+    ("title", "Device", ""),
+    ("customer", "Customer", "extra"),
+    ("kind", "Finding", ""),
+    ("final_at", "Final on", "extra"),
+    ("", "", ""),
+];
+
+pub(super) fn routes() -> RouteTable {
+    RouteTable::default().get("/usage/checks", RouteAccess::Viewer, show).post(
+        "/usage/checks",
+        RouteAccess::Operator,
+        accept,
+    )
+}
+
+#[derive(Template)]
+#[template(path = "billing/checks.html")]
+struct ChecksPage {
+    frame: PageFrame,
+    zone: TimeZone,
+    customers: Vec<(String, String)>,
+    /// For each kind, the number of findings that are not accepted.
+    open: Vec<(CheckKind, u64)>,
+    /// There are more than [`MAX_FINDINGS`].
+    is_cut: bool,
+    /// The link to the usage of the earliest open period.
+    usage_href: String,
+    table: TableView<CheckLine>,
+}
+
+impl ChecksPage {
+    fn kinds(&self) -> Vec<(&'static str, String)> {
+        let kinds = self
+            .open
+            .iter()
+            .map(|(kind, count)| (kind.word(), format!("{} ({})", kind.label(), grouped(count))));
+        [("", "All findings".to_owned())].into_iter().chain(kinds).collect()
+    }
+
+    fn open_count(&self) -> u64 {
+        self.open.iter().map(|(_, count)| count).sum()
+    }
+}
+
+async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
+    let store = &caller.store;
+    let now = clock::now();
+    let ListFilter { site, customer, .. } = list.filter.clone();
+
+    let mut lines = billing_checks(store, site, customer, now).await?;
+    let count_open =
+        |kind| lines.iter().filter(|line| line.kind == kind && line.accepted_by.is_none()).count() as u64;
+    let open = CheckKind::ALL.map(|kind| (kind, count_open(kind))).into();
+
+    let chosen_kind = list.address.value("kind");
+    lines.retain(|line| chosen_kind.is_empty() || chosen_kind == line.kind.word());
+    let is_cut = lines.len() > MAX_FINDINGS;
+    lines.truncate(MAX_FINDINGS);
+
+    let table = TableView::new(lines, &list, COLUMNS).await?;
+    if let Some(file) = table.export("checks", CHECK_COLUMNS)? {
+        return Ok(file);
+    }
+
+    let schedules = billing_schedules(list.store(), now).await?;
+    let month = schedules.into_iter().map(|line| line.month).min().unwrap_or_default();
+    let usage_href = list.address.at("/usage").href(&[
+        ("month", month.as_str()),
+        ("kind", ""),
+        ("q", ""),
+        ("sort", ""),
+        ("desc", ""),
+    ]);
+
+    let customers = customer_choices(store).await?;
+    render(&ChecksPage {
+        frame: caller.frame(),
+        zone: store.zone(),
+        customers,
+        open,
+        is_cut,
+        usage_href,
+        table,
+    })
+}
+
+/// The findings that a form names: the selected rows, each as `kind/device/site`, or else the row whose button was
+/// pressed.
+fn acceptances(fields: &PostedFields) -> Result<Vec<CheckAcceptance>, ActionError> {
+    let undo = field(fields, "undo") == "true";
+    let payer = parse_choice("payer", field(fields, "payer"))?;
+
+    let selected = fields.iter().filter(|(name, _)| name == "finding");
+    let mut findings: Vec<Vec<&str>> = selected.map(|(_, value)| value.splitn(3, '/').collect()).collect();
+    if findings.is_empty() {
+        findings.push(["kind", "device", "site"].map(|name| field(fields, name)).into());
+    }
+
+    let none_selected = || ActionError::Invalid("select at least one finding".to_owned());
+    let parse = |parts: Vec<&str>| {
+        let [kind, device, site] = parts[..] else { return Err(none_selected()) };
+        let kind = parse_choice("kind", kind)?.ok_or_else(none_selected)?;
+        Ok(CheckAcceptance { site: site.to_owned(), device: device.to_owned(), kind, undo, payer })
+    };
+    findings.into_iter().map(parse).collect()
+}
+
+async fn accept(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResult {
+    let back = return_href(field(&fields, "back")).unwrap_or("/usage/checks");
+    let acceptances = acceptances(&fields)?;
+
+    for (accepted, acceptance) in (0..).zip(&acceptances) {
+        match accept_check(&caller.store, acceptance).await {
+            Ok(()) => {}
+            Err(ActionError::NotFound(why) | ActionError::Conflict(why)) if accepted > 0 => {
+                let message = format!("accepted only {}: {why}", counted(&accepted, "finding"));
+                return refuse_at(back, ActionError::Conflict(message));
+            }
+            Err(error) => return refuse_at(back, error),
+        }
+    }
+
+    let message = match &acceptances[..] {
+        [CheckAcceptance { undo: true, .. }, ..] => "The finding is open again.".to_owned(),
+        [CheckAcceptance { payer: Some(GapPayer::Earlier | GapPayer::Later), .. }] => {
+            "The pages go on that site's next bill.".to_owned()
+        }
+        [_] => "Accepted. The device is billed with the meters that it has.".to_owned(),
+        _ => {
+            format!(
+                "Accepted {} findings. The devices are billed with the meters that they have.",
+                acceptances.len()
+            )
+        }
+    };
+    Ok(Notice::success(message).redirect(back))
+}

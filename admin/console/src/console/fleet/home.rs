@@ -1,0 +1,104 @@
+//! The first page: what needs attention, with links to the lists where that work is done.
+
+use askama::Template;
+use axum::response::Html;
+use quire_admin::clock;
+use quire_admin::fleet::home::{self, HomeSummary};
+use quire_admin::list::SUMMARY_ROWS;
+use quire_admin::model::SiteLine;
+use quire_admin::model::href::{device_href, site_href};
+use quire_admin::releases::rollout::stopped_version;
+use quire_admin::sites::recovery::{self, RecoveryState};
+use quire_admin::store::device_query::DeviceQuery;
+use quire_proto::id::Millis;
+
+use crate::console::pages::{DeviceOnPage, PageResult};
+use crate::console::{AdminCaller, PageFrame};
+
+const SITES_HREF: &str = "/sites?show=problems";
+const SILENT_HREF: &str = "/devices?silent=true";
+const SUPPLIES_HREF: &str = "/supplies?show=due";
+const METERS_HREF: &str = "/usage/checks?kind=missing";
+const NEW_HREF: &str = "/devices?new=true&sort=first_seen&desc=true";
+
+/// One number at the top of the page.
+struct HomeTile {
+    label: &'static str,
+    count: u64,
+    href: &'static str,
+    /// The CSS class while the number is not 0.
+    tone: &'static str,
+    /// True if counting stopped at this number.
+    is_capped: bool,
+}
+
+#[derive(Template)]
+#[template(path = "fleet/home.html")]
+struct HomePage {
+    frame: PageFrame,
+    now: Millis,
+    home: HomeSummary,
+    /// The length of the device list, which includes the devices of revoked sites.
+    devices: u64,
+    conflicts: u64,
+    /// Empty unless the caller is an admin.
+    recovery: RecoveryState,
+    /// The version whose roll-out has stopped.
+    stopped: Option<String>,
+}
+
+impl HomePage {
+    fn tiles(&self) -> [HomeTile; 6] {
+        let tile = |label, count, href, tone| HomeTile { label, count, href, tone, is_capped: false };
+        let home = &self.home;
+        [
+            tile("Sites to check", home.sites.count, SITES_HREF, "bad"),
+            tile("Alerts to do", home.alerts.count, "/alerts", "bad"),
+            HomeTile {
+                is_capped: home.supplies.capped,
+                ..tile("Supplies to order", home.supplies.count, SUPPLIES_HREF, "warn")
+            },
+            tile("Silent devices", home.silent.count, SILENT_HREF, "bad"),
+            tile("Missing meters", home.meters.count, METERS_HREF, "warn"),
+            tile("New devices", home.new.count, NEW_HREF, "new"),
+        ]
+    }
+
+    /// Whether there is nothing to do. New devices do not count.
+    fn is_calm(&self) -> bool {
+        !self.recovery.is_open()
+            && self.stopped.is_none()
+            && self.tiles().iter().all(|tile| tile.count == 0 || tile.href == NEW_HREF)
+            && self.home.undelivered_bills.is_empty()
+    }
+
+    /// The sites that the page lists: those with problems, and then others while there is room.
+    fn first_sites(&self) -> &[SiteLine] {
+        self.home.all_sites.chunks(SUMMARY_ROWS as usize).next().unwrap_or_default()
+    }
+
+    fn reporting(&self) -> String {
+        let sites = &self.home.all_sites;
+        let reporting = sites.iter().filter(|site| site.is_reporting()).count();
+        format!("{reporting} of {} reporting", quire_web::counted(&(sites.len() as u64), "site"))
+    }
+}
+
+/// `Nov 2026` for `2026-11`.
+fn month_name(month: &str) -> String {
+    format!("{month}-01").parse().map_or_else(|_| month.to_owned(), quire_web::date::month)
+}
+
+pub(super) async fn show(caller: AdminCaller) -> PageResult {
+    let now = clock::now();
+    let home = home::home(&caller.store, now).await?;
+    let conflicts = caller.store.count_conflicts().await?;
+    let recovery = match caller.frame().is_admin {
+        true => recovery::state(&caller.store, &home.all_sites, now).await?,
+        false => RecoveryState::default(),
+    };
+    let stopped = stopped_version(&caller.store).await?;
+    let devices = caller.store.count_devices(&DeviceQuery::default()).await?;
+
+    Ok(Html(HomePage { stopped, frame: caller.frame(), now, home, devices, conflicts, recovery }.render()?))
+}

@@ -1,0 +1,285 @@
+//! A site's own page, and the full list of its networks.
+
+use askama::Template;
+use axum::extract::{Path, Query, RawQuery};
+use axum::response::{IntoResponse as _, Redirect};
+use quire_admin::bundles::bundles;
+use quire_admin::jobs::{JobFilter, job_label, recent_jobs};
+use quire_admin::list::{ListPage, SUMMARY_ROWS};
+use quire_admin::model::href::site_href;
+use quire_admin::store::ListScope;
+use quire_admin::store::device_query::{DeviceOrder, DeviceQuery};
+use quire_coordinator::network::MIN_V4_PREFIX_LEN;
+use quire_proto::upstream::{ReportedNetwork, ReportedNode, ReportedSweep, ReportedTakeover, SiteReport};
+use quire_web::columns::Column;
+use quire_web::topology::{TopologyDiagram, TopologyFacts, UplinkCondition};
+use serde::Serialize;
+
+use crate::console::job_view::{self, FollowedJob, JobView};
+use crate::console::list::{ListRequest, TableColumn, TableView};
+use crate::console::pages::DeviceOnPage;
+use crate::console::site::advice::SiteAdvice;
+use crate::console::site::wording::{FindingOnPage, reword_takeover};
+use crate::console::site::{SiteHeader, SiteResult, render};
+use crate::console::{AdminCaller, PageFrame};
+
+/// How many rows the site's own page shows of the lists that have a tab of their own.
+const NETWORKS_SHOWN: usize = 10;
+const DEVICES_SHOWN: u32 = 10;
+
+/// The columns of `device_row` in `look.html`.
+const DEVICE_COLUMNS: [TableColumn; 8] = [
+    ("", "Device", ""),
+    ("", "Address", "extra"),
+    ("", "Serial", "extra"),
+    ("", "Location", "extra"),
+    ("", "Status", ""),
+    ("", "Supplies", ""),
+    ("", "Total", "number extra"),
+    ("", "Last read", "extra"),
+];
+const NETWORK_COLUMNS: &[TableColumn] = &[
+    ("network", "Network", ""),
+    ("label", "State", ""),
+    ("devices", "Devices", "number extra"),
+    ("swept_at", "Last sweep", "extra"),
+    ("", "Actions", "buttons"),
+];
+const NETWORK_CSV: &[Column] = &[
+    ("NETWORK", "network"),
+    ("ZONE", "zone"),
+    ("STATE", "state"),
+    ("WHY", "why"),
+    ("HOPS", "hops"),
+    ("DEVICES", "devices"),
+    ("SWEPT", "swept_at"),
+    ("FOUND", "summary"),
+    ("NAME", "name"),
+    ("LOCATION", "location"),
+];
+
+#[derive(Serialize)]
+struct NetworkOnPage {
+    #[serde(flatten)]
+    line: ReportedNetwork,
+    label: &'static str,
+    tone: &'static str,
+    /// What the last sweep found, in one line.
+    summary: String,
+    /// True where the site has several zones.
+    shows_zone: bool,
+}
+
+impl NetworkOnPage {
+    fn all(head: &SiteHeader) -> Vec<NetworkOnPage> {
+        let networks = head.report().map_or(&[][..], |report| &report.networks);
+        let shows_zone = head.has_several_zones();
+        networks.iter().map(|line| NetworkOnPage::new(line, shows_zone)).collect()
+    }
+
+    fn new(line: &ReportedNetwork, shows_zone: bool) -> NetworkOnPage {
+        let by_state = match line.state.as_str() {
+            "proposed" => ("To decide", "warn"),
+            "refused" => ("Refused", "off"),
+            "accepted" => ("Accepted", "good"),
+            "automatic" => ("Found", "good"),
+            _ => ("Configured", "good"),
+        };
+        // A problem in the last sweep takes precedence.
+        let (label, tone) = quire_web::sweep::state(&line.last_sweep).unwrap_or(by_state);
+
+        let summary = quire_web::sweep::summary(&line.last_sweep);
+        NetworkOnPage { line: line.clone(), label, tone, summary, shows_zone }
+    }
+
+    fn is_searched(&self) -> bool {
+        !matches!(self.line.state.as_str(), "proposed" | "refused")
+    }
+
+    /// Whether the site wants a confirmation before it accepts this network.
+    fn is_large(&self) -> bool {
+        let length = self.line.network.rsplit_once('/').and_then(|(_, length)| length.parse::<u8>().ok());
+        length.is_some_and(|length| length < MIN_V4_PREFIX_LEN)
+    }
+}
+
+impl SiteHeader {
+    fn has_several_zones(&self) -> bool {
+        self.report().is_some_and(|report| report.nodes.windows(2).any(|pair| pair[0].zone != pair[1].zone))
+    }
+
+    /// Whether the site has a second collector that could take a drained one's work.
+    fn has_several_collectors(&self) -> bool {
+        self.report()
+            .is_some_and(|report| report.nodes.iter().filter(|node| node.role != "witness").count() > 1)
+    }
+
+    fn diagram(&self, report: &SiteReport) -> TopologyDiagram {
+        let uplink = match self.site.is_alive() {
+            true if self.site.connected => UplinkCondition::Connected,
+            true if self.site.checks_in() => UplinkCondition::CheckedIn,
+            _ => UplinkCondition::Down,
+        };
+
+        TopologyDiagram::new(TopologyFacts {
+            nodes: &report.nodes,
+            activity: &report.activity,
+            uplink: Some(uplink),
+            is_stale: uplink == UplinkCondition::Down,
+        })
+    }
+
+    fn takeovers(&self) -> Vec<ReportedTakeover> {
+        self.report().iter().flat_map(|report| &report.timeline).map(reword_takeover).collect()
+    }
+
+    fn findings(&self) -> Vec<FindingOnPage> {
+        let checks = self.report().and_then(|report| report.doctor.as_ref());
+        checks.map(|checks| FindingOnPage::all(&checks.findings)).unwrap_or_default()
+    }
+
+    /// Where the user can edit the SNMP credentials; empty for a viewer.
+    fn credentials_href(&self) -> String {
+        if self.can_operate { self.link("/settings#snmp") } else { String::new() }
+    }
+
+    fn sweep(&self) -> Option<&ReportedSweep> {
+        self.report()?.sweep.as_ref()
+    }
+
+    /// The progress of the sweep in words.
+    fn sweep_text(&self) -> String {
+        let Some(sweep) = self.sweep() else { return String::new() };
+
+        let done = quire_web::grouped(&sweep.done);
+        let all = quire_web::grouped(&sweep.addresses);
+        let left =
+            sweep.seconds_left.map(|left| format!(", about {} left", quire_web::format_duration(left)));
+        format!("Sweeping: {done} of {all} addresses{}", left.unwrap_or_default())
+    }
+
+    /// The labels of the kinds of jobs that the site denies.
+    fn denied(&self) -> Vec<&str> {
+        self.status.jobs.denied.iter().map(|kind| job_label(kind)).collect()
+    }
+}
+
+fn problem_count(findings: &[FindingOnPage]) -> u64 {
+    findings.iter().filter(|finding| finding.is_problem).count() as u64
+}
+
+/// How the page shows a collector's state.
+struct CollectorStateText<'a> {
+    word: &'static str,
+    /// The CSS class of `word`.
+    tone: &'static str,
+    remark: &'a str,
+}
+
+fn collector_state(node: &ReportedNode) -> CollectorStateText<'_> {
+    let (word, tone, remark) = match (node.alive, node.draining) {
+        (false, true) => ("Offline", "bad", "Also drained"),
+        (false, false) => ("Offline", "bad", ""),
+        _ if !node.trouble.is_empty() => ("Cannot read printers", "bad", node.trouble.as_str()),
+        (true, true) => ("Drained", "warn", "Reads no printers until it is resumed"),
+        _ if node.role == "witness" => {
+            ("Online", "good", "Only helps the others to take over, and reads no printers")
+        }
+        _ => ("Online", "good", ""),
+    };
+    CollectorStateText { word, tone, remark }
+}
+
+/// The latest support bundle of a site.
+struct LatestBundle {
+    id: String,
+    received_at: String,
+}
+
+#[derive(Template)]
+#[template(path = "site/overview.html")]
+struct SiteOverviewPage {
+    frame: PageFrame,
+    head: SiteHeader,
+    networks: Vec<NetworkOnPage>,
+    network_count: usize,
+    advice: Option<SiteAdvice>,
+    devices: Vec<DeviceOnPage>,
+    jobs: Vec<JobView>,
+    bundle: Option<LatestBundle>,
+}
+
+pub(super) async fn show(
+    caller: AdminCaller,
+    Path(site): Path<String>,
+    Query(followed): Query<FollowedJob>,
+    RawQuery(query): RawQuery,
+) -> SiteResult {
+    // Release 0.1.0 had the device list here, and bookmarks still have its parameters.
+    let is_for_list = |pair: &str| ["q=", "sort=", "page="].iter().any(|key| pair.starts_with(key));
+    if let Some(query) = query.filter(|query| query.is_ascii() && query.split('&').any(is_for_list)) {
+        return Ok(Redirect::to(&format!("{}/devices?{query}", site_href(&site))).into_response());
+    }
+
+    let head = SiteHeader::load(&caller, &site, "", &followed).await?;
+    let name = head.site.name.as_str();
+
+    let scope = ListScope::new(&caller.store, Some(name));
+    let latest_jobs = recent_jobs(&scope, &JobFilter::default(), ListPage::first(SUMMARY_ROWS)).await?;
+
+    let mut networks = NetworkOnPage::all(&head);
+    let network_count = networks.len();
+    networks.truncate(NETWORKS_SHOWN);
+
+    let first_devices = DeviceQuery {
+        site: Some(name.to_owned()),
+        order: DeviceOrder::Model,
+        limit: DEVICES_SHOWN,
+        ..DeviceQuery::default()
+    };
+    let devices = caller.store.devices(&first_devices).await?.iter().map(DeviceOnPage::of).collect();
+    let jobs = job_view::views(&caller, latest_jobs).await?;
+    let bundle = bundles(&caller.store, Some(name))
+        .await?
+        .pop()
+        .map(|bundle| LatestBundle { id: bundle.id, received_at: bundle.received_at });
+
+    let nodes: Vec<&str> =
+        head.report().iter().flat_map(|report| &report.nodes).map(|node| node.name.as_str()).collect();
+    let advice = SiteAdvice::of(&caller, &head.site, &nodes);
+
+    render(&SiteOverviewPage {
+        frame: caller.frame(),
+        head,
+        advice,
+        networks,
+        network_count,
+        devices,
+        jobs,
+        bundle,
+    })
+}
+
+#[derive(Template)]
+#[template(path = "site/networks.html")]
+struct SiteNetworksPage {
+    frame: PageFrame,
+    head: SiteHeader,
+    table: TableView<NetworkOnPage>,
+}
+
+pub(super) async fn show_networks(
+    caller: AdminCaller,
+    Path(site): Path<String>,
+    Query(followed): Query<FollowedJob>,
+    list: ListRequest,
+) -> SiteResult {
+    let mut head = SiteHeader::load(&caller, &site, "/networks", &followed).await?;
+    let table = TableView::new(NetworkOnPage::all(&head), &list, NETWORK_COLUMNS).await?;
+    if let Some(file) = table.export("networks", NETWORK_CSV)? {
+        return Ok(file);
+    }
+
+    head.back = table.address.current_href();
+    render(&SiteNetworksPage { frame: caller.frame(), head, table })
+}
