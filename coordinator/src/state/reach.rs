@@ -13,6 +13,11 @@ use crate::network::topology;
 use crate::store::outcome::refuse;
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
+use crate::version::VERSION_13;
+
+/// Where a node has more units in a segment, their devices get a new distance only with their next reading. Rewriting
+/// them all would delay every later entry by many seconds.
+const MAX_BACKFILLED_UNITS: usize = 64;
 
 /// The key prefix, in [`Table::Granted`], of the units that a node owns in a segment.
 fn granted_prefix(node: u64, segment: &str) -> Vec<u8> {
@@ -55,6 +60,10 @@ fn update_units(tables: &mut Overlay<'_>, meta: &Meta, node: u64, reach: &Reach)
         true
     })?;
 
+    let may_backfill = unit_ids.len() <= MAX_BACKFILLED_UNITS || meta.cluster_version < VERSION_13;
+    let row_keys = |id: &Vec<u8>| [Table::Units, Table::Service].map(|table| (table, id.clone().into()));
+    tables.prefetch(unit_ids.iter().flat_map(row_keys).collect())?;
+
     for id in unit_ids {
         let Some(mut unit) = tables.row::<UnitRow>(Table::Units, &id)? else { continue };
         let (hops, _) = topology::reach_of_unit(reach, &unit.prefix);
@@ -62,7 +71,7 @@ fn update_units(tables: &mut Overlay<'_>, meta: &Meta, node: u64, reach: &Reach)
             let was_unknown = unit.hops.is_none();
             unit.hops = hops;
             tables.put(Table::Units, &id, &unit);
-            if was_unknown {
+            if was_unknown && may_backfill {
                 backfill_device_hops(tables, &unit)?;
             }
         }

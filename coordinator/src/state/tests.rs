@@ -499,6 +499,29 @@ fn device_read_before_its_route_was_measured_gets_its_address_ranges_hop_count()
 }
 
 #[test]
+fn new_hop_count_of_a_huge_network_rewrites_no_device() {
+    for (cluster_version, device_hops) in [(12, Some(2)), (13, None)] {
+        let mut state = StateFixture::new();
+        let segment = "10.0.0.0/8".to_owned();
+        let grant = |third| {
+            let prefix = format!("10.0.{third}.0/24");
+            let unit = format!("hq:{prefix}");
+            Grant { unit, node: 1, zone: "hq".into(), prefix, segment: segment.clone(), ..Grant::default() }
+        };
+        state.record(1, &[Observation { hops: None, ..observed(1, "10.0.0.5", "A", "", 7) }]);
+        let grants = (0..100).map(grant).collect();
+        state.apply_ok(Kind::Plan(Plan { claim: state.claim, grants, drop_units: vec![] }));
+        let mut meta = rows::meta(&state.tables).unwrap();
+        meta.cluster_version = cluster_version;
+        state.tables.change(|tables| rows::put_meta(tables, &meta));
+
+        let reach = Reach { segment, hops: Some(2), reachable: true, ..Reach::default() };
+        state.apply_ok(Kind::ReportReach(ReportReach { node: 1, reaches: vec![reach] }));
+        assert_eq!((state.unit().hops, state.devices()[0].hops), (Some(2), device_hops));
+    }
+}
+
+#[test]
 fn join_needs_a_known_unused_unexpired_token_and_a_free_name() {
     let mut state = StateFixture::new();
     let token = |id: &str| CreateToken {

@@ -110,6 +110,7 @@ impl RaftEngine {
         let outgoing_snapshot = OutgoingSnapshot::default();
         let machine = StateMachine::open(
             store.clone(),
+            timing.clone(),
             feed.clone(),
             outgoing_snapshot.clone(),
             tuning.cluster_version,

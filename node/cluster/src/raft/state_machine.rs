@@ -29,6 +29,7 @@ use rocksdb::WriteBatch;
 use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 
 use super::snapshot::{OutgoingSnapshot, SnapshotPayload, SnapshotStaging, SnapshotView};
+use super::timing::RaftTiming;
 use super::wire;
 use super::{ApplyResponse, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, run_blocking};
 use crate::lifecycle::node_identity::random_id;
@@ -46,6 +47,7 @@ type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotPay
 /// The replicated tables in RocksDB.
 pub(crate) struct StateMachine {
     store: NodeDb,
+    timing: RaftTiming,
     feed: ChangeFeed,
     outgoing_snapshot: OutgoingSnapshot,
     state: AppliedState,
@@ -66,6 +68,7 @@ impl StateMachine {
     /// Reads the applied state from `store`. Changes are published to `feed`.
     pub(crate) fn open(
         store: NodeDb,
+        timing: RaftTiming,
         feed: ChangeFeed,
         outgoing_snapshot: OutgoingSnapshot,
         max_cluster_version: u32,
@@ -73,6 +76,7 @@ impl StateMachine {
         let state = AppliedState::read(store.meta(key::APPLIED)?, store.meta(key::MEMBERSHIP)?)?;
         Ok(StateMachine {
             store,
+            timing,
             feed,
             outgoing_snapshot,
             state,
@@ -365,7 +369,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let applied = self.apply_all(entries).await;
+        let timing = self.timing.clone();
+        let applied = timing.watch_apply(self.apply_all(entries)).await;
         self.record_if_fatal(applied)
     }
 

@@ -31,6 +31,9 @@ use crate::storage::db::{META, NodeDb, NodeDbError, key};
 /// Interval between adjustments. Each at most doubles the heartbeat interval.
 const ADJUST_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Ordinary timeouts allow for entries that take this long to apply.
+const SLOW_APPLY_MS: u64 = 1_000;
+
 /// A follower's heartbeat interval after it has handled a message in which the leader announced `leader_ms`. The
 /// interval was `before_ms` when the message arrived, and is `now_ms` now.
 ///
@@ -121,7 +124,25 @@ impl RaftTiming {
         self.latencies().disks.handle_commit_delay(delay_ms, self.now());
     }
 
-    /// The time that slow disks add to a commit; 0 while they are quick.
+    /// Runs the application of entries, and raises the commit delay while that is slow. Every node must apply the same
+    /// entries, so another leader would be no quicker.
+    pub(crate) async fn watch_apply<T>(&self, applying: impl Future<Output = T>) -> T {
+        let mut applying = std::pin::pin!(applying);
+        // Counted in steps, so that a pause of the whole process is only one.
+        let mut took_ms = 0;
+        loop {
+            if let Ok(result) =
+                tokio::time::timeout(Duration::from_millis(SLOW_APPLY_MS), &mut applying).await
+            {
+                return result;
+            }
+
+            took_ms += SLOW_APPLY_MS;
+            self.record_commit_delay(2 * took_ms);
+        }
+    }
+
+    /// The time that slow disks or a slow state machine add to a commit; 0 while they are quick.
     pub fn commit_delay_ms(&self) -> u64 {
         self.latencies().disks.commit_delay_ms(self.now())
     }
@@ -252,8 +273,10 @@ impl RaftTiming {
 
             let has_slow_disks = self.commit_delay_ms() > 0;
             match (had_slow_disks, has_slow_disks) {
-                (false, true) => tracing::warn!("disks are slow: readings are late, and timeouts are longer"),
-                (true, false) => tracing::info!("disks are quick again"),
+                (false, true) => {
+                    tracing::warn!("disks or processors are slow: readings are late, and timeouts are longer")
+                }
+                (true, false) => tracing::info!("disks and processors are quick again"),
                 _ => {}
             }
             had_slow_disks = has_slow_disks;
@@ -308,5 +331,20 @@ mod tests {
     fn small_change_of_the_heartbeat_interval_is_not_logged() {
         assert!(is_worth_logging(150, 100) && is_worth_logging(100, 150) && is_worth_logging(500, 250));
         assert!(!is_worth_logging(103, 100) && !is_worth_logging(100, 103));
+    }
+
+    #[tokio::test]
+    async fn commit_outlasts_its_timeout_while_entries_are_slow_to_apply() {
+        let timing = RaftTiming {
+            heartbeat: HeartbeatInterval::default(),
+            latencies: Arc::default(),
+            clocks: Arc::default(),
+            began: clock::monotonic(),
+        };
+        timing.watch_apply(async {}).await;
+        assert_eq!(timing.commit_delay_ms(), 0);
+
+        let applying = timing.watch_apply(tokio::time::sleep(Duration::from_secs(3)));
+        assert_eq!(timing.with_commit_timeout(Duration::from_secs(2), applying).await, Some(()));
     }
 }

@@ -27,6 +27,7 @@ use crate::raft::compaction::LogSize;
 use crate::raft::log_writer::{LogWriter, LogWriterJoiner};
 use crate::raft::snapshot::OutgoingSnapshot;
 use crate::raft::state_machine::StateMachine;
+use crate::raft::timing::RaftTiming;
 use crate::raft::wire;
 use crate::raft::{Entry, LeaderId, LogId, LogStore, Proposal, TypeConfig, index_key};
 use crate::storage::change_feed::ChangeFeed;
@@ -40,12 +41,13 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
         let dir = TempDir::new().unwrap();
         let store = NodeDb::open(dir.path()).unwrap();
-        let writer =
-            LogWriter::start(&store, crate::raft::timing::RaftTiming::open(&store).unwrap()).unwrap();
+        let writer = LogWriter::start(&store, RaftTiming::open(&store).unwrap()).unwrap();
         self.0.lock().unwrap().push(writer.joiner());
 
+        let timing = RaftTiming::open(&store).unwrap();
         let machine =
-            StateMachine::open(store.clone(), ChangeFeed::new(), OutgoingSnapshot::default(), 0).unwrap();
+            StateMachine::open(store.clone(), timing, ChangeFeed::new(), OutgoingSnapshot::default(), 0)
+                .unwrap();
         Ok((dir, LogStore::new(store, writer, LogSize::new(u64::MAX)), machine))
     }
 }
@@ -72,7 +74,7 @@ async fn raft_log_stream_reads_in_chunks_and_reports_a_missing_entry() {
         store.db().put_cf(family, index_key(index), stored).unwrap();
     }
 
-    let writer = LogWriter::start(&store, crate::raft::timing::RaftTiming::open(&store).unwrap()).unwrap();
+    let writer = LogWriter::start(&store, RaftTiming::open(&store).unwrap()).unwrap();
     let joiner = writer.joiner();
     let mut reader = LogStore::new(store.clone(), writer, LogSize::new(u64::MAX)).get_log_reader().await;
 
@@ -182,8 +184,15 @@ fn bootstrap(cluster_version: u32) -> Kind {
 }
 
 fn open_state_machine(store: &NodeDb) -> StateMachine {
-    StateMachine::open(store.clone(), ChangeFeed::new(), OutgoingSnapshot::default(), MIN_CLUSTER_VERSION)
-        .unwrap()
+    let timing = RaftTiming::open(store).unwrap();
+    StateMachine::open(
+        store.clone(),
+        timing,
+        ChangeFeed::new(),
+        OutgoingSnapshot::default(),
+        MIN_CLUSTER_VERSION,
+    )
+    .unwrap()
 }
 
 /// Raft by itself may notice only that entries are no longer applied.
@@ -192,8 +201,10 @@ async fn state_machine_records_its_fatal_error_in_the_change_feed() {
     let dir = TempDir::new().unwrap();
     let store = NodeDb::open(dir.path()).unwrap();
     let feed = ChangeFeed::new();
+    let timing = RaftTiming::open(&store).unwrap();
     let mut machine =
-        StateMachine::open(store, feed.clone(), OutgoingSnapshot::default(), MIN_CLUSTER_VERSION).unwrap();
+        StateMachine::open(store, timing, feed.clone(), OutgoingSnapshot::default(), MIN_CLUSTER_VERSION)
+            .unwrap();
     machine
         .apply(futures::stream::iter([Ok((entry(1, bootstrap(MIN_CLUSTER_VERSION)), None))]))
         .await
