@@ -64,8 +64,16 @@ pub(super) async fn schedule_digests(store: &AdminStore, now_ms: i64) -> Result<
 
     for (id, hour) in waiting {
         let due_ms = hour.and_then(|hour| next_digest_ms(now_ms, hour, &store.zone())).unwrap_or(now_ms);
-        let update = "UPDATE deliveries SET due_ms = $1 WHERE destination = $2 AND state = 'pending' AND due_ms IS NULL";
-        store.execute(sqlx::query(update).bind(due_ms).bind(id)).await?;
+        let mut tx = store.begin().await?;
+
+        // Locks the destination, unless a user has changed its hour meanwhile.
+        let lock = "UPDATE destinations SET digest_hour = digest_hour WHERE id = $1 AND coalesce(digest_hour, -1) = $2";
+        let locked = sqlx::query(lock).bind(&id).bind(hour.unwrap_or(-1)).execute(&mut *tx).await?;
+        if locked.rows_affected() > 0 {
+            let update = "UPDATE deliveries SET due_ms = $1 WHERE destination = $2 AND state = 'pending' AND due_ms IS NULL";
+            sqlx::query(update).bind(due_ms).bind(&id).execute(&mut *tx).await?;
+        }
+        tx.commit().await?;
     }
     Ok(())
 }
