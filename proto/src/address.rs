@@ -345,11 +345,11 @@ mod tests {
     #[test]
     fn multicast_broadcast_and_unspecified_addresses_count_as_having_no_hosts() {
         for (net, what) in [
-            ("224.0.0.0/28", "groups"),
+            ("224.0.0.0/28", "multicast"),
             ("255.255.255.255/32", "broadcast"),
-            ("0.0.0.0/32", "nobody"),
-            ("::/128", "nobody"),
-            ("ff02::/120", "groups"),
+            ("0.0.0.0/32", "unspecified"),
+            ("::/128", "unspecified"),
+            ("ff02::/120", "multicast"),
         ] {
             let error = has_hosts(net.parse().unwrap()).unwrap_err();
             assert!(error.starts_with(net) && error.contains(what), "{error}");
