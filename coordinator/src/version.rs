@@ -28,5 +28,5 @@ pub const VERSION_12: u32 = 12;
 /// Release 0.6.0. Moves the settings' text to a row of its own, exempts the cluster's alerts from the limit, counts
 /// dropped alerts, compresses replication, and packs daily readings. Adds the cluster secret, and the replacement and
 /// removal of offline members. Also adds default alert targets, stored timers for every `for`, `cluster.leader_changes`,
-/// names and expiry of API tokens, and the retirement of devices.
+/// names and expiry of API tokens, and the retirement of devices. A huge network's new hop count rewrites no device.
 pub const VERSION_13: u32 = 13;
