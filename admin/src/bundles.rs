@@ -176,7 +176,7 @@ async fn complete_bundle(
     sha256: Vec<u8>,
     now: Millis,
 ) -> Result<(), LinkError> {
-    let detail = format!("{bytes} octets, sha256:{}", HEXLOWER.encode(&sha256));
+    let detail = format!("{bytes} bytes, sha256:{}", HEXLOWER.encode(&sha256));
     let (mut tx, _) = store.begin_fenced(link, now).await?;
     sqlx::query(
         "INSERT INTO bundles (id, site, octets, sha256, received_at_ms) VALUES ($1, $2, $3, $4, $5)

@@ -239,21 +239,24 @@ async fn rule_site_status(store: &AdminStore, site: &SiteLine) -> Result<SiteSta
 }
 
 /// Creates the settings job of one site. If `update` is an error, that error is the site's result instead.
+/// A failure of the store is the error of the whole call, unless one of the `earlier` sites has got its job.
 async fn dispatch(
     store: &AdminStore,
     site: SiteLine,
     update: Result<SettingsUpdate, String>,
+    earlier: &[AlertRuleDispatch],
     now: Millis,
-) -> AlertRuleDispatch {
-    // One site's failure must not hide that the others got their jobs.
+) -> Result<AlertRuleDispatch, ActionError> {
+    let is_first_job = earlier.iter().all(|result| result.job.is_none());
     let sent = match update {
-        Ok(update) => {
-            add_job(store, site.key, &JobKind::Settings(update), now).await.map_err(|error| error.to_string())
-        }
+        Ok(update) => match add_job(store, site.key, &JobKind::Settings(update), now).await {
+            Err(error @ ActionError::Store(_)) if is_first_job => return Err(error),
+            added => added.map_err(ActionError::into_step_failure),
+        },
         Err(why) => Err(why),
     };
 
-    AlertRuleDispatch { site: site.name, error: sent.as_ref().err().cloned(), job: sent.ok() }
+    Ok(AlertRuleDispatch { site: site.name, error: sent.as_ref().err().cloned(), job: sent.ok() })
 }
 
 /// Sends a rule to the chosen sites. If it replaces a rule of the same name, it keeps that rule's mailboxes and
@@ -280,7 +283,8 @@ pub async fn send_alert_rule(
             None => draft.to_toml(&notify),
         };
         let update = text.map(|text| SettingsUpdate { text, merge: true, ..SettingsUpdate::default() });
-        results.push(dispatch(store, site, update, now).await);
+        let result = dispatch(store, site, update, &results, now).await?;
+        results.push(result);
     }
 
     Ok(results)
@@ -316,7 +320,8 @@ pub async fn remove_alert_rule(
 
         let base_version = Some(reported.version);
         let update = text.map(|text| SettingsUpdate { text, merge: false, force: true, base_version });
-        results.push(dispatch(store, site, update, now).await);
+        let result = dispatch(store, site, update, &results, now).await?;
+        results.push(result);
     }
 
     if results.is_empty() {

@@ -54,7 +54,7 @@ pub async fn run(store: AdminStore, stop: CancellationToken) -> (&'static str, a
                 Ok::<_, AdminStoreError>(())
             };
             if let Err(error) = check.await {
-                tracing::debug!(%error, "alerts cannot be checked: trying again");
+                tracing::warn!(%error, "cannot check for overdue sites and postponed alerts: trying again");
                 up_since = Instant::now();
             }
         }

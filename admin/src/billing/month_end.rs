@@ -235,7 +235,11 @@ async fn add_previous_totals(
     // The period before a quarter ends three months earlier.
     for months_back in 1..=3_i32 {
         let query = month_query(month.add_months(-months_back), filter);
-        let Ok(mut earlier) = usage_report(store, &query, now).await else { continue };
+        let mut earlier = match usage_report(store, &query, now).await {
+            Ok(report) => report,
+            Err(ActionError::Store(error)) => return Err(error),
+            Err(_) => continue,
+        };
         earlier.sites.retain(|site_period| {
             let line = site_period.customer.as_ref().and_then(|customer| lines.get(customer));
             line.is_some_and(|line| line.previous_total.is_none())

@@ -12,6 +12,7 @@ use sqlx::AssertSqlSafe;
 use crate::database::{AdminStoreError, strip_nul};
 use crate::delivery::destinations::DestinationLine;
 use crate::delivery::message::{QueuedRow, batches_alerts, due_sql};
+use crate::model::DeliveryKind;
 use crate::store::AdminStore;
 
 /// How long a server may work on one message before another server takes the destination over.
@@ -214,7 +215,7 @@ impl RetryDelays {
 fn state_after_attempt(rows: &[QueuedRow], result: &Result<(), SendFailure>) -> &'static str {
     match result {
         Ok(()) => "sent",
-        Err(_) if rows.iter().any(|row| row.kind == "test") => "failed",
+        Err(_) if rows.iter().any(|row| row.is(DeliveryKind::Test)) => "failed",
         Err(SendFailure::Gone(_)) => "failed",
         Err(_) => "pending",
     }

@@ -55,6 +55,6 @@ pub async fn send_user_link(
     }
 
     let mailed = matches!(sent, Some(Ok(())));
-    let mail_error = sent.and_then(Result::err).map(|error| error.to_string());
+    let mail_error = sent.and_then(Result::err).map(ActionError::into_step_failure);
     Ok(UserLink { email: user.email.clone(), link, expires_at, mailed, mail_error })
 }

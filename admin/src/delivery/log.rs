@@ -15,7 +15,7 @@ use crate::delivery::quota::admit_sending;
 use crate::delivery::relay::stored_relay;
 use crate::delivery::transport::NO_RELAY;
 use crate::model::choice::{parse_choice, word_of};
-use crate::model::{ActionError, format_time};
+use crate::model::{ActionError, DeliveryKind, format_time};
 use crate::secret;
 use crate::store::AdminStore;
 use crate::store::delivery_queue::now_ms;
@@ -136,15 +136,15 @@ pub async fn deliveries(
 }
 
 fn delivery_line(store: &AdminStore, row: LogRow) -> DeliveryLine {
-    let (title, parts) = match row.kind.as_str() {
-        "test" => ("Test message", [None, None, None]),
-        "meters" => ("Meters", [None, None, None]),
-        kind @ ("bill" | "statement") => (
-            if kind == "bill" { "Bill" } else { "Statement" },
+    let (title, parts) = match DeliveryKind::parse(&row.kind) {
+        Some(DeliveryKind::Test) => ("Test message", [None, None, None]),
+        Some(DeliveryKind::Meters) => ("Meters", [None, None, None]),
+        Some(kind @ (DeliveryKind::Bill | DeliveryKind::Statement)) => (
+            if kind == DeliveryKind::Bill { "Bill" } else { "Statement" },
             [row.customer, row.from_ms.map(|from| period_words(from, row.at_ms, &store.zone())), None],
         ),
-        "open" => ("Alert opened", [row.rule, row.site, row.serial]),
-        _ => ("Alert cleared", [row.rule, row.site, row.serial]),
+        Some(DeliveryKind::Open) => ("Alert opened", [row.rule, row.site, row.serial]),
+        Some(DeliveryKind::Cleared) | None => ("Alert cleared", [row.rule, row.site, row.serial]),
     };
     let parts = parts.into_iter().flatten().collect::<Vec<_>>().join(", ");
 

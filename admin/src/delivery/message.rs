@@ -19,9 +19,9 @@ use crate::delivery::statement::{STATEMENT_COLUMNS, statement_text};
 use crate::export::ExportFormat;
 use crate::export::spool::{export_usage, export_with_names, file_name};
 use crate::list::ManagedFilter;
-use crate::model::format_time;
 use crate::model::href::{device_href, percent_encode, site_href};
 use crate::model::period::Month;
+use crate::model::{DeliveryKind, format_time};
 use crate::secret;
 use crate::store::AdminStore;
 use crate::store::delivery_queue::covers_sql;
@@ -43,7 +43,7 @@ pub(super) use due_sql;
 #[derive(sqlx::FromRow)]
 pub(super) struct QueuedRow {
     pub(super) key: i64,
-    pub(super) kind: String,
+    kind: String,
     pub(super) attempts: i64,
     event: String,
     at_ms: i64,
@@ -96,13 +96,17 @@ const QUEUED_SQL: &str = concat!(
 );
 
 impl QueuedRow {
+    pub(super) fn is(&self, kind: DeliveryKind) -> bool {
+        self.kind == kind.as_str()
+    }
+
     pub(super) fn is_alert(&self) -> bool {
-        matches!(self.kind.as_str(), "open" | "cleared")
+        self.is(DeliveryKind::Open) || self.is(DeliveryKind::Cleared)
     }
 
     /// False if the row's alert is gone or predates a sale, or if the destination does not cover its site or customer.
     pub(super) fn is_deliverable(&self) -> bool {
-        if matches!(self.kind.as_str(), "test" | "meters") {
+        if self.is(DeliveryKind::Test) || self.is(DeliveryKind::Meters) {
             return true;
         }
         self.customer.is_some() && (self.alert.is_some() || !self.is_alert())
@@ -119,7 +123,7 @@ impl QueuedRow {
     /// The alert as a webhook's body: the keys that a node's webhook has, followed by those that only the Web Admin
     /// knows.
     fn alert_json(&self, destination: &DestinationLine, console: &str) -> Value {
-        let is_cleared = self.kind == "cleared";
+        let is_cleared = self.is(DeliveryKind::Cleared);
         let raised_at_ms =
             self.raised_at_ms.filter(|at| is_cleared && *at < self.at_ms).unwrap_or(self.at_ms);
 
@@ -155,8 +159,8 @@ impl QueuedRow {
 
     /// `Cleared: low toner at Acme, Berlin`.
     fn headline(&self) -> String {
-        let state = match (self.kind.as_str(), self.open) {
-            ("cleared", _) => "Cleared",
+        let state = match (DeliveryKind::parse(&self.kind), self.open) {
+            (Some(DeliveryKind::Cleared), _) => "Cleared",
             (_, Some(0)) => "Opened and cleared",
             _ => "Open",
         };
@@ -175,7 +179,7 @@ impl QueuedRow {
 
     /// The alert as a paragraph of plain text.
     fn paragraph(&self, console: &str, zone: &TimeZone) -> String {
-        let is_cleared = self.kind == "cleared";
+        let is_cleared = self.is(DeliveryKind::Cleared);
         let ordered =
             self.ordered_at_ms.map(|at_ms| date::day(&format_time(at_ms), zone)).unwrap_or_default();
         let time_label = if is_cleared { "Cleared" } else { "Opened" };
@@ -295,12 +299,16 @@ pub(super) async fn compose_message(
     let console = store.console_url().await?;
 
     let mut message = match rows {
-        [row] if row.kind == "statement" => {
+        [row] if row.is(DeliveryKind::Statement) => {
             return statement_message(store, destination, row, &console, now_ms).await;
         }
-        [row] if row.kind == "meters" => feed_message(store, destination, id, row.key, row.at_ms).await?,
-        [row] if row.kind == "bill" => bill_message(store, destination, row, &console, now_ms).await?,
-        [row] if row.kind == "test" => OutgoingMessage {
+        [row] if row.is(DeliveryKind::Meters) => {
+            feed_message(store, destination, id, row.key, row.at_ms).await?
+        }
+        [row] if row.is(DeliveryKind::Bill) => {
+            bill_message(store, destination, row, &console, now_ms).await?
+        }
+        [row] if row.is(DeliveryKind::Test) => OutgoingMessage {
             id: id.clone(),
             event: "test",
             subject: "Test message".to_owned(),
@@ -447,7 +455,7 @@ fn alerts_message(
     zone: &TimeZone,
 ) -> OutgoingMessage {
     let is_digest = destination.digest_hour.is_some();
-    let cleared = rows.iter().filter(|row| row.kind == "cleared").count();
+    let cleared = rows.iter().filter(|row| row.is(DeliveryKind::Cleared)).count();
     let counts = format!("{} opened, {cleared} cleared", rows.len() - cleared);
     let (subject, mut json) = match rows {
         [row] if !is_digest => (row.headline(), row.alert_json(destination, console)),

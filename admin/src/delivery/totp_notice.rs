@@ -38,6 +38,6 @@ pub async fn turn_off_totp(store: &AdminStore, user: &UserLine) -> Result<TotpNo
     let subject = "Two-step login was turned off for your Quire account";
     match mail_now(store, &user.email, subject, &text).await {
         Ok(()) => Ok(TotpNotice::Mailed),
-        Err(error) => Ok(TotpNotice::NotMailed(error.to_string())),
+        Err(error) => Ok(TotpNotice::NotMailed(error.into_step_failure())),
     }
 }

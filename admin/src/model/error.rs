@@ -32,6 +32,18 @@ impl ActionError {
         ActionError::NotFound(format!("no site named `{name}`"))
     }
 
+    /// The text for a failed step of a request whose earlier steps took effect, and must still be reported.
+    /// A failure of the store goes to the log, and the text names the server as its cause.
+    pub fn into_step_failure(self) -> String {
+        match self {
+            ActionError::Store(error) => {
+                tracing::error!(%error, "a request was only partly carried out because of a database error");
+                "the Web Admin's database failed: try again later".to_owned()
+            }
+            refusal => refusal.to_string(),
+        }
+    }
+
     /// Converts the violation of a unique index into a conflict with this message.
     pub(crate) fn if_duplicate(message: String) -> impl FnOnce(sqlx::Error) -> Self {
         move |error| match error {
@@ -160,5 +172,17 @@ impl From<sqlx::Error> for LinkError {
 impl From<sqlx::Error> for RegisterError {
     fn from(error: sqlx::Error) -> Self {
         RegisterError::Store(error.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn step_failure_blames_the_server_without_quoting_the_database() {
+        let text = ActionError::from(sqlx::Error::PoolClosed).into_step_failure();
+        assert_eq!(text, "the Web Admin's database failed: try again later");
+        assert_eq!(ActionError::no_site("a").into_step_failure(), "no site named `a`");
     }
 }

@@ -31,4 +31,6 @@ pub use self::error::{ActionError, LinkError, LinkRefusal, RegisterError};
 pub use self::key::{CustomerKey, SiteKey};
 pub(crate) use self::period::format_time;
 pub use self::site::{LinkLine, SiteLine};
-pub use self::state::{JobState, MeterRequestState, ReleaseState, SiteState, UserState};
+pub use self::state::{
+    DeliveryKind, JobState, MeterRequestState, ReleaseState, SiteState, UpdateState, UserState,
+};

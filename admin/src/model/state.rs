@@ -1,4 +1,5 @@
-//! The states of sites, users, jobs, releases and meter requests. Their words are part of the API.
+//! The states of sites, users, jobs, releases, updates and meter requests, and the kinds of deliveries.
+//! Their words are part of the API.
 
 use std::fmt;
 
@@ -14,6 +15,11 @@ macro_rules! states {
 
         impl $name {
             pub const ALL: &[Self] = &[$(Self::$variant),+];
+
+            /// `None` for a word that this release does not know.
+            pub fn parse(word: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|value| value.as_str() == word)
+            }
 
             pub fn as_str(self) -> &'static str {
                 match self {
@@ -63,11 +69,31 @@ states!(MeterRequestState {
     Expired = "expired",
 });
 
+// The states of a site's or a node's update that a roll-out acts on.
+states!(UpdateState {
+    Downloading = "downloading",
+    Waiting = "waiting",
+    Installing = "installing",
+    Trial = "trial",
+    Updated = "updated",
+    Cancelled = "cancelled",
+    RolledBack = "rolled-back",
+    Failed = "failed",
+});
+
+states!(DeliveryKind {
+    Open = "open",
+    Cleared = "cleared",
+    Bill = "bill",
+    Statement = "statement",
+    Meters = "meters",
+    Test = "test",
+});
+
 impl TryFrom<String> for JobState {
     type Error = String;
 
     fn try_from(word: String) -> Result<Self, String> {
-        let known = Self::ALL.iter().copied().find(|state| state.as_str() == word);
-        known.ok_or_else(|| format!("`{word}` is not a state of a job"))
+        Self::parse(&word).ok_or_else(|| format!("`{word}` is not a state of a job"))
     }
 }

@@ -44,7 +44,7 @@ pub async fn run(store: AdminStore, stop: CancellationToken) -> (&'static str, a
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             if let Err(error) = check_billing_hold(&store, clock::now()).await {
-                tracing::debug!(%error, "the hold on billing cannot be checked: trying again");
+                tracing::warn!(%error, "cannot check whether billing is on hold: trying again");
             }
         }
     };

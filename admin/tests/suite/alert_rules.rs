@@ -109,5 +109,9 @@ async fn alert_rule_is_previewed_sent_listed_and_removed() {
     client.expect(202, "POST /api/v1/alert-rules/remove", &removal("node down")).await;
     let SentSettings { text, base_version, .. } = next_settings(&mut link).await;
     assert_eq!((text.as_str(), base_version), ("[metering]\nevery = \"4h\"\n", Some(3)));
+
+    // A job that cannot be stored is the server's failure, not the site's refusal.
+    database::execute(dir.path(), "ALTER TABLE jobs RENAME COLUMN created_by TO damaged").await;
+    client.expect(503, "POST /api/v1/alert-rules", &changed).await;
     admin.stop().await;
 }

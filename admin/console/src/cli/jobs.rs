@@ -40,6 +40,7 @@ enum JobCommand {
     /// Sweep a network, or all of them
     Sweep {
         /// A network, such as 10.1.0.0/24
+        #[arg(value_name = "NETWORK")]
         segment: Option<String>,
     },
     /// Read one device now; the job ends with its meters, or fails if it does not answer
@@ -88,6 +89,7 @@ enum JobCommand {
         /// The decision
         decision: SegmentVerb,
         /// A network, such as 10.1.0.0/24
+        #[arg(value_name = "NETWORK")]
         segment: String,
         /// Only in this zone [default: every zone in which it was found]
         #[arg(long = "in-zone", value_name = "ZONE")]

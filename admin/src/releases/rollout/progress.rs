@@ -10,6 +10,8 @@ use quire_web::counted;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::model::UpdateState;
+
 /// Size limit of a detail text, which may come from the site.
 const MAX_DETAIL_BYTES: usize = 1000;
 /// An older reading does not show that a printer was switched on when the installation began.
@@ -185,26 +187,27 @@ impl SiteProgress {
             return self.follow_unreported_update(facts, is_late);
         };
 
-        let has_begun =
-            update.nodes.iter().any(|node| matches!(node.state.as_str(), "installing" | "trial" | "updated"));
-        if !has_begun && matches!(update.state.as_str(), "downloading" | "waiting") {
+        let state = UpdateState::parse(&update.state);
+        let has_begun = facts.is_on_trial()
+            || update.nodes.iter().any(|node| UpdateState::parse(&node.state) == Some(UpdateState::Updated));
+        if !has_begun && matches!(state, Some(UpdateState::Downloading | UpdateState::Waiting)) {
             self.note_printers(facts, timing.now);
         }
 
-        let is_complete = update.state == "updated"
-            || (update.state == "cancelled" && facts.is_current && !facts.is_on_trial());
+        let is_complete = state == Some(UpdateState::Updated)
+            || (state == Some(UpdateState::Cancelled) && facts.is_current && !facts.is_on_trial());
         let detail = SiteMessage { text: update.detail.clone(), coded: update.coded.clone() };
         let pending = if is_late { Late } else { self.state };
-        match update.state.as_str() {
+        match state {
             _ if is_complete => self.begin_observing(facts, timing),
-            "rolled-back" => self.set(RolledBack, detail),
-            "failed" => self.set(Failed, detail),
+            Some(UpdateState::RolledBack) => self.set(RolledBack, detail),
+            Some(UpdateState::Failed) => self.set(Failed, detail),
             _ if is_late && facts.is_offline && has_begun => {
                 self.set(PrintersLost, "the site has not reported since it began to install")
             }
             _ if self.is_withdrawn => self.state = pending,
-            "cancelled" => self.set(Failed, "the update was cancelled at the site"),
-            state => self.set(pending, if detail.is_empty() { state.into() } else { detail }),
+            Some(UpdateState::Cancelled) => self.set(Failed, "the update was cancelled at the site"),
+            _ => self.set(pending, if detail.is_empty() { update.state.as_str().into() } else { detail }),
         }
     }
 
@@ -287,9 +290,8 @@ impl SiteProgress {
 impl RolloutSiteFacts {
     /// Whether a node may still roll back.
     pub(super) fn is_on_trial(&self) -> bool {
-        self.update
-            .iter()
-            .flat_map(|update| &update.nodes)
-            .any(|node| node.state == "installing" || node.state == "trial")
+        self.update.iter().flat_map(|update| &update.nodes).any(|node| {
+            matches!(UpdateState::parse(&node.state), Some(UpdateState::Installing | UpdateState::Trial))
+        })
     }
 }

@@ -10,8 +10,8 @@ use crate::alerts::dealer::{DealerAlert, set_dealer_alert};
 use crate::clock;
 use crate::database::{AdminStoreError, uint};
 use crate::jobs::commit_and_signal;
-use crate::model::SiteKey;
 use crate::model::period::DAY_MS;
+use crate::model::{SiteKey, UpdateState};
 use crate::releases::catalog::{audit, stored_releases};
 use crate::releases::rollout::facts;
 use crate::releases::rollout::progress::{RolloutSiteState, RolloutTiming};
@@ -143,8 +143,11 @@ pub(super) async fn follow_sites(
         }
 
         // A new job would hide the outcome of a trial, so the site must first have reported the cancellation.
-        let is_settled =
-            facts.is_offline || facts.update.as_ref().is_none_or(|update| update.state == "cancelled");
+        let is_settled = facts.is_offline
+            || facts
+                .update
+                .as_ref()
+                .is_none_or(|update| UpdateState::parse(&update.state) == Some(UpdateState::Cancelled));
         if progress.state.has_job() && progress.is_withdrawn && is_settled && !facts.is_on_trial() {
             resumable.push(site);
         }

@@ -81,7 +81,7 @@ async fn create(
             // Mail uses the stored console URL, because the caller's may come from the request's headers.
             let url = install_link::page_url(&caller.store.console_url().await?, &link.code);
             let (subject, text) = install_link::invitation(&caller.store, &link, &url).await?;
-            mail_now(&caller.store, to, &subject, &text).await.err().map(|error| error.to_string())
+            mail_now(&caller.store, to, &subject, &text).await.err().map(ActionError::into_step_failure)
         }
         None => None,
     };

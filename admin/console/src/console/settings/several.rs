@@ -204,21 +204,26 @@ fn sent_notice(sent: usize, skipped: &[String]) -> Notice {
 }
 
 /// Sends a merge to each site that accepts it. Returns, in the order of `sites`, the job's id or why the site gets
-/// none.
+/// none. A failure of the store is the error of the whole call, unless a site has got its job already.
 pub(super) async fn send_to_all(
     store: &AdminStore,
     sites: &[SiteLine],
     text: &str,
 ) -> Result<Vec<Result<String, String>>, ActionError> {
-    let mut results = Vec::new();
+    let mut results: Vec<Result<String, String>> = Vec::new();
     for site in sites {
         let target = SettingsTarget::load(store, site.clone()).await?;
         let update = SettingsUpdate { text: text.to_owned(), merge: true, ..SettingsUpdate::default() };
-        results.push(match target.why_not_merged(text) {
+        let result = match target.why_not_merged(text) {
             Some(why) => Err(why),
-            // One site's failure must not hide that the others got their jobs.
-            None => target.send(store, update).await.map_err(|error| error.to_string()),
-        });
+            None => match target.send(store, update).await {
+                Err(error @ ActionError::Store(_)) if results.iter().all(Result::is_err) => {
+                    return Err(error);
+                }
+                sent => sent.map_err(ActionError::into_step_failure),
+            },
+        };
+        results.push(result);
     }
 
     Ok(results)
