@@ -160,6 +160,9 @@ pub enum MembershipChangeError {
     /// Raft's rules forbid the change. Retry later, or ask for another one.
     #[error("{0}")]
     Refused(String),
+    /// The request did not reach the leader, or got no answer.
+    #[error("{0}")]
+    Unreachable(String),
     #[error("this node has stopped: {0}")]
     Stopped(String),
 }

@@ -12,8 +12,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use futures::future::BoxFuture;
-use quire_cluster::net::EnrollRequest;
-use quire_cluster::{ProposeError, PutSettingsError, SettingsError};
+use quire_cluster::net::{EnrollError, EnrollRequest};
+use quire_cluster::{MembershipChangeError, ProposeError, PutSettingsError, SettingsError};
 use quire_coordinator::identity::lookup;
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::settings::DiscoverySettings;
@@ -36,7 +36,7 @@ use crate::read_now::{self, READ_TIMEOUT};
 /// Enrolls the cluster at a Web Admin and returns the site's name. A callback, because this module does not
 /// import `upstream`.
 pub(crate) type EnrollFn =
-    Box<dyn Fn(EnrollRequest) -> BoxFuture<'static, anyhow::Result<String>> + Send + Sync>;
+    Box<dyn Fn(EnrollRequest) -> BoxFuture<'static, Result<String, EnrollError>> + Send + Sync>;
 
 /// Sends a test message to all webhooks and mailboxes, and returns the results in words. A callback, because this
 /// module does not import `alerts`.
@@ -104,7 +104,32 @@ impl From<PutSettingsError> for ApiError {
     }
 }
 
+impl From<EnrollError> for ApiError {
+    fn from(error: EnrollError) -> Self {
+        match error {
+            EnrollError::Refused(why) => bad_request(why),
+            EnrollError::WebAdminFailed(why) => ApiError::unavailable(why),
+            EnrollError::Tables(_) | EnrollError::ReadProxy(_) => ApiError::internal(error),
+            EnrollError::StoreProxy(error) => error.into(),
+            EnrollError::Propose(error) => error.into(),
+        }
+    }
+}
+
+impl From<MembershipChangeError> for ApiError {
+    fn from(error: MembershipChangeError) -> Self {
+        match error {
+            MembershipChangeError::Refused(why) => bad_request(why),
+            _ => ApiError::unavailable(error),
+        }
+    }
+}
+
 impl ApiError {
+    pub(super) fn status(&self) -> StatusCode {
+        self.0
+    }
+
     /// Returns the message for the user.
     pub(super) fn message(&self) -> &str {
         &self.1
@@ -113,6 +138,11 @@ impl ApiError {
     /// Creates a 500 error, for a failure of the node itself.
     pub(super) fn internal(error: impl std::fmt::Display) -> ApiError {
         ApiError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
+    }
+
+    /// Creates a 503 error, for a valid request that may succeed later.
+    pub(super) fn unavailable(error: impl std::fmt::Display) -> ApiError {
+        ApiError(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
     }
 
     /// Changes the status to 404, for an object that the request's URL names.
@@ -157,8 +187,7 @@ async fn enroll(
     State(state): State<Arc<ConsoleState>>,
     Json(request): Json<EnrollRequest>,
 ) -> JsonResult<EnrollReply> {
-    let registered = (state.enroll)(EnrollRequest { by: audit_actor(), ..request }).await;
-    let name = registered.map_err(|error| bad_request(format!("{error:#}")))?;
+    let name = (state.enroll)(EnrollRequest { by: audit_actor(), ..request }).await?;
 
     let proxy = rows::meta(&state.cluster.view())?.upstream_proxy.map(|proxy| proxy.url);
     Ok(Json(EnrollReply { site: name, proxy }))
@@ -289,6 +318,20 @@ mod tests {
 
         assert_eq!(counts(&[unit(1, 7), unit(2, 3), unit(0, 3)]), (1, 1, 1));
         assert_eq!(counts(&[unit(1, 7), unit(2, 8), unit(0, 3)]), (0, 2, 1));
+    }
+
+    #[test]
+    fn enrolment_and_leader_transfer_are_bad_requests_only_if_refused() {
+        let errors: [ApiError; 6] = [
+            EnrollError::Refused(String::new()).into(),
+            EnrollError::ReadProxy(anyhow::anyhow!("damaged")).into(),
+            EnrollError::WebAdminFailed(String::new()).into(),
+            EnrollError::Propose(ProposeError::NoQuorum).into(),
+            MembershipChangeError::Refused(String::new()).into(),
+            MembershipChangeError::Unreachable(String::new()).into(),
+        ];
+
+        assert_eq!(errors.map(|error| error.status().as_u16()), [400, 500, 503, 503, 400, 503]);
     }
 
     #[test]

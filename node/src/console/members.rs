@@ -148,11 +148,13 @@ async fn transfer_leader(state: &ConsoleState, name: &str, id: NodeId) -> JsonRe
     }
 
     drop(propose_ask(state, AskWhat::Lead(id.0)).await?);
-    state.cluster.request_leader_transfer(id).await.map_err(|error| bad_request(error.to_string()))?;
+    state.cluster.request_leader_transfer(id).await?;
 
     let became_leader = status_watch.wait_for(|status| status.leader == Some(id));
     if tokio::time::timeout(LONG_COMMIT_TIMEOUT, became_leader).await.is_err() {
-        return Err(bad_request(format!("{name} was asked to lead, and does not yet: see `quire status`")));
+        return Err(ApiError::unavailable(format!(
+            "{name} was asked to lead, and does not yet: see `quire status`"
+        )));
     }
     changes_response(format!("{name} leads now"))
 }

@@ -7,6 +7,7 @@ use axum::http::{HeaderMap, Request, StatusCode, header};
 use futures::StreamExt as _;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use prost::Message as _;
+use quire_cluster::net::EnrollError;
 use quire_cluster::test_support::init;
 use quire_device::web::browser::Browser;
 use quire_proto::convert;
@@ -42,7 +43,9 @@ async fn console_state(dir: &TempDir, is_open: bool) -> Arc<ConsoleState> {
         scripts: ProfileRegistry::built_in(),
         devices: DeviceIndex::default(),
         metrics: PrometheusBuilder::new().build_recorder().handle(),
-        enroll: Box::new(|_| Box::pin(async { Err(anyhow::anyhow!("there is no Web Admin")) })),
+        enroll: Box::new(|_| {
+            Box::pin(async { Err(EnrollError::Refused("there is no Web Admin".to_owned())) })
+        }),
         test_alerts: Box::new(|| Box::pin(async { Err("nobody to notify".to_owned()) })),
         doctor,
         is_open,

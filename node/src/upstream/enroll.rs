@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
 use quire_cluster::Cluster;
 use quire_cluster::net::proxy::{self, HttpProxy};
 use quire_cluster::net::route::dial;
-use quire_cluster::net::{EnrollRequest, dns, host_of, route};
+use quire_cluster::net::{EnrollError, EnrollRequest, dns, host_of, route};
 use quire_cluster::tls::{Connector, pin};
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
@@ -26,7 +25,7 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Registers the site at the Web Admin, commits the enrolment, and returns the site's name. All nodes are registered
 /// at once, so that any future leader has a certificate. With `replace`, the cluster may leave a Web Admin that it is
 /// connected to.
-pub(crate) async fn enroll(cluster: Cluster, request: EnrollRequest) -> anyhow::Result<String> {
+pub(crate) async fn enroll(cluster: Cluster, request: EnrollRequest) -> Result<String, EnrollError> {
     let url = request.upstream.trim().to_owned();
     check_url(&url)?;
     let expected_pin = parse_pin(request.pin.trim())?;
@@ -57,7 +56,7 @@ pub(crate) async fn enroll(cluster: Cluster, request: EnrollRequest) -> anyhow::
     };
     let reply = await_reply(EnrollmentClient::new(channel).register(registration), REGISTER_TIMEOUT).await?;
     if pin(&reply.ca_certificate_der) != expected_pin {
-        bail!("the Web Admin answered with another CA than the pinned one");
+        return Err(refused("the Web Admin answered with another CA than the pinned one"));
     }
 
     let site = sanitize(&reply.site);
@@ -88,14 +87,18 @@ async fn connect(
     meta: &Meta,
     request: &EnrollRequest,
     connector: &Connector,
-) -> anyhow::Result<(Channel, Option<HttpProxy>)> {
+) -> Result<(Channel, Option<HttpProxy>), EnrollError> {
     let url = request.upstream.trim();
     let given = request.proxy.as_deref().filter(|text| !text.trim().is_empty());
-    let given = given.map(HttpProxy::parse).transpose().map_err(anyhow::Error::msg)?;
+    let given = given.map(HttpProxy::parse).transpose().map_err(refused)?;
     if given.is_some() {
-        check_supported(meta).map_err(anyhow::Error::msg)?;
+        check_supported(meta).map_err(refused)?;
     }
-    let proxy = if given.is_some() { given.clone() } else { cluster.upstream_proxy()? };
+    let proxy = if given.is_some() {
+        given.clone()
+    } else {
+        cluster.upstream_proxy().map_err(EnrollError::ReadProxy)?
+    };
 
     let authority = route::authority_of(url).unwrap_or_default();
     if proxy.is_some() || proxy::from_environment(url).is_none() {
@@ -123,34 +126,33 @@ async fn connect(
         (None, Some(_)) => ". `quire proxy` changes or removes the cluster's proxy",
         (Some(_), _) => "",
     };
-    bail!(
+    Err(refused(format!(
         "the Web Admin at {url} cannot be trusted or reached: {why}. Also check --upstream and --pin, and the clocks of both \
          machines{hint}"
-    )
+    )))
 }
 
 /// Requires `https://` and a host, because the link always uses TLS.
-pub(super) fn check_url(url: &str) -> anyhow::Result<()> {
+pub(super) fn check_url(url: &str) -> Result<(), EnrollError> {
     let uri: Option<Uri> = url.parse().ok();
     if uri.is_some_and(|uri| uri.scheme_str() == Some("https") && uri.host().is_some()) {
         return Ok(());
     }
-    bail!(
+    Err(refused(format!(
         "`{url}` is not the address of a Web Admin: expected https://HOST:PORT, with the port of its --listen"
-    )
+    )))
 }
 
 /// Checks that the cluster may enrol at the Web Admin with this pin. Only a switch away from a connected Web Admin is
 /// refused, so that it does not lose a site by mistake. The current Web Admin decides itself whether to enrol the site
 /// again, and one that is lost or has moved cannot be asked.
-fn check_may_switch(meta: &Meta, pin: &[u8]) -> anyhow::Result<()> {
+fn check_may_switch(meta: &Meta, pin: &[u8]) -> Result<(), EnrollError> {
     let is_connected = UpstreamState::committed(meta) == Some(UpstreamState::Connected);
     match &meta.upstream {
-        Some(current) if is_connected && current.pin_sha256 != *pin => bail!(
+        Some(current) if is_connected && current.pin_sha256 != *pin => Err(refused(format!(
             "the cluster reports to another Web Admin, {}, as site {}: to leave it for this one, add --replace",
-            current.url,
-            current.site
-        ),
+            current.url, current.site
+        ))),
         Some(_) | None => Ok(()),
     }
 }
@@ -158,19 +160,28 @@ fn check_may_switch(meta: &Meta, pin: &[u8]) -> anyhow::Result<()> {
 async fn await_reply<T>(
     reply: impl Future<Output = Result<Response<T>, Status>>,
     timeout: Duration,
-) -> anyhow::Result<T> {
+) -> Result<T, EnrollError> {
     let Ok(reply) = tokio::time::timeout(timeout, reply).await else {
-        bail!(
+        return Err(EnrollError::WebAdminFailed(format!(
             "the Web Admin took the connection and has not answered for {} s: look at its log, and run the same command again",
             timeout.as_secs()
-        );
+        )));
     };
     Ok(reply.map_err(refusal_error)?.into_inner())
 }
 
-fn refusal_error(status: Status) -> anyhow::Error {
+fn refused(why: impl Into<String>) -> EnrollError {
+    EnrollError::Refused(why.into())
+}
+
+fn refusal_error(status: Status) -> EnrollError {
     let fix = if status.code() == Code::AlreadyExists { ": revoke that site there first" } else { "" };
-    anyhow::anyhow!("the Web Admin refuses: {}{fix}", sanitize(status.message()))
+    let why = format!("the Web Admin refuses: {}{fix}", sanitize(status.message()));
+
+    match status.code() {
+        Code::Internal | Code::Unavailable | Code::Unknown => EnrollError::WebAdminFailed(why),
+        _ => refused(why),
+    }
 }
 
 /// Extracts the code from the output of `quire-admin site add`, which people save unchanged.
@@ -178,13 +189,13 @@ fn extract_code(text: &str) -> &str {
     text.lines().find_map(|line| line.trim().strip_prefix("code:")).unwrap_or(text).trim()
 }
 
-fn parse_pin(text: &str) -> anyhow::Result<[u8; 32]> {
+fn parse_pin(text: &str) -> Result<[u8; 32], EnrollError> {
     let hex = text.strip_prefix("sha256:").unwrap_or_default();
     data_encoding::HEXLOWER_PERMISSIVE
         .decode(hex.as_bytes())
         .ok()
         .and_then(|bytes| bytes.try_into().ok())
-        .with_context(|| format!("`{text}` is not a pin: expected sha256: and 64 hexadecimal digits"))
+        .ok_or_else(|| refused(format!("`{text}` is not a pin: expected sha256: and 64 hexadecimal digits")))
 }
 
 #[cfg(test)]

@@ -15,10 +15,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quire_coordinator::store::tables::TableError;
 use quire_proto::enrollment::EnrollmentString;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
+
+use crate::{ProposeError, PutSettingsError};
 
 /// An operator's request to enrol the cluster at a Web Admin. It holds secrets, and so has no `Debug`.
 #[derive(Clone, Default, Deserialize, Serialize)]
@@ -50,6 +53,26 @@ impl EnrollRequest {
         let pin = string.pin_text();
         Ok(EnrollRequest { upstream: string.upstream, code: string.code, pin, ..EnrollRequest::default() })
     }
+}
+
+/// Why the cluster was not enrolled.
+#[derive(Debug, thiserror::Error)]
+pub enum EnrollError {
+    /// The operator must check the request: its address, pin, code or proxy.
+    #[error("{0}")]
+    Refused(String),
+    /// The Web Admin took the connection, and then failed.
+    #[error("{0}")]
+    WebAdminFailed(String),
+    #[error(transparent)]
+    Tables(#[from] TableError),
+    /// The stored proxy cannot be read.
+    #[error("{0:#}")]
+    ReadProxy(anyhow::Error),
+    #[error(transparent)]
+    StoreProxy(#[from] PutSettingsError),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
 }
 
 /// The host of `HOST:PORT`.

@@ -8,7 +8,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use quire_coordinator::raft::membership::MAX_CAUGHT_UP_LAG;
 use quire_proto::cluster as proto;
 use quire_proto::id::NodeId;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::Raft;
 use super::status;
@@ -48,14 +48,21 @@ pub(crate) async fn forward_to_leader(
     leader: u64,
     to: u64,
 ) -> Result<(), MembershipChangeError> {
-    let refused = |status: Status| MembershipChangeError::Refused(status.message().to_owned());
-    let peer = net.client_for(leader, None, TrafficClass::Proposals).map_err(refused)?;
+    let peer = net.client_for(leader, None, TrafficClass::Proposals).map_err(forwarding_error)?;
     let mut client = peer.client();
 
     let request = client.let_lead(proto::LetLeadRequest { envelope: peer.envelope(), to });
     match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
-        Ok(reply) => reply.map(drop).map_err(refused),
-        Err(_) => Err(MembershipChangeError::Refused("the leader does not answer".to_owned())),
+        Ok(reply) => reply.map(drop).map_err(forwarding_error),
+        Err(_) => Err(MembershipChangeError::Unreachable("the leader does not answer".to_owned())),
+    }
+}
+
+fn forwarding_error(status: Status) -> MembershipChangeError {
+    let why = status.message().to_owned();
+    match status.code() {
+        Code::FailedPrecondition => MembershipChangeError::Refused(why),
+        _ => MembershipChangeError::Unreachable(why),
     }
 }
 

@@ -15,6 +15,7 @@ use serde::Deserialize;
 
 use super::{Operator, PageHeader, PageResult, render_page, sentence, show_result};
 use crate::console::ConsoleState;
+use crate::console::control::{ApiError, bad_request};
 use crate::console::objects::StatusObject;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
@@ -42,17 +43,23 @@ struct WebAdminPage {
     error: String,
 }
 
-fn render(state: &ConsoleState, head: PageHeader, fields: ConnectForm, error: String) -> PageResult {
+fn render(
+    state: &ConsoleState,
+    head: PageHeader,
+    fields: ConnectForm,
+    error: Option<&ApiError>,
+) -> PageResult {
     let upstream = rows::meta(&state.cluster.view())?.upstream.unwrap_or_default();
 
-    let code = if error.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
+    let code = error.map_or(StatusCode::OK, ApiError::status);
+    let error = error.map(|error| sentence(&in_page_words(error.message()))).unwrap_or_default();
     let status = JsonRow::of(&StatusObject::of(&state.cluster)?);
     let page = WebAdminPage { head, status, url: upstream.url, site: upstream.site, fields, error };
     Ok((code, render_page(&page)).into_response())
 }
 
 async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageResult {
-    render(&state, head, ConnectForm::default(), String::new())
+    render(&state, head, ConnectForm::default(), None)
 }
 
 async fn connect(
@@ -68,23 +75,23 @@ async fn connect(
             if fields.proxy.contains('@') {
                 fields.proxy.clear();
             }
-            render(&state, head, fields, sentence(&in_page_words(&error)))
+            render(&state, head, fields, Some(&error))
         }
     }
 }
 
-async fn enroll(state: &ConsoleState, fields: &ConnectForm, by: String) -> Result<String, String> {
+async fn enroll(state: &ConsoleState, fields: &ConnectForm, by: String) -> Result<String, ApiError> {
     let request = EnrollRequest {
         proxy: Some(fields.proxy.trim().to_owned()).filter(|proxy| !proxy.is_empty()),
         replace: !fields.replace.is_empty(),
         by,
-        ..EnrollRequest::from_connect_string(&fields.connect)?
+        ..EnrollRequest::from_connect_string(&fields.connect).map_err(bad_request)?
     };
 
     // This runs in its own task. The code works only once, so a browser that disconnects must not interrupt the
     // enrolment.
-    let enrolled = tokio::spawn((state.enroll)(request)).await.map_err(|error| error.to_string())?;
-    enrolled.map_err(|error| format!("{error:#}"))
+    let enrolled = tokio::spawn((state.enroll)(request)).await.map_err(ApiError::internal)?;
+    enrolled.map_err(ApiError::from)
 }
 
 /// Replaces the options of `quire enroll` in a message by the fields of the form.
