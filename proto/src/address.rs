@@ -49,7 +49,7 @@ impl Serialize for Mac {
 
 /// A text that is not a valid hardware address.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("`{0}` is not a hardware address: expected six octets in hexadecimal")]
+#[error("`{0}` is not a hardware address: expected six bytes in hexadecimal")]
 pub struct BadMac(String);
 
 impl FromStr for Mac {

@@ -215,6 +215,7 @@ fn parse_target(text: &str) -> Result<NotifyTarget, &'static str> {
     parse_webhook(url)
 }
 
+/// Every error has the word "webhook", by which the settings form finds the field.
 fn parse_webhook(url: &str) -> Result<NotifyTarget, &'static str> {
     let (is_plain, rest) = match (url.strip_prefix("https://"), url.strip_prefix("http://")) {
         (Some(rest), _) => (false, rest),
@@ -229,11 +230,11 @@ fn parse_webhook(url: &str) -> Result<NotifyTarget, &'static str> {
     }
     if host.contains('@') {
         return Err(
-            "has a login before the host: put secrets in the path or query, which are stored encrypted",
+            "has a login before the host: put the webhook's secrets in the path or query, which are stored encrypted",
         );
     }
     if rest.ends_with(REDACTED) {
-        return Err("was blanked by `settings show`: write the whole address");
+        return Err("was blanked by `settings show`: write the webhook's whole address");
     }
     if is_plain && !is_loopback(host) {
         return Err("is not encrypted: write webhook:https:// (http only to this machine, 127.0.0.1)");
@@ -482,6 +483,13 @@ mod tests {
 
         assert!(Settings::parse(&notifying("webhook:http://127.0.0.9:8080/y")).is_ok());
         assert!(Settings::parse(&notifying("webhook:http://[::1]:8080/y")).is_ok());
+    }
+
+    #[test]
+    fn every_webhook_error_names_the_kind_of_target() {
+        for url in ["ftp://x/y", "https://", "https://u:p@x/y", "https://x/…", "http://x/y"] {
+            assert!(parse_webhook(url).is_err_and(|why| why.contains("webhook")), "{url}");
+        }
     }
 
     #[test]

@@ -69,7 +69,7 @@ pub(crate) struct Proposal(pub(crate) Bytes);
 
 impl Debug for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Proposal({} octets)", self.0.len())
+        write!(f, "Proposal({} bytes)", self.0.len())
     }
 }
 

@@ -103,9 +103,9 @@ fn single_observation(kind: &command::Kind) -> Option<Bytes> {
 
 /// Drops an observation that is too long for an entry of its own, and reports it as recorded. Otherwise the
 /// spool would offer it forever and block all later ones. `None` if it cannot be decoded.
-fn drop_oversized(observation: Bytes, octets: usize) -> Option<Outcome> {
+fn drop_oversized(observation: Bytes, bytes: usize) -> Option<Outcome> {
     let Observation { seq, unit, address, .. } = Observation::decode(observation).ok()?;
-    tracing::error!(device = %address, %unit, octets, "a device's result is dropped, because it is too large to replicate");
+    tracing::error!(device = %address, %unit, bytes, "a device's result is dropped, because it is too large to replicate");
     Some(Outcome { result: Some(outcome::Result::RecordedThrough(seq)), ..Outcome::default() })
 }
 

@@ -67,7 +67,7 @@ fn derive_key(passphrase: &str, salt: &[u8]) -> io::Result<ClusterKeys> {
         passphrase.as_bytes(),
         bytes.as_mut_slice(),
     );
-    ClusterKeys::from_bytes(bytes.as_slice()).ok_or_else(|| invalid_data("a key has 32 octets"))
+    ClusterKeys::from_bytes(bytes.as_slice()).ok_or_else(|| invalid_data("a key has 32 bytes"))
 }
 
 fn seal_purpose(cluster_id: &[u8]) -> Vec<u8> {
