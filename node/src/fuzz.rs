@@ -17,6 +17,7 @@ use quire_coordinator::store::tables::{MemoryTables, Overlay, Table};
 use quire_coordinator::upstream::window::SendWindow;
 use quire_device::fuzz as device;
 use quire_proto::address::{Mac, ScanTarget as Address};
+use quire_proto::fuzz_input::{FuzzInput, encode_chunks};
 use quire_proto::id::{Millis, UnitId};
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Counters, Reading, Via};
@@ -24,7 +25,6 @@ use quire_proto::store::{self as row, command::Kind, observation::What};
 use quire_proto::upstream::{FromSite, RegisterReply, ToSite, from_site, to_site};
 use quire_proto::{convert, reading_wire};
 use quire_snmp::fuzz as snmp;
-use quire_snmp::fuzz_input::{FuzzInput, encode_chunks};
 
 use crate::hints::nearby::Announcement;
 use crate::hints::{mdns, wsd};

@@ -12,6 +12,8 @@ pub mod convert;
 pub mod delta;
 pub mod enrollment;
 pub mod exposure;
+#[doc(hidden)]
+pub mod fuzz_input;
 pub mod id;
 pub mod input;
 #[cfg(feature = "grpc")]
@@ -24,6 +26,7 @@ mod release;
 #[cfg(feature = "grpc")]
 pub mod report_delta;
 pub mod shared;
+mod sweep_outcome;
 pub mod text;
 pub mod usm;
 

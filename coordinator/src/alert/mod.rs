@@ -35,8 +35,7 @@ pub(crate) use apply::MAX_ALERTS;
 pub(crate) use apply::{apply, record_deliveries};
 pub use builtin::rules_in_force;
 pub use evaluate::{AlertDebouncer, RuleEvaluator, RuleResult, preview_device};
-pub use pending::timer_hashes;
-pub(crate) use pending::{retain_pending, stop_device_timers};
+pub(crate) use pending::{retain_pending, stop_device_timers, timer_hashes};
 
 use crate::store::alert_keys::{OPEN, key};
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};

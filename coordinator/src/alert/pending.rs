@@ -31,7 +31,7 @@ pub(super) fn timer_hash(rule: &AlertRule, cluster_version: u32) -> Option<u64> 
 }
 
 /// The hashes of the rules whose stored timers continue under these settings, including the built-in ones.
-pub fn timer_hashes(settings: &Settings, cluster_version: u32) -> Vec<u64> {
+pub(crate) fn timer_hashes(settings: &Settings, cluster_version: u32) -> Vec<u64> {
     let rules = rules_in_force(settings, cluster_version);
     rules.iter().filter_map(|rule| timer_hash(rule, cluster_version)).collect()
 }

@@ -18,7 +18,7 @@ use crate::discovery::sweep_result::{self, OutcomeRun, address_at};
 use crate::network;
 use crate::settings::{DiscoverySettings, Segment};
 
-pub use wording::{describe_addresses, outcome_word, remedy as outcome_remedy};
+pub use wording::{describe_addresses, remedy as outcome_remedy};
 
 /// Addresses and ranges that are listed for one outcome. The others are only counted.
 const MAX_LISTED_RANGES: usize = 20;
@@ -167,7 +167,7 @@ impl SearchedNetwork<'_> {
         found
             .into_iter()
             .map(|((Reverse(outcome), reason), addresses)| ReportedOutcome {
-                outcome: outcome_word(outcome).to_owned(),
+                outcome: outcome.as_str().to_owned(),
                 reason: reason.to_owned(),
                 count: addresses.count,
                 addresses: addresses.texts(),

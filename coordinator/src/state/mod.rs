@@ -34,7 +34,7 @@
 pub(crate) mod job_dedup;
 mod members;
 pub(crate) mod prefetch;
-pub(crate) mod put_settings;
+pub mod put_settings;
 mod reach;
 pub(crate) mod record;
 pub mod recover;

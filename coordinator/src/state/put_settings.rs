@@ -2,17 +2,34 @@
 //!
 //! The command carries every value that `apply` needs, so the settings are never parsed here.
 
+use ipnet::IpNet;
 use quire_proto::store::PutSettings;
 use quire_proto::store::outcome::Result as Answer;
 
+use crate::privacy::PrivacyMask;
 use crate::raft::rotation;
-use crate::settings::{assign_credential_numbers, history};
+use crate::settings::{PrivacySettings, Settings, assign_credential_numbers, history};
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows;
 use crate::store::settings_text::{self, SealedSettings};
 use crate::store::tables::{Overlay, Table, TableError};
 use crate::version::{VERSION_9, VERSION_13};
 use crate::{alert, network};
+
+/// A command with the values that `apply` needs from the settings themselves. The proposer fills in the rest.
+pub fn derived_fields(settings: &Settings, cluster_version: u32) -> PutSettings {
+    let PrivacySettings { name, location, address, mac, send_exposure: _ } = settings.privacy;
+    let to_strings = |prefixes: &[IpNet]| prefixes.iter().map(ToString::to_string).collect::<Vec<_>>();
+
+    PutSettings {
+        hide: to_strings(&settings.discovery.hide),
+        exclude: to_strings(&settings.discovery.exclude),
+        expire_after_ms: settings.metering.expire_after_ms + settings.metering.hours.longest_pause_ms(),
+        waits: alert::timer_hashes(settings, cluster_version),
+        mask: PrivacyMask { name, location, address, mac }.bits(),
+        ..PutSettings::default()
+    }
+}
 
 pub(crate) fn put_settings(
     tables: &mut Overlay<'_>,

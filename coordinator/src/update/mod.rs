@@ -29,6 +29,7 @@ use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt a
 use crate::version::{VERSION_10, VERSION_11};
 
 pub use order::{UpdateDecision, UpdateView};
+pub use status::UpdateState;
 
 /// The kind of the job that starts or cancels an update.
 pub const UPDATE_JOB: &str = "update";

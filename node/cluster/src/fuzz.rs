@@ -7,9 +7,9 @@ use prost::Message as _;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::cluster as proto;
+use quire_proto::fuzz_input::FuzzInput;
 use quire_proto::id::NodeId;
 use quire_proto::store as row;
-use quire_snmp::fuzz_input::FuzzInput;
 use rocksdb::WriteBatch;
 
 use super::ClusterKeys;
@@ -126,7 +126,7 @@ pub fn snapshot_seed(rows: Vec<(Table, Vec<u8>, Vec<u8>)>) -> Vec<u8> {
     });
     let part = proto::snapshot_part::Part::Rows(proto::SnapshotRows { rows: rows.collect() });
     let encoded = proto::SnapshotPart { part: Some(part) }.encode_to_vec();
-    quire_snmp::fuzz_input::encode_chunks([encoded.as_slice()])
+    quire_proto::fuzz_input::encode_chunks([encoded.as_slice()])
 }
 
 /// Reads the tables. A damaged row may cause an error, but never a panic.

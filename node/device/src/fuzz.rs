@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use quire_proto::convert;
+use quire_proto::fuzz_input::FuzzInput;
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Reading, Via};
-use quire_snmp::fuzz_input::FuzzInput;
 use quire_snmp::{SnmpRequest, SnmpResponse, SnmpValue, VarBind};
 
 use crate::classify_probe;

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use quire_proto::fuzz_input::FuzzInput;
 use quire_proto::oid::Oid;
 use snmp2::AsnReader;
 
@@ -15,7 +16,6 @@ use crate::codec::usm::LocalizedKeys;
 use crate::codec::value::{AnyRequest, SnmpRequest, SnmpValue};
 use crate::credential::{AuthProtocol, Credential, KeyExtension, PrivProtocol, UsmConfig};
 use crate::engine::{EngineCore, IcmpError};
-use crate::fuzz_input::FuzzInput;
 use crate::stats::SharedStats;
 use crate::{RetryPolicy, SnmpOptions, Sweep, SweepEvent};
 

@@ -44,8 +44,6 @@ mod exchange;
 mod fair_queue;
 #[doc(hidden)]
 pub mod fuzz;
-#[doc(hidden)]
-pub mod fuzz_input;
 mod in_flight;
 mod peers;
 mod rate;

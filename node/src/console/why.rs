@@ -98,7 +98,7 @@ fn answer_in(tables: &impl TableRead, unit: &UnitRow, ip: IpAddr) -> Result<Addr
         None | Some(AddressOutcome::Silent | AddressOutcome::Printer) if is_expired => "expired",
         None | Some(AddressOutcome::Printer) if device.is_some() => "silent",
         Some(AddressOutcome::Printer) => "moved",
-        Some(outcome) => networks::outcome_word(outcome),
+        Some(outcome) => outcome.as_str(),
         None if unit.last_sweep.is_some() => "not-asked",
         None => "not-swept",
     };

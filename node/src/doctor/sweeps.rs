@@ -8,7 +8,7 @@ use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::message;
-use quire_proto::store::UnitRow;
+use quire_proto::store::{AddressOutcome, UnitRow};
 use quire_proto::upstream::ReportedOutcome;
 
 use super::cluster::unreadable_tables;
@@ -47,7 +47,7 @@ fn evaluate(units: &[UnitRow], discovery: &DiscoverySettings, hide: &[IpNet]) ->
         let outcomes = network.outcomes(&discovery.exclude, AddressScope::Without(hide));
         let reports_silence = || has_answers && is_named(network.units[0]);
         let matters = |outcome: &&ReportedOutcome| {
-            !outcome.fix.is_empty() && (outcome.outcome != "silent" || reports_silence())
+            !outcome.fix.is_empty() && (!outcome.is(AddressOutcome::Silent) || reports_silence())
         };
         found.extend(outcomes.iter().filter(matters).map(|outcome| finding(outcome).about(network.label())));
     }
@@ -69,10 +69,16 @@ fn finding(outcome: &ReportedOutcome) -> DoctorFinding {
     let fix = &outcome.fix;
     let devices = pluralize(count, "device", "devices");
 
-    let finding = match outcome.outcome.as_str() {
-        "rejected" => DoctorFinding::problem(CHECK, message::login_rejected(devices, &outcome.reason), fix),
-        "needs-credentials" => DoctorFinding::note(CHECK, message::credentials_needed(devices), fix),
-        "incomplete" => DoctorFinding::note(CHECK, message::reads_incomplete(devices), fix),
+    let finding = match AddressOutcome::parse(&outcome.outcome) {
+        Some(AddressOutcome::Rejected) => {
+            DoctorFinding::problem(CHECK, message::login_rejected(devices, &outcome.reason), fix)
+        }
+        Some(AddressOutcome::NeedsCredentials) => {
+            DoctorFinding::note(CHECK, message::credentials_needed(devices), fix)
+        }
+        Some(AddressOutcome::Incomplete) => {
+            DoctorFinding::note(CHECK, message::reads_incomplete(devices), fix)
+        }
         _ => {
             let what = message::network_silent(pluralize(count, "address", "addresses"));
             return DoctorFinding::note(CHECK, what, fix);
@@ -86,7 +92,6 @@ fn finding(outcome: &ReportedOutcome) -> DoctorFinding {
 mod tests {
     use quire_coordinator::discovery::sweep_result::{UnitOutcomes, is_failure};
     use quire_coordinator::settings::Settings;
-    use quire_proto::store::AddressOutcome;
 
     use super::*;
     use crate::doctor::FindingState;

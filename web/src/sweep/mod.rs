@@ -2,6 +2,7 @@
 
 pub mod why;
 
+use quire_proto::store::AddressOutcome;
 use quire_proto::upstream::ReportedOutcome;
 
 use crate::{counted, grouped};
@@ -12,15 +13,17 @@ pub fn heading(outcome: &ReportedOutcome) -> String {
 }
 
 fn describe(outcome: &str, count: u64) -> String {
-    match outcome {
-        "printer" => counted(&count, "printer"),
-        "other-device" => counted(&count, "other device"),
-        "rejected" => counted(&count, "rejected login"),
-        "incomplete" => counted(&count, "incomplete read"),
-        "needs-credentials" => format!("{} without credentials", counted(&count, "device")),
-        "silent" => format!("{} without an answer", grouped(&count)),
+    match AddressOutcome::parse(outcome) {
+        Some(AddressOutcome::Printer) => counted(&count, "printer"),
+        Some(AddressOutcome::OtherDevice) => counted(&count, "other device"),
+        Some(AddressOutcome::Rejected) => counted(&count, "rejected login"),
+        Some(AddressOutcome::Incomplete) => counted(&count, "incomplete read"),
+        Some(AddressOutcome::NeedsCredentials) => {
+            format!("{} without credentials", counted(&count, "device"))
+        }
+        Some(AddressOutcome::Silent) => format!("{} without an answer", grouped(&count)),
         // An outcome that a later release added.
-        other => format!("{} {other}", grouped(&count)),
+        None => format!("{} {outcome}", grouped(&count)),
     }
 }
 
@@ -33,14 +36,16 @@ pub fn summary(outcomes: &[ReportedOutcome]) -> String {
 
 /// The state that a network's worst outcome gives it, and its CSS class. `None` if nothing needs attention.
 pub fn state(outcomes: &[ReportedOutcome]) -> Option<(&'static str, &'static str)> {
-    let has_printers = outcomes.iter().any(|entry| entry.outcome == "printer");
-    outcomes.iter().filter(|entry| !entry.fix.is_empty()).find_map(|entry| match entry.outcome.as_str() {
-        "rejected" => Some(("Login rejected", "bad")),
-        "incomplete" => Some(("Incomplete reads", "warn")),
-        // Beside printers, these are usually switches.
-        "needs-credentials" if !has_printers => Some(("Needs credentials", "warn")),
-        "silent" => Some(("No answer", "warn")),
-        _ => None,
+    let has_printers = outcomes.iter().any(|entry| entry.is(AddressOutcome::Printer));
+    outcomes.iter().filter(|entry| !entry.fix.is_empty()).find_map(|entry| {
+        match AddressOutcome::parse(&entry.outcome) {
+            Some(AddressOutcome::Rejected) => Some(("Login rejected", "bad")),
+            Some(AddressOutcome::Incomplete) => Some(("Incomplete reads", "warn")),
+            // Beside printers, these are usually switches.
+            Some(AddressOutcome::NeedsCredentials) if !has_printers => Some(("Needs credentials", "warn")),
+            Some(AddressOutcome::Silent) => Some(("No answer", "warn")),
+            _ => None,
+        }
     })
 }
 

@@ -6,18 +6,6 @@ use quire_proto::upstream::ReportedOutcome;
 /// The most reasons that one alert names.
 const MAX_REASONS_IN_ALERT: usize = 3;
 
-/// The value of `ReportedOutcome.outcome`.
-pub fn outcome_word(outcome: AddressOutcome) -> &'static str {
-    match outcome {
-        AddressOutcome::Silent => "silent",
-        AddressOutcome::OtherDevice => "other-device",
-        AddressOutcome::Printer => "printer",
-        AddressOutcome::Incomplete => "incomplete",
-        AddressOutcome::NeedsCredentials => "needs-credentials",
-        AddressOutcome::Rejected => "rejected",
-    }
-}
-
 /// A substring of the reason for a rejected login, and its remedy. The first match wins.
 const LOGIN_REMEDIES: [(&str, &str); 7] = [
     ("unknown context", "Give the user in the settings the context name from the device's SNMPv3 page."),
@@ -72,7 +60,7 @@ pub fn describe_addresses(outcome: &ReportedOutcome) -> String {
 }
 
 pub(super) fn describe_rejections(outcomes: &[ReportedOutcome]) -> String {
-    let rejected = outcomes.iter().filter(|it| it.outcome == outcome_word(AddressOutcome::Rejected));
+    let rejected = outcomes.iter().filter(|it| it.is(AddressOutcome::Rejected));
     let describe = |it: &ReportedOutcome| format!("{}. {}", it.reason, it.fix);
     rejected.take(MAX_REASONS_IN_ALERT).map(describe).collect::<Vec<_>>().join(" ")
 }

@@ -7,13 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use quire_coordinator::alert;
 use quire_coordinator::discovery::{credential_scope, segments};
-use quire_coordinator::privacy::PrivacyMask;
 use quire_coordinator::raft::rotation;
 use quire_coordinator::settings::{
-    self, PrivacySettings, Settings, SettingsFile, SettingsInForce, SettingsOrigin, SettingsRevision, history,
+    self, Settings, SettingsFile, SettingsInForce, SettingsOrigin, SettingsRevision, history,
 };
+use quire_coordinator::state::put_settings;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_coordinator::store::{rows, settings_text};
 use quire_coordinator::version::{VERSION_9, VERSION_10};
@@ -385,9 +384,9 @@ impl Cluster {
         };
         let has_same_queries = has_old && old.queries_like(new) && !widens_credentials;
 
-        let PrivacySettings { name, location, address, mac, send_exposure: _ } = new.privacy;
-        let mask = PrivacyMask { name, location, address, mac }.bits();
-        let pseudonym_key = if mask == 0 { Vec::new() } else { cluster_key::random::<32>()?.to_vec() };
+        let derived = put_settings::derived_fields(new, meta.cluster_version);
+        let pseudonym_key =
+            if derived.mask == 0 { Vec::new() } else { cluster_key::random::<32>()?.to_vec() };
 
         // Fields that the cluster's version does not know yet are left out.
         let is_version_9 = meta.cluster_version >= VERSION_9;
@@ -396,23 +395,18 @@ impl Cluster {
             origins.remote_targets = None;
         }
 
-        let to_strings = |prefixes: &[IpNet]| prefixes.iter().map(ToString::to_string).collect::<Vec<_>>();
         let command = PutSettings {
             toml,
             by: by.to_owned(),
-            hide: to_strings(&new.discovery.hide),
-            exclude: to_strings(&new.discovery.exclude),
-            expire_after_ms: new.metering.expire_after_ms + new.metering.hours.longest_pause_ms(),
             sweep_again,
             key_generation,
             credentials,
             asks_like: if has_same_queries { meta.settings_index } else { 0 },
-            waits: alert::timer_hashes(new, meta.cluster_version),
-            mask,
             pseudonym_key: pseudonym_key.into(),
             base_index: is_version_9.then_some(meta.settings_index),
             what: if is_version_9 { description } else { String::new() },
             origins: is_version_9.then_some(origins),
+            ..derived
         };
 
         let version =

@@ -1,7 +1,7 @@
 //! Fuzz targets for scripts, the documents that they parse, and the paths that they request.
 
+use quire_proto::fuzz_input::FuzzInput;
 use quire_proto::reading::Reading;
-use quire_snmp::fuzz_input::FuzzInput;
 use reqwest::Url;
 use tokio_util::sync::CancellationToken;
 

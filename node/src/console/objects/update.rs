@@ -1,5 +1,6 @@
 //! The state of updates in the cluster's status.
 
+use quire_coordinator::update::UpdateState;
 use quire_proto::upstream::ReportedUpdate;
 use quire_web::api::{non_empty, non_empty_list};
 use serde::{Deserialize, Serialize};
@@ -38,9 +39,9 @@ impl From<ReportedUpdate> for UpdateObject {
             false if disabled.is_empty() => "off: the settings deny them".to_owned(),
             false => format!("off until `quire-updater enable` is run on {}", disabled.join(", ")),
         };
-        let summary = match state.as_str() {
-            "none" => consent,
-            "rolled-back" => format!("{consent}; {detail}"),
+        let summary = match UpdateState::parse(&state) {
+            Some(UpdateState::None) => consent,
+            Some(UpdateState::RolledBack) => format!("{consent}; {detail}"),
             _ if detail.is_empty() => format!("{consent}; release {version}: {state}"),
             _ => format!("{consent}; release {version}: {state} ({detail})"),
         };

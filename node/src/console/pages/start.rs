@@ -17,6 +17,7 @@ use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::settings::{NetworkImport, Settings};
 use quire_coordinator::store::{rows, settings_text};
 use quire_proto::id::Millis;
+use quire_proto::store::AddressOutcome;
 use quire_web::routing::get;
 use quire_web::{JsonRow, Notice, settings_form};
 use zeroize::Zeroizing;
@@ -120,7 +121,8 @@ fn render(
     let settings = state.cluster.settings().ok().flatten();
     let status = if error.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
     let (mut rejecting, _) = NetworkObject::list(&state.cluster, MAX_NETWORKS)?;
-    rejecting.retain(|network| network.last_sweep.iter().any(|reported| reported.outcome == "rejected"));
+    rejecting
+        .retain(|network| network.last_sweep.iter().any(|reported| reported.is(AddressOutcome::Rejected)));
 
     // Only the sources of hints that are not on yet are offered.
     let sources = settings.as_ref().map(|settings| settings.discovery.hints.words()).unwrap_or_default();

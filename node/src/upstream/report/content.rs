@@ -19,7 +19,7 @@ use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadEx
 use quire_coordinator::store::{rows, settings_text};
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::message::{self, SiteMessage};
-use quire_proto::store::{DecisionRow, Member, Meta, ReviewRow, UnitRow};
+use quire_proto::store::{AddressOutcome, DecisionRow, Member, Meta, ReviewRow, UnitRow};
 use quire_proto::upstream::{
     ReportedChecks, ReportedDecision, ReportedDuplicate, ReportedExposure, ReportedExposureGroup,
     ReportedFinding, ReportedNetwork, ReportedNode, ReportedProfile, ReportedSettings, ReportedSweep,
@@ -331,7 +331,7 @@ fn all_networks(
 
     let is_proposed = |network: &ReportedNetwork| network.state == SegmentState::Proposed.as_str();
     all.sort_by_cached_key(|network| {
-        let is_rejected = network.last_sweep.iter().any(|outcome| outcome.outcome == "rejected");
+        let is_rejected = network.last_sweep.iter().any(|outcome| outcome.is(AddressOutcome::Rejected));
         let first_address =
             network.network.split(['/', '-']).next().and_then(|ip| ip.parse::<std::net::IpAddr>().ok());
         (!is_rejected, !is_proposed(network), first_address, network.network.parse::<ipnet::IpNet>().ok())

@@ -21,6 +21,7 @@ use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::Table;
+use quire_coordinator::update::UpdateState;
 use quire_proto::report_delta;
 use quire_proto::store::Meta;
 use quire_proto::upstream::from_site::What as Up;
@@ -213,8 +214,11 @@ impl SiteReporter {
         }
 
         let is_updating = self.inputs.update.as_ref().is_some_and(|update| {
-            matches!(&*update.state, "downloading" | "installing")
-                || update.nodes.iter().any(|node| matches!(&*node.state, "installing" | "trial"))
+            let mut node_states = update.nodes.iter().filter_map(|node| UpdateState::parse(&node.state));
+            matches!(
+                UpdateState::parse(&update.state),
+                Some(UpdateState::Downloading | UpdateState::Installing)
+            ) || node_states.any(|state| matches!(state, UpdateState::Installing | UpdateState::Trial))
         });
         if self.last_build.is_none() || self.awaits_checks || is_updating {
             return false;
@@ -227,7 +231,7 @@ impl SiteReporter {
     /// The limit that the reported update puts on the pause after a check-in.
     pub(super) fn max_check_in_interval(&self) -> Duration {
         match &self.inputs.update {
-            Some(update) if update.state == "waiting" => UPDATE_CHECK_IN_INTERVAL,
+            Some(update) if update.state == UpdateState::Waiting.as_str() => UPDATE_CHECK_IN_INTERVAL,
             _ => Duration::MAX,
         }
     }

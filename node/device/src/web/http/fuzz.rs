@@ -1,6 +1,6 @@
 //! Fuzz targets for the HTTP client: response headers and redirect targets.
 
-use quire_snmp::fuzz_input::FuzzInput;
+use quire_proto::fuzz_input::FuzzInput;
 use reqwest::header::{HeaderMap, HeaderValue, SET_COOKIE, WWW_AUTHENTICATE};
 
 use super::{HttpAccess, charset, check_url, cookies_of, digest, is_port_permitted, resolve_redirect};
