@@ -48,13 +48,14 @@ dist: build ## packages, tarball, SBOM, licences and SHA256SUMS in target/dist; 
 	@deploy/setup.sh dist
 	deploy/dist/dist.sh target/release target/dist
 
+# The test `containers` reuses the build of storage-test. deploy/dist/test.sh then needs a program with Debian's RocksDB.
 dist-test: dist storage-test ## install the packages in clean containers with systemd: cluster, fail-over, upgrade, old data
 	@deploy/setup.sh dist-test
 	deploy/dist/check.sh --release target/dist
-	$(CARGO) build --locked $(PRODUCTS) --bin quire-fleet
+	QUIRE_STATIC_ROCKSDB=1 QUIRE_REQUIRE_ALL=1 tests/run.sh --test e2e --ignore-default-filter -E 'test(/^containers::/)'
+	QUIRE_STATIC_ROCKSDB= $(CARGO) build --locked $(PRODUCTS) --bin quire-fleet
 	deploy/dist/test.sh target/dist target/debug
 	deploy/ansible/test.sh target/dist
-	QUIRE_REQUIRE_ALL=1 tests/run.sh --test e2e --ignore-default-filter -E 'test(/^containers::/)'
 
 update-test: ## install from a link and update, with faults, in containers with systemd; PARTS="crash" for a part
 	@deploy/setup.sh dist-test
