@@ -26,7 +26,9 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub(super) async fn recover(State(state): State<Arc<ConsoleState>>) -> JsonResult {
     let status = state.cluster.watch_status().borrow().clone();
     if status.quorum {
-        return Err(bad_request("this node has quorum: there is nothing to recover"));
+        return Err(bad_request(
+            "this node has quorum: there is nothing to recover. If `quire status` on the leader shows none, recover that node",
+        ));
     }
     state.cluster.check_quorum_lost().await.map_err(|why| bad_request(why.to_string()))?;
 

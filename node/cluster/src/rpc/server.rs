@@ -367,7 +367,10 @@ impl Service for RaftService {
         self.authorize(&request, envelope)?;
 
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        let quorum = self.status.borrow().quorum;
+        let status = self.status.borrow().clone();
+        // A leader without a majority still sends heartbeats, so its own are no proof of a quorum for it.
+        let follows_caller = from != self.me && status.leader.is_some_and(|leader| leader.0 == from);
+        let quorum = status.quorum && !follows_caller;
         Ok(Response::new(proto::LookReply { at_ms: clock::now().0, version, quorum }))
     }
 

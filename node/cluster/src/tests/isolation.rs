@@ -6,7 +6,9 @@ use quire_proto::cluster::{AppendRequest, LogId, RaftVote};
 use quire_proto::id::Millis;
 use quire_proto::store::{Claim, UpdateMember};
 
-use super::members::{join, member, moved_options, raft_client_for, start_three, wait_applied};
+use super::members::{
+    join, member, moved_options, raft_client_for, start_three, start_three_without_timers, wait_applied,
+};
 use super::rotation::{envelope, forged_identity, stolen_ca};
 use super::*;
 use crate::tls::{Connector, TlsIdentity, TlsKeyPair};
@@ -47,6 +49,23 @@ async fn forced_recovery_is_refused_while_other_members_run_and_later_undrains_t
     wait_for_status(&three, "lead alone", |now| now.quorum && now.voters.len() == 1).await;
     assert!(!member(&three, &three).draining, "the only node must work");
     three.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_that_only_a_learner_follows_may_be_recovered() {
+    let dir = TempDir::new().unwrap();
+    let [one, two, three] = start_three_without_timers(&dir).await;
+    let learner = join(&dir, "n4", &one).await;
+    one.add_learner(&member(&one, &learner)).await.unwrap();
+    wait_applied(&learner, learner.me().id.0).await;
+
+    two.shutdown().await;
+    three.shutdown().await;
+    wait_for_status(&learner, "hear the leader", |now| now.quorum).await;
+    one.check_quorum_lost().await.unwrap();
+
+    learner.shutdown().await;
+    one.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -368,7 +368,7 @@ fn slow_timers() -> RaftTuning {
 }
 
 /// Three voters whose timers never fire.
-async fn start_three_without_timers(dir: &TempDir) -> [Cluster; 3] {
+pub(super) async fn start_three_without_timers(dir: &TempDir) -> [Cluster; 3] {
     start_three_tuned(dir, slow_timers()).await
 }
 
