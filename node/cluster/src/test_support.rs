@@ -25,7 +25,8 @@ pub(crate) fn own_host() -> [u8; 4] {
     HOST.with(|host| *host)
 }
 
-pub(crate) fn start_options(dir: &Path, name: &str) -> StartOptions {
+/// The options of a new node, whose data directory is `dir/name`.
+pub fn start_options(dir: &Path, name: &str) -> StartOptions {
     init_logging();
     StartOptions {
         data_dir: dir.join(name),

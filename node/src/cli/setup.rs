@@ -189,8 +189,8 @@ pub(super) async fn await_quorum(data_dir: &Path) -> anyhow::Result<StatusObject
         sleep(POLL_INTERVAL).await;
     }
     bail!(
-        "this node is set up, but has no contact with a leader yet: check that the other nodes reach it by TCP (port 7440 \
-         by default), and run `quire doctor`"
+        "this node is set up, but has no contact with a leader yet, or is still copying the cluster's data: check that \
+         the other nodes reach it by TCP (port 7440 by default), and run `quire doctor`"
     )
 }
 

@@ -35,7 +35,7 @@ use super::devices::{__path_list_events, list_events};
 use super::listing::{TableListing, list_response, order};
 use super::objects::{
     AlertObject, AuditEntryObject, DeviceObject, MemberObject, NetworkObject, ReachabilityObject,
-    ReadingObject, StatusObject, UnitObject,
+    ReadingObject, StatusObject, UnitObject, shown_raft_status,
 };
 use super::segments::{self, SegmentObject};
 use super::{ConsoleState, device_metrics, devices, why};
@@ -136,7 +136,7 @@ pub(super) fn error_response(status: StatusCode, why: impl Into<String>) -> Resp
 }
 
 async fn readyz(State(state): State<Arc<ConsoleState>>) -> Response {
-    let quorum = state.cluster.watch_status().borrow().quorum;
+    let quorum = shown_raft_status(&state.cluster, &state.cluster.view()).is_ok_and(|raft| raft.quorum);
     let space = *state.cluster.disk_space().borrow();
 
     match (quorum, space) {

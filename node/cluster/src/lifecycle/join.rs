@@ -216,7 +216,7 @@ fn validate_request(request: &JoinRequest) -> Result<(), String> {
     check_name("the zone", &request.zone)?;
     check_address(&request.address)?;
     if request.incarnation.len() != 16 {
-        return Err("an incarnation has 16 octets".into());
+        return Err("the id of the data directory must have 16 bytes".into());
     }
     if request.wire_version != quire_proto::WIRE_VERSION {
         return Err(format!(

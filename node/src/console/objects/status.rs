@@ -151,7 +151,7 @@ impl StatusObject {
     }
 
     fn new(cluster: &Cluster, tables: DbView, totals: &UnitTotals) -> Result<Self, TableError> {
-        let raft = cluster.watch_status().borrow().clone();
+        let raft = shown_raft_status(cluster, &tables)?;
         let meta = rows::meta(&tables)?;
         let members = rows::members(&tables)?;
         let names: NodeNames = members.iter().map(|member| (member.id, member.name.clone())).collect();
@@ -193,6 +193,15 @@ impl StatusObject {
                 .map(UpdateObject::from),
         })
     }
+}
+
+/// The Raft status to show with `tables`. A new node has no quorum until it has replayed the log through its own join.
+/// Before that, its tables list the member that it replaces as a live voter, and an operator would rebuild the next VM
+/// too early.
+pub(crate) fn shown_raft_status(cluster: &Cluster, tables: &DbView) -> Result<RaftStatus, TableError> {
+    let mut raft = cluster.watch_status().borrow().clone();
+    raft.quorum &= rows::member(tables, cluster.me().id)?.is_some();
+    Ok(raft)
 }
 
 impl SweepsObject {
@@ -301,7 +310,7 @@ fn member_object(
         address: member.address.clone(),
         zone: member.zone.clone(),
         role: cluster.role_of(member).to_owned(),
-        alive: cluster.is_alive(meta, id),
+        alive: id == cluster.me().id || (raft.quorum && heard.is_some()),
         units: owned.units,
         devices: owned.devices,
         // Without a quorum, what the last leader reported is stale.
@@ -321,7 +330,7 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use quire_cluster::test_support::init;
+    use quire_cluster::test_support::{init, start_options};
     use quire_proto::store::command::Kind;
     use quire_proto::store::outcome::Result as Answer;
     use quire_proto::store::{Claim, CreateToken, Heard, Join, Record, RemoveMember};
@@ -369,6 +378,32 @@ mod tests {
         assert_eq!([1, node, 99].map(|id| node_name(&names, id).unwrap()), ["n1", "n2", "(99)"]);
 
         cluster.shutdown().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn new_node_shows_no_quorum_and_no_live_member_until_it_has_applied_its_join() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let one = init(&dir, "n1").await;
+        let heard = vec![Heard { node: 1, ..Heard::default() }];
+        propose(&one, Kind::Claim(Claim { node: 1, heard, ..Claim::default() })).await;
+        let before_join = one.view();
+
+        let token = one.create_token(Duration::from_secs(60), "test").await.unwrap();
+        let two = Cluster::join(start_options(dir.path(), "n2"), &one.me().address, &token).await.unwrap();
+        let member = rows::member(&one.view(), two.me().id).unwrap().unwrap();
+        one.add_learner(&member).await.unwrap();
+        two.watch_status().wait_for(|now| now.quorum && now.applied >= member.id).await.map(drop).unwrap();
+
+        let quorum_and_alive = |tables| {
+            let status = two.with_unit_totals(|totals| StatusObject::new(&two, tables, totals));
+            let status = status.unwrap().unwrap();
+            (status.quorum, status.members[0].alive)
+        };
+        assert_eq!(quorum_and_alive(two.view()), (true, true));
+        assert_eq!(quorum_and_alive(before_join), (false, false));
+
+        two.shutdown().await;
+        one.shutdown().await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
