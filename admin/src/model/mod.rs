@@ -31,6 +31,4 @@ pub use self::error::{ActionError, LinkError, LinkRefusal, RegisterError};
 pub use self::key::{CustomerKey, SiteKey};
 pub(crate) use self::period::format_time;
 pub use self::site::{LinkLine, SiteLine};
-pub use self::state::{
-    DeliveryKind, JobState, MeterRequestState, ReleaseState, SiteState, UpdateState, UserState,
-};
+pub use self::state::{DeliveryKind, JobState, MeterRequestState, ReleaseState, SiteState, UserState};

@@ -1,4 +1,4 @@
-//! The states of sites, users, jobs, releases, updates and meter requests, and the kinds of deliveries.
+//! The states of sites, users, jobs, releases and meter requests, and the kinds of deliveries.
 //! Their words are part of the API.
 
 use std::fmt;
@@ -67,18 +67,6 @@ states!(MeterRequestState {
     Reminded = "reminded",
     Complete = "complete",
     Expired = "expired",
-});
-
-// The states of a site's or a node's update that a roll-out acts on.
-states!(UpdateState {
-    Downloading = "downloading",
-    Waiting = "waiting",
-    Installing = "installing",
-    Trial = "trial",
-    Updated = "updated",
-    Cancelled = "cancelled",
-    RolledBack = "rolled-back",
-    Failed = "failed",
 });
 
 states!(DeliveryKind {

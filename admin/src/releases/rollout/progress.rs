@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
+use quire_coordinator::update::UpdateState;
 use quire_proto::id::Millis;
 use quire_proto::message::{self, CodedMessage, SiteMessage};
 use quire_proto::upstream::ReportedUpdate;
 use quire_web::counted;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-use crate::model::UpdateState;
 
 /// Size limit of a detail text, which may come from the site.
 const MAX_DETAIL_BYTES: usize = 1000;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quire_coordinator::update::UpdateState;
 use quire_proto::id::Millis;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -10,8 +11,8 @@ use crate::alerts::dealer::{DealerAlert, set_dealer_alert};
 use crate::clock;
 use crate::database::{AdminStoreError, uint};
 use crate::jobs::commit_and_signal;
+use crate::model::SiteKey;
 use crate::model::period::DAY_MS;
-use crate::model::{SiteKey, UpdateState};
 use crate::releases::catalog::{audit, stored_releases};
 use crate::releases::rollout::facts;
 use crate::releases::rollout::progress::{RolloutSiteState, RolloutTiming};
@@ -34,7 +35,10 @@ pub async fn run(store: AdminStore, stop: CancellationToken) -> (&'static str, a
             pause = match advance_rollout(&store, clock::now()).await {
                 Ok(()) => (started.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE),
                 Err(error) => {
-                    tracing::warn!(%error, "the roll-out cannot be checked: trying again");
+                    tracing::warn!(
+                        %error,
+                        "cannot check the roll-out of a release to the sites: trying again"
+                    );
                     MAX_PAUSE
                 }
             };
