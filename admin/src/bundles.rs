@@ -161,7 +161,13 @@ pub(crate) async fn receive_bundle_part(
         }
         Ok(PartOutcome::Invalid(why)) => fail_bundle(store, link, &id, &why, now).await,
         Err(error) => {
-            tracing::error!(%error, job = id, "cannot store a support bundle: its job fails");
+            tracing::error!(
+                %error,
+                job = id,
+                dir = %store.bundles.display(),
+                "cannot store a support bundle: its job fails. Check the directory's permissions and free \
+                 space, then ask the site for a new bundle"
+            );
             let why = format!("the Web Admin could not store the bundle: {error}");
             fail_bundle(store, link, &id, &why, now).await
         }
@@ -255,7 +261,10 @@ pub async fn get_bundle(store: &AdminStore, id: &str, to: &Path, force: bool) ->
         .with_context(|| format!("copy {} to {}", from.display(), draft.display()));
     let renamed = copied.and_then(|sha256| {
         if HEXLOWER.encode(&sha256) != bundle.sha256 {
-            bail!("{} is damaged: it is not what the site sent", from.display());
+            bail!(
+                "{} is damaged: it is not what the site sent. Ask the site for a new bundle",
+                from.display()
+            );
         }
         as_caller(to, || fs::rename(&draft, to)).with_context(|| format!("write {}", to.display()))
     });

@@ -169,7 +169,11 @@ impl Listener for LimitedListener {
                     return (LimitedStream { stream, slot: self.limit.acquire() }, peer);
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection: trying again");
+                    tracing::warn!(
+                        %error,
+                        "cannot accept a connection: trying again. If this repeats, check the limit on open \
+                         files and the free memory"
+                    );
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }

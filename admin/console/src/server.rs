@@ -116,7 +116,10 @@ impl Server {
 
         // The recorder must be installed before any task records a metric.
         if console::recorder().is_none() {
-            tracing::warn!("another recorder of metrics is installed: /metrics stays empty");
+            tracing::warn!(
+                "another recorder of metrics is installed: /metrics stays empty. Report this as a bug in \
+                 Quire"
+            );
         }
 
         let mut tasks = JoinSet::new();
@@ -185,7 +188,10 @@ impl Server {
             }
         };
         if tokio::time::timeout(STOP_TIMEOUT, join_rest).await.is_err() {
-            tracing::warn!("some connections or tasks did not end in time: stopping anyway");
+            tracing::warn!(
+                "some connections or tasks did not end in time: stopping anyway. Sites resend the readings \
+                 that were not stored"
+            );
         }
 
         self.store.close().await;
@@ -312,8 +318,8 @@ fn raise_file_limit() {
 fn task_result(
     ended: Result<(&'static str, anyhow::Result<()>), tokio::task::JoinError>,
 ) -> anyhow::Result<()> {
-    let (name, result) = ended.context("run a task")?;
-    result.with_context(|| format!("task {name}"))
+    let (name, result) = ended.context("the Web Admin stops because one of its tasks crashed")?;
+    result.with_context(|| format!("the Web Admin stops because of an error in its task {name}"))
 }
 
 async fn bind(address: SocketAddr) -> anyhow::Result<TcpListener> {
@@ -483,7 +489,12 @@ async fn watch_disk(dir: PathBuf, stop: CancellationToken) -> (&'static str, any
                 let dir = dir.display();
                 let free_mb = disk.free_bytes >> 20;
                 if was_low {
-                    tracing::warn!(%dir, free_mb, "the disk is nearly full: free some space");
+                    tracing::warn!(
+                        %dir,
+                        free_mb,
+                        "the data directory's disk is nearly full: free some space, or backups to it will \
+                         stop"
+                    );
                 } else {
                     tracing::info!(%dir, free_mb, "the disk has space again");
                 }

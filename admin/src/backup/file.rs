@@ -180,7 +180,10 @@ impl BackupFileWriter {
         );
 
         let plain = message.encode_to_vec();
-        ensure!(plain.len() <= MAX_FRAME_BYTES / 2, "a row is too large");
+        ensure!(
+            plain.len() <= MAX_FRAME_BYTES / 2,
+            "a database row is too large for a backup: report this as a bug in Quire"
+        );
         let mut frame = zstd::bulk::compress(&plain, zstd::DEFAULT_COMPRESSION_LEVEL)?;
         let nonce = self.cipher.next_nonce();
         self.cipher

@@ -109,7 +109,10 @@ async fn insert(
     cells: &[BackupCell],
 ) -> anyhow::Result<u64> {
     let BackupTable { name, columns, types } = table;
-    ensure!(cells.len().is_multiple_of(types.len()), "a row has the wrong number of columns");
+    ensure!(
+        cells.len().is_multiple_of(types.len()),
+        "a row has the wrong number of columns, so the backup is damaged: use another one"
+    );
 
     let overriding = if kind == DatabaseKind::Postgres { "OVERRIDING SYSTEM VALUE" } else { "" };
     let values = value_rows(cells.len() / types.len(), 0, types.len());
@@ -124,7 +127,7 @@ async fn insert(
             (BackupColumnType::Integer, None) => insert.bind(None::<i64>),
             (BackupColumnType::Text, None) => insert.bind(None::<String>),
             (BackupColumnType::Blob, None) => insert.bind(None::<Vec<u8>>),
-            _ => bail!("a value has the wrong type"),
+            _ => bail!("a value has the wrong type, so the backup is damaged: use another one"),
         };
     }
 
@@ -154,7 +157,8 @@ async fn finish_sqlite_table(
         tracing::warn!(
             table,
             rows = orphans,
-            "the backup has rows with broken foreign keys: restored anyway"
+            "the backup has rows with broken foreign keys: restored anyway. They refer to rows that were \
+             already missing in the original database"
         );
     }
     Ok(())

@@ -42,7 +42,10 @@ pub async fn restore(
         "release {} wrote it: restore it with that release or a later one",
         manifest.release
     );
-    ensure!(manifest.files.contains_key(CA_FILE), "it has no {CA_FILE}");
+    ensure!(
+        manifest.files.contains_key(CA_FILE),
+        "it has no {CA_FILE}, without which sites cannot connect: use another backup"
+    );
 
     let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.with_context(|| format!("create the data directory {}", dir.display()))?;

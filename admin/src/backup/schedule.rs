@@ -159,7 +159,11 @@ fn remove_older_than(dir: &Path, prefix: &str, max_age: Duration) {
 fn remove(path: &Path) {
     match fs::remove_file(path) {
         Ok(()) => tracing::info!(file = %path.display(), "removed an old backup"),
-        Err(error) => tracing::warn!(file = %path.display(), %error, "cannot remove an old backup"),
+        Err(error) => tracing::warn!(
+            file = %path.display(),
+            %error,
+            "cannot remove an old backup: delete it by hand, and check its directory's permissions"
+        ),
     }
 }
 

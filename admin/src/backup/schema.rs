@@ -44,7 +44,10 @@ pub(super) async fn tables_at(version: i64) -> anyhow::Result<Vec<BackupTable>> 
                 "INTEGER" | "BIGINT" => BackupColumnType::Integer,
                 "TEXT" => BackupColumnType::Text,
                 "BLOB" => BackupColumnType::Blob,
-                other => bail!("a backup cannot hold {table}.{column}, which has the type `{other}`"),
+                other => bail!(
+                    "a backup cannot hold {table}.{column}, which has the type `{other}`: move tables and \
+                     columns that are not Quire's to another database"
+                ),
             });
         }
         tables.push(BackupTable { name: table_columns[0].0.clone(), columns: names.join(", "), types });

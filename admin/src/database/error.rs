@@ -9,10 +9,10 @@ pub enum AdminStoreError {
     #[error("the database failed: {0}{hint}", hint = privilege_hint(.0))]
     Database(#[from] sqlx::Error),
     /// `--database` cannot be used as it is.
-    #[error("the address of the database: {0}")]
+    #[error("cannot use the address of the database: {0}")]
     Address(String),
     /// The server does not answer, or refuses the connection. The fields are its address, the cause and a hint.
-    #[error("connect to PostgreSQL at {0}: {1}{2}")]
+    #[error("cannot connect to PostgreSQL at {0}: {1}{2}")]
     Unreachable(String, sqlx::Error, &'static str),
     /// The database belongs to another certificate authority. Sites recognize their Web Admin by its authority.
     #[error(
@@ -31,7 +31,7 @@ pub enum AdminStoreError {
     #[error("too many reports are running: try again in a minute")]
     TooManyReports,
     /// A received number is too large for the database.
-    #[error("a number is out of range: {0}")]
+    #[error("a number is out of range: {0} is too large for the database to store")]
     Range(u64),
     /// The operating system's random number generator failed.
     #[error("the system's random generator failed: {0}")]

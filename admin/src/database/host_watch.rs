@@ -157,7 +157,12 @@ impl Prober {
             }
         };
 
-        tracing::warn!(host = %self.host.name(), %reason, "lost the PostgreSQL server: replacing its connections");
+        tracing::warn!(
+            host = %self.host.name(),
+            %reason,
+            "lost the PostgreSQL server: replacing its connections. The Web Admin reconnects by itself, and \
+             requests may fail until then"
+        );
         lost.cancel();
     }
 

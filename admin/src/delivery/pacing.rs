@@ -46,7 +46,11 @@ pub(super) async fn wait_for_turn(store: &AdminStore, relay: &RelayLine) -> Resu
     }
 
     let turn_ms = take_turn(store, now_ms()).await.map_err(|error| {
-        tracing::error!(%error, "cannot check the mail relay's rate limit: the mail is not sent now");
+        tracing::error!(
+            %error,
+            "cannot check the mail relay's rate limit in the database: the mail is not sent now. Queued \
+             mail is tried again"
+        );
         SendFailure::Unreachable("the database failed".to_owned())
     })?;
     tokio::time::sleep(Duration::from_millis(uint(turn_ms - now_ms()))).await;

@@ -148,7 +148,11 @@ async fn take_automatic(
         Ok::<_, sqlx::Error>(customer)
     };
     taken.await.map_err(|error| {
-        tracing::error!(%error, "cannot check a customer's daily mail limit: the mail is not sent now");
+        tracing::error!(
+            %error,
+            "cannot check a customer's daily mail limit in the database: the mail is not sent now. Queued \
+             mail is tried again"
+        );
         SendFailure::Unreachable("the database failed".to_owned())
     })
 }

@@ -115,7 +115,11 @@ impl DeliverySender {
                 let served = sender.serve(&id).await;
                 let released = release_leases(&sender.store, &sender.holder, Some(&id), now_ms()).await;
                 if let Err(error) = served.and(released) {
-                    tracing::warn!(destination = id, %error, "cannot process a destination's queue: trying again");
+                    tracing::warn!(
+                        destination = id,
+                        %error,
+                        "cannot process a destination's queue of mail, webhooks or feed files: trying again"
+                    );
                 }
             });
         }
@@ -176,7 +180,9 @@ impl DeliverySender {
         let hide_cause = |error: anyhow::Error| {
             tracing::error!(
                 error = format!("{error:#}"),
-                "cannot compose a mail, webhook or feed file: it is not sent"
+                destination = destination.name,
+                "cannot compose a mail, webhook or feed file: it is not sent now. `quire-admin deliveries` \
+                 shows whether it is tried again"
             );
             SendFailure::Refused(
                 "the message could not be written: the server's log has the cause".to_owned(),

@@ -126,7 +126,11 @@ pub async fn prepare_job_encryption(store: &AdminStore, key: &ServerJobKey) -> R
             DatabaseKind::Postgres => "VACUUM FULL jobs",
         };
         if let Err(error) = store.write.execute(erase).await {
-            tracing::warn!(%error, "unencrypted settings of jobs may remain in unused parts of the database's files");
+            tracing::warn!(
+                %error,
+                "unencrypted settings of jobs may remain in unused parts of the database's files: to erase \
+                 them, run the SQL statement `{erase}`"
+            );
         }
     }
     Ok(())

@@ -57,7 +57,11 @@ impl Enrollment for EnrollmentService {
         let reply = self.enroll(&request.into_inner(), now).await;
         if reply.as_ref().is_err_and(|status| status.code() == tonic::Code::PermissionDenied) {
             self.wrong_codes.record_failure(peer, now);
-            tracing::warn!(?peer, "enrolment refused: the code is wrong, expired or already used");
+            tracing::warn!(
+                ?peer,
+                "enrolment refused: the code is wrong, expired or already used. If the peer is one of your \
+                 sites, `quire-admin site code` makes a new one"
+            );
         }
         reply.map(Response::new)
     }
@@ -88,7 +92,11 @@ impl EnrollmentService {
         let mut certificates = Vec::with_capacity(verified.len());
         for csr in &verified {
             let certificate_der = self.authority.sign(csr, &site_id, now).map_err(|error| {
-                tracing::error!(error = format!("{error:#}"), "cannot sign a certificate: enrolment fails");
+                tracing::error!(
+                    error = format!("{error:#}"),
+                    site,
+                    "cannot sign a certificate: enrolment fails. Check ca.pem in the data directory"
+                );
                 Status::internal("the Web Admin cannot sign the certificate: see its log")
             })?;
             certificates.push(IssuedCertificate { node: csr.node, certificate_der: certificate_der.into() });

@@ -179,7 +179,11 @@ impl LinkRegistry {
         self.remove(link);
         let delete_row = async { Ok(self.store.remove_link(link).await?) };
         if let Err(StreamEnd::Failed(error)) = with_timeout(delete_row).await {
-            tracing::error!(%error, "cannot record a disconnect: the site may still be shown as connected");
+            tracing::error!(
+                %error,
+                "cannot record a disconnect in the database: the site may still be shown as connected. No \
+                 readings are lost"
+            );
         }
     }
 }
@@ -525,7 +529,8 @@ impl LinkSession {
                         site = self.site.name,
                         node = csr.node,
                         reason,
-                        "certificate request refused"
+                        "certificate request refused: this node gets no new certificate for connecting to \
+                         the Web Admin. The site's other nodes are not affected"
                     );
                 }
             }
@@ -549,7 +554,10 @@ impl LinkSession {
     async fn close_job(&mut self, link: AdmittedLink, result: &JobResult) -> Result<(), StreamEnd> {
         let was_open = close_job(&self.registry.store, link, result, clock::now()).await?;
         if !was_open {
-            tracing::warn!(site = self.site.name, "ignored the result of a job that is unknown or has ended");
+            tracing::warn!(
+                site = self.site.name,
+                "ignored the result of a job that is unknown or has ended: no action is needed"
+            );
         }
         Ok(())
     }
@@ -598,7 +606,13 @@ impl LinkSession {
             }
             StreamEnd::Stopping => Err(Status::unavailable("the Web Admin is stopping")),
             StreamEnd::Refused(refusal) => {
-                tracing::warn!(site, node = self.identity.node, %refusal, "link refused");
+                tracing::warn!(
+                    site,
+                    node = self.identity.node,
+                    %refusal,
+                    "link refused: the Web Admin closed this node's connection. If this repeats, run `quire \
+                     doctor` at the site"
+                );
                 metrics::counter!("quire_admin_refused_total", "reason" => refusal.word()).increment(1);
                 let refused = Refused { reason: refusal.to_string(), epoch: refusal.highest() };
                 Ok(to_site_message(to_site::What::Refused(refused)))

@@ -42,7 +42,9 @@ pub(super) async fn check(store: &AdminStore) -> Result<(), AdminStoreError> {
     if let Err(error) = removed.and(written) {
         tracing::warn!(
             error = format!("{error:#}"),
-            "cannot write the data directory: the next start may report a restore"
+            dir = %store.dir.display(),
+            "cannot write the data directory: the next start may report a restore that did not happen. \
+             Check the directory's permissions and free space"
         );
     }
     Ok(())

@@ -140,7 +140,11 @@ impl AdminStore {
         if self.kind == DatabaseKind::Sqlite
             && let Err(error) = sqlx::query("PRAGMA wal_checkpoint(TRUNCATE)").execute(&self.write).await
         {
-            tracing::warn!(%error, "cannot empty SQLite's write-ahead log: it may still hold settings of ended jobs");
+            tracing::warn!(
+                %error,
+                "cannot empty SQLite's write-ahead log: it may still hold settings of ended jobs until the \
+                 next clean stop. Do not delete admin.db-wal"
+            );
         }
 
         self.write.close().await;

@@ -98,7 +98,11 @@ impl AdminStore {
         if bytes <= MAX_VACUUM_BYTES
             && let Err(error) = connection.execute("PRAGMA temp_store = FILE; VACUUM").await
         {
-            tracing::warn!(%error, "cannot rewrite the database file: unused parts of it may hold masked values");
+            tracing::warn!(
+                %error,
+                "cannot rewrite the database file: unused parts of it may hold masked values. To erase \
+                 them, check the free disk space, stop the Web Admin and run SQLite's `VACUUM` on admin.db"
+            );
         }
 
         connection.execute(SQLITE_WRITER).await?;

@@ -170,6 +170,9 @@ pub(super) async fn run_rule(store: &AdminStore, args: &AlertRuleArgs) -> anyhow
     print(args.format, ALERT_RULE_RESULTS, &results)?;
     match results.iter().filter(|result| result.error.is_some()).count() as u64 {
         0 => Ok(()),
-        refused => bail!("{} got no job", quire_web::counted(&refused, "site")),
+        refused => bail!(
+            "{} got no job, so the rule is unchanged there: the list above says why",
+            quire_web::counted(&refused, "site")
+        ),
     }
 }

@@ -277,7 +277,11 @@ pub(super) async fn run_destination(store: &AdminStore, command: &DestinationCom
             let line = test_destination(store, destination).await.map_err(explain)?;
             match line.state {
                 DeliveryState::Sent => format!("sent a test message to {}", line.destination),
-                DeliveryState::Failed => bail!("the test failed: {}", line.error.unwrap_or_default()),
+                DeliveryState::Failed => bail!(
+                    "the test message to {} failed: {}",
+                    line.destination,
+                    line.error.unwrap_or_default()
+                ),
                 DeliveryState::Pending => {
                     bail!(
                         "the test is still queued: check that `serve` runs; `deliveries` will show the result"

@@ -175,7 +175,7 @@ fn parse_assignment(text: &str) -> Result<(DeviceField, String), String> {
 }
 
 async fn site_key(store: &AdminStore, site: &str) -> anyhow::Result<SiteKey> {
-    store.site_key(site).await?.with_context(|| format!("no site named `{site}`"))
+    store.site_key(site).await?.with_context(|| format!("no site named `{site}`: `site list` names them"))
 }
 
 pub(super) async fn run(store: &AdminStore, args: &JobArgs) -> anyhow::Result<()> {

@@ -173,7 +173,7 @@ pub(super) async fn run_site(location: StoreLocation<'_>, command: &SiteCommand)
         }
         SiteCommand::Revoke { name } => {
             if !revoke_site(&location.open().await?, name, now).await? {
-                bail!("no site named `{name}` that is not revoked");
+                bail!("no site named `{name}`, or it is revoked already: see `site list`");
             }
             print_line(io::stderr(), &format!("revoked {name}"));
         }

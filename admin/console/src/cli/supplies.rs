@@ -95,7 +95,7 @@ pub(super) async fn run(store: &AdminStore, args: &SuppliesArgs) -> anyhow::Resu
 /// Applies the pending readings of `site`, or of all sites, to their supplies.
 async fn refresh(store: &AdminStore, site: Option<&str>) -> anyhow::Result<()> {
     let Some(name) = site else { return Ok(refresh_supplies_of(store, None).await?) };
-    anyhow::ensure!(store.knows_site(name).await?, "no site named `{name}`");
+    anyhow::ensure!(store.knows_site(name).await?, "no site named `{name}`: `site list` names them");
 
     if let Some(key) = store.site_key(name).await? {
         refresh_supplies_of(store, Some(key)).await?;

@@ -9,6 +9,8 @@ use quire_admin::model::ActionError;
 use quire_web::api::ApiErrorBody;
 use quire_web::list::BadListQuery;
 
+const DATABASE_FAILED: &str = "the database failed";
+
 /// An error response of the API: status code and message.
 pub(crate) struct AdminApiError(pub(crate) StatusCode, pub(crate) String);
 
@@ -21,12 +23,19 @@ impl IntoResponse for AdminApiError {
 impl From<AdminStoreError> for AdminApiError {
     fn from(error: AdminStoreError) -> Self {
         if matches!(error, AdminStoreError::TooManyReports) {
-            tracing::warn!(%error, "refused a request for a report");
+            tracing::warn!(
+                %error,
+                "refused a request for a report because the server is busy: the user can try again"
+            );
             return AdminApiError(StatusCode::SERVICE_UNAVAILABLE, error.to_string());
         }
 
-        tracing::error!(%error, "a console or API request failed with a database error");
-        AdminApiError(StatusCode::SERVICE_UNAVAILABLE, "the database failed".to_owned())
+        tracing::error!(
+            %error,
+            "a console or API request failed with a database error: if this repeats, check the database and \
+             its disk"
+        );
+        AdminApiError(StatusCode::SERVICE_UNAVAILABLE, DATABASE_FAILED.to_owned())
     }
 }
 
@@ -82,11 +91,17 @@ impl From<PageError> for AdminApiError {
             PageError::Action(error) => error.into(),
             PageError::Store(error) => error.into(),
             PageError::Template(error) => {
-                tracing::error!(%error, "cannot render a page: the request fails");
+                tracing::error!(
+                    %error,
+                    "cannot render a page: the request fails. Report this as a bug in Quire"
+                );
                 AdminApiError(StatusCode::INTERNAL_SERVER_ERROR, text)
             }
             PageError::File(error) => {
-                tracing::error!(error = format!("{error:#}"), "cannot create a file: the download fails");
+                tracing::error!(
+                    error = format!("{error:#}"),
+                    "cannot create a file that a console or API user asked for: the download fails"
+                );
                 AdminApiError(StatusCode::INTERNAL_SERVER_ERROR, text)
             }
         }
@@ -95,7 +110,11 @@ impl From<PageError> for AdminApiError {
 
 impl axum::response::IntoResponse for PageError {
     fn into_response(self) -> Response {
-        let AdminApiError(status, text) = self.into();
+        let AdminApiError(status, mut text) = self.into();
+        if text == DATABASE_FAILED {
+            text.push_str(": try again later. The server's log has the cause");
+        }
+
         (status, error_page(status, &sentence(&text))).into_response()
     }
 }

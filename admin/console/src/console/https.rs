@@ -44,7 +44,11 @@ impl ConsoleTlsFiles {
         // The parser's errors are dropped, because they can quote a line of the file, which may be part of the key.
         let chain: Vec<_> =
             CertificateDer::pem_slice_iter(&chain_pem).collect::<Result<_, _>>().unwrap_or_default();
-        ensure!(!chain.is_empty(), "--tls-cert: {certificate} is not a complete PEM certificate");
+        ensure!(
+            !chain.is_empty(),
+            "--tls-cert: {certificate} is not a complete PEM certificate: give a file with its BEGIN \
+             CERTIFICATE and END CERTIFICATE lines"
+        );
 
         let key = PrivateKeyDer::from_pem_slice(&key_pem).ok();
         let key = key.with_context(|| format!("--tls-key: {key_file} has no unencrypted PEM private key"))?;
@@ -89,7 +93,8 @@ impl ReloadingCertificate {
             if !problem.is_empty() && problem != last_logged {
                 tracing::warn!(
                     error = problem,
-                    "cannot load the new certificate: the console keeps its previous certificate"
+                    "cannot load the new certificate: the console keeps its previous certificate until the \
+                     files are corrected, which needs no restart"
                 );
             }
             last_logged = problem;

@@ -89,7 +89,11 @@ pub(crate) async fn refresh_and_record(store: &AdminStore) -> Result<(), AdminSt
 /// Like [`refresh_machines`], but only logs a failure: a database that accepts no writes must still show its bills.
 pub async fn try_refresh_machines(store: &AdminStore) {
     if let Err(error) = Box::pin(refresh_machines(store)).await {
-        tracing::warn!(%error, "cannot match devices to machines: open bills may miss recent moves");
+        tracing::warn!(
+            %error,
+            "cannot match devices to machines for billing: open bills may miss recent moves of printers \
+             until the database works again"
+        );
     }
 }
 

@@ -73,7 +73,8 @@ impl AdminStore {
         if !matches!(erased, Ok(true)) {
             tracing::warn!(
                 ?erased,
-                "unencrypted TOTP secrets may remain in unused parts of the database's files"
+                "unencrypted TOTP secrets may remain in unused parts of the database's files: two-step \
+                 login works, but keep copies of those files private"
             );
         }
         Ok(())
@@ -142,7 +143,9 @@ impl AdminStore {
         let (Some(stored), _) = self.totp_secrets(user).await? else { return Ok(false) };
         let Some(secret) = AccountCipher::of(self)?.decrypt(&active_context(user.key), &stored) else {
             tracing::warn!(
-                "a TOTP secret was not encrypted with this ca.pem: its user needs a recovery code"
+                user = %user.email,
+                "a TOTP secret was not encrypted with this ca.pem: its user needs a recovery code to log \
+                 in, or an admin turns off their two-step login"
             );
             return Ok(false);
         };

@@ -22,7 +22,12 @@ impl AdminStore {
                 continue;
             };
             if !suffix.is_empty() {
-                tracing::warn!(site = %folded, %suffix, "two sites have this name in different Unicode forms: one gets a suffix");
+                tracing::warn!(
+                    site = %folded,
+                    %suffix,
+                    "two sites have this name in different Unicode forms: one gets a suffix to tell them \
+                     apart, and both keep their data"
+                );
             }
 
             let update = sqlx::query("UPDATE sites SET folded = $1, name = name || $2 WHERE folded = $3");

@@ -169,7 +169,10 @@ impl LoginAttempt {
 
         let is_correct = HashedPassword::verify(hash, &self.form.password).await?;
         let Some(user) = user.as_ref().filter(|_| is_correct) else {
-            tracing::warn!(address = %self.client.address, "login refused");
+            tracing::warn!(
+                address = %self.client.address,
+                "console login refused: the email address or the password is wrong"
+            );
             if let Some(user) = &user {
                 self.store.audit_failed_login(user, "wrong password").await?;
             }

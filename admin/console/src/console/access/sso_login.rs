@@ -188,7 +188,11 @@ async fn finish_login(
         }
         Err(ActionError::Store(error)) => Err(error.into()),
         Err(error) => {
-            tracing::warn!(%address, %error, "single sign-on refused");
+            tracing::warn!(
+                %address,
+                %error,
+                "single sign-on refused: the user is not logged in, and was shown the reason"
+            );
             attempt.page(StatusCode::FORBIDDEN, &sentence(&error.to_string())).await
         }
     }

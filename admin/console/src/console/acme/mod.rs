@@ -153,7 +153,11 @@ impl AcmeRenewal {
                 let problem = self.poll(&store, &key, &mut progress).await.err();
                 let problem = problem.map(|error| format!("{error:#}")).unwrap_or_default();
                 if !problem.is_empty() && problem != last_logged {
-                    tracing::warn!(error = problem, "cannot get a certificate by ACME: trying again later");
+                    tracing::warn!(
+                        error = problem,
+                        host = %self.host,
+                        "cannot get a certificate by ACME for the console: trying again later"
+                    );
                 }
                 last_logged = problem;
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -324,10 +328,15 @@ impl AcmeRenewal {
                 challenge.set_ready().await?;
                 Some(responder)
             }
-            status => bail!("the authorization is {status:?}"),
+            status => {
+                bail!("the ACME server will not verify this host name: its authorization is {status:?}")
+            }
         };
 
-        ensure!(order.poll_ready(polling).await? == OrderStatus::Ready, "the challenge failed");
+        ensure!(
+            order.poll_ready(polling).await? == OrderStatus::Ready,
+            "the challenge failed: the ACME server could not verify that this server has the host name"
+        );
         Ok(())
     }
 }

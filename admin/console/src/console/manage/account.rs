@@ -121,8 +121,8 @@ async fn show_totp(caller: AdminCaller) -> FormResult {
         return Ok(Redirect::to("/account").into_response());
     };
 
-    let code =
-        QrCode::new(&pending.url).map_err(|error| anyhow::anyhow!("cannot create the QR code: {error}"))?;
+    let code = QrCode::new(&pending.url)
+        .map_err(|error| anyhow::anyhow!("cannot create the QR code for two-step login: {error}"))?;
     let document = code.render::<svg::Color<'_>>().build();
     let qr_svg = document[document.find("<svg").unwrap_or(0)..].to_owned();
 

@@ -178,7 +178,11 @@ async fn renew_user_link(caller: AdminCaller, Path(email): Path<String>) -> Mana
 async fn remove_user_totp(caller: AdminCaller, Path(email): Path<String>) -> ManageResult<StatusCode> {
     let user = caller.store.user(&email).await?;
     if let TotpNotice::NotMailed(why) = turn_off_totp(&caller.store, &user).await? {
-        tracing::warn!(%why, "two-step login is off, but the mail to the user failed");
+        tracing::warn!(
+            %why,
+            user = %user.email,
+            "an admin turned off two-step login, but the mail to the user failed: tell the user yourself"
+        );
     }
 
     Ok(StatusCode::NO_CONTENT)

@@ -125,7 +125,12 @@ async fn save(store: &AdminStore, new: &CompanySettings) -> Result<PublicAddress
 
     // Other servers pick up the address within a second.
     if let Err(error) = address.record(&store.dir) {
-        tracing::warn!(%error, "cannot write the public address to the data directory: commands may print the old one");
+        tracing::warn!(
+            %error,
+            dir = %store.dir.display(),
+            "cannot write the public address to the data directory: commands may print the old one. Check \
+             the directory's permissions and free space"
+        );
     }
     Ok(address)
 }

@@ -143,7 +143,10 @@ struct SiteConnection {
 impl SiteConnection {
     fn new(console: &AdminConsoleState, caller: &AdminCaller, code: SiteCode) -> ManageResult<Self> {
         let connect = connection_string(console, caller, &code).map_err(|error| {
-            tracing::error!(error = format!("{error:#}"), "cannot create a connection string: check ca.pem");
+            tracing::error!(
+                error = format!("{error:#}"),
+                "cannot create a connection string for a site: check ca.pem in the data directory"
+            );
             AdminApiError(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "the server cannot read its CA certificate".to_owned(),
