@@ -497,13 +497,16 @@ impl Tasks {
             while self.running.join_next().await.is_some() {}
         });
         if drained.await.is_err() {
-            tracing::warn!("some tasks did not stop in time");
+            tracing::warn!("some tasks did not stop in time; this node shuts down without waiting for them");
         }
 
         let failure = match first_exit {
             None => return Ok(()),
             Some(Ok((IDENTITY_TASK, Err(error)))) => return Err(error),
-            Some(Ok((name, Ok(())))) => anyhow!("the {name} task ended"),
+            Some(Ok((name, Ok(())))) => anyhow!(
+                "the {name} task ended unexpectedly, so this node stops: start it again, and please report \
+                 this bug"
+            ),
             Some(Ok((name, Err(error)))) => error.context(format!("the {name} task failed")),
             Some(Err(error)) => anyhow!(error).context("a task panicked"),
         };

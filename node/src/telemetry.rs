@@ -38,7 +38,11 @@ pub(crate) fn init_for_service(format: LogFormat, default: &str, service: &'stat
         Ok(files) => init_with(format, default, BoxMakeWriter::new(Mutex::new(files).and(failures))),
         Err(error) => {
             init_with(format, default, BoxMakeWriter::new(failures));
-            tracing::error!(%error, "the log file cannot be opened");
+            tracing::error!(
+                %error,
+                "the log file cannot be opened, so only errors are logged, to the system log: check the \
+                 disk and the log folder's permissions"
+            );
         }
     }
     std::panic::set_hook(Box::new(move |panic| service.log_failure(&panic.to_string())));

@@ -253,7 +253,11 @@ impl Cluster {
         match rotation::row(&self.view()) {
             Ok(row) => self.inner.node_keys.keys().verified_against(&row),
             Err(error) => {
-                tracing::warn!(%error, "the cluster keys cannot be verified, so none is used");
+                tracing::warn!(
+                    %error,
+                    "the cluster keys cannot be verified, so none is used, and stored secrets cannot be \
+                     read: check this node's disk"
+                );
                 ClusterKeys::default()
             }
         }

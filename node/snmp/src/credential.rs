@@ -65,10 +65,10 @@ pub struct UsmConfig<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadCredential {
     /// The community is empty or longer than 255 octets.
-    #[error("a community needs 1 to 255 bytes")]
+    #[error("an SNMP community needs 1 to 255 bytes")]
     Community,
     /// The user name is empty or longer than 32 octets (RFC 3414 section 2.4).
-    #[error("a user name needs 1 to 32 bytes")]
+    #[error("an SNMPv3 user name needs 1 to 32 bytes")]
     UserName,
     /// RFC 3414 section 11.2.
     #[error("an authentication password needs at least 8 bytes")]
@@ -77,10 +77,12 @@ pub enum BadCredential {
     #[error("a privacy password needs at least 8 bytes")]
     PrivPassword,
     /// There is no noAuthPriv (RFC 3411 section 3.4.3).
-    #[error("privacy needs authentication")]
+    #[error(
+        "privacy needs authentication: give this SNMPv3 user an authentication protocol and password too"
+    )]
     PrivWithoutAuth,
     /// contextName is at most 255 octets here.
-    #[error("a context name has at most 255 bytes")]
+    #[error("an SNMPv3 context name has at most 255 bytes")]
     Context,
 }
 

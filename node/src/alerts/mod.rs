@@ -326,7 +326,11 @@ impl EvaluationTask {
                 self.targets = AlertTargets::from_settings(&settings);
             }
             Err(error) => {
-                tracing::error!(%error, "the settings cannot be read: no alert is raised or cleared");
+                tracing::error!(
+                    %error,
+                    "the settings cannot be read: no alert is raised or cleared; upgrade this node, or \
+                     apply the settings again"
+                );
                 self.rules = None;
                 self.targets = AlertTargets::default();
             }

@@ -113,7 +113,10 @@ impl NoLeaderAlert {
                 outage.cleared_at_ms = now.0;
             }
             (LeaderState::MissingFor(NO_LEADER_ALERT_AFTER_MS..), None) => {
-                tracing::warn!("no working leader for five minutes: nothing is uploaded");
+                tracing::warn!(
+                    "no working leader for five minutes: nothing is uploaded; start the nodes that are \
+                     down, and run `quire doctor`"
+                );
                 self.outage = Some(Outage { raised_at_ms: now.0, ..Outage::default() });
             }
             _ => {}
@@ -137,7 +140,7 @@ impl NoLeaderAlert {
         let mut is_complete = true;
         for (name, result) in futures::future::join_all(sends).await {
             if let Some((_, why)) = result.failed.first() {
-                tracing::warn!(to = %name, %why, "the alert `{RULE}` is not delivered yet");
+                tracing::warn!(to = %name, %why, "the alert `{RULE}` is not delivered yet; retrying");
                 is_complete = false;
             } else if row.open {
                 outage.notified.insert(name.clone());
@@ -160,7 +163,11 @@ impl NoLeaderAlert {
         };
 
         if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
-            tracing::warn!(%error, "the alert `{RULE}` may be repeated after a restart");
+            tracing::warn!(
+                %error,
+                "cannot update the file `{FILE}` in the data directory, so the alert `{RULE}` may be \
+                 repeated after a restart"
+            );
         }
     }
 }

@@ -124,7 +124,9 @@ async fn test(
     let before = run_timed(&recorded, active).await?.0;
     let (after, milliseconds) = run_timed(&recorded, with_profile).await?;
 
-    let reading = after.reading.clone().ok_or_else(|| anyhow!("{} is not a printer", recording.display()))?;
+    let reading = after.reading.clone().ok_or_else(|| {
+        anyhow!("{} is not a printer's recording: make one with `quire record`", recording.display())
+    })?;
     let Some(run) = after.runs.iter().find(|run| run.name == profile.name) else {
         bail!("`{}` does not match this device: check its `match` lines", profile.name);
     };
@@ -206,7 +208,10 @@ fn load_pages(folder: &Path) -> anyhow::Result<BTreeMap<String, String>> {
             let kind =
                 entry.file_type().with_context(|| format!("cannot access {}", entry.path().display()))?;
             if pages.len() + folders.len() > MAX_PAGES {
-                bail!("{} holds more than {MAX_PAGES} files", folder.display());
+                bail!(
+                    "{} holds more than {MAX_PAGES} files: name a folder with only this device's web pages",
+                    folder.display()
+                );
             }
 
             let path = entry.path();

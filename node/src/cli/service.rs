@@ -210,7 +210,9 @@ async fn set_up(data_dir: &Path, properties: &InstallerProperties) -> anyhow::Re
     let status = match setup::await_quorum(data_dir).await {
         // An upgrade must not fail because other members are down.
         Err(error) if was_member => {
-            tracing::warn!("ENROLL is ignored: {error:#}");
+            tracing::warn!(
+                "ENROLL is ignored: {error:#}. To connect to the Web Admin later, run `quire enroll`"
+            );
             return Ok(());
         }
         status => status?,

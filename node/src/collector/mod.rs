@@ -422,7 +422,9 @@ impl Collector {
             let next_sync_at = tokio::time::Instant::from_std(self.synced_at + MIN_SYNC_INTERVAL);
             tokio::select! {
                 () = stop.cancelled() => break,
-                () = self.context.snmp.stopped() => anyhow::bail!("the SNMP engine has ended"),
+                () = self.context.snmp.stopped() => anyhow::bail!(
+                    "the SNMP engine has ended unexpectedly, so this node stops: start it again"
+                ),
                 () = async { self.changes.changed().await; tokio::time::sleep_until(next_sync_at).await } => {
                     self.sync()?;
                 }

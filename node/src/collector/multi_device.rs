@@ -78,7 +78,10 @@ pub(super) fn last_read_sibling(
     });
 
     if let Err(fault) = result {
-        tracing::error!(%peer, %fault, "cannot load the printers at this address from the database");
+        tracing::error!(
+            %peer, %fault,
+            "cannot load the printers at this address from the database: check this node's disk"
+        );
     }
     last
 }

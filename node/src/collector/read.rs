@@ -154,7 +154,11 @@ impl AccessCache {
         if (attempts_before, history.attempts()) == (1, 2) {
             let silence = || "the device stops answering SNMP".to_owned();
             let cause = outcome.interruption.map_or_else(silence, |cause| cause.to_string());
-            tracing::warn!(%peer, cause, "reads of a device are cut short, so values are missing");
+            tracing::warn!(
+                %peer, cause,
+                "reads of a device are cut short, so values are missing: check the device and the network \
+                 to it"
+            );
         }
     }
 

@@ -130,7 +130,11 @@ impl SpoolCommitter {
             loop {
                 spool.wait_until_due().await;
                 let pause = self.commit_batch().await.unwrap_or_else(|error| {
-                    tracing::error!(%error, "readings stay in the spool, and their commit is retried");
+                    tracing::error!(
+                        %error,
+                        "cannot pass this node's readings to the cluster; they stay on its disk, and it \
+                         retries"
+                    );
                     RETRY_INTERVAL
                 });
                 tokio::time::sleep(pause).await;

@@ -49,7 +49,11 @@ impl Collector {
 
         match self.stand_in.units.len() {
             0 => tracing::info!("this node reads only its own address ranges again"),
-            ranges => tracing::warn!(ranges, "no quorum: this node also reads the printers of other nodes"),
+            ranges => tracing::warn!(
+                ranges,
+                "no quorum: this node also reads the printers of other nodes, until a majority of the \
+                 voters is back"
+            ),
         }
         self.sync_all()
     }

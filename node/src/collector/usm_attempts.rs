@@ -125,7 +125,11 @@ pub(super) async fn try_remaining_users(
         Ok(Some(row)) => row,
         Ok(None) => return RemainingUsers::Exhausted,
         Err(fault) => {
-            tracing::error!(%unit, %fault, "cannot load an address range from the database");
+            tracing::error!(
+                %unit, %fault,
+                "cannot load an address range from the database, so no further SNMPv3 user is tried there \
+                 now: check this node's disk"
+            );
             return RemainingUsers::Exhausted;
         }
     };
@@ -338,7 +342,11 @@ impl UsmAttempts {
             match cluster.propose(command, COMMIT_TIMEOUT).await {
                 Ok(_) => Some(attempts),
                 Err(error) => {
-                    tracing::info!(%error, "no SNMPv3 user is tried now, because the attempt cannot be committed");
+                    tracing::info!(
+                        %error,
+                        "SNMPv3 logins are postponed until the cluster can record them, so that no device \
+                         locks a user out"
+                    );
                     None
                 }
             }

@@ -125,7 +125,11 @@ impl DeviceWebState {
     /// Records and logs a refused or withheld login. A refused login stays refused.
     fn record_login(&mut self, ip: IpAddr, findings: &WebFindings) {
         if findings.login_refused && !self.login_refused {
-            tracing::warn!(%ip, "the device refused the configured login; it is not offered again");
+            tracing::warn!(
+                %ip,
+                "the device refused the configured login; it is not offered again: correct [[http_login]] \
+                 in the settings"
+            );
         }
         self.login_refused |= findings.login_refused;
 
@@ -147,7 +151,11 @@ impl DeviceWebState {
         if let Some(problem) = &findings.tls_problem
             && self.tls_problem() != Some(problem)
         {
-            tracing::warn!(%ip, problem, "the device's pages cannot be read over TLS");
+            tracing::warn!(
+                %ip, problem,
+                "the device's pages cannot be read over TLS, so values may be missing: check its HTTPS \
+                 settings"
+            );
         }
     }
 
@@ -180,7 +188,11 @@ impl DeviceWebState {
             return;
         }
 
-        tracing::warn!(%ip, %met, "the device's certificate is not the pinned one: no login is offered");
+        tracing::warn!(
+            %ip, %met,
+            "the device's certificate is not the pinned one: no login is offered; if you changed its \
+             certificate: quire device set {ip} certificate="
+        );
         self.unexpected_certs.push(met);
     }
 }

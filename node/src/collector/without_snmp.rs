@@ -91,7 +91,13 @@ fn known_elsewhere(context: &TaskContext, peer: SocketAddr, reading: &Reading) -
     }
 
     let known = device_of_uuid(&context.cluster.view(), uuid)
-        .inspect_err(|error| tracing::error!(%error, "cannot look up a device by its UUID in the database"))
+        .inspect_err(|error| {
+            tracing::error!(
+                %error,
+                "cannot look up a device by its UUID in the database, so a change of its address may go \
+                 unnoticed: check this node's disk"
+            )
+        })
         .ok()??;
     (known.address != peer.to_string()).then_some(known)
 }

@@ -47,7 +47,9 @@ pub(super) async fn act(
             changes_response(format!("{name} is removed, and shuts down. {REMOVAL_ADVICE}"))
         }
         "lead" => transfer_leader(&state, &name, find_member_id(&state, &name)?).await,
-        other => Err(bad_request(format!("`{other}` cannot be done to a node"))),
+        other => Err(bad_request(format!(
+            "`{other}` cannot be done to a node: choose drain, resume, remove or lead"
+        ))),
     }
 }
 
@@ -99,7 +101,7 @@ pub(super) async fn remove(state: &ConsoleState, name: &str, by: &str) -> Result
     // until the others have agreed on its removal.
     let mut live_members = rows::members(&view)?;
     if live_members.len() == 1 {
-        return Err(bad_request("the last node cannot be removed"));
+        return Err(bad_request("the last node cannot be removed: to end the cluster, stop this node"));
     }
     live_members.retain(|member| rows::node_liveness(&meta, member.id).is_some());
     let alive = live_members.iter().map(|member| NodeId(member.id)).collect();

@@ -172,7 +172,11 @@ pub(super) async fn commit(
         "accept" => ACCEPTED,
         "refuse" => REFUSED,
         "reset" => "",
-        other => return Err(bad_request(format!("`{other}` cannot be decided: accept, refuse or reset"))),
+        other => {
+            return Err(bad_request(format!(
+                "`{other}` is not a decision about a network: choose accept, refuse or reset"
+            )));
+        }
     };
 
     let command = DecideSegment {

@@ -80,7 +80,9 @@ pub(super) async fn create_api_token(
         require_version_13(state, "a token with a name or an expiry")?;
     }
     if options.ttl_ms.is_some_and(|ttl_ms| ttl_ms > MAX_API_TOKEN_DAYS * DAY_MS) {
-        return Err(bad_request(format!("a token expires within {MAX_API_TOKEN_DAYS} days, or never")));
+        return Err(bad_request(format!(
+            "a token expires within {MAX_API_TOKEN_DAYS} days, or never: give a shorter lifetime, or none"
+        )));
     }
 
     let mut random = [0u8; 38];

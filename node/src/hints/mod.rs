@@ -116,7 +116,11 @@ async fn supervise<C: Clone + PartialEq, F: Future<Output = io::Result<Infallibl
             ended = listening => ended,
         };
         if cluster.health().set_hint_problem(name, Some(format!("{name}: {error}"))) {
-            tracing::warn!(source = name, %error, "a source of hints does not work");
+            tracing::warn!(
+                source = name, %error,
+                "a source of hints does not work, so new printers may be found only by the next sweep; \
+                 retrying"
+            );
         }
         tokio::time::sleep(RESTART_PAUSE).await;
     }

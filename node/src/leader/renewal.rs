@@ -44,7 +44,10 @@ impl<H: LeaderHost> Leader<'_, H> {
                 }
             }
             Err(ProposeError::Rejected(why)) => {
-                tracing::info!(%why, "the cluster refused this node's lease as leader");
+                tracing::info!(
+                    %why,
+                    "the cluster refused this node's lease as leader; it asks again if it still leads"
+                );
                 self.claim.handle_refused(proposal, self.host.now());
             }
             Err(error) => {

@@ -352,7 +352,9 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
             Some(Err(error)) => {
                 tracing::info!(%error, "cannot change the cluster's membership yet; retrying")
             }
-            None => tracing::info!("membership is still changing"),
+            None => tracing::info!(
+                "the change of the cluster's membership is slow, and continues in the background"
+            ),
         }
     }
 }

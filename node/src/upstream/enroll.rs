@@ -56,7 +56,10 @@ pub(crate) async fn enroll(cluster: Cluster, request: EnrollRequest) -> Result<S
     };
     let reply = await_reply(EnrollmentClient::new(channel).register(registration), REGISTER_TIMEOUT).await?;
     if pin(&reply.ca_certificate_der) != expected_pin {
-        return Err(refused("the Web Admin answered with another CA than the pinned one"));
+        return Err(refused(
+            "the Web Admin answered with another CA than the pinned one, so the site is not enrolled: check \
+             --upstream and --pin",
+        ));
     }
 
     let site = sanitize(&reply.site);

@@ -195,7 +195,11 @@ async fn run_link_once(
         }
         Ok(UpstreamSessionEnd::Refused { reason, preferred_epoch }) => {
             let why = sanitize(&reason);
-            tracing::warn!(%why, "the Web Admin refuses the link");
+            tracing::warn!(
+                %why,
+                "the Web Admin refuses the link, so nothing is uploaded; retrying. `quire doctor` says what \
+                 to do"
+            );
             publisher.publish_refused(why, preferred_epoch);
         }
         Ok(UpstreamSessionEnd::Lost) => {

@@ -162,9 +162,16 @@ impl HealthHost for NodeHost<'_> {
             }
             (PathChange::Recovered, _) => {}
             (PathChange::Rerouted, Some(relay)) => {
-                tracing::warn!(%peer, %relay, "no direct connection: relaying through another node")
+                tracing::warn!(
+                    %peer, %relay,
+                    "no direct connection: relaying through another node; check the network and firewalls \
+                     between this node and the peer"
+                )
             }
-            (PathChange::Rerouted, None) => tracing::info!(%peer, "no longer relaying"),
+            (PathChange::Rerouted, None) => tracing::info!(
+                %peer,
+                "no longer relaying: this node contacts the peer directly again"
+            ),
         }
 
         net.disconnect(peer.0, |class| class != TrafficClass::of_probe(relay));
@@ -187,10 +194,13 @@ impl HealthHost for NodeHost<'_> {
     }
 
     async fn transfer_leader(&self, to: NodeId, reason: HandoverReason) {
-        tracing::info!(%to, ?reason, "hand the leadership over");
+        tracing::info!(%to, ?reason, "about to hand the leadership over to another node");
         self.health().handle_transfer(reason.in_words(), self.now());
         if let Err(error) = self.cluster.transfer_leader(to).await {
-            tracing::info!(%error, "the leadership transfer failed");
+            tracing::info!(
+                %error,
+                "the leadership transfer failed; no action is needed while `quire status` shows a leader"
+            );
         }
     }
 
@@ -218,6 +228,9 @@ impl HealthHost for NodeHost<'_> {
     }
 
     fn log_resignation(&self) {
-        tracing::warn!("this leader resigns: its heartbeats arrive, but it cannot commit");
+        tracing::warn!(
+            "this leader resigns: its heartbeats arrive, but it cannot commit. Another node can take over; \
+             check this node's disk and network"
+        );
     }
 }

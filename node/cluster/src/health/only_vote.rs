@@ -68,9 +68,15 @@ impl Cluster {
         let names = Vec::from_iter(needed.map(|member| member.name.as_str())).join(" and ");
 
         if status.changing {
-            tracing::warn!("the vote was not handed over in time: the cluster works again once {names} run");
+            tracing::warn!(
+                "this node is stopping, and the vote was not handed over in time: the cluster works again \
+                 once {names} run"
+            );
         } else if is_needed(view.me) {
-            tracing::warn!("no other node could take the vote: the cluster works again once {names} runs");
+            tracing::warn!(
+                "this node is stopping, and no other node could take the vote: the cluster works again once \
+                 {names} runs"
+            );
         } else {
             tracing::info!("{names} has the only vote: the cluster works while that node runs");
         }

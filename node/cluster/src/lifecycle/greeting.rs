@@ -91,7 +91,11 @@ impl ProofChecker {
         }
 
         paused.insert(*ip, now + WRONG_PROOF_PAUSE);
-        tracing::warn!(from = ip.map(tracing::field::display), "refused a node with a wrong cluster secret");
+        tracing::warn!(
+            from = ip.map(tracing::field::display),
+            "refused a node with a wrong cluster secret: if it should join, give it the same --secret as \
+             the others"
+        );
         Err(Status::permission_denied(
             "it refuses this node's cluster secret: give all nodes the same --secret",
         ))

@@ -469,7 +469,7 @@ impl RunningNode {
         }
 
         if let Err(reason) = self.proposer.raft.shutdown().await {
-            tracing::warn!(%reason, "stop Raft");
+            tracing::warn!(%reason, "replication (Raft) did not end cleanly; this node shuts down anyway");
         }
     }
 

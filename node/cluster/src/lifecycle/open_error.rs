@@ -54,7 +54,7 @@ pub enum OpenError {
     #[error("{0}")]
     Address(String),
     /// The listen address cannot be bound, with the system's error.
-    #[error("listen on {0}: {1}: {LIST_PORTS} shows who has the port; --listen names another one")]
+    #[error("cannot listen on {0}: {1}: {LIST_PORTS} shows who has the port; --listen names another one")]
     Listen(SocketAddr, io::Error),
     #[error(transparent)]
     Token(#[from] BadJoinToken),

@@ -259,7 +259,7 @@ impl CertRenewer {
                 Err(_) => why = format!("{} does not answer", other.name),
             }
         }
-        bail!("fetch cluster key {generation}: {why}")
+        bail!("cannot fetch cluster key {generation}: {why}")
     }
 
     async fn renew(&self, tables: &PkiRows) -> anyhow::Result<()> {

@@ -274,7 +274,10 @@ impl RaftTiming {
             let has_slow_disks = self.commit_delay_ms() > 0;
             match (had_slow_disks, has_slow_disks) {
                 (false, true) => {
-                    tracing::warn!("disks or processors are slow: readings are late, and timeouts are longer")
+                    tracing::warn!(
+                        "disks or processors are slow: readings are late, and timeouts are longer; check \
+                         the load on the nodes' machines"
+                    )
                 }
                 (true, false) => tracing::info!("disks and processors are quick again"),
                 _ => {}

@@ -69,7 +69,13 @@ pub(crate) async fn serve(
         .serve_with_incoming_shutdown(ReceiverStream::new(member_connections), stopped.clone());
 
     let door = serve_door(join_service, anonymous_connections, stopped);
-    let log_refusal = |peer, reason| tracing::info!(%peer, %reason, "refused a connection");
+    let log_refusal = |peer, reason| {
+        tracing::info!(
+            %peer, %reason,
+            "refused a connection to the cluster port, because its TLS handshake failed; harmless unless the \
+             peer is one of your nodes"
+        )
+    };
 
     let served = tokio::select! {
         served = try_join(raft, door) => served,

@@ -58,9 +58,11 @@ const CATCH_UP_WITH_LEADER_TIMEOUT: Duration = Duration::from_secs(3_600);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node removed before a CA rotation cannot learn of its removal, because it trusts no remaining member.
-const UNKNOWN_CA_MESSAGE: &str = "it shows a certificate of a CA that this node does not know. If this node was removed from the \
-    cluster, whose CA was changed since, let this machine join anew with an empty directory and a new token; else \
-    something of another cluster has that node's address";
+const UNKNOWN_CA_MESSAGE: &str = "\
+    the machine at another member's address shows a certificate of a CA that this node does not know. That \
+    is harmless if it was emptied and waits to join. If this node was removed from the cluster, whose CA \
+    was changed since, let this machine join anew with an empty directory and a new token. Otherwise \
+    another cluster uses that address";
 
 /// The nodes whose process is known to be down, and since when.
 pub(crate) type DownNodes = BTreeMap<NodeId, Instant>;
@@ -398,7 +400,7 @@ impl LivenessClient {
         self.down_nodes.send_if_modified(|down| {
             let is_new = !down.contains_key(&NodeId(node));
             if is_new {
-                tracing::info!(node, "another node's process is down");
+                tracing::info!(node, "another node's process is down; `quire members` shows which");
                 down.insert(NodeId(node), clock::monotonic());
             }
             is_new
@@ -467,7 +469,7 @@ impl LivenessClient {
                 CampaignAction::RequestVotes => {
                     if !has_logged {
                         has_logged = true;
-                        tracing::info!("the leader is gone: asking for votes");
+                        tracing::info!("the leader is gone: asking for votes to become the new leader");
                     }
                     self.raft.trigger().elect(true).await.is_ok()
                 }

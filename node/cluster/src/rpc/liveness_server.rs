@@ -105,7 +105,11 @@ impl RaftService {
                 let verdict = refusal.verdict();
                 // An admitted process can get here too, if its log grew after it sent the introduction. It then
                 // retries.
-                tracing::info!(node, ?verdict, "refused to admit another node's process");
+                tracing::info!(
+                    node,
+                    ?verdict,
+                    "refused to admit another node's process; if that node stops, its log says what to do"
+                );
                 replies.send(Ok(*refusal)).await.map_err(unavailable)?;
             }
         }

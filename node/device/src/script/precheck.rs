@@ -28,7 +28,7 @@ pub enum PrecheckError {
     #[error(transparent)]
     Invalid(#[from] ProfileParseError),
     /// The new version fails on a recording on which the active one does not.
-    #[error("it fails on {failed} of {tried} recordings of this node, first on {first}: {why}")]
+    #[error("the profile fails on {failed} of {tried} recordings of this node, first on {first}: {why}")]
     Fails {
         failed: usize,
         tried: usize,
@@ -38,7 +38,10 @@ pub enum PrecheckError {
         why: String,
     },
     /// The check took too long, or its thread panicked.
-    #[error("testing it on this node's recordings took longer than {0:?}")]
+    #[error(
+        "testing the profile on this node's recordings took longer than {0:?}: make it faster, or try again \
+         when the node is less busy"
+    )]
     TimedOut(Duration),
 }
 

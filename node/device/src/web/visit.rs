@@ -260,7 +260,11 @@ async fn parse_pages(parser: &'static EwsParser, pages: Vec<EwsPage>) -> Reading
     });
 
     parsing.await.unwrap_or_else(|error| {
-        tracing::error!(family = parser.id, %error, "the parser of a device's web pages crashed; their values are missing from the reading");
+        tracing::error!(
+            family = parser.id, %error,
+            "the parser of a device's web pages crashed; their values are missing from the reading: please \
+             report this bug"
+        );
         Reading::default()
     })
 }

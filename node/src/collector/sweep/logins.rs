@@ -31,7 +31,11 @@ impl UnitSweep {
         } else if self.attempts.enqueue_first(&self.coverage, peer, engine_id.clone()) {
             self.busy.insert(peer);
         } else if !self.attempts.has_users() {
-            tracing::info!(%peer, "a device needs an SNMPv3 user, and the settings have none");
+            tracing::info!(
+                %peer,
+                "a device needs an SNMPv3 user, and the settings have none: if it is a printer, add its \
+                 user under [[snmp]]"
+            );
             let reason = "needs credentials".to_owned();
             self.report(context, peer, What::Refusal(Refusal { reason, engine_id, in_read: false }));
         }
@@ -57,7 +61,10 @@ impl UnitSweep {
         reason: UsmRejection,
     ) {
         let peer = attempt.peer;
-        tracing::warn!(%peer, user = attempt.user.user().unwrap_or_default(), %reason, "a device refused the SNMPv3 user");
+        tracing::warn!(
+            %peer, user = attempt.user.user().unwrap_or_default(), %reason,
+            "a device refused the SNMPv3 user; if it accepts no other, check [[snmp]] in the settings"
+        );
 
         // Only this device's own refusal counts. One at another address may be from another device with the same
         // engine ID.

@@ -110,7 +110,10 @@ async fn run_test(state: &ConsoleState, fields: &TestForm, by: &str) -> Result<S
         None => typed_credential(fields).map_err(|error| sentence(&error))?,
     };
 
-    tracing::info!(by, %peer, version = credential.version(), "credential test");
+    tracing::info!(
+        by, %peer, version = credential.version(),
+        "a console user tests an SNMP credential at a device"
+    );
     probe::run(state, &settings, peer, credential).await
 }
 

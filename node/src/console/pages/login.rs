@@ -133,7 +133,11 @@ fn replace_login(state: &ConsoleState, headers: &HeaderMap, token: &str, session
     if let Some(Caller { login: LoginKind::Session(id), .. }) = state.authenticate(headers)
         && let Err(error) = state.sessions.end(&id)
     {
-        tracing::warn!(%error, "the end of a console session cannot be stored");
+        tracing::warn!(
+            %error,
+            "the end of a console session cannot be stored, so it may be valid again after a restart: check \
+             this node's disk"
+        );
     }
 
     let proto = guard::header_text(headers, "x-forwarded-proto");

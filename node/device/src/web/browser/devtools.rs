@@ -30,11 +30,11 @@ const MAX_QUEUED_COMMANDS: usize = 8;
 /// Why a command has no result.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DevToolsError {
-    #[error("it refused a command: {0}")]
+    #[error("the browser refused a command: {0}")]
     Refused(String),
     #[error("a DevTools message has an unknown form: {0}")]
     Malformed(#[from] serde_json::Error),
-    #[error("its DevTools pipe is closed")]
+    #[error("the browser has ended, or closed its DevTools pipe")]
     Closed,
 }
 
