@@ -99,7 +99,7 @@ fn validation_error(values: &[Typed]) -> Option<String> {
             Some(format!("`{field}` cannot be typed: use {}", FIELDS.join(", ")))
         }
         _ => (value.len() > MAX_VALUE_BYTES || value.chars().any(char::is_control))
-            .then(|| format!("{field} is longer than {MAX_VALUE_BYTES} bytes or not plain text")),
+            .then(|| format!("{field} is longer than {MAX_VALUE_BYTES} octets or not plain text")),
     })
 }
 

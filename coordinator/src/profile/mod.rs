@@ -87,7 +87,7 @@ pub(crate) fn put(
         return Ok(rejected("a profile needs a name and the SHA-256 of its source"));
     }
     if put.source.len() > MAX_SOURCE_BYTES {
-        return Ok(rejected(format!("a profile has at most {MAX_SOURCE_BYTES} bytes")));
+        return Ok(rejected(format!("a profile has at most {MAX_SOURCE_BYTES} octets")));
     }
 
     let before: Option<ScriptRow> = tables.row(Table::Scripts, put.name.as_bytes())?;
