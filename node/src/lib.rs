@@ -451,7 +451,7 @@ async fn open_cluster(options: NodeOptions) -> anyhow::Result<Cluster> {
         if !quire_cluster::may_replace_directory(&data_dir, error) {
             return Ok(opened?);
         }
-        tracing::warn!(%error, "this node cannot use its data, and joins again by itself if its cluster has a quorum");
+        tracing::warn!(%error, "this node cannot use its data, and joins again by itself if its cluster has a quorum: `quire status` shows what it waits for");
     }
     Ok(Cluster::join_or_found(options.start_options(), template).await?)
 }

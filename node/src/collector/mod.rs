@@ -588,7 +588,7 @@ impl Collector {
         let sweep = match sweep::UnitSweep::new(&self.context, row, epoch, started_at, coverage) {
             Ok(sweep) => sweep.with_deferred_marks(self.units.len() > MAX_CONCURRENT_SWEEPS),
             Err(fault) => {
-                tracing::error!(%unit, %fault, "cannot load the devices of an address range from the database, so its sweep is postponed");
+                tracing::error!(%unit, %fault, "cannot load the devices of an address range from the database, so its sweep is postponed: check this node's disk");
                 return self.scheduler.handle_failed(task, clock::now());
             }
         };

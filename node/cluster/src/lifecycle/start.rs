@@ -502,7 +502,7 @@ async fn update_member_row(proposer: Proposer, me: LocalNode, cluster_version: u
             if (!matches_except_vote || stores_votes)
                 && let Err(reason) = proposer.propose(update, LONG_COMMIT_TIMEOUT).await
             {
-                tracing::info!(%reason, "cannot update this node's details in the cluster yet; retrying");
+                tracing::info!(%reason, "cannot tell the cluster this node's new options or release yet; retrying");
             }
         }
 

@@ -84,7 +84,7 @@ impl RouterLogin {
                 UsmPermission::AlreadyTried
             }
             Err(error) => {
-                tracing::info!(%router, %error, "SNMPv3 logins at the router are postponed, because the attempt cannot be committed");
+                tracing::info!(%router, %error, "SNMPv3 logins at the router wait until the cluster can record them, which prevents lockouts: see `quire status`");
                 UsmPermission::Undecided
             }
         }
