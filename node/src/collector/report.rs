@@ -13,7 +13,6 @@ use bytes::Bytes;
 use quire_cluster::{Cluster, ProposeError, clock};
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::schedule::pacing;
-use quire_coordinator::store::rows;
 use quire_proto::id::Epoch;
 use quire_proto::store::command::Kind;
 use quire_proto::store::observation::What;
@@ -98,17 +97,9 @@ impl Reporter {
         read.finish(total, || self.report(observation));
     }
 
-    /// The leader corrects a time by the clock's error at the commit. An observation must not wait then, because the clock
-    /// may be set right meanwhile.
-    fn is_clock_behind(&self, at_ms: u64) -> bool {
-        rows::meta(&self.cluster.view())
-            .is_ok_and(|meta| meta.claim_renewed_at_ms > at_ms + rows::CLOCK_TOLERANCE_MS)
-    }
-
     /// Appends an observation to the spool on this node's disk.
     pub(super) fn report(&self, observation: Observation) {
-        let read_every_ms = self.read_every_ms.filter(|_| !self.is_clock_behind(observation.at_ms));
-        let delay = read_every_ms.map(|every_ms| pacing::until_next_batch(every_ms, clock::now()));
+        let delay = self.read_every_ms.map(|every_ms| pacing::until_next_batch(every_ms, clock::now()));
         if let Err(error) = self.cluster.spool().append_deferred(vec![observation], delay.unwrap_or_default())
         {
             tracing::error!(%error, "a reading is lost because it cannot be stored: check this node's disk");

@@ -4,6 +4,7 @@
 //! are reserved on disk before use. A gap is harmless, but a repeated number would be taken for a duplicate
 //! and its observation lost.
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,7 @@ use rocksdb::WriteBatch;
 use tokio::sync::Notify;
 
 use super::db::{META, NodeDb, NodeDbError, SPOOL, key};
+use super::late_clock::{ClockSample, LateObservations};
 use crate::clock;
 
 /// 1,000,000 observations of about 600 bytes are 600 MB, or four days without quorum for 10,000 devices read
@@ -68,6 +70,21 @@ struct State {
     limit: u64,
     /// Until then, the stored observations wait for more.
     due_at: Instant,
+    late: Option<LateObservations>,
+}
+
+impl State {
+    /// Notes the clock with which the observations `numbers` were made. `cluster_ms` is a time that has passed for certain.
+    fn track_clock(&mut self, numbers: Range<u64>, now: ClockSample, cluster_ms: u64) {
+        if let Some(late) = &mut self.late
+            && late.numbers.end == numbers.start
+            && late.has_same_clock(now)
+        {
+            late.numbers.end = numbers.end;
+        } else if now.wall_ms + rows::CLOCK_TOLERANCE_MS < cluster_ms {
+            self.late = Some(LateObservations { numbers, found_at: now });
+        }
+    }
 }
 
 impl Spool {
@@ -99,6 +116,7 @@ impl Spool {
             dropped: 0,
             limit,
             due_at: clock::monotonic(),
+            late: None,
         };
         Ok(Spool { store: store.clone(), state: Arc::new(Mutex::new(state)), changed: Arc::default() })
     }
@@ -123,6 +141,19 @@ impl Spool {
         &self,
         observations: Vec<Observation>,
         delay: Duration,
+    ) -> Result<u64, SpoolError> {
+        let now = ClockSample::now();
+        let meta = self.store.view().ok().and_then(|view| rows::meta(&view).ok());
+        let cluster_ms = meta.map_or(0, |meta| meta.claim_renewed_at_ms);
+        self.append_at(observations, delay, now, cluster_ms)
+    }
+
+    fn append_at(
+        &self,
+        observations: Vec<Observation>,
+        delay: Duration,
+        now: ClockSample,
+        cluster_ms: u64,
     ) -> Result<u64, SpoolError> {
         let Some(count) = u64::try_from(observations.len()).ok().filter(|count| *count > 0) else {
             return Ok(0);
@@ -149,6 +180,7 @@ impl Spool {
             batch.put_cf(family, seq.to_be_bytes(), observation.encode_to_vec());
         }
         self.store.write(batch)?;
+        state.track_clock(first..next, now, cluster_ms);
 
         let delay = if state.len + count < MAX_DEFERRED { delay } else { Duration::ZERO };
         let due_at = clock::monotonic() + delay;
@@ -209,6 +241,15 @@ impl Spool {
 
     /// Returns up to `limit` of the oldest observations, encoded.
     pub fn peek(&self, limit: usize) -> Result<Vec<Bytes>, SpoolError> {
+        let mut page = self.read_oldest(limit)?;
+        let late = self.state().late.clone();
+        if let Some(late) = late {
+            late.correct(&mut page, ClockSample::now());
+        }
+        Ok(page)
+    }
+
+    fn read_oldest(&self, limit: usize) -> Result<Vec<Bytes>, SpoolError> {
         let (first, next) = {
             let state = self.state();
             (state.first, state.next)
@@ -257,6 +298,7 @@ impl Spool {
         self.store.write(batch)?;
         state.first = through.saturating_add(1);
         state.len -= deleted.min(state.len);
+        state.late.take_if(|late| late.numbers.end <= through + 1);
         Ok(())
     }
 
@@ -319,6 +361,36 @@ mod tests {
         reopened.trim(u64::MAX).unwrap();
         assert!(reopened.is_empty() && numbers(&reopened).is_empty());
         assert!(reopened.append(Observation::default()).unwrap() > next);
+    }
+
+    #[test]
+    fn spooled_observations_follow_a_jump_forward_only_if_the_clock_was_behind() {
+        const DAY_MS: u64 = rows::DAY_MS;
+        let dir = tempfile::tempdir().unwrap();
+        let spool = Spool::open(&NodeDb::open(dir.path()).unwrap(), NodeId(1), 9).unwrap();
+        let now = ClockSample::now();
+        let append = |clock_days_ago: u64, claim_days_ago: u64| {
+            let wall_ms = now.wall_ms - clock_days_ago * DAY_MS;
+            let observation = Observation { at_ms: wall_ms, ..Observation::default() };
+            let cluster_ms = now.wall_ms - claim_days_ago * DAY_MS;
+            spool
+                .append_at(vec![observation], Duration::ZERO, ClockSample { wall_ms, ..now }, cluster_ms)
+                .unwrap();
+        };
+        let days_off = |encoded: Bytes| {
+            let off_ms = Observation::decode(encoded).unwrap().at_ms.abs_diff(now.wall_ms);
+            (off_ms + DAY_MS / 2) / DAY_MS
+        };
+
+        // Before a suspension.
+        append(2, 2);
+        // The clock is behind. It still is when it has passed the last claim that this node knows.
+        append(900, 0);
+        append(900, 900);
+        // It is set right.
+        append(0, 0);
+
+        assert_eq!(Vec::from_iter(spool.peek(9).unwrap().into_iter().map(days_off)), [2, 0, 0, 0]);
     }
 
     #[test]
