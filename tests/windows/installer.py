@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 
 from harness import Workspace, check, run, step, wait
-from wine import CONSOLE, SERVICE_KEY, UPDATER_KEY, Machine
+from wine import CONSOLE, SERVICE_KEY, Machine
 
 EVENT_SOURCE_KEY = r"HKLM\System\CurrentControlSet\Services\EventLog\Application\Quire"
 ENVIRONMENT_KEY = r"HKLM\System\CurrentControlSet\Control\Session Manager\Environment"
@@ -42,9 +42,7 @@ def check_installed(machine: Machine, build: str = "current") -> None:
 
 
 def check_removed(machine: Machine) -> None:
-    wait("the service to end", lambda: check(not machine.service_processes(), "it still runs"))
-    wait("the service's removal", lambda: check(not machine.registry(SERVICE_KEY), "it is still registered"))
-    wait("the updater's removal", lambda: check(not machine.updater_processes() and not machine.registry(UPDATER_KEY), "it is there"))
+    machine.await_services_removed()
     check(not machine.program_files.exists() and not machine.shortcuts(), "files are left")
     check(not machine.registry(EVENT_SOURCE_KEY) and not machine.installed_products(), "registry keys are left")
     entries = path_entries(machine)

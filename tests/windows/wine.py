@@ -69,6 +69,13 @@ class Machine:
 
     def uninstall(self, build: str = "current") -> None:
         self.msiexec("/x", build).ok()
+        self.await_services_removed()
+
+    def await_services_removed(self) -> None:
+        """A deleted service stays registered until its process has ended. An installation would take it for an existing one."""
+        wait("the service to end", lambda: check(not self.service_processes(), "it still runs"))
+        wait("the service's removal", lambda: check(not self.registry(SERVICE_KEY), "it is still registered"))
+        wait("the updater's removal", lambda: check(not self.updater_processes() and not self.registry(UPDATER_KEY), "it is there"))
 
     def delete_data(self) -> None:
         shutil.rmtree(self.program_data)
