@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::path::Path;
 
-use quire_cluster::{DataDirInspection, clock, last_claim_renewal, refusal};
+use quire_cluster::{DataDirInspection, ProblemFile, clock, last_claim_renewal, refusal};
 use quire_coordinator::store::rows;
 use quire_device::web::browser::Browser;
 use quire_platform::advice::{LIST_PORTS, START_SERVICE};
@@ -23,8 +23,14 @@ pub(crate) async fn check_stopped_node(
         return found;
     }
 
-    // The database comes first, because its damage may be why no process runs.
-    found.extend(check_database(dir, inspection));
+    if waiting_reason(dir, inspection).is_some() {
+        // Its join brings new keys and a new database. The advice for missing ones would found a second cluster.
+        found.retain(|finding| finding.check != "secret-files");
+    } else {
+        // The database comes first, because its damage may be why no process runs.
+        found.extend(check_database(dir, inspection));
+    }
+
     found.push(check_process(dir, inspection));
     let files = inspection.certificates().into_iter();
     let certificates: Vec<_> = files.map(|(name, der)| CheckedCertificate::from_file(name, der)).collect();
@@ -50,6 +56,11 @@ pub(crate) async fn check_stopped_node(
     worst_first(found)
 }
 
+/// Why a running node from a template has not joined its cluster yet.
+fn waiting_reason(dir: &Path, inspection: &DataDirInspection) -> Option<String> {
+    ProblemFile::Waiting.read(dir).filter(|_| inspection.locked == Some(true))
+}
+
 fn check_process(dir: &Path, inspection: &DataDirInspection) -> DoctorFinding {
     const CHECK: &str = "node";
     let name = inspection.name().map_or("", |(name, _)| name).to_owned();
@@ -61,9 +72,7 @@ fn check_process(dir: &Path, inspection: &DataDirInspection) -> DoctorFinding {
         return DoctorFinding::problem(CHECK, format!("no node runs on {shown}, {what}"), fix).about(name);
     }
 
-    if let Some(why) = quire_cluster::ProblemFile::Waiting.read(dir)
-        && inspection.locked == Some(true)
-    {
+    if let Some(why) = waiting_reason(dir, inspection) {
         return DoctorFinding::problem(CHECK, "the node waits for its cluster", why).about(name);
     }
 
@@ -242,6 +251,21 @@ mod tests {
         let found = check_stopped_node(&nowhere, &DataDirInspection::open(&nowhere), None).await;
         assert_eq!((finding_of(&found, "data-directory").state, found.len()), (FindingState::Problem, 1));
         assert!(!nowhere.exists());
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn doctor_does_not_advise_a_node_that_waits_for_its_peers_to_found_a_cluster() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let mut inspection = DataDirInspection::open(dir.path());
+        inspection.locked = Some(true);
+        let is_misleading =
+            |finding: &DoctorFinding| finding.what.contains("--init") || finding.check == "secret-files";
+        assert!(check_stopped_node(dir.path(), &inspection, None).await.iter().any(is_misleading));
+
+        ProblemFile::Waiting.set(dir.path(), Some("a peer is down"));
+        let found = check_stopped_node(dir.path(), &inspection, None).await;
+        assert_eq!(finding_of(&found, "node").fix, "a peer is down");
+        assert!(!found.iter().any(is_misleading), "{found:?}");
     }
 
     #[test]
