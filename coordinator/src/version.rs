@@ -30,3 +30,6 @@ pub const VERSION_12: u32 = 12;
 /// removal of offline members. Also adds default alert targets, stored timers for every `for`, `cluster.leader_changes`,
 /// names and expiry of API tokens, and the retirement of devices. A huge network's new hop count rewrites no device.
 pub const VERSION_13: u32 = 13;
+
+/// Release 0.7.0.
+pub const VERSION_14: u32 = 14;

@@ -31,5 +31,5 @@ runcmd:
   - useradd --system --user-group --home-dir /var/lib/quire --shell /usr/sbin/nologin quire
   - chgrp quire /etc/quire/secret /etc/quire/connect.txt /etc/quire/settings.toml
   # On RHEL 9, in place of both lines: dnf install -y URL-OF-THE-RPM
-  - curl --fail --location --retry 10 --output /run/quire.deb https://files.example.org/quire_0.6.0_amd64.deb
+  - curl --fail --location --retry 10 --output /run/quire.deb https://files.example.org/quire_0.7.0_amd64.deb
   - apt-get install -y /run/quire.deb
