@@ -6,6 +6,7 @@
 //!   segment automatically.
 //! - `segments`: the stored rows of found segments, the operator's decisions, and which segments are swept.
 //! - `credential_scope`: the addresses at which the site's credentials may be offered.
+//! - `order`: which addresses of a large network are probed first.
 //! - `sweep_result`: what the last sweep found at each address.
 //! - `networks`: the swept segments as users typed them, and what their last sweeps found.
 //!
@@ -13,6 +14,7 @@
 
 pub mod credential_scope;
 pub mod networks;
+pub mod order;
 pub mod routers;
 pub mod segments;
 pub mod sweep_result;

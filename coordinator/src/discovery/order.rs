@@ -1,0 +1,258 @@
+//! Search order for large IPv4 networks: likely addresses first, and in the end all of them.
+//!
+//! A *block* is a /16, and a *subnet* one of its /24s. A *step* probes the next hosts of one subnet, or gives it its
+//! second pass. Steps are taken in the order of the printers that they are expected to find for each packet:
+//!
+//! 1. A subnet with a sign of life gets all its remaining first probes.
+//! 2. The usual gateway addresses of all subnets are sampled. Subnets that resemble live ones get more samples.
+//! 3. Live subnets get their second pass.
+//! 4. The samples grow until every address has had its first probe.
+//!
+//! `progress` has the state that outlives an owner, and `likelihood` the weights.
+//!
+//! Invariant: evidence changes only the order. Each address is in exactly one finished first-pass step, and each subnet
+//! in one second-pass step after those. A new owner repeats only the steps that its [`BlockProgress`] does not record.
+
+mod likelihood;
+mod progress;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::net::Ipv4Addr;
+
+use ipnet::{IpNet, Ipv4Net};
+
+use likelihood::{KnownNetworks, Likelihood};
+pub use progress::{BlockProgress, PINGED_HOSTS, SubnetLife, SubnetProgress, SubnetSigns};
+use progress::{LAST_LEVEL, SAMPLE_LEVEL, SUBNETS};
+
+/// Networks with more addresses than this, a /16, are searched in this order.
+pub const MAX_UNORDERED_ADDRESSES: u64 = 1 << 16;
+
+/// The packets of a subnet's second pass with the default credentials and retries. It only sizes batches.
+const SECOND_PASS_PACKETS: u32 = 5 * 256;
+
+/// The first two octets of a block.
+type BlockKey = [u8; 2];
+
+/// What a step sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StepAction {
+    /// One probe to each of `hosts`, which are last octets. With `ping`, each may also be pinged.
+    FirstPass { hosts: &'static [u8], ping: bool },
+    /// The retries and other credentials, for the addresses that stayed silent.
+    SecondPass,
+}
+
+/// Work on one subnet. It must be given back to [`SearchOrder::finish`] or [`SearchOrder::abandon`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OrderStep {
+    /// The subnet's first address.
+    pub subnet: Ipv4Addr,
+    /// The subnet's progress when the step began.
+    pub before: SubnetProgress,
+    /// The subnet is live, so the step covers all its remaining hosts.
+    is_live: bool,
+}
+
+impl OrderStep {
+    pub fn action(&self) -> StepAction {
+        if self.before.is_probed() {
+            return StepAction::SecondPass;
+        }
+
+        let hosts = progress::hosts_between(self.before.level, self.next_level());
+        StepAction::FirstPass { hosts, ping: self.next_level() <= SAMPLE_LEVEL }
+    }
+
+    fn next_level(&self) -> u8 {
+        if self.is_live { LAST_LEVEL } else { self.before.level + 1 }
+    }
+
+    fn packets(&self) -> u32 {
+        match self.action() {
+            StepAction::FirstPass { hosts, ping } => hosts.len() as u32 * (1 + u32::from(ping)),
+            StepAction::SecondPass => SECOND_PASS_PACKETS,
+        }
+    }
+}
+
+/// How far a search is. The totals of several blocks add up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OrderTotals {
+    /// Subnets that have had no probe.
+    pub unsampled_subnets: u32,
+    /// Subnets with a sign of life in which every address has had its first probe.
+    pub searched_live_subnets: u32,
+    /// Addresses that have not had their first probe.
+    pub unprobed_addresses: u64,
+    /// Subnets whose second pass has not ended.
+    pub unfinished_subnets: u32,
+}
+
+/// A block that is searched here.
+#[derive(Clone, Debug)]
+struct OwnedBlock {
+    progress: BlockProgress,
+    /// The subnets with a step under way.
+    is_busy: [bool; SUBNETS],
+}
+
+/// The search of one node, or of `quire discover`, over its blocks.
+#[derive(Clone, Debug, Default)]
+pub struct SearchOrder {
+    blocks: BTreeMap<BlockKey, OwnedBlock>,
+    known: KnownNetworks,
+}
+
+impl SearchOrder {
+    /// Starts or resumes the search of the /16 that contains `block`. Steps from an earlier search of it must be
+    /// dropped.
+    pub fn add_block(&mut self, block: Ipv4Addr, progress: BlockProgress) {
+        self.blocks.insert(split(block).0, OwnedBlock { progress, is_busy: [false; SUBNETS] });
+    }
+
+    /// Ends the search of a block. What was live in it stays evidence.
+    pub fn remove_block(&mut self, block: Ipv4Addr) -> Option<BlockProgress> {
+        let progress = self.blocks.remove(&split(block).0)?.progress;
+        progress.live_subnets(block).for_each(|subnet| self.add_evidence(subnet.into()));
+        Some(progress)
+    }
+
+    /// The finished steps of a block.
+    pub fn progress(&self, block: Ipv4Addr) -> Option<&BlockProgress> {
+        self.blocks.get(&split(block).0).map(|block| &block.progress)
+    }
+
+    /// Records that an address or network is in use, in any block. The subnets of a /22 or less count as live. A
+    /// larger network up to a /16 makes its block likelier. Anything else is ignored.
+    pub fn add_evidence(&mut self, network: IpNet) {
+        if let IpNet::V4(network) = network {
+            self.known.add(network);
+        }
+    }
+
+    /// Begins the most promising steps, best first, until they add up to `packets`. It reads every subnet, so ask for
+    /// about a second's packets at a time. Empty if only steps under way and [`Self::last_steps`] are left.
+    pub fn next_steps(&mut self, packets: u32) -> Vec<OrderStep> {
+        let blocks = self.blocks.iter().map(|(key, block)| (*key, &block.progress));
+        let likelihood = Likelihood::new(&self.known, blocks);
+
+        // The heap's top is the worst step kept. No step has fewer than two packets.
+        let max_steps = packets.div_ceil(2) as usize;
+        let mut best = BinaryHeap::new();
+        for (key, block) in &self.blocks {
+            let rating = likelihood.of_block(*key);
+            for octet in (0..=u8::MAX).filter(|octet| !block.is_busy[usize::from(*octet)]) {
+                let progress = block.progress.get(octet);
+                let Some(score) = rating.score(octet, progress) else { continue };
+
+                // Positive floats have the order of their bits.
+                let candidate = (Reverse(score.to_bits()), *key, octet, rating.is_live(octet));
+                if best.len() < max_steps {
+                    best.push(candidate);
+                } else if let Some(mut worst) = best.peek_mut()
+                    && candidate < *worst
+                {
+                    *worst = candidate;
+                }
+            }
+        }
+
+        let sorted = best.into_sorted_vec().into_iter();
+        self.begin_steps(sorted.map(|(_, key, octet, is_live)| (key, octet, is_live)), packets)
+    }
+
+    /// Begins the second passes that [`Self::next_steps`] leaves out, those of silent subnets, until they add up to
+    /// `packets`. Call it only when that returns nothing.
+    pub fn last_steps(&mut self, packets: u32) -> Vec<OrderStep> {
+        let waiting = self.blocks.iter().flat_map(|(key, block)| {
+            let is_waiting = move |octet: &u8| {
+                let progress = block.progress.get(*octet);
+                progress.is_probed() && !progress.is_finished && !block.is_busy[usize::from(*octet)]
+            };
+            (0..=u8::MAX).filter(is_waiting).map(|octet| (*key, octet, false))
+        });
+
+        let chosen: Vec<_> = waiting.take(packets.div_ceil(SECOND_PASS_PACKETS) as usize).collect();
+        self.begin_steps(chosen.into_iter(), packets)
+    }
+
+    /// Begins a step in each subnet, given with whether it is live, until the steps add up to `packets`.
+    fn begin_steps(
+        &mut self,
+        subnets: impl Iterator<Item = (BlockKey, u8, bool)>,
+        mut packets: u32,
+    ) -> Vec<OrderStep> {
+        let mut steps = Vec::new();
+        for (key, octet, is_live) in subnets {
+            let Some(block) = self.blocks.get_mut(&key).filter(|_| packets > 0) else { break };
+            block.is_busy[usize::from(octet)] = true;
+
+            let subnet = Ipv4Addr::new(key[0], key[1], octet, 0);
+            let step = OrderStep { subnet, before: block.progress.get(octet), is_live };
+            packets = packets.saturating_sub(step.packets());
+            steps.push(step);
+        }
+        steps
+    }
+
+    /// Records that a step was carried out, and what answered.
+    pub fn finish(&mut self, step: &OrderStep, signs: SubnetSigns) {
+        let Some(progress) = self.end_step(step) else { return };
+
+        match step.action() {
+            StepAction::FirstPass { .. } => progress.level = step.next_level(),
+            StepAction::SecondPass => progress.is_finished = true,
+        }
+        progress.record(signs);
+    }
+
+    /// Gives back a step that was not carried out in full. It will be handed out again.
+    pub fn abandon(&mut self, step: &OrderStep) {
+        self.end_step(step);
+    }
+
+    /// Frees a step's subnet and returns its progress; `None` if the step is not under way.
+    fn end_step(&mut self, step: &OrderStep) -> Option<&mut SubnetProgress> {
+        let (key, octet) = split(step.subnet);
+        let block = self.blocks.get_mut(&key)?;
+        let progress = block.progress.get_mut(octet);
+
+        let is_under_way = *progress == step.before && std::mem::take(&mut block.is_busy[usize::from(octet)]);
+        is_under_way.then_some(progress)
+    }
+
+    pub fn totals(&self) -> OrderTotals {
+        OrderTotals::of(self.blocks.values().map(|block| &block.progress))
+    }
+}
+
+impl OrderTotals {
+    /// The totals of any blocks, such as those of all nodes.
+    pub fn of<'a>(blocks: impl IntoIterator<Item = &'a BlockProgress>) -> OrderTotals {
+        let mut totals = OrderTotals::default();
+        for subnet in blocks.into_iter().flat_map(BlockProgress::subnets) {
+            totals.unsampled_subnets += u32::from(subnet.level == 0);
+            totals.searched_live_subnets += u32::from(subnet.is_probed() && subnet.life.is_live());
+            totals.unprobed_addresses += subnet.unprobed_hosts().len() as u64;
+            totals.unfinished_subnets += u32::from(!subnet.is_finished);
+        }
+        totals
+    }
+}
+
+/// An address's block and third octet.
+fn split(address: Ipv4Addr) -> (BlockKey, u8) {
+    let [first, second, third, _] = address.octets();
+    ([first, second], third)
+}
+
+/// The /24 with this third octet in the /16 of `block`.
+fn subnet_of(block: Ipv4Addr, octet: u8) -> Ipv4Net {
+    let ([first, second], _) = split(block);
+    Ipv4Net::new_assert(Ipv4Addr::new(first, second, octet, 0), 24)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,212 @@
+//! Progress of a block's search: one byte for each subnet.
+//!
+//! All subnets probe their hosts in one fixed order, so a *level* says which of them have had their first probe.
+//!
+//! Invariant: [`HOST_ORDER`], [`HOSTS_AT_LEVEL`] and the encoding never change. Nodes of different releases continue
+//! each other's blocks, and would leave out addresses.
+
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+
+/// The subnets of a block.
+pub(super) const SUBNETS: usize = 256;
+
+/// The hosts that are probed first, and the only ones that are pinged: the usual gateways, then other common
+/// addresses. Seven pings add less than 3 % to a subnet that gets one packet for each address.
+pub const PINGED_HOSTS: [u8; 7] = [1, 254, 129, 253, 10, 50, 100];
+
+/// How many hosts of [`HOST_ORDER`] are probed at each level.
+const HOSTS_AT_LEVEL: [usize; 8] = [0, 2, PINGED_HOSTS.len(), 16, 32, 64, 128, 256];
+
+/// The level at which the usual gateways are probed.
+pub(super) const GATEWAY_LEVEL: u8 = 1;
+/// The level at which all of [`PINGED_HOSTS`] are probed.
+pub(super) const SAMPLE_LEVEL: u8 = 2;
+/// The level at which all hosts are probed.
+pub(super) const LAST_LEVEL: u8 = 7;
+
+/// The fewest probed addresses from which it shows that something answers for all of them.
+const MIN_CROWD_SAMPLE: u16 = 4;
+
+/// Every last octet once: [`PINGED_HOSTS`], the other hosts, then 0 and 255. The stride, 256 divided by the golden
+/// ratio, spreads every level evenly, so that a small sample hits any pool of addresses.
+static HOST_ORDER: [u8; 256] = {
+    const STRIDE: u8 = 159;
+
+    let mut order = [0; 256];
+    let mut is_placed = [false; 256];
+    let mut length = 0;
+    while length < PINGED_HOSTS.len() {
+        order[length] = PINGED_HOSTS[length];
+        is_placed[order[length] as usize] = true;
+        length += 1;
+    }
+
+    let mut host = STRIDE;
+    while host != 0 {
+        if host != u8::MAX && !is_placed[host as usize] {
+            order[length] = host;
+            length += 1;
+        }
+        host = host.wrapping_add(STRIDE);
+    }
+
+    order[255] = u8::MAX;
+    order
+};
+
+/// The hosts that are probed to get from one level to a higher one.
+pub(super) fn hosts_between(from: u8, to: u8) -> &'static [u8] {
+    &HOST_ORDER[HOSTS_AT_LEVEL[usize::from(from)]..HOSTS_AT_LEVEL[usize::from(to)]]
+}
+
+/// What answered in one step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SubnetSigns {
+    /// The addresses that were probed.
+    pub probed: u16,
+    /// Those that sent an echo reply, or a port unreachable of their own.
+    pub icmp_hosts: u16,
+    /// An SNMP agent answered.
+    pub has_snmp: bool,
+    /// A router reported that it has no route there.
+    pub is_unrouted: bool,
+}
+
+/// What a subnet's answers say about it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SubnetLife {
+    #[default]
+    Silent = 0,
+    /// A gateway address answered by ICMP. The next samples show whether a firewall answers for every address.
+    Unconfirmed = 1,
+    /// Most probed addresses answered by ICMP: the subnet is full, or a firewall answers for it.
+    Crowded = 2,
+    /// Some addresses answered by ICMP.
+    Hosts = 3,
+    /// An SNMP agent answered.
+    Agents = 4,
+}
+
+impl SubnetLife {
+    pub fn is_live(self) -> bool {
+        matches!(self, SubnetLife::Hosts | SubnetLife::Agents)
+    }
+}
+
+/// The finished steps of one subnet.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SubnetProgress {
+    pub(super) level: u8,
+    pub life: SubnetLife,
+    /// A router reported that it has no route there.
+    pub is_unrouted: bool,
+    /// The second pass has ended.
+    pub is_finished: bool,
+}
+
+impl SubnetProgress {
+    /// The last octets that have had their first probe.
+    pub fn probed_hosts(self) -> &'static [u8] {
+        hosts_between(0, self.level)
+    }
+
+    /// The last octets that have not.
+    pub fn unprobed_hosts(self) -> &'static [u8] {
+        hosts_between(self.level, LAST_LEVEL)
+    }
+
+    /// Whether every address has had its first probe.
+    pub fn is_probed(self) -> bool {
+        self.level == LAST_LEVEL
+    }
+
+    /// Adds the answers to the step that led to the current level.
+    pub(super) fn record(&mut self, signs: SubnetSigns) {
+        let is_crowded = signs.probed >= MIN_CROWD_SAMPLE && signs.icmp_hosts > signs.probed / 2;
+
+        self.is_unrouted |= signs.is_unrouted;
+        self.life = match self.life {
+            _ if signs.has_snmp => SubnetLife::Agents,
+            SubnetLife::Agents | SubnetLife::Crowded => self.life,
+            _ if is_crowded => SubnetLife::Crowded,
+            SubnetLife::Silent if signs.icmp_hosts == 0 => SubnetLife::Silent,
+            _ if self.level == GATEWAY_LEVEL => SubnetLife::Unconfirmed,
+            _ => SubnetLife::Hosts,
+        };
+    }
+
+    /// From the lowest bit: three for the level, three for the life, `is_unrouted` and `is_finished`.
+    fn encode(self) -> u8 {
+        self.level
+            | (self.life as u8) << 3
+            | u8::from(self.is_unrouted) << 6
+            | u8::from(self.is_finished) << 7
+    }
+
+    fn decode(byte: u8) -> SubnetProgress {
+        let level = byte & 7;
+        let life = match byte >> 3 & 7 {
+            1 => SubnetLife::Unconfirmed,
+            2 => SubnetLife::Crowded,
+            3 => SubnetLife::Hosts,
+            4 => SubnetLife::Agents,
+            _ => SubnetLife::Silent,
+        };
+
+        let is_finished = byte & 1 << 7 != 0 && level == LAST_LEVEL;
+        SubnetProgress { level, life, is_unrouted: byte & 1 << 6 != 0, is_finished }
+    }
+}
+
+/// The finished steps of one block. The default is a block in which nothing is probed yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BlockProgress([SubnetProgress; SUBNETS]);
+
+impl Default for BlockProgress {
+    fn default() -> Self {
+        BlockProgress([SubnetProgress::default(); SUBNETS])
+    }
+}
+
+impl BlockProgress {
+    /// The subnet with this third octet.
+    pub fn get(&self, octet: u8) -> SubnetProgress {
+        self.0[usize::from(octet)]
+    }
+
+    pub(super) fn get_mut(&mut self, octet: u8) -> &mut SubnetProgress {
+        &mut self.0[usize::from(octet)]
+    }
+
+    /// All subnets, in the order of their addresses.
+    pub fn subnets(&self) -> impl Iterator<Item = SubnetProgress> {
+        self.0.iter().copied()
+    }
+
+    /// Marks a subnet as finished, because it is not part of this search.
+    pub fn skip(&mut self, octet: u8) {
+        let subnet = self.get_mut(octet);
+        subnet.level = LAST_LEVEL;
+        subnet.is_finished = true;
+    }
+
+    /// The subnets with a sign of life, which are evidence for other nodes and for the next sweep. `block` is any
+    /// address of this block.
+    pub fn live_subnets(&self, block: Ipv4Addr) -> impl Iterator<Item = Ipv4Net> {
+        let live = (0..=u8::MAX).filter(|octet| self.get(*octet).life.is_live());
+        live.map(move |octet| super::subnet_of(block, octet))
+    }
+
+    /// One byte for each subnet.
+    pub fn encode(&self) -> Vec<u8> {
+        self.subnets().map(SubnetProgress::encode).collect()
+    }
+
+    /// Reads [`Self::encode`]'s bytes. A subnet without a byte has had no probe.
+    pub fn decode(bytes: &[u8]) -> BlockProgress {
+        let subnet = |octet| bytes.get(octet).copied().map(SubnetProgress::decode).unwrap_or_default();
+        BlockProgress(std::array::from_fn(subnet))
+    }
+}
