@@ -29,6 +29,8 @@ use ipnet::IpNet;
 pub enum IcmpError {
     /// The host exists, and the port is closed.
     ClosedPort,
+    /// A port unreachable from another address than the peer's: a firewall rejects the packet in its place.
+    Rejected,
     /// There is no such host, as far as a router or this machine knows.
     NoHost,
     /// A router has no route to the host's network (RFC 1812 section 5.2.7.1 codes 0 and 6; RFC 4443 code 0).

@@ -20,13 +20,14 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::engine::EngineCore;
 use crate::exchange::Exchange;
+use crate::ping::{ECHO_REQUEST, PingSocket};
 use crate::rate::path_stats::PathStats;
 use crate::send_thread::SendThread;
 use crate::socket::{SendBatch, Sockets, UnsentPacket};
 use crate::stats::SharedStats;
 use crate::{
-    AnyRequest, Credential, RetryPolicy, SnmpAnswer, SnmpError, SnmpOptions, Stats, Sweep, SweepEvent,
-    SweepPasses,
+    AnyRequest, Credential, RetryPolicy, SnmpAnswer, SnmpError, SnmpOptions, Stats, StepSource, Sweep,
+    SweepEvent, SweepPasses,
 };
 
 /// Lower bound on the capacity of the command queue, which is otherwise `SnmpOptions::window`. The driver
@@ -77,6 +78,7 @@ enum Command {
 /// A sweep to start, and the channel for its events.
 struct SweepCommand {
     sweep: Sweep,
+    steps: Option<Box<dyn StepSource>>,
     passes: SweepPasses,
     events: mpsc::Sender<SweepEvent>,
 }
@@ -100,6 +102,7 @@ impl Snmp {
             core,
             counters: counters.clone(),
             sockets,
+            ping: None,
             commands: receiver,
             replies: Replies::default(),
             sweeps: Vec::new(),
@@ -143,8 +146,27 @@ impl Snmp {
     /// Sends the same request to very many addresses. Dropping the receiver ends the sweep; not reading it pauses the
     /// sweep.
     pub fn sweep_in_passes(&self, sweep: Sweep, passes: SweepPasses) -> mpsc::Receiver<SweepEvent> {
+        self.start_sweep(sweep, None, passes)
+    }
+
+    /// The same, with further addresses after `sweep.peers`: those of `steps`. The pass is `First` or `Both`.
+    pub fn sweep_in_steps(
+        &self,
+        sweep: Sweep,
+        steps: impl StepSource + 'static,
+        passes: SweepPasses,
+    ) -> mpsc::Receiver<SweepEvent> {
+        self.start_sweep(sweep, Some(Box::new(steps)), passes)
+    }
+
+    fn start_sweep(
+        &self,
+        sweep: Sweep,
+        steps: Option<Box<dyn StepSource>>,
+        passes: SweepPasses,
+    ) -> mpsc::Receiver<SweepEvent> {
         let (events, receiver) = mpsc::channel(SWEEP_CHANNEL_CAPACITY);
-        self.command(Command::Sweep(Box::new(SweepCommand { sweep, passes, events })));
+        self.command(Command::Sweep(Box::new(SweepCommand { sweep, steps, passes, events })));
         receiver
     }
 
@@ -235,6 +257,8 @@ struct Driver {
     core: EngineCore,
     counters: Arc<SharedStats>,
     sockets: Sockets,
+    /// Opened for the first sweep in steps at which the system allows it.
+    ping: Option<PingSocket>,
     commands: mpsc::Receiver<Command>,
     /// At most as many as the core has slots for requests.
     replies: Replies,
@@ -342,9 +366,17 @@ impl Driver {
             }
         };
 
+        let echo_reply = async {
+            match &self.ping {
+                Some(ping) => ping.ready().await,
+                None => std::future::pending().await,
+            }
+        };
+
         tokio::select! {
             command = self.commands.recv() => command.map_or(Wakeup::Closed, Wakeup::Command),
             () = self.sockets.ready() => Wakeup::SocketOrTimer,
+            () = echo_reply => Wakeup::SocketOrTimer,
             () = sleep => Wakeup::SocketOrTimer,
         }
     }
@@ -356,8 +388,12 @@ impl Driver {
                 self.core.request_encoded(ticket, peer, exchange);
             }
             Command::Sweep(sweep) => {
-                let SweepCommand { sweep, passes, events } = *sweep;
-                self.sweeps.push((self.core.sweep_in_passes(sweep, &passes), events));
+                let SweepCommand { sweep, steps, passes, events } = *sweep;
+                if steps.is_some() && self.ping.is_none() {
+                    self.ping = PingSocket::open(self.core.options.receive_buffer).ok();
+                    self.core.can_ping = self.ping.is_some();
+                }
+                self.sweeps.push((self.core.start_sweep(sweep, steps, &passes), events));
             }
             Command::Exclude(prefixes) => self.core.exclude(prefixes),
             Command::Interval(interval) => self.core.set_interval(interval, Instant::now()),
@@ -373,12 +409,15 @@ impl Driver {
         let force_read = self.core.is_overdue(now);
 
         let core = &mut self.core;
+        // An echo reply counts only while its step runs, and the errors and datagrams may end that.
+        let replies_drained =
+            self.ping.as_ref().is_none_or(|ping| ping.receive(|from| core.handle_echo_reply(from)));
         let errors_drained = self.sockets.receive_errors(|peer, icmp| core.handle_icmp(peer, icmp, now));
         let datagrams_drained = self
             .sockets
             .receive(force_read, |from, ttl, datagram| core.handle_datagram(from, ttl, datagram, now));
 
-        let all = errors_drained && datagrams_drained;
+        let all = replies_drained && errors_drained && datagrams_drained;
         self.drained.record_read(all, now);
         !all
     }
@@ -388,7 +427,10 @@ impl Driver {
         let now = Instant::now();
         if self.batch.is_done() {
             let is_awaited = |ticket| self.replies.is_awaited(ticket);
-            while self.batch.add(|packet| self.core.poll_transmit(now, is_awaited, packet)) {}
+            while self.batch.add(|packet| {
+                send_pings(&mut self.core, self.ping.as_ref(), now);
+                self.core.poll_transmit(now, is_awaited, packet)
+            }) {}
         }
 
         let has_unlimited_sweep = self.core.has_unlimited_sweep();
@@ -456,6 +498,17 @@ impl Driver {
             true
         });
         channel_full
+    }
+}
+
+/// Sends the echo requests that are due.
+fn send_pings(core: &mut EngineCore, socket: Option<&PingSocket>, now: Instant) {
+    let Some(socket) = socket else { return };
+    while let Some(to) = core.poll_ping(now) {
+        if socket.send(to).is_err() {
+            core.counters.send_errors.add(1);
+            core.counters.bytes_unsent.add(ECHO_REQUEST.len() as u64);
+        }
     }
 }
 

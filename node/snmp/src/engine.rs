@@ -6,11 +6,11 @@
 //! waiting for one peer; one in flight to each peer. At a bound, a request fails with `Busy` and a sweep
 //! takes no further address.
 //!
-//! Invariant: an excluded address is never contacted. `poll_transmit` checks every packet, so an exclusion
-//! also stops requests and probes that are already under way.
+//! Invariant: an excluded address is never contacted. `poll_transmit` and `poll_ping` check every packet, so an
+//! exclusion also stops requests and probes that are already under way.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,11 +22,12 @@ use crate::exchange::Exchange;
 use crate::exchange::contexts::ContextCache;
 use crate::in_flight::{InFlightTable, KeyedHashBuilder, MAX_RETRIES, SlotWork};
 use crate::peers::{EngineCache, RttCache};
+use crate::ping::ECHO_REQUEST;
 use crate::rate::aimd::CongestionSignal;
 use crate::rate::pacing::{PacketLimiter, SplitMix64};
 use crate::rate::path_stats::{PathSample, PathStats, PathTable};
 use crate::stats::SharedStats;
-use crate::sweep::{ActiveSweep, ProbeKind};
+use crate::sweep::{ActiveSweep, ProbeKind, StepSource};
 use crate::timer_wheel::{SlotRef, TimerWheel};
 use crate::{
     AnyRequest, Credential, RetryPolicy, SnmpAnswer, SnmpError, SnmpOptions, Sweep, SweepEvent, SweepPasses,
@@ -61,6 +62,10 @@ pub(crate) struct EngineCore {
     pub(crate) requests: VecDeque<SlotRef>,
     pub(crate) sweeps: BTreeMap<u32, ActiveSweep>,
     next_sweep: u32,
+    /// The driver has a socket for echo requests.
+    pub(crate) can_ping: bool,
+    /// Echo requests that are due. No other packet is sent meanwhile, so there are at most as many as probes.
+    pub(crate) pings: VecDeque<Ipv4Addr>,
     /// The single-pass sweep that was served last; such sweeps take turns.
     pub(crate) last_served: u32,
     /// The number of slots that belong to requests, not sweeps.
@@ -93,6 +98,8 @@ impl EngineCore {
             requests: VecDeque::new(),
             sweeps: BTreeMap::new(),
             next_sweep: 0,
+            can_ping: false,
+            pings: VecDeque::new(),
             last_served: 0,
             request_slots: 0,
             events: VecDeque::new(),
@@ -144,10 +151,20 @@ impl EngineCore {
         self.sweep_in_passes(sweep, &SweepPasses::default())
     }
 
-    /// Starts a sweep and returns its id; `poll_sweep_event` returns its events.
+    /// Starts a sweep without steps.
     pub(crate) fn sweep_in_passes(&mut self, sweep: Sweep, passes: &SweepPasses) -> u32 {
+        self.start_sweep(sweep, None, passes)
+    }
+
+    /// Starts a sweep and returns its id; `poll_sweep_event` returns its events.
+    pub(crate) fn start_sweep(
+        &mut self,
+        sweep: Sweep,
+        steps: Option<Box<dyn StepSource>>,
+        passes: &SweepPasses,
+    ) -> u32 {
         self.next_sweep += 1;
-        let active_sweep = ActiveSweep::new(sweep, passes, &self.options, self.limiter.is_unlimited());
+        let active_sweep = ActiveSweep::new(sweep, steps, passes, &self.options, self.limiter.is_unlimited());
         self.sweeps.insert(self.next_sweep, active_sweep);
         self.next_sweep
     }
@@ -157,10 +174,14 @@ impl EngineCore {
         self.excluded = prefixes;
     }
 
+    fn is_excluded(&self, ip: IpAddr) -> bool {
+        self.excluded.iter().any(|prefix| prefix.contains(&ip))
+    }
+
     /// Ends the slot and returns true if its peer is excluded.
     fn drop_if_excluded(&mut self, index: u32, now: u64) -> bool {
         let peer = self.table.slot(index).peer.ip();
-        if !self.excluded.iter().any(|prefix| prefix.contains(&peer)) {
+        if !self.is_excluded(peer) {
             return false;
         }
 
@@ -241,14 +262,15 @@ impl EngineCore {
             && let Some(active_sweep) = self.sweeps.get_mut(sweep)
         {
             match icmp {
-                IcmpError::ClosedPort => active_sweep.on_closed_port(peer),
+                IcmpError::ClosedPort => active_sweep.on_closed_port(peer, true),
+                IcmpError::Rejected => active_sweep.on_closed_port(peer, false),
                 IcmpError::NoNetwork => active_sweep.on_no_network(peer),
                 IcmpError::NoHost | IcmpError::Prohibited => {}
             }
         }
 
         match icmp {
-            IcmpError::ClosedPort => {}
+            IcmpError::ClosedPort | IcmpError::Rejected => {}
             // This means no more than silence: a host that is waking up does not answer its router yet, and routes
             // come back.
             IcmpError::NoHost | IcmpError::NoNetwork => {
@@ -268,6 +290,12 @@ impl EngineCore {
                 self.abandon_probe(index, now);
             }
         }
+    }
+
+    pub(crate) fn handle_echo_reply(&mut self, from: Ipv4Addr) {
+        self.counters.packets_received.add(1);
+        self.counters.bytes_received.add(ECHO_REQUEST.len() as u64);
+        self.sweeps.values_mut().for_each(|active_sweep| active_sweep.on_echo_reply(from));
     }
 
     /// Handles a packet that a full local queue dropped. It counts as not sent, its sweep slows down, and it
@@ -304,6 +332,22 @@ impl EngineCore {
         }
     }
 
+    /// The next address to send an echo request to. Call it before each `poll_transmit`.
+    pub(crate) fn poll_ping(&mut self, now: Instant) -> Option<Ipv4Addr> {
+        let now = self.micros(now);
+        while self.pings.front().is_some_and(|ip| self.is_excluded((*ip).into())) {
+            self.pings.pop_front();
+        }
+        if self.pings.is_empty() || !self.limiter.try_acquire(now) {
+            return None;
+        }
+
+        self.counters.pings.add(1);
+        self.counters.packets_sent.add(1);
+        self.counters.bytes_sent.add(ECHO_REQUEST.len() as u64);
+        self.pings.pop_front()
+    }
+
     /// Writes the next packet into `out` and returns its peer; `None` if there is nothing to send, or not yet. A
     /// request whose ticket is no longer awaited is neither sent nor retransmitted, so that a device that is moving to
     /// another node is not asked by both.
@@ -314,7 +358,7 @@ impl EngineCore {
         out: &mut Vec<u8>,
     ) -> Option<SocketAddr> {
         let now = self.micros(now);
-        if self.limiter.ready_at() > now {
+        if self.limiter.ready_at() > now || !self.pings.is_empty() {
             return None;
         }
 
@@ -358,7 +402,8 @@ impl EngineCore {
         let sending_sweeps =
             self.sweeps.values().filter(|active_sweep| active_sweep.wants_to_send(window_open));
         let sweeps_ready_at = sending_sweeps.map(|active_sweep| active_sweep.pace.ready_at());
-        let requests_ready_at = if self.requests.is_empty() { None } else { Some(0) };
+        let requests_ready_at =
+            if self.requests.is_empty() && self.pings.is_empty() { None } else { Some(0) };
         let ready_at = sweeps_ready_at.chain(requests_ready_at).chain(self.paths.next_at()).min();
         let send_at = ready_at.map(|at| at.max(self.limiter.ready_at()));
 

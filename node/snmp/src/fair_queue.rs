@@ -11,12 +11,13 @@
 //! first response took.
 
 use std::collections::hash_map::Entry;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::Bound;
 
 use crate::SweepPass;
 use crate::engine::EngineCore;
 use crate::in_flight::SlotWork;
+use crate::sweep::NextProbe;
 use crate::timer_wheel::SlotRef;
 
 impl EngineCore {
@@ -78,7 +79,12 @@ impl EngineCore {
             if !window_open {
                 return None;
             }
-            let (peer, stage) = active_sweep.next_address(now)?;
+            let NextProbe { peer, stage, ping } = active_sweep.next_address(now)?;
+            if let (true, IpAddr::V4(ip)) = (ping && self.can_ping, peer.ip()) {
+                active_sweep.pace.on_sent(now);
+                self.pings.push_back(ip);
+            }
+
             // If the peer is busy, the slot waits and the next address is taken: at most `window` times.
             self.open_slot(peer, SlotWork::Probe { sweep: id, stage });
         }

@@ -12,7 +12,7 @@
 //!
 //! # Structure
 //!
-//! `engine` is a sans-IO state machine, `socket` and `send_thread` do the network I/O, and `driver` is the
+//! `engine` is a sans-IO state machine, `socket`, `ping` and `send_thread` do the network I/O, and `driver` is the
 //! tokio task that connects them. All other modules take time and datagrams as arguments, so a test can
 //! replay a bad network from a seed (`sim`). A sweep's packet to one address is called a *probe*. The rate
 //! limit (`SnmpOptions::rate`) covers all traffic of the engine together.
@@ -46,6 +46,7 @@ mod fair_queue;
 pub mod fuzz;
 mod in_flight;
 mod peers;
+mod ping;
 mod rate;
 mod send_thread;
 mod socket;
@@ -78,6 +79,7 @@ pub use credential::{
 pub use driver::Snmp;
 pub use rate::path_stats::PathStats;
 pub use stats::Stats;
+pub use sweep::{StepAnswers, StepSource, SubnetStep};
 pub use trap::{SnmpNotification, parse_notification, sample_notifications};
 
 /// Configuration of an engine.
@@ -272,6 +274,8 @@ pub enum SweepEvent {
         finished: Vec<SocketAddr>,
         /// Packets so far, and those to come.
         work: SweepWork,
+        /// In a sweep in steps: those that ended since the last such event. Their responders were reported before.
+        steps: Vec<StepAnswers>,
     },
     /// An SNMPv3 engine answered discovery, but no community.
     NeedsCredentials {

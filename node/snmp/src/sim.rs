@@ -3,7 +3,7 @@
 //! Tests of other crates use its agents through [`V3TestAgent`] and [`serve`].
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -392,6 +392,12 @@ pub(crate) struct SnmpSim {
     pub(crate) behind: Option<IpNet>,
     /// Networks that a router reports as unreachable.
     pub(crate) unrouted: Vec<IpNet>,
+    /// The ICMP error that each of these addresses without an agent causes.
+    pub(crate) errors: HashMap<SocketAddr, IcmpError>,
+    /// The hosts that answer an echo request.
+    pub(crate) echoing: Vec<Ipv4Addr>,
+    /// Every echo request so far, with its time.
+    pub(crate) pinged: Vec<(Duration, Ipv4Addr)>,
     pub(crate) now: Duration,
     /// Every transmission so far.
     pub(crate) sent: Vec<SentPacket>,
@@ -417,6 +423,9 @@ impl SnmpSim {
             conditions,
             behind: None,
             unrouted: Vec::new(),
+            errors: HashMap::new(),
+            echoing: Vec::new(),
+            pinged: Vec::new(),
             now: Duration::ZERO,
             sent: Vec::new(),
             last_datagram: Vec::new(),
@@ -472,7 +481,15 @@ impl SnmpSim {
     /// Sends everything that the core may send now.
     fn flush(&mut self) {
         let mut packet = Vec::new();
-        while let Some(peer) = self.core.poll_transmit(self.instant(), |_| true, &mut packet) {
+        loop {
+            while let Some(ip) = self.core.poll_ping(self.instant()) {
+                self.pinged.push((self.now, ip));
+                if self.echoing.contains(&ip) {
+                    self.core.handle_echo_reply(ip);
+                }
+            }
+
+            let Some(peer) = self.core.poll_transmit(self.instant(), |_| true, &mut packet) else { return };
             self.sent.push(SentPacket { at: self.now, peer });
             self.last_datagram.clone_from(&packet);
             self.transmit(peer, Some(peer), &packet);
@@ -515,7 +532,9 @@ impl SnmpSim {
     fn deliver_to_device(&mut self, to: SocketAddr, datagram: &[u8]) {
         let now = self.now;
         let Some(device) = self.devices.get_mut(&to) else {
-            if self.unrouted.iter().any(|network| network.contains(&to.ip())) {
+            if let Some(error) = self.errors.get(&to).copied() {
+                self.core.handle_icmp(to, error, self.instant());
+            } else if self.unrouted.iter().any(|network| network.contains(&to.ip())) {
                 self.core.handle_icmp(to, IcmpError::NoNetwork, self.instant());
             } else if self.conditions.routed {
                 self.core.handle_icmp(to, IcmpError::NoHost, self.instant());

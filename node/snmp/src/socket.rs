@@ -16,7 +16,7 @@ pub(crate) const BATCH: usize = 64;
 const SEND_TRIES: usize = 8;
 /// The send buffer to request from the kernel, in bytes. A small packet takes about 1 KB until its interface has sent
 /// it.
-const SEND_BUFFER: usize = 4 << 20;
+pub(crate) const SEND_BUFFER: usize = 4 << 20;
 
 pub(crate) struct Sockets {
     v4: UdpSocket,

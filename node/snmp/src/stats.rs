@@ -55,6 +55,8 @@ counters! {
     send_errors,
     /// The bytes of the packets that the kernel refused to send.
     bytes_unsent,
+    /// Echo requests, which `packets_sent` includes.
+    pings,
     /// ICMP errors received.
     unreachable,
     /// Packets of other protocols that were charged to the rate limit.

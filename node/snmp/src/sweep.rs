@@ -3,8 +3,8 @@
 //! An address in flight costs one slot in `in_flight`; it has no future or task of its own. Between two passes it
 //! costs one bit (`networks`). `stages` says what each pass sends.
 //!
-//! Invariant: no address gets its second pass before every address has had its first probe. The passes still overlap:
-//! a network waits only for the answers to its own probes.
+//! Invariant: no address gets its second pass before every address has had its first probe, unless a step asks for it
+//! (`steps`). The passes still overlap: a network waits only for the answers to its own probes.
 //!
 //! Loss shows only in the second pass, as responders that missed their first probe. Once loss has slowed the sweep
 //! down, silence to a single packet proves nothing, so every open address gets all retries. Silent networks are
@@ -12,9 +12,11 @@
 
 mod networks;
 mod stages;
+mod steps;
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
+use std::iter::Fuse;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +29,8 @@ use crate::{SnmpOptions, Sweep, SweepCounts, SweepEvent, SweepPass, SweepPasses,
 use networks::{HostBitmap, NetworkTable, SweptNetwork};
 pub(crate) use stages::{ProbeKind, StageRole, SweepStage};
 use stages::{Sequence, StageTable};
+pub use steps::{StepAnswers, StepSource, SubnetStep};
+use steps::{StepQueue, StepWork};
 
 /// Undelivered events at which no new address is probed. Probes in flight may add theirs, so at most this
 /// plus `SnmpOptions::window` are pending.
@@ -34,6 +38,8 @@ const MAX_PENDING_EVENTS: usize = 1024;
 
 /// Microseconds between progress events.
 const PROGRESS_INTERVAL: u64 = 100_000;
+/// The same for each network of a large sweep, because an event reads them all. A /8 has one event a second.
+const PROGRESS_INTERVAL_PER_NETWORK: u64 = 15;
 
 /// Round trips needed before the estimate is applied to addresses that have not responded yet.
 const MIN_RTT_SAMPLES: u32 = 16;
@@ -48,10 +54,21 @@ struct CurrentNetwork {
     sequence: Sequence,
 }
 
+/// An address whose probe begins.
+pub(crate) struct NextProbe {
+    pub(crate) peer: SocketAddr,
+    /// Its first stage.
+    pub(crate) stage: u16,
+    /// It also gets an echo request.
+    pub(crate) ping: bool,
+}
+
 /// A running sweep.
 pub(crate) struct ActiveSweep {
-    peers: Box<dyn Iterator<Item = SocketAddr> + Send>,
-    /// `peers` has ended.
+    peers: Fuse<Box<dyn Iterator<Item = SocketAddr> + Send>>,
+    /// The addresses that follow `peers`.
+    steps: Option<StepQueue>,
+    /// `peers` and `steps` have ended.
     exhausted: bool,
     pub(crate) stages: StageTable,
     pub(crate) pass: SweepPass,
@@ -82,8 +99,7 @@ pub(crate) struct ActiveSweep {
     /// Addresses that are finished.
     done: u64,
     events: VecDeque<SweepEvent>,
-    /// Addresses finished since the last progress event: as many as end in [`PROGRESS_INTERVAL`], or are in
-    /// flight.
+    /// Addresses finished since the last progress event: as many as end between two events, or are in flight.
     finished: Vec<SocketAddr>,
     /// The earliest time of the next progress event.
     progress_at: u64,
@@ -94,6 +110,7 @@ pub(crate) struct ActiveSweep {
 impl ActiveSweep {
     pub(crate) fn new(
         sweep: Sweep,
+        steps: Option<Box<dyn StepSource>>,
         passes: &SweepPasses,
         options: &SnmpOptions,
         is_unlimited: bool,
@@ -102,10 +119,11 @@ impl ActiveSweep {
         let thorough = passes.thorough || !stages.trusts_silence(is_unlimited);
         // With no packets to save and no rate to share, a single pass is faster. It also prefers new addresses to
         // retries.
-        let is_single = passes.pass == SweepPass::Both && thorough && is_unlimited;
+        let is_single = passes.pass == SweepPass::Both && thorough && is_unlimited && steps.is_none();
 
         let mut active_sweep = ActiveSweep {
-            peers: sweep.peers,
+            peers: sweep.peers.fuse(),
+            steps: steps.map(StepQueue::new),
             exhausted: false,
             thorough,
             stages,
@@ -134,7 +152,7 @@ impl ActiveSweep {
         if let SweepPass::Second { responders } = passes.pass {
             for peer in active_sweep.peers.by_ref() {
                 active_sweep.counts.addresses += 1;
-                active_sweep.networks.begin(peer);
+                active_sweep.networks.begin(peer, false);
                 active_sweep.networks.end(peer, true);
             }
             active_sweep.credit_responders(responders, 0);
@@ -142,14 +160,12 @@ impl ActiveSweep {
         active_sweep
     }
 
-    /// The next address to probe and its first stage, unless too many events are undelivered.
-    pub(crate) fn next_address(&mut self, now: u64) -> Option<(SocketAddr, u16)> {
+    /// The next address to probe, unless too many events are undelivered.
+    pub(crate) fn next_address(&mut self, now: u64) -> Option<NextProbe> {
         while self.has_more() {
-            let next = if self.exhausted { self.next_open(now) } else { self.next_new() };
-            if let Some((peer, Sequence { start: Some(stage), packets })) = next {
-                self.outstanding += 1;
-                self.work.packets_begun += u64::from(packets);
-                return Some((peer, stage));
+            let next = if self.has_open() { self.next_open(now) } else { self.next_new() };
+            if next.is_some() {
+                return next;
             }
         }
 
@@ -157,28 +173,51 @@ impl ActiveSweep {
         None
     }
 
-    /// The next address of `peers`, with the stages that it gets first.
-    fn next_new(&mut self) -> Option<(SocketAddr, Sequence)> {
-        let Some(peer) = self.peers.next() else {
-            self.exhausted = true;
-            self.networks.release();
-            return None;
-        };
+    /// The next address of `peers`, or else of `steps`.
+    fn next_new(&mut self) -> Option<NextProbe> {
+        if let Some(peer) = self.peers.next() {
+            return self.begin_address(peer, false);
+        }
 
+        match self.steps.as_mut().map_or(StepWork::End, StepQueue::next_work) {
+            StepWork::Probe { peer, ping } => {
+                return self.begin_address(peer, true).map(|probe| NextProbe { ping, ..probe });
+            }
+            StepWork::SecondPass(subnet) => self.networks.queue_if_ready(subnet),
+            StepWork::Pending => {}
+            StepWork::End => {
+                self.exhausted = true;
+                self.networks.release();
+            }
+        }
+        None
+    }
+
+    /// Begins the first sequence of an address; `is_sampled` if it is part of a step.
+    fn begin_address(&mut self, peer: SocketAddr, is_sampled: bool) -> Option<NextProbe> {
         self.counts.addresses += 1;
         if self.pass == SweepPass::Single {
-            return Some((peer, self.stages.full));
+            return self.begin_sequence(peer, self.stages.full);
         }
-        self.networks.begin(peer);
-        Some((peer, self.stages.first))
+
+        self.networks.begin(peer, is_sampled);
+        self.begin_sequence(peer, self.stages.first)
+    }
+
+    fn begin_sequence(&mut self, peer: SocketAddr, sequence: Sequence) -> Option<NextProbe> {
+        let stage = sequence.start?;
+        self.outstanding += 1;
+        self.work.packets_begun += u64::from(sequence.packets);
+        Some(NextProbe { peer, stage, ping: false })
     }
 
     /// The next open address of the current network. Without one, decides what the next ready network gets.
-    fn next_open(&mut self, now: u64) -> Option<(SocketAddr, Sequence)> {
+    fn next_open(&mut self, now: u64) -> Option<NextProbe> {
         if let Some(current) = &mut self.current
             && let Some(peer) = current.hosts.pop(current.key)
         {
-            return Some((peer, current.sequence));
+            let sequence = current.sequence;
+            return self.begin_sequence(peer, sequence);
         }
 
         self.current = None;
@@ -254,12 +293,22 @@ impl ActiveSweep {
     }
 
     fn has_waiting(&self) -> bool {
-        !self.exhausted || self.current.is_some() || self.networks.has_ready()
+        let is_stalled = self.steps.as_ref().is_some_and(|steps| steps.is_stalled);
+        !self.exhausted && !is_stalled || self.has_open()
+    }
+
+    /// True if a network's open addresses are due.
+    fn has_open(&self) -> bool {
+        self.current.is_some() || self.networks.has_ready()
     }
 
     /// Records an answer. Returns a stage if the address must be probed again from there: a device that answers a less
     /// preferred method first may also answer a preferred one.
     pub(crate) fn on_answer(&mut self, peer: SocketAddr, stage: u16) -> Option<u16> {
+        if let Some(steps) = &mut self.steps {
+            steps.on_snmp(peer);
+        }
+
         let stage = self.stages.get(stage);
         let network = self.networks.containing(peer)?;
         network.has_life = true;
@@ -274,10 +323,19 @@ impl ActiveSweep {
         None
     }
 
-    /// Records that a host is there, with its SNMP port closed.
-    pub(crate) fn on_closed_port(&mut self, peer: SocketAddr) {
+    /// Records a port unreachable. Only one from the address itself tells a step that a host is there.
+    pub(crate) fn on_closed_port(&mut self, peer: SocketAddr, is_from_peer: bool) {
         if let Some(network) = self.networks.containing(peer) {
             network.has_life = true;
+        }
+        if let Some(steps) = self.steps.as_mut().filter(|_| is_from_peer) {
+            steps.on_closed_port(peer);
+        }
+    }
+
+    pub(crate) fn on_echo_reply(&mut self, from: Ipv4Addr) {
+        if let Some(steps) = &mut self.steps {
+            steps.on_echo_reply(from);
         }
     }
 
@@ -285,6 +343,9 @@ impl ActiveSweep {
     pub(crate) fn on_no_network(&mut self, peer: SocketAddr) {
         if let Some(network) = self.networks.containing(peer) {
             network.unrouted = network.unrouted.saturating_add(1);
+        }
+        if let Some(steps) = &mut self.steps {
+            steps.on_no_network(peer);
         }
     }
 
@@ -363,9 +424,13 @@ impl ActiveSweep {
     fn release_slot(&mut self, peer: SocketAddr, stays_open: bool, now: u64) {
         self.outstanding -= 1;
         self.networks.end(peer, stays_open);
+        if let Some(steps) = &mut self.steps {
+            steps.on_probe_end(peer);
+        }
 
         if now >= self.progress_at {
-            self.progress_at = now + PROGRESS_INTERVAL;
+            self.progress_at =
+                now + PROGRESS_INTERVAL.max(PROGRESS_INTERVAL_PER_NETWORK * self.networks.len());
             self.work.packets_left = self.packets_left();
             self.push_progress();
         }
@@ -385,8 +450,9 @@ impl ActiveSweep {
 
     fn push_progress(&mut self) {
         let finished = std::mem::take(&mut self.finished);
+        let steps = self.steps.as_mut().map(|steps| std::mem::take(&mut steps.ended)).unwrap_or_default();
         self.work.probed = self.counts.addresses;
-        self.push_event(SweepEvent::Progress { done: self.done, finished, work: self.work });
+        self.push_event(SweepEvent::Progress { done: self.done, finished, work: self.work, steps });
     }
 
     fn finish_if_done(&mut self) {

@@ -30,6 +30,9 @@ pub const NO_BROWSER: &str =
 /// The fix if the node cannot list its links.
 pub const ALLOW_LISTING_LINKS: &str =
     "allow netlink: AF_NETLINK in RestrictAddressFamilies of the systemd unit";
+/// How to allow ping without privileges.
+pub const ALLOW_PING: &str =
+    "`sysctl -w net.ipv4.ping_group_range=\"0 2147483647\"`, and the same in /etc/sysctl.d";
 
 /// How to allow socket buffers of `bytes`.
 #[must_use]

@@ -8,6 +8,7 @@ pub mod checks;
 pub mod files;
 pub mod ipc;
 pub mod owner;
+pub mod ping;
 pub mod process;
 pub mod routes;
 pub mod system;

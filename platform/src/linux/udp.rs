@@ -7,7 +7,7 @@
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice, IoSliceMut};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 
 use nix::errno::Errno;
@@ -163,17 +163,25 @@ fn read_error_queue<S: SockaddrLike + Copy + Into<SocketAddr>>(
     let mut control = nix::cmsg_space!(libc::sock_extended_err, libc::sockaddr_in6, libc::c_int);
     let message = recvmsg::<S>(socket.as_raw_fd(), &mut buffers, Some(&mut control), MsgFlags::MSG_ERRQUEUE)?;
 
-    let icmp = message.cmsgs()?.find_map(|control| match control {
-        ControlMessageOwned::Ipv4RecvErr(error, _) | ControlMessageOwned::Ipv6RecvErr(error, _) => {
-            classify_icmp(&error)
-        }
-        _ => None,
+    let Some(peer): Option<SocketAddr> = message.address.map(Into::into) else { return Ok(None) };
+
+    let icmp = message.cmsgs()?.find_map(|control| {
+        let (error, sender) = match control {
+            ControlMessageOwned::Ipv4RecvErr(error, sender) => {
+                (error, sender.map(|sender| Ipv4Addr::from(u32::from_be(sender.sin_addr.s_addr)).into()))
+            }
+            ControlMessageOwned::Ipv6RecvErr(error, sender) => {
+                (error, sender.map(|sender| IpAddr::from(sender.sin6_addr.s6_addr)))
+            }
+            _ => return None,
+        };
+        classify_icmp(&error, sender == Some(peer.ip()))
     });
-    Ok(message.address.map(Into::into).zip(icmp))
+    Ok(icmp.map(|icmp| (peer, icmp)))
 }
 
 /// Why the peer is unreachable, or `None` for any other error.
-fn classify_icmp(error: &libc::sock_extended_err) -> Option<IcmpError> {
+fn classify_icmp(error: &libc::sock_extended_err, is_from_peer: bool) -> Option<IcmpError> {
     const DESTINATION_UNREACHABLE: u8 = 3;
     const V6_DESTINATION_UNREACHABLE: u8 = 1;
 
@@ -184,7 +192,8 @@ fn classify_icmp(error: &libc::sock_extended_err) -> Option<IcmpError> {
         (libc::SO_EE_ORIGIN_ICMP6, V6_DESTINATION_UNREACHABLE, 1 | 5) => Some(IcmpError::Prohibited),
         (libc::SO_EE_ORIGIN_ICMP, DESTINATION_UNREACHABLE, 0 | 6)
         | (libc::SO_EE_ORIGIN_ICMP6, V6_DESTINATION_UNREACHABLE, 0) => Some(IcmpError::NoNetwork),
-        _ if errno == Some(libc::ECONNREFUSED) => Some(IcmpError::ClosedPort),
+        _ if errno == Some(libc::ECONNREFUSED) && is_from_peer => Some(IcmpError::ClosedPort),
+        _ if errno == Some(libc::ECONNREFUSED) => Some(IcmpError::Rejected),
         _ => is_unreachable(errno).then_some(IcmpError::NoHost),
     }
 }

@@ -17,8 +17,12 @@ const MAX_SMALL_NETWORK: u16 = 128;
 pub(super) struct HostBitmap([u64; 4]);
 
 impl HostBitmap {
-    fn insert(&mut self, host: u8) {
+    pub(super) fn insert(&mut self, host: u8) {
         self.0[usize::from(host / 64)] |= 1 << (host % 64);
+    }
+
+    pub(super) fn remove(&mut self, host: u8) {
+        self.0[usize::from(host / 64)] &= !(1 << (host % 64));
     }
 
     pub(super) fn len(&self) -> u32 {
@@ -55,12 +59,19 @@ pub(super) struct SweptNetwork {
     pub(super) has_life: bool,
     /// The second pass has begun here.
     pub(super) has_second: bool,
+    /// Further steps may add addresses, so `probed` is not its size.
+    pub(super) is_sampled: bool,
 }
 
 impl SweptNetwork {
     /// Whether its silent addresses get all retries.
     pub(super) fn is_populated(&self) -> bool {
-        self.has_life || self.probed <= MAX_SMALL_NETWORK
+        self.has_life || self.probed <= MAX_SMALL_NETWORK && !self.is_sampled
+    }
+
+    /// Whether it has open addresses, and no active ones.
+    fn is_ready(&self) -> bool {
+        self.active == 0 && self.open.len() > 0
     }
 }
 
@@ -83,14 +94,15 @@ impl NetworkTable {
         NetworkTable { live: live.iter().map(|ip| with_host(*ip, 0).0).collect(), ..NetworkTable::default() }
     }
 
-    /// Adds an address as active.
-    pub(super) fn begin(&mut self, peer: SocketAddr) {
+    /// Adds an address as active; `is_sampled` if it is part of a step.
+    pub(super) fn begin(&mut self, peer: SocketAddr, is_sampled: bool) {
         let (key, _) = split(peer);
         let network = self.networks.entry(key).or_insert_with(|| {
             self.held.push(key);
             SweptNetwork { has_life: self.live.contains(&key.ip()), ..SweptNetwork::default() }
         });
 
+        network.is_sampled |= is_sampled;
         network.probed = network.probed.saturating_add(1);
         network.active = network.active.saturating_add(1);
     }
@@ -104,7 +116,7 @@ impl NetworkTable {
             network.open.insert(host);
         }
         network.active = network.active.saturating_sub(1);
-        if self.is_released && network.active == 0 {
+        if (self.is_released || network.has_second) && network.active == 0 {
             self.queue_if_ready(key);
         }
     }
@@ -115,9 +127,12 @@ impl NetworkTable {
         std::mem::take(&mut self.held).into_iter().for_each(|key| self.queue_if_ready(key));
     }
 
-    fn queue_if_ready(&mut self, key: SocketAddr) {
-        let is_ready = |network: &&SweptNetwork| network.active == 0 && network.open.len() > 0;
-        if let Some(network) = self.networks.get(&key).filter(is_ready) {
+    /// Lets a network that has had all its first probes get its next sequence, unless addresses are active in it.
+    pub(super) fn queue_if_ready(&mut self, key: SocketAddr) {
+        let Some(network) = self.networks.get_mut(&key) else { return };
+
+        network.is_sampled = false;
+        if network.is_ready() {
             self.ready[usize::from(!network.is_populated())].push_back(key);
         }
     }
@@ -130,7 +145,8 @@ impl NetworkTable {
     /// change.
     pub(super) fn take_ready(&mut self) -> Option<(SocketAddr, SweptNetwork)> {
         let key = self.ready.iter_mut().find_map(VecDeque::pop_front)?;
-        let network = self.networks.get_mut(&key)?;
+        // A network whose second pass came early is still held, so it may be queued twice.
+        let network = self.networks.get_mut(&key).filter(|network| network.is_ready())?;
         let before = *network;
 
         network.active = std::mem::take(&mut network.open).len() as u16;
@@ -152,6 +168,10 @@ impl NetworkTable {
     /// The network of this address, unless the sweep does not track it.
     pub(super) fn containing(&mut self, peer: SocketAddr) -> Option<&mut SweptNetwork> {
         self.networks.get_mut(&split(peer).0)
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.networks.len() as u64
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &SweptNetwork> {

@@ -1,10 +1,11 @@
 //! Tests of two-pass sweeps in simulated time, which check the packets that each address gets.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::SocketAddrV4;
 
 use super::*;
 use crate::credential::{AuthProtocol, UsmConfig};
+use crate::engine::IcmpError;
 use crate::sim::{AgentVersion, SimAgent, SimConditions, SimUsmEngine, SnmpSim};
 use crate::{RetryPolicy, SnmpRequest};
 
@@ -212,4 +213,136 @@ fn sweep_slowed_by_loss_retries_silent_addresses_and_finds_nearly_all_devices() 
 #[test]
 fn sweep_state_of_a_waiting_network_needs_at_most_80_bytes() {
     assert!(size_of::<(SocketAddr, SweptNetwork)>() <= 80);
+}
+
+fn host(n: u32) -> Ipv4Addr {
+    Ipv4Addr::from(0x7f02_0000 + n)
+}
+
+fn subnet(n: u32) -> SocketAddrV4 {
+    SocketAddrV4::new(host(n * 256), 1161)
+}
+
+fn first_pass(n: u32, hosts: impl IntoIterator<Item = u8>, ping: bool) -> SubnetStep {
+    SubnetStep::FirstPass { subnet: subnet(n), hosts: hosts.into_iter().collect(), ping }
+}
+
+/// Runs a sweep in steps to its end, and returns their results and the finished addresses.
+fn run_steps(
+    sim: &mut SnmpSim,
+    steps: impl StepSource + 'static,
+    pass: SweepPass,
+) -> (Vec<StepAnswers>, Vec<SocketAddr>) {
+    let sweep = Sweep { peers: Box::new(std::iter::empty()), credentials: communities(), oids: Vec::new() };
+    let sweep = sim.core.start_sweep(sweep, Some(Box::new(steps)), &SweepPasses { pass, ..both_passes() });
+
+    let mut answers = Vec::new();
+    let mut all_finished = Vec::new();
+    loop {
+        assert!(sim.step(Duration::from_secs(600)), "the sweep did not end");
+        while let Some(event) = sim.core.poll_sweep_event(sweep) {
+            match event {
+                SweepEvent::Progress { steps, finished, .. } => {
+                    answers.extend(steps);
+                    all_finished.extend(finished);
+                }
+                SweepEvent::Done(_) => return (answers, all_finished),
+                SweepEvent::Answered { .. } | SweepEvent::NeedsCredentials { .. } => {}
+            }
+        }
+    }
+}
+
+#[test]
+fn sweep_steps_report_snmp_answers_echo_replies_and_closed_ports_of_the_address_itself() {
+    let mut sim = sim_with_printers(500, 0, [1]);
+    sim.core.can_ping = true;
+    sim.echoing = vec![host(256 + 1), host(2 * 256 + 1)];
+    let closed = [2 * 256 + 1, 2 * 256 + 254].map(|n| (peer(n), IcmpError::ClosedPort));
+    sim.errors.extend(closed.into_iter().chain([(peer(3 * 256 + 1), IcmpError::Rejected)]));
+    sim.unrouted = vec!["127.2.4.0/24".parse().unwrap()];
+
+    let steps = (0..5).map(|n| first_pass(n, [1, 254], true)).chain([first_pass(5, [], true)]);
+    let (mut answers, _) = run_steps(&mut sim, steps.collect::<Vec<_>>().into_iter(), SweepPass::First);
+
+    answers.sort_by_key(|answers| answers.subnet);
+    let signs = answers.iter().map(|step| (step.probed, step.has_snmp, step.icmp_hosts, step.is_unrouted));
+    let expected = [
+        (2, true, 0, false),
+        (2, false, 1, false),
+        (2, false, 2, false),
+        (2, false, 0, false),
+        (2, false, 0, true),
+        (0, false, 0, false),
+    ];
+    assert_eq!(signs.collect::<Vec<_>>(), expected);
+    assert_eq!((sim.sent.len(), sim.pinged.len()), (10, 10));
+}
+
+#[test]
+fn pings_count_towards_the_rate_and_spare_excluded_addresses() {
+    let mut sim = sim_with_printers(100, 0, []);
+    sim.core.can_ping = true;
+    sim.core.exclude(vec!["127.2.0.0/25".parse().unwrap()]);
+
+    let steps = vec![first_pass(0, 0..=255, true), first_pass(1, 0..=9, false)];
+    run_steps(&mut sim, steps.into_iter(), SweepPass::First);
+
+    let pinged: Vec<Ipv4Addr> = sim.pinged.iter().map(|(_, ip)| *ip).collect();
+    assert_eq!(pinged, (128..256).map(host).collect::<Vec<_>>());
+    let mut times: Vec<_> = sim.sent.iter().map(|packet| packet.at).collect();
+    times.extend(sim.pinged.iter().map(|(at, _)| *at));
+    times.sort_unstable();
+    assert!(times.windows(103).all(|window| window[102] - window[0] >= Duration::from_secs(1)));
+}
+
+/// Gives each step when the one before it has ended.
+struct SerialSteps {
+    steps: std::vec::IntoIter<SubnetStep>,
+    is_waiting: bool,
+}
+
+impl StepSource for SerialSteps {
+    fn next_step(&mut self) -> Option<SubnetStep> {
+        let step = if self.is_waiting { None } else { self.steps.next() }?;
+        self.is_waiting = matches!(step, SubnetStep::FirstPass { .. });
+        Some(step)
+    }
+
+    fn on_answers(&mut self, _answers: &StepAnswers) {
+        self.is_waiting = false;
+    }
+}
+
+#[test]
+fn sweep_in_steps_sends_each_address_the_same_packets_as_a_sweep_in_address_order() {
+    // A printer, a printer without SNMPv2c, a host that answers only ping, and nothing.
+    let network = || {
+        let mut sim = sim_with_printers(500, 0, [9]);
+        sim.devices.insert(peer(256 + 9), SimAgent::new(AgentVersion::V1));
+        sim.core.can_ping = true;
+        sim.echoing = vec![host(2 * 256 + 1)];
+        sim
+    };
+    let packets = |sim: &SnmpSim| (0..1_024).map(|n| packets_to(sim, n)).collect::<Vec<_>>();
+
+    let mut in_order = network();
+    let sweep = begin(&mut in_order, 0..1_024, &both_passes());
+    in_order.sweep_events(sweep);
+
+    let samples = (0..4).map(|n| first_pass(n, 0..=1, true));
+    let early =
+        (0..3).flat_map(|n| [first_pass(n, 2..=255, false), SubnetStep::SecondPass { subnet: subnet(n) }]);
+    let steps: Vec<_> = samples.chain(early).chain([first_pass(3, 2..=255, false)]).collect();
+    let mut in_steps = network();
+    let steps = SerialSteps { steps: steps.into_iter(), is_waiting: false };
+    let (_, mut finished) = run_steps(&mut in_steps, steps, SweepPass::Both);
+
+    assert_eq!(packets(&in_steps), packets(&in_order));
+    finished.sort_unstable();
+    assert_eq!(finished, (0..1_024).map(peer).collect::<Vec<_>>());
+
+    let nth_packet =
+        |n, nth| in_steps.sent.iter().filter(|packet| packet.peer == peer(n)).nth(nth).unwrap().at;
+    assert!(nth_packet(7, 1) < nth_packet(3 * 256 + 7, 0), "a second pass comes when it is asked for");
 }
