@@ -149,6 +149,7 @@ fn diff_discovery(old: &DiscoverySettings, new: &DiscoverySettings, changes: &mu
     diff_value("discovery.local", old.local, new.local, changes);
     diff_value("discovery.port", old.port, new.port, changes);
     diff_value("discovery.without_snmp", old.without_snmp, new.without_snmp, changes);
+    diff_value("discovery.ping", old.ping, new.ping, changes);
 
     let sources = |words: Vec<&str>| if words.is_empty() { "none".to_owned() } else { words.join(", ") };
     diff_value("discovery.hints", sources(old.hints.words()), sources(new.hints.words()), changes);

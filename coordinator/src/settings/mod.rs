@@ -51,7 +51,7 @@ mod targets;
 use crate::calendar::Schedule;
 use crate::calendar::hours::WorkingHours;
 use crate::calendar::local_time::SiteTimeZone;
-use crate::version::{VERSION_9, VERSION_10, VERSION_12, VERSION_13};
+use crate::version::{VERSION_9, VERSION_10, VERSION_12, VERSION_13, VERSION_14};
 pub use alerts::{AlertRule, BuiltinRule, MailOAuth, MailSettings, MailTls, NotifyTarget};
 pub(crate) use credentials::assign_credential_numbers;
 pub use credentials::{HttpLogin, SnmpCredential, V3User, credential_numbers, kept_credential_numbers};
@@ -146,6 +146,8 @@ pub struct DiscoverySettings {
     pub port: u16,
     /// Whether addresses that do not answer SNMP are probed by IPP and HTTP.
     pub without_snmp: bool,
+    /// Whether the first samples of networks above a /16 are also pinged.
+    pub ping: bool,
     /// Where nodes learn of printers between sweeps.
     pub hints: HintSettings,
 }
@@ -305,6 +307,7 @@ impl Default for Settings {
                 local: true,
                 port: 161,
                 without_snmp: false,
+                ping: true,
                 hints: HintSettings::default(),
             },
             metering: MeteringSettings {
@@ -464,6 +467,7 @@ fn read_discovery(mut table: TomlTable<'_>, into: &mut DiscoverySettings, proble
     set_if_some(&mut into.port, port.and_then(|port| u16::try_from(port).ok()));
     let without_snmp = table.take_since(VERSION_9, "without_snmp").and_then(|field| field.boolean());
     set_if_some(&mut into.without_snmp, without_snmp);
+    set_if_some(&mut into.ping, table.take_since(VERSION_14, "ping").and_then(|field| field.boolean()));
 
     table.finish(&[
         "segments",
@@ -478,6 +482,7 @@ fn read_discovery(mut table: TomlTable<'_>, into: &mut DiscoverySettings, proble
         "local",
         "port",
         "without_snmp",
+        "ping",
         "hints",
         "routers",
         "trap_port",

@@ -42,6 +42,7 @@ const KEYS: &[(&str, &str, Shape)] = &[
     ("discovery", "port", Shape::Bare(number)),
     ("discovery", "local", Shape::Bare(boolean)),
     ("discovery", "without_snmp", Shape::Bare(boolean)),
+    ("discovery", "ping", Shape::Bare(boolean)),
     ("metering", "every", Shape::Text(duration)),
     ("metering", "status_every", Shape::Text(duration)),
     ("discovery", "trap_port", Shape::Bare(number)),

@@ -571,6 +571,17 @@ fn version_9_settings_keys_and_alert_fields_are_refused_at_cluster_version_8() {
 }
 
 #[test]
+fn ping_is_on_by_default_and_can_be_turned_off_from_cluster_version_14() {
+    let text = "[discovery]\nping = false\n";
+
+    assert_eq!(
+        Settings::default().changes(&Settings::parse(text).unwrap()),
+        ["discovery.ping: true -> false"]
+    );
+    assert!(Settings::parse_new_at(text, 13).unwrap_err().to_string().contains("upgrade every node"));
+}
+
+#[test]
 fn enabling_discovery_without_snmp_requires_a_new_sweep() {
     let off = Settings::default();
     let on = Settings::parse("[discovery]\nwithout_snmp = true\n").unwrap();

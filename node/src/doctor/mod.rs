@@ -16,6 +16,7 @@ mod hints;
 mod machine;
 mod network;
 mod notifications;
+mod ping;
 mod readings;
 mod segments;
 mod settings;
@@ -187,6 +188,7 @@ impl CheckContext {
         }
         cheap_findings.extend(machine::check_console(self.console));
         cheap_findings.extend(machine::check_log());
+        cheap_findings.extend(valid_settings.as_ref().and_then(|settings| ping::check(&settings.discovery)));
 
         let cluster = self.cluster.clone();
         let data_dir = self.data_dir.clone();

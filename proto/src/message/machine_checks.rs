@@ -92,6 +92,12 @@ catalogue! {
             Dealer("Lower the packet rate in the site's settings, or ask the customer's IT for a larger \
                     UDP buffer."),
         );
+    ping_not_allowed(): "this process may not ping, so the parts of a large network that are in use may be found later"
+        => Finding(
+            "A collector may not send pings",
+            "The first search of a large network may take longer to find its printers.",
+            Dealer("List the networks in use in the site's settings, or ask the customer's IT to allow ping."),
+        );
     no_udp_socket(error): "cannot open a UDP socket: {error}"
         => Finding(
             "A collector cannot open a network socket",

@@ -173,6 +173,10 @@ const SEARCH: SectionSpec = SectionSpec {
              each node.")
         .or("zone")
         .advanced(),
+        field("ping", "Ping samples of networks above a /16", Flag, "Finds the networks in use sooner.")
+            .doc("In networks above a /16, also ping up to seven addresses of each /24, to [find those in use](discovery.md#large-networks) sooner.")
+            .or("true")
+            .advanced(),
         field("port", "SNMP port", Number, "The same UDP port on all printers.").doc("The SNMP port of all devices.").or("161").advanced(),
         field("local", "Report printers on the nodes' own USB and parallel ports", Flag, "")
             .or("true")
