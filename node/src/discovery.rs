@@ -1,12 +1,13 @@
 //! `quire discover`: a single scan of some targets without a cluster, with a read of each printer found.
 //!
 //! The scan never writes to a device, never contacts an excluded address, and prints nothing: the caller
-//! receives each [`DiscoverEvent`] through a channel. `hops` adds targets from routers' tables, `read` reads
-//! a responder, and `dedup` merges the addresses of one device.
+//! receives each [`DiscoverEvent`] through a channel. `hops` adds targets from routers' tables, `ordered`
+//! searches likely addresses first, `read` reads a responder, and `dedup` merges the addresses of one device.
 
 mod browser;
 mod dedup;
 mod hops;
+mod ordered;
 mod progress;
 mod read;
 
@@ -19,17 +20,19 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use ipnet::IpNet;
 use quire_cluster::clock;
+use quire_coordinator::discovery::order::OrderTotals;
 use quire_coordinator::discovery::routers::RouterView;
 use quire_coordinator::network::ip_set::{self, IpSet};
 use quire_device::local::{self, LocalSources};
 use quire_device::script::ProfileRegistry;
 use quire_device::web::{WebFindings, WebReadOptions};
 use quire_device::{DeviceClass, LockoutGuard, UsmLoginOutcome, UsmRound};
+use quire_platform::advice;
 use quire_proto::address::{self, ScanTarget};
 use quire_snmp::{Credential, Snmp, SnmpAnswer, Sweep, SweepEvent, SweepPass, SweepPasses};
 use serde::Serialize;
 use serde_json::Value;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -37,6 +40,7 @@ use crate::routes;
 use crate::web_probe::{self, WebProbe};
 use browser::ScanBrowser;
 use dedup::AddressSighting;
+use ordered::{OrderedSearch, OrderedTargets};
 pub(crate) use progress::DiscoverProgress;
 use read::{ResponderRead, ScannedPrinter};
 
@@ -51,6 +55,8 @@ pub(crate) struct DiscoverOptions {
     pub(crate) retries: u8,
     /// Silent and unreachable /24s get all retries too.
     pub(crate) thorough: bool,
+    /// A search of more than a /16 also pings its first samples.
+    pub(crate) ping: bool,
     /// Also sends SNMPv3's engine discovery to silent addresses when no user is given, and reports those that need
     /// one.
     pub(crate) find_engines: bool,
@@ -118,6 +124,8 @@ impl MultiPortHosts {
 pub(crate) enum DiscoverEvent {
     /// A device as the JSON of `docs/api.md`. Devices come last, each once, in the order of their addresses.
     Device(Value),
+    /// A printer has just been found: its address, model and serial number, as the device wrote them.
+    Found(String),
     /// A message for the operator, sent once.
     Remark(String),
     /// A segment that was found, and whether it is scanned.
@@ -136,6 +144,8 @@ pub(crate) struct DiscoverSummary {
     pub(crate) bytes_sent: u64,
     pub(crate) bytes_received: u64,
     pub(crate) seconds: f64,
+    /// The search ran to its end.
+    pub(crate) complete: bool,
     /// Packets that this host could not send: it has no route, or blocks them itself.
     #[serde(skip)]
     pub(crate) packets_unsent: u64,
@@ -161,6 +171,10 @@ pub(crate) struct DiscoverEstimate {
     /// SNMP packets to an address that does not answer, and to one of a /24 in which none does.
     pub(crate) packets_per_silent_address: u32,
     pub(crate) packets_per_address_of_silent_network: u32,
+    /// Whether likely addresses are probed first.
+    pub(crate) likely_first: bool,
+    /// ICMP echo requests to the first samples of each /24. `packets_at_most` includes them.
+    pub(crate) pings_at_most: u64,
     /// Addresses of the targets that are excluded.
     pub(crate) excluded: u64,
     /// TCP ports at which web pages are read from devices whose SNMP reading has gaps.
@@ -175,12 +189,18 @@ pub(crate) struct DiscoverEstimate {
     pub(crate) explore: Option<hops::HopEstimate>,
 }
 
-/// The addresses to probe, each once: in the order of the targets, but [`likely_hosts`] first.
-fn peers(options: &DiscoverOptions) -> impl Iterator<Item = SocketAddr> + Send + use<> {
+/// The addresses to probe, each once: `singles`, then the other targets in their order, without the `ordered` ones.
+fn peers(
+    options: &DiscoverOptions,
+    singles: &[ScanTarget],
+    ordered: Option<&OrderedTargets>,
+) -> impl Iterator<Item = SocketAddr> + Send + use<> {
     let exclude = IpSet::of(&options.exclude);
     let default_port = options.port;
-    let mut targets = likely_hosts(&options.targets);
-    targets.extend(options.targets.iter().filter(|target| target.count() > 1).cloned());
+    let is_ordered =
+        |target: &ScanTarget| ordered.is_some_and(|ordered| ordered.includes(target, default_port));
+    let wide = options.targets.iter().filter(|target| target.count() > 1 && !is_ordered(target));
+    let targets: Vec<ScanTarget> = singles.iter().chain(wide).cloned().collect();
 
     // By port: the addresses of earlier targets. They are kept as ranges, so a /8 costs no more than one address.
     let mut seen_by_port: BTreeMap<u16, IpSet> = BTreeMap::new();
@@ -235,7 +255,10 @@ fn explain_from(options: &DiscoverOptions, own_view: impl FnOnce() -> RouterView
     let engine = options.snmp_options();
     let packets_per_silent_address = Sweep::packets_when_silent(&options.credentials, &engine);
     let packets_in_silent_network = Sweep::packets_in_silent_network(&options.credentials, &engine, false);
-    let snmp_packets = addresses.saturating_mul(u64::from(packets_per_silent_address));
+    let ordered = OrderedTargets::of(targets, options);
+    let pinged = ordered.as_ref().filter(|_| options.ping && ordered::may_ping());
+    let pings = pinged.map_or(0, OrderedTargets::max_pings);
+    let snmp_packets = addresses.saturating_mul(u64::from(packets_per_silent_address)).saturating_add(pings);
 
     // The last address times out after its last packet. Without a rate limit, each window of addresses does.
     let timeout = Sweep::duration_when_silent(&options.credentials, &engine).as_secs_f64();
@@ -252,7 +275,9 @@ fn explain_from(options: &DiscoverOptions, own_view: impl FnOnce() -> RouterView
         addresses,
         packets_at_most: snmp_packets.saturating_add(tcp_packets),
         packets_at_least: addresses,
-        first_pass_seconds: sending_seconds(addresses, options.rate),
+        first_pass_seconds: sending_seconds(addresses.saturating_add(pings), options.rate),
+        likely_first: ordered.is_some(),
+        pings_at_most: pings,
         packets_per_silent_address,
         packets_per_address_of_silent_network: if options.thorough {
             packets_per_silent_address
@@ -326,14 +351,9 @@ pub(crate) async fn run(
     })
 }
 
-/// Starts both passes over all targets.
-fn start_sweep(snmp: &Snmp, options: &DiscoverOptions) -> mpsc::Receiver<SweepEvent> {
-    let live = likely_hosts(&options.targets).iter().flat_map(ScanTarget::hosts).collect();
-    let passes = SweepPasses { pass: SweepPass::Both, live, thorough: options.thorough, alternate: false };
-
-    let credentials = options.credentials.clone();
-    let sweep = Sweep { peers: Box::new(peers(options)), credentials, oids: quire_device::probe_oids() };
-    snmp.sweep_in_passes(sweep, passes)
+/// What to tell an operator whose system does not allow ping.
+pub(crate) fn ping_advice() -> String {
+    format!("ping is not allowed here, so networks in use may be found later: {}", advice::ALLOW_PING)
 }
 
 /// State of a running scan.
@@ -341,6 +361,8 @@ struct Scan {
     events: mpsc::Sender<DiscoverEvent>,
     summary: DiscoverSummary,
     progress: DiscoverProgress,
+    /// How far the search is, if it takes likely addresses first.
+    order_totals: Option<watch::Receiver<OrderTotals>>,
     read: bool,
     web_options: Arc<WebReadOptions>,
     multi_port: MultiPortHosts,
@@ -381,6 +403,7 @@ impl Scan {
             events,
             summary: DiscoverSummary::default(),
             progress: DiscoverProgress::default(),
+            order_totals: None,
             read: options.read,
             web_options: Arc::new(WebReadOptions {
                 browser: browser.map(ScanBrowser::handle),
@@ -416,16 +439,45 @@ impl Scan {
         self.multi_port = MultiPortHosts::of(&options.targets, options.port);
         options.targets.iter().for_each(|target| self.target_hosts.insert_hosts(target));
 
-        let sweep_events = start_sweep(snmp, &options);
+        let singles = likely_hosts(&options.targets);
+        let sweep_events = self.start_sweep(snmp, &options, &singles).await;
         if options.local {
             self.find_local_printers().await;
         }
         self.drain(snmp, sweep_events).await?;
 
         if options.without_snmp {
-            self.visit_silent(snmp, peers(&options)).await?;
+            self.visit_silent(snmp, peers(&options, &singles, None)).await?;
         }
+
+        self.summary.complete = true;
         Ok(())
+    }
+
+    /// Starts both passes over all targets, beginning with `singles`.
+    async fn start_sweep(
+        &mut self,
+        snmp: &Snmp,
+        options: &DiscoverOptions,
+        singles: &[ScanTarget],
+    ) -> mpsc::Receiver<SweepEvent> {
+        let live = singles.iter().flat_map(ScanTarget::hosts).collect();
+        let passes =
+            SweepPasses { pass: SweepPass::Both, live, thorough: options.thorough, alternate: false };
+
+        let ordered = OrderedTargets::of(&options.targets, options);
+        let peers = Box::new(peers(options, singles, ordered.as_ref()));
+        let sweep =
+            Sweep { peers, credentials: options.credentials.clone(), oids: quire_device::probe_oids() };
+        let Some(ordered) = ordered else { return snmp.sweep_in_passes(sweep, passes) };
+
+        if options.ping && !ordered::may_ping() {
+            self.emit(DiscoverEvent::Remark(ping_advice())).await;
+        }
+
+        let search = OrderedSearch::new(ordered, singles, &routes::lans(), options);
+        self.order_totals = Some(search.watch_totals());
+        snmp.sweep_in_steps(sweep, search, passes)
     }
 
     /// Handles the sweep's events, and the results of the tasks that they start, until none is left.
@@ -664,8 +716,14 @@ impl Scan {
         }
     }
 
+    /// Emits the printers since the last call, and the progress.
     async fn emit_progress(&mut self) {
+        for sighting in &self.sightings[self.progress.printers as usize..] {
+            self.emit(DiscoverEvent::Found(sighting.describe())).await;
+        }
+
         self.progress.printers = self.sightings.len() as u64;
+        self.progress.order = self.order_totals.as_ref().map(|totals| *totals.borrow());
         self.emit(DiscoverEvent::Progress(self.progress)).await;
     }
 

@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressStyle};
+use quire_coordinator::discovery::order::PINGED_HOSTS;
 use quire_platform::process::StopSignals;
 use quire_platform::{StopSignal, advice};
 use quire_proto::address::{NON_HOST_PREFIXES, ScanTarget, has_hosts};
 use quire_snmp::{Credential, PrivProtocol, UsmConfig};
 use quire_web::columns::DEVICES;
+use quire_web::search_progress::format_span;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -39,6 +41,7 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
     let summary_path = discover.summary.clone();
     let prints_lines = discover.progress;
     let is_nearby = discover.nearby;
+    let max_time = discover.max_time;
     let mut options = options(discover)?;
     if is_nearby {
         add_nearby(&mut options).await?;
@@ -57,7 +60,11 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
     let (findings_sender, findings) = mpsc::channel(FINDINGS_CAPACITY);
     let stop = CancellationToken::new();
     let interruption = tokio::spawn(stop_on_signal(stop.clone()));
-    let pass = tokio::spawn(discovery::run(options, findings_sender, stop.clone()));
+    let end = stop.child_token();
+    if let Some(max_time) = max_time {
+        tokio::spawn(cancel_after(max_time, end.clone()));
+    }
+    let pass = tokio::spawn(discovery::run(options, findings_sender, end));
 
     let mut listing = ListingPrinter::new(format, output::columns(DEVICES, format))?;
     let printed = print_findings(findings, display, &mut listing).await;
@@ -65,7 +72,7 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
 
     if let Ok(summary) = &summary
         && summary.devices == 0
-        && !stop.is_cancelled()
+        && summary.complete
     {
         output::print_note(&explain_empty_result(summary));
         if asks_snmp_only && summary.responders < summary.addresses {
@@ -86,7 +93,18 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
         let status = interruption.await.context("wait for a signal")??;
         return Err(Interrupted { status, done: format!("addresses asked: {}", summary.addresses) }.into());
     }
+    if !summary.complete {
+        let asked = summary.addresses;
+        output::print_note(&format!(
+            "--max-time ended the search, so printers may be missing; addresses asked: {asked}"
+        ));
+    }
     Ok(())
+}
+
+async fn cancel_after(time: Duration, token: CancellationToken) {
+    tokio::time::sleep(time).await;
+    token.cancel();
 }
 
 /// Adds the addresses that answer on this machine's links to the targets.
@@ -113,11 +131,16 @@ async fn print_findings(
     listing: &mut ListingPrinter,
 ) -> io::Result<()> {
     let bar = display.bar.clone();
+    let is_terminal = io::stderr().is_terminal();
     let mut printed = Ok(());
 
     while let Some(finding) = findings.recv().await {
         match finding {
             DiscoverEvent::Progress(progress) => display.show(&progress),
+            DiscoverEvent::Found(text) if is_terminal => {
+                bar.suspend(|| output::print_note(&format!("found {}", output::strip_control_chars(&text))));
+            }
+            DiscoverEvent::Found(_) => {}
             DiscoverEvent::Remark(text) => bar.suspend(|| output::warn(&text)),
             DiscoverEvent::Segment(text) => bar.suspend(|| output::print_note(&text)),
             DiscoverEvent::Device(device) => {
@@ -245,8 +268,10 @@ impl ProgressDisplay {
             None => self.ends_at = now.saturating_add(self.bar.eta()),
         }
 
-        let left = output::format_duration(self.ends_at.saturating_sub(now).as_secs().max(1));
-        let text = format!("{progress}, about {left} left");
+        let left = self.ends_at.saturating_sub(now).max(Duration::from_secs(1));
+        let text = progress
+            .describe_ordered(left)
+            .unwrap_or_else(|| format!("{progress}, about {} left", output::format_duration(left.as_secs())));
         if let Some(line_at) = self.line_at.as_mut().filter(|at| **at <= now) {
             *line_at = now + PROGRESS_LINE_INTERVAL;
             output::print_note(&format!("{:.1} s: {text}", now.as_secs_f64()));
@@ -280,24 +305,43 @@ fn describe_estimate(estimate: &DiscoverEstimate, options: &DiscoverOptions) -> 
         "SNMP packets to a silent address: {}, or {} where its whole /24 is silent\n",
         estimate.packets_per_silent_address, estimate.packets_per_address_of_silent_network
     );
+    let order = describe_order(estimate, options);
     let tcp = describe_tcp_requests(estimate, options);
 
     let first_pass = match options.rate {
         0 => String::new(),
-        _ => {
-            format!("first pass, which finds most printers: {} seconds\n", estimate.first_pass_seconds.ceil())
-        }
+        _ => format!(
+            "first pass, which finds most printers: {}\n",
+            format_span(estimate.first_pass_seconds, f64::ceil)
+        ),
     };
-    let seconds = estimate.seconds_at_most.ceil();
+    let longest = format_span(estimate.seconds_at_most, f64::ceil);
     let time = match options.rate {
-        0 => format!("{seconds} seconds at most, with no limit on the rate"),
-        rate => format!("{seconds} seconds at most, at {rate} packets a second"),
+        0 => format!("{longest} at most, with no limit on the rate"),
+        rate => format!("{longest} at most, at {rate} packets a second"),
     };
 
     format!(
-        "{exploration}{local}{} addresses ({} excluded){more}\n{} to {} packets to find responders; reading a device takes a few more\n{per_address}{tcp}{first_pass}{time}\nnothing was sent",
+        "{exploration}{local}{} addresses ({} excluded){more}\n{} to {} packets to find responders; reading a device takes a few more\n{per_address}{order}{tcp}{first_pass}{time}\nnothing was sent",
         estimate.addresses, estimate.excluded, estimate.packets_at_least, estimate.packets_at_most,
     )
+}
+
+/// The lines of `--explain` about a search that takes likely addresses first, and its pings.
+fn describe_order(estimate: &DiscoverEstimate, options: &DiscoverOptions) -> String {
+    if !estimate.likely_first {
+        return String::new();
+    }
+
+    let hosts = PINGED_HOSTS.map(|host| format!(".{host}")).join(", ");
+    let ping = match estimate.pings_at_most {
+        0 if options.ping => discovery::ping_advice(),
+        0 => "ping: none".to_owned(),
+        pings => {
+            format!("ping: up to {pings} ICMP echo requests, to {hosts} of each /24; --no-ping sends none")
+        }
+    };
+    format!("order: likely addresses first, so most printers come early in the first pass\n{ping}\n")
 }
 
 /// The lines of `--explain` that say which addresses are asked by HTTP and IPP, and on which ports.
@@ -348,6 +392,7 @@ fn options(discover: DiscoverArgs) -> anyhow::Result<DiscoverOptions> {
         timeout: discover.timeout,
         retries: discover.retries,
         thorough: discover.thorough,
+        ping: !discover.no_ping,
         // With `--v1` or `--v2c`, no packet of another SNMP version may be sent.
         find_engines: !discover.snmp.v1 && !discover.snmp.v2c,
         read: !discover.no_read,
@@ -451,6 +496,17 @@ mod tests {
         let message = explain_empty_result(&odd);
         assert!(message.contains("not valid SNMP") && !message.contains("--community"), "{message}");
         assert!(explain_empty_result(&DiscoverSummary { addresses: 2, ..odd }).contains("--community"));
+    }
+
+    #[test]
+    fn explanation_of_a_slash_8_names_its_pings_and_gives_hours() {
+        let options = options(parse_args("10.0.0.0/8")).unwrap();
+        let estimate = DiscoverEstimate { pings_at_most: 458_752, ..discovery::explain(&options) };
+
+        let text = describe_estimate(&estimate, &options);
+        for part in ["458752 ICMP echo requests, to .1, .254", "most printers: 10 hours", " hours at most"] {
+            assert!(text.contains(part), "no `{part}` in {text}");
+        }
     }
 
     #[test]

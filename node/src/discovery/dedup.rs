@@ -116,6 +116,14 @@ impl AddressSighting {
         address::parse_endpoint(&self.endpoint).map_or(0, |(_, index)| index)
     }
 
+    /// The address, model and serial number in one line.
+    pub(super) fn describe(&self) -> String {
+        let facts = &self.reading.facts;
+        let model = facts.model.as_ref().or(facts.vendor.as_ref()).map_or("printer", String::as_str);
+        let serial = facts.serial.as_ref().map(|serial| format!(", serial {serial}")).unwrap_or_default();
+        format!("{:<15}  {model}{serial}", self.ip)
+    }
+
     fn face(&self) -> Face {
         let DeviceEvidence { serial, vendor, mac, engine, model, address } =
             DeviceEvidence::new(&self.reading.facts, "", &self.endpoint);

@@ -3,7 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
+use quire_coordinator::discovery::order::OrderTotals;
 use quire_snmp::SweepWork;
+use quire_web::search_progress::{SearchPhase, describe_search};
 
 /// A step of the search.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,6 +29,8 @@ pub(crate) struct DiscoverProgress {
     pub(crate) length: u64,
     /// Printers read so far. One with several addresses counts for each.
     pub(super) printers: u64,
+    /// Set if the search takes likely addresses first.
+    pub(super) order: Option<OrderTotals>,
 }
 
 impl DiscoverProgress {
@@ -65,6 +69,28 @@ impl DiscoverProgress {
         self.position = done;
         self.length = self.addresses;
     }
+
+    /// The sentences for a search that takes likely addresses first; `None` for another one, and after its SNMP passes.
+    /// `left` is the time until the search ends.
+    pub(crate) fn describe_ordered(&self, left: Duration) -> Option<String> {
+        let order = self.order?;
+        let seconds = left.as_secs_f64();
+
+        let phase = match self.step {
+            SearchStep::FirstPass if order.unsampled_subnets > 0 => {
+                SearchPhase::Sampling { networks: order.unsampled_subnets.into() }
+            }
+            SearchStep::FirstPass => {
+                // The first pass has one packet for each address.
+                let unprobed = self.addresses.saturating_sub(self.handled);
+                let packets_left = self.length.saturating_sub(self.position).max(unprobed).max(1);
+                SearchPhase::FirstPass { seconds: seconds * unprobed as f64 / packets_left as f64 }
+            }
+            SearchStep::SecondPass => SearchPhase::SecondPass { seconds },
+            SearchStep::WithoutSnmp => return None,
+        };
+        Some(describe_search(order.searched_live_subnets.into(), self.printers, phase))
+    }
 }
 
 impl fmt::Display for DiscoverProgress {
@@ -101,5 +127,21 @@ mod tests {
         progress.set_sweep(SweepWork { probed: 1_000, packets_begun: 2_000, packets_left: 1_300 });
         assert_eq!((progress.position, progress.length), (2_000, 3_300));
         assert_eq!(progress.to_string(), "3 printers found; second pass: 2000/3300 packets");
+    }
+
+    #[test]
+    fn progress_of_a_large_search_names_the_live_networks_and_the_hours_of_the_current_pass() {
+        let sentence = |unsampled_subnets, probed: u64| {
+            let order =
+                Some(OrderTotals { unsampled_subnets, searched_live_subnets: 212, ..OrderTotals::default() });
+            let mut progress = DiscoverProgress { printers: 640, order, ..DiscoverProgress::new(1 << 24) };
+            progress.set_sweep(SweepWork { probed, packets_begun: probed, packets_left: 2 * probed });
+            let text = progress.describe_ordered(progress.sending_time(500).unwrap()).unwrap();
+            text.strip_prefix("212 live networks searched, 640 printers. ").unwrap().to_owned()
+        };
+
+        assert_eq!(sentence(900, 100_000), "Sampling 900 more networks.");
+        assert_eq!(sentence(0, 400_000), "Checking the remaining addresses: about 9 hours. Retries follow.");
+        assert_eq!(sentence(0, 1 << 24), "Retrying the silent addresses: about 19 hours.");
     }
 }

@@ -1,8 +1,8 @@
 //! Tests of `quire discover` scans against simulated devices on loopback.
 
 use quire_device::responder::MemoryResponder;
-use quire_snmp::SnmpRequest;
 use quire_snmp::sim::serve;
+use quire_snmp::{SnmpRequest, StepAnswers, StepSource as _, SubnetStep};
 use tokio::net::UdpSocket;
 
 use super::*;
@@ -42,6 +42,7 @@ fn options(targets: Vec<ScanTarget>) -> DiscoverOptions {
         timeout: Duration::from_secs(1),
         retries: 0,
         thorough: false,
+        ping: false,
         find_engines: false,
         read: true,
         http: Vec::new(),
@@ -93,12 +94,14 @@ async fn discover_retries_an_interrupted_read_once_and_then_marks_it_incomplete(
 
     let mut devices = BTreeMap::new();
     let mut remarks = Vec::new();
+    let mut found = Vec::new();
     while let Some(event) = events.recv().await {
         match event {
             DiscoverEvent::Device(device) => {
                 devices.insert(device["serial"].as_str().unwrap().to_owned(), device);
             }
             DiscoverEvent::Remark(remark) => remarks.push(remark),
+            DiscoverEvent::Found(line) => found.push((line, devices.len())),
             DiscoverEvent::Segment(_) | DiscoverEvent::Progress(_) => {}
         }
     }
@@ -107,6 +110,57 @@ async fn discover_retries_an_interrupted_read_once_and_then_marks_it_incomplete(
     assert_eq!((&complete["counters"]["total"], complete.get("incomplete")), (&Value::from(900), None));
     assert_eq!((partial.get("counters"), &partial["incomplete"]), (None, &Value::from(true)));
     assert_eq!(remarks, ["127.0.0.1: stopped answering; its values are incomplete"]);
+
+    let is_announced = |serial| found.iter().any(|(line, listed)| line.ends_with(serial) && *listed == 0);
+    assert!(found.len() == 2 && is_announced("CNB1001") && is_announced("CNB1002"), "{found:?}");
+}
+
+#[test]
+fn search_with_likely_addresses_first_probes_the_same_addresses_as_one_in_address_order() {
+    let targets =
+        ["10.1.0.0/16", "10.1.7.0/24", "10.2.0.200-10.2.9.7", "10.1.3.3", "10.1.4.0/28:1161", "fd00::/126"];
+    let targets: Vec<ScanTarget> = targets.iter().map(|target| target.parse().unwrap()).collect();
+    let exclude = ["10.1.9.0/24", "10.1.10.64/26"].map(|net| net.parse().unwrap()).into();
+    let options = DiscoverOptions { rate: 500, exclude, ..options(targets) };
+    let singles = ["10.1.3.3".parse().unwrap()];
+
+    let ordered = OrderedTargets::of(&options.targets, &options).unwrap();
+    let mut probed: Vec<SocketAddr> = peers(&options, &singles, Some(&ordered)).collect();
+    assert_eq!(probed.len(), 1 + 14 + 4);
+
+    let mut search = OrderedSearch::new(ordered, &singles, &["10.1.200.0/24".parse().unwrap()], &options);
+    let mut subnets = Vec::new();
+    for _ in 0..10_000 {
+        let Some(SubnetStep::FirstPass { subnet, hosts, ping }) = search.next_step() else { continue };
+        assert!(!ping, "ping is off");
+        let peer =
+            |host| SocketAddr::from((Ipv4Addr::from(subnet.ip().to_bits() + u32::from(host)), subnet.port()));
+        probed.extend(hosts.into_iter().map(peer));
+        subnets.push(subnet.ip().to_string());
+        search.on_answers(&StepAnswers {
+            subnet,
+            probed: 0,
+            icmp_hosts: 0,
+            has_snmp: false,
+            is_unrouted: false,
+        });
+    }
+
+    let mut expected: Vec<SocketAddr> = peers(&options, &singles, None).collect();
+    expected.sort_unstable();
+    probed.sort_unstable();
+    assert!(probed == expected, "{} of {} addresses", probed.len(), expected.len());
+    assert_eq!(subnets[..3], ["10.1.3.0", "10.1.7.0", "10.1.200.0"], "named, and this host's own");
+}
+
+#[test]
+fn only_searches_above_a_slash_16_take_likely_addresses_first() {
+    let is_ordered = |target: &str, rate| {
+        explain(&DiscoverOptions { rate, ..options(vec![target.parse().unwrap()]) }).likely_first
+    };
+
+    assert!(!is_ordered("10.0.0.0/16", 500) && is_ordered("10.0.0.0/15", 500));
+    assert!(!is_ordered("10.0.0.0/12", 0) && is_ordered("10.0.0.0/11", 0));
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use quire_tests::cluster::Programs;
 use quire_tests::fleet::{Fleet, FleetFaults, FleetSpec};
+use quire_tests::netns::{NamespaceSet, in_netns};
 use quire_tests::printer::GroundTruth;
 use quire_tests::process::{ChildProcess, child_command, free_udp_port, wait};
 use quire_tests::status::normalize_model;
@@ -73,6 +74,61 @@ fn interrupted_discover_prints_what_it_has_found() -> Result<()> {
     let addresses = summary["addresses"].as_u64();
     ensure!(devices >= Some(1) && addresses < Some(4_094), "{summary}");
     Ok(())
+}
+
+/// In the order of the addresses, the printers would come after half an hour. On loopback every address reports a closed
+/// port, as behind a firewall that answers for all.
+#[test]
+#[ignore = "full tier"]
+fn discover_finds_the_printers_at_the_end_of_a_large_network_before_its_max_time() -> Result<()> {
+    let base = Ipv4Addr::new(127, 223, 0, 1);
+    let port = free_udp_port(base.into())?;
+    let _fleet =
+        Fleet::start(&FleetSpec { base, port, printers: 6, others: 0, per_net: 3, ..FleetSpec::default() })?;
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("summary.json").display().to_string();
+
+    let target = format!("127.208.0.0/12:{port}");
+    let args =
+        ["discover", &target, "--no-read", "--max-time", "15s", "--format", "json", "--summary", &file];
+    let output = Programs::find()?.quire(&args)?;
+
+    ensure!(output.code == 0 && output.stderr.contains("--max-time ended the search"), "{output:?}");
+    ensure!(output.json()?.len() == 6, "{output:?}");
+    let summary: Value = serde_json::from_slice(&std::fs::read(file).context("read the summary")?)?;
+    ensure!(summary["complete"] == false, "{summary}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "full tier"]
+fn discover_above_a_slash_16_probes_each_address_once_and_sends_the_pings_that_it_explains() -> Result<()> {
+    let Ok(namespaces) = NamespaceSet::create("ping", "host") else {
+        quire_test_support::skip(quire_test_support::Need::Root, "no network namespaces");
+        return Ok(());
+    };
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("summary.json").display().to_string();
+    let search = "discover 127.8.0.0/16 127.9.0.0/20 --v2c --retries 0 --rate 20000 --format json";
+    let run =
+        |extra: &[&str]| Programs::find()?.quire(&[&search.split(' ').collect::<Vec<_>>(), extra].concat());
+    let explained_pings = |extra: &[&str]| -> Result<Option<u64>> {
+        Ok(run(&[&["--explain"], extra].concat())?.json()?[0]["pings_at_most"].as_u64())
+    };
+
+    in_netns(Some(&namespaces.full_name("host")), || {
+        ensure!(explained_pings(&[])? == Some(0), "a new namespace allows no ping");
+        std::fs::write("/proc/sys/net/ipv4/ping_group_range", "0 65535")?;
+        ensure!(explained_pings(&["--no-ping"])? == Some(0));
+        ensure!(explained_pings(&[])? == Some(272 * 7));
+
+        let output = run(&["--summary", &file])?;
+        let summary: Value = serde_json::from_slice(&std::fs::read(&file)?)?;
+        ensure!(output.code == 0 && summary["complete"] == true, "{output:?}");
+        ensure!(summary["addresses"] == 69_628 && summary["packets_sent"] == 69_628 + 272 * 7, "{summary}");
+        ensure!(summary["packets_received"].as_u64() > Some(0), "no echo reply: {summary}");
+        Ok(())
+    })?
 }
 
 #[test]

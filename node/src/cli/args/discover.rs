@@ -49,6 +49,12 @@ pub(crate) struct DiscoverArgs {
     /// Also retry in a /24 that is unreachable or from which nothing has answered
     #[arg(long)]
     pub(crate) thorough: bool,
+    /// Send no ICMP echo requests. Above a /16 they find the networks in use sooner
+    #[arg(long)]
+    pub(crate) no_ping: bool,
+    /// End after this time, such as 20m, and print what was found
+    #[arg(long, value_parser = parse_duration, value_name = "TIME")]
+    pub(crate) max_time: Option<Duration>,
     /// Print the progress and the number of printers on stderr, a line a second, instead of a bar
     #[arg(long)]
     pub(crate) progress: bool,

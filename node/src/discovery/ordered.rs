@@ -1,0 +1,209 @@
+//! The search of more than a /16, likely addresses first: feeds the steps of a `SearchOrder` to the SNMP engine.
+//!
+//! It is one sweep, so the engine keeps its estimates of loss and congestion throughout. The engine also makes the
+//! second passes of the silent subnets, when the steps have ended.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+
+use ipnet::{IpNet, Ipv4Net, Ipv4Subnets};
+use quire_coordinator::discovery::order::{
+    BlockProgress, MAX_UNORDERED_ADDRESSES, OrderStep, OrderTotals, PINGED_HOSTS, SearchOrder, StepAction,
+    SubnetSigns,
+};
+use quire_coordinator::network::ip_set::IpSet;
+use quire_proto::address::ScanTarget;
+use quire_snmp::{StepAnswers, StepSource, SubnetStep};
+use tokio::sync::watch;
+
+use super::DiscoverOptions;
+
+/// Without a rate limit, a /12 takes seconds, and the waits between the steps would outweigh the gain.
+const MAX_UNORDERED_WITHOUT_LIMIT: u64 = 1 << 20;
+
+/// Larger searches go in the order of the addresses. The engine keeps 100 bytes for each /24 that it has sampled.
+const MAX_ORDERED_ADDRESSES: u64 = 1 << 26;
+
+/// The order is asked for a second's packets at a time, within these bounds.
+const MIN_BATCH_PACKETS: u32 = 500;
+const MAX_BATCH_PACKETS: u32 = 32_768;
+
+/// The targets that are searched likely addresses first: the IPv4 prefixes and ranges of the port with the most.
+pub(super) struct OrderedTargets {
+    port: u16,
+    hosts: IpSet,
+    /// The same targets as prefixes.
+    prefixes: Vec<Ipv4Net>,
+    exclude: IpSet,
+}
+
+impl OrderedTargets {
+    /// `None` if the targets are so small that the order gains little.
+    pub(super) fn of(targets: &[ScanTarget], options: &DiscoverOptions) -> Option<OrderedTargets> {
+        let mut by_port: BTreeMap<u16, (IpSet, Vec<Ipv4Net>)> = BTreeMap::new();
+        for target in targets {
+            let prefixes = match *target {
+                ScanTarget::Prefix(IpNet::V4(net), _) => vec![net],
+                ScanTarget::Range(first, last, _) => Ipv4Subnets::new(first, last, 0).collect(),
+                ScanTarget::Prefix(IpNet::V6(_), _) | ScanTarget::Host(..) => continue,
+            };
+
+            let (port_hosts, port_prefixes) =
+                by_port.entry(target.port().unwrap_or(options.port)).or_default();
+            port_hosts.insert_hosts(target);
+            port_prefixes.extend(prefixes);
+        }
+
+        let exclude = IpSet::of(&options.exclude);
+        let (port, (hosts, prefixes)) = by_port.into_iter().max_by_key(|(_, (hosts, _))| hosts.count())?;
+        let count = hosts.count() - hosts.intersection_count(&exclude);
+
+        let max_unordered =
+            if options.rate == 0 { MAX_UNORDERED_WITHOUT_LIMIT } else { MAX_UNORDERED_ADDRESSES };
+        let is_ordered = count > max_unordered && count <= MAX_ORDERED_ADDRESSES;
+        is_ordered.then_some(OrderedTargets { port, hosts, prefixes, exclude })
+    }
+
+    /// Whether the target is one of these. A single address never is.
+    pub(super) fn includes(&self, target: &ScanTarget, default_port: u16) -> bool {
+        let is_wide = matches!(target, ScanTarget::Prefix(IpNet::V4(_), _) | ScanTarget::Range(..));
+        is_wide && target.count() > 1 && target.port().unwrap_or(default_port) == self.port
+    }
+
+    /// The first addresses of the /24s that the targets touch outside the exclusions.
+    fn subnets(&self) -> BTreeSet<Ipv4Addr> {
+        let mut searched = Vec::new();
+        self.prefixes.iter().for_each(|net| self.exclude.subtract_from(net.trunc().into(), &mut searched));
+
+        let mut subnets = BTreeSet::new();
+        for net in searched {
+            let IpNet::V4(net) = net else { continue };
+            let first = net.network().to_bits() & !0xff;
+            subnets.extend((first..=net.broadcast().to_bits()).step_by(256).map(Ipv4Addr::from));
+        }
+        subnets
+    }
+
+    /// The most echo requests that a search sends.
+    pub(super) fn max_pings(&self) -> u64 {
+        let sampled =
+            self.subnets().into_iter().flat_map(|subnet| PINGED_HOSTS.map(|host| address(subnet, host)));
+        sampled.filter(|ip| self.hosts.contains(*ip) && !self.exclude.contains(*ip)).count() as u64
+    }
+}
+
+/// Whether the system lets this process send echo requests.
+pub(super) fn may_ping() -> bool {
+    quire_platform::ping::open().is_ok()
+}
+
+/// The steps of one search.
+pub(super) struct OrderedSearch {
+    order: SearchOrder,
+    port: u16,
+    hosts: IpSet,
+    /// The addresses that are excluded, or probed before the steps.
+    left_out: IpSet,
+    ping: bool,
+    batch_packets: u32,
+    /// The rest of the last batch.
+    queue: VecDeque<OrderStep>,
+    /// The first-pass steps that the engine has, by subnet.
+    running: HashMap<Ipv4Addr, OrderStep>,
+    totals: watch::Sender<OrderTotals>,
+}
+
+impl OrderedSearch {
+    /// `singles` are probed before the steps. They, the smaller targets and `own_networks` are evidence.
+    pub(super) fn new(
+        targets: OrderedTargets,
+        singles: &[ScanTarget],
+        own_networks: &[IpNet],
+        options: &DiscoverOptions,
+    ) -> OrderedSearch {
+        let mut order = SearchOrder::default();
+        for (block, progress) in blocks(targets.subnets()) {
+            order.add_block(block, progress);
+        }
+
+        let named = targets.prefixes.iter().copied().map(IpNet::V4);
+        let single_hosts = singles.iter().flat_map(ScanTarget::hosts).map(IpNet::from);
+        let evidence = named.chain(single_hosts).chain(own_networks.iter().copied());
+        evidence.for_each(|network| order.add_evidence(network));
+
+        let mut left_out = targets.exclude;
+        let on_same_port = |single: &&ScanTarget| single.port().unwrap_or(options.port) == targets.port;
+        singles.iter().filter(on_same_port).for_each(|single| left_out.insert_hosts(single));
+
+        let rate = if options.rate == 0 { u32::MAX } else { options.rate };
+        OrderedSearch {
+            totals: watch::Sender::new(order.totals()),
+            order,
+            port: targets.port,
+            hosts: targets.hosts,
+            left_out,
+            ping: options.ping,
+            batch_packets: rate.clamp(MIN_BATCH_PACKETS, MAX_BATCH_PACKETS),
+            queue: VecDeque::new(),
+            running: HashMap::new(),
+        }
+    }
+
+    /// The order's totals, as of its last batch.
+    pub(super) fn watch_totals(&self) -> watch::Receiver<OrderTotals> {
+        self.totals.subscribe()
+    }
+}
+
+impl StepSource for OrderedSearch {
+    fn next_step(&mut self) -> Option<SubnetStep> {
+        if self.queue.is_empty() {
+            self.queue = self.order.next_steps(self.batch_packets).into();
+            self.totals.send_replace(self.order.totals());
+        }
+
+        let step = self.queue.pop_front()?;
+        let subnet = SocketAddrV4::new(step.subnet, self.port);
+        let StepAction::FirstPass { hosts, ping } = step.action() else {
+            // The engine sees to it from here.
+            self.order.finish(&step, SubnetSigns::default());
+            return Some(SubnetStep::SecondPass { subnet });
+        };
+
+        let is_wanted = |host: &u8| {
+            let ip = address(step.subnet, *host);
+            self.hosts.contains(ip) && !self.left_out.contains(ip)
+        };
+        let hosts = hosts.iter().copied().filter(is_wanted).collect();
+        self.running.insert(step.subnet, step);
+        Some(SubnetStep::FirstPass { subnet, hosts, ping: ping && self.ping })
+    }
+
+    fn on_answers(&mut self, answers: &StepAnswers) {
+        let StepAnswers { subnet, probed, icmp_hosts, has_snmp, is_unrouted } = *answers;
+        if let Some(step) = self.running.remove(subnet.ip()) {
+            self.order.finish(&step, SubnetSigns { probed, icmp_hosts, has_snmp, is_unrouted });
+        }
+    }
+}
+
+/// The blocks of some subnets, with all other subnets skipped.
+fn blocks(subnets: BTreeSet<Ipv4Addr>) -> impl Iterator<Item = (Ipv4Addr, BlockProgress)> {
+    let mut searched: BTreeMap<Ipv4Addr, [bool; 256]> = BTreeMap::new();
+    for subnet in subnets {
+        let [first, second, third, _] = subnet.octets();
+        searched.entry(Ipv4Addr::new(first, second, 0, 0)).or_insert([false; 256])[usize::from(third)] = true;
+    }
+
+    searched.into_iter().map(|(block, is_searched)| {
+        let mut progress = BlockProgress::default();
+        (0..=u8::MAX)
+            .filter(|octet| !is_searched[usize::from(*octet)])
+            .for_each(|octet| progress.skip(octet));
+        (block, progress)
+    })
+}
+
+fn address(subnet: Ipv4Addr, host: u8) -> IpAddr {
+    Ipv4Addr::from(subnet.to_bits() | u32::from(host)).into()
+}
