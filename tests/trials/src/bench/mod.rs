@@ -20,6 +20,7 @@ pub mod memory;
 pub mod peers;
 pub mod reads;
 pub mod scale;
+pub mod sparse;
 pub mod store;
 pub mod sweep;
 

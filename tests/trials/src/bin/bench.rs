@@ -9,7 +9,7 @@ use quire_tests::lab::DirectLab;
 use quire_tests::process::{exit_code_of, print_stderr};
 use quire_trials::bench::{
     BenchRow, admin, breadth, bytes, describe_machine, failover, first_read, forecast, gentle, growth,
-    huge_site, load_average, memory, print_table, reads, scale, store, sweep,
+    huge_site, load_average, memory, print_table, reads, scale, sparse, store, sweep,
 };
 use std::io::Write;
 use std::process::ExitCode;
@@ -25,6 +25,8 @@ enum Part {
     Slash14,
     /// A /8 at ten sites of three nodes, under virtual time.
     Slash8,
+    /// `discover` lists the printers of a sparse /8, likely addresses first; needs root, and takes about ten minutes.
+    Sparse,
     /// Real nodes on a /8 and on 5,000 named networks, with up to 30,000 printers; takes half an hour.
     Huge,
     /// Reads, beside net-snmp's library, snmp2 and the Prometheus exporter.
@@ -125,6 +127,7 @@ fn measure(part: Part, options: &Options, lab: &DirectLab) -> Result<Vec<BenchRo
         Part::Breadth => breadth::rows(lab),
         Part::Slash14 => admin::large_network::rows(),
         Part::Slash8 => breadth::simulated_slash_8().map(|row| vec![row]),
+        Part::Sparse => sparse::rows(),
         Part::Huge => huge_site::rows(&options.huge),
         Part::Reads => reads::rows(lab),
         Part::FirstRead => first_read::rows(lab),
