@@ -53,7 +53,6 @@ mod reading_pager;
 pub mod routing;
 mod row;
 pub mod search;
-pub mod search_progress;
 mod server;
 pub mod settings_form;
 pub mod sidebar;

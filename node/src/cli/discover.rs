@@ -15,7 +15,7 @@ use quire_platform::{StopSignal, advice};
 use quire_proto::address::{NON_HOST_PREFIXES, ScanTarget, has_hosts};
 use quire_snmp::{Credential, PrivProtocol, UsmConfig};
 use quire_web::columns::DEVICES;
-use quire_web::search_progress::format_span;
+use quire_web::sweep::progress::format_span;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quire_coordinator::discovery::order::OrderTotals;
 use quire_snmp::SweepWork;
-use quire_web::search_progress::{SearchPhase, describe_search};
+use quire_web::sweep::progress::{SearchPhase, describe_search};
 
 /// A step of the search.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,5 +1,6 @@
 //! The wording of the results of a network's last sweep. `templates/sweep.html` shows it.
 
+pub mod progress;
 pub mod why;
 
 use quire_proto::store::AddressOutcome;

@@ -1,6 +1,6 @@
 //! The words for the progress of a large network's search, in `quire discover` and on the consoles.
 
-use crate::grouped;
+use crate::counted;
 
 /// What a search that takes likely addresses first is doing.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -17,7 +17,7 @@ pub enum SearchPhase {
 pub fn describe_search(live_networks: u64, printers: u64, phase: SearchPhase) -> String {
     let about = |seconds| format_span(seconds, f64::round);
     let next = match phase {
-        SearchPhase::Sampling { networks } => format!("Sampling {}.", count(networks, "more network")),
+        SearchPhase::Sampling { networks } => format!("Sampling {}.", counted(&networks, "more network")),
         SearchPhase::FirstPass { seconds } => {
             format!("Checking the remaining addresses: about {}. Retries follow.", about(seconds))
         }
@@ -26,7 +26,7 @@ pub fn describe_search(live_networks: u64, printers: u64, phase: SearchPhase) ->
         }
     };
 
-    format!("{} searched, {}. {next}", count(live_networks, "live network"), count(printers, "printer"))
+    format!("{} searched, {}. {next}", counted(&live_networks, "live network"), counted(&printers, "printer"))
 }
 
 /// Formats a time in the largest of seconds, minutes and hours of which it has at least two.
@@ -34,11 +34,7 @@ pub fn format_span(seconds: f64, round: fn(f64) -> f64) -> String {
     let units = [("hour", 3_600.0), ("minute", 60.0)];
     let (unit, length) =
         units.into_iter().find(|(_, length)| seconds >= 2.0 * length).unwrap_or(("second", 1.0));
-    count(round(seconds / length) as u64, unit)
-}
-
-fn count(number: u64, singular: &str) -> String {
-    format!("{} {singular}{}", grouped(&number), if number == 1 { "" } else { "s" })
+    counted(&(round(seconds / length) as u64), unit)
 }
 
 #[cfg(test)]
