@@ -107,6 +107,7 @@ fn discover_above_a_slash_16_probes_each_address_once_and_sends_the_pings_that_i
         quire_test_support::skip(quire_test_support::Need::Root, "no network namespaces");
         return Ok(());
     };
+    namespaces.ip("host", "link set lo up")?;
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("summary.json").display().to_string();
     let search = "discover 127.8.0.0/16 127.9.0.0/20 --v2c --retries 0 --rate 20000 --format json";
