@@ -1,5 +1,5 @@
 //! name: canon
-//! version: 4
+//! version: 5
 //! match: family canon
 //! about: imageRUNNER, i-SENSYS, PIXMA, imagePROGRAF. Counters are in up to three tables. Two are indexed by the numbers
 //! about: of the device's counter page: 1602.1.11.1.4 has all counters, 1602.1.11.1.3 those that users are shown.
@@ -24,6 +24,8 @@
 //! small_color: E.1602.1.11.1.4.1.4.123 | E.1602.1.11.1.3.1.4.123
 //! double_total: E.1602.1.11.1.4.1.4.102 | E.1602.1.11.1.3.1.4.102
 //! double_mono: E.1602.1.11.1.4.1.4.109 | E.1602.1.11.1.3.1.4.109
+//! about: 124 is full colour plus single colour, and 106 full colour alone.
+//! double_color: E.1602.1.11.1.4.1.4.124 | E.1602.1.11.1.3.1.4.124
 //! double_color: E.1602.1.11.1.4.1.4.106 | E.1602.1.11.1.3.1.4.106
 //! confirmed: small_mono | small_color | double_total
 //! table: names E.1602.1.11.2.1.1.2 values E.1602.1.11.2.1.1.3
