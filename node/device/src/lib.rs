@@ -46,4 +46,4 @@ pub use read::status::read_status;
 pub use read::usm_lockout::{LockoutGuard, RefusalExchange, UsmLoginOutcome, UsmRejection, UsmRound};
 pub use read::{DeviceRead, MAX_REQUESTS, ReadOutcome, ReadPlan, RequestMiss};
 pub use router::{MAX_ROUTER_REQUESTS, NeighbourTable, RouterRead, read_neighbour_table};
-pub use web::merge::{has_gaps, identity_only, merge};
+pub use web::merge::{has_gaps, identity_only, lacks_essentials, merge};

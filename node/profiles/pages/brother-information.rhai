@@ -1,29 +1,25 @@
 //! name: brother-information
-//! version: 2
+//! version: 3
 //! pages: brother | xerox | dell
-//! about: Brother's maintenance information, for models that do not serve it as CSV. Supplies are read only in English.
+//! about: Brother's maintenance information, for models that do not serve it as CSV.
 
 // The English label for one that the page has in another language.
 fn in_english(label) {
-    let known = #{
-        "Model Name": ["modellname", "nom du modèle", "nombre del modelo", "nombre de modelo", "nome modello", "nome del modello",
-            "nome do modelo", "modelnaam", "nazwa modelu"],
-        "Serial no.": ["seriennr.", "seriennummer", "n° de série", "nº de série", "numéro de série", "n.º de serie", "nº de serie",
-            "número de serie", "n. di serie", "numero di serie", "número de série", "serienummer", "serienr.", "numer seryjny"],
-        "Page Counter": ["seitenzähler", "compteur de pages", "compteur pages", "contador de páginas", "contador páginas",
-            "contatore pagine", "contapagine", "paginateller", "licznik stron"],
-        "Flatbed": ["vorlagenglas", "flachbett", "vitre du scanner", "scanner à plat", "cristal de escaneado", "superficie plana",
-            "piano scanner", "vidro do scanner", "mesa", "glasplaat", "szyba skanera"],
-    };
-    let lower = label.to_lower();
-    for english in known.keys() { if lower in known[english] { return english; } }
-    label
-}
+    let flatbed = ["vorlagenglas", "flachbett", "vitre du scanner", "scanner à plat", "cristal de escaneado", "superficie plana",
+        "piano scanner", "vidro do scanner", "mesa", "glasplaat", "szyba skanera"];
+    if label.to_lower() in flatbed { return "Flatbed"; }
+    if means(label, "model") { return "Model Name"; }
+    if means(label, "serial") { return "Serial no."; }
+    if means(label, "firmware") { return "Firmware Version"; }
+    if means(label, "mono") || means(label, "color") || means(label, "duplex") || means(label, "scan") { return label; }
+    if means(label, "page-count") { return "Page Counter"; }
 
-fn is_two_sided(label) {
-    let lower = label.to_lower();
-    ["2-sided", "duplex", "dúplex", "dupleks", "seitig", "recto", "caras", "doble cara", "retro", "verso", "zijdig", "stronn"]
-        .some(|word| lower.contains(word))
+    // The row of a function has its name alone.
+    if label.contains(" ") { return label; }
+    for pair in [["fax", "Fax"], ["copy", "Copy"], ["print", "Print"]] {
+        if means(label, pair[0]) { return pair[1]; }
+    }
+    label
 }
 
 // Labels and values of all definition lists. A heading inside a list has no value.
@@ -47,28 +43,9 @@ fn pairs(doc) {
 // `51482` and `6230 pages`.
 fn number(text) { if text == () { () } else { count(text.split(" ")[0]) } }
 
-// `(63.00%)` and `53%`.
-fn percent(text) {
-    if !text.contains("%") { return (); }
-    let digits = text.split("%")[0].split(".")[0];
-    digits.replace("(", "");
-    let value = count(digits);
-    if value != () && value <= 100 { value } else { () }
-}
-
-fn kind_of(label) {
-    if label.contains("Waste") { return (); }
-    if label.starts_with("Toner") { return "toner"; }
-    if label.contains("Toner") && color_of(label) != () { return "toner"; }
-    if label.starts_with("Drum Unit") { return "drum"; }
-    if label.starts_with("Belt Unit") { return "transfer"; }
-    if label.starts_with("Fuser") { return "fuser"; }
-    ()
-}
-
+// A device's only toner is black.
 fn color_of(label) {
-    for word in ["Black", "Cyan", "Magenta", "Yellow"] { if label.contains(word) { return word.to_lower(); } }
-    if label == "Toner" { "black" } else { () }
+    supply_color(label) ?? if supply_kind(label) == "toner" && label.len() <= 5 { "black" }
 }
 
 fn set_meter(name, value, source) { if value != () { meter(name, value, source); } }
@@ -88,20 +65,34 @@ let first = #{};
 for pair in list { if !(pair[0] in first) { first[pair[0]] = pair[1]; } }
 if !("Model Name" in first) { return; }
 set_fact("model", first["Model Name"], source);
-set_fact("serial", first["Serial no."] ?? first["Serial No."], source);
-set_fact("firmware", first["Main Firmware Version"] ?? first["Firmware Version"], source);
+set_fact("serial", first["Serial no."], source);
+set_fact("firmware", first["Firmware Version"], source);
 
 let total = number(first["Page Counter"]);
 set_meter("total", total, source);
-let black = number(first["B&W"]);
-let color = number(first["Color"] ?? first["Colour"]);
-if black != () && color != () && black + color == total {
+
+// Each function has rows for black and colour. Those of all pages add up to the page counter.
+for at in 1..list.len() {
+    let black = list[at - 1];
+    let color = list[at];
+    if means(color[0], "mono") { black = list[at]; color = list[at - 1]; }
+    if !means(black[0], "mono") || !means(color[0], "color") { continue; }
+
+    black = number(black[1]);
+    color = number(color[1]);
+    if black == () || color == () || black + color != total { continue; }
     meter("mono", black, source);
     meter("color", color, source);
+    break;
 }
-set_meter("prints", number(first["Print"]), source);
-set_meter("copies", number(first["Copy"]), source);
-set_meter("faxes", number(first["Fax"] ?? first["FAX"]), source);
+
+// Every model prints. Without that row, these labels mean something else.
+let functions = [["prints", number(first.Print)], ["copies", number(first.Copy)], ["faxes", number(first.Fax)]];
+let printed = 0;
+for pair in functions { printed += pair[1] ?? 0; }
+if functions[0][1] != () && printed <= (total ?? printed) {
+    for pair in functions { set_meter(pair[0], pair[1], source); }
+}
 
 let scans = ();
 for label in first.keys() {
@@ -114,7 +105,7 @@ if has_both || answer.body.contains("Counter") { set_meter("scans", scans, sourc
 
 // Each function has a row of two-sided pages. That of all pages follows the row that repeats the page counter.
 for at in 1..list.len() {
-    if total != () && number(list[at - 1][1]) == total && is_two_sided(list[at][0]) {
+    if total != () && number(list[at - 1][1]) == total && means(list[at][0], "duplex") {
         set_meter("duplex", number(list[at][1]), source);
         break;
     }
@@ -124,9 +115,12 @@ for at in 1..list.len() {
 let part = "";
 let listed = [];
 for pair in list {
-    if !pair[0].contains("Life Remaining") { part = pair[0]; }
-    let level = percent(pair[1]);
-    if level == () || kind_of(part) == () || part in listed { continue; }
+    if !pair[0].contains("Life Remaining") && !pair[0].contains("%") { part = pair[0]; }
+    let level = percentage(pair[1]);
+    if level == () || part in listed { continue; }
+    let kind = supply_kind(part);
+    if !(kind in ["toner", "drum", "transfer", "fuser"]) { continue; }
+
     listed.push(part);
-    supply(#{ name: part, kind: kind_of(part), color: color_of(part), percent: level, source: source });
+    supply(#{ name: part, kind: kind, color: color_of(part), percent: level, source: source });
 }

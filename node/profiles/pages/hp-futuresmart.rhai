@@ -1,5 +1,5 @@
 //! name: hp-futuresmart
-//! version: 2
+//! version: 3
 //! pages: hp
 //! about: The usage and supplies pages of HP's Enterprise and Managed models, whose values have element ids.
 //! about: Impressions are added up from the tables by paper size, because the table of equivalents counts a large sheet twice.
@@ -8,16 +8,25 @@
 const USAGE = "/hp/device/InternalPages/Index?id=UsagePage";
 const SUPPLIES = "/hp/device/InternalPages/Index?id=SuppliesStatus";
 
+// The English name of a function. `names` has those that the page itself translates.
+fn in_english(name, names) {
+    if name in names { return names[name]; }
+    for pair in [["fax", "Fax"], ["copy", "Copy"], ["print", "Print"]] {
+        if means(name, pair[0]) { return pair[1]; }
+    }
+    name
+}
+
 // One column of the tables by size, whose ids end in FUNCTION.SIZE.COLUMN: its sum by function, and that of large sizes.
-fn column(doc, name) {
+fn column(doc, name, names) {
     let sums = #{ functions: #{}, large: () };
     for cell in doc.select(`[id^='UsagePage.ImpressionsByMediaSizeTable.'][id$='.${name}']`) {
         let parts = cell.attributes.id.split(".");
         let value = count(cell.text);
-        if value == () || parts.len() < 5 || parts[2] == "Total" || parts[3] == "Total" { continue; }
-        let key = parts[2];
+        if value == () || parts.len() < 5 || parts[2] == "Total" || parts[-2] == "Total" { continue; }
+        let key = in_english(parts[2], names);
         sums.functions[key] = (sums.functions[key] ?? 0) + value;
-        let size = parts[3].to_lower();
+        let size = parts[-2].to_lower();
         if ["a3", "ra3", "sra3", "11x17", "12x18", "ledger", "tabloid"].contains(size) {
             sums.large = (sums.large ?? 0) + value;
         }
@@ -36,7 +45,7 @@ fn impressions(sums, faxes) {
     let functions = sums.functions;
     if functions.is_empty() { return (); }
 
-    // In another language than English, a third function is taken to be the fax.
+    // In an unknown language, a third function is taken to be the fax.
     let has_faxes = "Fax" in functions || (functions.len() > 2 && !("Print" in functions));
     let sum = if has_faxes { 0 } else { faxes ?? 0 };
     for value in functions.values() { sum += value; }
@@ -61,9 +70,15 @@ set_fact("model", cells.ProductName, USAGE);
 set_fact("serial", cells.DeviceSerialNumber, USAGE);
 set_meter("scans", whole(cells.Value), USAGE);
 
-let all = column(doc, "Total");
-let black = column(doc, "Monochrome");
-let color = column(doc, "Color");
+// The ids of the tables by size have each function in the page's language. Those of the equivalents are English.
+let names = #{};
+for cell in doc.select("[id^='UsagePage.EquivalentImpressionsTable.'][id$='.Text']") {
+    names[cell.text.split(".")[0]] = cell.attributes.id.split(".")[2];
+}
+
+let all = column(doc, "Total", names);
+let black = column(doc, "Monochrome", names);
+let color = column(doc, "Color", names);
 let total = impressions(all, whole(cells.Total));
 set_meter("total", total, USAGE);
 set_meter("mono", impressions(black, whole(cells.Monochrome)), USAGE);
@@ -71,9 +86,8 @@ set_meter("color", impressions(color, whole(cells.Color)), USAGE);
 set_meter("large", all.large, USAGE);
 set_meter("large_mono", black.large, USAGE);
 set_meter("large_color", color.large, USAGE);
-// The ids follow the language of the page.
-for word in ["Print", "Imprimir", "打印"] { set_meter("prints", all.functions[word], USAGE); }
-for word in ["Copy", "Copiar", "复印"] { set_meter("copies", all.functions[word], USAGE); }
+set_meter("prints", all.functions.Print, USAGE);
+set_meter("copies", all.functions.Copy, USAGE);
 set_meter("faxes", all.functions.Fax ?? whole(cells.Total), USAGE);
 
 let status = http_get(SUPPLIES);
@@ -89,10 +103,7 @@ for cell in html(status.body).select("[id$='-Header_Level']") {
     for word in ["Black", "Cyan", "Magenta", "Yellow"] { if name.starts_with(word) { colorant = word.to_lower(); } }
     if kind == "toner" { cartridges.push(colorant); }
     if kind == "toner" && (cells.ProductName ?? "").contains("PageWide") { kind = "ink"; }
-    // `<10%` and `--%` are no levels.
-    let percent = count(cell.text.split("%")[0]);
-    if percent != () && percent > 100 { percent = (); }
-    supply(#{ name: name, kind: kind ?? "other", color: colorant, percent: percent, source: SUPPLIES });
+    supply(#{ name: name, kind: kind ?? "other", color: colorant, percent: percentage(cell.text), source: SUPPLIES });
 }
 // The supplies page lists every cartridge: a printer with a black one alone prints no colour.
 if cartridges == ["black"] && black.functions.is_empty() && color.functions.is_empty() {

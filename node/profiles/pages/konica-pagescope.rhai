@@ -1,9 +1,37 @@
 //! name: konica-pagescope
-//! version: 2
+//! version: 3
 //! pages: konica
 //! about: The counter document of PageScope Web Connection before the i-series, where it is public.
 
 const COUNTERS = "/wcd/system_counter.xml";
+
+// The counts of a list, by their type in lower case.
+fn counts_of(doc, list) {
+    let types = doc.find(`${list}/Type`);
+    let counts = doc.find(`${list}/Count`);
+    let found = #{};
+    if types.len() != counts.len() { return found; }
+
+    for at in 0..types.len() {
+        let kind = types[at].text.to_lower();
+        if !(kind in found) { found[kind] = count(counts[at].text); }
+    }
+    found
+}
+
+// The sum of the types that exist. A type is a colour mode and a size, as in `BwLarge`.
+fn sum(lists, modes, size) {
+    let found = ();
+    for list in lists {
+        for mode in modes {
+            let value = list[mode + size];
+            if value != () { found = (found ?? 0) + value; }
+        }
+    }
+    found
+}
+
+fn set_meter(name, value, source) { if value != () { meter(name, value, source); } }
 
 let answer = http_get(COUNTERS);
 // Without a session, the device sends the browser to its start page, which sets the cookie.
@@ -14,33 +42,28 @@ if answer.status == 200 && !answer.body.contains("<TotalCounter>") && answer.bod
 if answer.status != 200 || !answer.body.contains("<TotalCounter>") { return; }
 
 let doc = xml(answer.body);
-let types = doc.find("TotalCounter/Type");
-let counts = doc.find("TotalCounter/Count");
-if types.len() != counts.len() { return; }
-let meters = #{ Total: "total", DuplexTotal: "duplex", TotalLarge: "large" };
-for at in 0..types.len() {
-    let name = meters.remove(types[at].text);
-    let value = count(counts[at].text);
-    if name != () && value != () { meter(name, value, COUNTERS); }
-}
+let totals = counts_of(doc, "TotalCounter");
+set_meter("total", totals.total, COUNTERS);
+set_meter("duplex", totals.duplextotal, COUNTERS);
+set_meter("large", totals.totallarge, COUNTERS);
 
 // Prints and copies each have a list. Some models give no total there, but one for each colour mode.
-for list in [["PrintCounter", "prints"], ["CopyCounter", "copies"]] {
-    let types = doc.find(`${list[0]}/Type`);
-    let counts = doc.find(`${list[0]}/Count`);
-    if types.len() != counts.len() { continue; }
+let prints = counts_of(doc, "PrintCounter");
+let copies = counts_of(doc, "CopyCounter");
+let colors = ["fullcolor", "bicolor", "monocolor"];
+set_meter("prints", prints.total ?? sum([prints], colors + ["bw"], "total"), COUNTERS);
+set_meter("copies", copies.total ?? sum([copies], colors + ["bw"], "total"), COUNTERS);
 
-    let total = ();
-    let by_mode = ();
-    for at in 0..types.len() {
-        let kind = types[at].text;
-        let value = count(counts[at].text);
-        if value == () { continue; }
+// The totals also have printed faxes and scans, which are in a third list. They stay unclassified.
+let has_third_list = answer.body.contains("<ScanFaxCounter>");
+for group in [[totals.total, "total", "mono", "color"], [totals.totallarge, "large", "large_mono", "large_color"]] {
+    let black = sum([prints, copies], ["bw"], group[1]);
+    let color = sum([prints, copies], colors, group[1]);
+    if group[0] == () || black == () { continue; }
 
-        if kind == "Total" { total = value; }
-        if ["BwTotal", "FullColorTotal", "BiColorTotal", "MonoColorTotal"].contains(kind) { by_mode = (by_mode ?? 0) + value; }
+    let rest = group[0] - black - (color ?? 0);
+    if rest == 0 || (has_third_list && rest > 0 && rest <= group[0] / 10) {
+        meter(group[2], black, COUNTERS);
+        set_meter(group[3], color, COUNTERS);
     }
-
-    let value = total ?? by_mode;
-    if value != () { meter(list[1], value, COUNTERS); }
 }

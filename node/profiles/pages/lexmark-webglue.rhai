@@ -1,5 +1,5 @@
 //! name: lexmark-webglue
-//! version: 2
+//! version: 3
 //! pages: lexmark | xerox | toshiba
 //! about: The status document of Lexmark's models since about 2016, and of Xerox's that Lexmark builds. It has no counters.
 
@@ -16,13 +16,10 @@ set_fact("firmware", nodes?.nodes?.DeviceFirmwareLevel?.text?.text, STATUS);
 let supplies = nodes?.supplies ?? #{};
 let parts = [];
 for name in supplies.keys() {
-    let color = name.split(" ")[0].to_lower();
-    if !["black", "cyan", "magenta", "yellow"].contains(color) { color = (); }
-    let kind = if color != () && (name.contains("Toner") || name.contains("Cartridge")) { "toner" } else { () };
-    for pair in [["Imaging", "drum"], ["Photoconductor", "drum"], ["Drum", "drum"], ["Fuser", "fuser"], ["Transfer", "transfer"], ["Maintenance", "maintenance-kit"]] {
-        if name.contains(pair[0]) { kind = pair[1]; }
-    }
-    if kind == () || type_of(supplies[name]) != "map" { continue; }
+    let color = supply_color(name);
+    let kind = supply_kind(name);
+    let is_wanted = kind in ["drum", "fuser", "transfer", "maintenance-kit"] || kind == "toner" && color != ();
+    if !is_wanted || type_of(supplies[name]) != "map" { continue; }
     let percent = count(`${supplies[name].curlevel}`);
     if percent != () && percent > 100 { percent = (); }
     let found = #{ name: name, kind: kind, color: color, percent: percent, source: STATUS };

@@ -1,9 +1,9 @@
 //! name: xerox-centreware
-//! version: 3
+//! version: 4
 //! pages: xerox
 //! about: CentreWare Internet Services, on the WorkCentre, PrimeLink, DocuCentre, ApeosPort and DocuPrint models that Fuji Xerox built.
 //! about: Scripts write every table of these pages, from arrays whose layout differs by model, so serial number and supplies need Chromium.
-//! about: The array of counters has its labels, and is read without it. Other languages than English give only scans, large and two-sided pages.
+//! about: The array of counters has its labels, and is read without it. In other languages, its impressions must add up.
 
 const COUNTERS = "/prcnt.htm";
 const GENERAL = "/stgen.htm";
@@ -45,23 +45,76 @@ fn key_of(label) {
 // The sum of those of the labels that are there.
 fn sum(counts, labels) {
     let found = ();
-    for label in labels { if label in counts { found = (found ?? 0) + counts[label]; } }
+    for label in labels { if counts[label] != () { found = (found ?? 0) + counts[label]; } }
     found
 }
 
-fn says(label, words) { words.some(|word| label.contains(word)) }
+fn means_any(label, terms) {
+    for term in terms { if means(label, term) { return true; } }
+    false
+}
 
-// The count of the only label with one of `words` and none of `unwanted`. Of several, that of their total, or of black plus colour.
-fn count_of(counts, words, unwanted) {
+// The count of the only label that means `term` and none of `unwanted`. Of several, that of their total, or of black plus colour.
+fn count_of(counts, term, unwanted) {
     let found = [];
-    for label in counts.keys() { if says(label, words) && !says(label, unwanted) { found.push(label); } }
-    let black = found.filter(|label| says(label, ["black", "negro", "noir", "schwarz", "nero", "preto", "zwart"]));
-    let color = found.filter(|label| says(label, ["color", "couleur", "farb", "cores", "kleur"]));
-    let totals = found.filter(|label| says(label, ["total", "gesamt", "totaal"]) && !(label in black) && !(label in color));
+    for label in counts.keys() { if means(label, term) && !means_any(label, unwanted) { found.push(label); } }
+    let black = found.filter(|label| means(label, "mono"));
+    let color = found.filter(|label| means(label, "color"));
+    let totals = found.filter(|label| means(label, "total") && !(label in black) && !(label in color));
     if totals.len() == 1 { return counts[totals[0]]; }
     if found.len() == 1 && color.is_empty() { return counts[found[0]]; }
-    if found.len() == 2 && black.len() == 1 && color.len() == 1 && black != color { return counts[black[0]] + counts[color[0]]; }
+    if found.len() == 2 && black.len() == 1 && color.len() == 1 { return counts[black[0]] + counts[color[0]]; }
     ()
+}
+
+// The counts of impressions under their English labels. A label that two rows would get has the count `()`.
+fn translated(counts) {
+    let english = #{};
+    for label in counts.keys() {
+        if means_any(label, ["scan", "send", "email", "duplex", "sheets"]) { continue; }
+        let mode = if means(label, "mono") { "black" } else if means(label, "color") { "color" } else { "total" };
+        let kind = "";
+        for pair in [["print", "printed "], ["copy", "copied "], ["fax", "fax "], ["large", "large "]] {
+            if means(label, pair[0]) { kind = pair[1]; }
+        }
+        if kind == "" && mode == "total" && !means(label, "total") { continue; }
+
+        let key = `${mode} ${kind}impressions`;
+        english[key] = if key in english { () } else { counts[label] };
+    }
+    english
+}
+
+// The counters that English labels give.
+fn impressions(counts) {
+    let prints = counts["total printed impressions"] ?? sum(counts, ["black printed impressions", "color printed impressions"]);
+    let copies = counts["total copied impressions"] ?? sum(counts, ["black copied impressions", "color copied impressions"]);
+    let faxes = counts["total fax impressions"] ?? counts["fax impressions"]
+        ?? sum(counts, ["black fax impressions", "color fax impressions"])
+        ?? sum(counts, ["embedded fax impressions", "server fax impressions", "internet fax impressions"]);
+    let total = counts["total impressions"];
+    let is_copier_only = copies != () && !counts.keys().some(|label| label.contains("print"));
+    if total == () && (prints != () || is_copier_only) { total = (prints ?? 0) + (copies ?? 0) + (faxes ?? 0); }
+
+    if faxes != () { counts["black fax impressions"] = faxes - (counts["color fax impressions"] ?? 0); }
+    let black = counts["black impressions"] ?? sum(counts, ["black printed impressions", "black copied impressions", "black fax impressions"]);
+    let color = counts["color impressions"] ?? sum(counts, ["color printed impressions", "color copied impressions", "color fax impressions"]);
+
+    let found = #{ total: total, prints: prints, copies: copies, faxes: faxes };
+    // Parts that do not make the total count something else.
+    if black != () && black + (color ?? 0) == total {
+        found.mono = black;
+        found.color = color;
+    }
+    found
+}
+
+// Whether translated labels were understood. One word may mean all impressions or only prints, so the colour modes
+// and the functions must both add up, and no row may be ambiguous.
+fn adds_up(found, english) {
+    if found.mono == () || () in english.values() { return false; }
+    if (found.prints ?? found.copies) == () { return found.color != (); }
+    found.prints != () && found.prints + (found.copies ?? 0) + (found.faxes ?? 0) == found.total
 }
 
 fn set_meter(name, value, source) { if value != () { meter(name, value, source); } }
@@ -84,48 +137,34 @@ if !is_labelled {
     }
 }
 
-let prints = counts["total printed impressions"] ?? sum(counts, ["black printed impressions", "color printed impressions"]);
-let copies = counts["total copied impressions"] ?? sum(counts, ["black copied impressions", "color copied impressions"]);
-let faxes = counts["total fax impressions"] ?? counts["fax impressions"]
-    ?? sum(counts, ["black fax impressions", "color fax impressions"])
-    ?? sum(counts, ["embedded fax impressions", "server fax impressions", "internet fax impressions"]);
-let total = counts["total impressions"];
-let is_copier_only = copies != () && !counts.keys().some(|label| label.contains("print"));
-if total == () && (prints != () || is_copier_only) { total = (prints ?? 0) + (copies ?? 0) + (faxes ?? 0); }
-
-let scanned = ["scan", "escan", "numéris", "digitaliz"];
-let two_sided = ["2 sided", "2-sided", "duplex", "dúplex", "seitig", "recto", "caras", "retro", "verso", "zijdig"];
-let sheets = ["sheet", "blatt", "blätter", "feuille", "hoja", "fogli", "folha", "vellen"];
-let scans = counts["total scanned images"] ?? count_of(counts, scanned, two_sided);
-let duplex = count_of(counts, two_sided, scanned);
-let large = counts["large impressions"] ?? sum(counts, ["black large impressions", "color large impressions"])
-    ?? count_of(counts, ["large", "grand", "groß", "groot", "grote"], scanned + two_sided + sheets);
-if (total ?? scans ?? duplex ?? large) == () { return; }
-set_meter("total", total, COUNTERS);
-set_meter("prints", prints, COUNTERS);
-set_meter("copies", copies, COUNTERS);
-set_meter("faxes", faxes, COUNTERS);
-set_meter("scans", scans, COUNTERS);
-set_meter("duplex", duplex, COUNTERS);
-
-if faxes != () { counts["black fax impressions"] = faxes - (counts["color fax impressions"] ?? 0); }
-let black = counts["black impressions"] ?? sum(counts, ["black printed impressions", "black copied impressions", "black fax impressions"]);
-let color = counts["color impressions"] ?? sum(counts, ["color printed impressions", "color copied impressions", "color fax impressions"]);
-// Parts that do not make the total count something else.
-if black != () && black + (color ?? 0) == total {
-    meter("mono", black, COUNTERS);
-    set_meter("color", color, COUNTERS);
+let found = impressions(counts);
+let english = counts;
+if found.total == () {
+    let labels = translated(counts);
+    let in_translation = impressions(labels);
+    if adds_up(in_translation, labels) {
+        found = in_translation;
+        english = labels;
+    }
 }
-set_meter("large", large, COUNTERS);
-set_meter("large_mono", counts["black large impressions"], COUNTERS);
-set_meter("large_color", counts["color large impressions"], COUNTERS);
+
+found.scans = counts["total scanned images"] ?? count_of(counts, "scan", ["duplex"]);
+found.duplex = count_of(counts, "duplex", ["scan"]);
+found.large = counts["large impressions"] ?? sum(counts, ["black large impressions", "color large impressions"])
+    ?? count_of(counts, "large", ["scan", "duplex", "sheets"]);
+if (found.total ?? found.scans ?? found.duplex ?? found.large) == () { return; }
+found.large_mono = english["black large impressions"];
+found.large_color = english["color large impressions"];
+for name in ["total", "mono", "color", "prints", "copies", "faxes", "scans", "duplex", "large", "large_mono", "large_color"] {
+    set_meter(name, found[name], COUNTERS);
+}
 
 let general = http_get(GENERAL);
 let product = if general.status == 200 { items(general.body, "spcs") } else { [] };
 if !product.is_empty() { set_fact("model", product[0], GENERAL); }
 
 for cells in rendered_rows(DESCRIPTION) {
-    if cells.len() == 2 && key_of(cells[0]).ends_with("serial number") {
+    if cells.len() == 2 && means(cells[0], "serial") {
         set_fact("serial", cells[1], DESCRIPTION);
         break;
     }
@@ -134,11 +173,8 @@ for cells in rendered_rows(DESCRIPTION) {
 // A supply's row has its name first and its percentage last. Rows that hold whole tables have one cell.
 for cells in rendered_rows(SUPPLIES) {
     if cells.len() < 2 || !cells[-1].ends_with("%") { continue; }
-    let name = cells[0].to_lower();
-    let percent = count(cells[-1].split("%")[0]);
-    let kind = if name.contains("drum") { "drum" } else if name.contains("toner") { "toner" } else { () };
-    if percent == () || percent > 100 || kind == () || name.contains("waste") { continue; }
-    let colorant = ();
-    for word in ["black", "cyan", "magenta", "yellow"] { if name.contains(word) { colorant = word; } }
-    supply(#{ name: cells[0], kind: kind, color: colorant, percent: percent, source: SUPPLIES });
+    let percent = percentage(cells[-1]);
+    let kind = supply_kind(cells[0]);
+    if percent == () || !(kind in ["toner", "drum"]) { continue; }
+    supply(#{ name: cells[0], kind: kind, color: supply_color(cells[0]), percent: percent, source: SUPPLIES });
 }

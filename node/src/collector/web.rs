@@ -5,6 +5,9 @@
 //! gave earlier. That identity is reused only for the same MAC address. A counter that was not read just now
 //! is never reported, nor is anything from a visit that was cut short.
 //!
+//! A colour printer's missing split into mono and colour has a backoff of its own. A device that has none is asked once
+//! a day, and that delays no visit for another gap.
+//!
 //! The first certificate that a device shows is pinned ([`CertPin`]). The pin travels in the observation to
 //! the device's row. So it survives restarts and failover, follows the device to another address, needs no
 //! table or cleanup, and costs 32 bytes. A login that a device has refused is not offered again.
@@ -19,8 +22,8 @@ use quire_coordinator::settings::Settings;
 use quire_device::script::ProfileRegistry;
 use quire_device::web::browser::Browser;
 use quire_device::web::http::{DeviceLogin, Fingerprint, is_secure};
-use quire_device::web::{self, RemoteRenderer, WebFindings, WebReadOptions};
-use quire_device::{has_gaps, merge};
+use quire_device::web::{self, RemoteRenderer, SplitSearch, WebFindings, WebReadOptions};
+use quire_device::{has_gaps, lacks_essentials, merge};
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Counters, Reading};
@@ -89,6 +92,45 @@ impl CertPin {
     }
 }
 
+/// When a device may be asked again, after visits that gave nothing.
+#[derive(Clone, Copy, Default)]
+struct VisitBackoff {
+    /// In monotonic time ([`clock::monotonic_millis`]).
+    until: Millis,
+    /// The device's pages or IPP have given data before.
+    gave_data: bool,
+    /// Visits in a row that gave no data.
+    failures: u32,
+}
+
+impl VisitBackoff {
+    fn is_waiting(self) -> bool {
+        clock::monotonic_millis() < self.until
+    }
+
+    /// Sets the earliest time of the next visit, after one that has just ended. `has_no_data` says that the device
+    /// answered on every port, but gave no data.
+    fn update(&mut self, now: Millis, found_data: bool, has_no_data: bool) {
+        if found_data {
+            self.gave_data = true;
+            self.failures = 0;
+            return;
+        }
+
+        let wait_ms = if has_no_data && !self.gave_data {
+            MAX_BACKOFF_MS
+        } else {
+            let max_ms = if self.gave_data { MAX_BACKOFF_AFTER_DATA_MS } else { MAX_BACKOFF_MS };
+            // The factor is 0, 1, 3, 7 and so on. Ten doublings would be a week.
+            let factor = (1_u64 << self.failures.min(10)) - 1;
+            (BASE_BACKOFF_MS * factor).min(max_ms)
+        };
+
+        self.failures = self.failures.saturating_add(1);
+        self.until = Millis(now.0.saturating_add(wait_ms));
+    }
+}
+
 /// What is cached about a device until the process ends or the settings change: about 200 bytes, and 500 more
 /// if its pages gave data.
 #[derive(Clone, Default)]
@@ -99,12 +141,10 @@ struct DeviceWebState {
     login_withheld: bool,
     /// The first [`MAX_CERT_WARNINGS`] certificates that differed from the pinned one and were logged.
     unexpected_certs: Vec<Fingerprint>,
-    /// In monotonic time ([`clock::monotonic_millis`]).
-    backoff_until: Millis,
-    /// The device's pages or IPP have given data before.
-    gave_data: bool,
-    /// Visits in a row that gave no data.
-    failures: u32,
+    /// For the visits to a device whose SNMP reading lacks essentials.
+    backoff: VisitBackoff,
+    /// For the requests that are sent only for the split into mono and colour.
+    split_backoff: VisitBackoff,
     /// The encoded identity from the last successful visit: a reading without counters and levels.
     identity: Bytes,
     /// Why TLS failed in the last visit.
@@ -115,8 +155,8 @@ struct DeviceWebState {
     profile_failed: bool,
     /// A port or a page gave no response in the last visit.
     has_missed: bool,
-    /// The last read's visit was cut short.
-    is_cut_short: bool,
+    /// See [`WebVisits::is_newly_cut_short`].
+    is_newly_cut_short: bool,
     /// The counters that the profiles which the last read skipped might have set.
     unread_counters: Vec<&'static str>,
 }
@@ -159,26 +199,11 @@ impl DeviceWebState {
         }
     }
 
-    /// Sets the earliest time of the next visit, after one that has just ended. `has_no_data` says that the device
-    /// answered on every port, but gave no data.
-    fn update_backoff(&mut self, now: Millis, found_data: bool, has_no_data: bool) {
-        if found_data {
-            self.gave_data = true;
-            self.failures = 0;
-            return;
+    fn record_split_search(&mut self, findings: &WebFindings) {
+        if let Some(search) = findings.split_search {
+            let now = clock::monotonic_millis();
+            self.split_backoff.update(now, search == SplitSearch::Found, search == SplitSearch::Absent);
         }
-
-        let wait_ms = if has_no_data && !self.gave_data {
-            MAX_BACKOFF_MS
-        } else {
-            let max_ms = if self.gave_data { MAX_BACKOFF_AFTER_DATA_MS } else { MAX_BACKOFF_MS };
-            // The factor is 0, 1, 3, 7 and so on. Ten doublings would be a week.
-            let factor = (1_u64 << self.failures.min(10)) - 1;
-            (BASE_BACKOFF_MS * factor).min(max_ms)
-        };
-
-        self.failures = self.failures.saturating_add(1);
-        self.backoff_until = Millis(now.0.saturating_add(wait_ms));
     }
 
     /// Logs a certificate that differs from the pinned one, once for each.
@@ -297,9 +322,7 @@ impl WebVisits {
     /// Whether the last read lacks what the device's pages gave before, because its visit was cut short. False
     /// from the second failed visit in a row, so that a web server that hangs does not hold back SNMP's meters.
     pub(super) fn is_newly_cut_short(&self, ip: IpAddr) -> bool {
-        self.lock_devices()
-            .get(&ip)
-            .is_some_and(|state| state.is_cut_short && state.gave_data && state.failures == 1)
+        self.lock_devices().get(&ip).is_some_and(|state| state.is_newly_cut_short)
     }
 
     /// The counters that the profiles which the last read skipped might have set.
@@ -310,7 +333,8 @@ impl WebVisits {
     /// Lets the next read visit the device, however often visits have failed.
     pub(super) fn end_backoff(&self, ip: IpAddr) {
         if let Some(state) = self.lock_devices().get_mut(&ip) {
-            state.backoff_until = Millis(0);
+            state.backoff.until = Millis(0);
+            state.split_backoff.until = Millis(0);
         }
     }
 
@@ -321,6 +345,7 @@ impl WebVisits {
             || findings.login_withheld
             || findings.tls_problem.is_some()
             || !findings.unread_counters.is_empty()
+            || findings.split_search.is_some()
             || unexpected_cert.is_some();
 
         let mut devices = self.lock_devices();
@@ -331,6 +356,7 @@ impl WebVisits {
             state.script_tls_problem.clone_from(&findings.tls_problem);
             state.unread_counters.clone_from(&findings.unread_counters);
             state.record_login(ip, findings);
+            state.record_split_search(findings);
         }
     }
 
@@ -355,7 +381,7 @@ impl WebVisits {
     ) -> Reading {
         let needs_no_visit = settings.http.ports.is_empty() || !has_gaps(&reading);
         if let Some(state) = self.lock_devices().get_mut(&ip) {
-            state.is_cut_short = false;
+            state.is_newly_cut_short = false;
             if needs_no_visit {
                 state.visit_tls_problem = None;
                 state.profile_failed = false;
@@ -367,31 +393,38 @@ impl WebVisits {
         }
 
         let state = self.lock_devices().get(&ip).cloned().unwrap_or_default();
+        let is_for_split = !lacks_essentials(&reading);
+        // A visit for the split adds no identity, so a read without that visit must add none either.
+        let (backoff, identity) =
+            if is_for_split { (state.split_backoff, Bytes::new()) } else { (state.backoff, state.identity) };
+
         // An operator who has cleared the pin wants the pages to be read now.
         let was_pin_cleared = state.login_withheld && pin.stored.is_none();
-        let is_backing_off = clock::monotonic_millis() < state.backoff_until && !was_pin_cleared;
+        let is_backing_off = backoff.is_waiting() && !was_pin_cleared;
         if is_backing_off || is_excluded(ip, &settings.discovery.exclude) {
-            return merge_cached_identity(reading, &state.identity);
+            return merge_cached_identity(reading, &identity);
         }
 
         let slots = match origin {
             ReadOrigin::Scheduled => &self.scheduled_slots,
             ReadOrigin::Sweep => &self.sweep_slots,
         };
-        let Ok(_slot) = slots.try_acquire() else { return merge_cached_identity(reading, &state.identity) };
+        let Ok(_slot) = slots.try_acquire() else { return merge_cached_identity(reading, &identity) };
         let Ok(_permit) = self.active.acquire().await else { return reading };
 
-        let options = self.read_options(settings, ip, pin);
+        let mut options = self.read_options(settings, ip, pin);
+        options.skips_split &= !was_pin_cleared;
         let (reading, findings) = web::fill_gaps(reading, ip, &options).await;
-        self.finish_visit(ip, reading, findings, pin)
+        self.finish_visit(ip, reading, &findings, is_for_split, pin)
     }
 
     /// Records a visit's findings, and returns its reading with the cached identity.
     fn finish_visit(
         &self,
         ip: IpAddr,
-        reading: Reading,
-        findings: WebFindings,
+        mut reading: Reading,
+        findings: &WebFindings,
+        is_for_split: bool,
         pin: &mut CertPin,
     ) -> Reading {
         // Look up the state again: another read of the device may have changed it during the visit.
@@ -400,20 +433,25 @@ impl WebVisits {
 
         state.warn_unexpected_cert(ip, pin.observe(findings.fingerprint));
         state.login_withheld &= pin.stored.is_some();
-        state.record_login(ip, &findings);
-        state.warn_tls_problem(ip, &findings);
+        state.record_login(ip, findings);
+        state.warn_tls_problem(ip, findings);
+        state.record_split_search(findings);
 
-        state.visit_tls_problem = findings.tls_problem;
+        state.visit_tls_problem.clone_from(&findings.tls_problem);
         state.profile_failed = findings.profile_failed;
         state.has_missed = findings.has_missed;
-        state.is_cut_short = findings.is_cut_short;
 
-        let reading = merge_cached_identity(reading, &state.identity);
-        let found_data = findings.found && !findings.is_cut_short;
-        if found_data {
-            state.identity = convert::encode(&identity_of(&reading));
+        if !is_for_split {
+            reading = merge_cached_identity(reading, &state.identity);
+            let found_data = findings.found && !findings.is_cut_short;
+            if found_data {
+                state.identity = convert::encode(&identity_of(&reading));
+            }
+            state.backoff.update(clock::monotonic_millis(), found_data, findings.has_no_data);
         }
-        state.update_backoff(clock::monotonic_millis(), found_data, findings.has_no_data);
+
+        let backoff = if is_for_split { state.split_backoff } else { state.backoff };
+        state.is_newly_cut_short = findings.is_cut_short && backoff.gave_data && backoff.failures == 1;
         reading
     }
 }
@@ -452,6 +490,7 @@ fn visit_options(
         ports,
         ipp: true,
         try_all_families: false,
+        skips_split: state.split_backoff.is_waiting(),
         login: login.map(|login| Arc::new(DeviceLogin::new(&login.user, login.password.expose()))),
         pin: pin.get(),
         ..WebReadOptions::default()
@@ -479,7 +518,10 @@ mod tests {
     use super::*;
     use axum::http::{StatusCode, header};
     use axum::response::IntoResponse as _;
+    use quire_coordinator::metering::meters;
+    use quire_device::responder::MemoryResponder;
     use quire_proto::reading::Via;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
     fn settings(text: &str) -> Settings {
         Settings::parse(text).unwrap()
@@ -564,7 +606,7 @@ mod tests {
 
         assert_eq!(read(CertPin::from_stored(&[1; 32])).await, None);
         let state = web.lock_devices()[&ip].clone();
-        assert!(state.login_withheld && state.backoff_until > clock::monotonic_millis());
+        assert!(state.login_withheld && state.backoff.is_waiting());
 
         assert_eq!(read(CertPin::default()).await, Some(7), "it is asked at once");
         assert!(!web.lock_devices()[&ip].login_withheld);
@@ -750,20 +792,20 @@ mod tests {
     #[test]
     fn web_visit_backoff_jumps_to_a_day_only_for_pages_that_never_gave_data() {
         let now = Millis(1_000);
-        let wait = |state: &mut DeviceWebState, has_no_data| {
-            state.update_backoff(now, false, has_no_data);
-            state.backoff_until.0 - now.0
+        let wait = |state: &mut VisitBackoff, has_no_data| {
+            state.update(now, false, has_no_data);
+            state.until.0 - now.0
         };
 
-        assert_eq!(wait(&mut DeviceWebState::default(), true), MAX_BACKOFF_MS);
+        assert_eq!(wait(&mut VisitBackoff::default(), true), MAX_BACKOFF_MS);
 
         for (gave_data, max_ms) in [(false, MAX_BACKOFF_MS), (true, MAX_BACKOFF_AFTER_DATA_MS)] {
-            let mut state = DeviceWebState { gave_data, ..DeviceWebState::default() };
+            let mut state = VisitBackoff { gave_data, ..VisitBackoff::default() };
             let waits: Vec<u64> = (0..40).map(|_| wait(&mut state, gave_data)).collect();
             assert_eq!(waits[..4], [0, BASE_BACKOFF_MS, 3 * BASE_BACKOFF_MS, 7 * BASE_BACKOFF_MS]);
             assert_eq!(waits.iter().max(), Some(&max_ms));
 
-            state.update_backoff(now, true, false);
+            state.update(now, true, false);
             assert_eq!(wait(&mut state, gave_data), 0, "a successful visit resets the backoff");
         }
     }
@@ -808,6 +850,65 @@ mod tests {
         let from = |source: &str| [Meter { source: source.to_owned(), ..Meter::default() }];
         assert!(web.has_source_failed(ip, &from("/DevMgmt/ProductUsageDyn.xml")));
         assert!(!web.has_source_failed(ip, &from("1.3.6.1.2.1.43.10.2.1.4.1.1")));
+    }
+
+    /// An HP with a cyan toner, whose SNMP reading has everything but the split.
+    fn colour_printer(total: u64) -> Reading {
+        let printer = MemoryResponder::parse(&format!(
+            "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.11.2.3.9.1\n1.3.6.1.2.1.43.5.1.1.17.1|4|SER12345\n\
+             1.3.6.1.2.1.43.10.2.1.4.1.1|65|{total}\n1.3.6.1.2.1.43.11.1.1.6.1.1|4|Cyan Toner\n\
+             1.3.6.1.2.1.43.11.1.1.8.1.1|2|100\n1.3.6.1.2.1.43.11.1.1.9.1.1|2|61\n"
+        ));
+        *printer.read(Via::SnmpV2c, None).0.reading.unwrap()
+    }
+
+    #[tokio::test]
+    async fn colour_printer_without_a_split_is_left_alone_and_a_later_split_counts_only_new_pages() {
+        let usage = Arc::new(Mutex::new("<TotalImpressions>5000</TotalImpressions>".to_owned()));
+        let requests = Arc::new(AtomicUsize::new(0));
+        let served = Arc::clone(&usage);
+        let counted = Arc::clone(&requests);
+        let router = axum::Router::new().fallback(move || {
+            counted.fetch_add(1, Ordering::SeqCst);
+            let usage = served.lock().unwrap();
+            std::future::ready(format!(
+                "<ProductUsageDyn><PrinterSubunit>{usage}</PrinterSubunit></ProductUsageDyn>"
+            ))
+        });
+        let ip = IpAddr::from([127, 0, 79, 3]);
+        let listener = tokio::net::TcpListener::bind((ip, 0)).await.unwrap();
+        let settings = settings(&format!("[http]\nports = [{}]\n", listener.local_addr().unwrap().port()));
+        tokio::spawn(async move { axum::serve(listener, router).await });
+
+        let web = WebVisits::new(Browser::off(), "hq");
+        let read = async |reading: Reading| {
+            let reading =
+                web.complete(&settings, reading, ip, ReadOrigin::Scheduled, &mut CertPin::default()).await;
+            (reading, requests.swap(0, Ordering::SeqCst))
+        };
+
+        let (first, sent) = read(colour_printer(5_000)).await;
+        assert!(sent > 0 && first == colour_printer(5_000), "{sent} {first:?}");
+        assert_eq!(read(colour_printer(5_000)).await.1, 0);
+
+        let mut without_total = colour_printer(5_000);
+        without_total.counters.total = None;
+        assert_eq!(read(without_total).await.0.counters.total, Some(5_000), "another gap is filled at once");
+
+        web.end_backoff(ip);
+        let mut counting = Vec::new();
+        meters::advance(&mut counting, &first, 1_000);
+        for (total, color) in [(5_100, 1_098), (5_130, 1_128)] {
+            *usage.lock().unwrap() = format!(
+                "<MonochromeImpressions>4000</MonochromeImpressions><ColorImpressions>{color}</ColorImpressions>"
+            );
+            let events = meters::advance(&mut counting, &read(colour_printer(total)).await.0, total);
+            assert!(events.is_empty(), "{events:?}");
+        }
+
+        let used: Vec<(&str, u64)> =
+            counting.iter().map(|meter| (&*meter.field, meters::usage(meter))).collect();
+        assert_eq!(used, [("total", 130), ("mono", 0), ("color", 30)]);
     }
 
     /// A scheduled read and a sweep may read a device at the same time.

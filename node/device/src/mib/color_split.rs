@@ -115,7 +115,7 @@ pub(crate) fn subtract_from(total: u64, source: String, reading: &mut Reading, p
     subtract(reading, &SourcedCount { value: total, source }, [MONO, COLOR], prints_color);
 }
 
-fn is_black_only(reading: &Reading) -> bool {
+pub(crate) fn is_black_only(reading: &Reading) -> bool {
     reading.sources.contains_key(BLACK_ONLY)
         && [reading.counters.color, reading.counters.large_color].iter().all(|pages| pages.unwrap_or(0) == 0)
         && !has_color_supply(&reading.supplies)

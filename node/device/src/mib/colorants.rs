@@ -80,6 +80,15 @@ pub(crate) fn color_ability(answers: &SnmpAnswers, reading: &Reading) -> ColorAb
     if is_doubtful { ColorAbility::Unknown } else { ability }
 }
 
+/// True if a reading's supplies, model or counters point to a device that prints colour.
+pub(crate) fn may_print_color(reading: &Reading) -> bool {
+    let colorants = reading.supplies.iter().filter(|supply| is_colorant(supply));
+    has_color_supply(&reading.supplies)
+        || reading.counters.color.is_some_and(|pages| pages > 0)
+        || colorants.filter(|supply| supply.color.is_none()).count() >= PROCESS_COLORS
+        || suggests_color(reading)
+}
+
 /// True if the model or the supplies point to colour, though no supply is of one known colour.
 fn suggests_color(reading: &Reading) -> bool {
     let words_of = |text: &str| -> Vec<String> {

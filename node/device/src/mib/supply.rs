@@ -216,19 +216,22 @@ const LIGHT_COLORS: [(&str, [&str; 4]); 2] = [
 
 /// Substrings that name a colour, for languages with non-ASCII letters that inflect or join their words.
 const COLOR_PARTS: [(&str, &[&str]); 4] = [
-    ("black", &["чёрн", "черны", "черно", "ブラック", "黒"]),
-    ("cyan", &["błękitn", "голуб", "シアン"]),
-    ("magenta", &["пурпур", "マゼンタ"]),
-    ("yellow", &["żółt", "жёлт", "желт", "イエロー", "黄"]),
+    ("black", &["чёрн", "черны", "черно", "ブラック", "黒", "黑", "검정", "검은", "블랙", "čern"]),
+    ("cyan", &["błękitn", "голуб", "シアン", "青色", "시안", "청록", "azurov", "camgöbeği"]),
+    ("magenta", &["пурпур", "マゼンタ", "品红", "洋红", "洋紅", "마젠타", "자홍", "purpurov"]),
+    (
+        "yellow",
+        &["żółt", "жёлт", "желт", "イエロー", "黄", "黃", "노란", "노랑", "옐로", "žlut", "sárga", "sarı"],
+    ),
 ];
 
 /// The colour that a word means, in the languages that printers are set to.
 fn color_of(word: &str) -> Option<&'static str> {
     Some(match word {
         "black" | "schwarz" | "noir" | "noire" | "nero" | "negro" | "preto" | "zwart" => "black",
-        "svart" | "sort" | "musta" => "black",
-        "cyan" | "ciano" | "cian" | "cyaan" => "cyan",
-        "magenta" => "magenta",
+        "svart" | "sort" | "musta" | "nera" | "zwarte" | "fekete" | "siyah" => "black",
+        "cyan" | "ciano" | "cian" | "cyaan" | "syaani" | "cián" => "cyan",
+        "magenta" | "macenta" | "bíbor" => "magenta",
         "yellow" | "gelb" | "jaune" | "giallo" | "amarillo" | "amarelo" | "geel" | "gul" => "yellow",
         "keltainen" => "yellow",
         "gray" | "grey" | "grau" | "gris" => "gray",

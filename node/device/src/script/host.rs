@@ -33,6 +33,7 @@ const MAX_WALK_ROWS: u16 = 512;
 /// The rows that one GETBULK of a walk requests.
 const REPETITIONS: u8 = 20;
 const MAX_SUPPLIES: usize = 64;
+const MAX_COOKIE_CHARS: usize = 64;
 const MAX_LOG_LINES: usize = 50;
 const MAX_LOG_LINE_CHARS: usize = 200;
 /// Maximum length of a name, source or other text that a script sets.
@@ -435,6 +436,23 @@ impl ScriptHost {
         Ok([status, body].into_iter().collect())
     }
 
+    fn set_cookie(&mut self, name: &str, value: &str) -> RhaiResult<()> {
+        let is_word = |text: &str| {
+            let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+            (1..=MAX_COOKIE_CHARS).contains(&text.len()) && text.bytes().all(is_allowed)
+        };
+        if !is_word(name) || !is_word(value) {
+            return Err(script_error(&format!(
+                "set_cookie: a name or value has 1 to {MAX_COOKIE_CHARS} letters, digits, `-`, `_` or `.`"
+            )));
+        }
+
+        // Counted as a request, which bounds the number of cookies.
+        self.charge_request()?;
+        self.device.set_cookie(name, value);
+        Ok(())
+    }
+
     fn render_page(&mut self, path: &str) -> RhaiResult<Map> {
         let RenderedScriptPage { page, text } = self.load_page(path, ScriptDevice::render)?;
         self.charge_bytes(page.body.len() + text.len())?;
@@ -607,6 +625,9 @@ fn register_queries(engine: &mut Engine, host: &Shared) {
 
     let h = Arc::clone(host);
     engine.register_fn("page", move |path: &str| lock(&h).render_page(path));
+
+    let h = Arc::clone(host);
+    engine.register_fn("set_cookie", move |name: &str, value: &str| lock(&h).set_cookie(name, value));
 }
 
 fn register_setters(engine: &mut Engine, host: &Shared) {
@@ -664,6 +685,12 @@ fn register_documents(engine: &mut Engine, host: &Shared) {
 
     engine.register_fn("html", |text: &str| Html::new(text));
     engine.register_fn("count", pages::count);
+    engine.register_fn("percentage", pages::percentage);
+    engine.register_fn("supply_kind", pages::supply_kind);
+    engine.register_fn("supply_color", pages::supply_color);
+    engine.register_fn("means", |label: &str, term: &str| -> RhaiResult<bool> {
+        pages::means(label, term).map_err(|error| script_error(&error))
+    });
 
     let h = Arc::clone(host);
     engine.register_fn("rows", move |page: &mut Html, selector: &str| -> RhaiResult<Array> {

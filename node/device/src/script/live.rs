@@ -365,6 +365,10 @@ impl ScriptDevice for LiveDevice {
         page.map(|page| self.with_source_url(page, path))
     }
 
+    fn set_cookie(&mut self, name: &str, value: &str) {
+        self.pages.set_cookie(name, value);
+    }
+
     fn render(&mut self, path: &WebPath, max_bytes: usize) -> Result<RenderedScriptPage, ScriptPageError> {
         let max_bytes = self.page_limit(max_bytes);
         let pages = &mut self.pages;

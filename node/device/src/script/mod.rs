@@ -118,6 +118,9 @@ pub(crate) trait ScriptDevice: Send {
         Err(ScriptPageError::Browser("no browser is available".to_owned()))
     }
 
+    /// Sends a cookie with the pages that are fetched from now on.
+    fn set_cookie(&mut self, _name: &str, _value: &str) {}
+
     /// The SNMP version in use. It matters because SNMPv1 has no GETBULK.
     fn via(&self) -> Via;
 }

@@ -8,6 +8,8 @@ use rhai::{Array, Dynamic, Map};
 use scraper::Selector;
 use serde_json::Value as Json;
 
+use crate::mib::supply::color_word;
+use crate::web::ews::{self, labels};
 use crate::web::markup;
 
 /// Maximum number of elements that one query returns. A page of counters has a few hundred cells.
@@ -166,8 +168,33 @@ impl Html {
 
 /// Parses a count as pages write it (`1,234`, `1 234`). Returns `()` for any other text.
 pub(super) fn count(text: &str) -> Dynamic {
-    let count = crate::web::ews::number(text).and_then(|count| i64::try_from(count).ok());
+    let count = ews::number(text).and_then(|count| i64::try_from(count).ok());
     count.map_or(Dynamic::UNIT, Dynamic::from_int)
+}
+
+/// The percentage in a text, or `()`.
+pub(super) fn percentage(text: &str) -> Dynamic {
+    ews::percentage(text).map_or(Dynamic::UNIT, |percent| Dynamic::from_int(percent.into()))
+}
+
+/// Whether a label has a word for `term`, in one of the known languages.
+pub(super) fn means(label: &str, term: &str) -> Result<bool, String> {
+    labels::means(&truncate_label(label), term)
+}
+
+/// The kind of supply that a name means.
+pub(super) fn supply_kind(name: &str) -> String {
+    labels::supply_kind(&truncate_label(name)).word().to_owned()
+}
+
+/// The one colour in a supply's name, or `()`.
+pub(super) fn supply_color(name: &str) -> Dynamic {
+    color_word(&truncate_label(name)).map_or(Dynamic::UNIT, |color| color.to_owned().into())
+}
+
+/// Bounds the work of one step of a script, because a label is searched for a few hundred words.
+fn truncate_label(label: &str) -> String {
+    label.chars().take(MAX_CELL_CHARS).collect()
 }
 
 #[cfg(test)]

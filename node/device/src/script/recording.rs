@@ -20,7 +20,8 @@ use super::{
     PriorAnswers, Profile, ProfileSet, RenderedScriptPage, ScriptDevice, ScriptPage, ScriptPageError, WebPath,
 };
 use crate::mib::color_split;
-use crate::{DeviceRead, RequestMiss, has_gaps, merge};
+use crate::web::merge::fill_split;
+use crate::{DeviceRead, RequestMiss, has_gaps, lacks_essentials, merge};
 
 /// The recorded SNMP objects and web pages of a device.
 #[derive(Clone, Debug, Default)]
@@ -268,8 +269,10 @@ pub fn dry_run(
         }
 
         let found = run(reader, &Reading::default(), PriorAnswers::default());
-        if let Some(found) = found.and_then(|found| page_readers::accept(reader, found)) {
-            reading = Some(merge(reading.unwrap_or_default(), found, Reading::default()));
+        let Some(found) = found.and_then(|found| page_readers::accept(reader, found)) else { continue };
+        match &mut reading {
+            Some(reading) if !lacks_essentials(reading) => fill_split(reading, &found),
+            _ => reading = Some(merge(reading.unwrap_or_default(), found, Reading::default())),
         }
     }
 

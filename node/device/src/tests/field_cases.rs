@@ -1,15 +1,22 @@
 //! Reads the devices from public bug reports and compares them with the values in their `case.json`.
 //!
-//! The cases are in the folder `field` next to the recordings. Those with web pages or several SNMP agents need a
-//! running node, and are left to the end-to-end tests.
+//! The cases are anywhere below the folder `field` next to the recordings. Those with IPP, several SNMP agents or steps
+//! over time are left to that folder's own scripts.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
 
-use quire_proto::reading::Via;
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::{Html, IntoResponse as _};
+use quire_proto::reading::{Reading, Via};
 use serde_json::Value as Json;
 
 use super::recordings::files;
 use crate::responder::{MemoryResponder, ResponderQuirk};
+use crate::web::http::tests::serve;
+use crate::web::{WebReadOptions, fill_gaps, read_without_snmp};
 use crate::{DeviceListingInfo, device_json};
 
 /// genErr of RFC 3416 section 3.
@@ -31,8 +38,33 @@ fn look_up(device: &Json, key: &str) -> Json {
     list.as_array().and_then(|rows| rows.iter().find(is_wanted)).map_or(Json::Null, |row| at_path(row, rest))
 }
 
-/// Reads a case three times, and describes every value that is not as expected.
-fn mismatches(recording: &Path, case: &Json) -> Vec<String> {
+/// The folder and `case.json` of every case below `folder` that has no steps.
+fn cases(folder: &Path) -> Vec<(PathBuf, Json)> {
+    let Ok(text) = std::fs::read(folder.join("case.json")) else {
+        let entries = std::fs::read_dir(folder).into_iter().flatten();
+        return entries.flat_map(|entry| cases(&entry.unwrap().path())).collect();
+    };
+
+    let case: Json = serde_json::from_slice(&text).unwrap();
+    if case["steps"].is_null() { vec![(folder.to_owned(), case)] } else { Vec::new() }
+}
+
+/// Describes every value of a reading that is not as its case expects.
+fn mismatches(name: &str, case: &Json, reading: Option<&Reading>) -> Vec<String> {
+    let device = reading.map_or(Json::Null, |reading| device_json(&DeviceListingInfo::default(), reading));
+    let describe = |(key, expected): (&String, &Json)| {
+        let found = match key.as_str() {
+            "device" => Json::from(!device.is_null()),
+            "devices" => Json::from(u8::from(!device.is_null())),
+            _ => look_up(&device, key),
+        };
+        (found != *expected).then(|| format!("{name}: {key} is {found}, not {expected}"))
+    };
+    case["expect"].as_object().unwrap().iter().filter_map(describe).collect()
+}
+
+/// Reads a case three times by SNMP, and describes every value that is not as expected.
+fn snmp_mismatches(recording: &Path, case: &Json) -> Vec<String> {
     let mut responder = MemoryResponder::load(recording);
     let mut via = Via::SnmpV2c;
     if case["serve"]["v1_only"] == true {
@@ -42,49 +74,66 @@ fn mismatches(recording: &Path, case: &Json) -> Vec<String> {
         responder.quirk = ResponderQuirk::Refusing(usize::MAX, GENERAL_ERROR);
     }
 
-    let mut mismatches = Vec::new();
+    let mut wrong = Vec::new();
     let mut plan = None;
     for read in 1..=3 {
         let (outcome, _) = responder.read(via, plan);
         let reading = outcome.reading.filter(|_| outcome.complete);
-        let device =
-            reading.map_or(Json::Null, |reading| device_json(&DeviceListingInfo::default(), &reading));
-
-        for (key, expected) in case["expect"].as_object().unwrap() {
-            let found = match key.as_str() {
-                "device" => Json::from(!device.is_null()),
-                "devices" => Json::from(u8::from(!device.is_null())),
-                _ => look_up(&device, key),
-            };
-            if found != *expected {
-                mismatches
-                    .push(format!("{}, read {read}: {key} is {found}, not {expected}", recording.display()));
-            }
-        }
+        wrong.extend(mismatches(&format!("{}, read {read}", recording.display()), case, reading.as_deref()));
         plan = Some(outcome.plan);
     }
-    mismatches
+    wrong
 }
 
 #[test]
 fn snmp_recordings_from_bug_reports_yield_the_readings_in_their_case_files() {
     let Some(folder) = quire_test_support::recordings() else { return };
 
-    let mut cases = 0;
+    let mut tried = 0;
     let mut wrong = Vec::new();
-    for entry in std::fs::read_dir(folder.join("field")).unwrap() {
-        let folder = entry.unwrap().path();
-        let Ok(text) = std::fs::read(folder.join("case.json")) else { continue };
-        let case: Json = serde_json::from_slice(&text).unwrap();
+    for (folder, case) in cases(&folder.join("field")) {
         let is_snmp_only = case["pages"].is_null() && case["serve"]["silent"] != true;
         let recordings = files(&folder);
         if is_snmp_only && let [recording] = &recordings[..] {
-            cases += 1;
-            wrong.extend(mismatches(recording, &case));
+            tried += 1;
+            wrong.extend(snmp_mismatches(recording, &case));
         }
     }
 
-    assert!(cases > 0, "no case was found");
+    assert!(tried > 0, "no case was found");
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[tokio::test]
+async fn web_pages_from_bug_reports_yield_the_readings_in_their_case_files() {
+    let Some(folder) = quire_test_support::recordings() else { return };
+
+    let mut tried = 0;
+    let mut wrong = Vec::new();
+    for (folder, case) in cases(&folder.join("field")) {
+        let Some(paths) = case["pages"].as_object() else { continue };
+        let text_of = |file: &Json| std::fs::read_to_string(folder.join(file.as_str().unwrap())).unwrap();
+        let pages: BTreeMap<String, String> =
+            paths.iter().map(|(path, file)| (path.clone(), text_of(file))).collect();
+        let port = serve(move |request: Request| match pages.get(&request.uri().to_string()) {
+            Some(page) => Html(page.clone()).into_response(),
+            None => StatusCode::NOT_FOUND.into_response(),
+        });
+
+        let ip = Ipv4Addr::LOCALHOST.into();
+        let options = WebReadOptions { ports: vec![port.await], ..WebReadOptions::default() };
+        let reading = if case["serve"]["silent"] == true {
+            read_without_snmp(ip, &options).await.0
+        } else {
+            let (outcome, _) = MemoryResponder::load(&files(&folder)[0]).read(Via::SnmpV2c, None);
+            Some(fill_gaps(*outcome.reading.unwrap(), ip, &options).await.0)
+        };
+
+        tried += 1;
+        wrong.extend(mismatches(&folder.display().to_string(), &case, reading.as_ref()));
+    }
+
+    assert!(tried > 0, "no case was found");
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 

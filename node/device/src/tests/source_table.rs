@@ -36,7 +36,7 @@ fn brands(profile: &Profile) -> Vec<&'static str> {
 /// The sources of the page readers that are written in Rust, by family. They are searched for counter names.
 const PAGES: [(&str, &str); 7] = [
     ("brother", include_str!("../web/ews/brother.rs")),
-    ("epson", include_str!("../web/ews/epson.rs")),
+    ("epson", include_str!("../web/ews/epson/usage.rs")),
     ("hp", include_str!("../web/ews/hp.rs")),
     ("kyocera", include_str!("../web/ews/kyocera.rs")),
     ("ricoh", include_str!("../web/ews/ricoh.rs")),

@@ -135,6 +135,33 @@ async fn ipp_counter_does_not_replace_the_counter_of_an_unanswered_web_page() {
 }
 
 #[tokio::test]
+async fn ipp_is_asked_for_a_split_that_the_pages_lack_and_changes_no_total() {
+    let mut attributes = hp_attributes();
+    attributes.pop();
+    attributes.extend(b"\x34\0\x21printer-impressions-completed-col\0\0");
+    attributes.extend(b"\x4a\0\0\0\x0amonochrome\x21\0\0\0\x04\0\0\0\x05");
+    attributes.extend(b"\x4a\0\0\0\x0afull-color\x21\0\0\0\x04\0\0\0\x04\x37\0\0\0\0\x03");
+    let usage = "<ProductUsageDyn><PrinterSubunit><TotalImpressions>7</TotalImpressions></PrinterSubunit></ProductUsageDyn>";
+    let pages = [(USAGE.to_owned(), usage.into()), ("/ipp/print".to_owned(), attributes)];
+    let server = FaultyServer::start(pages.into()).await;
+
+    let printer = MemoryResponder::parse(
+        "1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.11.2.3.9.1\n1.3.6.1.2.1.43.5.1.1.17.1|4|SER12345\n\
+         1.3.6.1.2.1.43.11.1.1.6.1.1|4|Cyan Toner\n1.3.6.1.2.1.43.11.1.1.8.1.1|2|100\n\
+         1.3.6.1.2.1.43.11.1.1.9.1.1|2|61\n",
+    );
+    let standard = *printer.read(Via::SnmpV2c, None).0.reading.unwrap();
+    for (skips_split, color, search) in [(false, Some(4), Some(SplitSearch::Found)), (true, None, None)] {
+        let options = WebReadOptions { skips_split, ..server.options.clone() };
+        let (reading, findings) = fill_gaps(standard.clone(), server.ip, &options).await;
+        assert_eq!(
+            (reading.counters.total, reading.counters.color, findings.split_search),
+            (Some(7), color, search)
+        );
+    }
+}
+
+#[tokio::test]
 async fn device_web_server_that_ignores_one_page_still_gives_the_other_values() {
     let server = hp().await;
     for (ignored, total, serial) in [(CONFIG, 7, None), (USAGE, 9, Some("CND8F5PF0F"))] {

@@ -1,16 +1,39 @@
 //! Merging of readings from several protocols: SNMP takes precedence, and web pages and IPP fill its gaps.
 
-use quire_proto::reading::{AlternativeValue, Facts, Reading, SNMP_TOTAL_STANDS, Supply, SupplyState};
+use quire_proto::reading::{
+    AlternativeValue, Counters, Facts, LARGE_ONCE, LARGE_TWICE, Reading, SNMP_TOTAL_STANDS, Supply,
+    SupplyState,
+};
 
-use crate::mib::color_split;
 use crate::mib::family::{COUNTERS, counter_mut};
+use crate::mib::{color_split, colorants};
 
-/// True if the reading lacks something essential: the serial number, the total, or a level for any supply.
+/// Pages that a device can print between the requests of two protocols.
+const MAX_PAGES_DURING_VISIT: u64 = 100;
+
+/// Why a split is only among a reading's `others`.
+const SPLIT_DOES_NOT_FIT: &str = "mono and colour from this source do not add up to the total";
+
+/// True if web pages or IPP are worth asking.
 pub fn has_gaps(reading: &Reading) -> bool {
+    lacks_essentials(reading) || lacks_split(reading)
+}
+
+/// True if the reading lacks the serial number, the total, or a level for any supply.
+pub fn lacks_essentials(reading: &Reading) -> bool {
     let has_level = |supply: &Supply| supply.percent.is_some() || supply.state == SupplyState::Unlimited;
     reading.facts.serial.is_none()
         || reading.counters.total.is_none()
         || !reading.supplies.iter().any(has_level)
+}
+
+/// True if a colour printer lacks mono or colour. Pages and IPP count impressions, so they cannot split another unit.
+pub(super) fn lacks_split(reading: &Reading) -> bool {
+    let counters = &reading.counters;
+    counters.mono.and(counters.color).is_none()
+        && counters.unit.is_none()
+        && !color_split::is_black_only(reading)
+        && colorants::may_print_color(reading)
 }
 
 /// The identity in an incomplete reading, without counters or anything else that may have been cut short.
@@ -34,6 +57,38 @@ fn fill(mut into: Reading, from: Reading) -> Reading {
         fill_from(&mut into, &from);
     }
     into
+}
+
+/// Adds the counters of a source that was asked only for the split, if it completes the split.
+///
+/// Invariant: the total, identity, supplies and status stay as they are. A source without a split is asked only now and
+/// then, so any other value from it would come and go.
+pub(crate) fn fill_split(into: &mut Reading, from: &Reading) {
+    if !lacks_split(into) || are_different_devices(into, from) {
+        return;
+    }
+
+    let mut counters = Reading { counters: from.counters.clone(), ..Reading::default() };
+    counters.sources.clone_from(&from.sources);
+    counters.sources.remove("conditions");
+    counters.via.clone_from(&from.via);
+
+    let mut completed = into.clone();
+    fill_from(&mut completed, &counters);
+    color_split::complete(&mut completed);
+
+    if completed.counters.mono.and(completed.counters.color).is_some() {
+        *into = completed;
+    } else {
+        into.others.extend(completed.others.into_iter().filter(|other| other.why == SPLIT_DOES_NOT_FIT));
+    }
+}
+
+/// Whether mono plus colour from one source can be the parts of another source's total. An engine's total may include
+/// reports and jams, so it may be a tenth higher. The zeros of a device that is starting do not pass: meters that began
+/// with them would count its whole life as usage.
+fn is_split_of(parts: u64, total: u64) -> bool {
+    parts <= total.saturating_add(MAX_PAGES_DURING_VISIT) && parts >= total - total / 10
 }
 
 /// Fills the gaps of `into` from another reading of the same machine.
@@ -68,6 +123,11 @@ fn are_different_devices(one: &Reading, other: &Reading) -> bool {
     let Some(one) = normalized_serial(one) else { return false };
     let Some(other) = normalized_serial(other) else { return false };
     !one.ends_with(&other) && !other.ends_with(&one)
+}
+
+/// True if both counts exist, and differ by no more than what the device may have printed between them.
+fn is_same_count(one: Option<u64>, other: Option<u64>) -> bool {
+    one.zip(other).is_some_and(|(one, other)| one.abs_diff(other) <= MAX_PAGES_DURING_VISIT)
 }
 
 struct Filler<'a> {
@@ -114,24 +174,25 @@ impl Filler<'_> {
         self.fill_field("sys_descr", |reading| &mut reading.facts.sys_descr, sys_descr);
     }
 
-    /// A partial counter is taken only if it can be a part of the merged total. Mono and colour come from the same
-    /// reading, because two protocols may split them differently.
+    /// A partial counter is taken only if it can be a part of the merged total.
     fn fill_counters(&mut self) {
         let from = self.from;
+        let had_total = self.into.counters.total.is_some();
         self.keep_outranked_total();
-        if self.into.counters.total.is_none() && from.counters.total.is_some() {
+        if !had_total && from.counters.total.is_some() {
             self.into.counters.unit.clone_from(&from.counters.unit);
         }
         self.fill_field("counters.total", |reading| &mut reading.counters.total, &from.counters.total);
 
         let ours = self.into.counters.clone();
+        let takes_split = self.accept_split(had_total);
         let mut theirs = from.counters.clone();
         for name in COUNTERS.into_iter().filter(|name| *name != "total") {
             let Some(value) = counter_mut(&mut theirs, name).and_then(Option::take) else { continue };
             let is_part = ours.unit == theirs.unit && ours.total.is_none_or(|total| value <= total);
             let fits = match name {
                 "scans" => true,
-                "mono" | "color" => is_part && ours.mono.or(ours.color).is_none(),
+                "mono" | "color" => takes_split,
                 "large_mono" | "large_color" => is_part && ours.large_mono.or(ours.large_color).is_none(),
                 _ => is_part,
             };
@@ -143,10 +204,50 @@ impl Filler<'_> {
             }
         }
 
-        let key = color_split::BLACK_ONLY;
-        if from.sources.contains_key(key) && !self.into.sources.contains_key(key) {
+        self.fill_source(color_split::BLACK_ONLY);
+        // The weight of a large page describes the other reading's totals.
+        let has_their_totals = takes_split || is_same_count(ours.total, from.counters.total);
+        if ours.large.is_none() && self.into.counters.large.is_some() && has_their_totals {
+            self.fill_source(LARGE_ONCE);
+            self.fill_source(LARGE_TWICE);
+        }
+    }
+
+    /// Copies an entry of the sources that belongs to no value.
+    fn fill_source(&mut self, key: &str) {
+        if self.from.sources.contains_key(key) && !self.into.sources.contains_key(key) {
             self.copy_source(key, key);
         }
+    }
+
+    /// Whether the other reading's mono and colour may be taken. Two protocols may split differently, so one of the two
+    /// is added to ours only if they agree on the other. A split that does not fit our own total goes to `others`.
+    fn accept_split(&mut self, has_own_total: bool) -> bool {
+        let Counters { total, mono, color, .. } = self.into.counters;
+        let theirs = &self.from.counters;
+        let agrees = |ours: Option<u64>, theirs: Option<u64>| ours.is_none() || is_same_count(ours, theirs);
+        let is_comparable = self.into.counters.unit == theirs.unit
+            && agrees(mono, theirs.mono)
+            && agrees(color, theirs.color);
+        let is_complete = mono.is_some() && (color.is_some() || color_split::is_black_only(self.into));
+        if is_complete || !is_comparable {
+            return false;
+        }
+
+        let Some(total) = total else { return theirs.mono.or(theirs.color).is_some() };
+        let (Some(their_mono), Some(their_color), true) = (theirs.mono, theirs.color, has_own_total) else {
+            return theirs.mono.max(theirs.color).is_some_and(|part| part <= total);
+        };
+
+        let fits = is_split_of(their_mono.saturating_add(their_color), total);
+        if !fits {
+            for (field, value) in [("counters.mono", their_mono), ("counters.color", their_color)] {
+                let source = self.from.sources.get(field).cloned().unwrap_or_default();
+                let why = SPLIT_DOES_NOT_FIT.to_owned();
+                self.into.others.push(AlternativeValue { field: field.to_owned(), value, source, why });
+            }
+        }
+        fits
     }
 
     /// Keeps a differing total from another protocol next to the one that takes precedence.
@@ -350,6 +451,75 @@ mod tests {
         let mut web = reading(Via::Http, None, None);
         web.counters.duplex = Some(2);
         assert_eq!(merge(sheets, web, Reading::default()).counters.duplex, None);
+    }
+
+    fn colour_printer() -> Reading {
+        let mut printer = reading(Via::SnmpV2c, Some("S1"), Some(10_000));
+        printer.supplies = vec![toner("cyan", Some(40), SupplyState::Ok)];
+        printer
+    }
+
+    fn page_with_split(mono: Option<u64>, color: Option<u64>) -> Reading {
+        let mut page = reading(Via::Http, Some("S1"), Some(10_004));
+        page.facts.location = Some("Hall".into());
+        page.counters = Counters { mono, color, scans: Some(5), ..page.counters };
+        page
+    }
+
+    #[test]
+    fn missing_split_is_a_gap_only_on_a_colour_printer_that_counts_impressions() {
+        let has_gaps_after = |change: fn(&mut Reading)| {
+            let mut printer = colour_printer();
+            change(&mut printer);
+            has_gaps(&printer)
+        };
+
+        assert!(has_gaps_after(|_| ()));
+        assert!(has_gaps_after(|it| it.counters.mono = Some(7)));
+        assert!(has_gaps_after(|it| {
+            it.supplies[0].name = "Tri-color Cartridge".into();
+            it.supplies[0].color = None;
+        }));
+        assert!(!has_gaps_after(|it| it.supplies = vec![toner("black", Some(40), SupplyState::Ok)]));
+        assert!(!has_gaps_after(|it| it.counters.unit = Some("meters".to_owned())));
+        assert!(!has_gaps_after(|it| it.counters = page_with_split(Some(7), Some(0)).counters));
+    }
+
+    #[test]
+    fn source_asked_for_the_split_adds_only_counters_and_never_the_total() {
+        let mut printer = colour_printer();
+        fill_split(&mut printer, &page_with_split(None, None));
+        fill_split(&mut printer, &page_with_split(Some(0), None));
+        assert_eq!(printer, colour_printer());
+
+        fill_split(&mut printer, &page_with_split(Some(7_000), Some(3_004)));
+        let Counters { total, mono, color, scans, .. } = printer.counters;
+        assert_eq!([total, mono, color, scans], [10_000, 7_000, 3_004, 5].map(Some));
+        assert_eq!(
+            (printer.facts.location.as_deref(), printer.sources["counters.total"].as_str()),
+            (None, "SnmpV2c")
+        );
+    }
+
+    #[test]
+    fn split_that_does_not_fit_the_total_is_kept_only_as_an_alternative() {
+        for (mono, color) in [(0, 0), (4_000, 3_000), (8_000, 8_000)] {
+            let mut printer = colour_printer();
+            fill_split(&mut printer, &page_with_split(Some(mono), Some(color)));
+
+            assert_eq!(printer.counters, colour_printer().counters);
+            assert_eq!(printer.others.iter().map(|other| other.value).collect::<Vec<_>>(), [mono, color]);
+        }
+    }
+
+    #[test]
+    fn half_of_a_split_is_completed_only_by_a_source_that_agrees_on_it() {
+        for (snmp_color, mono) in [(3_000, Some(7_000)), (2_000, None)] {
+            let mut printer = colour_printer();
+            printer.counters.color = Some(snmp_color);
+            fill_split(&mut printer, &page_with_split(Some(7_000), Some(3_004)));
+            assert_eq!((printer.counters.mono, printer.counters.color), (mono, Some(snmp_color)));
+        }
     }
 
     #[test]

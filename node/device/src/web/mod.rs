@@ -71,6 +71,8 @@ pub struct WebReadOptions {
     /// A profile is stalled if the web server or the browser does not answer it, or if it runs out of time. If this is
     /// set, such a profile just fails, and the read still counts as complete.
     pub skips_stalled_profiles: bool,
+    /// Send no request only for a missing split into mono and colour.
+    pub skips_split: bool,
 }
 
 impl WebReadOptions {
@@ -115,6 +117,16 @@ pub struct RemoteRenderOutcome {
     pub findings: WebFindings,
 }
 
+/// The result of the requests that a visit sent only for a missing split into mono and colour.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SplitSearch {
+    Found,
+    /// The device answered, and has no usable split.
+    Absent,
+    /// A source that may have the split gave no answer.
+    Unanswered,
+}
+
 /// What the requests revealed about the device's web server, apart from the reading.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WebFindings {
@@ -139,10 +151,13 @@ pub struct WebFindings {
     pub is_cut_short: bool,
     /// The counters that stalled profiles might have set, for `script::omit_unread_counters`.
     pub unread_counters: Vec<&'static str>,
+    /// `None` if the visit sent no request only for the split.
+    pub split_search: Option<SplitSearch>,
 }
 
 impl WebFindings {
-    /// Merges in the findings of another visit to the same device. `has_no_data` is not merged: it describes one visit.
+    /// Merges in the findings of another visit to the same device. `has_no_data` and `split_search` are not merged:
+    /// they describe one visit.
     pub fn add(&mut self, other: &WebFindings) {
         self.fingerprint = self.fingerprint.or(other.fingerprint);
         self.login_refused |= other.login_refused;
@@ -226,6 +241,14 @@ async fn visit_with_retry(
     findings.is_cut_short = verdict != AttemptVerdict::Complete;
     findings.has_missed |= findings.is_cut_short;
     findings.has_no_data &= !findings.has_missed;
+
+    // Most devices have a closed port, so a miss matters only if no other port had data.
+    let is_unanswered = findings.profile_failed || findings.has_missed && !findings.found;
+    findings.split_search = findings.split_search.map(|search| match search {
+        _ if findings.is_cut_short => SplitSearch::Unanswered,
+        SplitSearch::Absent if is_unanswered => SplitSearch::Unanswered,
+        search => search,
+    });
     (reading, findings)
 }
 

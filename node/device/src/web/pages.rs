@@ -9,6 +9,7 @@
 //! the same settings, and does not pass the page on. Both queues are bounded (the node's `cluster::rpc::remote_render`
 //! and `collector::remote_render`).
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use tokio::sync::watch;
@@ -38,6 +39,8 @@ pub struct DevicePages {
     /// The ports that have not been tried, with the next one last.
     untried_ports: Vec<u16>,
     session: Option<HttpSession>,
+    /// The cookies that the script has set, by name.
+    cookies: BTreeMap<String, String>,
     findings: WebFindings,
     browser_wait: watch::Sender<BrowserWait>,
 }
@@ -50,6 +53,7 @@ impl DevicePages {
             options: options.clone(),
             untried_ports: options.ports.iter().rev().copied().collect(),
             session: None,
+            cookies: BTreeMap::new(),
             findings: WebFindings::default(),
             browser_wait: watch::Sender::default(),
         }
@@ -64,6 +68,14 @@ impl DevicePages {
         self.findings.clone()
     }
 
+    /// Sends a cookie with this node's requests from now on.
+    pub(crate) fn set_cookie(&mut self, name: &str, value: &str) {
+        self.cookies.insert(name.to_owned(), value.to_owned());
+        if let Some(session) = &mut self.session {
+            session.set_cookie(name, value);
+        }
+    }
+
     /// Fetches the page at `path`, which may have at most `max_bytes`.
     pub(crate) async fn fetch(&mut self, path: &str, max_bytes: usize) -> Result<HttpResponse, WebError> {
         if self.session.is_some() {
@@ -74,6 +86,9 @@ impl DevicePages {
             let Ok(mut session) = open_session(self.ip, &self.options, &self.options.ports, port) else {
                 continue;
             };
+            for (name, value) in &self.cookies {
+                session.set_cookie(name, value);
+            }
             session.allow_requests(MAX_SCRIPT_REQUESTS);
             session.limit_page(max_bytes);
             let fetched = session.fetch(path).await;

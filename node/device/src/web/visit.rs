@@ -2,6 +2,7 @@
 //! in which order.
 //!
 //! A [`WebVisit`] keeps each result as it arrives, so that a visit that runs out of time still has the identity.
+//! Once the essentials are known, the remaining sources are asked only for a missing split into mono and colour.
 
 use std::net::IpAddr;
 
@@ -9,8 +10,8 @@ use quire_proto::reading::{Reading, Via};
 
 use super::ews::{self, EwsPage, EwsPageSpec, EwsParser, PARSERS, ReadingBuilder};
 use super::http::{HttpSession, WebError};
-use super::merge::{fill_from, has_gaps, merge};
-use super::{WebFindings, WebReadOptions, ipp, open_session, record_findings};
+use super::merge::{fill_from, fill_split, has_gaps, lacks_essentials, lacks_split, merge};
+use super::{SplitSearch, WebFindings, WebReadOptions, ipp, open_session, record_findings};
 use crate::script::page_readers::{self, PageReaderMiss};
 
 /// Size limit of a page that is parsed here. Captured pages have up to 21,000 bytes, and a parser's work
@@ -27,6 +28,13 @@ const HTTPS_PORT: u16 = 443;
 /// The paths at which printers serve IPP, most common first.
 const IPP_PATHS: [&str; 4] = ["/ipp/print", "/ipp/printer", "/ipp", "/"];
 
+/// What a source is asked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Essentials,
+    Split,
+}
+
 /// One visit to one device.
 pub(super) struct WebVisit<'a> {
     ip: IpAddr,
@@ -37,6 +45,9 @@ pub(super) struct WebVisit<'a> {
     web: Reading,
     /// What IPP gave.
     attributes: Reading,
+    /// What the sources gave that were asked only for the split.
+    for_split: Vec<Reading>,
+    has_sought_split: bool,
     findings: WebFindings,
     /// The port whose pages had data.
     page_port: Option<u16>,
@@ -52,6 +63,8 @@ impl<'a> WebVisit<'a> {
             standard,
             web: Reading::default(),
             attributes: Reading::default(),
+            for_split: Vec::new(),
+            has_sought_split: false,
             findings: WebFindings::default(),
             page_port: None,
             silent_ports: Vec::new(),
@@ -63,15 +76,32 @@ impl<'a> WebVisit<'a> {
         let reading = self.merged();
         let mut findings = self.findings;
 
-        findings.found = !self.web.via.is_empty() || !self.attributes.via.is_empty();
+        findings.found =
+            !self.web.via.is_empty() || !self.attributes.via.is_empty() || !self.for_split.is_empty();
         findings.has_no_data &= !findings.found && !findings.profile_failed;
 
-        // A TLS problem needs no fix if everything was read in another way.
-        if !has_gaps(&reading) {
+        let search = if lacks_split(&reading) { SplitSearch::Absent } else { SplitSearch::Found };
+        findings.split_search = self.has_sought_split.then_some(search);
+
+        // A TLS problem needs no fix if what the visit was made for was read in another way.
+        let is_lacking = if lacks_essentials(&self.standard) { lacks_essentials } else { has_gaps };
+        if !is_lacking(&reading) {
             findings.tls_problem = None;
         }
 
         (reading, findings)
+    }
+
+    /// What the next source is asked for; `None` if there is no reason to ask one.
+    fn next_need(&mut self) -> Option<Need> {
+        let reading = self.merged();
+        if lacks_essentials(&reading) {
+            return Some(Need::Essentials);
+        }
+
+        let seeks_split = lacks_split(&reading) && !self.options.skips_split;
+        self.has_sought_split |= seeks_split;
+        seeks_split.then_some(Need::Split)
     }
 
     fn merged(&self) -> Reading {
@@ -80,7 +110,12 @@ impl<'a> WebVisit<'a> {
         if self.attributes.facts.vendor.is_some() {
             web.facts.vendor = None;
         }
-        merge(self.standard.clone(), web, self.attributes.clone())
+
+        let mut merged = merge(self.standard.clone(), web, self.attributes.clone());
+        for reading in &self.for_split {
+            fill_split(&mut merged, reading);
+        }
+        merged
     }
 
     /// The vendor whose pages are tried. One that only IPP names counts if pages are known for it.
@@ -98,14 +133,12 @@ impl<'a> WebVisit<'a> {
 
     /// Tries the ports in order, until the pages of one have data.
     pub(super) async fn read_pages(&mut self) {
-        if !has_gaps(&self.merged()) {
-            return;
-        }
+        let Some(need) = self.next_need() else { return };
 
         let mut tried = false;
         let mut missed = false;
         for &port in &self.options.ports {
-            tried |= self.run_parsers(port, &mut missed).await;
+            tried |= self.run_parsers(port, need, &mut missed).await;
             tried |= self.run_page_readers(port, &mut missed).await;
             // A refused login is refused on every port.
             if self.page_port.is_some() || self.findings.login_refused {
@@ -119,7 +152,7 @@ impl<'a> WebVisit<'a> {
 
     /// Reads the first family whose pages have data. Returns false if there is no family to try. `missed` is set if
     /// the device may have pages that it did not serve now.
-    async fn run_parsers(&mut self, port: u16, missed: &mut bool) -> bool {
+    async fn run_parsers(&mut self, port: u16, need: Need, missed: &mut bool) -> bool {
         let parsers: Vec<&'static EwsParser> = match self.vendor() {
             Some(brand) => ews::parsers_for(brand).collect(),
             None if self.options.try_all_families => PARSERS.to_vec(),
@@ -147,7 +180,11 @@ impl<'a> WebVisit<'a> {
             if ews::has_data(&reading) {
                 tracing::debug!(ip = %self.ip, port, family = parser.id, "read the device's pages");
                 let via = if session.secure() { Via::Https } else { Via::Http };
-                self.web = Reading { via: vec![via], ..reading };
+                let reading = Reading { via: vec![via], ..reading };
+                match need {
+                    Need::Essentials => self.web = reading,
+                    Need::Split => self.for_split.push(reading),
+                }
                 self.page_port = Some(port);
                 break;
             }
@@ -160,7 +197,7 @@ impl<'a> WebVisit<'a> {
     async fn run_page_readers(&mut self, port: u16, missed: &mut bool) -> bool {
         let mut tried = false;
         for reader in page_readers::in_force(self.options) {
-            if self.silent_ports.contains(&port) || self.findings.login_refused || !has_gaps(&self.merged()) {
+            if self.silent_ports.contains(&port) || self.findings.login_refused {
                 break;
             }
 
@@ -171,6 +208,7 @@ impl<'a> WebVisit<'a> {
             if !applies {
                 continue;
             }
+            let Some(need) = self.next_need() else { break };
 
             tried = true;
             let mut options = self.options.after(&self.findings);
@@ -178,7 +216,10 @@ impl<'a> WebVisit<'a> {
             options.ports.sort_by_key(|other| *other != port);
             match page_readers::read(&reader, self.ip, &options, &mut self.findings).await {
                 Ok(reading) => {
-                    fill_from(&mut self.web, &reading);
+                    match need {
+                        Need::Essentials => fill_from(&mut self.web, &reading),
+                        Need::Split => self.for_split.push(reading),
+                    }
                     self.page_port = Some(port);
                 }
                 Err(PageReaderMiss::NoAnswer) => {
@@ -205,13 +246,17 @@ impl<'a> WebVisit<'a> {
 
     /// Requests the IPP attributes, if the reading has gaps.
     pub(super) async fn read_attributes(&mut self) {
-        if !self.options.ipp || !has_gaps(&self.merged()) {
+        if !self.options.ipp {
             return;
         }
+        let Some(need) = self.next_need() else { return };
 
         for port in self.ipp_ports() {
             if let Some(reading) = self.read_attributes_at(port).await {
-                self.attributes = reading;
+                match need {
+                    Need::Essentials => self.attributes = reading,
+                    Need::Split => self.for_split.push(reading),
+                }
                 return;
             }
         }
@@ -277,13 +322,20 @@ async fn fetch_pages(
     missed: &mut bool,
 ) -> Result<Vec<EwsPage>, WebError> {
     let mut pages = Vec::new();
+    // The position among its alternatives of the last page that was found.
+    let mut found_at = 0;
 
     for (spec_index, spec) in parser.pages.iter().enumerate() {
-        for path in spec.paths {
+        for (position, path) in spec.paths.iter().enumerate() {
+            if spec.follows_language && position != 0 && position != found_at {
+                continue;
+            }
+
             match get_page(session, spec, path).await {
                 Ok(text) => {
                     let path = path.split('?').next().unwrap_or(path).to_owned();
                     pages.push(EwsPage { spec_index, path, text });
+                    found_at = position;
                     break;
                 }
                 Err(WebError::Status(SERVICE_UNAVAILABLE)) => *missed = true,

@@ -151,6 +151,98 @@ async fn brother_and_centreware_counters_are_read_in_other_languages() {
 }
 
 #[tokio::test]
+async fn brother_information_page_in_german_yields_its_split_and_supplies() {
+    let page = "<div class=contentsGroup><dl><dt>Modellname<dd>Brother MFC-1<dt>Seriennr.<dd>E1234567</dl>\
+        <dl><dt>Seitenzähler<dd>900<dt>Farbe<dd>300<dt>S/W<dd>600</dl>\
+        <dl><dt>Trommeleinheit*<dd>6230 Seiten<dt>(% der Restlebensdauer)<dd>(63,00%)<dt>Toner Gelb (Y)**<dd>40%</dl>\
+        <dl><dt>Kopie<dd>100<dt>Farbe<dd>10<dt>S/W<dd>90<dt>Drucken<dd>800</dl></div>";
+    assert_eq!(
+        summary_of(&[("/general/information.html?kind=item", page)]).await,
+        json!(["Brother", "Brother MFC-1", "E1234567",
+            {"total": 900, "mono": 600, "color": 300, "prints": 800, "copies": 100},
+            [["drum", null, 63], ["toner", "yellow", 40]]])
+    );
+}
+
+#[tokio::test]
+async fn translated_centreware_impressions_are_read_only_if_they_add_up() {
+    let counters = async |prints: &str| {
+        let page = format!(
+            "<script>var info=['Total de {prints}',900,'{prints} en color',300,'{prints} en negro',600,\
+             'Total de copias',100,'Copias en color',10,'Copias en negro',90,'Total de escaneados',55];</script>"
+        );
+        summary_of(&[("/prcnt.htm", &page)]).await[3].clone()
+    };
+
+    assert_eq!(
+        counters("páginas impresas").await,
+        json!({"total": 1000, "mono": 690, "color": 310, "prints": 900, "copies": 100, "scans": 55})
+    );
+    assert_eq!(counters("impresiones").await, json!({"scans": 55}), "these may be all pages, or prints");
+}
+
+#[tokio::test]
+async fn hp_futuresmart_functions_are_named_by_the_table_of_equivalents() {
+    let usage = hp_usage(&[
+        ("ImpressionsByMediaSizeTable.Εκτύπωση.A4.Total", "1.200"),
+        ("ImpressionsByMediaSizeTable.Φαξ.A4.Total", "5"),
+        ("EquivalentImpressionsTable.Print.Text", "Εκτύπωση"),
+        ("EquivalentImpressionsTable.Fax.Text", "Φαξ"),
+        ("EquivalentImpressionsTable.Fax.Total", "5,0"),
+    ]);
+    assert_eq!(
+        summary_of(&[(HP_USAGE, &usage)]).await[3],
+        json!({"total": 1205, "prints": 1200, "faxes": 5})
+    );
+}
+
+#[tokio::test]
+async fn samsung_and_konica_splits_are_read_only_if_they_add_up() {
+    for (total, color) in [(100, json!(30)), (150, Value::Null)] {
+        let table = format!(
+            "<table id=swstable_counterTotalList_contentTB><tr><td>흑백 단면<td>50<td>0<td>50\
+             <tr><td>흑백 양면<td>15<td>5<td>20<tr><td>컬러<td>30<td>0<td>30<tr><td>전체<td>{total}<td>0<td>{total}</table>"
+        );
+        let samsung = summary_of(&[("/sws.application/information/countersView.sws", &table)]).await;
+        assert_eq!(samsung[3]["color"], color);
+
+        let rows = [
+            ("Total", "Total", total),
+            ("Print", "BwTotal", 70),
+            ("Print", "FullColorTotal", 28),
+            ("Copy", "BiColorTotal", 2),
+        ]
+        .map(|(list, kind, n)| {
+            format!("<{list}Counter><Type>{kind}</Type><Count>{n}</Count></{list}Counter>")
+        });
+        let konica =
+            summary_of(&[("/wcd/system_counter.xml", &format!("<MFP>{}</MFP>", rows.concat()))]).await;
+        assert_eq!(konica[3]["color"], color);
+    }
+}
+
+#[tokio::test]
+async fn lexmark_is_asked_for_english_and_its_bars_name_the_toners() {
+    let port = serve(|request: Request| {
+        let is_english = request.headers().get(header::COOKIE).is_some_and(|cookie| cookie == "lexlang=0");
+        let label = if is_english { "Page Count" } else { "Σελίδες" };
+        match request.uri().path().rsplit('/').next() {
+            Some("deviceinfo.html") => {
+                Html(format!("<table><tr><td>{label}<td>= 4711</table>")).into_response()
+            }
+            Some("PrinterStatus.html") => {
+                Html("<b>Κίτρινο 60%</b><table><tr><td bgcolor=#FFFF00><td bgcolor=#ffffff></table>")
+                    .into_response()
+            }
+            _ => StatusCode::NOT_FOUND.into_response(),
+        }
+    });
+
+    let reading = read_device(&options_for_port(port.await)).await.unwrap();
+    assert_eq!(summary(&reading), json!(["Lexmark", null, null, {"total": 4711}, [["toner", "yellow", 60]]]));
+}
+
+#[tokio::test]
 async fn old_and_new_lexmark_web_pages_both_yield_a_reading() {
     let info = "<table><tr><td><p>Page Count</p></td><td><p> =  4711 </p></td></tr>\
         <tr><td><p>Serial Number</p></td><td><p> =  7901ABC </p></td></tr></table>";

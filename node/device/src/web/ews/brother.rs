@@ -4,9 +4,10 @@
 
 use quire_proto::reading::SupplyKind;
 
+use super::labels::{self, contains_any};
 use super::{COLOR, COPIES, FAXES, MONO, PRINTS, SCANS, TOTAL};
 use super::{EwsPage, EwsPageSpec, EwsParser, PageSupply, ReadingBuilder, html, number};
-use crate::mib::supply::{color_word, kind_of_name};
+use crate::mib::supply::color_word;
 
 pub(super) static MAINTENANCE: EwsParser = EwsParser {
     id: "brother",
@@ -25,7 +26,7 @@ fn read(pages: &[EwsPage], builder: &mut ReadingBuilder) {
     }
 }
 
-/// The CSV is a line of headers and a line of values, both with a trailing comma.
+/// The CSV is a line of headers and a line of values, both with a trailing comma. The headers may be translated.
 fn read_csv(text: &str, builder: &mut ReadingBuilder) {
     let mut reader = csv::ReaderBuilder::new().flexible(true).from_reader(text.as_bytes());
     let Ok(headers) = reader.headers().cloned() else { return };
@@ -35,22 +36,30 @@ fn read_csv(text: &str, builder: &mut ReadingBuilder) {
     let value =
         |name: &str| columns.iter().find(|(header, _)| *header == name).map_or("", |(_, value)| value);
 
-    let model = value("Model Name");
-    if model.is_empty() {
+    let value_by = |words: &str| {
+        columns.iter().find(|(header, _)| contains_any(header, words)).map_or("", |(_, value)| value)
+    };
+
+    // Any web page may have one of these words in its first line.
+    let model = value_by(labels::MODEL);
+    let serial = value_by(labels::SERIAL);
+    let total = number(value("Page Counter")).or_else(|| number(value_by(labels::PAGE_COUNT)));
+    let is_markup = columns.iter().any(|(header, _)| header.contains('<'));
+    if model.is_empty() || is_markup || serial.is_empty() && total.is_none() {
         return;
     }
 
     builder.model(model);
-    builder.serial(value("Serial No."));
+    builder.serial(serial);
     builder.name(value("Node Name"));
     builder.location(value("Location"));
-    builder.firmware(value("Main Firmware Version"));
+    builder.firmware(value_by(labels::FIRMWARE));
 
-    let total = number(value("Page Counter"));
     builder.count(TOTAL, total);
-    // These headers repeat for each function; the first pair splits the page counter.
-    let split = number(value("B&W")).zip(number(value("Color")).or(number(value("Colour"))));
-    if let Some((mono, color)) = split.filter(|(mono, color)| Some(mono + color) == total) {
+    // These headers repeat for each function; the pair that adds up to the page counter splits it.
+    let counts: Vec<(&str, u64)> =
+        columns.iter().filter_map(|(header, value)| Some((*header, number(value)?))).collect();
+    if let Some((mono, color)) = total.and_then(|total| labels::find_split(&counts, total)) {
         builder.count(MONO, Some(mono));
         builder.count(COLOR, Some(color));
     }
@@ -69,13 +78,22 @@ fn read_csv(text: &str, builder: &mut ReadingBuilder) {
 
 /// Adds a supply for a column such as `% of Life Remaining(Drum Unit)`. Some models write `61.00`, others `40`.
 fn read_supply_column(header: &str, value: &str, builder: &mut ReadingBuilder) {
-    let part = header.strip_prefix("% of Life Remaining(").and_then(|rest| rest.strip_suffix(')'));
-    let Some(name) = part else { return };
-    let Some(percent) = value.split('.').next().and_then(|whole| whole.parse::<u8>().ok()) else { return };
+    let Some((meaning, name)) = header.strip_suffix(')').and_then(|rest| rest.split_once('(')) else {
+        return;
+    };
+    let Some(percent) = value.split(['.', ',']).next().and_then(|whole| whole.parse::<u8>().ok()) else {
+        return;
+    };
 
-    let kind = kind_of_name(None, None, &name.to_lowercase());
+    // In another language, the percentage of a known part is taken for its remaining life.
+    let kind = labels::supply_kind(name);
+    if meaning != "% of Life Remaining" && !(meaning.contains('%') && kind != SupplyKind::Other) {
+        return;
+    }
+
     // A device's only toner is black.
-    let color = color_word(name).or((name == "Toner").then_some("black"));
+    let is_only_toner = kind == SupplyKind::Toner && name.chars().count() <= "Toner".len();
+    let color = color_word(name).or(is_only_toner.then_some("black"));
     builder.supply(PageSupply { name, kind, color, percent: Some(percent), state: None });
 }
 
@@ -99,7 +117,8 @@ fn read_bars(text: &str, builder: &mut ReadingBuilder) {
     let bars_in = |table: &str| {
         let images = html::select_all(&document, &format!("{table} img.tonerremain"));
         let bars = images.iter().filter_map(|image| {
-            let color = color_word(image.value().attr("alt")?);
+            // The file's name is English in every language.
+            let color = ["src", "alt"].into_iter().find_map(|name| color_word(image.value().attr(name)?));
             Some((color, image.value().attr("height")?.trim_end_matches("px").parse::<u32>().ok()?))
         });
         bars.collect::<Vec<(Option<&str>, u32)>>()

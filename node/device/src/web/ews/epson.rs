@@ -1,15 +1,13 @@
-//! Parser for Epson's PRESENTATION pages.
+//! Parser for Epson's PRESENTATION pages. `usage` reads their counters.
+
+mod usage;
 
 use quire_proto::address::Mac;
 use quire_proto::reading::SupplyKind;
 use scraper::{ElementRef, Html};
 
 use super::labels::{self, contains_any};
-use super::{
-    COLOR, COPIES, DUPLEX, EwsPage, EwsPageSpec, EwsParser, FAXES, MONO, PageSupply, ReadingBuilder, SCANS,
-    TOTAL,
-};
-use super::{color_of_code, html, number};
+use super::{EwsPage, EwsPageSpec, EwsParser, PageSupply, ReadingBuilder, color_of_code, html};
 
 pub(super) static PRESENTATION: EwsParser = EwsParser {
     id: "epson",
@@ -50,12 +48,22 @@ fn read(pages: &[EwsPage], builder: &mut ReadingBuilder) {
             }
         }
 
-        match page.spec_index {
-            0 => read_status(&document, builder),
-            _ => read_lists(&document, builder),
+        if page.spec_index == 0 {
+            read_status(&document, builder);
+        } else {
+            for (label, value) in html::pairs(&document) {
+                read_pair(&label, &value, builder);
+            }
         }
-        if page.spec_index == MAINTENANCE_PAGE && builder.reading.counters.total.is_none() {
-            read_by_position(&document, builder);
+
+        // Both the basic and the advanced status page may show the inks.
+        if builder.reading.supplies.is_empty() {
+            for tank in html::select_all(&document, "li.tank") {
+                read_tank(tank, builder);
+            }
+        }
+        if page.spec_index == MAINTENANCE_PAGE {
+            usage::read(&document, builder);
         }
     }
 }
@@ -71,10 +79,6 @@ fn read_status(document: &Html, builder: &mut ReadingBuilder) {
         if let [label, value] = cells.as_slice() {
             read_pair(&html::clean_label(&html::text(*label)), &html::text(*value), builder);
         }
-    }
-
-    for tank in html::select_all(document, "li.tank") {
-        read_tank(tank, builder);
     }
 }
 
@@ -111,7 +115,8 @@ fn percent_from_gradient(tank: ElementRef<'_>) -> Option<u8> {
     parse_gradient(bar.value().attr("style")?)
 }
 
-/// `linear-gradient(to top, #000000 0%, #000000 34%, #FFFFFF 34%, #FFFFFF 100%)` is 34 %.
+/// `linear-gradient(to top, #000000 0%, #000000 34%, #FFFFFF 34%, #FFFFFF 100%)` is 34 %. Some models draw a dark edge
+/// above the ink, with two more stops.
 fn parse_gradient(style: &str) -> Option<u8> {
     let inside = style.split_once("to top,")?.1.split_once(')')?.0;
     let stops: Vec<(&str, u8)> = inside
@@ -120,16 +125,19 @@ fn parse_gradient(style: &str) -> Option<u8> {
         .filter_map(|(color, at)| Some((color, at.strip_suffix('%')?.parse().ok()?)))
         .collect();
 
-    let [(ink, 0), (ink_end, level), (paper, paper_start), (_, 100)] = stops.as_slice() else { return None };
-    (ink == ink_end && ink != paper && level == paper_start && *level <= 100).then_some(*level)
+    let [(ink, 0), (ink_end, level), (_, above_ink), .., (paper, 100)] = stops.as_slice() else {
+        return None;
+    };
+    (ink == ink_end && ink != paper && level == above_ink && *level <= 100).then_some(*level)
 }
 
 fn read_pair(label: &str, value: &str, builder: &mut ReadingBuilder) {
-    match label {
-        "Device Name" | "Printer Name" | "Product Name" => builder.name(value),
-        "Serial Number" | "Serial No." => builder.serial(value),
-        "Firmware" | "Firmware Version" => builder.firmware(value),
-        _ => {}
+    if matches!(label, "Device Name" | "Printer Name" | "Product Name") {
+        builder.name(value);
+    } else if contains_any(label, labels::SERIAL) {
+        builder.serial(value);
+    } else if contains_any(label, labels::FIRMWARE) {
+        builder.firmware(value);
     }
 
     // The label is in the panel's language, so a MAC address is recognised by its format.
@@ -139,122 +147,16 @@ fn read_pair(label: &str, value: &str, builder: &mut ReadingBuilder) {
     }
 }
 
-fn read_lists(document: &Html, builder: &mut ReadingBuilder) {
-    let pairs = html::pairs(document);
-    for (label, value) in &pairs {
-        read_pair(label, value, builder);
-    }
-
-    let count = |label: &str| {
-        pairs.iter().find(|(known, _)| known.eq_ignore_ascii_case(label)).and_then(|(_, value)| number(value))
-    };
-    let count_of_any = |labels: &[&str]| labels.iter().find_map(|label| count(label));
-    builder.count(TOTAL, count("Total Number of Pages"));
-    builder.count(MONO, count_of_any(&["Total Number of B&W Pages", "Number of B&W Pages", "B&W Pages"]));
-    builder
-        .count(COLOR, count_of_any(&["Total Number of Color Pages", "Number of Color Pages", "Color Pages"]));
-
-    // A sum needs both of its parts. Prints are not summed at all, because the page splits them in ways that do not
-    // add up to the total.
-    let sum_of =
-        |function: &str| Some(count(&format!("B&W {function}"))? + count(&format!("Color {function}"))?);
-    builder.count(COPIES, sum_of("Copy"));
-    builder.count(FAXES, sum_of("Fax"));
-    builder.count(SCANS, sum_of("Scan"));
-
-    // If several labels say two-sided, they are parts of a count, or count scans.
-    let mut two_sided = pairs.iter().filter(|(label, _)| contains_any(label, labels::TWO_SIDED));
-    if let Some((label, value)) = two_sided.next()
-        && two_sided.next().is_none()
-    {
-        builder.count(DUPLEX, number(value).filter(|_| !contains_any(label, labels::SCAN)));
-    }
-}
-
-/// Reads counters by position, for pages that are not in English. The first number is the total if a later
-/// list adds up to it. The list by function exceeds the total by the number of scans. It comes in pairs of
-/// black and colour: copied, faxed (if the device can fax), scanned, then printed.
-fn read_by_position(document: &Html, builder: &mut ReadingBuilder) {
-    let mut lists = html::select_all(document, "dl").into_iter().filter_map(numbers);
-    let first = lists.next().and_then(|list| list.first().copied());
-    let Some(total) = first.filter(|total| *total > 0) else { return };
-
-    for list in lists.filter(|list| list.len() > 1) {
-        let sum: u64 = list.iter().sum();
-        let pair_sum = |index: usize| list.chunks_exact(2).nth(index).map(|pair| pair.iter().sum::<u64>());
-        let scans_at = |index: usize| pair_sum(index).filter(|scans| *scans > 0 && sum - scans == total);
-        let scans_without_fax = scans_at(1);
-        let scans_with_fax = scans_at(2);
-        let scans = scans_without_fax.or(scans_with_fax);
-        if sum != total && scans.is_none() {
-            continue;
-        }
-
-        builder.count(TOTAL, Some(total));
-        // If both pairs fit, it is unknown which of them counts the scans.
-        if scans_without_fax.is_some() != scans_with_fax.is_some() {
-            builder.count(COPIES, pair_sum(0));
-            builder.count(FAXES, scans_with_fax.and(pair_sum(1)));
-            builder.count(SCANS, scans);
-        }
-    }
-}
-
-/// The values of a list, if all of them are numbers.
-fn numbers(list: ElementRef<'_>) -> Option<Vec<u64>> {
-    let values = html::select_below(list, "dd").into_iter().map(|value| number(&html::text(value)));
-    values.collect::<Option<Vec<u64>>>().filter(|values| !values.is_empty())
-}
-
 #[cfg(test)]
 mod tests {
-    use quire_proto::reading::Counters;
-
     use super::*;
-
-    /// Reads a maintenance page with the captured layout, but with German labels.
-    fn read_german_page(total: u64, functions: &[u64]) -> Counters {
-        let list = |values: &[u64]| {
-            let rows =
-                values.iter().map(|value| format!("<dt>Seiten&nbsp;:</dt><dd><div>{value}</div></dd>"));
-            format!("<dl class=values>{}</dl>", rows.collect::<String>())
-        };
-        let text = format!(
-            "<meta name=Author content='SEIKO EPSON'><dl><dt>Erster Druck&nbsp;:</dt><dd>2021-11-28</dd></dl>\
-             <fieldset><legend>Druckinformationen</legend>{}</fieldset>{}",
-            list(&[total]),
-            list(functions)
-        );
-
-        let mut builder = ReadingBuilder::default();
-        read(&[EwsPage { spec_index: MAINTENANCE_PAGE, path: "/m".into(), text }], &mut builder);
-        builder.reading.counters
-    }
-
-    #[test]
-    fn epson_web_counters_in_any_language_are_read_only_if_they_add_up() {
-        let parts = |counters: &Counters| (counters.total, counters.copies, counters.faxes, counters.scans);
-
-        let whole = read_german_page(1089, &[38, 27, 1, 2, 74, 351, 233, 776, 0, 12]);
-        assert_eq!(parts(&whole), (Some(1089), Some(65), Some(3), Some(425)));
-
-        let without_fax = read_german_page(1086, &[38, 27, 74, 351, 233, 776, 0, 12]);
-        assert_eq!(parts(&without_fax), (Some(1086), Some(65), None, Some(425)));
-
-        let by_colour = read_german_page(1089, &[300, 789]);
-        assert_eq!(parts(&by_colour), (Some(1089), None, None, None));
-
-        let undecided = read_german_page(30, &[10, 0, 5, 5, 10, 0, 10, 0]);
-        assert_eq!(parts(&undecided), (Some(30), None, None, None));
-
-        assert!(read_german_page(1088, &[38, 27, 1, 2, 74, 351, 233, 776, 0, 12]).is_empty());
-        assert!(read_german_page(0, &[0, 0, 0, 0, 0, 0]).is_empty());
-    }
 
     #[test]
     fn epson_web_page_css_gradient_gives_the_ink_level() {
         let drawn = "background:linear-gradient(to top, #000000 0%, #000000 34%, #FFFFFF 34%, #FFFFFF 100%);";
         assert_eq!(parse_gradient(drawn), Some(34));
+        let with_edge = "(to top, #FF0 0%, #FF0 39%, #000 39%, #CCC 41%, #CCC 41%, #CCC 100%)";
+        assert_eq!(parse_gradient(with_edge), Some(39));
         assert_eq!(parse_gradient("background:linear-gradient(to top, #000 0%, #FFF 100%)"), None);
         assert_eq!(parse_gradient("to top,"), None);
     }

@@ -17,7 +17,7 @@ const OLD_PRINT_PAGE: &str = "/dvcinfo/dvccounter/DvcInfo_Counter_PrnCounter.htm
 const OLD_SCAN_PAGE: &str = "/dvcinfo/dvccounter/DvcInfo_Counter_ScanCounter.htm";
 
 const fn page_spec(paths: &'static [&'static str]) -> EwsPageSpec {
-    EwsPageSpec { paths, referer: REFERER, cookies: COOKIES, retry_with_cookies: false }
+    EwsPageSpec { referer: REFERER, cookies: COOKIES, ..EwsPageSpec::plain(paths) }
 }
 
 pub(super) static COMMAND_CENTER: EwsParser = EwsParser {
@@ -158,7 +158,9 @@ fn read_counters(assignments: &[Assignment<'_>], builder: &mut ReadingBuilder) {
     let mono = mono_prints + mono_copies + mono_faxes;
     if mono <= total {
         builder.count(MONO, Some(mono));
-        builder.count(COLOR, Some(total - mono).filter(|color| *color > 0));
+        // A colour model has the counter before its first colour page.
+        let has_color = mono < total || count("printerFullColor").is_some();
+        builder.count(COLOR, has_color.then_some(total - mono));
     }
 }
 

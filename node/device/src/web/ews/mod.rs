@@ -14,7 +14,7 @@ mod epson;
 mod hp;
 mod html;
 mod kyocera;
-mod labels;
+pub(crate) mod labels;
 mod ricoh;
 mod samsung;
 mod xerox;
@@ -22,7 +22,7 @@ mod xerox;
 #[cfg(test)]
 mod tests;
 
-use quire_proto::reading::{Counters, Reading, Supply, SupplyKind, SupplyState};
+use quire_proto::reading::{Counters, LARGE_ONCE, LARGE_TWICE, Reading, Supply, SupplyKind, SupplyState};
 use quire_proto::shared::SharedStr;
 
 use crate::mib::vendor::VENDORS;
@@ -102,11 +102,13 @@ pub(crate) struct EwsPageSpec {
     pub(crate) cookies: &'static [(&'static str, &'static str)],
     /// Fetch the page again with the cookies that the first response set.
     pub(crate) retry_with_cookies: bool,
+    /// The paths are languages, in the order of the page before. Only the first is tried, and that of the page before.
+    pub(crate) follows_language: bool,
 }
 
 impl EwsPageSpec {
     const fn plain(paths: &'static [&'static str]) -> EwsPageSpec {
-        EwsPageSpec { paths, referer: None, cookies: &[], retry_with_cookies: false }
+        EwsPageSpec { paths, referer: None, cookies: &[], retry_with_cookies: false, follows_language: false }
     }
 }
 
@@ -228,6 +230,12 @@ impl ReadingBuilder {
         }
     }
 
+    /// Records whether the page's totals count a large page twice.
+    fn large_page_weight(&mut self, is_twice: bool) {
+        let key = if is_twice { LARGE_TWICE } else { LARGE_ONCE };
+        self.reading.sources.insert(key.to_owned(), self.path.clone());
+    }
+
     /// Adds a supply whose level is a percentage or unknown. A state that the device reports takes precedence over the
     /// percentage.
     fn supply(&mut self, part: PageSupply<'_>) {
@@ -277,7 +285,7 @@ pub(crate) fn is_message(text: &str) -> bool {
 
 /// Parses a whole number, with or without thousands separators. Returns `None` for anything else, and above [`MAX_COUNT`].
 pub(crate) fn number(text: &str) -> Option<u64> {
-    let groups: Vec<&str> = text.trim().split([',', '.', ' ', '\u{a0}', '\'']).collect();
+    let groups: Vec<&str> = text.trim().split([',', '.', ' ', '\u{a0}', '\u{202f}', '\'', '’']).collect();
     let has_separators = groups.len() > 1;
     let is_well_formed = groups.iter().enumerate().all(|(index, group)| {
         let is_digits = !group.is_empty() && group.bytes().all(|byte| byte.is_ascii_digit());
@@ -289,6 +297,20 @@ pub(crate) fn number(text: &str) -> Option<u64> {
     }
 
     groups.concat().parse::<u64>().ok().filter(|count| *count <= MAX_COUNT)
+}
+
+/// The whole percentage in a text such as `Toner ~60%`, `(63,00 %)` or the Turkish `%78`. `<10%` is no level.
+pub(crate) fn percentage(text: &str) -> Option<u8> {
+    let (before, after) = text.split_once('%')?;
+    let before = before.trim_end();
+    let label = before.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.' || c == ',');
+    if label.trim_end().ends_with(['<', '>']) {
+        return None;
+    }
+
+    let digits = if label.len() < before.len() { &before[label.len()..] } else { after };
+    let whole = digits.split(|c: char| !c.is_ascii_digit()).next()?;
+    whole.parse().ok().filter(|percent| *percent <= 100)
 }
 
 /// The colour for a letter code that makers print on ink and toner.

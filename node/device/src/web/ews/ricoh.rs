@@ -14,32 +14,33 @@ use crate::mib::vendor::VENDORS;
 
 const COOKIES: &[(&str, &str)] = &[("cookieOnOffChecker", "on")];
 
+/// The paths of a status page, one for each language. English comes first.
+macro_rules! in_each_language {
+    ($page:literal) => {
+        in_each_language!($page: "en" "fr" "es" "de" "it" "nl" "pt" "br" "pl" "ja" "ko")
+    };
+    ($page:literal: $($language:literal)*) => {
+        &[$(concat!("/web/guest/", $language, "/websys/status/", $page)),*]
+    };
+}
+
+/// The label of the serial number, where it is not the usual word.
+const MACHINE_ID: &str = "machine id|machine-id|id machine|id de la machine|maschinen-id|id de máquina\
+    |id de la máquina|id da máquina|id macchina|機番";
+
 pub(super) static WEB_IMAGE_MONITOR: EwsParser = EwsParser {
     id: "ricoh",
     brands: &["Ricoh", "Savin", "Lanier", "Gestetner", "NRG", "Nashuatec"],
     pages: &[
         EwsPageSpec {
-            paths: &[
-                "/web/guest/en/websys/status/getUnificationCounter.cgi",
-                "/web/guest/fr/websys/status/getUnificationCounter.cgi",
-                "/web/guest/es/websys/status/getUnificationCounter.cgi",
-                "/web/guest/de/websys/status/getUnificationCounter.cgi",
-                "/web/guest/it/websys/status/getUnificationCounter.cgi",
-                "/web/guest/nl/websys/status/getUnificationCounter.cgi",
-                "/web/guest/pt/websys/status/getUnificationCounter.cgi",
-                "/web/guest/br/websys/status/getUnificationCounter.cgi",
-                "/web/guest/pl/websys/status/getUnificationCounter.cgi",
-                "/web/guest/ja/websys/status/getUnificationCounter.cgi",
-            ],
-            referer: None,
             cookies: COOKIES,
             retry_with_cookies: true,
+            ..EwsPageSpec::plain(in_each_language!("getUnificationCounter.cgi"))
         },
         EwsPageSpec {
-            paths: &["/web/guest/en/websys/status/configuration.cgi"],
-            referer: None,
             cookies: COOKIES,
-            retry_with_cookies: false,
+            follows_language: true,
+            ..EwsPageSpec::plain(in_each_language!("configuration.cgi"))
         },
     ],
     parse: read,
@@ -79,6 +80,17 @@ struct RowGroup {
 impl RowGroup {
     fn sum(&self) -> Option<u64> {
         self.rows.iter().map(|(_, value)| number(value)).sum()
+    }
+
+    /// `None` if the group has pages, and not exactly one row is labelled black.
+    fn black_pages(&self) -> Option<u64> {
+        let is_black =
+            |label: &str| contains_any(label, labels::BLACK) && !contains_any(label, labels::COLOURED);
+        let mut black = self.rows.iter().filter(|(label, _)| is_black(label));
+        match (black.next(), black.next()) {
+            (Some((_, value)), None) => number(value),
+            (_, _) => self.sum().filter(|pages| *pages == 0),
+        }
     }
 }
 
@@ -145,10 +157,10 @@ fn read(pages: &[EwsPage], builder: &mut ReadingBuilder) {
 
 fn read_identity(groups: &[RowGroup], builder: &mut ReadingBuilder) {
     for (label, value) in groups.iter().flat_map(|group| &group.rows) {
-        match label.as_str() {
-            "Machine ID" | "Serial Number" | "Serial No." => builder.serial(value),
-            "System" | "System Version" => builder.firmware(value),
-            _ => {}
+        if contains_any(label, MACHINE_ID) || contains_any(label, labels::SERIAL) {
+            builder.serial(value);
+        } else if matches!(label.as_str(), "System" | "System Version" | "Sistema" | "Système" | "Systeem") {
+            builder.firmware(value);
         }
     }
 }
@@ -170,7 +182,7 @@ fn read_counters(groups: &[RowGroup], builder: &mut ReadingBuilder) {
     builder.count(SCANS, scans(later));
 
     // Paper sizes have the same names in every language, and two-sided pages are the only other row beside them.
-    let is_large = |label: &str| contains_any(label, &["a3", "dlt"]);
+    let is_large = |label: &str| contains_any(label, "a3|dlt");
     let rows = || later.iter().flat_map(|group| &group.rows);
     builder.count(LARGE, rows().find(|(label, _)| is_large(label)).and_then(|(_, value)| number(value)));
 
@@ -206,12 +218,12 @@ fn read_printing_groups(groups: &[RowGroup], total: u64, builder: &mut ReadingBu
         builder.count(counter, of_section.filter_map(RowGroup::sum).reduce(u64::saturating_add));
     }
 
-    let rows = groups.iter().flat_map(|group| &group.rows);
-    let black =
-        rows.filter(|(label, _)| contains_any(label, labels::BLACK)).filter_map(|(_, value)| number(value));
-    if let Some(mono) = black.reduce(u64::saturating_add) {
+    // Colour is the rest, so the black row of every function must be known.
+    let mono: Option<u64> = groups.iter().map(RowGroup::black_pages).sum();
+    if let Some(mono) = mono.filter(|_| !groups.is_empty()) {
+        let has_color = groups.iter().any(|group| group.rows.len() > 1);
         builder.count(MONO, Some(mono));
-        builder.count(COLOR, total.checked_sub(mono).filter(|color| *color > 0));
+        builder.count(COLOR, has_color.then_some(total - mono));
     }
 }
 
@@ -298,6 +310,22 @@ mod tests {
             let found = [counters.total, counters.scans, counters.large, counters.duplex];
             assert_eq!(found, [150, 70, 11, 60].map(Some), "{total}");
         }
+    }
+
+    #[test]
+    fn ricoh_row_with_an_unknown_label_is_not_taken_for_colour() {
+        let split = |fax_label: &str, color: u32| {
+            let printer =
+                [row("Noir et blanc", 100), row("Pleine couleur", color), row("Monochrome", 0)].concat();
+            let rows = [row("Total", 105 + color), "<tr><td>Imprimante".into(), printer];
+            let page = format!("{}<tr><td>Fax{}", rows.concat(), row(fax_label, 5));
+            let counters = read_counter_page(&page).reading.counters;
+            (counters.mono, counters.color)
+        };
+
+        assert_eq!(split("N&amp;B", 30), (Some(105), Some(30)));
+        assert_eq!(split("N&amp;B", 0), (Some(105), Some(0)));
+        assert_eq!(split("Pages", 30), (None, None));
     }
 
     #[test]

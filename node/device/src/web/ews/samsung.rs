@@ -181,7 +181,7 @@ fn read_old(pages: &[EwsPage], builder: &mut ReadingBuilder) {
         for row in html::select_all(&document, "tr") {
             let cells = html::select_below(row, "td");
             if let [label, value] = cells.as_slice()
-                && html::clean_label(&html::text(*label)) == "MAC Address"
+                && html::text(*label).contains("MAC")
             {
                 builder.mac(&html::text(*value));
             }

@@ -26,6 +26,39 @@ fn web_counter_text_parses_only_as_a_whole_number_of_plausible_size() {
 }
 
 #[test]
+fn percentage_is_found_in_the_notations_of_other_languages() {
+    for text in ["Black Cartridge ~63%", "(63.00%)", "63,5 %*", "Siyah %63"] {
+        assert_eq!(percentage(text), Some(63), "{text}");
+    }
+    for text in ["63", "<10%", "--%", "163%", "%"] {
+        assert_eq!(percentage(text), None, "{text}");
+    }
+}
+
+#[test]
+fn brother_csv_with_translated_headers_gives_identity_split_and_supplies() {
+    let csv = "Modellname,Seriennr.,Seitenzähler,Farbe,S/W,% Restlebensdauer(Toner Gelb (Y)),\n\
+               Brother MFC-L1,E123456,100,30,70,\"40,00\",\n";
+    let reading = read(&brother::MAINTENANCE, 0, csv);
+
+    let Counters { total, mono, color, .. } = reading.counters;
+    assert_eq!([total, mono, color], [100, 70, 30].map(Some));
+    assert_eq!(reading.facts.serial.as_deref(), Some("E123456"));
+    assert_eq!(
+        (reading.supplies[0].color.as_deref(), reading.supplies[0].percent),
+        (Some("yellow"), Some(40))
+    );
+}
+
+#[test]
+fn xerox_split_is_not_taken_from_later_groups_with_the_same_words() {
+    let rows = [(0, "Σύνολο", 100), (1, "Μαύρο", 70), (1, "Έγχρωμο", 30), (1, "Color Level 1", 12)]
+        .map(|(depth, label, n)| format!("<tr><td>{}{label}<td>{n}", "&nbsp;".repeat(3 * depth)));
+    let xerox = read(&xerox::USAGE, 0, &format!("<table class=tableDiv>{}</table>", rows.concat())).counters;
+    assert_eq!([xerox.total, xerox.mono, xerox.color], [Some(100), None, None]);
+}
+
+#[test]
 fn error_login_and_unrelated_web_pages_give_no_printer_data() {
     let pages = [
         "",

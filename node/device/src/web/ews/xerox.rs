@@ -4,7 +4,7 @@
 
 use scraper::Html;
 
-use super::labels::{self, contains_any};
+use super::labels::{self, ColorMode, contains_any};
 use super::{
     COLOR, COPIES, DUPLEX, EwsPage, EwsPageSpec, EwsParser, FAXES, LARGE, LARGE_COLOR, LARGE_MONO, MONO,
     PRINTS, ReadingBuilder, SCANS, TOTAL, html, number,
@@ -53,7 +53,7 @@ fn read(pages: &[EwsPage], builder: &mut ReadingBuilder) {
         builder.set_source(&page.path);
         let name = html::first_text(&document, "#productName").unwrap_or_default();
         builder.model(&name.replace(['®', '™'], ""));
-        if contains_any(&name, &["versalink", "altalink", "workcentre", "phaser"]) {
+        if contains_any(&name, "versalink|altalink|workcentre|phaser") {
             builder.vendor("Xerox");
         }
 
@@ -100,9 +100,9 @@ struct Group<'a> {
 }
 
 impl<'a> Group<'a> {
-    /// The first group whose label contains one of `words`.
-    fn find(rows: &'a [Row], words: &[&str]) -> Option<Group<'a>> {
-        let at = rows.iter().position(|row| row.depth == 1 && contains_any(&row.label, words))?;
+    /// The first group whose label `is_wanted`.
+    fn find(rows: &'a [Row], is_wanted: impl Fn(&str) -> bool) -> Option<Group<'a>> {
+        let at = rows.iter().position(|row| row.depth == 1 && is_wanted(&row.label))?;
         let below = rows[at + 1..].iter().take_while(|row| row.depth > 1).collect();
         Some(Group { value: rows[at].value, below })
     }
@@ -110,7 +110,7 @@ impl<'a> Group<'a> {
     /// Returns `None` unless the group has exactly two rows, one of which counts copies.
     fn copies_and_prints(&self) -> Option<(u64, u64)> {
         let [one, other] = self.below.as_slice() else { return None };
-        match (contains_any(&one.label, labels::COPY), contains_any(&other.label, labels::COPY)) {
+        match (labels::is_copy(&one.label), labels::is_copy(&other.label)) {
             (true, false) => Some((one.value, other.value)),
             (false, true) => Some((other.value, one.value)),
             _ => None,
@@ -126,22 +126,33 @@ fn read_counters(rows: &[Row], builder: &mut ReadingBuilder) {
     }
 
     builder.count(TOTAL, Some(total.value));
+
+    // Black and colour are the first two groups. Later ones have the same words, but count only some of those pages,
+    // and so does a numbered level of colour.
+    let third_group = parts.iter().enumerate().filter(|(_, row)| row.depth == 1).nth(2);
+    let leading = &parts[..third_group.map_or(parts.len(), |(at, _)| at)];
     let mut by_color = Vec::new();
-    for (counter, words) in [(MONO, labels::BLACK), (COLOR, labels::COLOURED)] {
-        if let Some(group) = Group::find(parts, words) {
+    for (counter, mode) in [(MONO, ColorMode::Mono), (COLOR, ColorMode::Color)] {
+        let is_wanted = |label: &str| {
+            labels::color_mode(label) == Some(mode)
+                && !contains_any(label, labels::LARGE_SIZE)
+                && !label.contains(char::is_numeric)
+        };
+        if let Some(group) = Group::find(leading, is_wanted) {
             builder.count(counter, Some(group.value));
             by_color.push(group);
         }
     }
 
-    if let Some(faxes) = Group::find(parts, labels::FAX) {
+    if let Some(faxes) = Group::find(parts, |label| contains_any(label, labels::FAX)) {
         builder.count(FAXES, Some(faxes.value));
     }
 
-    if let Some(large) = Group::find(parts, labels::LARGE_SIZE) {
+    if let Some(large) = Group::find(parts, |label| contains_any(label, labels::LARGE_SIZE)) {
         builder.count(LARGE, Some(large.value));
-        for (counter, words) in [(LARGE_MONO, labels::BLACK), (LARGE_COLOR, labels::COLOURED)] {
-            let row = large.below.iter().find(|row| row.depth == 2 && contains_any(&row.label, words));
+        for (counter, mode) in [(LARGE_MONO, ColorMode::Mono), (LARGE_COLOR, ColorMode::Color)] {
+            let row =
+                large.below.iter().find(|row| row.depth == 2 && labels::color_mode(&row.label) == Some(mode));
             builder.count(counter, row.map(|row| row.value));
         }
     }
