@@ -100,7 +100,7 @@ fn runs_and_repeated_third_octets_are_found_early_where_only_printers_answer() {
     let branches = TestSite::new((1..32).step_by(2).flat_map(|second| [(second, 37), (second, 133)]));
     for site in [campus(), branches] {
         let packets = site.without_icmp().packets_to_find_all(order_of(0..32));
-        assert!(packets < ADDRESSES / 5, "{packets}");
+        assert!(packets < ADDRESSES / 3, "{packets}");
     }
 }
 

@@ -138,7 +138,6 @@ fn build_site(
         VethEnd::with_address(NEAR, "lan0", "192.168.78.1/30"),
         VethEnd::with_address(FAR, "lan0", "192.168.78.2/30"),
     )?;
-    namespaces.ip(FAR, "link set lo up")?;
     namespaces.ip(NEAR, "route add 10.0.0.0/8 via 192.168.78.2")?;
 
     let routes =
