@@ -6,7 +6,7 @@
 mod wording;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -151,7 +151,10 @@ impl SearchedNetwork<'_> {
     /// What the last sweeps found, failures first. Addresses that were excluded since are left out.
     pub fn outcomes(&self, exclude: &[IpNet], scope: AddressScope<'_>) -> Vec<ReportedOutcome> {
         let mut found: BTreeMap<(Reverse<AddressOutcome>, &str), OutcomeAddresses> = BTreeMap::new();
-        for run in self.units.iter().flat_map(|unit| shown_runs(unit, exclude, scope)) {
+        // The ranges with a row lie between those of their block.
+        let mut runs: Vec<_> = self.units.iter().flat_map(|unit| shown_runs(unit, exclude, scope)).collect();
+        runs.sort_by_key(|run| run.first);
+        for run in runs {
             found.entry((Reverse(run.outcome), run.reason)).or_default().add(run.first, run.count);
         }
 
@@ -185,27 +188,24 @@ impl SearchedNetwork<'_> {
     }
 }
 
-/// The runs of a unit's last sweep as `scope` shows them, in the order of their addresses.
+/// The runs of a unit's last sweep as `scope` shows them.
 fn shown_runs<'a>(unit: &'a UnitRow, exclude: &[IpNet], scope: AddressScope<'_>) -> Vec<OutcomeRun<'a>> {
-    let Some(result) = &unit.last_sweep else { return Vec::new() };
     let Ok(prefix) = unit.prefix.parse::<IpNet>() else { return Vec::new() };
-
-    let mut runs: Vec<OutcomeRun<'a>> = sweep_result::runs(result, prefix).collect();
-    runs.sort_by_key(|run| run.first);
+    let mut runs = sweep_result::last_runs(unit, prefix);
     let omits_silent = matches!(scope, AddressScope::Without(_)) && network::is_neighbours_only(prefix);
     runs.retain(|run| !omits_silent || run.outcome != AddressOutcome::Silent);
 
-    // Runs are split only in a unit that overlaps a hidden or excluded prefix.
-    let overlaps = |list: &[IpNet]| overlaps_any(list, prefix);
-    match scope {
-        AddressScope::Only(hide) if !overlaps(hide) => return Vec::new(),
-        AddressScope::Without(hide) if !overlaps(hide) && !overlaps(exclude) => return runs,
-        AddressScope::All if !overlaps(exclude) => return runs,
-        _ => {}
+    // The runs are split where a hidden or excluded prefix begins or ends, so each is inside it or outside.
+    let hide = match scope {
+        AddressScope::All => &[],
+        AddressScope::Without(hide) | AddressScope::Only(hide) => hide,
+    };
+    let mut bounds = BTreeSet::new();
+    for inner in exclude.iter().chain(hide).filter(|inner| prefix.contains(*inner)) {
+        bounds.insert(inner.network());
+        bounds.extend(address_at(inner.broadcast(), 1));
     }
 
-    let split_into_addresses =
-        |run: OutcomeRun<'a>| run.addresses().map(move |first| OutcomeRun { first, count: 1, ..run });
     let shown = |run: OutcomeRun<'a>| match scope {
         _ if contains(exclude, run.first) => None,
         AddressScope::Without(hide) if contains(hide, run.first) => {
@@ -214,7 +214,7 @@ fn shown_runs<'a>(unit: &'a UnitRow, exclude: &[IpNet], scope: AddressScope<'_>)
         AddressScope::Only(hide) => contains(hide, run.first).then_some(run),
         _ => Some(run),
     };
-    runs.into_iter().flat_map(split_into_addresses).filter_map(shown).collect()
+    runs.into_iter().flat_map(|run| run.split_at(&bounds)).filter_map(shown).collect()
 }
 
 #[cfg(test)]

@@ -8,23 +8,24 @@
 //! 3. Live subnets get their second pass.
 //! 4. The samples grow until every address has had its first probe.
 //!
-//! `progress` has the state that outlives an owner, and `likelihood` the weights.
+//! `network::search_progress` has the state that outlives an owner, and `likelihood` the weights.
 //!
 //! Invariant: evidence changes only the order. Each address is in exactly one finished first-pass step, and each subnet
 //! in one second-pass step after those. A new owner repeats only the steps that its [`BlockProgress`] does not record.
 
 mod likelihood;
-mod progress;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::net::Ipv4Addr;
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 
-use likelihood::{KnownNetworks, Likelihood};
-pub use progress::{BlockProgress, PINGED_HOSTS, SubnetLife, SubnetProgress, SubnetSigns};
-use progress::{LAST_LEVEL, SAMPLE_LEVEL, SUBNETS};
+use crate::network::search_progress::{self, LAST_LEVEL, SAMPLE_LEVEL, SUBNETS};
+pub use crate::network::search_progress::{
+    BlockProgress, PINGED_HOSTS, SubnetLife, SubnetProgress, SubnetSigns,
+};
+use likelihood::{KnownNetworks, Likelihood, SECOND_PASS_SCORE};
 
 /// Networks with more addresses than this, a /16, are searched in this order.
 pub const MAX_UNORDERED_ADDRESSES: u64 = 1 << 16;
@@ -61,7 +62,7 @@ impl OrderStep {
             return StepAction::SecondPass;
         }
 
-        let hosts = progress::hosts_between(self.before.level, self.next_level());
+        let hosts = search_progress::hosts_between(self.before.level, self.next_level());
         StepAction::FirstPass { hosts, ping: self.next_level() <= SAMPLE_LEVEL }
     }
 
@@ -112,16 +113,28 @@ impl SearchOrder {
         self.blocks.insert(split(block).0, OwnedBlock { progress, is_busy: [false; SUBNETS] });
     }
 
-    /// Ends the search of a block. What was live in it stays evidence.
-    pub fn remove_block(&mut self, block: Ipv4Addr) -> Option<BlockProgress> {
-        let progress = self.blocks.remove(&split(block).0)?.progress;
-        progress.live_subnets(block).for_each(|subnet| self.add_evidence(subnet.into()));
-        Some(progress)
+    /// Starts, resumes or ends the search of one subnet. The result of a step under way there is then ignored.
+    pub fn set_subnet(&mut self, subnet: Ipv4Addr, progress: SubnetProgress) {
+        let (key, octet) = split(subnet);
+        let block = self.blocks.entry(key).or_insert_with(|| {
+            let mut progress = BlockProgress::default();
+            (0..=u8::MAX).for_each(|octet| progress.skip(octet));
+            OwnedBlock { progress, is_busy: [false; SUBNETS] }
+        });
+
+        *block.progress.get_mut(octet) = progress;
+        block.is_busy[usize::from(octet)] = false;
     }
 
-    /// The finished steps of a block.
-    pub fn progress(&self, block: Ipv4Addr) -> Option<&BlockProgress> {
-        self.blocks.get(&split(block).0).map(|block| &block.progress)
+    /// The finished steps of a subnet. One that is not searched here counts as finished.
+    pub fn subnet(&self, subnet: Ipv4Addr) -> SubnetProgress {
+        let (key, octet) = split(subnet);
+        self.blocks.get(&key).map_or(SubnetProgress::FINISHED, |block| block.progress.get(octet))
+    }
+
+    /// Records that a subnet has answered by ICMP, to another node or in an earlier sweep.
+    pub fn add_icmp_evidence(&mut self, subnet: Ipv4Addr) {
+        self.known.add_icmp(subnet);
     }
 
     /// Records that an address or network is in use, in any block. The subnets of a /22 or less count as live. A
@@ -135,6 +148,15 @@ impl SearchOrder {
     /// Begins the most promising steps, best first, until they add up to `packets`. It reads every subnet, so ask for
     /// about a second's packets at a time. Empty if only steps under way and [`Self::last_steps`] are left.
     pub fn next_steps(&mut self, packets: u32) -> Vec<OrderStep> {
+        self.steps_above(0.0, packets)
+    }
+
+    /// Like [`Self::next_steps`], but only those that come before the second passes of live subnets.
+    pub fn likely_steps(&mut self, packets: u32) -> Vec<OrderStep> {
+        self.steps_above(SECOND_PASS_SCORE, packets)
+    }
+
+    fn steps_above(&mut self, min_score: f32, packets: u32) -> Vec<OrderStep> {
         let blocks = self.blocks.iter().map(|(key, block)| (*key, &block.progress));
         let likelihood = Likelihood::new(&self.known, blocks);
 
@@ -145,7 +167,9 @@ impl SearchOrder {
             let rating = likelihood.of_block(*key);
             for octet in (0..=u8::MAX).filter(|octet| !block.is_busy[usize::from(*octet)]) {
                 let progress = block.progress.get(octet);
-                let Some(score) = rating.score(octet, progress) else { continue };
+                let Some(score) = rating.score(octet, progress).filter(|score| *score > min_score) else {
+                    continue;
+                };
 
                 // Positive floats have the order of their bits.
                 let candidate = (Reverse(score.to_bits()), *key, octet, rating.is_live(octet));
@@ -246,12 +270,6 @@ impl OrderTotals {
 fn split(address: Ipv4Addr) -> (BlockKey, u8) {
     let [first, second, third, _] = address.octets();
     ([first, second], third)
-}
-
-/// The /24 with this third octet in the /16 of `block`.
-fn subnet_of(block: Ipv4Addr, octet: u8) -> Ipv4Net {
-    let ([first, second], _) = split(block);
-    Ipv4Net::new_assert(Ipv4Addr::new(first, second, octet, 0), 24)
 }
 
 #[cfg(test)]

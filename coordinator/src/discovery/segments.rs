@@ -172,7 +172,7 @@ pub fn select(
 }
 
 /// Whether an address is in a segment that the operator refused inside this unit. Only IPv6 units too large
-/// to sweep contain such segments: all others are cut around them (`planner::units_with_found`).
+/// to sweep contain such segments: all others are cut around them (`planner::units`).
 pub fn is_refused(tables: &(impl TableRead + ?Sized), unit: &str, ip: IpAddr) -> Result<bool, TableError> {
     let Ok(unit) = unit.parse::<UnitId>() else { return Ok(false) };
     let Some(unit_prefix) = unit.prefix().filter(|prefix| network::is_neighbours_only(*prefix)) else {

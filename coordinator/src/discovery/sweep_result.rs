@@ -6,13 +6,15 @@
 //! Sweeps are days apart. Between them, reads of known devices correct the result: a rejected login is added, and a
 //! reading clears a failure. Nothing is sent to a device only to find an outcome.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::Bound;
 
 use ipnet::IpNet;
 use quire_proto::address;
 use quire_proto::store::{AddressOutcome, Observation, OutcomeGroup, SweepMark, SweepResult, UnitRow};
 
+use crate::network::block::Block;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 
 /// The most addresses of one unit that get an outcome. Only a large IPv6 prefix can have more.
@@ -35,6 +37,44 @@ impl OutcomeRun<'_> {
     pub(crate) fn addresses(self) -> impl Iterator<Item = IpAddr> {
         (0..self.count).filter_map(move |offset| address_at(self.first, offset))
     }
+
+    /// The run in parts, of which each but the first begins at one of `bounds`.
+    pub(crate) fn split_at(mut self, bounds: &BTreeSet<IpAddr>) -> Vec<Self> {
+        let mut parts = Vec::new();
+        for bound in bounds.range((Bound::Excluded(self.first), Bound::Unbounded)) {
+            let before = u64::try_from(to_number(*bound) - to_number(self.first)).unwrap_or(u64::MAX);
+            if before >= self.count {
+                break;
+            }
+
+            parts.push(OutcomeRun { count: before, ..self });
+            self = OutcomeRun { first: *bound, count: self.count - before, ..self };
+        }
+        parts.push(self);
+        parts
+    }
+}
+
+/// The runs of a unit's last sweep. For a block, they are the silent ranges that it stands for.
+pub(crate) fn last_runs(unit: &UnitRow, prefix: IpNet) -> Vec<OutcomeRun<'_>> {
+    let Some(block) = Block::of(unit) else {
+        return unit.last_sweep.iter().flat_map(|result| runs(result, prefix)).collect();
+    };
+
+    let mut silent: Vec<OutcomeRun<'_>> = Vec::new();
+    for octet in block.rowless().iter().filter(|octet| block.states.get(*octet).has_result) {
+        let (first, count) = block.hosts(octet);
+        match silent.last_mut() {
+            Some(last) if address_at(last.first, last.count) == Some(first) => last.count += u64::from(count),
+            _ => silent.push(OutcomeRun {
+                first,
+                count: count.into(),
+                outcome: AddressOutcome::Silent,
+                reason: "",
+            }),
+        }
+    }
+    silent
 }
 
 /// The address that is `offset` after `base`.

@@ -106,8 +106,10 @@ impl WorkWatch {
         self.owners.clear();
         tables.each(Table::Units, &[], |_, unit: UnitRow| {
             if unit.node == NodeId::UNASSIGNED.0 {
-                unowned += 1;
-                unowned_and_wanted += u64::from(unit.devices > 0 || configured.contains(&unit.segment));
+                let ranges = crate::network::block::range_count(&unit);
+                unowned += ranges;
+                unowned_and_wanted +=
+                    ranges * u64::from(unit.devices > 0 || configured.contains(&unit.segment));
             } else {
                 self.owners.insert(unit.node);
             }

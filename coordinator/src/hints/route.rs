@@ -10,7 +10,7 @@ use quire_proto::store::{Meta, UnitRow};
 use crate::discovery::segments;
 use crate::planner::unit_index;
 use crate::settings::DiscoverySettings;
-use crate::store::rows;
+use crate::store::ranges;
 use crate::store::tables::{TableError, TableRead};
 
 /// Where a hint goes.
@@ -74,5 +74,8 @@ fn unit_in_zone(
     zone: &str,
     prefixes: &[IpNet],
 ) -> Result<Option<UnitRow>, TableError> {
-    prefixes.iter().find_map(|prefix| rows::unit(tables, &UnitId::new(zone, *prefix)).transpose()).transpose()
+    prefixes
+        .iter()
+        .find_map(|prefix| ranges::unit(tables, &UnitId::new(zone, *prefix)).transpose())
+        .transpose()
 }

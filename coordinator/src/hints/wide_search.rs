@@ -88,7 +88,7 @@ impl WideSearch {
         let reach = if origin.lost.is_empty() { 0 } else { REACH[origin.repeats.min(REACH.len() - 1)] };
         for unit in units.nearest(origin.last_ip, reach).into_iter().skip(origin.covered) {
             origin.covered += 1;
-            let pass = (unit.clone(), key.1);
+            let pass = (unit, key.1);
             if self.passed_at.get(&pass).is_none_or(|at| at.0 + SHARED_FOR_MS < origin.began_at.0) {
                 self.spent_until = Millis(now.0 + spent_ms);
                 self.passed_at.retain(|_, at| at.0 + DAY_MS > now.0);

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use quire_proto::address::{self, Mac, ScanTarget};
 use quire_proto::convert;
+use quire_proto::id::UnitId;
 use quire_proto::input;
 use quire_proto::message::{self, SiteMessage};
 use quire_proto::reading::Via;
@@ -16,12 +17,13 @@ use quire_proto::store::{DecisionRow, DeviceRow, FaceRow, KeyRow, Meta, UnitRow}
 
 use crate::identity::faces::fast_path;
 use crate::identity::{addresses, evidence};
+use crate::network::block;
 use crate::network::ip_set::{self, IpSet};
 use crate::planner::unit_index::{self, UnreadReason};
 use crate::settings::{self, Settings};
 use crate::store::projection::DeviceAddressListView;
-use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
+use crate::store::{ranges, rows};
 
 /// The most devices that the error message for an ambiguous name lists.
 const MAX_LISTED_MATCHES: usize = 10;
@@ -132,8 +134,24 @@ pub fn canonical_segment(text: &str) -> String {
 
 /// Whether `text` names the unit by segment, id, prefix, range or one of its addresses. An empty text matches all units.
 pub fn unit_matches(unit: &UnitRow, text: &str) -> bool {
-    let is_named = || [&unit.segment, &unit.unit, &unit.prefix].into_iter().any(|name| name == text);
-    text.is_empty() || is_named() || is_in_range(unit, text) || has_address(unit, text)
+    let is_network = text.is_empty() || unit.segment == text || is_in_range(unit, text);
+    is_network
+        || (unit.block.is_none() && (unit.unit == text || unit.prefix == text || has_address(unit, text)))
+}
+
+/// All units. If `text` names one range by its id, its prefix or an address, that is among them even without a row.
+pub fn units_for(tables: &impl TableRead, text: &str) -> Result<Vec<UnitRow>, TableError> {
+    let text = canonical_segment(text);
+    let prefix = text.parse::<IpNet>().ok().or_else(|| text.parse::<UnitId>().ok()?.prefix());
+    let ip = prefix.map(|prefix| prefix.addr()).or_else(|| text.parse::<IpAddr>().ok());
+
+    let mut units = rows::units(tables)?;
+    let blocks = units.iter().filter(|unit| unit.block.is_some());
+    let rowless = blocks.filter_map(|block| ranges::narrowed_to(block, ip?.to_canonical()));
+    let named: Vec<UnitRow> =
+        rowless.filter(|range| range.segment != text && unit_matches(range, &text)).collect();
+    units.extend(named);
+    Ok(units)
 }
 
 /// Whether the text is one address inside the unit.
@@ -175,6 +193,7 @@ pub fn sweep_targets(units: &[UnitRow], exclude: &[IpNet], text: &str) -> (Vec<S
 
     let by_prefix = units
         .iter()
+        .filter(|unit| unit.block.is_none())
         .filter(|unit| (unit.prefix == *text && unit.segment != *text) || has_address(unit, text));
     let mut names: Vec<String> = by_prefix.map(|unit| unit.unit.clone()).collect();
     names.extend(segments_of_range(units, exclude, text));
@@ -182,8 +201,8 @@ pub fn sweep_targets(units: &[UnitRow], exclude: &[IpNet], text: &str) -> (Vec<S
         names.push(text.to_owned());
     }
 
-    let count = units.iter().filter(|unit| unit_matches(unit, text)).count();
-    (names, sweep_requested(count))
+    let count = units.iter().filter(|unit| unit_matches(unit, text)).map(block::range_count).sum::<u64>();
+    (names, sweep_requested(count as usize))
 }
 
 /// The answer to a request to sweep `count` units.

@@ -1,6 +1,9 @@
-//! Arithmetic on networks: the sizes of units, sets of addresses (`ip_set`), and distances (`topology`).
+//! Arithmetic on networks: the sizes of units, blocks of them (`block`) and their `search_progress`,
+//! sets of addresses (`ip_set`), and distances (`topology`).
 
+pub mod block;
 pub mod ip_set;
+pub mod search_progress;
 pub mod topology;
 
 use ipnet::IpNet;
@@ -15,9 +18,8 @@ pub(crate) const V4_UNIT_PREFIX_LEN: u8 = 24;
 
 const V6_UNIT_PREFIX_LEN: u8 = 120;
 
-/// The most units in a plan: four times as many as 10.0.0.0/8 has. Each takes about 500 bytes while the leader plans,
-/// so the 16 million of 0.0.0.0/0 would crash one leader after another. Settings that name more are refused, and
-/// discovered segments share the remainder.
+/// The most address ranges in a plan: four times as many as 10.0.0.0/8 has. At the default rate, one sweep of them takes
+/// five days. Settings that name more are refused, and discovered segments share the remainder.
 pub const MAX_UNITS: usize = 4 << 16;
 
 /// How many units a prefix has.

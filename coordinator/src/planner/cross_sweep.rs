@@ -2,8 +2,8 @@
 //!
 //! A firewall may let only one node reach the printers of a segment. If another node owns the units, it finds
 //! nothing, and while no device is known there, the nodes cannot tell which of them would get answers. So the
-//! other nodes that could own such a unit sweep it too, but rarely. For the same reason, a unit's new owner
-//! sweeps it if the former owner found nothing.
+//! other nodes that could own such a unit sweep it too, but rarely. A move of the unit changes no turn, and its new
+//! owner waits for the schedule, so neither a restart nor a fail-over repeats a sweep.
 //!
 //! A cross-sweep leaves the plan as it is. A device that it finds is known from then on, which shows which
 //! nodes get answers, and the planner moves the units to such a node (`unit_probes`). Until the unit has
@@ -31,7 +31,7 @@ use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 /// they take turns. Otherwise the traffic into an empty network would grow with the number of nodes.
 pub const CROSS_SWEEP_PERIOD_MS: u64 = 7 * rows::DAY_MS;
 
-/// The minimum delay of the first cross-sweep after a unit was granted or a sweep of it was requested, so that the
+/// The minimum delay of the first cross-sweep after a unit was first granted or a sweep of it was requested, so that the
 /// owner sweeps it first. The first cross-sweeps then come at two a day.
 const FIRST_AFTER_MS: u64 = 3_600_000;
 
@@ -112,20 +112,11 @@ fn latest_turn(unit: &UnitRow, node: NodeId, node_count: usize, now: Millis) -> 
     Some(CrossSweepTurn { at: Millis(now.0 - elapsed_ms % every_ms), unit: unit.unit.clone() })
 }
 
-/// The time of a node's first turn: within `days` after the unit was granted or a sweep of it was requested.
+/// The time of a node's first turn: within `days` after the unit was first granted or a sweep of it was requested.
 fn first_turn(unit: &UnitRow, node: NodeId, days: u64) -> u64 {
     let offset_ms =
         routers::rendezvous_hash(unit.unit.as_bytes(), node) % (days * rows::DAY_MS - FIRST_AFTER_MS);
-    unit.granted_at_ms.max(unit.asked_at_ms).saturating_add(FIRST_AFTER_MS + offset_ms)
-}
-
-/// When a unit's owner sweeps it regardless of the schedule, if the last sweep found nothing and this owner
-/// has not begun one yet. The times are spread over a day, because a dead node's units all move at once.
-pub(crate) fn first_sweep(unit: &UnitRow) -> Option<FirstSweep> {
-    found_nothing(unit).then(|| {
-        let at = Millis(first_turn(unit, NodeId(unit.node), 1));
-        FirstSweep { granted_at: Millis(unit.granted_at_ms), at }
-    })
+    rows::planned_at_ms(unit).max(unit.asked_at_ms).saturating_add(FIRST_AFTER_MS + offset_ms)
 }
 
 /// Whether another node owns the unit and found nothing there, and this node could own it.
@@ -191,16 +182,6 @@ pub fn known_devices(
 pub fn is_found_by_cross_sweep(unit: &UnitRow, device: &DeviceRow, now: Millis) -> bool {
     let is_recent = !Millis(device.metered_at_ms).has_lasted(MOVE_GRACE_MS, now);
     is_recent && device.node != unit.node && found_nothing(unit)
-}
-
-/// The deadline by which a new owner sweeps a unit where the last sweep found nothing
-/// (`planner::first_sweep`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FirstSweep {
-    /// When the owner got the unit. A sweep that began earlier was another node's.
-    pub granted_at: Millis,
-    /// The deadline, which applies if the owner has not begun a sweep by then.
-    pub at: Millis,
 }
 
 #[cfg(test)]
@@ -323,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn new_owner_sweeps_an_address_range_without_responders_within_a_day() {
+    fn move_of_a_range_without_responders_repeats_neither_its_sweep_nor_a_cross_sweep() {
         // The next slot is more than a week away.
         let schedule = Schedule::parse("every 28d").unwrap();
         let is_due = |unit: &UnitRow, after_ms: u64| {
@@ -334,16 +315,15 @@ mod tests {
             assert_eq!(scheduler.poll(now).is_some(), due, "the reported progress matches the scheduler");
             due
         };
-        let swept = |started_at_ms, responders| {
-            let sweep = SweepMark { started_at_ms, responders, finished: true, ..SweepMark::default() };
-            UnitRow { sweep: Some(sweep), ..unit(1) }
-        };
+        let sweep = Some(SweepMark { started_at_ms: GRANTED + 1, finished: true, ..SweepMark::default() });
+        let swept = UnitRow { sweep, planned_at_ms: GRANTED, ..unit(1) };
+        let moved = UnitRow { node: 3, granted_at_ms: GRANTED + 2 * DAY, ..swept.clone() };
 
-        let taken_over = swept(GRANTED - HOUR, 0);
-        assert!(!is_due(&taken_over, HOUR - 1), "a failure moves many units");
-        assert!(is_due(&taken_over, DAY));
-        assert!(!is_due(&swept(GRANTED + 1, 0), DAY), "its owner has swept it");
-        assert!(!is_due(&swept(GRANTED - HOUR, 1), DAY), "the former owner was answered");
+        assert!(!is_due(&moved, 4 * DAY));
+        assert!(is_due(&moved, 29 * DAY));
+
+        let turn = |unit: &UnitRow| latest_turn(unit, NodeId(2), 3, Millis(GRANTED + 4 * DAY)).unwrap();
+        assert_eq!(turn(&moved), turn(&swept));
     }
 
     #[test]

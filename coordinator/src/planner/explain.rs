@@ -6,7 +6,8 @@ use std::net::IpAddr;
 
 use quire_proto::id::{ANY_ZONE, Millis, NodeId, UnitId};
 
-use super::{NodeView, PlanView, RANK_LAST_RESORT, RANK_PINNED, UnitSpec, rank};
+use super::{NodeView, PlanView, RANK_LAST_RESORT, RANK_PINNED, UnitSpec, WantedBlock, rank};
+use crate::network::block;
 use crate::network::topology::Distance;
 
 /// Which nodes are responsible for an address, and why.
@@ -88,16 +89,34 @@ impl fmt::Display for CandidateVerdict {
 
 /// Explains which nodes own the units that contain an address, which others could, and why the rest cannot.
 pub fn explain(view: &PlanView, address: IpAddr) -> PlanExplanation {
+    let range = match address {
+        IpAddr::V4(ip) => Some(block::range_around(ip)),
+        IpAddr::V6(_) => None,
+    };
+    let has_address = |unit: &UnitId, spec: &UnitSpec| {
+        let is_left_out =
+            |block: &WantedBlock| range.is_some_and(|range| !block.rowless.contains(block::octet_of(range)));
+        spec.prefix.contains(&address) && !view.blocks.get(unit).is_some_and(is_left_out)
+    };
+
     // An IPv6 unit that is too large to sweep contains other units. In each zone, the longest prefix gets the address.
     let mut longest: BTreeMap<&str, (&UnitId, &UnitSpec)> = BTreeMap::new();
-    for (unit, spec) in view.wanted.iter().filter(|(_, spec)| spec.prefix.contains(&address)) {
+    for (unit, spec) in view.wanted.iter().filter(|(unit, spec)| has_address(unit, spec)) {
         let best = longest.entry(spec.zone.as_str()).or_insert((unit, spec));
         if spec.prefix.prefix_len() > best.1.prefix.prefix_len() {
             *best = (unit, spec);
         }
     }
 
-    let units = longest.into_values().map(|(unit, spec)| explain_unit(view, unit, spec)).collect();
+    let mut units: Vec<_> =
+        longest.into_values().map(|(unit, spec)| explain_unit(view, unit, spec)).collect();
+    for explained in &mut units {
+        // Users know ranges, not blocks.
+        if let Some(range) = range.filter(|_| view.blocks.contains_key(&explained.unit)) {
+            explained.spec.prefix = range.into();
+            explained.unit = UnitId::new(&explained.spec.zone, range.into());
+        }
+    }
     PlanExplanation { address, units }
 }
 

@@ -1,6 +1,6 @@
 //! The planner, which assigns units (chunks of a network segment) to nodes.
 //!
-//! [`units()`] cuts segments into units. [`plan`] returns the grants and drops that bring the current rows to
+//! [`units()`] cuts segments into units, and `blocks` says which ranges of a large one need a row. [`plan`] returns the grants and drops that bring the current rows to
 //! the wanted state, and [`explain()`] gives the reasons for an address. The leader proposes the changes as
 //! one `Command::Plan` under its claim. The folder also holds the planner's inputs: measured costs (`cost`)
 //! and address lookup (`unit_index`).
@@ -11,7 +11,7 @@
 //! 3. A node gets no unit to which it has no route, or whose devices answer other nodes but not this one
 //!    (`unit_probes`).
 //! 4. A stalled node comes last, and otherwise a pinned node first.
-//! 5. Then come the nodes with the fewest hops, and those with unknown hops last, except in a huge segment.
+//! 5. Then come the nodes with the fewest hops, and those with unknown hops last.
 //! 6. The cost is balanced.
 //! 7. As few units as possible move.
 //!
@@ -30,6 +30,7 @@
 //! applied, `plan` returns no changes.
 
 mod balance;
+mod blocks;
 pub mod cost;
 mod cross_sweep;
 mod explain;
@@ -46,19 +47,19 @@ use std::collections::BTreeMap;
 
 use ipnet::IpNet;
 use quire_proto::id::{ANY_ZONE, Millis, NodeId, UnitId};
+use quire_proto::store::BlockGrant;
 
 use crate::network::is_neighbours_only;
 use crate::network::topology::{self, Distance, ReachMap, SegmentLinks, SegmentReach};
 use balance::NodeLoads;
-pub(crate) use cross_sweep::first_sweep;
+pub use blocks::WantedBlock;
 pub use cross_sweep::{
-    CROSS_SWEEP_PERIOD_MS, CrossSweepTurn, FirstSweep, is_found_by_cross_sweep, known_devices,
-    next_cross_sweep,
+    CROSS_SWEEP_PERIOD_MS, CrossSweepTurn, is_found_by_cross_sweep, known_devices, next_cross_sweep,
 };
 pub use explain::{CandidateVerdict, OwnerCandidate, PlanExplanation, UnitExplanation, explain};
 pub use stand_in::Survivors;
 use unit_probes::{UnitAccess, UnitAccessMap};
-pub use units::{UnitSpec, units, units_of, units_with_found};
+pub use units::{UnitSpec, units, units_of};
 pub use view::to_command;
 
 /// How long a unit must have been with its owner, and a node alive without a break, before anything moves for better
@@ -138,12 +139,14 @@ impl NodeView {
 }
 
 /// Everything that a plan depends on.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct PlanView {
     /// The units in the applied plan.
     pub current: BTreeMap<UnitId, CurrentUnit>,
     /// The units that should exist, from [`units()`].
     pub wanted: BTreeMap<UnitId, UnitSpec>,
+    /// Those of `wanted` that are blocks.
+    pub blocks: BTreeMap<UnitId, WantedBlock>,
     /// The cluster's members. No other node may own a unit.
     pub nodes: Vec<NodeView>,
     /// The nodes' routes to the segments.
@@ -209,7 +212,7 @@ impl PlanView {
 }
 
 /// A change to one unit's row.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum PlanChange {
     /// The unit belongs to `node` from now on; [`NodeId::UNASSIGNED`] if no node can own it.
     Grant {
@@ -222,12 +225,15 @@ pub enum PlanChange {
         hops: Option<u32>,
         /// The former owner is alive, and must release the unit first.
         hand_over: bool,
+        /// Set if the unit is a block.
+        block: Option<Box<BlockGrant>>,
     },
     /// The unit is no longer wanted.
     Drop { unit: UnitId },
 }
 
-/// The changes that bring the rows to the wanted state: first drops, then grants, each sorted by unit.
+/// The changes that bring the rows to the wanted state: drops, then grants, each sorted by unit. Only the grants of blocks
+/// come first, because a block takes over the progress of the ranges that are dropped.
 pub fn plan(view: &PlanView) -> Vec<PlanChange> {
     let nodes = EligibleNodes::of(view);
     let (mut items, unwanted) = match_rows(view, &nodes);
@@ -249,9 +255,12 @@ pub fn plan(view: &PlanView) -> Vec<PlanChange> {
         balance::rebalance(&mut items, &tiers, &may_take, &mut loads);
     }
 
-    let mut changes: Vec<PlanChange> =
-        unwanted.into_iter().map(|unit| PlanChange::Drop { unit: unit.clone() }).collect();
-    changes.extend(items.iter().filter_map(|item| item.change(view, &nodes)));
+    let (mut changes, others): (Vec<PlanChange>, Vec<PlanChange>) = items
+        .iter()
+        .filter_map(|item| item.change(view, &nodes))
+        .partition(|change| matches!(change, PlanChange::Grant { block: Some(_), .. }));
+    changes.extend(unwanted.into_iter().map(|unit| PlanChange::Drop { unit: unit.clone() }));
+    changes.extend(others);
     changes
 }
 
@@ -367,18 +376,8 @@ fn rank_by_path(
     Some(match Distance::of(own_links, route.and_then(|route| route.hops), spec.prefix) {
         Distance::Hops(hops) => hops.saturating_add(1).min(RANK_UNKNOWN),
         Distance::Inside => RANK_INSIDE,
-        Distance::Unknown => rank_without_hops(view, routes, spec),
+        Distance::Unknown => RANK_UNKNOWN,
     })
-}
-
-/// Where more than a /16 is searched, a node without a measurement ranks like the farthest node. Otherwise the first
-/// node to measure would get all units, and return most of them when the others have measured.
-fn rank_without_hops(view: &PlanView, routes: Option<&ReachByNode>, spec: &UnitSpec) -> u32 {
-    let is_huge = view.wanted.len() > 256 && spec.segment.prefix_len() < 16;
-    let Some(routes) = routes.filter(|_| is_huge) else { return RANK_UNKNOWN };
-
-    let farthest = routes.values().filter_map(|route| route.hops).max();
-    farthest.map_or(RANK_UNKNOWN, |hops| hops.saturating_add(1).min(RANK_UNKNOWN))
 }
 
 /// Whether the segment's devices answer another node that could own the unit, but not the node with `own_route`: a
@@ -559,7 +558,11 @@ impl<'v> PlanItem<'v> {
     /// The grant for this unit; `None` if its row is already right.
     fn change(&self, view: &PlanView, nodes: &EligibleNodes<'_>) -> Option<PlanChange> {
         let node = self.owner.map_or(NodeId::UNASSIGNED, |index| nodes.get(index).id);
-        if self.row.is_some_and(|row| row.owner == node && row.segment == self.spec.segment) {
+        let block = view.blocks.get(self.unit);
+        let has_new_ranges = block.is_some_and(|block| block.is_changed);
+        if !has_new_ranges
+            && self.row.is_some_and(|row| row.owner == node && row.segment == self.spec.segment)
+        {
             return None;
         }
 
@@ -574,6 +577,7 @@ impl<'v> PlanItem<'v> {
             cost: self.cost,
             hops: view.distance(node, self.spec).hops(),
             hand_over,
+            block: block.map(|block| Box::new(block.grant.clone())),
         })
     }
 }

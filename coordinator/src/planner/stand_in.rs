@@ -40,6 +40,7 @@ impl PlanView {
         let own = self
             .wanted
             .iter()
+            .filter(|(unit, _)| !self.blocks.contains_key(unit))
             .filter(|&(unit, spec)| is_orphan(unit) && stand_in_for(unit, spec) == Some(me));
         own.map(|(unit, _)| unit.clone()).collect()
     }

@@ -90,17 +90,6 @@ fn set_alive(view: &mut PlanView, index: usize, alive: bool) {
 }
 
 #[test]
-fn first_node_to_measure_a_huge_segment_does_not_get_all_of_it() {
-    let segment = crate::settings::Segment { prefix: net("10.0.0.0/15"), zone: ANY_ZONE.into(), range: None };
-    let route = SegmentReach { hops: Some(1), reachable: true, ..SegmentReach::default() };
-    let mut view = PlanView { wanted: units_of(&[segment], &[]), ..view(0, 2) };
-    view.reach.insert(net("10.0.0.0/15"), [(N1, route)].into());
-
-    settle(&mut view);
-    assert_eq!(owned(&view), [256, 256]);
-}
-
-#[test]
 fn nodes_inside_a_wide_segment_own_their_attached_subnets_and_share_the_rest() {
     let mut view = view(12, 3);
     let wide = net("10.0.0.0/8");

@@ -8,7 +8,8 @@ use super::{PlanChange, PlanView, UnitSpec, rank};
 impl PlanView {
     /// The units that this node may be given for its trial: its own first, then the nearest.
     pub fn trial_units(&self, node: NodeId) -> Vec<&UnitId> {
-        let ranked = self.wanted.iter().filter_map(|(unit, spec)| {
+        let ranges = self.wanted.iter().filter(|(unit, _)| !self.blocks.contains_key(unit));
+        let ranked = ranges.filter_map(|(unit, spec)| {
             let is_foreign = self.current.get(unit)?.owner != node;
             let rank = self.trial_rank(node, spec)?;
             Some((is_foreign, rank, unit))
@@ -36,6 +37,7 @@ impl PlanView {
                 cost: row.cost,
                 hops: self.distance(node, spec).hops(),
                 hand_over: self.nodes.iter().any(|owner| owner.id == row.owner && owner.alive),
+                block: None,
             });
         }
     }

@@ -1,12 +1,12 @@
 //! Lookup of the unit that contains an address, and of the reason why no node reads a device.
 //!
 //! Units do not overlap, except that an IPv6 prefix too large to sweep can have other units inside it. There
-//! the longest prefix wins.
+//! the longest prefix wins. A block is never an answer: the range that it stands for is.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 use quire_proto::id::{ANY_ZONE, NodeId, UnitId};
 use quire_proto::reading::Via;
 use quire_proto::store::{DeviceRow, UnitRow};
@@ -14,6 +14,8 @@ use quire_proto::{address, convert};
 
 use crate::discovery::segments;
 use crate::network::V4_UNIT_PREFIX_LEN;
+use crate::network::block::{self, Block, OctetSet};
+use crate::store::ranges;
 use crate::store::rows::{self, address_key};
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 
@@ -24,6 +26,8 @@ pub struct UnitIndex {
     units: BTreeMap<IpNet, Vec<UnitId>>,
     /// The prefix lengths that have occurred. There is nearly always just one, so an address takes one lookup.
     lengths: BTreeSet<u8>,
+    /// The ranges that blocks stand for, by the block's prefix and zone.
+    blocks: BTreeMap<Ipv4Net, BTreeMap<String, OctetSet>>,
 }
 
 impl UnitIndex {
@@ -49,40 +53,79 @@ impl UnitIndex {
         }
     }
 
-    pub(crate) fn count(&self) -> usize {
-        self.units.len()
+    /// Adds a block, or updates its ranges.
+    pub fn insert_block(&mut self, zone: &str, block: &Block) {
+        self.blocks.entry(block.prefix).or_default().insert(zone.to_owned(), block.rowless());
     }
 
-    /// Up to `limit` IPv4 units around an address, nearest first, without the one that contains it.
-    pub(crate) fn nearest(&self, ip: Ipv4Addr, limit: usize) -> Vec<&UnitId> {
+    pub fn remove_block(&mut self, unit: &UnitId) {
+        let Some(IpNet::V4(prefix)) = unit.prefix() else { return };
+        let Some(zones) = self.blocks.get_mut(&prefix) else { return };
+
+        zones.remove(unit.zone());
+        if zones.is_empty() {
+            self.blocks.remove(&prefix);
+        }
+    }
+
+    /// The number of address ranges.
+    pub(crate) fn count(&self) -> usize {
+        let in_blocks = self.blocks.values().flat_map(BTreeMap::values).map(|ranges| ranges.len() as usize);
+        self.units.len() + in_blocks.sum::<usize>()
+    }
+
+    /// Up to `limit` IPv4 ranges around an address, nearest first, without the one that contains it.
+    pub(crate) fn nearest(&self, ip: Ipv4Addr, limit: usize) -> Vec<UnitId> {
         let host = IpNet::from(IpAddr::V4(ip));
         let below = self.units.range(..host).rev().take(limit + 1);
         let above = self.units.range(host..).take(limit + 1);
+        let with_row = below.chain(above).filter_map(|(prefix, units)| match prefix {
+            IpNet::V4(network) => Some((*network, units.iter().max()?.zone())),
+            IpNet::V6(_) => None,
+        });
+
+        // The block around the address has ranges on both sides, so it needs a whole block more.
+        let below = self.blocks.range(..Ipv4Net::from(ip)).rev().flat_map(ranges_of_blocks);
+        let above = self.blocks.range(Ipv4Net::from(ip)..).flat_map(ranges_of_blocks);
+        let in_blocks = below.take(limit + 512).chain(above.take(limit));
 
         let mut around = Vec::new();
-        for (prefix, units) in below.chain(above) {
-            if let IpNet::V4(network) = prefix
-                && !network.contains(&ip)
-            {
-                let distance =
-                    ip.clamp(network.network(), network.broadcast()).to_bits().abs_diff(ip.to_bits());
-                around.extend(units.iter().max().map(|unit| (distance, unit)));
-            }
+        for (network, zone) in with_row.chain(in_blocks).filter(|(network, _)| !network.contains(&ip)) {
+            let distance = ip.clamp(network.network(), network.broadcast()).to_bits().abs_diff(ip.to_bits());
+            around.push((distance, network, zone));
         }
 
         around.sort();
-        around.into_iter().take(limit).map(|(_, unit)| unit).collect()
+        around.into_iter().take(limit).map(|(_, network, zone)| UnitId::new(zone, network.into())).collect()
     }
 
-    /// The unit that contains an address.
-    pub fn unit_at(&self, ip: IpAddr) -> Option<&UnitId> {
+    /// The range that contains an address.
+    pub fn unit_at(&self, ip: IpAddr) -> Option<UnitId> {
         let enclosing = |length: &u8| IpNet::new(ip, *length).ok().map(|prefix| prefix.trunc());
-        self.lengths
-            .iter()
-            .rev()
-            .filter_map(enclosing)
-            .find_map(|prefix| self.units.get(&prefix)?.iter().max())
+        let mut prefixes = self.lengths.iter().rev().filter_map(enclosing);
+        let with_row = prefixes.find_map(|prefix| self.units.get(&prefix)?.iter().max());
+        with_row.cloned().or_else(|| self.range_of_block_at(ip))
     }
+
+    fn range_of_block_at(&self, ip: IpAddr) -> Option<UnitId> {
+        let IpAddr::V4(ip) = ip else { return None };
+        let range = block::range_around(ip);
+
+        (block::MIN_BLOCK_PREFIX_LEN..V4_UNIT_PREFIX_LEN).find_map(|length| {
+            let zones = self.blocks.get(&Ipv4Net::new_assert(ip, length).trunc())?;
+            let (zone, _) = zones.iter().find(|(_, ranges)| ranges.contains(block::octet_of(range)))?;
+            Some(UnitId::new(zone, range.into()))
+        })
+    }
+}
+
+/// The ranges that the blocks of one prefix stand for, each with its zone.
+fn ranges_of_blocks<'b>(
+    (prefix, zones): (&'b Ipv4Net, &'b BTreeMap<String, OctetSet>),
+) -> impl Iterator<Item = (Ipv4Net, &'b str)> {
+    zones.iter().flat_map(move |(zone, ranges)| {
+        ranges.iter().map(move |octet| (block::range_in(*prefix, octet), zone.as_str()))
+    })
 }
 
 /// Why no node reads a device at its address.
@@ -172,7 +215,7 @@ pub fn units_around(tables: &impl TableRead, zone: &str, ip: IpAddr) -> Result<V
     let mut units = Vec::new();
     for prefix in prefixes_around(ip, &lengths) {
         for zone in BTreeSet::from([ANY_ZONE, zone]) {
-            units.extend(rows::unit(tables, &UnitId::new(zone, prefix))?);
+            units.extend(ranges::unit(tables, &UnitId::new(zone, prefix))?);
         }
     }
     Ok(units)
@@ -384,8 +427,42 @@ mod tests {
             ("fd00::7", Some(3)),
             ("fd00:0:0:1::7", None),
         ] {
-            assert_eq!(index.unit_at(address.parse().unwrap()), unit.map(|at| &units[at]), "{address}");
+            assert_eq!(
+                index.unit_at(address.parse().unwrap()),
+                unit.map(|at| units[at].clone()),
+                "{address}"
+            );
         }
         assert_eq!(UnitIndex::default().unit_at("10.0.0.1".parse().unwrap()), None);
+    }
+
+    #[test]
+    fn lookup_and_neighbours_include_the_ranges_that_a_block_stands_for() {
+        let row = UnitRow {
+            prefix: "10.1.0.0/16".into(),
+            segment: "10.0.0.0/8".into(),
+            block: Some(Default::default()),
+            ..UnitRow::default()
+        };
+        let mut block = Block::of(&row).unwrap();
+        block.ranges.insert_touched(block.prefix);
+        // Range 4 is this node's, and range 6 another node's.
+        block.with_row.insert(4);
+        block.with_row.insert(6);
+
+        let mut index = UnitIndex::of(["any:10.1.4.0/24".parse().unwrap()].iter());
+        index.insert_block("any", &block);
+        let at =
+            |index: &UnitIndex, ip: &str| index.unit_at(ip.parse().unwrap()).map(|unit| unit.to_string());
+        assert_eq!(at(&index, "10.1.5.9").as_deref(), Some("any:10.1.5.0/24"));
+        assert_eq!([at(&index, "10.1.6.9"), at(&index, "10.2.5.9")], [None, None]);
+        assert_eq!(index.count(), 255);
+
+        let nearest = index.nearest("10.1.5.200".parse().unwrap(), 3);
+        let nearest: Vec<&str> = nearest.iter().map(UnitId::as_str).collect();
+        assert_eq!(nearest, ["any:10.1.4.0/24", "any:10.1.7.0/24", "any:10.1.3.0/24"]);
+
+        index.remove_block(&"any:10.1.0.0/16".parse().unwrap());
+        assert_eq!(at(&index, "10.1.5.9"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Division of segments into units of at most 256 addresses.
+//! Division of segments into units: ranges of at most 256 addresses, or blocks of such ranges (`network::block`).
 //!
 //! The configured segments are cut first, and discovered segments get what is left. A prefix that the operator refused
 //! is in no unit, even if the settings name it. A segment without a zone belongs to the zone `any`, and goes to the
@@ -13,8 +13,9 @@ use ipnet::IpNet;
 use quire_proto::id::{ANY_ZONE, UnitId};
 
 use crate::discovery::segments::SegmentSelection;
+use crate::network::block::{self, OctetSet};
 use crate::network::ip_set::IpSet;
-use crate::network::{MAX_UNITS, is_neighbours_only, unit_length};
+use crate::network::{MAX_UNITS, V4_UNIT_PREFIX_LEN, is_neighbours_only, unit_length};
 use crate::settings::{Segment, Settings};
 
 /// What one unit covers.
@@ -28,16 +29,24 @@ pub struct UnitSpec {
     pub segment: IpNet,
 }
 
-/// The units that the settings ask for.
+/// The address ranges that the settings ask for, each as a unit.
 pub fn units(settings: &Settings) -> BTreeMap<UnitId, UnitSpec> {
     units_of(&settings.discovery.segments, &settings.discovery.exclude)
 }
 
+/// The units of a plan, before the ranges of blocks get rows.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct CutUnits {
+    pub(super) units: BTreeMap<UnitId, UnitSpec>,
+    /// The ranges of those units that are blocks.
+    pub(super) blocks: BTreeMap<UnitId, OctetSet>,
+}
+
 /// The units of the configured segments, plus those of discovered segments in the space that is left. A prefix that
 /// the operator refused is in no unit, even if the settings name it or an enclosing prefix.
-pub fn units_with_found(settings: &Settings, found: &SegmentSelection) -> BTreeMap<UnitId, UnitSpec> {
+pub(super) fn units_with_found(settings: &Settings, found: &SegmentSelection, uses_blocks: bool) -> CutUnits {
     let configured = &settings.discovery.segments;
-    let mut cutter = UnitCutter::new(&settings.discovery.exclude);
+    let mut cutter = UnitCutter { uses_blocks, ..UnitCutter::new(&settings.discovery.exclude) };
 
     for refused in &found.refused {
         // The units of a segment without a zone may go to any node, including one in the zone of the refusal.
@@ -60,7 +69,7 @@ pub fn units_with_found(settings: &Settings, found: &SegmentSelection) -> BTreeM
     }
 
     cutter.cut(&found.search);
-    cutter.units
+    cutter.result
 }
 
 /// Cuts segments into units.
@@ -71,7 +80,7 @@ pub fn units_with_found(settings: &Settings, found: &SegmentSelection) -> BTreeM
 pub fn units_of(segments: &[Segment], exclude: &[IpNet]) -> BTreeMap<UnitId, UnitSpec> {
     let mut cutter = UnitCutter::new(exclude);
     cutter.cut(segments);
-    cutter.units
+    cutter.result.units
 }
 
 /// The state of cutting segments into units.
@@ -79,12 +88,21 @@ struct UnitCutter<'s> {
     excluded: IpSet,
     /// For each zone, the addresses that later segments no longer get.
     taken: BTreeMap<&'s str, IpSet>,
-    units: BTreeMap<UnitId, UnitSpec>,
+    uses_blocks: bool,
+    /// The address ranges in `result`.
+    range_count: usize,
+    result: CutUnits,
 }
 
 impl<'s> UnitCutter<'s> {
     fn new(exclude: &[IpNet]) -> Self {
-        UnitCutter { excluded: IpSet::of(exclude), taken: BTreeMap::new(), units: BTreeMap::new() }
+        UnitCutter {
+            excluded: IpSet::of(exclude),
+            taken: BTreeMap::new(),
+            uses_blocks: false,
+            range_count: 0,
+            result: CutUnits::default(),
+        }
     }
 
     /// Cuts these segments into units, leaving out the addresses that are already taken.
@@ -97,8 +115,14 @@ impl<'s> UnitCutter<'s> {
 
         for segment in ordered {
             let zone = segment.zone.as_str();
-            let taken = self.taken.entry(zone).or_default();
-            for chunk in chunks(segment.prefix.trunc()) {
+            let block_length = block::block_length(segment.prefix).filter(|_| self.uses_blocks);
+
+            for chunk in chunks(segment.prefix.trunc(), block_length) {
+                if self.range_count >= MAX_UNITS {
+                    return;
+                }
+
+                let taken = self.taken.entry(zone).or_default();
                 let mut pieces = Vec::new();
                 if !is_neighbours_only(chunk) {
                     taken.subtract_from(chunk, &mut pieces);
@@ -108,25 +132,52 @@ impl<'s> UnitCutter<'s> {
                     pieces.push(chunk);
                 }
 
-                for prefix in pieces.into_iter().filter(|piece| !self.excluded.covers(*piece)) {
-                    if self.units.len() >= MAX_UNITS {
-                        return;
+                if block_length.is_some() {
+                    let whole_ranges =
+                        pieces.extract_if(.., |piece| piece.prefix_len() <= V4_UNIT_PREFIX_LEN);
+                    self.add_block(segment, chunk, whole_ranges.collect());
+                }
+                for piece in pieces {
+                    if !self.excluded.covers(piece) {
+                        self.add_unit(segment, piece, 1);
                     }
-                    let spec = UnitSpec { zone: zone.to_owned(), prefix, segment: segment.prefix };
-                    self.units.insert(UnitId::new(zone, prefix), spec);
                 }
             }
 
-            taken.insert_prefix(segment.prefix);
+            self.taken.entry(zone).or_default().insert_prefix(segment.prefix);
             self.taken.entry(ANY_ZONE).or_default().insert_prefix(segment.prefix);
         }
+    }
+
+    /// Adds a block with the ranges of `pieces` that are not excluded entirely.
+    fn add_block(&mut self, segment: &Segment, prefix: IpNet, pieces: Vec<IpNet>) {
+        let mut searched = Vec::new();
+        pieces.into_iter().for_each(|piece| self.excluded.subtract_from(piece, &mut searched));
+
+        let mut ranges = OctetSet::default();
+        for piece in searched {
+            if let IpNet::V4(piece) = piece {
+                ranges.insert_touched(piece);
+            }
+        }
+
+        if !ranges.is_empty() {
+            self.result.blocks.insert(UnitId::new(&segment.zone, prefix), ranges);
+            self.add_unit(segment, prefix, ranges.len() as usize);
+        }
+    }
+
+    fn add_unit(&mut self, segment: &Segment, prefix: IpNet, range_count: usize) {
+        let spec = UnitSpec { zone: segment.zone.clone(), prefix, segment: segment.prefix };
+        self.result.units.insert(UnitId::new(&segment.zone, prefix), spec);
+        self.range_count += range_count;
     }
 }
 
 /// Splits a prefix into unit-sized chunks. An IPv6 prefix that is too large to sweep stays one chunk, in which only
 /// the addresses known to routers and kernels are probed.
-fn chunks(prefix: IpNet) -> Box<dyn Iterator<Item = IpNet>> {
-    match prefix.subnets(unit_length(prefix)) {
+fn chunks(prefix: IpNet, block_length: Option<u8>) -> Box<dyn Iterator<Item = IpNet>> {
+    match prefix.subnets(block_length.unwrap_or_else(|| unit_length(prefix))) {
         Ok(pieces) if !is_neighbours_only(prefix) => Box::new(pieces),
         // Too large to sweep, or already smaller than a unit.
         Ok(_) | Err(_) => Box::new(std::iter::once(prefix)),
@@ -231,7 +282,8 @@ mod tests {
             refused: vec![segment("a", "10.1.1.128/25"), segment("b", "10.9.0.0/24")],
         };
 
-        let cut: Vec<String> = units_with_found(&settings, &found).keys().map(ToString::to_string).collect();
+        let cut: Vec<String> =
+            units_with_found(&settings, &found, true).units.keys().map(ToString::to_string).collect();
         assert_eq!(
             cut,
             [
@@ -243,7 +295,7 @@ mod tests {
                 "b:10.2.0.0/24"
             ]
         );
-        assert_eq!(units_with_found(&settings, &SegmentSelection::default()), units(&settings));
+        assert_eq!(units_with_found(&settings, &SegmentSelection::default(), true).units, units(&settings));
     }
 
     #[test]
@@ -261,7 +313,7 @@ mod tests {
             ],
         };
 
-        let cut = units_with_found(&Settings::parse(&text).unwrap(), &found);
+        let cut = units_with_found(&Settings::parse(&text).unwrap(), &found, true).units;
         let cut: Vec<String> = cut.keys().map(ToString::to_string).collect();
 
         let any = ["any:10.1.0.0/24", "any:10.1.2.0/24", "any:10.1.3.0/24"];
@@ -272,6 +324,34 @@ mod tests {
         /// Prefixes of a /16, so that they overlap.
         fn prefixes()(low in 0u32..65_536, len in 18u8..=32) -> IpNet {
             IpNet::V4(ipnet::Ipv4Net::new(Ipv4Addr::from(0x0a01_0000 | low), len).unwrap().trunc())
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(48))]
+
+        #[test]
+        fn blocks_stand_for_exactly_the_ranges_that_a_network_has_without_them(
+            length in 13u8..16,
+            inner in proptest::collection::vec((prefixes(), 0usize..2), 0..5),
+            exclude in proptest::collection::vec(prefixes(), 0..4),
+        ) {
+            let mut segments = vec![segment("any", &format!("10.0.0.0/{length}"))];
+            segments.extend(inner.iter().map(|(prefix, zone)| segment(["any", "a"][*zone], &prefix.to_string())));
+            let mut cutter = UnitCutter { uses_blocks: true, ..UnitCutter::new(&exclude) };
+            cutter.cut(&segments);
+
+            let CutUnits { mut units, blocks } = cutter.result;
+            for (id, ranges) in blocks {
+                let spec = units.remove(&id).unwrap();
+                for octet in ranges.iter() {
+                    let prefix = block::range_in(spec.prefix.to_string().parse().unwrap(), octet).into();
+                    prop_assert!(spec.prefix.contains(&prefix));
+                    let earlier = units.insert(UnitId::new(&spec.zone, prefix), UnitSpec { prefix, ..spec.clone() });
+                    prop_assert!(earlier.is_none());
+                }
+            }
+            prop_assert_eq!(units, units_of(&segments, &exclude));
         }
     }
 

@@ -1,16 +1,20 @@
 //! Conversion between the planner and the store: reads a `PlanView` from the tables, and turns the planner's
 //! changes into a `Plan` command.
 
+use std::collections::BTreeMap;
+
 use quire_proto::id::{Epoch, Millis, NodeId, UnitId};
 use quire_proto::store::{Grant, Member, Plan, UnitRow};
 
 use super::unit_probes::UnitAccessMap;
-use super::{CurrentUnit, NodeView, PlanChange, PlanView, ResolvedPlacement, units_with_found};
+use super::units::units_with_found;
+use super::{CurrentUnit, NodeView, PlanChange, PlanView, ResolvedPlacement};
 use crate::discovery::segments;
 use crate::network::topology::with_found_distances;
 use crate::settings::{self, Settings};
 use crate::store::rows;
 use crate::store::tables::{TableError, TableRead};
+use crate::version::VERSION_14;
 
 impl PlanView {
     /// Reads the view at `now` from the tables. The caller supplies the state of the nodes.
@@ -27,16 +31,22 @@ impl PlanView {
         let found = segments::select(&segments, &settings.discovery, &reach, &segments::zones(&members));
         let units = rows::units(tables)?;
 
-        Ok(PlanView {
+        let uses_blocks = rows::meta(tables)?.cluster_version >= VERSION_14;
+        let cut = units_with_found(settings, &found, uses_blocks);
+
+        let mut view = PlanView {
             access: UnitAccessMap::of(&units, &members),
-            current: units.into_iter().filter_map(current_unit).collect(),
-            wanted: units_with_found(settings, &found),
+            current: units.iter().filter_map(current_unit).collect(),
+            wanted: cut.units,
+            blocks: BTreeMap::new(),
             nodes,
             placements: placements(settings, &members),
             reach,
             links,
             now,
-        })
+        };
+        view.add_blocks(tables, cut.blocks, &units, &settings.discovery.schedule)?;
+        Ok(view)
     }
 }
 
@@ -62,7 +72,7 @@ pub fn to_command(claim: Epoch, changes: &[PlanChange]) -> Plan {
     let mut plan = Plan { claim: claim.0, ..Plan::default() };
     for change in changes {
         match change {
-            PlanChange::Grant { unit, node, spec, cost, hops, hand_over } => plan.grants.push(Grant {
+            PlanChange::Grant { unit, node, spec, cost, hops, hand_over, block } => plan.grants.push(Grant {
                 unit: unit.to_string(),
                 node: node.0,
                 zone: spec.zone.clone(),
@@ -71,6 +81,7 @@ pub fn to_command(claim: Epoch, changes: &[PlanChange]) -> Plan {
                 cost: *cost,
                 hops: *hops,
                 hand_over: *hand_over,
+                block: block.as_deref().cloned(),
             }),
             PlanChange::Drop { unit } => plan.drop_units.push(unit.to_string()),
         }
@@ -78,7 +89,7 @@ pub fn to_command(claim: Epoch, changes: &[PlanChange]) -> Plan {
     plan
 }
 
-fn current_unit(row: UnitRow) -> Option<(UnitId, CurrentUnit)> {
+fn current_unit(row: &UnitRow) -> Option<(UnitId, CurrentUnit)> {
     let id: UnitId = row.unit.parse().ok()?;
     let segment = row.segment.parse().ok()?;
     let current = CurrentUnit {

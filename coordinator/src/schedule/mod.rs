@@ -3,11 +3,13 @@
 //! The planner decides which node owns a unit; this folder decides what the owner does, and when.
 //!
 //! - `scheduler`: one node's queues of due sweeps and reads.
+//! - `block_search`: one node's sweep of the ranges that have no row.
 //! - `sweep_state`: the rule for when a sweep is due.
 //! - `coverage`: the addresses that a sweep has finished, and the SNMPv3 users that it has tried.
 //! - `progress`: progress and remaining time of sweeps, for display.
 //! - `usm_refusals`: SNMPv3 users that an engine has refused, shared between nodes.
 
+pub mod block_search;
 pub mod coverage;
 pub mod pacing;
 pub mod progress;

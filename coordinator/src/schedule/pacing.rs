@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use quire_proto::id::Millis;
 
-use crate::network;
-use crate::settings::DiscoverySettings;
 use crate::store::rows::MAX_BATCH_INTERVAL_MS;
 
 /// How often scheduled readings, sweep marks and acknowledgements are committed. Each commit costs every node a synced
@@ -27,15 +25,6 @@ pub fn scan_interval(rows: u64) -> Duration {
     Duration::from_millis(rows)
 }
 
-/// How long scans for alerts and reports wait after a new claim or new settings, so that the plan gets the CPU first.
-pub fn scan_delay(discovery: &DiscoverySettings, devices: u64) -> Duration {
-    const ROWS_PER_MS: u64 = 20;
-    const MAX_DELAY: Duration = Duration::from_secs(5);
-
-    let units: u64 = discovery.segments.iter().map(|segment| network::unit_count(segment.prefix)).sum();
-    Duration::from_millis((units + devices) / ROWS_PER_MS).min(MAX_DELAY)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -44,13 +33,5 @@ mod tests {
     fn batch_ends_at_the_next_multiple_of_five_seconds_or_sooner_with_frequent_reads() {
         assert_eq!(until_next_batch(3_600_000, Millis(11_000)), Duration::from_secs(4));
         assert_eq!(until_next_batch(2_000, Millis(11_030)), Duration::from_millis(70));
-    }
-
-    #[test]
-    fn scan_delay_grows_with_ranges_and_printers_up_to_five_seconds() {
-        let settings = crate::settings::Settings::parse("[discovery]\nsegments = [\"10.0.0.0/16\"]").unwrap();
-        let delays =
-            [0, 30_000, 1_000_000].map(|devices| scan_delay(&settings.discovery, devices).as_millis());
-        assert_eq!(delays, [12, 1_512, 5_000]);
     }
 }

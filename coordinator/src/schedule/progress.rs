@@ -11,7 +11,7 @@ use quire_proto::store::{SweepMark, UnitRow};
 
 use crate::calendar::Schedule;
 use crate::network::ip_set::{self, IpSet};
-use crate::network::{self};
+use crate::network::{self, block};
 use crate::schedule::sweep_state::SweepState;
 use crate::settings::{DiscoverySettings, Segment};
 
@@ -41,7 +41,13 @@ impl SweepSums {
         let sweep = running_sweep(row).cloned().unwrap_or_default();
         let addresses = if sweep.total > 0 { u64::from(sweep.total) } else { address_count(row, ranges) };
         let done = u64::from(sweep.done).min(addresses);
-        let sums = SweepSums { units: 1, addresses, done, pace: pace(row, &sweep), ..SweepSums::default() };
+        let sums = SweepSums {
+            units: block::range_count(row),
+            addresses,
+            done,
+            pace: pace(row, &sweep),
+            ..SweepSums::default()
+        };
 
         match sweep.passes {
             Some(passes) => SweepSums {
@@ -180,6 +186,10 @@ fn pace(row: &UnitRow, sweep: &SweepMark) -> u64 {
 
 /// The number of addresses that a sweep of the unit will probe.
 fn address_count(row: &UnitRow, ranges: &[Segment]) -> u64 {
+    if let Some(block) = block::Block::of(row) {
+        return block.rowless().iter().map(|octet| u64::from(block.hosts(octet).1)).sum();
+    }
+
     let Ok(unit) = row.unit.parse::<UnitId>() else { return 0 };
     let Some(prefix) = unit.prefix() else { return 0 };
 

@@ -33,7 +33,7 @@ use quire_proto::store::{DeviceRow, UnitRow};
 use crate::calendar::Schedule;
 use crate::calendar::hours::WorkingHours;
 use crate::metering::levels;
-use crate::planner::{self, FirstSweep};
+use crate::planner;
 use crate::schedule::sweep_state::LatestSweep;
 use crate::store::rows::CLOCK_TOLERANCE_MS;
 use device_entry::DeviceEntry;
@@ -63,8 +63,6 @@ pub struct OwnedUnit {
     pub sweep: Option<LatestSweep>,
     /// When a sweep was last requested; 0 for never.
     pub asked_at: Millis,
-    /// Set if the last sweep found nothing.
-    pub first_sweep: Option<FirstSweep>,
     /// The unit has known devices, or its latest sweep found a sign of life.
     pub is_populated: bool,
     /// The latest sweep has finished its first pass.
@@ -83,7 +81,6 @@ impl OwnedUnit {
             swept_at: Millis(row.swept_at_ms),
             sweep: row.sweep.as_ref().map(LatestSweep::of),
             asked_at: Millis(row.asked_at_ms),
-            first_sweep: planner::first_sweep(row),
             is_populated: row.devices > 0 || has_responders || passes.populated,
             has_first_pass: passes.first_done,
             is_answering: planner::unit_probes::answers_owner(row),
@@ -158,6 +155,8 @@ pub struct Scheduler {
     hours: WorkingHours,
     limits: TaskLimits,
     is_sweeping_allowed: bool,
+    /// No second pass starts while this many sweeps run.
+    second_pass_limit: usize,
     last_poll: Millis,
 
     units: BTreeMap<UnitId, UnitEntry>,
@@ -189,6 +188,7 @@ impl Scheduler {
             hours: WorkingHours::default(),
             limits,
             is_sweeping_allowed: true,
+            second_pass_limit: limits.sweeps,
             last_poll: Millis(0),
             units: BTreeMap::new(),
             sweeps: SweepQueue::default(),
@@ -233,6 +233,11 @@ impl Scheduler {
     /// Allows or forbids new sweeps. Without a quorum, a node keeps reading its devices but begins no sweep.
     pub fn set_sweeping(&mut self, allowed: bool) {
         self.is_sweeping_allowed = allowed;
+    }
+
+    /// Starts no second pass while `limit` sweeps run. The rest of the capacity stays free for first passes.
+    pub fn set_second_pass_limit(&mut self, limit: usize) {
+        self.second_pass_limit = limit;
     }
 
     /// Updates a unit that this node already owns.
@@ -449,7 +454,7 @@ impl Scheduler {
             return None;
         }
 
-        let unit = self.sweeps.pop_due(now)?;
+        let unit = self.sweeps.pop_due(now, self.may_start_second_pass())?;
         let entry = self.units.get_mut(&unit)?;
 
         // A requested sweep must not start before the time of the request, or the rows would show the request as still
@@ -467,6 +472,10 @@ impl Scheduler {
 
     fn may_sweep(&self) -> bool {
         self.is_sweeping_allowed && self.running_sweeps.len() < self.limits.sweeps
+    }
+
+    fn may_start_second_pass(&self) -> bool {
+        self.running_sweeps.len() < self.second_pass_limit
     }
 
     fn may_read(&self) -> bool {
@@ -589,7 +598,8 @@ impl Scheduler {
 
     /// When `poll` may next return a task; a time in the past means now.
     pub fn poll_timeout(&self) -> Option<Millis> {
-        let next_sweep = if self.may_sweep() { self.next_pass() } else { None };
+        let next_pass = if self.may_start_second_pass() { self.next_pass() } else { self.sweeps.first_due() };
+        let next_sweep = next_pass.filter(|_| self.may_sweep());
 
         let next_read = match self.reads.first() {
             Some((due, _)) if self.may_read() => Some(self.read_start(*due, self.last_poll)),

@@ -1,13 +1,12 @@
 //! The rule for when a unit's sweep is due.
 //!
-//! Besides the schedule, the reasons are a request, an unfinished sweep, a new unit, or a new owner of a unit where
-//! nothing was found. The scheduler and the progress display both use this rule.
+//! Besides the schedule, the reasons are a request, an unfinished sweep and a new unit. A new owner is none.
+//! The scheduler and the progress display both use this rule.
 
 use quire_proto::id::Millis;
 use quire_proto::store::{SweepMark, UnitRow};
 
 use crate::calendar::Schedule;
-use crate::planner::{self, FirstSweep};
 
 /// The parts of a unit's latest mark that decide when the next sweep is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,8 +32,6 @@ pub(crate) struct SweepState {
     pub(crate) asked_at: Millis,
     /// The `asked_at` of the request that this node served last.
     pub(crate) served_request: Millis,
-    /// Set if the last complete sweep found nothing.
-    pub(crate) first_sweep: Option<FirstSweep>,
 }
 
 impl SweepState {
@@ -44,25 +41,19 @@ impl SweepState {
     const DUE_NEW: Millis = Millis(2);
 
     /// `swept_at` is the end of the last complete sweep. It stands in for that sweep's start if `latest` is not that sweep.
-    pub(crate) fn new(
-        swept_at: Millis,
-        latest: Option<LatestSweep>,
-        asked_at: Millis,
-        first_sweep: Option<FirstSweep>,
-    ) -> SweepState {
+    pub(crate) fn new(swept_at: Millis, latest: Option<LatestSweep>, asked_at: Millis) -> SweepState {
         let complete = latest.filter(|sweep| sweep.finished);
         SweepState {
             last_complete: complete.map_or(swept_at, |sweep| sweep.started_at),
             is_unfinished: latest.is_some_and(|sweep| !sweep.finished && asked_at <= sweep.started_at),
             asked_at,
             served_request: Millis(0),
-            first_sweep,
         }
     }
 
     pub(crate) fn of(row: &UnitRow) -> SweepState {
         let latest = row.sweep.as_ref().map(LatestSweep::of);
-        SweepState::new(Millis(row.swept_at_ms), latest, Millis(row.asked_at_ms), planner::first_sweep(row))
+        SweepState::new(Millis(row.swept_at_ms), latest, Millis(row.asked_at_ms))
     }
 
     /// When the next sweep is due.
@@ -85,9 +76,6 @@ impl SweepState {
             return self.asked_at.min(next_slot);
         }
 
-        match self.first_sweep {
-            Some(first) if self.last_complete < first.granted_at => first.at.min(next_slot),
-            _ => next_slot,
-        }
+        next_slot
     }
 }

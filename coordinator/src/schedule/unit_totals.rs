@@ -1,6 +1,7 @@
 //! Totals of the units by node, kept up to date from the rows that change.
 //!
-//! A /8 has 65,536 units, which a status, a page or a check-in must not read. Memory: about 250 bytes a unit.
+//! A site may have many thousands of units, which a status, a page or a check-in must not read. A block counts as the
+//! ranges that it stands for. Memory: about 250 bytes a row.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,6 +15,7 @@ use super::progress::{self, SweepProgress, SweepSums};
 use super::sweep_state::SweepState;
 use crate::calendar::Schedule;
 use crate::discovery::networks::network_name;
+use crate::network::block;
 use crate::settings::{DiscoverySettings, Segment};
 
 /// A searched network. They sort by zone and address.
@@ -62,7 +64,7 @@ impl NodeTotals {
     }
 
     fn add(&mut self, unit: &mut UnitShare) {
-        self.units += 1;
+        self.units += unit.sweep.units;
         self.devices += u64::from(unit.devices);
 
         // The units of a network share one copy of its name.
@@ -75,7 +77,7 @@ impl NodeTotals {
     }
 
     fn subtract(&mut self, unit: &UnitShare) {
-        self.units -= 1;
+        self.units -= unit.sweep.units;
         self.devices -= u64::from(unit.devices);
 
         match self.networks.get_mut(&unit.network) {
@@ -84,7 +86,7 @@ impl NodeTotals {
         }
 
         let sums = self.sweeps.remove(&unit.due_at).unwrap_or_default();
-        if sums.units > 1 {
+        if sums.units > unit.sweep.units {
             self.sweeps.insert(unit.due_at, sums.minus(&unit.sweep));
         }
     }
@@ -133,7 +135,10 @@ impl UnitTotals {
             self.nodes.entry(before.node).or_default().subtract(before);
         }
 
-        let Some(row) = row.filter(|row| !self.is_hidden(row)) else { return before.is_some() };
+        let shown_part = row.and_then(|row| block::without_hidden(row, &self.hide));
+        let row =
+            shown_part.as_ref().or(row).filter(|row| !self.is_hidden(row) && block::range_count(row) > 0);
+        let Some(row) = row else { return before.is_some() };
         let mut unit = self.share_of(row);
         self.nodes.entry(unit.node).or_default().add(&mut unit);
 
@@ -143,8 +148,13 @@ impl UnitTotals {
         affects_networks
     }
 
-    /// The number of all units.
+    /// The number of all address ranges.
     pub fn count(&self) -> u64 {
+        self.nodes.values().map(|node| node.units).sum()
+    }
+
+    /// The number of rows that a scan of the units reads.
+    pub fn row_count(&self) -> u64 {
         self.units.len() as u64
     }
 

@@ -1,7 +1,8 @@
 //! The replicated state machine: applies each log entry to the tables.
 //!
-//! This module dispatches commands and handles those for membership, claims, plans and enrolment. In this folder:
+//! This module dispatches commands and handles those for claims and enrolment. In this folder:
 //!
+//! - `plan` grants and drops units, and `blocks` moves ranges between blocks and rows of their own.
 //! - `record` applies observations, and `prefetch` batches their reads.
 //! - `put_settings` applies new settings, and `recover` a recovery.
 //! - `reach` stores which networks each node can reach.
@@ -31,8 +32,10 @@
 //! Settings with new credentials, another port or lifted exclusions start a sweep of all units at once: the
 //! operator is waiting for the result, and the next scheduled sweep may be days away.
 
+mod blocks;
 pub(crate) mod job_dedup;
 mod members;
+mod plan;
 pub(crate) mod prefetch;
 pub mod put_settings;
 mod reach;
@@ -43,22 +46,22 @@ pub mod timeline;
 pub(crate) mod tokens;
 
 use bytes::Bytes;
-use quire_proto::id::{NodeId, UnitId};
+use quire_proto::id::NodeId;
 use quire_proto::message;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
-    Ack, Ask, Bootstrap, Claim, Command, CreateToken, DeviceRow, Enroll, ForgetReaches, Grant, Link, Meta,
-    Outcome, Plan, PutUpstreamIdentities, Releases, SetUpstreamMode, TokenRow, UnitRow,
+    Ack, Ask, Bootstrap, Claim, Command, CreateToken, DeviceRow, Enroll, ForgetReaches, Link, Meta, Outcome,
+    PutUpstreamIdentities, SetUpstreamMode, TokenRow,
 };
 #[cfg(test)]
-use quire_proto::store::{Join, Member, RemoveMember, UpdateMember};
+use quire_proto::store::{Join, Member, Plan, Releases, RemoveMember, UnitRow, UpdateMember};
 
 use crate::discovery::segments;
 use crate::identity::{lookup, overrides, review};
 use crate::metering::{expiry, history};
-use crate::planner::{cost, unit_index, unit_probes};
+use crate::planner::{cost, unit_probes};
 use crate::raft::{admission, divergence, rotation, upgrade};
 use crate::schedule::{coverage, usm_refusals};
 use crate::store::events::{self, IdAllocator};
@@ -113,7 +116,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::Record(record)) => {
             Answer::RecordedThrough(record::apply(tables, index, at_ms, led_at_ms, record)?)
         }
-        Some(Kind::Plan(plan)) => apply_plan(tables, index, at_ms, plan)?,
+        Some(Kind::Plan(plan)) => plan::apply_plan(tables, index, at_ms, plan)?,
         Some(Kind::Claim(claim)) => apply_claim(tables, index, at_ms, claim)?,
         Some(Kind::PutSettings(settings)) => put_settings::put_settings(tables, index, led_at_ms, settings)?,
         Some(Kind::CreateToken(token)) => create_token(tables, index, at_ms, led_at_ms, token),
@@ -129,7 +132,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::UpdateUpstream(update)) => resume::apply(tables, index, at_ms, update)?,
         Some(Kind::SelfUpdate(step)) => return crate::update::apply(tables, index, led_at_ms, step),
         Some(Kind::PutUpstreamIdentities(identities)) => put_upstream_identities(tables, identities)?,
-        Some(Kind::ReportReach(report)) => reach::apply_report(tables, report)?,
+        Some(Kind::ReportReach(report)) => reach::apply_report(tables, index, report)?,
         Some(Kind::ReportProbes(report)) => unit_probes::apply(tables, report)?,
         Some(Kind::Ask(ask)) => return apply_ask(tables, index, led_at_ms, ask),
         Some(Kind::CreateApiToken(token)) => tokens::create_api_token(tables, index, at_ms, token),
@@ -153,8 +156,11 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
             crate::exposure::apply::record_checks(tables, led_at_ms, checks)?
         }
         Some(Kind::RevokeToken(revoke)) => tokens::revoke(tables, index, at_ms, revoke)?,
-        Some(Kind::Trial(trial)) => coverage::apply_trial(tables, trial)?,
-        Some(Kind::Release(releases)) => release_units(tables, releases)?,
+        Some(Kind::Trial(trial)) => {
+            plan::ensure_row(tables, &trial.unit, led_at_ms)?;
+            coverage::apply_trial(tables, trial)?
+        }
+        Some(Kind::Release(releases)) => plan::release_units(tables, releases)?,
         Some(Kind::Upgrade(upgrade)) => apply_upgrade(tables, index, at_ms, upgrade)?,
         Some(Kind::Alert(alert)) => alert::apply(tables, index, at_ms, alert)?,
         Some(Kind::AlertsTold(told)) => alert::record_deliveries(tables, at_ms, told)?,
@@ -209,124 +215,6 @@ fn apply_upgrade(
     let answer = upgrade::apply(tables, index, at_ms, to)?;
     crate::identity::faces::relink::after_upgrade(tables, &mut IdAllocator::new(index, at_ms), old_version)?;
     Ok(answer)
-}
-
-/// Grants and drops units. The plan's log index becomes the epoch of its grants.
-fn apply_plan(tables: &mut Overlay<'_>, index: u64, at_ms: u64, plan: &Plan) -> Result<Answer, TableError> {
-    let mut meta = rows::meta(tables)?;
-    if plan.claim != meta.claim_epoch {
-        return Ok(refuse(format!("the plan's claim {} is not in force", plan.claim)));
-    }
-
-    prefetch::load_units(tables, plan)?;
-    timeline::record_plan(tables, &meta, at_ms, plan)?;
-
-    let mut new_units: Vec<&str> = Vec::new();
-    for grant in &plan.grants {
-        let before: Option<UnitRow> = tables.row(Table::Units, grant.unit.as_bytes())?;
-        if before.is_none() && meta.devices > 0 {
-            new_units.push(&grant.unit);
-        }
-        grant_unit(tables, &mut meta, index, at_ms, grant, before)?;
-    }
-
-    for unit in &plan.drop_units {
-        if let Some(before) = tables.row::<UnitRow>(Table::Units, unit.as_bytes())? {
-            tables.delete(Table::Granted, &reach::granted_key(&before));
-        }
-        tables.delete(Table::Units, unit.as_bytes());
-        expiry::drop_unit(tables, &meta, unit)?;
-        meta.units_gone_ms = at_ms;
-    }
-
-    count_devices(tables, &new_units)?;
-    meta.plan_epoch = index;
-    rows::put_meta(tables, &meta);
-    Ok(Answer::Epoch(index))
-}
-
-/// Writes a grant into the unit's row, which was `before` until now, and updates the indexes of units.
-fn grant_unit(
-    tables: &mut Overlay<'_>,
-    meta: &mut Meta,
-    index: u64,
-    at_ms: u64,
-    grant: &Grant,
-    before: Option<UnitRow>,
-) -> Result<(), TableError> {
-    if let Some(before) = &before {
-        tables.delete(Table::Granted, &reach::granted_key(before));
-    }
-
-    let from = former_owner(before.as_ref(), grant);
-    let row = UnitRow {
-        from,
-        unit: grant.unit.clone(),
-        zone: grant.zone.clone(),
-        prefix: grant.prefix.clone(),
-        segment: grant.segment.clone(),
-        node: grant.node,
-        epoch: index,
-        cost: grant.cost,
-        hops: reach::hops_for_grant(tables, grant)?,
-        granted_at_ms: at_ms,
-        ..before.unwrap_or_default()
-    };
-    tables.put(Table::Units, grant.unit.as_bytes(), &row);
-
-    tables.put_bytes(Table::Granted, &reach::granted_key(&row), Bytes::new());
-    unit_index::record_prefix_len(&mut meta.unit_lengths, &row.prefix);
-    expiry::update_unit_clock(tables, meta, &row)?;
-    Ok(())
-}
-
-/// The node that the new owner must wait for: the one still working on the unit. That is not the last owner
-/// if the last owner is itself still waiting. 0 for none.
-fn former_owner(before: Option<&UnitRow>, grant: &Grant) -> u64 {
-    let Some(before) = before else { return 0 };
-    if !grant.hand_over {
-        return 0;
-    }
-
-    let working_node = if before.from == 0 { before.node } else { before.from };
-    if working_node == grant.node { 0 } else { working_node }
-}
-
-/// Ends the hand-over of units, so that their new owners may begin. A release for an earlier grant is ignored.
-fn release_units(tables: &mut Overlay<'_>, releases: &Releases) -> Result<Answer, TableError> {
-    for release in &releases.releases {
-        let row = tables.row::<UnitRow>(Table::Units, release.unit.as_bytes())?;
-        if let Some(row) = row.filter(|row| row.epoch == release.epoch && row.from != 0) {
-            tables.put(Table::Units, release.unit.as_bytes(), &UnitRow { from: 0, ..row });
-        }
-    }
-    Ok(Answer::Done(true))
-}
-
-/// Counts the devices that new units already have: a network that was removed from the settings and added again keeps
-/// its devices.
-fn count_devices(tables: &mut Overlay<'_>, new_units: &[&str]) -> Result<(), TableError> {
-    let prefixes = new_units.iter().filter_map(|unit| unit.parse::<UnitId>().ok()?.prefix());
-    let populated = rows::prefixes_with_devices(tables, prefixes)?;
-
-    for unit in new_units {
-        let Ok(id) = unit.parse::<UnitId>() else { continue };
-        let Some(prefix) = id.prefix().filter(|prefix| populated.contains(prefix)) else { continue };
-
-        let mut devices = 0;
-        rows::devices_in(tables, id.zone(), prefix, |device| {
-            devices += u32::from(device.unit == **unit);
-            true
-        })?;
-
-        let row = tables.row::<UnitRow>(Table::Units, unit.as_bytes())?;
-        if let Some(row) = row
-            && devices > 0
-        {
-            tables.put(Table::Units, unit.as_bytes(), &UnitRow { devices, ..row });
-        }
-    }
-    Ok(())
 }
 
 /// Makes or renews the leader's claim. Renewals also drive periodic work: expiry, resyncs and profile trials.
@@ -499,7 +387,7 @@ fn apply_ask(tables: &mut Overlay<'_>, index: u64, at_ms: u64, ask: &Ask) -> Res
     let what = match &ask.what {
         Some(AskWhat::SweepSegment(segment)) => {
             let is_for_all = segment.is_empty();
-            let unit_count = request_sweeps(tables, at_ms, segment)?;
+            let unit_count = plan::request_sweeps(tables, at_ms, segment)?;
             if unit_count == 0 {
                 let why = if is_for_all {
                     message::nothing_to_sweep()
@@ -542,19 +430,6 @@ fn apply_ask(tables: &mut Overlay<'_>, index: u64, at_ms: u64, ask: &Ask) -> Res
 
     audit(tables, index, at_ms, &ask.by, what.text.clone());
     Ok(changed(what))
-}
-
-/// Requests a sweep of the network or unit with this name, or of all units if it is empty. Returns the number of units.
-fn request_sweeps(tables: &mut Overlay<'_>, at_ms: u64, name: &str) -> Result<usize, TableError> {
-    let mut count = 0;
-    for mut unit in rows::units(tables)? {
-        if name.is_empty() || unit.segment == name || unit.unit == name {
-            rows::request_sweep(&mut unit, at_ms);
-            tables.put(Table::Units, unit.unit.as_bytes(), &unit);
-            count += 1;
-        }
-    }
-    Ok(count)
 }
 
 fn set_upstream_mode(

@@ -1,6 +1,6 @@
 //! Application of `ReportReach`: stores a node's paths to segments, and updates the units and devices there.
 //!
-//! Paths are measured to segments, not to units. A large site has 65,000 units, each node may report a
+//! Paths are measured to segments, not to units. A large site has thousands of units, each node may report a
 //! segment every second, and entries are applied serially. So a report touches only the units that the
 //! reporting node owns in the reported segments.
 
@@ -13,7 +13,7 @@ use crate::network::topology;
 use crate::store::outcome::refuse;
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
-use crate::version::VERSION_13;
+use crate::version::{VERSION_13, VERSION_14};
 
 /// Where a node has more units in a segment, their devices get a new distance only with their next reading. Rewriting
 /// them all would delay every later entry by many seconds.
@@ -29,12 +29,16 @@ pub(crate) fn granted_key(unit: &UnitRow) -> Vec<u8> {
     [&granted_prefix(unit.node, &unit.segment)[..], unit.unit.as_bytes()].concat()
 }
 
-pub(crate) fn apply_report(tables: &mut Overlay<'_>, report: &ReportReach) -> Result<Answer, TableError> {
+pub(crate) fn apply_report(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    report: &ReportReach,
+) -> Result<Answer, TableError> {
     if rows::member(tables, NodeId(report.node))?.is_none() {
         return Ok(refuse(format!("node {} is not a member", report.node)));
     }
 
-    let meta = rows::meta(tables)?;
+    let mut meta = rows::meta(tables)?;
     for reach in &report.reaches {
         let key = rows::reach_key(NodeId(report.node), &reach.segment);
         let before: Option<ReachRow> = tables.row(Table::Reach, &key)?;
@@ -42,10 +46,21 @@ pub(crate) fn apply_report(tables: &mut Overlay<'_>, report: &ReportReach) -> Re
 
         // Units depend only on the path. Round-trip times and losses change most often, and affect nothing.
         let path = |reach: &Reach| (reach.hops, reach.reachable, reach.links.clone());
-        let path_before = before.and_then(|row| row.reach).as_ref().map(path);
-        if path_before != Some(path(reach)) {
+        let before = before.and_then(|row| row.reach);
+        let has_new_path = before.as_ref().map(path) != Some(path(reach));
+        if has_new_path {
             update_units(tables, &meta, report.node, reach)?;
         }
+
+        let has_turned =
+            before.is_some_and(|before| (before.silent, before.turned_ms) != (reach.silent, reach.turned_ms));
+        if (has_new_path || has_turned) && meta.cluster_version >= VERSION_14 {
+            meta.routes_index = index;
+        }
+    }
+
+    if meta.routes_index == index {
+        rows::put_meta(tables, &meta);
     }
     Ok(Answer::Done(true))
 }

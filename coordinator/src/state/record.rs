@@ -42,7 +42,7 @@ use crate::identity::faces::{self, DeviceMatch, agents, fast_path};
 use crate::identity::observation::ParsedObservation;
 use crate::metering::{expiry, history, meters, monthly, replacements, supplies};
 use crate::raft::clock_skew::correct_clock_skew;
-use crate::state::prefetch;
+use crate::state::{blocks, prefetch};
 use crate::store::address_index;
 use crate::store::events::{self, IdAllocator};
 use crate::store::projection::{ReadingView, UnitGrantView};
@@ -137,8 +137,8 @@ fn apply_observation(
 ) -> Result<(), TableError> {
     let observation = &parsed.observation;
     let unit_id = parsed.unit.as_ref();
-    let grant: Option<UnitGrantView> = match unit_id {
-        Some(id) => tables.row(Table::Units, id.as_str().as_bytes())?,
+    let grant = match unit_id {
+        Some(id) => grant_of(tables, meta, id, observation, ids.at_ms)?,
         None => None,
     };
     let is_granted = grant.is_some_and(|grant| grant.node == node.0 && grant.epoch == observation.epoch);
@@ -178,6 +178,10 @@ fn apply_observation(
             }
             Ok(())
         }
+        Some(What::Block(mark)) => match unit_id {
+            Some(id) => blocks::apply_mark(tables, meta, id, mark, is_granted, ids.at_ms),
+            None => Ok(()),
+        },
         Some(What::Refusal(refusal)) => {
             clear_refused_credential(tables, ids.at_ms, parsed)?;
             if is_granted && refusal.in_read && meta.cluster_version >= VERSION_11 {
@@ -187,6 +191,24 @@ fn apply_observation(
         }
         Some(What::Silence(_) | What::Sweep(_)) | None => Ok(()),
     }
+}
+
+/// The grant of an observation's unit. A finding in a range that a block stands for gives that range a row.
+fn grant_of(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    id: &UnitId,
+    observation: &Observation,
+    at_ms: u64,
+) -> Result<Option<UnitGrantView>, TableError> {
+    let grant = tables.row(Table::Units, id.as_str().as_bytes())?;
+    let is_finding = matches!(observation.what, Some(What::Reading(_) | What::Refusal(_)));
+    if grant.is_some() || !is_finding || observation.local {
+        return Ok(grant);
+    }
+
+    blocks::create_row_at(tables, meta, id.zone(), &observation.address, at_ms)?;
+    tables.row(Table::Units, id.as_str().as_bytes())
 }
 
 /// Finds or creates the reading's device, updates the device's row, and stores the reading.

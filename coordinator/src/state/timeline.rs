@@ -111,14 +111,16 @@ pub(super) fn record_plan(
         return Ok(());
     }
 
-    let mut moves: BTreeMap<(u64, u64), Vec<&Grant>> = BTreeMap::new();
+    let mut moves: BTreeMap<(u64, u64), (u64, Vec<&Grant>)> = BTreeMap::new();
     for grant in &plan.grants {
         let before = tables.row::<UnitRow>(Table::Units, grant.unit.as_bytes())?;
         // A new unit waits without an owner until a node has measured its route.
         let has_moved =
             |before: &UnitRow| before.node != grant.node && (before.node > 0 || before.swept_at_ms > 0);
         if let Some(before) = before.filter(has_moved) {
-            moves.entry((before.node, grant.node)).or_default().push(grant);
+            let (ranges, grants) = moves.entry((before.node, grant.node)).or_default();
+            *ranges += crate::network::block::range_count(&before);
+            grants.push(grant);
         }
     }
     if moves.is_empty() {
@@ -126,7 +128,7 @@ pub(super) fn record_plan(
     }
 
     let mut timeline = rows::timeline(tables)?;
-    for ((from, to), grants) in moves {
+    for ((from, to), (units, grants)) in moves {
         let is_handed_over = grants.iter().all(|grant| grant.hand_over);
         let absence = timeline.absences.iter().find(|absence| absence.node == from && !is_handed_over);
         let former = node_name(tables, from)?;
@@ -134,7 +136,7 @@ pub(super) fn record_plan(
         let entry = TimelineEntry {
             at_ms,
             node: node_name(tables, to)?,
-            units: grants.len() as u64,
+            units,
             prefixes: grants.iter().take(MAX_PREFIXES).map(|grant| grant.prefix.clone()).collect(),
             why: move_reason(tables, meta, from, &former, is_handed_over)?,
             took_ms: absence.map(|absence| at_ms.saturating_sub(absence.since_ms)),

@@ -4,6 +4,7 @@
 //!
 //! - `tables` defines the tables, the traits that read them and the overlay that buffers writes.
 //! - `rows` and `alert_keys` have key encodings and typed accessors, and `projection` partial decoders for large rows.
+//! - `ranges` finds address ranges, also those that have no row.
 //! - `write_layer` holds the writes that are on their way to disk.
 //! - `address_index` is the index of devices by address, and `reading_index` that of readings by device.
 //! - `packed_readings` stores old readings as differences, which `patch` computes.
@@ -20,6 +21,7 @@ pub(crate) mod outcome;
 pub mod packed_readings;
 pub mod patch;
 pub(crate) mod projection;
+pub mod ranges;
 pub mod reading_index;
 pub(crate) mod retention;
 pub mod rows;

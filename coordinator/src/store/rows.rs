@@ -319,6 +319,11 @@ pub fn unit(tables: &(impl TableRead + ?Sized), id: &UnitId) -> Result<Option<Un
     tables.row(Table::Units, id.as_str().as_bytes())
 }
 
+/// When a unit was first granted.
+pub fn planned_at_ms(unit: &UnitRow) -> u64 {
+    if unit.planned_at_ms == 0 { unit.granted_at_ms } else { unit.planned_at_ms }
+}
+
 pub fn device(tables: &(impl TableRead + ?Sized), id: &DeviceId) -> Result<Option<DeviceRow>, TableError> {
     tables.row(Table::Devices, id.as_str().as_bytes())
 }

@@ -1,12 +1,9 @@
 //! This node's [`UnitTotals`], which catch up with the change feed whenever they are used.
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
-use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::Settings;
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::store::UnitRow;
 
@@ -69,13 +66,6 @@ impl Cluster {
     /// A number that changes whenever the searched networks or their failures may have. Take the view after this call.
     pub fn networks_version(&self) -> Result<u64, TableError> {
         self.with_current_totals(|current| current.networks_version)
-    }
-
-    /// The [`pacing::scan_delay`] of this site. It reads no unit. An error is left for the scan to report.
-    pub fn scan_delay(&self) -> Duration {
-        let settings = self.settings().ok().flatten().unwrap_or_default();
-        let devices = rows::meta(&self.view()).map_or(0, |meta| meta.devices);
-        pacing::scan_delay(&settings.discovery, devices)
     }
 
     fn with_current_totals<T>(&self, reader: impl FnOnce(&CurrentTotals) -> T) -> Result<T, TableError> {

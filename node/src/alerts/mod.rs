@@ -139,8 +139,6 @@ impl EvaluationTask {
     }
 
     async fn run(mut self) -> anyhow::Result<()> {
-        tokio::time::sleep(self.cluster.scan_delay()).await;
-
         let mut changes = self.cluster.changes();
         let mut tick = tokio::time::interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -165,7 +163,7 @@ impl EvaluationTask {
 
     fn restart_scan(&mut self) {
         self.scan = Some(FullScan::Devices(Vec::new()));
-        self.networks_due = Some(clock::monotonic() + self.cluster.scan_delay());
+        self.networks_due = Some(clock::monotonic());
     }
 
     /// Evaluates the changed subjects, those that are due, and the next page of a full scan if one is
@@ -174,7 +172,7 @@ impl EvaluationTask {
         let version = self.cluster.networks_version()?;
         if std::mem::replace(&mut self.networks_version, version) != version {
             let pause = NETWORK_INTERVAL
-                .max(pacing::scan_interval(self.cluster.with_unit_totals(UnitTotals::count)?));
+                .max(pacing::scan_interval(self.cluster.with_unit_totals(UnitTotals::row_count)?));
             self.networks_due.get_or_insert_with(|| clock::monotonic() + pause);
         }
 

@@ -12,17 +12,18 @@
 use std::time::{Duration, Instant};
 
 use quire_cluster::clock;
+use quire_coordinator::network::block::Block;
 use quire_coordinator::network::topology;
 use quire_coordinator::planner::{self, CrossSweepTurn};
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
+use quire_coordinator::store::{ranges, rows};
 use quire_proto::id::Millis;
 use quire_proto::store::{ReachRow, UnitRow};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::sweep::UnitSweep;
-use super::{Collector, TaskOutcome, catch_panic};
+use super::{Collector, TaskContext, TaskOutcome, catch_panic};
 
 /// Time between two checks for a due cross-sweep. Each reads all units.
 const POLL_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -80,7 +81,7 @@ impl CrossSweeps {
 impl Collector {
     /// Starts the next cross-sweep that is due at `now`, unless this node is sweeping a unit of its own.
     pub(super) fn start_cross_sweep(&mut self, now: Millis) {
-        let is_busy = self.cross_sweeps.current.is_some() || !self.sweeps.is_empty();
+        let is_busy = self.cross_sweeps.current.is_some() || !self.sweeps.is_empty() || self.blocks.is_busy();
         if is_busy || clock::monotonic() < self.cross_sweeps.next_poll_at || !self.may_start() {
             return;
         }
@@ -90,14 +91,14 @@ impl Collector {
         }
 
         match self.due_cross_sweep(now) {
-            Ok(Some((running, sweep))) => {
+            Ok(Some((running, row))) => {
                 let context = self.context.clone();
                 let stop = running.stop.clone();
                 let unit = running.turn.unit.clone();
 
                 self.cross_sweeps.current = Some(running);
                 self.cross_sweeps.task.spawn(async move {
-                    catch_panic(unit, sweep.run(&context, &stop)).await.unwrap_or(TaskOutcome::Failed)
+                    catch_panic(unit, sweep_ranges(&context, row, &stop)).await.unwrap_or(TaskOutcome::Failed)
                 });
             }
             Ok(None) => {
@@ -111,7 +112,7 @@ impl Collector {
         }
     }
 
-    fn due_cross_sweep(&self, now: Millis) -> Result<Option<(RunningCrossSweep, UnitSweep)>, TableError> {
+    fn due_cross_sweep(&self, now: Millis) -> Result<Option<(RunningCrossSweep, UnitRow)>, TableError> {
         let tables = self.cluster.view();
         let me = self.cluster.me().id;
         let next =
@@ -125,7 +126,31 @@ impl Collector {
         let hops = reach.and_then(|reach| topology::reach_of_unit(&reach, &row.prefix).0);
 
         let running = RunningCrossSweep { turn, epoch: row.epoch, stop: CancellationToken::new() };
-        let sweep = UnitSweep::cross_sweep(&self.context, UnitRow { hops, ..row })?;
-        Ok(Some((running, sweep)))
+        Ok(Some((running, UnitRow { hops, ..row })))
     }
+}
+
+/// Sweeps a unit or, one after the other, the ranges that a block stands for.
+async fn sweep_ranges(context: &TaskContext, row: UnitRow, stop: &CancellationToken) -> TaskOutcome {
+    let range_rows = match Block::of(&row) {
+        Some(block) => {
+            block.rowless().iter().map(|octet| ranges::row_of_range(&row, &block, octet)).collect()
+        }
+        None => vec![row],
+    };
+
+    let mut outcome = TaskOutcome::Done;
+    for row in range_rows {
+        outcome = match UnitSweep::cross_sweep(context, row) {
+            Ok(sweep) => sweep.run(context, stop).await,
+            Err(fault) => {
+                tracing::error!(%fault, "cannot load another node's address range from the database, so this node does not cross-check it");
+                TaskOutcome::Failed
+            }
+        };
+        if matches!(outcome, TaskOutcome::Stopped | TaskOutcome::Failed) {
+            break;
+        }
+    }
+    outcome
 }

@@ -9,7 +9,7 @@
 //! Invariant: an excluded address is not contacted, even for a known device or by a task under way. New
 //! exclusions go to the SNMP engine first, which refuses at the moment of sending.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ use quire_cluster::{ChangeSet, DbView, SettingsError, clock};
 use quire_coordinator::discovery::credential_scope::CredentialScope;
 use quire_coordinator::discovery::segments;
 use quire_coordinator::health::rate::WHOLE_RATE;
-use quire_coordinator::network;
+use quire_coordinator::network::{self, block};
 use quire_coordinator::planner::rate_share;
 use quire_coordinator::planner::unit_index::{self, UnitIndex};
 use quire_coordinator::schedule::scheduler::{OwnedDevice, OwnedUnit};
@@ -27,7 +27,7 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_device::web::browser::Browser;
 use quire_proto::address;
-use quire_proto::id::{ANY_ZONE, DeviceId, UnitId};
+use quire_proto::id::{ANY_ZONE, DeviceId, Millis, UnitId};
 use quire_proto::store::{DeviceRow, Meta, UnitRow};
 
 use super::read::AccessCache;
@@ -85,6 +85,7 @@ impl Collector {
             .collect();
         self.update_rate_limit();
 
+        self.blocks.leader_time = Millis(meta.claim_renewed_at_ms);
         self.sync_units(&tables, &changes, &peers)?;
         self.cancel_stale_sweeps();
         self.cross_sweeps.stop_if_regranted(&tables)?;
@@ -120,7 +121,8 @@ impl Collector {
         // Web and IPP requests may use only half of the share, so their packets count twice.
         let packets = stats.packets_sent + 2 * stats.external_packets;
         let demand = self.demand.measure(packets, fraction, rate, clock::monotonic_millis());
-        self.cluster.health().set_rate_demand(if self.sweeps.is_empty() { demand } else { WHOLE_RATE });
+        let is_sweeping = !self.sweeps.is_empty() || self.blocks.is_busy();
+        self.cluster.health().set_rate_demand(if is_sweeping { WHOLE_RATE } else { demand });
 
         let interval = rate_share::packet_interval(rate, fraction);
         if self.packet_interval.replace(interval) != Some(interval) {
@@ -178,6 +180,7 @@ impl Collector {
         self.scheduler.set_settings(settings.discovery.schedule.clone(), settings.metering.every_ms);
         self.context.settings = settings;
         self.has_settings = true;
+        self.apply_block_settings();
     }
 
     /// Gives new exclusions to the SNMP engine, and stops the tasks that may contact an excluded address.
@@ -271,6 +274,8 @@ impl Collector {
         let me = self.cluster.me().id.0;
         self.units.clear();
         self.handover.clear_outgoing();
+        let mut blocks: BTreeMap<UnitId, Option<UnitRow>> =
+            self.blocks.owned().map(|id| (id.clone(), None)).collect();
 
         tables.each::<UnitRow>(Table::Units, &[], |_, row| {
             let Ok(id) = row.unit.parse::<UnitId>() else { return true };
@@ -278,7 +283,12 @@ impl Collector {
                 self.scheduler.set_foreign_unit(&id, Some(&row), clock::now());
             }
 
-            if self.handover.is_ours(me, &id, &row, now) {
+            self.blocks.learn_from(&self.cluster.me().zone, &row);
+
+            let is_ours = self.handover.is_ours(me, &id, &row, now);
+            if row.block.is_some() {
+                blocks.insert(id, is_ours.then_some(row));
+            } else if is_ours {
                 self.units.insert(id, row);
             } else if self.stand_in.units.contains(&id) {
                 // A stand-in works under no grant.
@@ -286,6 +296,10 @@ impl Collector {
             }
             true
         })?;
+
+        for (id, row) in blocks {
+            self.follow_block(&id, row.as_ref());
+        }
         Ok(())
     }
 
@@ -313,7 +327,12 @@ impl Collector {
                 units.dropped.push(id.clone());
             }
 
+            if let Some(row) = &row {
+                self.blocks.learn_from(&self.cluster.me().zone, row);
+            }
+
             match row.filter(|row| self.handover.is_ours(me, &id, row, now)) {
+                row if id.prefix().is_some_and(block::is_block) => self.follow_block(&id, row.as_ref()),
                 Some(row) => {
                     let own = OwnedUnit::of(&id, &row);
                     match self.units.insert(id, row) {
@@ -334,6 +353,7 @@ impl Collector {
         self.scheduler.set_units(&own);
         self.scheduler.forget_foreign();
         self.unit_index = UnitIndex::of(self.units.keys());
+        self.index_blocks();
         self.neighbours_read_at = None;
 
         if before.iter().any(|id| !self.units.contains_key(id)) {
@@ -370,14 +390,18 @@ impl Collector {
             );
         }
 
-        let units = live.into_iter().filter_map(|ip| self.unit_index.unit_at(ip).cloned());
+        let units = live.into_iter().filter_map(|ip| self.unit_index.unit_at(ip));
         self.scheduler.set_live_units(units.collect());
     }
 
     /// Takes over the units whose former owner has not released them in time.
     pub(super) fn take_overdue_units(&mut self) -> anyhow::Result<()> {
         let overdue = self.handover.overdue(clock::monotonic());
-        if overdue.iter().any(|id| !self.units.contains_key(id)) { self.sync() } else { Ok(()) }
+        if overdue.iter().any(|id| !self.units.contains_key(id) && !self.blocks.owns(id)) {
+            self.sync()
+        } else {
+            Ok(())
+        }
     }
 
     /// Releases units that moved to another node, once none of their tasks runs here.
@@ -485,7 +509,7 @@ impl Collector {
         }
 
         let is_ours = unit_index::is_read_in_zone(tables, row, &self.cluster.me().zone, unit.zone())?;
-        Ok(is_ours.then(|| unit.clone()))
+        Ok(is_ours.then_some(unit))
     }
 }
 

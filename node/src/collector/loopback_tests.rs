@@ -31,6 +31,7 @@ use tempfile::TempDir;
 
 use super::*;
 
+mod blocks;
 mod cross_sweep;
 mod cut_short;
 mod displaced;

@@ -1,6 +1,6 @@
 //! The collector: on every node, it sweeps the node's units, reads their devices and reports the results.
 //!
-//! [`Collector`] runs the scheduler's tasks, and now and then sweeps another node's unit (`cross_sweep`).
+//! [`Collector`] runs the scheduler's tasks, searches the node's blocks (`blocks`), and now and then sweeps another node's unit (`cross_sweep`).
 //! This folder also holds the node's other collecting tasks: router exploration, reachability, local printers
 //! and profile updates. Without a quorum, a node keeps reading the devices that it owned and spools the
 //! readings, but starts no sweep. Later it reads the devices of lost nodes too (`stand_in`).
@@ -13,6 +13,7 @@
 //! device.
 
 mod addresses;
+mod blocks;
 mod capability;
 mod credentials;
 mod cross_sweep;
@@ -265,7 +266,8 @@ struct RunningTask {
     /// For a read: the device's unit.
     unit: Option<UnitId>,
     started_at: Instant,
-    /// Whether the task's duration is a cost sample. True for a sweep from its start, not for a resumed one.
+    /// Whether the task's duration is a cost sample. True for a sweep from its start, not for a resumed one or one
+    /// that waits behind the probes of blocks.
     /// True for a repeat read on this node, not for a first one, which learns the read plan and takes ten
     /// times as long.
     measures_cost: bool,
@@ -289,8 +291,9 @@ pub(crate) struct Collector {
     settings_index: u64,
     scheduler: Scheduler,
     lost: hinted::LostSearch,
-    /// Only the units that this node works on.
+    /// Only the units that this node works on, without blocks.
     units: BTreeMap<UnitId, UnitRow>,
+    blocks: blocks::BlockWork,
     unit_index: UnitIndex,
     /// When the neighbour tables were last matched with these units.
     neighbours_read_at: Option<Instant>,
@@ -362,6 +365,7 @@ impl Collector {
             scheduler,
             lost: hinted::LostSearch::default(),
             units: BTreeMap::new(),
+            blocks: blocks::BlockWork::default(),
             unit_index: UnitIndex::default(),
             neighbours_read_at: None,
             handover: Handover::default(),
@@ -412,6 +416,7 @@ impl Collector {
 
             self.search_displaced(clock::monotonic())?;
             self.start_hinted()?;
+            self.search_blocks();
             self.start_due();
             self.start_cross_sweep(clock::now());
 
@@ -431,6 +436,9 @@ impl Collector {
                 Some(joined) = self.tasks.join_next(), if !self.tasks.is_empty() => {
                     let (task, outcome) = joined.context("collect from a device")?;
                     self.finish_task(&task, outcome);
+                }
+                Some(joined) = self.blocks.tasks.join_next(), if !self.blocks.tasks.is_empty() => {
+                    self.finish_block_steps(joined.context("search a large network")?);
                 }
                 () = hint_board(&self.cluster).queued.notified() => {}
                 Some(joined) = self.hinted.tasks.join_next(), if !self.hinted.tasks.is_empty() => {
@@ -456,6 +464,7 @@ impl Collector {
         }
 
         // The tasks end at their next await. Their results so far are in the spool.
+        self.report_blocks();
         self.tasks.shutdown().await;
         self.hinted.tasks.shutdown().await;
         Ok(hinted::pass_on_hints(&self.cluster).await?)
@@ -465,6 +474,10 @@ impl Collector {
     /// more than its readings.
     fn may_start(&self) -> bool {
         self.has_settings && *self.cluster.disk_space().borrow() != DiskSpace::Short
+    }
+
+    fn may_sweep(&self) -> bool {
+        self.cluster.watch_status().borrow().quorum && self.stand_in.units.is_empty()
     }
 
     fn sleep_duration(&self) -> Duration {
@@ -559,8 +572,7 @@ impl Collector {
     }
 
     fn start_due(&mut self) {
-        let has_quorum = self.cluster.watch_status().borrow().quorum;
-        self.scheduler.set_sweeping(has_quorum && self.stand_in.units.is_empty());
+        self.scheduler.set_sweeping(self.may_sweep());
         if !self.may_start() {
             return;
         }
@@ -603,7 +615,7 @@ impl Collector {
             peer: None,
             unit: None,
             started_at: clock::monotonic(),
-            measures_cost: is_from_start && !sweep.is_second_pass(),
+            measures_cost: is_from_start && !sweep.is_second_pass() && !self.blocks.is_busy(),
         };
         self.sweeps.insert(unit.clone(), running);
 

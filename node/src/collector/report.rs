@@ -99,9 +99,12 @@ impl Reporter {
 
     /// Appends an observation to the spool on this node's disk.
     pub(super) fn report(&self, observation: Observation) {
+        self.report_all(vec![observation]);
+    }
+
+    pub(super) fn report_all(&self, observations: Vec<Observation>) {
         let delay = self.read_every_ms.map(|every_ms| pacing::until_next_batch(every_ms, clock::now()));
-        if let Err(error) = self.cluster.spool().append_deferred(vec![observation], delay.unwrap_or_default())
-        {
+        if let Err(error) = self.cluster.spool().append_deferred(observations, delay.unwrap_or_default()) {
             tracing::error!(%error, "a reading is lost because it cannot be stored: check this node's disk");
         }
     }

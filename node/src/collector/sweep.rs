@@ -226,6 +226,7 @@ impl UnitSweep {
             self.mark.devices = last_mark.devices;
         }
         self.begin_pass(has_live_hosts || self.mark.responders > 0);
+        let open = self.skip_sampled(open);
         self.report_mark(context, &hosts);
 
         let open = self.skip_sleeping(context, open);

@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use quire_cluster::net::{EnrollError, EnrollRequest};
 use quire_cluster::{MembershipChangeError, ProposeError, PutSettingsError, SettingsError};
 use quire_coordinator::identity::lookup;
+use quire_coordinator::network::block;
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::store::rows;
@@ -203,7 +204,7 @@ async fn sweep(State(state): State<Arc<ConsoleState>>, Json(options): Json<Sweep
 
 /// Asks for a sweep of a segment, or of all if `segment` is empty. Returns a message that gives its size.
 pub(super) async fn request_sweep(state: &ConsoleState, segment: &str, by: &str) -> Result<String, ApiError> {
-    let units = rows::units(&state.cluster.view())?;
+    let units = lookup::units_for(&state.cluster.view(), segment)?;
     let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
     let exclude = &settings.discovery.exclude;
     let (names, summary) = lookup::sweep_targets(&units, exclude, segment);
@@ -220,7 +221,7 @@ async fn sweep_progress(
     Query(options): Query<SweepOptions>,
 ) -> JsonResult<SweepReply> {
     let segment = lookup::canonical_segment(&options.segment.unwrap_or_default());
-    let mut units = rows::units(&state.cluster.view())?;
+    let mut units = lookup::units_for(&state.cluster.view(), &segment)?;
     units.retain(|unit| lookup::unit_matches(unit, &segment));
 
     let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
@@ -234,11 +235,12 @@ fn count_progress(units: &[UnitRow], discovery: &DiscoverySettings, quorum: bool
     let finished = |unit: &&UnitRow| quire_coordinator::schedule::progress::is_done(unit);
     let (assigned, unassigned): (Vec<&UnitRow>, Vec<&UnitRow>) = units.iter().partition(|unit| unit.node > 0);
     let (swept, due): (Vec<&UnitRow>, Vec<&UnitRow>) = assigned.into_iter().partition(finished);
+    let ranges = |units: Vec<&UnitRow>| units.into_iter().map(block::range_count).sum::<u64>() as usize;
 
     SweepReply {
         due: SweepsObject::new(due, discovery, quorum),
-        swept: swept.len(),
-        unassigned: unassigned.len(),
+        swept: ranges(swept),
+        unassigned: ranges(unassigned),
     }
 }
 

@@ -10,8 +10,8 @@ use quire_cluster::clock;
 use quire_coordinator::network::topology;
 use quire_coordinator::planner::{self, NodeView, OwnerCandidate, PlanChange, PlanView, UnitExplanation};
 use quire_coordinator::settings::Settings;
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
+use quire_coordinator::store::{ranges, rows};
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{Member, Reach, ReachRow};
 use quire_web::api::ApiTime;
@@ -66,7 +66,7 @@ fn explain_units(
             address,
             unit: unit.unit.to_string(),
             node: names.get(&unit.owner.0).cloned(),
-            epoch: rows::unit(tables, &unit.unit)?.map(|row| row.epoch),
+            epoch: ranges::unit(tables, &unit.unit)?.map(|row| row.epoch),
             granted_at: unit.granted_at.map(|at| ApiTime(at.0)),
             candidates,
             others: Vec::new(),
@@ -93,7 +93,9 @@ pub(super) fn count_unassigned(
         };
     }
 
-    Ok((owners.values().filter(|owner| **owner == NodeId::UNASSIGNED).count(), owners.len()))
+    let unassigned = owners.iter().filter(|(_, owner)| **owner == NodeId::UNASSIGNED);
+    let unassigned = unassigned.map(|(unit, _)| view.range_count(unit)).sum();
+    Ok((unassigned, owners.keys().map(|unit| view.range_count(unit)).sum()))
 }
 
 /// Describes the planner's verdict on a node, and what the node `reported` about its path to the unit's network.

@@ -148,7 +148,11 @@ impl SortedKeys {
 
         let mut rows = Vec::new();
         for key in self.pending.by_ref().take(PAGE_ROWS) {
-            rows.extend(view.get(table, &key)?.map(|stored| (Bytes::from(key), stored)));
+            let stored = match table {
+                Table::Units => order::unit_row(view, &key)?.map(|row| row.encode_to_vec().into()),
+                _ => view.get(table, &key)?,
+            };
+            rows.extend(stored.map(|stored| (Bytes::from(key), stored)));
         }
 
         Ok((rows, self.pending.len() == 0 && self.next_group.is_none()))

@@ -11,8 +11,8 @@ use quire_coordinator::discovery::{networks, sweep_result};
 use quire_coordinator::identity::lookup;
 use quire_coordinator::schedule::progress;
 use quire_coordinator::settings::Settings;
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead};
+use quire_coordinator::store::{ranges, rows};
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::{AddressOutcome, DeviceRow, UnitRow};
 use quire_web::api::{ApiErrorBody, ApiTime, non_empty};
@@ -59,10 +59,9 @@ pub(super) fn answer(
         return Ok(with_network(excluded, settings, ANY_ZONE, ip));
     }
 
-    let holds_address = |unit: &&UnitRow| unit.prefix.parse().is_ok_and(|prefix: IpNet| prefix.contains(&ip));
     let mut answers = Vec::new();
-    for unit in rows::units(tables)?.iter().filter(holds_address) {
-        answers.push(with_network(answer_in(tables, unit, ip)?, settings, &unit.zone, ip));
+    for unit in rows::units(tables)?.iter().filter_map(|unit| ranges::narrowed_to(unit, ip)) {
+        answers.push(with_network(answer_in(tables, &unit, ip)?, settings, &unit.zone, ip));
     }
     if answers.is_empty() {
         return answer_outside(tables, settings, ip);

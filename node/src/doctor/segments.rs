@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quire_coordinator::discovery::routers::SegmentVerdict;
 use quire_coordinator::discovery::segments::{self, NodeZones};
+use quire_coordinator::network::block;
 use quire_coordinator::network::topology::ReachMap;
 use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::store::rows;
@@ -57,12 +58,12 @@ fn check_assignment(
     found.extend(check_unassigned(units, members));
 
     if found.is_empty() {
-        let what = match units.len() {
+        let what = match units.iter().map(block::range_count).sum::<u64>() {
             0 => "none is searched yet".to_owned(),
             count => format!(
                 "{}, {}, each with a node",
                 pluralize(segments.len() as u64, "network", "networks"),
-                pluralize(count as u64, "address range", "address ranges")
+                pluralize(count, "address range", "address ranges")
             ),
         };
         found.push(DoctorFinding::ok(CHECK, what));
@@ -72,12 +73,17 @@ fn check_assignment(
 
 /// One problem for each zone that has units without a node.
 fn check_unassigned(units: &[UnitRow], members: &[Member]) -> Vec<DoctorFinding> {
-    let unassigned: Vec<&UnitRow> = units.iter().filter(|unit| unit.node == 0).collect();
+    let unassigned: Vec<&UnitRow> =
+        units.iter().filter(|unit| unit.node == 0 && block::range_count(unit) > 0).collect();
     let zones: BTreeSet<&str> = unassigned.iter().map(|unit| unit.zone.as_str()).collect();
 
     let mut found = Vec::new();
     for zone in zones {
-        let count = unassigned.iter().filter(|unit| unit.zone == zone).count();
+        let count = unassigned
+            .iter()
+            .filter(|unit| unit.zone == zone)
+            .map(|unit| block::range_count(unit))
+            .sum::<u64>();
         let what = if count == 1 { message::range_unassigned() } else { message::ranges_unassigned(count) };
 
         let has_collector =

@@ -142,7 +142,9 @@ fn lint_placements(settings: &Settings, site: &ClusterNames) -> Vec<DoctorFindin
         return Vec::new();
     }
 
-    let units = planner::units(settings);
+    // A placement of a /24 or more contains whole ranges, and a /8 has too many to list for nothing.
+    let may_be_too_small = settings.placements.iter().any(|placement| placement.segment.prefix_len() > 24);
+    let units = if may_be_too_small { planner::units(settings) } else { Default::default() };
     let mut found = Vec::new();
     for (n, placement) in settings.placements.iter().enumerate() {
         let is_inside_a_unit = units.values().any(|unit| unit.prefix.contains(&placement.segment));

@@ -21,8 +21,6 @@ const MAX_CHANGES: usize = 256;
 
 /// Evaluates the report periodically, under one claim.
 pub(super) async fn watch_findings(cluster: &Cluster, claim: Epoch) -> anyhow::Result<()> {
-    tokio::time::sleep(cluster.scan_delay()).await;
-
     loop {
         let pause = commit_changes(cluster, claim).await.unwrap_or_else(|error| {
             tracing::debug!(%error, "the events of the exposure report wait for the next evaluation");

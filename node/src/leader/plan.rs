@@ -7,7 +7,7 @@ use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_coordinator::update::row as update_row;
-use quire_coordinator::version::VERSION_13;
+use quire_coordinator::version::VERSION_14;
 use quire_proto::id::{Epoch, Millis, NodeId, UnitId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{ForgetReaches, Member};
@@ -17,8 +17,6 @@ use super::task::{Leader, LeaderHost};
 
 /// Rows in one plan entry: about 30 KB, which the slowest link carries in a second.
 const MAX_PLAN_ROWS: usize = 500;
-/// The same limit once replication is compressed.
-const MAX_COMPRESSED_PLAN_ROWS: usize = 2_000;
 
 /// The shortest pause before a plan that can only improve the balance.
 const MIN_REPLAN_INTERVAL_MS: u64 = 5_000;
@@ -30,7 +28,8 @@ struct PlanInputs {
     plan_epoch: u64,
     /// Without `behind`, which changes often and matters only for lazy moves.
     members: Vec<NodeView>,
-    reach_version: u64,
+    /// Changes with the routes. Before cluster version 14, it changes with every reported round-trip time too.
+    routes_version: u64,
     /// Changes with the explored routers and the found segments.
     explored_index: u64,
     /// The node that tries a new release, and the unit that it needs for the trial.
@@ -126,7 +125,11 @@ impl<H: LeaderHost> Leader<'_, H> {
             settings_index: meta.settings_index,
             plan_epoch: meta.plan_epoch,
             members: nodes.iter().map(|node| NodeView { behind: false, ..node.clone() }).collect(),
-            reach_version,
+            routes_version: if meta.cluster_version >= VERSION_14 {
+                meta.routes_index
+            } else {
+                reach_version
+            },
             explored_index: meta.explored_index,
             trial: update_turn.and_then(|turn| Some((NodeId(turn.node), turn.unit.parse().ok()?))),
         })
@@ -158,10 +161,7 @@ impl<H: LeaderHost> Leader<'_, H> {
 
     /// Returns whether all changes were committed.
     async fn commit_changes(&mut self, claim: Epoch, changes: &[PlanChange]) -> anyhow::Result<bool> {
-        let is_compressed = self.host.read(rows::meta)?.cluster_version >= VERSION_13;
-        let max_rows = if is_compressed { MAX_COMPRESSED_PLAN_ROWS } else { MAX_PLAN_ROWS };
-
-        for chunk in changes.chunks(max_rows) {
+        for chunk in changes.chunks(MAX_PLAN_ROWS) {
             // A large plan takes many entries, and the claim must outlive them.
             self.renew_claim().await?;
 
@@ -192,9 +192,10 @@ fn compute_plan(
     if let Some((node, unit)) = &trial {
         view.grant_for_trial(&mut changes, *node, unit);
     }
-    if view.wanted.len() >= network::MAX_UNITS && !changes.is_empty() {
+    let ranges: usize = view.wanted.keys().map(|unit| view.range_count(unit)).sum();
+    if ranges >= network::MAX_UNITS && !changes.is_empty() {
         tracing::warn!(
-            units = view.wanted.len(),
+            units = ranges,
             "the site has the most address ranges that Quire supports; any beyond them are not searched"
         );
     }
@@ -218,7 +219,7 @@ mod tests {
         let last = LastPlan { paused_until: Millis(60_000), ..LastPlan::default() };
         let same = PlanInputs::default();
 
-        assert!(last.is_outdated(&PlanInputs { reach_version: 1, ..same.clone() }, 0, Millis(0)));
+        assert!(last.is_outdated(&PlanInputs { routes_version: 1, ..same.clone() }, 0, Millis(0)));
         assert_eq!([59_999, 60_000].map(|now| last.is_outdated(&same, 1, Millis(now))), [false, true]);
         assert!(!last.is_outdated(&same, 0, Millis(u64::MAX)));
         assert!(LastPlan { is_provisional: true, ..last }.is_outdated(&same, 0, Millis(60_000)));

@@ -332,14 +332,8 @@ impl ActiveSession {
     async fn run_loop(&mut self, down: &mut Streaming<ToSite>) -> anyhow::Result<UpstreamSessionEnd> {
         let mut outbox_tick = tokio::time::interval(OUTBOX_POLL_INTERVAL);
         let mut certificate_tick = tokio::time::interval(CERTIFICATE_POLL_INTERVAL);
-
-        // A new leader's first check-in and report read all units. In Normal mode, the stream may end before a delay.
-        let first_scan = match self.session.mode {
-            UpstreamMode::Service => tokio::time::Instant::now() + self.session.cluster.scan_delay(),
-            UpstreamMode::Normal => tokio::time::Instant::now(),
-        };
-        let mut check_in_tick = tokio::time::interval_at(first_scan, CHECK_IN_POLL_INTERVAL);
-        let mut report_tick = tokio::time::interval_at(first_scan, REPORT_POLL_INTERVAL);
+        let mut check_in_tick = tokio::time::interval(CHECK_IN_POLL_INTERVAL);
+        let mut report_tick = tokio::time::interval(REPORT_POLL_INTERVAL);
         report_tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
 
         loop {

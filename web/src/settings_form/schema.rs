@@ -31,7 +31,7 @@ pub(super) const NETWORKS: SectionSpec = SectionSpec {
             .doc("Such as a town or a building; at most 100 characters."),
         ZONE,
         field("confirm_large", "Search it even if it has more than a million addresses", Flag, "")
-            .doc("Required above the size of a /12. All networks together may have four times a /8, but only one /8 is supported.")
+            .doc("Required above the size of a /12. All networks together may have four times a /8.")
             .advanced(),
     ],
 };

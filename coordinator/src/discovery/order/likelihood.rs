@@ -5,11 +5,12 @@
 //! repeat the same third octets in one block for each branch, and they prefer low and round numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
-use super::progress::{BlockProgress, LAST_LEVEL, SUBNETS, SubnetLife, SubnetProgress};
 use super::{BlockKey, split};
+use crate::network::search_progress::{BlockProgress, LAST_LEVEL, SUBNETS, SubnetLife, SubnetProgress};
 
 /// The shortest prefix of evidence whose subnets all count as live. Shorter ones are mostly summary routes.
 const MIN_LIVE_PREFIX: u8 = 22;
@@ -39,7 +40,7 @@ const LIVE_SCORE: f32 = 4.0;
 /// The score of the samples that tell a gateway from a firewall.
 const CONFIRMATION_SCORE: f32 = 2.0;
 /// The score of a live subnet's second pass: below all gateways, and above the samples of unlikely subnets.
-const SECOND_PASS_SCORE: f32 = 2e-5;
+pub(super) const SECOND_PASS_SCORE: f32 = 2e-5;
 
 /// ICMP is trusted in this many subnets, and in [`TRUSTED_PER_PROVEN`] more for each that is proven to be live. A
 /// firewall that answers for any address, but limits its rate, would otherwise make every subnet look live.
@@ -48,6 +49,9 @@ const TRUSTED_PER_PROVEN: usize = 8;
 /// This many subnets whose ICMP may come from a firewall are plausible, and one more for each that is proven to be
 /// live. Beyond that, their chance falls with the square of their number.
 const PLAUSIBLE_DOUBTFUL: usize = 64;
+
+/// The most subnets whose ICMP is remembered as evidence.
+const MAX_ICMP_EVIDENCE: usize = 8 * TRUSTED_SUBNETS;
 
 /// Whether each subnet of a block is live.
 type LiveSubnets = [bool; SUBNETS];
@@ -58,9 +62,18 @@ pub(super) struct KnownNetworks {
     live: BTreeMap<BlockKey, LiveSubnets>,
     /// Blocks that are in use, though it is not known where.
     used_blocks: BTreeSet<BlockKey>,
+    /// Subnets that have answered by ICMP, at most [`MAX_ICMP_EVIDENCE`].
+    with_hosts: BTreeSet<(BlockKey, usize)>,
 }
 
 impl KnownNetworks {
+    pub(super) fn add_icmp(&mut self, subnet: Ipv4Addr) {
+        let (key, octet) = split(subnet);
+        if self.with_hosts.len() < MAX_ICMP_EVIDENCE {
+            self.with_hosts.insert((key, octet.into()));
+        }
+    }
+
     pub(super) fn add(&mut self, network: Ipv4Net) {
         let (key, first) = split(network.network());
         let (_, last) = split(network.broadcast());
@@ -94,7 +107,7 @@ impl<'a> Likelihood<'a> {
         blocks: impl Iterator<Item = (BlockKey, &'b BlockProgress)>,
     ) -> Likelihood<'a> {
         let mut live = known.live.clone();
-        let mut with_hosts = Vec::new();
+        let mut with_hosts = Vec::from_iter(known.with_hosts.iter().copied());
         let mut doubtful = 0;
         for (key, block) in blocks {
             let mut crowded = 0;
@@ -103,6 +116,7 @@ impl<'a> Likelihood<'a> {
                 match subnet.life {
                     SubnetLife::Silent | SubnetLife::Unconfirmed => {}
                     SubnetLife::Crowded => crowded += 1,
+                    SubnetLife::Hosts if known.with_hosts.contains(&(key, octet)) => {}
                     SubnetLife::Hosts => hosts_here.push((key, octet)),
                     SubnetLife::Agents => live.entry(key).or_insert([false; SUBNETS])[octet] = true,
                 }

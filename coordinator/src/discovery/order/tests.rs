@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ipnet::Ipv4Net;
 use proptest::prelude::*;
 
 use super::*;
@@ -159,21 +160,18 @@ fn live_subnet_gets_its_second_pass_before_the_first_pass_ends_and_a_silent_one_
 /// Nodes of different releases continue each other's blocks.
 #[test]
 fn stored_block_progress_keeps_its_meaning() {
-    let progress = BlockProgress::decode(&[0x03, 0x1a, 0xe7]);
+    let progress = [0x03, 0x1a, 0xe7, 0].map(SubnetProgress::decode);
 
     assert_eq!(
-        progress.get(0).probed_hosts(),
+        progress[0].probed_hosts(),
         [1, 254, 129, 253, 10, 50, 100, 159, 62, 221, 124, 27, 186, 89, 248, 151]
     );
-    assert_eq!(
-        (progress.get(1).probed_hosts(), progress.get(1).life),
-        (&PINGED_HOSTS[..], SubnetLife::Hosts)
-    );
+    assert_eq!((progress[1].probed_hosts(), progress[1].life), (&PINGED_HOSTS[..], SubnetLife::Hosts));
     let finished =
         SubnetProgress { level: 7, life: SubnetLife::Agents, is_unrouted: true, is_finished: true };
-    assert_eq!([progress.get(2), progress.get(3)], [finished, SubnetProgress::default()]);
+    assert_eq!([progress[2], progress[3]], [finished, SubnetProgress::default()]);
 
-    let probed = (0..8).map(|level| BlockProgress::decode(&[level]).get(0).probed_hosts().len());
+    let probed = (0..8).map(|level| SubnetProgress::decode(level).probed_hosts().len());
     assert_eq!(probed.collect::<Vec<_>>(), [0, 2, 7, 16, 32, 64, 128, 256]);
 }
 
@@ -230,7 +228,7 @@ struct CheckedSearch {
     order: SearchOrder,
     under_way: Vec<OrderStep>,
     traffic: BTreeMap<Ipv4Addr, SubnetTraffic>,
-    committed: [Vec<u8>; 2],
+    committed: BTreeMap<Ipv4Addr, u8>,
     committed_traffic: BTreeMap<Ipv4Addr, SubnetTraffic>,
 }
 
@@ -248,7 +246,11 @@ impl CheckedSearch {
             SearchEvent::Abandon => self.under_way.pop().iter().for_each(|step| self.order.abandon(step)),
             SearchEvent::Evidence(network) => self.order.add_evidence(network.into()),
             SearchEvent::Commit => {
-                self.committed = [0, 1].map(|second| self.order.progress(block(second)).unwrap().encode());
+                self.committed = self
+                    .traffic
+                    .keys()
+                    .map(|subnet| (*subnet, self.order.subnet(*subnet).encode()))
+                    .collect();
                 self.committed_traffic = self.traffic.clone();
             }
             SearchEvent::ChangeOwner { keeps_order } => self.change_owner(keeps_order),
@@ -274,9 +276,9 @@ impl CheckedSearch {
         if !keeps_order {
             self.order = SearchOrder::default();
         }
-        for (second, bytes) in (0..).zip(&self.committed) {
-            self.order.remove_block(block(second));
-            self.order.add_block(block(second), BlockProgress::decode(bytes));
+        for subnet in (0..512).map(|number| Ipv4Addr::from_bits(block(0).to_bits() | number << 8)) {
+            let stored = self.committed.get(&subnet).copied().unwrap_or_default();
+            self.order.set_subnet(subnet, SubnetProgress::decode(stored));
         }
 
         self.under_way.clear();

@@ -51,7 +51,7 @@ impl SweepQueue {
     /// Records the row of a unit that another node of the zone owns; `None` for every other unit.
     pub(super) fn set_foreign(&mut self, unit: &UnitId, row: Option<&UnitRow>, now: Millis) {
         let is_in_first_pass = |row: &&UnitRow| {
-            let mark = row.sweep.as_ref().filter(|mark| !mark.finished);
+            let mark = row.sweep.as_ref().filter(|mark| !mark.finished && row.block.is_none());
             mark.and_then(|mark| mark.passes).is_some_and(|passes| !passes.first_done)
         };
 
@@ -67,7 +67,7 @@ impl SweepQueue {
     }
 
     /// Takes the next unit that is due: requested first passes, other first passes, then second passes.
-    pub(super) fn pop_due(&mut self, now: Millis) -> Option<UnitId> {
+    pub(super) fn pop_due(&mut self, now: Millis, may_start_second: bool) -> Option<UnitId> {
         // Among equals `min_by_key` returns the first, so the populated lane goes before the other.
         let first_pass = [Lane::Populated, Lane::Unknown]
             .into_iter()
@@ -76,7 +76,7 @@ impl SweepQueue {
 
         let lane = match first_pass {
             Some((_, lane)) => lane,
-            None if self.second_due().is_some_and(|due| due <= now) => Lane::Second,
+            None if may_start_second && self.second_due().is_some_and(|due| due <= now) => Lane::Second,
             None => return None,
         };
         self.lanes[lane as usize].pop_first().map(|(_, unit)| unit)

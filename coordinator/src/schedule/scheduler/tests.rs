@@ -24,7 +24,6 @@ fn owned_unit(n: u8, swept_at: u64) -> OwnedUnit {
         swept_at: Millis(swept_at),
         sweep: None,
         asked_at: Millis(0),
-        first_sweep: None,
         is_populated: false,
         has_first_pass: false,
         is_answering: false,

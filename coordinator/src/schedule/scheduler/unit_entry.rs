@@ -111,7 +111,7 @@ impl UnitEntry {
     /// The sweep state of the row, updated with this node's own results.
     fn sweep_state(&self) -> SweepState {
         let row = &self.row;
-        let from_row = SweepState::new(row.swept_at, row.sweep, row.asked_at, row.first_sweep);
+        let from_row = SweepState::new(row.swept_at, row.sweep, row.asked_at);
         let is_still_open = |sweep: LatestSweep| {
             !self.ended_sweeps.contains(&Some(sweep.started_at))
                 && self.last_finished.is_none_or(|at| at < sweep.started_at)

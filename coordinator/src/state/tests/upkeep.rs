@@ -480,7 +480,7 @@ fn reachability_report_scans_devices_only_when_the_hop_count_first_becomes_known
         let report = ReportReach { node: 1, reaches: vec![reach] };
 
         let counting = CountingTables { tables: &state.tables, index_queries: Cell::default() };
-        reach::apply_report(&mut Overlay::new(&counting), &report).unwrap();
+        reach::apply_report(&mut Overlay::new(&counting), 9, &report).unwrap();
         assert_eq!(counting.index_queries.get(), queries, "{hops} hops");
 
         state.apply_ok(Kind::ReportReach(report));

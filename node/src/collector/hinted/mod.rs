@@ -15,7 +15,7 @@ use quire_cluster::{Cluster, DbView, clock};
 use quire_coordinator::hints::status::{LatestRead, StatusDigest, StatusPoller};
 use quire_coordinator::hints::{Hint, HintOutcome};
 use quire_coordinator::planner::unit_index;
-use quire_coordinator::store::rows;
+use quire_coordinator::store::ranges;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::cluster::HintRequest;
 use quire_proto::id::{DeviceId, UnitId};
@@ -100,7 +100,7 @@ impl Collector {
         let tables = self.cluster.view();
         let mut probes: BTreeMap<UnitId, Vec<Hint>> = BTreeMap::new();
         for hint in due {
-            let Some(unit) = self.unit_index.unit_at(hint.ip).cloned() else {
+            let Some(unit) = self.unit_index.unit_at(hint.ip) else {
                 self.redirect_hint(&tables, hint)?;
                 continue;
             };
@@ -186,7 +186,7 @@ impl Collector {
         probe: HintedProbe,
     ) -> Result<impl Future<Output = Option<BTreeMap<IpAddr, HintOutcome>>> + use<>, TableError> {
         // The tables may have attempts with SNMPv3 users that the last sync has not seen.
-        let row: UnitRow = rows::unit(tables, unit)?.unwrap_or_default();
+        let row: UnitRow = ranges::unit(tables, unit)?.unwrap_or_default();
         let sweep = UnitSweep::for_hints(&self.context, row, probe)?;
         let context = self.context.clone();
         let stop = self.hinted.stop.clone();

@@ -3,15 +3,17 @@
 //! Each pass is a task of its own, and the mark is all that the second one knows of the first. It can therefore run on
 //! another node. Before cluster version 9 a mark cannot record passes, so a sweep is a single pass.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use quire_coordinator::network;
+use quire_coordinator::network::block::OctetSet;
 use quire_coordinator::schedule::coverage;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::version::VERSION_9;
 use quire_proto::id::Millis;
-use quire_proto::store::{PassMark, UnitRow};
+use quire_proto::store::{PassMark, SweepMark, UnitRow};
 use quire_snmp::{SnmpOptions, Sweep, SweepCounts, SweepPass, SweepPasses};
 
 use super::{HintedProbe, UnitSweep};
@@ -48,6 +50,21 @@ impl UnitSweep {
         passes.alternate &= passes.first_done || !has_live_hosts;
     }
 
+    /// Leaves out of a first pass the addresses that had their first probe before the range got its row.
+    pub(super) fn skip_sampled(&mut self, mut peers: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        let sweep_of = |mark: &SweepMark| {
+            (mark.started_at_ms, mark.settings_index, mark.passes.map(|passes| passes.alternate))
+        };
+        let is_same_pass =
+            |latest: &&SweepMark| sweep_of(latest) == sweep_of(&self.mark) && !self.is_second_pass();
+        let Some(latest) = self.row.sweep.as_ref().filter(is_same_pass) else { return peers };
+
+        self.mark.sampled = latest.sampled.clone();
+        let sampled = OctetSet::decode(&self.mark.sampled);
+        peers.retain(|peer| !matches!(peer, SocketAddr::V4(peer) if sampled.contains(peer.ip().octets()[3])));
+        peers
+    }
+
     /// What the engine is to send in this run.
     pub(super) fn engine_passes(&self) -> SweepPasses {
         if let Some(HintedProbe::Range(_)) = self.hinted {
@@ -66,7 +83,8 @@ impl UnitSweep {
     /// Records the end of a run in the mark. True if addresses are left for a second pass.
     pub(super) fn end_pass(&mut self, runs: &[SweepCounts]) -> bool {
         let Some(passes) = &mut self.mark.passes else { return false };
-        let has_open = runs.iter().any(|counts| counts.open > 0);
+        let was_sampled = !std::mem::take(&mut self.mark.sampled).is_empty();
+        let has_open = was_sampled || runs.iter().any(|counts| counts.open > 0);
         let is_populated = runs.iter().any(|counts| counts.populated_networks > 0);
 
         passes.populated |= is_populated || self.mark.responders > 0;

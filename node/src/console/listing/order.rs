@@ -6,7 +6,13 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use quire_coordinator::store::tables::{Table, TableError, TableRead, key_after, prefix_end};
+use quire_coordinator::network::block::Block;
+use quire_coordinator::store::ranges;
+use quire_coordinator::store::tables::{
+    Table, TableError, TableRead, TableReadExt as _, key_after, prefix_end,
+};
+use quire_proto::id::UnitId;
+use quire_proto::store::UnitRow;
 
 /// The key of one row.
 pub(in crate::console) type ListedKey = Box<[u8]>;
@@ -52,12 +58,34 @@ pub(in crate::console) fn scan(
     }
 }
 
-/// The keys of all units, by zone and address.
+/// The ids of all address ranges, by zone and address. [`unit_row`] gives their rows.
 pub(in crate::console) fn unit_keys(tables: &impl TableRead) -> Result<Vec<ListedKey>, TableError> {
     let mut keys: Vec<ListedKey> = Vec::new();
-    scan(tables, Table::Units, &[], |key, _| keys.push(key.into()))?;
+    tables.each(Table::Units, &[], |key, row: UnitRow| {
+        match Block::of(&row) {
+            Some(block) => {
+                let ids =
+                    block.rowless().iter().map(|octet| UnitId::new(&row.zone, block.range(octet).into()));
+                keys.extend(ids.map(|id| id.as_str().as_bytes().into()));
+            }
+            None => keys.push(key.into()),
+        }
+        true
+    })?;
+
     keys.sort_by_cached_key(|key| unit_order(key));
     Ok(keys)
+}
+
+/// The row of an address range, also if a block stands for it.
+pub(in crate::console) fn unit_row(
+    tables: &impl TableRead,
+    key: &[u8],
+) -> Result<Option<UnitRow>, TableError> {
+    match String::from_utf8_lossy(key).parse() {
+        Ok(id) => ranges::unit(tables, &id),
+        Err(_) => tables.row(Table::Units, key),
+    }
 }
 
 /// The keys of all devices, by zone and address.

@@ -9,10 +9,9 @@ use askama::Template;
 use axum::Router;
 use axum::extract::{Form, State};
 use axum::response::Response;
-use ipnet::IpNet;
 use quire_coordinator::discovery::credential_scope::CredentialScope;
+use quire_coordinator::planner::unit_index;
 use quire_coordinator::settings::{Settings, SnmpCredential};
-use quire_coordinator::store::rows;
 use quire_proto::input::{parse_auth_protocol, parse_key_extension, parse_priv_protocol};
 use quire_snmp::{Credential, KeyExtension, UsmConfig};
 use quire_web::routing::{get, post};
@@ -141,12 +140,8 @@ fn saved_credential(
 
     let tables = state.cluster.view();
     let zone = state.cluster.me().zone.as_str();
-    let units = rows::units(&tables).map_err(|error| error.to_string())?;
-    let own_zone =
-        units.iter().filter(|unit| [quire_proto::id::ANY_ZONE, zone].contains(&unit.zone.as_str()));
-    let is_searched =
-        own_zone.filter_map(|unit| unit.prefix.parse::<IpNet>().ok()).any(|net| net.contains(&peer.ip()));
-    if !is_searched || peer.port() != settings.discovery.port {
+    let units = unit_index::units_around(&tables, zone, peer.ip()).map_err(|error| error.to_string())?;
+    if units.is_empty() || peer.port() != settings.discovery.port {
         return Err(format!(
             "Nothing was sent: saved credentials go only to the networks and the port that are searched, and {peer} is not \
              among them. Add its network, or enter the credential here."

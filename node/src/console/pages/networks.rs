@@ -11,7 +11,6 @@ use axum::response::{IntoResponse as _, Response};
 use axum::{Extension, Router};
 use quire_cluster::clock;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::{ANY_ZONE, Millis, NodeId};
 use quire_proto::store::Member;
 use quire_web::JsonRow;
@@ -189,7 +188,7 @@ async fn units(
     let rest = &keys[keys.partition_point(|key| order::unit_order(key) < from)..];
     let mut units = Vec::new();
     for key in rest.iter().take(PAGE_ROWS) {
-        if let Some(row) = tables.row(Table::Units, key)? {
+        if let Some(row) = order::unit_row(&tables, key)? {
             units.push(JsonRow::of(&UnitObject::new(row, &names)));
         }
     }

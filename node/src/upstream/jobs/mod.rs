@@ -424,7 +424,7 @@ impl JobRunner {
     /// Requests a sweep. One prefix may match units in several zones. Each request is committed under its own job id,
     /// so that a repeated job sweeps none twice.
     async fn sweep(&self, id: &str, by: &str, segment: &str) -> Result<Accepted, JobFailure> {
-        let mut units = rows::units(&self.cluster.view())?;
+        let mut units = lookup::units_for(&self.cluster.view(), segment)?;
         let settings = session::settings(&self.cluster);
         let hidden = HiddenNetworks::without_labels(&rows::meta(&self.cluster.view())?);
         if segment.parse::<std::net::IpAddr>().is_ok() {

@@ -65,7 +65,6 @@ pub(super) fn build(
             && progress::is_due(unit, &discovery.schedule, now)
             && !hidden.covers_network(&unit.prefix)
     };
-    let sweep = progress::summarize(units.iter().filter(|unit| is_due(unit)), discovery);
 
     let mut truncated = Vec::new();
     let (toml, _) = settings::for_report(&meta, &hidden, &settings_text::toml(&tables)?, &secret);
@@ -90,6 +89,7 @@ pub(super) fn build(
     };
 
     let visible = UnitTotals::new(discovery, hidden.prefixes()).with_units(&units);
+    let sweep = visible.progress(now);
     let activity = cluster.activity(&meta, &members, &visible);
     let mut takeovers = timeline::takeovers(&tables, hidden.prefixes())?;
     for takeover in &mut takeovers {

@@ -252,7 +252,7 @@ impl SiteReporter {
         let meta = rows::meta(&self.cluster.view())?;
         let shape = ClusterShape::of(&meta);
         let topology = self.current_topology(&meta)?;
-        let units = self.cluster.with_unit_totals(UnitTotals::count)?;
+        let units = self.cluster.with_unit_totals(UnitTotals::row_count)?;
         let routine_pause = pacing::scan_interval(SCANS_PER_BUILD * (units + meta.devices));
         let (findings, is_checking) = self.checks.poll(&shape, routine_pause);
         let update = crate::update::status(&self.cluster)?;

@@ -55,7 +55,7 @@ impl Collector {
             return Ok(());
         }
 
-        let own_unit = self.unit_index.unit_at(last_ip).cloned();
+        let own_unit = self.unit_index.unit_at(last_ip);
         let lost = LostPrinter { id, last_ip, credential: device.credential, own_unit };
         if self.lost.printers.handle_miss(&lost, clock::monotonic_millis()) && lost.own_unit.is_some() {
             self.begin_search(tables, device, last_ip)?;
@@ -124,7 +124,11 @@ impl Collector {
 
         let is_free = |unit: &UnitId| !self.sweeps.contains_key(unit);
         let due = self.lost.printers.poll_pass(&self.unit_index, is_free, clock::monotonic_millis());
-        let Some((unit, mut credentials)) = due.filter(|(unit, _)| self.units.contains_key(unit)) else {
+        let is_ours = |unit: &UnitId| {
+            let in_index = unit.prefix().and_then(|prefix| self.unit_index.unit_at(prefix.network()));
+            self.units.contains_key(unit) || in_index.as_ref() == Some(unit)
+        };
+        let Some((unit, mut credentials)) = due.filter(|(unit, _)| is_ours(unit)) else {
             return Ok(());
         };
         // A printer without SNMP has no credential. Its pages are tried after any probe.

@@ -1,16 +1,12 @@
-//! Progress of a block's search: one byte for each subnet.
+//! Progress of the search in `discovery::order`: one byte for each subnet, which the rows of blocks store.
 //!
 //! All subnets probe their hosts in one fixed order, so a *level* says which of them have had their first probe.
 //!
 //! Invariant: [`HOST_ORDER`], [`HOSTS_AT_LEVEL`] and the encoding never change. Nodes of different releases continue
 //! each other's blocks, and would leave out addresses.
 
-use std::net::Ipv4Addr;
-
-use ipnet::Ipv4Net;
-
 /// The subnets of a block.
-pub(super) const SUBNETS: usize = 256;
+pub(crate) const SUBNETS: usize = 256;
 
 /// The hosts that are probed first, and the only ones that are pinged: the usual gateways, then other common
 /// addresses. Seven pings add less than 3 % to a subnet that gets one packet for each address.
@@ -20,11 +16,11 @@ pub const PINGED_HOSTS: [u8; 7] = [1, 254, 129, 253, 10, 50, 100];
 const HOSTS_AT_LEVEL: [usize; 8] = [0, 2, PINGED_HOSTS.len(), 16, 32, 64, 128, 256];
 
 /// The level at which the usual gateways are probed.
-pub(super) const GATEWAY_LEVEL: u8 = 1;
+pub(crate) const GATEWAY_LEVEL: u8 = 1;
 /// The level at which all of [`PINGED_HOSTS`] are probed.
-pub(super) const SAMPLE_LEVEL: u8 = 2;
+pub(crate) const SAMPLE_LEVEL: u8 = 2;
 /// The level at which all hosts are probed.
-pub(super) const LAST_LEVEL: u8 = 7;
+pub(crate) const LAST_LEVEL: u8 = 7;
 
 /// The fewest probed addresses from which it shows that something answers for all of them.
 const MIN_CROWD_SAMPLE: u16 = 4;
@@ -57,7 +53,7 @@ static HOST_ORDER: [u8; 256] = {
 };
 
 /// The hosts that are probed to get from one level to a higher one.
-pub(super) fn hosts_between(from: u8, to: u8) -> &'static [u8] {
+pub(crate) fn hosts_between(from: u8, to: u8) -> &'static [u8] {
     &HOST_ORDER[HOSTS_AT_LEVEL[usize::from(from)]..HOSTS_AT_LEVEL[usize::from(to)]]
 }
 
@@ -98,7 +94,7 @@ impl SubnetLife {
 /// The finished steps of one subnet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SubnetProgress {
-    pub(super) level: u8,
+    pub(crate) level: u8,
     pub life: SubnetLife,
     /// A router reported that it has no route there.
     pub is_unrouted: bool,
@@ -107,6 +103,22 @@ pub struct SubnetProgress {
 }
 
 impl SubnetProgress {
+    /// A silent subnet that waits for its second pass.
+    pub const PROBED: SubnetProgress = SubnetProgress {
+        level: LAST_LEVEL,
+        life: SubnetLife::Silent,
+        is_unrouted: false,
+        is_finished: false,
+    };
+
+    /// A subnet in which nothing is left to do.
+    pub const FINISHED: SubnetProgress = SubnetProgress { is_finished: true, ..Self::PROBED };
+
+    /// Whether it records a step that `other` does not.
+    pub fn is_ahead_of(self, other: SubnetProgress) -> bool {
+        (self.level, self.is_finished) > (other.level, other.is_finished)
+    }
+
     /// The last octets that have had their first probe.
     pub fn probed_hosts(self) -> &'static [u8] {
         hosts_between(0, self.level)
@@ -123,7 +135,7 @@ impl SubnetProgress {
     }
 
     /// Adds the answers to the step that led to the current level.
-    pub(super) fn record(&mut self, signs: SubnetSigns) {
+    pub(crate) fn record(&mut self, signs: SubnetSigns) {
         let is_crowded = signs.probed >= MIN_CROWD_SAMPLE && signs.icmp_hosts > signs.probed / 2;
 
         self.is_unrouted |= signs.is_unrouted;
@@ -138,14 +150,14 @@ impl SubnetProgress {
     }
 
     /// From the lowest bit: three for the level, three for the life, `is_unrouted` and `is_finished`.
-    fn encode(self) -> u8 {
+    pub(crate) fn encode(self) -> u8 {
         self.level
             | (self.life as u8) << 3
             | u8::from(self.is_unrouted) << 6
             | u8::from(self.is_finished) << 7
     }
 
-    fn decode(byte: u8) -> SubnetProgress {
+    pub(crate) fn decode(byte: u8) -> SubnetProgress {
         let level = byte & 7;
         let life = match byte >> 3 & 7 {
             1 => SubnetLife::Unconfirmed,
@@ -176,7 +188,7 @@ impl BlockProgress {
         self.0[usize::from(octet)]
     }
 
-    pub(super) fn get_mut(&mut self, octet: u8) -> &mut SubnetProgress {
+    pub(crate) fn get_mut(&mut self, octet: u8) -> &mut SubnetProgress {
         &mut self.0[usize::from(octet)]
     }
 
@@ -190,23 +202,5 @@ impl BlockProgress {
         let subnet = self.get_mut(octet);
         subnet.level = LAST_LEVEL;
         subnet.is_finished = true;
-    }
-
-    /// The subnets with a sign of life, which are evidence for other nodes and for the next sweep. `block` is any
-    /// address of this block.
-    pub fn live_subnets(&self, block: Ipv4Addr) -> impl Iterator<Item = Ipv4Net> {
-        let live = (0..=u8::MAX).filter(|octet| self.get(*octet).life.is_live());
-        live.map(move |octet| super::subnet_of(block, octet))
-    }
-
-    /// One byte for each subnet.
-    pub fn encode(&self) -> Vec<u8> {
-        self.subnets().map(SubnetProgress::encode).collect()
-    }
-
-    /// Reads [`Self::encode`]'s bytes. A subnet without a byte has had no probe.
-    pub fn decode(bytes: &[u8]) -> BlockProgress {
-        let subnet = |octet| bytes.get(octet).copied().map(SubnetProgress::decode).unwrap_or_default();
-        BlockProgress(std::array::from_fn(subnet))
     }
 }

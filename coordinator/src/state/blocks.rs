@@ -1,0 +1,249 @@
+//! Application of commands to blocks (`network::block`): their grants and marks, and the moves of a range into a row of
+//! its own and back.
+//!
+//! Invariant: a range that contains a device has a row. Rows are created here, with the block's owner and epoch, so the
+//! observation that needs one counts as granted. Only the planner gives a row back, when it is empty.
+//!
+//! Invariant: a move in either direction keeps the sweep's progress. The upgrade to blocks is such a move of every range.
+//!
+//! A block's sweep begins at the leader's time, which also identifies it.
+
+use std::net::IpAddr;
+
+use ipnet::{IpNet, Ipv4Net};
+use quire_proto::address;
+use quire_proto::id::{ANY_ZONE, UnitId};
+use quire_proto::store::{AnsweredRange, BlockMark, Grant, Meta, PassMark, SweepMark, UnitRow};
+
+use super::plan;
+use crate::network::block::{self, Block, OctetSet, RangeState, RangeStates};
+use crate::network::search_progress::{SubnetLife, SubnetProgress};
+use crate::store::ranges;
+use crate::store::rows::{self, CLOCK_TOLERANCE_MS};
+use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
+use crate::version::VERSION_14;
+
+/// Sets the ranges of a block's `row` to those of its grant. Returns the ids of those that need a row for their devices.
+pub(super) fn set_ranges(
+    tables: &Overlay<'_>,
+    row: &mut UnitRow,
+    grant: &Grant,
+    at_ms: u64,
+) -> Result<Vec<UnitId>, TableError> {
+    let Some(granted) = &grant.block else { return Ok(Vec::new()) };
+    if row.block.is_none() {
+        row.block = Some(quire_proto::store::Block::default());
+        row.sweep.clone_from(&granted.sweep);
+        row.swept_at_ms = granted.swept_at_ms;
+        row.asked_at_ms = granted.asked_at_ms;
+        row.marked_at_ms = at_ms;
+    }
+
+    let searched = OctetSet::decode(&granted.ranges);
+    let Some(mut block) = Block::of(row).filter(|block| block.ranges != searched) else {
+        return Ok(Vec::new());
+    };
+
+    let added = searched.without(block.ranges);
+    added.iter().for_each(|octet| block.states.set(octet, RangeState::default()));
+    block.ranges = searched;
+    block.with_row = searched.without(searched.without(stored_ranges(tables, &row.zone, block.prefix)?));
+    block.write_to(row);
+
+    let rowless = added.without(block.with_row).iter().map(|octet| IpNet::from(block.range(octet)));
+    let populated = rows::prefixes_with_devices(tables, rowless)?;
+    Ok(populated.into_iter().map(|range| UnitId::new(&row.zone, range)).collect())
+}
+
+/// The ranges in the /16 of `block` that have a row.
+fn stored_ranges(tables: &Overlay<'_>, zone: &str, block: Ipv4Net) -> Result<OctetSet, TableError> {
+    let [first, second, ..] = block.network().octets();
+
+    let mut stored = OctetSet::default();
+    tables.each::<()>(Table::Units, format!("{zone}:{first}.{second}.").as_bytes(), |key, ()| {
+        let id = String::from_utf8_lossy(key).parse::<UnitId>().ok();
+        if let Some(range) = id.and_then(|id| id.prefix()).and_then(block::as_range) {
+            stored.insert(block::octet_of(range));
+        }
+        true
+    })?;
+    Ok(stored)
+}
+
+/// Gives a range a row, if a block stands for it. Returns the new row.
+pub(super) fn create_row(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    id: &UnitId,
+    at_ms: u64,
+) -> Result<Option<UnitRow>, TableError> {
+    let range = id.prefix().and_then(block::as_range);
+    let Some(range) = range.filter(|_| meta.cluster_version >= VERSION_14) else { return Ok(None) };
+    let octet = block::octet_of(range);
+
+    let mut created = None;
+    let blocks: Vec<_> = ranges::blocks_with(tables, id.zone(), range).collect::<Result<_, _>>()?;
+    for (block_row, mut block) in blocks.into_iter().filter(|(_, block)| block.stands_for(range)) {
+        created = Some(ranges::row_of_range(&block_row, &block, octet));
+        block.with_row.insert(octet);
+        put_progress(tables, block_row, &block, at_ms);
+    }
+
+    if let Some(row) = &created {
+        plan::put_granted(tables, meta, row)?;
+    }
+    Ok(created)
+}
+
+/// Gives a row to the range of a reading whose own unit has none. It may have been taken under a unit that is gone.
+pub(super) fn create_row_at(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    zone: &str,
+    peer: &str,
+    at_ms: u64,
+) -> Result<(), TableError> {
+    let Some(IpAddr::V4(ip)) = address::socket(peer).map(|peer| peer.ip()) else { return Ok(()) };
+
+    for zone in [zone, ANY_ZONE] {
+        if create_row(tables, meta, &UnitId::new(zone, block::range_around(ip).into()), at_ms)?.is_some() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// What becomes of a row that a plan drops.
+pub(super) enum DroppedRow {
+    /// No block has its range.
+    Unsearched,
+    /// Its block stands for it from now on.
+    InBlock,
+    /// Something was found in it after the plan was made, so it stays.
+    Needed,
+}
+
+/// Moves the progress of a row that is about to be dropped into its block.
+pub(super) fn absorb_row(tables: &mut Overlay<'_>, row: &UnitRow) -> Result<DroppedRow, TableError> {
+    let Some(range) = row.prefix.parse().ok().and_then(block::as_range) else {
+        return Ok(DroppedRow::Unsearched);
+    };
+    let octet = block::octet_of(range);
+
+    let blocks: Vec<_> = ranges::blocks_with(tables, &row.zone, range).collect::<Result<_, _>>()?;
+    if blocks.is_empty() {
+        return Ok(DroppedRow::Unsearched);
+    }
+    if blocks.iter().any(|(block_row, _)| !ranges::is_empty(row, block_row.asked_at_ms)) {
+        return Ok(DroppedRow::Needed);
+    }
+
+    for (mut block_row, mut block) in blocks {
+        block.with_row.remove(octet);
+        block.states.set(octet, state_of_row(row, block_row.sweep.as_ref()));
+        block.write_to(&mut block_row);
+        tables.put(Table::Units, block_row.unit.as_bytes(), &block_row);
+    }
+    Ok(DroppedRow::InBlock)
+}
+
+/// The state of a row's range in the block's sweep. The row's sweep counts if it did not begin earlier.
+fn state_of_row(row: &UnitRow, block_sweep: Option<&SweepMark>) -> RangeState {
+    let sweep = row.sweep.clone().unwrap_or_default();
+    let passes = sweep.passes.unwrap_or_default();
+
+    let is_recent = |block: &&SweepMark| {
+        sweep.started_at_ms + CLOCK_TOLERANCE_MS >= block.started_at_ms
+            && sweep.started_at_ms >= row.asked_at_ms
+    };
+    let mut search = match block_sweep.filter(is_recent) {
+        Some(_) if sweep.finished => SubnetProgress::FINISHED,
+        Some(block) if passes.first_done && sweep.settings_index == block.settings_index => {
+            SubnetProgress::PROBED
+        }
+        Some(_) | None => SubnetProgress::default(),
+    };
+    if passes.populated && search.is_finished {
+        search.life = SubnetLife::Hosts;
+    }
+
+    RangeState { search, was_live: passes.populated, has_result: row.swept_at_ms > 0 }
+}
+
+/// Begins a block's sweep, or adds progress to it. Only the owner begins one. Progress counts under any grant, so that
+/// the next owner repeats none.
+pub(super) fn apply_mark(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    id: &UnitId,
+    mark: &BlockMark,
+    is_granted: bool,
+    at_ms: u64,
+) -> Result<(), TableError> {
+    let Some(mut row) = rows::unit(tables, id)? else { return Ok(()) };
+    let Some(mut block) = Block::of(&row) else { return Ok(()) };
+    let sweep = row.sweep.clone().unwrap_or_default();
+    if mark.started_at_ms != sweep.started_at_ms {
+        return Ok(());
+    }
+
+    match mark.restart {
+        true if is_granted => restart(&mut row, &mut block, mark.settings_index, at_ms),
+        false if mark.settings_index == sweep.settings_index => {
+            block.states.merge(&RangeStates::decode(&mark.states));
+        }
+        true | false => return Ok(()),
+    }
+    block.packets_per_address = mark.packets_per_address;
+    block.range_work_ms = mark.range_work_ms;
+    row.marked_at_ms = at_ms;
+    put_progress(tables, row, &block, at_ms);
+
+    for answered in &mark.answered {
+        let Ok(octet) = u8::try_from(answered.octet) else { continue };
+        let range = UnitId::new(id.zone(), block.range(octet).into());
+        if let Some(row) = create_row(tables, meta, &range, at_ms)? {
+            tables.put(Table::Units, range.as_str().as_bytes(), &awaiting_first_pass(row, answered));
+        }
+    }
+    Ok(())
+}
+
+/// The new row of a range in which a device has answered. Its first pass reads that device at once.
+fn awaiting_first_pass(mut row: UnitRow, answered: &AnsweredRange) -> UnitRow {
+    if let Some(sweep) = &mut row.sweep {
+        let alternate = sweep.passes.is_some_and(|passes| passes.alternate);
+        sweep.passes = Some(PassMark { populated: true, alternate, ..PassMark::default() });
+        sweep.finished = false;
+        sweep.done = 0;
+        sweep.sampled = answered.sampled.clone();
+    }
+    row
+}
+
+fn restart(row: &mut UnitRow, block: &mut Block, settings_index: u64, at_ms: u64) {
+    // As in `coverage::pass_to_run`, finished sweeps alternate the order of their probes.
+    let previous = row.sweep.take().unwrap_or_default();
+    let was_alternate = previous.passes.is_some_and(|passes| passes.alternate);
+    let alternate = previous.settings_index == settings_index && was_alternate != previous.finished;
+
+    let started_at_ms = at_ms + u64::from(at_ms == previous.started_at_ms);
+    let passes = Some(PassMark { alternate, ..PassMark::default() });
+    row.sweep = Some(SweepMark { started_at_ms, settings_index, passes, ..SweepMark::default() });
+
+    // Times from a clock that has since been set back would hide this sweep's end, or ask for another.
+    row.asked_at_ms = row.asked_at_ms.min(at_ms);
+    row.swept_at_ms = row.swept_at_ms.min(at_ms.saturating_sub(1));
+    block.states.restart();
+}
+
+/// Stores a block, and the time if its sweep has just ended.
+fn put_progress(tables: &mut Overlay<'_>, mut row: UnitRow, block: &Block, at_ms: u64) {
+    block.write_to(&mut row);
+    if let Some(sweep) = row.sweep.as_ref().filter(|sweep| sweep.finished)
+        && row.swept_at_ms < sweep.started_at_ms
+    {
+        row.swept_at_ms = at_ms.max(sweep.started_at_ms);
+    }
+    tables.put(Table::Units, row.unit.as_bytes(), &row);
+}
