@@ -31,6 +31,7 @@ use quire_proto::store::{DeviceRow, FaceRow, KeyRow, Meta, ReviewRow};
 
 use crate::identity::addresses::{ReadingLocation, adjust_unit_device_count, device_at, vacate, vacated_at};
 use crate::identity::evidence::{DeviceEvidence, models_agree, normalize_model, parts_without_engine};
+use crate::identity::merged_months::GroupMonths;
 use crate::identity::observation::{ObservedIdentity, ParsedObservation};
 use crate::identity::{self, IdentityDecision, ReviewCase, controller, merged_meters};
 use crate::metering::{expiry, history, meters};
@@ -40,7 +41,7 @@ use crate::store::projection::{DecisionView, FaceDeviceView};
 use crate::store::rows::address_key;
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
 use crate::upstream::device_updates;
-use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_12};
+use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_14};
 use agents::AgentMeters;
 use linked::LinkedFaces;
 use shared_evidence::Stay;
@@ -464,7 +465,8 @@ fn apply_resolution(
     let mut gained_faces = Vec::new();
     let mut lost_faces = Vec::new();
     for (group, id) in groups.iter_mut().zip(&device_ids).filter(|(_, id)| changed.contains(id.as_str())) {
-        let (row, has_gained) = assign_faces(tables, group, id, &before, &device_of_face)?;
+        let (row, has_gained) =
+            assign_faces(tables, meta.cluster_version, group, id, &before, &device_of_face)?;
 
         let had_status = row.told.as_ref().is_some_and(|sent| !sent.status.is_empty() || sent.nowhere);
         let has_lost = |old: &DeviceRow| old.faces.iter().any(|face| device_of_face.get(face) != Some(id));
@@ -505,14 +507,17 @@ fn changed_devices(groups: &[Vec<FaceRow>], device_ids: &[String]) -> BTreeSet<S
 /// face from another device. `before` has the previous device rows; `device_of_face` has each face's new device.
 fn assign_faces(
     tables: &mut Overlay<'_>,
+    cluster_version: u32,
     group: &mut [FaceRow],
     id: &str,
     before: &BTreeMap<String, DeviceRow>,
     device_of_face: &BTreeMap<String, String>,
 ) -> Result<(DeviceRow, bool), TableError> {
-    // The meters depend on each face's old device, so they come before the faces move.
-    let meters = merged_meters::for_group(group, id, before, device_of_face);
+    // The meters and months depend on each face's old device, so they come before the faces move.
+    let contributions = merged_meters::contributions(group, id, before, device_of_face);
+    let meters = merged_meters::combine(&contributions);
     let agents = AgentMeters::of(group, id, before, device_of_face);
+    let months = GroupMonths::of(&contributions, agents.is_some());
 
     let mut has_gained = false;
     for face in group.iter_mut() {
@@ -520,7 +525,7 @@ fn assign_faces(
         if let Some(old_device) = before.get(&face.device)
             && old_device.faces.first() == Some(&face.key)
         {
-            face.latest = Some(merged_meters::face_snapshot(old_device, face));
+            face.latest = Some(merged_meters::face_snapshot(old_device, face, cluster_version));
         }
 
         if !face.device.is_empty() && face.device != id {
@@ -536,6 +541,9 @@ fn assign_faces(
         None => (None, meters),
     };
     let mut row = DeviceRow { meters, ..build_device_row(tables, id, group, billed_face.as_ref())? };
+    if cluster_version >= VERSION_14 {
+        row.months = months.combine(&row);
+    }
     if let Some(old_row) = before.get(id) {
         row.told.clone_from(&old_row.told);
         row.hidden = old_row.hidden;

@@ -2,7 +2,7 @@
 //!
 //! A device's meters cover all of its readings. While it has several faces, each face also keeps meters for
 //! its own readings alone (`FaceRow.latest`). A face that leaves takes its own usage along, and none of the
-//! others'.
+//! others'. `merged_months` does the same for the pages by month.
 
 use std::collections::BTreeMap;
 
@@ -11,31 +11,44 @@ use quire_proto::store::{DeviceRow, FaceRow, Meter};
 
 use crate::identity::faces;
 use crate::metering::meters::{self, same_source_and_unit, unwrapped_value, usage};
+use crate::metering::monthly;
+use crate::version::VERSION_14;
 
 /// The copy of a device's row that the face of its latest reading keeps.
-pub(crate) fn face_snapshot(row: &DeviceRow, face: &FaceRow) -> DeviceRow {
+pub(crate) fn face_snapshot(row: &DeviceRow, face: &FaceRow, cluster_version: u32) -> DeviceRow {
     let mut latest = faces::strip_identity(row);
     // With several faces, the device's meters also cover the readings of the others.
     if row.faces.len() > 1
         && let Some(own) = &face.latest
     {
         latest.meters.clone_from(&own.meters);
+        if cluster_version >= VERSION_14 {
+            latest.months.clone_from(&own.months);
+        }
     }
     latest
 }
 
-/// Advances a face's own meters to its next reading, which `latest` describes.
+/// Advances a face's own meters and months to its next reading, which `latest` describes.
 pub(crate) fn advance_face_meters(
     latest: &mut DeviceRow,
     before: Option<DeviceRow>,
     reading: &Reading,
     cluster_version: u32,
 ) {
-    latest.meters = before.map(|before| before.meters).unwrap_or_default();
+    let before = before.unwrap_or_default();
+    let pages_before = monthly::pages_used(&before);
+    latest.meters = before.meters;
+
     // The events are dropped, because the device's own meters report them.
     meters::advance_at_version(&mut latest.meters, reading, latest.metered_at_ms, cluster_version);
     // A face may first appear while the device boots, when it briefly reports 0.
     latest.meters.retain(|meter| (meter.epoch, meter.value) != (1, 0));
+
+    if cluster_version >= VERSION_14 {
+        latest.months = before.months;
+        monthly::record(latest, latest.metered_at_ms, pages_before);
+    }
 }
 
 /// The meters of one face or device that becomes part of a device.
@@ -44,31 +57,47 @@ struct MeterSet {
     meters: Vec<Meter>,
 }
 
-/// The meters of the faces that now form the device `id`. A device that joins whole contributes its meters;
+/// A whole device or a single face that becomes part of a device.
+pub(super) struct Contribution<'a> {
+    first_seen_ms: u64,
+    /// The row that has its meters and months.
+    pub(super) row: &'a DeviceRow,
+    pub(super) faces: Vec<&'a FaceRow>,
+}
+
+/// What the faces that now form the device `id` bring along. A device that joins whole contributes its row;
 /// otherwise each face contributes its own. `before` has the previous device rows; `device_of_face` has each face's
 /// new device.
-pub(crate) fn for_group(
-    group: &[FaceRow],
+pub(super) fn contributions<'a>(
+    group: &'a [FaceRow],
     id: &str,
-    before: &BTreeMap<String, DeviceRow>,
+    before: &'a BTreeMap<String, DeviceRow>,
     device_of_face: &BTreeMap<String, String>,
-) -> Vec<Meter> {
+) -> Vec<Contribution<'a>> {
     let joins = |face: &String| device_of_face.get(face).is_some_and(|device| device == id);
 
-    let mut sets = Vec::new();
+    let mut contributions = Vec::new();
     for face in group {
         let whole_device = before.get(&face.device).filter(|row| row.faces.iter().all(joins));
         if let Some(row) = whole_device {
             // The device counts once, at its first face.
             if row.faces.first() == Some(&face.key) {
-                sets.push(MeterSet { first_seen_ms: row.first_seen_ms, meters: row.meters.clone() });
+                let faces = group.iter().filter(|other| other.device == face.device).collect();
+                contributions.push(Contribution { first_seen_ms: row.first_seen_ms, row, faces });
             }
-        } else if let Some(latest) = &face.latest {
-            sets.push(MeterSet { first_seen_ms: face.first_ms, meters: latest.meters.clone() });
+        } else if let Some(row) = &face.latest {
+            contributions.push(Contribution { first_seen_ms: face.first_ms, row, faces: vec![face] });
         }
     }
+    contributions
+}
 
-    combine_all(sets)
+/// The meters of the device that these contributions form.
+pub(super) fn combine(contributions: &[Contribution<'_>]) -> Vec<Meter> {
+    let sets = contributions
+        .iter()
+        .map(|part| MeterSet { first_seen_ms: part.first_seen_ms, meters: part.row.meters.clone() });
+    combine_all(sets.collect())
 }
 
 /// A device's meters from before a merge or split, advanced by what its faces have reported since.

@@ -9,11 +9,12 @@ use quire_proto::store::{
     DecideIdentity, DecisionRow, DeviceRow, FaceRow, KeyRow, Merge, Outcome, ReviewRow, Split,
 };
 
-use crate::identity::{faces, merged_meters};
+use crate::identity::{faces, merged_meters, merged_months};
 use crate::store::events::IdAllocator;
 use crate::store::outcome::{audit, changed, rejected, storable_code};
 use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt};
+use crate::version::VERSION_14;
 
 /// The most decisions per cluster. All are scanned whenever a new face appears, and a site that needs a thousand has
 /// some other problem.
@@ -24,6 +25,8 @@ struct PreparedDecision {
     row: DecisionRow,
     /// The faces whose devices must be resolved again.
     around: Vec<String>,
+    /// The device that a split divides.
+    divided: Option<DeviceRow>,
 }
 
 /// The outer error is the store's. The inner one is the reason for rejecting the command.
@@ -36,14 +39,15 @@ pub(crate) fn apply_decision(
     at_ms: u64,
     decide: &DecideIdentity,
 ) -> Result<Outcome, TableError> {
+    let cluster_version = rows::meta(tables)?.cluster_version;
     let prepared = match &decide.what {
         Some(What::Undo(number)) => return undo(tables, index, at_ms, *number, &decide.by),
-        Some(What::Merge(merge)) => prepare_merge(tables, merge)?,
-        Some(What::Split(split)) => prepare_split(tables, split)?,
+        Some(What::Merge(merge)) => prepare_merge(tables, merge, cluster_version)?,
+        Some(What::Split(split)) => prepare_split(tables, split, cluster_version)?,
         Some(What::Settle(case)) => prepare_settlement(tables, case)?,
         None => Err(message::unknown_request("decision")),
     };
-    let PreparedDecision { mut row, around } = match prepared {
+    let PreparedDecision { mut row, around, divided } = match prepared {
         Ok(prepared) => prepared,
         Err(reason) => return Ok(rejected(reason)),
     };
@@ -59,6 +63,11 @@ pub(crate) fn apply_decision(
     tables.put(Table::Decisions, &number_key(index), &row);
 
     resolve_around(tables, index, at_ms, &around)?;
+    if let Some(device) = divided
+        && cluster_version >= VERSION_14
+    {
+        merged_months::keep_sums_after_split(tables, &device)?;
+    }
 
     audit(tables, index, at_ms, &decide.by, row.what);
     Ok(changed(description.followed_by(&format!(" (`quire undo {index}` takes it back)"))))
@@ -81,7 +90,7 @@ fn load_device(tables: &Overlay<'_>, id: &str) -> Checked<DeviceRow> {
     Ok(row.ok_or_else(|| message::device_unknown(id).followed_by(": `quire devices --all` lists them")))
 }
 
-fn prepare_merge(tables: &Overlay<'_>, merge: &Merge) -> Checked<PreparedDecision> {
+fn prepare_merge(tables: &Overlay<'_>, merge: &Merge, cluster_version: u32) -> Checked<PreparedDecision> {
     let (into, from) = match (load_device(tables, &merge.into)?, load_device(tables, &merge.from)?) {
         (Ok(into), Ok(from)) => (into, from),
         (Err(reason), _) | (_, Err(reason)) => return Ok(Err(reason)),
@@ -99,13 +108,13 @@ fn prepare_merge(tables: &Overlay<'_>, merge: &Merge) -> Checked<PreparedDecisio
         coded,
         one: one.clone(),
         other: other.clone(),
-        counted: [&into, &from].into_iter().filter_map(meter_snapshot).collect(),
+        counted: [&into, &from].into_iter().filter_map(|row| meter_snapshot(row, cluster_version)).collect(),
         ..DecisionRow::default()
     };
-    Ok(Ok(PreparedDecision { row, around: vec![one.clone(), other.clone()] }))
+    Ok(Ok(PreparedDecision { row, around: vec![one.clone(), other.clone()], divided: None }))
 }
 
-fn prepare_split(tables: &Overlay<'_>, split: &Split) -> Checked<PreparedDecision> {
+fn prepare_split(tables: &Overlay<'_>, split: &Split, cluster_version: u32) -> Checked<PreparedDecision> {
     let device = match load_device(tables, &split.device)? {
         Ok(device) => device,
         Err(reason) => return Ok(Err(reason)),
@@ -141,21 +150,28 @@ fn prepare_split(tables: &Overlay<'_>, split: &Split) -> Checked<PreparedDecisio
         coded,
         one: device.faces.first().cloned().unwrap_or_default(),
         apart,
-        counted: meter_snapshot(&device).into_iter().collect(),
+        counted: meter_snapshot(&device, cluster_version).into_iter().collect(),
         ..DecisionRow::default()
     };
-    Ok(Ok(PreparedDecision { row, around: device.faces }))
+    Ok(Ok(PreparedDecision { row, around: device.faces.clone(), divided: Some(device) }))
 }
 
-/// The faces and meters of a device with several faces, kept for an undo. A single face keeps its own meters.
-fn meter_snapshot(row: &DeviceRow) -> Option<DeviceRow> {
+/// The faces, meters and months of a device with several faces, kept for an undo. A single face keeps its own.
+fn meter_snapshot(row: &DeviceRow, cluster_version: u32) -> Option<DeviceRow> {
     if row.faces.len() <= 1 {
         return None;
     }
-    Some(DeviceRow { faces: row.faces.clone(), meters: row.meters.clone(), ..DeviceRow::default() })
+
+    let mut snapshot =
+        DeviceRow { faces: row.faces.clone(), meters: row.meters.clone(), ..DeviceRow::default() };
+    if cluster_version >= VERSION_14 {
+        snapshot.months.clone_from(&row.months);
+        snapshot.metered_at_ms = row.metered_at_ms;
+    }
+    Some(snapshot)
 }
 
-/// Restores a device's meters from a [`meter_snapshot`], if it again has exactly the faces of the snapshot.
+/// Restores a device's meters and months from a [`meter_snapshot`], if it again has exactly the faces of the snapshot.
 fn restore_meters(tables: &mut Overlay<'_>, snapshot: &DeviceRow) -> Result<(), TableError> {
     let Some(face) = snapshot.faces.first() else { return Ok(()) };
     let face: FaceRow = tables.row(Table::Faces, face.as_bytes())?.unwrap_or_default();
@@ -166,6 +182,10 @@ fn restore_meters(tables: &mut Overlay<'_>, snapshot: &DeviceRow) -> Result<(), 
     };
     if let Some(mut device) = device.filter(has_same_faces) {
         device.meters = merged_meters::restore_after_undo(&snapshot.meters, device.meters);
+        let has_months = snapshot.metered_at_ms > 0;
+        if has_months {
+            device.months = merged_months::restore_after_undo(snapshot, &device);
+        }
         tables.put(Table::Devices, device.id.as_bytes(), &device);
     }
     Ok(())
@@ -203,7 +223,7 @@ fn prepare_settlement(tables: &Overlay<'_>, case: &str) -> Checked<PreparedDecis
 
     let SiteMessage { text: what, coded } = message::case_settled(case.replace('`', "'"));
     let row = DecisionRow { what, coded, settled: case.to_owned(), ..DecisionRow::default() };
-    Ok(Ok(PreparedDecision { row, around }))
+    Ok(Ok(PreparedDecision { row, around, divided: None }))
 }
 
 fn undo(

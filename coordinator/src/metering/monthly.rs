@@ -8,7 +8,10 @@ use quire_proto::store::{DeviceRow, MonthPages};
 use crate::metering::meters;
 
 /// A year, and the same month of the year before.
-const MAX_MONTHS: usize = 13;
+pub(crate) const MAX_MONTHS: usize = 13;
+
+/// Total, mono and colour pages.
+pub(crate) type Pages = [u64; 3];
 
 /// The month of a time in UTC: 202612 for December 2026.
 pub fn month_of(at_ms: u64) -> u32 {
@@ -20,7 +23,7 @@ pub fn month_of(at_ms: u64) -> u32 {
 
 /// The usage of the total, mono and colour meters since the device was first seen. A meter that counts lengths or
 /// hours gives 0.
-pub(crate) fn pages_used(device: &DeviceRow) -> [u64; 3] {
+pub(crate) fn pages_used(device: &DeviceRow) -> Pages {
     ["total", "mono", "color"].map(|field| {
         let meter = device.meters.iter().find(|meter| meter.field == field);
         let in_pages = meter.filter(|meter| matches!(meter.unit.as_str(), "" | "impressions" | "sheets"));
@@ -29,7 +32,7 @@ pub(crate) fn pages_used(device: &DeviceRow) -> [u64; 3] {
 }
 
 /// Adds to the month of `at_ms` what the meters have counted since [`pages_used`] returned `before`.
-pub(crate) fn record(device: &mut DeviceRow, at_ms: u64, before: [u64; 3]) {
+pub(crate) fn record(device: &mut DeviceRow, at_ms: u64, before: Pages) {
     let after = pages_used(device);
     let [total, mono, color] = std::array::from_fn(|n| after[n].saturating_sub(before[n]));
     if [total, mono, color] == [0; 3] {
@@ -47,6 +50,11 @@ pub(crate) fn record(device: &mut DeviceRow, at_ms: u64, before: [u64; 3]) {
     pages.mono = pages.mono.saturating_add(mono);
     pages.color = pages.color.saturating_add(color);
 
+    drop_oldest(device);
+}
+
+/// Keeps only the latest [`MAX_MONTHS`].
+pub(crate) fn drop_oldest(device: &mut DeviceRow) {
     let excess = device.months.len().saturating_sub(MAX_MONTHS);
     device.months.drain(..excess);
 }

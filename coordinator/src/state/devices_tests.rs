@@ -21,6 +21,7 @@ mod epson;
 mod events;
 mod exposure;
 mod merged_meters;
+mod merged_months;
 mod serial_suffix;
 mod shared_evidence;
 mod two_readers;

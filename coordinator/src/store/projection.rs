@@ -37,6 +37,13 @@ pub(crate) struct DeviceAddressListView {
     pub(crate) addresses: Vec<String>,
 }
 
+/// The faces of a `store::DeviceRow`.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct DeviceFacesView {
+    #[prost(bytes = "bytes", repeated, tag = "30")]
+    pub(crate) faces: Vec<Bytes>,
+}
+
 /// The fields of a `store::UnitRow` that every observation needs.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct UnitGrantView {

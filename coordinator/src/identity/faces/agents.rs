@@ -101,7 +101,7 @@ impl AgentMeters {
 
         let meters_of = |agent: Agent| {
             let faces: Vec<FaceRow> = faces_of(group, agent).cloned().collect();
-            merged_meters::for_group(&faces, id, before, device_of_face)
+            merged_meters::combine(&merged_meters::contributions(&faces, id, before, device_of_face))
         };
         Some(AgentMeters { engine: meters_of(Agent::Engine), controller: meters_of(Agent::Controller) })
     }

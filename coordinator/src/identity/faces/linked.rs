@@ -115,10 +115,6 @@ impl LinkedFaces {
     fn to_face(&self, row: &FaceRow) -> Face {
         let evidence = [&row.serial, &row.mac, &row.engine].into_iter().flatten();
         let models = row.models.iter().chain([&row.model]).filter(|model| !model.is_empty());
-        let month = |month: &Counted| CounterRange {
-            seen: (month.first_ms, month.last_ms),
-            total: (month.low, month.high),
-        };
 
         Face {
             key: row.key.clone(),
@@ -131,12 +127,18 @@ impl LinkedFaces {
             models: models.cloned().collect(),
             seen: (row.first_ms, row.last_ms),
             total: row.low.zip(row.high),
-            months: row.months.iter().map(month).collect(),
+            months: row.months.iter().map(CounterRange::from).collect(),
             common: evidence.filter(|key| self.common.contains(*key)).cloned().collect(),
             attached: row.attached.clone(),
             controller_of: row.controller_of.clone(),
             corrected_serial: None,
         }
+    }
+}
+
+impl From<&Counted> for CounterRange {
+    fn from(month: &Counted) -> Self {
+        CounterRange { seen: (month.first_ms, month.last_ms), total: (month.low, month.high) }
     }
 }
 

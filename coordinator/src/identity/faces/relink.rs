@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use quire_proto::store::FaceRow;
 
 use super::resolve_around;
-use crate::identity::{epson, serial_suffix};
+use crate::identity::{epson, merged_months, serial_suffix};
 use crate::store::events::IdAllocator;
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
-use crate::version::{VERSION_9, VERSION_12};
+use crate::version::{VERSION_9, VERSION_12, VERSION_14};
 
-/// Relinks the serial numbers for each version that the cluster has reached since version `before`.
+/// Applies the rules of each version that the cluster has reached since version `before` to the stored devices.
 pub(crate) fn after_upgrade(
     tables: &mut Overlay<'_>,
     ids: &mut IdAllocator,
@@ -21,6 +21,10 @@ pub(crate) fn after_upgrade(
 ) -> Result<(), TableError> {
     let reached = before + 1..=rows::meta(tables)?.cluster_version;
 
+    // This comes first, because relinking already follows the rules of the new version.
+    if reached.contains(&VERSION_14) {
+        merged_months::upgrade(tables)?;
+    }
     if reached.contains(&VERSION_9) {
         let prefix = format!("{}|", epson::VENDOR);
         relink(tables, ids, &prefix, |serial| epson::related_keys(Some(epson::VENDOR), serial))?;
