@@ -26,6 +26,7 @@ use crate::store::packed_readings::{self, decode};
 use crate::store::projection::{self, ReadingRowView};
 use crate::store::reading_index::{device_reading_key, device_readings, parse_key_suffix};
 use crate::store::retention::trusted_time_ms;
+use crate::store::retention_cursor::{self, OldestRows};
 use crate::store::rows::{self, reading_key};
 use crate::store::tables::{Overlay, RawRow, Table, TableError, TableRead, key_after, prefix_end};
 use crate::upstream::outbox;
@@ -359,19 +360,24 @@ fn drop_oldest(
     // only to find nothing.
     let has_too_many = limits.is_daily_limit_exceeded(tables, meta)?;
     let to = if has_too_many { key_after(&meta.compacted_through) } else { first_key_at(horizon_ms) };
+    let cluster_version = meta.cluster_version;
+    let oldest = OldestRows { table: Table::Readings, to: &to, limit: batch_size, cluster_version };
 
     let mut dropped_through_ms = None;
-    for (key, stored) in tables.between(Table::Readings, &[], &to, batch_size)? {
+    oldest.delete_while(tables, |tables, key, stored| {
         let row: ReadingRowView = decode(stored)?;
         let must_go = row.at_ms < horizon_ms || limits.is_daily_limit_exceeded(tables, meta)?;
-        if !must_go || key > meta.compacted_through {
-            break;
+        if !must_go || *key > meta.compacted_through {
+            return Ok(false);
         }
-        remove(tables, meta, &row.device, &key)?;
-        dropped_through_ms = Some(row.at_ms);
-    }
 
-    dropped_through_ms.map_or(Ok(()), |at_ms| packed_readings::delete_bases_before(tables, at_ms, batch_size))
+        remove(tables, meta, &row.device, key)?;
+        dropped_through_ms = Some(row.at_ms);
+        Ok(true)
+    })?;
+
+    let Some(at_ms) = dropped_through_ms else { return Ok(()) };
+    packed_readings::delete_bases_before(tables, at_ms, batch_size, cluster_version)
 }
 
 /// A low estimate of how many readings can be dropped to free disk space.
@@ -413,8 +419,9 @@ fn drop_batch(
     }
 
     // The cursor skips the rows that earlier batches examined, because many of them may have to stay.
+    let from = retention_cursor::scan_start(tables, Table::Readings, &meta.history_cursor)?;
     let to = key_after(&meta.compacted_through);
-    let page = tables.between(Table::Readings, &meta.history_cursor, &to, batch_size)?;
+    let page = tables.between(Table::Readings, &from, &to, batch_size)?;
     let is_full_page = page.len() == batch_size;
 
     for (key, stored) in page {

@@ -94,6 +94,7 @@ pub fn apply(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<
     }
 
     address_index::update(tables)?;
+    crate::store::retention_cursor::update(tables)?;
     Ok(Outcome { index, ..outcome })
 }
 

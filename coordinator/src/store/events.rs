@@ -5,8 +5,9 @@ use prost::Message as _;
 use quire_proto::store::{EventRow, Meta};
 
 use crate::store::retention::trusted_time_ms;
+use crate::store::retention_cursor::OldestRows;
 use crate::store::rows;
-use crate::store::tables::{Overlay, Table, TableError, TableRead as _};
+use crate::store::tables::{Overlay, Table, TableError};
 
 /// Events are kept for a quarter of a year, so that a billing period can be investigated.
 pub(crate) const EVENT_RETENTION_MS: u64 = 92 * 24 * 3_600_000;
@@ -60,16 +61,18 @@ pub(crate) fn count_and_prune(
     let horizon = trusted_time_ms(meta, ids.at_ms).saturating_sub(EVENT_RETENTION_MS).to_be_bytes();
     let to: &[u8] = if meta.events > MAX_EVENTS { &[] } else { &horizon };
     let limit = PRUNE_BATCH + 2 * usize::from(ids.events);
-    for (key, stored) in tables.between(Table::Events, &[], to, limit)? {
+    let oldest = OldestRows { table: Table::Events, to, limit, cluster_version: meta.cluster_version };
+
+    oldest.delete_while(tables, |tables, key, stored| {
         if key[..] >= horizon[..] && meta.events <= MAX_EVENTS {
-            break;
+            return Ok(false);
         }
 
         meta.events = meta.events.saturating_sub(1);
         let event = EventRow::decode(stored)
             .map_err(|reason| TableError::Damaged { table: Table::Events, reason })?;
-        tables.delete(Table::Events, &key);
-        tables.delete(Table::DeviceEvents, &rows::device_event_key(&event.device, &key));
-    }
-    Ok(())
+        tables.delete(Table::Events, key);
+        tables.delete(Table::DeviceEvents, &rows::device_event_key(&event.device, key));
+        Ok(true)
+    })
 }

@@ -9,6 +9,7 @@
 //! - `address_index` is the index of devices by address, and `reading_index` that of readings by device.
 //! - `packed_readings` stores old readings as differences, which `patch` computes.
 //! - `events` stores device events, and `retention` supplies the time by which old rows are dropped.
+//! - `retention_cursor` lets scans begin after the rows that were dropped.
 //! - `outcome` has the helpers that all command handlers share.
 //!
 //! Invariant: only `state::apply` writes tables, and only from the log. The node commits rows, outbox entries
@@ -24,6 +25,7 @@ pub(crate) mod projection;
 pub mod ranges;
 pub mod reading_index;
 pub(crate) mod retention;
+pub mod retention_cursor;
 pub mod rows;
 pub mod settings_text;
 pub mod tables;

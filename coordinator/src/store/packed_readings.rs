@@ -9,6 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 use quire_proto::store::{PackedHistory, PackedReading, ReadingRow};
 
+use super::retention_cursor::OldestRows;
 use super::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _, key_after, prefix_end};
 use super::{patch, rows};
 
@@ -115,12 +116,16 @@ pub(crate) fn delete_bases_before(
     tables: &mut Overlay<'_>,
     oldest_ms: u64,
     limit: usize,
+    cluster_version: u32,
 ) -> Result<(), TableError> {
-    for (key, base) in tables.between(Table::ReadingBases, &[], &period_key(oldest_ms), limit)? {
-        tables.delete(Table::ReadingBases, &key);
+    let oldest =
+        OldestRows { table: Table::ReadingBases, to: &period_key(oldest_ms), limit, cluster_version };
+
+    oldest.delete_while(tables, |tables, key, base| {
+        tables.delete(Table::ReadingBases, key);
         subtract(tables, 0, key.len() + base.len())?;
-    }
-    Ok(())
+        Ok(true)
+    })
 }
 
 fn subtract(tables: &mut Overlay<'_>, readings: u64, bytes: usize) -> Result<(), TableError> {

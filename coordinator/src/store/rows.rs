@@ -83,8 +83,9 @@ pub fn events_of(
     device: &str,
 ) -> Result<BTreeMap<Bytes, EventRow>, TableError> {
     let prefix = device_event_key(device, &[]);
+    let from = device_event_key(device, &super::retention_cursor::scan_start(tables, Table::Events, &[])?);
     let mut events = BTreeMap::new();
-    for (key, _) in tables.between(Table::DeviceEvents, &prefix, &prefix_end(&prefix), usize::MAX)? {
+    for (key, _) in tables.between(Table::DeviceEvents, &from, &prefix_end(&prefix), usize::MAX)? {
         let key = key.slice(prefix.len()..);
         if let Some(event) = tables.row(Table::Events, &key)? {
             events.insert(key, event);

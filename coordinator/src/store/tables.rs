@@ -149,7 +149,7 @@ pub trait TableRead {
 
     /// At most `limit` rows from `from` (inclusive) to `to` (exclusive; empty for the end of the table), in key order.
     /// To get more, continue after the last key. Pass a tight `to`: a store skips deleted rows one by one, and would
-    /// otherwise skip those beyond the range too.
+    /// otherwise skip those beyond the range too. For the same reason, see `retention_cursor` for `from`.
     fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError>;
 
     /// Like [`TableRead::between`], to the end of the table.
@@ -356,6 +356,12 @@ impl<'a> Overlay<'a> {
     pub fn into_layer(self) -> WriteLayer {
         let devices = self.cache.into_inner().rows.remove(&Table::Devices).unwrap_or_default();
         WriteLayer { writes: self.writes, devices }
+    }
+
+    /// The lowest key under which a row was put, and not deleted again.
+    pub(crate) fn first_put_key(&self, table: Table) -> Option<Bytes> {
+        let (key, _) = self.writes.get(&table)?.iter().find(|(_, value)| value.is_some())?;
+        Some(key.clone())
     }
 
     fn written(&self, table: Table, key: &[u8]) -> Option<&Option<Bytes>> {

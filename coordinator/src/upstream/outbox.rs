@@ -147,6 +147,8 @@ pub fn pending_entries(
     limit: usize,
 ) -> Result<Vec<(u64, Bytes)>, TableError> {
     let meta = rows::meta(tables)?;
+    // The acknowledged entries are deleted, and the store would skip them one by one.
+    let from = from.max(meta.outbox_acked + 1);
 
     let mut entries = Vec::new();
     for (_, stored) in tables.range(Table::Outbox, &number_key(from), limit)? {
@@ -288,8 +290,7 @@ pub(crate) const RENUMBER_BATCH: usize = 10_000;
 /// If not, the caller must call it again before it applies anything else. Between the calls, `outbox_acked` holds the
 /// last old number that was moved, and `outbox_compacted` the last new number.
 pub(crate) fn renumber(tables: &mut Overlay<'_>, meta: &mut Meta, base: u64) -> Result<bool, TableError> {
-    let is_first_batch = meta.outbox_compacted < base;
-    let from = if is_first_batch { 0 } else { meta.outbox_acked + 1 };
+    let from = meta.outbox_acked + 1;
     let mut next = base.max(meta.outbox_compacted + 1);
     let page = tables.between(Table::Outbox, &number_key(from), &number_key(base), RENUMBER_BATCH)?;
     let last_of_full_batch = page.get(RENUMBER_BATCH - 1).map(|(key, _)| seq_from_key(key));

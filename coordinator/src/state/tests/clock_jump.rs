@@ -13,6 +13,7 @@ fn clock_jump_of_years_deletes_no_readings_or_events_from_version_11() {
         state.tables.change(|tables| {
             rows::put_meta(tables, &meta);
             IdAllocator::new(1, 1_000).put_event(tables, &EventRow::default());
+            crate::store::retention_cursor::update(tables).unwrap();
         });
         let observations =
             [1, 2].map(|seq| observed(seq, "10.0.0.5", "CNB1", MAC_A, 70).encode_to_vec().into()).into();
