@@ -3,12 +3,15 @@
 //! openraft would limit the log by its number of entries, but an entry may have four bytes or four million. It would
 //! also purge the entries that follow a snapshot that is still being sent.
 //!
+//! Beyond its limits in entries and bytes, the log is kept for as long as it is cheaper to send than a snapshot and the disk has
+//! room: see [`log_budget_bytes`].
+//!
 //! The caller reports appends to [`LogRetention`], and tells [`SnapshotTransfers`] which followers are being
 //! sent a snapshot and how far they are. Every few seconds it calls [`LogRetention::poll`] for what to do.
 //!
 //! One view of the tables is kept for sending at a time, until it has not been read for two minutes.
 //! The entries after a snapshot stay until every follower that received it has caught up or has stalled for two
-//! minutes, up to 640 MB. That limit ends the view too, and so bounds the disk space of the old rows that it pins.
+//! minutes, up to 640 MB or that budget. That limit ends the view too, and so bounds the disk space of the old rows that it pins.
 //!
 //! Invariant: only entries that a snapshot covers are purged, and the log is never kept for a follower
 //! without a bound.
@@ -31,6 +34,20 @@ pub const RETAINED_BYTES: u64 = 64 << 20;
 const SNAPSHOT_RETENTION_FACTOR: u64 = 10;
 /// The number of marks in the retained bytes, and so the granularity of a purge by size.
 const MARKS: u64 = 64;
+/// Tables below this size get no budget. Their snapshot takes at most four minutes at 512 kbit/s.
+const MIN_TABLE_BYTES: u64 = 16 << 20;
+
+/// How much disk space the log may take, so that a follower that was away needs no snapshot: as much as the tables, because
+/// both are sent about as compressed as they are stored.
+///
+/// `available_bytes` is what the log could take without a shortage, its present size included. The log leaves room to
+/// receive a snapshot, and half of the rest.
+pub fn log_budget_bytes(table_bytes: u64, available_bytes: u64) -> u64 {
+    if table_bytes < MIN_TABLE_BYTES {
+        return 0;
+    }
+    table_bytes.min(available_bytes.saturating_sub(table_bytes) / 2)
+}
 
 /// Tracks what this process has appended to the log, and how much of that may be purged. Entries from before
 /// its start are bounded only by their number.
@@ -44,6 +61,10 @@ pub struct LogRetention {
     marks: VecDeque<LogMark>,
     /// The entries through this index exceed the size limit.
     excess_through: u64,
+    /// The entries after this index are within the budget, and stay whatever the limits.
+    budget_after: u64,
+    /// The transfers that end before this index were abandoned.
+    abandoned_before: u64,
     /// The caller was told to purge through this index.
     purged_through: u64,
 }
@@ -74,8 +95,15 @@ impl LogRetention {
             appended_bytes: 0,
             marks: VecDeque::new(),
             excess_through: 0,
+            budget_after: u64::MAX,
+            abandoned_before: 0,
             purged_through: 0,
         }
+    }
+
+    /// Keeps the entries after `index`, which fit into [`log_budget_bytes`]. `None` keeps no more than the limits.
+    pub fn keep_after(&mut self, index: Option<u64>) {
+        self.budget_after = index.unwrap_or(u64::MAX);
     }
 
     /// Records that `bytes` of entries through `index` were appended.
@@ -98,14 +126,17 @@ impl LogRetention {
     pub fn poll<V>(&mut self, transfers: &mut SnapshotTransfers<V>, covered: u64) -> RetentionAction {
         let needed_after = transfers.needed_after();
         let excess = self.take_excess(needed_after);
-        if let Some(through) = excess {
-            self.excess_through = through;
-            transfers.abandon_before(through);
+        self.excess_through = excess.unwrap_or(self.excess_through);
+
+        let too_large_through = self.excess_through.min(self.budget_after);
+        if too_large_through > self.abandoned_before {
+            self.abandoned_before = too_large_through;
+            transfers.abandon_before(too_large_through);
         }
 
         let by_count = covered.saturating_sub(self.retained_entries).min(needed_after.unwrap_or(u64::MAX));
         let by_size = self.excess_through.min(covered);
-        let through = by_count.max(by_size);
+        let through = by_count.max(by_size).min(self.budget_after);
 
         let is_new = through > self.purged_through;
         if is_new {
@@ -310,6 +341,33 @@ mod tests {
 
         transfers.handle_timeout(Millis(NOW.0 + SNAPSHOT_IDLE_TIMEOUT_MS + 1));
         assert_eq!(log.poll(&mut transfers, 100).through, Some(90));
+    }
+
+    #[test]
+    fn raft_log_within_its_budget_outlasts_the_limits_and_so_does_a_transfer() {
+        let mut log = LogRetention::new(10, RETAINED_BYTES);
+        let mut transfers = SnapshotTransfers::default();
+        transfers.hold((), 60, NOW);
+        (1..=2_000).for_each(|index| log.appended(index, ENTRY));
+
+        log.keep_after(Some(50));
+        assert_eq!(log.poll(&mut transfers, 2_000).through, Some(50));
+        assert!(transfers.held().is_some());
+
+        // The disk fills up.
+        log.keep_after(None);
+        assert_eq!(log.poll(&mut transfers, 2_000).through, Some(1_000));
+        assert!(transfers.held().is_none());
+    }
+
+    #[test]
+    fn raft_log_budget_is_the_size_of_large_tables_while_the_disk_has_room() {
+        let budget_mb = |tables: u64, available: u64| log_budget_bytes(tables << 20, available << 20) >> 20;
+
+        assert_eq!(budget_mb(1_400, 15_000), 1_400);
+        assert_eq!(budget_mb(1_400, 2_000), 300);
+        assert_eq!(budget_mb(1_400, 1_000), 0);
+        assert_eq!(budget_mb(15, 15_000), 0);
     }
 
     #[test]

@@ -19,6 +19,7 @@ mod resume;
 mod rotation;
 mod shutdown;
 mod storage;
+mod tombstones;
 mod unauthenticated;
 
 const TIMEOUT: Duration = Duration::from_secs(20);

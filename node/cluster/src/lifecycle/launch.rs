@@ -197,8 +197,8 @@ fn spawn_critical(feed: &ChangeFeed, task: impl Future<Output = ()> + Send + 'st
 }
 
 /// Limits the database's memory for compression dictionaries, and frees disk space: that of tables which a
-/// snapshot had replaced when the node last stopped, and of incomplete snapshots. Runs until aborted; the
-/// start does not wait for it.
+/// snapshot had replaced when the node last stopped, of incomplete snapshots, and of many deleted rows. Runs until
+/// aborted; the start does not wait for it.
 async fn run_db_cleanup(store: NodeDb, incoming: IncomingSnapshot) {
     for round in 0_u64.. {
         let store = store.clone();
@@ -218,7 +218,7 @@ fn clean_db_once(store: &NodeDb, incoming: &IncomingSnapshot, is_first_round: bo
     if incoming.delete_abandoned(store, clock::monotonic())? || is_first_round {
         store.compact_inactive()?;
     }
-    Ok(())
+    crate::storage::tombstones::compact_if_due(store)
 }
 
 /// State shared by the RPC server and the liveness client.
@@ -392,8 +392,10 @@ pub(crate) async fn launch(
     let renewer = CertRenewer { proposer: proposer.clone(), node_keys: node_keys.clone(), certificate_life };
     let renewal_task = spawn_critical(&feed, renewer.run());
     let status_task = context.spawn_status_publisher(&proposer, &down_nodes, status_sender);
-    let compaction_task =
-        spawn_critical(&feed, log_size.run_compaction(proposer.raft.clone(), outgoing_snapshot));
+    let compaction_task = spawn_critical(
+        &feed,
+        log_size.run_compaction(proposer.raft.clone(), store.clone(), outgoing_snapshot),
+    );
     let cleanup_task =
         spawn_critical(&feed, run_db_cleanup(store.clone(), context.incoming_snapshot.clone()));
     let timing_task = spawn_critical(&feed, timing.clone().run(me.id, store, status.clone()));

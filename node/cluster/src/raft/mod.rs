@@ -181,15 +181,16 @@ impl LogStore {
 
 /// The last entry of the log in `store`, or the last one purged from it.
 pub(crate) fn last_entry(store: &NodeDb) -> io::Result<Option<LogId>> {
-    let mut cursor = store.db().raw_iterator_cf(store.family(LOG)?);
+    let purged = last_purged(store)?;
+    let mut options = rocksdb::ReadOptions::default();
+    options.set_iterate_lower_bound(index_key(purged.map_or(0, |id| id.index + 1)));
+
+    let mut cursor = store.db().raw_iterator_cf_opt(store.family(LOG)?, options);
     cursor.seek_to_last();
     let last = cursor.value().map(wire::decode_entry).transpose()?.map(|entry| entry.log_id);
     cursor.status().map_err(|reason| NodeDbError::new("read the end of the log", reason))?;
 
-    match last {
-        Some(last) => Ok(Some(last)),
-        None => last_purged(store),
-    }
+    Ok(last.or(purged))
 }
 
 /// The last entry that was purged from the log in `store`.

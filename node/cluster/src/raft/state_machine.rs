@@ -200,7 +200,10 @@ fn write_batch(
                     None => batch.put_cf(family, stored_key, value),
                 }
             }
-            None => batch.delete_cf(family, stored_key),
+            None => {
+                store.deletions.record(table);
+                batch.delete_cf(family, stored_key);
+            }
         }
     }
 

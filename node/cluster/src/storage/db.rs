@@ -15,13 +15,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quire_coordinator::store::retention_cursor;
 use quire_coordinator::store::tables::{RawRow, RowKey, Table, TableError, TableRead};
 use rocksdb::{
-    BlockBasedOptions, Cache, ChecksumType, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
-    DBPinnableSlice, DBRawIterator, LogLevel, Options, ReadOptions, Snapshot, WriteBatch, WriteOptions,
+    BlockBasedOptions, BottommostLevelCompaction, Cache, ChecksumType, ColumnFamily, ColumnFamilyDescriptor,
+    CompactOptions, DB, DBCompressionType, DBPinnableSlice, DBRawIterator, LogLevel, Options, Range,
+    ReadOptions, Snapshot, WriteBatch, WriteOptions,
 };
 
 use super::merge_operator;
+use super::tombstones::DeletionCounts;
 
 /// The node's own metadata: vote, last purged and last applied log id, membership, the active state family, the
 /// spool's marks and the database's owner.
@@ -162,6 +165,7 @@ pub(crate) struct TableSizes {
 #[derive(Clone)]
 pub(crate) struct NodeDb {
     db: Arc<DB>,
+    pub(crate) deletions: Arc<DeletionCounts>,
 }
 
 impl NodeDb {
@@ -189,7 +193,7 @@ impl NodeDb {
             .map(|name| ColumnFamilyDescriptor::new(name, family_options(name, &cache)));
         let db = DB::open_cf_descriptors(&options, path, families)
             .map_err(|reason| NodeDbError::new("open the database", reason))?;
-        Ok(NodeDb { db: Arc::new(db) })
+        Ok(NodeDb { db: Arc::new(db), deletions: Arc::default() })
     }
 
     /// Opens a stopped node's database read-only. Nothing is locked, created or written.
@@ -206,7 +210,7 @@ impl NodeDb {
 
         let db = DB::open_cf_descriptors_read_only(&options, path, families, false)
             .map_err(|reason| NodeDbError::new("open the database to read it", reason))?;
-        Ok(NodeDb { db: Arc::new(db) })
+        Ok(NodeDb { db: Arc::new(db), deletions: Arc::default() })
     }
 
     pub(crate) fn db(&self) -> &DB {
@@ -287,6 +291,31 @@ impl NodeDb {
         let family = self.family(STATE[self.active_family()?])?;
         self.db.compact_range_cf(family, Some([table as u8]), Some([table as u8 + 1]));
         Ok(())
+    }
+
+    /// Rewrites all files of a table, which leaves no tombstones.
+    pub(crate) fn drop_tombstones(&self, table: Table) -> Result<(), NodeDbError> {
+        self.rewrite(STATE[self.active_family()?], &[table as u8], &[table as u8 + 1])
+    }
+
+    /// Frees the disk space of the log's purged entries, which are those through `index`.
+    pub(crate) fn compact_log(&self, index: u64) -> Result<(), NodeDbError> {
+        self.rewrite(LOG, &[0], &index.to_be_bytes())
+    }
+
+    /// Compacts a range, even its files that RocksDB would only move to another level.
+    fn rewrite(&self, name: &'static str, from: &[u8], through: &[u8]) -> Result<(), NodeDbError> {
+        let mut options = CompactOptions::default();
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        self.db.compact_range_cf_opt(self.family(name)?, Some(from), Some(through), &options);
+        Ok(())
+    }
+
+    /// About how much disk space these entries of the log take, purged or not. The newest are in no file yet.
+    pub(crate) fn log_bytes(&self, indexes: std::ops::Range<u64>) -> Result<u64, NodeDbError> {
+        let from = indexes.start.to_be_bytes();
+        let to = indexes.end.to_be_bytes();
+        Ok(self.db.get_approximate_sizes_cf(self.family(LOG)?, &[Range::new(&from, &to)]).iter().sum())
     }
 
     /// Like [`NodeDb::compact`], for the whole inactive state family.
@@ -389,8 +418,9 @@ impl TableRead for DbView {
     }
 
     fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
+        let from = retention_cursor::scan_start(self, table, from)?;
         let rows = self.snapshot.with_dependent(|db, snapshot| {
-            between(&SnapshotSource(snapshot), db, self.active, table, from, to, limit)
+            between(&SnapshotSource(snapshot), db, self.active, table, &from, to, limit)
         })?;
 
         #[cfg(any(test, feature = "test-support"))]
@@ -548,10 +578,14 @@ fn read_page(
     let mut rows = Vec::new();
     let mut bytes = 0;
     while rows.len() < limit && bytes < max_bytes {
+        // No step follows the last row, because it would skip all deleted rows up to the next one.
+        if !rows.is_empty() {
+            iterator.next();
+        }
+
         let Some((key, value)) = iterator.item() else { break };
         bytes += key.len() + value.len();
         rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-        iterator.next();
     }
 
     iterator.status().map_err(|reason| NodeDbError::new("scan the tables", reason))?;

@@ -90,6 +90,22 @@ pub fn resume_threshold(size: u64) -> u64 {
     2 * DiskUsage { free: 0, size }.low_threshold()
 }
 
+/// What the Raft log, which takes `log_bytes` now, could take while this node still has room to work and to compact.
+pub(crate) fn available_for_log(store: &NodeDb, log_bytes: u64) -> io::Result<u64> {
+    let usage = DiskUsage::of(store.db().path())?;
+    Ok((usage.free + log_bytes).saturating_sub(resume_threshold(usage.size) + MAX_COMPACTION_BYTES))
+}
+
+/// Whether a compaction of a column family with this much live data cannot fill the disk.
+pub(crate) fn has_room_to_compact(store: &NodeDb, live_bytes: u64) -> io::Result<bool> {
+    Ok(DiskUsage::of(store.db().path())?.free >= compaction_bytes(live_bytes))
+}
+
+/// The free bytes that such a compaction needs.
+fn compaction_bytes(live_bytes: u64) -> u64 {
+    live_bytes.min(MAX_COMPACTION_BYTES) + MIN_LOW_THRESHOLD_BYTES
+}
+
 /// Keeps snapshots from filling the disk: a node that is behind can still vote, but one with a full disk
 /// stops. Clones share it.
 #[derive(Clone)]
@@ -180,7 +196,7 @@ impl DiskShortage {
             others_can_collect: members.iter().any(can_collect),
             free_bytes: usage.free,
             resume_bytes: resume_threshold(usage.size),
-            compaction_bytes: table_bytes.min(MAX_COMPACTION_BYTES) + MIN_LOW_THRESHOLD_BYTES,
+            compaction_bytes: compaction_bytes(table_bytes),
             droppable_readings: history::droppable_count(&meta),
             bytes_per_reading: reading_bytes / (meta.detailed_readings + meta.daily_readings).max(1),
             given_up: meta.given_up,

@@ -6,6 +6,7 @@
 //! - `change_feed`: the keys that applied entries changed.
 //! - `backup`: backup files and their restore.
 //! - `disk_space`: what a node does when its disk fills up.
+//! - `tombstones`: compacts the tables that have lost many rows.
 //! - `releases`: the files that an update downloads.
 //!
 //! Invariant: log, spool, tables and the node's own metadata are column families of one database with one
@@ -23,3 +24,4 @@ pub mod newer_format;
 pub(super) mod problem_file;
 pub(super) mod releases;
 pub(super) mod spool;
+pub(super) mod tombstones;
