@@ -108,9 +108,11 @@ pub(super) struct MemberWatch {
 
 impl MemberWatch {
     /// Whether a member is stalled or late, or was stalled a moment ago.
-    pub(super) fn has_suspect(&self, now: Millis) -> bool {
+    pub(super) fn has_suspect(&self, disk_allowance_ms: u64, now: Millis) -> bool {
         // The members' log progress arrives with claim renewals, which are a second apart.
-        let is_late = |member: &MemberProgress| member.log_late.elapsed_ms() >= 2 * SUSPECT_AFTER_MS;
+        let is_late = |member: &MemberProgress| {
+            member.log_late.elapsed_ms() >= 2 * SUSPECT_AFTER_MS + disk_allowance_ms
+        };
         self.members.values().any(|member| member.hold.is_active(now) || is_late(member))
     }
 

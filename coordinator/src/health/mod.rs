@@ -63,6 +63,8 @@ pub struct HealthView {
     pub beat_ms: u64,
     /// The time that slow disks add to a commit.
     pub commit_delay_ms: u64,
+    /// Whether any member had a slow write in the last minutes.
+    pub has_slow_disks: bool,
     /// The sequence number of the oldest observation in this node's spool.
     pub spool_head: Option<u64>,
     /// Whether this node cannot apply the current settings.

@@ -6,6 +6,8 @@
 //!
 //! Invariant: any suspicion on any node ends the steady state with the next heartbeat, and every path is probed at once.
 //!
+//! A slow write is no fault. While disks are slow, results and entries may wait that much longer before they are suspicious.
+//!
 //! An earlier release never says that it is settled, so a cluster with one is never steady.
 
 use std::collections::BTreeMap;
@@ -17,9 +19,15 @@ use super::damping::Stopwatch;
 use super::rate::WHOLE_RATE;
 use super::{HealthView, NodeHealth};
 use crate::raft::deadlines::{LEARNER_PAUSE_MS, SETTLE_MS};
+use crate::raft::slow_disk::{MAX_COMMIT_DELAY_MS, MAX_SLOW_WRITE_MS};
 
 /// Results or entries that wait this long are suspicious.
 pub(super) const SUSPECT_AFTER_MS: u64 = 1_000;
+
+const _: () = assert!(
+    2 * SUSPECT_AFTER_MS + MAX_SLOW_WRITE_MS < SETTLE_MS,
+    "a member that lacks a change must be suspect before the cluster is steady again"
+);
 
 /// Voters get every third heartbeat, so that a frozen leader is still replaced within a second.
 const VOTER_PAUSE_BEATS: u64 = 2;
@@ -31,7 +39,7 @@ const LATE_BEATS: u64 = 5;
 pub struct HeartbeatContent {
     /// The leader's term.
     pub term: u64,
-    /// The commit index.
+    /// The commit index, up to the last entry that the peer has with this message. It commits no later one.
     pub committed: u64,
     /// How much later than usual the next heartbeat may come; 0 unless the cluster is steady.
     pub pause_ms: u64,
@@ -42,6 +50,7 @@ pub struct HeartbeatContent {
 struct AcceptedMessage {
     content: HeartbeatContent,
     sent_at: Millis,
+    beat_ms: u64,
     is_settled: bool,
 }
 
@@ -97,15 +106,17 @@ impl NodeHealth {
 
     fn is_free_of_faults(&self, view: &HealthView, now: Millis) -> bool {
         let has_leader = view.leader.is_some_and(|leader| leader != view.me || view.has_claim);
+        let has_failed_disk = view.commit_delay_ms >= MAX_COMMIT_DELAY_MS;
+        let disk_allowance_ms = if view.has_slow_disks { MAX_SLOW_WRITE_MS } else { 0 };
 
         has_leader
-            && view.commit_delay_ms == 0
+            && !has_failed_disk
             && !view.has_unusable_settings
             && !self.is_work_stuck
-            && self.results_waiting.elapsed_ms() < SUSPECT_AFTER_MS
+            && self.results_waiting.elapsed_ms() < SUSPECT_AFTER_MS + disk_allowance_ms
             && self.successor(now).is_none()
             && !self.paths.is_changing()
-            && !self.members.has_suspect(now)
+            && !self.members.has_suspect(disk_allowance_ms, now)
     }
 
     /// A hash of everything whose change calls for fresh probes.
@@ -144,8 +155,10 @@ impl NodeHealth {
     pub fn may_skip_heartbeat(&self, peer: NodeId, content: HeartbeatContent, now: Millis) -> bool {
         let Some(last) = self.steady.accepted.get(&peer) else { return false };
         let pause_ends = last.sent_at.0 + content.pause_ms + self.steady.beat_ms / 2;
+        // A peer that expects a shorter beat would find the next heartbeat late.
+        let is_known = last.content == content && last.beat_ms >= self.steady.beat_ms;
 
-        content.pause_ms > 0 && last.content == content && last.is_settled && now.0 < pause_ends
+        content.pause_ms > 0 && is_known && last.is_settled && now.0 < pause_ends
     }
 
     /// On the leader: records that a peer has accepted a message.
@@ -156,7 +169,8 @@ impl NodeHealth {
         sent_at: Millis,
         is_settled: bool,
     ) {
-        self.steady.accepted.insert(peer, AcceptedMessage { content, sent_at, is_settled });
+        let beat_ms = self.steady.beat_ms;
+        self.steady.accepted.insert(peer, AcceptedMessage { content, sent_at, beat_ms, is_settled });
     }
 
     /// Records the pause that a message from the leader announces, and returns whether this node is settled.

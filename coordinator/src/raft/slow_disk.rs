@@ -12,7 +12,7 @@ use quire_proto::id::{Millis, NodeId};
 /// Ordinary timeouts allow for writes up to this long.
 const MIN_SLOW_WRITE_MS: u64 = 500;
 /// A slower disk counts as failed, and timeouts no longer wait for it.
-const MAX_SLOW_WRITE_MS: u64 = 6_000;
+pub(crate) const MAX_SLOW_WRITE_MS: u64 = 6_000;
 /// The longest time that disks add to a commit, which may have to wait for the write before it.
 pub const MAX_COMMIT_DELAY_MS: u64 = 2 * MAX_SLOW_WRITE_MS;
 
@@ -22,6 +22,8 @@ const REPORT_TTL_MS: u64 = 10_000;
 const LATEST_WRITE_TTL_MS: u64 = 120_000;
 /// How long timeouts stay long after a slow write, because the next one may be slow again.
 const PEAK_TTL_MS: u64 = 30_000;
+/// How long after a slow write on any node the steady state expects more of them.
+const SLOW_PERIOD_MS: u64 = 300_000;
 
 /// The latest synced write of this node and of each peer.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +35,8 @@ pub struct DiskLatency {
     /// The longest commit delay of the recent past.
     peak_delay_ms: u64,
     peak_at: Millis,
+    /// When this node last learned of a slow write, its own or another's.
+    slow_at: Option<Millis>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,15 +60,26 @@ impl DiskLatency {
     pub(super) fn handle_write_ended(&mut self, took_us: u64, now: Millis) {
         self.pending.pop_front();
         self.latest = Sample { took_us, at: now };
+        self.note_write(took_us, now);
     }
 
     /// Records the [`DiskLatency::own_us`] that a peer has reported.
     pub fn handle_report(&mut self, peer: NodeId, took_us: u64, now: Millis) {
         self.reported.insert(peer, Sample { took_us, at: now });
+        self.note_write(took_us, now);
+    }
+
+    fn note_write(&mut self, took_us: u64, now: Millis) {
+        if slow_write_ms(took_us) > 0 {
+            self.slow_at = Some(now);
+        }
     }
 
     /// Records a commit delay: the leader's, or one that this node has measured.
     pub fn handle_commit_delay(&mut self, delay_ms: u64, now: Millis) {
+        if delay_ms > 0 {
+            self.slow_at = Some(now);
+        }
         if delay_ms >= self.commit_delay_ms(now) {
             self.peak_delay_ms = delay_ms.min(MAX_COMMIT_DELAY_MS);
             self.peak_at = now;
@@ -90,6 +105,11 @@ impl DiskLatency {
     /// The time that slow disks add to a commit; 0 while they are quick.
     pub fn commit_delay_ms(&self, now: Millis) -> u64 {
         if now.0.saturating_sub(self.peak_at.0) < PEAK_TTL_MS { self.peak_delay_ms } else { 0 }
+    }
+
+    /// Whether any member is known to have had a slow write in the last minutes, even one that delayed no commit.
+    pub fn has_slow_disks(&self, now: Millis) -> bool {
+        self.slow_at.is_some_and(|at| !at.has_lasted(SLOW_PERIOD_MS, now))
     }
 
     /// The time that a peer's disk adds to the acknowledgement of entries.
@@ -149,6 +169,24 @@ mod tests {
 
         disks.handle_write_ended(900, Millis(60_000));
         assert_eq!(disks.own_us(Millis(60_001)), 900);
+    }
+
+    #[test]
+    fn slow_write_of_any_member_marks_the_disks_as_slow_for_five_minutes() {
+        let signs: [fn(&mut DiskLatency, u64); 3] = [
+            |disks, ms| disks.handle_write_ended(ms * 1_000, Millis(0)),
+            |disks, ms| disks.handle_report(NodeId(4), ms * 1_000, Millis(0)),
+            |disks, ms| disks.handle_commit_delay(2 * slow_write_ms(ms * 1_000), Millis(0)),
+        ];
+
+        for sign in signs {
+            let mut disks = DiskLatency::default();
+            sign(&mut disks, 499);
+            assert!(!disks.has_slow_disks(Millis(0)));
+
+            sign(&mut disks, 500);
+            assert_eq!([299_000, 301_000].map(|now| disks.has_slow_disks(Millis(now))), [true, false]);
+        }
     }
 
     #[test]

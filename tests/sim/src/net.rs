@@ -158,6 +158,8 @@ struct State {
     loss_per_mille: u64,
     /// The delay that is added to every message.
     extra_delay_ms: u64,
+    /// How many calls each machine has made or got.
+    calls: BTreeMap<usize, u64>,
 }
 
 /// The network; clones share it.
@@ -302,6 +304,12 @@ impl SimNetwork {
         lock(&self.state).powered_off.contains(&machine)
     }
 
+    /// How many calls a machine has made or got.
+    #[must_use]
+    pub fn calls_of(&self, machine: usize) -> u64 {
+        lock(&self.state).calls.get(&machine).copied().unwrap_or(0)
+    }
+
     /// Subscribes to changes of the network.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
@@ -331,6 +339,10 @@ impl SimNetwork {
         envelope: SimEnvelope,
         request: SimRequest,
     ) -> Result<SimReply, NoReply> {
+        for machine in [from, to] {
+            *lock(&self.state).calls.entry(machine).or_default() += 1;
+        }
+
         let (reply_sender, reply) = tokio::sync::oneshot::channel();
         let net = self.clone();
         spawn_in(None, async move {

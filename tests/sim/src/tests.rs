@@ -139,6 +139,19 @@ fn simulated_slow_storage_only_delays_readings_and_elections() {
 
 #[test]
 #[ignore = "full tier"]
+fn two_slow_writes_a_minute_hardly_raise_the_traffic_of_a_branch() {
+    let counts = [(1, 700), (3, 5_000)].map(|(seed, sync_ms)| {
+        run_scenario(seed, |world| slow_storage::count_branch_calls(world, sync_ms)).unwrap()
+    });
+
+    for calls in counts {
+        let most = calls.all_slow.max(calls.leader_slow).max(calls.branch_slow);
+        assert!(calls.none_slow < 500 && most < 2 * calls.none_slow, "{counts:?}");
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
 fn cluster_simulation_keeps_its_invariants_under_all_faults_for_fixed_seeds() {
     let regressions = REGRESSION_SEEDS.iter().map(|(seed, minutes, _)| (*seed, *minutes));
     let reports = run_and_check(regressions.chain(SEEDS));

@@ -35,10 +35,11 @@ fn leader_in_steady_state_probes_peers_rarely_and_keeps_health_reports_fresh() {
 
 #[test]
 fn leader_leaves_the_steady_state_and_probes_every_peer_on_any_sign_of_a_fault() {
-    let faults: [fn(&mut LeaderFixture); 5] = [
+    let faults: [fn(&mut LeaderFixture); 6] = [
         |leader| leader.health.handle_accepted(NodeId(4), HEARTBEAT, leader.now, false),
         |leader| leader.view.lags.retain(|node, _| node.0 != 2),
         |leader| leader.view.spool_head = Some(1),
+        |leader| leader.view.commit_delay_ms = crate::raft::slow_disk::MAX_COMMIT_DELAY_MS,
         |leader| leader.view.has_claim = false,
         |leader| leader.view.members[3].draining = true,
     ];
@@ -53,6 +54,21 @@ fn leader_leaves_the_steady_state_and_probes_every_peer_on_any_sign_of_a_fault()
 }
 
 #[test]
+fn slow_writes_keep_the_steady_state_until_results_wait_longer_than_any_slow_write() {
+    let mut leader = steady_leader();
+    leader.view.has_slow_disks = true;
+    leader.view.commit_delay_ms = 10_000;
+    leader.view.spool_head = Some(1);
+    leader.view.meta.heard[0].acked = 9;
+
+    leader.run(6);
+    assert_eq!(leader.health.heartbeat_pause_ms(NodeId(4)), 3_000);
+
+    leader.run(2);
+    assert!(!leader.health.is_steady());
+}
+
+#[test]
 fn heartbeat_is_skipped_only_within_a_pause_that_the_peer_accepted() {
     let mut leader = steady_leader();
     let peer = NodeId(4);
@@ -64,6 +80,10 @@ fn heartbeat_is_skipped_only_within_a_pause_that_the_peer_accepted() {
     let skips = |content, ms| leader.health.may_skip_heartbeat(peer, content, Millis(now.0 + ms));
     assert_eq!([skips(content, 3_000), skips(content, 3_100)], [true, false]);
     assert!(!skips(HeartbeatContent { committed: 6, ..content }, 0));
+
+    leader.view.beat_ms = 200;
+    leader.run(1);
+    assert!(!leader.health.may_skip_heartbeat(peer, content, leader.now), "the beat has grown");
 }
 
 #[test]

@@ -140,6 +140,7 @@ impl HealthHost for NodeHost<'_> {
             lags,
             beat_ms: self.beat_ms(),
             commit_delay_ms: cluster.timing().commit_delay_ms(),
+            has_slow_disks: cluster.timing().has_slow_disks(),
             spool_head: cluster.inner.spool.head(),
             has_unusable_settings: cluster.settings_of(&tables, &meta).is_err(),
             meta,

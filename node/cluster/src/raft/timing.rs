@@ -147,6 +147,11 @@ impl RaftTiming {
         self.latencies().disks.commit_delay_ms(self.now())
     }
 
+    /// Whether any member had a slow write in the last minutes.
+    pub(crate) fn has_slow_disks(&self) -> bool {
+        self.latencies().disks.has_slow_disks(self.now())
+    }
+
     /// The time that a peer's disk adds to its acknowledgement of entries.
     pub(crate) fn append_delay(&self, peer: u64) -> Duration {
         Duration::from_millis(self.latencies().disks.peer_delay_ms(NodeId(peer), self.now()))

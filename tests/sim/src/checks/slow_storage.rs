@@ -1,15 +1,17 @@
-//! Scenario for shared storage, where all disks become slow at the same time.
+//! Scenarios for shared storage, where all disks become slow at the same time.
 //!
 //! Readings must keep arriving under the same leader, claim and plan. A leader that dies meanwhile must be replaced,
-//! and the heartbeat must speed up again once the disks are fast.
+//! and the heartbeat must speed up again once the disks are fast. Single slow writes must not raise a branch's traffic.
 
 use quire_coordinator::raft::timing::MAX_VOTE_BEAT_MS;
+use quire_proto::store::SetUpstreamMode;
+use quire_proto::store::command::Kind;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
 use crate::plan;
 use crate::runtime::sleep_ms;
-use crate::scenario::{apply_settings, bootstrap_cluster, eventually, join, leader};
+use crate::scenario::{apply_settings, bootstrap_cluster, command, eventually, join, leader};
 use crate::world::SimWorld;
 
 /// Runs the scenario on a cluster of `nodes` whose disks take `sync_ms` per sync. Returns the first expectation that
@@ -45,6 +47,56 @@ pub async fn run(world: SimWorld, nodes: usize, sync_ms: u64) -> Result<(), Stri
     let leader_with_fast_beat = || leader(&world).filter(|node| node.process.beat_ms() <= MAX_VOTE_BEAT_MS);
     eventually(60_000, leader_with_fast_beat).await.ok_or("the heartbeat stays slow")?;
     world.checks.violation().map_or(Ok(()), Err)
+}
+
+/// The calls of a node without a vote in five minutes with two slow writes each.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BranchCalls {
+    /// With the same writes on quick disks.
+    pub none_slow: u64,
+    pub all_slow: u64,
+    pub leader_slow: u64,
+    pub branch_slow: u64,
+}
+
+/// Counts the calls of the fourth node of a site without networks. A slow write takes `sync_ms`.
+pub async fn count_branch_calls(world: SimWorld, sync_ms: u64) -> Option<BranchCalls> {
+    bootstrap_cluster(&world).await;
+    while world.in_use().len() < 4 {
+        join(&world).await;
+    }
+    sleep_ms(120_000).await;
+
+    let first = leader(&world)?;
+    let voters = first.raft_status().voters;
+    let branch = world.nodes().into_iter().find(|node| !voters.contains(&node.setup.me))?.setup.machine;
+
+    Some(BranchCalls {
+        none_slow: count_calls(&world, branch, &[], sync_ms).await?,
+        all_slow: count_calls(&world, branch, &world.in_use(), sync_ms).await?,
+        leader_slow: count_calls(&world, branch, &[first.setup.machine], sync_ms).await?,
+        branch_slow: count_calls(&world, branch, &[branch], sync_ms).await?,
+    })
+}
+
+async fn count_calls(world: &SimWorld, branch: usize, slow_machines: &[usize], sync_ms: u64) -> Option<u64> {
+    // The nodes forget the earlier slow writes meanwhile.
+    sleep_ms(330_000).await;
+
+    let before = world.net.calls_of(branch);
+    for _ in 0..10 {
+        let leader = leader(world)?;
+        slow_machines.iter().for_each(|slow| world.set_disk(*slow, false, Some(sync_ms..sync_ms + 50)));
+
+        let write = command(&leader, Kind::SetUpstreamMode(SetUpstreamMode::default()));
+        let recover = async {
+            sleep_ms(100).await;
+            world.set_all_disks(None);
+            sleep_ms(29_900).await;
+        };
+        futures::future::join(write, recover).await;
+    }
+    Some(world.net.calls_of(branch) - before)
 }
 
 /// Lets three minutes pass, in the last two of which readings must reach the Web Admin.

@@ -105,6 +105,7 @@ impl HealthHost for SimNode {
             lags: lags.map(|(id, lag)| (NodeId(id), lag)).collect(),
             beat_ms: beat_ms(),
             commit_delay_ms: self.timing.commit_delay_ms(),
+            has_slow_disks: self.timing.has_slow_disks(),
             spool_head: self.setup.disk.inspect(|image| image.spool.keys().next().copied()),
             has_unusable_settings: self.has_unusable_settings.load(Ordering::Relaxed),
         }

@@ -76,6 +76,11 @@ impl SimTiming {
         lock(&self.latency).disks.commit_delay_ms(monotonic_ms())
     }
 
+    /// Whether any member had a slow write in the last minutes.
+    pub fn has_slow_disks(&self) -> bool {
+        lock(&self.latency).disks.has_slow_disks(monotonic_ms())
+    }
+
     /// The time that a peer's disk adds to its acknowledgement of entries.
     pub fn append_delay(&self, peer: u64) -> Duration {
         Duration::from_millis(lock(&self.latency).disks.peer_delay_ms(NodeId(peer), monotonic_ms()))

@@ -199,7 +199,8 @@ impl RaftNetworkV2<Types> for SimConnection {
         let peer = NodeId(self.target);
         let sent_at = monotonic_ms();
         let pause_ms = lock(&self.client.health).heartbeat_pause_ms(peer);
-        let content = HeartbeatContent { term: rpc.vote.leader_id.term, committed, pause_ms };
+        let content =
+            HeartbeatContent { term: rpc.vote.leader_id.term, committed: committed.min(last), pause_ms };
         if self.is_for_heartbeats && lock(&self.client.health).may_skip_heartbeat(peer, content, sent_at) {
             return Ok(Ok(rpc.prev_log_id));
         }
@@ -218,7 +219,6 @@ impl RaftNetworkV2<Types> for SimConnection {
             SimReply::Append(reply, reported) => {
                 if reply.is_ok() {
                     self.client.compaction.record_ack(self.target, last, committed);
-                    let content = HeartbeatContent { committed: committed.min(last), ..content };
                     lock(&self.client.health).handle_accepted(peer, content, sent_at, reported.is_settled);
                 }
                 Ok(reply)

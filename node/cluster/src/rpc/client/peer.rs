@@ -207,9 +207,12 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 
         let peer = NodeId(self.target);
         let sent_at = clock::monotonic_millis();
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+        let last_index = last.map_or(0, |id| id.index);
+        let committed = rpc.leader_commit.map_or(0, |id| id.index);
         let content = HeartbeatContent {
             term: rpc.vote.leader_id.term,
-            committed: rpc.leader_commit.map_or(0, |id| id.index),
+            committed: committed.min(last_index),
             pause_ms: self.net.health().heartbeat_pause_ms(peer),
         };
         if self.class == TrafficClass::Heartbeat
@@ -244,12 +247,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         use proto::append_reply::Result as Kind;
         Ok(match reply.result() {
             Kind::Success => {
-                let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
-                let last_index = last.map_or(0, |id| id.index);
-                self.net.0.outgoing_snapshot.record_ack(self.target, last_index, content.committed);
-
-                // The peer commits no entry beyond the last one of this message.
-                let content = HeartbeatContent { committed: content.committed.min(last_index), ..content };
+                self.net.0.outgoing_snapshot.record_ack(self.target, last_index, committed);
                 self.net.health().handle_accepted(peer, content, sent_at, reply.is_settled);
                 Ok(last)
             }
