@@ -62,9 +62,18 @@ const V12: Release = Release {
     portal_time: "2027-01-07T04:02:23Z",
     period: ["2026-12-30", "2027-01-01"],
 };
-const RELEASES: [Release; 5] = [V8, V9, V10, V11, V12];
+const V13: Release = Release {
+    folder: "v13",
+    time: "2027-01-01T00:51:00Z",
+    postgres_time: "2027-01-01T00:52:00Z",
+    portal_time: "2027-02-07T00:52:19Z",
+    period: ["2026-12-31", "2027-01-02"],
+};
+/// Shortly after the last entry in the folder `history` of [`V13`].
+const HISTORY_TIME: &str = "2027-01-09T14:02:00Z";
+const RELEASES: [Release; 6] = [V8, V9, V10, V11, V12, V13];
 /// The releases whose Web Admin makes backups.
-const RELEASES_WITH_BACKUPS: [Release; 3] = [V10, V11, V12];
+const RELEASES_WITH_BACKUPS: [Release; 4] = [V10, V11, V12, V13];
 
 const ADMIN_CONSOLE: &str = "127.0.0.1:8480";
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -89,9 +98,11 @@ const BUILTIN_RULES: [&str; 8] = [
     "billing on hold",
 ];
 
+const READINGS: Listing = Listing { command: &["readings"], id: &["id"], live: &[] };
+
 const NODE_LISTINGS: &[Listing] = &[
     Listing { command: &["devices"], id: &["id"], live: &["node", "status", "hops"] },
-    Listing { command: &["readings"], id: &["id"], live: &[] },
+    READINGS,
     Listing { command: &["alerts"], id: &["id"], live: &[] },
     Listing { command: &["events"], id: &["at", "device", "kind", "what"], live: &[] },
     Listing { command: &["audit"], id: &["index"], live: &[] },
@@ -99,7 +110,7 @@ const NODE_LISTINGS: &[Listing] = &[
 
 const ADMIN_LISTINGS: &[Listing] = &[
     Listing { command: &["devices"], id: &["id"], live: &["node", "status"] },
-    Listing { command: &["readings"], id: &["id"], live: &[] },
+    READINGS,
     Listing { command: &["alerts"], id: &["id"], live: &[] },
     Listing { command: &["jobs"], id: &["id"], live: &[] },
     Listing { command: &["usage"], id: &["id"], live: &[] },
@@ -133,6 +144,25 @@ fn node_backups_of_earlier_releases_restore_without_loss() -> Result<()> {
         }
         Ok(())
     })
+}
+
+#[test]
+#[ignore = "full tier"]
+fn packed_daily_readings_of_an_earlier_release_open_and_restore_without_loss() -> Result<()> {
+    let Some(mut site) = FixtureSite::unpack(V13)? else { return Ok(()) };
+    site.set_time(HISTORY_TIME)?;
+    site.extract("history/data.tar.gz", "history")?;
+    let restore = ["restore", &site.fixture("history/backup"), "--name", "r1", "--listen", "127.0.0.1:7449"];
+    site.run("quire", "restored", &restore)?.ok()?;
+
+    for data in ["history/n1", "restored"] {
+        let _node = site.start("quire", data, &["node", "--console", "127.0.0.1:7489"])?;
+        site.await_quorum(data)?;
+
+        let rows = site.rows("quire", data, READINGS.command)?;
+        compare_rows(&READINGS, &site.fixture("history/readings.json"), &rows).context(data)?;
+    }
+    Ok(())
 }
 
 #[test]

@@ -65,7 +65,8 @@ fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()
         VERSION_9 => "0.2.0",
         VERSION_10 => "0.3.0",
         11 => "0.4.0",
-        _ => "0.5.0",
+        VERSION_12 => "0.5.0",
+        _ => "0.6.0",
     };
     print_stderr(&format!("upgrading from release {old_release}"));
 
