@@ -1,5 +1,6 @@
-//! Test support shared by all crates: skipping, device recordings, memory caps, PostgreSQL databases and a mail relay.
+//! Test support shared by all crates: probes and skipping, device recordings, memory caps, PostgreSQL databases and a mail relay.
 
+mod ability;
 pub mod memory;
 mod own_process;
 mod postgres;
@@ -8,6 +9,7 @@ pub mod smtp;
 
 use std::path::{Path, PathBuf};
 
+pub use ability::{can_run, has_sandboxed_chromium};
 pub use own_process::passed_in_own_process;
 pub use postgres::Postgres;
 pub use skip::{Need, skip};

@@ -13,6 +13,8 @@ pub enum Need {
     Recordings,
     /// Root, with the right to create namespaces and to mount file systems.
     Root,
+    /// User namespaces, for Chromium's sandbox.
+    Sandbox,
     /// A Docker engine with compose.
     Docker,
     /// IPv6 on the loopback interface.
@@ -29,6 +31,7 @@ impl Need {
         match self {
             Need::Recordings => "recordings",
             Need::Root => "root",
+            Need::Sandbox => "sandbox",
             Need::Docker => "docker",
             Need::Ipv6 => "ipv6",
             Need::Nat => "nat",

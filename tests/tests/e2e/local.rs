@@ -2,13 +2,13 @@
 //! on the network.
 //!
 //! Each has its own directory, socket or network namespace, so nothing of the host's is touched. A test is
-//! skipped without root or the programs that it needs.
+//! skipped without the namespaces or programs that it needs.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quire_test_support::{Need, skip};
+use quire_test_support::{Need, can_run, skip};
 use quire_tests::cluster::Programs;
 use quire_tests::process::{ChildProcess, CommandOutput, free_tcp_port, run, wait};
 use serde_json::Value;
@@ -117,11 +117,8 @@ fn fake_usb_bus(folder: &Path) -> Result<PathBuf> {
 #[test]
 #[ignore = "full tier"]
 fn attached_usb_printer_becomes_a_device_of_its_node() {
-    if !is_root() {
-        return skip(Need::Root, "not root");
-    }
-    if program("unshare").is_none() {
-        return skip(Need::Tool, "unshare is not installed");
+    if !can_run(Need::Root, &["unshare", "--mount", "mount", "--bind", "/sys/bus", "/sys/bus"]) {
+        return;
     }
     let Some(cups) = Cupsd::start().unwrap() else {
         return skip(Need::Tool, "CUPS is not installed");
@@ -282,8 +279,8 @@ echo "[\"node\", [$("$2" devices --format json | paste -sd,)]]"
 fn ippeveprinter_is_read_over_ipp() {
     let needs = ["unshare", "ip", "dbus-daemon", "avahi-daemon", "ippeveprinter", "ipptool"];
     let missing: Vec<&str> = needs.into_iter().filter(|name| program(name).is_none()).collect();
-    if !is_root() {
-        return skip(Need::Root, "not root");
+    if !can_run(Need::Root, &["unshare", "--net", "--pid", "--fork", "true"]) {
+        return;
     }
     if !missing.is_empty() {
         return skip(Need::Tool, &format!("not installed: {}", missing.join(", ")));

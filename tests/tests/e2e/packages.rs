@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use quire_test_support::{Need, skip};
+use quire_test_support::{Need, can_run, skip};
 use quire_tests::cluster::{COMMAND_TIMEOUT, Ports, Programs, TestCluster, unique_loopback};
 use quire_tests::process::{CommandOutput, run};
 use tempfile::TempDir;
@@ -83,8 +83,7 @@ fn command_run_as_root_accesses_a_data_directory_with_its_owners_rights() -> Res
 
     const SERVICE: u32 = 931;
 
-    if !nix::unistd::geteuid().is_root() {
-        skip(Need::Root, "not root");
+    if !can_run(Need::Root, &["setpriv", &format!("--reuid={SERVICE}"), "true"]) {
         return Ok(());
     }
 

@@ -1,17 +1,16 @@
 //! End-to-end test of remote page rendering.
 //!
 //! A profile needs a page with JavaScript from a device whose node has no Chromium. Another node renders the
-//! page, and the reading still belongs to the owner. The test is skipped without Chromium or `setpriv`.
+//! page, and the reading still belongs to the owner. The test is skipped where Chromium cannot run in its sandbox.
 
 use anyhow::{Context, Result, ensure};
-use quire_test_support::{Need, skip};
+use quire_test_support::has_sandboxed_chromium;
 use quire_tests::cluster::{Ports, TRANSITION_TIMEOUT, TestCluster, settings, unique_loopback};
 use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::process::{free_udp_port, wait};
 use quire_tests::website::Website;
 use serde_json::Value;
 use std::net::Ipv4Addr;
-use std::path::Path;
 use std::time::Duration;
 
 /// Timeout for a sweep, a few reads and Chromium's first start, on a busy machine.
@@ -37,10 +36,8 @@ if shown != () {
 #[test]
 #[ignore = "full tier"]
 fn printer_web_page_is_rendered_by_another_node_if_the_owner_has_no_browser() {
-    let paths = ["/usr/lib/chromium/chromium", "/usr/bin/chromium", "/usr/bin/google-chrome-stable"];
-    let has_chromium = paths.iter().any(|path| Path::new(path).is_file());
-    if !has_chromium || !Path::new("/usr/bin/setpriv").is_file() {
-        return skip(Need::Tool, "Chromium or setpriv is not installed");
+    if !has_sandboxed_chromium() {
+        return;
     }
 
     scenario().unwrap();

@@ -5,6 +5,7 @@ use super::{BenchRow, met_or_missed};
 use crate::accidents::trials;
 use anyhow::{Context, Result};
 use quire_tests::cluster::Programs;
+use quire_tests::netns::NamespaceSet;
 use quire_tests::process::run;
 use std::time::Duration;
 
@@ -71,13 +72,13 @@ pub struct FailoverCounts {
 /// The rows for kills, silent leaders, upgrades, partial faults and elections under load.
 pub fn rows(counts: &FailoverCounts) -> Result<Vec<BenchRow>> {
     let FailoverCounts { kills, faults, election_minutes } = *counts;
-    let is_root = nix::unistd::geteuid().is_root();
+    let has_namespaces = NamespaceSet::create("probe", "probe").is_ok();
 
     let conditions = format!("{kills} kills of the leader of 3 nodes on this machine, looked at every 10 ms");
     let mut rows = step_rows(&run_failover("kill", kills, 0, &[])?, "killed", &conditions, KILLED)?;
 
     let mut silences = vec![("silence", "silent (SIGSTOP)")];
-    if is_root {
+    if has_namespaces {
         silences.push(("partition", "silent (cut off)"));
     } else {
         rows.push(BenchRow::absent("leader silent (cut off), rolling upgrade", "quire", "needs root"));
@@ -88,7 +89,7 @@ pub fn rows(counts: &FailoverCounts) -> Result<Vec<BenchRow>> {
     }
 
     rows.push(killed_follower_row(faults)?);
-    if is_root {
+    if has_namespaces {
         rows.extend(upgrade_rows(faults)?);
     }
     for (name, _) in trials::TIMED {

@@ -10,7 +10,7 @@ use axum::response::{Html, IntoResponse};
 use futures::future::BoxFuture;
 use quire_proto::reading::Via;
 use quire_snmp::{SnmpRequest, SnmpResponse};
-use quire_test_support::{Need, skip};
+use quire_test_support::has_sandboxed_chromium;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -349,8 +349,8 @@ fn centreware_counters() -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn centreware_pages_rendered_in_chromium_yield_serial_counters_and_supplies() {
-    if !Browser::is_installed() {
-        return skip(Need::Tool, "Chromium is not installed");
+    if !has_sandboxed_chromium() {
+        return;
     }
     let dir = tempfile::tempdir().unwrap();
     let options = WebReadOptions { browser: Some(Browser::new(dir.path())), ..serve_centreware().await };

@@ -11,7 +11,7 @@ use chromiumoxide::cdp::browser_protocol::page::NavigateParams;
 use quire_platform::DevToolsPipes;
 use quire_proto::reading::Via;
 use quire_snmp::{Credential, Snmp, SnmpOptions};
-use quire_test_support::{Need, skip};
+use quire_test_support::has_sandboxed_chromium;
 use tokio::net::TcpListener;
 
 use super::super::WebReadOptions;
@@ -25,10 +25,9 @@ use crate::script::{Profile, ProfileRegistry, apply_profiles};
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_PAGE_BYTES: usize = 256 << 10;
 
-/// A browser with these limits, and its directory. `None` if this machine has no Chromium.
+/// A browser with these limits, and its directory. `None` if Chromium cannot run here.
 fn browser(memory: u64, page: Duration) -> Option<(Browser, tempfile::TempDir)> {
-    if !Browser::is_installed() {
-        skip(Need::Tool, "Chromium is not installed");
+    if !has_sandboxed_chromium() {
         return None;
     }
 
