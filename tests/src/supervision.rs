@@ -72,20 +72,20 @@ pub fn ended_program() -> Option<(String, PathBuf)> {
 }
 
 /// The end of one wait.
-pub struct WaitDeadline {
+pub(crate) struct WaitDeadline {
     started: Instant,
     timeout: Duration,
     next_notice: Duration,
 }
 
 impl WaitDeadline {
-    pub fn after(timeout: Duration) -> WaitDeadline {
+    pub(crate) fn after(timeout: Duration) -> WaitDeadline {
         WaitDeadline { started: Instant::now(), timeout, next_notice: NOTICE_INTERVAL }
     }
 
     /// Whether to stop waiting for `what`.
     #[expect(clippy::print_stderr, reason = "the demo's user reads it")]
-    pub fn has_passed(&mut self, what: &str) -> bool {
+    pub(crate) fn has_passed(&mut self, what: &str) -> bool {
         let waited = self.started.elapsed();
         if PROGRAMS.with_borrow(Option::is_none) {
             return waited > self.timeout;

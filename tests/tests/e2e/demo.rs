@@ -149,6 +149,11 @@ fn demo_continues_its_history_and_its_processes_end_when_it_is_killed() -> Resul
     let demo_dir = directory(&demo.log())?;
     check_history(&demo_dir)?;
 
+    let log = demo.log();
+    let (meanwhile, _) = log.split_once("history    stored").context("the history was not announced")?;
+    ensure!(meanwhile.matches(" console http://").count() == 4, "an address came after the history: {log}");
+    ensure!(meanwhile.contains("k kills"), "the keys came after the history: {log}");
+
     demo.signal(Signal::SIGKILL);
     wait("its processes to end", TIMEOUT, || {
         ensure!(processes_using(&demo_dir).is_empty(), "{:?} run", processes_using(&demo_dir));

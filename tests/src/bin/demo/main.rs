@@ -1,30 +1,29 @@
 //! `quire-demo`, the program behind `make demo`: a whole cluster on this machine's loopback addresses.
 //!
-//! It starts simulated printers and three nodes. Once these have found the printers, it fills a Web Admin with
-//! their simulated history, and enrols the cluster as the site of that history. Keys kill, freeze
-//! and revive nodes. Ctrl-C removes everything.
+//! It starts simulated printers, three nodes and a Web Admin, and prints each address as soon as it answers. Keys kill,
+//! freeze and revive nodes. Meanwhile it stores the printers' simulated history, and then enrols the cluster as the
+//! site of that history. Ctrl-C removes everything.
 //!
 //! It must not need root, must touch nothing outside 127.0.0.0/8 and its own temporary directory, and must
 //! leave no process behind however it ends.
 
+mod history;
 mod keys;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Parser;
+use history::HistoryLoader;
 use indicatif::{ProgressBar, ProgressStyle};
 use keys::{Keyboard, NodeFaults};
-use quire_admin::store::AdminStore;
 use quire_tests::cluster::{Ports, Programs, TRANSITION_TIMEOUT, TestCluster, settings};
 use quire_tests::fleet::{Fleet, FleetSpec};
-use quire_tests::history::demo::{DEMO_SITE, load_demo};
+use quire_tests::history::demo::DEMO_SITE;
 use quire_tests::history::{DEALER_MODELS, HistoryPrinter, read_fleet};
 use quire_tests::process::{interrupt, interrupted, print_stderr, wait};
-use quire_tests::supervision::{Supervision, WaitDeadline, ended_program};
+use quire_tests::supervision::{Supervision, ended_program};
 use std::collections::BTreeSet;
-use std::fs::DirBuilder;
 use std::io::{IsTerminal, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
@@ -66,7 +65,7 @@ struct Options {
     /// Start only the Web Admin with its history, and no cluster.
     #[arg(long)]
     history_only: bool,
-    /// End by itself after this many seconds.
+    /// End by itself this many seconds after it is ready.
     #[arg(long = "for", value_name = "SECONDS")]
     seconds: Option<u64>,
 }
@@ -157,12 +156,11 @@ fn run(
     started: Instant,
 ) -> Result<()> {
     let supervision = Supervision::begin();
-    start(cluster, fleet, spec, options).map_err(|error| summarize_failure(cluster, error))?;
+    let history = start(cluster, fleet, spec, options).map_err(|error| summarize_failure(cluster, error))?;
     // From here on, the user may kill nodes.
     drop(supervision);
 
-    print_line(&format!("ready after {:.1} s; Ctrl-C ends it", started.elapsed().as_secs_f64()))?;
-    watch(cluster, fleet.printers().count() as u64, options.seconds)
+    watch(cluster, history, fleet.printers().count() as u64, options.seconds, started)
 }
 
 /// Keeps the logs of a failed start, and returns one sentence that names the one to read.
@@ -205,39 +203,95 @@ fn repeat_command<T>(what: &str, mut command: impl FnMut() -> Result<T>) -> Resu
     })
 }
 
-/// Starts all programs.
-fn start(cluster: &mut TestCluster, fleet: &Fleet, spec: &FleetSpec, options: &Options) -> Result<()> {
+/// Starts all programs, and begins to store the history.
+fn start(
+    cluster: &mut TestCluster,
+    fleet: &Fleet,
+    spec: &FleetSpec,
+    options: &Options,
+) -> Result<HistoryLoader> {
+    if !options.history_only {
+        form_cluster(cluster)?;
+    }
+    start_admin(cluster)?;
+
     let runtime = tokio::runtime::Runtime::new().context("start a runtime")?;
     // Read before any node does, so that no counter in the history is above the nodes' first reading.
     let mut printers = runtime.block_on(read_fleet(fleet, spec, options.days))?;
     printers.truncate(MAX_PRINTERS_WITH_HISTORY);
 
     if !options.history_only {
-        form_cluster(cluster)?;
         let networks = format!("segments = [{}]", named_networks(fleet).join(", "));
         let settings = settings(&[], spec.port, 2000).replace("segments = []", &networks);
         repeat_command("the cluster to store its settings", || cluster.apply(&settings))?;
         adopt_device_ids(cluster, &mut printers)?;
     }
 
-    runtime.block_on(start_admin_with_history(cluster, printers, options))?;
-    let password_file = add_user(cluster)?;
-
-    print_consoles(cluster, &password_file)
+    print_line(&format!("history    simulating {} days of two customers meanwhile", options.days))?;
+    HistoryLoader::start(runtime, &cluster.scratch("admin"), printers, options)
 }
 
 fn form_cluster(cluster: &mut TestCluster) -> Result<()> {
     let [first, others @ ..] = NODE_NAMES;
     cluster.init(first)?;
+    print_console(cluster, first)?;
 
     for name in others {
         let token = repeat_command(&format!("a join token for {name}"), || cluster.token())?;
         cluster.start_join(name, &token, &[])?;
         cluster.await_quorum(name)?;
+        print_console(cluster, name)?;
     }
 
     cluster.await_voters(NODE_NAMES.len())?;
     cluster.await_all_alive()
+}
+
+fn print_console(cluster: &TestCluster, name: &str) -> Result<()> {
+    let node = cluster.node(name)?;
+    let pid = node.process_id().context("a node does not run")?;
+    print_line(&format!(
+        "node {name}    console http://{}  pid {pid}  data {}",
+        node.console,
+        node.data.display()
+    ))
+}
+
+fn start_admin(cluster: &mut TestCluster) -> Result<()> {
+    cluster.start_admin()?;
+    let password_file = add_user(cluster)?;
+
+    let admin = cluster.admin().context("no Web Admin runs")?;
+    print_line(&format!("Web Admin  console http://{}  data {}", admin.console, admin.data.display()))?;
+    print_line(&format!(
+        "           to change something, log in as {USER} with the password in {password_file}"
+    ))
+}
+
+/// Enrols the cluster once the history is stored. Returns whether the demo is complete.
+fn complete(
+    cluster: &TestCluster,
+    history: &mut HistoryLoader,
+    faults: &NodeFaults,
+    bar: &ProgressBar,
+) -> Result<bool> {
+    if let Some(time) = history.poll()? {
+        bar.suspend(|| print_line(&format!("history    stored in {:.1} s", time.as_secs_f64())))?;
+    }
+    if !history.is_stored() || cluster.nodes().is_empty() {
+        return Ok(history.is_stored());
+    }
+
+    // Commands go to the first node that runs, and the user may have frozen it or ended the quorum.
+    let first = cluster.nodes().iter().find(|node| node.process_id().is_some());
+    let answers = first.is_some_and(|node| !faults.is_frozen(&node.name));
+    if !answers || !cluster.status().is_ok_and(|status| status.quorum) {
+        return Ok(false);
+    }
+
+    let _supervision = Supervision::begin();
+    bar.suspend(|| history.hand_over(|| enroll(cluster)))?;
+    Ok(true)
 }
 
 fn enroll(cluster: &TestCluster) -> Result<()> {
@@ -248,63 +302,6 @@ fn enroll(cluster: &TestCluster) -> Result<()> {
         }
         cluster.enroll_by(&["site", "code", DEMO_SITE])
     })
-}
-
-/// Fills the Web Admin's database with simulated history, starts the Web Admin, and enrols the cluster if there is one.
-async fn start_admin_with_history(
-    cluster: &mut TestCluster,
-    printers: Vec<HistoryPrinter>,
-    options: &Options,
-) -> Result<()> {
-    print_line(&format!("history    simulating {} days of two customers", options.days))?;
-    let start = Instant::now();
-    let data = cluster.scratch("admin");
-    DirBuilder::new().mode(0o700).create(&data).context("make the Web Admin's directory")?;
-    let store = AdminStore::open(&data, None).await?;
-
-    let [_, second, third, fourth] = options.base.octets();
-    let spare_base = Ipv4Addr::new(127, second ^ 64, third, fourth);
-    let load = load_demo(&store, printers, !options.history_only, spare_base, options.days);
-    let site = tokio::select! {
-        site = load => site.context("simulate the history")?,
-        () = until_wait_ends("the history to be stored") => bail!("interrupted"),
-    };
-    print_line(&format!("history    stored in {:.1} s", start.elapsed().as_secs_f64()))?;
-
-    cluster.start_admin()?;
-    if !options.history_only {
-        site.hand_over(|| enroll(cluster)).await?;
-    }
-    store.close().await;
-    Ok(())
-}
-
-fn print_consoles(cluster: &TestCluster, password_file: &str) -> Result<()> {
-    for node in cluster.nodes() {
-        print_line(&format!(
-            "node {}    console http://{}  pid {}  data {}",
-            node.name,
-            node.console,
-            node.process_id().context("a node does not run")?,
-            node.data.display()
-        ))?;
-    }
-
-    if let Some(admin) = cluster.admin() {
-        print_line(&format!("Web Admin  console http://{}  data {}", admin.console, admin.data.display()))?;
-        print_line(&format!(
-            "           to change something, log in as {USER} with the password in {password_file}"
-        ))?;
-    }
-    Ok(())
-}
-
-/// Says what the demo waits for, until Ctrl-C or the end of a program.
-async fn until_wait_ends(what: &str) {
-    let mut deadline = WaitDeadline::after(TRANSITION_TIMEOUT);
-    while !interrupted() && !deadline.has_passed(what) {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Waits until the cluster has found these printers, and gives them the cluster's ids.
@@ -362,13 +359,19 @@ fn ensure_ports_free(first: u16) -> Result<()> {
 }
 
 /// Shows the progress of discovery and acts on keys, until `q`, a signal or the time limit ends the demo.
-fn watch(cluster: &mut TestCluster, expected: u64, seconds: Option<u64>) -> Result<()> {
-    let start = Instant::now();
+fn watch(
+    cluster: &mut TestCluster,
+    mut history: HistoryLoader,
+    expected: u64,
+    seconds: Option<u64>,
+    started: Instant,
+) -> Result<()> {
     let is_terminal = std::io::stderr().is_terminal();
     let bar = if is_terminal { ProgressBar::new(expected) } else { ProgressBar::hidden() };
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} devices  {elapsed}  {msg}");
     bar.set_style(style.context("draw a bar")?);
 
+    let mut ready_at: Option<Instant> = None;
     let mut last_progress_line: Option<ProgressLine> = None;
     let mut last_leader: Option<String> = None;
     let keyboard = Keyboard::open();
@@ -377,7 +380,16 @@ fn watch(cluster: &mut TestCluster, expected: u64, seconds: Option<u64>) -> Resu
         bar.suspend(|| print_line(keys::HELP))?;
     }
 
-    while !interrupted() && seconds.is_none_or(|limit| start.elapsed() < Duration::from_secs(limit)) {
+    while !interrupted() && ready_at.zip(seconds).is_none_or(|(at, limit)| at.elapsed().as_secs() < limit) {
+        if ready_at.is_none()
+            && complete(cluster, &mut history, &faults, &bar)
+                .map_err(|error| summarize_failure(cluster, error))?
+        {
+            let line = format!("ready after {:.1} s; Ctrl-C ends it", started.elapsed().as_secs_f64());
+            bar.suspend(|| print_line(&line))?;
+            ready_at = Some(Instant::now());
+        }
+
         // The demo goes on if a node was killed by hand, so any node that answers will do.
         let mut running = cluster
             .nodes()
@@ -401,7 +413,7 @@ fn watch(cluster: &mut TestCluster, expected: u64, seconds: Option<u64>) -> Resu
 
             let is_due =
                 last_progress_line.as_ref().is_none_or(|last| last.is_outdated(status.devices, expected));
-            if !is_terminal && is_due {
+            if !is_terminal && is_due && ready_at.is_some() {
                 print_line(&format!("{} of {expected} devices; {message}", status.devices))?;
                 last_progress_line =
                     Some(ProgressLine { devices: status.devices, printed_at: Instant::now() });
