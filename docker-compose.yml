@@ -6,13 +6,17 @@
 # That compiles the sources in a container, on the images that QUIRE_RUST_BASE and QUIRE_BASE name. Without --build, it runs
 # the image quire-compose as it is, such as the one that `make image` builds from the packages.
 #
-# Consoles: http://127.0.0.1:9081 to 9083, Web Admin: http://127.0.0.1:9080. `down -v` forgets everything. A command:
+# Web Admin: http://127.0.0.1:9080; `docker compose logs admin` has the link that creates its first user. Consoles:
+# http://127.0.0.1:9081 to 9083. `down -v` forgets everything. A command:
 #
 #     docker compose exec -u quire n1 quire --data-dir /var/lib/quire status
 #
-# None of the three networks leads out: they are not masqueraded, every container's only route is the router, and the
-# router has none. They are not `internal: true`, because Docker filters those by subnet also inside the bridge (where
-# bridge-nf-call-iptables is on, as Docker sets it) and so drops what the router forwards.
+# The site's networks are 10.213.1.0/24 to 10.213.3.0/24. start.sh sets their addresses, and the engine does not know them:
+# Docker 28 drops a packet for an address of its own that appears on another bridge, as all that the router forwards does.
+# The engine's addresses, in 10.213.101.0/24 to 10.213.103.0/24, serve only the published ports.
+#
+# None of the networks leads out: they are not masqueraded, a container's default route is the router, and the router has none.
+# They are not `internal: true`, because Docker then publishes no port, and drops addresses that it does not know.
 
 x-image: &image
   image: ${QUIRE_IMAGE:-quire-compose}
@@ -23,6 +27,8 @@ x-image: &image
   # signals on to that user.
   cap_add: [NET_ADMIN, CHOWN, SETUID, SETGID, SETPCAP, KILL]
   security_opt: ["no-new-privileges:true"]
+  # Otherwise the engine would look names up outside.
+  dns: 127.0.0.1
 
 x-healthcheck: &healthcheck
   test: ["CMD", "quire-healthcheck"]
@@ -49,14 +55,16 @@ services:
         RUST_BASE: ${QUIRE_RUST_BASE:-rust:1.95.0-slim-bookworm}
         BASE: ${QUIRE_BASE:-debian:12-slim}
     command: [router]
+    environment:
+      NET: ${QUIRE_NET:-10.213}
     healthcheck: { disable: true }
     restart: unless-stopped
     stop_grace_period: 1s
     sysctls: { net.ipv4.ip_forward: 1 }
     networks:
-      net-a: { ipv4_address: "${QUIRE_NET:-10.213}.1.1" }
-      net-b: { ipv4_address: "${QUIRE_NET:-10.213}.2.1" }
-      upstream: { ipv4_address: "${QUIRE_NET:-10.213}.3.1" }
+      site-a: { ipv4_address: "${QUIRE_NET:-10.213}.101.254" }
+      site-b: { ipv4_address: "${QUIRE_NET:-10.213}.102.254" }
+      dealer: { ipv4_address: "${QUIRE_NET:-10.213}.103.254" }
 
   # The nodes differ only in name and address. One whose volume is deleted joins again by itself.
   n1:
@@ -71,8 +79,7 @@ services:
       QUIRE_SETTINGS: /handover/settings.toml
       NAME: n1
       ADDRESS: ${QUIRE_NET:-10.213}.1.11
-      ROUTER: ${QUIRE_NET:-10.213}.1.1
-    networks: { net-a: { ipv4_address: "${QUIRE_NET:-10.213}.1.11" } }
+    networks: [site-a]
     ports: ["${QUIRE_PORT_N1:-127.0.0.1:9081}:7480"]
     volumes: ["n1:/var/lib/quire", "handover:/handover"]
 
@@ -83,19 +90,18 @@ services:
       <<: *n1
       NAME: n2
       ADDRESS: ${QUIRE_NET:-10.213}.1.12
-    networks: { net-a: { ipv4_address: "${QUIRE_NET:-10.213}.1.12" } }
+    networks: [site-a]
     ports: ["${QUIRE_PORT_N2:-127.0.0.1:9082}:7480"]
     volumes: ["n2:/var/lib/quire", "handover:/handover"]
 
   n3:
     <<: *node
     command: [node]
-    environment: &n3
+    environment:
       <<: *n1
       NAME: n3
       ADDRESS: ${QUIRE_NET:-10.213}.2.13
-      ROUTER: ${QUIRE_NET:-10.213}.2.1
-    networks: { net-b: { ipv4_address: "${QUIRE_NET:-10.213}.2.13" } }
+    networks: [site-b]
     ports: ["${QUIRE_PORT_N3:-127.0.0.1:9083}:7480"]
     volumes: ["n3:/var/lib/quire", "handover:/handover"]
 
@@ -105,8 +111,8 @@ services:
     environment:
       NET: ${QUIRE_NET:-10.213}
       ADDRESS: ${QUIRE_NET:-10.213}.3.31
-      ROUTER: ${QUIRE_NET:-10.213}.3.1
-    networks: { upstream: { ipv4_address: "${QUIRE_NET:-10.213}.3.31" } }
+      QUIRE_CONSOLE_URL: http://${QUIRE_PORT_ADMIN:-127.0.0.1:9080}
+    networks: [dealer]
     ports: ["${QUIRE_PORT_ADMIN:-127.0.0.1:9080}:7480"]
     volumes: ["admin:/var/lib/quire", "handover:/handover"]
 
@@ -118,7 +124,7 @@ services:
     environment:
       <<: *n1
       ADDRESS: ${QUIRE_NET:-10.213}.1.100
-    networks: { net-a: { ipv4_address: "${QUIRE_NET:-10.213}.1.100" } }
+    networks: [site-a]
 
   printers-b:
     <<: *node
@@ -126,19 +132,19 @@ services:
     healthcheck: { disable: true }
     stop_grace_period: 1s
     environment:
-      <<: *n3
+      <<: *n1
       ADDRESS: ${QUIRE_NET:-10.213}.2.100
-    networks: { net-b: { ipv4_address: "${QUIRE_NET:-10.213}.2.100" } }
+    networks: [site-b]
 
 networks:
-  net-a:
+  site-a:
     driver_opts: &no-way-out { com.docker.network.bridge.enable_ip_masquerade: "false" }
-    ipam: { config: [{ subnet: "${QUIRE_NET:-10.213}.1.0/24", gateway: "${QUIRE_NET:-10.213}.1.254" }] }
-  net-b:
+    ipam: { config: [{ subnet: "${QUIRE_NET:-10.213}.101.0/24" }] }
+  site-b:
     driver_opts: *no-way-out
-    ipam: { config: [{ subnet: "${QUIRE_NET:-10.213}.2.0/24", gateway: "${QUIRE_NET:-10.213}.2.254" }] }
-  upstream:
+    ipam: { config: [{ subnet: "${QUIRE_NET:-10.213}.102.0/24" }] }
+  dealer:
     driver_opts: *no-way-out
-    ipam: { config: [{ subnet: "${QUIRE_NET:-10.213}.3.0/24", gateway: "${QUIRE_NET:-10.213}.3.254" }] }
+    ipam: { config: [{ subnet: "${QUIRE_NET:-10.213}.103.0/24" }] }
 
 volumes: { n1: , n2: , n3: , admin: , handover:  }

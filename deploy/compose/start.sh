@@ -1,7 +1,7 @@
 #!/bin/bash
 # The one start script of docker-compose.yml: `start.sh router|admin|node|printers`.
 #
-# Root only sets the addresses and the one route (to the router; none leads out), then the script starts itself anew
+# Root only sets the addresses and routes, then the script starts itself anew
 # as the user `quire` with no capability left. Secrets pass between containers as files on the volume /handover, mode
 # 0600; they are never arguments.
 set -euo pipefail
@@ -16,14 +16,40 @@ others=5
 
 say() { echo "start.sh $role: $*" >&2; }
 
-# What needs root. A printers' container answers on addresses of its own, beside the one that Docker gave.
+# Gives the router the first address of each network, on the interface that the engine has put into the matching one of its own.
+route_between_networks() {
+    local network device
+    for network in 1 2 3; do
+        device=$(ip -4 -brief address show to "$NET.10$network.0/24" | sed 's/[@ ].*//')
+        ip -4 address flush dev "$device"
+        ip address add "$NET.$network.1/24" dev "$device"
+    done
+    say "routes between $(ip -4 -brief address show | awk '$1 != "lo" { printf "%s ", $3 }')"
+}
+
+# Moves this container into the network of ADDRESS. The engine's address stays for the published port, without its network, so
+# that a node does not take that for one of the site's. The console answers through the engine, whatever the client's address is.
+join_network() {
+    local gateway device published
+    read -r _ _ gateway _ device _ < <(ip -4 route show default)
+    published=$(ip -4 -brief address show dev "$device" | awk '{ sub("/.*", "", $3); print $3 }')
+
+    ip -4 address flush dev "$device"
+    ip address add "$ADDRESS/24" dev "$device"
+    ip route add default via "${ADDRESS%.*}.1"
+
+    ip address add "$published/32" dev "$device"
+    ip route add default via "$gateway" dev "$device" onlink table 100
+    ip rule add from "$published" table 100
+}
+
+# What needs root. A printers' container answers on further addresses.
 prepare() {
     if [ "$role" = router ]; then
-        ip route del default 2>/dev/null || true
-        say "routes between $(ip -4 -brief address show | awk '$1 != "lo" { printf "%s ", $3 }')"
+        route_between_networks
         exec sleep infinity
     fi
-    ip route replace default via "$ROUTER"
+    join_network
     if [ "$role" = printers ]; then
         local device
         device=$(ip -4 -brief address show to "$ADDRESS" | sed 's/[@ ].*//')

@@ -9,7 +9,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use quire_test_support::{Need, skip};
 use quire_tests::cluster::Programs;
-use quire_tests::process::{print_stderr, wait};
+use quire_tests::process::{http_get, print_stderr, wait};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -78,6 +78,13 @@ fn scenario(stack: &Stack) -> Result<()> {
         Ok(devices)
     })?;
 
+    for service in NODES.into_iter().chain(["admin"]) {
+        let published = stack.engine(&["port", stack.container(service)?, "7480"])?;
+        let (status, _) = http_get(published.trim().parse()?, "/livez")?;
+        ensure!(status == 200, "the published port of {service} answers {status}");
+    }
+    check_router(stack)?;
+
     stack.engine(&["kill", stack.container(&leader)?])?;
     let survivors: Vec<_> = NODES.into_iter().filter(|&node| node != leader).collect();
     let successor = wait("another node to lead and to hold the upstream link", FAILOVER_TIMEOUT, || {
@@ -93,6 +100,23 @@ fn scenario(stack: &Stack) -> Result<()> {
     let after = stack.upstream_devices()?;
     ensure!(after == before, "the Web Admin's devices changed with the leader: {before:?} then {after:?}");
     Ok(())
+}
+
+/// Checks that the other network is one hop away, and that the engine does not know the routed addresses. Docker 28 would
+/// drop their packets.
+fn check_router(stack: &Stack) -> Result<()> {
+    for node in NODES {
+        let format = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
+        let address = stack.engine(&["inspect", "--format", format, stack.container(node)?])?;
+        ensure!(address.starts_with(&format!("{NET}.10")), "the engine gave {node} the address {address}");
+    }
+
+    wait("each node to be one hop from one network", COLLECT_TIMEOUT, || {
+        let text = stack.exec("n1", "quire", &["reachability", "--format", "json"])?;
+        let rows = text.lines().map(serde_json::from_str).collect::<Result<Vec<Value>, _>>()?;
+        ensure!(rows.iter().filter(|row| row["hops"] == 1).count() == NODES.len(), "{text}");
+        Ok(())
+    })
 }
 
 /// Returns the leader that a status names. Fails without a quorum.
