@@ -30,6 +30,18 @@ write_files:
 runcmd:
   - useradd --system --user-group --home-dir /var/lib/quire --shell /usr/sbin/nologin quire
   - chgrp quire /etc/quire/secret /etc/quire/connect.txt /etc/quire/settings.toml
-  # On RHEL 9, in place of both lines: dnf install -y URL-OF-THE-RPM
-  - curl --fail --location --retry 10 --output /run/quire.deb https://files.example.org/quire_0.7.0_amd64.deb
-  - apt-get install -y /run/quire.deb
+  # On RHEL 9, name the rpm here. The server may still be starting.
+  - package_url='https://files.example.org/quire_0.7.0_amd64.deb'
+  - case $package_url in *.rpm*) package=/run/quire.rpm ;; *) package=/run/quire.deb ;; esac
+  - curl --fail --location --retry 60 --retry-delay 10 --retry-all-errors --output "$package" "$package_url"
+  # The first boot's own updates may hold the package manager's lock.
+  - |
+    case $package in
+      *.rpm) dnf install -y "$package" ;;
+      *) apt-get -o DPkg::Lock::Timeout=1800 install -y "$package" ;;
+    esac || exit
+  # The port for the other nodes. The first command also works before firewalld has started.
+  - |
+    if command -v firewall-offline-cmd >/dev/null; then
+      firewall-offline-cmd --add-port=7440/tcp && systemctl try-reload-or-restart firewalld
+    fi
