@@ -1,6 +1,10 @@
 # The commands of the repository. Each target installs what it needs first (deploy/setup.sh; quick when nothing is
 # missing). `make` alone lists them.
 
+ifneq ($(shell uname -s),Linux)
+$(error Quire builds only on Linux. On this system, run: docker compose up --build)
+endif
+
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help

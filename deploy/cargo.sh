@@ -6,10 +6,13 @@
 #     QUIRE_FULL_BUILD=1        The build of the full tier of tests: .cargo/full.toml, and jemalloc.
 #     QUIRE_STATIC_ROCKSDB=1    A debug build with the RocksDB of the releases.
 #
-# ROCKSDB_LIB_DIR names another RocksDB.
+# ROCKSDB_LIB_DIR names another RocksDB. Every build runs only as many compilers as the memory allows (jobs.sh).
 set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 arguments=" $* "
+
+CARGO_BUILD_JOBS=$("$root/deploy/jobs.sh")
+export CARGO_BUILD_JOBS
 
 if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
     unset ROCKSDB_LIB_DIR

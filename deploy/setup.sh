@@ -56,7 +56,7 @@ command -v cargo >/dev/null || {
 # Installs a Cargo subcommand, with further arguments for `cargo install`. Unoptimised, it compiles sooner and is fast enough.
 cargo_tool() {
     cargo "$1" --version >/dev/null 2>&1 ||
-        CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --locked --debug "cargo-$1" "${@:2}"
+        CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --locked --debug --jobs "$(deploy/jobs.sh)" "cargo-$1" "${@:2}"
 }
 
 # usage: prebuilt_cargo_tool NAME VERSION ARGUMENT...

@@ -21,8 +21,8 @@ trap 'rm -rf "$scratch"' EXIT
 export QUIRE_SKIP_LOG=$scratch/skipped-tests QUIRE_TEST_TIMES=$scratch/times
 touch "$QUIRE_SKIP_LOG" "$QUIRE_TEST_TIMES" "$scratch/skipped-lints"
 
-# Beyond eight cores, memory and PostgreSQL's connections are the bound.
-cores=${QUIRE_TEST_CORES:-$(nproc)}
+# A core counts if there is memory for its tests. Beyond eight, PostgreSQL's connections are the bound.
+cores=${QUIRE_TEST_CORES:-$(deploy/jobs.sh 1500)}
 cores=$((cores < 2 ? 2 : cores > 8 ? 8 : cores))
 
 # The full build compiles with clippy's driver. Cargo repeats the warnings of a crate that is already compiled.
@@ -63,6 +63,7 @@ print_skips() {
         BEGIN {
             remedy["recordings"] = "recordings of real devices: set QUIRE_DEVICES to their folder (CONTRIBUTING.md)"
             remedy["root"] = "root, for namespaces and mounts: run as root, in a VM or a privileged container"
+            remedy["sandbox"] = "user namespaces, for the sandbox of Chromium: run in a VM or a privileged container"
             remedy["tool"] = "a program named above: make installs it as root or with sudo, if the distribution has it"
             remedy["docker"] = "a Docker engine with compose: install and start one"
             remedy["ipv6"] = "IPv6 on loopback: sysctl net.ipv6.conf.lo.disable_ipv6=0"

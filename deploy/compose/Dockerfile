@@ -11,7 +11,7 @@ WORKDIR /source
 COPY deploy/setup.sh deploy/find-rocksdb.sh deploy/
 RUN deploy/setup.sh build
 COPY . .
-RUN cargo build --locked --bin quire --bin quire-admin --bin quire-fleet \
+RUN deploy/cargo.sh build --locked --bin quire --bin quire-admin --bin quire-fleet \
     && install --strip -D -t /programs target/debug/quire target/debug/quire-admin target/debug/quire-fleet \
     && rm -r target
 

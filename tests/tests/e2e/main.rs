@@ -11,6 +11,7 @@ mod acme;
 mod alerts;
 mod bad_input;
 mod bundle;
+mod checkout;
 mod cluster;
 mod commands;
 mod compliance;
