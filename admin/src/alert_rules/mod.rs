@@ -30,7 +30,7 @@ pub use self::preview::preview_alert_rule;
 const UPSTREAM: &str = "upstream";
 
 /// Name and description of each built-in rule, in the order in which they are listed.
-const BUILTIN_DESCRIPTIONS: [(&str, &str); 13] = [
+const BUILTIN_DESCRIPTIONS: [(&str, &str); 18] = [
     ("low toner", "Toner or ink is low, by its level or as the printer reports"),
     ("toner empty", "Toner or ink is empty, by its level or as the printer reports"),
     ("waste box full", "The waste box is full, by its level or as the printer reports"),
@@ -43,6 +43,11 @@ const BUILTIN_DESCRIPTIONS: [(&str, &str); 13] = [
     ("readings overdue", "Printers were not read for two read intervals, or have no collector"),
     ("upload overdue", "Readings have waited a minute for the Web Admin; shown only at the site"),
     ("frequent takeovers", "The leading collector has changed more than five times in an hour"),
+    ("backup failed", "A collector could not write its daily backup"),
+    ("template failed", "A collector's first settings, connection string or cluster secret do not work"),
+    ("join failed", "A new collector was refused, or cannot be reached"),
+    ("peer missing", "A machine that the collectors' template lists is missing"),
+    ("node waiting", "A collector keeps its data, and waits for an operator's choice"),
     (SITE_OVERDUE, "The site has missed its contact with the Web Admin by two minutes"),
 ];
 

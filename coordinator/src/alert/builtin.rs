@@ -11,12 +11,13 @@ use quire_proto::input::same_name;
 use crate::calendar::hours::WorkingHours;
 use crate::condition::AlertCondition;
 use crate::settings::rule_names::{
-    BUILTIN_SUFFIX, CANNOT_PRINT, FREQUENT_TAKEOVERS, LOGIN_REJECTED, LOW_TONER, NODE_DOWN, NODE_STALLED,
-    PRINTER_SILENT, READINGS_OVERDUE, SERVICE_NEEDED, TONER_EMPTY, UPLOAD_OVERDUE, WASTE_FULL,
+    BACKUP_FAILED, BUILTIN_SUFFIX, CANNOT_PRINT, FREQUENT_TAKEOVERS, JOIN_FAILED, LOGIN_REJECTED, LOW_TONER,
+    NODE_DOWN, NODE_STALLED, NODE_WAITING, PEER_MISSING, PRINTER_SILENT, READINGS_OVERDUE, SERVICE_NEEDED,
+    TEMPLATE_FAILED, TONER_EMPTY, UPLOAD_OVERDUE, WASTE_FULL,
 };
 use crate::settings::{AlertRule, BuiltinRule, NotifyTarget, Settings};
 use crate::store::rows::DAY_MS;
-use crate::version::{VERSION_9, VERSION_11, VERSION_13};
+use crate::version::{VERSION_9, VERSION_11};
 
 const CANNOT_PRINT_AFTER_MS: u64 = 15 * 60_000;
 
@@ -40,12 +41,10 @@ pub fn rules_in_force(settings: &Settings, cluster_version: u32) -> Vec<AlertRul
 
     let site_rule = |name: &str| settings.alerts.iter().find(|rule| same_name(&rule.name, name));
     for mut rule in builtin_rules(settings.metering.every_ms, &settings.metering.hours) {
-        let needs_version_11 =
-            [LOGIN_REJECTED, NODE_STALLED, READINGS_OVERDUE, UPLOAD_OVERDUE].contains(&rule.name.as_str());
-        if needs_version_11 && cluster_version < VERSION_11 {
+        if rule.condition.field_unknown_at(cluster_version).is_some() {
             continue;
         }
-        if rule.name == FREQUENT_TAKEOVERS && cluster_version < VERSION_13 {
+        if rule.name == UPLOAD_OVERDUE && cluster_version < VERSION_11 {
             continue;
         }
         if rule.name == CANNOT_PRINT && settings.metering.status_every_ms.is_none() {
@@ -110,6 +109,11 @@ fn builtin_rules(read_every_ms: u64, hours: &WorkingHours) -> Vec<AlertRule> {
             None,
         ),
         (FREQUENT_TAKEOVERS, format!("cluster.leader_changes > {MAX_LEADER_CHANGES}"), None),
+        (BACKUP_FAILED, r#"node.backup_error != """#.to_owned(), None),
+        (TEMPLATE_FAILED, r#"node.template_error != """#.to_owned(), None),
+        (JOIN_FAILED, r#"node.join_error != """#.to_owned(), None),
+        (PEER_MISSING, r#"node.peer_error != """#.to_owned(), None),
+        (NODE_WAITING, r#"node.waiting != """#.to_owned(), None),
     ];
 
     rules
@@ -141,7 +145,7 @@ mod tests {
     use super::*;
     use crate::alert::BUILTIN_RULE_NAMES;
     use crate::condition::field::FieldValue;
-    use crate::version::VERSION_12;
+    use crate::version::{VERSION_12, VERSION_13, VERSION_14};
 
     fn names(text: &str, cluster_version: u32) -> Vec<String> {
         let rules = rules_in_force(&Settings::parse(text).unwrap(), cluster_version);
@@ -154,8 +158,10 @@ mod tests {
         assert_eq!(names("", VERSION_12).last().unwrap(), UPLOAD_OVERDUE);
         assert!(!names("", VERSION_12).contains(&CANNOT_PRINT.to_owned()));
 
-        let mut all = names("[metering]\nstatus_every = '2m'", VERSION_13);
-        assert_eq!(all.len(), 15, "every condition parses");
+        assert_eq!(names("", VERSION_13).last().unwrap(), FREQUENT_TAKEOVERS);
+
+        let mut all = names("[metering]\nstatus_every = '2m'", VERSION_14);
+        assert_eq!(all.len(), 20, "every condition parses");
         all.dedup();
         assert_eq!(all, BUILTIN_RULE_NAMES);
 

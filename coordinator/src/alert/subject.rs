@@ -10,7 +10,7 @@ use crate::condition::field::{
     ClusterField, DeviceField, Field, FieldValue, NetworkField, NodeField, SupplyField, UnitField,
 };
 use crate::discovery::networks::SearchedNetwork;
-use crate::health::describe_stall;
+use crate::health::{ProblemKind, describe_stall, stored_problem};
 use crate::store::alert_keys::{HIDDEN_SUFFIX, NETWORKS, device_subject_name};
 use crate::store::rows;
 use crate::store::upstream_state::UpstreamState;
@@ -231,6 +231,7 @@ fn unit_value(unit: &UnitRow, field: UnitField) -> FieldValue<'_> {
 
 fn node_value<'a>(member: &'a Member, meta: &'a Meta, is_new: bool, field: NodeField) -> FieldValue<'a> {
     let heard = rows::node_liveness(meta, member.id);
+    let problem = |kind| FieldValue::text(Some(stored_problem(member, kind)));
     match field {
         NodeField::Name => FieldValue::text(Some(&member.name)),
         NodeField::Zone => FieldValue::text(Some(&member.zone)),
@@ -241,6 +242,11 @@ fn node_value<'a>(member: &'a Member, meta: &'a Meta, is_new: bool, field: NodeF
         NodeField::Stall => FieldValue::text(Some(heard.map_or("", |heard| describe_stall(heard.stall())))),
         NodeField::Draining => FieldValue::Truth(member.draining),
         NodeField::Version => FieldValue::text(Some(member.release())),
+        NodeField::BackupError => problem(ProblemKind::Backup),
+        NodeField::TemplateError => problem(ProblemKind::Template),
+        NodeField::JoinError => problem(ProblemKind::Join),
+        NodeField::PeerError => problem(ProblemKind::Peer),
+        NodeField::Waiting => problem(ProblemKind::Waiting),
     }
 }
 

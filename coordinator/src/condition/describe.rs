@@ -41,6 +41,9 @@ pub(crate) fn describe_field(field: Field, value: &FieldValue<'_>) -> String {
         (Field::Network(NetworkField::Rejected), FieldValue::Text(what)) => {
             if what.is_empty() { "no login is rejected" } else { what }.to_owned()
         }
+        (_, FieldValue::Text(what)) if field.is_node_problem() => {
+            if what.is_empty() { "the problem has ended" } else { what }.to_owned()
+        }
         // Words such as toner, low and offline are clear without the field's name.
         (Field::Device(_) | Field::Supply(_), FieldValue::Word(word, _)) if *word != "unknown" => {
             (*word).to_owned()

@@ -210,6 +210,16 @@ fields! {
         Version = "node.version", Text;
         /// Why it does no work although it answers; empty if it works.
         Stall = "node.stall", Text;
+        /// Why its daily backup failed; empty if it did not.
+        BackupError = "node.backup_error", Text;
+        /// Why its template's settings, connection string or secret do not work; empty if they do.
+        TemplateError = "node.template_error", Text;
+        /// Why a newcomer cannot join; empty if none fails to.
+        JoinError = "node.join_error", Text;
+        /// Which peers of its template are missing; empty if none is.
+        PeerError = "node.peer_error", Text;
+        /// The choice for which it needs an operator; empty if it needs none.
+        Waiting = "node.waiting", Text;
     }
     /// A field of the cluster.
     Cluster, ClusterField {
@@ -245,7 +255,14 @@ impl Field {
             Field::Device(DeviceField::Location) => &["location"],
             Field::Device(DeviceField::Address)
             | Field::Unit(UnitField::Id | UnitField::Segment)
-            | Field::Network(NetworkField::Name | NetworkField::Rejected) => &["address"],
+            | Field::Network(NetworkField::Name | NetworkField::Rejected)
+            | Field::Node(
+                NodeField::BackupError
+                | NodeField::TemplateError
+                | NodeField::JoinError
+                | NodeField::PeerError
+                | NodeField::Waiting,
+            ) => &["address"],
             Field::Device(
                 DeviceField::Id
                 | DeviceField::Zone
@@ -300,6 +317,12 @@ impl Field {
                 | ClusterField::LeaderChanges,
             ) => &[],
         }
+    }
+
+    /// Whether the field has the text of a problem that a node reports.
+    pub(crate) fn is_node_problem(self) -> bool {
+        use NodeField::{BackupError, JoinError, PeerError, TemplateError, Waiting};
+        matches!(self, Field::Node(BackupError | TemplateError | JoinError | PeerError | Waiting))
     }
 
     /// The words that the field's values are limited to. `None` if it has no such list.

@@ -14,6 +14,7 @@
 //! `damping` has the timers that keep these moves from repeating. `rate` gives the packet rate to nodes with work, and
 //! `weak_points` finds the single failures that would stop the site. `links` lists the probe results for the consoles.
 //! `steady` makes probes and heartbeats rare while nothing is wrong, and `outage` covers the time without a leader.
+//! `problems` holds what a node reports for the alerts.
 //! All times are monotonic unless they say otherwise.
 
 mod damping;
@@ -23,6 +24,7 @@ mod members;
 mod outage;
 pub mod overdue;
 mod paths;
+mod problems;
 pub mod rate;
 mod steady;
 pub mod weak_points;
@@ -38,6 +40,7 @@ use damping::Stopwatch;
 pub use leadership::{HandoverPlan, HandoverReason, MAX_HANDOVER_PAUSE_MS, RouteVerdict};
 pub use members::{describe_stall, member_problem};
 pub use paths::{PathChange, PeerPaths, ProbeRoute, probe_timeout_ms};
+pub use problems::{ProblemKind, stored_problem};
 pub use steady::HeartbeatContent;
 
 /// A missing cluster key makes the settings unusable for a moment, until it is fetched.
@@ -135,6 +138,7 @@ pub struct NodeHealth {
     stopped: BTreeSet<NodeId>,
     /// Why hint sources fail on this node, keyed by the task that runs the source.
     hint_problems: BTreeMap<&'static str, String>,
+    problems: problems::OwnProblems,
     settings_unusable: Stopwatch,
     is_work_stuck: bool,
     is_stopping: bool,

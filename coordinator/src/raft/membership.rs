@@ -172,6 +172,17 @@ pub fn next_change(view: &MembershipView) -> Option<MembershipChange> {
     is_safe.then_some(MembershipChange::SetVoters(desired))
 }
 
+/// The voters that the cluster will have once all waiting times are over, if no member comes or goes meanwhile.
+pub fn eventual_voters(mut view: MembershipView) -> BTreeSet<NodeId> {
+    view.now = Millis(REPLACE_AFTER_MS);
+    for member in &mut view.members {
+        member.since = Millis(0);
+    }
+
+    let members = view.members.iter().map(|member| (member.id, member)).collect();
+    desired_voters(&view, &members)
+}
+
 /// Whether a learner is about to take the place of one of three voters. Meanwhile the other two keep their votes, so
 /// that nothing is committed on one disk alone.
 fn awaits_replacement(view: &MembershipView) -> bool {

@@ -4,6 +4,7 @@
 //! answers. The simulation drives the same code.
 //!
 //! - `membership`, `liveness`: which nodes vote.
+//! - `readiness`: when a node is ready, and how many voters may fail.
 //! - `claim`: the leader's committed lease, whose log index is the fencing token.
 //! - `timing`, `fast_election`: heartbeat and election timeouts, and elections that skip the timeout.
 //! - `deadlines`: the fixed deadlines of a fail-over, and their order.
@@ -23,6 +24,7 @@ pub mod founding;
 pub mod liveness;
 pub mod log_retention;
 pub mod membership;
+pub mod readiness;
 pub mod rotation;
 pub mod slow_disk;
 pub mod timing;

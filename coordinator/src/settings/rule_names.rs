@@ -1,6 +1,6 @@
 //! The names of the built-in alert rules. A rule in the settings replaces the one with its name.
 
-pub const BUILTIN_RULE_NAMES: [&str; 12] = [
+pub const BUILTIN_RULE_NAMES: [&str; 17] = [
     LOW_TONER,
     TONER_EMPTY,
     WASTE_FULL,
@@ -13,6 +13,11 @@ pub const BUILTIN_RULE_NAMES: [&str; 12] = [
     READINGS_OVERDUE,
     UPLOAD_OVERDUE,
     FREQUENT_TAKEOVERS,
+    BACKUP_FAILED,
+    TEMPLATE_FAILED,
+    JOIN_FAILED,
+    PEER_MISSING,
+    NODE_WAITING,
 ];
 
 pub(crate) const LOW_TONER: &str = "low toner";
@@ -31,6 +36,11 @@ pub(crate) const UPLOAD_OVERDUE: &str = "upload overdue";
 /// readings, every short jam would raise it.
 pub(crate) const CANNOT_PRINT: &str = "cannot print";
 pub(crate) const FREQUENT_TAKEOVERS: &str = "frequent takeovers";
+pub(crate) const BACKUP_FAILED: &str = "backup failed";
+pub(crate) const TEMPLATE_FAILED: &str = "template failed";
+pub(crate) const JOIN_FAILED: &str = "join failed";
+pub(crate) const PEER_MISSING: &str = "peer missing";
+pub(crate) const NODE_WAITING: &str = "node waiting";
 
 /// Follows the name of a built-in rule that stays in force beside a site's rule of that name.
 pub(crate) const BUILTIN_SUFFIX: &str = " (built-in)";

@@ -201,6 +201,9 @@ pub(super) fn update_member(
     if let Some(capabilities) = &update.capabilities {
         member.capabilities.clone_from(&capabilities.names);
     }
+    if update.condition.is_some() {
+        member.condition.clone_from(&update.condition);
+    }
     rotation::update_member(&mut member, update);
     tables.put(Table::Members, &number_key(update.id), &member);
 

@@ -1,11 +1,13 @@
 //! The node's I/O for `quire_coordinator::health`, and the hand-over of a leader that stops.
 
+mod condition;
 mod only_vote;
 pub(crate) mod task;
 
 use std::sync::MutexGuard;
 use std::time::Duration;
 
+use futures::future::join;
 use quire_coordinator::health::{
     HandoverReason, HealthView, NodeHealth, PathChange, ProbeRoute, RouteVerdict,
 };
@@ -35,7 +37,8 @@ impl Cluster {
         claim: watch::Receiver<Option<Epoch>>,
         stop: CancellationToken,
     ) -> anyhow::Result<()> {
-        stop.run_until_cancelled(task::run_health(&NodeHost { cluster: &self, claim: Some(claim) })).await;
+        let host = NodeHost { cluster: &self, claim: Some(claim) };
+        stop.run_until_cancelled(join(task::run_health(&host), self.publish_condition())).await;
         Ok(())
     }
 
