@@ -45,6 +45,28 @@ tests:
               description: "Start the stopped nodes. If they are lost for good, see the recovery procedures in docs/cluster.md."
   - interval: 1m
     input_series:
+      - {series: 'quire_failure_tolerance{job="quire", site="berlin", instance="vm1"}', values: 1 0x20}
+      - {series: 'quire_failure_tolerance{job="quire", site="paris", instance="vm1"}', values: 0x21}
+      - {series: 'quire_backup_failed{job="quire", site="berlin", instance="vm1"}', values: 0 1x20}
+    alert_rule_test:
+      - {alertname: QuireNoFailureTolerance, eval_time: 10m}
+      - alertname: QuireNoFailureTolerance
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, site: berlin}
+            exp_annotations:
+              summary: "The loss of one more voter would end the quorum."
+              description: "Stop no node. `quire status` shows which one is offline or catching up."
+      - {alertname: QuireBackupFailed, eval_time: 10m}
+      - alertname: QuireBackupFailed
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quire, site: berlin, instance: vm1}
+            exp_annotations:
+              summary: "The daily backup of vm1 fails."
+              description: "`quire status` shows the reason."
+  - interval: 1m
+    input_series:
       - {series: 'quire_disk_low{job="quire", site="berlin", instance="vm1"}', values: 0 1x9}
       - {series: 'quire_disk_low{job="quire", site="berlin", instance="vm2"}', values: 0x10}
     alert_rule_test:

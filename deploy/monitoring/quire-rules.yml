@@ -23,6 +23,23 @@ groups:
         annotations:
           summary: "The cluster has no quorum, and stores no readings."
           description: "Start the stopped nodes. If they are lost for good, see the recovery procedures in docs/cluster.md."
+      # A cluster that never has three voters is not reported.
+      - alert: QuireNoFailureTolerance
+        expr: >
+          max by (site) (quire_failure_tolerance) == 0
+          and max by (site) (max_over_time(quire_failure_tolerance[7d])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The loss of one more voter would end the quorum."
+          description: "Stop no node. `quire status` shows which one is offline or catching up."
+      - alert: QuireBackupFailed
+        expr: quire_backup_failed == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The daily backup of {{ $labels.instance }} fails."
+          description: "`quire status` shows the reason."
       - alert: QuireDiskLow
         expr: quire_disk_low == 1
         for: 5m

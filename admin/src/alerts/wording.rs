@@ -56,6 +56,7 @@ pub fn rule_label(name: &str) -> String {
     match name {
         "node down" | "node down (built-in)" => name.replace("node down", "Collector offline"),
         "node stalled" => "Collector stalled".to_owned(),
+        "node waiting" => "Collector waiting".to_owned(),
         _ => capitalised(name),
     }
 }

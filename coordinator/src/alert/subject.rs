@@ -10,7 +10,7 @@ use crate::condition::field::{
     ClusterField, DeviceField, Field, FieldValue, NetworkField, NodeField, SupplyField, UnitField,
 };
 use crate::discovery::networks::SearchedNetwork;
-use crate::health::{ProblemKind, describe_stall, stored_problem};
+use crate::health::{ProblemKind, describe_stall, shown_stall, stored_problem};
 use crate::store::alert_keys::{HIDDEN_SUFFIX, NETWORKS, device_subject_name};
 use crate::store::rows;
 use crate::store::upstream_state::UpstreamState;
@@ -239,7 +239,9 @@ fn node_value<'a>(member: &'a Member, meta: &'a Meta, is_new: bool, field: NodeF
         NodeField::Alive if meta.heard.is_empty() || (is_new && heard.is_none()) => FieldValue::Unknown,
         NodeField::Alive => FieldValue::Truth(heard.is_some()),
         NodeField::Lag => FieldValue::number(heard.map(|heard| heard.lag)),
-        NodeField::Stall => FieldValue::text(Some(heard.map_or("", |heard| describe_stall(heard.stall())))),
+        NodeField::Stall => {
+            FieldValue::text(Some(heard.map_or("", |heard| describe_stall(shown_stall(heard)))))
+        }
         NodeField::Draining => FieldValue::Truth(member.draining),
         NodeField::Version => FieldValue::text(Some(member.release())),
         NodeField::BackupError => problem(ProblemKind::Backup),

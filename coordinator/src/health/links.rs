@@ -39,7 +39,7 @@ impl NodeHealth {
         members.iter().map(links_of).collect()
     }
 
-    fn recent_report(&self, node: NodeId, now: Millis) -> Option<&HealthReport> {
+    pub(super) fn recent_report(&self, node: NodeId, now: Millis) -> Option<&HealthReport> {
         let known = self.reports.0.get(&node)?;
         if !self.paths.works(node) {
             return self.reports.fresh(node, now);

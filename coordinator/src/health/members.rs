@@ -31,11 +31,16 @@ pub fn describe_stall(stall: Stall) -> &'static str {
     }
 }
 
+/// The stall that users see. A member that is catching up gets no work either, but that is no fault.
+pub fn shown_stall(heard: &Heard) -> Stall {
+    if heard.is_progressing { Stall::None } else { heard.stall() }
+}
+
 /// Why a member does no work: the problem that it reports itself, or else the stall that the leader sees. Empty if it
 /// works.
 pub fn member_problem<'m>(member: &'m Member, meta: &Meta) -> &'m str {
     match rows::node_liveness(meta, member.id) {
-        Some(heard) if member.trouble.is_empty() => describe_stall(heard.stall()),
+        Some(heard) if member.trouble.is_empty() => describe_stall(shown_stall(heard)),
         _ => &member.trouble,
     }
 }

@@ -14,7 +14,7 @@
 //! `damping` has the timers that keep these moves from repeating. `rate` gives the packet rate to nodes with work, and
 //! `weak_points` finds the single failures that would stop the site. `links` lists the probe results for the consoles.
 //! `steady` makes probes and heartbeats rare while nothing is wrong, and `outage` covers the time without a leader.
-//! `problems` holds what a node reports for the alerts.
+//! `problems` holds what a node reports for the alerts, and `own_state` how far it is from being ready.
 //! All times are monotonic unless they say otherwise.
 
 mod damping;
@@ -23,6 +23,7 @@ mod links;
 mod members;
 mod outage;
 pub mod overdue;
+mod own_state;
 mod paths;
 mod problems;
 pub mod rate;
@@ -38,7 +39,7 @@ use quire_proto::store::{Member, Meta};
 use crate::raft::deadlines::REPORT_TTL_MS;
 use damping::Stopwatch;
 pub use leadership::{HandoverPlan, HandoverReason, MAX_HANDOVER_PAUSE_MS, RouteVerdict};
-pub use members::{describe_stall, member_problem};
+pub use members::{describe_stall, member_problem, shown_stall};
 pub use paths::{PathChange, PeerPaths, ProbeRoute, probe_timeout_ms};
 pub use problems::{ProblemKind, stored_problem};
 pub use steady::HeartbeatContent;
@@ -138,6 +139,7 @@ pub struct NodeHealth {
     stopped: BTreeSet<NodeId>,
     /// Why hint sources fail on this node, keyed by the task that runs the source.
     hint_problems: BTreeMap<&'static str, String>,
+    own: own_state::OwnProgress,
     problems: problems::OwnProblems,
     settings_unusable: Stopwatch,
     is_work_stuck: bool,
@@ -154,6 +156,7 @@ impl NodeHealth {
         self.settings_unusable.run_while(view.has_unusable_settings, now);
         self.commit_delay_ms = view.commit_delay_ms;
         self.follow_claim(view, now);
+        self.own.tick(view);
 
         let members: BTreeSet<u64> = view.members.iter().map(|member| member.id).collect();
         self.reports.0.retain(|node, _| members.contains(&node.0));
@@ -271,6 +274,7 @@ impl NodeHealth {
             results_waiting_ms: self.results_waiting.elapsed_ms(),
             is_work_stuck: self.is_work_stuck,
             is_stopping: self.is_stopping,
+            snapshot_percent: self.own.snapshot_percent(now),
             has_unusable_settings: self.settings_unusable.elapsed_ms() >= SETTINGS_GRACE_MS,
             rate_demand: self.rate_demand,
             uptime_ms: self.first_tick.map_or(0, |first| now.0.saturating_sub(first.at.0)),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use quire_proto::id::Millis;
 pub use quire_proto::store::node_problem::Kind as ProblemKind;
-use quire_proto::store::{Member, NodeProblem};
+use quire_proto::store::{Member, MemberCondition, NodeProblem};
 
 use super::NodeHealth;
 
@@ -22,12 +22,15 @@ struct OpenProblem {
 
 /// At most one problem of each kind.
 #[derive(Clone, Debug, Default)]
-pub(super) struct OwnProblems(BTreeMap<ProblemKind, OpenProblem>);
+pub(super) struct OwnProblems {
+    open: BTreeMap<ProblemKind, OpenProblem>,
+    backup_at: Option<Millis>,
+}
 
 impl OwnProblems {
     fn insert(&mut self, kind: ProblemKind, what: &str, ends_at: Option<Millis>) -> bool {
         let what: String = what.chars().filter(|c| !c.is_control()).take(MAX_TEXT_CHARS).collect();
-        let before = self.0.insert(kind, OpenProblem { what: what.clone(), ends_at });
+        let before = self.open.insert(kind, OpenProblem { what: what.clone(), ends_at });
         before.is_none_or(|before| before.what != what)
     }
 }
@@ -38,7 +41,7 @@ impl NodeHealth {
     pub fn set_problem(&mut self, kind: ProblemKind, what: Option<&str>) -> bool {
         match what {
             Some(what) => self.problems.insert(kind, what, None),
-            None => self.problems.0.remove(&kind).is_some(),
+            None => self.problems.open.remove(&kind).is_some(),
         }
     }
 
@@ -47,11 +50,23 @@ impl NodeHealth {
         self.problems.insert(kind, what, Some(Millis(now.0 + EVENT_TTL_MS)))
     }
 
+    /// Records when this node wrote its latest daily backup.
+    pub fn set_backup_time(&mut self, at: Millis) {
+        self.problems.backup_at = Some(at);
+    }
+
+    /// What this node's row, `member`, should say now.
+    pub fn own_condition(&mut self, member: &Member, now: Millis) -> MemberCondition {
+        let stored_at_ms = member.condition.as_ref().map_or(0, |stored| stored.backup_at_ms);
+        let backup_at_ms = self.problems.backup_at.map_or(stored_at_ms, |at| at.0);
+        MemberCondition { problems: self.own_problems(now), backup_at_ms }
+    }
+
     /// This node's open problems.
     pub fn own_problems(&mut self, now: Millis) -> Vec<NodeProblem> {
-        self.problems.0.retain(|_, problem| problem.ends_at.is_none_or(|end| now < end));
+        self.problems.open.retain(|_, problem| problem.ends_at.is_none_or(|end| now < end));
 
-        let open = self.problems.0.iter();
+        let open = self.problems.open.iter();
         open.map(|(kind, problem)| NodeProblem { kind: (*kind).into(), what: problem.what.clone() }).collect()
     }
 }

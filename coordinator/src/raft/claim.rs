@@ -35,7 +35,8 @@ pub fn repeats_last_claim(claim: &Claim, meta: &Meta) -> bool {
     let link_state = |link: &Link| Link { clock_off_ms: link.clock_off_ms.signum(), ..link.clone() };
 
     claim.heard.iter().map(state).eq(meta.heard.iter().map(state))
-        && claim.heard.iter().all(|heard| heard.lag == 0)
+        && claim.heard.iter().all(|heard| heard.lag == 0 && !heard.is_behind)
+        && meta.heard.iter().all(|heard| !heard.is_behind)
         && claim.link.as_ref().map(link_state) == meta.link.as_ref().map(link_state)
         && claim.overdue == meta.overdue
         && claim.stopped == meta.stopped

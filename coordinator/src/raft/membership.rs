@@ -10,6 +10,7 @@
 //! - A witness votes like any other member.
 //! - A voter that has been dead for [`REPLACE_AFTER_MS`] is replaced by a live learner that has caught up. So
 //!   is a voter that is draining or short of disk space, even if it is the only voter.
+//! - A node that joins after a voter has died replaces it sooner, after [`NEWCOMER_REPLACES_AFTER_MS`].
 //! - Voters reach each other directly. Three that do are better than five that do not.
 //! - Nodes with `--vote prefer` come first, and the others are spread over zones. One with `--vote never` votes only
 //!   while no other can take its place.
@@ -31,7 +32,9 @@ use crate::store::rows;
 
 /// How long a node must have been alive without a break before it may become a voter.
 pub const PROMOTE_AFTER_MS: u64 = 1_000;
-/// A peer has caught up when it lags by at most this many entries, about what a busy second appends.
+/// How long a voter must be dead before a node that has joined since replaces it. That node is probably its rebuilt machine.
+pub const NEWCOMER_REPLACES_AFTER_MS: u64 = 15_000;
+/// A peer that lags by more entries, about what a busy second appends, has not caught up. `catch_up` also judges by time.
 pub const MAX_CAUGHT_UP_LAG: u64 = 100;
 
 /// A row of the members table, with what the leader knows about the member.
@@ -50,7 +53,7 @@ pub struct MemberView {
     pub impaired: bool,
     /// The member votes, but collects nothing.
     pub witness: bool,
-    /// The member lags behind the leader's log by at most [`MAX_CAUGHT_UP_LAG`] entries.
+    /// The member keeps up with the leader's log.
     pub caught_up: bool,
     /// The operator's `--vote`.
     pub vote: VotePreference,
@@ -109,6 +112,8 @@ pub struct MembershipView {
     /// The node that must vote whatever its state: the leader's successor, or else the leader.
     pub next_leader: Option<NodeId>,
     pub links: VoterLinks,
+    /// For each dead member, a log index from about its death. Members with higher ids have joined since.
+    pub lost_at: BTreeMap<NodeId, u64>,
     /// The leader's time.
     pub now: Millis,
 }
@@ -252,8 +257,17 @@ fn fitness(view: &MembershipView, member: &MemberView) -> Option<Fitness> {
     if member.alive {
         return Some(if member.draining { Fitness::Draining } else { fit });
     }
-    let may_return = !member.draining && unchanged_ms < REPLACE_AFTER_MS;
+    let wait_ms =
+        if has_newcomer_since(view, member.id) { NEWCOMER_REPLACES_AFTER_MS } else { REPLACE_AFTER_MS };
+    let may_return = !member.draining && unchanged_ms < wait_ms;
     Some(if may_return { fit } else { Fitness::Dead })
+}
+
+/// Whether a learner that could vote has joined since the voter `dead` was lost.
+fn has_newcomer_since(view: &MembershipView, dead: NodeId) -> bool {
+    let Some(lost_at) = view.lost_at.get(&dead) else { return false };
+    let mut learners = view.members.iter().filter(|member| !view.voters.contains(&member.id));
+    learners.any(|member| member.id.0 > *lost_at && fitness(view, member).is_some())
 }
 
 /// The voters that the cluster should have, which may be the current ones.

@@ -4,7 +4,7 @@
 //! answers. The simulation drives the same code.
 //!
 //! - `membership`, `liveness`: which nodes vote.
-//! - `readiness`: when a node is ready, and how many voters may fail.
+//! - `catch_up`, `readiness`: when a node has caught up and is ready, and how many voters may fail.
 //! - `claim`: the leader's committed lease, whose log index is the fencing token.
 //! - `timing`, `fast_election`: heartbeat and election timeouts, and elections that skip the timeout.
 //! - `deadlines`: the fixed deadlines of a fail-over, and their order.
@@ -15,6 +15,7 @@
 //! - `rotation`, `upgrade`: rotation of the cluster key and the CA, and rolling upgrades.
 
 pub mod admission;
+pub mod catch_up;
 pub mod claim;
 pub mod clock_skew;
 pub mod deadlines;

@@ -42,6 +42,8 @@ pub struct OwnState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotReady {
     NoQuorum,
+    /// It is a learner that has only just started.
+    Starting,
     CatchingUp,
     LoneFounder,
     /// It is about to become a voter.
@@ -54,6 +56,7 @@ impl fmt::Display for NotReady {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             NotReady::NoQuorum => "no quorum",
+            NotReady::Starting => "starting",
             NotReady::CatchingUp => "catching up",
             NotReady::LoneFounder => "waiting for the other peers to join",
             NotReady::AwaitsVote => "waiting for its vote",
@@ -98,7 +101,8 @@ impl QuorumView {
             _ => return Err(StopRefusal::VotersChanging),
         };
         if voters.iter().eq([&node]) {
-            return Err(StopRefusal::OnlyVoter);
+            let is_vote_moving = self.eventual_voters() != *voters;
+            return Err(if is_vote_moving { StopRefusal::VotersChanging } else { StopRefusal::OnlyVoter });
         }
 
         let others = voters.iter().copied().filter(|id| *id != node);

@@ -11,7 +11,7 @@ use quire_proto::upstream::ReportedTakeover;
 
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
-use crate::version::VERSION_12;
+use crate::version::{VERSION_12, VERSION_14};
 
 /// Older entries are dropped. Each takes about 120 bytes.
 const MAX_ENTRIES: usize = 100;
@@ -83,6 +83,9 @@ fn leader_entry(
 ) -> Result<TimelineEntry, TableError> {
     let former = node_name(tables, meta.claim_node)?;
     let why = match meta.claim_node {
+        0 if meta.claim_epoch > 0 && meta.cluster_version >= VERSION_14 => {
+            "the cluster was recovered or restored".to_owned()
+        }
         0 => "the cluster was created".to_owned(),
         _ if !claim.handover.is_empty() => format!("{former} handed over: {}", claim.handover),
         node if node == claim.node => "it was restarted, or had lost contact with the others".to_owned(),

@@ -1,9 +1,10 @@
 //! Each member's role, links and share of the networks, for the console and the site report.
 
+use quire_coordinator::health::member_problem;
 use quire_coordinator::schedule::unit_totals::{NodeTotals, UnitTotals};
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{Member, Meta};
-use quire_proto::upstream::{ReportedActivity, ReportedLinks, ReportedSweep};
+use quire_proto::upstream::{ReportedActivity, ReportedLinks, ReportedNode, ReportedSweep};
 
 use super::Cluster;
 use crate::clock;
@@ -18,6 +19,24 @@ impl Cluster {
             true => "witness",
             false if self.watch_status().borrow().settled_voters.contains(&NodeId(member.id)) => "voter",
             false => "learner",
+        }
+    }
+
+    /// A member as both consoles show it. `leader` is the node that leads, if any does.
+    pub fn reported_node(&self, member: &Member, meta: &Meta, leader: Option<NodeId>) -> ReportedNode {
+        let backup_at_ms = self.condition_of(member).backup_at_ms;
+        ReportedNode {
+            name: member.name.clone(),
+            address: member.address.clone(),
+            zone: member.zone.clone(),
+            role: self.role_of(member).to_owned(),
+            leader: leader == Some(NodeId(member.id)),
+            alive: self.is_alive(meta, NodeId(member.id)),
+            draining: member.draining,
+            version: member.release().to_owned(),
+            trouble: member_problem(member, meta).to_owned(),
+            catching_up: self.backlog_of(member, meta).map(|backlog| backlog.to_string()).unwrap_or_default(),
+            backup_at: if backup_at_ms > 0 { Millis(backup_at_ms).rfc3339() } else { String::new() },
         }
     }
 

@@ -125,7 +125,7 @@ pub fn snapshot_seed(rows: Vec<(Table, Vec<u8>, Vec<u8>)>) -> Vec<u8> {
         value: value.into(),
     });
     let part = proto::snapshot_part::Part::Rows(proto::SnapshotRows { rows: rows.collect() });
-    let encoded = proto::SnapshotPart { part: Some(part) }.encode_to_vec();
+    let encoded = proto::SnapshotPart { part: Some(part), percent: 0 }.encode_to_vec();
     quire_proto::fuzz_input::encode_chunks([encoded.as_slice()])
 }
 

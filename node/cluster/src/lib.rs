@@ -11,7 +11,8 @@
 //! membership  add_learner  change_voters  remove
 //! leadership  transfer_leader  request_leader_transfer  hand_over
 //! health      watch_health  health  test_network  test_web_admin
-//! display     role_of  links  activity
+//! readiness   readiness  failure_tolerance  check_stop
+//! display     role_of  links  activity  backlog_of  condition_of  reported_node
 //! peers       probe_members  check_quorum_lost  render_on_peer  take_render_requests  fetch_release_part  fetch_log
 //! service     service  call_service
 //! ```

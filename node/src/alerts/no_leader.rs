@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quire_cluster::{Cluster, clock, write_file_atomically};
 use quire_coordinator::backoff::Backoff;
+use quire_coordinator::health::ProblemKind;
 use quire_coordinator::raft::deadlines::NO_LEADER_ALERT_AFTER_MS;
 use quire_proto::id::Millis;
 use quire_proto::store::AlertRow;
@@ -24,6 +25,8 @@ use crate::alert_targets::AlertTargets;
 const RULE: &str = "no leader";
 const FILE: &str = "no-leader.json";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A node that waits for an operator's choice alerts sooner, because that outage does not end by itself.
+const WAITING_ALERT_AFTER_MS: u64 = 30_000;
 
 /// One period without a working leader.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -33,6 +36,9 @@ struct Outage {
     cleared_at_ms: u64,
     /// The targets that were notified of the outage, but not yet of its end.
     notified: BTreeSet<String>,
+    /// The choice that this node waits for, if that is the cause.
+    #[serde(default)]
+    waiting: Option<String>,
 }
 
 /// What this node knows of the leader.
@@ -106,18 +112,23 @@ impl NoLeaderAlert {
     }
 
     fn update_outage(&mut self, state: LeaderState, now: Millis) {
+        let problems = self.cluster.health().own_problems(clock::monotonic_millis());
+        let waiting = problems.into_iter().find(|problem| problem.kind() == ProblemKind::Waiting);
+        let after_ms = if waiting.is_some() { WAITING_ALERT_AFTER_MS } else { NO_LEADER_ALERT_AFTER_MS };
+
         let open = self.outage.as_mut().filter(|outage| outage.cleared_at_ms == 0);
         match (state, open) {
             (LeaderState::Working, Some(outage)) => {
                 tracing::info!("the cluster has a working leader again");
                 outage.cleared_at_ms = now.0;
             }
-            (LeaderState::MissingFor(NO_LEADER_ALERT_AFTER_MS..), None) => {
+            (LeaderState::MissingFor(ms), None) if ms >= after_ms => {
                 tracing::warn!(
-                    "no working leader for five minutes: nothing is uploaded; start the nodes that are \
+                    "no working leader: nothing is uploaded; start the nodes that are \
                      down, and run `quire doctor`"
                 );
-                self.outage = Some(Outage { raised_at_ms: now.0, ..Outage::default() });
+                let waiting = waiting.map(|problem| problem.what);
+                self.outage = Some(Outage { raised_at_ms: now.0, waiting, ..Outage::default() });
             }
             _ => {}
         }
@@ -175,6 +186,15 @@ impl NoLeaderAlert {
 fn alert_row(cluster: &Cluster, outage: &Outage) -> AlertRow {
     let me = cluster.me();
     let open = outage.cleared_at_ms == 0;
+    let what = match &outage.waiting {
+        Some(choice) => format!("{} has no working leader, and waits: {choice}", me.name),
+        None => format!(
+            "{} has had no working leader for five minutes, so its readings are not uploaded. Start the other nodes, or \
+             run `quire doctor` there",
+            me.name
+        ),
+    };
+
     AlertRow {
         id: format!("no-leader-{}-{}", me.id, outage.raised_at_ms),
         rule: RULE.to_owned(),
@@ -185,11 +205,7 @@ fn alert_row(cluster: &Cluster, outage: &Outage) -> AlertRow {
         changed_at_ms: outage.raised_at_ms.max(outage.cleared_at_ms),
         serial: if open { 1 } else { 2 },
         raises: 1,
-        what: format!(
-            "{} has had no working leader for five minutes, so its readings are not uploaded. Start the other nodes, or run \
-             `quire doctor` there",
-            me.name
-        ),
+        what,
         why: if open { String::new() } else { "the cluster has a working leader again".to_owned() },
         ..AlertRow::default()
     }

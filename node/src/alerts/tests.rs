@@ -102,6 +102,10 @@ async fn no_leader_alert_is_sent_after_five_minutes_and_cleared_once_across_a_re
     }
     assert_eq!(sent(), ["2000-1", "2000-1", "2000-2"]);
     assert!(!dir.path().join("no-leader.json").exists());
+
+    cluster.health().set_problem(quire_coordinator::health::ProblemKind::Waiting, Some("choose a state"));
+    restarted.step(MissingFor(30_000), Millis(500_000)).await;
+    assert_eq!(sent()[3..], ["500000-1"], "a node that waits for an operator alerts sooner");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -64,7 +64,7 @@ pub(super) const COMMAND_GROUPS: &[quire_web::packaging::CommandGroup] = &[
     ("Duplicates", "review merge split decisions undo"),
     (
         "Run the cluster",
-        "status members timeline token drain resume remove transfer-leader certificates rotate",
+        "status members timeline token ok-to-stop drain resume remove transfer-leader certificates rotate",
     ),
     ("Diagnose and recover", "doctor bundle audit backup restore recover rejoin"),
     ("Support more models", "record script"),
@@ -227,6 +227,16 @@ pub(crate) enum CliCommand {
     Script {
         #[command(subcommand)]
         command: ScriptCommand,
+    },
+    /// Ask whether a node may stop now; exit status 0 only if the site keeps its quorum without it
+    ///
+    /// The answer also holds for a machine that is switched off or deleted. It reserves nothing: ask for one node at a time.
+    OkToStop {
+        /// The node's name [default: this node]
+        node: Option<String>,
+        /// Keep asking for this long, such as 5m, until the node may stop
+        #[arg(long, value_parser = parse_duration, value_name = "TIME")]
+        wait: Option<Duration>,
     },
     /// Move a node's work to other nodes, and its vote if another node can take it
     Drain {

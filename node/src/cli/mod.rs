@@ -13,6 +13,7 @@ mod doctor;
 mod enroll;
 mod file;
 mod login;
+mod ok_to_stop;
 mod output;
 mod record;
 mod recovery;
@@ -165,6 +166,7 @@ async fn dispatch(
                 CliCommand::Bundle { file, with_devices, force } => {
                     return doctor::bundle(&data_dir, file, with_devices, force).await;
                 }
+                CliCommand::OkToStop { node, wait } => return ok_to_stop::run(&data_dir, node, wait).await,
                 CliCommand::LoginLink(args) => return login::print_link(&data_dir, args).await,
                 CliCommand::Recover { .. } => return recovery::recover(&data_dir).await,
                 CliCommand::Backup { file, passphrase, force } => {

@@ -120,6 +120,7 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         | CliCommand::LoginLink(_)
         | CliCommand::Script { .. }
         | CliCommand::Doctor
+        | CliCommand::OkToStop { .. }
         | CliCommand::Bundle { .. }
         | CliCommand::Recover { .. }
         | CliCommand::Backup { .. }

@@ -37,16 +37,37 @@ fn summary(status: &StatusObject) -> String {
     let overdue = status.overdue.as_ref().map_or_else(String::new, |what| format!("\noverdue   {what}"));
     let updates =
         status.update.as_ref().map_or_else(String::new, |update| format!("\nupdates   {}", update.summary));
+    let backup = match (&status.backup_at, &status.backup_node) {
+        (Some(at), Some(node)) => format!("{at}, on {node}"),
+        _ => "no daily backup yet".to_owned(),
+    };
 
     format!(
         "cluster   {} ({}, {}, {unassigned} unassigned)\nnode      {node} ({role})\nleader    {} in term {term}\n\
-         quorum    {quorum}\ntiming    {timing}{clocks}\nsweeps    {sweeps}{overdue}\nupstream  {}{updates}",
+         quorum    {quorum}\nvoters    {} may fail now{}\ntiming    {timing}{clocks}\nsweeps    {sweeps}{overdue}\n\
+         upstream  {}{updates}\nbackup    {backup}",
         strip_control_chars(cluster),
         format_devices(status),
         pluralize(status.units, "address range"),
         status.leader.as_deref().unwrap_or("-"),
+        status.failure_tolerance,
+        format_node_states(status),
         format_upstream(&status.upstream),
     )
+}
+
+/// A line if this node is not ready, one for each other node that catches up, and one for each problem.
+fn format_node_states(status: &StatusObject) -> String {
+    let mut lines = Vec::from_iter(status.not_ready.iter().map(|why| format!("\nnot ready {why}")));
+    for member in &status.members {
+        let name = &member.name;
+        let progress = member.catching_up.iter().filter(|_| *name != status.node);
+        lines.extend(progress.map(|progress| format!("\ncatch-up  {name}: {progress}")));
+
+        let problems = member.problems.iter().flatten();
+        lines.extend(problems.map(|problem| format!("\nproblem   {name}: {}", strip_control_chars(problem))));
+    }
+    lines.concat()
 }
 
 /// Counts reported and expired devices separately. Nodes still poll expired ones, so their counts include

@@ -13,7 +13,6 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
-use quire_cluster::DiskSpace;
 use quire_coordinator::state::timeline;
 use quire_coordinator::store::packed_readings;
 use quire_coordinator::store::rows;
@@ -35,7 +34,7 @@ use super::devices::{__path_list_events, list_events};
 use super::listing::{TableListing, list_response, order};
 use super::objects::{
     AlertObject, AuditEntryObject, DeviceObject, MemberObject, NetworkObject, ReachabilityObject,
-    ReadingObject, StatusObject, UnitObject, shown_raft_status,
+    ReadingObject, StatusObject, UnitObject, why_not_ready,
 };
 use super::segments::{self, SegmentObject};
 use super::{ConsoleState, device_metrics, devices, why};
@@ -136,15 +135,9 @@ pub(super) fn error_response(status: StatusCode, why: impl Into<String>) -> Resp
 }
 
 async fn readyz(State(state): State<Arc<ConsoleState>>) -> Response {
-    let quorum = shown_raft_status(&state.cluster, &state.cluster.view()).is_ok_and(|raft| raft.quorum);
-    let space = *state.cluster.disk_space().borrow();
-
-    match (quorum, space) {
-        (true, DiskSpace::Enough) => "ok\n".into_response(),
-        (false, _) => (StatusCode::SERVICE_UNAVAILABLE, "no quorum\n").into_response(),
-        (true, DiskSpace::Short) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "the disk is nearly full\n").into_response()
-        }
+    match why_not_ready(&state.cluster) {
+        None => "ok\n".into_response(),
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, why + "\n").into_response(),
     }
 }
 

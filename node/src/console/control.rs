@@ -46,6 +46,7 @@ pub(crate) type TestAlertsFn = Box<dyn Fn() -> BoxFuture<'static, Result<String,
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
         .route("/control/members/{name}/{verb}", post(super::members::act))
+        .route("/control/ok-to-stop", post(super::members::ok_to_stop))
         .route("/control/enroll", post(enroll))
         .route("/control/alerts/test", post(test_alerts))
         .route("/control/proxy", post(super::proxy::change))

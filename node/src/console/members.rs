@@ -1,18 +1,21 @@
-//! An operator's actions on nodes: drain, resume, remove and transfer of leadership.
+//! An operator's actions on nodes: drain, resume, remove, transfer of leadership, and the question whether one may stop.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::{Path, State};
-use quire_cluster::{ProposeError, RaftStatus};
+use quire_cluster::{Cluster, ProposeError, RaftStatus, clock};
 use quire_coordinator::planner::NodeView;
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
+use quire_coordinator::raft::readiness::StopRefusal;
 use quire_coordinator::store::rows;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
-use quire_proto::store::{Member, RemoveMember, UpdateMember};
+use quire_proto::store::{Member, Meta, RemoveMember, UpdateMember};
 
+use super::control::messages::{StopCheckOptions, StopCheckReply};
 use super::control::{
     ApiError, JsonResult, audit_actor, bad_request, changes_response, propose_ask, wait_applied,
 };
@@ -30,13 +33,9 @@ pub(super) async fn act(
 ) -> JsonResult {
     match verb.as_str() {
         "drain" => {
-            let warning = match drain(&state, &name, &audit_actor()).await? {
-                (0, _) => String::new(),
-                (unassigned, all) => format!(
-                    ". No node can take {unassigned} of {all} address ranges now, so their devices are not read: `quire doctor` says why"
-                ),
-            };
-            changes_response(format!("{name} is drained: it gets no work{warning}"))
+            let warnings = drain(&state, &name, &audit_actor()).await?;
+            let warnings: String = warnings.iter().map(|warning| format!("\nwarning: {warning}")).collect();
+            changes_response(format!("{name} is drained: it gets no work{warnings}"))
         }
         "resume" => {
             resume(&state, &name, &audit_actor()).await?;
@@ -71,10 +70,95 @@ fn find_member_id(state: &ConsoleState, name: &str) -> Result<NodeId, ApiError> 
     }
 }
 
-/// Takes all work from a node. Returns how many units no node can take now, and the number of all units.
-pub(super) async fn drain(state: &ConsoleState, name: &str, by: &str) -> Result<(usize, usize), ApiError> {
-    set_draining(state, find_member_id(state, name)?, true, by).await?;
+/// The control socket's handler for `quire ok-to-stop`. It fails unless the node may stop.
+pub(super) async fn ok_to_stop(
+    State(state): State<Arc<ConsoleState>>,
+    Json(options): Json<StopCheckOptions>,
+) -> JsonResult<StopCheckReply> {
+    let cluster = &state.cluster;
+    let (id, node) = match options.node {
+        Some(name) => (find_member_id(&state, &name)?, name),
+        None => (cluster.me().id, cluster.me().name.clone()),
+    };
 
+    if let Err(refusal) = cluster.check_stop(id).await {
+        let why = explain_refused_stop(cluster, &refusal)?;
+        return Err(ApiError::unavailable(format!("{node} may not stop now: {why}")));
+    }
+
+    let view = cluster.view();
+    let warning = is_last_with_certificate(id, &rows::meta(&view)?, &rows::members(&view)?).then(|| {
+        format!(
+            "only {node} has a certificate for the Web Admin. If it is rebuilt before the Web Admin is reachable, the \
+             site must enrol again"
+        )
+    });
+    Ok(Json(StopCheckReply { node, warning }))
+}
+
+fn is_last_with_certificate(id: NodeId, meta: &Meta, members: &[Member]) -> bool {
+    let holders = members.iter().filter(|member| {
+        !member.upstream_certificate_der.is_empty() && rows::node_liveness(meta, member.id).is_some()
+    });
+    meta.upstream.is_some() && holders.map(|member| member.id).eq([id.0])
+}
+
+fn explain_refused_stop(cluster: &Cluster, refusal: &StopRefusal) -> Result<String, ApiError> {
+    let view = cluster.view();
+    let meta = rows::meta(&view)?;
+    let members = rows::members(&view)?;
+    let own_backlog = cluster.health().own_backlog(clock::monotonic_millis());
+
+    let describe_voter = |id: &NodeId| {
+        let Some(member) = members.iter().find(|member| member.id == id.0) else {
+            return "the vote of a former member has not moved yet".to_owned();
+        };
+        match cluster.backlog_of(member, &meta) {
+            Some(_) => format!("{} is catching up", member.name),
+            None => format!("{} is offline", member.name),
+        }
+    };
+
+    Ok(match refusal {
+        StopRefusal::NoQuorum if own_backlog.is_some() => {
+            format!("{} is catching up, and cannot tell yet", cluster.me().name)
+        }
+        StopRefusal::NoQuorum => format!("{} sees no quorum", cluster.me().name),
+        StopRefusal::VotersChanging => "the voters are changing, which takes some seconds".to_owned(),
+        StopRefusal::OnlyVoter if members.len() == 1 => "it is the only node".to_owned(),
+        StopRefusal::OnlyVoter => {
+            "it is the only voter. A drained node gives its vote to another that is online".to_owned()
+        }
+        StopRefusal::VotersMissing(voters) => {
+            let reasons: Vec<String> = voters.iter().map(describe_voter).collect();
+            format!("the site would lose its quorum, because {}", reasons.join(" and "))
+        }
+        StopRefusal::OnlyRelay => {
+            "the other voters reach each other only through it; `quire doctor` names the link".to_owned()
+        }
+    })
+}
+
+/// Takes all work from a node. Returns warnings: about work that no node can take, and if the node may not stop.
+pub(super) async fn drain(state: &ConsoleState, name: &str, by: &str) -> Result<Vec<String>, ApiError> {
+    let id = find_member_id(state, name)?;
+    let index = set_draining(state, id, true, by).await?;
+
+    let mut warnings = Vec::new();
+    if let (unassigned @ 1.., all) = count_unassigned(state)? {
+        warnings.push(format!(
+            "No node can take {unassigned} of {all} address ranges now, so their devices are not read."
+        ));
+    }
+    if let Err(refusal) = state.cluster.check_stop_after(id, index).await {
+        warnings
+            .push(format!("Do not stop {name} yet: {}.", explain_refused_stop(&state.cluster, &refusal)?));
+    }
+    Ok(warnings)
+}
+
+/// How many units no node can take now, and the number of all units.
+fn count_unassigned(state: &ConsoleState) -> Result<(usize, usize), ApiError> {
     let view = state.cluster.view();
     let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
     let meta = rows::meta(&view)?;
@@ -86,7 +170,7 @@ pub(super) async fn drain(state: &ConsoleState, name: &str, by: &str) -> Result<
 
 /// Gives a drained node work again.
 pub(super) async fn resume(state: &ConsoleState, name: &str, by: &str) -> Result<(), ApiError> {
-    set_draining(state, find_member_id(state, name)?, false, by).await
+    set_draining(state, find_member_id(state, name)?, false, by).await.map(drop)
 }
 
 /// Removes a node, unless that would cost the quorum.
@@ -197,12 +281,13 @@ fn votes_are_moving(removed: NodeId, status: &RaftStatus, live_members: &[Member
     status.quorum && (successors > 1 || (successors == 1 && vote_moves))
 }
 
-async fn set_draining(state: &ConsoleState, id: NodeId, draining: bool, by: &str) -> Result<(), ApiError> {
+/// Returns the log index of the change.
+async fn set_draining(state: &ConsoleState, id: NodeId, draining: bool, by: &str) -> Result<u64, ApiError> {
     let update =
         UpdateMember { id: id.0, draining: Some(draining), by: by.to_owned(), ..UpdateMember::default() };
     let outcome = state.cluster.propose(Kind::UpdateMember(update), LONG_COMMIT_TIMEOUT).await?;
     wait_applied(state, outcome.index).await;
-    Ok(())
+    Ok(outcome.index)
 }
 
 #[cfg(test)]

@@ -5,13 +5,17 @@ use quire_coordinator::store::rows;
 use quire_proto::id::NodeId;
 
 use super::ConsoleState;
+use super::objects::why_not_ready;
 
 /// The name and help text of each metric.
-const METRICS: [(&str, &str); 26] = [
+const METRICS: [(&str, &str); 29] = [
     ("quire_quorum", "1 with quorum, else 0"),
+    ("quire_failure_tolerance", "Voters that may fail now without the loss of the quorum"),
+    ("quire_ready", "1 while /readyz succeeds, else 0"),
     ("quire_leader", "1 on the leader, else 0"),
     ("quire_disk_low", "1 while this node's disk is nearly full, else 0"),
     ("quire_backup_failed", "1 if this node's latest daily backup failed, else 0"),
+    ("quire_backup_time_seconds", "Unix time of this node's latest daily backup"),
     ("quire_enrolled", "1 if the cluster reports to a Web Admin, else 0"),
     ("quire_outbox_acked", "Number of the last entry that the Web Admin confirmed"),
     ("quire_members_down", "Members that do not answer"),
@@ -72,6 +76,8 @@ impl ConsoleState {
         metrics::gauge!("quire_fsync_p99_seconds").set(timing.own_measurements().fsync_us as f64 / 1e6);
 
         metrics::gauge!("quire_quorum").set(u8::from(status.quorum));
+        metrics::gauge!("quire_failure_tolerance").set(self.cluster.failure_tolerance());
+        metrics::gauge!("quire_ready").set(u8::from(why_not_ready(&self.cluster).is_none()));
         metrics::gauge!("quire_leader").set(u8::from(status.quorum && status.role == RaftRole::Leader));
         let is_low = *self.cluster.disk_space().borrow() == DiskSpace::Short;
         metrics::gauge!("quire_disk_low").set(u8::from(is_low));

@@ -4,23 +4,28 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
+use quire_cluster::clock;
+use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::ConsoleState;
 use super::control::messages::BackupOptions;
-use super::control::{JsonResult, bad_request, changes_response};
+use super::control::{ApiError, JsonResult, bad_request, changes_response};
 
 /// Chunks of a backup or bundle that may wait for the client, each of about [`CHUNK_BYTES`].
 pub(super) const MAX_QUEUED_CHUNKS: usize = 4;
 /// A chunk is sent once it has reached this size.
 const CHUNK_BYTES: usize = 1 << 20;
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Tells this node to start again as the only member of its cluster.
 pub(super) async fn recover(State(state): State<Arc<ConsoleState>>) -> JsonResult {
@@ -37,11 +42,22 @@ pub(super) async fn recover(State(state): State<Arc<ConsoleState>>) -> JsonResul
     changes_response("starting again")
 }
 
-/// Streams a backup of the tables as they are now.
+/// Streams a backup of the tables as they are now. A node that is catching up refuses. One without a quorum does not,
+/// because its tables may be all that is left.
 pub(super) async fn backup(
     State(state): State<Arc<ConsoleState>>,
     Json(options): Json<BackupOptions>,
 ) -> Response {
+    let backlog = || state.cluster.health().own_backlog(clock::monotonic_millis());
+    let deadline = Instant::now() + LONG_COMMIT_TIMEOUT;
+    while let Some(backlog) = backlog() {
+        if Instant::now() >= deadline {
+            let why = format!("this node is catching up ({backlog}): wait, or back up on another node");
+            return ApiError::unavailable(why).into_response();
+        }
+        sleep(CATCH_UP_POLL_INTERVAL).await;
+    }
+
     let (sender, receiver) = mpsc::channel(MAX_QUEUED_CHUNKS);
     tokio::spawn(write_chunked(sender, move |out| {
         let passphrase = options.passphrase.as_ref().map(|text| text.as_str());

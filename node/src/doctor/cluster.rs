@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use std::io;
 
 use quire_cluster::{
-    Cluster, MAX_SPOOLED_OBSERVATIONS, MemberProbe, MemberProbeResult, RaftRole, RaftStatus,
+    Cluster, MAX_SPOOLED_OBSERVATIONS, MemberProbe, MemberProbeResult, RaftRole, RaftStatus, clock,
 };
-use quire_coordinator::health::describe_stall;
+use quire_coordinator::health::{ProblemKind, describe_stall};
+use quire_coordinator::raft::catch_up::Backlog;
 use quire_coordinator::raft::clock_skew::SKEW_TOLERANCE_MS;
 use quire_coordinator::raft::timing::{
     DEFAULT_BEAT_MS, MAX_VOTE_BEAT_MS, NodeLatency, RttPercentiles, beat_ms as beat_of, max_silence_ms,
@@ -16,19 +17,41 @@ use quire_coordinator::raft::timing::{
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::store::upstream_state::UpstreamState;
+use quire_coordinator::version::VERSION_14;
 use quire_platform::advice;
 use quire_proto::message::{self, SiteMessage};
 use quire_proto::store::heard::Stall;
-use quire_proto::store::{Heard, Link, Member, Meta};
+use quire_proto::store::{Heard, Link, Member, Meta, NodeProblem};
 
 use super::{DoctorFinding, certificate, clocks, pluralize, segments};
 
 /// A member that lags by more log entries is a problem. This is about a minute of a busy cluster.
 const MAX_LAG_ENTRIES: u64 = 10_000;
 
-/// Probes every member, including this node, at its advertised address.
+/// What this node has yet to receive, if it is catching up. Its tables are no basis for findings then.
+pub(super) fn own_backlog(cluster: &Cluster) -> Option<Backlog> {
+    let now = clock::monotonic_millis();
+    let health = cluster.health();
+    health.own_backlog(now).filter(|_| health.is_catching_up(now))
+}
+
+/// Whether another member is catching up. That fills its link, so tests of the link would fail.
+pub(super) fn is_catching_up(cluster: &Cluster, node: u64) -> bool {
+    let has_quorum = cluster.watch_status().borrow().quorum;
+    let meta = rows::meta(&cluster.view()).unwrap_or_default();
+    has_quorum
+        && node != cluster.me().id.0
+        && rows::node_liveness(&meta, node).is_some_and(|it| it.is_progressing)
+}
+
+/// Probes every member that is not catching up, including this node, at its advertised address.
 pub(super) async fn probe_members(cluster: &Cluster) -> Vec<MemberProbeResult> {
-    let members = rows::members(&cluster.view()).unwrap_or_default();
+    if own_backlog(cluster).is_some() {
+        return Vec::new();
+    }
+
+    let mut members = rows::members(&cluster.view()).unwrap_or_default();
+    members.retain(|member| !is_catching_up(cluster, member.id));
     cluster.probe_members(members).await
 }
 
@@ -170,6 +193,11 @@ fn check_tables(
     let me = cluster.me().id.0;
 
     let mut found = vec![DoctorFinding::ok("database", "open, held by this node")];
+    if let Some(backlog) = own_backlog(cluster) {
+        found.push(catching_up(backlog).about(&cluster.me().name));
+        return Ok(found);
+    }
+
     found.push(check_quorum(status, &members, || {
         quorum_advice(me, cluster.me().address.as_str(), &members, probes)
     }));
@@ -182,8 +210,35 @@ fn check_tables(
         found.extend(check_upstream(&meta));
         found.extend(clocks::check_web_admin(&meta));
     }
+    for member in &members {
+        let problems = cluster.condition_of(member).problems;
+        let findings = problems.iter().filter_map(|problem| check_problem(problem, member.id == me));
+        found.extend(findings.map(|finding| finding.about(&member.name)));
+    }
     found.push(check_spool(cluster.spool().len(), cluster.spool().dropped()));
     Ok(found)
+}
+
+fn catching_up(backlog: Backlog) -> DoctorFinding {
+    DoctorFinding::note(
+        "lag",
+        message::node_catching_up(backlog),
+        "nothing: `quire status` shows its progress",
+    )
+}
+
+/// The finding for a problem that a member reports. `directory` has this node's own backup and template.
+fn check_problem(problem: &NodeProblem, is_own: bool) -> Option<DoctorFinding> {
+    let check = match problem.kind() {
+        ProblemKind::Backup | ProblemKind::Template if is_own => return None,
+        ProblemKind::Backup => "backup",
+        ProblemKind::Template => "template",
+        ProblemKind::Join => "join",
+        ProblemKind::Peer => "peers",
+        ProblemKind::Waiting => "waiting",
+    };
+    let fix = if is_own { "this node's log has more" } else { "run `quire doctor` on that node" };
+    Some(DoctorFinding::problem(check, message::node_problem(&problem.what), fix))
 }
 
 pub(super) fn member_name(members: &[Member], id: u64) -> String {
@@ -294,6 +349,9 @@ fn check_liveness(members: &[Member], heard: &[Heard], me: u64) -> Vec<DoctorFin
                 )
                 .about(&member.name),
             ),
+            Some(heard) if heard.is_progressing => {
+                found.extend(Backlog::of(heard, VERSION_14).map(|it| catching_up(it).about(&member.name)));
+            }
             Some(heard) if heard.stall() != Stall::None => {
                 let what = message::node_stalled(describe_stall(heard.stall()));
                 found.push(
@@ -665,6 +723,14 @@ mod tests {
             check_liveness(&members, &[heard(2, 0), heard(3, MAX_LAG_ENTRIES + 1)], 1)[0].check,
             "lag"
         );
+
+        let mut receiving = Heard { is_behind: true, snapshot_percent: Some(40), ..heard(3, 1 << 20) };
+        receiving.set_stall(Stall::Log);
+        let found = |is_progressing| {
+            check_liveness(&members, &[heard(2, 0), Heard { is_progressing, ..receiving }], 1)
+        };
+        assert_eq!([worst(&found(true)), worst(&found(false))], [FindingState::Note, FindingState::Problem]);
+        assert_eq!(found(true)[0].what, "it is catching up: 40 % of a snapshot received");
 
         let full = [Member { trouble: "the disk is nearly full".into(), ..member(1, "a") }];
         let found = check_liveness(&full, &[], 1);

@@ -35,7 +35,7 @@ pub(super) fn check(dir: &Path) -> Vec<DoctorFinding> {
 fn check_background_work(dir: &Path) -> Vec<DoctorFinding> {
     let mut found = Vec::new();
     if let Some(error) = ProblemFile::Backup.read(dir) {
-        let fix = "check the free space and the permissions of --backup-dir; the node tries again every hour, and at its start";
+        let fix = "check the free space and the permissions of --backup-dir; the node tries again within an hour, and at its start";
         found.push(DoctorFinding::problem("backup", message::backup_failed(error), fix));
     }
     if let Some(error) = ProblemFile::Template.read(dir) {

@@ -201,7 +201,8 @@ impl CheckContext {
             found.extend(machine::check(rate, local));
 
             // Without a quorum, silent devices are not recorded and no notifications are sent.
-            if cluster.watch_status().borrow().quorum {
+            let has_quorum = cluster.watch_status().borrow().quorum;
+            if has_quorum && cluster::own_backlog(&cluster).is_none() {
                 let view = cluster.view();
                 found.extend(silent_devices::check(&view));
                 found.extend(hints::check(&cluster, for_report || leaves_site));

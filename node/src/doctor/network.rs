@@ -13,7 +13,7 @@ use quire_proto::message;
 use quire_proto::store::member::VotePreference;
 use quire_proto::store::{Member, Meta};
 
-use super::cluster::member_name;
+use super::cluster::{is_catching_up, member_name, own_backlog};
 use super::{DoctorFinding, pluralize};
 
 const REDUNDANCY_CHECK: &str = "redundancy";
@@ -32,15 +32,22 @@ pub(super) struct NetworkSurvey {
 impl NetworkSurvey {
     /// Runs the tests on this node and, if `is_full`, on all nodes that it reaches.
     pub(super) async fn run(cluster: &Cluster, is_full: bool) -> NetworkSurvey {
+        if own_backlog(cluster).is_some() {
+            return NetworkSurvey::default();
+        }
+
         let members = rows::members(&cluster.view()).unwrap_or_default();
         let meta = rows::meta(&cluster.view()).unwrap_or_default();
         let voters = cluster.watch_status().borrow().voters.clone();
 
         let paths = cluster.health().own_report(clock::monotonic_millis());
-        let peers = if is_full { [paths.reachable, paths.relayed].concat() } else { Vec::new() };
+        let mut peers = if is_full { [paths.reachable, paths.relayed].concat() } else { Vec::new() };
+        peers.retain(|node| !is_catching_up(cluster, *node));
         let tests = peers.into_iter().chain([cluster.me().id.0]).map(|node| async move {
             let request = TestNetworkRequest { envelope: None, web_admin: is_full, members: true };
-            Some((node, cluster.test_network(NodeId(node), request).await.ok()?))
+            let mut reply = cluster.test_network(NodeId(node), request).await.ok()?;
+            reply.links.retain(|link| !is_catching_up(cluster, link.to));
+            Some((node, reply))
         });
         let replies = futures::future::join_all(tests).await.into_iter().flatten().collect();
 

@@ -11,7 +11,7 @@ const CHECK: &str = "readings";
 /// Reports readings that the leader lacks, and those that this node cannot deliver or does not receive. Without a
 /// quorum, the check `quorum` reports the problem instead.
 pub(super) fn check(cluster: &Cluster) -> Option<DoctorFinding> {
-    if !cluster.watch_status().borrow().quorum {
+    if !cluster.watch_status().borrow().quorum || super::cluster::own_backlog(cluster).is_some() {
         return None;
     }
 

@@ -7,8 +7,8 @@
 use quire_cluster::ProposeError;
 use quire_coordinator::raft::claim::repeats_last_claim;
 use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_12;
-use quire_proto::id::Epoch;
+use quire_coordinator::version::{VERSION_12, VERSION_14};
+use quire_proto::id::{Epoch, NodeId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Claim, Heard, Link, Meta};
@@ -68,10 +68,11 @@ impl<H: LeaderHost> Leader<'_, H> {
     }
 
     /// Builds a claim with the live members, the link's state and the health data. The caller sets `renews`.
-    fn draft_claim(&self, meta: &Meta) -> anyhow::Result<Claim> {
+    fn draft_claim(&mut self, meta: &Meta) -> anyhow::Result<Claim> {
         let members = self.host.read(rows::members)?;
         let contacts = self.host.contacts(&members);
         let alive = self.alive(&contacts, meta);
+        self.observe_progress(&contacts, meta);
 
         let heard = contacts.iter().filter(|(id, _)| alive.contains(id)).map(|(id, contact)| Heard {
             node: id.0,
@@ -87,6 +88,19 @@ impl<H: LeaderHost> Leader<'_, H> {
             Claim { node: self.host.me().0, heard: heard.collect(), link: Some(link), ..Claim::default() };
 
         self.work.amend_claim(&mut claim, &self.host.health(), &members, meta, self.host.now());
+        if meta.cluster_version >= VERSION_14 {
+            claim.heard.iter_mut().for_each(|heard| self.add_progress(heard));
+        }
         Ok(claim)
+    }
+
+    fn add_progress(&self, heard: &mut Heard) {
+        let id = NodeId(heard.node);
+        let Some(catch_up) = self.catch_up.get(&id).filter(|it| !it.is_caught_up()) else { return };
+
+        let now = self.host.now();
+        heard.is_behind = true;
+        heard.is_progressing = catch_up.is_progressing(now);
+        heard.snapshot_percent = self.host.health().snapshot_percent_of(id, now);
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use quire_cluster::{ChangeFeed, HealthHost, ProposeError, RaftStatus, SettingsError, host_timeout};
 use quire_coordinator::health::overdue::WorkWatch;
+use quire_coordinator::raft::catch_up::{Backlog, CatchUp, LogPosition};
 use quire_coordinator::raft::claim::ClaimLease;
 use quire_coordinator::raft::liveness::Liveness;
 use quire_coordinator::raft::membership::{
@@ -109,6 +110,8 @@ pub(crate) struct Leader<'h, H> {
     term: Option<u64>,
     leading_since: Millis,
     pub(super) liveness: Liveness,
+    /// The progress of the live members in this term.
+    pub(super) catch_up: BTreeMap<NodeId, CatchUp>,
     pub(super) work: WorkWatch,
     /// The log index of the last renewal that was committed.
     pub(super) renewal_index: u64,
@@ -148,6 +151,7 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
             term: None,
             leading_since: Millis(0),
             liveness: Liveness::default(),
+            catch_up: BTreeMap::new(),
             work: WorkWatch::default(),
             renewal_index: 0,
         }
@@ -158,6 +162,7 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
         if term != self.term {
             self.term = term;
             self.leading_since = self.host.now();
+            self.catch_up.clear();
             self.work = WorkWatch::default();
         }
 
@@ -188,8 +193,8 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
 
         // The plan comes first, so that a lost node's units are reassigned before its vote is.
         self.plan(epoch, &members).await?;
-        self.reconcile_membership(&members).await;
-        self.remove_offline_member().await?;
+        self.reconcile_membership(epoch, &members).await;
+        self.remove_offline_member(&members).await?;
         self.advance_update(&members).await?;
         self.upgrade(&members).await?;
 
@@ -235,7 +240,7 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
     }
 
     /// Removes one member that has been offline for longer than the settings allow.
-    async fn remove_offline_member(&self) -> anyhow::Result<()> {
+    async fn remove_offline_member(&self, members: &[Member]) -> anyhow::Result<()> {
         let settings = self.host.settings_in_force().ok().flatten();
         let Some(after_ms) = settings.and_then(|settings| settings.remove_after_ms) else { return Ok(()) };
         let Some(id) = self.host.read(|tables| admission::offline_for(tables, after_ms))?.pop() else {
@@ -244,7 +249,8 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
 
         match self.commit(Kind::RemoveOffline(RemoveOffline { id, after_ms })).await {
             Ok(_) => {
-                tracing::warn!(node = id, "removed a node that was offline for longer than `remove_after`")
+                let name = name_of(NodeId(id), members);
+                tracing::warn!("removed {name}, which was offline for longer than `remove_after`");
             }
             Err(error) => tracing::debug!(%error, "an offline node is not removed yet"),
         }
@@ -288,9 +294,36 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
         Ok(())
     }
 
+    /// Records how far each live member is in the log. A new leader starts from what the last claim says.
+    pub(super) fn observe_progress(&mut self, contacts: &BTreeMap<NodeId, MemberContact>, meta: &Meta) {
+        let alive = self.alive(contacts, meta);
+        self.catch_up.retain(|id, _| alive.contains(id));
+
+        let now = self.host.now();
+        let committed = contacts.values().map(|contact| contact.acked).max().unwrap_or(0);
+        let commit_delay_ms = self.host.commit_delay_ms();
+        for (id, contact) in contacts.iter().filter(|(id, _)| alive.contains(id) && **id != self.host.me()) {
+            let heard = rows::node_liveness(meta, id.0);
+            let was_caught_up = heard.is_some_and(|heard| Backlog::of(heard, meta.cluster_version).is_none());
+            let catch_up = self.catch_up.entry(*id).or_insert(CatchUp::new(was_caught_up));
+
+            // No node has acknowledged anything to a leader that was just elected.
+            if committed > 0 {
+                let is_receiving_snapshot = self.host.health().snapshot_percent_of(*id, now).is_some();
+                let index = contact.acked;
+                catch_up
+                    .observe(LogPosition { index, committed, is_receiving_snapshot, commit_delay_ms }, now);
+            }
+        }
+    }
+
     /// Records which members are alive, and since when.
     fn update_liveness(&mut self, members: &[Member]) -> anyhow::Result<()> {
-        let alive = self.alive(&self.host.contacts(members), &self.host.read(rows::meta)?);
+        let contacts = self.host.contacts(members);
+        let meta = self.host.read(rows::meta)?;
+        self.observe_progress(&contacts, &meta);
+
+        let alive = self.alive(&contacts, &meta);
         let states = members.iter().map(|member| NodeId(member.id)).map(|id| (id, alive.contains(&id)));
         self.liveness.observe(states, self.term.unwrap_or(0), self.host.now(), self.host.wall_time());
         Ok(())
@@ -310,16 +343,18 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
         alive.map(|(id, _)| *id).collect()
     }
 
-    /// This node, and the members that lag by at most [`MAX_CAUGHT_UP_LAG`] entries.
+    /// This node, and the members that keep up with the log and lag by at most [`MAX_CAUGHT_UP_LAG`] entries.
     pub(super) fn caught_up(&self, members: &[Member]) -> BTreeSet<NodeId> {
         let contacts = self.host.contacts(members).into_iter();
-        let caught_up =
-            contacts.filter(|(_, contact)| contact.lag.is_some_and(|lag| lag <= MAX_CAUGHT_UP_LAG));
+        let caught_up = contacts.filter(|(id, contact)| {
+            contact.lag.is_some_and(|lag| lag <= MAX_CAUGHT_UP_LAG)
+                && self.catch_up.get(id).is_some_and(CatchUp::is_caught_up)
+        });
         caught_up.map(|(id, _)| id).chain([self.host.me()]).collect()
     }
 
     /// Makes the next change that brings Raft's voters and learners in line with the members table, if one is needed.
-    async fn reconcile_membership(&self, members: &[Member]) {
+    async fn reconcile_membership(&self, epoch: Epoch, members: &[Member]) {
         let status = self.host.status();
         let caught_up = self.caught_up(members);
         let member_view = |member: &Member| {
@@ -327,7 +362,13 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
             let (alive, since) = self.liveness.status(id);
             MemberView::of(member, alive, since, caught_up.contains(&id))
         };
+        // A member that has never answered this leader was lost before its claim.
+        let contacts = self.host.contacts(members).into_iter();
+        let dead = contacts.filter(|(id, _)| !self.liveness.status(*id).0);
+        let lost_at = dead.map(|(id, contact)| (id, if contact.acked > 0 { contact.acked } else { epoch.0 }));
+
         let mut view = MembershipView {
+            lost_at: lost_at.collect(),
             leader: self.host.me(),
             members: members.iter().map(member_view).collect(),
             voters: status.voters,
@@ -344,7 +385,7 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
             return;
         }
 
-        tracing::info!(?change, "changing the cluster's membership");
+        tracing::info!("{}", describe_change(&change, members));
         let changing = self.host.change_membership(change, members);
         // Raft completes the change even after this timeout. A longer wait would let the claim expire.
         match host_timeout(self.host, MEMBERSHIP_TIMEOUT_MS, changing).await {
@@ -355,6 +396,24 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
             None => tracing::info!(
                 "the change of the cluster's membership is slow, and continues in the background"
             ),
+        }
+    }
+}
+
+fn name_of(id: NodeId, members: &[Member]) -> String {
+    let member = members.iter().find(|member| member.id == id.0);
+    member.map_or_else(|| format!("node {id}"), |member| member.name.clone())
+}
+
+fn describe_change(change: &MembershipChange, members: &[Member]) -> String {
+    match change {
+        MembershipChange::AddLearner(id) => {
+            format!("sending the cluster's data to {}", name_of(*id, members))
+        }
+        MembershipChange::RemoveLearner(id) => format!("no longer sending to {}", name_of(*id, members)),
+        MembershipChange::SetVoters(voters) => {
+            let names: Vec<String> = voters.iter().map(|id| name_of(*id, members)).collect();
+            format!("changing the voters to {}", names.join(", "))
         }
     }
 }

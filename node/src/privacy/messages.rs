@@ -61,6 +61,7 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
         version: _,
         cluster_version: _,
         sweep: _,
+        failure_tolerance: _,
         truncated: _,
         nodes,
         networks,

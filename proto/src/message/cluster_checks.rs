@@ -103,6 +103,18 @@ catalogue! {
             "It cannot take over quickly if another one fails.",
             Customer("Check its disk and its network connection."),
         );
+    node_catching_up(progress): "it is catching up: {progress}"
+        => Finding(
+            "Collector {about} is catching up",
+            "It is receiving the cluster's data, and cannot take over until it has all of it.",
+            Nothing,
+        );
+    node_problem(detail): "{detail}"
+        => Finding(
+            "Collector {about} needs attention",
+            "{detail:sentence}",
+            Customer("Follow the advice under Support in that collector's console."),
+        );
     heartbeat_timing(beat_ms, silence_ms, disk):
         "heartbeats every {beat_ms} ms, a node that does not answer counts as offline within {silence_ms} \
          ms; {disk}"

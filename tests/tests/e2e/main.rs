@@ -45,6 +45,7 @@ mod pages;
 mod pins;
 mod prices;
 mod privacy;
+mod readiness;
 mod record;
 mod recordings;
 mod recovery;

@@ -53,6 +53,7 @@ impl NodeCard {
             false if facts.is_down(position) => ("Offline", "bad", "down"),
             false => ("State unknown", "off", "unsure"),
             true if !node.trouble.is_empty() => ("Cannot read printers", "bad", running_class),
+            true if !node.catching_up.is_empty() => ("Catching up", "warn", running_class),
             true if node.draining => ("Drained", "warn", running_class),
             true => ("Online", "good", running_class),
         };

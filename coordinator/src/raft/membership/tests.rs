@@ -48,6 +48,20 @@ fn mark_dead(view: &mut MembershipView, id: usize, for_ms: u64) {
 }
 
 #[test]
+fn dead_voter_is_replaced_early_only_by_a_node_that_joined_after_its_loss() {
+    let change = |dead_for_ms, lost_at| {
+        let mut view = view(4, &[1, 2, 3]);
+        mark_dead(&mut view, 3, dead_for_ms);
+        view.lost_at.insert(NodeId(3), lost_at);
+        next_change(&view)
+    };
+
+    assert_eq!(change(NEWCOMER_REPLACES_AFTER_MS, 3), set_voters(&[1, 2, 4]));
+    assert_eq!(change(NEWCOMER_REPLACES_AFTER_MS - 1, 3), None);
+    assert_eq!(change(REPLACE_AFTER_MS - 1, 4), None, "node 4 was there before");
+}
+
+#[test]
 fn raft_voters_grow_from_one_to_three_to_five_as_nodes_join() {
     assert_eq!(next_change(&view(1, &[1])), None);
     assert_eq!(next_change(&view(2, &[1])), None, "the second stays a learner");

@@ -43,6 +43,7 @@ fn node_may_stop_only_if_the_other_voters_are_a_majority() {
         ("V", 1, Err(StopRefusal::OnlyVoter)),
         ("VL", 1, Err(StopRefusal::OnlyVoter)),
         ("VL", 2, Ok(())),
+        ("VLL", 1, Err(StopRefusal::VotersChanging)),
         ("VVV", 1, Ok(())),
         ("VVv", 2, missing()),
         ("VVC", 2, missing()),

@@ -1,4 +1,4 @@
-//! The task that keeps this node's problems in its member row.
+//! The task that keeps this node's problems and the time of its backup in its member row.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
 use quire_coordinator::version::VERSION_14;
 use quire_proto::store::command::Kind;
-use quire_proto::store::{MemberCondition, UpdateMember};
+use quire_proto::store::{Member, MemberCondition, UpdateMember};
 
 use crate::{Cluster, clock};
 
@@ -14,6 +14,14 @@ use crate::{Cluster, clock};
 const INTERVAL: Duration = Duration::from_secs(2);
 
 impl Cluster {
+    /// What a member reports about itself. This node's own report is current, even if it cannot be committed.
+    pub fn condition_of(&self, member: &Member) -> MemberCondition {
+        if member.id == self.me().id.0 {
+            return self.health().own_condition(member, clock::monotonic_millis());
+        }
+        member.condition.clone().unwrap_or_default()
+    }
+
     /// Runs until it is dropped.
     pub(super) async fn publish_condition(&self) {
         loop {
@@ -26,10 +34,10 @@ impl Cluster {
 
     async fn store_condition(&self) -> anyhow::Result<()> {
         let Some(member) = rows::member(&self.view(), self.me().id)? else { return Ok(()) };
-        let stored = member.condition.unwrap_or_default();
-        let problems = self.health().own_problems(clock::monotonic_millis());
-        let current = MemberCondition { problems, ..stored.clone() };
-        if current == stored || rows::meta(&self.view())?.cluster_version < VERSION_14 {
+        let current = self.condition_of(&member);
+        if current == member.condition.unwrap_or_default()
+            || rows::meta(&self.view())?.cluster_version < VERSION_14
+        {
             return Ok(());
         }
 

@@ -1,13 +1,15 @@
 //! The node's I/O for `quire_coordinator::health`, and the hand-over of a leader that stops.
 
 mod condition;
+mod event_log;
 mod only_vote;
+mod readiness;
 pub(crate) mod task;
 
 use std::sync::MutexGuard;
 use std::time::Duration;
 
-use futures::future::join;
+use futures::future::join3;
 use quire_coordinator::health::{
     HandoverReason, HealthView, NodeHealth, PathChange, ProbeRoute, RouteVerdict,
 };
@@ -38,7 +40,8 @@ impl Cluster {
         stop: CancellationToken,
     ) -> anyhow::Result<()> {
         let host = NodeHost { cluster: &self, claim: Some(claim) };
-        stop.run_until_cancelled(join(task::run_health(&host), self.publish_condition())).await;
+        stop.run_until_cancelled(join3(task::run_health(&host), self.publish_condition(), self.log_events()))
+            .await;
         Ok(())
     }
 
@@ -167,13 +170,14 @@ impl HealthHost for NodeHost<'_> {
             (PathChange::Recovered, _) => {}
             (PathChange::Rerouted, Some(relay)) => {
                 tracing::warn!(
-                    %peer, %relay,
+                    peer = net.name_of(peer.0),
+                    relay = net.name_of(relay.0),
                     "no direct connection: relaying through another node; check the network and firewalls \
                      between this node and the peer"
                 )
             }
             (PathChange::Rerouted, None) => tracing::info!(
-                %peer,
+                peer = net.name_of(peer.0),
                 "no longer relaying: this node contacts the peer directly again"
             ),
         }
@@ -198,7 +202,12 @@ impl HealthHost for NodeHost<'_> {
     }
 
     async fn transfer_leader(&self, to: NodeId, reason: HandoverReason) {
-        tracing::info!(%to, ?reason, "about to hand the leadership over to another node");
+        let successor = self.cluster.proposer().net.name_of(to.0);
+        tracing::info!(
+            "{} hands the lead over to {successor}: {}",
+            self.cluster.me().name,
+            reason.in_words()
+        );
         self.health().handle_transfer(reason.in_words(), self.now());
         if let Err(error) = self.cluster.transfer_leader(to).await {
             tracing::info!(

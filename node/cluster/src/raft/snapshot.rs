@@ -23,13 +23,13 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use quire_coordinator::raft::log_retention;
-use quire_coordinator::store::tables::key_after;
+use quire_coordinator::store::tables::{RawRow, key_after};
 use quire_proto::cluster::{SnapshotEnd, SnapshotRows, StateRow};
 use ring::digest::{Context, SHA256};
 use rocksdb::WriteBatch;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
-use super::SnapshotMeta;
+use super::{SnapshotMeta, run_blocking};
 use crate::clock;
 use crate::storage::db::{DbView, LiveTables, NodeDb, STATE};
 
@@ -69,11 +69,12 @@ struct ResumePoint {
     next_key: Vec<u8>,
     digest: Context,
     rows: u64,
+    bytes: u64,
 }
 
 impl ResumePoint {
     fn start() -> Self {
-        ResumePoint { next_key: Vec::new(), digest: Context::new(&SHA256), rows: 0 }
+        ResumePoint { next_key: Vec::new(), digest: Context::new(&SHA256), rows: 0, bytes: 0 }
     }
 }
 
@@ -183,12 +184,37 @@ impl SnapshotReader {
         self.position.rows
     }
 
+    /// The size of those rows.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.position.bytes
+    }
+
+    /// Adds up the size of all rows of the view, in batches, so that dropping the future ends it.
+    pub(crate) fn count_all_bytes(&self) -> impl Future<Output = io::Result<u64>> + use<> {
+        let view = self.view.clone();
+        async move {
+            let mut bytes = 0;
+            let mut from = Vec::new();
+            loop {
+                let view = view.clone();
+                let page =
+                    run_blocking(move || Ok(view.raw_rows(&from, MAX_BATCH_ROWS, 16 * MAX_BATCH_BYTES)?))
+                        .await?;
+                let Some((last, _)) = page.last() else { return Ok(bytes) };
+
+                from = key_after(last);
+                bytes += size_of_rows(&page);
+            }
+        }
+    }
+
     /// The next batch, or `None` at the end. Blocks on the disk.
     pub(crate) fn next(&mut self) -> io::Result<Option<SnapshotRows>> {
         let page = self.view.raw_rows(&self.position.next_key, MAX_BATCH_ROWS, MAX_BATCH_BYTES)?;
         let Some((last, _)) = page.last() else { return Ok(None) };
 
         self.position.next_key = key_after(last);
+        self.position.bytes += size_of_rows(&page);
         let rows: Vec<StateRow> = page.into_iter().map(|(key, value)| StateRow { key, value }).collect();
         self.position.rows += rows.len() as u64;
         let batch = SnapshotRows { rows };
@@ -207,6 +233,10 @@ impl SnapshotReader {
             sha256: self.position.digest.finish().as_ref().to_vec().into(),
         }
     }
+}
+
+fn size_of_rows(rows: &[RawRow]) -> u64 {
+    rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum()
 }
 
 /// The slot for the one snapshot being received, held until it is installed or dropped. The rows of an

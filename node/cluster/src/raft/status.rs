@@ -42,13 +42,16 @@ pub struct RaftStatus {
     pub last_log: u64,
     /// Index of the last entry in the tables here.
     pub applied: u64,
-    /// On the leader: a majority has acknowledged it recently. On other nodes: the leader has sent a message recently.
+    /// On the leader: a majority has acknowledged it recently. On other nodes: the leader has sent a message recently, and
+    /// has a quorum itself.
     pub quorum: bool,
     /// The voters. During a membership change, both the old and the new ones.
     pub voters: BTreeSet<NodeId>,
     /// The voters after the last finished membership change. Operators are shown these, because new voters cannot
     /// replace a lost majority of the old ones until the change is finished.
     pub settled_voters: BTreeSet<NodeId>,
+    /// The sets of voters of which each needs a majority: one, or during a change the old and then the new one.
+    pub voter_sets: Vec<BTreeSet<NodeId>>,
     pub learners: BTreeSet<NodeId>,
     /// A membership change is under way.
     pub changing: bool,
@@ -99,6 +102,7 @@ impl RaftStatus {
             quorum,
             voters,
             settled_voters,
+            voter_sets,
             learners,
             changing,
             joint_target,
@@ -112,6 +116,7 @@ impl RaftStatus {
             && *quorum == other.quorum
             && *voters == other.voters
             && *settled_voters == other.settled_voters
+            && *voter_sets == other.voter_sets
             && *learners == other.learners
             && *changing == other.changing
             && *joint_target == other.joint_target
@@ -143,6 +148,21 @@ fn settled_voters(metrics: &RaftMetrics<TypeConfig>) -> BTreeSet<NodeId> {
     committed.first().into_iter().flatten().copied().map(NodeId).collect()
 }
 
+/// The sets of the committed configuration and of the latest one, each once.
+fn voter_sets(metrics: &RaftMetrics<TypeConfig>) -> Vec<BTreeSet<NodeId>> {
+    let committed = metrics.committed_membership_config.membership().get_joint_config();
+    let latest = metrics.membership_config.membership().get_joint_config();
+
+    let mut sets: Vec<BTreeSet<NodeId>> = Vec::new();
+    for ids in committed.iter().chain(latest) {
+        let set = ids.iter().copied().map(NodeId).collect();
+        if !sets.contains(&set) {
+            sets.push(set);
+        }
+    }
+    sets
+}
+
 fn compute_status(
     metrics: &RaftMetrics<TypeConfig>,
     leader_contact: &LeaderContact,
@@ -168,6 +188,7 @@ fn compute_status(
         }
         RaftRole::Follower | RaftRole::Learner => {
             metrics.current_leader.is_some()
+                && !leader_contact.lacks_quorum()
                 && leader_contact.silence().is_some_and(|(_, silence)| silence < silence_timeout)
         }
         RaftRole::Candidate => false,
@@ -185,6 +206,7 @@ fn compute_status(
         quorum,
         voters,
         settled_voters: settled_voters(metrics),
+        voter_sets: voter_sets(metrics),
         learners: membership.non_write_voter_ids().map(NodeId).collect(),
         changing: joint.len() > 1 || !is_committed,
         joint_target: (joint.len() > 1 && is_committed)
@@ -305,6 +327,7 @@ mod tests {
             metrics.committed_membership_config = Arc::clone(committed);
             metrics.membership_config = Arc::clone(latest);
             assert_eq!(settled_voters(&metrics), (1..=voters).map(NodeId).collect(), "{committed:?}");
+            assert_eq!(voter_sets(&metrics).len(), if voters == 1 { 2 } else { 1 });
         }
     }
 

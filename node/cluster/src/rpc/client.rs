@@ -151,6 +151,11 @@ impl RpcClient {
         rows::member(&self.0.store.view().ok()?, NodeId(node)).ok()?
     }
 
+    /// A node's name for the log, or its id if this node's tables do not have it.
+    pub(crate) fn name_of(&self, node: u64) -> String {
+        self.member_row(node).map_or_else(|| format!("node {node}"), |member| member.name)
+    }
+
     /// The member's row, with the address that was last reported for it.
     pub(super) fn member(&self, node: u64) -> Option<Member> {
         self.member_row(node).map(|row| self.0.address_overrides.resolve(row))

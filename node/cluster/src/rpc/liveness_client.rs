@@ -344,7 +344,7 @@ impl LivenessClient {
                 Err(error) if error.to_string().contains("UnknownIssuer") => {
                     if !has_logged_unknown_ca {
                         has_logged_unknown_ca = true;
-                        tracing::warn!(node, "{UNKNOWN_CA_MESSAGE}");
+                        tracing::warn!(node = self.net.name_of(node), "{UNKNOWN_CA_MESSAGE}");
                     }
                 }
                 Err(error) => {
@@ -397,14 +397,16 @@ impl LivenessClient {
         self.replies().handle_unreachable(node);
         self.update_admission();
 
-        self.down_nodes.send_if_modified(|down| {
+        let is_new = self.down_nodes.send_if_modified(|down| {
             let is_new = !down.contains_key(&NodeId(node));
             if is_new {
-                tracing::info!(node, "another node's process is down; `quire members` shows which");
                 down.insert(NodeId(node), clock::monotonic());
             }
             is_new
         });
+        if is_new {
+            tracing::info!("the process of {} is down", self.net.name_of(node));
+        }
     }
 
     fn mark_up(&self, node: u64) {

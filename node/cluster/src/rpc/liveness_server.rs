@@ -106,7 +106,7 @@ impl RaftService {
                 // An admitted process can get here too, if its log grew after it sent the introduction. It then
                 // retries.
                 tracing::info!(
-                    node,
+                    node = self.net.name_of(node),
                     ?verdict,
                     "refused to admit another node's process; if that node stops, its log says what to do"
                 );

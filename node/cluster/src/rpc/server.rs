@@ -58,16 +58,23 @@ struct LeaderMessage {
     at: Instant,
     /// How much later than usual the next message may come.
     pause: Duration,
+    lacks_quorum: bool,
 }
 
 impl LeaderContact {
-    fn record(&self, from: u64, pause_ms: u64) {
-        let message = LeaderMessage { from, at: clock::monotonic(), pause: Duration::from_millis(pause_ms) };
+    fn record(&self, from: u64, pause_ms: u64, lacks_quorum: bool) {
+        let pause = Duration::from_millis(pause_ms);
+        let message = LeaderMessage { from, at: clock::monotonic(), pause, lacks_quorum };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(message);
     }
 
     fn last(&self) -> Option<LeaderMessage> {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the last message said that the leader has lost its majority.
+    pub(crate) fn lacks_quorum(&self) -> bool {
+        self.last().is_some_and(|last| last.lacks_quorum)
     }
 
     /// The time of the last message, if any.
@@ -267,8 +274,10 @@ impl RaftService {
                 .await
                 .map_err(|_| Status::deadline_exceeded("the snapshot transfer timed out"))??;
 
-            match part.and_then(|part| part.part) {
+            let proto::SnapshotPart { part, percent } = part.unwrap_or_default();
+            match part {
                 Some(Part::Rows(rows)) => {
+                    self.net.health().set_snapshot_percent(Some(percent), clock::monotonic_millis());
                     let space_check = self.space_check.clone();
                     staging = run_blocking(move || {
                         space_check.check(0)?;
@@ -381,7 +390,8 @@ impl Service for RaftService {
         self.authorize_for_raft(&request, request.get_ref().envelope.as_ref())?;
 
         let request = request.into_inner();
-        let proto::AppendRequest { beat_ms, pause_ms, commit_delay_ms, .. } = request;
+        let proto::AppendRequest { beat_ms, pause_ms, commit_delay_ms, lacks_quorum, .. } = request;
+        let committed = request.committed.as_ref().map_or(0, |id| id.index);
         let from = request.envelope.as_ref().map_or(0, |envelope| envelope.from);
         let rpc = append_request(request)?;
         self.check_log_divergence(from, rpc.vote, rpc.prev_log_id.as_ref(), &rpc.entries).await?;
@@ -400,9 +410,11 @@ impl Service for RaftService {
             self.timing.heartbeat.set(followed_beat_ms(beat_ms, beat_before_ms, beat_now_ms));
             self.timing.record_commit_delay(commit_delay_ms);
 
+            let applied = self.status.borrow().applied;
             let mut health = self.net.health();
+            health.handle_commit_index(committed, applied, clock::monotonic_millis());
             is_settled = health.handle_leader_message(pause_ms, clock::monotonic_millis());
-            self.leader_contact.record(from, health.announced_pause_ms());
+            self.leader_contact.record(from, health.announced_pause_ms(), lacks_quorum);
         }
 
         Ok(Response::new(proto::AppendReply {
@@ -459,6 +471,7 @@ impl Service for RaftService {
 
         let snapshot = openraft::Snapshot { meta, snapshot: SnapshotPayload::Staged(staged) };
         let reply = self.raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable)?;
+        self.net.health().set_snapshot_percent(None, clock::monotonic_millis());
         Ok(Response::new(proto::SnapshotReply { vote: Some(wire::vote(&reply.vote)) }))
     }
 

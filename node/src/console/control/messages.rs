@@ -39,6 +39,20 @@ pub(crate) struct ProxyOptions {
 }
 
 #[derive(Deserialize, Serialize)]
+pub(crate) struct StopCheckOptions {
+    /// `None`: the node that answers.
+    pub(crate) node: Option<String>,
+}
+
+/// The reply if the node may stop.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct StopCheckReply {
+    pub(crate) node: String,
+    /// What stops with it although the quorum stays.
+    pub(crate) warning: Option<String>,
+}
+
+#[derive(Deserialize, Serialize)]
 pub(crate) struct SweepOptions {
     pub(crate) segment: Option<String>,
 }

@@ -28,7 +28,7 @@ pub(super) use devices::{
 };
 pub(super) use networks::{ReachabilityObject, UnitObject, lost_percent, rtt_ms};
 pub(crate) use searched::NetworkObject;
-pub(super) use status::{MemberObject, shown_raft_status};
+pub(super) use status::{MemberObject, why_not_ready};
 pub(crate) use status::{StatusObject, SweepsObject, UpstreamObject};
 
 /// Names by node id.

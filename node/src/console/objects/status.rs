@@ -3,8 +3,9 @@
 //! Any node shows which members are alive, without asking a peer. The leader's claim renewals carry the members
 //! that it hears and the state of the upstream link, so every node knows both a second later.
 
-use quire_cluster::{Cluster, DbView, RaftRole, RaftStatus, clock};
+use quire_cluster::{Cluster, DbView, DiskSpace, RaftRole, RaftStatus, clock};
 use quire_coordinator::health;
+use quire_coordinator::raft::readiness::NotReady;
 use quire_coordinator::raft::timing::{ELECTION_BEATS, NodeLatency, max_silence_ms};
 use quire_coordinator::schedule::progress;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
@@ -15,7 +16,7 @@ use quire_coordinator::store::tables::TableError;
 use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_proto::id::NodeId;
 use quire_proto::store::{Member, Meta, UnitRow};
-use quire_web::api::{non_empty, non_empty_list};
+use quire_web::api::{ApiTime, non_empty, non_empty_list};
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
@@ -41,6 +42,16 @@ pub(crate) struct StatusObject {
     /// The last log entry that this node applied.
     pub(crate) applied: u64,
     pub(crate) quorum: bool,
+    /// The number of voters that may fail now without the loss of the quorum. 0 on a node that is not up to date.
+    #[serde(default)]
+    #[schema(required)]
+    pub(crate) failure_tolerance: u32,
+    /// Why `/readyz` of this node fails. Absent if it is ready.
+    pub(crate) not_ready: Option<String>,
+    /// When a node last wrote a daily backup.
+    pub(crate) backup_at: Option<ApiTime>,
+    /// The node that has that backup.
+    pub(crate) backup_node: Option<String>,
     pub(crate) timing: TimingObject,
     /// Whose clock is off, and by how much, one sentence each.
     pub(crate) wrong_clocks: Option<Vec<String>>,
@@ -121,7 +132,7 @@ pub(crate) struct UpstreamObject {
 #[derive(Default, Deserialize, Serialize, ToSchema)]
 #[schema(as = Member)]
 pub(crate) struct MemberObject {
-    name: String,
+    pub(crate) name: String,
     id: u64,
     address: String,
     zone: String,
@@ -141,6 +152,12 @@ pub(crate) struct MemberObject {
     rtt_p99_ms: Option<f64>,
     /// `never` or `prefer`, if the node has that `--vote`.
     vote: Option<String>,
+    /// Its progress in words, while it catches up with the log.
+    pub(crate) catching_up: Option<String>,
+    /// When it wrote its latest daily backup.
+    backup_at: Option<ApiTime>,
+    /// What it reports about itself or a peer, such as a failed backup. Each also raises an alert.
+    pub(crate) problems: Option<Vec<String>>,
 }
 
 impl StatusObject {
@@ -163,8 +180,10 @@ impl StatusObject {
 
         // Without a quorum, what the last leader reported is stale.
         let clocks = if raft.quorum { wrong_clocks(&meta, &members) } else { Vec::new() };
-        let members =
+        let members: Vec<MemberObject> =
             members.iter().map(|member| member_object(cluster, member, &meta, &raft, totals)).collect();
+        let backups = members.iter().filter_map(|member| Some((member.backup_at?, member.name.clone())));
+        let (backup_at, backup_node) = backups.max_by_key(|(at, _)| at.0).unzip();
         let stale_reason = stale_link_reason(raft.quorum, cluster.health().is_claim_stale());
 
         Ok(StatusObject {
@@ -175,6 +194,10 @@ impl StatusObject {
             term: raft.term,
             applied: raft.applied,
             quorum: raft.quorum,
+            failure_tolerance: cluster.failure_tolerance(),
+            not_ready: why_not_ready(cluster),
+            backup_at,
+            backup_node,
             timing: timing_object(cluster),
             wrong_clocks: non_empty_list(clocks),
             overdue: meta.overdue.as_ref().filter(|_| raft.quorum).map(|overdue| overdue.what.clone()),
@@ -198,10 +221,24 @@ impl StatusObject {
 /// The Raft status to show with `tables`. A new node has no quorum until it has replayed the log through its own join.
 /// Before that, its tables list the member that it replaces as a live voter, and an operator would rebuild the next VM
 /// too early.
-pub(crate) fn shown_raft_status(cluster: &Cluster, tables: &DbView) -> Result<RaftStatus, TableError> {
+fn shown_raft_status(cluster: &Cluster, tables: &DbView) -> Result<RaftStatus, TableError> {
     let mut raft = cluster.watch_status().borrow().clone();
     raft.quorum &= rows::member(tables, cluster.me().id)?.is_some();
     Ok(raft)
+}
+
+/// Why this node is not ready, if it is not.
+pub(crate) fn why_not_ready(cluster: &Cluster) -> Option<String> {
+    let backlog = cluster.health().own_backlog(clock::monotonic_millis());
+    let is_disk_short = *cluster.disk_space().borrow() == DiskSpace::Short;
+
+    match (cluster.readiness(), backlog) {
+        (Err(why @ NotReady::NoQuorum), _) => Some(why.to_string()),
+        _ if is_disk_short => Some("the disk is nearly full".to_owned()),
+        (Err(why @ NotReady::CatchingUp), Some(backlog)) => Some(format!("{why}: {backlog}")),
+        (Err(why), _) => Some(why.to_string()),
+        (Ok(()), _) => None,
+    }
 }
 
 impl SweepsObject {
@@ -292,6 +329,7 @@ fn member_object(
     let id = NodeId(member.id);
     let heard = rows::node_liveness(meta, member.id);
     let owned = totals.of_node(id);
+    let condition = cluster.condition_of(member);
 
     // The leader's claim carries the members' latencies. If it has none, this node's own measurements are used.
     let reported = heard.map_or_else(NodeLatency::default, |heard| NodeLatency {
@@ -320,6 +358,9 @@ fn member_object(
         capabilities: member.capabilities.clone(),
         trouble: non_empty(health::member_problem(member, meta)),
         vote: (member.vote != 0).then(|| member.vote().as_str_name().to_lowercase()),
+        catching_up: cluster.backlog_of(member, meta).map(|backlog| backlog.to_string()),
+        backup_at: ApiTime::known(condition.backup_at_ms),
+        problems: non_empty_list(condition.problems.into_iter().map(|problem| problem.what).collect()),
         fsync_p99_ms: milliseconds(measured.fsync_us),
         rtt_p99_ms: milliseconds(measured.rtt_us),
     }

@@ -9,7 +9,6 @@ use axum::extract::{Form, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use quire_cluster::{Cluster, clock};
-use quire_coordinator::health;
 use quire_coordinator::settings::UpstreamMode;
 use quire_coordinator::state::timeline;
 use quire_coordinator::store::rows;
@@ -17,7 +16,7 @@ use quire_coordinator::store::tables::TableError;
 use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::Member;
-use quire_proto::upstream::{ReportedNode, ReportedTakeover};
+use quire_proto::upstream::ReportedTakeover;
 use quire_web::routing::{get, post};
 use quire_web::topology::{TopologyDiagram, TopologyFacts, UplinkCondition};
 use quire_web::{JsonRow, Notice};
@@ -71,16 +70,9 @@ fn build_diagram(cluster: &Cluster, status: &StatusObject) -> Result<TopologyDia
     let members = rows::members(&tables)?;
     let activity = cluster.with_unit_totals(|totals| cluster.activity(&meta, &members, totals))?;
 
-    let reported_node = |member: &Member| ReportedNode {
-        name: member.name.clone(),
-        zone: member.zone.clone(),
-        role: cluster.role_of(member).to_owned(),
-        leader: status.leader.as_ref() == Some(&member.name),
-        alive: cluster.is_alive(&meta, NodeId(member.id)),
-        draining: member.draining,
-        trouble: health::member_problem(member, &meta).to_owned(),
-        ..ReportedNode::default()
-    };
+    let leader = members.iter().find(|member| status.leader.as_ref() == Some(&member.name));
+    let leader = leader.map(|member| NodeId(member.id));
+    let reported_node = |member: &Member| cluster.reported_node(member, &meta, leader);
 
     let checks_in = UpstreamMode::parse(&status.upstream.mode) == Some(UpstreamMode::Normal);
     let uplink = match UpstreamState::parse(&status.upstream.state) {
@@ -140,11 +132,12 @@ async fn drain(
     Form(NodeForm { node }): Form<NodeForm>,
 ) -> Response {
     match members::drain(&state, &node, &caller.by).await {
-        Ok((0, _)) => Notice::success(format!("Node {node} is drained. Its work goes to other nodes.")).redirect("/"),
-        Ok((unassigned, all)) => Notice::warning(format!(
-            "Node {node} is drained. No other node can take {unassigned} of {all} address ranges, so their devices are not read."
-        ))
-        .redirect("/"),
+        Ok(warnings) if warnings.is_empty() => {
+            Notice::success(format!("Node {node} is drained. Its work goes to other nodes.")).redirect("/")
+        }
+        Ok(warnings) => {
+            Notice::warning(format!("Node {node} is drained. {}", warnings.join(" "))).redirect("/")
+        }
         Err(error) => show_result("/", Err(error)),
     }
 }

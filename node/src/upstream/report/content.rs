@@ -7,7 +7,6 @@ use quire_coordinator::discovery::networks::{self, AddressScope};
 use quire_coordinator::discovery::routers::SegmentVerdict;
 use quire_coordinator::discovery::segments::{self, SegmentState};
 use quire_coordinator::exposure;
-use quire_coordinator::health;
 use quire_coordinator::privacy::anonymous_actor;
 use quire_coordinator::privacy::hidden::HiddenNetworks;
 use quire_coordinator::profile;
@@ -116,6 +115,7 @@ pub(super) fn build(
         settings: reported_settings,
         update: crate::update::status(cluster)?,
         exposure,
+        failure_tolerance: Some(cluster.failure_tolerance()),
         truncated,
     };
 
@@ -205,16 +205,9 @@ fn timestamp(at_ms: u64) -> String {
 }
 
 fn nodes(cluster: &Cluster, meta: &Meta, hidden: &HiddenNetworks, members: &[Member]) -> Vec<ReportedNode> {
-    let node = |member: &Member| ReportedNode {
-        name: member.name.clone(),
-        address: hidden.redact(&member.address),
-        zone: member.zone.clone(),
-        role: cluster.role_of(member).to_owned(),
-        leader: member.id == cluster.me().id.0,
-        alive: cluster.is_alive(meta, NodeId(member.id)),
-        draining: member.draining,
-        version: member.release().to_owned(),
-        trouble: hidden.redact(health::member_problem(member, meta)),
+    let node = |member: &Member| {
+        let node = cluster.reported_node(member, meta, Some(cluster.me().id));
+        ReportedNode { address: hidden.redact(&node.address), trouble: hidden.redact(&node.trouble), ..node }
     };
     members.iter().map(node).collect()
 }

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use prost::Message as _;
 use quire_cluster::{ChangeSubscriber, Cluster, SettingsError, clock, tls};
+use quire_coordinator::raft::catch_up::Backlog;
 use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::store::rows;
@@ -154,10 +155,19 @@ impl FindingsCache {
 #[derive(Default, PartialEq)]
 struct ReportInputs {
     shape: ClusterShape,
-    /// Each member's role and links, which change without a change of the tables.
-    topology: Vec<(&'static str, ReportedLinks)>,
+    topology: Vec<MemberInputs>,
+    failure_tolerance: u32,
     update: Option<ReportedUpdate>,
     findings: Option<Arc<[DoctorFinding]>>,
+}
+
+/// What changes about a member without a change of its row.
+#[derive(PartialEq)]
+struct MemberInputs {
+    role: &'static str,
+    links: ReportedLinks,
+    /// Rounded, so that a node that catches up causes few reports.
+    backlog: Option<Backlog>,
 }
 
 #[derive(Clone, Copy)]
@@ -236,10 +246,21 @@ impl SiteReporter {
         }
     }
 
-    fn current_topology(&self, meta: &Meta) -> anyhow::Result<Vec<(&'static str, ReportedLinks)>> {
+    fn current_topology(&self, meta: &Meta) -> anyhow::Result<Vec<MemberInputs>> {
         let members = rows::members(&self.cluster.view())?;
-        let roles = members.iter().map(|member| self.cluster.role_of(member));
-        Ok(roles.zip(self.cluster.links(meta, &members)).collect())
+        let round = |backlog| match backlog {
+            Backlog::Everything => Backlog::Everything,
+            Backlog::Entries(entries) => Backlog::Entries(entries.next_power_of_two()),
+            Backlog::Snapshot(percent) => Backlog::Snapshot(percent / 5),
+        };
+
+        let inputs =
+            members.iter().zip(self.cluster.links(meta, &members)).map(|(member, links)| MemberInputs {
+                role: self.cluster.role_of(member),
+                links,
+                backlog: self.cluster.backlog_of(member, meta).map(round),
+            });
+        Ok(inputs.collect())
     }
 
     /// Returns what has changed for the Web Admin, if anything. `after_job` builds a report regardless of the pause.
@@ -256,7 +277,8 @@ impl SiteReporter {
         let routine_pause = pacing::scan_interval(SCANS_PER_BUILD * (units + meta.devices));
         let (findings, is_checking) = self.checks.poll(&shape, routine_pause);
         let update = crate::update::status(&self.cluster)?;
-        let inputs = ReportInputs { shape, topology, update, findings };
+        let failure_tolerance = self.cluster.failure_tolerance();
+        let inputs = ReportInputs { shape, topology, failure_tolerance, update, findings };
 
         let is_reported = |table: Table| !matches!(table, Table::Devices | Table::Alerts | Table::Units);
         let has_new_rows = changed.everything || changed.rows.iter().any(|(table, _)| is_reported(*table));

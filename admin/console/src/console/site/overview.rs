@@ -168,6 +168,11 @@ fn problem_count(findings: &[FindingOnPage]) -> u64 {
     findings.iter().filter(|finding| finding.is_problem).count() as u64
 }
 
+/// The collector with the latest daily backup. RFC 3339 times in UTC sort as text.
+fn latest_backup(report: &SiteReport) -> Option<&ReportedNode> {
+    report.nodes.iter().filter(|node| !node.backup_at.is_empty()).max_by_key(|node| &node.backup_at)
+}
+
 /// How the page shows a collector's state.
 struct CollectorStateText<'a> {
     word: &'static str,
@@ -181,6 +186,7 @@ fn collector_state(node: &ReportedNode) -> CollectorStateText<'_> {
         (false, true) => ("Offline", "bad", "Also drained"),
         (false, false) => ("Offline", "bad", ""),
         _ if !node.trouble.is_empty() => ("Cannot read printers", "bad", node.trouble.as_str()),
+        _ if !node.catching_up.is_empty() => ("Catching up", "warn", node.catching_up.as_str()),
         (true, true) => ("Drained", "warn", "Reads no printers until it is resumed"),
         _ if node.role == "witness" => {
             ("Online", "good", "Only helps the others to take over, and reads no printers")

@@ -17,3 +17,7 @@ quire_environment_text: |
   {% for name, value in quire_environment.items() %}
   {{ name }}={{ value | string | quote }}
   {% endfor %}
+# `ok-to-stop` came with release 0.7.0, like `failure_tolerance`. It never lets an only voter stop.
+quire_can_ask: >-
+  {{ 'failure_tolerance' in quire_status.stdout | from_json
+     and (quire_status.stdout | from_json).members | rejectattr('role', 'eq', 'learner') | list | length >= 3 }}

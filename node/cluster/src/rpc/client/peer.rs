@@ -1,8 +1,8 @@
 //! The client for one peer and one traffic class. It implements openraft's network, with its timeouts.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
@@ -39,6 +39,10 @@ const MIN_BYTES_PER_SECOND: u64 = 32 << 10;
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Heartbeats, claims and acknowledgements are smaller, and would not shrink.
 const MIN_COMPRESSED_BYTES: usize = 512;
+/// How long a snapshot waits for its size to be measured. A larger one starts without it.
+const SNAPSHOT_SIZE_WAIT: Duration = Duration::from_secs(1);
+/// How long a new leader assumes that it has a quorum.
+const NEW_LEADER_GRACE: Duration = Duration::from_secs(1);
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
@@ -50,11 +54,12 @@ pub(crate) struct PeerClient {
     class: TrafficClass,
     /// Whether a request that is being measured still waits for its reply.
     measuring: Arc<AtomicBool>,
+    created_at: Instant,
 }
 
 impl PeerClient {
     pub(super) fn new(net: RpcClient, target: u64, peer: RaftPeer, class: TrafficClass) -> Self {
-        PeerClient { net, target, peer, class, measuring: Arc::default() }
+        PeerClient { net, target, peer, class, measuring: Arc::default(), created_at: clock::monotonic() }
     }
 
     /// A gRPC client on the current connection.
@@ -94,6 +99,13 @@ impl PeerClient {
             true => Err(RPCError::Unreachable(Unreachable::from_string("this node has resigned"))),
             false => Ok(()),
         }
+    }
+
+    /// Whether this leader has lost its majority. openraft creates its clients after the election, of which the health task
+    /// learns a moment later.
+    fn lacks_quorum(&self) -> bool {
+        let age = clock::monotonic().saturating_duration_since(self.created_at);
+        age >= NEW_LEADER_GRACE && self.net.health().has_lost_quorum()
     }
 
     /// Runs a call with a timeout.
@@ -231,6 +243,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             beat_ms: timing.heartbeat.beat_ms(),
             pause_ms: content.pause_ms,
             commit_delay_ms: timing.commit_delay_ms(),
+            lacks_quorum: self.lacks_quorum(),
         };
 
         let transmission_time = Duration::from_secs(request.encoded_len() as u64 / MIN_BYTES_PER_SECOND);
@@ -356,14 +369,34 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     }
 }
 
-/// Feeds a snapshot into its stream, with at most four batches queued. Stops when the receiver is dropped.
+/// Sends a snapshot, and meanwhile measures its size, so that the receiver can show its progress.
 async fn stream_snapshot(
+    head: proto::SnapshotHead,
+    reader: SnapshotReader,
+    parts: tokio::sync::mpsc::Sender<proto::SnapshotPart>,
+) {
+    let all_bytes = OnceLock::new();
+    let counting = reader.count_all_bytes();
+    let mut count = std::pin::pin!(futures::future::maybe_done(async {
+        // `send_parts` reports a table that cannot be read.
+        if let Ok(bytes) = counting.await {
+            all_bytes.get_or_init(|| bytes);
+        }
+    }));
+
+    let _ = tokio::time::timeout(SNAPSHOT_SIZE_WAIT, &mut count).await;
+    tokio::join!(count, send_parts(head, reader, parts, &all_bytes));
+}
+
+/// Feeds a snapshot into its stream, with at most four batches queued. Stops when the receiver is dropped.
+async fn send_parts(
     head: proto::SnapshotHead,
     mut reader: SnapshotReader,
     parts: tokio::sync::mpsc::Sender<proto::SnapshotPart>,
+    all_bytes: &OnceLock<u64>,
 ) {
     use proto::snapshot_part::Part;
-    let part = |part| proto::SnapshotPart { part: Some(part) };
+    let part = |part| proto::SnapshotPart { part: Some(part), percent: 0 };
     if parts.send(part(Part::Head(head))).await.is_err() {
         return;
     }
@@ -373,7 +406,8 @@ async fn stream_snapshot(
         match page {
             Ok((Some(rows), returned)) => {
                 reader = returned;
-                if parts.send(part(Part::Rows(rows))).await.is_err() {
+                let percent = all_bytes.get().map_or(0, |all| 100 * reader.bytes() / all.max(&1)) as u32;
+                if parts.send(proto::SnapshotPart { percent, ..part(Part::Rows(rows)) }).await.is_err() {
                     return;
                 }
             }
