@@ -88,6 +88,7 @@ impl NodeOptions {
             witness: self.witness,
             vote: self.vote,
             is_unattended: self.join.is_some(),
+            peers: self.template.as_ref().map(|template| template.peers.clone()).unwrap_or_default(),
         }
     }
 }

@@ -324,7 +324,7 @@ async fn exit_if_fenced(
     data_dir: PathBuf,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let outdated = OptionFuture::from(template.as_ref().map(|template| template.wait_outdated(&cluster)));
+    let outdated = OptionFuture::from(template.as_ref().map(|template| template.watch_peers(&cluster)));
     let why = tokio::select! {
         why = cluster.wait_fenced() => why,
         Some(why) = outdated => why,
@@ -416,7 +416,7 @@ async fn start_cluster(
 ) -> anyhow::Result<(Cluster, Option<tokio::net::TcpListener>)> {
     if !options.needs_setup() {
         check_console_port(&options, console).await?;
-        return Ok((open_cluster(options).await?, None));
+        return Ok((open_cluster(options, console).await?, None));
     }
 
     let server = console::SetupServer::bind(options.start_options(), console).await?;
@@ -428,7 +428,7 @@ async fn start_cluster(
     Ok((cluster, Some(socket)))
 }
 
-async fn open_cluster(options: NodeOptions) -> anyhow::Result<Cluster> {
+async fn open_cluster(options: NodeOptions, console: SocketAddr) -> anyhow::Result<Cluster> {
     let data_dir = options.data_dir.clone();
     let start = options.start_options();
     let opened = match (&options.init, &options.join) {
@@ -451,9 +451,15 @@ async fn open_cluster(options: NodeOptions) -> anyhow::Result<Cluster> {
         if !quire_cluster::may_replace_directory(&data_dir, error) {
             return Ok(opened?);
         }
-        tracing::warn!(%error, "this node cannot use its data, and joins again by itself if its cluster has a quorum: `quire status` shows what it waits for");
+        tracing::warn!(%error, "this node cannot use its data, and joins again by itself if its cluster has a quorum and newer data: `quire status` shows what it waits for");
     }
-    Ok(Cluster::join_or_found(options.start_options(), template).await?)
+
+    tokio::select! {
+        // The directory is locked first, so that a second process never takes the port.
+        biased;
+        cluster = Cluster::join_or_found(options.start_options(), template) => Ok(cluster?),
+        never = console::serve_while_waiting(console) => match never {},
+    }
 }
 
 /// The long-lived tasks. When one ends, all are stopped.

@@ -431,7 +431,9 @@ fn every_source_file_has_a_header_comment() {
 /// `make test` leaves these crates out, and the rest of `make test-full` runs only ignored tests.
 #[test]
 fn every_test_outside_the_default_members_is_in_the_full_tier() {
-    let mut files = ["tests/sim", "tests/trials"].map(|folder| sources(&workspace().join(folder))).concat();
+    let mut files = ["tests/model", "tests/sim", "tests/trials"]
+        .map(|folder| sources(&workspace().join(folder)))
+        .concat();
     files.retain(|file| {
         let text = fs::read_to_string(file).unwrap();
         let tests = text.matches("#[test]").count() + text.matches("#[tokio::test").count();

@@ -1,9 +1,10 @@
-//! The state by which nodes join and are replaced without an operator: the cluster secret, how long members have been
-//! offline, and which former members may return.
+//! The rules by which nodes join and are replaced without an operator, and their state: the cluster secret, how long
+//! members have been offline, and which former members may return.
 //!
 //! Offline times count only while the cluster has a quorum, so neither a clock jump nor a shutdown of the site adds to them.
 
-use quire_proto::store::{AdmissionRow, Meta, OfflineMember};
+use quire_proto::cluster::GreetedMember;
+use quire_proto::store::{AdmissionRow, Member, Meta, OfflineMember};
 
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
@@ -11,6 +12,11 @@ use crate::version::VERSION_13;
 
 /// The key of the row in [`Table::Meta`].
 const KEY: &[u8] = b"admission";
+
+/// How long a member must be offline before a node with its name and its address replaces it.
+const REPLACE_AFTER_MS: u64 = 3_000;
+/// The same for a node with only one of both. The member may merely be restarting.
+const REPLACE_ELSEWHERE_AFTER_MS: u64 = 20_000;
 
 /// The end of a refusal that the joining node should outwait.
 pub const RETRY_ADVICE: &str = "it is replaced if it stays offline";
@@ -59,4 +65,121 @@ pub fn offline_for(tables: &impl TableRead, min_ms: u64) -> Result<Vec<u64>, Tab
         .filter(|member| served_ms.saturating_sub(member.since_ms) >= min_ms)
         .map(|member| member.id)
         .collect())
+}
+
+/// Whether the node that was the member `former_id` may join again by itself. If it cannot read its id, that is 0, and its
+/// name counts.
+pub fn may_return(members: &[Member], row: &AdmissionRow, former_id: u64, name: &str) -> bool {
+    let is_same = |id: u64, other: &str| id == former_id || (former_id == 0 && other == name);
+    members.iter().any(|other| is_same(other.id, &other.name))
+        || row.may_return.iter().any(|other| is_same(other.id, &other.name))
+}
+
+/// The offline members that a new node replaces: those with its name. With the secret, its address is enough, because the
+/// replaced node can then return by itself.
+///
+/// # Errors
+/// Why the node may not join.
+pub fn replaced_members<'m>(
+    members: &'m [Member],
+    row: &AdmissionRow,
+    meta: &Meta,
+    new: &Member,
+    has_secret: bool,
+) -> Result<Vec<&'m Member>, String> {
+    let replaced: Vec<&Member> =
+        members.iter().filter(|old| old.name == new.name || old.address == new.address).collect();
+
+    for old in &replaced {
+        if old.name != new.name && !has_secret {
+            return Err(address_in_use(old));
+        }
+        check_replaceable(old, new, row, meta)?;
+    }
+    Ok(replaced)
+}
+
+fn check_replaceable(old: &Member, new: &Member, row: &AdmissionRow, meta: &Meta) -> Result<(), String> {
+    let offline = row.offline.iter().find(|offline| offline.id == old.id);
+    let is_same_machine = old.name == new.name && old.address == new.address;
+    let after_ms = if is_same_machine { REPLACE_AFTER_MS } else { REPLACE_ELSEWHERE_AFTER_MS };
+    if offline.is_some_and(|offline| meta.served_ms.saturating_sub(offline.since_ms) >= after_ms) {
+        return Ok(());
+    }
+
+    let Member { name, address, .. } = old;
+    let may_be_gone = is_same_machine || offline.is_some();
+    Err(if may_be_gone && meta.cluster_version >= VERSION_13 {
+        format!("node `{name}` at {address} was alive a moment ago: {RETRY_ADVICE}")
+    } else if *name == new.name {
+        name_in_use(name)
+    } else {
+        address_in_use(old)
+    })
+}
+
+pub fn name_in_use(name: &str) -> String {
+    format!(
+        "a node named `{name}` is a member already: choose another --name, or, if that one is gone and its directory \
+         with it, `quire remove {name}` first"
+    )
+}
+
+fn address_in_use(member: &Member) -> String {
+    format!("node `{}` has the address {} already: choose another --advertise", member.name, member.address)
+}
+
+/// What a node knows of itself before it asks to join.
+#[derive(Clone, Copy, Debug)]
+pub struct JoinApplicant<'a> {
+    pub name: &'a str,
+    pub address: &'a str,
+    pub former_id: Option<u64>,
+    /// The addresses of `--peers`.
+    pub listed: &'a [String],
+    /// A member of the same name that has been online while this node ran.
+    pub seen_namesake: Option<u64>,
+}
+
+impl JoinApplicant<'_> {
+    /// The member that has this node's name, but is known to be another machine. The node must not ask to join, because the
+    /// cluster would let it replace that member during a reboot.
+    pub fn namesake<'m>(&self, members: &'m [GreetedMember]) -> Option<&'m GreetedMember> {
+        let is_listed = |address: &str| self.listed.iter().any(|listed| listed == address);
+        let is_other_machine = |member: &GreetedMember| {
+            member.is_online
+                || self.seen_namesake == Some(member.id)
+                || (is_listed(&member.address) && is_listed(self.address))
+        };
+
+        members.iter().find(|member| {
+            let is_elsewhere = member.address != self.address && self.former_id != Some(member.id);
+            member.name == self.name && is_elsewhere && is_other_machine(member)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offline_member_of_the_same_name_is_another_machine_if_it_was_seen_online_or_both_are_listed() {
+        let members = [GreetedMember { id: 7, name: "vm".into(), address: "a:1".into(), is_online: false }];
+        let listed = ["a:1", "b:1"].map(str::to_owned);
+        let rebuilt = JoinApplicant {
+            name: "vm",
+            address: "c:1",
+            former_id: None,
+            listed: &listed,
+            seen_namesake: None,
+        };
+        let has_namesake = |applicant: JoinApplicant<'_>| applicant.namesake(&members).is_some();
+
+        assert!(!has_namesake(rebuilt));
+        assert!(!has_namesake(JoinApplicant { address: "a:1", seen_namesake: Some(7), ..rebuilt }));
+        assert!(has_namesake(JoinApplicant { seen_namesake: Some(7), ..rebuilt }));
+        assert!(has_namesake(JoinApplicant { address: "b:1", ..rebuilt }));
+        assert!(!has_namesake(JoinApplicant { address: "b:1", former_id: Some(7), ..rebuilt }));
+    }
 }

@@ -12,7 +12,7 @@ use crate::store::rows::{day, number_key};
 use crate::store::tables::{Overlay, Table, TableError, TableRead};
 
 /// How many of the newest claims are kept: nearly three years of them at one a day.
-const MAX_CLAIMS: usize = 1_000;
+pub(super) const MAX_CLAIMS: usize = 1_000;
 
 /// Records the claim at `index`. For a renewal, `renewed_ms` is the time of the previous renewal, and only the first
 /// renewal of each day is recorded. Renewals matter because a leader that is rolled back together with its memory may

@@ -11,7 +11,9 @@
 //! - `clock_skew`: detection of wrong wall clocks.
 //! - `log_retention`: when the log is purged.
 //! - `slow_disk`: detection of slow disks.
-//! - `divergence`: detection of a rolled-back majority.
+//! - `introduction`, `divergence`: detection of a rolled-back or cloned node, and of a rolled-back majority.
+//! - `founding`, `admission`, `healing`: how nodes from one template found, join and repair their cluster.
+//! - `history`: the proof that a node needs to give up its data.
 //! - `rotation`, `upgrade`: rotation of the cluster key and the CA, and rolling upgrades.
 
 pub mod admission;
@@ -22,6 +24,9 @@ pub mod deadlines;
 pub mod divergence;
 pub mod fast_election;
 pub mod founding;
+pub mod healing;
+pub mod history;
+pub mod introduction;
 pub mod liveness;
 pub mod log_retention;
 pub mod membership;

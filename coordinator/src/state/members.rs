@@ -15,12 +15,7 @@ use crate::settings::format_duration_ms;
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
-use crate::version::VERSION_13;
 
-/// How long a member must be offline before a node with its name and its address replaces it.
-const REPLACE_AFTER_MS: u64 = 3_000;
-/// The same for a node with only one of both. The member may merely be restarting.
-const REPLACE_ELSEWHERE_AFTER_MS: u64 = 20_000;
 /// Beyond this, the oldest former members need an operator to return.
 const MAX_RETURNING_MEMBERS: usize = 100;
 
@@ -61,7 +56,7 @@ pub(super) fn join_with_secret(
 ) -> Result<Answer, TableError> {
     let Some(member) = &join.member else { return Ok(refuse("the join names no member")) };
     let row = admission::row(tables)?;
-    if row.secret.is_none_or(|secret| secret.id != join.secret_id) {
+    if row.secret.as_ref().is_none_or(|secret| secret.id != join.secret_id) {
         return Ok(refuse("the cluster secret was replaced or revoked: correct --secret"));
     }
 
@@ -71,20 +66,14 @@ pub(super) fn join_with_secret(
         return Ok(Answer::Node(same.id));
     }
 
-    let may_return = |former_id: u64| {
-        let is_same = |id: u64, name: &str| id == former_id || (former_id == 0 && name == member.name);
-        members.iter().any(|other| is_same(other.id, &other.name))
-            || row.may_return.iter().any(|other| is_same(other.id, &other.name))
-    };
-    if !join.former_id.is_none_or(may_return) {
+    if !join.former_id.is_none_or(|id| admission::may_return(&members, &row, id, &member.name)) {
         return Ok(refuse(admission::MAY_NOT_RETURN));
     }
 
     admit(tables, index, at_ms, member, Some(&join.secret_id))
 }
 
-/// Adds a member in place of the offline ones that have its name. With the secret, its address is enough, because
-/// the replaced node can then return by itself.
+/// Adds a member in place of the offline ones that it replaces.
 fn admit(
     tables: &mut Overlay<'_>,
     index: u64,
@@ -92,26 +81,23 @@ fn admit(
     member: &Member,
     secret_id: Option<&str>,
 ) -> Result<Answer, TableError> {
-    if let Err(why) = upgrade::check(&rows::meta(tables)?, member.cluster_version) {
+    let meta = rows::meta(tables)?;
+    if let Err(why) = upgrade::check(&meta, member.cluster_version) {
         return Ok(refuse(why));
     }
 
-    let mut replaced = rows::members(tables)?;
-    replaced.retain(|other| other.name == member.name || other.address == member.address);
-    for other in &replaced {
-        if other.name != member.name && secret_id.is_none() {
-            return Ok(refuse(address_in_use(other)));
-        }
-        if let Some(why) = why_not_replaced(tables, other, member)? {
-            return Ok(refuse(why));
-        }
-    }
+    let members = rows::members(tables)?;
+    let row = admission::row(tables)?;
+    let replaced = match admission::replaced_members(&members, &row, &meta, member, secret_id.is_some()) {
+        Ok(replaced) => replaced,
+        Err(why) => return Ok(refuse(why)),
+    };
 
     let mut what = rows::join_audit_text(&member.name);
     if let Some(id) = secret_id {
         what += &format!(" from {} with cluster secret {id}", member.address);
     }
-    for other in &replaced {
+    for other in replaced {
         delete_offline(tables, index, other)?;
         what += &format!(", and replaced the offline node `{}` (id {})", other.name, other.id);
     }
@@ -119,31 +105,6 @@ fn admit(
     tables.put(Table::Members, &number_key(index), &Member { id: index, ..member.clone() });
     audit(tables, index, at_ms, &member.name, what);
     Ok(Answer::Node(index))
-}
-
-fn why_not_replaced(tables: &Overlay<'_>, old: &Member, new: &Member) -> Result<Option<String>, TableError> {
-    let is_same_machine = old.name == new.name && old.address == new.address;
-    let after_ms = if is_same_machine { REPLACE_AFTER_MS } else { REPLACE_ELSEWHERE_AFTER_MS };
-    if admission::offline_for(tables, after_ms)?.contains(&old.id) {
-        return Ok(None);
-    }
-
-    let Member { name, address, .. } = old;
-    let may_be_gone = is_same_machine || admission::offline_for(tables, 0)?.contains(&old.id);
-    Ok(Some(if may_be_gone && rows::meta(tables)?.cluster_version >= VERSION_13 {
-        format!("node `{name}` at {address} was alive a moment ago: {}", admission::RETRY_ADVICE)
-    } else if *name == new.name {
-        format!(
-            "a node named `{name}` is a member already: choose another --name, or, if that one is gone and its directory \
-             with it, `quire remove {name}` first"
-        )
-    } else {
-        address_in_use(old)
-    }))
-}
-
-fn address_in_use(member: &Member) -> String {
-    format!("node `{}` has the address {} already: choose another --advertise", member.name, member.address)
 }
 
 pub(super) fn set_secret(

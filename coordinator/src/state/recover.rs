@@ -13,6 +13,8 @@ use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Link, Member, Recover};
 
 use crate::metering::expiry;
+use crate::raft::history::base_of;
+pub use crate::raft::history::next_base;
 use crate::raft::{admission, rotation};
 use crate::state::tokens;
 use crate::store::outcome::{audit, refuse};
@@ -20,18 +22,9 @@ use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError};
 use crate::upstream::{device_updates, outbox};
 
-/// Each recovery skips to the next multiple of 2^40. At 280 entries a second, the lost majority would need a century
-/// to get there. There is room for 2^23 recoveries, and for 8,000 in the 53 bits that JSON readers keep.
-const GAP_BITS: u32 = 40;
-
-/// Where numbering continues after a recovery of tables whose highest number is `last_used`.
-pub fn next_base(last_used: u64) -> u64 {
-    ((last_used >> GAP_BITS) + 1) << GAP_BITS
-}
-
 /// Whether no recovery lies between two numbers. Only a recovery takes a log past a multiple of 2^40.
 pub(crate) fn no_recovery_between(one: u64, other: u64) -> bool {
-    one >> GAP_BITS == other >> GAP_BITS
+    base_of(one) == base_of(other)
 }
 
 /// Makes `recover.keep` the only member. Answers `Done(false)` while the outbox is only partly renumbered; the caller

@@ -72,7 +72,7 @@ use bytes::Bytes;
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, RaftError};
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
-use quire_coordinator::raft::rotation;
+use quire_coordinator::raft::{history, rotation};
 use quire_coordinator::store::rows;
 use quire_proto::id::NodeId;
 use quire_proto::store::{CreateToken, Member, Meta, Outcome, command};
@@ -82,9 +82,10 @@ pub use admission::refusal;
 pub use health::NodeHost;
 pub use health::task::{HealthHost, timeout as host_timeout};
 pub use held_claim::while_claim_held;
-pub use lifecycle::addresses::{DEFAULT_PORT, default_name, detect_address};
+pub use lifecycle::addresses::{default_name, detect_address};
 pub use lifecycle::join_retry::JoinRetry;
 pub use lifecycle::open_error::OpenError;
+pub use lifecycle::peers::{DEFAULT_PORT, PeerList};
 pub use lifecycle::template::{ClusterTemplate, may_replace_directory};
 pub use pki::cluster_key::{ClusterKeys, KeyError};
 pub use pki::cluster_secret::ClusterSecret;
@@ -131,6 +132,8 @@ pub struct StartOptions {
     pub vote: Option<VoteOption>,
     /// No person waits for the result, so a join is retried for ten minutes.
     pub is_unattended: bool,
+    /// The node advertises the address by which these reach it, unless an option names one.
+    pub peers: PeerList,
 }
 
 /// This node's identity and addresses.
@@ -210,7 +213,7 @@ impl Cluster {
         start: StartOptions,
         template: &ClusterTemplate,
     ) -> Result<Cluster, OpenError> {
-        Box::pin(lifecycle::template::join_or_found(start, template)).await.map(Cluster::from_running)
+        Box::pin(lifecycle::newcomer::join_or_found(start, template)).await.map(Cluster::from_running)
     }
 
     /// Starts the node in an existing data directory.
@@ -247,6 +250,15 @@ impl Cluster {
 
     pub fn me(&self) -> &LocalNode {
         &self.inner.me
+    }
+
+    /// Whether this node founded the cluster with `--peers` of several machines, and none of them has joined yet.
+    pub fn is_lone_founder(&self) -> bool {
+        let view = self.view();
+        let is_only_member = || rows::members(&view).is_ok_and(|members| members.len() == 1);
+        let has_no_joins =
+            || lifecycle::greeting::history_of(&view).is_ok_and(|own| history::is_of_lone_founder(&own));
+        self.inner.peers.count > 1 && is_only_member() && has_no_joins()
     }
 
     /// This node's generations of the cluster key, without any that differs from the committed one.
@@ -492,7 +504,7 @@ impl Cluster {
         if !self.inner.is_address_detected {
             return std::future::pending().await;
         }
-        lifecycle::addresses::wait_for_replacement(&self.me().address).await
+        lifecycle::addresses::wait_for_replacement(&self.me().address, &self.inner.peers).await
     }
 
     /// Commits a join token that works once within `ttl`, and returns its text, which is stored nowhere.

@@ -9,12 +9,13 @@ use std::path::Path;
 
 use bytes::Bytes;
 use openraft::EntryPayload;
+pub use quire_coordinator::raft::introduction::{
+    LogPosition, check_introduction, reply_counts, should_remember,
+};
 use quire_coordinator::store::tables::{MemoryTables, Table};
 
-pub use super::admission::incarnations::{check_introduction, reply_counts, should_remember};
 pub use super::admission::{AdmissionReplies, AdmissionState};
 pub use super::health::task::{HealthHost, run_health};
-pub use super::raft::LogPosition;
 pub use super::raft::timing::followed_beat_ms;
 pub use super::storage::change_feed::ChangeFeed;
 

@@ -33,10 +33,7 @@ pub fn start_options(dir: &Path, name: &str) -> StartOptions {
         name: Some(name.to_owned()),
         zone: Some("hq".to_owned()),
         listen: Some(SocketAddr::from((own_host(), 0))),
-        advertise: None,
-        witness: false,
-        vote: None,
-        is_unattended: false,
+        ..StartOptions::default()
     }
 }
 

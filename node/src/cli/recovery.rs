@@ -115,9 +115,7 @@ pub(super) async fn restore(data_dir: PathBuf, restore: RestoreArgs) -> anyhow::
         zone: restore.zone,
         listen: restore.listen,
         advertise: restore.advertise,
-        witness: false,
-        vote: None,
-        is_unattended: false,
+        ..StartOptions::default()
     };
 
     let forms = restore.passphrase.as_ref().map(SecretText::passphrase_forms).unwrap_or_default();

@@ -55,6 +55,7 @@ pub(crate) use guard::TokenRole;
 pub(crate) use guard::sessions::{ConsoleSessions, console_url};
 pub(crate) use setup::join_line::JoinLine;
 pub(crate) use setup::socket::{ClusterChoice, SETUP_SOCKET, SetupRequest};
+pub(crate) use setup::waiting::serve_while_waiting;
 pub(crate) use setup::{SETUP_LINK_FILE, SetupServer, remove_setup_link};
 
 /// The state that all handlers share.

@@ -8,6 +8,7 @@
 
 pub(super) mod join_line;
 pub(super) mod socket;
+pub(super) mod waiting;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -3,6 +3,7 @@
 use quire_proto::id::fnv1a;
 
 use super::*;
+use crate::raft::history::tests::{history, lone_founder};
 
 const PEERS: usize = 3;
 
@@ -25,12 +26,41 @@ struct Machine {
     is_cut_off: bool,
 }
 
+fn member(cluster_id: Bytes, has_quorum: bool) -> PeerAnswer {
+    PeerAnswer::Member(MemberAnswer { cluster_id, has_quorum, ..MemberAnswer::default() })
+}
+
+fn empty(session: &'static str) -> PeerAnswer {
+    PeerAnswer::Empty { session: session.into(), founder: None }
+}
+
+/// The answers of peers that each have a name of their own.
+fn listed(answers: &[PeerAnswer]) -> Vec<AskedPeer> {
+    let asked = |(position, answer): (usize, &PeerAnswer)| AskedPeer {
+        address: format!("vm{position}"),
+        source: PeerSource::Listed(position),
+        answer: answer.clone(),
+    };
+    answers.iter().enumerate().map(asked).collect()
+}
+
+/// The step of the node with the session `a`, once it has had these answers for long.
+fn settled_step(former: &FormerData, peers: &[AskedPeer]) -> FoundingStep {
+    let mut rounds = FoundingRounds::new("a".into());
+    for _ in 1..EMPTY_ROUNDS {
+        assert_ne!(rounds.decide(former, peers), FoundingStep::Found);
+    }
+    rounds.decide(former, peers)
+}
+
 impl Machine {
     fn answer(&self) -> PeerAnswer {
         match (&self.process, &self.disk) {
             _ if self.is_cut_off => PeerAnswer::Unknown(String::new()),
-            (Process::Asking(rounds, _), _) => PeerAnswer::Empty { session: rounds.own_session.clone() },
-            (Process::Running, Some(id)) => PeerAnswer::Member { cluster_id: id.clone(), has_quorum: true },
+            (Process::Asking(rounds, _), _) => {
+                PeerAnswer::Empty { session: rounds.own_session.clone(), founder: Some(rounds.founder()) }
+            }
+            (Process::Running, Some(id)) => member(id.clone(), true),
             _ => PeerAnswer::Unknown(String::new()),
         }
     }
@@ -47,14 +77,14 @@ fn advance(machines: &mut [Machine; PEERS], me: usize, new_id: Bytes) {
             Process::Asking(rounds, answers)
         }
         Process::Asking(mut rounds, answers) => {
-            match rounds.decide(&[const { String::new() }; PEERS], &answers) {
+            match rounds.decide(&FormerData::Nothing, &listed(&answers)) {
                 FoundingStep::Join(peer) => Process::Joining(peer),
                 FoundingStep::Found => Process::Storing(new_id),
-                FoundingStep::Wait(_) => Process::Asking(rounds, Vec::new()),
+                FoundingStep::Wait(_) | FoundingStep::AwaitChoice(_) => Process::Asking(rounds, Vec::new()),
             }
         }
         Process::Joining(peer) => match &current[peer] {
-            PeerAnswer::Member { cluster_id, .. } => Process::Storing(cluster_id.clone()),
+            PeerAnswer::Member(member) => Process::Storing(member.cluster_id.clone()),
             _ => Process::Down,
         },
         Process::Storing(id) => {
@@ -91,15 +121,73 @@ fn no_order_of_boots_crashes_rebuilds_and_partitions_yields_two_clusters() {
 
 #[test]
 fn empty_nodes_wait_beside_a_survivor_and_for_a_list_with_one_machine_twice() {
-    let empty = |session: &'static str| PeerAnswer::Empty { session: session.into() };
-    let survivor = PeerAnswer::Member { cluster_id: "c".into(), has_quorum: false };
-    let peers = ["vm1", "vm2", "vm3"].map(str::to_owned);
-
-    for (third, advice) in [(survivor, "quire recover"), (empty("a"), "twice")] {
-        let mut rounds = FoundingRounds::new("a".into());
-        for _ in 0..3 {
-            let step = rounds.decide(&peers, &[empty("a"), empty("b"), third.clone()]);
-            assert!(matches!(&step, FoundingStep::Wait(why) if why.contains(advice)), "{step:?}");
-        }
+    for (third, advice) in [(member("c".into(), false), "quire recover"), (empty("a"), "twice")] {
+        let step = settled_step(&FormerData::Nothing, &listed(&[empty("a"), empty("b"), third]));
+        assert!(matches!(&step, FoundingStep::Wait(why) if why.contains(advice)), "{step:?}");
     }
+}
+
+#[test]
+fn first_address_of_a_name_founds_only_if_all_others_are_empty_and_take_it_for_the_first() {
+    let founds = |third: PeerAnswer| {
+        let mut peers = listed(&[empty("a"), empty("b"), third]);
+        peers.iter_mut().for_each(|peer| peer.source = PeerSource::Listed(0));
+        settled_step(&FormerData::Nothing, &peers) == FoundingStep::Found
+    };
+    let voting_for =
+        |founder: &'static str| PeerAnswer::Empty { session: "c".into(), founder: Some(founder.into()) };
+
+    assert!(founds(voting_for("a")));
+    assert!(founds(empty("a")), "a second address of the same machine");
+    assert!(!founds(voting_for("b")));
+    assert!(!founds(PeerAnswer::Unknown(String::new())));
+}
+
+#[test]
+fn node_with_former_data_joins_only_a_cluster_that_continues_its_history() {
+    let quorum = |history: HistorySummary| {
+        let is_lone_founder = history.alone_since.is_some();
+        let history = Some(history);
+        PeerAnswer::Member(MemberAnswer {
+            has_quorum: true,
+            history,
+            is_lone_founder,
+            ..MemberAnswer::default()
+        })
+    };
+    let newer = quorum(history(90, &[3], &[5, 40]));
+    let reverted = quorum(history(900, &[3, 30], &[5]));
+    let alone = quorum(lone_founder(900, &[3, 4]));
+    let own = FormerData::Readable(history(50, &[3], &[5, 40]));
+    let step = |former: &FormerData, answers: &[&PeerAnswer]| {
+        settled_step(former, &listed(&Vec::from_iter(answers.iter().copied().cloned())))
+    };
+
+    assert_eq!(step(&own, &[&alone, &newer]), FoundingStep::Join(1));
+    assert_eq!(step(&FormerData::Nothing, &[&alone, &newer]), FoundingStep::Join(1));
+    assert_eq!(step(&FormerData::Released, &[&reverted]), FoundingStep::Join(0));
+    assert_eq!(step(&own, &[&member(Bytes::new(), true)]), FoundingStep::Join(0), "release 0.6.0");
+
+    assert!(matches!(step(&own, &[&alone]), FoundingStep::Wait(_)));
+    assert!(matches!(step(&FormerData::Unreadable, &[&alone]), FoundingStep::Wait(_)));
+    assert!(
+        matches!(step(&own, &[&reverted]), FoundingStep::AwaitChoice(why) if why.contains("quire rejoin"))
+    );
+    assert!(matches!(step(&FormerData::Contradicted, &[&newer]), FoundingStep::AwaitChoice(_)));
+    assert!(matches!(step(&FormerData::Nothing, &[&newer, &reverted]), FoundingStep::AwaitChoice(_)));
+}
+
+#[test]
+fn calling_member_is_remembered_until_it_is_empty_and_a_stray_handshake_is_not() {
+    let mut callers = KnownCallers::default();
+    callers.note_member("vm0", Millis(0));
+    (0..MIN_MEMBER_CALLS).for_each(|_| callers.note_handshake("vm1", Millis(0)));
+    callers.note_handshake("laptop", Millis(0));
+    assert_eq!(callers.addresses(Millis(1)), ["laptop", "vm0", "vm1"]);
+
+    let next_day = Millis(86_400_000);
+    assert_eq!(callers.addresses(next_day), ["vm0", "vm1"]);
+
+    callers.forget_empty(&listed(&[empty("a"), PeerAnswer::Unknown(String::new())]));
+    assert_eq!(callers.addresses(next_day), ["vm1"]);
 }

@@ -20,7 +20,7 @@ use std::io;
 use openraft::EntryPayload;
 use openraft::async_runtime::watch::WatchReceiver;
 use quire_coordinator::raft::divergence;
-use quire_coordinator::state::recover;
+use quire_coordinator::raft::introduction::{StrangerVerdict, judge_stranger};
 use quire_coordinator::store::rows;
 use quire_proto::id::NodeId;
 use tonic::Status;
@@ -130,8 +130,13 @@ impl RaftService {
             return Ok(());
         }
 
+        // A sole voter that was rolled back must not take a node away from a working majority.
+        let status = self.status.borrow().clone();
+        let has_other_majority =
+            status.quorum && status.voters.len() > 1 && status.leader != Some(NodeId(from));
+
         // A leader that this node has not admitted stops itself. This node must not stop as well.
-        if self.incarnations.is_connected(from) {
+        if self.incarnations.is_connected(from) && !has_other_majority {
             self.fence_self(DIVERGED_MESSAGE);
         }
         Err(Status::unavailable("this node's log has diverged from the leader's"))
@@ -150,18 +155,13 @@ impl RaftService {
             return Ok(());
         }
 
-        if node > last_index {
-            self.fence_self(ROLLED_BACK_MESSAGE);
+        let was_ever_admitted = self.incarnations.was_ever_admitted(node).map_err(unavailable)?;
+        match judge_stranger(node, was_ever_admitted, last_index) {
+            StrangerVerdict::Removed => return Ok(()),
+            StrangerVerdict::OwnRollback => self.fence_self(ROLLED_BACK_MESSAGE),
+            StrangerVerdict::Unknown => {}
         }
-
-        // A node that this directory has never admitted must not be told that it was removed, unless the log's numbers
-        // were raised by a recovery or a restored backup.
-        let may_judge = self.incarnations.was_ever_admitted(node).map_err(unavailable)?
-            || last_index >= recover::next_base(0);
-        if node > last_index || !may_judge {
-            return Err(Status::unavailable(format!("node {node} is not known here")));
-        }
-        Ok(())
+        Err(Status::unavailable(format!("node {node} is not known here")))
     }
 
     /// Withdraws this process from Raft for good, which ends it.

@@ -6,22 +6,22 @@
 //! connected.
 //!
 //! Only voters remember introductions; a learner remembers only those of a sole voter. A learner is not
-//! connected to every node, so it could not tell a clone from the original (see [`should_remember`]).
+//! connected to every node, so it could not tell a clone from the original (see `should_remember`).
 //!
 //! Invariant: a stored number never decreases, and the records are not part of the replicated tables.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bytes::Bytes;
 use prost::Message;
+use quire_coordinator::raft::introduction::check_introduction;
 use quire_proto::cluster::attend_reply::Verdict;
 use quire_proto::cluster::{AttendReply, AttendRequest, Seen};
 use rocksdb::WriteBatch;
 use tokio::sync::broadcast;
 
 use crate::raft::wire;
-use crate::raft::{LogPosition, RaftPeer, entry_at};
+use crate::raft::{RaftPeer, entry_at};
 use crate::storage::db::{META, NodeDb, NodeDbError, key};
 
 /// Shared by the RPC server, which checks introductions, and the liveness client, which records
@@ -71,73 +71,6 @@ fn key_of(node: u64) -> Vec<u8> {
     [key::SEEN, node.to_be_bytes().as_slice()].concat()
 }
 
-/// Whether a log that ends with `last` lacks the committed entry `acked`. By Raft's rule a log with that entry
-/// ends at no lower index and in no earlier term. The term matters because an isolated leader may have written
-/// a long tail that was never committed.
-fn lacks_acked_entry(last: LogPosition, acked: LogPosition) -> bool {
-    last.index < acked.index || (last.term > 0 && last.term < acked.term)
-}
-
-/// Checks an introduction against the stored record `seen`, and against the session of the node's connected
-/// process, if it has one. On success returns the new record, if it changed.
-///
-/// # Errors
-/// The refusal to send.
-pub fn check_introduction(
-    connected_session: Option<&Bytes>,
-    seen: &Seen,
-    request: &AttendRequest,
-) -> Result<Option<Seen>, Box<AttendReply>> {
-    let refuse = |verdict: Verdict, LogPosition { term, index: acked }| {
-        Err(Box::new(AttendReply { verdict: verdict.into(), acked, term, ..AttendReply::default() }))
-    };
-
-    if connected_session.is_some_and(|session| *session != request.session) {
-        return refuse(Verdict::Duplicate, LogPosition { term: 0, index: 0 });
-    }
-
-    // If a new process has no higher start count, the directory has two histories.
-    let is_new = seen.session != request.session;
-    if is_new && request.boot <= seen.boot {
-        return refuse(Verdict::Older, LogPosition { term: 0, index: u64::MAX });
-    }
-
-    // A known process is checked too, because a virtual machine can be rolled back with its memory.
-    let last = LogPosition { term: request.term, index: request.last };
-    let acked = LogPosition { term: seen.term, index: seen.acked };
-    if lacks_acked_entry(last, acked) {
-        return refuse(Verdict::Older, acked);
-    }
-
-    Ok(is_new.then(|| Seen { boot: request.boot, session: request.session.clone(), ..seen.clone() }))
-}
-
-/// Whether `me` should store an introduction of `node`. Every process is connected to all voters, and a sole
-/// voter to all members, so these nodes recognise a clone. Any other node would take the clone for the newer
-/// process and refuse the original for good.
-pub fn should_remember(me: u64, node: u64, voters: &BTreeSet<u64>) -> bool {
-    voters.contains(&me) || voters.iter().all(|voter| *voter == node)
-}
-
-/// Whether a reply to an introduction counts. `last` is the term and index at which the local log ends now,
-/// and `seen` the record of the replying node. A refusal can be outdated, because an admitted process's log
-/// keeps growing, and so does the peers' record of it. A welcome is worthless from a node that has less than
-/// it once acknowledged, because that node was itself rolled back.
-pub fn reply_counts(reply: &AttendReply, last: LogPosition, seen: &Seen) -> bool {
-    match reply.verdict() {
-        Verdict::Older => {
-            let acked = LogPosition { term: reply.term, index: reply.acked };
-            lacks_acked_entry(last, acked)
-        }
-        Verdict::Welcome => {
-            let Some(theirs) = reply.last else { return true };
-            let acked = LogPosition { term: seen.term, index: seen.acked };
-            !lacks_acked_entry(LogPosition { term: theirs.term, index: theirs.index }, acked)
-        }
-        Verdict::Duplicate | Verdict::Leaving | Verdict::Removed => true,
-    }
-}
-
 impl IncarnationTable {
     pub(crate) fn new(store: NodeDb) -> Self {
         IncarnationTable { store, connected: Arc::default(), duplicates: broadcast::Sender::new(16) }
@@ -177,7 +110,7 @@ impl IncarnationTable {
     }
 
     /// Checks an introduction. An admitted process counts as connected while it holds the guard. For
-    /// `remember`, see [`should_remember`].
+    /// `remember`, see `should_remember`.
     pub(crate) fn admit(
         &self,
         node: u64,
@@ -234,6 +167,7 @@ impl IncarnationTable {
 
 #[cfg(test)]
 mod tests {
+    use quire_coordinator::raft::introduction::{LogPosition, reply_counts};
     use quire_proto::cluster::entry::Payload;
     use quire_proto::cluster::{Entry, LogId};
 

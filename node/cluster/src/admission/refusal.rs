@@ -18,6 +18,7 @@ use crate::storage::newer_format;
 const REFUSED_FILE: &str = "refused";
 /// The start of the refusal of a clone, in every release.
 const DUPLICATE_PREFIX: &str = "duplicate node id";
+const DIVERGED_PREFIX: &str = "most other nodes were put back";
 /// The operator deletes this file after repairing the database.
 const DAMAGED_FILE: &str = "damaged";
 const REJOIN_REQUESTED: &str = "an operator has asked this node to join again, for which it needs --secret or a token. Paste the \
@@ -70,17 +71,22 @@ pub fn permanent_reason(data_dir: &Path) -> Option<String> {
     read(data_dir).filter(|why| !why.starts_with(DUPLICATE_PREFIX))
 }
 
-/// Whether a refusal says that the cluster has gone on without this directory. A clone's original still runs, and a node
-/// whose log has diverged may hold the newest state.
-pub(crate) fn is_outdated(why: &str) -> bool {
-    ["this node was removed", "data directory is older", REJOIN_REQUESTED]
+/// Whether the node's log has contradicted a leader's. It may hold the newest state.
+pub(crate) fn has_diverged(data_dir: &Path) -> bool {
+    read(data_dir).is_some_and(|why| why.starts_with(DIVERGED_PREFIX))
+}
+
+/// Whether a node with this refusal looks for a cluster to join, which must still prove a newer history. A clone does not,
+/// because its original runs.
+pub(crate) fn may_join_again(why: &str) -> bool {
+    ["this node was removed", "data directory is older", DIVERGED_PREFIX, REJOIN_REQUESTED]
         .iter()
         .any(|start| why.starts_with(start))
 }
 
 /// Whether a node that has just stopped may join again by itself at its next start.
 pub fn may_heal(data_dir: &Path) -> bool {
-    read(data_dir).map_or_else(|| check_damage(data_dir).is_err(), |why| is_outdated(&why))
+    read(data_dir).map_or_else(|| check_damage(data_dir).is_err(), |why| may_join_again(&why))
 }
 
 /// For a refused node, the text that follows "no node runs on DIR", and the advice for the operator.

@@ -1,15 +1,14 @@
 //! A node's listen address, advertised address, name and zone, with their defaults.
 
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use ipnet::IpNet;
 use tokio::net::TcpListener;
 
 use super::join::{check_address, check_name};
+use super::peers::{DEFAULT_PORT, PeerList, PeerLookup, PeerTarget};
 use crate::{OpenError, StartOptions};
-
-/// The default port for connections between nodes.
-pub const DEFAULT_PORT: u16 = 7440;
 
 /// Time between two checks that the host still has a detected address.
 const ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -25,73 +24,130 @@ pub(crate) struct NodeAddresses {
     pub(crate) listener: TcpListener,
     pub(crate) listen: SocketAddr,
     pub(crate) advertise: String,
-    /// No option named an address, so `advertise` comes from the routing table.
+    /// No option named an address, so `advertise` comes from the host's interfaces and routes.
     pub(crate) detected: bool,
+    pub(crate) peers: PeerHosts,
+}
+
+/// The machines of `--peers`, as resolved at the start.
+#[derive(Clone, Default)]
+pub(crate) struct PeerHosts {
+    /// Without loopback addresses, to which a host's own name may resolve.
+    ips: Vec<IpAddr>,
+    pub(crate) count: usize,
+}
+
+impl PeerHosts {
+    pub(super) async fn resolve(peers: &PeerList) -> Self {
+        let mut targets = peers.resolve(PeerLookup::Cached).await;
+        targets.retain(PeerTarget::is_listed);
+
+        let ips = targets.iter().filter_map(PeerTarget::ip).filter(|ip| !ip.is_loopback()).collect();
+        PeerHosts { ips, count: targets.len() }
+    }
+
+    /// The addresses of `own` that are listed. Failing that, those in a network with a peer.
+    fn preferred(&self, own: &[IpNet]) -> Vec<IpAddr> {
+        let listed: Vec<IpAddr> = own.iter().map(IpNet::addr).filter(|ip| self.ips.contains(ip)).collect();
+        if !listed.is_empty() {
+            return listed;
+        }
+        own.iter().filter(|network| self.ips.iter().any(|ip| network.contains(ip))).map(IpNet::addr).collect()
+    }
+
+    /// The address by which the peers reach this host. With a NAT card, the default route would give another.
+    fn own_ip(&self) -> Option<IpAddr> {
+        let preferred = self.preferred(&own_networks()).first().copied();
+        preferred.or_else(|| self.ips.iter().find_map(|peer| source_towards(*peer))).or_else(outward_ip)
+    }
 }
 
 impl NodeAddresses {
+    /// [`NodeAddresses::bind`] for a new node.
+    pub(crate) async fn bind_for(start: &StartOptions) -> Result<Self, OpenError> {
+        let peers = PeerHosts::resolve(&start.peers).await;
+        NodeAddresses::bind(start.listen, start.advertise.clone(), peers).await
+    }
+
     /// Binds the listener and determines the address to advertise.
-    pub(crate) async fn bind(
+    pub(super) async fn bind(
         listen: Option<SocketAddr>,
         advertise: Option<String>,
+        peers: PeerHosts,
     ) -> Result<Self, OpenError> {
-        let requested = listen.unwrap_or(SocketAddr::from(([0, 0, 0, 0], DEFAULT_PORT)));
+        let detected = advertise.is_none() && listen.is_none();
+        let own_ip = if detected { Some(peers.own_ip().ok_or(OpenError::NoRoute)?) } else { None };
+
+        let any_ip = unspecified_like(own_ip.unwrap_or(Ipv4Addr::UNSPECIFIED.into()));
+        let requested = listen.unwrap_or(SocketAddr::new(any_ip, DEFAULT_PORT));
         let listen_error = |reason| OpenError::Listen(requested, reason);
         let listener = quire_platform::tcp::listen(requested).await.map_err(listen_error)?;
         let bound = listener.local_addr().map_err(listen_error)?;
 
-        let detected = advertise.is_none() && listen.is_none();
-        let advertise = match advertise {
-            Some(advertise) => advertise,
-            None if !bound.ip().is_unspecified() => bound.to_string(),
-            None if listen.is_some() => {
+        let advertise = match (advertise, own_ip) {
+            (Some(advertise), _) => advertise,
+            (None, Some(ip)) => SocketAddr::new(ip, bound.port()).to_string(),
+            (None, None) if !bound.ip().is_unspecified() => bound.to_string(),
+            (None, None) => {
                 return Err(OpenError::Address(format!(
                     "--listen {requested} is every address of this host: say with --advertise HOST:PORT which one other nodes reach"
                 )));
             }
-            None => detect_address(bound.port())?,
         };
         check_address(&advertise).map_err(|why| OpenError::Address(format!("--advertise {why}")))?;
 
-        Ok(NodeAddresses { listener, listen: bound, advertise, detected })
+        Ok(NodeAddresses { listener, listen: bound, advertise, detected, peers })
     }
+}
+
+fn own_networks() -> Vec<IpNet> {
+    quire_platform::routes::addresses().into_iter().map(|address| address.network).collect()
+}
+
+fn unspecified_like(ip: IpAddr) -> IpAddr {
+    if ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
+}
+
+/// The address from which this host would send to `destination`. Connecting a UDP socket only picks a route.
+fn source_towards(destination: IpAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind((unspecified_like(destination), 0)).ok()?;
+    socket.connect((destination, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
+}
+
+/// The source address of the default route, which leads to TEST-NET-1 (RFC 5737).
+fn outward_ip() -> Option<IpAddr> {
+    source_towards(Ipv4Addr::new(192, 0, 2, 1).into())
 }
 
 /// This host's outward address according to the routing table. Sends no packet.
 pub fn detect_address(port: u16) -> Result<String, OpenError> {
-    let route = UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
-        // TEST-NET-1 (RFC 5737): connecting a UDP socket only picks a route.
-        socket.connect("192.0.2.1:9")?;
-        socket.local_addr()
-    });
-
-    match route.map(|address| address.ip()) {
-        Ok(ip @ IpAddr::V4(_)) if !ip.is_unspecified() => Ok(SocketAddr::new(ip, port).to_string()),
-        _ => Err(OpenError::NoRoute),
-    }
+    Ok(SocketAddr::new(outward_ip().ok_or(OpenError::NoRoute)?, port).to_string())
 }
 
-/// The new address to advertise, if this host no longer has the `detected` one.
-pub(super) fn replacement_address(detected: &str) -> Option<String> {
+/// The new address to advertise, if this host no longer has the `detected` one, or has one that is nearer to its peers.
+pub(super) fn replacement_address(detected: &str, peers: &PeerHosts) -> Option<String> {
     let previous: SocketAddr = detected.parse().ok()?;
     let is_still_assigned = UdpSocket::bind((previous.ip(), 0)).is_ok();
-    if is_still_assigned {
+    let preferred = peers.preferred(&own_networks());
+    if is_still_assigned && (preferred.is_empty() || preferred.contains(&previous.ip())) {
         return None;
     }
 
-    detect_address(previous.port()).ok().filter(|current| current != detected)
+    // The stored listen address has the previous one's family.
+    let current = peers.own_ip().filter(|ip| *ip != previous.ip() && ip.is_ipv4() == previous.is_ipv4())?;
+    Some(SocketAddr::new(current, previous.port()).to_string())
 }
 
 /// Waits until another address has taken the place of a detected one, and returns it.
-pub(crate) async fn wait_for_replacement(detected: &str) -> String {
-    let own_addresses: Vec<IpAddr> =
-        quire_platform::routes::addresses().into_iter().map(|address| address.network.addr()).collect();
+pub(crate) async fn wait_for_replacement(detected: &str, peers: &PeerHosts) -> String {
+    let own_addresses: Vec<IpAddr> = own_networks().iter().map(IpNet::addr).collect();
     let polls_needed = |address: &str| match address.parse::<SocketAddr>() {
         Ok(address) if own_addresses.contains(&address.ip()) => POLLS_FOR_OTHER_LINK,
         _ => POLLS_FOR_NEW_ADDRESS,
     };
 
-    wait_until_stable(ADDRESS_POLL_INTERVAL, polls_needed, || replacement_address(detected)).await
+    wait_until_stable(ADDRESS_POLL_INTERVAL, polls_needed, || replacement_address(detected, peers)).await
 }
 
 /// Polls until `replacement` has named the same address as often in a row as that address needs.
@@ -135,9 +191,19 @@ pub(crate) fn name_and_zone(start: &StartOptions) -> Result<(String, String), Op
 mod tests {
     use super::*;
 
+    #[test]
+    fn node_prefers_its_listed_address_and_then_one_beside_a_peer_to_that_of_a_nat_card() {
+        let own = ["10.0.2.15/24", "10.9.0.5/24", "10.9.0.12/24"].map(|network| network.parse().unwrap());
+        let preferred = |peer: [u8; 4]| PeerHosts { ips: vec![peer.into()], count: 1 }.preferred(&own);
+
+        assert_eq!(preferred([10, 9, 0, 12]), [own[2].addr()]);
+        assert_eq!(preferred([10, 9, 0, 11]), [own[1].addr(), own[2].addr()]);
+        assert!(preferred([10, 8, 0, 11]).is_empty());
+    }
+
     #[tokio::test]
     async fn advertised_address_is_replaced_only_by_one_seen_in_enough_consecutive_polls() {
-        assert_eq!(replacement_address("127.0.0.1:7440"), None, "this host has it");
+        assert_eq!(replacement_address("127.0.0.1:7440", &PeerHosts::default()), None, "this host has it");
 
         let mut seen = ["wlan", "wlan", "", "wlan", "wlan", "a", "", "a", "b", "b"].into_iter();
         let next = || seen.next().filter(|address| !address.is_empty()).map(str::to_owned);

@@ -2,35 +2,45 @@
 //! server of a node that is no member yet.
 
 use std::collections::HashMap;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::join_all;
+use quire_coordinator::raft::founding::KnownCallers;
+use quire_coordinator::raft::healing::MemberAnswer;
+use quire_coordinator::raft::history;
 use quire_proto::cluster::door_client::DoorClient;
 use quire_proto::cluster::door_server::Door;
-use quire_proto::cluster::{ClockReply, ClockRequest, GreetReply, GreetRequest, JoinReply, JoinRequest};
+use quire_proto::cluster::{
+    ClockReply, ClockRequest, GreetReply, GreetRequest, HistorySummary, JoinReply, JoinRequest,
+};
 use quire_web::LimitedListener;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
-use super::join::certificate_names;
+use super::join::{certificate_names, check_address};
+use super::peers::{DEFAULT_PORT, PeerTarget};
 use crate::clock;
 use crate::pki::cluster_secret::{ClusterSecret, Prover};
+use crate::raft::wire;
 use crate::rpc::anonymous::AnonymousCaller;
 use crate::rpc::client::{channel_over, dial};
-use crate::rpc::listener::{MAX_UNAUTHENTICATED_CONNECTIONS, serve_without_raft};
+use crate::rpc::listener::{MAX_UNAUTHENTICATED_CONNECTIONS, received_alert, serve_without_raft};
+use crate::storage::db::{DbView, key};
 use crate::tls::{self, Acceptor, ClusterCa, Connector, TlsError, TlsIdentity, TlsKeyPair, TrustStore};
 
+/// The pause between two rounds of greetings.
+pub(super) const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a wrong proof, no proof from that address is checked for this long.
 const WRONG_PROOF_PAUSE: Duration = Duration::from_secs(1);
 /// While so many addresses are paused, all are.
 const MAX_PAUSED_ADDRESSES: usize = 256;
-/// How long a call from a member shows that its cluster still runs.
-const MEMBER_CALL_TTL: Duration = Duration::from_secs(15);
 
 /// A connection to a node that has proved the secret.
 pub(super) struct GreetedPeer {
@@ -40,7 +50,78 @@ pub(super) struct GreetedPeer {
     pub(super) proof: Bytes,
 }
 
-pub(super) async fn greet(address: &str, secret: &ClusterSecret) -> Result<GreetedPeer, Status> {
+/// A problem of this node that its greetings tell one member with a quorum, which raises the alert.
+#[derive(Default)]
+pub(super) struct ProblemReport {
+    pub(super) text: Option<String>,
+    /// The first address that had a quorum in the last round.
+    receiver: Option<String>,
+}
+
+impl ProblemReport {
+    pub(super) fn has_receiver(&self) -> bool {
+        self.receiver.is_some()
+    }
+}
+
+/// Greets all targets at once, and returns the results in their order.
+pub(super) async fn greet_all(
+    targets: &[PeerTarget],
+    secret: &ClusterSecret,
+    request: GreetRequest,
+    report: &mut ProblemReport,
+) -> Vec<Result<GreetedPeer, Status>> {
+    let mut greetings = Vec::new();
+    for target in targets {
+        let is_receiver = report.receiver.as_ref() == Some(&target.address);
+        let problem = report.text.clone().filter(|_| is_receiver).unwrap_or_default();
+        let request = GreetRequest { problem, ..request.clone() };
+        greetings.push(async move {
+            match &target.lookup_error {
+                Some(why) => Err(Status::unavailable(why)),
+                None => greet(&target.address, secret, request).await,
+            }
+        });
+    }
+    let greeted = join_all(greetings).await;
+
+    // Release 0.6.0, which sends no history, would ignore the problem.
+    let can_report = |peer: &GreetedPeer| peer.reply.has_quorum && peer.reply.history.is_some();
+    let receiver = greeted.iter().position(|peer| peer.as_ref().is_ok_and(can_report));
+    report.receiver = receiver.map(|position| targets[position].address.clone());
+    greeted
+}
+
+/// Why a greeting failed. The text may come from a server that has proved nothing.
+pub(super) fn failure_text(status: &Status) -> String {
+    status.message().chars().filter(|c| !c.is_control()).take(200).collect()
+}
+
+/// A member's reply, as the decisions see it. `own_certificate` is that of a caller that is a member itself.
+pub(super) fn member_answer(reply: &GreetReply, own_certificate: Option<&[u8]>) -> MemberAnswer {
+    // The certificate that a join stores is provisional: only its key and its issuer are those that the node presents.
+    let identity = |der: &[u8]| tls::parse_cert(der).map(|(info, _)| (info.public_key, info.issuer));
+    let own = own_certificate.and_then(identity);
+
+    MemberAnswer {
+        cluster_id: reply.cluster_id.clone(),
+        has_quorum: reply.has_quorum,
+        history: reply.history.clone(),
+        is_lone_founder: reply
+            .history
+            .as_ref()
+            .map_or(reply.certificates.len() == 1, history::is_of_lone_founder),
+        knows_caller: own.is_some() && reply.certificates.iter().any(|der| identity(der) == own),
+    }
+}
+
+/// The history of a node's tables. Blocks on the disk.
+pub(crate) fn history_of(view: &DbView) -> io::Result<HistorySummary> {
+    let applied = wire::decode_log_id("the id of the last applied log entry", view.meta(key::APPLIED)?)?;
+    history::summarize(view, applied.map_or(0, |id| id.index)).map_err(io::Error::other)
+}
+
+async fn greet(address: &str, secret: &ClusterSecret, request: GreetRequest) -> Result<GreetedPeer, Status> {
     let stream = dial(address, &Connector::unverified(), "node.quire").await?;
     let binding =
         tls::session_binding(stream.inner().get_ref().1).ok_or_else(|| Status::internal("no TLS session"))?;
@@ -48,7 +129,7 @@ pub(super) async fn greet(address: &str, secret: &ClusterSecret) -> Result<Greet
 
     let call = async {
         let mut client = DoorClient::new(channel_over(stream).await?);
-        let reply = client.greet(GreetRequest { proof: proof.clone() }).await?.into_inner();
+        let reply = client.greet(GreetRequest { proof: proof.clone(), ..request }).await?.into_inner();
         Ok::<_, Status>(GreetedPeer { reply, client, proof })
     };
     match tokio::time::timeout(GREETING_TIMEOUT, call).await {
@@ -102,43 +183,46 @@ impl ProofChecker {
     }
 }
 
+/// The members that have called a waiting node; clones share them.
+#[derive(Clone, Default)]
+pub(super) struct SharedCallers(Arc<Mutex<KnownCallers>>);
+
+impl SharedCallers {
+    pub(super) fn lock(&self) -> MutexGuard<'_, KnownCallers> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// The answers of a node that waits for its cluster.
 struct WaitingNode {
     secret: ClusterSecret,
     proofs: ProofChecker,
     /// Without a proof. `None` for a former member. It is closed when the node stops waiting.
     reply: watch::Receiver<Option<GreetReply>>,
-    member_call: Arc<Mutex<Option<(IpAddr, Instant)>>>,
+    callers: SharedCallers,
 }
 
 /// Answers greetings with `reply` until it is dropped.
 pub(super) async fn serve_while_waiting(
     listener: TcpListener,
     secret: ClusterSecret,
-    reply: Option<GreetReply>,
+    reply: watch::Receiver<Option<GreetReply>>,
+    callers: SharedCallers,
 ) -> Result<(), TlsError> {
-    let (_still_waiting, reply) = watch::channel(reply);
-    let member_call = Arc::default();
-    let service =
-        WaitingNode { secret, proofs: ProofChecker::default(), reply, member_call: Arc::clone(&member_call) };
+    let service = WaitingNode { secret, proofs: ProofChecker::default(), reply, callers: callers.clone() };
 
-    // A member that is not in `--peers` shows itself only by calling the node that used to be here.
+    // A member without the template shows itself only by calling the node that used to be here. It probably has the same port.
+    let port = listener.local_addr().map_or(DEFAULT_PORT, |address| address.port());
     let on_refusal = move |peer: SocketAddr, error: TlsError| {
-        if has_rejected_certificate(&error) {
-            *member_call.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some((peer.ip(), clock::monotonic()));
+        if received_alert(&error) == Some(rustls::AlertDescription::UnknownCA) {
+            let address = SocketAddr::new(peer.ip().to_canonical(), port).to_string();
+            callers.lock().note_handshake(&address, clock::monotonic_millis());
         }
     };
 
     let listener = LimitedListener::new(listener, MAX_UNAUTHENTICATED_CONNECTIONS);
     serve_without_raft(listener, temporary_acceptor()?, service, on_refusal).await;
     Ok(())
-}
-
-fn has_rejected_certificate(error: &TlsError) -> bool {
-    let TlsError::Handshake(error) = error else { return false };
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    cause == Some(&rustls::Error::AlertReceived(rustls::AlertDescription::UnknownCA))
 }
 
 /// An acceptor whose certificate no one trusts.
@@ -157,11 +241,15 @@ impl Door for WaitingNode {
         let proof =
             self.proofs.check(&self.secret, request.extensions().get(), &request.get_ref().proof, now)?;
 
-        if let Some((member, at)) = *self.member_call.lock().unwrap_or_else(PoisonError::into_inner)
-            && now < at + MEMBER_CALL_TTL
-        {
+        let mut callers = self.callers.lock();
+        let member_address = &request.get_ref().member_address;
+        if check_address(member_address).is_ok() {
+            callers.note_member(member_address, clock::monotonic_millis());
+        }
+        if let Some(member) = callers.addresses(clock::monotonic_millis()).first() {
             return Err(Status::unavailable(format!(
-                "it is empty, but a member of a cluster at {member} still calls it: add that node to --peers, or stop it"
+                "it waits for the member at {member}, which has called it. If that cluster is gone for good, restart the waiting \
+                 node"
             )));
         }
 
@@ -209,17 +297,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn empty_node_stops_saying_so_when_a_member_of_a_cluster_calls_it() {
-        let secret = ClusterSecret::generate().unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        tokio::spawn(serve_while_waiting(listener, secret.clone(), Some(GreetReply::default())));
-        assert!(greet(&address, &secret).await.is_ok());
+    async fn empty_node_stops_saying_so_when_a_member_of_a_cluster_calls_or_greets_it() {
+        for is_greeting in [false, true] {
+            let secret = ClusterSecret::generate().unwrap();
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = listener.local_addr().unwrap().to_string();
+            let (_waiting, reply) = watch::channel(Some(GreetReply::default()));
+            tokio::spawn(serve_while_waiting(listener, secret.clone(), reply, SharedCallers::default()));
+            assert!(greet(&address, &secret, GreetRequest::default()).await.is_ok());
 
-        let trust = TrustStore::new(&[ClusterCa::generate("quire site").unwrap().certificate()]).unwrap();
-        assert!(dial(&address, &Connector::new(None, trust), "node-2.quire").await.is_err());
-        assert!(
-            greet(&address, &secret).await.is_err_and(|status| status.message().contains("still calls it"))
-        );
+            if is_greeting {
+                let request = GreetRequest { member_address: address.clone(), ..GreetRequest::default() };
+                assert!(greet(&address, &secret, request).await.is_err());
+            } else {
+                let trust =
+                    TrustStore::new(&[ClusterCa::generate("quire site").unwrap().certificate()]).unwrap();
+                assert!(dial(&address, &Connector::new(None, trust), "node-2.quire").await.is_err());
+            }
+
+            let greeted = greet(&address, &secret, GreetRequest::default()).await;
+            assert!(
+                greeted.is_err_and(|status| status.message().contains(&format!("the member at {address}")))
+            );
+        }
     }
 }

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quire_coordinator::health::ProblemKind;
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::raft::{admission, rotation};
 use quire_coordinator::store::rows;
@@ -16,7 +17,7 @@ use quire_coordinator::version::VERSION_11;
 use quire_proto::cluster::door_client::DoorClient;
 use quire_proto::cluster::door_server::Door;
 use quire_proto::cluster::{
-    ClockReply, ClockRequest, GreetReply, GreetRequest, JoinReply, JoinRequest, RaftNode,
+    ClockReply, ClockRequest, GreetReply, GreetRequest, GreetedMember, JoinReply, JoinRequest, RaftNode,
 };
 use quire_proto::id::NodeId;
 use quire_proto::store::{
@@ -25,7 +26,7 @@ use quire_proto::store::{
 use tokio::sync::{Semaphore, watch};
 use tonic::{Code, Request, Response, Status};
 
-use super::greeting::ProofChecker;
+use super::greeting::{ProofChecker, history_of};
 use super::join_retry::JoinRetry;
 use crate::pki::cluster_key::ClusterKeys;
 use crate::pki::cluster_secret::ClusterSecret;
@@ -33,6 +34,8 @@ use crate::pki::join_token::JoinToken;
 use crate::pki::renewal::{certificate_expiry, signing_ca};
 use crate::pki::trust_roots::TrustRoots;
 use crate::raft::propose::Proposer;
+use crate::raft::run_blocking;
+use crate::rpc::anonymous::AnonymousCaller;
 use crate::rpc::client::{channel_over, dial, is_handshake_interrupted, node_uri, server_name};
 use crate::tls::{self, CertNames, Connector};
 use crate::{OpenError, RaftStatus, clock};
@@ -110,7 +113,23 @@ impl JoinService {
             Status::permission_denied("its cluster has no secret: run `quire secret set @FILE` there")
         })?;
 
-        Ok((secret.id(), self.proofs.check(&secret, request.extensions().get(), proof, clock::monotonic())?))
+        let caller = request.extensions().get::<AnonymousCaller>();
+        let checked = self.proofs.check(&secret, caller, proof, clock::monotonic());
+
+        // A node with a wrong secret greets every listed member, and cannot report its problem itself.
+        if checked.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied)
+            && self.status.borrow().leading_term().is_some()
+            && let Some(ip) = caller.and_then(|caller| caller.ip)
+        {
+            self.raise_join_alert(&format!(
+                "the machine at {ip} cannot join, because it has another cluster secret: give it the same --secret, or stop it"
+            ));
+        }
+        Ok((secret.id(), checked?))
+    }
+
+    fn raise_join_alert(&self, problem: &str) {
+        self.proposer.net.health().note_problem(ProblemKind::Join, problem, clock::monotonic_millis());
     }
 
     fn read_rows(&self) -> Result<(Meta, RotationRow), Status> {
@@ -264,19 +283,31 @@ impl Door for JoinService {
     }
 
     async fn greet(&self, request: Request<GreetRequest>) -> Result<Response<GreetReply>, Status> {
-        let (Meta { cluster_name, cluster_id, .. }, _) = self.read_rows()?;
+        let (meta, _) = self.read_rows()?;
         let (_, proof) = self.check_proof(&request, &request.get_ref().proof)?;
+        if !request.get_ref().problem.is_empty() {
+            self.raise_join_alert(&request.get_ref().problem);
+        }
 
         let has_quorum = self.status.borrow().quorum;
         let view = self.proposer.store.view().map_err(|error| Status::internal(error.to_string()))?;
         let members = rows::members(&view).map_err(|error| Status::internal(error.to_string()))?;
-        let certificates = members.into_iter().map(|member| member.certificate_der).collect();
+        let history = run_blocking(move || history_of(&view)).await?;
+
+        let greeted = |member: &Member| GreetedMember {
+            id: member.id,
+            name: member.name.clone(),
+            address: member.address.clone(),
+            is_online: rows::node_liveness(&meta, member.id).is_some(),
+        };
         Ok(Response::new(GreetReply {
             proof,
-            cluster_name,
-            cluster_id,
+            cluster_name: meta.cluster_name.clone(),
+            cluster_id: meta.cluster_id.clone(),
             has_quorum,
-            certificates,
+            certificates: members.iter().map(|member| member.certificate_der.clone()).collect(),
+            history: Some(history),
+            members: members.iter().map(greeted).collect(),
             ..GreetReply::default()
         }))
     }

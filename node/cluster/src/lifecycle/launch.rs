@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use quire_web::LimitedListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::addresses::NodeAddresses;
+use super::addresses::{NodeAddresses, PeerHosts};
 use super::join::JoinService;
 use super::node_identity::{NodeIdentity, random_id};
 use crate::admission::AdmissionState;
@@ -37,9 +38,10 @@ use crate::rpc::members::MemberTable;
 use crate::rpc::remote_render::PeerRenderQueue;
 use crate::rpc::server::{LeaderContact, RaftService};
 use crate::storage::change_feed::ChangeFeed;
-use crate::storage::data_dir::DataDir;
+use crate::storage::data_dir::{self, DataDir};
 use crate::storage::db::NodeDb;
 use crate::storage::disk_space::{self, DiskSpace};
+use crate::storage::inherited;
 use crate::storage::spool::{MAX_SPOOLED_OBSERVATIONS, Spool};
 use crate::tls::{Acceptor, Connector, TlsKeyPair, TrustStore};
 use crate::{LocalNode, OpenError, clock};
@@ -55,6 +57,7 @@ pub(crate) struct RunningNode {
     pub(crate) me: LocalNode,
     /// No option has fixed `me.address`.
     pub(crate) is_address_detected: bool,
+    pub(crate) peers: PeerHosts,
     pub(crate) node_keys: Arc<NodeKeys>,
     pub(crate) upstream_key: TlsKeyPair,
     pub(crate) spool: Spool,
@@ -219,6 +222,25 @@ fn clean_db_once(store: &NodeDb, incoming: &IncomingSnapshot, is_first_round: bo
         store.compact_inactive()?;
     }
     crate::storage::tombstones::compact_if_due(store)
+}
+
+/// Waits until the tables have reached this node's join, and so have all that its former data had. From then on that data may
+/// be overwritten, and its waiting readings are committed.
+async fn complete_join(
+    proposer: Proposer,
+    spool: Spool,
+    mut status: watch::Receiver<RaftStatus>,
+    data_dir: PathBuf,
+) {
+    if status.wait_for(|status| status.applied >= proposer.me).await.is_err() {
+        return;
+    }
+
+    let released = data_dir::release_set_aside(&data_dir);
+    if let Err(error) = inherited::commit_all(&proposer).await.and(released) {
+        tracing::warn!(%error, "cannot finish with this node's former data: check its disk");
+    }
+    spool.end_hold();
 }
 
 /// State shared by the RPC server and the liveness client.
@@ -398,6 +420,9 @@ pub(crate) async fn launch(
     );
     let cleanup_task =
         spawn_critical(&feed, run_db_cleanup(store.clone(), context.incoming_snapshot.clone()));
+    let completion =
+        complete_join(proposer.clone(), spool.clone(), status.clone(), node_keys.path().to_owned());
+    let completion_task = spawn_critical(&feed, completion);
     let timing_task = spawn_critical(&feed, timing.clone().run(me.id, store, status.clone()));
 
     let tasks = Tasks {
@@ -413,11 +438,13 @@ pub(crate) async fn launch(
             cleanup_task,
             timing_task,
             compaction_task,
+            completion_task,
         ],
     };
     Ok(RunningNode {
         me,
         is_address_detected: identity.metadata.detected,
+        peers: addresses.peers,
         node_keys,
         upstream_key: identity.upstream_key,
         spool,

@@ -3,7 +3,8 @@
 //! - `start`: the three ways to start (`init`, `join` and `open`). They fail with the errors in `open_error`.
 //! - `node_identity` and `addresses`: the keys, metadata and addresses that a start needs.
 //! - `join`: both sides of the join protocol.
-//! - `template`: the start with `--peers`, which founds, joins or heals. `greeting` has its proofs of the secret.
+//! - `template`, `peers`: the options that are the same on every machine. With them, `newcomer` founds or joins, and
+//!   `peer_watch` finds out whether a running node is outdated. `greeting` has their proofs of the secret.
 //! - `launch`: starts and stops Raft, the listener and the background tasks.
 //! - `recover`: forced recovery after a permanent loss of quorum.
 
@@ -12,8 +13,11 @@ pub(super) mod greeting;
 pub(super) mod join;
 pub(super) mod join_retry;
 pub(super) mod launch;
+pub(super) mod newcomer;
 pub(super) mod node_identity;
 pub(super) mod open_error;
+mod peer_watch;
+pub(super) mod peers;
 pub(super) mod recover;
 pub(super) mod start;
 pub(super) mod template;

@@ -20,7 +20,7 @@ use quire_proto::cluster::{JoinReply, JoinRequest, RaftNode};
 use quire_proto::store::{Bootstrap, Member, Meta, UpdateMember, command};
 use rocksdb::WriteBatch;
 
-use super::addresses::{NodeAddresses, name_and_zone, replacement_address};
+use super::addresses::{NodeAddresses, PeerHosts, name_and_zone, replacement_address};
 use super::join::{self, ca_key_purpose, certificate_names, check_name};
 use super::join_retry::JoinRetry;
 use super::launch::{RunningNode, commit_alone, launch};
@@ -34,9 +34,9 @@ use crate::pki::renewal::{certificate_expiry, renew_if_overdue};
 use crate::pki::trust_roots::TrustRoots;
 use crate::raft::propose::Proposer;
 use crate::raft::{RaftPeer, RaftTuning, run_blocking};
-use crate::storage::data_dir::{DataDir, NodeMetadata};
+use crate::storage::data_dir::{DB, DataDir, NodeMetadata, SET_ASIDE};
 use crate::storage::db::{DbView, META, NodeDb, NodeDbError, key};
-use crate::storage::disk_space;
+use crate::storage::{disk_space, inherited};
 use crate::tls::ClusterCa;
 use crate::{LocalNode, OpenError, StartOptions};
 
@@ -125,7 +125,7 @@ pub(super) async fn found(
 ) -> Result<RunningNode, OpenError> {
     let (name, zone) = name_and_zone(&start)?;
     directory.prepare_for_new_node()?;
-    let addresses = NodeAddresses::bind(start.listen, start.advertise).await?;
+    let addresses = NodeAddresses::bind_for(&start).await?;
 
     let new_node = NewNodeIdentity::new(name, zone, start.witness, start.vote)?;
     let (mut identity, mut bootstrap) = generate_cluster(cluster_name, new_node, &addresses, &tuning)?;
@@ -211,7 +211,7 @@ pub(crate) async fn join(
 
     let mut retry = JoinRetry::new(start.is_unattended);
     let addresses = loop {
-        match NodeAddresses::bind(start.listen, start.advertise.clone()).await {
+        match NodeAddresses::bind_for(&start).await {
             Err(error) if error.is_network_down() && retry.pause(&error.to_string()).await => {}
             bound => break bound?,
         }
@@ -267,7 +267,7 @@ pub(super) struct JoiningNode {
 impl JoiningNode {
     pub(super) async fn new(start: &StartOptions) -> Result<Self, OpenError> {
         let (name, zone) = name_and_zone(start)?;
-        let addresses = NodeAddresses::bind(start.listen, start.advertise.clone()).await?;
+        let addresses = NodeAddresses::bind_for(start).await?;
         Ok(JoiningNode { identity: NewNodeIdentity::new(name, zone, start.witness, start.vote)?, addresses })
     }
 
@@ -321,6 +321,7 @@ impl JoiningNode {
             store_join_host(&store, host)
                 .map_err(OpenError::during("store which member admitted this node"))?;
         }
+        inherit_readings(&directory, &store, &identity.metadata).await;
         identity.save(&directory)?;
 
         let running = launch(identity, directory, addresses, store, tuning, AdmissionState::Open).await?;
@@ -333,6 +334,20 @@ impl JoiningNode {
             ));
         }
         Ok(running)
+    }
+}
+
+/// Takes over the readings that wait in data that was set aside. Damaged data must not prevent the join.
+async fn inherit_readings(directory: &DataDir, store: &NodeDb, metadata: &NodeMetadata) {
+    let former = directory.path().join(SET_ASIDE).join(DB);
+    if !former.exists() {
+        return;
+    }
+
+    let store = store.clone();
+    let cluster_id = metadata.cluster_id.clone();
+    if let Err(error) = run_blocking(move || Ok(inherited::copy(&former, &store, &cluster_id)?)).await {
+        tracing::warn!(%error, "cannot read this node's former data, so readings that waited there are lost");
     }
 }
 
@@ -383,9 +398,13 @@ async fn apply_start_options(
     let stored_listen = metadata.listen.parse::<SocketAddr>().ok();
     let has_address_option =
         start.advertise.is_some() || start.listen.is_some_and(|listen| Some(listen) != stored_listen);
-    let advertise =
-        if has_address_option { start.advertise.clone() } else { Some(address_to_advertise(metadata)) };
-    let addresses = NodeAddresses::bind(start.listen.or(stored_listen), advertise).await?;
+    let peers = PeerHosts::resolve(&start.peers).await;
+    let advertise = if has_address_option {
+        start.advertise.clone()
+    } else {
+        Some(address_to_advertise(metadata, &peers))
+    };
+    let addresses = NodeAddresses::bind(start.listen.or(stored_listen), advertise, peers).await?;
 
     metadata.name = start.name.clone().unwrap_or_else(|| metadata.name.clone());
     metadata.zone = start.zone.clone().unwrap_or_else(|| metadata.zone.clone());
@@ -434,10 +453,10 @@ fn spawn_update_after_admission(running: &RunningNode, cluster_version: u32) {
     });
 }
 
-/// The stored advertised address, unless it was auto-detected and no longer belongs to this host.
-fn address_to_advertise(metadata: &NodeMetadata) -> String {
+/// The stored advertised address, unless it was auto-detected and another has replaced it.
+fn address_to_advertise(metadata: &NodeMetadata, peers: &PeerHosts) -> String {
     if metadata.detected
-        && let Some(replacement) = replacement_address(&metadata.advertise)
+        && let Some(replacement) = replacement_address(&metadata.advertise, peers)
     {
         return replacement;
     }

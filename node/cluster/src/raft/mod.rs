@@ -35,6 +35,7 @@ use futures::{Stream, TryStreamExt as _, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{Config, LogState, OptionalSend, RaftLogReader, RaftState, SnapshotPolicy};
 use prost::Message;
+use quire_coordinator::raft::introduction::LogPosition;
 use quire_coordinator::raft::timing::{DEFAULT_BEAT_MS, ELECTION_BEATS};
 use quire_proto::store;
 use rocksdb::WriteBatch;
@@ -213,13 +214,6 @@ pub(crate) async fn with_raft_state<T: Send + 'static>(
 pub(crate) fn stored_vote(store: &NodeDb) -> io::Result<Option<Vote>> {
     let stored = store.meta(key::VOTE)?;
     stored.map(|stored| Ok(wire::to_vote(&wire::decode("the vote", &stored)?))).transpose()
-}
-
-/// The term and index of a log entry. The term is 0 if it is unknown.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct LogPosition {
-    pub term: u64,
-    pub index: u64,
 }
 
 /// Term and index of [`last_entry`]; both are 0 for an empty log.

@@ -4,8 +4,10 @@
 //! (`Door`), with one small request at a time. At most [`MAX_UNAUTHENTICATED_CONNECTIONS`] of those are open,
 //! and a new one evicts the oldest.
 
-use std::net::SocketAddr;
-use std::time::Duration;
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use axum::serve::Listener as _;
 use futures::future::try_join;
@@ -13,6 +15,7 @@ use futures::{FutureExt as _, TryStreamExt as _};
 use quire_proto::cluster::door_server::{Door, DoorServer};
 use quire_proto::cluster::raft_server::RaftServer;
 use quire_web::{ConnLimit, LimitedListener, LimitedStream};
+use rustls::AlertDescription;
 use tokio::sync::{mpsc, oneshot};
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -21,6 +24,7 @@ use tonic::transport::Server;
 use super::anonymous::AnonymousStream;
 use super::client::MAX_MESSAGE_BYTES;
 use super::server::RaftService;
+use crate::clock;
 use crate::lifecycle::join::JoinService;
 use crate::tls::{Acceptor, TlsError};
 
@@ -39,6 +43,9 @@ const MAX_JOIN_REQUEST_BYTES: usize = 16 << 10;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pings close the connections of a host that is gone. Firewalls forget an idle connection after four minutes or more.
 const IDLE_PING_INTERVAL: Duration = Duration::from_secs(200);
+/// Failed handshakes of one address are logged once in this time, and those of only so many addresses.
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(600);
+const MAX_LOGGED_ADDRESSES: usize = 64;
 
 /// Serves until `stop` fires: the Raft service to clients with a certificate, the join service to those
 /// without. So an unauthenticated client has one request at a time and cannot fill this node's memory with
@@ -69,7 +76,11 @@ pub(crate) async fn serve(
         .serve_with_incoming_shutdown(ReceiverStream::new(member_connections), stopped.clone());
 
     let door = serve_door(join_service, anonymous_connections, stopped);
-    let log_refusal = |peer, reason| {
+    let refusals = Arc::new(RefusalLog::default());
+    let log_refusal = move |peer: SocketAddr, reason: TlsError| {
+        if !refusals.should_log(peer.ip(), &reason, clock::monotonic()) {
+            return tracing::debug!(%peer, %reason, "a TLS handshake failed");
+        }
         tracing::info!(
             %peer, %reason,
             "refused a connection to the cluster port, because its TLS handshake failed; harmless unless the \
@@ -84,6 +95,36 @@ pub(crate) async fn serve(
     };
     if let Err(reason) = served {
         tracing::error!(%reason, "the server for other nodes has failed, so they cannot connect: restart this node");
+    }
+}
+
+/// The TLS alert with which the caller ended a handshake.
+pub(crate) fn received_alert(error: &TlsError) -> Option<AlertDescription> {
+    let TlsError::Handshake(error) = error else { return None };
+    match error.get_ref()?.downcast_ref()? {
+        rustls::Error::AlertReceived(alert) => Some(*alert),
+        _ => None,
+    }
+}
+
+/// When a failed handshake of each address was last logged.
+#[derive(Default)]
+struct RefusalLog(Mutex<HashMap<IpAddr, Instant>>);
+
+impl RefusalLog {
+    fn should_log(&self, peer: IpAddr, reason: &TlsError, now: Instant) -> bool {
+        // The caller trusts this node's CA, but wants the member that had this address before.
+        if received_alert(reason) == Some(AlertDescription::BadCertificate) {
+            return false;
+        }
+
+        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        logged.retain(|_, at| now < *at + REFUSAL_LOG_INTERVAL);
+        let is_new = logged.len() < MAX_LOGGED_ADDRESSES && !logged.contains_key(&peer);
+        if is_new {
+            logged.insert(peer, now);
+        }
+        is_new
     }
 }
 
@@ -163,5 +204,26 @@ async fn accept(
                 Err(_) => tracing::info!(%peer, "closed a connection whose TLS handshake timed out"),
             }
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_handshakes_are_logged_once_for_each_address_and_never_for_a_call_to_the_former_member() {
+        let log = RefusalLog::default();
+        let start = clock::monotonic();
+        let is_logged = |host: u8, alert, now| {
+            let reason = TlsError::Handshake(std::io::Error::other(rustls::Error::AlertReceived(alert)));
+            log.should_log([127, 0, 0, host].into(), &reason, now)
+        };
+
+        assert!(!is_logged(1, AlertDescription::BadCertificate, start));
+        assert!(is_logged(1, AlertDescription::UnknownCA, start));
+        assert!(!is_logged(1, AlertDescription::UnknownCA, start));
+        assert!(is_logged(2, AlertDescription::UnknownCA, start));
+        assert!(is_logged(1, AlertDescription::UnknownCA, start + REFUSAL_LOG_INTERVAL));
     }
 }

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use quire_coordinator::raft::fast_election::{Campaign, CampaignAction};
+use quire_coordinator::raft::introduction::reply_counts;
 use quire_coordinator::store::rows;
 use quire_proto::cluster::attend_reply::Verdict;
 use quire_proto::cluster::{AttendReply, RaftNode};
@@ -28,7 +29,7 @@ use tokio::task::JoinHandle;
 
 use super::client::{RpcClient, known_peer};
 use super::server::LeaderContact;
-use crate::admission::incarnations::{IncarnationTable, reply_counts};
+use crate::admission::incarnations::IncarnationTable;
 use crate::admission::{AdmissionReplies, AdmissionState, REFUSAL_RETRY_INTERVAL};
 use crate::clock;
 use crate::lifecycle::recover::last_applied;

@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use futures::future::OptionFuture;
+use quire_coordinator::raft::introduction::{check_introduction, should_remember};
 use quire_coordinator::store::rows;
 use quire_proto::cluster::attend_reply::Verdict;
 use quire_proto::cluster::{AttendReply, AttendRequest, LogId};
@@ -21,7 +22,7 @@ use tonic::{Request, Status};
 use super::client::RpcClient;
 use super::members::{MemberTable, unavailable};
 use super::server::{RaftService, presents_known_key};
-use crate::admission::incarnations::{AdmittedStreamGuard, check_introduction, should_remember};
+use crate::admission::incarnations::AdmittedStreamGuard;
 use crate::clock;
 use crate::raft::status::RaftStatus;
 use crate::raft::wire;

@@ -250,7 +250,7 @@ pub(crate) async fn restore(
 
     let directory = DataDir::lock(&start.data_dir, true)?;
     directory.prepare_for_new_node()?;
-    let addresses = NodeAddresses::bind(start.listen, start.advertise).await?;
+    let addresses = NodeAddresses::bind_for(&start).await?;
     let new_node = NewNodeIdentity::new(name, zone, start.witness, start.vote)?;
 
     let base = recover::next_base(backup.head.numbered);

@@ -30,6 +30,11 @@ pub(crate) const DB: &str = "db";
 const UNFINISHED: &str = "unfinished";
 /// The folder with the files of the node that this directory held before it joined again.
 pub const SET_ASIDE: &str = "set-aside";
+/// A marker file in [`SET_ASIDE`] that exists until the node that replaced it has caught up.
+const NOT_REPLACED: &str = "not-replaced-yet";
+/// The files of a node. `node.json` is last, so a directory in which a move was interrupted counts as damaged.
+const NODE_FILES: [&str; 7] =
+    [DB, NODE_KEY, NODE_CERTIFICATE, CA_CERTIFICATE, CLUSTER_KEY, UPSTREAM_KEY, NODE_JSON];
 const FORMAT: u32 = 1;
 
 /// The values of `--vote`.
@@ -181,29 +186,43 @@ impl DataDir {
         write_file_atomically(&self.path, UNFINISHED, b"").map_err(failed)
     }
 
-    /// Moves the node, if there is one, into [`SET_ASIDE`], and prepares the directory for a new node. Only the latest
-    /// copy is kept. `node.json` moves last, so after a crash the node counts as damaged, and this continues.
+    /// Moves the node, if there is one, into [`SET_ASIDE`], and prepares the directory for a new node. An earlier copy there
+    /// is overwritten only if the node has caught up since. Otherwise that copy is the fuller one, and the node is deleted.
     pub(crate) fn set_aside(&self) -> Result<(), OpenError> {
         let aside = self.path.join(SET_ASIDE);
-        let move_files = || {
-            if self.db().exists() && aside.exists() {
-                fs::remove_dir_all(&aside)?;
-            }
-            files::create_private_dir_all(&aside)?;
+        let failed = |reason| OpenError::Directory(self.path.clone(), reason);
 
-            let names =
-                [DB, NODE_KEY, NODE_CERTIFICATE, CA_CERTIFICATE, CLUSTER_KEY, UPSTREAM_KEY, NODE_JSON];
-            for name in names.into_iter().filter(|name| self.path.join(name).exists()) {
-                fs::rename(self.path.join(name), aside.join(name))?;
-            }
-            files::sync_dir(&aside)
-        };
+        if holds_node(&self.path) && aside.join(NOT_REPLACED).exists() {
+            self.delete_node().map_err(failed)?;
+        } else if holds_node(&self.path) {
+            self.move_node(&aside).map_err(failed)?;
+            tracing::warn!(folder = %aside.display(), "this node's former data is set aside: delete it once the node works");
+        }
 
-        if holds_node(&self.path) {
-            move_files().map_err(|reason| OpenError::Directory(self.path.clone(), reason))?;
-            tracing::warn!(folder = %aside.display(), "this node's former data is set aside, with any readings that it had not committed: delete it once the node works");
+        if aside.exists() {
+            write_file_atomically(&aside, NOT_REPLACED, b"").map_err(failed)?;
         }
         self.prepare_for_new_node()
+    }
+
+    fn move_node(&self, aside: &Path) -> io::Result<()> {
+        // Without a database here, this continues an interrupted move, or `aside` has the only one.
+        if self.db().exists() && aside.exists() {
+            fs::remove_dir_all(aside)?;
+        }
+        files::create_private_dir_all(aside)?;
+
+        for name in NODE_FILES.into_iter().filter(|name| self.path.join(name).exists()) {
+            fs::rename(self.path.join(name), aside.join(name))?;
+        }
+        files::sync_dir(aside)
+    }
+
+    fn delete_node(&self) -> io::Result<()> {
+        for path in NODE_FILES.map(|name| self.path.join(name)).into_iter().filter(|path| path.exists()) {
+            if path.is_dir() { fs::remove_dir_all(path)? } else { fs::remove_file(path)? }
+        }
+        Ok(())
     }
 
     /// Writes the files and `node.json`, so that a crash leaves either all old or all new files. Each file is
@@ -255,6 +274,14 @@ impl DataDir {
             rename_into_place(&self.path, name).map_err(failed)?;
         }
         Ok(bytes)
+    }
+}
+
+/// Lets a later join overwrite the data that was set aside, because the node has caught up.
+pub(crate) fn release_set_aside(data_dir: &Path) -> io::Result<()> {
+    match fs::remove_file(data_dir.join(SET_ASIDE).join(NOT_REPLACED)) {
+        Err(reason) if reason.kind() != io::ErrorKind::NotFound => Err(reason),
+        _ => Ok(()),
     }
 }
 
@@ -407,6 +434,28 @@ mod tests {
             "a start finishes what was begun"
         );
         assert!(!temp_path(dir.path(), NODE_CERTIFICATE).exists());
+    }
+
+    #[test]
+    fn data_that_was_set_aside_is_overwritten_only_after_its_replacement_has_caught_up() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let directory = DataDir::lock(dir.path(), true).unwrap();
+        let join_again = |node: &str| {
+            fs::create_dir(directory.db()).unwrap();
+            fs::write(directory.db().join("CURRENT"), node).unwrap();
+            fs::write(dir.path().join(NODE_JSON), node).unwrap();
+
+            directory.set_aside().unwrap();
+            assert!(!holds_node(dir.path()));
+            ["db/CURRENT", NODE_JSON]
+                .map(|name| fs::read_to_string(dir.path().join(SET_ASIDE).join(name)).unwrap())
+        };
+
+        assert_eq!(join_again("first"), ["first"; 2]);
+        assert_eq!(join_again("second"), ["first"; 2]);
+
+        release_set_aside(dir.path()).unwrap();
+        assert_eq!(join_again("third"), ["third"; 2]);
     }
 
     #[test]

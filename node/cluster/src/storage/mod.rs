@@ -3,6 +3,7 @@
 //! - `data_dir`: `node.json`, the key files and the lock. `inspect` reads the directory of a stopped node.
 //! - `db`: the database and its views. `merge_operator` stores small changes to rows as patches.
 //! - `spool`: observations that are not committed yet. `late_clock` corrects their times.
+//! - `inherited`: the readings that waited in a data directory that was set aside.
 //! - `change_feed`: the keys that applied entries changed.
 //! - `backup`: backup files and their restore.
 //! - `disk_space`: what a node does when its disk fills up.
@@ -17,6 +18,7 @@ pub(super) mod change_feed;
 pub(super) mod data_dir;
 pub(super) mod db;
 pub(super) mod disk_space;
+pub(super) mod inherited;
 pub(super) mod inspect;
 mod late_clock;
 pub(super) mod merge_operator;

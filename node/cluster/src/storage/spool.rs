@@ -17,6 +17,7 @@ use rocksdb::WriteBatch;
 use tokio::sync::Notify;
 
 use super::db::{META, NodeDb, NodeDbError, SPOOL, key};
+use super::inherited;
 use super::late_clock::{ClockSample, LateObservations};
 use crate::clock;
 
@@ -71,6 +72,8 @@ struct State {
     /// Until then, the stored observations wait for more.
     due_at: Instant,
     late: Option<LateObservations>,
+    /// Nothing is due until the readings of the node's former data are committed (`inherited`).
+    is_held: bool,
 }
 
 impl State {
@@ -117,6 +120,7 @@ impl Spool {
             limit,
             due_at: clock::monotonic(),
             late: None,
+            is_held: inherited::has_any(store)?,
         };
         Ok(Spool { store: store.clone(), state: Arc::new(Mutex::new(state)), changed: Arc::default() })
     }
@@ -204,13 +208,19 @@ impl Spool {
         self.changed.notify_one();
     }
 
+    pub(crate) fn end_hold(&self) {
+        self.state().is_held = false;
+        self.changed.notify_one();
+    }
+
     /// Waits until observations are due for their commit. Only one task may call it.
     pub async fn wait_until_due(&self) {
         while self.head().is_none() {
             let due_at = self.state().due_at;
+            let is_held = self.state().is_held;
             tokio::select! {
                 () = self.changed.notified() => {}
-                () = tokio::time::sleep_until(due_at.into()), if !self.is_empty() => {}
+                () = tokio::time::sleep_until(due_at.into()), if !self.is_empty() && !is_held => {}
             }
         }
     }
@@ -305,7 +315,7 @@ impl Spool {
     /// A number that changes whenever the oldest observations are trimmed. `None` while none is due.
     pub fn head(&self) -> Option<u64> {
         let state = self.state();
-        let is_due = state.len > 0 && state.due_at <= clock::monotonic();
+        let is_due = state.len > 0 && !state.is_held && state.due_at <= clock::monotonic();
         // Dropping the oldest at the limit is no progress.
         is_due.then(|| state.first.saturating_sub(state.dropped))
     }

@@ -68,3 +68,9 @@ fn slow_storage_only_delays_readings() -> Result<()> {
 fn the_survivor_of_a_lost_quorum_reads_all_printers() -> Result<()> {
     trials::run("quorum-lost").map(drop)
 }
+
+#[test]
+#[ignore = "full tier"]
+fn readings_of_a_branch_survive_its_automatic_removal() -> Result<()> {
+    trials::run("branch-removed").map(drop)
+}

@@ -10,6 +10,7 @@ mod machines;
 mod outages;
 mod paths;
 mod site;
+mod template;
 
 use std::time::Duration;
 
@@ -56,15 +57,32 @@ const OTHERS: [(&str, Trial); 21] = [
     ("recover-drained", machines::recover_drained),
 ];
 
+/// The trials of machines from one template.
+const TEMPLATE: [(&str, Trial); 10] = [
+    ("replaced-when-ready", template::replaced_when_ready),
+    ("one-name-for-all-peers", template::one_name_for_all_peers),
+    ("founder-reverted", template::founder_reverted),
+    ("majority-reverted", template::majority_reverted),
+    ("unlisted-survivor", template::unlisted_survivor),
+    ("newcomer-port-closed", template::newcomer_port_closed),
+    ("branch-removed", template::branch_removed),
+    ("nat-cards", template::nat_cards),
+    ("listed-peers-gone", template::listed_peers_gone),
+    ("namesake", template::namesake),
+];
+
+fn all() -> impl Iterator<Item = (&'static str, Trial)> {
+    TIMED.into_iter().chain(OTHERS).chain(TEMPLATE)
+}
+
 /// The names of all trials.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    TIMED.iter().chain(&OTHERS).map(|(name, _)| *name)
+    all().map(|(name, _)| name)
 }
 
 /// Runs a trial. Returns `None` if it was skipped because this host lacks something that it needs.
 pub fn run(name: &str) -> Result<Option<Duration>> {
-    let (_, trial) =
-        TIMED.iter().chain(&OTHERS).find(|(known, _)| *known == name).context("no such trial")?;
+    let (_, trial) = all().find(|(known, _)| *known == name).context("no such trial")?;
     match trial() {
         Err(error) if error.is::<site::Skipped>() => Ok(None),
         result => result.map(Some).with_context(|| format!("trial {name}")),
