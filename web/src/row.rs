@@ -109,6 +109,12 @@ impl JsonRow {
         }
     }
 
+    /// A number of seconds in words: `9 hours`.
+    pub fn duration(&self, path: &str) -> String {
+        let seconds = self.value(path).and_then(Value::as_f64);
+        seconds.map(|seconds| crate::sweep::progress::format_span(seconds, f64::round)).unwrap_or_default()
+    }
+
     /// A number with its noun: `1 unit`, `7 units`.
     pub fn counted(&self, path: &str, thing: &str) -> String {
         self.value(path).and_then(Value::as_u64).map(|number| counted(&number, thing)).unwrap_or_default()

@@ -7,6 +7,7 @@
 //! - `sweep_state`: the rule for when a sweep is due.
 //! - `coverage`: the addresses that a sweep has finished, and the SNMPv3 users that it has tried.
 //! - `progress`: progress and remaining time of sweeps, for display.
+//! - `search_tally`: what the latest sweep has probed and found, for display.
 //! - `usm_refusals`: SNMPv3 users that an engine has refused, shared between nodes.
 
 pub mod block_search;
@@ -14,6 +15,7 @@ pub mod coverage;
 pub mod pacing;
 pub mod progress;
 pub mod scheduler;
+pub mod search_tally;
 pub mod sweep_state;
 pub mod unit_totals;
 pub mod usm_refusals;

@@ -12,6 +12,7 @@ use quire_proto::id::{Millis, NodeId, fnv1a};
 use quire_proto::store::UnitRow;
 
 use super::progress::{self, SweepProgress, SweepSums};
+use super::search_tally::SearchCounts;
 use super::sweep_state::SweepState;
 use crate::calendar::Schedule;
 use crate::discovery::networks::network_name;
@@ -35,6 +36,7 @@ struct UnitShare {
     network: Arc<Network>,
     due_at: Millis,
     sweep: SweepSums,
+    search: SearchCounts,
 }
 
 /// The totals of one node's units.
@@ -100,6 +102,7 @@ pub struct UnitTotals {
     /// By the key of the unit's row.
     units: BTreeMap<Box<[u8]>, UnitShare>,
     nodes: BTreeMap<NodeId, NodeTotals>,
+    search: SearchCounts,
 }
 
 impl UnitTotals {
@@ -111,6 +114,7 @@ impl UnitTotals {
             hide: hide.to_vec(),
             units: BTreeMap::new(),
             nodes: BTreeMap::new(),
+            search: SearchCounts::default(),
         }
     }
 
@@ -133,6 +137,7 @@ impl UnitTotals {
         let before = self.units.remove(key);
         if let Some(before) = &before {
             self.nodes.entry(before.node).or_default().subtract(before);
+            self.search = self.search.minus(before.search);
         }
 
         let shown_part = row.and_then(|row| block::without_hidden(row, &self.hide));
@@ -141,6 +146,7 @@ impl UnitTotals {
         let Some(row) = row else { return before.is_some() };
         let mut unit = self.share_of(row);
         self.nodes.entry(unit.node).or_default().add(&mut unit);
+        self.search = self.search.plus(unit.search);
 
         let affects_networks =
             before.is_none_or(|before| before.failures != unit.failures || before.network != unit.network);
@@ -171,6 +177,10 @@ impl UnitTotals {
         progress::of_nodes(&Vec::from_iter(owners.map(|(_, totals)| totals.due_sweeps(now))))
     }
 
+    pub fn search_counts(&self) -> SearchCounts {
+        self.search
+    }
+
     fn is_hidden(&self, row: &UnitRow) -> bool {
         row.prefix.parse().is_ok_and(|prefix: IpNet| self.hide.iter().any(|hidden| hidden.contains(&prefix)))
     }
@@ -194,6 +204,7 @@ impl UnitTotals {
             network: Arc::new(network),
             due_at: SweepState::of(row).next_due(&self.schedule),
             sweep: SweepSums::of(row, &self.ranges),
+            search: SearchCounts::of_row(row),
         }
     }
 }
@@ -238,6 +249,7 @@ mod tests {
             let due = rows.iter().filter(|row| row.node > 0 && progress::is_due(row, &discovery.schedule, NOW));
             prop_assert_eq!(totals.progress(NOW), progress::summarize(due, &discovery));
             prop_assert_eq!(totals.count(), rows.len() as u64);
+            prop_assert_eq!(totals.search_counts(), fresh.search_counts());
         }
     }
 

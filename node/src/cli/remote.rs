@@ -21,7 +21,7 @@ use serde_json::Value;
 
 use super::args::{ApiTokenCommand, CliCommand, SegmentsCommand, SiteAlertsCommand, TokenCommand};
 use super::file::AtomicFile;
-use super::output::{self, Column, OutputFormat, columns, format_duration, pluralize};
+use super::output::{self, Column, OutputFormat, columns, pluralize};
 use super::{devices, rotate, status};
 use crate::console::messages::{
     ApiTokenOptions, ApiTokenReply, ChangesReply, ExplainedUnit, MergeOptions, ReadOptions, RevokeOptions,
@@ -553,7 +553,7 @@ impl NodeClient {
             return Ok(());
         }
 
-        let style = ProgressStyle::with_template("{bar:40} {pos}/{len} addresses, {msg}");
+        let style = ProgressStyle::with_template("{msg}\n{bar:40}");
         let bar = ProgressBar::no_length().with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
         let path = match &segment {
             Some(segment) => format!("control/sweep?segment={}", percent_encode(segment)),
@@ -574,10 +574,7 @@ impl NodeClient {
 
             bar.set_length(due.addresses);
             bar.set_position(due.done);
-            let left = due
-                .seconds_left
-                .map_or(String::new(), |left| format!(", about {} left", format_duration(left)));
-            bar.set_message(format!("{}{left}", pluralize(due.units, "address range")));
+            bar.set_message(super::status::format_sweeps(&due, true));
 
             tokio::time::sleep(SWEEP_POLL_INTERVAL).await;
         }

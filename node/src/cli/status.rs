@@ -80,9 +80,12 @@ fn format_devices(status: &StatusObject) -> String {
     }
 }
 
-fn format_sweeps(sweeps: &SweepsObject, quorum: bool) -> String {
+pub(super) fn format_sweeps(sweeps: &SweepsObject, quorum: bool) -> String {
     if sweeps.units == 0 {
         return "none due".to_owned();
+    }
+    if let Some(summary) = &sweeps.summary {
+        return summary.clone();
     }
 
     let left = match sweeps.seconds_left {
@@ -165,11 +168,20 @@ mod tests {
 
     #[test]
     fn status_sweeps_line_shows_the_time_left_or_why_it_is_unknown() {
-        let due = |seconds_left| SweepsObject { units: 1, addresses: 254, done: 7, seconds_left };
+        let due = |seconds_left| SweepsObject {
+            units: 1,
+            addresses: 254,
+            done: 7,
+            seconds_left,
+            ..SweepsObject::default()
+        };
         let left = format_sweeps(&due(Some(13_450)), true);
         assert_eq!(left, "1 address range, 7 of 254 addresses done, about 3 h 44 min left");
         assert!(format_sweeps(&due(None), true).ends_with("time left not known yet"));
         assert!(format_sweeps(&due(None), false).ends_with("paused: no quorum"));
         assert_eq!(format_sweeps(&SweepsObject::default(), true), "none due");
+
+        let large = SweepsObject { summary: Some("2 live networks searched".into()), ..due(None) };
+        assert_eq!(format_sweeps(&large, true), "2 live networks searched");
     }
 }

@@ -17,6 +17,7 @@ use quire_cluster::{MembershipChangeError, ProposeError, PutSettingsError, Setti
 use quire_coordinator::identity::lookup;
 use quire_coordinator::network::block;
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
+use quire_coordinator::schedule::search_tally::SearchCounts;
 use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::store::rows;
 use quire_coordinator::version::VERSION_13;
@@ -238,8 +239,10 @@ fn count_progress(units: &[UnitRow], discovery: &DiscoverySettings, quorum: bool
     let (swept, due): (Vec<&UnitRow>, Vec<&UnitRow>) = assigned.into_iter().partition(finished);
     let ranges = |units: Vec<&UnitRow>| units.into_iter().map(block::range_count).sum::<u64>() as usize;
 
+    let counts = units.iter().map(SearchCounts::of_row).fold(SearchCounts::default(), SearchCounts::plus);
+    let printers = units.iter().map(|unit| u64::from(unit.devices)).sum();
     SweepReply {
-        due: SweepsObject::new(due, discovery, quorum),
+        due: SweepsObject::new(due, discovery, quorum).with_summary(counts, printers, quorum),
         swept: ranges(swept),
         unassigned: ranges(unassigned),
     }

@@ -11,6 +11,10 @@ pub enum SearchPhase {
     FirstPass { seconds: f64 },
     /// The search will end in this time.
     SecondPass { seconds: f64 },
+    /// Both passes will end in this time, if it is known.
+    Remaining { seconds: Option<f64> },
+    /// The cluster has no quorum.
+    Paused,
 }
 
 /// Says what a search has found, and what it does next.
@@ -24,6 +28,11 @@ pub fn describe_search(live_networks: u64, printers: u64, phase: SearchPhase) ->
         SearchPhase::SecondPass { seconds } => {
             format!("Retrying the silent addresses: about {}.", about(seconds))
         }
+        SearchPhase::Remaining { seconds: Some(seconds) } => {
+            format!("Checking the remaining addresses: about {}.", about(seconds))
+        }
+        SearchPhase::Remaining { seconds: None } => "Checking the remaining addresses.".to_owned(),
+        SearchPhase::Paused => "The search is paused: the cluster has no quorum.".to_owned(),
     };
 
     format!("{} searched, {}. {next}", counted(&live_networks, "live network"), counted(&printers, "printer"))

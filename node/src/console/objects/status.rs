@@ -4,10 +4,12 @@
 //! that it hears and the state of the upstream link, so every node knows both a second later.
 
 use quire_cluster::{Cluster, DbView, DiskSpace, RaftRole, RaftStatus, clock};
+use quire_coordinator::discovery::order::MAX_UNORDERED_ADDRESSES;
 use quire_coordinator::health;
 use quire_coordinator::raft::readiness::NotReady;
 use quire_coordinator::raft::timing::{ELECTION_BEATS, NodeLatency, max_silence_ms};
 use quire_coordinator::schedule::progress;
+use quire_coordinator::schedule::search_tally::SearchCounts;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::settings::UpstreamMode;
@@ -17,6 +19,7 @@ use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_proto::id::NodeId;
 use quire_proto::store::{Member, Meta, UnitRow};
 use quire_web::api::{ApiTime, non_empty, non_empty_list};
+use quire_web::sweep::progress::{SearchPhase, describe_search};
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
@@ -100,6 +103,10 @@ pub(crate) struct SweepsObject {
     /// Addresses that were asked.
     pub(crate) done: u64,
     pub(crate) seconds_left: Option<u64>,
+    /// The address ranges with a sign of life in which every address has had a probe. Only while more than a /16 is due.
+    pub(crate) live_networks: Option<u64>,
+    /// The progress in words. Only while more than a /16 is due.
+    pub(crate) summary: Option<String>,
 }
 
 /// The link to the Web Admin.
@@ -184,6 +191,8 @@ impl StatusObject {
             members.iter().map(|member| member_object(cluster, member, &meta, &raft, totals)).collect();
         let backups = members.iter().filter_map(|member| Some((member.backup_at?, member.name.clone())));
         let (backup_at, backup_node) = backups.max_by_key(|(at, _)| at.0).unzip();
+        let devices = rows::active_device_count(&meta);
+        let sweeps = SweepsObject::of(totals.progress(clock::now()), raft.quorum);
         let stale_reason = stale_link_reason(raft.quorum, cluster.health().is_claim_stale());
 
         Ok(StatusObject {
@@ -204,12 +213,12 @@ impl StatusObject {
             members,
             units: totals.count(),
             unassigned: totals.of_node(NodeId::UNASSIGNED).units,
-            devices: rows::active_device_count(&meta),
+            devices,
             expired: meta.expired,
             alerts: meta.alerts_open,
             plan_epoch: meta.plan_epoch,
             cluster_version: meta.cluster_version,
-            sweeps: SweepsObject::of(totals.progress(clock::now()), raft.quorum),
+            sweeps: sweeps.with_summary(totals.search_counts(), devices, raft.quorum),
             upstream: upstream_object(&meta, &names, stale_reason),
             update: crate::update::status(cluster)?
                 .filter(|_| meta.upstream.is_some())
@@ -257,7 +266,24 @@ impl SweepsObject {
             addresses: progress.addresses,
             done: progress.done,
             seconds_left: progress.seconds_left.filter(|_| quorum),
+            ..SweepsObject::default()
         }
+    }
+
+    /// Adds what the search has found, if it is a large one. Its share of finished addresses says little, because it
+    /// takes the likely ones first.
+    pub(crate) fn with_summary(self, counts: SearchCounts, printers: u64, quorum: bool) -> Self {
+        if self.addresses <= MAX_UNORDERED_ADDRESSES {
+            return self;
+        }
+
+        let phase = match counts.unsampled {
+            _ if !quorum => SearchPhase::Paused,
+            0 => SearchPhase::Remaining { seconds: self.seconds_left.map(|seconds| seconds as f64) },
+            networks => SearchPhase::Sampling { networks },
+        };
+        let summary = describe_search(counts.searched_live, printers, phase);
+        SweepsObject { live_networks: Some(counts.searched_live), summary: Some(summary), ..self }
     }
 }
 
@@ -403,6 +429,20 @@ mod tests {
         let join = Join { token_id: "t".into(), token_secret_sha256: secret, member: Some(member) };
         let Some(Answer::Node(node)) = propose(cluster, Kind::Join(join)).await else { panic!("not let in") };
         node
+    }
+
+    #[test]
+    fn only_a_sweep_of_more_than_a_slash_16_is_summarized_by_what_it_has_found() {
+        let summary = |addresses, unsampled, quorum| {
+            let sweeps = SweepsObject { addresses, seconds_left: Some(33_000), ..SweepsObject::default() };
+            sweeps.with_summary(SearchCounts { searched_live: 212, unsampled }, 640, quorum).summary
+        };
+        let found = |next| Some(format!("212 live networks searched, 640 printers. {next}"));
+
+        assert_eq!(summary(1 << 16, 0, true), None);
+        assert_eq!(summary(1 << 24, 0, true), found("Checking the remaining addresses: about 9 hours."));
+        assert_eq!(summary(1 << 24, 70, true), found("Sampling 70 more networks."));
+        assert_eq!(summary(1 << 24, 70, false), found("The search is paused: the cluster has no quorum."));
     }
 
     #[tokio::test(flavor = "multi_thread")]

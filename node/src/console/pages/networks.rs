@@ -12,7 +12,7 @@ use axum::{Extension, Router};
 use quire_cluster::clock;
 use quire_coordinator::store::rows;
 use quire_proto::id::{ANY_ZONE, Millis, NodeId};
-use quire_proto::store::Member;
+use quire_proto::store::{Member, UnitRow};
 use quire_web::JsonRow;
 use quire_web::routing::{get, post};
 use serde::Deserialize;
@@ -28,7 +28,7 @@ use crate::console::control::ApiError;
 use crate::console::control::messages::SegmentDecisionRequest;
 use crate::console::guard::Caller;
 use crate::console::listing::order;
-use crate::console::objects::{self, UnitObject};
+use crate::console::objects::{self, StatusObject, UnitObject};
 use crate::console::reachability::ReachMatrix;
 use crate::console::segments;
 
@@ -62,11 +62,18 @@ fn has_several_zones<'z>(zones: impl Iterator<Item = &'z str>) -> bool {
     zones.collect::<BTreeSet<_>>().len() > 1
 }
 
+/// Whether the site has several zones, apart from that of the networks without one.
+pub(super) fn shows_zones(members: &[Member], units: &[UnitRow]) -> bool {
+    let of_units = units.iter().map(|unit| unit.zone.as_str()).filter(|zone| *zone != ANY_ZONE);
+    has_several_zones(members.iter().map(|member| member.zone.as_str()).chain(of_units))
+}
+
 #[derive(Default, Template)]
 #[template(path = "segments.html")]
 struct NetworksPage<'u> {
     head: PageHeader,
     now: Millis,
+    status: JsonRow,
     searched: SearchedList<'u>,
     has_networks: bool,
     /// The networks that nodes found.
@@ -106,14 +113,12 @@ async fn list(
     let from = search.start_key();
     let (segments, next) = segments::page(&tables, Some(&settings), &from, PAGE_ROWS)?;
 
-    let members = rows::members(&tables)?;
-    let zones = members.iter().map(|member| member.zone.as_str());
-    let zones = zones.chain(units.iter().map(|unit| unit.zone.as_str()).filter(|zone| *zone != ANY_ZONE));
-    let show_zones = has_several_zones(zones);
+    let show_zones = shows_zones(&rows::members(&tables)?, &units);
 
     Ok(render_page(&NetworksPage {
         head,
         now: clock::now(),
+        status: JsonRow::of(&StatusObject::of(&state.cluster)?),
         searched,
         has_networks: has_networks(&state),
         segments: segments.iter().map(JsonRow::of).collect(),
