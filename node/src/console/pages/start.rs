@@ -32,6 +32,9 @@ const MAX_DEVICES: usize = 10;
 /// The most networks with rejected logins that "Get started" shows.
 const MAX_NETWORKS: usize = 3;
 
+/// The networks of RFC 1918.
+const PRIVATE_NETWORKS: [&str; 3] = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"];
+
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     let form = || {
         let limited = get(show).post(add).route_layer(axum::middleware::from_fn(settings_form::limit_work));
@@ -45,6 +48,12 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
 struct NetworkForm {
     /// The selected networks of this node.
     selected: Vec<String>,
+    /// "All private networks" is selected.
+    all_private: bool,
+    /// The networks whose size the admin has confirmed.
+    confirmed: Vec<String>,
+    /// The networks that were refused for their size, which the form then offers to confirm.
+    too_large: Vec<String>,
     /// The text of the field "Other networks".
     typed: String,
     community: Zeroizing<String>,
@@ -61,6 +70,27 @@ impl NetworkForm {
     /// Whether any option was entered: a community, a port or a source of hints.
     fn has_options(&self) -> bool {
         !self.community.is_empty() || !self.port.is_empty() || !self.hints.is_empty()
+    }
+
+    /// The items of `segments` for the selected networks and the typed ones.
+    fn segment_items(&self, import: &NetworkImport) -> Vec<String> {
+        let [largest, smaller @ ..] = PRIVATE_NETWORKS;
+        let mut confirmed = BTreeSet::from_iter(self.confirmed.iter().map(String::as_str));
+        let mut plain = Vec::from_iter(self.selected.iter().map(String::as_str));
+        if self.all_private {
+            confirmed.insert(largest);
+            plain.extend(smaller);
+        }
+
+        let typed =
+            import.networks.iter().map(|(label, _)| label.network.as_str()).zip(import.segment_items());
+        let mut items =
+            Vec::from_iter(plain.into_iter().map(|network| (network, quoted(network))).chain(typed));
+        // The settings would refuse a second item for the same network, which lacks the confirmation.
+        items.retain(|(network, _)| !confirmed.iter().any(|large| is_same_network(large, network)));
+
+        let confirm = |network: &&str| format!("{{ prefix = {}, confirm_large = true }}", quoted(network));
+        items.into_iter().map(|(_, item)| item).chain(confirmed.iter().map(confirm)).collect()
     }
 
     fn has_hint(&self, source: &str) -> bool {
@@ -167,6 +197,8 @@ async fn add(
     let first_value = |name| field_values(&posted, name).next().unwrap_or_default();
     let mut fields = NetworkForm {
         selected: field_values(&posted, "own").map(str::to_owned).collect(),
+        all_private: !first_value("private").is_empty(),
+        confirmed: field_values(&posted, "large").map(str::to_owned).collect(),
         // Tabs are not trimmed, because a pasted table may begin with an empty cell.
         typed: first_value("networks").trim_matches(['\r', '\n', ' ']).to_owned(),
         community: first_value("community").trim().to_owned().into(),
@@ -182,20 +214,19 @@ async fn add(
         Err(why) => return render(&state, head, &uri, fields, format!("Other networks: {why}.")),
     };
     if import.needs_preview() && first_value("previewed") != import.fingerprint() {
-        let saved = save_options(&state, &fields, &caller.by).await;
+        let saved = save_options(&state, &mut fields, &caller.by).await;
         fields.has_saved_options = saved == Ok(true);
         fields.preview = Some(import);
         return render(&state, head, &uri, fields, saved.err().unwrap_or_default());
     }
 
-    let selected = fields.selected.iter().map(|prefix| quoted(prefix));
-    let segments = Vec::from_iter(selected.chain(import.segment_items()));
+    let segments = fields.segment_items(&import);
     // Options may be saved without a network only if the settings already have one.
     if segments.is_empty() && !(fields.has_options() && networks::has_networks(&state)) {
         return render(&state, head, &uri, fields, "Select or enter at least one network.".to_owned());
     }
 
-    match apply(&state, &fields, &segments, &caller.by).await {
+    match apply(&state, &mut fields, &segments, &caller.by).await {
         Ok(notice) => Ok(notice.redirect(if uri.path() == "/start" { "/start" } else { "/segments" })),
         Err(error) => render(&state, head, &uri, fields, error),
     }
@@ -203,16 +234,17 @@ async fn add(
 
 /// Saves the options, and returns whether there were any. The preview's form cannot pass them on, because no page may
 /// contain a secret.
-async fn save_options(state: &ConsoleState, fields: &NetworkForm, by: &str) -> Result<bool, String> {
+async fn save_options(state: &ConsoleState, fields: &mut NetworkForm, by: &str) -> Result<bool, String> {
     if !fields.has_options() {
         return Ok(false);
     }
     apply(state, fields, &[], by).await.map(|_| true)
 }
 
+/// Merges the form into the settings. Records in `fields` which networks were refused for their size.
 async fn apply(
     state: &ConsoleState,
-    fields: &NetworkForm,
+    fields: &mut NetworkForm,
     segments: &[String],
     by: &str,
 ) -> Result<Notice, String> {
@@ -231,6 +263,9 @@ async fn apply(
         Ok(_) => Ok(Notice::success("Saved. Printers appear as they answer.")),
         // Line numbers would refer to a text that the admin never saw.
         Err(PutSettingsError::Settings(SettingsError::Bad(bad))) => {
+            let too_large = bad.problems.iter().filter_map(|problem| unconfirmed_size(&problem.reason));
+            fields.too_large = too_large.map(|(network, _)| network.to_owned()).collect();
+
             let reasons: Vec<String> =
                 bad.problems.iter().map(|problem| in_page_words(&problem.reason)).collect();
             Err(reasons.join(" "))
@@ -241,13 +276,27 @@ async fn apply(
 
 /// Rewords why the settings were refused, without the advice that only fits a settings file.
 fn in_page_words(reason: &str) -> String {
-    // The reason reads "NETWORK holds N addresses: write { prefix = ..., confirm_large = true } if you mean it".
-    if reason.contains("confirm_large")
-        && let Some((size, _)) = reason.split_once(": write {")
-    {
-        return format!("{size}. Enter a smaller network, or confirm its size under Settings.");
+    match unconfirmed_size(reason) {
+        Some((network, addresses)) => {
+            let addresses = quire_web::grouped(&addresses);
+            format!(
+                "{network} has {addresses} addresses. Confirm its size below, or enter a smaller network."
+            )
+        }
+        None => sentence(reason),
     }
-    sentence(reason)
+}
+
+/// The network and the number of its addresses, if it was refused for its size.
+fn unconfirmed_size(reason: &str) -> Option<(&str, u64)> {
+    // The reason reads "NETWORK holds N addresses: write { prefix = ..., confirm_large = true } if you mean it".
+    let (network, rest) = reason.split_once(" holds ").filter(|_| reason.contains("confirm_large"))?;
+    Some((network, rest.split(' ').next()?.parse().ok()?))
+}
+
+fn is_same_network(one: &str, other: &str) -> bool {
+    let prefix = |text: &str| text.parse().ok().map(|prefix: IpNet| prefix.trunc());
+    one == other || prefix(one).is_some_and(|one| prefix(other) == Some(one))
 }
 
 fn quoted(text: &str) -> String {
