@@ -83,6 +83,7 @@ pub const STYLE: &str = concat!(
     include_str!("../assets/site.css"),
     include_str!("../assets/settings.css"),
     include_str!("../assets/topology.css"),
+    include_str!("../assets/map.css"),
 );
 /// The favicon.
 pub const ICON: &str = include_str!("../assets/icon.svg");

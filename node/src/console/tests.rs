@@ -232,6 +232,46 @@ async fn console_pages_need_a_login_except_on_loopback_and_forms_check_role_and_
     state.cluster.clone().shutdown().await;
 }
 
+/// The node has no collector, so nothing is sent.
+#[tokio::test(flavor = "multi_thread")]
+async fn add_network_form_saves_large_and_all_private_networks_only_when_asked_to() {
+    let dir = TempDir::new().unwrap();
+    let state = console_state(&dir, true).await;
+    let cookie = format!("{}={}", guard::LOGIN_COOKIE, create_token(&state, "operator").await);
+    let headers = [("host", "localhost"), ("sec-fetch-site", "same-origin"), ("cookie", &cookie)];
+    let router = router(Arc::clone(&state));
+    let add = async |form| send(&router, "/segments/add", &headers, form).await;
+    let saved = || {
+        let settings = state.cluster.settings().unwrap().unwrap_or_default();
+        Vec::from_iter(settings.discovery.segments.iter().map(|segment| segment.prefix.to_string()))
+    };
+
+    let (_, _, empty) = add(None).await;
+    assert!(empty.contains("Search all private networks") && !empty.contains(" checked"), "{empty}");
+
+    let (status, _, refused) = add(Some("networks=127.1.2.3%2F9")).await;
+    assert_eq!((status, saved().len()), (StatusCode::BAD_REQUEST, 0));
+    assert!(refused.contains(r#"name="large" value="127.0.0.0/9">"#), "{refused}");
+
+    let (status, _, page) = add(Some("networks=127.1.2.3%2F9&large=127.0.0.0%2F9")).await;
+    assert_eq!(status, StatusCode::SEE_OTHER, "{page}");
+    let (status, ..) = add(Some("networks=126.0.0.0%2F8&private=all")).await;
+    assert_eq!(status, StatusCode::BAD_REQUEST, "another large network needs its own confirmation");
+
+    for form in ["networks=10.0.0.0%2F8&private=all", "private=all"] {
+        let (status, _, page) = add(Some(form)).await;
+        assert_eq!(status, StatusCode::SEE_OTHER, "{page}");
+    }
+    let mut networks = saved();
+    networks.sort();
+    assert_eq!(networks, ["10.0.0.0/8", "127.0.0.0/9", "172.16.0.0/12", "192.168.0.0/16"]);
+
+    for (path, expected) in [("/map", StatusCode::OK), ("/map?network=0.0.0.0/0", StatusCode::BAD_REQUEST)] {
+        assert_eq!(send(&router, path, &headers, None).await.0, expected, "{path}");
+    }
+    state.cluster.clone().shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn found_segments_page_updates_live_is_paged_and_keeps_its_page_after_a_decision() {
     let dir = TempDir::new().unwrap();

@@ -1,8 +1,8 @@
 //! Server-sent events for live pages.
 //!
 //! A page reloads on an event. An event is sent only if rows that the page shows have changed, and at most once a
-//! second. The cluster page also gets events while nothing is applied. The stream ends when the login ends, which an
-//! open page learns from `/login/check`.
+//! second. The cluster page also gets events while nothing is applied, and the map when a node goes offline or returns.
+//! The stream ends when the login ends, which an open page learns from `/login/check`.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,8 +14,10 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
 use futures::{Stream, StreamExt as _};
-use quire_cluster::{ChangeSet, ChangeSubscriber};
+use quire_cluster::{ChangeSet, ChangeSubscriber, Cluster};
+use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::Table;
+use quire_proto::id::NodeId;
 use quire_web::routing::get;
 use quire_web::stream_limit::{EventStreamLimit, EventStreamPermit};
 use serde::Deserialize;
@@ -31,8 +33,8 @@ const MIN_EVENT_INTERVAL: Duration = Duration::from_secs(1);
 /// The wait after a change, so that one event covers the entries that follow it at once.
 const BATCH_DELAY: Duration = Duration::from_millis(30);
 
-/// The longest time between two events for the cluster page. A lost quorum or a failed probe changes no table.
-const CLUSTER_PAGE_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the pages that show the nodes' state are checked. A lost quorum or a failed probe changes no table.
+const NODE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
@@ -48,13 +50,14 @@ async fn check_login(Extension(caller): Extension<Caller>) -> StatusCode {
 
 /// Whether the page at `path` is updated live.
 pub(super) fn is_live(path: &str) -> bool {
-    const LISTS: [&str; 9] = [
+    const LISTS: [&str; 10] = [
         "/",
         "/start",
         "/devices",
         "/duplicates",
         "/alerts",
         "/segments",
+        "/map",
         "/units",
         "/reachability",
         "/web-admin",
@@ -75,6 +78,7 @@ fn affects_page(path: &str, changes: &ChangeSet, reach_changed: bool) -> bool {
 
     match path {
         "/units" => touched(Table::Units),
+        "/map" => [Table::Units, Table::Members, Table::Audit].into_iter().any(touched),
         "/duplicates" => touched(Table::Devices) || touched(Table::Audit),
         // The explanation for a searched address changes as the sweep goes on.
         "/devices" => [Table::Devices, Table::Units, Table::Audit].into_iter().any(touched),
@@ -120,6 +124,8 @@ fn change_events(
     let mut changes = state.cluster.changes();
     let _ = changes.take();
     let watcher = PageWatcher {
+        cluster: state.cluster.clone(),
+        online: online_members(&state.cluster),
         stop: state.stop.clone(),
         reach_version: changes.reach_version(),
         not_before: Instant::now(),
@@ -134,8 +140,19 @@ fn change_events(
     })
 }
 
+/// Empty if the tables cannot be read, which the page then reports.
+fn online_members(cluster: &Cluster) -> Vec<NodeId> {
+    let tables = cluster.view();
+    let meta = rows::meta(&tables).unwrap_or_default();
+    let members = rows::members(&tables).unwrap_or_default();
+    members.iter().map(|member| NodeId(member.id)).filter(|id| cluster.is_alive(&meta, *id)).collect()
+}
+
 /// The state of one page's event stream.
 struct PageWatcher {
+    cluster: Cluster,
+    /// The members that were online at the last check. Only the map keeps it current.
+    online: Vec<NodeId>,
     changes: ChangeSubscriber,
     path: String,
     stop: CancellationToken,
@@ -151,7 +168,8 @@ impl PageWatcher {
     /// Waits for a change that affects the page. `None` when the node stops.
     async fn next_event(&mut self) -> Option<Event> {
         let not_before = self.not_before;
-        let is_cluster_page = self.path == "/";
+        let is_map = self.path == "/map";
+        let shows_nodes = is_map || self.path == "/";
 
         loop {
             let subscriber = &self.changes;
@@ -162,16 +180,23 @@ impl PageWatcher {
             tokio::select! {
                 () = self.stop.cancelled() => return None,
                 () = batch_ready => {}
-                () = tokio::time::sleep(CLUSTER_PAGE_INTERVAL), if is_cluster_page => {}
+                () = tokio::time::sleep(NODE_CHECK_INTERVAL), if shows_nodes => {}
             }
 
             let changes = self.changes.take();
             let previous = std::mem::replace(&mut self.reach_version, self.changes.reach_version());
-            if affects_page(&self.path, &changes, self.reach_version != previous) {
+            let has_other_nodes = is_map && self.update_online();
+            if has_other_nodes || affects_page(&self.path, &changes, self.reach_version != previous) {
                 self.not_before = Instant::now() + MIN_EVENT_INTERVAL;
                 return Some(Event::default().event("change").data("1"));
             }
         }
+    }
+
+    /// Returns whether a member has gone offline or returned since the last call.
+    fn update_online(&mut self) -> bool {
+        let previous = std::mem::replace(&mut self.online, online_members(&self.cluster));
+        previous != self.online
     }
 }
 
@@ -192,6 +217,7 @@ mod tests {
         assert!(affects("/devices/d1", &device) && !affects("/devices/d2", &device));
         assert!(affects("/devices", &device) && !affects("/units", &device) && affects("/", &device));
         assert!(affects("/units", &changed(Table::Units, "any:10.0.0.0/24")));
+        assert!(affects("/map", &changed(Table::Units, "any:10.0.0.0/16")) && !affects("/map", &device));
         assert!(affects("/segments", &changed(Table::Segments, "any")) && !affects("/segments", &device));
         assert!(affects("/alerts", &changed(Table::Alerts, "0cluster")) && !affects("/alerts", &device));
 

@@ -14,6 +14,7 @@ mod duplicates;
 pub(super) mod exposure;
 mod live;
 mod login;
+mod map;
 mod networks;
 pub(super) mod privacy;
 mod searched;
@@ -80,6 +81,7 @@ pub(super) fn routes(state: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
         .merge(duplicates::routes())
         .merge(exposure::routes())
         .merge(live::routes())
+        .merge(map::routes())
         .merge(networks::routes())
         .merge(privacy::routes())
         .merge(settings::routes())
@@ -164,7 +166,7 @@ fn tab_of(path: &str) -> &'static str {
     match path.split('/').nth(1).unwrap_or_default() {
         "" | "nodes" | "start" => "/",
         "duplicates" | "exposure" | "supplies" | "usage" => "/devices",
-        "units" | "reachability" | "credential-test" => "/segments",
+        "map" | "units" | "reachability" | "credential-test" => "/segments",
         "audit" => "/access",
         "privacy" => "/web-admin",
         first => TABS.iter().map(|(tab, ..)| *tab).find(|tab| tab[1..] == *first).unwrap_or_default(),
