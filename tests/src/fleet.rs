@@ -55,6 +55,9 @@ pub struct FleetSpec {
     #[arg(long, default_value_t = FleetSpec::default().per_net)]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=254))]
     pub per_net: u8,
+    /// The first addresses of the /24s to fill, in order. Empty for consecutive ones from `base` on.
+    #[arg(skip)]
+    pub networks: Vec<Ipv4Addr>,
     /// Read community.
     #[arg(long, default_value_t = FleetSpec::default().community)]
     pub community: String,
@@ -103,6 +106,7 @@ impl Default for FleetSpec {
             printers: 200,
             others: 50,
             per_net: 254,
+            networks: Vec::new(),
             community: "public".to_owned(),
             seed: 1,
             any_address: false,
@@ -187,13 +191,14 @@ impl FleetSpec {
         let per_net = u32::from(self.per_net).clamp(1, 255 - first_host);
         let first_net = u32::from(self.base) & !0xFF;
         let count = u32::try_from(self.printers + self.others).context("count the devices")?;
-        let address_of = |n: u32| Ipv4Addr::from(first_net + (n / per_net) * 256 + first_host + n % per_net);
+        let net_of = |n: u32| self.networks.get(n as usize).map_or(first_net + n * 256, |net| net.to_bits());
+        let address_of = |n: u32| Ipv4Addr::from(net_of(n / per_net) + first_host + n % per_net);
         let addresses: Vec<Ipv4Addr> = (0..count).map(address_of).collect();
 
-        match addresses.last() {
-            Some(last) if !is_allowed(last) => bail!("{count} devices do not fit behind {}", self.base),
-            _ => Ok(addresses),
+        if !addresses.iter().all(is_allowed) {
+            bail!("{count} devices do not fit behind {}", self.base);
         }
+        Ok(addresses)
     }
 }
 

@@ -6,8 +6,9 @@ use nix::sys::signal::Signal;
 use quire_tests::cluster::Programs;
 use quire_tests::history::demo::DEMO_SITE;
 use quire_tests::history::{days_before, now};
-use quire_tests::process::{ChildProcess, free_udp_port, run, wait};
+use quire_tests::process::{ChildProcess, free_udp_port, http_get, run, wait};
 use serde_json::Value;
+use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,8 +32,9 @@ fn arguments(net: u8, days: u32) -> Result<Vec<String>> {
     let base = Ipv4Addr::new(127, 28, net, 1);
     let port = free_udp_port(base.into())?;
     let first = first_port(net)?;
-    let line =
-        format!("--base {base} --port {port} --first-port {first} --printers 20 --others 5 --days {days}");
+    let line = format!(
+        "--base {base} --port {port} --first-port {first} --printers 20 --others 5 --days {days} --no-branches"
+    );
     Ok(line.split(' ').map(str::to_owned).collect())
 }
 
@@ -161,6 +163,49 @@ fn demo_continues_its_history_and_its_processes_end_when_it_is_killed() -> Resul
     })?;
     // Nothing can clean up after a process that was killed.
     std::fs::remove_dir_all(&demo_dir).context("remove its directory")
+}
+
+#[test]
+#[ignore = "full tier"]
+fn demo_finds_branches_in_a_slash_8_and_heals_a_destroyed_disk() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let keys = dir.path().join("keys");
+    run(Path::new("mkfifo"), &[&keys], TIMEOUT)?.ok()?;
+    let mut keyboard = std::fs::File::options().read(true).write(true).open(&keys)?;
+
+    let program = Programs::find()?.path("quire-demo");
+    let mut line = vec!["-c".to_owned(), r#"exec "$@" <"$0""#.to_owned()];
+    line.extend([&keys, &program].map(|path| path.display().to_string()));
+    line.extend(arguments(64, 0)?.into_iter().filter(|argument| argument != "--no-branches"));
+    let mut demo = ChildProcess::start("demo", Path::new("sh"), &line, &dir.path().join("log"))?;
+    let mut await_line = |start: &str| {
+        wait(start, TIMEOUT, || {
+            demo.ensure_running()?;
+            let log = demo.log();
+            log.lines().find_map(|line| line.strip_prefix(start)).map(str::to_owned).context(demo.tail())
+        })
+    };
+
+    let search = await_line("search ")?;
+    let console = search.split_once("http://").and_then(|(_, url)| url.strip_suffix("/map"));
+    let console = console.context("no address of the map")?.parse()?;
+    let await_page = |path: &str, text: &str| {
+        wait(text, TIMEOUT, || {
+            let (_, page) = http_get(console, path)?;
+            ensure!(page.contains(text), "it is not on {path}");
+            Ok(())
+        })
+    };
+    await_page("/map?network=127.10.0.0/16", r#"class="square printers" href"#)?;
+
+    keyboard.write_all(b"d")?;
+    await_line("healed ")?;
+    await_page("/segments", "live networks searched")?;
+
+    keyboard.write_all(b"q")?;
+    let status = wait("the demo to end", TIMEOUT, || demo.exit_status().context("it runs"))?;
+    ensure!(status.success(), "{status}\n{}", demo.tail());
+    Ok(())
 }
 
 #[test]

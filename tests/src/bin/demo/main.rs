@@ -1,12 +1,13 @@
 //! `quire-demo`, the program behind `make demo`: a whole cluster on this machine's loopback addresses.
 //!
 //! It starts simulated printers, three nodes and a Web Admin, and prints each address as soon as it answers. Keys kill,
-//! freeze and revive nodes. Meanwhile it stores the printers' simulated history, and then enrols the cluster as the
-//! site of that history. Ctrl-C removes everything.
+//! freeze, destroy and revive nodes. Meanwhile it stores the printers' simulated history, and then enrols the cluster as
+//! the site of that history. Then the cluster searches all of 127.0.0.0/8 for more printers. Ctrl-C removes everything.
 //!
 //! It must not need root, must touch nothing outside 127.0.0.0/8 and its own temporary directory, and must
 //! leave no process behind however it ends.
 
+mod branches;
 mod history;
 mod keys;
 
@@ -65,6 +66,9 @@ struct Options {
     /// Start only the Web Admin with its history, and no cluster.
     #[arg(long)]
     history_only: bool,
+    /// Search only the head office's networks, and not all of 127.0.0.0/8 for its branches.
+    #[arg(long)]
+    no_branches: bool,
     /// End by itself this many seconds after it is ready.
     #[arg(long = "for", value_name = "SECONDS")]
     seconds: Option<u64>,
@@ -160,7 +164,12 @@ fn run(
     // From here on, the user may kill nodes.
     drop(supervision);
 
-    watch(cluster, history, fleet.printers().count() as u64, options.seconds, started)
+    let has_branches = !options.no_branches && !options.history_only;
+    let branches = has_branches.then(|| Fleet::start(&branches::fleet_spec(spec))).transpose();
+    let branches = branches.context("start the simulated devices of the branches")?;
+
+    let expected = branches.iter().chain([fleet]).flat_map(Fleet::printers).count() as u64;
+    watch(cluster, history, expected, branches.is_some(), options.seconds, started)
 }
 
 /// Keeps the logs of a failed start, and returns one sentence that names the one to read.
@@ -224,6 +233,7 @@ fn start(
         let networks = format!("segments = [{}]", named_networks(fleet).join(", "));
         let settings = settings(&[], spec.port, 2000).replace("segments = []", &networks);
         repeat_command("the cluster to store its settings", || cluster.apply(&settings))?;
+        repeat_command("the cluster to store its secret", || keys::set_secret(cluster))?;
         adopt_device_ids(cluster, &mut printers)?;
     }
 
@@ -304,6 +314,23 @@ fn enroll(cluster: &TestCluster) -> Result<()> {
     })
 }
 
+/// Adds the large network, and returns the line that says where to watch its search. It comes last, so that the search
+/// does not delay the start.
+fn search_branches(cluster: &TestCluster) -> Result<String> {
+    let file = cluster.scratch("branches.toml");
+    let text = format!("[discovery]\nsegments = [{}]\n", branches::SEGMENT);
+    std::fs::write(&file, text).context("write the settings")?;
+
+    let _supervision = Supervision::begin();
+    let command = ["settings", "apply", "--merge", &file.display().to_string()];
+    repeat_command("the cluster to store the large network", || cluster.quire_any(&command)?.ok())?;
+
+    let leader = cluster.leader()?;
+    let follower = cluster.nodes().iter().find(|node| node.name != leader && node.process_id().is_some());
+    let console = follower.context("no other node")?.console;
+    Ok(format!("search     all of 127.0.0.0/8 for the branches' printers: open http://{console}/map"))
+}
+
 /// Waits until the cluster has found these printers, and gives them the cluster's ids.
 fn adopt_device_ids(cluster: &TestCluster, printers: &mut [HistoryPrinter]) -> Result<()> {
     wait("the cluster to find the printers", TRANSITION_TIMEOUT, || {
@@ -363,6 +390,7 @@ fn watch(
     cluster: &mut TestCluster,
     mut history: HistoryLoader,
     expected: u64,
+    has_branches: bool,
     seconds: Option<u64>,
     started: Instant,
 ) -> Result<()> {
@@ -388,6 +416,11 @@ fn watch(
             let line = format!("ready after {:.1} s; Ctrl-C ends it", started.elapsed().as_secs_f64());
             bar.suspend(|| print_line(&line))?;
             ready_at = Some(Instant::now());
+
+            if has_branches {
+                let line = search_branches(cluster).map_err(|error| summarize_failure(cluster, error))?;
+                bar.suspend(|| print_line(&line))?;
+            }
         }
 
         // The demo goes on if a node was killed by hand, so any node that answers will do.
@@ -401,6 +434,10 @@ fn watch(
                 let line = leader_line(cluster, leader, last_leader.as_deref())?;
                 bar.suspend(|| print_line(&line))?;
                 last_leader.clone_from(&status.leader);
+            }
+
+            if let Some(healed) = faults.take_healed(&status) {
+                bar.suspend(|| print_line(&format!("healed     {healed}")))?;
             }
 
             let upstream = &status.upstream;
