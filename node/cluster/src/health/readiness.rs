@@ -35,7 +35,7 @@ impl Cluster {
 
     /// Checks that this node has caught up, has a fresh claim, and has its vote if one is due to it.
     pub fn readiness(&self) -> Result<(), NotReady> {
-        let is_lone_founder = false;
+        let is_lone_founder = self.is_lone_founder();
         let (view, quorum) = self.quorum_view();
         self.health().readiness(&view, &quorum, is_lone_founder, clock::monotonic_millis())
     }
