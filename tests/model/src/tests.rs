@@ -9,7 +9,13 @@ use crate::site::ModelRules;
 const ALL_ACCIDENTS: &[AccidentKind] = &[Crash, Wipe, Revert, Clone, Partition, RotateCa, Recover];
 
 fn scenario(kinds: &'static [AccidentKind], max_accidents: u8, order: StepOrder) -> ModelScenario {
-    ModelScenario { rules: ModelRules::Current, kinds, max_accidents, max_interruptions: max_accidents, order }
+    ModelScenario {
+        rules: ModelRules::Current,
+        kinds,
+        max_accidents,
+        max_interruptions: max_accidents,
+        order,
+    }
 }
 
 fn assert_promises_kept(scenario: ModelScenario, min_states: usize) {
@@ -100,5 +106,8 @@ fn scratch() {
     let order = if n("O") == 1 { StepOrder::Every } else { StepOrder::FastestFirst };
     let all = [EntryDiscarded, NodeEvicted, SecondCluster, QuorumLost, NotHealed, NeverSettles];
     let sought = Vec::from_iter((0..6).filter(|i| n("P") >> i & 1 == 1).map(|i| all[i])).leak();
-    println!("{:?}", check(ModelScenario { max_interruptions: n("I"), ..scenario(ALL_ACCIDENTS, n("A"), order) }, sought));
+    println!(
+        "{:?}",
+        check(ModelScenario { max_interruptions: n("I"), ..scenario(ALL_ACCIDENTS, n("A"), order) }, sought)
+    );
 }

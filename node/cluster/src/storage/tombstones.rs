@@ -12,8 +12,8 @@ use super::db::NodeDb;
 use super::disk_space;
 
 /// The tables that are scanned whole, and that can lose thousands of rows.
-const SCANNED_TABLES: [Table; 5] =
-    [Table::Units, Table::Reach, Table::Segments, Table::Places, Table::Alerts];
+const SCANNED_TABLES: [Table; 6] =
+    [Table::Units, Table::Granted, Table::Reach, Table::Segments, Table::Places, Table::Alerts];
 
 /// A table is compacted after this many deletions.
 const MAX_DELETIONS: u64 = 10_000;
