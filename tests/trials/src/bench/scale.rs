@@ -331,7 +331,7 @@ fn grant_units(machine: &mut MemoryStateMachine, claim: u64, segments: u32) -> R
             segment: prefix(*n).to_string(),
             cost: 128,
             hops: Some(1),
-            hand_over: false,
+            ..Grant::default()
         };
 
         let plan = Plan { claim, grants: chunk.iter().map(grant).collect(), drop_units: Vec::new() };
