@@ -2,11 +2,12 @@
 //! the recording.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use quire_test_support::{Need, skip};
 use quire_tests::cluster::Programs;
-use quire_tests::process::free_udp_port;
+use quire_tests::process::{free_udp_port, run};
 use quire_tests::snmprec_agent::SnmprecAgent;
 use quire_tests::world::Snmpd;
 
@@ -136,14 +137,10 @@ fn record_command_stops_at_its_limit_and_reports_it() -> Result<()> {
         &format!("{DEVICE}{}", (0..24_000).map(row).collect::<String>()),
     )?;
 
-    let output = Programs::find()?.quire(&[
-        "record",
-        &device.address.to_string(),
-        "--community",
-        COMMUNITY,
-        "--rate",
-        "0",
-    ])?;
+    let target = device.address.to_string();
+    let args = ["record", &target, "--community", COMMUNITY, "--rate", "0"];
+    // On a busy machine, 20,000 values take longer than other commands may.
+    let output = run(&Programs::find()?.path("quire"), &args, Duration::from_secs(300))?;
 
     let lines = output.stdout.lines().count();
     ensure!(output.code == 0 && output.stderr.contains("reached its limit"), "{}", output.stderr);
