@@ -94,7 +94,8 @@ fn discover_finds_the_printers_at_the_end_of_a_large_network_before_its_max_time
     let output = Programs::find()?.quire(&args)?;
 
     ensure!(output.code == 0 && output.stderr.contains("--max-time ended the search"), "{output:?}");
-    ensure!(output.json()?.len() == 6, "{output:?}");
+    let devices = output.json()?;
+    ensure!(devices.len() == 6, "{devices:?}");
     let summary: Value = serde_json::from_slice(&std::fs::read(file).context("read the summary")?)?;
     ensure!(summary["complete"] == false, "{summary}");
     Ok(())
