@@ -6,7 +6,7 @@ use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::Member;
 
 use super::{HealthView, NodeHealth};
-use crate::raft::catch_up::{Backlog, CatchUp, LogPosition, PROGRESS_TIMEOUT_MS};
+use crate::raft::catch_up::{Backlog, CatchUp, PROGRESS_TIMEOUT_MS, ReplicaProgress};
 use crate::raft::deadlines::{LEASE_MS, PULL_AFTER_MS, RENEW_EVERY_MS};
 use crate::raft::membership::{MemberView, VoterLinks};
 use crate::raft::readiness::{NotReady, OwnState, QuorumView};
@@ -49,7 +49,7 @@ impl NodeHealth {
 
         // A new leader may know no commit index yet.
         if own.committed > 0 {
-            let position = LogPosition {
+            let position = ReplicaProgress {
                 index: applied,
                 committed: own.committed,
                 is_receiving_snapshot: own.snapshot_percent(now).is_some(),

@@ -25,7 +25,7 @@ const MAX_REPLAY_MS: u64 = 15 * 60_000;
 
 /// One node's position in the log.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct LogPosition {
+pub struct ReplicaProgress {
     /// The last entry that the node has.
     pub index: u64,
     /// The leader's commit index.
@@ -54,8 +54,8 @@ impl CatchUp {
         CatchUp { is_caught_up, ..CatchUp::default() }
     }
 
-    pub fn observe(&mut self, position: LogPosition, now: Millis) {
-        let LogPosition { index, committed, is_receiving_snapshot, commit_delay_ms } = position;
+    pub fn observe(&mut self, position: ReplicaProgress, now: Millis) {
+        let ReplicaProgress { index, committed, is_receiving_snapshot, commit_delay_ms } = position;
         let (target, began_at) = *self.round.get_or_insert((committed, now));
         let took_ms = now.0.saturating_sub(began_at.0).saturating_sub(3 * commit_delay_ms);
 
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     fn observe(catch_up: &mut CatchUp, index: u64, committed: u64, now_ms: u64) -> bool {
-        catch_up.observe(LogPosition { index, committed, ..LogPosition::default() }, Millis(now_ms));
+        catch_up.observe(ReplicaProgress { index, committed, ..ReplicaProgress::default() }, Millis(now_ms));
         catch_up.is_caught_up()
     }
 
@@ -164,7 +164,7 @@ mod tests {
         let progresses_after_an_hour = |is_receiving_snapshot| {
             let mut catch_up = CatchUp::default();
             for second in 0..=3_600 {
-                let position = LogPosition {
+                let position = ReplicaProgress {
                     index: second,
                     committed: 10_000,
                     is_receiving_snapshot,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use quire_cluster::{ChangeFeed, HealthHost, ProposeError, RaftStatus, SettingsError, host_timeout};
 use quire_coordinator::health::overdue::WorkWatch;
-use quire_coordinator::raft::catch_up::{Backlog, CatchUp, LogPosition};
+use quire_coordinator::raft::catch_up::{Backlog, CatchUp, ReplicaProgress};
 use quire_coordinator::raft::claim::ClaimLease;
 use quire_coordinator::raft::liveness::Liveness;
 use quire_coordinator::raft::membership::{
@@ -311,8 +311,10 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
             if committed > 0 {
                 let is_receiving_snapshot = self.host.health().snapshot_percent_of(*id, now).is_some();
                 let index = contact.acked;
-                catch_up
-                    .observe(LogPosition { index, committed, is_receiving_snapshot, commit_delay_ms }, now);
+                catch_up.observe(
+                    ReplicaProgress { index, committed, is_receiving_snapshot, commit_delay_ms },
+                    now,
+                );
             }
         }
     }

@@ -1,3 +1,5 @@
+//! Tests of readiness, failure tolerance and `ok-to-stop`.
+
 use quire_proto::id::Millis;
 use quire_proto::store::Member;
 
