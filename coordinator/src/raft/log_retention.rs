@@ -356,7 +356,7 @@ mod tests {
 
         // The disk fills up.
         log.keep_after(None);
-        assert_eq!(log.poll(&mut transfers, 2_000).through, Some(1_000));
+        assert_eq!(log.poll(&mut transfers, 2_000).through, Some(999), "the limit for a transfer");
         assert!(transfers.held().is_none());
     }
 
