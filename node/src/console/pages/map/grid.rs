@@ -79,6 +79,15 @@ impl OwnerTallies {
 pub(super) type GridCells = BTreeMap<u8, OwnerTallies>;
 
 impl MapArea<'_> {
+    /// The one network that the grid shows, if it lies in the grid and has several cells.
+    pub(super) fn sole_network(&self) -> Option<Ipv4Net> {
+        let (_, first) = self.units.first()?;
+        let network: Ipv4Net = first.segment.parse().ok()?;
+
+        let fits = self.prefix.contains(&network) && network.prefix_len() < self.prefix.prefix_len() + 8;
+        (fits && self.units.iter().all(|(_, row)| row.segment == first.segment)).then_some(network)
+    }
+
     /// The network or the address of a cell.
     pub(super) fn cell_prefix(&self, octet: u8) -> Ipv4Net {
         let mut octets = self.prefix.addr().octets();

@@ -147,7 +147,7 @@ fn map_without_blocks_begins_with_the_smallest_grid_of_each_zone() {
     units.extend([row("lyon:10.1.0.0/24", 2), row("lyon:10.1.7.0/24", 2)]);
     assert_eq!(
         titles(&map_of(&units, "")),
-        ["10.1.0.0/24", "10.1.0.0/24 in zone hq", "10.1.0.0/16 in zone lyon"]
+        ["10.1.0.16/28", "10.1.0.0/28 in zone hq", "10.1.0.0/16 in zone lyon"]
     );
     assert_eq!(titles(&map_of(&units, "zone=lyon&network=10.1.0.0/24")), ["10.1.0.0/24 in zone lyon"]);
     assert!(map_of(&units, "network=10.2.0.0/16").grids.is_empty());

@@ -77,9 +77,10 @@ pub(super) struct MapStyle<'a> {
 
 impl MapArea<'_> {
     pub(super) fn title(&self) -> String {
+        let network = self.sole_network().unwrap_or(self.prefix);
         match self.zone {
-            "" | ANY_ZONE => self.prefix.to_string(),
-            zone => format!("{} in zone {zone}", self.prefix),
+            "" | ANY_ZONE => network.to_string(),
+            zone => format!("{network} in zone {zone}"),
         }
     }
 }
