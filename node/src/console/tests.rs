@@ -249,11 +249,11 @@ async fn add_network_form_saves_large_and_all_private_networks_only_when_asked_t
     let (_, _, empty) = add(None).await;
     assert!(empty.contains("Search all private networks") && !empty.contains(" checked"), "{empty}");
 
-    let (status, _, refused) = add(Some("networks=127.1.2.3%2F9")).await;
+    let (status, _, refused) = add(Some("networks=127.0.0.0+255.128.0.0")).await;
     assert_eq!((status, saved().len()), (StatusCode::BAD_REQUEST, 0));
     assert!(refused.contains(r#"name="large" value="127.0.0.0/9">"#), "{refused}");
 
-    let (status, _, page) = add(Some("networks=127.1.2.3%2F9&large=127.0.0.0%2F9")).await;
+    let (status, _, page) = add(Some("networks=127.0.0.0+255.128.0.0&large=127.0.0.0%2F9")).await;
     assert_eq!(status, StatusCode::SEE_OTHER, "{page}");
     let (status, ..) = add(Some("networks=126.0.0.0%2F8&private=all")).await;
     assert_eq!(status, StatusCode::BAD_REQUEST, "another large network needs its own confirmation");

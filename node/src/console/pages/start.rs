@@ -87,7 +87,7 @@ impl NetworkForm {
         let mut items =
             Vec::from_iter(plain.into_iter().map(|network| (network, quoted(network))).chain(typed));
         // The settings would refuse a second item for the same network, which lacks the confirmation.
-        items.retain(|(network, _)| !confirmed.iter().any(|large| is_same_network(large, network)));
+        items.retain(|(network, _)| !confirmed.contains(network));
 
         let confirm = |network: &&str| format!("{{ prefix = {}, confirm_large = true }}", quoted(network));
         items.into_iter().map(|(_, item)| item).chain(confirmed.iter().map(confirm)).collect()
@@ -292,11 +292,6 @@ fn unconfirmed_size(reason: &str) -> Option<(&str, u64)> {
     // The reason reads "NETWORK holds N addresses: write { prefix = ..., confirm_large = true } if you mean it".
     let (network, rest) = reason.split_once(" holds ").filter(|_| reason.contains("confirm_large"))?;
     Some((network, rest.split(' ').next()?.parse().ok()?))
-}
-
-fn is_same_network(one: &str, other: &str) -> bool {
-    let prefix = |text: &str| text.parse().ok().map(|prefix: IpNet| prefix.trunc());
-    one == other || prefix(one).is_some_and(|one| prefix(other) == Some(one))
 }
 
 fn quoted(text: &str) -> String {
