@@ -31,6 +31,7 @@ pub const VERSION_12: u32 = 12;
 /// names and expiry of API tokens, and the retirement of devices. A huge network's new hop count rewrites no device.
 pub const VERSION_13: u32 = 13;
 
-/// Release 0.7.0. Adds blocks (`network::block`), the time at which a unit was first granted, and the log index of the
-/// latest change of a route.
+/// Release 0.7.0. Adds blocks (`network::block`), `discovery.ping`, the time at which a unit was first granted, and the log
+/// index of the latest change of a route. Also adds retention cursors, each face's months, and the problems, backups and
+/// progress that nodes report.
 pub const VERSION_14: u32 = 14;

@@ -13,11 +13,13 @@ use std::net::IpAddr;
 use ipnet::{IpNet, Ipv4Net};
 use quire_proto::address;
 use quire_proto::id::{ANY_ZONE, UnitId};
-use quire_proto::store::{AnsweredRange, BlockMark, Grant, Meta, PassMark, SweepMark, UnitRow};
+use quire_proto::store::observation::What;
+use quire_proto::store::{AnsweredRange, BlockMark, Grant, Meta, Observation, PassMark, SweepMark, UnitRow};
 
 use super::plan;
 use crate::network::block::{self, Block, OctetSet, RangeState, RangeStates};
 use crate::network::search_progress::{SubnetLife, SubnetProgress};
+use crate::store::projection::UnitGrantView;
 use crate::store::ranges;
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
@@ -95,22 +97,30 @@ pub(super) fn create_row(
     Ok(created)
 }
 
-/// Gives a row to the range of a reading whose own unit has none. It may have been taken under a unit that is gone.
-pub(super) fn create_row_at(
+/// The grant of an observation's unit. A finding in a range that a block stands for gives that range a row, also if it
+/// was made under a unit that is gone.
+pub(super) fn grant_of(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
-    zone: &str,
-    peer: &str,
+    id: &UnitId,
+    observation: &Observation,
     at_ms: u64,
-) -> Result<(), TableError> {
-    let Some(IpAddr::V4(ip)) = address::socket(peer).map(|peer| peer.ip()) else { return Ok(()) };
+) -> Result<Option<UnitGrantView>, TableError> {
+    let grant = tables.row(Table::Units, id.as_str().as_bytes())?;
+    let is_finding = matches!(observation.what, Some(What::Reading(_) | What::Refusal(_)));
+    if grant.is_some() || !is_finding || observation.local {
+        return Ok(grant);
+    }
+    let Some(IpAddr::V4(ip)) = address::socket(&observation.address).map(|peer| peer.ip()) else {
+        return Ok(None);
+    };
 
-    for zone in [zone, ANY_ZONE] {
+    for zone in [id.zone(), ANY_ZONE] {
         if create_row(tables, meta, &UnitId::new(zone, block::range_around(ip).into()), at_ms)?.is_some() {
             break;
         }
     }
-    Ok(())
+    tables.row(Table::Units, id.as_str().as_bytes())
 }
 
 /// What becomes of a row that a plan drops.

@@ -45,7 +45,7 @@ use crate::raft::clock_skew::correct_clock_skew;
 use crate::state::{blocks, prefetch};
 use crate::store::address_index;
 use crate::store::events::{self, IdAllocator};
-use crate::store::projection::{ReadingView, UnitGrantView};
+use crate::store::projection::ReadingView;
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS, is_hidden_address};
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
 use crate::upstream::{device_updates, outbox};
@@ -138,7 +138,7 @@ fn apply_observation(
     let observation = &parsed.observation;
     let unit_id = parsed.unit.as_ref();
     let grant = match unit_id {
-        Some(id) => grant_of(tables, meta, id, observation, ids.at_ms)?,
+        Some(id) => blocks::grant_of(tables, meta, id, observation, ids.at_ms)?,
         None => None,
     };
     let is_granted = grant.is_some_and(|grant| grant.node == node.0 && grant.epoch == observation.epoch);
@@ -191,24 +191,6 @@ fn apply_observation(
         }
         Some(What::Silence(_) | What::Sweep(_)) | None => Ok(()),
     }
-}
-
-/// The grant of an observation's unit. A finding in a range that a block stands for gives that range a row.
-fn grant_of(
-    tables: &mut Overlay<'_>,
-    meta: &mut Meta,
-    id: &UnitId,
-    observation: &Observation,
-    at_ms: u64,
-) -> Result<Option<UnitGrantView>, TableError> {
-    let grant = tables.row(Table::Units, id.as_str().as_bytes())?;
-    let is_finding = matches!(observation.what, Some(What::Reading(_) | What::Refusal(_)));
-    if grant.is_some() || !is_finding || observation.local {
-        return Ok(grant);
-    }
-
-    blocks::create_row_at(tables, meta, id.zone(), &observation.address, at_ms)?;
-    tables.row(Table::Units, id.as_str().as_bytes())
 }
 
 /// Finds or creates the reading's device, updates the device's row, and stores the reading.

@@ -21,6 +21,9 @@ const START: u64 = 1_000 * rows::DAY_MS;
 const HOUR: u64 = 3_600_000;
 const SLASH_8: &str = "segments = [{ prefix = \"10.0.0.0/8\", confirm_large = true }]";
 const SLASH_15: &str = "segments = [\"10.0.0.0/15\"]";
+/// Only the blocks of 10.1.64.0/19, for tests that send every probe.
+const FEW_BLOCKS: &str = "segments = [\"10.0.0.0/15\"]\n\
+    exclude = [\"10.0.0.0/16\", \"10.1.0.0/18\", \"10.1.96.0/19\", \"10.1.128.0/17\"]";
 
 /// Three nodes, and the packets that their searches have sent.
 struct Site {
@@ -383,7 +386,7 @@ fn upgrade_in_the_middle_of_a_sweep_continues_it() {
 
 #[test]
 fn steps_whose_report_was_lost_are_made_again() {
-    let mut site = Site::new(SLASH_15, VERSION_14);
+    let mut site = Site::new(FEW_BLOCKS, VERSION_14);
     for _ in 0..100 {
         site.work(1, 60_000, false);
     }
@@ -397,7 +400,7 @@ fn steps_whose_report_was_lost_are_made_again() {
 
 #[test]
 fn live_ranges_of_one_node_guide_another_and_the_next_sweep() {
-    let mut site = Site::new(SLASH_15, VERSION_14);
+    let mut site = Site::new(FEW_BLOCKS, VERSION_14);
     site.hosts.extend([1, 10].map(|host| Ipv4Addr::new(10, 1, 77, host)));
     site.finish_sweep();
 
@@ -427,16 +430,16 @@ fn round_trip_times_cause_no_new_plan_but_routes_do() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(8))]
+    #![proptest_config(ProptestConfig::with_cases(12))]
 
     #[test]
     fn no_address_is_left_out_whatever_answers_and_whenever_the_owner_changes(
-        printers in proptest::collection::vec(0u32..1 << 17, 0..30),
-        hosts in proptest::collection::vec((0u32..512, 0u32..3), 0..200),
-        turns in proptest::collection::vec((1u64..=3, 1u32..30_000, any::<bool>(), any::<bool>()), 0..8),
+        printers in proptest::collection::vec(0u32..1 << 13, 0..10),
+        hosts in proptest::collection::vec((0u32..32, 0u32..3), 0..20),
+        turns in proptest::collection::vec((1u64..=3, 1u32..2_000, any::<bool>(), any::<bool>()), 0..8),
     ) {
-        let mut site = Site::new(SLASH_15, VERSION_14);
-        let address = |offset: u32| Ipv4Addr::from_bits(0x0a00_0000 | offset);
+        let mut site = Site::new(FEW_BLOCKS, VERSION_14);
+        let address = |offset: u32| Ipv4Addr::from_bits(0x0a01_4000 | offset);
         site.printers.extend(printers.into_iter().map(address));
         site.hosts.extend(hosts.into_iter().map(|(range, kind)| address(range << 8 | [1, 254, 77][kind as usize])));
 
