@@ -165,8 +165,13 @@ impl PeerWatch<'_> {
                 }
             };
 
-            let since = peer.missing.as_ref().map_or(now, |(since, _)| *since);
-            peer.missing = why.map(|why| (since, why));
+            peer.missing = match (peer.missing.take(), why) {
+                // Errors of connections vary, and each new text of a reported problem costs a log entry.
+                (Some((since, reported)), Some(_)) if now >= since + REPORT_AFTER && !is_settled => {
+                    Some((since, reported))
+                }
+                (earlier, why) => why.map(|why| (earlier.map_or(now, |(since, _)| since), why)),
+            };
             peer.next_greeting = if is_settled { now + SETTLED_INTERVAL } else { now };
         }
     }
