@@ -24,8 +24,8 @@ use super::history::HistoryOrder;
 pub const EMPTY_ROUNDS: u32 = 4;
 
 /// The advice to the operator of a node whose history differs from its cluster's.
-pub const CHOICE_OF_HISTORY: &str = "To keep the others' state, stop this node, run `quire rejoin` and start it. To keep this node's, \
-    stop the others, recover this one and rejoin them";
+pub const CHOICE_OF_HISTORY: &str = "To keep the others' state, stop this node, run `quire rejoin` there and start it. To keep this node's, \
+    stop the others, recover this node and rejoin them";
 
 /// Why a node asks an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

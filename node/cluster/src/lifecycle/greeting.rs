@@ -53,12 +53,17 @@ pub(super) struct GreetedPeer {
 /// A problem of this node that its greetings tell one member with a quorum, which raises the alert.
 #[derive(Default)]
 pub(super) struct ProblemReport {
-    pub(super) text: Option<String>,
+    text: Option<String>,
     /// The first address that had a quorum in the last round.
     receiver: Option<String>,
 }
 
 impl ProblemReport {
+    /// The alert is another node's, where "this node" would send the operator to the wrong machine.
+    pub(super) fn set(&mut self, name: &str, why: Option<&str>) {
+        self.text = why.map(|why| format!("node `{name}` waits: {}", why.replace("this node", name)));
+    }
+
     pub(super) fn has_receiver(&self) -> bool {
         self.receiver.is_some()
     }
@@ -245,6 +250,7 @@ impl Door for WaitingNode {
         let member_address = &request.get_ref().member_address;
         if check_address(member_address).is_ok() {
             callers.note_member(member_address, clock::monotonic_millis());
+            return Err(Status::unavailable("it waits to join: `quire status` there says why"));
         }
         if let Some(member) = callers.addresses(clock::monotonic_millis()).first() {
             return Err(Status::unavailable(format!(

@@ -315,7 +315,7 @@ impl Newcomer<'_> {
         let since = self.waiting_since.unwrap_or_else(clock::monotonic);
         self.waiting_since = self.report.has_receiver().then_some(since);
         let is_due = self.waiting_since.is_some() && since.elapsed() >= report_after;
-        self.report.text = is_due.then(|| format!("node `{}` cannot join: {why}", self.name));
+        self.report.set(&self.name, is_due.then_some(why));
     }
 }
 

@@ -226,8 +226,7 @@ impl PeerWatch<'_> {
             tracing::warn!("this node keeps its data, and waits: {why}");
         }
 
-        let name = &self.cluster.me().name;
-        self.report.text = problem.filter(|_| !has_quorum).map(|why| format!("node `{name}` waits: {why}"));
+        self.report.set(&self.cluster.me().name, problem.as_deref().filter(|_| !has_quorum));
     }
 }
 
