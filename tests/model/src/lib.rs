@@ -1,7 +1,7 @@
 //! Model check of founding, admission, replacement and healing.
 //!
-//! Three listed machines and an unlisted one start from one template. The checker tries every accident in every state, and
-//! the nodes react with the functions of `quire_coordinator::raft` that real nodes call.
+//! Three listed machines and an unlisted one start from one template. The checker tries every accident in every state within its bounds,
+//! and the nodes react with the functions of `quire_coordinator::raft` that real nodes call.
 //!
 //! - `log`: the committed histories, as a tree.
 //! - `site`: one state of the machines, and who can talk to whom.

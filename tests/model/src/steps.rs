@@ -66,8 +66,10 @@ fn exit_as_duplicate(view: &SiteView<'_>, machine: usize) -> Option<ModelStep> {
 
 fn be_refused(view: &SiteView<'_>, machine: usize) -> Option<ModelStep> {
     view.site.machines[machine].running()?;
+    // A starting process introduces itself to the members that it knows, and to all that call it.
+    let knows = |one: usize, other: usize| view.tables(one).member(view.join_of(other)).is_some();
     let replies = |judge: usize, caller: usize, verdict: ModelVerdict| {
-        view.tables(caller).member(view.join_of(judge)).is_some() && view.verdict(judge, caller) == verdict
+        (knows(caller, judge) || knows(judge, caller)) && view.verdict(judge, caller) == verdict
     };
 
     let is_refused = (0..MACHINES).any(|other| {

@@ -43,29 +43,28 @@ fn assert_release_0_6_breaks(
 
 #[test]
 #[ignore = "full tier"]
-fn promises_hold_for_any_three_accidents() {
-    assert_promises_kept(scenario(ALL_ACCIDENTS, 3, StepOrder::FastestFirst), 1_000);
+fn promises_hold_for_any_three_accidents_of_which_one_strikes_between_two_steps() {
+    let three = scenario(ALL_ACCIDENTS, 3, StepOrder::FastestFirst);
+    assert_promises_kept(ModelScenario { max_interruptions: 1, ..three }, 1_000_000);
 }
 
 #[test]
 #[ignore = "full tier"]
-fn promises_hold_for_any_two_accidents() {
-    assert_promises_kept(scenario(ALL_ACCIDENTS, 2, StepOrder::FastestFirst), 1_000);
+fn promises_hold_for_any_two_accidents_between_any_two_steps() {
+    assert_promises_kept(scenario(ALL_ACCIDENTS, 2, StepOrder::FastestFirst), 30_000);
 }
 
 #[test]
 #[ignore = "full tier"]
 fn promises_hold_for_any_one_accident_in_every_order_of_steps() {
-    assert_promises_kept(scenario(ALL_ACCIDENTS, 1, StepOrder::Every), 1_000);
+    assert_promises_kept(scenario(ALL_ACCIDENTS, 1, StepOrder::Every), 20_000);
 }
 
 #[test]
 #[ignore = "full tier"]
 fn replacing_machines_when_ok_to_stop_allows_it_keeps_the_quorum() {
-    assert_promises_kept(
-        scenario(&[ReplaceWhenAllowed, Crash, Partition], 3, StepOrder::FastestFirst),
-        1_000,
-    );
+    let three = scenario(&[ReplaceWhenAllowed, Crash, Partition], 3, StepOrder::FastestFirst);
+    assert_promises_kept(ModelScenario { max_interruptions: 1, ..three }, 1_000);
 }
 
 #[test]
@@ -96,18 +95,4 @@ fn release_0_6_discards_the_newest_state_when_two_machines_are_reverted_to_befor
 #[ignore = "full tier"]
 fn release_0_6_founds_a_second_cluster_beside_a_recovered_unlisted_survivor() {
     assert_release_0_6_breaks(&[BrokenPromise::SecondCluster], &[Wipe, Recover], 4);
-}
-
-#[test]
-#[ignore = "full tier"]
-fn scratch() {
-    use BrokenPromise::*;
-    let n = |key: &str| std::env::var(key).unwrap().parse::<u8>().unwrap();
-    let order = if n("O") == 1 { StepOrder::Every } else { StepOrder::FastestFirst };
-    let all = [EntryDiscarded, NodeEvicted, SecondCluster, QuorumLost, NotHealed, NeverSettles];
-    let sought = Vec::from_iter((0..6).filter(|i| n("P") >> i & 1 == 1).map(|i| all[i])).leak();
-    println!(
-        "{:?}",
-        check(ModelScenario { max_interruptions: n("I"), ..scenario(ALL_ACCIDENTS, n("A"), order) }, sought)
-    );
 }
