@@ -66,17 +66,13 @@ struct OwnedBlock {
 
 impl OwnedBlock {
     /// Whether the row's sweep is the one to work on.
-    fn is_open(&self, settings_index: u64) -> bool {
-        self.sweep.as_ref().is_some_and(|sweep| {
-            !sweep.finished
-                && sweep.settings_index == settings_index
-                && self.asked_at_ms <= sweep.started_at_ms
-        })
+    fn is_open(&self) -> bool {
+        self.sweep.as_ref().is_some_and(|sweep| !sweep.finished && self.asked_at_ms <= sweep.started_at_ms)
     }
 
-    fn needs_restart(&self, settings_index: u64, leader_time: Millis) -> bool {
+    fn needs_restart(&self, leader_time: Millis) -> bool {
         let Some(sweep) = self.sweep.as_ref().filter(|sweep| sweep.finished) else {
-            return !self.is_open(settings_index);
+            return !self.is_open();
         };
 
         // The leader's clock was ahead when the sweep began. The next slot would be too late.
@@ -86,13 +82,9 @@ impl OwnedBlock {
             || self.next_slot.is_some_and(|slot| slot <= leader_time)
     }
 
-    fn mark(&self) -> BlockMark {
-        let sweep = self.sweep.clone().unwrap_or_default();
-        BlockMark {
-            started_at_ms: sweep.started_at_ms,
-            settings_index: sweep.settings_index,
-            ..BlockMark::default()
-        }
+    fn mark(&self, settings_index: u64) -> BlockMark {
+        let started_at_ms = self.sweep.as_ref().map_or(0, |sweep| sweep.started_at_ms);
+        BlockMark { started_at_ms, settings_index, ..BlockMark::default() }
     }
 }
 
@@ -117,15 +109,13 @@ pub struct BlockSearch {
 }
 
 impl BlockSearch {
-    /// Sets the schedule, and the settings under which sweeps run. An open sweep under other settings starts over.
+    /// Sets the schedule, and the settings under which sweeps run. An open sweep goes on: settings with which it could find
+    /// more request a new one.
     pub fn set_settings(&mut self, schedule: &Schedule, settings_index: u64) {
         self.settings_index = settings_index;
         for owned in self.blocks.values_mut() {
             owned.next_slot =
                 owned.sweep.as_ref().map(|sweep| schedule.next_slot(Millis(sweep.started_at_ms)));
-            if !owned.is_open(settings_index) {
-                stop_search(&mut self.order, &mut self.closed, owned, owned.searched);
-            }
         }
     }
 
@@ -161,7 +151,7 @@ impl BlockSearch {
         owned.sweep.clone_from(&row.sweep);
         owned.asked_at_ms = row.asked_at_ms;
 
-        let is_open = owned.is_open(self.settings_index);
+        let is_open = owned.is_open();
         let is_finished = row.sweep.as_ref().is_some_and(|sweep| sweep.finished);
         let is_replaced = !owned.searched.is_empty() && (is_new_sweep || (!is_open && !is_finished));
         let wanted = if is_open { owned.block.rowless() } else { OctetSet::default() };
@@ -247,9 +237,9 @@ impl BlockSearch {
         for (id, owned) in &mut self.blocks {
             let is_waiting =
                 owned.restart_sent_at.is_some_and(|at| !at.has_lasted(SWEEP_RETRY_AFTER_MS, now));
-            if !is_waiting && owned.needs_restart(self.settings_index, leader_time) {
+            if !is_waiting && owned.needs_restart(leader_time) {
                 owned.restart_sent_at = Some(now);
-                let mark = BlockMark { restart: true, settings_index: self.settings_index, ..owned.mark() };
+                let mark = BlockMark { restart: true, ..owned.mark(self.settings_index) };
                 reports.push(BlockReport { block: id.clone(), epoch: owned.epoch, mark });
             }
         }
@@ -333,7 +323,11 @@ impl BlockSearch {
         let mut reports = Vec::new();
         for (id, owned) in self.blocks.iter_mut().filter(|(_, owned)| has_news(owned)) {
             let states = owned.progress.take().unwrap_or_default().encode();
-            let mark = BlockMark { states, answered: std::mem::take(&mut owned.answered), ..owned.mark() };
+            let mark = BlockMark {
+                states,
+                answered: std::mem::take(&mut owned.answered),
+                ..owned.mark(self.settings_index)
+            };
             reports.push(BlockReport { block: id.clone(), epoch: owned.epoch, mark });
         }
         reports

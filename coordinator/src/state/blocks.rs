@@ -192,17 +192,17 @@ pub(super) fn apply_mark(
 ) -> Result<(), TableError> {
     let Some(mut row) = rows::unit(tables, id)? else { return Ok(()) };
     let Some(mut block) = Block::of(&row) else { return Ok(()) };
-    let sweep = row.sweep.clone().unwrap_or_default();
-    if mark.started_at_ms != sweep.started_at_ms {
+    if mark.started_at_ms != row.sweep.as_ref().map_or(0, |sweep| sweep.started_at_ms) {
         return Ok(());
     }
 
-    match mark.restart {
-        true if is_granted => restart(&mut row, &mut block, mark.settings_index, at_ms),
-        false if mark.settings_index == sweep.settings_index => {
+    match (mark.restart, &mut row.sweep) {
+        (true, _) if is_granted => restart(&mut row, &mut block, mark.settings_index, at_ms),
+        (false, Some(sweep)) => {
+            sweep.settings_index = sweep.settings_index.max(mark.settings_index);
             block.states.merge(&RangeStates::decode(&mark.states));
         }
-        true | false => return Ok(()),
+        _ => return Ok(()),
     }
     block.packets_per_address = mark.packets_per_address;
     block.range_work_ms = mark.range_work_ms;

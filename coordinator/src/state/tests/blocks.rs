@@ -385,6 +385,22 @@ fn upgrade_in_the_middle_of_a_sweep_continues_it() {
 }
 
 #[test]
+fn new_settings_continue_a_search_unless_they_request_a_sweep() {
+    let mut site = Site::new(FEW_BLOCKS, VERSION_14);
+    site.work(1, 100, true);
+
+    site.searches.get_mut(&1).unwrap().set_settings(&site.settings.discovery.schedule, 77);
+    site.work(1, 100, true);
+    assert_eq!(site.repeats, 0);
+
+    site.now += HOUR;
+    site.state
+        .apply_at(site.now, Kind::PutSettings(PutSettings { sweep_again: true, ..PutSettings::default() }));
+    site.work(1, 100, true);
+    assert!(site.repeats > 0);
+}
+
+#[test]
 fn steps_whose_report_was_lost_are_made_again() {
     let mut site = Site::new(FEW_BLOCKS, VERSION_14);
     for _ in 0..100 {

@@ -26,11 +26,11 @@ use tokio::task::JoinSet;
 use super::{Collector, MAX_CONCURRENT_SWEEPS, catch_panic, explore};
 
 /// A batch of first probes holds the packets of this time, or half of them if its pings are left out. It ends a timeout
-/// after its last packet, so several are under way at once.
-const BATCH_TIME: Duration = Duration::from_secs(2);
-const MAX_BATCHES: usize = 5;
+/// after its last packet, so several are under way at once. More would delay the read of a printer that one has found.
+const BATCH_TIME: Duration = Duration::from_secs(1);
+const MAX_BATCHES: usize = 7;
 /// Without a rate limit, the batches together take at most the engine's window.
-const MAX_BATCH_PACKETS: u32 = 12_000;
+const MAX_BATCH_PACKETS: u32 = 9_000;
 
 /// The shortest time between two choices of steps. Each choice reads the state of every range.
 const MIN_CHOICE_INTERVAL: Duration = Duration::from_millis(250);
@@ -249,7 +249,7 @@ impl Collector {
         let free = MAX_CONCURRENT_SWEEPS.saturating_sub(work.second_passes());
         match has_other_sweeps {
             true if work.batches > 0 || free == 0 => Vec::new(),
-            true => work.search.other_steps(packets / 4, free),
+            true => work.search.other_steps(packets / 2, free),
             false => work.search.other_steps(packets, free),
         }
     }
