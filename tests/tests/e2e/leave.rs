@@ -26,7 +26,7 @@ fn a_leader_hands_over_before_it_is_drained_or_stopped() -> Result<()> {
 
     cluster.stop(&second)?;
     let log = std::fs::read_to_string(cluster.log_of(&second))?;
-    ensure!(log.contains("hand the leadership over"), "{second} stopped without a handover:\n{log}");
+    ensure!(log.contains("hands the lead over"), "{second} stopped without a handover:\n{log}");
     await_other_leader(&cluster, &second)?;
     cluster.restart(&second)?;
     cluster.await_all_alive()?;
