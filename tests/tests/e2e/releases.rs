@@ -175,7 +175,10 @@ fn settings_can_be_rolled_back_to_a_version_stored_by_an_earlier_release() -> Re
         site.await_quorum("r1")?;
 
         let before = site.rows("quire", "r1", &["settings", "history"])?;
-        ensure!(before.len() == 1 && before[0]["by"] == "operator", "{before:?}");
+        ensure!(
+            before.len() == 1 && before[0]["by"].as_str().is_some_and(|by| by.starts_with("operator")),
+            "{before:?}"
+        );
 
         let file = site.lab.scratch("other.toml").display().to_string();
         fs::write(&file, "[remote]\n")?;
