@@ -106,7 +106,7 @@ catalogue! {
     node_catching_up(progress): "it is catching up: {progress}"
         => Finding(
             "Collector {about} is catching up",
-            "It is receiving the cluster's data, and cannot take over until it has all of it.",
+            "It is receiving the site's data, and cannot take over until it has all of it.",
             Nothing,
         );
     node_problem(detail): "{detail}"
