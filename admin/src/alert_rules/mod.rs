@@ -44,7 +44,7 @@ const BUILTIN_DESCRIPTIONS: [(&str, &str); 18] = [
     ("upload overdue", "Readings have waited a minute for the Web Admin; shown only at the site"),
     ("frequent takeovers", "The leading collector has changed more than five times in an hour"),
     ("backup failed", "A collector could not write its daily backup"),
-    ("template failed", "A collector's first settings, connection string or cluster secret do not work"),
+    ("template failed", "A collector's first settings, connection string or shared secret do not work"),
     ("join failed", "A new collector was refused, or cannot be reached"),
     ("peer missing", "A machine that the collectors' template lists is missing"),
     ("node waiting", "A collector keeps its data, and waits for an operator's choice"),
