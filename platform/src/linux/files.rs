@@ -104,16 +104,39 @@ pub fn allocate(file: &File, bytes: u64) -> io::Result<()> {
 #[must_use]
 pub fn is_locked(path: &Path) -> Option<bool> {
     let Ok(meta) = fs::metadata(path) else { return Some(false) };
-    let locks = fs::read_to_string("/proc/locks").ok()?;
-    Some(locks.lines().any(|line| is_lock_on(line, meta.ino())))
+    let file_id = lock_file_id(path, &meta);
+
+    // The kernel lists a page at a time, and skips lines if other locks end between two reads. So the buffer takes whole
+    // pages, and only repeated absence counts.
+    for _ in 0..3 {
+        let mut locks = String::with_capacity(1 << 16);
+        io::Read::read_to_string(&mut File::open("/proc/locks").ok()?, &mut locks).ok()?;
+        if locks.lines().any(|line| is_lock_on(line, &file_id)) {
+            return Some(true);
+        }
+    }
+    Some(false)
 }
 
-/// Matches a line such as `1: FLOCK ADVISORY WRITE 4711 fe:01:123456 0 EOF` by its inode alone. The device number is
-/// that of the underlying file system, which an overlay hides.
-fn is_lock_on(line: &str, inode: u64) -> bool {
+/// The end of a file's id in `/proc/locks`. It has the device only where `stat` gives the same one, which an overlay or
+/// a btrfs subvolume does not.
+fn lock_file_id(path: &Path, meta: &fs::Metadata) -> String {
+    use nix::sys::stat::{major, minor};
+    use nix::sys::statfs::{EXT4_SUPER_MAGIC, TMPFS_MAGIC, statfs};
+
+    let is_plain =
+        statfs(path).is_ok_and(|stats| [EXT4_SUPER_MAGIC, TMPFS_MAGIC].contains(&stats.filesystem_type()));
+    if is_plain {
+        format!("{:02x}:{:02x}:{}", major(meta.dev()), minor(meta.dev()), meta.ino())
+    } else {
+        format!(":{}", meta.ino())
+    }
+}
+
+/// Matches a line such as `1: FLOCK ADVISORY WRITE 4711 fe:01:123456 0 EOF`.
+fn is_lock_on(line: &str, file_id: &str) -> bool {
     let mut fields = line.split_whitespace().skip_while(|field| *field != "FLOCK");
-    let file_id = fields.nth(4).unwrap_or_default();
-    file_id.rsplit(':').next().and_then(|text| text.parse().ok()) == Some(inode)
+    fields.nth(4).is_some_and(|id| id.ends_with(file_id))
 }
 
 /// Whether an error text of RocksDB means a problem of the machine, not damaged files.
@@ -157,10 +180,19 @@ mod tests {
     #[test]
     fn proc_locks_line_matches_only_if_it_is_a_flock_on_the_same_inode() {
         let line = "2: FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF";
-        assert!(is_lock_on(line, 123_456) && !is_lock_on(line, 23_456));
-        assert!(is_lock_on("2: -> FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF", 123_456));
-        assert!(!is_lock_on("3: POSIX  ADVISORY  WRITE 4711 fe:01:123456 0 EOF", 123_456));
-        assert!(!is_lock_on("FLOCK", 1) && !is_lock_on("", 0));
+        assert!(is_lock_on(line, ":123456") && !is_lock_on(line, ":23456"));
+        assert!(is_lock_on("2: -> FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF", ":123456"));
+        assert!(!is_lock_on("3: POSIX  ADVISORY  WRITE 4711 fe:01:123456 0 EOF", ":123456"));
+        assert!(!is_lock_on("FLOCK", ":1") && !is_lock_on("", ":0"));
+    }
+
+    #[test]
+    fn lock_on_the_same_inode_of_another_file_system_does_not_count() {
+        let line = "1: FLOCK  ADVISORY  WRITE 4711 00:2b:12 0 EOF";
+        assert_eq!(
+            ["00:2b:12", "00:2c:12", ":12", ":2"].map(|id| is_lock_on(line, id)),
+            [true, false, true, false]
+        );
     }
 
     #[test]
