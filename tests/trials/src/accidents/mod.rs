@@ -198,7 +198,10 @@ fn run_round(
 
     while planned.peek().is_some() || !active.is_empty() {
         let now = start.elapsed();
-        while let Some(next) = planned.next_if(|next| next.at <= now) {
+        // If this loop is late, what was to end first still does. Otherwise the next victim may be down.
+        while let Some(next) =
+            planned.next_if(|next| next.at <= now && active.iter().all(|other| other.until > next.at))
+        {
             if let Some(accident) = site.begin(&next, recorder).with_context(|| format!("{next:?}"))? {
                 *report.counts.entry(next.accident.kind().to_owned()).or_default() += 1;
                 active.push(accident);
