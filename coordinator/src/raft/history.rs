@@ -4,7 +4,7 @@
 //! join, removal, rotation and recovery writes an audit row, so two branches of a history differ in those.
 //!
 //! Limit: a majority that is reverted together with its memory continues under its old claim. Until the next day's first
-//! renewal, that branch is told from the original only if one of them has an audit row or a new leader.
+//! renewal, that branch differs from the original only if one of them has an audit row or a new leader.
 
 use std::collections::VecDeque;
 

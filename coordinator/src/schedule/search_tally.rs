@@ -79,7 +79,7 @@ impl Sum for SearchTally {
     }
 }
 
-/// What the progress of a large network's search is told by.
+/// The counts from which a large network's search reports its progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SearchCounts {
     /// As in [`SearchTally`].

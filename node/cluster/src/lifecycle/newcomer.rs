@@ -31,7 +31,7 @@ use crate::{DataDir, OpenError, ProblemFile, StartOptions, clock, holds_node, wr
 
 /// The pause after the cluster has refused a join, which costs a log entry.
 const REFUSED_INTERVAL: Duration = Duration::from_secs(15);
-/// How long a wait that needs an operator lasts before the cluster is told.
+/// How long a wait that needs an operator lasts before the node reports it to the cluster.
 const REPORT_REFUSAL_AFTER: Duration = Duration::from_secs(10);
 /// The same for any other wait. The replacement of a member at another address takes less.
 const REPORT_WAIT_AFTER: Duration = Duration::from_secs(45);

@@ -1,4 +1,4 @@
-//! The demo's branch offices: a few printers in all of 127.0.0.0/8, whose networks the cluster is not told.
+//! The demo's branch offices: a few printers in all of 127.0.0.0/8, in networks that the settings do not name.
 //!
 //! On loopback every address answers by ICMP, so only SNMP shows life. Each network therefore has a device at its
 //! gateway's address.

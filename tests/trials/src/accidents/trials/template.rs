@@ -1,6 +1,6 @@
 //! Trials of machines that all start from one template: accidents that must not make healing do harm.
 //!
-//! No node is told its address, and none has a default route unless the trial adds one.
+//! No node has its address configured, and none has a default route unless the trial adds one.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
