@@ -111,15 +111,3 @@ fn find_ipv6(text: &str) -> Vec<Range<usize>> {
     }
     found
 }
-
-/// The host of a URL (RFC 3986, 3.2), without user, brackets and port.
-pub(super) fn find_url_host(url: &str) -> Option<Range<usize>> {
-    let (_, rest) = url.split_once("://")?;
-    let authority = rest.split(['/', '?', '#']).next()?;
-    let authority_end = url.len() - rest.len() + authority.len();
-
-    let server = authority.rsplit('@').next()?;
-    let (server, delimiter) = server.strip_prefix('[').map_or((server, ':'), |inner| (inner, ']'));
-    let start = authority_end - server.len();
-    Some(start..start + server.find(delimiter).unwrap_or(server.len()))
-}

@@ -4,11 +4,11 @@
 //!
 //! Invariant: any mask withholds the text of a key that is not classified. A test compares [`KEYS`] with the parser.
 
+use quire_proto::input::UrlRanges;
 use quire_proto::store::Meta;
 use toml_edit::visit_mut::{self, VisitMut};
 use toml_edit::{DocumentMut, Formatted, Item, KeyMut};
 
-use super::addresses::find_url_host;
 use super::{MASK_PLACEHOLDER, PrivacyMask};
 use crate::condition::field::Field;
 use crate::condition::map_literals;
@@ -139,7 +139,9 @@ fn map_value(
             changed.unwrap_or_else(|| change(ValuePart::Unclassified, value))
         }
         Some(KeyClass::Url) => {
-            let Some(host) = find_url_host(value) else { return change(ValuePart::Text, value) };
+            let Some(UrlRanges { host, .. }) = UrlRanges::find(value) else {
+                return change(ValuePart::Text, value);
+            };
             let path = value[host.end..].trim_start_matches(|c: char| c.is_ascii_digit() || "]:".contains(c));
             let port = &value[host.end..value.len() - path.len()];
 

@@ -8,10 +8,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quire_proto::input::UrlRanges;
 use quire_proto::input::clean_label;
 use quire_proto::store::{DeviceRow, FaceRow, Meta, ReviewRow};
 
-use super::addresses::{find_ip_addresses, find_url_host};
+use super::addresses::find_ip_addresses;
 use super::entry::add_device;
 use super::settings::{ValuePart, each_part, kept_texts, map_parts};
 use super::text::MaskedValues;
@@ -215,8 +216,8 @@ fn add_setting(values: &mut MaskedValues, part: ValuePart, text: &str) {
 
 fn add_url_hosts(values: &mut MaskedValues, text: &str) {
     for word in text.split_whitespace() {
-        if let Some(host) = find_url_host(word) {
-            values.add_field("address", &word[host]);
+        if let Some(url) = UrlRanges::find(word) {
+            values.add_field("address", &word[url.host]);
         }
     }
 }

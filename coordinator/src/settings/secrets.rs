@@ -9,6 +9,7 @@
 
 use std::fmt;
 
+use quire_proto::input::UrlRanges;
 use toml::de::{DeTable, DeValue};
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
@@ -195,10 +196,9 @@ pub(super) fn section_entries<'a>(root: &'a DeTable<'a>, section: &str) -> Vec<&
 /// Splits a webhook target into its public part, up to the separator after the host, and its secret.
 fn split_webhook(target: &str) -> Option<(&str, &str)> {
     let address = target.strip_prefix(WEBHOOK_PREFIX)?;
-    let scheme = address.find("://").map_or(0, |at| at + 3);
-    let separator = scheme + address[scheme..].find(['/', '?', '#'])?;
+    let separator = UrlRanges::with_optional_scheme(address).authority.end;
 
-    let (open, secret) = target.split_at(WEBHOOK_PREFIX.len() + separator + 1);
+    let (open, secret) = target.split_at_checked(WEBHOOK_PREFIX.len() + separator + 1)?;
     if secret.is_empty() { None } else { Some((open, secret)) }
 }
 

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use quire_proto::input::toml_size;
+use quire_proto::input::{UrlRanges, toml_size};
 use toml_edit::Value;
 use zeroize::Zeroizing;
 
@@ -130,14 +130,11 @@ fn is_masked(value: &str) -> bool {
 
 /// The part of a URL before its secret, which is a login or all that follows the host. `None` without a secret.
 fn public_part(address: &str) -> Option<&str> {
-    let host_start = address.find("://").map_or(0, |offset| offset + 3);
-    let host_end =
-        address[host_start..].find(['/', '?', '#']).map_or(address.len(), |offset| host_start + offset);
-    let has_login = host_start > 0 && address[host_start..host_end].contains('@');
-    if has_login {
-        return Some(&address[..host_start]);
+    if let Some(url) = UrlRanges::find(address).filter(UrlRanges::has_login) {
+        return Some(&address[..url.authority.start]);
     }
 
+    let host_end = UrlRanges::with_optional_scheme(address).authority.end;
     let has_slash = address[host_end..].starts_with('/');
     let (public, secret) = address.split_at(host_end + usize::from(has_slash));
     (!secret.is_empty() && !is_masked(secret)).then_some(public)

@@ -10,6 +10,7 @@ use quire_coordinator::privacy::site::SiteMasker;
 use quire_coordinator::settings;
 use quire_coordinator::store::rows;
 use quire_proto::address;
+use quire_proto::input::UrlRanges;
 use quire_proto::store::DeviceRow;
 use serde_json::{Map, Value};
 use toml::{Table, Value as Toml};
@@ -60,14 +61,13 @@ fn redact_value(value: &mut Toml) {
 /// Cuts a URL down to its scheme and host, because the rest can be a secret: `webhook:https://user:pw@host/path?x`
 /// becomes `webhook:https://host/…`.
 fn host_only(text: &str) -> String {
-    let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
-    let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
-    let (authority, path) = rest.split_at(end);
-    let host = authority.rsplit('@').next().unwrap_or_default();
+    let Some(url) = UrlRanges::find(text) else { return text.to_owned() };
+    let scheme = &text[..url.authority.start];
+    let server = &text[url.server];
 
-    match path {
-        "" => format!("{scheme}://{host}"),
-        _ => format!("{scheme}://{host}/{PLACEHOLDER}"),
+    match &text[url.authority.end..] {
+        "" => format!("{scheme}{server}"),
+        _ => format!("{scheme}{server}/{PLACEHOLDER}"),
     }
 }
 

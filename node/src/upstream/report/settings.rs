@@ -14,6 +14,7 @@ use quire_coordinator::privacy::hidden::HiddenNetworks;
 use quire_coordinator::privacy::settings::{last_key, rewrite_strings};
 use quire_coordinator::settings;
 use quire_coordinator::store::{rows, settings_text};
+use quire_proto::input::UrlRanges;
 use quire_proto::store::Meta;
 use ring::hmac;
 use toml_parser::Source;
@@ -41,7 +42,8 @@ pub(super) fn for_report(
 
     let mut withheld = Withheld::new();
     let text = rewrite_strings(&shown, &mut |path, value| {
-        if !hidden.withholds_setting(path, value) && !has_user_info(value) {
+        let has_login = UrlRanges::find(value).is_some_and(|url| url.has_login());
+        if !hidden.withholds_setting(path, value) && !has_login {
             return None;
         }
 
@@ -68,12 +70,6 @@ fn without_comments(text: &str) -> String {
         }
     }
     kept
-}
-
-/// Whether a URL has a user name or password before its host.
-fn has_user_info(text: &str) -> bool {
-    let authority = text.split_once("://").and_then(|(_, rest)| rest.split(['/', '?', '#']).next());
-    authority.is_some_and(|authority| authority.contains('@'))
 }
 
 /// Resolves each alias in the settings of a job. The inner error names an alias that cannot be resolved.
