@@ -16,6 +16,7 @@ use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_proto::id::Epoch;
+use quire_proto::message::RefusalCode;
 use quire_proto::store::{Member, Meta};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -28,7 +29,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The leader enrols first. The other nodes try after this time, because only one of them may have the new string.
 const FOLLOWER_DELAY: Duration = Duration::from_secs(15);
 /// The refusals of the link that only a new connection string ends.
-const FINAL_REFUSALS: [&str; 3] = ["revoked:", "removed:", "expired:"];
+const FINAL_REFUSALS: [RefusalCode; 3] = [RefusalCode::Revoked, RefusalCode::Removed, RefusalCode::Expired];
 
 /// Each option is absent, its content, or why that cannot be read. That matters only while the cluster needs the
 /// option: its file may be deleted afterwards.
@@ -186,7 +187,7 @@ fn needs_enrolment(meta: &Meta, members: &[Member]) -> bool {
     };
     let detail = meta.link.as_ref().map_or("", |link| &link.detail);
     let is_refused_for_good = UpstreamState::committed(meta) == Some(UpstreamState::Refused)
-        && FINAL_REFUSALS.iter().any(|word| detail.starts_with(word));
+        && RefusalCode::of(detail).is_some_and(|code| FINAL_REFUSALS.contains(&code));
 
     meta.upstream.is_none() || is_refused_for_good || !members.iter().any(can_connect)
 }

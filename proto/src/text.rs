@@ -1,4 +1,4 @@
-//! Cleaning of untrusted text.
+//! Cleaning of untrusted text, and the wording of numbers and durations.
 
 use std::borrow::Cow;
 
@@ -23,6 +23,42 @@ pub fn strip_bidi(text: &str) -> Cow<'_, str> {
         return Cow::Owned(text.replace(is_bidi_control, ""));
     }
     Cow::Borrowed(text)
+}
+
+/// Formats 1234567 as `1 234 567`, with non-breaking spaces.
+pub fn grouped(number: &u64) -> String {
+    let digits = number.to_string();
+    let mut out = String::new();
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+            out.push('\u{202f}');
+        }
+        out.push(digit);
+    }
+    out
+}
+
+/// `1 device`, `1 234 devices`.
+pub fn counted(number: &u64, thing: &str) -> String {
+    format!("{} {thing}{}", grouped(number), if *number == 1 { "" } else { "s" })
+}
+
+/// Formats a duration approximately: its two largest units from one hour on, otherwise only the largest.
+pub fn format_duration(seconds: u64) -> String {
+    let units = [("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1)];
+    let largest = units.iter().position(|(_, length)| seconds >= *length).unwrap_or(units.len() - 1);
+    // Seconds beside minutes would differ each time the text is shown.
+    let shown_units = if largest < 2 { 2 } else { 1 };
+
+    let mut left = seconds;
+    let mut parts = Vec::new();
+    for (name, length) in units.iter().skip(largest).take(shown_units) {
+        if left / length > 0 || parts.is_empty() {
+            parts.push(format!("{} {name}", left / length));
+        }
+        left %= length;
+    }
+    parts.join(" ")
 }
 
 #[cfg(test)]

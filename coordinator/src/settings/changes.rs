@@ -5,16 +5,22 @@
 //! ([`Settings::needs_resweep`]), because the operator who applies them waits for the result, and the next scheduled
 //! sweep may be days away. Settings that change how devices are queried restart the running sweeps
 //! ([`Settings::queries_like`]).
+//!
+//! The comparisons destructure each section without `..`, so that the compiler reports a setting that they lack.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use ipnet::IpNet;
 use quire_proto::id::ANY_ZONE;
+use quire_proto::message::settings_note::{
+    ALLOWS_PRIVATE_TARGETS, BY_SEGMENTS_COMMAND, JOB_OVERRIDES_MODE, MAIL_IS_SET, OF_THE_NODES, SEGMENTS_ON,
+};
 
 use super::{
-    AcceptPolicy, DiscoverySettings, KeyExtension, MailSettings, MeteringSettings, NotifyTarget, Placement,
-    Segment, Settings, SnmpCredential, UpstreamMode, format_duration_ms,
+    AcceptPolicy, AlertRule, DiscoverySettings, ExposureSettings, HintSettings, HttpLogin, HttpSettings,
+    KeyExtension, MailSettings, MeteringSettings, NotifyTarget, Placement, PrivacySettings, RemoteSettings,
+    Segment, Settings, SnmpCredential, UpdateSettings, UpstreamMode, UpstreamSettings, format_duration_ms,
 };
 
 impl Settings {
@@ -71,14 +77,14 @@ impl Settings {
 
         let is_mail = |notify: &NotifyTarget| matches!(notify, NotifyTarget::Mail(_));
         if new.mail.is_none() && new.targets().any(is_mail) {
-            notes.push("note: nobody gets mail until [mail] names a relay and a sender".to_owned());
+            notes.push(format!("note: nobody gets mail until {MAIL_IS_SET}"));
         }
 
         if new.targets().any(|target| new.masks_for(target) && !self.masks_for(target)) {
             let reach = if new.remote.private_targets {
-                ""
+                String::new()
             } else {
-                ", and need public addresses unless it sets [remote] private_targets"
+                format!(", and need public addresses unless it {ALLOWS_PRIVATE_TARGETS}")
             };
             notes.push(format!(
                 "note: webhooks and mail from the Web Admin follow the site's privacy settings{reach}"
@@ -90,18 +96,20 @@ impl Settings {
         {
             let and_routers = if hops == 0 { "" } else { ", and those that routers name" };
             let becomes = match new.discovery.accept {
-                AcceptPolicy::Ask => "are listed by `quire segments` for you to accept",
-                AcceptPolicy::Private | AcceptPolicy::All => "are swept, too: `quire segments` lists them",
+                AcceptPolicy::Ask => format!("are listed {BY_SEGMENTS_COMMAND} for you to accept"),
+                AcceptPolicy::Private | AcceptPolicy::All => {
+                    "are swept, too: `quire segments` lists them".to_owned()
+                }
             };
-            notes.push(format!("note: the segments on the nodes' own links{and_routers} {becomes}"));
+            notes.push(format!("note: {SEGMENTS_ON} {OF_THE_NODES} own links{and_routers} {becomes}"));
         }
 
         let mode = new.upstream.mode;
         if !asked.is_empty() && asked != mode.as_str() {
             let word = if mode == UpstreamMode::Service { "on" } else { "off" };
             notes.push(format!(
-                "note: the link to the Web Admin stays in {asked} mode: its job set that, and counts more than \
-                 upstream.mode; `quire-admin job SITE service-mode {word}` changes it"
+                "note: the link to the Web Admin stays in {asked} mode: {JOB_OVERRIDES_MODE}; \
+                 `quire-admin job SITE service-mode {word}` changes it"
             ));
         }
 
@@ -110,86 +118,165 @@ impl Settings {
 
     /// One line for each change that applying `new` over these settings would make.
     pub fn changes(&self, new: &Settings) -> Vec<String> {
+        let Settings {
+            discovery,
+            metering,
+            snmp,
+            http,
+            http_logins,
+            alerts,
+            builtin_alerts,
+            default_targets,
+            console_url,
+            placements,
+            mail,
+            upstream,
+            remote,
+            privacy,
+            update,
+            exposure: ExposureSettings { check },
+            remove_after_ms,
+            provenance: _,
+        } = new;
+
         let mut changes = Vec::new();
-        diff_discovery(&self.discovery, &new.discovery, &mut changes);
-        diff_metering(&self.metering, &new.metering, &mut changes);
-        diff_credentials(&self.snmp, &new.snmp, &mut changes);
-        diff_http(self, new, &mut changes);
-        diff_logins(self, new, &mut changes);
-        diff_alerts(self, new, &mut changes);
-        diff_alerts_section(self, new, &mut changes);
-        diff_placements(self, new, &mut changes);
-        diff_mail(self.mail.as_ref(), new.mail.as_ref(), &mut changes);
-        diff_value("upstream.mode", self.upstream.mode.as_str(), new.upstream.mode.as_str(), &mut changes);
-        diff_duration("upstream.check_in", self.upstream.check_in_ms, new.upstream.check_in_ms, &mut changes);
-        diff_site_sections(self, new, &mut changes);
+        diff_discovery(&self.discovery, discovery, &mut changes);
+        diff_metering(&self.metering, metering, &mut changes);
+        diff_credentials(&self.snmp, snmp, &mut changes);
+        diff_http(&self.http, http, &mut changes);
+        diff_logins(&self.http_logins, http_logins, &mut changes);
+
+        diff_alerts(&self.alerts, alerts, &mut changes);
+        diff_value("alerts.builtin", self.builtin_alerts, builtin_alerts, &mut changes);
+        if self.default_targets != *default_targets {
+            changes.push("alerts: the default targets changed".to_owned());
+        }
+        let url = |url: &Option<String>| url.as_deref().unwrap_or("none").to_owned();
+        diff_value("alerts.console_url", url(&self.console_url), url(console_url), &mut changes);
+
+        diff_placements(&self.placements, placements, &mut changes);
+        diff_mail(self.mail.as_ref(), mail.as_ref(), &mut changes);
+        diff_upstream(&self.upstream, upstream, &mut changes);
+        diff_remote(&self.remote, remote, &mut changes);
+        diff_update(&self.update, update, &mut changes);
+        diff_privacy(&self.privacy, privacy, &mut changes);
+        diff_value("exposure.check", self.exposure.check, check, &mut changes);
+
+        let delay = |after_ms: Option<u64>| after_ms.map_or_else(|| "never".to_owned(), format_duration_ms);
+        diff_value(
+            "cluster.remove_after",
+            delay(self.remove_after_ms),
+            delay(*remove_after_ms),
+            &mut changes,
+        );
         changes
     }
 }
 
 fn diff_discovery(old: &DiscoverySettings, new: &DiscoverySettings, changes: &mut Vec<String>) {
-    diff_sets("segment", &segment_labels(&old.segments), &segment_labels(&new.segments), changes);
-    changes.extend(old.labels.changes(&new.labels));
+    let DiscoverySettings {
+        segments,
+        labels,
+        hops,
+        accept,
+        exclude,
+        hide,
+        schedule,
+        rate,
+        rate_per,
+        local,
+        port,
+        without_snmp,
+        ping,
+        hints,
+    } = new;
 
-    let hops = |hops: Option<u32>| hops.map_or_else(|| "unset".to_owned(), |hops| hops.to_string());
-    diff_value("discovery.hops", hops(old.hops), hops(new.hops), changes);
-    diff_value("discovery.accept", old.accept.as_str(), new.accept.as_str(), changes);
-    diff_sets("exclusion", &texts(&old.exclude), &texts(&new.exclude), changes);
-    diff_sets("hidden prefix", &texts(&old.hide), &texts(&new.hide), changes);
+    diff_sets("segment", &segment_labels(&old.segments), &segment_labels(segments), changes);
+    changes.extend(old.labels.changes(labels));
 
-    diff_value("discovery.schedule", &old.schedule, &new.schedule, changes);
-    diff_value(
-        "discovery.time_zone",
-        old.schedule.time_zone().name(),
-        new.schedule.time_zone().name(),
-        changes,
-    );
-    diff_value("discovery.rate", old.rate, new.rate, changes);
-    diff_value("discovery.rate_per", old.rate_per.as_str(), new.rate_per.as_str(), changes);
-    diff_value("discovery.local", old.local, new.local, changes);
-    diff_value("discovery.port", old.port, new.port, changes);
-    diff_value("discovery.without_snmp", old.without_snmp, new.without_snmp, changes);
-    diff_value("discovery.ping", old.ping, new.ping, changes);
+    let limit = |hops: Option<u32>| hops.map_or_else(|| "unset".to_owned(), |hops| hops.to_string());
+    diff_value("discovery.hops", limit(old.hops), limit(*hops), changes);
+    diff_value("discovery.accept", old.accept.as_str(), accept.as_str(), changes);
+    diff_sets("exclusion", &texts(&old.exclude), &texts(exclude), changes);
+    diff_sets("hidden prefix", &texts(&old.hide), &texts(hide), changes);
 
-    let sources = |words: Vec<&str>| if words.is_empty() { "none".to_owned() } else { words.join(", ") };
-    diff_value("discovery.hints", sources(old.hints.words()), sources(new.hints.words()), changes);
-    let routers = |hints: &super::HintSettings| hints.routers.iter().map(ToString::to_string).collect();
-    diff_sets("router", &routers(&old.hints), &routers(&new.hints), changes);
-    diff_value("discovery.trap_port", old.hints.trap_port, new.hints.trap_port, changes);
+    diff_value("discovery.schedule", &old.schedule, schedule, changes);
+    diff_value("discovery.time_zone", old.schedule.time_zone().name(), schedule.time_zone().name(), changes);
+    diff_value("discovery.rate", old.rate, rate, changes);
+    diff_value("discovery.rate_per", old.rate_per.as_str(), rate_per.as_str(), changes);
+    diff_value("discovery.local", old.local, local, changes);
+    diff_value("discovery.port", old.port, port, changes);
+    diff_value("discovery.without_snmp", old.without_snmp, without_snmp, changes);
+    diff_value("discovery.ping", old.ping, ping, changes);
+    diff_hints(&old.hints, hints, changes);
+}
+
+fn diff_hints(old: &HintSettings, new: &HintSettings, changes: &mut Vec<String>) {
+    // `words` covers the sources.
+    let HintSettings { sources: _, routers, trap_port } = new;
+    let list = |words: Vec<&str>| if words.is_empty() { "none".to_owned() } else { words.join(", ") };
+
+    diff_value("discovery.hints", list(old.words()), list(new.words()), changes);
+    diff_sets("router", &texts(&old.routers), &texts(routers), changes);
+    diff_value("discovery.trap_port", old.trap_port, trap_port, changes);
 }
 
 fn diff_metering(old: &MeteringSettings, new: &MeteringSettings, changes: &mut Vec<String>) {
-    diff_duration("metering.every", old.every_ms, new.every_ms, changes);
-    diff_duration("metering.expire_after", old.expire_after_ms, new.expire_after_ms, changes);
-    diff_value("metering.hours", &old.hours, &new.hours, changes);
+    let MeteringSettings { every_ms, expire_after_ms, hours, status_every_ms } = new;
+
+    diff_duration("metering.every", old.every_ms, *every_ms, changes);
+    diff_duration("metering.expire_after", old.expire_after_ms, *expire_after_ms, changes);
+    diff_value("metering.hours", &old.hours, hours, changes);
 
     let status = |every_ms: Option<u64>| every_ms.map_or_else(|| "off".to_owned(), format_duration_ms);
-    diff_value("metering.status_every", status(old.status_every_ms), status(new.status_every_ms), changes);
+    diff_value("metering.status_every", status(old.status_every_ms), status(*status_every_ms), changes);
 }
 
-fn diff_http(old: &Settings, new: &Settings, changes: &mut Vec<String>) {
-    diff_value("http.ports", format!("{:?}", old.http.ports), format!("{:?}", new.http.ports), changes);
-    diff_value("http.chromium", old.http.chromium, new.http.chromium, changes);
+fn diff_http(old: &HttpSettings, new: &HttpSettings, changes: &mut Vec<String>) {
+    let HttpSettings { ports, chromium } = new;
+
+    diff_value("http.ports", format!("{:?}", old.ports), format!("{ports:?}"), changes);
+    diff_value("http.chromium", old.chromium, chromium, changes);
 }
 
-fn diff_site_sections(old: &Settings, new: &Settings, changes: &mut Vec<String>) {
-    let list = |words: &[&str]| format!("{words:?}");
-    let may_lift = |settings: &Settings| match settings.remote.is_set {
-        true => list(&settings.remote.may_lift()),
+fn diff_upstream(old: &UpstreamSettings, new: &UpstreamSettings, changes: &mut Vec<String>) {
+    let UpstreamSettings { mode, check_in_ms } = new;
+
+    diff_value("upstream.mode", old.mode.as_str(), mode.as_str(), changes);
+    diff_duration("upstream.check_in", old.check_in_ms, *check_in_ms, changes);
+}
+
+fn diff_remote(old: &RemoteSettings, new: &RemoteSettings, changes: &mut Vec<String>) {
+    // `may_lift` covers the ignored fields.
+    let RemoteSettings { deny, private_targets, is_set: _, may_lift_exclude: _, may_lift_hide: _ } = new;
+    let may_lift = |remote: &RemoteSettings| match remote.is_set {
+        true => word_list(&remote.may_lift()),
         false => "unset".to_owned(),
     };
 
-    diff_value("remote.deny", list(&old.remote.deny), list(&new.remote.deny), changes);
+    diff_value("remote.deny", word_list(&old.deny), word_list(deny), changes);
     diff_value("remote.may_lift", may_lift(old), may_lift(new), changes);
-    diff_value("update.window", &old.update.window, &new.update.window, changes);
-    diff_value("update.rate", old.update.rate, new.update.rate, changes);
-    diff_value("remote.private_targets", old.remote.private_targets, new.remote.private_targets, changes);
-    diff_value("privacy.mask", list(&old.privacy.words()), list(&new.privacy.words()), changes);
-    diff_value("privacy.send_exposure", old.privacy.send_exposure, new.privacy.send_exposure, changes);
-    diff_value("exposure.check", old.exposure.check, new.exposure.check, changes);
+    diff_value("remote.private_targets", old.private_targets, private_targets, changes);
+}
 
-    let removal = |after_ms: Option<u64>| after_ms.map_or_else(|| "never".to_owned(), format_duration_ms);
-    diff_value("cluster.remove_after", removal(old.remove_after_ms), removal(new.remove_after_ms), changes);
+fn diff_update(old: &UpdateSettings, new: &UpdateSettings, changes: &mut Vec<String>) {
+    let UpdateSettings { window, rate } = new;
+
+    diff_value("update.window", &old.window, window, changes);
+    diff_value("update.rate", old.rate, rate, changes);
+}
+
+fn diff_privacy(old: &PrivacySettings, new: &PrivacySettings, changes: &mut Vec<String>) {
+    // `words` covers the ignored fields.
+    let PrivacySettings { send_exposure, name: _, location: _, address: _, mac: _ } = new;
+
+    diff_value("privacy.mask", word_list(&old.words()), word_list(&new.words()), changes);
+    diff_value("privacy.send_exposure", old.send_exposure, send_exposure, changes);
+}
+
+fn word_list(words: &[impl Display]) -> String {
+    let words: Vec<String> = words.iter().map(ToString::to_string).collect();
+    format!("{words:?}")
 }
 
 fn diff_value(key: &str, old: impl Display, new: impl Display, changes: &mut Vec<String>) {
@@ -204,8 +291,8 @@ fn diff_duration(key: &str, old_ms: u64, new_ms: u64, changes: &mut Vec<String>)
     diff_value(key, format_duration_ms(old_ms), format_duration_ms(new_ms), changes);
 }
 
-fn texts(items: &[impl Display]) -> BTreeSet<String> {
-    items.iter().map(ToString::to_string).collect()
+fn texts(items: impl IntoIterator<Item = impl Display>) -> BTreeSet<String> {
+    items.into_iter().map(|item| item.to_string()).collect()
 }
 
 fn segment_labels(segments: &[Segment]) -> BTreeSet<String> {
@@ -262,56 +349,40 @@ fn diff_credentials(old: &[SnmpCredential], new: &[SnmpCredential], changes: &mu
     }
 }
 
-fn diff_logins(old: &Settings, new: &Settings, changes: &mut Vec<String>) {
-    let names = |settings: &Settings| -> BTreeSet<String> {
-        settings.http_logins.iter().map(super::HttpLogin::label).collect()
-    };
-    let before = names(old);
-    let after = names(new);
+fn diff_logins(old: &[HttpLogin], new: &[HttpLogin], changes: &mut Vec<String>) {
+    let before = old.iter().map(HttpLogin::label).collect();
+    let after = new.iter().map(HttpLogin::label).collect();
 
     diff_sets("login", &before, &after, changes);
-    if before == after && old.http_logins != new.http_logins {
+    if before == after && old != new {
         changes.push("http_login: a password or the order changed".to_owned());
     }
 }
 
-fn diff_placements(old: &Settings, new: &Settings, changes: &mut Vec<String>) {
-    let labels = |settings: &Settings| settings.placements.iter().map(Placement::label).collect();
-    let before = labels(old);
-    let after = labels(new);
+fn diff_placements(old: &[Placement], new: &[Placement], changes: &mut Vec<String>) {
+    let before = old.iter().map(Placement::label).collect();
+    let after = new.iter().map(Placement::label).collect();
 
     diff_sets("placement", &before, &after, changes);
-    if before == after && old.placements != new.placements {
+    if before == after && old != new {
         changes.push("placement: the order changed".to_owned());
     }
 }
 
-fn diff_alerts(old: &Settings, new: &Settings, changes: &mut Vec<String>) {
-    let names = |settings: &Settings| -> BTreeSet<String> {
-        settings.alerts.iter().map(|rule| rule.name.clone()).collect()
-    };
+fn diff_alerts(old: &[AlertRule], new: &[AlertRule], changes: &mut Vec<String>) {
+    let names = |rules: &[AlertRule]| texts(rules.iter().map(|rule| &rule.name));
     let count_before = changes.len();
 
     diff_sets("alert", &names(old), &names(new), changes);
-    for rule in &new.alerts {
-        if old.alerts.iter().any(|before| before.name == rule.name && before != rule) {
+    for rule in new {
+        if old.iter().any(|before| before.name == rule.name && before != rule) {
             changes.push(format!("alert changed: {}", rule.name));
         }
     }
 
-    if changes.len() == count_before && old.alerts != new.alerts {
+    if changes.len() == count_before && old != new {
         changes.push("alert: order changed".to_owned());
     }
-}
-
-fn diff_alerts_section(old: &Settings, new: &Settings, changes: &mut Vec<String>) {
-    diff_value("alerts.builtin", old.builtin_alerts, new.builtin_alerts, changes);
-    if old.default_targets != new.default_targets {
-        changes.push("alerts: the default targets changed".to_owned());
-    }
-
-    let url = |settings: &Settings| settings.console_url.as_deref().unwrap_or("none").to_owned();
-    diff_value("alerts.console_url", url(old), url(new), changes);
 }
 
 fn diff_mail(old: Option<&MailSettings>, new: Option<&MailSettings>, changes: &mut Vec<String>) {

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use ipnet::IpNet;
+use quire_proto::message::settings_note::{ALL_SEGMENTS, FILE_REPLACES};
 use toml::de::DeTable;
 use toml_edit::DocumentMut;
 use zeroize::Zeroizing;
@@ -400,16 +401,16 @@ pub fn removal_warnings(before: &Settings, after: &Settings) -> Vec<String> {
     let has_credentials =
         |settings: &Settings| !settings.snmp.is_empty() && settings.snmp != credentials::defaults();
     let lost = [
-        ("segments", !before.discovery.segments.is_empty() && after.discovery.segments.is_empty()),
-        ("SNMP credentials", has_credentials(before) && !has_credentials(after)),
-        ("web logins", !before.http_logins.is_empty() && after.http_logins.is_empty()),
-        ("denials of [remote]", !before.remote.deny.is_empty() && after.remote.deny.is_empty()),
-        ("masks of [privacy]", !before.privacy.words().is_empty() && after.privacy.words().is_empty()),
+        (ALL_SEGMENTS, !before.discovery.segments.is_empty() && after.discovery.segments.is_empty()),
+        ("all SNMP credentials", has_credentials(before) && !has_credentials(after)),
+        ("all web logins", !before.http_logins.is_empty() && after.http_logins.is_empty()),
+        ("all denials of [remote]", !before.remote.deny.is_empty() && after.remote.deny.is_empty()),
+        ("all masks of [privacy]", !before.privacy.words().is_empty() && after.privacy.words().is_empty()),
     ];
 
     let warning = |(what, _)| {
         format!(
-            "this removes all {what}, because a file replaces the settings. To add to them, use --merge; \
+            "this removes {what}{FILE_REPLACES}. To add to them, use --merge; \
              `quire settings history` and `quire settings rollback` on site undo a change"
         )
     };

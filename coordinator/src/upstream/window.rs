@@ -29,11 +29,14 @@ pub const MAX_IN_FLIGHT: usize = 4;
 /// whole and would take as long again. The connection's keep-alive detects a host that is gone.
 pub const RECEIPT_TIMEOUT_MS: u64 = 330_000;
 
+/// Identifies [`WindowError::Behind`] in a stored text, also in that of an earlier release.
+pub const SERVER_BEHIND: &str = "but confirmed them";
+
 /// The server's answer is impossible. The link must close, and an operator must investigate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WindowError {
     /// The server lost entries that it had confirmed, perhaps in a restore from a backup. The outbox has dropped them.
-    #[error("the server has entries through {through} only, but confirmed them through {acked} earlier")]
+    #[error("the server has entries through {through} only, {SERVER_BEHIND} through {acked} earlier")]
     Behind {
         /// The last entry that the server has.
         through: u64,

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use quire_cluster::net::fault::RouteFault;
 use quire_cluster::{
     Cluster, MAX_SPOOLED_OBSERVATIONS, MemberProbe, MemberProbeResult, RaftRole, RaftStatus, clock,
 };
@@ -17,9 +18,10 @@ use quire_coordinator::raft::timing::{
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::store::upstream_state::UpstreamState;
+use quire_coordinator::upstream::window::SERVER_BEHIND;
 use quire_coordinator::version::VERSION_14;
 use quire_platform::advice;
-use quire_proto::message::{self, SiteMessage};
+use quire_proto::message::{self, RefusalCode, SiteMessage};
 use quire_proto::store::heard::Stall;
 use quire_proto::store::{Heard, Link, Member, Meta, NodeProblem};
 
@@ -442,7 +444,7 @@ fn check_upstream(meta: &Meta) -> Vec<DoctorFinding> {
 fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding {
     const CHECK: &str = "upstream";
     let because = if link.detail.is_empty() { String::new() } else { format!(": {}", link.detail) };
-    let foreign_ca_errors = ["UnknownIssuer", "BadSignature", "invalid peer certificate"];
+    let fault = RouteFault::of(&link.detail);
 
     match UpstreamState::parse(&link.state) {
         // No reading restores what operators changed after the backup.
@@ -464,27 +466,24 @@ fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding
             format!("{url} refuses this cluster{because}"),
             refusal_fix(&link.detail),
         ),
-        // The certificate is from the right CA, so this is not a foreign one.
-        _ if link.detail.contains("certificate expired") => DoctorFinding::problem(
+        _ if fault == RouteFault::Expired => DoctorFinding::problem(
             "clock",
             message::web_admin_certificate_expired(url, &link.detail),
             "set the leader's clock, and synchronise it by NTP; if it is right, restart the Web \
              Admin: each start makes a new certificate",
         ),
-        _ if link.detail.contains(quire_cluster::net::route::INTERCEPTION) => DoctorFinding::problem(
+        _ if fault == RouteFault::Intercepted => DoctorFinding::problem(
             CHECK,
             format!("{url} is not connected{because}"),
             "the link uses mutual TLS with a pinned CA, so it cannot pass TLS inspection: ask the administrator of the \
              proxy or firewall for an exception. Readings are kept meanwhile",
         ),
-        _ if link.detail.contains("the proxy http") && !link.detail.contains("pinned CA") => {
-            DoctorFinding::problem(
-                CHECK,
-                format!("{url} is not connected{because}; {pending}"),
-                "let every node use the proxy, or name another with `quire proxy set`. Readings are kept meanwhile",
-            )
-        }
-        _ if foreign_ca_errors.iter().any(|error| link.detail.contains(error)) => DoctorFinding::problem(
+        _ if fault == RouteFault::Proxy => DoctorFinding::problem(
+            CHECK,
+            format!("{url} is not connected{because}; {pending}"),
+            "let every node use the proxy, or name another with `quire proxy set`. Readings are kept meanwhile",
+        ),
+        _ if fault == RouteFault::ForeignCa => DoctorFinding::problem(
             CHECK,
             format!(
                 "{url} shows a certificate of another CA than the one that was pinned (sha256:{pin}){because}"
@@ -502,31 +501,31 @@ fn check_link(url: &str, link: &Link, pending: &str, pin: &str) -> DoctorFinding
 
 /// What to do when the Web Admin refuses the cluster for the reason in `detail`.
 fn refusal_fix(detail: &str) -> &'static str {
-    match detail {
+    match RefusalCode::of(detail) {
         // The Web Admin has lost data that it had acknowledged, and continues only with a newly enrolled site.
-        detail if detail.contains("but confirmed them") => {
+        None if detail.contains(SERVER_BEHIND) => {
             "the Web Admin was restored from an older copy: upgrade it, and this site resumes. Or there `quire-admin site \
              code NAME`, then here `quire enroll` with the new connection string"
         }
-        detail if detail.starts_with("unknown:") => {
+        Some(RefusalCode::Unknown) => {
             "nothing needs to be done here: an admin of the Web Admin accepts the site on its page Recovery. Readings \
              are kept meanwhile"
         }
-        detail if detail.starts_with("expired:") => {
+        Some(RefusalCode::Expired) => {
             "check this machine's date. If it is right: at the Web Admin `quire-admin site code NAME`, then here `quire \
              enroll` with the new connection string. Readings are kept meanwhile"
         }
-        detail if ["epoch:", "replaced:"].iter().any(|word| detail.starts_with(word)) => {
+        Some(RefusalCode::Epoch | RefusalCode::Replaced) => {
             "this cluster was copied, recovered or restored on another machine, and the Web Admin takes that one: stop \
              one of the two. A single node resumes by itself once its copy is off. Otherwise, if these nodes are to stay: \
              stop them, too, `quire recover` on one, start it, and let the others join it anew"
         }
         // A new enrolment clears the Web Admin's record of removed nodes.
-        detail if detail.starts_with("removed:") => {
+        Some(RefusalCode::Removed) => {
             "this cluster was put back to a day before its leader was removed: there `quire-admin site code NAME`, \
              then here `quire enroll` with the new connection string"
         }
-        _ => {
+        Some(RefusalCode::Revoked) | None => {
             "if the site was revoked there: `quire-admin site code NAME`, then `quire enroll` with the new connection string"
         }
     }
@@ -755,6 +754,8 @@ mod tests {
 
         assert_eq!(check("refused", "normal", "").state, FindingState::Problem);
         assert!(check("refused", "service", "revoked: …").fix.contains("site code"));
+        assert!(check("refused", "service", "unknown: …").fix.contains("Recovery"));
+        assert!(check("refused", "service", "expired: …").fix.contains("date"));
         for copied in ["epoch: lower than 9, …", "replaced: another stream …"] {
             assert!(check("refused", "service", copied).fix.contains("quire recover"));
         }

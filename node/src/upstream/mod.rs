@@ -37,6 +37,7 @@ use quire_cluster::tls::{self, Connector, TlsIdentity, TrustStore};
 use quire_cluster::{Cluster, clock};
 use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_device::script::ProfileRegistry;
+use quire_proto::message::RefusalCode;
 
 use quire_coordinator::backoff::Backoff;
 use quire_coordinator::settings::UpstreamMode;
@@ -257,8 +258,9 @@ fn refusal_if_expired(cluster: &Cluster) -> Option<UpstreamSessionEnd> {
     }
 
     Some(UpstreamSessionEnd::refused(format!(
-        "expired: this site's certificate ended at {}. If this machine's date is right, connect it again with a new \
+        "{}: this site's certificate ended at {}. If this machine's date is right, connect it again with a new \
          connection string",
+        RefusalCode::Expired,
         certificate.until.rfc3339()
     )))
 }

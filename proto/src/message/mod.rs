@@ -44,6 +44,9 @@ mod jobs;
 mod machine_checks;
 mod networks;
 mod profiles;
+mod refusal;
+pub mod settings_note;
+pub mod takeover;
 mod updates;
 
 pub use self::cluster_checks::*;
@@ -53,6 +56,7 @@ pub use self::jobs::*;
 pub use self::machine_checks::*;
 pub use self::networks::*;
 pub use self::profiles::*;
+pub use self::refusal::RefusalCode;
 pub use self::updates::*;
 
 struct Entry {

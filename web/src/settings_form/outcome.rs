@@ -4,6 +4,8 @@
 //! The history and the results of jobs store that summary, also from earlier releases. A part that is not
 //! recognised is shown as it is.
 
+use quire_proto::message::settings_note as phrase;
+
 use super::EditorMode;
 use super::changes::value_in_words;
 use super::schema::SECTIONS;
@@ -11,20 +13,14 @@ use super::view::with_quotes;
 
 /// Phrases of notes and warnings that are written for the command line, and what a page says instead.
 const PHRASES: [(&str, &str); 8] = [
-    ("by `quire segments`", "under Networks"),
-    ("the segments on", "the networks on"),
-    ("all segments", "all networks"),
-    (", because a file replaces the settings", ""),
-    ("[mail] names a relay and a sender", "a mail server and a sender address are set"),
-    ("sets [remote] private_targets", "allows private ones under Remote control"),
-    (
-        "its job set that, and counts more than upstream.mode",
-        "the choice at the Web Admin overrides this setting",
-    ),
-    (
-        "everything is swept again, as more may be found",
-        "all networks are searched again, because more printers may answer",
-    ),
+    (phrase::BY_SEGMENTS_COMMAND, "under Networks"),
+    (phrase::SEGMENTS_ON, "the networks on"),
+    (phrase::ALL_SEGMENTS, "all networks"),
+    (phrase::FILE_REPLACES, ""),
+    (phrase::MAIL_IS_SET, "a mail server and a sender address are set"),
+    (phrase::ALLOWS_PRIVATE_TARGETS, "allows private ones under Remote control"),
+    (phrase::JOB_OVERRIDES_MODE, "the choice at the Web Admin overrides this setting"),
+    (phrase::SWEPT_AGAIN, "all networks are searched again, because more printers may answer"),
 ];
 
 /// One sentence for each change, note and warning of a summary.
@@ -101,7 +97,7 @@ fn as_field_value(value: &str) -> String {
 
 /// Rewords a note for a page, and cuts it before the clause that names a command or a flag.
 fn note_in_words(note: &str, mode: EditorMode) -> String {
-    let note = note.replace("the nodes'", &mode.wording("the nodes'"));
+    let note = note.replace(phrase::OF_THE_NODES, &mode.wording(phrase::OF_THE_NODES));
     let note = PHRASES.iter().fold(note, |text, (phrase, words)| text.replace(phrase, words));
 
     let command = ["`quire", " --"].into_iter().filter_map(|mark| note.find(mark)).min();

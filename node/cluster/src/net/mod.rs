@@ -1,12 +1,13 @@
 //! Outgoing TCP connections to peers, the Web Admin, webhooks and mail relays. Devices are not reached here.
 //!
 //! `dns` caches host names, `proxy` speaks HTTP CONNECT, and `route` opens TLS to the Web Admin directly or
-//! through a proxy.
+//! through a proxy. `fault` classifies the errors of `route`.
 //!
 //! Invariant: no name lookup runs inside a connect timeout. glibc waits 5 s for a silent name server, which
 //! is longer than those timeouts.
 
 pub mod dns;
+pub mod fault;
 pub mod proxy;
 pub mod route;
 pub mod traffic;

@@ -12,6 +12,8 @@ use tokio::net::TcpStream;
 use tonic::transport::Uri;
 use zeroize::Zeroizing;
 
+use super::fault::THE_PROXY;
+
 /// Timeout for the reply to CONNECT. It includes the proxy's own DNS lookup and connection.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Size limit of the reply's status line and headers.
@@ -102,7 +104,8 @@ impl HttpProxy {
     /// Opens a tunnel to `target`, a `HOST:PORT` that the proxy resolves.
     pub(crate) async fn tunnel(&self, target: &str, connect_timeout: Duration) -> Result<TcpStream, String> {
         let connected = super::connect(&self.address, connect_timeout).await;
-        let mut stream = connected.map_err(|error| format!("the proxy {self} cannot be reached: {error}"))?;
+        let mut stream =
+            connected.map_err(|error| format!("{THE_PROXY} {self} cannot be reached: {error}"))?;
 
         let reply = match tokio::time::timeout(REPLY_TIMEOUT, self.send_connect(&mut stream, target)).await {
             Ok(Ok(reply)) => self.check_reply(&reply, target),
@@ -111,7 +114,7 @@ impl HttpProxy {
         };
         reply.map(|()| stream).map_err(|why| {
             super::dns::report_failure(self.host());
-            format!("the proxy {self} {why}")
+            format!("{THE_PROXY} {self} {why}")
         })
     }
 

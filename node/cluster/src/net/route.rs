@@ -16,6 +16,7 @@ use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::{ServiceExt as _, service_fn};
 
+use super::fault::{INTERCEPTION, PINNED_CA};
 use super::proxy::{self, HttpProxy};
 use super::traffic::CountedStream;
 use crate::tls::{Connector, TlsError};
@@ -24,8 +25,6 @@ use crate::tls::{Connector, TlsError};
 pub const SERVER_NAME: &str = "quire-admin";
 /// The issuer of every Web Admin's certificate.
 const WEB_ADMIN_ISSUER: &str = "CN=Quire Web Admin";
-/// Part of every message that names TLS interception as the cause; `doctor` looks for it.
-pub const INTERCEPTION: &str = "intercepts TLS";
 
 /// Timeout for the TCP connection, and again for the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -104,7 +103,7 @@ pub async fn open_channel(url: &str, stream: TlsStream<CountedStream<TcpStream>>
         .keep_alive_while_idle(true)
         .connect_with_connector(service)
         .await
-        .map_err(|error| anyhow::anyhow!("reach {url}: {}", quire_web::outgoing::root_cause(&error)))
+        .map_err(|error| anyhow::anyhow!("reach {url}: {}", anyhow::Error::new(error).root_cause()))
 }
 
 /// Tests the route to the Web Admin with a padded request for a method that does not exist. That opens no link, and
@@ -180,7 +179,7 @@ fn explain_handshake(error: &TlsError, host: &str, proxy: Option<&HttpProxy>) ->
     let fix = format!("Exempt {host} from TLS inspection");
     match error {
         TlsError::UnknownCa { issuer } if issuer == WEB_ADMIN_ISSUER => format!(
-            "invalid peer certificate: it is not of the pinned CA. Another Web Admin answers, or {suspect} replaces certificates"
+            "invalid peer certificate: it is not of the {PINNED_CA}. Another Web Admin answers, or {suspect} replaces certificates"
         ),
         TlsError::UnknownCa { issuer } => format!(
             "{suspect} {INTERCEPTION}, or another server answers: the certificate is issued by `{issuer}`, not by the Web \
@@ -203,4 +202,49 @@ fn is_negotiation_failure(error: &std::io::Error) -> bool {
                 | rustls::Error::AlertReceived(HandshakeFailure | NoApplicationProtocol | ProtocolVersion)
         )
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::CertificateError;
+    use rustls_pki_types::UnixTime;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::net::fault::RouteFault;
+
+    #[test]
+    fn failed_handshake_is_classified_from_its_message() {
+        let proxy = HttpProxy::parse("http://127.0.0.1:3128").unwrap();
+        let issued_by = |issuer: &str| TlsError::UnknownCa { issuer: issuer.to_owned() };
+        let handshake = |error: rustls::Error| TlsError::Handshake(io::Error::other(error));
+        let at = |seconds| UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+        let expired = CertificateError::ExpiredContext { time: at(2), not_after: at(1) };
+        let old_protocol = rustls::Error::AlertReceived(rustls::AlertDescription::ProtocolVersion);
+
+        for (error, wanted) in [
+            (issued_by(WEB_ADMIN_ISSUER), RouteFault::ForeignCa),
+            (issued_by("CN=Firewall"), RouteFault::Intercepted),
+            (handshake(old_protocol), RouteFault::Intercepted),
+            (handshake(expired.into()), RouteFault::Expired),
+            (handshake(CertificateError::BadEncoding.into()), RouteFault::ForeignCa),
+            (handshake(rustls::Error::DecryptError), RouteFault::Other),
+        ] {
+            for proxy in [None, Some(&proxy)] {
+                let message = explain_handshake(&error, "admin", proxy);
+                assert_eq!(RouteFault::of(&message), wanted, "{message}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn failed_tunnel_is_classified_from_its_message() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy = HttpProxy::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        tokio::spawn(async move { drop(listener.accept().await) });
+
+        let message = open_tcp("admin:443", Some(&proxy)).await.unwrap_err();
+
+        assert_eq!(RouteFault::of(&message), RouteFault::Proxy, "{message}");
+    }
 }

@@ -16,6 +16,7 @@ use quire_coordinator::state::put_settings;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_coordinator::store::{rows, settings_text};
 use quire_coordinator::version::{VERSION_9, VERSION_10};
+use quire_proto::message::settings_note::SWEPT_AGAIN;
 use quire_proto::store::{JobRow, Meta, PutSettings, SettingsVersion, command};
 use zeroize::Zeroizing;
 
@@ -452,7 +453,7 @@ fn notes(base: &BaseSettings, new: &Settings, sweep_again: bool) -> Result<Vec<S
         notes.push("note: the settings until now cannot be read, so they count as none".to_owned());
     }
     if sweep_again {
-        notes.push("note: everything is swept again, as more may be found".to_owned());
+        notes.push(format!("note: {SWEPT_AGAIN}"));
     }
     Ok(notes)
 }
