@@ -1,6 +1,7 @@
 //! Everything in a node that differs between Linux and Windows.
 //!
 //! `linux/` and `windows/` have the same modules with the same public items, and this file has the types that both use.
+//! `conn_limit`, the TCP listener of the cluster and both consoles, is the same on both systems.
 //!
 //! Invariant: no other code of the node is compiled for one system alone. `tests/tests/tidy.rs` enforces this.
 
@@ -15,6 +16,8 @@ mod windows;
 #[cfg(windows)]
 pub use windows::*;
 
+#[cfg(feature = "conn-limit")]
+pub mod conn_limit;
 #[cfg(any(windows, test))]
 mod supervisor;
 

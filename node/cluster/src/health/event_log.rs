@@ -11,8 +11,8 @@ use quire_coordinator::state::timeline::takeovers;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::id::NodeId;
+use quire_proto::message::takeover;
 use quire_proto::upstream::ReportedTakeover;
-use quire_web::topology::timeline;
 
 use crate::Cluster;
 
@@ -142,9 +142,9 @@ fn describe_if_new(entry: &ReportedTakeover, known: &[ReportedTakeover]) -> Opti
         Some(_) => return None,
     };
 
-    let what = timeline::what(&ReportedTakeover { range_count, ..entry.clone() });
+    let what = takeover::what(&ReportedTakeover { range_count, ..entry.clone() });
     Some(match entry.took_ms {
-        Some(_) => format!("{what} after {}: {}", timeline::took(entry), entry.why),
+        Some(_) => format!("{what} after {}: {}", takeover::took(entry), entry.why),
         None => format!("{what}: {}", entry.why),
     })
 }

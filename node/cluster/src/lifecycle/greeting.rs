@@ -12,12 +12,12 @@ use futures::future::join_all;
 use quire_coordinator::raft::founding::KnownCallers;
 use quire_coordinator::raft::healing::MemberAnswer;
 use quire_coordinator::raft::history;
+use quire_platform::conn_limit::LimitedListener;
 use quire_proto::cluster::door_client::DoorClient;
 use quire_proto::cluster::door_server::Door;
 use quire_proto::cluster::{
     ClockReply, ClockRequest, GreetReply, GreetRequest, HistorySummary, JoinReply, JoinRequest,
 };
-use quire_web::LimitedListener;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::transport::Channel;

@@ -19,9 +19,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot::{self, Receiver, Sender};
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
-/// Connection limit of a console: 128 live pages, and as many connections of browsers and API clients.
-/// Most cost 20 KiB; the worst case is 4 MiB (200 HTTP/2 requests with 16 KiB of headers each).
-pub const MAX_CONSOLE_CONNECTIONS: usize = 256;
 /// Delay after a failed accept (out of file descriptors): avoids spinning, and is too short to matter.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
