@@ -13,8 +13,8 @@ const FOLDERS: &[&str] = &["proto", "platform", "release", "coordinator", "node"
 /// Layers of `node/src`, lowest first. A module imports only from lower layers; the top layer imports from all.
 const NODE_LAYERS: &[&[&str]] = &[
     &["alert_targets", "read_now", "routes", "telemetry", "work_runtime"],
-    &["backups", "doctor", "hints", "privacy", "update", "web_probe"],
-    &["collector", "leader", "upstream", "discovery", "recorder", "console", "alerts"],
+    &["backups", "doctor", "hints", "learn", "privacy", "recorder", "update", "web_probe"],
+    &["collector", "leader", "upstream", "discovery", "console", "alerts"],
     &["config", "cli", "first_run", "fuzz", "scale_tests", "sim", "lib", "main"],
 ];
 
@@ -440,6 +440,19 @@ fn every_test_outside_the_default_members_is_in_the_full_tier() {
         tests != text.matches("#[ignore = \"full tier\"]").count()
     });
     assert!(files.is_empty(), "mark each test `#[ignore = \"full tier\"]`: {files:#?}");
+}
+
+/// That crate's manifest has `test = false`, so a unit test there would never run.
+#[test]
+fn web_admin_console_crate_has_no_unit_tests() {
+    const MARKS: [&str; 4] = ["#[test]", "#[tokio::test", "#[cfg(test)]", "test_on_both"];
+
+    let mut files = sources(&workspace().join("admin/console/src"));
+    files.retain(|file| {
+        let text = fs::read_to_string(file).unwrap();
+        MARKS.iter().any(|mark| text.contains(mark))
+    });
+    assert!(files.is_empty(), "move these tests to admin/tests: {files:#?}");
 }
 
 #[test]

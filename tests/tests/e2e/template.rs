@@ -253,7 +253,7 @@ fn damaged_node_without_a_secret_rejoins_by_one_command_and_its_daily_backup_res
 
 #[test]
 #[ignore = "full tier"]
-fn of_two_nodes_one_works_alone_however_closely_they_stop_or_return() -> Result<()> {
+fn two_node_cluster_works_on_one_node_however_closely_both_stop_or_return() -> Result<()> {
     let mut cluster = TestCluster::start(&["n1", "n2"])?;
     let other = |name: &str| if name == "n1" { "n2" } else { "n1" };
 
