@@ -1,6 +1,7 @@
 //! The clap definitions of all commands and flags. Their doc comments are the `--help` text.
 
 mod discover;
+pub(super) mod help;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -13,7 +14,7 @@ use quire_platform::advice::SERVICE_DATA_DIR;
 use quire_proto::id::Millis;
 use quire_proto::input::parse_duration;
 
-pub(crate) use discover::{DiscoverArgs, RecordArgs, SnmpAccessArgs};
+pub(crate) use discover::{DiscoverArgs, LearnArgs, RecordArgs, SnmpAccessArgs, WalkArgs};
 
 use super::output::OutputFormat;
 use super::secret::{SecretParser, SecretText};
@@ -55,20 +56,6 @@ pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: CliCommand,
 }
-
-/// The sections of `--help`.
-pub(super) const COMMAND_GROUPS: &[quire_web::packaging::CommandGroup] = &[
-    ("Set up", "init join secret enroll settings login-link api-token proxy node"),
-    ("Find printers", "discover networks segments sweep why units reachability plan"),
-    ("Printers and their readings", "devices device read readings alerts events exposure"),
-    ("Duplicates", "review merge split decisions undo"),
-    (
-        "Run the cluster",
-        "status members timeline token ok-to-stop drain resume remove transfer-leader certificates rotate",
-    ),
-    ("Diagnose and recover", "doctor bundle audit backup restore recover rejoin"),
-    ("Support more models", "record script"),
-];
 
 /// What can be done.
 #[derive(Debug, Subcommand)]
@@ -509,6 +496,10 @@ pub(crate) enum ScriptCommand {
         /// The profile's name
         name: String,
     },
+    /// Find the mono and colour meters of a printer's panel among its counters, and print a profile for its model
+    ///
+    /// Needs no node. The exit status is 1 if nothing fits, or too much.
+    Learn(Box<LearnArgs>),
     /// Run a profile on a recorded device, and print the reading, the changed values and the cost
     ///
     /// Needs no node. The reading is compared with that of the built-in profiles or, with --data-dir, of the node's active
@@ -662,7 +653,7 @@ mod tests {
 
     #[test]
     fn cli_argument_definitions_pass_the_clap_consistency_checks() {
-        quire_web::with_environment(Arguments::command()).debug_assert();
+        quire_web::with_environment(help::program()).debug_assert();
     }
 
     #[test]

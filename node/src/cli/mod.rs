@@ -12,6 +12,7 @@ mod discover;
 mod doctor;
 mod enroll;
 mod file;
+mod learn;
 mod login;
 mod ok_to_stop;
 mod output;
@@ -33,22 +34,22 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use clap::{CommandFactory as _, FromArgMatches as _};
+use clap::FromArgMatches as _;
 use quire_cluster::LOCK;
 use quire_platform::owner::become_owner;
 
-use args::{Arguments, CliCommand};
+use args::{Arguments, CliCommand, help};
 pub(crate) use login::print_setup_link;
 
 /// Runs the program and returns its exit status.
 pub fn main() -> ExitCode {
-    let program = quire_web::packaging::with_command_groups(Arguments::command(), args::COMMAND_GROUPS);
+    let program = quire_web::packaging::with_command_groups(help::program(), help::COMMAND_GROUPS);
     let matches = match quire_web::with_environment(program).try_get_matches() {
         Ok(matches) => matches,
         Err(error) => {
             let status = u8::try_from(error.exit_code()).unwrap_or(2);
             // If the terminal is gone, the error cannot be reported anywhere.
-            drop(error.print());
+            drop(quire_web::usage_tip::with_tip(error, help::TIPS).print());
             return ExitCode::from(status);
         }
     };
@@ -134,6 +135,7 @@ fn default_data_dir(command: &CliCommand) -> Option<PathBuf> {
         CliCommand::Restore(_) | CliCommand::Recover { .. } => None,
         // `script test` needs no node. It compares with a node's profiles only if `--data-dir` is given.
         CliCommand::Script { command: args::ScriptCommand::Test { .. } } => None,
+        CliCommand::Script { command: args::ScriptCommand::Learn(_) } => None,
         CliCommand::Secret { command: template::ClusterSecretCommand::Create } => None,
         _ => quire_platform::process::service_data_dir(),
     }
@@ -152,7 +154,7 @@ async fn dispatch(
             args.validate_without_node(skip_secrets)
         }
         CliCommand::Secret { command } => template::run(data_dir, command).await,
-        CliCommand::Manual(manual) => Ok(manual.run(Arguments::command())?),
+        CliCommand::Manual(manual) => Ok(manual.run(help::program())?),
         CliCommand::Discover(discover) => discover::run(*discover, format).await,
         CliCommand::Record(args) => record::run(*args).await,
         CliCommand::Script { command } => script::run(data_dir.as_deref(), command, format).await,
