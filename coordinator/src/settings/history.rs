@@ -61,7 +61,7 @@ pub fn version_in_force(tables: &impl TableRead, meta: &Meta) -> Result<Option<S
         Some(row) => row,
         None => {
             // Settings from before cluster version 9 have no row, only a line in the audit log.
-            let AuditRow { at_ms, by, what } =
+            let AuditRow { at_ms, by, what, .. } =
                 tables.row(Table::Audit, &number_key(meta.settings_index))?.unwrap_or_default();
             SettingsVersion { version, at_ms, by, what, ..SettingsVersion::default() }
         }

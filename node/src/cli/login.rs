@@ -22,7 +22,7 @@ pub(crate) struct LoginLinkArgs {
     /// What the login may do
     #[arg(long, default_value = "operator", value_enum)]
     role: TokenRole,
-    /// First end all sessions that links have started on this node, and cancel unused links
+    /// First end all sessions that links have started, on every node, and cancel unused links
     #[arg(long)]
     log_out_all: bool,
 }
@@ -36,6 +36,9 @@ pub(super) async fn print_link(data_dir: &Path, args: LoginLinkArgs) -> anyhow::
 
     let answer = request_link(data_dir, args).await?;
     output::print_note(&format!("the link works once, within {} minutes", answer.minutes));
+    if let Some(note) = &answer.note {
+        output::print_note(note);
+    }
     Ok(output::line(&answer.link)?)
 }
 

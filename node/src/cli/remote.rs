@@ -224,7 +224,7 @@ const ALERTS: &[Column] = &[
     ("DEVICE", "device"),
     ("ID", "id"),
 ];
-const AUDIT: &[Column] = &[("AT", "at"), ("BY", "by"), ("WHAT", "what")];
+const AUDIT: &[Column] = &[("AT", "at"), ("BY", "by"), ("WHAT", "what"), ("ABOUT", "about")];
 
 async fn explain(node: &NodeClient, address: std::net::IpAddr, format: OutputFormat) -> anyhow::Result<()> {
     let explained: ExplainedUnit = node.get(&format!("control/explain/{address}")).await?;
