@@ -67,7 +67,7 @@ pub use origins::{Provenance, SettingsOrigin};
 pub use placement::Placement;
 pub use quire_proto::input::{format_duration_ms, parse_duration_ms};
 pub use quire_proto::usm::{AuthProtocol, KeyExtension, PrivProtocol};
-pub use remote::{ExposureSettings, JOB_KINDS, PrivacySettings, RemoteSettings, UpdateSettings};
+pub use remote::{ExposureSettings, PrivacySettings, RemoteSettings, UpdateSettings};
 pub use revision::{
     RevisionError, SettingsFile, SettingsInForce, SettingsRevision, has_site_sections, name_list,
     removal_warnings,

@@ -1,27 +1,14 @@
 //! The `[remote]`, `[privacy]`, `[update]` and `[exposure]` sections, which only the site can change.
 
+use quire_proto::job_type::JobType;
+
 use super::form::{TomlField, TomlTable};
 use crate::calendar::hours::WorkingHours;
 use crate::calendar::local_time::SiteTimeZone;
-use crate::version::{VERSION_10, VERSION_11};
+use crate::version::{VERSION_9, VERSION_10, VERSION_11};
 
 /// The sections that settings from the Web Admin never change.
 pub(super) const SITE_SECTIONS: [&str; 5] = ["remote", "privacy", "update", "exposure", "cluster"];
-
-/// The kinds of job, as `[remote] deny` names them.
-pub const JOB_KINDS: [&str; 11] = [
-    "sweep",
-    "read",
-    "settings",
-    "script",
-    "bundle",
-    "service-mode",
-    "segment",
-    "device",
-    "identity",
-    "update",
-    "node",
-];
 
 const LIFTABLE_LISTS: [&str; 2] = ["exclude", "hide"];
 const MASKABLE_FIELDS: [&str; 4] = ["name", "location", "address", "mac"];
@@ -31,8 +18,8 @@ const MASKABLE_FIELDS: [&str; 4] = ["name", "location", "address", "mac"];
 pub struct RemoteSettings {
     /// Whether the settings have the section.
     pub is_set: bool,
-    /// The kinds of job that the site refuses, in the order of [`JOB_KINDS`].
-    pub deny: Vec<&'static str>,
+    /// The kinds of job that the site refuses, in the order of [`JobType::DENIABLE`].
+    pub deny: Vec<JobType>,
     /// Whether a job may lift an `exclude` that was set on site.
     pub may_lift_exclude: bool,
     /// Whether a job may lift a `hide` that was set on site.
@@ -55,9 +42,9 @@ impl Default for RemoteSettings {
 }
 
 impl RemoteSettings {
-    /// Whether the site refuses jobs of this kind, one of [`JOB_KINDS`].
-    pub fn denies(&self, kind: &str) -> bool {
-        self.deny.contains(&kind)
+    /// Whether the site refuses jobs of this kind.
+    pub fn denies(&self, kind: JobType) -> bool {
+        kind.denied_by().iter().any(|entry| self.deny.contains(entry))
     }
 
     /// The words of `may_lift`.
@@ -142,10 +129,12 @@ fn selected(words: &[&'static str], flags: &[bool]) -> Vec<&'static str> {
 
 pub(super) fn remote(mut table: TomlTable<'_>) -> RemoteSettings {
     let field = table.take("deny");
-    let deny = read_words(field.as_ref(), &JOB_KINDS);
+    let words = read_words(field.as_ref(), &JobType::DENIABLE.map(JobType::word));
+    let deny: Vec<JobType> = words.into_iter().filter_map(JobType::from_word).collect();
+    // The section itself needs version 9, and has its own error.
     if let Some(field) = field
-        && field.cluster_version() < VERSION_10
-        && let Some(kind) = deny.iter().find(|kind| matches!(**kind, "update" | "node"))
+        && let Some(kind) =
+            deny.iter().find(|kind| kind.cluster_version() > field.cluster_version().max(VERSION_9))
     {
         field.reject_until_upgrade(format!("`{kind}`"));
     }

@@ -338,7 +338,11 @@ fn web_admin_cannot_change_site_only_settings_or_remove_exclusions() {
         "{warnings:?}"
     );
     let Settings { remote, privacy, discovery, .. } = &site.settings;
-    assert!(remote.denies("script") && !remote.denies("read") && privacy.mac);
+    assert!(
+        remote.denies(quire_proto::job_type::JobType::Script)
+            && !remote.denies(quire_proto::job_type::JobType::Read)
+            && privacy.mac
+    );
     assert_eq!(
         (discovery.exclude.len(), discovery.hide.len()),
         (1, 1),
