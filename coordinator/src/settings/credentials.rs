@@ -272,11 +272,11 @@ fn take_protocol_and_pass<'a>(
         (None, None) => ProtocolAndPass::Absent,
         (Some(kind), Some(pass)) => ProtocolAndPass::Given(kind, pass),
         (Some(given), None) => {
-            given.reject(format_args!("has no pass phrase: add {pass}"));
+            given.report_missing(pass, "the chosen protocol needs a password");
             ProtocolAndPass::Half(given)
         }
         (None, Some(given)) => {
-            given.reject(format_args!("has no protocol: add {kind} = {example}"));
+            given.report_missing(kind, format_args!("the password needs a protocol, such as {example}"));
             ProtocolAndPass::Half(given)
         }
     }

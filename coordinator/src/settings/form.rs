@@ -21,6 +21,16 @@ pub struct SettingsProblem {
     pub reason: String,
 }
 
+/// Begins the reason of every problem that is about an absent key.
+const MISSING: &str = "is missing: ";
+
+impl SettingsProblem {
+    /// Whether the key is absent, so that the settings into which a text is merged may supply it.
+    pub fn is_missing_key(&self) -> bool {
+        self.reason.starts_with(MISSING)
+    }
+}
+
 impl fmt::Display for SettingsProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.key.as_str() {
@@ -128,7 +138,7 @@ impl<'a> TomlTable<'a> {
     pub(super) fn require(&mut self, key: &str, fix: &str) -> Option<TomlField<'a>> {
         let field = self.take(key);
         if field.is_none() {
-            self.problems.add(self.at, &format!("{}.{key}", self.path), format_args!("is missing: {fix}"));
+            self.problems.add(self.at, &format!("{}.{key}", self.path), format_args!("{MISSING}{fix}"));
         }
         field
     }
@@ -163,6 +173,12 @@ pub(super) struct TomlField<'a> {
 impl<'a> TomlField<'a> {
     pub(super) fn reject(&self, reason: impl fmt::Display) {
         self.problems.add(self.at, &self.path, reason);
+    }
+
+    /// Reports an absent key of the same table, which this one needs. The problem has this key's line.
+    pub(super) fn report_missing(&self, key: &str, fix: impl fmt::Display) {
+        let table = self.path.rsplit_once('.').map_or("", |(table, _)| table);
+        self.problems.add(self.at, &format!("{table}.{key}"), format_args!("{MISSING}{fix}"));
     }
 
     fn reject_type(&self, wanted: &str) {

@@ -291,8 +291,8 @@ fn incomplete_or_invalid_snmpv3_credentials_are_refused_in_settings() {
     assert!(Settings::parse(&v3("")).is_ok(), "noAuthNoPriv is a level of RFC 3414");
 
     for (more, wanted) in [
-        ("auth = \"sha256\"", "line 5: snmp[1].auth: has no pass phrase"),
-        ("auth_pass = \"12345678\"", "line 5: snmp[1].auth_pass: has no protocol"),
+        ("auth = \"sha256\"", "line 5: snmp[1].auth_pass: is missing"),
+        ("auth_pass = \"12345678\"", "line 5: snmp[1].auth: is missing"),
         (
             "auth = \"sha256\"\nauth_pass = \"1234567\"",
             "line 6: snmp[1].auth_pass: is shorter than 8 characters",

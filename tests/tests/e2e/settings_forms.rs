@@ -75,6 +75,12 @@ fn edit_on_site(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
     browser.click("Review changes");
     browser.wait_for_text("Nothing was changed.");
 
+    // A link to any card opens its whole group, and no other.
+    browser.eval("location.hash = 'mail'");
+    browser.wait_for_text("Mail server");
+    ensure!(browser.text().contains("Built-in alerts") && !browser.text().contains("Never contact"));
+    browser.inspect("node-settings-mail");
+
     let saved = edit_the_form(browser, cluster)?;
     edit_the_text_and_restore(browser, cluster, &saved)
 }
@@ -95,7 +101,7 @@ fn edit_the_form(browser: &TestBrowser, cluster: &TestCluster) -> Result<String>
     user.fill("Authentication", "SHA-256");
     user.fill("Authentication password", "hush-typed");
     user.fill("Permitted by", "Ann");
-    browser.open_group("alerts");
+    browser.open_group("builtin-alerts");
     browser.click("Add “Low toner”");
     browser.fill("Webhooks", "http://127.0.0.1:9/hush-hook");
     browser.open_group("search");
@@ -210,7 +216,7 @@ fn edit_at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result
     browser.inspect("admin-settings-conflict");
 
     browser.open_group("readings");
-    browser.fill("Read every", "5h");
+    ensure!(browser.value("Read every") == "5h");
     browser.open_group("networks");
     browser.click("Add a network");
     browser.within("Network 2").fill("Network", "127.173.1.0/30");
@@ -260,7 +266,7 @@ fn edit_several_sites(browser: &TestBrowser, cluster: &TestCluster) -> Result<()
     browser.check(SITE, true);
     browser.check("Waiting", true);
     browser.click("Change the chosen sites");
-    browser.open_group("alerts");
+    browser.open_group("builtin-alerts");
     browser.click("Add “Paper jam”");
     browser.inspect("admin-settings-merge");
 

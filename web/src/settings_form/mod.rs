@@ -204,7 +204,7 @@ struct EditorView<'a> {
     problems: &'a [ProblemView],
     /// The TOML of the text view, which has no cards.
     text: Option<&'a str>,
-    cards: Vec<CardView>,
+    card_groups: Vec<Vec<CardView>>,
 }
 
 #[derive(Template)]
@@ -222,6 +222,7 @@ struct ReviewView<'a> {
 struct ConflictView {
     theirs: String,
     yours: String,
+    keeps_input: bool,
     editor: String,
 }
 
@@ -372,12 +373,11 @@ impl SettingsEditor<'_> {
         let (before, masked) = self.before_and_after(&mut state);
 
         if state.version != self.version {
-            let view = if matches!(state.input, FormInput::Text(_)) { "text" } else { "" };
-            let editor = self.show(&EditorQuery { view: view.to_owned() });
             let page = ConflictView {
                 theirs: self.diff(&state.base, self.current),
                 yours: self.diff(&before, &masked),
-                editor,
+                keeps_input: matches!(state.input, FormInput::Forms(_)),
+                editor: self.render(self.on_current_settings(state), &PageExtras::default()),
             };
             return EditorStep::Page(StatusCode::CONFLICT, page.to_string());
         }
@@ -396,6 +396,18 @@ impl SettingsEditor<'_> {
                 EditorStep::Page(StatusCode::UNPROCESSABLE_ENTITY, page)
             }
         }
+    }
+
+    /// The current settings, with those entries of an outdated form that nobody else has changed meanwhile.
+    fn on_current_settings(&self, outdated: FormState) -> FormState {
+        let is_text = matches!(outdated.input, FormInput::Text(_));
+        let mut state = self.initial_state(self.current, self.version, is_text);
+
+        if let (FormInput::Forms(values), FormInput::Forms(edited)) = (&mut state.input, &outdated.input) {
+            values.repeat_edits(&self.read_values(&outdated.base.parse().unwrap_or_default()), edited);
+            state.typed = outdated.typed;
+        }
+        state
     }
 
     /// The masked TOML before and after the edit. Removes new rows that were left empty from `state`.
@@ -420,13 +432,20 @@ impl SettingsEditor<'_> {
         // Typed secrets must stay on the server until the next request.
         let draft = if state.typed.is_empty() { String::new() } else { store_draft(state.clone()) };
 
-        let locate = |problem: &FormProblem| match &state.input {
-            FormInput::Text(_) => view::locate_in_text(problem),
-            FormInput::Forms(values) => view::locate(values, problem, self.mode),
+        let problems: Vec<ProblemView> = match &state.input {
+            _ if extras.problems.is_empty() => Vec::new(),
+            FormInput::Text(_) => extras.problems.iter().map(view::locate_in_text).collect(),
+            FormInput::Forms(values) => {
+                let rows = view::network_rows(values, self.normalize);
+                extras
+                    .problems
+                    .iter()
+                    .map(|problem| view::locate(values, &rows, problem, self.mode))
+                    .collect()
+            }
         };
-        let problems: Vec<ProblemView> = extras.problems.iter().map(locate).collect();
 
-        let (text, cards) = match &state.input {
+        let (text, card_groups) = match &state.input {
             FormInput::Text(text) => (Some(text.as_str()), Vec::new()),
             FormInput::Forms(values) => {
                 let source =
@@ -443,7 +462,7 @@ impl SettingsEditor<'_> {
             message: extras.message,
             problems: &problems,
             text,
-            cards,
+            card_groups,
         }
         .to_string()
     }

@@ -5,7 +5,7 @@ use super::spec::FieldCondition::{Community, Filled, FilledWithout, Usm, UsmAndF
 use super::spec::FieldKind::{
     Choice, Duration, Flag, Lines, Mailboxes, Names, Number, Numbers, Secret, Set, Text, TimeZone, Webhooks,
 };
-use super::spec::{FieldSpec, Options, RowsSpec, SectionSpec, field};
+use super::spec::{CardGroup, FieldSpec, Options, RowsSpec, SectionSpec, field};
 
 const ZONE: FieldSpec =
     field("zone", "Zone", Text, "Only for the nodes that were started in this zone. Empty means all nodes.")
@@ -18,6 +18,7 @@ pub(super) const SEGMENTS: &str = "discovery.segments";
 
 pub(super) const NETWORKS: SectionSpec = SectionSpec {
     id: "networks",
+    group: CardGroup::Networks,
     title: "Networks",
     intro: "Where Quire looks for printers: a network such as 10.1.0.0/24, a range such as 10.1.0.5-90, or one address.",
     path: SEGMENTS,
@@ -38,6 +39,7 @@ pub(super) const NETWORKS: SectionSpec = SectionSpec {
 
 const EXCLUSIONS: SectionSpec = SectionSpec {
     id: "exclusions",
+    group: CardGroup::Networks,
     title: "Exclusions",
     intro: "One address, range or network on each line.",
     path: "discovery",
@@ -71,6 +73,7 @@ const KEY_EXTENSIONS: Options =
 
 pub(super) const SNMP: SectionSpec = SectionSpec {
     id: "snmp",
+    group: CardGroup::Credentials,
     title: "SNMP credentials",
     intro: "How Quire identifies itself to printers. It only reads. Once a credential is listed here, the community \
             “public” is tried only if it is listed, too. A community is sent unencrypted to every address that is searched.",
@@ -130,6 +133,7 @@ const ACCEPT: Options =
 
 const SEARCH: SectionSpec = SectionSpec {
     id: "search",
+    group: CardGroup::Search,
     title: "Search for printers",
     intro: "When and how Quire sweeps the networks for new printers.",
     path: "discovery",
@@ -194,6 +198,7 @@ pub const HINT_SOURCES: &[(&str, &str)] = &[
 
 const HINTS: SectionSpec = SectionSpec {
     id: "hints",
+    group: CardGroup::Search,
     title: "Follow changes between sweeps",
     intro: "Finds new and moved printers within minutes. Quire contacts only those in the networks that it searches.",
     path: "discovery",
@@ -212,6 +217,7 @@ const HOURS: Options = &[("Mon-Fri 07:00-19:00", ""), ("Mon-Fri 07:00-19:00; Sat
 
 const READINGS: SectionSpec = SectionSpec {
     id: "readings",
+    group: CardGroup::Readings,
     title: "Readings",
     intro: "How often Quire reads meters and supplies. Write times as 15m, 1h or 42d.",
     path: "metering",
@@ -262,6 +268,7 @@ const CONDITIONS: Options = &[
 
 const ALERTS: SectionSpec = SectionSpec {
     id: "alerts",
+    group: CardGroup::Alerts,
     title: "Alert rules",
     intro: "What else to watch, and whom to notify. A rule with the name of a built-in rule replaces it.",
     path: "alert",
@@ -322,6 +329,7 @@ const ALERTS: SectionSpec = SectionSpec {
 
 const BUILTIN_ALERTS: SectionSpec = SectionSpec {
     id: "builtin-alerts",
+    group: CardGroup::Alerts,
     title: "Built-in alerts",
     intro: "Toner low or empty, waste box full, service needed, printer silent for three days, node offline.",
     path: "alerts",
@@ -356,6 +364,7 @@ const BUILTIN_ALERTS: SectionSpec = SectionSpec {
 
 const MAIL: SectionSpec = SectionSpec {
     id: "mail",
+    group: CardGroup::Alerts,
     title: "Mail",
     intro: "The server that sends alerts by mail. Leave the fields empty to send none.",
     path: "mail",
@@ -365,17 +374,20 @@ const MAIL: SectionSpec = SectionSpec {
             "relay",
             "Mail server",
             Text,
-            "smtps://mail.example.org for TLS, or smtp://mail.example.org:587 for STARTTLS.",
+            "smtp://HOST for STARTTLS, smtps://HOST for TLS, or smtp+insecure://HOST for port 25 without \
+             encryption and login.",
         )
         .doc(
-            "Required: `smtps://HOST[:465]`, or `smtp://HOST[:587]` with STARTTLS (unencrypted on \
-             loopback).",
+            "Required: `smtps://HOST[:465]`, `smtp://HOST[:587]` with STARTTLS (unencrypted on loopback), or \
+             `smtp+insecure://HOST[:25]` without encryption.",
         ),
         field("from", "Sender address", Text, "Such as quire@example.org.")
             .doc("The required sender address."),
         field("user", "Mail user", Text, "Only if the server asks for a login.")
             .doc("Needs `password` or OAuth."),
-        field("password", "Mail password", Secret, "").when(FilledWithout("user", "client_id")),
+        field("password", "Mail password", Secret, "For Microsoft 365, use OAuth under More options.")
+            .doc("The password of `user`.")
+            .when(FilledWithout("user", "client_id")),
         field(
             "client_id",
             "OAuth client ID",
@@ -401,6 +413,7 @@ const MAIL: SectionSpec = SectionSpec {
 
 const WEB_PAGES: SectionSpec = SectionSpec {
     id: "web-pages",
+    group: CardGroup::Readings,
     title: "Printers' web pages",
     intro: "Some printers show their detailed meters only on their own web pages.",
     path: "http",
@@ -419,6 +432,7 @@ const WEB_PAGES: SectionSpec = SectionSpec {
 
 const WEB_LOGINS: SectionSpec = SectionSpec {
     id: "web-logins",
+    group: CardGroup::Credentials,
     title: "Web logins",
     intro: "For printers whose pages ask for a login. Use an account that can only read. A printer gets the first \
             login that fits. Put 443 first in the web ports, so that passwords travel encrypted.",
@@ -435,6 +449,7 @@ const WEB_LOGINS: SectionSpec = SectionSpec {
 
 const PLACEMENT: SectionSpec = SectionSpec {
     id: "placement",
+    group: CardGroup::Nodes,
     title: "Placement",
     intro: "Which node works on which network. The first entry that fits counts.",
     path: "placement",
@@ -458,6 +473,7 @@ const MODES: Options = &[("service", "Stay connected"), ("normal", "Connect only
 
 const UPSTREAM: SectionSpec = SectionSpec {
     id: "upstream",
+    group: CardGroup::WebAdmin,
     title: "Web Admin connection",
     intro: "Once ServiceMode was switched on or off at the Web Admin, that choice overrides the one here.",
     path: "upstream",
@@ -471,29 +487,23 @@ const UPSTREAM: SectionSpec = SectionSpec {
     ],
 };
 
-const JOB_KINDS: Options = &[
-    ("sweep", "Sweep the networks"),
-    ("read", "Read a printer now"),
-    ("settings", "Change settings"),
-    ("script", "Upload profiles"),
-    ("bundle", "Get a support bundle"),
-    ("service-mode", "Switch ServiceMode"),
-    ("segment", "Accept or refuse found networks"),
-    ("device", "Edit devices"),
-    ("identity", "Merge and split devices"),
-    ("update", "Install new releases"),
-    ("node", "Drain and resume nodes"),
-];
+const JOB_KINDS: Options = &quire_proto::job_type::JobType::DENIABLE_OPTIONS;
 const LIFTS: Options = &[("exclude", "Never contact"), ("hide", "Keep on site")];
 
 const REMOTE: SectionSpec = SectionSpec {
     id: "remote",
+    group: CardGroup::WebAdmin,
     title: "Remote control",
     intro: "What the Web Admin may do at this site.",
     path: "remote",
     rows: None,
     fields: &[
-        field("deny", "The site refuses to", Set(JOB_KINDS), ""),
+        field(
+            "deny",
+            "The site refuses to",
+            Set(JOB_KINDS),
+            "Refusing reads or profiles also refuses learning meters.",
+        ),
         field("may_lift", "The Web Admin may remove the site's entries from", Set(LIFTS), "")
             .doc("The lists from which a job may remove the site's entries; otherwise they are kept."),
         field(
@@ -507,6 +517,7 @@ const REMOTE: SectionSpec = SectionSpec {
 
 const UPDATE: SectionSpec = SectionSpec {
     id: "update",
+    group: CardGroup::WebAdmin,
     title: "Updates",
     intro: "For releases that the Web Admin sends. Nodes restart one at a time, and no reading is lost.",
     path: "update",
@@ -533,6 +544,7 @@ const MASKS: Options = &[
 
 const PRIVACY: SectionSpec = SectionSpec {
     id: "privacy",
+    group: CardGroup::Privacy,
     title: "Privacy",
     intro: "Billing works without these, and the Web Admin forgets what it already has of them.",
     path: "privacy",
@@ -546,6 +558,7 @@ const PRIVACY: SectionSpec = SectionSpec {
 
 const EXPOSURE: SectionSpec = SectionSpec {
     id: "exposure",
+    group: CardGroup::Privacy,
     title: "Exposure check",
     intro: "Without it, the exposure report knows only what ordinary reads show.",
     path: "exposure",
@@ -561,6 +574,7 @@ const EXPOSURE: SectionSpec = SectionSpec {
 
 const CLUSTER: SectionSpec = SectionSpec {
     id: "cluster",
+    group: CardGroup::Nodes,
     title: "Offline nodes",
     intro: "A removed node that has the cluster secret joins again when it returns.",
     path: "cluster",
@@ -570,7 +584,7 @@ const CLUSTER: SectionSpec = SectionSpec {
         .doc("Remove a node that has been offline for this long, from a minute to a year. Time without a quorum does not count. Unset, none is removed.")],
 };
 
-/// The cards, in the order of the page.
+/// The cards. Each group shows its own in this order.
 pub(super) const SECTIONS: [&SectionSpec; 18] = [
     &NETWORKS,
     &EXCLUSIONS,

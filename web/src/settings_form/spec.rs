@@ -5,9 +5,39 @@ use toml_edit::{DocumentMut, Item};
 /// Pairs of a stored value and its label.
 pub(super) type Options = &'static [(&'static str, &'static str)];
 
+/// The cards that the page shows together, in the order of its index.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum CardGroup {
+    Networks,
+    Credentials,
+    Search,
+    Readings,
+    Alerts,
+    WebAdmin,
+    Privacy,
+    Nodes,
+}
+
+impl CardGroup {
+    pub(super) fn title(self) -> &'static str {
+        match self {
+            CardGroup::Networks => "Networks",
+            CardGroup::Credentials => "Credentials",
+            CardGroup::Search => "Finding printers",
+            CardGroup::Readings => "Readings",
+            CardGroup::Alerts => "Alerts and mail",
+            CardGroup::WebAdmin => "Remote access",
+            CardGroup::Privacy => "Privacy",
+            CardGroup::Nodes => "Nodes",
+        }
+    }
+}
+
 /// One card of the page.
 pub(super) struct SectionSpec {
+    /// The URL fragment that opens the card's group. Other pages and bookmarks link to it.
     pub(super) id: &'static str,
+    pub(super) group: CardGroup,
     pub(super) title: &'static str,
     pub(super) intro: &'static str,
     /// The dotted TOML path of the table, or of the list of rows. It begins the name of each field.

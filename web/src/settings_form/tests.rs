@@ -325,3 +325,33 @@ fn settings_form_in_merge_mode_drafts_only_the_filled_in_fields() {
     let edited = draft(edit(editor, &[("metering.every", "1h"), ("discovery.without_snmp", "false")]));
     assert_eq!(edited.text(), "[discovery]\nwithout_snmp = false\n\n[metering]\nevery = \"1h\"\n");
 }
+
+#[test]
+fn settings_form_keeps_the_input_that_a_concurrent_change_did_not_touch() {
+    let editor = SettingsEditor { owner: "kept", ..EDITOR };
+    let current =
+        STORED.replace("1_000", "50").replace("10.9.0.0", "10.8.0.0").replace("//mail.", "//other.");
+    let later = SettingsEditor { current: &current, version: 8, ..editor };
+    let kept = [("discovery.port", "1161"), ("snmp.rows", "1 2 3 n1"), ("snmp.n1.community", "hush")];
+    let lost = [("discovery.rate", "7"), ("discovery.segments.3.name", "Lab"), ("mail.password", "hush2")];
+
+    let conflict = page(later.submit(fields(&editor.show(&EditorQuery::default()), &[kept, lost].concat())));
+
+    assert!(!conflict.contains("hush"));
+    assert_eq!(
+        changed_lines(&draft(later.submit(fields(&conflict, &[])))),
+        "+[[snmp]]\n+version = \"2c\"\n+community = \"hush\"\n+port = 1161\n"
+    );
+}
+
+#[test]
+fn settings_page_has_eight_groups_and_every_released_fragment() {
+    let html = EDITOR.show(&EditorQuery::default());
+    let released = "networks exclusions snmp search hints readings builtin-alerts alerts mail web-pages web-logins \
+                    placement upstream remote privacy exposure cluster update";
+
+    assert_eq!(html.matches("<a href=\"#").count(), 8);
+    for id in released.split(' ') {
+        assert_eq!(html.matches(&format!(" id=\"{id}\"")).count(), 1, "{id}");
+    }
+}

@@ -100,6 +100,33 @@ impl FormValues {
         }
     }
 
+    /// Repeats the edits that turned `before` into `after`, in each field and list that is still as in `before`.
+    pub(super) fn repeat_edits(&mut self, before: &FormValues, after: &FormValues) {
+        for section in SECTIONS {
+            let is_unchanged = |field: &&FieldSpec| {
+                let prefixes = before.prefixes(section);
+                prefixes.iter().all(|prefix| self.get(prefix, field) == before.get(prefix, field))
+            };
+            let unchanged: Vec<&FieldSpec> = section.fields.iter().filter(is_unchanged).collect();
+
+            // A row's id is its position, so it may mean another row after any change of the list.
+            let has_changed =
+                unchanged.len() < section.fields.len() || self.row_ids(section) != before.row_ids(section);
+            // A typed password must not go to a server that its author has not seen.
+            let has_secret = section.fields.iter().any(|field| field.kind == FieldKind::Secret);
+            if has_changed && (section.rows.is_some() || has_secret) {
+                continue;
+            }
+
+            self.rows.insert(section.path, after.row_ids(section).to_vec());
+            for prefix in after.prefixes(section) {
+                for field in &unchanged {
+                    self.set(&prefix, field, after.get(&prefix, field).to_owned());
+                }
+            }
+        }
+    }
+
     /// Keeps the stored rows that are among the space-separated `ids`, and adds the new ones.
     fn set_rows(&mut self, section: &SectionSpec, ids: &str) {
         let ids: BTreeSet<&str> = ids.split(' ').collect();

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::schema::SECTIONS;
+use toml_edit::{DocumentMut, Value};
+use zeroize::Zeroizing;
+
+use super::schema::{NETWORKS, SECTIONS, SEGMENTS};
 use super::secrets::{self, MASK};
-use super::spec::{FieldCondition, FieldKind, FieldSpec, Options, SectionSpec};
+use super::spec::{CardGroup, FieldCondition, FieldKind, FieldSpec, Options, SectionSpec};
 use super::values::{FormValues, field_name};
 use super::{EditorMode, FormProblem};
 
@@ -101,9 +104,34 @@ pub(super) fn locate_in_text(problem: &FormProblem) -> ProblemView {
     }
 }
 
+/// The index of the row of each network that the parser counts. `normalize` splits a row in which several were typed.
+pub(super) fn network_rows(values: &FormValues, normalize: fn(&str) -> Zeroizing<String>) -> Vec<usize> {
+    let count_networks = |prefix: &str| {
+        let (network, others) = NETWORKS.fields.split_first()?;
+        if others.iter().any(|field| !values.get(prefix, field).is_empty()) {
+            return None;
+        }
+
+        let row = format!("{SEGMENTS} = [{}]", Value::from(values.get(prefix, network)));
+        let document: DocumentMut = normalize(&row).parse().ok()?;
+        Some(NETWORKS.find_in(&document)?.as_array()?.len())
+    };
+
+    let rows = values.prefixes(&NETWORKS).into_iter().enumerate();
+    rows.flat_map(|(index, prefix)| std::iter::repeat_n(index, count_networks(&prefix).unwrap_or(1)))
+        .collect()
+}
+
 /// Finds the field that a problem's key names, such as `snmp[2].auth_pass` or `discovery.exclude[3]`.
-pub(super) fn locate(values: &FormValues, problem: &FormProblem, mode: EditorMode) -> ProblemView {
-    let found = SECTIONS.into_iter().find_map(|section| locate_in_section(section, values, problem, mode));
+pub(super) fn locate(
+    values: &FormValues,
+    network_rows: &[usize],
+    problem: &FormProblem,
+    mode: EditorMode,
+) -> ProblemView {
+    let found = SECTIONS
+        .into_iter()
+        .find_map(|section| locate_in_section(section, values, network_rows, problem, mode));
     let (target, place) = found.unwrap_or_else(|| (String::new(), problem.key.clone()));
     ProblemView { target, place, reason: with_quotes(&problem.reason) }
 }
@@ -112,6 +140,7 @@ pub(super) fn locate(values: &FormValues, problem: &FormProblem, mode: EditorMod
 fn locate_in_section(
     section: &SectionSpec,
     values: &FormValues,
+    network_rows: &[usize],
     problem: &FormProblem,
     mode: EditorMode,
 ) -> Option<(String, String)> {
@@ -125,9 +154,10 @@ fn locate_in_section(
             return Some((section.id.to_owned(), place));
         }
         let (number, after) = rest.strip_prefix('[')?.split_once(']')?;
-        let index = number.parse::<usize>().ok()?.checked_sub(1)?;
+        let item = number.parse::<usize>().ok()?.checked_sub(1)?;
+        let index = if section.path == SEGMENTS { *network_rows.get(item)? } else { item };
         prefix = values.prefixes(section).into_iter().nth(index)?;
-        place = format!("{} {number}", rows.noun);
+        place = format!("{} {}", rows.noun, index + 1);
         rest = after;
     }
 
@@ -168,7 +198,8 @@ pub(super) struct CardSource<'a> {
 }
 
 impl CardSource<'_> {
-    pub(super) fn cards(&self) -> Vec<CardView> {
+    /// The cards of each group that has any.
+    pub(super) fn cards(&self) -> Vec<Vec<CardView>> {
         let mut errors: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for problem in self.problems {
             errors.entry(&problem.target).or_default().push(&problem.reason);
@@ -186,7 +217,12 @@ impl CardSource<'_> {
                 .map(|prefix| self.group(spec, prefix, &errors))
                 .collect(),
         };
-        shown.map(card).collect()
+
+        let mut by_group: BTreeMap<CardGroup, Vec<CardView>> = BTreeMap::new();
+        for spec in shown {
+            by_group.entry(spec.group).or_default().push(card(spec));
+        }
+        by_group.into_values().collect()
     }
 
     /// The prefixes of the rows that have fields on the page: the first ones, new ones, and those with an error. The others

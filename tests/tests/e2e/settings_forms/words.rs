@@ -3,8 +3,11 @@
 //!
 //! With `QUIRE_WRITE_DOCS=1` the test of `docs/settings.md` rewrites the file.
 
-use quire_coordinator::settings::{JOB_KINDS, Settings};
-use quire_web::settings_form::{EditorMode, diff, outcome_in_words, reference};
+use quire_coordinator::settings::{Settings, normalize, removal_warnings};
+use quire_proto::job_type::JobType;
+use quire_web::settings_form::{
+    EditorMode, EditorStep, FormProblem, SettingsEditor, diff, outcome_in_words, reference,
+};
 
 /// The lines of a review above its folded TOML, without the headings.
 fn review(old: &str, new: &str, mode: EditorMode) -> Vec<String> {
@@ -104,6 +107,74 @@ fn nodes_summary_of_a_settings_change_is_reworded_with_the_forms_labels() {
 }
 
 #[test]
+fn nodes_notes_and_warnings_name_no_command_or_key_on_a_page() {
+    let old = Settings::parse("discovery.segments = ['10.1.0.0/16']").unwrap();
+    let new =
+        Settings::parse("discovery = { hops = 0, accept = 'ask' }\nalerts.notify = ['mailto:a@b']").unwrap();
+    let summary =
+        format!("{}; warning: {}", old.notes(&new, "").join("; "), removal_warnings(&old, &new).concat());
+
+    let wanted = [
+        "Nobody gets mail until a mail server and a sender address are set.",
+        "The networks on the nodes' own links are listed under Networks for you to accept.",
+        "This removes all networks.",
+    ];
+    assert_eq!(outcome_in_words(&summary, EditorMode::Site), wanted);
+}
+
+/// The page that answers a refused form. `posted` has the form `name=value&…`, without escapes.
+fn refused_form(posted: &str) -> String {
+    let editor = SettingsEditor {
+        action: "/settings",
+        owner: "ann",
+        current: "",
+        version: 1,
+        mode: EditorMode::Site,
+        read_only: false,
+        normalize,
+    };
+    let fields = posted.split('&').filter_map(|field| field.split_once('=')).chain([("version", "1")]);
+    let step = editor.submit(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect());
+    let EditorStep::Check(draft) = step else { panic!("no draft for {posted}") };
+
+    let problems = Settings::parse_new(draft.text()).unwrap_err().problems.into_iter();
+    let problems =
+        problems.map(|problem| FormProblem { line: None, key: problem.key, reason: problem.reason });
+    editor.reject(draft, &problems.collect::<Vec<_>>())
+}
+
+#[test]
+fn refused_settings_form_keeps_its_input_and_marks_only_the_field_to_correct() {
+    let mail = "mail.relay=smtps://h&mail.from=a@b";
+    let user = "snmp.rows=n1&snmp.n1.version=3&snmp.n1.user=u&snmp.n1.permission=Ann";
+    let rule = "alert.rows=n1&alert.n1.name=low&alert.n1.when=supply.percent < 5";
+    let networks = "discovery.segments.rows=n1 n2 n3&discovery.segments.n1.prefix=10.1.0.0/24, 10.2.0.0/24&\
+                    discovery.segments.n3.prefix=10.3.0.0/24";
+
+    for (valid, mistake, wanted) in [
+        (mail, "mail.user=u", "mail.password"),
+        (mail, "mail.password=hush", "mail.user"),
+        (mail, "mail.client_secret=hush", "mail.client_id"),
+        (user, "snmp.n1.auth=sha", "snmp.n1.auth_pass"),
+        (user, "snmp.n1.auth_pass=hush hush", "snmp.n1.auth"),
+        (rule, "alert.n1.mailto=it", "alert.n1.mailto"),
+        (rule, "alert.n1.webhook=ftp://h", "alert.n1.webhook"),
+        (networks, "discovery.segments.n2.prefix=10.4.0.0/44", "discovery.segments.n2.prefix"),
+        ("", "alerts.notify=it", "alerts.notify"),
+        ("", "alerts.webhook=ftp://h", "alerts.webhook"),
+        ("", "update.rate=-1", "update.rate"),
+    ] {
+        let html = refused_form(&format!("{valid}&{mistake}&metering.every=7 hours"));
+
+        let invalid = html.split('<').filter(|tag| tag.contains("aria-invalid"));
+        let marked: Vec<&str> =
+            invalid.filter_map(|tag| tag.split_once(" id=\"")?.1.split('"').next()).collect();
+        assert_eq!(marked, [wanted], "{mistake}");
+        assert!(html.contains("value=\"7 hours\"") && !html.contains("hush"), "{mistake}");
+    }
+}
+
+#[test]
 fn settings_reference_in_the_docs_is_up_to_date() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/settings.md");
     if std::env::var_os("QUIRE_WRITE_DOCS").is_some() {
@@ -146,5 +217,5 @@ fn settings_reference_lists_every_key_and_default_of_the_parser() {
         }
     }
 
-    assert!(JOB_KINDS.iter().all(|kind| page.contains(&format!("`\"{kind}\"` ("))));
+    assert!(JobType::DENIABLE.iter().all(|kind| page.contains(&format!("`\"{kind}\"` ("))));
 }
