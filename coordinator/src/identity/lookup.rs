@@ -275,19 +275,33 @@ fn devices_with_evidence(
     Ok(found)
 }
 
-/// The devices that resulted from a merge of the device `retired`. Only the decision's text still has that id.
+/// The devices that resulted from a merge of the device `retired`. Only the decision still has that id.
 fn devices_with_retired_id(
     tables: &(impl TableRead + ?Sized),
     retired: &str,
 ) -> Result<BTreeSet<String>, TableError> {
     let mut found = BTreeSet::new();
     for merge in tables.all::<DecisionRow>(Table::Decisions, &[])? {
-        let ids = merge.what.strip_prefix("merged devices ").unwrap_or_default();
-        if ids.split(" and ").any(|id| id == retired && !id.is_empty()) {
+        if merged_ids(&merge).contains(&retired) {
             found.extend(device_of(tables, &merge.one)?);
         }
     }
     Ok(found)
+}
+
+/// The ids that two devices had when this decision merged them. Empty for other decisions.
+fn merged_ids(decision: &DecisionRow) -> Vec<&str> {
+    let is_merge = !decision.other.is_empty();
+
+    match &decision.coded {
+        _ if !is_merge => Vec::new(),
+        Some(coded) => coded.arguments.values().map(String::as_str).collect(),
+        // A row from before cluster version 11 has only the text of its release.
+        None => {
+            let ids = decision.what.strip_prefix("merged devices ");
+            ids.map_or_else(Vec::new, |ids| ids.split(" and ").collect())
+        }
+    }
 }
 
 /// The devices at an address in any zone, or else those that were seen there: a device with several addresses
@@ -381,9 +395,11 @@ mod tests {
             put(Table::Keys, format!("serial:{serial}").as_bytes(), key.encode_to_vec());
         }
 
-        let what = "merged devices a and gone".to_owned();
-        let merge = DecisionRow { what, one: "a".into(), other: "x".into(), ..DecisionRow::default() };
-        put(Table::Decisions, &number_key(7), merge.encode_to_vec());
+        let merge = DecisionRow { one: "a".into(), other: "x".into(), ..DecisionRow::default() };
+        let uncoded = DecisionRow { what: "merged devices a and old".into(), ..merge.clone() };
+        put(Table::Decisions, &number_key(6), uncoded.encode_to_vec());
+        let coded = DecisionRow { coded: message::devices_merged("a", "gone").coded, ..merge };
+        put(Table::Decisions, &number_key(7), coded.encode_to_vec());
         tables
     }
 
@@ -411,6 +427,7 @@ mod tests {
             ("serial:S900", "d"),
             ("x-77-y", "b c"),
             ("gone", "a"),
+            ("old", "a"),
             ("merged", ""),
             ("nobody", ""),
             ("", ""),

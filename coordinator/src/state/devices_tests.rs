@@ -269,6 +269,8 @@ fn device_merge_and_undo_send_the_devices_identities_to_the_web_admin() {
     assert_eq!((kept.faces.len(), kept.gone, gone.gone), (2, false, true));
     let merged_away = if kept.device == one.id { &other } else { &one };
     assert_eq!(gone.device, merged_away.id);
+    let found = crate::identity::lookup::find_device(&state.tables, &merged_away.id, false).unwrap();
+    assert_eq!(found.as_ref(), Ok(&kept.device));
 
     let decision = state.index;
     assert_eq!(state.tables.all::<DecisionRow>(Table::Decisions, &[]).unwrap().len(), 1);
