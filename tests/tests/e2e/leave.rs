@@ -150,3 +150,36 @@ fn draining_the_only_voter_moves_its_vote_to_the_other_node() -> Result<()> {
     ensure!(status.quorum && status.members.len() == 1, "{status:?}");
     cluster.finish()
 }
+
+#[test]
+#[ignore = "full tier"]
+fn remove_after_removes_only_the_member_that_stays_offline() -> Result<()> {
+    let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
+    cluster.await_voters(3)?;
+    cluster.apply("[cluster]\nremove_after = \"1m\"\n")?;
+
+    // If its return did not end the count, n2 would be removed first.
+    cluster.kill("n2")?;
+    wait("n2 to be offline", TRANSITION_TIMEOUT, || {
+        let members = cluster.status_of("n1")?.members;
+        ensure!(members.iter().any(|member| member.name == "n2" && !member.alive), "{members:?}");
+        Ok(())
+    })?;
+    cluster.restart("n2")?;
+    cluster.await_all_alive()?;
+    cluster.kill("n3")?;
+
+    wait("the removal of n3", 4 * TRANSITION_TIMEOUT, || {
+        let members = cluster.status_of("n1")?.members;
+        ensure!(members.iter().map(|member| member.name.as_str()).eq(["n1", "n2"]), "{members:?}");
+        Ok(())
+    })?;
+
+    let mut audit = cluster.list_of("n1", &["audit"])?;
+    audit.retain(|entry| entry["by"] == "leader");
+    ensure!(
+        audit.len() == 1 && audit[0]["what"] == "removed node `n3`, which was offline for 1m",
+        "{audit:?}"
+    );
+    cluster.finish()
+}
