@@ -17,10 +17,10 @@ pub enum SecretSource<'a> {
     Env(&'a str),
 }
 
-/// Replaces each source with the secret that `read` returns for it. Lines keep their numbers.
+/// Replaces each source with the secret that `read` returns for it and its key, such as `auth_pass`. Lines keep their numbers.
 pub fn resolve_secret_sources(
     text: &str,
-    read: impl Fn(SecretSource<'_>) -> Result<Zeroizing<String>, String>,
+    read: impl Fn(SecretSource<'_>, &str) -> Result<Zeroizing<String>, String>,
 ) -> Result<Zeroizing<String>, BadSettings> {
     super::check_size(text)?;
     let text = &*super::normalize(text);
@@ -31,7 +31,8 @@ pub fn resolve_secret_sources(
     for (path, value) in sources(root.get_ref()) {
         let source = parse(value.get_ref()).filter(|_| text[value.span()].starts_with('{'));
         let source = source.ok_or_else(|| r#"write { file = "PATH" } or { env = "NAME" }"#.to_owned());
-        match source.and_then(&read) {
+        let key = path.rsplit('.').next().unwrap_or_default();
+        match source.and_then(|source| read(source, key)) {
             Ok(secret) => edits.push((value.span(), quoted(&secret))),
             Err(why) => problems.add(value.span().start, &path, why),
         }
@@ -105,7 +106,7 @@ mod tests {
 
     #[test]
     fn secret_source_is_resolved_in_place_and_refused_by_the_parser() {
-        let read = |source: SecretSource<'_>| match source {
+        let read = |source: SecretSource<'_>, _: &str| match source {
             SecretSource::File(name) => Ok(format!("\"{name}").into()),
             SecretSource::Env(name) => Err(format!("no {name}")),
         };

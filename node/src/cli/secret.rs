@@ -8,7 +8,7 @@ use clap::builder::{TypedValueParser, ValueParserFactory};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
-use quire_proto::input::decode_secret;
+use quire_proto::input::{decode_secret, decode_text, is_invisible};
 use quire_web::input_file::{MAX_SECRET_BYTES, read_bytes};
 use unicode_normalization::UnicodeNormalization as _;
 use zeroize::Zeroizing;
@@ -19,6 +19,8 @@ pub(crate) struct SecretText {
     text: Zeroizing<String>,
     /// The value as release 0.1.0 read it: with any byte order mark, spaces and further lines.
     verbatim: Zeroizing<String>,
+    /// See [`line_with_spaces`].
+    spaced: Option<Zeroizing<String>>,
 }
 
 impl SecretText {
@@ -30,10 +32,8 @@ impl SecretText {
         self.text
     }
 
-    /// The secret with the spaces that surround it in its file, or `None` if there are none.
     fn with_spaces(&self) -> Option<&str> {
-        let mut lines = self.verbatim.trim_start_matches('\u{feff}').split(['\r', '\n']);
-        lines.find(|line| line.trim() == *self.text && *line != *self.text)
+        self.spaced.as_deref().map(String::as_str)
     }
 
     /// The communities to try: a device may have been set up with the spaces in the file.
@@ -80,6 +80,30 @@ impl SecretText {
     }
 }
 
+/// The secret of a file with the spaces around it, or `None` if there are none.
+fn line_with_spaces(bytes: &[u8]) -> Option<Zeroizing<String>> {
+    let text = Zeroizing::new(decode_text(bytes).ok()?);
+    let line =
+        text.lines().map(|line| line.trim_matches(is_invisible)).find(|line| !line.trim().is_empty())?;
+    (line != line.trim()).then(|| line.to_owned().into())
+}
+
+/// Reads the file that the settings name for `key`. As on the command line, an SNMPv3 password keeps its spaces.
+pub(super) fn read_for_setting(path: &Path, key: &str) -> anyhow::Result<Zeroizing<String>> {
+    let bytes = read_bytes(path, MAX_SECRET_BYTES)?;
+    let trimmed = Zeroizing::new(decode_secret(&bytes)?);
+    anyhow::ensure!(!trimmed.is_empty(), "the file is empty: write the secret into it");
+    let Some(spaced) = line_with_spaces(&bytes) else { return Ok(trimmed) };
+
+    let keeps_spaces = matches!(key, "auth_pass" | "priv_pass");
+    let effect = if keeps_spaces { "counts as a part of it" } else { "is dropped" };
+    super::output::warn(&format!(
+        "{} has a space around the secret of {key}, which {effect}",
+        path.display()
+    ));
+    Ok(if keeps_spaces { spaced } else { trimmed })
+}
+
 impl fmt::Debug for SecretText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("…")
@@ -112,7 +136,11 @@ impl SecretParser {
         let Some(path) = value.strip_prefix('@') else {
             // `"$(cat FILE)"` keeps the byte order mark and the CR.
             let text = value.trim_start_matches('\u{feff}').trim_end_matches(['\n', '\r']);
-            return Ok(SecretText { text: text.to_owned().into(), verbatim: value.to_owned().into() });
+            return Ok(SecretText {
+                text: text.to_owned().into(),
+                verbatim: value.to_owned().into(),
+                spaced: None,
+            });
         };
 
         let bytes = read_bytes(Path::new(path), MAX_SECRET_BYTES).map_err(|error| {
@@ -128,7 +156,11 @@ impl SecretParser {
             (Err(_), Ok(verbatim)) if self.allows_lines => verbatim.to_owned(),
             (Err(why), _) => return Err(why.to_string()),
         };
-        Ok(SecretText { verbatim: verbatim.unwrap_or(&text).to_owned().into(), text: text.into() })
+        Ok(SecretText {
+            verbatim: verbatim.unwrap_or(&text).to_owned().into(),
+            spaced: line_with_spaces(&bytes),
+            text: text.into(),
+        })
     }
 }
 
@@ -200,7 +232,9 @@ fn raw_values<'a>(matches: &'a ArgMatches, id: &str) -> impl Iterator<Item = &'a
 mod tests {
     use clap::Parser as _;
 
+    use super::SecretParser;
     use crate::cli::args::{Arguments, CliCommand};
+    use crate::cli::settings::read_with_secrets;
 
     fn community(value: &str) -> Result<String, String> {
         let line = ["quire", "discover", "10.0.0.5", "--community", value, "--v2c"];
@@ -219,5 +253,32 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "@home secret\n").unwrap();
         assert_eq!(community(&format!("@{}", file.path().display())).as_deref(), Ok("@home secret"));
+    }
+
+    #[test]
+    fn snmpv3_password_in_a_file_keeps_its_spaces_in_options_and_settings_in_any_encoding() {
+        let dir = tempfile::tempdir().unwrap();
+        let secret = dir.path().join("s");
+        let settings = dir.path().join("settings.toml");
+        let text =
+            "[[snmp]]\nauth_pass = { file = 's' }\npriv_pass = { file = 's' }\ncommunity = { file = 's' }";
+        std::fs::write(&settings, text).unwrap();
+
+        let utf16: Vec<u8> = "\u{feff} grün \r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let files: [&[u8]; 4] =
+            [" grün ".as_bytes(), "\u{feff}\n grün \r\n \n".as_bytes(), b" gr\xfcn \n", &utf16];
+        for bytes in files {
+            std::fs::write(&secret, bytes).unwrap();
+
+            let option = SecretParser::ONE_LINE.read(format!("@{}", secret.display()).as_ref()).unwrap();
+            assert_eq!(option.v3_password(), " grün ");
+            assert_eq!(
+                *read_with_secrets(&settings, false).unwrap(),
+                "[[snmp]]\nauth_pass = \" grün \"\npriv_pass = \" grün \"\ncommunity = \"grün\""
+            );
+        }
+
+        std::fs::write(&secret, " \n").unwrap();
+        assert!(read_with_secrets(&settings, false).unwrap_err().to_string().contains("the file is empty"));
     }
 }

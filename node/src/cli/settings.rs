@@ -104,11 +104,11 @@ pub(super) fn read_with_secrets(file: &Path, skip_secrets: bool) -> anyhow::Resu
         return Ok(text);
     }
 
-    let read = |source: SecretSource<'_>| match source {
+    let read = |source: SecretSource<'_>, key: &str| match source {
         _ if skip_secrets => Ok(PLACEHOLDER.to_owned().into()),
         SecretSource::File(name) => {
             let path = file.parent().unwrap_or(file).join(name);
-            quire_web::input_file::read_secret(&path)
+            super::secret::read_for_setting(&path, key)
                 .map_err(|error| format!("read {}: {error}", path.display()))
         }
         SecretSource::Env(name) => match std::env::var(name) {
