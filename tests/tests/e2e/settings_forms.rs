@@ -213,6 +213,7 @@ fn edit_at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result
     browser.click("Review changes");
     browser.within("Changed meanwhile").wait_for_text("Packets a second: 500 → 321");
     browser.within("Your change, not saved").wait_for_text("Read every: 2 hours → 5 hours");
+    ensure!(!browser.html().contains("aria-invalid"), "no field is at fault");
     browser.inspect("admin-settings-conflict");
 
     browser.open_group("readings");
