@@ -6,6 +6,7 @@ use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use quire_web::date;
 use quire_web::outgoing::chat::{WebhookPayload, entries_that_fit};
+use quire_web::outgoing::mail::subject_with_printers;
 use serde_json::{Value, json};
 
 use crate::alerts::ordered_sql;
@@ -168,6 +169,15 @@ impl QueuedRow {
         let customer = one_line(&self.customer);
         let site = one_line(&self.short_site);
         format!("{state}: {rule} at {customer}, {site}")
+    }
+
+    /// `LaserJet M605 (CNB1234)`. `None` if the alert is about no printer, or neither value is known.
+    fn printer(&self) -> Option<String> {
+        match (one_line(&self.model).as_str(), one_line(&self.serial).as_str()) {
+            ("", "") => None,
+            (known, "") | ("", known) => Some(known.to_owned()),
+            (model, serial) => Some(format!("{model} ({serial})")),
+        }
     }
 
     /// The alert as one line of a Teams card that lists several.
@@ -457,7 +467,7 @@ fn alerts_message(
     let is_digest = destination.digest_hour.is_some();
     let cleared = rows.iter().filter(|row| row.is(DeliveryKind::Cleared)).count();
     let counts = format!("{} opened, {cleared} cleared", rows.len() - cleared);
-    let (subject, mut json) = match rows {
+    let (mut subject, mut json) = match rows {
         [row] if !is_digest => (row.headline(), row.alert_json(destination, console)),
         _ => {
             let alerts: Vec<Value> = rows.iter().map(|row| row.alert_json(destination, console)).collect();
@@ -466,6 +476,10 @@ fn alerts_message(
             (subject, json!({"id": message_id(destination, rows), "event": "digest", "alerts": alerts}))
         }
     };
+    if destination.kind == DestinationKind::Mail && !is_digest {
+        let printers = rows.iter().filter_map(|row| Some(((&row.site, &row.device), row.printer()?)));
+        subject = subject_with_printers(subject, printers);
+    }
 
     let mut by_site: Vec<&QueuedRow> = rows.iter().collect();
     by_site.sort_by_key(|row| (row.customer.clone(), row.site.clone(), row.key));

@@ -89,6 +89,7 @@ pub(super) async fn send_through_relay(
         host: &relay.host,
         addresses: &addresses,
         security: relay.security,
+        how_to_send_plain: "set the relay's encryption to None",
         from: &relay.from,
         from_name: dealer.company.as_deref(),
         reply_to: dealer.reply_to.as_deref(),

@@ -2,11 +2,13 @@
 //!
 //! The part of a webhook URL after the host is a secret: it is sealed, redacted, and never quoted.
 
+use quire_proto::input::UrlRanges;
+
 use super::form::{TomlField, TomlTable};
 use super::secrets::{REDACTED, Secret};
 use super::{Settings, duration_within, set_if_some};
 use crate::condition::AlertCondition;
-use crate::version::{VERSION_10, VERSION_13};
+use crate::version::{VERSION_10, VERSION_13, VERSION_14};
 
 /// One `[[alert]]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +74,7 @@ pub enum MailTls {
     Implicit,
     /// TLS after STARTTLS (RFC 3207). Nothing is sent without it.
     StartTls,
-    /// No TLS, because the relay is on the same machine.
+    /// No TLS, because the relay is on the same machine, or the operator chose that for a relay without a login.
     Plain,
 }
 
@@ -222,7 +224,7 @@ fn parse_webhook(url: &str) -> Result<NotifyTarget, &'static str> {
         (None, Some(rest)) => (true, rest),
         (None, None) => return Err("is not a webhook: write \"webhook:https://HOST/PATH\""),
     };
-    let host = &rest[..rest.find(['/', '?', '#']).unwrap_or(rest.len())];
+    let host = &url[UrlRanges::with_optional_scheme(url).authority];
 
     let is_forbidden = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '"' | '<' | '>' | '\\');
     if host.is_empty() || url.chars().any(is_forbidden) {
@@ -262,7 +264,7 @@ fn parse_mailbox(text: &str) -> Result<String, String> {
 
 pub(super) fn mail(mut table: TomlTable<'_>) -> Option<MailSettings> {
     let relay = table.require("relay", "write relay = \"smtps://mail.example.org\"");
-    let relay = relay.and_then(|field| field.parsed("\"smtps://mail.example.org\"", parse_relay));
+    let relay = relay.and_then(|field| read_relay(&field));
     let from = table.require("from", "write from = \"quire@example.org\"");
     let from = from.and_then(|field| field.parsed("\"quire@example.org\"", parse_mailbox));
 
@@ -280,14 +282,20 @@ pub(super) fn mail(mut table: TomlTable<'_>) -> Option<MailSettings> {
         (user, password) = mailbox.zip(client_secret).unzip();
         oauth = read_oauth(&mut table, &client_id);
     }
-    for field in ["client_secret", "token_url", "scope"].into_iter().filter_map(|key| table.take(key)) {
-        field.reject("needs client_id: write both, or neither");
+    let oauth_keys = ["client_secret", "token_url", "scope"].map(|key| table.take(key));
+    if let Some(field) = oauth_keys.iter().flatten().next() {
+        field.report_missing("client_id", "write it, or remove the other OAuth settings");
     }
 
+    if relay.as_ref().is_some_and(|relay| relay.is_insecure)
+        && let Some(field) = user.take().or(password.take())
+    {
+        field.reject("a login is never sent unencrypted: remove it, or use a relay with smtp:// or smtps://");
+    }
     let login = read_login(user, password);
     table.finish(&["relay", "from", "user", "password", "client_id", "client_secret", "token_url", "scope"]);
 
-    let Relay { tls, host, port } = relay?;
+    let Relay { tls, host, port, .. } = relay?;
     Some(MailSettings { host, port, tls, from: from?, login: login?, oauth })
 }
 
@@ -312,8 +320,12 @@ fn read_login(
             let password = password.parsed("a password", parse_login_text).map(Secret::new);
             Some(Some((user?, password?)))
         }
-        (Some(only), None) | (None, Some(only)) => {
-            only.reject("cannot be used alone: write both user and password, or neither");
+        (Some(user), None) => {
+            user.report_missing("password", "write both user and password, or neither");
+            None
+        }
+        (None, Some(password)) => {
+            password.report_missing("user", "write both user and password, or neither");
             None
         }
     }
@@ -339,22 +351,41 @@ struct Relay {
     tls: MailTls,
     host: String,
     port: u16,
+    /// Written with `smtp+insecure://`.
+    is_insecure: bool,
 }
 
-/// Parses `smtps://HOST[:465]`, or `smtp://HOST[:587]` for STARTTLS. To a loopback address, `smtp://` uses no TLS.
+fn read_relay(field: &TomlField<'_>) -> Option<Relay> {
+    let relay = field.parsed("\"smtps://mail.example.org\"", parse_relay)?;
+    if relay.is_insecure && field.cluster_version() < VERSION_14 {
+        field.reject_until_upgrade("smtp+insecure://");
+    }
+    Some(relay)
+}
+
+/// Parses `smtps://HOST[:465]`, `smtp://HOST[:587]` for STARTTLS, or `smtp+insecure://HOST[:25]`. To a loopback
+/// address, `smtp://` uses no TLS.
 fn parse_relay(text: &str) -> Result<Relay, String> {
+    // The other error quotes the text.
+    if text.contains('@') {
+        return Err("has a login before the host: write user and password separately".to_owned());
+    }
     let bad = || {
         format!(
-            "`{text}` is not a relay: write smtps://HOST, or smtp://HOST for STARTTLS, each perhaps with \
-             :PORT"
+            "`{text}` is not a relay: write smtps://HOST for TLS, smtp://HOST for STARTTLS, or \
+             smtp+insecure://HOST for no encryption, each perhaps with :PORT"
         )
     };
 
-    let (mut tls, rest, default_port) = match (text.strip_prefix("smtps://"), text.strip_prefix("smtp://")) {
-        (Some(rest), _) => (MailTls::Implicit, rest, 465),
-        (None, Some(rest)) => (MailTls::StartTls, rest, 587),
-        (None, None) => return Err(bad()),
+    let (scheme, rest) = text.split_once("://").ok_or_else(bad)?;
+    let (mut tls, default_port) = match scheme {
+        "smtps" => (MailTls::Implicit, 465),
+        "smtp" => (MailTls::StartTls, 587),
+        "smtp+insecure" => (MailTls::Plain, 25),
+        _ => return Err(bad()),
     };
+    let is_insecure = tls == MailTls::Plain;
+
     let (host, port) = match rest.rsplit_once(':') {
         Some((host, port)) if !host.ends_with(':') && !port.contains(']') => {
             (host, port.parse().map_err(|_| bad())?)
@@ -370,7 +401,7 @@ fn parse_relay(text: &str) -> Result<Relay, String> {
     if tls == MailTls::StartTls && is_loopback(host) {
         tls = MailTls::Plain;
     }
-    Ok(Relay { tls, host: host.to_owned(), port })
+    Ok(Relay { tls, host: host.to_owned(), port, is_insecure })
 }
 
 /// What a built-in rule has beyond the keys of `[[alert]]`.
@@ -411,9 +442,11 @@ mod tests {
             ("smtp://mail.example.org", (MailTls::StartTls, "mail.example.org", 587)),
             ("smtp://mail.example.org:25", (MailTls::StartTls, "mail.example.org", 25)),
             ("smtp://127.0.0.1:2525", (MailTls::Plain, "127.0.0.1", 2525)),
+            ("smtp+insecure://mail.example.org", (MailTls::Plain, "mail.example.org", 25)),
+            ("smtp+insecure://10.1.0.9:2525", (MailTls::Plain, "10.1.0.9", 2525)),
             ("smtps://[::1]:465", (MailTls::Implicit, "[::1]", 465)),
         ] {
-            let Relay { tls, host, port } = parse_relay(text).unwrap();
+            let Relay { tls, host, port, .. } = parse_relay(text).unwrap();
             assert_eq!((tls, host.as_str(), port), wanted, "{text}");
         }
     }
@@ -465,7 +498,7 @@ mod tests {
             (notifying("webhook:ftp://x/y"), "line 4: alert[1].notify[1]: is not a webhook"),
             (notifying("webhook:https://u:p@x/y"), "line 4: alert[1].notify[1]: has a login before the host"),
             (notifying("webhook:http://hooks.example/y"), "line 4: alert[1].notify[1]: is not encrypted"),
-            (mail("user = \"u\""), "line 4: mail.user: cannot be used alone"),
+            (mail("user = \"u\""), "line 4: mail.password: is missing"),
             (mail("user = \"u\"\npassword = \"\""), "line 5: mail.password: is empty"),
             ("[mail]\nfrom = \"a@b\"".to_owned(), "line 1: mail.relay: is missing"),
             ("[mail]\nrelay = \"h\"\nfrom = \"a@b\"".to_owned(), "line 2: mail.relay: `h` is not a relay"),
@@ -510,5 +543,26 @@ mod tests {
         for bad in ["quire", "https://", "ftp://h", "https://u:p@h", "https://h/login?code=1", "http://a b"] {
             assert!(parse_console_url(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn unencrypted_relay_takes_no_login_and_waits_for_its_cluster_version() {
+        let text = "[mail]\nrelay = 'smtp+insecure://relay'\nfrom = 'a@b'\n";
+        assert_eq!(Settings::parse_new(text).unwrap().mail.unwrap().tls, MailTls::Plain);
+
+        let oauth = "user = 'u'\nclient_id = 'i'\nclient_secret = 'hush'\ntoken_url = 'https://t/x'";
+        for login in ["user = 'u'\npassword = 'hush'", "user = 'u'", "password = 'hush'", oauth] {
+            let refused = refusal(&format!("{text}{login}"));
+            assert!(refused.contains("never sent unencrypted") && !refused.contains('\n'), "{refused}");
+        }
+
+        let refused = Settings::parse_new_at(text, VERSION_13).unwrap_err().to_string();
+        assert!(refused.contains("mail.relay: the cluster is at version 13"), "{refused}");
+    }
+
+    #[test]
+    fn relay_with_a_login_in_its_address_is_refused_without_quoting_it() {
+        let refused = refusal("[mail]\nrelay = 'smtps://u:hush@h'\nfrom = 'a@b'");
+        assert!(refused.contains("mail.relay: has a login") && !refused.contains("hush"), "{refused}");
     }
 }

@@ -9,6 +9,8 @@ use quire_web::list::percent_encode;
 /// Each value is one line of text. An unknown or withheld one is `None`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AlertDetails {
+    /// What a mail's subject calls the printer: its name, or else its model and address.
+    pub(super) title: Option<String>,
     name: Option<String>,
     location: Option<String>,
     network: Option<String>,
@@ -44,8 +46,13 @@ impl AlertDetails {
         };
         let location = typed_or_reported(device, "location", facts.location.as_deref());
 
+        let name = typed_or_reported(device, "name", facts.name.as_deref());
+        let model = facts.model.as_deref().unwrap_or("printer");
+        let address = device.address.trim_end_matches(":161");
+
         AlertDetails {
-            name: typed_or_reported(device, "name", facts.name.as_deref()),
+            title: name.clone().or_else(|| one_line(&format!("{model} at {address}"))),
+            name,
             location: location.or_else(|| one_line(&label?.location)),
             network: one_line(&network),
             link: Some(format!("{console}/devices/{}", percent_encode(&device.id))),
@@ -88,7 +95,7 @@ mod tests {
     use quire_web::outgoing::chat::WebhookPayload;
 
     use super::*;
-    use crate::alerts::mail::mail_paragraph;
+    use crate::alerts::mail::{mail_paragraph, subject};
     use crate::alerts::notifier::OutgoingAlert;
     use crate::alerts::webhook::request_body;
 
@@ -115,5 +122,22 @@ mod tests {
 
         let of_cluster = AlertDetails::new(&Settings::default(), "http://n1:7480", None);
         assert_eq!(of_cluster.link.as_deref(), Some("http://n1:7480/alerts"));
+    }
+
+    #[test]
+    fn alert_mail_subject_names_each_printer_once() {
+        let row =
+            |id: &str| AlertRow { rule: "jam".into(), device: id.into(), open: true, ..AlertRow::default() };
+        let alert = |name: &str| {
+            let typed = vec![Typed { field: "name".into(), value: name.into(), ..Typed::default() }];
+            let device = DeviceRow { address: "10.1.0.5:161".into(), typed, ..DeviceRow::default() };
+            let details = AlertDetails::new(&Settings::default(), "", Some(&device));
+            OutgoingAlert { details, ..OutgoingAlert::plain(row(name)) }
+        };
+
+        assert_eq!(subject("hq", &[alert("Desk")]), "[Quire hq] open: jam - Desk");
+        assert_eq!(subject("hq", &[alert("")]), "[Quire hq] open: jam - printer at 10.1.0.5");
+        assert_eq!(subject("hq", &["B", "B", "A", "C"].map(alert)), "[Quire hq] 4 alerts - B, A and 1 more");
+        assert_eq!(subject("hq", &[OutgoingAlert::plain(row("masked"))]), "[Quire hq] open: jam");
     }
 }

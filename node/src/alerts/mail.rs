@@ -9,7 +9,7 @@ use quire_coordinator::settings::{MailSettings, MailTls};
 use quire_proto::id::Millis;
 use quire_proto::store::AlertRow;
 pub(super) use quire_web::outgoing::mail::OutgoingMail;
-use quire_web::outgoing::mail::{RelaySecurity, SmtpRelay};
+use quire_web::outgoing::mail::{RelaySecurity, SmtpRelay, subject_with_printers};
 use quire_web::outgoing::oauth::ClientCredentials;
 use zeroize::Zeroizing;
 
@@ -71,6 +71,7 @@ async fn send_within(
         host,
         addresses: &addresses,
         security,
+        how_to_send_plain: "begin the relay's address with smtp+insecure://",
         from: &settings.from,
         from_name: None,
         reply_to: None,
@@ -87,6 +88,18 @@ async fn send_within(
 
 pub(super) fn state(row: &AlertRow) -> &'static str {
     if row.open { "open" } else { "cleared" }
+}
+
+/// `[Quire acme] open: low toner - Front desk`.
+pub(super) fn subject(cluster: &str, alerts: &[OutgoingAlert]) -> String {
+    let summary = match alerts {
+        [alert] => format!("{}: {}", state(&alert.shown), alert.shown.rule),
+        _ => format!("{} alerts", alerts.len()),
+    };
+
+    let printers =
+        alerts.iter().filter_map(|alert| Some((&alert.stored.device, alert.details.title.clone()?)));
+    subject_with_printers(format!("[Quire {cluster}] {summary}"), printers)
 }
 
 /// The text of one alert in a mail.
@@ -197,7 +210,7 @@ mod tests {
 
         let why = send(&route(), &relay(smtp.port, MailTls::StartTls), test_mail()).await.unwrap_err();
 
-        assert!(!why.contains("hush"), "{why}");
+        assert!(why.ends_with("A login is never sent unencrypted") && !why.contains("hush"), "{why}");
         let received = smtp.commands();
         assert!(
             !received.iter().any(|line| line.starts_with("AUTH") || line.starts_with("MAIL")),
@@ -211,5 +224,20 @@ mod tests {
         let why = send(&route(), &relay(at.port(), MailTls::Implicit), test_mail()).await.unwrap_err();
         assert!(why.to_lowercase().contains("certificate") && !why.contains("hush"), "{why}");
         assert!(!received.await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn smtp_relay_without_tls_gets_mail_only_after_the_remedy_of_the_error() {
+        drop(rustls::crypto::ring::default_provider().install_default());
+        let smtp = SmtpMock::start("127.0.0.1:0").unwrap();
+        let without_login = |tls| MailSettings { login: None, ..relay(smtp.port, tls) };
+
+        for tls in [MailTls::StartTls, MailTls::Implicit] {
+            let why = send(&route(), &without_login(tls), test_mail()).await.unwrap_err();
+            assert!(why.ends_with("with smtp+insecure://"), "{why}");
+        }
+        send(&route(), &without_login(MailTls::Plain), test_mail()).await.unwrap();
+
+        assert_eq!(smtp.mails().len(), 1);
     }
 }

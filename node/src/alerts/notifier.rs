@@ -37,7 +37,7 @@ use tokio::sync::Semaphore;
 
 use super::MAX_CHANGES_PER_COMMAND;
 use super::details::AlertDetails;
-use super::mail::{self, OutgoingMail, RelayRoute, mail_paragraph, state};
+use super::mail::{self, OutgoingMail, RelayRoute, mail_paragraph};
 use super::webhook::{WebhookClient, WebhookError, request_body, slack_message, teams_card};
 use crate::alert_targets::AlertTargets;
 
@@ -451,12 +451,11 @@ async fn send_mail(
     alerts: Vec<OutgoingAlert>,
 ) -> DeliveryResult {
     let Some(settings) = settings else { return DeliveryResult::default() };
-    let Some(first) = alerts.first() else { return DeliveryResult::default() };
+    if alerts.is_empty() {
+        return DeliveryResult::default();
+    }
 
-    let subject = match alerts.len() {
-        1 => format!("[Quire {cluster}] {}: {}", state(&first.shown), first.shown.rule),
-        count => format!("[Quire {cluster}] {count} alerts"),
-    };
+    let subject = mail::subject(cluster, &alerts);
     let paragraphs: Vec<String> = alerts.iter().map(mail_paragraph).collect();
     let stored: Vec<AlertRow> = alerts.into_iter().map(|alert| alert.stored).collect();
     let id = mail_message_id(to, &stored);

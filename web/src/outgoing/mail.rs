@@ -1,6 +1,8 @@
 //! Sends one mail to an SMTP relay.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error as _;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -50,6 +52,8 @@ pub struct SmtpRelay<'a> {
     /// What that name resolves to.
     pub addresses: &'a [SocketAddr],
     pub security: RelaySecurity,
+    /// How the program's user turns encryption off, as the end of an error message.
+    pub how_to_send_plain: &'a str,
     /// The sender.
     pub from: &'a str,
     /// The sender's display name, unless `from` has one.
@@ -77,6 +81,27 @@ pub struct OutgoingMail {
     pub text: String,
 }
 
+/// Appends the printers that a mail is about to its subject: the first two, and how many more there are. Each
+/// printer comes with a key that tells it from others of the same name.
+pub fn subject_with_printers<K: Ord>(subject: String, printers: impl Iterator<Item = (K, String)>) -> String {
+    const MAX_NAME_CHARS: usize = 80;
+
+    let mut seen = BTreeSet::new();
+    let mut names: Vec<String> = Vec::new();
+    for (key, name) in printers {
+        if seen.insert(key) {
+            names.push(name.chars().take(MAX_NAME_CHARS).collect());
+        }
+    }
+
+    match names.as_slice() {
+        [] => subject,
+        [only] => format!("{subject} - {only}"),
+        [first, second] => format!("{subject} - {first} and {second}"),
+        [first, second, others @ ..] => format!("{subject} - {first}, {second} and {} more", others.len()),
+    }
+}
+
 /// A file in a mail.
 #[derive(Debug)]
 pub struct MailAttachment {
@@ -94,8 +119,7 @@ impl SmtpRelay<'_> {
         let session = async {
             // The semaphore is never closed.
             let permit = permits.acquire().await;
-            let connected = self.connect(&message).await;
-            let mut relay = connected.map_err(|error| SendFailure::Unreachable(self.explain(&error)))?;
+            let mut relay = self.connect(&message).await.map_err(SendFailure::Unreachable)?;
             match relay.send(message.envelope(), &message.formatted()).await {
                 Ok(_) => Ok((permit, relay)),
                 Err(error) if error.is_permanent() => Err(SendFailure::Refused(self.explain(&error))),
@@ -128,18 +152,56 @@ impl SmtpRelay<'_> {
         }
     }
 
-    async fn connect(&self, message: &Message) -> Result<AsyncSmtpConnection, SmtpError> {
+    /// Adds the remedy to an error of the connection or its TLS handshake.
+    fn explain_connection(&self, error: SmtpError) -> String {
+        let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+        let cause = causes.find_map(|cause| cause.downcast_ref::<io::Error>());
+        let why = cause.map_or_else(|| self.explain(&error), ToString::to_string);
+
+        match cause.map(io::Error::kind) {
+            // rustls reports every failed handshake so.
+            Some(io::ErrorKind::InvalidData) => self.with_plain_option(format!(
+                "TLS failed: {why}. Check the relay's name and port, and that this machine trusts its CA"
+            )),
+            _ => format!("{why}. Check the relay's name and port, and that it accepts this machine"),
+        }
+    }
+
+    fn with_plain_option(&self, why: String) -> String {
+        match self.login {
+            Some(_) => format!("{why}. A login is never sent unencrypted"),
+            None => format!("{why}. To send unencrypted, {}", self.how_to_send_plain),
+        }
+    }
+
+    fn explain_login(&self, error: &SmtpError) -> String {
+        let remedy = match self.is_oauth {
+            true => "Check that the application may send from this mailbox",
+            false => "Check the user and the password; with Microsoft 365, use OAuth instead",
+        };
+        format!("{}. {remedy}", self.explain(error))
+    }
+
+    async fn connect(&self, message: &Message) -> Result<AsyncSmtpConnection, String> {
         // Relays refuse a greeting with a loopback address or a name without a domain.
         let sender_domain = message.envelope().from().map_or("", |from| from.domain());
         let hello = ClientId::Domain(fqdn::of_this_host(sender_domain));
 
-        let tls = || TlsParameters::new(self.host.to_owned());
+        let failed = |error| self.explain_connection(error);
+        let tls = || TlsParameters::new(self.host.to_owned()).map_err(|error| self.explain(&error));
         let implicit_tls = (self.security == RelaySecurity::Tls).then(tls).transpose()?;
         let timeout = Some(CONNECT_TIMEOUT);
         let mut relay =
-            AsyncSmtpConnection::connect_tokio1(self.addresses, timeout, &hello, implicit_tls, None).await?;
+            AsyncSmtpConnection::connect_tokio1(self.addresses, timeout, &hello, implicit_tls, None)
+                .await
+                .map_err(failed)?;
+
         if self.security == RelaySecurity::Starttls {
-            relay.starttls(tls()?, &hello).await?;
+            if !relay.can_starttls() {
+                let why = "the relay does not offer STARTTLS: turn it on there, or use another port";
+                return Err(self.with_plain_option(why.to_owned()));
+            }
+            relay.starttls(tls()?, &hello).await.map_err(failed)?;
         }
 
         if let Some((user, password)) = self.login {
@@ -147,7 +209,7 @@ impl SmtpRelay<'_> {
             let credentials = Credentials::new(user.to_owned(), password.to_owned());
             if let Err(error) = relay.auth(mechanisms, &credentials).await {
                 oauth::forget_token().await;
-                return Err(error);
+                return Err(self.explain_login(&error));
             }
         }
         Ok(relay)

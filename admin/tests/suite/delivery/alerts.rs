@@ -31,7 +31,8 @@ async fn alert_is_sent_once_to_each_destination_of_its_customer() {
 
     let mail = world.relay.wait_for_mails(1).await.remove(0);
     assert_eq!(mail.recipients, ["a@example.com", "b@example.com"]);
-    for text in ["Subject: [Quire] Open: low toner at Acme, Berlin", LOCATION, "/sites/Berlin/devices/d1"] {
+    let subject = "Subject: [Quire] Open: low toner at Acme, Berlin - LaserJet; M605 (00123E4)";
+    for text in [subject, LOCATION, "/sites/Berlin/devices/d1"] {
         assert!(mail.text().contains(text), "{text} is not in {}", mail.text());
     }
 

@@ -21,7 +21,13 @@ async fn notification_test_reports_its_error_and_no_secret_is_shown_or_stored_in
     let test =
         async |name: &str| root.expect(200, &format!("POST /api/v1/destinations/{name}/test"), "").await;
     root.expect(200, "PUT /api/v1/mail-relay", &world.relay.settings("mistyped")).await;
-    assert!(test("Desk").await["error"].as_str().unwrap().contains("wrong login"));
+    let error = test("Desk").await["error"].to_string();
+    assert!(error.contains("wrong login") && error.contains("use OAuth"), "{error}");
+
+    let starttls = json!({"host": "127.0.0.1", "port": world.relay.port, "from": "q@example.com"});
+    root.expect(200, "PUT /api/v1/mail-relay", &starttls.to_string()).await;
+    let error = test("Desk").await["error"].to_string();
+    assert!(error.contains("does not offer STARTTLS") && error.contains("encryption to None"), "{error}");
     world.set_relay().await;
 
     let relay =
