@@ -20,6 +20,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         builder = builder.message_attribute(path, "#[derive(serde::Serialize, utoipa::ToSchema)]");
     }
 
+    // It also stores and serves the result of a learn job.
+    let derives = "#[derive(serde::Serialize, serde::Deserialize, utoipa::ToSchema)]";
+    builder = builder.message_attribute(".quire.upstream.v1.LearnResult", derives);
+
     let grpc = std::env::var_os("CARGO_FEATURE_GRPC").is_some();
     builder = builder.build_client(grpc).build_server(grpc);
     builder.compile_fds(files)?;

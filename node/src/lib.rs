@@ -12,8 +12,8 @@
 //! import each other. `tests/tests/tidy.rs` enforces this.
 //!
 //! 1. `alert_targets read_now routes telemetry work_runtime`
-//! 2. `backups doctor hints privacy update web_probe`
-//! 3. `collector leader upstream discovery recorder console alerts`
+//! 2. `backups doctor hints learn privacy recorder update web_probe`
+//! 3. `collector leader upstream discovery console alerts`
 //! 4. `config cli first_run fuzz sim lib main`
 
 mod alert_targets;
@@ -30,6 +30,7 @@ mod first_run;
 pub mod fuzz;
 mod hints;
 mod leader;
+mod learn;
 mod privacy;
 mod read_now;
 mod recorder;
@@ -136,7 +137,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         snmp: snmp.clone(),
         devices: console::DeviceIndex::default(),
         metrics: metrics_handle()?,
-        sessions: console::ConsoleSessions::open(&data_dir, cluster.me()),
+        sessions: console::ConsoleSessions::open(&data_dir, &cluster),
         enroll: enroll_fn(cluster.clone()),
         test_alerts: test_alerts_fn(cluster.clone(), console_url.clone()),
         doctor: CheckContext {

@@ -18,6 +18,7 @@ pub mod id;
 pub mod input;
 #[cfg(feature = "grpc")]
 pub mod job_cipher;
+pub mod job_type;
 pub mod message;
 pub mod oid;
 pub mod origin;

@@ -173,6 +173,8 @@ def run_jobs(admin, node):
     run("identity", argument=str(split["id"]), action="undo")
     failed = run("read", "failed", argument="unknown")
     assert [job["id"] for job in admin.call("GET /jobs", query={"state": "failed"})] == [failed["id"]]
+    run("learn", "failed", argument=first["id"], mono=1, color=1)
+    admin.call("POST /jobs", 400, {"site": site, "kind": "learn", "argument": first["id"], "mono": 1})
     admin.call("GET /jobs", 400, query={"state": "lost"})
     admin.call("POST /jobs/{id}/cancel", 409, id=failed["id"])
 

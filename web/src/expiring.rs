@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Values that expire. When the store is full, the oldest value is dropped.
-pub(crate) struct ExpiringStore<T> {
+pub struct ExpiringStore<T> {
     capacity: usize,
     lifetime: Duration,
     /// Oldest first.
@@ -19,12 +19,13 @@ struct Entry<T> {
 }
 
 impl<T> ExpiringStore<T> {
-    pub(crate) const fn new(capacity: usize, lifetime: Duration) -> Self {
+    /// An empty store.
+    pub const fn new(capacity: usize, lifetime: Duration) -> Self {
         ExpiringStore { capacity, lifetime, entries: Mutex::new(VecDeque::new()) }
     }
 
     /// Stores a value and returns its key, which cannot be guessed. `None` if the system has no randomness.
-    pub(crate) fn insert(&self, value: T) -> Option<String> {
+    pub fn insert(&self, value: T) -> Option<String> {
         let mut random = [0; 16];
         getrandom::fill(&mut random).ok()?;
         let key = data_encoding::HEXLOWER.encode(&random);
@@ -65,7 +66,7 @@ impl<T> ExpiringStore<T> {
 
 impl<T: Clone> ExpiringStore<T> {
     /// Returns a copy of the value of a key.
-    pub(crate) fn get(&self, key: &str) -> Option<T> {
+    pub fn get(&self, key: &str) -> Option<T> {
         self.unexpired().iter().find(|entry| entry.key == key).map(|entry| entry.value.clone())
     }
 }

@@ -9,6 +9,7 @@
 //! - `search`: search terms, and the text by which a device is found.
 //! - `sweep`: the wording of a sweep's results, and of the reasons why a printer is not listed.
 //! - `topology`: the diagram of a cluster, and its timeline.
+//! - `learn`: the form and the preview of "Learn the meters".
 //! - `sidebar`: the navigation.
 //! - `exposure`: the lines and totals of the exposure report.
 //! - `columns`: the columns of listings.
@@ -20,11 +21,11 @@
 //! - `csrf`: the cross-site check of every form.
 //! - `notice`: the result of an action, shown once after a redirect, and the field that a form's error is about.
 //! - `settings_form`: the settings editor, from forms to the reviewed change.
-//! - `conn_limit`: the limit on unauthenticated connections.
 //! - `server`: the HTTP server, with its timeouts for slow clients.
 //! - `escape`: the escaping of text in pages.
 //! - `input_file`: the reader for text files that users pass to a command.
 //! - `outgoing`: sending of one mail or one webhook request.
+//! - `usage_tip`: what to type instead of a command or option that users often guess.
 //! - `options`: environment variables that stand in for command-line options.
 //! - `packaging`: the groups of `--help`, shell completions, man pages and the service's data directory.
 //!
@@ -34,7 +35,6 @@
 pub mod api;
 mod chart;
 pub mod columns;
-mod conn_limit;
 pub mod csrf;
 pub mod daily_backup;
 pub mod date;
@@ -43,6 +43,7 @@ mod expiring;
 pub mod exposure;
 mod http_security;
 pub mod input_file;
+pub mod learn;
 pub mod list;
 pub mod listing;
 pub mod notice;
@@ -59,20 +60,27 @@ pub mod sidebar;
 pub mod stream_limit;
 pub mod sweep;
 pub mod topology;
+pub mod usage_tip;
 
 pub use chart::{Chart, ChartBar, ChartColumn, ChartTick, TimeAxis};
-pub use conn_limit::{ConnLimit, LimitedListener, LimitedStream, MAX_CONSOLE_CONNECTIONS};
 pub use date::exact;
 pub use escape::PageEscaper;
+pub use expiring::ExpiringStore;
 pub use http_security::{SECURITY_HEADERS, is_loopback_host, is_proxied, login_cookie};
 pub use notice::Notice;
 pub use options::with_environment;
+pub use quire_platform::conn_limit::{ConnLimit, LimitedListener, LimitedStream};
+pub use quire_proto::text::{counted, format_duration, grouped};
 pub use reading_pager::ReadingPager;
 pub use row::{JsonRow, MeterView};
 pub use server::serve;
 
 use quire_proto::id::Millis;
 use quire_proto::input::fold_word;
+
+/// Connection limit of a console: 128 live pages, and as many connections of browsers and API clients.
+/// Most cost 20 KiB; the worst case is 4 MiB (200 HTTP/2 requests with 16 KiB of headers each).
+pub const MAX_CONSOLE_CONNECTIONS: usize = 256;
 
 /// The stylesheet of every page.
 pub const STYLE: &str = concat!(
@@ -108,19 +116,6 @@ pub fn ago(at: &str, now: &Millis) -> String {
     if at <= *now { format!("{count} {unit} ago") } else { format!("in {count} {unit}") }
 }
 
-/// Formats 1234567 as `1 234 567`, with non-breaking spaces.
-pub fn grouped(number: &u64) -> String {
-    let digits = number.to_string();
-    let mut out = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            out.push('\u{202f}');
-        }
-        out.push(digit);
-    }
-    out
-}
-
 /// Splits a text into words and the spaces between them. The flag marks a part number such as `TK-5240K`, in which a
 /// browser must not break the line.
 pub fn part_numbers(text: &str) -> Vec<(&str, bool)> {
@@ -145,29 +140,6 @@ pub fn file_stem(parts: &[&str]) -> String {
 /// `quire-head-office-2026-12-28.tar.zst`, with the day in UTC.
 pub fn bundle_download_name(site: &str, made_at: Millis) -> String {
     format!("{}.tar.zst", file_stem(&["quire", site, made_at.rfc3339().get(..10).unwrap_or_default()]))
-}
-
-/// `1 device`, `1 234 devices`.
-pub fn counted(number: &u64, thing: &str) -> String {
-    format!("{} {thing}{}", grouped(number), if *number == 1 { "" } else { "s" })
-}
-
-/// Formats a duration approximately: its two largest units from one hour on, otherwise only the largest.
-pub fn format_duration(seconds: u64) -> String {
-    let units = [("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1)];
-    let largest = units.iter().position(|(_, length)| seconds >= *length).unwrap_or(units.len() - 1);
-    // Seconds beside minutes would differ each time the text is shown.
-    let shown_units = if largest < 2 { 2 } else { 1 };
-
-    let mut left = seconds;
-    let mut parts = Vec::new();
-    for (name, length) in units.iter().skip(largest).take(shown_units) {
-        if left / length > 0 || parts.is_empty() {
-            parts.push(format!("{} {name}", left / length));
-        }
-        left %= length;
-    }
-    parts.join(" ")
 }
 
 /// Formats the offset of a clock that is `ahead_ms` milliseconds ahead: `1 h behind`.

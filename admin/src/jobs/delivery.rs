@@ -8,7 +8,7 @@ use crate::jobs::encryption::{ServerJobKey, TO_SERVER};
 use crate::jobs::signal::commit_and_signal;
 use crate::jobs::status::job_availability;
 use crate::jobs::update::attach_manifests;
-use crate::jobs::{JobAvailability, JobKind, JobMeters, SettingsUpdate};
+use crate::jobs::{JobAvailability, JobKind, JobMeters, MAX_SCRIPT_BYTES, SettingsUpdate};
 use crate::model::{LinkError, SiteKey};
 use crate::privacy::jobs;
 use crate::store::AdminStore;
@@ -163,10 +163,17 @@ pub(crate) async fn take_jobs(
     Ok(jobs)
 }
 
-/// The meters of a successful read as JSON, and the device's id. `None` if there are none, or if they are too large.
-fn storable_meters(result: &JobResult, now: Millis) -> Option<(String, String)> {
+/// The meters or the learned profile of a successful job as JSON, and the device's id. `None` if there are none, or if
+/// they are too large.
+fn storable_result(result: &JobResult, now: Millis) -> Option<(String, String)> {
     if !result.ok {
         return None;
+    }
+
+    if let Some(learned) = &result.learned {
+        let json = serde_json::to_string(learned).ok()?;
+        return (json.len() <= MAX_SCRIPT_BYTES + MAX_DETAIL_BYTES)
+            .then(|| (json, strip_nul(&learned.device)));
     }
 
     let read = result.read.as_ref()?;
@@ -186,7 +193,7 @@ pub(crate) async fn close_job(
     result: &JobResult,
     now: Millis,
 ) -> Result<bool, LinkError> {
-    let (meters_json, device) = storable_meters(result, now).unwrap_or_default();
+    let (result_json, device) = storable_result(result, now).unwrap_or_default();
     let coded = result.coded.as_ref().and_then(|coded| serde_json::to_string(coded).ok());
     let coded = coded.filter(|json| json.len() <= MAX_DETAIL_BYTES).unwrap_or_default();
 
@@ -201,7 +208,7 @@ pub(crate) async fn close_job(
     .bind(if result.ok { "done" } else { "failed" })
     .bind(truncate_detail(&result.detail))
     .bind(int(now.0)?)
-    .bind(meters_json)
+    .bind(result_json)
     .bind(device)
     .bind(strip_nul(&result.id))
     .bind(holder.site)

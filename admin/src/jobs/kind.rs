@@ -1,13 +1,11 @@
 //! All kinds of job: their arguments, their limits, and their stored and wire forms.
 
 use quire_coordinator::privacy::has_token;
-use quire_coordinator::profile::PROFILE_JOB;
 use quire_coordinator::settings::{self, BadSettings};
-use quire_coordinator::update::UPDATE_JOB;
-use quire_coordinator::upstream::resume::ADDRESS_JOB;
+use quire_proto::job_type::JobType;
 use quire_proto::upstream::{
-    DeviceJob, IdentityJob, MergeDevices, NodeJob, ProfileJob, SegmentJob, SplitDevice, UpdateJob,
-    identity_job, job,
+    DeviceJob, IdentityJob, LearnJob, MergeDevices, NodeJob, ProfileJob, SegmentJob, SplitDevice, TrialJob,
+    UpdateJob, identity_job, job,
 };
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +31,10 @@ pub enum JobKind {
     Settings(SettingsUpdate),
     /// Upload a profile (its source). The site tries it out before it takes effect.
     Script(String),
+    /// Upload a profile, begin its trial on the node that reads the device, and read the device.
+    Trial { source: String, device: String },
+    /// Find the objects that give the meters on a device's panel, and write a profile for them.
+    Learn { device: String, mono: u64, color: u64 },
     /// Stop the trial of the profile with this name.
     StopTrial(String),
     /// Remove the uploaded profile with this name.
@@ -153,22 +155,27 @@ pub enum IdentityAction {
 }
 
 impl JobKind {
-    /// The name in listings, in the API and in `[remote] deny`.
+    /// The name in listings and in the API.
     pub fn word(&self) -> &'static str {
+        self.job_type().word()
+    }
+
+    pub(super) fn job_type(&self) -> JobType {
         match self {
-            JobKind::Sweep(_) => "sweep",
-            JobKind::Read(_) => "read",
-            JobKind::Settings(_) => "settings",
-            JobKind::Script(_) => "script",
-            JobKind::StopTrial(_) | JobKind::RemoveProfile(_) => PROFILE_JOB,
-            JobKind::Bundle => "bundle",
-            JobKind::ServiceMode(_) => "service-mode",
-            JobKind::Segment(_) => "segment",
-            JobKind::Device(_) => "device",
-            JobKind::Identity(_) => "identity",
-            JobKind::Address(_) => ADDRESS_JOB,
-            JobKind::Update(_) => UPDATE_JOB,
-            JobKind::Drain(_) | JobKind::Resume(_) => "node",
+            JobKind::Sweep(_) => JobType::Sweep,
+            JobKind::Read(_) => JobType::Read,
+            JobKind::Settings(_) => JobType::Settings,
+            JobKind::ServiceMode(_) => JobType::ServiceMode,
+            JobKind::Segment(_) => JobType::Segment,
+            JobKind::Device(_) => JobType::Device,
+            JobKind::Identity(_) => JobType::Identity,
+            JobKind::Address(_) => JobType::Address,
+            JobKind::Update(_) => JobType::Update,
+            JobKind::Script(_) | JobKind::Trial { .. } => JobType::Script,
+            JobKind::Learn { .. } => JobType::Learn,
+            JobKind::StopTrial(_) | JobKind::RemoveProfile(_) => JobType::Profile,
+            JobKind::Bundle => JobType::Bundle,
+            JobKind::Drain(_) | JobKind::Resume(_) => JobType::Node,
         }
     }
 
@@ -179,6 +186,8 @@ impl JobKind {
                 text.clone()
             }
             JobKind::Settings(_) => ENCRYPTED_ARGUMENT.to_owned(),
+            JobKind::Trial { source, .. } => source.clone(),
+            JobKind::Learn { device, .. } => device.clone(),
             JobKind::Bundle => String::new(),
             JobKind::StopTrial(name) => format!("stop {name}"),
             JobKind::RemoveProfile(name) => format!("remove {name}"),
@@ -202,6 +211,8 @@ impl JobKind {
             JobKind::Segment(choice) => serde_json::to_string(choice).ok(),
             JobKind::Device(edit) => serde_json::to_string(edit).ok(),
             JobKind::Identity(action) => serde_json::to_string(action).ok(),
+            JobKind::Trial { device, .. } => serde_json::to_string(device).ok(),
+            JobKind::Learn { mono, color, .. } => serde_json::to_string(&(mono, color)).ok(),
             _ => None,
         }
     }
@@ -210,6 +221,8 @@ impl JobKind {
     pub(super) fn device(&self) -> Option<&str> {
         match self {
             JobKind::Read(device)
+            | JobKind::Trial { device, .. }
+            | JobKind::Learn { device, .. }
             | JobKind::Device(DeviceEdit { device, .. })
             | JobKind::Identity(
                 IdentityAction::Merge { into: device, .. } | IdentityAction::Split { device, .. },
@@ -220,32 +233,41 @@ impl JobKind {
 
     /// Parses the columns. The text of a settings job is empty, unless the first release stored it.
     pub(super) fn from_row(kind: &str, argument: String, options: Option<&str>) -> Option<Self> {
-        match (kind, options) {
-            ("sweep", _) => Some(JobKind::Sweep(argument)),
-            ("read", _) => Some(JobKind::Read(argument)),
-            ("script", _) => Some(JobKind::Script(argument)),
-            (ADDRESS_JOB, _) => Some(JobKind::Address(argument)),
-            (UPDATE_JOB, _) => Some(JobKind::Update(Some(argument).filter(|version| !version.is_empty()))),
-            ("node", _) => match argument.split_once(' ')? {
+        match (JobType::from_word(kind)?, options) {
+            (JobType::Sweep, _) => Some(JobKind::Sweep(argument)),
+            (JobType::Read, _) => Some(JobKind::Read(argument)),
+            (JobType::Script, None) => Some(JobKind::Script(argument)),
+            (JobType::Script, Some(options)) => {
+                Some(JobKind::Trial { source: argument, device: serde_json::from_str(options).ok()? })
+            }
+            (JobType::Learn, Some(options)) => {
+                let (mono, color) = serde_json::from_str(options).ok()?;
+                Some(JobKind::Learn { device: argument, mono, color })
+            }
+            (JobType::Address, _) => Some(JobKind::Address(argument)),
+            (JobType::Update, _) => {
+                Some(JobKind::Update(Some(argument).filter(|version| !version.is_empty())))
+            }
+            (JobType::Node, _) => match argument.split_once(' ')? {
                 ("drain", name) => Some(JobKind::Drain(name.to_owned())),
                 ("resume", name) => Some(JobKind::Resume(name.to_owned())),
                 _ => None,
             },
-            (PROFILE_JOB, _) => match argument.split_once(' ')? {
+            (JobType::Profile, _) => match argument.split_once(' ')? {
                 ("stop", name) => Some(JobKind::StopTrial(name.to_owned())),
                 ("remove", name) => Some(JobKind::RemoveProfile(name.to_owned())),
                 _ => None,
             },
-            ("bundle", _) => Some(JobKind::Bundle),
-            ("service-mode", _) => Some(JobKind::ServiceMode(argument == "on")),
-            ("settings", None) => {
+            (JobType::Bundle, _) => Some(JobKind::Bundle),
+            (JobType::ServiceMode, _) => Some(JobKind::ServiceMode(argument == "on")),
+            (JobType::Settings, None) => {
                 Some(JobKind::Settings(SettingsUpdate { text: argument, ..SettingsUpdate::default() }))
             }
-            ("settings", Some(options)) => serde_json::from_str(options).ok().map(JobKind::Settings),
-            ("segment", Some(options)) => serde_json::from_str(options).ok().map(JobKind::Segment),
-            ("device", Some(options)) => serde_json::from_str(options).ok().map(JobKind::Device),
-            ("identity", Some(options)) => serde_json::from_str(options).ok().map(JobKind::Identity),
-            _ => None,
+            (JobType::Settings, Some(options)) => serde_json::from_str(options).ok().map(JobKind::Settings),
+            (JobType::Segment, Some(options)) => serde_json::from_str(options).ok().map(JobKind::Segment),
+            (JobType::Device, Some(options)) => serde_json::from_str(options).ok().map(JobKind::Device),
+            (JobType::Identity, Some(options)) => serde_json::from_str(options).ok().map(JobKind::Identity),
+            (JobType::Segment | JobType::Device | JobType::Identity | JobType::Learn, None) => None,
         }
     }
 
@@ -256,6 +278,8 @@ impl JobKind {
             JobKind::Read(device) => job::What::ReadDevice(device),
             JobKind::Settings(update) => job::What::SettingsToml(update.text),
             JobKind::Script(source) => job::What::ScriptSource(source),
+            JobKind::Trial { source, device } => job::What::Trial(TrialJob { device, source }),
+            JobKind::Learn { device, mono, color } => job::What::Learn(LearnJob { device, mono, color }),
             JobKind::Address(url) => job::What::Address(url),
             JobKind::Update(version) => job::What::Update(UpdateJob {
                 cancel: version.is_none(),
@@ -295,7 +319,9 @@ impl JobKind {
         let argument = self.argument();
         let (what, size, limit) = match self {
             JobKind::Settings(update) => ("settings file", update.text.len(), MAX_SETTINGS_BYTES),
-            JobKind::Script(source) => ("profile", source.len(), MAX_SCRIPT_BYTES),
+            JobKind::Script(source) | JobKind::Trial { source, .. } => {
+                ("profile", source.len(), MAX_SCRIPT_BYTES)
+            }
             _ => ("argument", self.options().map_or(argument.len(), |text| text.len()), MAX_ARGUMENT_BYTES),
         };
         if size > limit {
@@ -306,7 +332,10 @@ impl JobKind {
         }
 
         let problem = match self {
-            _ if self.device().is_some_and(|device| device.trim().is_empty()) => {
+            _ if self.device().is_some_and(|device| {
+                device.trim().is_empty() || device.contains('\0') || device.len() > MAX_ARGUMENT_BYTES
+            }) =>
+            {
                 "name the device by its id, address or serial number"
             }
             JobKind::Settings(update) if !update.force && settings::is_blank(&update.text) => {
@@ -317,7 +346,9 @@ impl JobKind {
                      add --force if you mean that"
                 }
             }
-            JobKind::Script(source) if source.trim().is_empty() => "the profile is empty",
+            JobKind::Script(source) | JobKind::Trial { source, .. } if source.trim().is_empty() => {
+                "the profile is empty"
+            }
             JobKind::Drain(name) | JobKind::Resume(name) if name.trim().is_empty() => "name the node",
             JobKind::StopTrial(name) | JobKind::RemoveProfile(name) if name.trim().is_empty() => {
                 "name the profile"

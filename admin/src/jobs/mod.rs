@@ -22,7 +22,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quire_proto::id::Millis;
+use quire_proto::job_type::JobType;
 use quire_proto::message::CodedMessage;
+use quire_proto::upstream::LearnResult;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use utoipa::ToSchema;
@@ -59,7 +61,7 @@ pub struct JobLine {
     /// The site's name.
     pub site: String,
     /// `sweep`, `read`, `settings`, `script`, `bundle`, `service-mode`, `segment`, `device`, `identity`, `address`,
-    /// `update`, `node` or `profile`.
+    /// `update`, `node`, `profile` or `learn`.
     pub kind: String,
     /// The job's argument. Absent for settings, which can hold secrets, and for profiles.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -84,6 +86,11 @@ pub struct JobLine {
     pub by: Option<String>,
     /// The meters of a read that is done. A site of the first release reports none.
     pub result: Option<JobMeters>,
+    /// The profile of a `learn` job that is done.
+    pub learned: Option<LearnResult>,
+    /// The device that a `script` job tries its profile on.
+    #[serde(skip)]
+    pub trial_device: Option<String>,
     #[serde(skip)]
     merge: bool,
 }
@@ -101,6 +108,11 @@ pub struct JobMeters {
 }
 
 impl JobLine {
+    /// `None` if a later release created the job.
+    pub fn job_type(&self) -> Option<JobType> {
+        JobType::from_word(&self.kind)
+    }
+
     /// Whether the job has not ended yet.
     pub fn is_open(&self) -> bool {
         self.closed_at.is_none()
@@ -124,31 +136,33 @@ impl JobLine {
     /// What the job does, as pages show it.
     pub fn title(&self) -> String {
         let argument = self.argument.as_str();
-        match (self.kind.as_str(), argument.split_once(' ').unwrap_or((argument, ""))) {
-            ("sweep", ("", _)) => "Sweep all networks".to_owned(),
-            ("sweep", _) => format!("Sweep {argument}"),
-            ("read", _) => format!("Read {argument}"),
-            ("settings", _) if self.merge => "Merge settings".to_owned(),
-            ("settings", _) => "Apply settings".to_owned(),
-            ("script", _) => "Upload a profile".to_owned(),
-            ("profile", ("stop", name)) => format!("Stop the trial of profile {name}"),
-            ("profile", (_, name)) => format!("Remove profile {name}"),
-            ("address", _) => format!("Move to {argument}"),
-            ("update", ("", _)) => "Cancel the update".to_owned(),
-            ("update", _) => format!("Begin the update to {argument}"),
-            ("node", ("drain", name)) => format!("Drain collector {name}"),
-            ("node", (_, name)) => format!("Resume collector {name}"),
-            ("bundle", _) => "Get a support bundle".to_owned(),
-            ("service-mode", _) => format!("Turn ServiceMode {argument}"),
-            ("segment", ("accept", network)) => format!("Accept network {network}"),
-            ("segment", ("refuse", network)) => format!("Refuse network {network}"),
-            ("segment", (_, network)) => format!("Reset the decision on network {network}"),
-            ("device", _) => format!("Edit device {argument}"),
-            ("identity", ("merge", devices)) => format!("Merge devices {devices}"),
-            ("identity", ("split", device)) => format!("Split device {device}"),
-            ("identity", ("undo", _)) => "Undo a decision on duplicates".to_owned(),
-            ("identity", _) => "Mark devices as not the same".to_owned(),
-            (kind, _) => format!("{kind} {argument}"),
+        let Some(kind) = self.job_type() else { return format!("{} {argument}", self.kind) };
+
+        match (kind, argument.split_once(' ').unwrap_or((argument, ""))) {
+            (JobType::Sweep, ("", _)) => "Sweep all networks".to_owned(),
+            (JobType::Sweep, _) => format!("Sweep {argument}"),
+            (JobType::Read, _) => format!("Read {argument}"),
+            (JobType::Settings, _) if self.merge => "Merge settings".to_owned(),
+            (JobType::Settings, _) => "Apply settings".to_owned(),
+            (JobType::Script, _) => "Upload a profile".to_owned(),
+            (JobType::Profile, ("stop", name)) => format!("Stop the trial of profile {name}"),
+            (JobType::Profile, (_, name)) => format!("Remove profile {name}"),
+            (JobType::Address, _) => format!("Move to {argument}"),
+            (JobType::Update, ("", _)) => "Cancel the update".to_owned(),
+            (JobType::Update, _) => format!("Begin the update to {argument}"),
+            (JobType::Node, ("drain", name)) => format!("Drain collector {name}"),
+            (JobType::Node, (_, name)) => format!("Resume collector {name}"),
+            (JobType::Bundle, _) => "Get a support bundle".to_owned(),
+            (JobType::ServiceMode, _) => format!("Turn ServiceMode {argument}"),
+            (JobType::Segment, ("accept", network)) => format!("Accept network {network}"),
+            (JobType::Segment, ("refuse", network)) => format!("Refuse network {network}"),
+            (JobType::Segment, (_, network)) => format!("Reset the decision on network {network}"),
+            (JobType::Device, _) => format!("Edit device {argument}"),
+            (JobType::Identity, ("merge", devices)) => format!("Merge devices {devices}"),
+            (JobType::Identity, ("split", device)) => format!("Split device {device}"),
+            (JobType::Identity, ("undo", _)) => "Undo a decision on duplicates".to_owned(),
+            (JobType::Identity, _) => "Mark devices as not the same".to_owned(),
+            (JobType::Learn, _) => format!("Learn the meters of {argument}"),
         }
     }
 }
@@ -215,6 +229,11 @@ impl From<ListedJob> for JobLine {
             detail: row.detail,
             coded: row.coded.and_then(|coded| serde_json::from_str(&coded).ok()),
             by: row.created_by,
+            learned: row.result.as_deref().and_then(|result| serde_json::from_str(result).ok()),
+            trial_device: match &kind {
+                Some(JobKind::Trial { device, .. }) => Some(device.clone()),
+                _ => None,
+            },
             result: row.result.and_then(|result| serde_json::from_str(&result).ok()),
             merge: matches!(kind, Some(JobKind::Settings(update)) if update.merge),
         }

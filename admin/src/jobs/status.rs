@@ -1,8 +1,10 @@
 //! What each site reports about itself: the jobs that it accepts, and its latest report.
 
 use prost::Message as _;
+use quire_coordinator::version::MIN_CLUSTER_VERSION;
 use quire_proto::convert;
 use quire_proto::id::Millis;
+use quire_proto::job_type::JobType;
 use quire_proto::report_delta;
 use quire_proto::upstream::{JobSupport, ReportDelta, SiteReport, StatusUpdate};
 use serde::Serialize;
@@ -20,8 +22,6 @@ use crate::store::links::AdmittedLink;
 use crate::store::reading_origins::of_device_sql;
 use crate::store::sold_sites::SaleCutoff;
 
-/// The kinds of job that a site of the first release knows.
-const FIRST_RELEASE_KINDS: [&str; 6] = ["sweep", "read", "settings", "script", "bundle", "service-mode"];
 /// Size limit of an encoded `JobSupport`.
 const MAX_SUPPORT_BYTES: usize = 4 << 10;
 /// Size limit of an encoded report: twice what a site sends.
@@ -50,10 +50,9 @@ impl JobAvailability {
         let earlier_release = has_connected && reported.is_none();
 
         let support = reported.unwrap_or_else(|| {
-            let kinds: &[&str] =
-                if has_connected { &FIRST_RELEASE_KINDS } else { &quire_coordinator::settings::JOB_KINDS };
+            let version = if has_connected { MIN_CLUSTER_VERSION } else { quire_proto::CLUSTER_VERSION };
             JobSupport {
-                kinds: kinds.iter().map(|kind| (*kind).to_owned()).collect(),
+                kinds: JobType::words_at(version),
                 settings_options: !has_connected,
                 ..JobSupport::default()
             }
@@ -74,13 +73,16 @@ impl JobAvailability {
             return Some(self.too_old(&format!("does not support {} from here", job_label(kind))));
         }
 
-        let denied_as = if kind == quire_coordinator::profile::PROFILE_JOB { "script" } else { kind };
-        self.denied.iter().any(|denied| denied == denied_as).then(|| {
-            format!(
-                "This site refuses {}. Only the customer's IT can change that, in the collector's settings.",
-                job_label(kind)
-            )
-        })
+        let kind = JobType::from_word(kind)?;
+        let entry = kind.denial_in(&self.denied)?;
+        let refused = if entry == kind {
+            kind.noun().to_owned()
+        } else {
+            format!("{}, and therefore {}", entry.noun(), kind.noun())
+        };
+        Some(format!(
+            "This site refuses {refused}. Only the customer's IT can change that, in the collector's settings."
+        ))
     }
 
     /// Why a settings job with `merge` or `base_version` would fail.
@@ -93,12 +95,15 @@ impl JobAvailability {
 
     /// Why the site would not understand a job.
     pub(super) fn why_unknown(&self, job: &JobKind) -> Option<String> {
-        if !self.kinds.iter().any(|known| known == job.word()) {
+        if !job.job_type().is_in(&self.kinds) {
             return self.why_not(job.word());
         }
 
         match job {
             JobKind::Settings(update) if update.needs_options() => self.why_no_merge(),
+            JobKind::Trial { .. } if !JobType::Learn.is_in(&self.kinds) => {
+                Some(self.too_old("cannot try a profile on a chosen device"))
+            }
             _ => None,
         }
     }
@@ -115,22 +120,7 @@ impl JobAvailability {
 
 /// Names a kind of job so that it fits as the object of a sentence.
 pub fn job_label(kind: &str) -> &str {
-    match kind {
-        "sweep" => "sweeps",
-        "read" => "reading a device",
-        "settings" => "changes to its settings",
-        "script" => "profile uploads",
-        "profile" => "stopping and removing profiles",
-        "bundle" => "support bundles",
-        "service-mode" => "switching ServiceMode",
-        "segment" => "decisions on found networks",
-        "device" => "editing devices",
-        "identity" => "merging and splitting devices",
-        "node" => "draining and resuming collectors",
-        "update" => "updates",
-        "address" => "a new address of the Web Admin",
-        other => other,
-    }
+    JobType::from_word(kind).map_or(kind, |known| known.noun())
 }
 
 /// A site's connection and its latest report. Times are RFC 3339.

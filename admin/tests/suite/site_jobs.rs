@@ -10,6 +10,7 @@ use quire_admin::list::ListPage;
 use quire_admin::model::{ActionError, JobState};
 use quire_admin::store::ListScope;
 use quire_proto::job_cipher;
+use quire_proto::job_type::JobType;
 use quire_proto::upstream::{
     Hello, Job, JobResult, JobSupport, ReadResult, SiteReport, StatusUpdate, Welcome, from_site, job,
     settings_job, to_site,
@@ -47,10 +48,20 @@ pub(super) async fn connect(
     cluster: &MockSiteCluster,
     epoch: u64,
 ) -> (MockSiteLink, Welcome) {
+    connect_denying(admin, cluster, epoch, "script").await
+}
+
+/// Connects as a site of this release with one entry in `[remote] deny`.
+pub(super) async fn connect_denying(
+    admin: &AdminFixture,
+    cluster: &MockSiteCluster,
+    epoch: u64,
+    denied: &str,
+) -> (MockSiteLink, Welcome) {
     let from_site::What::Hello(hello) = cluster.hello(1) else { unreachable!() };
     let jobs = JobSupport {
-        kinds: quire_coordinator::settings::JOB_KINDS.map(str::to_owned).to_vec(),
-        denied: vec!["script".to_owned()],
+        kinds: JobType::words_at(quire_proto::CLUSTER_VERSION),
+        denied: vec![denied.to_owned()],
         settings_options: true,
         public_key: job_cipher::public_key(&SITE_SEED).into(),
     };
@@ -152,8 +163,13 @@ async fn site_job_can_be_cancelled_only_while_queued_and_otherwise_ends_with_its
     assert!(wait_for_job(&command, &id, Duration::from_millis(20)).await.unwrap().unwrap().is_open());
 
     let read = ReadResult { device: "d1".into(), at_ms: 1, counters: [("total".to_owned(), 7)].into() };
-    let result =
-        JobResult { id: id.clone(), ok: true, detail: "total 7".into(), read: Some(read), coded: None };
+    let result = JobResult {
+        id: id.clone(),
+        ok: true,
+        detail: "total 7".into(),
+        read: Some(read),
+        ..JobResult::default()
+    };
     link.send(5, from_site::What::JobResult(result)).await;
     let job = wait_for_job(&command, &id, Duration::from_secs(30)).await.unwrap().unwrap();
     assert_eq!((job.state.as_str(), job.result.unwrap().counters["total"]), ("done", 7));
@@ -223,5 +239,40 @@ async fn site_report_is_kept_until_a_leader_of_the_first_release_connects() {
     let _old = cluster.welcomed(admin.listen, 2, 7).await;
     let status = site_status(&admin.store, first_site_key()).await.unwrap().unwrap();
     assert!(status.report.is_none() && status.jobs.earlier_release, "{status:?}");
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn site_that_never_connected_accepts_every_kind_of_job() {
+    let (_dir, admin, _cluster) = enrolled().await;
+
+    for kind in [JobKind::RemoveProfile("hp".into()), JobKind::Address("https://127.0.0.1:7443".into())] {
+        add_job(&admin.store, first_site_key(), &kind, now()).await.unwrap();
+    }
+
+    let status = site_status(&admin.store, first_site_key()).await.unwrap().unwrap();
+    for kind in JobType::ALL {
+        assert_eq!(status.jobs.why_not(kind.word()), None);
+    }
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn web_admin_warns_of_every_kind_of_job_that_a_denial_covers() {
+    let (_dir, admin, cluster) = enrolled().await;
+
+    for (epoch, denied, expected) in [
+        (5, "settings", "settings address"),
+        (6, "script", "script profile learn"),
+        (7, "read", "read learn"),
+        (8, "learn", "learn"),
+    ] {
+        let _link = connect_denying(&admin, &cluster, epoch, denied).await;
+        let jobs = site_status(&admin.store, first_site_key()).await.unwrap().unwrap().jobs;
+
+        let mut refused = JobType::ALL.map(JobType::word).to_vec();
+        refused.retain(|kind| jobs.why_not(kind).is_some_and(|why| why.starts_with("This site refuses")));
+        assert_eq!(refused.join(" "), expected);
+    }
     admin.stop().await;
 }

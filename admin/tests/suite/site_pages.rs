@@ -1,13 +1,14 @@
 //! Tests of a site's pages where no real cluster is needed: waiting jobs, an earlier release, and bad input.
 
-use quire_admin::jobs::{JobKind, add_job, jobs};
+use quire_admin::jobs::{JobKind, add_job, jobs, wait_for_job};
 use quire_admin::store::ListScope;
 use quire_admin::store::accounts::AdminRole;
 use quire_proto::upstream::{
-    JobResult, JobSupport, ReportedChecks, ReportedFinding, ReportedNode, SiteReport, StatusUpdate, from_site,
+    JobResult, JobSupport, LearnJob, LearnResult, ReportedChecks, ReportedFinding, ReportedNode, SiteReport,
+    StatusUpdate, TrialJob, from_site, job,
 };
 
-use super::site_jobs::{connect, next_job};
+use super::site_jobs::{connect, connect_denying, next_job};
 use crate::site::http::ConsoleClient;
 use crate::site::{database, enrolled, entries, first_site_key, now, received};
 
@@ -77,6 +78,8 @@ async fn pages_explain_what_a_site_of_the_first_release_cannot_do() {
     assert_has(&get("").await.text, &["<button>Sweep all networks<", "Sweep this network"]);
     let page = get("/devices/d1").await.text;
     assert_has(&page, &["primary\">Read now<", "<button disabled>Edit<", "does not support editing devices"]);
+
+    assert_has(&get("/devices/d1/learn").await.text, &["does not support learning meters"]);
 
     let edit = format!("{SITE}/devices/d1/edit");
     assert_has(
@@ -178,5 +181,39 @@ async fn site_messages_are_reworded_on_pages_and_unchanged_in_the_api() {
         assert!(!page.contains(raw), "{raw} is in {page}");
     }
     assert_has(&client.send(&format!("GET /api/v1{SITE}/report"), "").await.text, &["1 of 1 votes"]);
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn learned_profile_is_shown_as_text_and_tried_only_on_its_device() {
+    let (_dir, admin, cluster) = enrolled().await;
+    let (mut link, _) = connect_denying(&admin, &cluster, 5, "bundle").await;
+    assert_eq!(received(link.batch(5, 1, entries(1, 3)).await), 3);
+    let client =
+        ConsoleClient::new(&admin).with_token(&admin.add_token("ann", AdminRole::Operator, &[]).await);
+    let path = format!("{SITE}/devices/d1/learn");
+
+    assert_has(&post_form(&client, &path, "mono=48.210&color=1+300").await, &["This page updates itself."]);
+    let search = next_job(&mut link).await;
+    assert_eq!(
+        search.what,
+        Some(job::What::Learn(LearnJob { device: "d1".into(), mono: 48_210, color: 1_300 }))
+    );
+
+    let learned = LearnResult { device: "d1".into(), source: "// <b>".into(), ..LearnResult::default() };
+    let result =
+        JobResult { id: search.id.clone(), ok: true, learned: Some(learned), ..JobResult::default() };
+    link.send(5, from_site::What::JobResult(result)).await;
+    wait_for_job(&admin.store, &search.id, std::time::Duration::from_secs(60)).await.unwrap();
+
+    let form = format!("job={}", search.id);
+    assert_has(&client.send(&format!("GET {path}?{form}"), "").await.text, &["// &#60;b&#62;"]);
+    assert_has(&client.send("GET /jobs", "").await.text, &[&format!("{path}?{form}")]);
+
+    let other = format!("{SITE}/devices/d2/learn/trial");
+    assert_has(&post_form(&client, &other, &form).await, &["no result for this printer"]);
+    post_form(&client, &format!("{path}/trial"), &form).await;
+    let trial = TrialJob { device: "d1".into(), source: "// <b>".into() };
+    assert_eq!(next_job(&mut link).await.what, Some(job::What::Trial(trial)));
     admin.stop().await;
 }

@@ -25,9 +25,6 @@ use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 use crate::version::VERSION_11;
 use rollout::{RolloutVerdict, RunCounts};
 
-/// The kind of job that stops a trial or removes a profile. `[remote] deny` refuses it as `script`.
-pub const PROFILE_JOB: &str = "profile";
-
 /// The most profiles in a cluster. With three versions of 64 KB each that is at most 48 MB; in practice a few hundred
 /// KB.
 pub const MAX_PROFILES: usize = 256;

@@ -31,9 +31,6 @@ use crate::version::{VERSION_10, VERSION_11};
 pub use order::{UpdateDecision, UpdateView};
 pub use status::UpdateState;
 
-/// The kind of the job that starts or cancels an update.
-pub const UPDATE_JOB: &str = "update";
-
 /// The row's key in [`Table::Meta`].
 const KEY: &[u8] = b"update";
 

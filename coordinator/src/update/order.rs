@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use quire_proto::id::{Millis, NodeId};
+use quire_proto::job_type::JobType;
 use quire_proto::message::{self, SiteMessage};
 use quire_proto::store::node_update::Step;
 use quire_proto::store::update_row::Phase;
 use quire_proto::store::{Member, Meta, UpdateRow, UpdateTurn};
 
-use super::{UPDATE_JOB, health, is_on_trial, name_of, report_of};
+use super::{health, is_on_trial, name_of, report_of};
 use crate::raft::membership::MAX_CAUGHT_UP_LAG;
 use crate::settings::Settings;
 use crate::store::rows;
@@ -69,7 +70,7 @@ impl<'a> UpdateView<'a> {
         if self.row.phase() != Phase::Running {
             return UpdateDecision::Idle;
         }
-        if self.settings.remote.denies(UPDATE_JOB) {
+        if self.settings.remote.denies(JobType::Update) {
             return UpdateDecision::Fail(message::update_denied());
         }
         if let Some(turn) = &self.row.turn {

@@ -1,12 +1,13 @@
 //! The description of an update for the site's admin and for the Web Admin.
 
+use quire_proto::job_type::JobType;
 use quire_proto::message::{self, SiteMessage};
 use quire_proto::store::Member;
 use quire_proto::store::node_update::Step;
 use quire_proto::store::update_row::Phase;
 use quire_proto::upstream::{ReportedNodeUpdate, ReportedUpdate};
 
-use super::{UPDATE_JOB, UpdateDecision, UpdateView, is_supported, name_of, report_of};
+use super::{UpdateDecision, UpdateView, is_supported, name_of, report_of};
 
 /// How far an update, or one node's part in it, has got. Reports and JSON hold it as a word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +82,7 @@ impl UpdateView<'_> {
 
         let nodes: Vec<_> = self.members.iter().map(|member| self.node_status(member)).collect();
         Some(ReportedUpdate {
-            enabled: nodes.iter().all(|node| node.enabled) && !self.settings.remote.denies(UPDATE_JOB),
+            enabled: nodes.iter().all(|node| node.enabled) && !self.settings.remote.denies(JobType::Update),
             job: self.row.job.clone(),
             version: self.row.version.clone(),
             state: state.as_str().to_owned(),

@@ -13,8 +13,6 @@ use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt a
 use crate::upstream::{alert_updates, device_updates};
 use crate::version::VERSION_10;
 
-/// The kind of the job that names a new address. A site denies it together with `settings`.
-pub const ADDRESS_JOB: &str = "address";
 /// Size limit of the ticket, and of the list of removals.
 pub const MAX_KEPT_BYTES: usize = 8 << 10;
 

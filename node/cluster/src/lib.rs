@@ -14,6 +14,7 @@
 //! readiness   readiness  failure_tolerance  check_stop
 //! display     role_of  links  activity  backlog_of  condition_of  reported_node
 //! peers       probe_members  check_quorum_lost  render_on_peer  take_render_requests  fetch_release_part  fetch_log
+//!             learn_on  take_learn_requests
 //! service     service  call_service
 //! ```
 //!
@@ -94,8 +95,8 @@ pub use quire_coordinator::settings::SettingsOrigin;
 pub use raft::propose::{MAX_PROPOSAL_BYTES, ProposeError};
 pub use raft::status::{RaftRole, RaftStatus};
 pub use rpc::client::{MemberProbe, MemberProbeResult};
+pub use rpc::collector_queue::{PeerLearnRequest, PeerRenderRequest};
 pub use rpc::peer_service::PeerService;
-pub use rpc::remote_render::PeerRenderRequest;
 pub use settings::{
     PutSettingsError, SettingsChange, SettingsError, SettingsOutcome, open_settings, settings_secrets,
 };

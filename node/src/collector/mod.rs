@@ -23,6 +23,7 @@ mod firewall_probe;
 mod follow;
 mod handover;
 mod hinted;
+mod learn;
 mod local;
 mod multi_device;
 mod path_stats;
@@ -307,6 +308,7 @@ pub(crate) struct Collector {
     /// Peers' requests to render a page, and the renders in progress.
     render_requests: Option<mpsc::Receiver<PeerRenderRequest>>,
     renders: JoinSet<()>,
+    walks: learn::MeterWalks,
     /// The log indices of the settings, the exploration and the plan for which `context.scope` was read.
     scope_read_at: [u64; 3],
     synced_at: Instant,
@@ -358,6 +360,7 @@ impl Collector {
             changes: cluster.changes(),
             render_requests: cluster.take_render_requests(),
             renders: JoinSet::new(),
+            walks: learn::MeterWalks::new(&cluster),
             cluster,
             context,
             has_settings: false,
@@ -447,7 +450,7 @@ impl Collector {
                 Some(joined) = self.cross_sweeps.task.join_next(), if !self.cross_sweeps.task.is_empty() => {
                     self.cross_sweeps.finish(joined.context("sweep another node's address range")?);
                 }
-                Some(request) = next_render_request(&mut self.render_requests), if self.renders.len() < remote_render::MAX_CONCURRENT_RENDERS => {
+                Some(request) = remote_render::next_request(&mut self.render_requests), if self.renders.len() < remote_render::MAX_CONCURRENT_RENDERS => {
                     // Dropping the request makes the peer ask another node.
                     if self.has_settings {
                         self.renders.spawn(remote_render::serve_render(self.context.clone(), request));
@@ -459,6 +462,7 @@ impl Collector {
                         tracing::error!("rendering a device's page for another node panicked: please report this bug");
                     }
                 }
+                Some(request) = self.walks.next_request() => self.start_walk(request),
                 () = tokio::time::sleep(idle_sleep) => {}
             }
         }
@@ -683,15 +687,6 @@ impl Collector {
             };
             (task, outcome.unwrap_or(TaskOutcome::Failed))
         });
-    }
-}
-
-async fn next_render_request(
-    requests: &mut Option<mpsc::Receiver<PeerRenderRequest>>,
-) -> Option<PeerRenderRequest> {
-    match requests {
-        Some(requests) => requests.recv().await,
-        None => None,
     }
 }
 

@@ -286,6 +286,10 @@ pub(super) async fn read_known(
     }
 
     let is_requested = device.asked_at_ms > device.metered_at_ms;
+    if is_requested {
+        super::scripts::wait_for_trial_versions(&context.cluster, &context.scripts).await;
+    }
+
     let has_web_findings = !device.web_problem.is_empty() || !device.web_ports.is_empty();
     if is_requested && has_web_findings {
         // The operator may have just changed the device's TLS settings.

@@ -7,7 +7,7 @@
 //! The owner ends its own visit first. The peer then makes one visit to the device under the cluster's
 //! settings (ports, login, exclusions), and never forwards the request to a third node. It renders at most
 //! [`MAX_CONCURRENT_RENDERS`] pages at a time; the queue before that is bounded in
-//! `quire_cluster::rpc::remote_render`.
+//! `quire_cluster::rpc::collector_queue`.
 
 use std::net::IpAddr;
 
@@ -28,6 +28,7 @@ use quire_proto::cluster::show_reply::Result as ShowResult;
 use quire_proto::cluster::{ShowMiss, ShowReply, ShowRequest, ShownPage};
 use quire_proto::id::{ANY_ZONE, Millis, NodeId};
 use quire_proto::store::ReachRow;
+use tokio::sync::mpsc;
 use tonic::Code;
 
 use super::TaskContext;
@@ -187,9 +188,15 @@ fn decode_miss(miss: &ShowMiss) -> PageRenderError {
     }
 }
 
+pub(super) async fn next_request(
+    requests: &mut Option<mpsc::Receiver<PeerRenderRequest>>,
+) -> Option<PeerRenderRequest> {
+    requests.as_mut()?.recv().await
+}
+
 /// Renders a page for a peer, unless the peer cancels the request first.
 pub(super) async fn serve_render(context: TaskContext, request: PeerRenderRequest) {
-    let PeerRenderRequest { page, mut reply } = request;
+    let PeerRenderRequest { message: page, mut reply } = request;
     let rendered = tokio::select! {
         biased;
         () = reply.closed() => return,

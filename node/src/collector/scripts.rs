@@ -25,6 +25,27 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// Time between two counts of the devices that match a version on trial, until its first run.
 const MATCH_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The longest that a read waits for a profile, which may not compile on this node.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Waits until this node runs the versions whose trial it hosts, so that a read that was requested after an upload
+/// uses them.
+pub(super) async fn wait_for_trial_versions(cluster: &Cluster, scripts: &ProfileRegistry) {
+    // `ProfileSync` reports tables that cannot be read.
+    let committed = rows::scripts(&cluster.view()).unwrap_or_default();
+    let hosted =
+        committed.into_iter().filter_map(|row| row.trial).filter(|trial| trial.node == cluster.me().id.0);
+    let hashes: Vec<bytes::Bytes> = hosted.filter_map(|trial| Some(trial.version?.sha256)).collect();
+
+    let deadline = clock::monotonic() + LOAD_TIMEOUT;
+    for hash in hashes {
+        let is_loaded = || scripts.active().iter().any(|profile| hash.as_ref() == profile.sha256);
+        while !is_loaded() && clock::monotonic() < deadline {
+            tokio::time::sleep(POLL_INTERVAL / 5).await;
+        }
+    }
+}
+
 /// The task that loads the committed profiles and reports their runs.
 pub(crate) struct ProfileSync {
     cluster: Cluster,

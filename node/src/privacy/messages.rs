@@ -32,7 +32,8 @@ impl OutboundMask {
     pub(crate) fn apply(&self, tables: &impl TableRead, message: &mut Up) -> Result<(), TableError> {
         match message {
             Up::JobResult(result) => {
-                // The result may quote a value that was typed a moment ago.
+                // The result may quote a value that was typed a moment ago. A learned profile has only the model and
+                // its counters, which no mask covers.
                 if let Some(masker) = site_masker(tables, &rows::meta(tables)?)? {
                     message::redact(&mut result.detail, result.coded.as_mut(), &|text| masker.text(text));
                 }

@@ -516,7 +516,7 @@ impl ActiveSession {
         match self.jobs.start(job).await {
             JobProgress::Ended(result) => {
                 self.send_report(result.ok).await?;
-                self.send(Up::JobResult(result)).await?;
+                self.send(Up::JobResult(*result)).await?;
             }
             JobProgress::Bundle(id) => {
                 if let Err(result) = self.bundles.add(id) {

@@ -5,6 +5,7 @@
 //! Invariant: a spelling is accepted only if it has one meaning. An ambiguous one is refused, and the message names
 //! the form to use.
 
+mod count;
 mod date;
 mod duration;
 mod network_list;
@@ -12,8 +13,10 @@ mod snmp_names;
 mod targets;
 mod text;
 pub mod toml_size;
+mod url;
 mod week;
 
+pub use count::parse_count;
 pub use date::{DateInput, parse_date};
 pub use duration::{format_duration_ms, is_compact_duration, parse_duration, parse_duration_ms};
 pub use network_list::{
@@ -27,4 +30,5 @@ pub use text::{
     BadText, csv_text, csv_unguarded, decode_secret, decode_text, fold_word, is_invisible, normalize_name,
     same_name, text_lines,
 };
+pub use url::UrlRanges;
 pub use week::{parse_time_of_day, parse_weekdays, split_days};

@@ -7,6 +7,12 @@ catalogue! {
         "put profile `{profile}` version {version}, on trial on node `{node}`"
         => Text("Collector {node} tries the profile “{profile}” first. If it works, all collectors use \
                  it.");
+    learning_needs_snmp(device):
+        "device {device} is not read with SNMP, which learning needs: enable SNMP on it, and sweep its network"
+        => Text("The device is not read with SNMP, which learning needs. Ask the customer to enable SNMP on \
+                 it, or type its meters in.");
+    learning_interrupted(reason): "the node that reads the device did not finish ({reason}): try again in a minute"
+        => Text("The collector that reads the device is offline or busy. Try again in a minute.");
     profile_put(profile, version): "put profile `{profile}` version {version}"
         => Text("The site has the profile “{profile}” now.");
     profile_taken_back(profile, version, reason): "took back profile `{profile}` version {version}: {reason}"

@@ -1,7 +1,7 @@
 //! The commands `job`, `settings` and `report`: the jobs that the Web Admin sends to a site, and the site's report.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -15,7 +15,7 @@ use quire_admin::link::connect_string::PublicAddress;
 use quire_admin::list::writer::print_line;
 use quire_admin::model::{JobState, SiteKey};
 use quire_admin::store::AdminStore;
-use quire_proto::input::parse_duration;
+use quire_proto::input::{parse_count, parse_duration};
 use quire_web::input_file::read_text;
 
 /// How long `--wait` waits before it reports that the site has not fetched the job.
@@ -66,6 +66,23 @@ enum JobCommand {
     Script {
         /// A .rhai file
         file: PathBuf,
+        /// Begin the trial on the node that reads this device, and read it
+        #[arg(long)]
+        device: Option<String>,
+    },
+    /// Find the meters that a device's panel shows, and write a profile for its model; `script` uploads it
+    Learn {
+        /// Its id, address or serial number
+        device: String,
+        /// The monochrome meter on its panel
+        #[arg(long, value_name = "N", value_parser = parse_count)]
+        mono: u64,
+        /// The colour meter on its panel
+        #[arg(long, alias = "colour", value_name = "N", value_parser = parse_count)]
+        color: u64,
+        /// Wait, and write the profile to this file instead of printing it
+        #[arg(long, value_name = "FILE")]
+        save: Option<PathBuf>,
     },
     /// Stop the trial of a profile's new version; the version in use stays
     StopTrial {
@@ -192,7 +209,13 @@ pub(super) async fn run(store: &AdminStore, args: &JobArgs) -> anyhow::Result<()
             force: *force,
             base_version: *base_version,
         }),
-        JobCommand::Script { file } => JobKind::Script(read_text(file, MAX_SCRIPT_BYTES)?),
+        JobCommand::Learn { device, mono, color, .. } => {
+            JobKind::Learn { device: device.clone(), mono: *mono, color: *color }
+        }
+        JobCommand::Script { file, device: Some(device) } => {
+            JobKind::Trial { source: read_text(file, MAX_SCRIPT_BYTES)?, device: device.clone() }
+        }
+        JobCommand::Script { file, device: None } => JobKind::Script(read_text(file, MAX_SCRIPT_BYTES)?),
         JobCommand::Address { address } => JobKind::Address(address.to_string()),
         JobCommand::Drain { node } => JobKind::Drain(node.clone()),
         JobCommand::Resume { node } => JobKind::Resume(node.clone()),
@@ -222,8 +245,12 @@ pub(super) async fn run(store: &AdminStore, args: &JobArgs) -> anyhow::Result<()
     let id = add_job(store, site, &kind, clock::now()).await?;
     print_line(io::stdout(), &id);
 
-    if args.wait {
-        return wait(store, site, &id, args.timeout.unwrap_or(Duration::MAX)).await;
+    let save = match &args.command {
+        JobCommand::Learn { save, .. } => save.as_deref(),
+        _ => None,
+    };
+    if args.wait || save.is_some() {
+        return wait(store, site, &id, args.timeout.unwrap_or(Duration::MAX), save).await;
     }
     if let Some(why) = status(store, site).await?.jobs.why_not(kind.word()) {
         print_line(io::stderr(), &format!("quire-admin: the job will probably fail. {why}"));
@@ -244,7 +271,19 @@ fn device_edit(device: &str, values: &[(DeviceField, String)]) -> DeviceEdit {
     edit
 }
 
-async fn wait(store: &AdminStore, site: SiteKey, id: &str, timeout: Duration) -> anyhow::Result<()> {
+/// Text from a site, without the control characters of terminal escape sequences.
+fn printable(text: &str) -> String {
+    text.replace(|c: char| c.is_control() && c != '\n', " ")
+}
+
+/// Prints the job's result when it has ended. A learned profile goes to the file `save`, if one is given.
+async fn wait(
+    store: &AdminStore,
+    site: SiteKey,
+    id: &str,
+    timeout: Duration,
+    save: Option<&Path>,
+) -> anyhow::Result<()> {
     let job = wait_for_job(store, id, timeout.min(QUIET_WAIT)).await?;
     if job.is_some_and(|job| job.can_cancel()) {
         let due = status(store, site).await?.next_check_in;
@@ -255,13 +294,21 @@ async fn wait(store: &AdminStore, site: SiteKey, id: &str, timeout: Duration) ->
     let job = wait_for_job(store, id, timeout.saturating_sub(QUIET_WAIT)).await?;
     let job = job.with_context(|| format!("no job `{id}`"))?;
 
-    // The site wrote this text, so it may contain terminal escape sequences.
-    let detail = job.detail.unwrap_or_default().replace(|c: char| c.is_control() && c != '\n', " ");
+    let detail = printable(&job.detail.unwrap_or_default());
     match job.state {
         JobState::Done if detail.is_empty() => print_line(io::stdout(), "done"),
         JobState::Done => print_line(io::stdout(), &format!("done: {detail}")),
         JobState::Failed => bail!("the job failed: {detail}"),
         _ => bail!("job {id} has not ended yet: `quire-admin jobs` shows its state"),
+    }
+
+    match (job.learned, save) {
+        (Some(learned), Some(file)) => {
+            std::fs::write(file, learned.source).with_context(|| format!("write {}", file.display()))?
+        }
+        (Some(learned), None) => print_line(io::stdout(), printable(&learned.source).trim_end()),
+        (None, Some(_)) => bail!("the site sent no profile"),
+        (None, None) => {}
     }
     Ok(())
 }

@@ -8,7 +8,9 @@ use quire_admin::model::JobState;
 use quire_admin::model::href::{device_href, percent_encode};
 use quire_admin::privacy::tables;
 use quire_proto::id::Millis;
+use quire_proto::job_type::JobType;
 use quire_web::JsonRow;
+use quire_web::learn::{TRIAL_NOT_READ, describe_trial_read};
 use quire_web::settings_form::{EditorMode, outcome_in_words};
 use serde::Deserialize;
 
@@ -58,9 +60,15 @@ impl JobView {
         }
     }
 
+    /// The page with the preview of a learned profile.
+    pub(super) fn preview_href(&self) -> Option<String> {
+        let page = device_href(&self.job.site, &self.job.learned.as_ref()?.device);
+        Some(with_job(&format!("{page}/learn"), &self.job.id))
+    }
+
     pub(super) fn has_bundle(&self) -> bool {
         let forgotten = self.job.detail.as_deref() == Some(tables::FORGOTTEN_RESULT);
-        self.job.kind == "bundle" && self.job.state == JobState::Done && !forgotten
+        self.job.job_type() == Some(JobType::Bundle) && self.job.state == JobState::Done && !forgotten
     }
 }
 
@@ -135,9 +143,9 @@ pub(super) async fn views(caller: &AdminCaller, jobs: Vec<JobLine>) -> Result<Ve
 
 /// The devices in a job's argument, as they were given.
 fn named_devices(job: &JobLine) -> Vec<&str> {
-    match (job.kind.as_str(), job.argument.split_once(' ')) {
-        ("read" | "device", _) => vec![job.argument.as_str()],
-        ("identity", Some(("merge" | "split", devices))) => devices.split(" and ").collect(),
+    match (job.job_type(), job.argument.split_once(' ')) {
+        (Some(JobType::Read | JobType::Device | JobType::Learn), _) => vec![job.argument.as_str()],
+        (Some(JobType::Identity), Some(("merge" | "split", devices))) => devices.split(" and ").collect(),
         _ => Vec::new(),
     }
 }
@@ -155,7 +163,9 @@ fn describe_wait(job: &JobLine, status: &SiteStatus, now: Millis) -> (String, St
     let is_in_future = check_in.and_then(|at| at.parse::<Millis>().ok()).is_some_and(|at| at > now);
 
     let text = match check_in {
-        None if status.connected && job.kind == "read" => "The site is reading the device.",
+        None if status.connected && job.job_type() == Some(JobType::Read) => {
+            "The site is reading the device."
+        }
         None if status.connected => "The site is working on it.",
         _ if !job.can_cancel() => "The site has the job, and reports the result when it connects again.",
         Some(at) if is_in_future => {
@@ -173,6 +183,18 @@ fn describe_wait(job: &JobLine, status: &SiteStatus, now: Millis) -> (String, St
 /// The result of a job that has ended.
 pub(super) fn describe_result(job: &JobLine) -> String {
     let detail = job.detail.as_deref().unwrap_or_default();
+    if let Some(learned) = &job.learned {
+        return format!("Found the meters of {}.", learned.model);
+    }
+    if job.trial_device.is_some() && job.state == JobState::Done {
+        let read = match &job.result {
+            Some(read) => describe_trial_read(
+                read.counters.get("mono").copied().zip(read.counters.get("color").copied()),
+            ),
+            None => TRIAL_NOT_READ.to_owned(),
+        };
+        return format!("{read} {}", reword(detail, job.coded.as_ref()));
+    }
     if let Some(meters) = job.result.as_ref().filter(|meters| !meters.counters.is_empty()) {
         let meters = JsonRow::of(meters).meters();
         let named: Vec<String> =
@@ -180,23 +202,25 @@ pub(super) fn describe_result(job: &JobLine) -> String {
         return sentence(&named.join(", "));
     }
 
-    match (job.kind.as_str(), job.state) {
-        ("settings", JobState::Done) => outcome_in_words(detail, EditorMode::Remote).join("\n"),
-        ("bundle", JobState::Done) => "The bundle is ready.".to_owned(),
-        ("device", JobState::Done) => {
+    match (job.job_type(), job.state) {
+        (Some(JobType::Settings), JobState::Done) => outcome_in_words(detail, EditorMode::Remote).join("\n"),
+        (Some(JobType::Bundle), JobState::Done) => "The bundle is ready.".to_owned(),
+        (Some(JobType::Device), JobState::Done) => {
             sentence(detail.split_once(": ").map_or(detail, |(_, changes)| changes))
         }
-        ("identity", JobState::Done) if job.argument.starts_with("merge ") => {
+        (Some(JobType::Identity), JobState::Done) if job.argument.starts_with("merge ") => {
             "They are one device now.".to_owned()
         }
-        ("identity", JobState::Done) if job.argument.starts_with("split ") => {
+        (Some(JobType::Identity), JobState::Done) if job.argument.starts_with("split ") => {
             "It is two devices now.".to_owned()
         }
-        ("identity", JobState::Done) if job.argument.starts_with("keep ") => "The case is closed.".to_owned(),
-        ("node", JobState::Done) if job.argument.starts_with("drain ") => {
+        (Some(JobType::Identity), JobState::Done) if job.argument.starts_with("keep ") => {
+            "The case is closed.".to_owned()
+        }
+        (Some(JobType::Node), JobState::Done) if job.argument.starts_with("drain ") => {
             "The other collectors take over its networks.".to_owned()
         }
-        ("node", JobState::Done) => "It can read printers again.".to_owned(),
+        (Some(JobType::Node), JobState::Done) => "It can read printers again.".to_owned(),
         _ => reword(detail, job.coded.as_ref()),
     }
 }

@@ -56,6 +56,7 @@ enum RequestedKind {
     Identity,
     Node,
     Profile,
+    Learn,
 }
 
 /// What a `segment` job (`accept`, `refuse`, `reset`), a `node` job (`drain`, `resume`), a `profile` job
@@ -83,7 +84,7 @@ struct JobRequest {
     /// The site's name.
     site: String,
     kind: RequestedKind,
-    /// `sweep`: a network, or nothing for all. `read`, `device`, and `merge` or `split` of `identity`: a device's
+    /// `sweep`: a network, or nothing for all. `read`, `learn`, `device`, and `merge` or `split` of `identity`: a device's
     /// id, address or serial number. `settings`: TOML. `script`: a profile's source. `service-mode`: `on` or
     /// `off`. `segment`: a found network. `undo` and `keep-apart`: an id from the site's report. `node`: a
     /// node's name. `profile`: an uploaded profile's name.
@@ -109,6 +110,12 @@ struct JobRequest {
     other: Option<String>,
     /// `split`: serial numbers, MAC addresses or parts that only one of the two devices shows.
     evidence: Option<Vec<String>>,
+    /// `learn`: the monochrome meter on the device's panel.
+    mono: Option<u64>,
+    /// `learn`: the colour meter on the device's panel.
+    color: Option<u64>,
+    /// `script`: begin the trial on the node that reads this device, and read it.
+    device: Option<String>,
 }
 
 impl JobRequest {
@@ -118,7 +125,14 @@ impl JobRequest {
         let kind = match self.kind {
             RequestedKind::Sweep => JobKind::Sweep(argument),
             RequestedKind::Read => JobKind::Read(argument),
-            RequestedKind::Script => JobKind::Script(argument),
+            RequestedKind::Script => match self.device.take() {
+                Some(device) => JobKind::Trial { source: argument, device },
+                None => JobKind::Script(argument),
+            },
+            RequestedKind::Learn => match self.mono.take().zip(self.color.take()) {
+                Some((mono, color)) => JobKind::Learn { device: argument, mono, color },
+                None => return Err("a `learn` job needs the panel's meters in `mono` and `color`".to_owned()),
+            },
             RequestedKind::Bundle if argument.is_empty() => JobKind::Bundle,
             RequestedKind::Bundle => return Err("a `bundle` job takes no `argument`".to_owned()),
             RequestedKind::ServiceMode => match argument.as_str() {
@@ -209,6 +223,9 @@ impl JobRequest {
             ("asset", self.asset.is_some()),
             ("other", self.other.is_some()),
             ("evidence", self.evidence.is_some()),
+            ("mono", self.mono.is_some()),
+            ("color", self.color.is_some()),
+            ("device", self.device.is_some()),
         ];
         fields.into_iter().find_map(|(name, is_set)| is_set.then_some(name))
     }

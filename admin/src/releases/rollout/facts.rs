@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quire_coordinator::update::UPDATE_JOB;
 use quire_proto::input::parse_duration_ms;
+use quire_proto::job_type::JobType;
 use quire_proto::message::{self, SiteMessage};
 use quire_proto::upstream::{ReportedNodeUpdate, SiteReport};
 use quire_release::Version;
@@ -81,11 +81,10 @@ fn has_release(version: &str, builds: &[StoredRelease]) -> bool {
 
 /// Why a site cannot take the release, or `None` if it can.
 fn obstacle(status: &SiteStatus, builds: &[StoredRelease]) -> Option<SiteMessage> {
-    let has_update_job = |kinds: &[String]| kinds.iter().any(|kind| kind == UPDATE_JOB);
-    if !has_update_job(&status.jobs.kinds) {
+    if !JobType::Update.is_in(&status.jobs.kinds) {
         return Some(message::rollout_unsupported());
     }
-    if has_update_job(&status.jobs.denied) {
+    if JobType::Update.denial_in(&status.jobs.denied).is_some() {
         return Some(message::rollout_denied());
     }
     let Some(update) = status.report.as_ref().and_then(|report| report.update.as_ref()) else {

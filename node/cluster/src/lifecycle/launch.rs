@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use quire_platform::conn_limit::LimitedListener;
 use quire_proto::store::{Outcome, command, outcome};
-use quire_web::LimitedListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -32,10 +32,10 @@ use crate::raft::status::{self, RaftStatus};
 use crate::raft::timing::RaftTiming;
 use crate::raft::{LogStore, Raft, RaftPeer, RaftTuning, run_blocking};
 use crate::rpc::client::{Introduction, RpcClient};
+use crate::rpc::collector_queue::{LearnQueue, RenderQueue};
 use crate::rpc::listener;
 use crate::rpc::liveness_client::{DownNodes, LivenessClient, StartupState};
 use crate::rpc::members::MemberTable;
-use crate::rpc::remote_render::PeerRenderQueue;
 use crate::rpc::server::{LeaderContact, RaftService};
 use crate::storage::change_feed::ChangeFeed;
 use crate::storage::data_dir::{self, DataDir};
@@ -68,7 +68,8 @@ pub(crate) struct RunningNode {
     pub(crate) space: watch::Receiver<DiskSpace>,
     pub(crate) leader_contact: LeaderContact,
     pub(crate) startup: Arc<StartupState>,
-    pub(crate) render_queue: PeerRenderQueue,
+    pub(crate) render_queue: RenderQueue,
+    pub(crate) learn_queue: LearnQueue,
     pub(crate) timing: RaftTiming,
     tasks: Mutex<Tasks>,
     joiner: LogWriterJoiner,
@@ -252,7 +253,8 @@ struct RpcContext {
     leaving: watch::Sender<bool>,
     incarnations: IncarnationTable,
     startup: Arc<StartupState>,
-    render_queue: PeerRenderQueue,
+    render_queue: RenderQueue,
+    learn_queue: LearnQueue,
     timing: RaftTiming,
     incoming_snapshot: IncomingSnapshot,
 }
@@ -284,7 +286,8 @@ impl RpcContext {
             leaving: self.leaving.subscribe(),
             admission: self.startup.admission.clone(),
             incarnations: self.incarnations.clone(),
-            render_queue: self.render_queue.handle(),
+            render_queue: self.render_queue.clone(),
+            learn_queue: self.learn_queue.clone(),
             timing: self.timing.clone(),
             keys: node_keys.keys().clone(),
             trust: node_keys.trust(),
@@ -391,7 +394,8 @@ pub(crate) async fn launch(
         leaving: watch::Sender::new(false),
         incarnations: IncarnationTable::new(store.clone()),
         startup: Arc::new(startup),
-        render_queue: PeerRenderQueue::new(),
+        render_queue: RenderQueue::new(),
+        learn_queue: LearnQueue::new(),
         timing: timing.clone(),
         incoming_snapshot: IncomingSnapshot::default(),
     };
@@ -456,6 +460,7 @@ pub(crate) async fn launch(
         leader_contact: context.leader_contact,
         startup: context.startup,
         render_queue: context.render_queue,
+        learn_queue: context.learn_queue,
         timing,
         tasks: Mutex::new(tasks),
         joiner,

@@ -30,9 +30,9 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use zeroize::Zeroizing;
 
+use super::collector_queue;
 use super::members::AddressOverrides;
 use super::peer_service::PeerService;
-use super::remote_render;
 use crate::pki::cluster_key::KeyBytes;
 use crate::raft::snapshot::OutgoingSnapshot;
 use crate::raft::timing::RaftTiming;
@@ -280,8 +280,19 @@ impl RpcClient {
         let peer = self.client_for(target, None, TrafficClass::Render)?;
         let mut client = peer.client();
         let call = client.show(proto::ShowRequest { envelope: peer.envelope(), ..page });
-        let reply = tokio::time::timeout(remote_render::RENDER_TIMEOUT, call).await;
+        let reply = tokio::time::timeout(collector_queue::RENDER_TIMEOUT, call).await;
         Ok(reply.map_err(|_| Status::deadline_exceeded("the page took too long"))??.into_inner())
+    }
+
+    /// Asks the member `target` to learn a device's meters.
+    pub(crate) async fn learn(
+        &self,
+        target: u64,
+        request: proto::LearnRequest,
+    ) -> Result<proto::LearnReply, Status> {
+        let peer = self.client_for(target, None, TrafficClass::Render)?;
+        let request = proto::LearnRequest { envelope: peer.envelope(), ..request };
+        Ok(peer.client().learn(request).await?.into_inner())
     }
 
     /// Introduces this process to `target` over a dedicated connection, whose end signals that the peer is

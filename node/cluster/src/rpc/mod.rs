@@ -5,13 +5,14 @@
 //!   introduction and show at once when it is down.
 //! - `health_server` and `relay`: tests of paths, and connections through a third member.
 //! - `members`: whether a peer was removed, and the addresses of members that moved.
-//! - `remote_render`: rendering a device's web page on another node.
+//! - `collector_queue`: requests that make another node contact a device.
 //!
 //! Invariant: the server checks cluster id, sender (from its certificate), receiver and incarnation before
 //! Raft sees a message. A client without a certificate can only ask to join, or ask for the time.
 
 pub(super) mod anonymous;
 pub(super) mod client;
+pub(super) mod collector_queue;
 pub(super) mod health_server;
 pub(super) mod listener;
 pub(super) mod liveness_client;
@@ -19,5 +20,4 @@ pub(super) mod liveness_server;
 pub(super) mod members;
 pub(super) mod peer_service;
 mod relay;
-pub(super) mod remote_render;
 pub(super) mod server;

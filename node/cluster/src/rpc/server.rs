@@ -26,8 +26,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::client::{RpcClient, node_uri};
+use super::collector_queue::{LearnQueue, RenderQueue};
 use super::members::{MemberTable, unavailable};
-use super::remote_render::PeerRenderHandle;
 use super::{health_server, relay};
 use crate::admission::AdmissionState;
 use crate::admission::incarnations::IncarnationTable;
@@ -116,7 +116,8 @@ pub(crate) struct RaftService {
     /// The last known state of each peer.
     pub(crate) incarnations: IncarnationTable,
     /// Takes the peers' render requests.
-    pub(crate) render_queue: PeerRenderHandle,
+    pub(crate) render_queue: RenderQueue,
+    pub(crate) learn_queue: LearnQueue,
     /// The heartbeat interval that the leader sets, and this node's measurements.
     pub(crate) timing: RaftTiming,
     /// The cluster keys, for members that lack one.
@@ -550,9 +551,17 @@ impl Service for RaftService {
         Ok(Response::new(proto::RecentLogReply { lines: crate::recent_log::last_lines() }))
     }
 
+    async fn learn(
+        &self,
+        request: Request<proto::LearnRequest>,
+    ) -> Result<Response<proto::LearnReply>, Status> {
+        self.authorize(&request, request.get_ref().envelope.as_ref())?;
+        self.learn_queue.call(request.into_inner()).await.map(Response::new)
+    }
+
     async fn show(&self, request: Request<proto::ShowRequest>) -> Result<Response<proto::ShowReply>, Status> {
         self.authorize(&request, request.get_ref().envelope.as_ref())?;
-        self.render_queue.render(request.into_inner()).await.map(Response::new)
+        self.render_queue.call(request.into_inner()).await.map(Response::new)
     }
 
     async fn propose(

@@ -20,15 +20,13 @@ use quire_coordinator::discovery::segments::{ACCEPTED, REFUSED};
 use quire_coordinator::identity::lookup;
 use quire_coordinator::privacy::hidden::HiddenNetworks;
 use quire_coordinator::privacy::site::unresolved_token;
-use quire_coordinator::profile::PROFILE_JOB;
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
-use quire_coordinator::settings::{JOB_KINDS, SettingsOrigin, UpstreamMode, redact};
+use quire_coordinator::settings::{SettingsOrigin, UpstreamMode, redact};
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_coordinator::store::{rows, settings_text};
-use quire_coordinator::update::UPDATE_JOB;
-use quire_coordinator::upstream::resume::{self, ADDRESS_JOB};
-use quire_coordinator::version::{VERSION_9, VERSION_10, VERSION_11};
+use quire_coordinator::version::VERSION_9;
 use quire_device::script;
+use quire_proto::job_type::JobType;
 use quire_proto::message::{self, SiteMessage};
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
@@ -39,41 +37,27 @@ use quire_proto::store::{
 };
 use quire_proto::text::sanitize;
 use quire_proto::upstream::job::What as JobWhat;
-use quire_proto::upstream::{DeviceJob, Job, JobResult, JobSupport, SegmentJob, SettingsJob, settings_job};
+use quire_proto::upstream::{
+    DeviceJob, Job, JobResult, JobSupport, SegmentJob, SettingsJob, TrialJob, settings_job,
+};
 
 use super::report::{keep_comments, restore_withheld};
 use super::{UpstreamContext, enroll, session};
+use crate::learn;
 use read::PendingReads;
 
 /// Length limit of a job's id and of a segment's or device's name, because every node stores them, even for a refused
 /// job.
 const MAX_NAME_BYTES: usize = 256;
 
-/// The kinds of job that need cluster version 9. They are refused below that version, so it does not matter which node
-/// of a partly upgraded cluster leads.
-const VERSION_9_KINDS: [&str; 3] = ["segment", "device", "identity"];
-
-/// The kinds of job that this cluster accepts now.
+/// The kinds of job that this cluster accepts now. They follow the cluster version, so it does not matter which node of a
+/// partly upgraded cluster leads.
 pub(super) fn support(cluster: &Cluster) -> Result<JobSupport, TableError> {
     let meta = rows::meta(&cluster.view())?;
     let is_upgraded = meta.cluster_version >= VERSION_9;
 
-    let mut kinds: Vec<&'static str> = JOB_KINDS.to_vec();
-    if !is_upgraded {
-        kinds.retain(|kind| !VERSION_9_KINDS.contains(kind));
-    }
-    if meta.cluster_version < VERSION_10 {
-        kinds.retain(|kind| !matches!(*kind, UPDATE_JOB | "node"));
-    }
-    if resume::is_supported(&meta) {
-        kinds.push(ADDRESS_JOB);
-    }
-    if meta.cluster_version >= VERSION_11 {
-        kinds.push(PROFILE_JOB);
-    }
-
     Ok(JobSupport {
-        kinds: kinds.into_iter().map(str::to_owned).collect(),
+        kinds: JobType::words_at(meta.cluster_version),
         denied: denied_kinds(cluster)?,
         settings_options: is_upgraded,
         public_key: cluster.job_public_key().unwrap_or_default().into(),
@@ -83,7 +67,7 @@ pub(super) fn support(cluster: &Cluster) -> Result<JobSupport, TableError> {
 /// The kinds in `[remote] deny`. The list also applies while this node cannot decrypt the settings' secrets.
 fn denied_kinds(cluster: &Cluster) -> Result<Vec<String>, TableError> {
     if let Ok(settings) = cluster.settings() {
-        return Ok(settings.unwrap_or_default().remote.deny.iter().map(|kind| (*kind).to_owned()).collect());
+        return Ok(settings.unwrap_or_default().remote.deny.iter().map(JobType::to_string).collect());
     }
 
     let stored: toml::Table = settings_text::toml(&cluster.view())?.parse().unwrap_or_default();
@@ -91,25 +75,24 @@ fn denied_kinds(cluster: &Cluster) -> Result<Vec<String>, TableError> {
         None => Vec::new(),
         Some(toml::Value::Array(kinds)) if kinds.is_empty() => Vec::new(),
         // Only the settings parser knows all spellings of the kinds, so a list that is not empty denies them all.
-        Some(_) => JOB_KINDS.map(str::to_owned).to_vec(),
+        Some(_) => JobType::DENIABLE.map(|kind| kind.to_string()).to_vec(),
     })
 }
 
-fn kind_of(what: &JobWhat) -> &'static str {
-    match what {
-        JobWhat::SweepSegment(_) => "sweep",
-        JobWhat::ReadDevice(_) => "read",
-        JobWhat::SettingsToml(_) | JobWhat::Settings(_) => "settings",
-        JobWhat::ScriptSource(_) => "script",
-        JobWhat::Profile(_) => PROFILE_JOB,
-        JobWhat::Bundle(_) => "bundle",
-        JobWhat::ServiceMode(_) => "service-mode",
-        JobWhat::Segment(_) => "segment",
-        JobWhat::Device(_) => "device",
-        JobWhat::Identity(_) => "identity",
-        JobWhat::Node(_) => "node",
-        JobWhat::Address(_) => ADDRESS_JOB,
-        JobWhat::Update(_) => UPDATE_JOB,
+/// Whether a job runs again when it is repeated: it continues after its first commit, or its result does not depend
+/// on that.
+fn runs_again(what: &JobWhat) -> bool {
+    match JobType::of(what) {
+        JobType::Read | JobType::Learn | JobType::Bundle | JobType::Sweep | JobType::ServiceMode => true,
+        JobType::Script => matches!(what, JobWhat::Trial(_)),
+        JobType::Settings
+        | JobType::Segment
+        | JobType::Device
+        | JobType::Identity
+        | JobType::Update
+        | JobType::Node
+        | JobType::Address
+        | JobType::Profile => false,
     }
 }
 
@@ -154,7 +137,7 @@ impl From<SettingsError> for JobFailure {
 /// What the session has to do after [`JobRunner::start`].
 pub(super) enum JobProgress {
     /// Send this result, after a new report.
-    Ended(JobResult),
+    Ended(Box<JobResult>),
     /// Upload a support bundle for the job with this id.
     Bundle(String),
     /// Nothing: [`JobRunner::take_result`] will have the result.
@@ -244,18 +227,18 @@ impl JobRunner {
         };
         let result = |ok, what: SiteMessage| {
             let (detail, coded) = hidden.redact_message(what.text, what.coded);
-            JobResult { id: id.clone(), ok, detail, coded, read: None }
+            JobResult { id: id.clone(), ok, detail, coded, ..JobResult::default() }
         };
 
         match accepted {
-            Ok(Accepted::Done(detail)) => JobProgress::Ended(result(true, detail)),
+            Ok(Accepted::Done(detail)) => JobProgress::Ended(Box::new(result(true, detail))),
             Ok(Accepted::DoneAfterOutbox(detail)) => {
                 self.defer(result(true, detail));
                 JobProgress::Deferred
             }
             Ok(Accepted::Bundle) => JobProgress::Bundle(id),
             Ok(Accepted::Reading) => JobProgress::Deferred,
-            Err(JobFailure::Refused(why)) => JobProgress::Ended(result(false, why)),
+            Err(JobFailure::Refused(why)) => JobProgress::Ended(Box::new(result(false, why))),
             Err(JobFailure::Unknown(why)) => {
                 tracing::info!(
                     job = id,
@@ -281,8 +264,7 @@ impl JobRunner {
             Some(row) if !row.rejected.is_empty() => {
                 return Err(refusal(SiteMessage { text: row.rejected.clone(), coded: row.coded.clone() }));
             }
-            // These kinds continue after their first commit, or their result does not depend on it.
-            Some(_) if matches!(kind_of(&what), "read" | "bundle" | "sweep" | "service-mode") => {}
+            Some(_) if runs_again(&what) => {}
             Some(_) => return Ok(Accepted::Done(message::job_done_before())),
             None => {}
         }
@@ -294,21 +276,20 @@ impl JobRunner {
     /// Refuses a job that `[remote] deny` forbids, or that the cluster version does not support.
     async fn check_allowed(&self, id: &str, by: &str, what: &JobWhat) -> Result<(), JobFailure> {
         let support = support(&self.cluster)?;
-        let kind = kind_of(what);
+        let kind = JobType::of(what);
 
-        let denied_as = match kind {
-            ADDRESS_JOB => "settings",
-            PROFILE_JOB => "script",
-            other => other,
+        let denial = match what {
+            JobWhat::Update(job) if job.cancel => None,
+            JobWhat::Trial(_) => kind.denial_in(&support.denied).or(JobType::Read.denial_in(&support.denied)),
+            _ => kind.denial_in(&support.denied),
         };
-        let cancels_update = matches!(what, JobWhat::Update(job) if job.cancel);
-        if !cancels_update && support.denied.iter().any(|denied| denied == denied_as) {
+        if let Some(denied_as) = denial {
             let why = message::job_denied(denied_as);
             return Err(self.refuse_and_audit(id, by, why).await);
         }
 
         let needs_options = matches!(what, JobWhat::Settings(job) if job.merge || job.base_version.is_some());
-        if !support.kinds.iter().any(|known| known == kind) || (needs_options && !support.settings_options) {
+        if !kind.is_in(&support.kinds) || (needs_options && !support.settings_options) {
             return Err(refusal(message::nodes_outdated()));
         }
         Ok(())
@@ -341,7 +322,11 @@ impl JobRunner {
             JobWhat::Settings(job) => self.change_settings(id, &by, job, force).await,
             JobWhat::Segment(job) => self.decide_segment(id, by, job).await,
             JobWhat::ServiceMode(is_on) => self.set_service_mode(id, by, is_on).await,
-            JobWhat::ScriptSource(source) => self.put_profile(id, &by, source).await,
+            JobWhat::ScriptSource(source) => {
+                self.put_profile(id, &by, source, None).await.map(Accepted::Done)
+            }
+            JobWhat::Trial(job) => self.try_profile(id, by, job, is_repeat).await,
+            JobWhat::Learn(job) => self.reads.start_learning(id, &by, job).await.map(|()| Accepted::Reading),
             JobWhat::Profile(job) => {
                 let name = checked_name(&job.name)?.to_owned();
                 let remove = RemoveScript { name, by, trial_only: job.trial_only };
@@ -381,13 +366,42 @@ impl JobRunner {
         Ok(Accepted::Done(format!("ServiceMode is {}", if is_on { "on" } else { "off" }).into()))
     }
 
-    async fn put_profile(&self, id: &str, by: &str, source: String) -> Result<Accepted, JobFailure> {
+    /// Uploads a profile, and reads the job's device with it.
+    async fn try_profile(
+        &mut self,
+        id: &str,
+        by: String,
+        job: TrialJob,
+        is_repeat: bool,
+    ) -> Result<Accepted, JobFailure> {
+        let device = self.reads.find_readable(checked_name(&job.device)?)?;
+        let uploaded = if is_repeat {
+            message::job_done_before()
+        } else {
+            self.put_profile(id, &by, job.source, Some(&device)).await?
+        };
+
+        self.reads.start_after_upload(id, by, device, uploaded).await?;
+        Ok(Accepted::Reading)
+    }
+
+    /// The trial begins on the owner of `device`, if one is given.
+    async fn put_profile(
+        &self,
+        id: &str,
+        by: &str,
+        source: String,
+        device: Option<&str>,
+    ) -> Result<SiteMessage, JobFailure> {
         let committed = rows::scripts(&self.cluster.view())?;
         let checked = script::precheck_profile(&self.context.scripts, &committed, source, by, false).await;
         let (mut put, _) = checked.map_err(|error| refusal(error.to_string()))?;
 
         put.matches = script::matching_devices(self.cluster.view(), &put.source).await?;
-        self.commit(id, Kind::PutScript(put)).await.map(Accepted::Done)
+        if let Some(device) = device {
+            learn::prefer_owner(&self.cluster, device, &mut put.matches)?;
+        }
+        self.commit(id, Kind::PutScript(put)).await
     }
 
     /// Commits a command that puts device updates into the outbox.

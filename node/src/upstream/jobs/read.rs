@@ -1,4 +1,4 @@
-//! Read jobs, each of which waits in a task of its own until the device has answered or stayed silent.
+//! The jobs that contact a device: reads, trials of a profile, and learning meters. Each waits in a task of its own.
 //!
 //! The tasks end with the stream. The Web Admin then sends the open jobs to the next leader.
 
@@ -8,16 +8,18 @@ use quire_coordinator::metering::meters;
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_device::learn::PanelMeters;
 use quire_proto::convert;
 use quire_proto::message::{self, SiteMessage};
 use quire_proto::reading::Counters;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Ask, DeviceRow};
-use quire_proto::upstream::{JobResult, ReadResult};
+use quire_proto::upstream::{JobResult, LearnJob, LearnResult, ReadResult};
 use tokio::task::JoinSet;
 
-use super::{JobFailure, refusal};
+use super::{JobFailure, find_device, refusal};
+use crate::learn::LearnTarget;
 use crate::read_now::{self, READ_TIMEOUT};
 use crate::upstream::report::is_hidden_device;
 use crate::upstream::session;
@@ -43,6 +45,22 @@ impl PendingReads {
         self.tasks.is_empty()
     }
 
+    fn check_room(&self) -> Result<(), JobFailure> {
+        if self.tasks.len() >= MAX_PENDING_READS {
+            return Err(refusal(format!("{MAX_PENDING_READS} reads are waiting already: try again later")));
+        }
+        Ok(())
+    }
+
+    /// The id of the device that `text` names, if a read of it can start.
+    pub(super) fn find_readable(&self, text: &str) -> Result<String, JobFailure> {
+        self.check_room()?;
+
+        let settings = session::settings(&self.cluster);
+        lookup::find_readable_device(&self.cluster.view(), &settings, text, true)?
+            .map_err(JobFailure::Refused)
+    }
+
     /// Asks for a read of `device`. `is_repeat` says that the job was committed before.
     pub(super) async fn start(
         &mut self,
@@ -51,13 +69,7 @@ impl PendingReads {
         device: &str,
         is_repeat: bool,
     ) -> Result<(), JobFailure> {
-        if self.tasks.len() >= MAX_PENDING_READS {
-            return Err(refusal(format!("{MAX_PENDING_READS} reads are waiting already: try again later")));
-        }
-
-        let settings = session::settings(&self.cluster);
-        let device = lookup::find_readable_device(&self.cluster.view(), &settings, device, true)?;
-        let device = device.map_err(JobFailure::Refused)?;
+        let device = self.find_readable(device)?;
         let row: DeviceRow = self.cluster.view().row(Table::Devices, device.as_bytes())?.unwrap_or_default();
 
         let ask = Kind::Ask(Ask { by: by.to_owned(), what: Some(AskWhat::ReadDevice(device.clone())) });
@@ -75,7 +87,66 @@ impl PendingReads {
                 Ok((summary, read)) => (summary, Some(read)),
                 Err(why) => (why, None),
             };
-            JobResult { id, ok: read.is_some(), detail: message.text, coded: message.coded, read }
+            JobResult {
+                id,
+                ok: read.is_some(),
+                detail: message.text,
+                coded: message.coded,
+                read,
+                learned: None,
+            }
+        });
+        Ok(())
+    }
+
+    /// Reads the device with this id after a profile was uploaded. The job has succeeded even if the device is silent.
+    pub(super) async fn start_after_upload(
+        &mut self,
+        job: &str,
+        by: String,
+        device: String,
+        uploaded: SiteMessage,
+    ) -> Result<(), JobFailure> {
+        let ask = Kind::Ask(Ask { by, what: Some(AskWhat::ReadDevice(device.clone())) });
+        let asked = self.cluster.propose_as_leader(ask, COMMIT_TIMEOUT).await?;
+
+        let cluster = self.cluster.clone();
+        let id = job.to_owned();
+        self.tasks.spawn(async move {
+            let (outcome, read) = match wait_for_meters(&cluster, &device, asked.index).await {
+                Ok((summary, read)) => (summary, Some(read)),
+                Err(why) => (why, None),
+            };
+            let message = uploaded.followed_by(&format!("; {outcome}"));
+            JobResult { id, ok: true, detail: message.text, coded: message.coded, read, learned: None }
+        });
+        Ok(())
+    }
+
+    /// Starts the walk of a learn job. A repeated job walks again, because the site does not store the result.
+    pub(super) async fn start_learning(
+        &mut self,
+        id: &str,
+        by: &str,
+        job: LearnJob,
+    ) -> Result<(), JobFailure> {
+        self.check_room()?;
+        let device = find_device(&self.cluster, &job.device)?;
+        let target = LearnTarget::find(&self.cluster, &device)?.map_err(JobFailure::Refused)?;
+        self.cluster.propose_job(id, target.audit_command(by), COMMIT_TIMEOUT).await?;
+
+        let cluster = self.cluster.clone();
+        let id = id.to_owned();
+        let panel = PanelMeters { mono: job.mono, color: job.color };
+        self.tasks.spawn(async move {
+            match learn_unless_hidden(&cluster, &target, panel).await {
+                Ok(learned) => {
+                    let detail =
+                        format!("learned the meters: mono {}, color {}", learned.mono, learned.color);
+                    JobResult { id, ok: true, detail, learned: Some(learned), ..JobResult::default() }
+                }
+                Err(why) => JobResult { id, detail: why.text, coded: why.coded, ..JobResult::default() },
+            }
         });
         Ok(())
     }
@@ -92,6 +163,19 @@ impl PendingReads {
             }
         }
     }
+}
+
+/// Learns the meters, and withholds the outcome if the site has hidden the device meanwhile.
+async fn learn_unless_hidden(
+    cluster: &Cluster,
+    target: &LearnTarget,
+    panel: PanelMeters,
+) -> Result<LearnResult, SiteMessage> {
+    let learned = target.learn(cluster, panel).await;
+
+    let visible =
+        lookup::find_device(&cluster.view(), &target.device, true).map_err(|error| error.to_string())?;
+    visible.and(learned)
 }
 
 /// Waits for the read that was requested at log index `asked_index`. Returns a summary and the meters.

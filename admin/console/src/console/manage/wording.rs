@@ -7,24 +7,8 @@ use std::collections::BTreeMap;
 
 use quire_admin::billing::checks::CheckKind;
 use quire_admin::store::audit::AuditLine;
+use quire_proto::job_type::JobType;
 use quire_web::date;
-
-/// The label of each kind of job.
-const JOB_LABELS: &[(&str, &str)] = &[
-    ("sweep", "Search for devices"),
-    ("read", "Read devices"),
-    ("settings", "Change settings"),
-    ("script", "Add a profile"),
-    ("profile", "Stop or remove a profile"),
-    ("bundle", "Make a support bundle"),
-    ("service-mode", "Switch service mode"),
-    ("segment", "Decide on a network"),
-    ("device", "Edit a device"),
-    ("identity", "Merge or separate devices"),
-    ("address", "Change the Web Admin's address"),
-    ("update", "Update the collectors"),
-    ("node", "Drain or resume a collector"),
-];
 
 /// The actions whose details contain a day or a time.
 const ACTIONS_WITH_DATES: &[&str] = &[
@@ -125,7 +109,12 @@ fn reword_detail(line: &AuditLine, device: &str) -> String {
         ("site.add", _) => detail.replacen("of ", "For ", 1),
         ("job.create" | "job.cancel", _) => {
             let kind = without_id(detail);
-            capitalized(JOB_LABELS.iter().find(|job| job.0 == kind).map_or(kind, |job| job.1))
+            capitalized(match JobType::from_word(kind) {
+                // The label has the site's word for a collector.
+                Some(JobType::Node) => JobType::Node.noun(),
+                Some(known) => known.label(),
+                None => kind,
+            })
         }
         ("device.add", Some((_, rest))) => rest.replacen(", serial ", "", 1),
         ("device.adopt", _) => device.to_owned(),

@@ -4,6 +4,7 @@
 //! - `devices`: the device list.
 //! - `device`: one device.
 //! - `identity`: duplicates, merges and splits.
+//! - `learn`: learning a model's meters from a panel.
 //! - `profiles`: uploaded profiles.
 //! - `actions` turns a button into a job.
 //! - `networks` finds the network of an address.
@@ -18,6 +19,7 @@ mod advice;
 mod device;
 mod devices;
 mod identity;
+mod learn;
 pub(crate) mod networks;
 mod overview;
 mod profiles;
@@ -65,6 +67,9 @@ pub(super) fn routes() -> RouteTable {
         .get("/sites/{site}/devices/{device}/edit", Operator, device::show_edit)
         .post("/sites/{site}/devices/{device}/edit", Operator, device::edit)
         .get("/sites/{site}/devices/{device}/identity", Operator, identity::show_device)
+        .get("/sites/{site}/devices/{device}/learn", Operator, learn::show)
+        .post("/sites/{site}/devices/{device}/learn", Operator, learn::submit)
+        .post("/sites/{site}/devices/{device}/learn/trial", Operator, learn::submit_trial)
         .get("/sites/{site}/duplicates", Viewer, identity::show_duplicates)
         .get("/sites/{site}/profiles", Viewer, profiles::show)
         .post("/sites/{site}/profiles", Operator, profiles::upload)

@@ -1,0 +1,128 @@
+//! "Learn the meters" in both consoles: the form for a panel's meters, and what `templates/device/learn.html` shows.
+
+use quire_proto::input::parse_count;
+use quire_proto::upstream::LearnResult;
+use serde::Deserialize;
+
+use crate::{JsonRow, grouped};
+
+/// The meters as the user typed them.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct PanelForm {
+    pub mono: String,
+    pub color: String,
+}
+
+impl PanelForm {
+    /// The monochrome and the colour meter.
+    ///
+    /// # Errors
+    /// A sentence that begins with the label of the wrong field, which marks that field.
+    pub fn parse(&self) -> Result<(u64, u64), String> {
+        let parse = |label: &str, text: &str| {
+            parse_count(text).map_err(|_| format!("{label}: type a whole number, as in 48210."))
+        };
+        Ok((parse("Monochrome meter", &self.mono)?, parse("Colour meter", &self.color)?))
+    }
+}
+
+/// How far the user has got.
+#[derive(Clone, Debug)]
+pub enum LearnStep {
+    /// Why the meters of this device cannot be learned.
+    Unavailable(String),
+    /// The form, with the error of the last attempt.
+    Form(Option<String>),
+    /// The device is being walked, or will be.
+    Waiting,
+    /// The profile, and the button that begins its trial.
+    Preview(Box<LearnResult>),
+}
+
+impl LearnStep {
+    /// The step before any attempt.
+    pub fn first(device: &JsonRow) -> LearnStep {
+        let via = device.texts("via");
+        if via.is_empty() || via.iter().any(|protocol| protocol.starts_with("snmp")) {
+            return LearnStep::Form(None);
+        }
+
+        let why = "This printer is not read with SNMP, which learning needs. Connect it to the network, enable SNMP \
+                   on it, and sweep its network.";
+        LearnStep::Unavailable(why.to_owned())
+    }
+}
+
+/// The content of the page.
+#[derive(Debug)]
+pub struct LearnView {
+    /// The URL of the device's page.
+    pub device_href: String,
+    /// The query that the page's forms and links keep, with its `?`. May be empty.
+    pub query: String,
+    /// The id of the attempt, which the preview's button posts.
+    pub job: String,
+    pub typed: PanelForm,
+    pub step: LearnStep,
+}
+
+impl JsonRow {
+    /// Whether a device may print in colour. False only if its black supplies show that it does not.
+    pub fn may_print_color(&self) -> bool {
+        let supplies = self.list("supplies");
+        let colorants: Vec<&JsonRow> = supplies
+            .iter()
+            .filter(|supply| matches!(supply.text("kind").as_str(), "toner" | "ink"))
+            .collect();
+
+        colorants.is_empty() || colorants.iter().any(|supply| supply.text("color") != "black")
+    }
+}
+
+/// The outcome of a trial whose device did not answer.
+pub const TRIAL_NOT_READ: &str = "The printer did not answer just now. Its next read uses the profile.";
+
+/// The outcome of a trial's first read, from its monochrome and colour meter.
+pub fn describe_trial_read(split: Option<(u64, u64)>) -> String {
+    match split {
+        Some((mono, color)) => {
+            format!(
+                "The printer now reports {} monochrome and {} colour pages.",
+                grouped(&mono),
+                grouped(&color)
+            )
+        }
+        None => {
+            "The printer was read, but gave no monochrome and colour meters. Read it again, and if they are \
+                 still missing, learn them again."
+                .to_owned()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn learning_is_unavailable_for_a_printer_without_snmp() {
+        let step = |via: &[&str]| LearnStep::first(&JsonRow(json!({"via": via})));
+
+        assert!(matches!(step(&["ipp", "snmpv3"]), LearnStep::Form(None)));
+        assert!(matches!(step(&["ipp", "http"]), LearnStep::Unavailable(_)));
+    }
+
+    #[test]
+    fn learning_is_offered_unless_all_toner_is_black() {
+        let is_offered =
+            |supplies: serde_json::Value| JsonRow(json!({"supplies": supplies})).may_print_color();
+        let black = json!({"kind": "toner", "color": "black"});
+
+        assert!(!is_offered(json!([black, {"kind": "fuser"}])));
+        assert!(is_offered(json!([black, {"kind": "toner", "color": "cyan"}])));
+        assert!(is_offered(json!([])));
+    }
+}
