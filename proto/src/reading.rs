@@ -2,8 +2,11 @@
 //!
 //! These types serialise to the JSON described in `docs/api.md`: an unknown value is left out.
 
+mod counter_field;
+
 use serde::Serialize;
 
+pub use self::counter_field::CounterField;
 use crate::address::Mac;
 use crate::oid::Oid;
 use crate::shared::{Shared, SharedStr, Sources};
@@ -19,6 +22,8 @@ pub const LIFE_COUNT_STANDS: &str =
 /// Why the SNMP total outranks one from a web page or from IPP.
 pub const SNMP_TOTAL_STANDS: &str =
     "SNMP's total stands: a page or a job's attributes may round, or count jobs alone";
+/// Why the mono and colour of a profile with `check-split` are left out.
+pub const CHECKED_SPLIT_DOES_NOT_FIT: &str = "the learned mono and colour do not add up to the total";
 
 /// What one read of one device found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

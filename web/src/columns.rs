@@ -114,24 +114,9 @@ mod tests {
 
     #[test]
     fn csv_export_starts_with_the_table_columns_and_has_every_page_counter() {
-        let counters = [
-            "total",
-            "mono",
-            "color",
-            "prints",
-            "copies",
-            "faxes",
-            "scans",
-            "duplex",
-            "large",
-            "large_mono",
-            "large_color",
-            "unit",
-        ];
-
         for listing in [DEVICES, READINGS] {
             assert!(listing.csv.starts_with(listing.table));
-            for counter in counters {
+            for counter in quire_proto::reading::CounterField::NAMES.into_iter().chain(["unit"]) {
                 let path = format!("counters.{counter}");
                 assert!(listing.csv.iter().any(|column| column.1 == path), "{path}");
             }

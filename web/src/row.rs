@@ -1,7 +1,9 @@
 //! Template access to the JSON objects of `docs/api.md`: lookup by dotted path, and display formatting.
 
 use quire_proto::id::ANY_ZONE;
-use quire_proto::reading::{EXTRA_COUNTERS, LIFE_COUNT_STANDS, SNMP_TOTAL_STANDS};
+use quire_proto::reading::{
+    CHECKED_SPLIT_DOES_NOT_FIT, CounterField, EXTRA_COUNTERS, LIFE_COUNT_STANDS, SNMP_TOTAL_STANDS,
+};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -22,21 +24,6 @@ pub struct MeterView {
     /// Where it was read.
     pub source: String,
 }
-
-/// Counter keys and their labels, in the order of `docs/api.md`.
-const COUNTER_LABELS: [(&str, &str); 11] = [
-    ("total", "Total"),
-    ("mono", "Monochrome"),
-    ("color", "Colour"),
-    ("prints", "Prints"),
-    ("copies", "Copies"),
-    ("faxes", "Faxes"),
-    ("scans", "Scans"),
-    ("duplex", "Two-sided"),
-    ("large", "Large format"),
-    ("large_mono", "Large format, monochrome"),
-    ("large_color", "Large format, colour"),
-];
 
 /// Keys and labels of a device's other attributes, except times and the serial number.
 const FACT_LABELS: [(&str, &str); 11] = [
@@ -61,7 +48,10 @@ fn protocol_names(via: &str) -> String {
 /// A key of `sources` in words: `counters.mono` is `Monochrome`.
 fn field_label(field: &str) -> String {
     let key = field.trim_start_matches("counters.");
-    if let Some((_, label)) = COUNTER_LABELS.iter().chain(&FACT_LABELS).find(|(known, _)| *known == key) {
+    if let Some(counter) = CounterField::from_name(key) {
+        return counter.label().to_owned();
+    }
+    if let Some((_, label)) = FACT_LABELS.iter().find(|(known, _)| *known == key) {
         return (*label).to_owned();
     }
 
@@ -186,14 +176,14 @@ impl JsonRow {
     /// A device's counters that have a value.
     pub fn meters(&self) -> Vec<MeterView> {
         let mut meters = Vec::new();
-        for (key, name) in COUNTER_LABELS {
-            let path = format!("counters.{key}");
-            if self.known(&path) {
+        for field in CounterField::ALL {
+            let path = field.path();
+            if self.known(path) {
                 meters.push(MeterView {
-                    name,
-                    value: self.number(&path),
-                    used: self.describe_usage(&format!("meters.{key}")),
-                    source: self.source(&path),
+                    name: field.label(),
+                    value: self.number(path),
+                    used: self.describe_usage(&format!("meters.{}", field.name())),
+                    source: self.source(path),
                 });
             }
         }
@@ -216,6 +206,11 @@ impl JsonRow {
             other.some("value") && matches!(other.text("why").as_str(), LIFE_COUNT_STANDS | SNMP_TOTAL_STANDS)
         });
         others
+    }
+
+    /// Whether a device's learned mono and colour meters were left out of its last reading.
+    pub fn has_unfit_split(&self) -> bool {
+        self.list("others").iter().any(|other| other.text("why") == CHECKED_SPLIT_DOES_NOT_FIT)
     }
 
     /// The text of [`MeterView::used`] for the meter at the path `meter`.

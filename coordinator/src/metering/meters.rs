@@ -27,11 +27,10 @@ mod usual_source;
 mod wraps;
 
 use quire_proto::CLUSTER_VERSION;
-use quire_proto::reading::{Counters, Reading};
+use quire_proto::reading::{CounterField, Counters, Reading};
 use quire_proto::store::{EventRow, Meter};
 
 use confirmation::{confirm_epochs, prove_jumps};
-use counters::FIELD_PATHS;
 pub(crate) use counters::metered_samples;
 pub use counters::{COUNTER_COUNT, fields, fields_mut};
 pub(crate) use thinning::advance_and_detect_turn;
@@ -106,7 +105,7 @@ pub(crate) fn samples_from<'r>(
         let (field, value) = fields[n];
         let value = value?;
 
-        let path = FIELD_PATHS[n];
+        let path = CounterField::ALL[n].path();
         let source = source_of(path).map_or("", stable_source);
         let unit = if field == TOTAL { counters.unit.as_deref().unwrap_or_default() } else { "" };
         Some(CounterSample { field, path, value, source, unit })

@@ -14,7 +14,7 @@ use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use quire_cluster::clock;
 use quire_proto::id::Millis;
-use quire_proto::reading::{Status, Supply, SupplyState};
+use quire_proto::reading::{CounterField, Status, Supply, SupplyState};
 
 use super::ConsoleState;
 use super::control::ApiError;
@@ -126,22 +126,11 @@ fn write_info(samples: &mut Samples<'_>, device: &DeviceSummary) {
 fn write_meters(samples: &mut Samples<'_>, device: &DeviceSummary) {
     let counters = &device.reading.counters;
     let unit = counters.unit.as_deref().unwrap_or_default();
-    let meters = [
-        ("total", counters.total),
-        ("mono", counters.mono),
-        ("color", counters.color),
-        ("prints", counters.prints),
-        ("copies", counters.copies),
-        ("faxes", counters.faxes),
-        ("scans", counters.scans),
-        ("duplex", counters.duplex),
-        ("large", counters.large),
-        ("large_mono", counters.large_mono),
-        ("large_color", counters.large_color),
-    ];
 
-    for (meter, value) in meters.into_iter().filter_map(|(meter, value)| Some((meter, value?))) {
-        samples.add(device, &[("meter", meter), ("unit", unit)], value);
+    for field in CounterField::ALL {
+        if let Some(value) = field.get(counters) {
+            samples.add(device, &[("meter", field.name()), ("unit", unit)], value);
+        }
     }
 }
 

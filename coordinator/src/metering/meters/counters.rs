@@ -1,67 +1,24 @@
-//! The list of counters that meters follow, and the rules for new and derived ones.
-//!
-//! Invariant: stored tallies name a counter by its position, so a new counter goes to the end.
+//! The counters that meters follow, and the rules for new and derived ones.
 
-use quire_proto::reading::Counters;
+use quire_proto::reading::{CounterField, Counters};
 use quire_proto::store::Meter;
 
 use super::{CounterSample, CounterSamples, READ_TOLERANCE, TOTAL, confirmed_state};
 use crate::version::VERSION_9;
 
 /// The number of [`fields`].
-pub const COUNTER_COUNT: usize = 11;
+pub const COUNTER_COUNT: usize = CounterField::COUNT;
 /// Cluster version 8 meters only this many of them, counted from the first.
 const VERSION_8_COUNTER_COUNT: usize = 9;
 
-/// The names of the [`fields`] in a reading's sources.
-pub(super) const FIELD_PATHS: [&str; COUNTER_COUNT] = [
-    "counters.total",
-    "counters.mono",
-    "counters.color",
-    "counters.prints",
-    "counters.copies",
-    "counters.faxes",
-    "counters.scans",
-    "counters.duplex",
-    "counters.large",
-    "counters.large_mono",
-    "counters.large_color",
-];
-
 /// The counters by the names that JSON gives them.
 pub fn fields(counters: &Counters) -> [(&'static str, Option<u64>); COUNTER_COUNT] {
-    [
-        ("total", counters.total),
-        ("mono", counters.mono),
-        ("color", counters.color),
-        ("prints", counters.prints),
-        ("copies", counters.copies),
-        ("faxes", counters.faxes),
-        ("scans", counters.scans),
-        ("duplex", counters.duplex),
-        ("large", counters.large),
-        ("large_mono", counters.large_mono),
-        ("large_color", counters.large_color),
-    ]
+    CounterField::ALL.map(|field| (field.name(), field.get(counters)))
 }
 
 /// Mutable references to the [`fields`], in the same order.
 pub fn fields_mut(counters: &mut Counters) -> [&mut Option<u64>; COUNTER_COUNT] {
-    let Counters {
-        total,
-        mono,
-        color,
-        prints,
-        copies,
-        faxes,
-        scans,
-        duplex,
-        large,
-        large_mono,
-        large_color,
-        unit: _,
-    } = counters;
-    [total, mono, color, prints, copies, faxes, scans, duplex, large, large_mono, large_color]
+    CounterField::all_mut(counters)
 }
 
 /// The samples that are metered at a committed cluster version. An upgraded node reports newer counters at

@@ -532,12 +532,6 @@ fn printer_web_page_is_the_same_counter_source_at_a_new_address() {
     );
 }
 
-#[test]
-fn counter_field_path_constants_match_the_counter_field_names() {
-    let named = fields(&Counters::default()).map(|(field, _)| format!("counters.{field}"));
-    assert_eq!(named, FIELD_PATHS);
-}
-
 proptest! {
     /// Whichever sources report in turn, and however wrong some values are, usage never decreases, and every lower
     /// value causes an event.

@@ -4,12 +4,11 @@
 //! counter is omitted rather than taken from another source; this lasts a week at most. If the usual source
 //! is merely missing, a lower value from another source counts only once a second reading confirms it.
 
-use quire_proto::reading::{AlternativeValue, Counters, Reading};
+use quire_proto::reading::{AlternativeValue, CounterField, Counters, Reading};
 use quire_proto::store::Meter;
 
 use super::{
-    CounterSample, CounterSamples, FIELD_PATHS, SOURCE_TIMEOUT_MS, TOTAL, fields_mut, is_plausible,
-    samples_of, stable_source,
+    CounterSample, CounterSamples, SOURCE_TIMEOUT_MS, TOTAL, is_plausible, samples_of, stable_source,
 };
 
 /// A counter that is to be moved to a reading's `others`. Unlike a sample, it does not borrow the reading.
@@ -132,13 +131,11 @@ fn omit(reading: &mut Reading, counter: OmittedCounter, why: &str) {
 
 fn clear_counter(counters: &mut Counters, path: &str) {
     // The unit belongs to the total.
-    if path == FIELD_PATHS[0] {
+    if path == CounterField::Total.path() {
         counters.unit = None;
     }
 
-    for (slot, slot_path) in fields_mut(counters).into_iter().zip(FIELD_PATHS) {
-        if slot_path == path {
-            *slot = None;
-        }
+    if let Some(field) = CounterField::ALL.into_iter().find(|field| field.path() == path) {
+        *field.get_mut(counters) = None;
     }
 }

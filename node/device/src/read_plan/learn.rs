@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use quire_proto::oid::Oid;
-use quire_proto::reading::{Reading, Status};
+use quire_proto::reading::{CounterField, Reading, Status};
 
-use super::counter::{CounterField, CounterTerms};
+use super::counter::CounterTerms;
 use super::{OidRole, PlannedOid};
 use crate::mib::{brand, localization, oids, supply};
 use crate::read::answers::{SnmpAnswers, number};
@@ -72,10 +72,9 @@ impl<'a> ReadPlanBuilder<'a> {
     }
 
     fn add_counters(&mut self) {
-        let mut counters = self.reading.counters.clone();
-        for (field, name) in CounterField::ALL {
-            let Some(value) = *field.get_mut(&mut counters) else { continue };
-            let source = self.reading.sources.get(name).map_or("", String::as_str);
+        for field in CounterField::ALL {
+            let Some(value) = field.get(&self.reading.counters) else { continue };
+            let source = self.reading.sources.get(field.path()).map_or("", String::as_str);
             if let Some(terms) = self.add_sum(source, value) {
                 self.fields.push((field, terms));
             }

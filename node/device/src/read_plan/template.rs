@@ -10,11 +10,11 @@ use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError, Weak};
 
 use quire_proto::convert;
 use quire_proto::oid::Oid;
-use quire_proto::reading::{AlternativeValue, Counters, Facts, Reading, Supply, Via};
+use quire_proto::reading::{AlternativeValue, CounterField, Counters, Facts, Reading, Supply, Via};
 use quire_proto::shared::{Shared, Sources};
 use quire_snmp::{PreparedRequest, SnmpRequest, ValueRef};
 
-use super::counter::{CounterField, CounterTerms};
+use super::counter::CounterTerms;
 use super::delta::ReadDelta;
 use super::{OidRole, PlannedOid};
 use crate::mib::{standard, supply, text};
@@ -199,10 +199,9 @@ impl LearntDevice {
         }
 
         // An outranked value that now equals its counter is no longer reported.
-        let counters = &mut reading.counters;
         reading.others.retain(|other| {
-            let field = CounterField::ALL.iter().find(|(_, name)| *name == other.field);
-            field.is_none_or(|(field, _)| *field.get_mut(counters) != Some(other.value))
+            let field = CounterField::ALL.iter().find(|field| field.path() == other.field);
+            field.is_none_or(|field| field.get(&reading.counters) != Some(other.value))
         });
         Some(())
     }

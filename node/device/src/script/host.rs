@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quire_proto::oid::Oid;
-use quire_proto::reading::{Condition, Reading, Status, Via};
+use quire_proto::reading::{Condition, CounterField, Reading, Status, Via};
 use quire_snmp::{OtherValue, SnmpRequest, SnmpResponse, ValueRef};
 use rhai::{Array, Blob, Dynamic, Engine, EvalAltResult, Map, Position};
 use tokio_util::sync::CancellationToken;
@@ -19,7 +19,6 @@ use super::pages::{self, Html, Xml};
 use super::sandbox::{ScriptBudget, ScriptCost, ScriptLimits};
 use super::supply_map::{integer_field, string_field, supply_from_map};
 use super::{PriorAnswers, RenderedScriptPage, ScriptDevice, ScriptPage, ScriptPageError, WebPath};
-use crate::mib::family::{COUNTERS, counter_mut};
 use crate::mib::oids;
 use crate::mib::text;
 use crate::read::answers::{SnmpAnswers, number, octets};
@@ -301,8 +300,8 @@ impl ScriptHost {
         };
         let count = count.ok_or_else(|| script_error(&format!("meter {name}: {}", problem())))?;
         let source = self.resolve_source(source)?;
-        let slot = counter_mut(&mut self.draft.counters, name).ok_or_else(|| {
-            script_error(&format!("`{name}` is not a meter: there are {}", COUNTERS.join(", ")))
+        let slot = self.draft.counters.named_mut(name).ok_or_else(|| {
+            script_error(&format!("`{name}` is not a meter: there are {}", CounterField::NAMES.join(", ")))
         })?;
 
         *slot = Some(count);
@@ -383,7 +382,7 @@ impl ScriptHost {
             "display" => draft.display = None,
             "status" => draft.status = None,
             "conditions" => draft.conditions.clear(),
-            _ => match (counter.and_then(|name| counter_mut(&mut draft.counters, name)), row) {
+            _ => match (counter.and_then(|name| draft.counters.named_mut(name)), row) {
                 (Some(slot), _) => *slot = None,
                 (None, Some(row)) => draft.supplies.retain(|supply| supply.index != row),
                 (None, None) => {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quire_proto::reading::{SupplyKind, SupplyState, Via};
+use quire_proto::reading::{CounterField, SupplyKind, SupplyState, Via};
 use quire_snmp::{Credential, Snmp, SnmpOptions};
 use tokio_util::sync::CancellationToken;
 
@@ -451,7 +451,7 @@ const MINE: &str = "1.3.6.1.4.1.99999.1.0|4|MINE0123\n1.3.6.1.4.1.99999.2.0|65|7
 /// with script code.
 #[test]
 fn operators_profile_overrides_the_values_of_every_built_in_one() {
-    let counters = crate::mib::family::COUNTERS;
+    let counters = CounterField::NAMES;
     let facts = ["model", "serial", "firmware", "asset", "display"];
     let header_lines: String = facts.map(|fact| format!("//! {fact}: E.99999.1.0\n")).concat()
         + counters.map(|counter| format!("//! {counter}: E.99999.2.0\n")).concat().as_str();
@@ -491,7 +491,7 @@ fn operators_profile_overrides_the_values_of_every_built_in_one() {
 
             let mut actual = reading.counters.clone();
             for counter in counters {
-                let value = crate::mib::family::counter_mut(&mut actual, counter).copied().flatten();
+                let value = actual.named_mut(counter).copied().flatten();
                 assert_eq!(value, Some(77), "{context}: {counter}");
             }
             assert_eq!(method == "script", reading.facts.vendor.as_deref() == Some("Mine"));

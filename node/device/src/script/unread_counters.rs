@@ -1,9 +1,8 @@
 //! Counters that a skipped profile might have set. No other source may start a meter for them.
 
-use quire_proto::reading::{AlternativeValue, Reading};
+use quire_proto::reading::{AlternativeValue, CounterField, Reading};
 
 use super::Profile;
-use crate::mib::family::{COUNTERS, counter_mut};
 
 /// The counters that a profile's code may set or forget, found by searching its source. If a name is computed, every
 /// counter that starts with its literal prefix is included.
@@ -16,7 +15,7 @@ pub(super) fn counters_of(profile: &Profile) -> impl Iterator<Item = &'static st
         })
     };
 
-    COUNTERS
+    CounterField::NAMES
         .into_iter()
         .filter(move |name| may_name("meter(", name) || may_name("forget(", &format!("counters.{name}")))
 }
@@ -34,11 +33,11 @@ pub fn omit_unread_counters(reading: &mut Reading, unread: &[&str], has_meter: i
         return;
     }
 
-    for name in COUNTERS.into_iter().filter(|name| !has_meter(name)) {
+    for name in CounterField::NAMES.into_iter().filter(|name| !has_meter(name)) {
         let field = field_of(name);
         let is_substitute = |source: &String| unread_sources.iter().any(|part| source.contains(part));
         if reading.sources.get(&field).is_some_and(is_substitute)
-            && let Some(value) = counter_mut(&mut reading.counters, name).and_then(Option::take)
+            && let Some(value) = reading.counters.named_mut(name).and_then(Option::take)
         {
             let source = reading.sources.remove(&field).unwrap_or_default();
             let why = "a profile that may give it did not finish in this read".to_owned();
@@ -62,7 +61,7 @@ mod tests {
             counters_of(&Profile::parse(&source).unwrap()).collect::<Vec<_>>()
         };
         assert_eq!(of("meter(\"scans\", 1, `/`); forget(`counters.total`);"), ["total", "scans"]);
-        assert_eq!(of("let name = `total`; meter(name, 1, `/`);"), COUNTERS);
+        assert_eq!(of("let name = `total`; meter(name, 1, `/`);"), CounterField::NAMES);
         assert!(of("// meter(`total`)\nforget(`supplies.${1}`);").is_empty());
     }
 
@@ -70,7 +69,7 @@ mod tests {
     fn counters_of_a_skipped_profile_are_omitted_unless_they_already_have_a_meter() {
         let mut standard = Reading::default();
         for (name, source) in [("total", "1.3.6.1"), ("mono", "1.3.6.1"), ("scans", "1.3.6.2")] {
-            *counter_mut(&mut standard.counters, name).unwrap() = Some(9);
+            *standard.counters.named_mut(name).unwrap() = Some(9);
             standard.sources.insert(format!("counters.{name}"), source.to_owned());
         }
 

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
+use quire_proto::reading::CounterField;
 use serde_json::Value as Json;
 
-use crate::mib::family::COUNTERS;
 use crate::mib::vendor::VENDORS;
 use crate::script::{Profile, ProfileRegistry};
 use crate::web::ews::PARSERS;
@@ -81,7 +81,7 @@ fn counters(profile: &Profile) -> Vec<String> {
         }
         is_on_pages(profile, counter).then(|| format!("{counter}†"))
     };
-    COUNTERS.into_iter().filter_map(label).collect()
+    CounterField::NAMES.into_iter().filter_map(label).collect()
 }
 
 fn join(names: &BTreeSet<&str>) -> String {

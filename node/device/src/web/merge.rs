@@ -1,11 +1,10 @@
 //! Merging of readings from several protocols: SNMP takes precedence, and web pages and IPP fill its gaps.
 
 use quire_proto::reading::{
-    AlternativeValue, Counters, Facts, LARGE_ONCE, LARGE_TWICE, Reading, SNMP_TOTAL_STANDS, Supply,
-    SupplyState,
+    AlternativeValue, CounterField, Counters, Facts, LARGE_ONCE, LARGE_TWICE, Reading, SNMP_TOTAL_STANDS,
+    Supply, SupplyState,
 };
 
-use crate::mib::family::{COUNTERS, counter_mut};
 use crate::mib::{color_split, colorants};
 
 /// Pages that a device can print between the requests of two protocols.
@@ -87,7 +86,7 @@ pub(crate) fn fill_split(into: &mut Reading, from: &Reading) {
 /// Whether mono plus colour from one source can be the parts of another source's total. An engine's total may include
 /// reports and jams, so it may be a tenth higher. The zeros of a device that is starting do not pass: meters that began
 /// with them would count its whole life as usage.
-fn is_split_of(parts: u64, total: u64) -> bool {
+pub(crate) fn is_split_of(parts: u64, total: u64) -> bool {
     parts <= total.saturating_add(MAX_PAGES_DURING_VISIT) && parts >= total - total / 10
 }
 
@@ -187,8 +186,8 @@ impl Filler<'_> {
         let ours = self.into.counters.clone();
         let takes_split = self.accept_split(had_total);
         let mut theirs = from.counters.clone();
-        for name in COUNTERS.into_iter().filter(|name| *name != "total") {
-            let Some(value) = counter_mut(&mut theirs, name).and_then(Option::take) else { continue };
+        for name in CounterField::NAMES.into_iter().filter(|name| *name != "total") {
+            let Some(value) = theirs.named_mut(name).and_then(Option::take) else { continue };
             let is_part = ours.unit == theirs.unit && ours.total.is_none_or(|total| value <= total);
             let fits = match name {
                 "scans" => true,
@@ -197,7 +196,7 @@ impl Filler<'_> {
                 _ => is_part,
             };
 
-            if let Some(slot @ None) = counter_mut(&mut self.into.counters, name).filter(|_| fits) {
+            if let Some(slot @ None) = self.into.counters.named_mut(name).filter(|_| fits) {
                 *slot = Some(value);
                 let field = format!("counters.{name}");
                 self.copy_source(&field, &field);
@@ -428,15 +427,15 @@ mod tests {
     #[test]
     fn merge_fills_every_missing_counter_from_the_web_and_records_its_source() {
         let mut web = reading(Via::Http, None, None);
-        for name in COUNTERS {
-            *counter_mut(&mut web.counters, name).unwrap() = Some(3);
+        for name in CounterField::NAMES {
+            *web.counters.named_mut(name).unwrap() = Some(3);
             web.sources.insert(format!("counters.{name}"), "/usage".to_owned());
         }
 
         let mut merged = merge(reading(Via::SnmpV2c, None, Some(6)), web, Reading::default());
 
-        for name in COUNTERS.into_iter().filter(|name| *name != "total") {
-            assert_eq!(counter_mut(&mut merged.counters, name).copied().flatten(), Some(3), "{name}");
+        for name in CounterField::NAMES.into_iter().filter(|name| *name != "total") {
+            assert_eq!(merged.counters.named_mut(name).copied().flatten(), Some(3), "{name}");
             assert_eq!(merged.sources[&format!("counters.{name}")], "/usage");
         }
     }
