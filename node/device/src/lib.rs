@@ -11,6 +11,7 @@
 //!   (`web::ipp`). `web::http` is the only client that connects to a device's web server, one device at a
 //!   time. `web::browser` renders pages that need JavaScript, and loads everything through that client.
 //! - `script` runs profile scripts, `local` finds printers attached to the node, and `router` reads routers.
+//! - `learn` writes a profile from the meters on a printer's panel.
 //!
 //! The read state machines, the MIB interpretation and the page and IPP parsers are sans-IO: they must not
 //! send, sleep or read the clock. `read::driver`, `web` and `script::live` drive them over the network.
@@ -20,6 +21,7 @@
 #[doc(hidden)]
 pub mod fuzz;
 mod json;
+pub mod learn;
 pub mod local;
 mod mib;
 mod prefetch;

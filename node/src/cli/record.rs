@@ -6,13 +6,14 @@ use std::net::SocketAddr;
 use quire_proto::address::has_hosts;
 use quire_snmp::SnmpOptions;
 
-use super::args::{RecordArgs, UsageError};
+use super::args::{RecordArgs, UsageError, WalkArgs};
 use super::secret::SecretText;
 use super::{discover, output};
 use crate::recorder::{self, RecordOptions};
 
 pub(super) async fn run(args: RecordArgs) -> anyhow::Result<()> {
-    let outcome = recorder::run(options(args)?).await?;
+    let options = RecordOptions { keep: args.keep, ..options(&args.target, args.walk)? };
+    let outcome = recorder::run(options).await?;
 
     let mut stdout = io::stdout().lock();
     stdout.write_all(outcome.text.as_bytes())?;
@@ -27,8 +28,8 @@ pub(super) async fn run(args: RecordArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn options(args: RecordArgs) -> anyhow::Result<RecordOptions> {
-    let (ip, port) = super::targets::one_device(&args.target)?;
+pub(super) fn options(target: &str, args: WalkArgs) -> anyhow::Result<RecordOptions> {
+    let (ip, port) = super::targets::one_device(target)?;
     has_hosts(ip.into()).map_err(UsageError)?;
 
     let access = args.snmp;
@@ -40,7 +41,7 @@ fn options(args: RecordArgs) -> anyhow::Result<RecordOptions> {
         peer: SocketAddr::new(ip, port.unwrap_or(access.port)),
         credentials,
         secrets,
-        keep: args.keep,
+        keep: Vec::new(),
         snmp: SnmpOptions {
             rate: args.rate,
             timeout: args.timeout,

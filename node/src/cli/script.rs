@@ -77,6 +77,7 @@ pub(super) async fn run(
         ScriptCommand::Remove { name } => {
             require_node()?.change(&format!("control/scripts/{name}/remove"), &()).await
         }
+        ScriptCommand::Learn(args) => super::learn::run(*args, format).await,
         ScriptCommand::Test { file, recording, web } => {
             let active = match data_dir {
                 Some(_) => active_profiles(&require_node()?).await?,
@@ -149,7 +150,7 @@ async fn test(
 }
 
 /// Reads a recording, and adds the device's web pages from the folder `web`.
-fn load_recording(path: &Path, web: Option<&Path>) -> anyhow::Result<Recording> {
+pub(super) fn load_recording(path: &Path, web: Option<&Path>) -> anyhow::Result<Recording> {
     let name = input_file::display_name(path);
     let bytes = input_file::read_bytes(path, MAX_RECORDING_BYTES).with_context(|| format!("read {name}"))?;
     if web.is_none() && bytes.trim_ascii().is_empty() {

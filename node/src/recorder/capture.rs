@@ -295,7 +295,7 @@ impl WalkCursor {
 }
 
 /// Returns the subtree of [`SKIPPED`] that contains an object.
-fn skipped_subtree(oid: &Oid) -> Option<&[u32]> {
+pub(super) fn skipped_subtree(oid: &Oid) -> Option<&[u32]> {
     let rest = oid.arcs().strip_prefix(ENTERPRISES)?;
     let skipped = SKIPPED.iter().find(|skipped| rest.starts_with(skipped))?;
     oid.arcs().get(..ENTERPRISES.len() + skipped.len())

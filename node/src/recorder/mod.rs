@@ -2,7 +2,7 @@
 //!
 //! `capture` reads the device as a node would and then walks it. `anonymize` decides what is written of each
 //! object, with `identifiers` for what is replaced and `vocabulary` for the texts that may stay. `snmprec` writes
-//! the lines.
+//! the lines. `learn` searches the same objects for a printer's meters.
 //!
 //! Invariant: text is written only if it is known to be harmless. Lists of the places where devices keep passwords
 //! and job names are never complete, so an unknown text is removed unless the reading depends on it.
@@ -10,6 +10,7 @@
 mod anonymize;
 mod capture;
 mod identifiers;
+mod learn;
 mod snmprec;
 mod vocabulary;
 
@@ -23,6 +24,8 @@ use quire_proto::oid::Oid;
 use quire_proto::reading::Reading;
 use quire_snmp::{Credential, Snmp, SnmpOptions, SnmpValue, Sweep, SweepEvent};
 use zeroize::Zeroizing;
+
+pub(crate) use learn::{learn_from_recording, learn_profile};
 
 /// A device's objects in the order of a walk.
 type Objects = BTreeMap<Oid, SnmpValue>;
@@ -51,8 +54,7 @@ pub(crate) struct RecordOutcome {
 
 /// Records one device. Fails if it does not answer, refuses the credentials, or stops answering during the read.
 pub(crate) async fn run(options: RecordOptions) -> anyhow::Result<RecordOutcome> {
-    let snmp = Snmp::bind(options.snmp.clone()).await.context("open the SNMP sockets")?;
-    let credential = find_credential(&snmp, &options).await?;
+    let (snmp, credential) = connect(&options).await?;
     let (objects, mut warnings) = capture::run(&snmp, options.peer, &credential).await?;
 
     // The anonymiser runs profiles, which block.
@@ -61,6 +63,13 @@ pub(crate) async fn run(options: RecordOptions) -> anyhow::Result<RecordOutcome>
 
     warnings.append(&mut outcome.warnings);
     Ok(RecordOutcome { warnings, ..outcome })
+}
+
+/// Opens the SNMP sockets, and finds the device's credential.
+pub(crate) async fn connect(options: &RecordOptions) -> anyhow::Result<(Snmp, Arc<Credential>)> {
+    let snmp = Snmp::bind(options.snmp.clone()).await.context("open the SNMP sockets")?;
+    let credential = find_credential(&snmp, options).await?;
+    Ok((snmp, credential))
 }
 
 /// Returns the first credential that the device accepts. They are tried as in a sweep.

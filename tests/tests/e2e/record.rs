@@ -192,3 +192,33 @@ fn record_command_works_with_snmpv3_and_sends_a_wrong_password_only_once() -> Re
     ensure!(snmpd.wrong_digests()? == 1, "{} wrong digests", snmpd.wrong_digests()?);
     Ok(())
 }
+
+#[test]
+#[ignore = "full tier"]
+fn script_learn_prints_a_profile_for_the_panels_meters_and_none_for_false_ones() -> Result<()> {
+    let programs = Programs::find()?;
+    let device = agent(Ipv4Addr::new(127, 71, 0, 9), &DEVICE.replace("1347.42.3.", "1347.42.7."))?;
+    let target = device.address.to_string();
+    let learn = |mono, color| {
+        programs.quire(&[
+            "script",
+            "learn",
+            &target,
+            "--community",
+            COMMUNITY,
+            "--mono",
+            mono,
+            "--color",
+            color,
+        ])
+    };
+
+    let profile = learn("49,980", "26060")?.ok()?;
+    let counters = "//! mono: E.1347.42.7.1.2.1.1.1.1\n//! color: E.1347.42.7.1.2.1.1.1.3";
+    ensure!(profile.contains(counters), "{profile}");
+    ensure!(!PRIVATE.split_whitespace().any(|private| profile.contains(private)), "{profile}");
+
+    let refused = learn("50064", "26000")?;
+    ensure!(refused.code == 1 && refused.stdout.is_empty(), "{}", refused.stderr);
+    Ok(())
+}

@@ -12,28 +12,14 @@ mod table;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_proto::oid::Oid;
-use quire_proto::reading::{Counters, EXTRA_COUNTERS, ExtraCounter};
+use quire_proto::reading::{AlternativeValue, CounterField, Counters, EXTRA_COUNTERS, ExtraCounter};
 
 pub(crate) use self::table::MAX_TABLE_ROWS;
 use self::table::{AnsweredTable, CounterTable, RowCondition, parse_names};
+use super::checked_split::SplitCheck;
 use super::oids;
 use super::vendor::{Sourced, VendorOid};
 use crate::read::answers::{SnmpAnswers, total};
-
-/// The counters of docs/api.md, by the name that profile headers, scripts and JSON use for them.
-pub(crate) const COUNTERS: [&str; 11] = [
-    "total",
-    "mono",
-    "color",
-    "prints",
-    "copies",
-    "faxes",
-    "scans",
-    "duplex",
-    "large",
-    "large_mono",
-    "large_color",
-];
 
 /// Maximum number of alternatives in one list. The longest built-in list has 6.
 const MAX_ALTERNATIVES: usize = 32;
@@ -76,6 +62,8 @@ pub(crate) struct FamilyCounters {
     /// The source of each counter, keyed as in `Reading::sources`.
     pub(crate) sources: BTreeMap<String, String>,
     pub(crate) extras: Vec<ExtraCounter>,
+    /// Mono and colour, if they wait for the family's `split_check`.
+    pub(crate) unchecked: Vec<AlternativeValue>,
 }
 
 /// The vendor objects of one device family.
@@ -102,6 +90,8 @@ pub(crate) struct FamilyObjects {
     pub(crate) life_count_is_sum: bool,
     /// The family's total is the one on the panel, so it takes precedence over prtMarkerLifeCount.
     pub(crate) total_is_billed: bool,
+    /// Mono and colour count only while they add up to the total.
+    pub(crate) split_check: Option<SplitCheck>,
     /// A total in which a large page counts once, whatever the device is set to.
     single_count: Vec<CounterSource>,
     /// The SN of an IEEE 1284 id is the serial number in hexadecimal.
@@ -150,7 +140,7 @@ fn parse_number(word: &str) -> Result<i64, String> {
 
 /// The counters that a header can name: the usual ones, then the extra ones.
 fn counter_names() -> impl Iterator<Item = &'static str> {
-    COUNTERS.into_iter().chain(EXTRA_COUNTERS.map(|(name, _)| name))
+    CounterField::NAMES.into_iter().chain(EXTRA_COUNTERS.map(|(name, _)| name))
 }
 
 fn parse_counter_name(word: &str) -> Result<&'static str, String> {
@@ -223,6 +213,7 @@ impl FamilyObjects {
             ("table", "") => self.tables.push(CounterTable::parse(value)?),
             ("confirmed", "") => self.confirmed.extend(parse_alternatives(value, parse_counter_name)?),
             ("total-unit", "") => self.total_unit = Some(value.to_owned()),
+            ("check-split", "") => self.split_check = Some(SplitCheck::parse(value)?),
             ("quirk", "") => self.parse_quirk(value)?,
             ("object-id-name", "") => {
                 let (root, cards) = value.split_once(" not ").unwrap_or((value, ""));
@@ -312,10 +303,19 @@ impl FamilyObjects {
             }
         }
 
+        let mut unchecked = Vec::new();
+        if let Some(check) = &self.split_check {
+            for field in [CounterField::Mono, CounterField::Color] {
+                unchecked.extend(
+                    found.remove(field.name()).map(|(value, source)| check.unchecked(field, value, source)),
+                );
+            }
+        }
+
         let mut counters = Counters::default();
         let mut sources = BTreeMap::new();
         for (field, (value, source)) in found {
-            if let Some(slot) = counter_mut(&mut counters, field) {
+            if let Some(slot) = counters.named_mut(field) {
                 *slot = Some(value);
                 sources.insert(format!("counters.{field}"), source);
             }
@@ -324,7 +324,7 @@ impl FamilyObjects {
             counters.unit.clone_from(&self.total_unit);
         }
 
-        FamilyCounters { counters, sources, extras }
+        FamilyCounters { counters, sources, extras, unchecked }
     }
 
     /// The value of every usual and extra counter that the device has, by name.
@@ -450,24 +450,6 @@ fn reconcile_large(found: &mut BTreeMap<&str, Sourced<u64>>) {
     if both == 0 && *large > 0 {
         found.remove("large_mono");
         found.remove("large_color");
-    }
-}
-
-/// The field that holds the counter of this name.
-pub(crate) fn counter_mut<'a>(counters: &'a mut Counters, name: &str) -> Option<&'a mut Option<u64>> {
-    match name {
-        "total" => Some(&mut counters.total),
-        "mono" => Some(&mut counters.mono),
-        "color" => Some(&mut counters.color),
-        "prints" => Some(&mut counters.prints),
-        "copies" => Some(&mut counters.copies),
-        "faxes" => Some(&mut counters.faxes),
-        "scans" => Some(&mut counters.scans),
-        "duplex" => Some(&mut counters.duplex),
-        "large" => Some(&mut counters.large),
-        "large_mono" => Some(&mut counters.large_mono),
-        "large_color" => Some(&mut counters.large_color),
-        _ => None,
     }
 }
 
@@ -617,6 +599,8 @@ mod tests {
             ("table", "values E.1.2 types E.1.3 units E.1.4"),
             ("table", "values E.1.2 kinds E.1.3"),
             ("quirk", "odd"),
+            ("check-split", "1"),
+            ("check-split", "100% for C1"),
         ] {
             assert!(family.parse_line(key, value).is_err(), "{key}: {value}");
         }

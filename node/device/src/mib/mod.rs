@@ -5,12 +5,13 @@
 //! objects that profile headers list, and `vendor` holds the brand table. `multi_device` separates printers that share
 //! one SNMP responder. `oids` names the standard objects. `localization` selects the declared character set, and
 //! `detect_charset` detects one if none is declared. `colorants` recognizes black-only devices, and `color_split`
-//! derives mono and colour counts.
+//! derives mono and colour counts. `checked_split` compares learned ones with the total.
 //!
 //! A value that the device does not report is left out, never guessed, and every value names its source.
 
 pub(super) mod alert_table;
 pub(super) mod brand;
+pub(super) mod checked_split;
 pub(super) mod classify;
 pub(super) mod color_split;
 pub(super) mod colorants;

@@ -13,14 +13,14 @@ use std::sync::Arc;
 use quire_proto::address::Mac;
 use quire_proto::oid::Oid;
 use quire_proto::reading::{
-    AlternativeValue, Condition, Counters, ExtraCounter, Facts, Reading, Status, Via,
+    AlternativeValue, Condition, CounterField, Counters, ExtraCounter, Facts, Reading, Status, Via,
 };
 use quire_snmp::ValueRef;
 
 use super::alert_table::PrtAlerts;
 use super::classify::{DeviceClass, classify_answers};
 use super::colorants::{self, ColorAbility};
-use super::family::{COUNTERS, FamilyCounters, FamilyObjects, counter_mut, distinct};
+use super::family::{FamilyCounters, FamilyObjects, distinct};
 use super::supply::{self, unit_word};
 use super::vendor::{self, Sourced, VendorOid, label};
 use super::{brand, color_split, localization, oids, text};
@@ -249,7 +249,8 @@ fn read_vendor_counters(
     let mut all_counters = Counters::default();
     let mut all_extras: Vec<ExtraCounter> = Vec::new();
     for family in families {
-        let FamilyCounters { counters, sources, mut extras } = family.read(answers);
+        let FamilyCounters { counters, sources, mut extras, unchecked } = family.read(answers);
+        reading.others.extend(unchecked);
         extras.retain(|extra| all_extras.iter().all(|known| known.name != extra.name));
         all_extras.append(&mut extras);
         fill_missing(&mut all_counters, counters);
@@ -416,12 +417,8 @@ fn fill_missing(into: &mut Counters, mut more: Counters) {
         into.unit = more.unit.take();
     }
 
-    for name in COUNTERS {
-        if let Some(known) = counter_mut(into, name)
-            && let Some(other) = counter_mut(&mut more, name)
-        {
-            *known = known.or(*other);
-        }
+    for field in CounterField::ALL {
+        *field.get_mut(into) = field.get(into).or(field.get(&more));
     }
 }
 

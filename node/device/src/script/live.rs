@@ -55,6 +55,13 @@ pub async fn apply_profiles(
 
     let credential = driver::credential_for_context(credential, &finished.plan);
     for profile in registry.matching(&finished.subject) {
+        // A split that does not fit is no failed run: a rollback would take it from the model's other printers, too.
+        if let Some(check) = &profile.family.split_check
+            && let Err(why) = check.apply(&mut reading)
+        {
+            log_failure(registry, &profile, finished.subject.family(), &peer, &why);
+        }
+
         if !profile.has_code {
             // The standard read has already requested the OIDs in this profile's header.
             registry.count_run(&profile, None);
@@ -277,6 +284,16 @@ pub(super) fn report_failure(
     why: &ScriptFailure,
 ) {
     registry.count_run(profile, Some(why));
+    log_failure(registry, profile, family, peer, why);
+}
+
+fn log_failure(
+    registry: &ProfileRegistry,
+    profile: &Profile,
+    family: &str,
+    peer: &dyn fmt::Display,
+    why: &dyn fmt::Display,
+) {
     metrics::counter!("quire_script_failures_total", "profile" => profile.name.clone()).increment(1);
 
     if registry.count_failure(profile, family) {

@@ -203,8 +203,13 @@ impl Profile {
         let mut sha256 = [0; 32];
         sha256.copy_from_slice(digest(&SHA256, source.as_bytes()).as_ref());
 
+        let name = name.ok_or(ProfileParseError::Missing("name"))?;
+        if let Some(check) = &mut family.split_check {
+            check.profile.clone_from(&name);
+        }
+
         Ok(Profile {
-            name: name.ok_or(ProfileParseError::Missing("name"))?,
+            name,
             version: version.ok_or(ProfileParseError::Missing("version"))?,
             priority,
             source: source.into(),

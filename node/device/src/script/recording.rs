@@ -31,7 +31,17 @@ pub struct Recording {
     pages: Arc<BTreeMap<String, String>>,
 }
 
+impl From<BTreeMap<Oid, SnmpValue>> for Recording {
+    fn from(objects: BTreeMap<Oid, SnmpValue>) -> Recording {
+        Recording { objects: Arc::new(objects), pages: Arc::default() }
+    }
+}
+
 impl Recording {
+    pub fn objects(&self) -> &BTreeMap<Oid, SnmpValue> {
+        &self.objects
+    }
+
     /// Parses the lines of an `.snmprec` file (`OID|TAG|VALUE`), or the output of `snmpwalk -m '' -Onx
     /// --hexOutputLength=0`. Other lines are skipped.
     pub fn parse(text: &str) -> Recording {
@@ -244,8 +254,11 @@ pub fn dry_run(
     let prior = PriorAnswers::of(&finished);
     let mut reading = finished.reading.map(|reading| *reading);
     let mut runs = Vec::new();
-    let mut run = |profile: &Profile, before: &Reading, prior: PriorAnswers| {
-        let run = sandbox::run(profile, before, prior, Box::new(recording.clone()), limits, stop);
+    let mut run = |profile: &Profile, before: &mut Reading, prior: PriorAnswers| {
+        let misfit = profile.family.split_check.as_ref().and_then(|check| check.apply(before).err());
+        let mut run = sandbox::run(profile, before, prior, Box::new(recording.clone()), limits, stop);
+        run.log.extend(misfit.map(|why| format!("the split is left out: {why}")));
+
         let result = run.result.as_ref().map(drop).map_err(Clone::clone);
         runs.push(DryRunEntry { name: profile.name.clone(), result, cost: run.cost, log: run.log });
         run.result.ok()
@@ -268,7 +281,7 @@ pub fn dry_run(
             continue;
         }
 
-        let found = run(reader, &Reading::default(), PriorAnswers::default());
+        let found = run(reader, &mut Reading::default(), PriorAnswers::default());
         let Some(found) = found.and_then(|found| page_readers::accept(reader, found)) else { continue };
         match &mut reading {
             Some(reading) if !lacks_essentials(reading) => fill_split(reading, &found),

@@ -1,4 +1,4 @@
-//! The clap definition of the options of `quire discover` and `quire record`.
+//! The clap definition of the options of `quire discover`, `quire record` and `quire script learn`.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -7,7 +7,9 @@ use std::time::Duration;
 use clap::builder::{PossibleValue, TypedValueParser};
 use clap::{Arg, Args, Command};
 use quire_coordinator::settings::PRINTING_PORTS;
-use quire_proto::input::{parse_auth_protocol, parse_duration, parse_key_extension, parse_priv_protocol};
+use quire_proto::input::{
+    parse_auth_protocol, parse_count, parse_duration, parse_key_extension, parse_priv_protocol,
+};
 use quire_proto::oid::Oid;
 use quire_proto::usm::{AuthProtocol, KeyExtension, PrivProtocol};
 
@@ -88,11 +90,36 @@ pub(crate) struct RecordArgs {
     /// The device: 10.1.0.5 or a host name, with an optional :PORT
     #[arg(value_name = "TARGET")]
     pub(crate) target: String,
-    #[command(flatten)]
-    pub(crate) snmp: SnmpAccessArgs,
     /// Keep the texts below this OID, which are otherwise removed; known identifiers are still replaced. Repeatable
     #[arg(long, value_name = "OID")]
     pub(crate) keep: Vec<Oid>,
+    #[command(flatten)]
+    pub(crate) walk: WalkArgs,
+}
+
+/// `quire script learn`.
+#[derive(Debug, Args)]
+pub(crate) struct LearnArgs {
+    /// The printer: 10.1.0.5 or a host name, with an optional :PORT
+    pub(crate) address: Option<String>,
+    /// The printer's SNMP answers, from `quire record`, instead of its address
+    #[arg(long, value_name = "FILE", conflicts_with = "address")]
+    pub(crate) recording: Option<PathBuf>,
+    /// All monochrome pages, from the printer's counter page
+    #[arg(long, value_parser = parse_count, value_name = "N")]
+    pub(crate) mono: u64,
+    /// All colour pages, from the same page
+    #[arg(long, alias = "colour", value_parser = parse_count, value_name = "N")]
+    pub(crate) color: u64,
+    #[command(flatten)]
+    pub(crate) walk: WalkArgs,
+}
+
+// How to walk one device.
+#[derive(Debug, Args)]
+pub(crate) struct WalkArgs {
+    #[command(flatten)]
+    pub(crate) snmp: SnmpAccessArgs,
     /// Packets a second; 0 is unlimited
     #[arg(long, default_value_t = 500, value_name = "PPS")]
     pub(crate) rate: u32,

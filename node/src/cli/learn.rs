@@ -1,0 +1,35 @@
+//! The `quire script learn` command: prints a profile for the model whose panel shows the given meters.
+
+use quire_device::learn::PanelMeters;
+use quire_device::script::ProfileRegistry;
+
+use super::args::{LearnArgs, UsageError};
+use super::output::{self, OutputFormat};
+use super::{record, script};
+use crate::recorder;
+
+pub(super) async fn run(args: LearnArgs, format: OutputFormat) -> anyhow::Result<()> {
+    let panel = PanelMeters { mono: args.mono, color: args.color };
+    let profiles = ProfileRegistry::built_in();
+
+    let learned = match (args.recording, args.address) {
+        (Some(path), _) => {
+            recorder::learn_from_recording(&script::load_recording(&path, None)?, &profiles, panel).await?
+        }
+        (None, Some(address)) => {
+            let options = record::options(&address, args.walk)?;
+            let (snmp, credential) = recorder::connect(&options).await?;
+            recorder::learn_profile(&snmp, options.peer, &credential, &profiles, panel).await?
+        }
+        (None, None) => {
+            return Err(UsageError("name a printer's address, or --recording FILE".to_owned()).into());
+        }
+    };
+
+    output::object(format, &learned, learned.source.trim_end())?;
+    output::print_note(&format!(
+        "this profile reads {} mono and {} colour pages of {}. Save it, and add it with `quire script put FILE`",
+        learned.mono.value, learned.color.value, learned.total
+    ));
+    Ok(())
+}
