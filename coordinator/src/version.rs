@@ -33,5 +33,6 @@ pub const VERSION_13: u32 = 13;
 
 /// Release 0.7.0. Adds blocks (`network::block`), `discovery.ping`, the time at which a unit was first granted, and the log
 /// index of the latest change of a route. Also adds retention cursors, each face's months, and the problems, backups and
-/// progress that nodes report.
+/// progress that nodes report. For the console, it adds replicated logins, the subjects of audit rows, each unit's number of
+/// expired devices, and `DismissConnectPrompt`.
 pub const VERSION_14: u32 = 14;

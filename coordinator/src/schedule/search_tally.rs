@@ -8,6 +8,7 @@ use std::ops::AddAssign;
 use quire_proto::store::{AddressOutcome, SweepMark, UnitRow};
 
 use crate::network::block::Block;
+use crate::store::rows;
 
 /// A range's part of [`SearchTally::probed`] once all its addresses have had their first probe.
 pub const PROBED_RANGE: u64 = 256;
@@ -32,7 +33,7 @@ impl SearchTally {
     pub fn of_row(row: &UnitRow) -> SearchTally {
         match Block::of(row) {
             Some(block) => block.rowless().iter().map(|octet| SearchTally::of_range(&block, octet)).sum(),
-            None => SearchTally::new(probed_part(row), is_live(row), row.devices.into()),
+            None => SearchTally::new(probed_part(row), is_live(row), rows::active_devices_in(row).into()),
         }
     }
 

@@ -18,6 +18,7 @@ use crate::calendar::Schedule;
 use crate::discovery::networks::network_name;
 use crate::network::block;
 use crate::settings::{DiscoverySettings, Segment};
+use crate::store::rows;
 
 /// A searched network. They sort by zone and address.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -197,7 +198,7 @@ impl UnitTotals {
 
         UnitShare {
             node: NodeId(row.node),
-            devices: row.devices,
+            devices: rows::active_devices_in(row),
             failures: row
                 .last_sweep_has_failures
                 .then(|| fnv1a(row.last_sweep.iter().flat_map(prost::Message::encode_to_vec))),

@@ -9,7 +9,7 @@
 //! - `retire` retires a device.
 //! - `job_dedup` makes retried jobs idempotent.
 //! - `timeline` records changes of the leader and of units' owners.
-//! - `tokens` creates API tokens, and revokes tokens.
+//! - `tokens` creates API tokens, and revokes tokens. `logins` has the console's links and sessions.
 //!
 //! Invariant: only [`apply`] writes tables, and only from the log. It is a function of the tables, the log
 //! index and the command, which carries the time. A rejected command is a normal outcome; an error means that
@@ -34,6 +34,7 @@
 
 mod blocks;
 pub(crate) mod job_dedup;
+pub mod logins;
 mod members;
 mod plan;
 pub(crate) mod prefetch;
@@ -52,8 +53,8 @@ use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
-    Ack, Ask, Bootstrap, Claim, Command, CreateToken, DeviceRow, Enroll, ForgetReaches, Link, Meta, Outcome,
-    PutUpstreamIdentities, SetUpstreamMode, TokenRow,
+    Ack, Ask, AuditRow, Bootstrap, Claim, Command, CreateToken, DeviceRow, DismissConnectPrompt, Enroll,
+    ForgetReaches, Link, Meta, Outcome, PutUpstreamIdentities, SetUpstreamMode, TokenRow,
 };
 #[cfg(test)]
 use quire_proto::store::{Join, Member, Plan, Releases, RemoveMember, UnitRow, UpdateMember};
@@ -65,10 +66,10 @@ use crate::planner::{cost, unit_probes};
 use crate::raft::{admission, divergence, rotation, upgrade};
 use crate::schedule::{coverage, usm_refusals};
 use crate::store::events::{self, IdAllocator};
-use crate::store::outcome::{audit, changed, refuse, rejected};
+use crate::store::outcome::{audit, audit_with_subject, changed, refuse, rejected};
 use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt};
-use crate::store::{address_index, retention};
+use crate::store::{address_index, expired_count, retention};
 use crate::upstream::{alert_updates, device_updates, outbox, resume};
 use crate::{alert, profile};
 
@@ -157,6 +158,8 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
             crate::exposure::apply::record_checks(tables, led_at_ms, checks)?
         }
         Some(Kind::RevokeToken(revoke)) => tokens::revoke(tables, index, at_ms, revoke)?,
+        Some(Kind::MergeLogins(changes)) => logins::apply(tables, changes)?,
+        Some(Kind::DismissConnectPrompt(dismiss)) => dismiss_connect_prompt(tables, index, at_ms, dismiss)?,
         Some(Kind::Trial(trial)) => {
             plan::ensure_row(tables, &trial.unit, led_at_ms)?;
             coverage::apply_trial(tables, trial)?
@@ -215,6 +218,10 @@ fn apply_upgrade(
     let old_version = rows::meta(tables)?.cluster_version;
     let answer = upgrade::apply(tables, index, at_ms, to)?;
     crate::identity::faces::relink::after_upgrade(tables, &mut IdAllocator::new(index, at_ms), old_version)?;
+
+    // The count must come after the changes of the relinked devices, or it would include those twice.
+    address_index::update(tables)?;
+    expired_count::after_upgrade(tables, old_version)?;
     Ok(answer)
 }
 
@@ -336,6 +343,8 @@ fn apply_enroll(
     resume::handle_enroll(tables, &meta, enroll)?;
 
     meta.upstream = Some(Enroll { identities: Vec::new(), ..enroll.clone() });
+    // If a restore loses this connection, the console must say so.
+    meta.connect_prompt_dismissed = false;
     alert_updates::announce_all_open(tables, &mut meta)?;
     device_updates::start_resync(tables, &mut meta)?;
     rows::put_meta(tables, &meta);
@@ -385,6 +394,8 @@ fn forget_reaches(tables: &mut Overlay<'_>, forget: &ForgetReaches) -> Result<An
 
 /// Applies a one-time request of an operator or the Web Admin, and records it in the audit log.
 fn apply_ask(tables: &mut Overlay<'_>, index: u64, at_ms: u64, ask: &Ask) -> Result<Outcome, TableError> {
+    let mut row = AuditRow { at_ms, by: ask.by.clone(), ..AuditRow::default() };
+
     let what = match &ask.what {
         Some(AskWhat::SweepSegment(segment)) => {
             let is_for_all = segment.is_empty();
@@ -401,6 +412,7 @@ fn apply_ask(tables: &mut Overlay<'_>, index: u64, at_ms: u64, ask: &Ask) -> Res
             if is_for_all {
                 segments::explore_again(tables, index, at_ms)?;
             }
+            row.network.clone_from(segment);
             lookup::sweep_requested(unit_count)
         }
         Some(AskWhat::ReadDevice(id)) => {
@@ -416,6 +428,7 @@ fn apply_ask(tables: &mut Overlay<'_>, index: u64, at_ms: u64, ask: &Ask) -> Res
             "asked for an exploration of links and routers".into()
         }
         Some(AskWhat::Bundle(_)) => "asked for a support bundle".into(),
+        Some(AskWhat::LearnMeters(id)) => format!("asked to learn the meters of device {id}").into(),
         Some(AskWhat::RefuseJob(why)) => {
             audit(tables, index, at_ms, &ask.by, format!("refused a job: {why}"));
             return Ok(rejected(why.as_str()));
@@ -429,7 +442,7 @@ fn apply_ask(tables: &mut Overlay<'_>, index: u64, at_ms: u64, ask: &Ask) -> Res
         None => return Ok(rejected(message::unknown_request("request"))),
     };
 
-    audit(tables, index, at_ms, &ask.by, what.text.clone());
+    audit_with_subject(tables, index, AuditRow { what: what.text.clone(), ..row })?;
     Ok(changed(what))
 }
 
@@ -444,6 +457,20 @@ fn set_upstream_mode(
     rows::put_meta(tables, &meta);
 
     audit(tables, index, at_ms, &mode.by, format!("set the upstream mode to `{}`", mode.mode));
+    Ok(Answer::Done(true))
+}
+
+fn dismiss_connect_prompt(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    at_ms: u64,
+    dismiss: &DismissConnectPrompt,
+) -> Result<Answer, TableError> {
+    let mut meta = rows::meta(tables)?;
+    meta.connect_prompt_dismissed = true;
+    rows::put_meta(tables, &meta);
+
+    audit(tables, index, at_ms, &dismiss.by, "dismissed the advice to connect to a Web Admin".to_owned());
     Ok(Answer::Done(true))
 }
 

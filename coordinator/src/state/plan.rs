@@ -168,19 +168,25 @@ pub(super) fn release_units(tables: &mut Overlay<'_>, releases: &Releases) -> Re
 /// Counts the devices that new units already have: a network that was removed from the settings and added again keeps
 /// its devices.
 fn count_devices(tables: &mut Overlay<'_>, new_units: &[UnitId]) -> Result<(), TableError> {
+    let counts_expired = rows::meta(tables)?.cluster_version >= VERSION_14;
+
     for id in new_units {
         let Some(prefix) = id.prefix() else { continue };
 
         let mut devices = 0;
+        let mut expired = 0;
         rows::devices_in(tables, id.zone(), prefix, |device| {
-            devices += u32::from(device.unit == id.as_str());
+            if device.unit == id.as_str() {
+                devices += 1;
+                expired += u32::from(counts_expired && device.expired_at_ms > 0);
+            }
             true
         })?;
 
         if devices > 0
             && let Some(row) = rows::unit(tables, id)?
         {
-            tables.put(Table::Units, id.as_str().as_bytes(), &UnitRow { devices, ..row });
+            tables.put(Table::Units, id.as_str().as_bytes(), &UnitRow { devices, expired, ..row });
         }
     }
     Ok(())

@@ -3,13 +3,13 @@
 //! The command carries every value that `apply` needs, so the settings are never parsed here.
 
 use ipnet::IpNet;
-use quire_proto::store::PutSettings;
 use quire_proto::store::outcome::Result as Answer;
+use quire_proto::store::{AuditRow, PutSettings};
 
 use crate::privacy::PrivacyMask;
 use crate::raft::rotation;
 use crate::settings::{PrivacySettings, Settings, assign_credential_numbers, history};
-use crate::store::outcome::{audit, refuse};
+use crate::store::outcome::{audit_with_subject, refuse};
 use crate::store::rows;
 use crate::store::settings_text::{self, SealedSettings};
 use crate::store::tables::{Overlay, Table, TableError};
@@ -80,6 +80,14 @@ pub(crate) fn put_settings(
         }
     }
 
-    audit(tables, index, at_ms, &settings.by, "applied settings".to_owned());
+    let row = AuditRow {
+        at_ms,
+        by: settings.by.clone(),
+        what: "applied settings".to_owned(),
+        settings_version: history::current_version(&meta),
+        settings_changes: settings.what.clone(),
+        ..AuditRow::default()
+    };
+    audit_with_subject(tables, index, row)?;
     Ok(Answer::Done(true))
 }

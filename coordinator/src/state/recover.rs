@@ -16,7 +16,7 @@ use crate::metering::expiry;
 use crate::raft::history::base_of;
 pub use crate::raft::history::next_base;
 use crate::raft::{admission, rotation};
-use crate::state::tokens;
+use crate::state::{logins, tokens};
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError};
@@ -63,6 +63,7 @@ pub(crate) fn apply(
     rotation::handle_member_removed(tables)?;
     forget_other_nodes_reach(tables, keep)?;
     tokens::revoke_unused_join_tokens(tables)?;
+    logins::end_committed(tables)?;
     admission::update(tables, |row| row.may_return.clear())?;
 
     meta.outbox_base = recover.base;

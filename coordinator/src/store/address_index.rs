@@ -6,11 +6,12 @@
 use bytes::Bytes;
 use prost::Message as _;
 
+use crate::store::expired_count;
 use crate::store::projection::DeviceAddressView;
 use crate::store::rows::address_index_key;
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _};
 
-/// Brings [`Table::Places`] up to date with the devices written since the last call.
+/// Brings [`Table::Places`] and the counts of expired devices up to date with the devices written since the last call.
 pub(crate) fn update(tables: &mut Overlay<'_>) -> Result<(), TableError> {
     for (id, before) in tables.take_changed_devices()? {
         let after = tables.get(Table::Devices, &id)?;
@@ -21,9 +22,11 @@ pub(crate) fn update(tables: &mut Overlay<'_>) -> Result<(), TableError> {
         }
 
         if let Some(location) = before {
+            expired_count::adjust(tables, &location, -1)?;
             tables.delete(Table::Places, &index_key(&location, &id));
         }
         if let Some(location) = after {
+            expired_count::adjust(tables, &location, 1)?;
             tables.put_bytes(Table::Places, &index_key(&location, &id), id);
         }
     }

@@ -7,6 +7,7 @@
 //! - `ranges` finds address ranges, also those that have no row.
 //! - `write_layer` holds the writes that are on their way to disk.
 //! - `address_index` is the index of devices by address, and `reading_index` that of readings by device.
+//! - `expired_count` counts each unit's expired devices.
 //! - `packed_readings` stores old readings as differences, which `patch` computes.
 //! - `events` stores device events, and `retention` supplies the time by which old rows are dropped.
 //! - `retention_cursor` lets scans begin after the rows that were dropped.
@@ -18,6 +19,7 @@
 pub(crate) mod address_index;
 pub mod alert_keys;
 pub(crate) mod events;
+pub(crate) mod expired_count;
 pub(crate) mod outcome;
 pub mod packed_readings;
 pub mod patch;

@@ -10,7 +10,7 @@ use quire_proto::store::{AuditRow, Outcome};
 
 use super::rows::{self, number_key};
 use super::tables::{Overlay, Table, TableError, TableRead};
-use crate::version::VERSION_11;
+use crate::version::{VERSION_11, VERSION_14};
 
 pub(crate) fn refuse(why: impl Into<String>) -> Answer {
     Answer::Rejected(why.into())
@@ -40,5 +40,23 @@ pub(crate) fn storable_code(
 
 /// Writes the audit log's line for the log entry at `index`.
 pub(crate) fn audit(tables: &mut Overlay<'_>, index: u64, at_ms: u64, by: &str, what: String) {
-    tables.put(Table::Audit, &number_key(index), &AuditRow { at_ms, by: by.to_owned(), what });
+    tables.put(
+        Table::Audit,
+        &number_key(index),
+        &AuditRow { at_ms, by: by.to_owned(), what, ..AuditRow::default() },
+    );
+}
+
+/// Like [`audit`], for a row that names its subject. That is left out until all members can store it.
+pub(crate) fn audit_with_subject(
+    tables: &mut Overlay<'_>,
+    index: u64,
+    row: AuditRow,
+) -> Result<(), TableError> {
+    if rows::meta(tables)?.cluster_version < VERSION_14 {
+        audit(tables, index, row.at_ms, &row.by, row.what);
+    } else {
+        tables.put(Table::Audit, &number_key(index), &row);
+    }
+    Ok(())
 }

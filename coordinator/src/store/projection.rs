@@ -10,13 +10,17 @@ use prost::Message;
 use quire_proto::reading::Counters;
 use quire_proto::{origin, reading_wire as wire};
 
-/// The zone and address of a `store::DeviceRow`. The strings stay bytes, so nothing is copied.
+/// The indexed fields of a `store::DeviceRow`. The strings stay bytes, so nothing is copied.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct DeviceAddressView {
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) unit: Bytes,
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) zone: Bytes,
     #[prost(bytes = "bytes", tag = "4")]
     pub(crate) address: Bytes,
+    #[prost(uint64, tag = "36")]
+    pub(crate) expired_at_ms: u64,
 }
 
 /// The fields of a `store::DeviceRow` that show whether a reading can take the identity fast path.

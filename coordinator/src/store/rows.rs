@@ -239,6 +239,11 @@ pub fn active_device_count(meta: &Meta) -> u64 {
     meta.devices.saturating_sub(meta.expired)
 }
 
+/// Like [`active_device_count`], for one unit.
+pub fn active_devices_in(unit: &UnitRow) -> u32 {
+    unit.devices.saturating_sub(unit.expired)
+}
+
 /// The prefixes that the settings exclude.
 pub(crate) fn excluded_prefixes(meta: &Meta) -> Vec<IpNet> {
     meta.exclude.iter().filter_map(|prefix| prefix.parse().ok()).collect()

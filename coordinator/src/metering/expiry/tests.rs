@@ -11,12 +11,13 @@ use quire_proto::store::command::Kind;
 use quire_proto::store::observation::What;
 use quire_proto::store::{
     Ack, Bootstrap, Claim, Command, Enroll, Grant, Member, Observation, OutboxEntry, Plan, PutSettings,
-    Reach, Record, Recover, ReportReach, RetireDevice, Silence,
+    Reach, Record, Recover, ReportReach, RetireDevice, Silence, Upgrade,
 };
 
 use super::*;
 use crate::state;
 use crate::store::tables::{MemoryTables, RawRow};
+use crate::version::{VERSION_13, VERSION_14};
 
 const UNIT: &str = "hq:10.0.0.0/24";
 const LIMIT: u64 = 60_000;
@@ -180,6 +181,36 @@ fn long_unread_device_expires_and_comes_back_with_the_same_id() {
     let events: Vec<EventRow> = world.tables.all(Table::Events, &[]).unwrap();
     assert_eq!(events.iter().map(|event| event.kind.as_str()).collect::<Vec<_>>(), ["expired", "came-back"]);
     assert_eq!(rows::meta(&world.tables).unwrap().events, 2);
+}
+
+#[test]
+fn retired_device_leaves_its_units_count_from_version_14_until_it_answers_again() {
+    let mut world = ready();
+    world.tables.change(|tables| {
+        let meta = Meta { cluster_version: VERSION_13, ..rows::meta(tables).unwrap() };
+        rows::put_meta(tables, &meta);
+        for member in rows::members(tables).unwrap() {
+            let upgraded = Member { cluster_version: VERSION_14, ..member };
+            tables.put(Table::Members, &number_key(upgraded.id), &upgraded);
+        }
+    });
+    let retire = Kind::RetireDevice(RetireDevice { device: world.device().id, by: "operator".into() });
+    let active = |world: &ExpiryFixture| rows::active_devices_in(&rows::units(&world.tables).unwrap()[0]);
+
+    world.apply(retire.clone());
+    assert_eq!(active(&world), 1, "as release 0.6.0 applies it");
+    world.apply(Kind::Upgrade(Upgrade { version: VERSION_14 }));
+    assert_eq!(active(&world), 0);
+
+    world.renew(world.claim, 1_000, true);
+    world.read();
+    assert_eq!(active(&world), 1);
+    world.apply(retire);
+    assert_eq!(active(&world), 0);
+
+    world.apply(Kind::Plan(Plan { claim: world.claim, grants: vec![], drop_units: vec![UNIT.into()] }));
+    world.grant(1);
+    assert_eq!(active(&world), 0, "after its network was removed and added again");
 }
 
 #[test]
