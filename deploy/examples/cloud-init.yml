@@ -1,11 +1,16 @@
 #cloud-config
 # The same user data for every VM of a site. Each needs a host name of its own, which becomes its node's name.
 # Replace the name, the addresses, the package's URL and the two secrets. Whoever can read this file can join the cluster.
+#
+# To open the console from your PC, run `ssh -L 7480:127.0.0.1:7480 10.0.0.11`, and in that shell `sudo quire login-link`.
+# Open the link in the PC's browser. The login holds on every VM.
 write_files:
   - path: /etc/quire/node.env
     permissions: "0600"
     content: |
       QUIRE_LOGIN=1
+      # To reach the console without SSH, enable this line and allow TCP 7480. It is plain HTTP, for trusted networks or a TLS proxy.
+      #QUIRE_CONSOLE=0.0.0.0:7480
       QUIRE_CLUSTER="Acme Berlin"
       QUIRE_PEERS=10.0.0.11,10.0.0.12,10.0.0.13
       QUIRE_SECRET=@/etc/quire/secret

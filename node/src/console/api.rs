@@ -34,7 +34,7 @@ use super::devices::{__path_list_events, list_events};
 use super::listing::{TableListing, list_response, order};
 use super::objects::{
     AlertObject, AuditEntryObject, DeviceObject, MemberObject, NetworkObject, ReachabilityObject,
-    ReadingObject, StatusObject, UnitObject, why_not_ready,
+    ReadingObject, StatusObject, UnitObject, audit_phrases, decode, why_not_ready,
 };
 use super::segments::{self, SegmentObject};
 use super::{ConsoleState, device_metrics, devices, why};
@@ -307,8 +307,10 @@ async fn list_alerts(State(state): State<Arc<ConsoleState>>, headers: HeaderMap)
 #[utoipa::path(get, path = "/api/v1/audit", tag = "cluster", operation_id = "list_audit",
     responses((status = 200, description = "Entries, oldest first", body = [AuditEntryObject])))]
 async fn audit(State(state): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
-    TableListing::new(&state.cluster, Table::Audit, &headers, |key, row, _| {
-        Some(AuditEntryObject::new(key, row))
+    TableListing::of_stored_rows(&state.cluster, Table::Audit, &headers, |view, key, stored, names| {
+        let row = decode(Table::Audit, stored)?;
+        let phrases = audit_phrases(view, names, &row)?;
+        Ok(Some(AuditEntryObject::new(key, row).with_names(&phrases)))
     })
     .respond()
 }

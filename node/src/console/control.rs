@@ -240,7 +240,7 @@ fn count_progress(units: &[UnitRow], discovery: &DiscoverySettings, quorum: bool
     let ranges = |units: Vec<&UnitRow>| units.into_iter().map(block::range_count).sum::<u64>() as usize;
 
     let counts = units.iter().map(SearchCounts::of_row).fold(SearchCounts::default(), SearchCounts::plus);
-    let printers = units.iter().map(|unit| u64::from(unit.devices)).sum();
+    let printers = units.iter().map(|unit| u64::from(rows::active_devices_in(unit))).sum();
     SweepReply {
         due: SweepsObject::new(due, discovery, quorum).with_summary(counts, printers, quorum),
         swept: ranges(swept),

@@ -109,12 +109,23 @@ impl DeviceSummary {
             text.add(&self.zone);
         }
 
+        // Its last status and supplies are out of date.
+        if self.is_expired {
+            text.add(self.status_word());
+            return text.finish();
+        }
+
         text.add(self.status.map_or(NOT_REPORTED, Status::word));
         self.reading.conditions.iter().for_each(|condition| text.add(condition.word()));
         for supply in &self.reading.supplies {
             text.add_supply(&supply.name, supply.kind.word(), supply.state.word());
         }
         text.finish()
+    }
+
+    /// Returns the status by which lists filter.
+    pub(super) fn status_word(&self) -> &'static str {
+        if self.is_expired { "retired or expired" } else { self.status.unwrap_or(Status::Unknown).word() }
     }
 
     /// Returns the vendor, or an empty string.

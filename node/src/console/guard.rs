@@ -3,13 +3,14 @@
 //! Pages can be viewed without a login only if the console listens on loopback without `--login`; there, a request that
 //! names another host is refused. Acting needs an operator's login everywhere, and the API always needs a login.
 
+mod session_files;
 pub(super) mod sessions;
 
 use axum::http::HeaderMap;
 use quire_cluster::clock;
 use quire_coordinator::store::tables::{Table, TableRead, TableReadExt as _};
 use quire_proto::id::Millis;
-use quire_proto::store::ApiTokenRow;
+use quire_proto::store::{ApiTokenRow, ConsoleLogin};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
@@ -80,16 +81,28 @@ impl ConsoleState {
     /// Returns the caller that the request's session or token identifies, if that is valid.
     pub(super) fn authenticate(&self, headers: &HeaderMap) -> Option<Caller> {
         // A bearer token takes precedence over a session cookie.
-        let secret = match bearer(headers) {
+        let session = match bearer(headers) {
             Some(_) => None,
-            None => cookie(headers, self.sessions.cookie_name()),
+            None => self.sessions_of(headers).pop(),
         };
-        let Some(session) = secret.and_then(|secret| self.sessions.find(secret, clock::now())) else {
-            return authenticate_token(&self.cluster.view(), headers);
-        };
+        let Some((_, session)) = session else { return authenticate_token(&self.cluster.view(), headers) };
 
-        let login = LoginKind::Session(session.id().to_owned());
-        Some(Caller { role: session.role, by: format!("console, {}", session.name), login, local: false })
+        let role = TokenRole::from_word(&session.role)?;
+        let login = LoginKind::Session(sessions::id_of(&session).to_owned());
+        Some(Caller { role, by: format!("console, {}", session.name), login, local: false })
+    }
+
+    /// Returns the valid sessions in the request's cookies, each with the name of its cookie.
+    pub(super) fn sessions_of<'h>(&self, headers: &'h HeaderMap) -> Vec<(&'h str, ConsoleLogin)> {
+        let valid = self.sessions.list(clock::now()).unwrap_or_default();
+
+        let offered = cookies(headers).filter(|(name, _)| name.starts_with(sessions::COOKIE_PREFIX));
+        let found = offered.filter_map(|(name, secret)| {
+            let secret_sha256 = sessions::hash(secret);
+            let session = valid.iter().find(|session| session.secret_sha256 == secret_sha256)?;
+            Some((name, session.clone()))
+        });
+        found.collect()
     }
 }
 
@@ -128,8 +141,13 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
 }
 
 fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+    cookies(headers).find(|(other, _)| *other == name).map(|(_, value)| value)
+}
+
+/// The names and values of the request's cookies.
+fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
     let lines = headers.get_all("cookie").iter().filter_map(|line| line.to_str().ok());
-    lines.flat_map(|line| line.split(';')).find_map(|pair| pair.trim().strip_prefix(name)?.strip_prefix('='))
+    lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='))
 }
 
 pub(super) fn header_text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {

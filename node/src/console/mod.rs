@@ -114,7 +114,11 @@ pub(crate) async fn serve(
     }
 
     let stop = state.stop.clone();
-    quire_web::serve(LimitedListener::new(listener, MAX_CONSOLE_CONNECTIONS), router(state), stop).await;
+    let listener = LimitedListener::new(listener, MAX_CONSOLE_CONNECTIONS);
+    tokio::select! {
+        () = quire_web::serve(listener, router(Arc::clone(&state)), stop) => {}
+        () = state.sessions.keep_replicating() => {}
+    }
     Ok(())
 }
 

@@ -184,6 +184,7 @@ fn router(state: Arc<SetupState>) -> Router {
         .merge(pages::asset_routes())
         .fallback(other_path)
         .layer(DefaultBodyLimit::max(pages::MAX_FORM_BYTES))
+        .layer(middleware::from_fn(quire_web::notice::show))
         .layer(middleware::from_fn(quire_web::csrf::reject_cross_site))
         .layer(middleware::map_response(pages::add_security_headers))
         .with_state(state)
@@ -296,7 +297,7 @@ async fn attempt(state: Arc<SetupState>, fields: SetupForm, proto: Option<String
     let started = progress.start_node(start, &cluster).await;
     let result = match &started {
         Ok(cluster) => {
-            let logins = ConsoleSessions::open(data_dir, cluster.me());
+            let logins = ConsoleSessions::open(data_dir, cluster);
             let secret = logins.start(&fields.person, TokenRole::Admin, clock::now());
             secret.map(|secret| logins.cookie(&secret, proto.as_deref())).map_err(|error| error.to_string())
         }
@@ -315,11 +316,11 @@ fn describe_open_error(error: &OpenError) -> String {
     match error {
         OpenError::Token(_) => "The line is cut off or mistyped. Copy all of it again.".to_owned(),
         OpenError::WrongAuthority(member) => {
-            format!("{member} is not in the cluster that made this line. {NEW_LINE}")
+            format!("Join line: {member} is not in the cluster that made this line. {NEW_LINE}")
         }
         OpenError::NoMember(member, why) => {
             format!(
-                "No node answers at {member} ({why}). Check that it runs, and that firewalls allow TCP to that port."
+                "Join line: No node answers at {member} ({why}). Check that it runs, and that firewalls allow TCP to that port."
             )
         }
         OpenError::Refused(why) if why.contains("--name") => {
@@ -327,7 +328,7 @@ fn describe_open_error(error: &OpenError) -> String {
                 .to_owned()
         }
         OpenError::Refused(why) if why.contains("token") => {
-            format!("The cluster refused this node: {why}. {NEW_LINE}")
+            format!("Join line: The cluster refused this node: {why}. {NEW_LINE}")
         }
         other => {
             let fields = [

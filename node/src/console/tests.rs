@@ -1,5 +1,7 @@
 //! Tests of the console's API and pages, through requests as browsers and programs send them.
 
+mod daily_tasks;
+
 use std::time::Duration;
 
 use axum::body::Body;
@@ -37,7 +39,7 @@ async fn console_state(dir: &TempDir, is_open: bool) -> Arc<ConsoleState> {
     };
 
     Arc::new(ConsoleState {
-        sessions: ConsoleSessions::open(dir.path(), cluster.me()),
+        sessions: ConsoleSessions::open(dir.path(), &cluster),
         cluster,
         snmp: Snmp::bind(quire_snmp::SnmpOptions::default()).await.unwrap(),
         scripts: ProfileRegistry::built_in(),
@@ -469,7 +471,7 @@ async fn audit_page_names_the_system_user_and_the_token() {
     assert_eq!(page.matches("<td>Never</td>").count(), 1, "{page}");
 
     let (_, _, page) = send(&router, "/audit", &headers, None).await;
-    assert!(page.contains("<td>operator, jörg</td>"), "{page}");
+    assert!(page.contains(">operator, jörg</td>"), "{page}");
     let (_, _, page) = send(&router, "/audit?q=wall", &headers, None).await;
     assert!(page.contains("console, token &#60;Desk&#62; (") && !page.contains("jörg"), "{page}");
 

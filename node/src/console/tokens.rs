@@ -27,7 +27,8 @@ use super::control::messages::{
 use super::control::{
     ApiError, JsonResult, audit_actor, bad_request, commit, propose_change, require_version_13,
 };
-use super::guard::{is_expired, sessions};
+use super::guard::is_expired;
+use super::guard::sessions::{self, LoginReach};
 use super::objects::{self, NodeNames};
 
 const MAX_API_TOKEN_DAYS: u64 = 3_660;
@@ -108,16 +109,26 @@ async fn create_login_link(
     Json(options): Json<LoginLinkOptions>,
 ) -> JsonResult<LoginLinkReply> {
     if options.log_out_all {
-        state.sessions.end_all().map_err(|error| ApiError::internal(format!("end the sessions: {error}")))?;
+        state
+            .sessions
+            .end_all(clock::now())
+            .map_err(|error| ApiError::internal(format!("end the sessions: {error}")))?;
     }
 
     let code = state.sessions.create_link(&options.name, options.role, clock::now());
     let code = code.map_err(ApiError::internal)?;
 
+    let until = match state.sessions.replicate().await {
+        LoginReach::AllNodes => None,
+        LoginReach::AwaitsQuorum => Some("it has a quorum"),
+        LoginReach::AwaitsUpgrade => Some("all nodes are updated"),
+    };
+
     let url = sessions::console_url(state.doctor.console, &state.cluster.me().address);
     Ok(Json(LoginLinkReply {
         link: format!("{url}/login/link?code={code}"),
         minutes: sessions::LINK_LIFETIME_MINUTES,
+        note: until.map(|until| format!("logins and logouts hold only on this node until {until}")),
     }))
 }
 

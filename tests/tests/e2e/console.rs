@@ -2,6 +2,7 @@
 
 mod browser;
 mod large_site;
+mod sessions;
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -134,7 +135,8 @@ fn node_console_setup_link_works_once_and_stays_out_of_the_log() -> Result<()> {
     client.post_from("http://other.example", "/setup", &create)?.expect(403, "another site")?;
     client
         .post("/setup", &[("code", code), ("cluster", "hq"), ("name", "n 1")])?
-        .expect(400, "Node name `n 1`")?;
+        .expect(400, "Node name `n 1`")?
+        .expect(400, r#"value="n 1" aria-describedby="name-hint" aria-invalid"#)?;
     client
         .post("/setup", &[("code", code), ("mode", "join"), ("line", "hello")])?
         .expect(400, "no join token")?;

@@ -153,6 +153,8 @@ pub(crate) struct LoginLinkOptions {
 pub(crate) struct LoginLinkReply {
     pub(crate) link: String,
     pub(crate) minutes: u64,
+    /// Set if the other nodes do not know of the change yet.
+    pub(crate) note: Option<String>,
 }
 
 #[derive(Deserialize, Serialize)]

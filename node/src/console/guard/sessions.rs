@@ -1,87 +1,78 @@
 //! One-time login links and the browser sessions that they start.
 //!
-//! Both belong to this node alone, so an operator can log in while the cluster has no quorum. Only hashes of the
-//! secrets are kept: those of links in memory, those of sessions in a file of the data directory.
+//! A change takes effect on this node at once, so an operator can log in without a quorum and below cluster version 14.
+//! It holds on the other nodes once it is committed. Only hashes of the secrets are kept.
 
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
-use quire_cluster::{LocalNode, write_file_atomically};
+use quire_cluster::{Cluster, ProposeError};
+use quire_coordinator::state::logins;
+use quire_coordinator::store::rows;
+use quire_coordinator::version::VERSION_14;
 use quire_proto::id::Millis;
-use serde::{Deserialize, Serialize};
+use quire_proto::store::command::Kind;
+use quire_proto::store::{ConsoleLogin, ConsoleLogins};
 
-use super::TokenRole;
+use super::{TokenRole, session_files};
 
-const SESSIONS_FILE: &str = "sessions.json";
+/// The start of a session cookie's name. Every node accepts all such cookies, but sets one with a suffix of its own:
+/// browsers share cookies between the ports of a host, as with SSH tunnels to several clusters.
+pub(super) const COOKIE_PREFIX: &str = "quire_session_";
 
 /// How long an unused login link works.
 pub(in crate::console) const LINK_LIFETIME_MINUTES: u64 = 15;
 
 const SESSION_LIFETIME_SECONDS: u64 = 30 * 86_400;
 
-/// Limit on sessions, and separately on unused links. A new one replaces the oldest.
-const MAX_LOGINS: usize = 64;
-
 const MAX_NAME_CHARS: usize = 64;
 
-/// What the holder of a link or a session cookie may do, and until when.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::console) struct ConsoleLogin {
-    secret_sha256: String,
-    /// The person's name, for the audit log.
-    pub(in crate::console) name: String,
-    pub(in crate::console) role: TokenRole,
-    pub(in crate::console) expires_at_ms: u64,
+/// How long a login or a logout waits for its commit.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The pause between attempts to commit the pending changes.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The nodes on which this node's changes have taken effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::console) enum LoginReach {
+    AllNodes,
+    /// This node, until it can commit.
+    AwaitsQuorum,
+    /// This node: below cluster version 14, each has its own logins.
+    AwaitsUpgrade,
 }
 
-impl ConsoleLogin {
-    /// Returns the start of the secret's hash, which identifies this login and is safe to show.
-    pub(in crate::console) fn id(&self) -> &str {
-        self.secret_sha256.get(..8).unwrap_or_default()
-    }
-
-    fn accepts(&self, secret: &str, now: Millis) -> bool {
-        self.secret_sha256 == hash(secret) && now.0 < self.expires_at_ms
-    }
-}
-
-/// The links and sessions of one node.
+/// The cluster's links and sessions, as this node knows them.
 pub(crate) struct ConsoleSessions {
+    cluster: Cluster,
     data_dir: PathBuf,
-    cookie_name: String,
-    links: Mutex<Vec<ConsoleLogin>>,
-    sessions: Mutex<Vec<ConsoleLogin>>,
+    /// This node's changes that its tables may lack. Lock it before reading those, because a commit empties it.
+    pending: Mutex<ConsoleLogins>,
 }
 
 impl ConsoleSessions {
-    /// Loads the stored sessions. If their file is damaged, everybody has to log in again.
-    pub(crate) fn open(data_dir: &Path, node: &LocalNode) -> ConsoleSessions {
-        // Browsers share cookies between the ports of a host, as with SSH tunnels to several nodes.
-        let suffix = HEXLOWER.encode(node.incarnation.get(..4).unwrap_or_default());
-        ConsoleSessions::with_cookie(data_dir, format!("quire_session_{suffix}"))
+    pub(crate) fn open(data_dir: &Path, cluster: &Cluster) -> ConsoleSessions {
+        let pending = Mutex::new(session_files::load(data_dir));
+        ConsoleSessions { cluster: cluster.clone(), data_dir: data_dir.to_owned(), pending }
     }
 
-    fn with_cookie(data_dir: &Path, cookie_name: String) -> ConsoleSessions {
-        let stored = std::fs::read(data_dir.join(SESSIONS_FILE)).unwrap_or_default();
-        ConsoleSessions {
-            data_dir: data_dir.to_owned(),
-            cookie_name,
-            links: Mutex::default(),
-            sessions: Mutex::new(serde_json::from_slice(&stored).unwrap_or_default()),
-        }
-    }
-
-    pub(in crate::console) fn cookie_name(&self) -> &str {
-        &self.cookie_name
+    pub(in crate::console) fn cookie_name(&self) -> String {
+        let suffix = HEXLOWER.encode(self.cluster.me().incarnation.get(..4).unwrap_or_default());
+        format!("{COOKIE_PREFIX}{suffix}")
     }
 
     /// Returns the `Set-Cookie` value for a session's secret. An empty secret deletes the cookie.
     pub(in crate::console) fn cookie(&self, secret: &str, forwarded_proto: Option<&str>) -> String {
         let seconds = if secret.is_empty() { 0 } else { SESSION_LIFETIME_SECONDS };
-        format!("{}; Max-Age={seconds}", quire_web::login_cookie(&self.cookie_name, secret, forwarded_proto))
+        format!(
+            "{}; Max-Age={seconds}",
+            quire_web::login_cookie(&self.cookie_name(), secret, forwarded_proto)
+        )
     }
 
     /// Returns the code of a new login link.
@@ -91,92 +82,166 @@ impl ConsoleSessions {
         role: TokenRole,
         now: Millis,
     ) -> io::Result<String> {
-        add_login(&mut lock(&self.links), name, role, now, LINK_LIFETIME_MINUTES * 60)
+        let code = random_secret()?;
+        let expires_at_ms = now.0 + LINK_LIFETIME_MINUTES * 60_000;
+        let link = ConsoleLogin { expires_at_ms, ..self.new_login(&code, name, role, now)? };
+
+        logins::merge(&mut self.lock(), &ConsoleLogins { links: vec![link], ..ConsoleLogins::default() });
+        Ok(code)
     }
 
     /// Returns the link with this code, if it is still valid.
     pub(in crate::console) fn find_link(&self, code: &str, now: Millis) -> Option<ConsoleLogin> {
-        lock(&self.links).iter().find(|link| link.accepts(code, now)).cloned()
+        find_valid(self.current(&self.lock()).ok()?.links, code, now)
     }
 
     /// Consumes a link and returns the secret of the new session. `None` if the link is not valid.
     pub(in crate::console) fn redeem_link(&self, code: &str, now: Millis) -> io::Result<Option<String>> {
-        let mut links = lock(&self.links);
-        let Some(index) = links.iter().position(|link| link.accepts(code, now)) else { return Ok(None) };
+        let mut pending = self.lock();
+        let Some(link) = find_valid(self.current(&pending)?.links, code, now) else { return Ok(None) };
 
-        let link = links.remove(index);
-        self.start(&link.name, link.role, now).map(Some)
+        let secret = random_secret()?;
+        let ended = vec![link.secret_sha256.clone()];
+        let session = ConsoleLogin {
+            secret_sha256: hash(&secret),
+            link_sha256: link.secret_sha256.clone(),
+            expires_at_ms: now.0 + SESSION_LIFETIME_SECONDS * 1000,
+            ..link
+        };
+
+        logins::merge(
+            &mut pending,
+            &ConsoleLogins { sessions: vec![session], ended, ..ConsoleLogins::default() },
+        );
+        self.store_or_warn(&pending);
+        Ok(Some(secret))
     }
 
-    /// Starts a session and returns its secret.
+    /// Starts a session without a link, and returns its secret.
     pub(in crate::console) fn start(&self, name: &str, role: TokenRole, now: Millis) -> io::Result<String> {
-        let mut sessions = lock(&self.sessions);
-        let secret = add_login(&mut sessions, name, role, now, SESSION_LIFETIME_SECONDS)?;
+        let secret = random_secret()?;
+        let session = self.new_login(&secret, name, role, now)?;
 
-        // A full disk must not keep the operator from the page that diagnoses it.
-        if let Err(error) = self.store(&sessions) {
-            tracing::warn!(%error, "a console session cannot be stored, so it ends with this process");
-        }
+        let mut pending = self.lock();
+        logins::merge(&mut pending, &ConsoleLogins { sessions: vec![session], ..ConsoleLogins::default() });
+        self.store_or_warn(&pending);
         Ok(secret)
     }
 
-    /// The session with this secret, if it is still valid.
-    pub(in crate::console) fn find(&self, secret: &str, now: Millis) -> Option<ConsoleLogin> {
-        lock(&self.sessions).iter().find(|session| session.accepts(secret, now)).cloned()
-    }
-
     /// All valid sessions, oldest first.
-    pub(in crate::console) fn list(&self, now: Millis) -> Vec<ConsoleLogin> {
-        lock(&self.sessions).iter().filter(|session| now.0 < session.expires_at_ms).cloned().collect()
+    pub(in crate::console) fn list(&self, now: Millis) -> io::Result<Vec<ConsoleLogin>> {
+        let mut sessions = self.current(&self.lock())?.sessions;
+        sessions.retain(|session| now.0 < session.expires_at_ms);
+        Ok(sessions)
     }
 
     /// Ends the session with this id.
     pub(in crate::console) fn end(&self, id: &str) -> io::Result<()> {
-        let mut sessions = lock(&self.sessions);
-        sessions.retain(|session| session.id() != id);
-        self.store(&sessions)
+        let mut pending = self.lock();
+        let sessions = self.current(&pending)?.sessions.into_iter();
+        let ended = sessions.filter(|session| id_of(session) == id).map(|session| session.secret_sha256);
+
+        logins::merge(&mut pending, &ConsoleLogins { ended: ended.collect(), ..ConsoleLogins::default() });
+        session_files::store(&self.data_dir, &pending)
     }
 
     /// Ends all sessions and cancels all links.
-    pub(in crate::console) fn end_all(&self) -> io::Result<()> {
-        lock(&self.links).clear();
-        let mut sessions = lock(&self.sessions);
-        sessions.clear();
-        self.store(&sessions)
+    pub(in crate::console) fn end_all(&self, now: Millis) -> io::Result<()> {
+        let mut pending = self.lock();
+        let change = logins::end_of_all(&self.current(&pending)?, now.0);
+
+        logins::merge(&mut pending, &change);
+        session_files::store(&self.data_dir, &pending)
     }
 
-    fn store(&self, sessions: &[ConsoleLogin]) -> io::Result<()> {
-        write_file_atomically(&self.data_dir, SESSIONS_FILE, &serde_json::to_vec(sessions)?)
+    /// Commits the pending changes, if there are any and the cluster can.
+    pub(in crate::console) async fn replicate(&self) -> LoginReach {
+        let changes = self.lock().clone();
+        if changes == ConsoleLogins::default() {
+            return LoginReach::AllNodes;
+        }
+        if !rows::meta(&self.cluster.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_14) {
+            return LoginReach::AwaitsUpgrade;
+        }
+
+        let committed = tokio::time::timeout(COMMIT_TIMEOUT, self.commit(changes.clone())).await;
+        if let Err(error) = committed.unwrap_or(Err(ProposeError::Timeout)) {
+            tracing::debug!(%error, "the other nodes do not have this console's logins yet");
+            return LoginReach::AwaitsQuorum;
+        }
+
+        // If more has changed meanwhile, the next commit repeats these changes.
+        let mut pending = self.lock();
+        if *pending == changes {
+            *pending = ConsoleLogins::default();
+            self.store_or_warn(&pending);
+        }
+        LoginReach::AllNodes
+    }
+
+    /// Commits the changes that had to wait, until it is dropped.
+    pub(in crate::console) async fn keep_replicating(&self) {
+        loop {
+            self.replicate().await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Returns once this node's tables have the changes.
+    async fn commit(&self, changes: ConsoleLogins) -> Result<(), ProposeError> {
+        let mut status = self.cluster.watch_status();
+        if !status.borrow().quorum {
+            return Err(ProposeError::NoQuorum);
+        }
+
+        let outcome = self.cluster.propose(Kind::MergeLogins(changes), COMMIT_TIMEOUT).await?;
+        let applied = status.wait_for(|status| status.applied >= outcome.index).await;
+        applied.map(drop).map_err(|error| ProposeError::Stopped(error.to_string()))
+    }
+
+    /// A login with the lifetime of a session.
+    fn new_login(&self, secret: &str, name: &str, role: TokenRole, now: Millis) -> io::Result<ConsoleLogin> {
+        let name: String = name.trim().chars().filter(|c| !c.is_control()).take(MAX_NAME_CHARS).collect();
+        // The node that last ended all logins may have a clock that is ahead.
+        let issued_at_ms = now.0.max(self.current(&self.lock())?.valid_from_ms);
+
+        Ok(ConsoleLogin {
+            secret_sha256: hash(secret),
+            name: if name.is_empty() { "operator".to_owned() } else { name },
+            role: role.word().to_owned(),
+            expires_at_ms: now.0 + SESSION_LIFETIME_SECONDS * 1000,
+            issued_at_ms,
+            link_sha256: String::new(),
+        })
+    }
+
+    /// The committed logins with the pending changes.
+    fn current(&self, pending: &ConsoleLogins) -> io::Result<ConsoleLogins> {
+        let mut all = logins::row(&self.cluster.view()).map_err(io::Error::other)?;
+        logins::merge(&mut all, pending);
+        Ok(all)
+    }
+
+    /// A full disk must not keep the operator from the page that diagnoses it.
+    fn store_or_warn(&self, pending: &ConsoleLogins) {
+        if let Err(error) = session_files::store(&self.data_dir, pending) {
+            tracing::warn!(%error, "the console's sessions cannot be stored, so new ones may end with this process");
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ConsoleLogins> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn lock(logins: &Mutex<Vec<ConsoleLogin>>) -> MutexGuard<'_, Vec<ConsoleLogin>> {
-    logins.lock().unwrap_or_else(PoisonError::into_inner)
+/// Returns the start of the secret's hash, which identifies a session and is safe to show.
+pub(in crate::console) fn id_of(session: &ConsoleLogin) -> &str {
+    session.secret_sha256.get(..8).unwrap_or_default()
 }
 
-/// Adds a login and returns its secret.
-fn add_login(
-    logins: &mut Vec<ConsoleLogin>,
-    name: &str,
-    role: TokenRole,
-    now: Millis,
-    lifetime_seconds: u64,
-) -> io::Result<String> {
-    let secret = random_secret()?;
-
-    logins.retain(|login| now.0 < login.expires_at_ms);
-    if logins.len() >= MAX_LOGINS {
-        logins.remove(0);
-    }
-
-    let name: String = name.trim().chars().filter(|c| !c.is_control()).take(MAX_NAME_CHARS).collect();
-    logins.push(ConsoleLogin {
-        secret_sha256: hash(&secret),
-        name: if name.is_empty() { "operator".to_owned() } else { name },
-        role,
-        expires_at_ms: now.0 + lifetime_seconds * 1000,
-    });
-    Ok(secret)
+fn find_valid(links: Vec<ConsoleLogin>, code: &str, now: Millis) -> Option<ConsoleLogin> {
+    let code_sha256 = hash(code);
+    links.into_iter().find(|link| link.secret_sha256 == code_sha256 && now.0 < link.expires_at_ms)
 }
 
 /// Returns 192 random bits, encoded for use in a URL or a cookie.
@@ -204,37 +269,57 @@ pub(crate) fn console_url(console: SocketAddr, advertised: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quire_cluster::test_support::init;
+
     use super::*;
 
     const NOW: Millis = Millis(1_700_000_000_000);
 
-    #[test]
-    fn console_login_links_and_sessions_expire() {
-        let dir = tempfile::tempdir().unwrap();
-        let logins = ConsoleSessions::with_cookie(dir.path(), "c".into());
-        let code = logins.create_link("ann", TokenRole::Operator, NOW).unwrap();
-        let late = Millis(NOW.0 + LINK_LIFETIME_MINUTES * 60_000);
-
-        assert_eq!(logins.redeem_link(&code, late).unwrap(), None);
-        let secret = logins.redeem_link(&code, Millis(late.0 - 1)).unwrap().unwrap();
-
-        assert!(logins.find(&code, NOW).is_none(), "a link's code is no session");
-        assert!(logins.find(&secret, late).is_some());
-        assert!(logins.find(&secret, Millis(late.0 + SESSION_LIFETIME_SECONDS * 1000)).is_none());
+    fn names(sessions: &ConsoleSessions, now: Millis) -> Vec<String> {
+        sessions.list(now).unwrap().into_iter().map(|session| session.name).collect()
     }
 
-    #[test]
-    fn console_sessions_are_stored_as_hashes_and_survive_a_restart_until_ended() {
+    #[tokio::test(flavor = "multi_thread")]
+    async fn console_login_links_and_sessions_expire() {
         let dir = tempfile::tempdir().unwrap();
-        let open = || ConsoleSessions::with_cookie(dir.path(), "c".into());
+        let sessions = ConsoleSessions::open(dir.path(), &init(&dir, "n1").await);
+        let code = sessions.create_link("ann", TokenRole::Operator, NOW).unwrap();
+        let late = Millis(NOW.0 + LINK_LIFETIME_MINUTES * 60_000);
+        assert!(names(&sessions, NOW).is_empty(), "a link is no session");
+
+        assert_eq!(sessions.redeem_link(&code, late).unwrap(), None);
+        sessions.redeem_link(&code, Millis(late.0 - 1)).unwrap().unwrap();
+
+        assert_eq!(names(&sessions, late), ["ann"]);
+        assert!(names(&sessions, Millis(late.0 + SESSION_LIFETIME_SECONDS * 1000)).is_empty());
+        sessions.cluster.shutdown().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn console_sessions_are_stored_as_hashes_and_uncommitted_changes_survive_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let cluster = init(&dir, "n1").await;
+        cluster.watch_status().wait_for(|status| status.quorum).await.unwrap();
+        let open = || ConsoleSessions::open(dir.path(), &cluster);
+        let file = || std::fs::read_to_string(dir.path().join("sessions.json")).unwrap();
+
         let secret = open().start(" ann\n", TokenRole::Viewer, NOW).unwrap();
-        assert!(!std::fs::read_to_string(dir.path().join(SESSIONS_FILE)).unwrap().contains(&secret));
+        assert!(file().contains(&hash(&secret)) && !file().contains(&secret));
+        assert_eq!(names(&open(), NOW), ["ann"]);
 
-        let session = open().find(&secret, NOW).unwrap();
-        assert_eq!((session.name.as_str(), session.role), ("ann", TokenRole::Viewer));
+        assert_eq!(open().replicate().await, LoginReach::AllNodes);
+        let committed = logins::row(&cluster.view()).unwrap();
+        assert!(!format!("{committed:?}").contains(&secret));
+        assert_eq!(*open().lock(), ConsoleLogins::default(), "nothing is left to commit");
+        assert_eq!(names(&open(), NOW), ["ann"]);
 
-        open().end(session.id()).unwrap();
-        assert!(open().find(&secret, NOW).is_none());
+        open().end(id_of(&committed.sessions[0])).unwrap();
+        assert!(names(&open(), NOW).is_empty());
+
+        open().end_all(Millis(NOW.0 + 60_000)).unwrap();
+        open().start("slow clock", TokenRole::Viewer, NOW).unwrap();
+        assert_eq!(names(&open(), NOW), ["slow clock"]);
+        cluster.shutdown().await;
     }
 
     #[test]

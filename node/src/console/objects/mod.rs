@@ -4,6 +4,7 @@
 //! and its comments the descriptions.
 
 mod alerts;
+mod audit;
 mod devices;
 mod networks;
 mod searched;
@@ -17,12 +18,9 @@ use prost::Message;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead};
 use quire_proto::id::NodeId;
-use quire_proto::store::AuditRow;
-use quire_web::api::ApiTime;
-use serde::Serialize;
-use utoipa::ToSchema;
 
 pub(super) use alerts::AlertObject;
+pub(super) use audit::{AuditEntryObject, AuditPhrase, audit_phrases};
 pub(super) use devices::{
     DecisionObject, DeviceObject, EventObject, ReadingObject, ReviewCaseObject, apply_overrides, events_of,
 };
@@ -64,22 +62,4 @@ pub(super) fn decode<M: Message + Default>(table: Table, stored: &Bytes) -> Resu
 /// Converts microseconds to milliseconds, rounded up to a tenth. `None` for 0, which means unknown.
 fn milliseconds(us: u64) -> Option<f64> {
     (us > 0).then(|| us.div_ceil(100) as f64 / 10.0)
-}
-
-/// An entry of the audit log.
-#[derive(Serialize, ToSchema)]
-#[schema(as = AuditEntry)]
-pub(super) struct AuditEntryObject {
-    /// Its place in the Raft log.
-    index: u64,
-    at: ApiTime,
-    pub(super) by: String,
-    pub(super) what: String,
-}
-
-impl AuditEntryObject {
-    pub(super) fn new(key: &[u8], row: AuditRow) -> Self {
-        let index = key.try_into().map_or(0, u64::from_be_bytes);
-        AuditEntryObject { index, at: ApiTime(row.at_ms), by: row.by, what: row.what }
-    }
 }

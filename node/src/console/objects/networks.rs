@@ -2,6 +2,7 @@
 
 use quire_cluster::clock;
 use quire_coordinator::schedule::progress;
+use quire_coordinator::store::rows;
 use quire_proto::id::NodeId;
 use quire_proto::store::{Reach, ReachRow, UnitRow};
 use quire_web::api::{ApiTime, non_empty_list};
@@ -59,6 +60,7 @@ impl UnitObject {
 
         UnitObject {
             seconds_left: progress::seconds_left(&row, clock::now()),
+            devices: rows::active_devices_in(&row).into(),
             unit: row.unit,
             zone: row.zone,
             segment: row.prefix,
@@ -69,7 +71,6 @@ impl UnitObject {
             state,
             swept_at: ApiTime::known(row.swept_at_ms),
             coverage: (coverage * 1000.0).round() / 1000.0,
-            devices: row.devices.into(),
             responders: sweep.responders.into(),
         }
     }

@@ -26,7 +26,7 @@ pub(crate) struct NetworkObject {
     pub(crate) location: Option<String>,
     /// `unassigned` (no node has a part of it), `sweeping` or `swept`.
     pub(crate) state: &'static str,
-    /// The known devices.
+    /// The known devices, without retired and expired ones.
     pub(crate) devices: u64,
     /// Of the address range that was swept least recently.
     pub(crate) swept_at: Option<ApiTime>,
@@ -74,7 +74,7 @@ impl NetworkObject {
             name: label.and_then(|label| non_empty(&label.name)),
             location: label.and_then(|label| non_empty(&label.location)),
             state,
-            devices: network.units.iter().map(|unit| u64::from(unit.devices)).sum(),
+            devices: network.units.iter().map(|unit| u64::from(rows::active_devices_in(unit))).sum(),
             swept_at: ApiTime::known(network.swept_at_ms()),
             summary: quire_web::sweep::summary(&last_sweep),
             last_sweep,

@@ -1,22 +1,25 @@
-//! The page for logins: API tokens, which work on every node, and this node's browser sessions.
+//! The page for logins: API tokens and browser sessions.
 
 use std::sync::Arc;
 
 use askama::Template;
 use axum::Router;
 use axum::extract::{Form, State};
-use axum::response::Response;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
 use quire_cluster::clock;
 use quire_coordinator::store::rows::DAY_MS;
 use quire_proto::id::Millis;
 use quire_proto::store::RevokeToken;
 use quire_proto::store::command::Kind;
-use quire_web::JsonRow;
 use quire_web::routing::{get, post};
+use quire_web::{JsonRow, Notice};
 use serde::Deserialize;
 
-use super::{Operator, PageHeader, PageResult, render_page, show_result};
+use super::login::END_AWAITS_QUORUM;
+use super::{Operator, PageHeader, PageResult, render_page, sentence, show_result};
 use crate::console::control::{ApiError, bad_request, commit};
+use crate::console::guard::sessions::{LoginReach, id_of};
 use crate::console::guard::{Caller, LoginKind};
 use crate::console::messages::ApiTokenOptions;
 use crate::console::{ConsoleState, tokens};
@@ -44,6 +47,8 @@ struct AccessPage {
     is_open: bool,
     /// A token that was just created. It is shown only this once.
     new_token: String,
+    fields: NewTokenForm,
+    error: String,
     tokens: Vec<JsonRow>,
     sessions: Vec<SessionLine>,
 }
@@ -51,31 +56,34 @@ struct AccessPage {
 struct SessionLine {
     id: String,
     name: String,
-    role: &'static str,
+    role: String,
     expires_at: String,
     /// This is the caller's own session.
     own: bool,
 }
 
-fn render(state: &ConsoleState, head: PageHeader, caller: &Caller, new_token: String) -> PageResult {
+fn page(state: &ConsoleState, head: PageHeader, caller: &Caller) -> Result<AccessPage, ApiError> {
     let now = clock::now();
-    let sessions = state.sessions.list(now).into_iter().map(|session| SessionLine {
-        id: session.id().to_owned(),
-        own: caller.login == LoginKind::Session(session.id().to_owned()),
-        role: session.role.word(),
+    let sessions = state.sessions.list(now).map_err(ApiError::internal)?;
+    let sessions = sessions.into_iter().map(|session| SessionLine {
+        id: id_of(&session).to_owned(),
+        own: caller.login == LoginKind::Session(id_of(&session).to_owned()),
+        role: session.role,
         expires_at: Millis(session.expires_at_ms).rfc3339(),
         name: session.name,
     });
     let tokens = tokens::api_tokens(state)?.iter().map(JsonRow::of).collect();
 
-    Ok(render_page(&AccessPage {
+    Ok(AccessPage {
         head,
         now,
         is_open: state.is_open,
-        new_token,
+        new_token: String::new(),
+        fields: NewTokenForm { role: "viewer".to_owned(), name: String::new(), days: 0 },
+        error: String::new(),
         tokens,
         sessions: sessions.collect(),
-    }))
+    })
 }
 
 async fn show(
@@ -83,7 +91,7 @@ async fn show(
     Operator(caller): Operator,
     head: PageHeader,
 ) -> PageResult {
-    render(&state, head, &caller, String::new())
+    Ok(render_page(&page(&state, head, &caller)?))
 }
 
 #[derive(Deserialize)]
@@ -100,18 +108,22 @@ async fn create_token(
     State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     head: PageHeader,
-    Form(form): Form<NewTokenForm>,
+    Form(fields): Form<NewTokenForm>,
 ) -> PageResult {
-    if !ROLES.iter().any(|(role, _)| *role == form.role) {
-        return Ok(show_result("/access", Err(bad_request("choose the role operator or viewer"))));
-    }
+    let created = if ROLES.iter().any(|(role, _)| *role == fields.role) {
+        let ttl_ms = (fields.days > 0).then_some(u64::from(fields.days) * DAY_MS);
+        let options = ApiTokenOptions { role: fields.role.clone(), name: fields.name.clone(), ttl_ms };
+        tokens::create_api_token(&state, options, &caller.by).await
+    } else {
+        Err(bad_request("choose the role operator or viewer"))
+    };
 
-    let ttl_ms = (form.days > 0).then_some(u64::from(form.days) * DAY_MS);
-    let options = ApiTokenOptions { role: form.role, name: form.name, ttl_ms };
-    match tokens::create_api_token(&state, options, &caller.by).await {
-        Ok(token) => render(&state, head, &caller, token),
-        Err(error) => Ok(show_result("/access", Err(error))),
-    }
+    let page = page(&state, head, &caller)?;
+    let (status, page) = match created {
+        Ok(new_token) => (StatusCode::OK, AccessPage { new_token, ..page }),
+        Err(error) => (error.status(), AccessPage { fields, error: sentence(error.message()), ..page }),
+    };
+    Ok((status, render_page(&page)).into_response())
 }
 
 #[derive(Deserialize)]
@@ -133,9 +145,12 @@ async fn end_session(
     _: Operator,
     Form(IdForm { id }): Form<IdForm>,
 ) -> Response {
-    let ended = state
-        .sessions
-        .end(&id)
-        .map_err(|error| ApiError::internal(format!("the sessions cannot be stored: {error}")));
-    show_result("/access", ended.map(|()| "The session has ended.".to_owned()))
+    let notice = match state.sessions.end(&id) {
+        Err(error) => Notice::error(format!("The sessions cannot be stored: {error}.")),
+        Ok(()) => match state.sessions.replicate().await {
+            LoginReach::AwaitsQuorum => Notice::warning(END_AWAITS_QUORUM),
+            LoginReach::AllNodes | LoginReach::AwaitsUpgrade => Notice::success("The session has ended."),
+        },
+    };
+    notice.redirect("/access")
 }

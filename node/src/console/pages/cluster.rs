@@ -22,6 +22,7 @@ use quire_web::topology::{TopologyDiagram, TopologyFacts, UplinkCondition};
 use quire_web::{JsonRow, Notice};
 use serde::Deserialize;
 
+use super::web_admin::ConnectPrompt;
 use super::{MessagePage, Operator, PageHeader, PageResult, render_page, show_result};
 use crate::console::control::bad_request;
 use crate::console::objects::{AlertObject, StatusObject};
@@ -52,6 +53,7 @@ struct ClusterPage {
     alerts: Vec<JsonRow>,
     takeovers: Vec<ReportedTakeover>,
     now: Millis,
+    connect_prompt: ConnectPrompt,
 }
 
 async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageResult {
@@ -60,8 +62,17 @@ async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageR
     let status = JsonRow::of(&status);
     let alerts = AlertObject::most_urgent(&state.cluster, MAX_ALERTS)?.iter().map(JsonRow::of).collect();
     let takeovers = timeline::takeovers(&state.cluster.view(), &[])?;
+    let connect_prompt = ConnectPrompt::of(&rows::meta(&state.cluster.view())?);
 
-    Ok(render_page(&ClusterPage { head, status, diagram, alerts, takeovers, now: clock::now() }))
+    Ok(render_page(&ClusterPage {
+        head,
+        status,
+        diagram,
+        alerts,
+        takeovers,
+        now: clock::now(),
+        connect_prompt,
+    }))
 }
 
 fn build_diagram(cluster: &Cluster, status: &StatusObject) -> Result<TopologyDiagram, TableError> {
@@ -199,6 +210,7 @@ mod tests {
             alerts,
             takeovers: Vec::new(),
             now: Millis::default(),
+            connect_prompt: ConnectPrompt::Dismissed,
         }
         .render()
         .unwrap();

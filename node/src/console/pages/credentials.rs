@@ -13,7 +13,7 @@ use quire_coordinator::discovery::credential_scope::CredentialScope;
 use quire_coordinator::planner::unit_index;
 use quire_coordinator::settings::{Settings, SnmpCredential};
 use quire_proto::input::{parse_auth_protocol, parse_key_extension, parse_priv_protocol};
-use quire_snmp::{Credential, KeyExtension, UsmConfig};
+use quire_snmp::{BadCredential, Credential, KeyExtension, UsmConfig};
 use quire_web::routing::{get, post};
 use serde::Deserialize;
 
@@ -169,7 +169,7 @@ fn typed_credential(fields: &TestForm) -> Result<Credential, String> {
         "3" => return typed_v3_credential(fields),
         _ => return Err("choose a credential".to_owned()),
     };
-    credential.map_err(|error| error.to_string())
+    credential.map_err(with_field_label)
 }
 
 fn typed_v3_credential(fields: &TestForm) -> Result<Credential, String> {
@@ -181,10 +181,11 @@ fn typed_v3_credential(fields: &TestForm) -> Result<Credential, String> {
     let auth = (!fields.auth.is_empty()).then(|| parse_auth_protocol(&fields.auth)).transpose()?;
     let privacy = (!fields.privacy.is_empty()).then(|| parse_priv_protocol(&fields.privacy)).transpose()?;
     // Without its protocol a password would be left out, and the device would count a failed login.
-    if auth.is_none() && !fields.auth_password.is_empty()
-        || privacy.is_none() && !fields.priv_password.is_empty()
-    {
-        return Err("choose the protocol for each password".to_owned());
+    if auth.is_none() && !fields.auth_password.is_empty() {
+        return Err("Authentication protocol: Choose the protocol for each password.".to_owned());
+    }
+    if privacy.is_none() && !fields.priv_password.is_empty() {
+        return Err("Encryption protocol: Choose the protocol for each password.".to_owned());
     }
     let extension =
         (!fields.extension.is_empty()).then(|| parse_key_extension(&fields.extension)).transpose()?;
@@ -196,5 +197,18 @@ fn typed_v3_credential(fields: &TestForm) -> Result<Credential, String> {
         extension: extension.unwrap_or(KeyExtension::Blumenthal),
         context: fields.context.trim(),
     };
-    Credential::v3(config).map_err(|error| error.to_string())
+    Credential::v3(config).map_err(with_field_label)
+}
+
+/// Begins the error with the label of its field, which the page then marks.
+fn with_field_label(error: BadCredential) -> String {
+    let label = match error {
+        BadCredential::Community => "Community",
+        BadCredential::UserName => "User name",
+        BadCredential::AuthPassword => "Authentication password",
+        BadCredential::PrivPassword => "Encryption password",
+        BadCredential::PrivWithoutAuth => "Authentication protocol",
+        BadCredential::Context => "Context",
+    };
+    format!("{label}: {}", sentence(&error.to_string()))
 }

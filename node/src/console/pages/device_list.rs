@@ -46,7 +46,7 @@ const FILTERS: [DeviceFilter; 4] = [
     ("location", "Location", |device| &device.network.location),
     ("network", "Network", |device| device.network.title()),
     ("vendor", "Make", |device| device.vendor()),
-    ("status", "Status", |device| device.status.unwrap_or(Status::Unknown).word()),
+    ("status", "Status", |device| device.status_word()),
 ];
 
 /// A filter as a toolbar shows it.
@@ -89,6 +89,7 @@ pub(super) fn sort_key(device: &DeviceSummary, column: &str) -> SortKey {
         "address" => SortKey::address(device.ip),
         "serial" => SortKey::text(reading.facts.serial.as_deref().unwrap_or_default()),
         "location" => SortKey::text(device.location()),
+        "status" if device.is_expired => SortKey::text(device.status_word()),
         "status" => SortKey::text(device.status.map_or("", Status::word)),
         // Devices without levels come last, so that the first click shows the emptiest.
         "supplies" => SortKey::Number(
@@ -125,7 +126,7 @@ async fn list(
 
     state
         .devices
-        .with_active(&state.cluster, move |cluster, devices| {
+        .with_all(&state.cluster, move |cluster, devices| {
             respond(cluster, devices, head, address, has_networks)
         })
         .await
@@ -138,6 +139,10 @@ fn respond(
     address: ListAddress,
     has_networks: bool,
 ) -> PageResult {
+    // Only a search finds retired and expired devices.
+    if address.value("q").trim().is_empty() {
+        devices.retain(|device| !device.is_expired);
+    }
     let all = devices.len();
     let choices = apply_filters(&mut devices, &address);
 

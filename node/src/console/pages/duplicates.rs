@@ -7,13 +7,13 @@ use std::sync::Arc;
 use askama::Template;
 use axum::Router;
 use axum::extract::{Form, Path, Query, State};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use quire_cluster::{DbView, clock};
 use quire_coordinator::identity::lookup;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_proto::id::Millis;
 use quire_proto::store::decide_identity::What;
-use quire_proto::store::{DecisionRow, FaceRow, ReviewRow, Split};
+use quire_proto::store::{DecisionRow, DeviceRow, FaceRow, ReviewRow, Split};
 use quire_web::JsonRow;
 use quire_web::routing::{get, post};
 use serde::Deserialize;
@@ -203,6 +203,33 @@ struct IdentityPage {
     device: JsonRow,
     /// The evidence by which the device can be split, each with its label.
     evidence: Vec<(String, String)>,
+    /// What was entered for a merge.
+    other: String,
+    /// The evidence that was selected for a split.
+    selected: Vec<String>,
+    error: String,
+}
+
+impl IdentityPage {
+    fn new(state: &ConsoleState, head: PageHeader, row: &DeviceRow) -> Result<Self, ApiError> {
+        Ok(IdentityPage {
+            head,
+            device: as_json(state, &row.id)?,
+            evidence: distinguishing_evidence(&lookup::faces_of(&state.cluster.view(), row)?),
+            other: String::new(),
+            selected: Vec::new(),
+            error: String::new(),
+        })
+    }
+
+    fn is_selected(&self, key: &str) -> bool {
+        self.selected.iter().any(|selected| selected == key)
+    }
+
+    fn refuse(self, error: &ApiError) -> Response {
+        (error.status(), render_page(&IdentityPage { error: sentence(error.message()), ..self }))
+            .into_response()
+    }
 }
 
 async fn identity(
@@ -212,8 +239,7 @@ async fn identity(
     Path(id): Path<String>,
 ) -> PageResult {
     let Some(row) = find(&state, &id)? else { return Ok(not_found(head)) };
-    let evidence = distinguishing_evidence(&lookup::faces_of(&state.cluster.view(), &row)?);
-    Ok(render_page(&IdentityPage { head, device: as_json(&state, &row.id)?, evidence }))
+    Ok(render_page(&IdentityPage::new(&state, head, &row)?))
 }
 
 /// Returns the serial numbers, MAC addresses and engine IDs that some of the faces have, but not all, each with its
@@ -267,7 +293,7 @@ async fn merge(
             let kept = find(&state, &row.id)?.map_or(row.id, |kept| kept.id);
             show_result(&format!("/devices/{kept}"), Ok(MERGED_NOTICE.to_owned()))
         }
-        Err(error) => show_result(&format!("/devices/{}/identity", row.id), Err(error)),
+        Err(error) => IdentityPage { other, ..IdentityPage::new(&state, head, &row)? }.refuse(&error),
     })
 }
 
@@ -280,15 +306,16 @@ async fn split(
 ) -> PageResult {
     let Some(row) = find(&state, &id)? else { return Ok(not_found(head)) };
 
-    let evidence: Vec<String> = field_values(&fields, "evidence").map(str::to_owned).collect();
-    let decided = if evidence.is_empty() {
+    let selected: Vec<String> = field_values(&fields, "evidence").map(str::to_owned).collect();
+    let decided = if selected.is_empty() {
         Err(bad_request("select what belongs to the other device"))
     } else {
-        devices::decide(&state, What::Split(Split { device: row.id.clone(), evidence }), &caller.by).await
+        let split = Split { device: row.id.clone(), evidence: selected.clone() };
+        devices::decide(&state, What::Split(split), &caller.by).await
     };
 
     Ok(match decided {
         Ok(_) => show_result("/duplicates", Ok("The device is split in two.".to_owned())),
-        Err(error) => show_result(&format!("/devices/{}/identity", row.id), Err(error)),
+        Err(error) => IdentityPage { selected, ..IdentityPage::new(&state, head, &row)? }.refuse(&error),
     })
 }

@@ -62,7 +62,14 @@ pub(super) fn is_live(path: &str) -> bool {
         "/reachability",
         "/web-admin",
     ];
-    LISTS.contains(&path) || path.strip_prefix("/devices/").is_some_and(|id| !id.contains('/'))
+    LISTS.contains(&path)
+        || is_learn_page(path)
+        || path.strip_prefix("/devices/").is_some_and(|id| !id.contains('/'))
+}
+
+/// Whether the page waits for the walk of a device, whose end changes no table.
+fn is_learn_page(path: &str) -> bool {
+    path.starts_with("/devices/") && path.ends_with("/learn")
 }
 
 #[derive(Deserialize)]
@@ -88,6 +95,7 @@ fn affects_page(path: &str, changes: &ChangeSet, reach_changed: bool) -> bool {
         "/segments" => {
             reach_changed || [Table::Segments, Table::Units, Table::Audit].into_iter().any(touched)
         }
+        _ if is_learn_page(path) => true,
         _ => match path.strip_prefix("/devices/") {
             Some(id) => {
                 changes.everything || changes.rows.contains(&(Table::Devices, id.as_bytes().to_vec().into()))
@@ -169,7 +177,7 @@ impl PageWatcher {
     async fn next_event(&mut self) -> Option<Event> {
         let not_before = self.not_before;
         let is_map = self.path == "/map";
-        let shows_nodes = is_map || self.path == "/";
+        let is_polled = is_map || self.path == "/" || is_learn_page(&self.path);
 
         loop {
             let subscriber = &self.changes;
@@ -180,7 +188,7 @@ impl PageWatcher {
             tokio::select! {
                 () = self.stop.cancelled() => return None,
                 () = batch_ready => {}
-                () = tokio::time::sleep(NODE_CHECK_INTERVAL), if shows_nodes => {}
+                () = tokio::time::sleep(NODE_CHECK_INTERVAL), if is_polled => {}
             }
 
             let changes = self.changes.take();

@@ -10,18 +10,23 @@ use axum::http::{HeaderMap, StatusCode, Version, header};
 use axum::middleware::Next;
 use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
 use quire_cluster::clock;
+use quire_web::Notice;
 use quire_web::routing::{get, post};
 use serde::Deserialize;
 
 use super::{MessagePage, PageHeader, render_page};
 use crate::console::ConsoleState;
-use crate::console::guard::{self, Caller, LoginKind, TokenRole};
+use crate::console::guard::sessions::{self, LoginReach};
+use crate::console::guard::{self, Caller, TokenRole};
 
 /// Size limit of the forms that need no login.
 const MAX_LOGIN_BYTES: usize = 4096;
 
 /// The one form that a local user may send without a login: the decision on a found network.
 const LOCAL_FORM: &str = "/segments";
+
+pub(super) const END_AWAITS_QUORUM: &str =
+    "The session has ended on this node. It ends on the others once this node reaches a majority of them.";
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
@@ -129,26 +134,42 @@ async fn used_setup_link(State(state): State<Arc<ConsoleState>>) -> Response {
 
 /// Sets the cookies for `token` and `session`, ends the browser's previous session, and redirects to the start page.
 /// An empty string deletes its cookie.
-fn replace_login(state: &ConsoleState, headers: &HeaderMap, token: &str, session: &str) -> Response {
-    if let Some(Caller { login: LoginKind::Session(id), .. }) = state.authenticate(headers)
-        && let Err(error) = state.sessions.end(&id)
-    {
-        tracing::warn!(
-            %error,
-            "the end of a console session cannot be stored, so it may be valid again after a restart: check \
-             this node's disk"
-        );
+async fn replace_login(state: &ConsoleState, headers: &HeaderMap, token: &str, session: &str) -> Response {
+    let previous = state.sessions_of(headers);
+    for (_, ended) in &previous {
+        if let Err(error) = state.sessions.end(sessions::id_of(ended)) {
+            tracing::warn!(
+                %error,
+                "the end of a console session cannot be stored, so it may be valid again after a restart: check \
+                 this node's disk"
+            );
+        }
     }
 
+    // A stranger's request causes no commit.
+    let has_changed = !previous.is_empty() || !session.is_empty();
+    let awaits_quorum = has_changed && state.sessions.replicate().await == LoginReach::AwaitsQuorum;
+    let redirect = if awaits_quorum && session.is_empty() {
+        Notice::warning(END_AWAITS_QUORUM).redirect("/")
+    } else {
+        Redirect::to("/").into_response()
+    };
+
     let proto = guard::header_text(headers, "x-forwarded-proto");
-    let token_cookie = quire_web::login_cookie(guard::LOGIN_COOKIE, token, proto);
-    let token_cookie = if token.is_empty() { format!("{token_cookie}; Max-Age=0") } else { token_cookie };
-    let mut cookies = [token_cookie, state.sessions.cookie(session, proto)];
+    let deleted = |name: &str| format!("{}; Max-Age=0", quire_web::login_cookie(name, "", proto));
+    let token_cookie = match token {
+        "" => deleted(guard::LOGIN_COOKIE),
+        token => quire_web::login_cookie(guard::LOGIN_COOKIE, token, proto),
+    };
+    let mut cookies = vec![token_cookie, state.sessions.cookie(session, proto)];
     if !session.is_empty() {
         cookies.reverse();
     }
 
-    (AppendHeaders(cookies.map(|cookie| (header::SET_COOKIE, cookie))), Redirect::to("/")).into_response()
+    let of_other_nodes = previous.iter().filter(|(name, _)| *name != state.sessions.cookie_name());
+    cookies.extend(of_other_nodes.map(|(name, _)| deleted(name)));
+
+    (AppendHeaders(cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie))), redirect).into_response()
 }
 
 #[derive(Deserialize)]
@@ -162,8 +183,9 @@ async fn log_in_by_token(
     Form(form): Form<TokenForm>,
 ) -> Response {
     let token = form.token.trim();
-    match guard::token_caller(&state.cluster.view(), token, clock::now()) {
-        Some(_) => replace_login(&state, &headers, token, ""),
+    let caller = guard::token_caller(&state.cluster.view(), token, clock::now());
+    match caller {
+        Some(_) => replace_login(&state, &headers, token, "").await,
         None => login_form(&state, "This token is not valid. It may be cut off, expired or revoked."),
     }
 }
@@ -203,7 +225,7 @@ async fn log_in_by_link(
     Form(LinkCode { code }): Form<LinkCode>,
 ) -> Response {
     match state.sessions.redeem_link(&code, clock::now()) {
-        Ok(Some(secret)) => replace_login(&state, &headers, "", &secret),
+        Ok(Some(secret)) => replace_login(&state, &headers, "", &secret).await,
         Ok(None) => login_form(&state, LINK_REFUSED),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
@@ -211,5 +233,5 @@ async fn log_in_by_link(
 
 /// Ends a session. A token stays valid, but its cookie is deleted.
 async fn log_out(State(state): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
-    replace_login(&state, &headers, "", "")
+    replace_login(&state, &headers, "", "").await
 }

@@ -12,6 +12,7 @@ mod device_list;
 mod devices;
 mod duplicates;
 pub(super) mod exposure;
+mod learn;
 mod live;
 mod login;
 mod map;
@@ -80,6 +81,7 @@ pub(super) fn routes(state: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
         .merge(devices::routes())
         .merge(duplicates::routes())
         .merge(exposure::routes())
+        .merge(learn::routes())
         .merge(live::routes())
         .merge(map::routes())
         .merge(networks::routes())

@@ -6,6 +6,7 @@ use axum::response::Response;
 use ipnet::IpNet;
 use quire_coordinator::discovery::networks::{self, SearchedNetwork};
 use quire_coordinator::settings::{DiscoverySettings, NetworkLabel};
+use quire_coordinator::store::rows;
 use quire_proto::store::UnitRow;
 use quire_web::columns::Column;
 use quire_web::list::{ListAddress, ListTable, SortKey, TableColumn, csv_response, filter_options};
@@ -56,9 +57,9 @@ impl LabelledNetwork<'_> {
         match column {
             "network" => SortKey::address(self.prefixes().next().map(|prefix| prefix.addr())),
             "name" => SortKey::text(self.label.map_or("", |label| &label.name)),
-            "devices" => {
-                SortKey::Number(self.network.units.iter().map(|unit| i128::from(unit.devices)).sum())
-            }
+            "devices" => SortKey::Number(
+                self.network.units.iter().map(|unit| i128::from(rows::active_devices_in(unit))).sum(),
+            ),
             _ => SortKey::Number(self.network.swept_at_ms().into()),
         }
     }

@@ -8,18 +8,54 @@ use axum::extract::{Form, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
 use quire_cluster::net::EnrollRequest;
+use quire_cluster::net::proxy::HttpProxy;
 use quire_coordinator::store::rows;
+use quire_coordinator::version::VERSION_14;
+use quire_proto::store::command::Kind;
+use quire_proto::store::{DismissConnectPrompt, Meta};
 use quire_web::JsonRow;
 use quire_web::routing::{get, post};
 use serde::Deserialize;
 
 use super::{Operator, PageHeader, PageResult, render_page, sentence, show_result};
 use crate::console::ConsoleState;
-use crate::console::control::{ApiError, bad_request};
+use crate::console::control::{ApiError, bad_request, commit};
 use crate::console::objects::StatusObject;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
-    Router::new().route("/web-admin", get(show).merge(post(connect)))
+    Router::new()
+        .route("/web-admin", get(show).merge(post(connect)))
+        .route("/web-admin/dismiss", post(dismiss))
+}
+
+/// The state of the start page's advice to connect to a Web Admin.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ConnectPrompt {
+    /// Not all nodes can store a dismissal.
+    Fixed,
+    Dismissible,
+    Dismissed,
+}
+
+impl ConnectPrompt {
+    pub(super) fn of(meta: &Meta) -> ConnectPrompt {
+        if meta.cluster_version < VERSION_14 {
+            ConnectPrompt::Fixed
+        } else if meta.connect_prompt_dismissed {
+            ConnectPrompt::Dismissed
+        } else {
+            ConnectPrompt::Dismissible
+        }
+    }
+}
+
+async fn dismiss(State(state): State<Arc<ConsoleState>>, Operator(caller): Operator) -> PageResult {
+    if ConnectPrompt::of(&rows::meta(&state.cluster.view())?) == ConnectPrompt::Fixed {
+        return Ok(show_result("/", Err(bad_request("update all nodes first"))));
+    }
+
+    let dismissed = commit(&state, Kind::DismissConnectPrompt(DismissConnectPrompt { by: caller.by })).await;
+    Ok(show_result("/", dismissed.map(|_| "Dismissed. You can still connect under Web Admin.".to_owned())))
 }
 
 #[derive(Default, Deserialize)]
@@ -71,9 +107,9 @@ async fn connect(
     match enroll(&state, &fields, caller.by).await {
         Ok(name) => Ok(show_result("/web-admin", Ok(format!("This site is registered as {name}.")))),
         Err(error) => {
-            // The proxy's password is not sent back.
-            if fields.proxy.contains('@') {
-                fields.proxy.clear();
+            // The proxy's credentials are not sent back.
+            if let Some((_, address)) = fields.proxy.rsplit_once('@') {
+                fields.proxy = format!("http://{address}");
             }
             render(&state, head, fields, Some(&error))
         }
@@ -81,12 +117,12 @@ async fn connect(
 }
 
 async fn enroll(state: &ConsoleState, fields: &ConnectForm, by: String) -> Result<String, ApiError> {
-    let request = EnrollRequest {
-        proxy: Some(fields.proxy.trim().to_owned()).filter(|proxy| !proxy.is_empty()),
-        replace: !fields.replace.is_empty(),
-        by,
-        ..EnrollRequest::from_connect_string(&fields.connect).map_err(bad_request)?
-    };
+    let pasted = EnrollRequest::from_connect_string(&fields.connect).map_err(bad_request)?;
+    let proxy = Some(fields.proxy.trim().to_owned()).filter(|proxy| !proxy.is_empty());
+    if let Some(Err(why)) = proxy.as_deref().map(HttpProxy::parse) {
+        return Err(bad_request(format!("Proxy: {}", sentence(why))));
+    }
+    let request = EnrollRequest { proxy, replace: !fields.replace.is_empty(), by, ..pasted };
 
     // This runs in its own task. The code works only once, so a browser that disconnects must not interrupt the
     // enrolment.

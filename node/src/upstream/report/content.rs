@@ -16,6 +16,7 @@ use quire_coordinator::settings::{DiscoverySettings, history};
 use quire_coordinator::state::timeline;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_coordinator::store::{rows, settings_text};
+use quire_coordinator::version::VERSION_14;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::message::{self, SiteMessage};
 use quire_proto::store::{AddressOutcome, DecisionRow, Member, Meta, ReviewRow, UnitRow};
@@ -234,18 +235,23 @@ fn searched_networks(
     members: &[Member],
     is_due: impl Fn(&UnitRow) -> bool,
 ) -> Result<NetworkMap, TableError> {
+    let units_omit_expired = rows::meta(tables)?.cluster_version >= VERSION_14;
     let mut hidden_devices: BTreeMap<String, u32> = BTreeMap::new();
     for prefix in ipnet::IpNet::aggregate(&hidden.prefixes().to_vec()) {
         for zone in rows::zones_in(tables, Table::Places)? {
             rows::devices_in(tables, &zone, prefix, |device| {
-                *hidden_devices.entry(device.unit).or_default() += 1;
+                let is_omitted = units_omit_expired && device.expired_at_ms > 0;
+                *hidden_devices.entry(device.unit).or_default() += u32::from(!is_omitted);
                 true
             })?;
         }
     }
 
     let visible_devices = |unit: &&UnitRow| {
-        u64::from(unit.devices.saturating_sub(hidden_devices.get(&unit.unit).copied().unwrap_or(0)))
+        u64::from(
+            rows::active_devices_in(unit)
+                .saturating_sub(hidden_devices.get(&unit.unit).copied().unwrap_or(0)),
+        )
     };
 
     let summed = networks::searched(units, discovery, hidden.prefixes()).into_iter().map(|searched| {

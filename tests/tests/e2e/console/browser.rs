@@ -45,8 +45,10 @@ fn a_site_is_set_up_and_run_from_a_browser() -> Result<()> {
     browser.goto(&cluster.start_setup("n1")?);
 
     find_printers(&browser, port);
+    dismiss_the_advice_to_connect(&browser);
     connect_to_the_web_admin(&browser, &cluster)?;
     test_a_credential(&browser);
+    retire_a_device(&browser);
     edit_and_read_a_device(&browser);
     review_duplicates(&browser);
     change_the_settings(&browser);
@@ -67,8 +69,11 @@ fn find_printers(browser: &TestBrowser, port: u16) {
     browser.inspect("start-empty");
 
     browser.fill("Other networks", "127.90.10.0/33");
+    browser.fill("SNMP community", COMMUNITY);
     browser.click("Search for printers");
     browser.wait_for_text("Other networks:");
+    browser.wait_for_text("Enter the community again");
+    browser.inspect("start-error");
 
     browser.fill("Other networks", "127.90.10.0 255.255.255.240\n127.90.2.0/28");
     browser.fill("SNMP community", COMMUNITY);
@@ -78,6 +83,18 @@ fn find_printers(browser: &TestBrowser, port: u16) {
     browser.wait_for_text("4 printers found");
     assert!(!browser.html().contains("s3cret"));
     browser.inspect("start-printers");
+}
+
+fn dismiss_the_advice_to_connect(browser: &TestBrowser) {
+    let start_url = browser.url();
+    browser.click("Cluster");
+    browser.wait_for_text("Not connected to a Web Admin");
+    browser.inspect("cluster-not-connected");
+
+    browser.click("Dismiss");
+    browser.wait_for_text("You can still connect");
+    assert!(!browser.html().contains("Not connected"));
+    browser.goto(&start_url);
 }
 
 fn connect_to_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
@@ -132,8 +149,21 @@ fn open_device(browser: &TestBrowser, text: &str) {
     browser.within(text).click("Example Laser 4000");
 }
 
-fn edit_and_read_a_device(browser: &TestBrowser) {
+fn retire_a_device(browser: &TestBrowser) {
     open_device(browser, "KX7730291");
+    browser.confirm("Retire");
+    browser.wait_for_text("The device is retired");
+    browser.inspect("device-retired");
+
+    browser.click("Cluster");
+    browser.click("1 expired or retired");
+    browser.wait_for_text("KX7730291");
+    browser.inspect("devices-retired");
+}
+
+/// The read ends the device's retirement.
+fn edit_and_read_a_device(browser: &TestBrowser) {
+    browser.within("KX7730291").click("Example Laser 4000");
     browser.click("Read now");
     browser.wait_for_text("The device was read just now. Its total is 812.");
 
@@ -178,6 +208,10 @@ fn review_duplicates(browser: &TestBrowser) {
 
     open_device(browser, "KX7730291");
     browser.click("Merge or split");
+    browser.fill("Other device", "127.90.2.100");
+    browser.click("Merge");
+    browser.wait_for_text("No device has the address");
+    browser.inspect("device-identity-error");
     browser.fill("Other device", "127.90.2.10");
     browser.click("Merge");
     browser.wait_for_text("The devices are merged");
@@ -242,6 +276,8 @@ fn add_and_remove_a_node(browser: &TestBrowser, cluster: &mut TestCluster) -> Re
 
     browser.fill("Join line", &line);
     browser.fill("Node name", "n2");
+    // This login then also holds on n1.
+    browser.fill("Your name", "Ann");
     browser.click("Join the cluster");
     browser.wait_for_text("Nodes online 2 of 2");
     browser.wait_for_text("Add a node");

@@ -54,7 +54,9 @@ pub(super) async fn run(
 ) -> Result<String, String> {
     let ip = peer.ip();
     if let Some(prefix) = settings.discovery.exclude.iter().find(|prefix| prefix.contains(&ip)) {
-        return Err(format!("Nothing was sent: the settings exclude {prefix}."));
+        return Err(format!(
+            "Nothing was sent: the settings exclude {prefix}. Enter another device address."
+        ));
     }
     if ip.is_multicast() || ip.is_unspecified() || ip == std::net::Ipv4Addr::BROADCAST {
         return Err(format!("Nothing was sent: {ip} is not the address of one device."));
@@ -117,11 +119,11 @@ fn describe_error(peer: SocketAddr, credential: &Credential, error: &SnmpError) 
             format!("{ip} knows this user, but not the context. Enter the context name from its SNMPv3 page.")
         }
         SnmpError::NeedsCredentials { .. } => refused("it requires authentication"),
-        SnmpError::UnknownUser
-        | SnmpError::WrongDigest
-        | SnmpError::Decryption
-        | SnmpError::Extension(_)
-        | SnmpError::UnsupportedLevel => refused(&error.to_string()),
+        SnmpError::WrongDigest => format!("Authentication password: {}", refused(&error.to_string())),
+        SnmpError::Decryption => format!("Encryption password: {}", refused(&error.to_string())),
+        SnmpError::UnknownUser | SnmpError::Extension(_) | SnmpError::UnsupportedLevel => {
+            refused(&error.to_string())
+        }
         SnmpError::NotInTimeWindow | SnmpError::Busy | SnmpError::Malformed | SnmpError::Closed => {
             format!("The test of {ip} failed: {error}.")
         }

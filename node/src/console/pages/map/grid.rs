@@ -147,7 +147,9 @@ fn addresses_in_row(
 ) -> Result<PlacedTallies, TableError> {
     let mut printers = BTreeSet::new();
     rows::devices_in(tables, &row.zone, prefix.into(), |device| {
-        printers.extend(address::socket(&device.address).map(|socket| socket.ip()));
+        if device.expired_at_ms == 0 {
+            printers.extend(address::socket(&device.address).map(|socket| socket.ip()));
+        }
         true
     })?;
 
