@@ -5,6 +5,9 @@
 //! The whole fleet's list takes the first plan; for any other, a sample of the index decides.
 //! SQLite keeps the order of a `CROSS JOIN`, but PostgreSQL goes by its statistics. Those cannot predict how many
 //! supplies a search finds, so for a search a lateral subquery fixes the join order.
+//!
+//! On PostgreSQL, the trigram index finds the devices of a search. If they have many supplies, but too few for the
+//! sample, the index of the order is walked with a hash of those devices, so that other rows cost no lookup.
 
 use clap::ValueEnum;
 use quire_proto::id::Millis;
@@ -129,6 +132,8 @@ enum ListPlan {
     /// Only the first `SAMPLE_ROWS` rows of the index.
     Sample,
     Index,
+    /// Only the rows of the index whose devices a search finds.
+    FoundInIndex,
     Devices,
 }
 
@@ -144,7 +149,11 @@ pub(super) struct SupplySelection<'q> {
     device_conditions: SqlConditions,
     /// The conditions that the index of the list's order can answer.
     row_conditions: Vec<String>,
-    walks_index: bool,
+    /// The parts of a search that PostgreSQL's indexes of `l` can answer.
+    indexed_conditions: Vec<String>,
+    plan: ListPlan,
+    /// The length of the list, if the choice of the plan needed it.
+    counted: Option<SupplyCount>,
     /// The dealer's part numbers in lower case, if the search or the order depends on them.
     own_parts: Vec<String>,
 }
@@ -203,7 +212,9 @@ pub(super) async fn select_supplies<'q>(
         managed: scope.managed.unwrap_or(ManagedFilter::Yes),
         device_conditions: SqlConditions::new(store.kind),
         row_conditions: Vec::new(),
-        walks_index: false,
+        indexed_conditions: Vec::new(),
+        plan: ListPlan::Devices,
+        counted: None,
         own_parts: Vec::new(),
     };
 
@@ -214,12 +225,23 @@ pub(super) async fn select_supplies<'q>(
     selection.narrow_devices(&sites);
     selection.narrow_kind()?;
 
-    if query.sort == SupplySort::Date && query.page != ListPage::ALL && query.device.is_none() {
-        selection.walks_index = selection.has_many_matches(scope).await?;
+    let may_walk_index =
+        query.sort == SupplySort::Date && query.page != ListPage::ALL && query.device.is_none();
+    if may_walk_index && selection.has_many_matches(scope).await? {
+        selection.plan = ListPlan::Index;
     }
 
     // These conditions are added after the sample, because they depend on the position in the index.
     selection.narrow_time_and_orders(now);
+
+    let is_indexed_search = table == ListedTable::Supplies && !selection.indexed_conditions.is_empty();
+    if may_walk_index && is_indexed_search && selection.plan == ListPlan::Devices {
+        let count = selection.count_all(store).await?;
+        selection.counted = Some(count);
+        if count.capped {
+            selection.plan = ListPlan::FoundInIndex;
+        }
+    }
     Ok(selection)
 }
 
@@ -269,7 +291,7 @@ impl SupplySelection<'_> {
         let named = key_list(sites.iter().filter(|names| has_term(&names.site) || has_term(&names.customer)));
 
         let conditions = &mut self.device_conditions;
-        let device = conditions.contains("l.search", term);
+        let device = conditions.contains_indexed("l", term);
         let supply = conditions.contains("p.search", term);
         let title = conditions.contains("l.title", term);
         let location = conditions.contains("l.location", term);
@@ -280,11 +302,20 @@ impl SupplySelection<'_> {
             String::new()
         };
 
+        let found = match self.kind {
+            DatabaseKind::Sqlite => format!("({device} OR l.site + 0 IN ({named}))"),
+            DatabaseKind::Postgres => format!("({device} OR l.site IN ({named}))"),
+        };
+        if self.kind == DatabaseKind::Postgres && or_own_part.is_empty() {
+            self.indexed_conditions.push(found.clone());
+        }
+
         // A device's text has the names of all its supplies. A word from one of them must not find the others.
+        // The limit keeps PostgreSQL from hashing all supplies.
         conditions.and(format!(
-            "(({device} OR l.site + 0 IN ({named}))
+            "({found}
                  AND ({supply} OR {title} OR {location} OR l.site + 0 IN ({named}) OR NOT EXISTS
-                      (SELECT 1 FROM supplies q WHERE q.site = p.site AND q.device = p.device AND {other})){or_own_part})"
+                      (SELECT 1 FROM supplies q WHERE q.site = p.site AND q.device = p.device AND {other} LIMIT 1 OFFSET 0)){or_own_part})"
         ));
     }
 
@@ -324,35 +355,51 @@ impl SupplySelection<'_> {
         }
     }
 
+    /// The table of [`ListPlan::FoundInIndex`]. `IS TRUE` makes PostgreSQL hash the devices instead of joining them.
+    fn supplies_of_found_devices(&self) -> String {
+        format!(
+            "(SELECT i.site, i.device, i.slot, i.urgency, i.replaced_at_ms, i.kind, w.empty_at_ms, w.color, w.search
+              FROM supplies i, LATERAL (SELECT * FROM supplies w
+                                        WHERE w.site = i.site AND w.device = i.device AND w.slot = i.slot OFFSET 0) w
+              WHERE EXISTS (SELECT 1 FROM device_list l WHERE l.site = i.site AND l.id = i.device AND {}) IS TRUE)",
+            self.indexed_conditions.join(" AND ")
+        )
+    }
+
     /// The `FROM` and `WHERE` clauses.
     fn filtered(&self, plan: ListPlan) -> String {
         let starts_at_orders = self.query.view == SupplyStage::Ordered && plan != ListPlan::Sample;
         let start = |table: &str, order: &str| match plan {
             ListPlan::Sample => format!("(SELECT * FROM {table} ORDER BY {order} LIMIT {SAMPLE_ROWS})"),
+            ListPlan::FoundInIndex => self.supplies_of_found_devices(),
             ListPlan::Index | ListPlan::Devices => table.to_owned(),
         };
         let same_device = "p.site = l.site AND p.device = l.id";
         let is_lateral = self.kind == DatabaseKind::Postgres && self.device_conditions.has_parameters();
         let inner = |table: &str, alias: &str| {
             if is_lateral {
-                format!(", LATERAL (SELECT * FROM {table} {alias} WHERE {same_device} OFFSET 0) {alias}")
+                format!(
+                    " CROSS JOIN LATERAL (SELECT * FROM {table} {alias} WHERE {same_device} OFFSET 0) {alias}"
+                )
             } else {
-                format!(", {table} {alias}")
+                format!(" CROSS JOIN {table} {alias}")
             }
         };
 
         let same_supply = "c.site = p.site AND c.device = p.device AND c.slot = p.slot";
         let (tables, joined) = match (self.table, plan) {
             (ListedTable::Cartridges, ListPlan::Devices) => {
-                ("device_list l, supplies p, cartridges c".to_owned(), Some(same_supply))
+                ("device_list l CROSS JOIN supplies p CROSS JOIN cartridges c".to_owned(), Some(same_supply))
             }
             (ListedTable::Cartridges, _) => (
-                start("cartridges", "replaced_at_ms DESC") + " c, supplies p, device_list l",
+                start("cartridges", "replaced_at_ms DESC")
+                    + " c CROSS JOIN supplies p CROSS JOIN device_list l",
                 Some(same_supply),
             ),
-            _ if starts_at_orders => {
-                ("supply_orders o, supplies p, device_list l".to_owned(), Some(OPEN_ORDER_SQL))
-            }
+            _ if starts_at_orders => (
+                "supply_orders o CROSS JOIN supplies p CROSS JOIN device_list l".to_owned(),
+                Some(OPEN_ORDER_SQL),
+            ),
             (_, ListPlan::Devices) => (format!("device_list l{}", inner("supplies", "p")), None),
             _ => (start("supplies", "urgency") + " p" + &inner("device_list", "l"), None),
         };
@@ -369,7 +416,7 @@ impl SupplySelection<'_> {
         let of_devices = self.device_conditions.sql();
         let conditions = self.row_conditions.iter().chain([&of_devices]).map(String::as_str);
         let conditions: Vec<&str> = [sites.as_str()].into_iter().chain(joined).chain(conditions).collect();
-        format!("FROM {} WHERE {}", tables.replace(", ", " CROSS JOIN "), conditions.join(" AND "))
+        format!("FROM {tables} WHERE {}", conditions.join(" AND "))
     }
 
     /// Whether this is a list of supplies without a search.
@@ -380,7 +427,7 @@ impl SupplySelection<'_> {
     /// Like [`Self::filtered`] for the supplies of managed devices, but reads only the index and the few devices that are
     /// unmanaged or expired. `None` if the list needs more than that.
     fn filtered_in_index(&self) -> Option<String> {
-        let is_covered = self.walks_index
+        let is_covered = self.plan == ListPlan::Index
             && self.is_plain()
             && self.managed == ManagedFilter::Yes
             && self.query.view != SupplyStage::Ordered;
@@ -444,6 +491,10 @@ impl SupplySelection<'_> {
 
     /// The length of the list.
     pub(super) async fn count_all(&self, store: &AdminStore) -> Result<SupplyCount, AdminStoreError> {
+        if let Some(count) = self.counted {
+            return Ok(count);
+        }
+
         let most = if self.is_plain() { MAX_COUNT } else { MAX_COUNT / 10 };
         let (store, filtered) = match self.filtered_in_index() {
             // This query excludes the supplies of expired devices, so it must also see the devices that a sale hides.
@@ -522,7 +573,7 @@ impl SupplySelection<'_> {
              LEFT JOIN sites s ON s.key = k.of_site LEFT JOIN customers u ON u.key = s.customer {joins}
              ORDER BY {order}",
             key.as_deref().unwrap_or("0"),
-            self.filtered(if self.walks_index { ListPlan::Index } else { ListPlan::Devices })
+            self.filtered(self.plan)
         );
         self.statement(store, &sql)
     }
@@ -541,7 +592,7 @@ mod tests {
             select_supplies(&ListScope::new(&store, None), &query, ListedTable::Supplies, Millis(1))
                 .await
                 .unwrap();
-        assert!(selection.walks_index, "the whole fleet needs no match in a sample");
+        assert!(selection.plan == ListPlan::Index, "the whole fleet needs no match in a sample");
 
         for (filtered, device_lookup) in [
             (selection.filtered(ListPlan::Index), "SEARCH l USING PRIMARY KEY (site=? AND id=?)"),

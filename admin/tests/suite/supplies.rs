@@ -1,10 +1,11 @@
 //! Tests of supplies from readings to lists: forecasts, filters, orders, cartridges, merges and large fleets.
 
 use prost::Message as _;
+use quire_admin::list::ListPage;
 use quire_admin::sim::{EnrolledSite, SiteStream};
-use quire_admin::store::AdminStore;
 use quire_admin::store::accounts::AdminRole;
-use quire_admin::supplies::{refresh_supplies, supplies_due};
+use quire_admin::store::{AdminStore, ListScope};
+use quire_admin::supplies::{SupplyQuery, refresh_supplies, supplies_due};
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::reading::{Counters, Facts, Reading, Supply, SupplyKind, SupplyState};
@@ -301,5 +302,28 @@ async fn supplies_of_a_large_fleet_are_paged_and_counted_up_to_a_limit() {
         assert!(page.contains(text), "{text} is not in {page}");
     }
     assert!(client.send("GET /supplies?q=copier", "").await.text.contains("More than 1\u{202f}000 supplies"));
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn search_with_many_matches_that_are_not_urgent_lists_them_in_order() {
+    let dir = tempfile::tempdir().unwrap();
+    let admin = AdminFixture::start(dir.path()).await;
+    let mut feed = PrinterFeed::new(&admin.store, "acme", 1).await;
+    for n in 0..1_010 {
+        feed.read(&format!("p{n:04}"), 0, [5]);
+    }
+    feed.send(&admin.store).await;
+
+    let query = SupplyQuery {
+        text: "imaging laserjet".to_owned(),
+        ..SupplyQuery::new(ListPage { limit: 2, offset: 1 })
+    };
+    let (lines, count) =
+        quire_admin::supplies::supplies(&ListScope::new(&admin.store, None), &query, now()).await.unwrap();
+
+    let found = Vec::from_iter(lines.iter().map(|line| format!("{} {}", line.place.device, line.place.name)));
+    assert_eq!(found, ["p0001 Imaging Unit", "p0002 Imaging Unit"]);
+    assert_eq!((count.count, count.capped), (1_000, true));
     admin.stop().await;
 }
