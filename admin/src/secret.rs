@@ -2,6 +2,7 @@
 //! stores or prints one.
 
 use ring::digest::{SHA256, digest};
+use subtle::ConstantTimeEq as _;
 
 /// SHA-256, the only form in which a secret is kept.
 pub fn sha256(bytes: &[u8]) -> Vec<u8> {
@@ -30,8 +31,7 @@ pub(crate) fn ungrouped(code: &str) -> String {
 
 /// Compares in a time that does not depend on where the inputs differ.
 pub fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
-    let difference = a.iter().zip(b).fold(0, |all, (x, y)| std::hint::black_box(all | (x ^ y)));
-    a.len() == b.len() && difference == 0
+    a.ct_eq(b).into()
 }
 
 #[cfg(test)]
