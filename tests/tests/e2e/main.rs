@@ -32,6 +32,7 @@ mod install_link;
 mod ipv6;
 mod jobs;
 mod join;
+mod learn_pages;
 mod leave;
 mod link_traffic;
 mod local;

@@ -1,0 +1,225 @@
+//! "Learn the meters" in both consoles and as a job, for a printer that a follower reads.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use anyhow::{Context as _, Result, ensure};
+use quire_tests::browser::TestBrowser;
+use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster};
+use quire_tests::process::{free_udp_port, wait};
+use quire_tests::snmprec_agent::SnmprecAgent;
+use serde_json::Value;
+
+const CUSTOMER: &str = "Acme";
+const SITE: &str = "Office";
+const PASSWORD: &str = "correct horse battery";
+const MODEL: &str = "Example Colour 500";
+const SERIAL: &str = "LM7730291";
+/// A number in the vendor's tree that is no meter.
+const OTHER_NUMBER: &str = "918273645";
+const SPLIT: &str = "now reports 48\u{202f}210 monochrome and 13\u{202f}077 colour pages";
+
+/// Starts a colour printer whose meters no profile reads.
+fn printer(ip: [u8; 4], port: u16, serial: &str, mono: u32) -> Result<SnmprecAgent> {
+    let total = mono + 13_077;
+    let recording = format!(
+        "1.3.6.1.2.1.1.1.0|4|{MODEL}\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.32473.1\n\
+         1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n1.3.6.1.2.1.25.3.2.1.3.1|4|{MODEL}\n\
+         1.3.6.1.2.1.43.5.1.1.17.1|4|{serial}\n\
+         1.3.6.1.2.1.43.10.2.1.3.1.1|2|7\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|{total}\n\
+         1.3.6.1.2.1.43.11.1.1.5.1.1|2|3\n1.3.6.1.2.1.43.11.1.1.6.1.1|4|Cyan Toner\n\
+         1.3.6.1.2.1.43.11.1.1.8.1.1|2|100\n1.3.6.1.2.1.43.11.1.1.9.1.1|2|80\n\
+         1.3.6.1.4.1.32473.2.1.0|65|{mono}\n1.3.6.1.4.1.32473.2.2.0|65|13077\n\
+         1.3.6.1.4.1.32473.3.1.0|2|{OTHER_NUMBER}\n"
+    );
+    SnmprecAgent::start(SocketAddr::from((ip, port)), "second", &recording)
+}
+
+/// Enrols the site with a billing day two weeks ago. In a period's first days, the checks still cover the one before.
+fn enroll_in_mid_period(cluster: &TestCluster) -> Result<()> {
+    let day = (jiff::Zoned::now().day() + 13) % 28 + 1;
+    cluster.quire_admin(&["customer", "add", CUSTOMER])?.ok()?;
+    cluster.quire_admin(&["billing", "set", CUSTOMER, "--day", &day.to_string()])?.ok()?;
+
+    cluster.enroll_by(&["site", "add", SITE, "--customer", CUSTOMER])
+}
+
+/// A site whose node `n2` reads the printer [`SERIAL`], which has printed since it was found. `n1` reads two others of
+/// its model, so it would get an ordinary trial.
+struct Site {
+    cluster: TestCluster,
+    settings: String,
+    _printers: [SnmprecAgent; 3],
+}
+
+impl Site {
+    fn start(net: u8) -> Result<Site> {
+        let ip = [127, 93, net, 5];
+        let port = free_udp_port(Ipv4Addr::from(ip).into())?;
+        let before = printer(ip, port, SERIAL, 48_200)?;
+        let second = printer([127, 94, net, 5], port, "LM5518842", 20_000)?;
+        let third = printer([127, 94, net, 6], port, "LM9046117", 30_000)?;
+
+        let settings = format!(
+            "[metering]\nevery = \"24h\"\n[http]\nports = []\nchromium = false\n\
+             [[snmp]]\nversion = \"2c\"\ncommunity = \"first\"\n[[snmp]]\nversion = \"2c\"\ncommunity = \"second\"\n\
+             [[placement]]\nsegment = \"127.93.0.0/16\"\nforbid = [\"n1\"]\n\
+             [[placement]]\nsegment = \"127.94.0.0/16\"\nforbid = [\"n2\"]\n\
+             [discovery]\nsegments = [\"127.93.{net}.0/29\", \"127.94.{net}.0/29\"]\nlocal = false\nport = {port}\n"
+        );
+        let mut cluster = TestCluster::start(&["n1", "n2"])?;
+        cluster.start_admin()?;
+        enroll_in_mid_period(&cluster)?;
+        cluster.apply(&settings)?;
+        wait("three printers", TRANSITION_TIMEOUT, || {
+            ensure!(cluster.admin_list("devices")?.len() == 3);
+            Ok(())
+        })?;
+
+        drop(before);
+        let site = Site { cluster, settings, _printers: [printer(ip, port, SERIAL, 48_210)?, second, third] };
+        let read = site.cluster.job(SITE, &["read", SERIAL])?;
+        let counters = &read["result"]["counters"];
+        ensure!(counters["total"] == 61_287 && counters["color"].is_null(), "{read}");
+        Ok(site)
+    }
+
+    fn ensure_audited(&self, by: &str) -> Result<()> {
+        let audit = self.cluster.list(&["audit"])?;
+        let mut lines = audit.iter().map(Value::to_string);
+        ensure!(
+            lines.any(|line| line.contains("asked to learn the meters of") && line.contains(by)),
+            "{audit:?}"
+        );
+        Ok(())
+    }
+}
+
+/// Goes from the empty form to the read split, with a typing error and false meters on the way.
+fn learn_in_browser(browser: &TestBrowser, console: &str) -> Result<()> {
+    browser.fill("Monochrome meter", "48,210");
+    browser.fill("Colour meter", "-5");
+    browser.click("Find the meters");
+    browser.wait_for_text("Colour meter: type a whole number");
+    ensure!(browser.eval("document.querySelector('[aria-invalid]').name") == "color");
+    ensure!(browser.value("Monochrome meter") == "48,210");
+    browser.inspect(&format!("{console}-learn-form"));
+
+    browser.fill("Colour meter", "99000");
+    browser.click("Find the meters");
+    browser.wait_for_text("The two meters add up to");
+    ensure!(browser.value("Colour meter") == "99000");
+
+    browser.fill("Colour meter", "13 077");
+    browser.click("Find the meters");
+    browser.wait_for_text(&format!("Meters found for {MODEL}"));
+    browser.within("Colour from").wait_for_text("32473.2.2.0");
+    browser.inspect(&format!("{console}-learn-preview"));
+
+    browser.click("Use these meters");
+    browser.wait_for_text(SPLIT);
+    browser.inspect(&format!("{console}-learn-done"));
+    Ok(())
+}
+
+#[test]
+#[ignore = "full tier"]
+fn dealer_gets_from_pages_without_a_price_to_a_read_split() -> Result<()> {
+    let Some(mut browser) = TestBrowser::start() else { return Ok(()) };
+    browser.set_timeout(TRANSITION_TIMEOUT);
+    let mut site = Site::start(1)?;
+    let console = format!("http://{}", site.cluster.admin().context("no Web Admin")?.console);
+
+    let file = site.cluster.scratch("password");
+    std::fs::write(&file, PASSWORD)?;
+    let password = format!("@{}", file.display());
+    site.cluster
+        .quire_admin(&["user", "add", "ann@example.com", "--role", "operator", "--password", &password])?
+        .ok()?;
+    browser.goto(&format!("{console}/login"));
+    browser.fill("Email", "ann@example.com");
+    browser.fill("Password", PASSWORD);
+    browser.click("Log in");
+
+    browser.goto(&format!("{console}/usage/prices"));
+    browser.click("Add a price plan");
+    browser.fill("Customer", CUSTOMER);
+    browser.fill("Currency", "EUR");
+    browser.fill("Price of a further monochrome page", "0.01");
+    browser.fill("Price of a further colour page", "0.10");
+    browser.click("Show the effect");
+    browser.click("Confirm");
+
+    browser.goto(&format!("{console}/usage/checks"));
+    browser.wait_for_text("10 pages have no price");
+    browser.click("Learn the meters");
+    learn_in_browser(&browser, "admin")?;
+    browser.wait_for_text("Collector n2 tries the profile");
+
+    let printer_page = browser.link("Show the printer");
+    browser.click("Open the checks");
+    browser.wait_for_text("Divide the pages");
+    browser.goto(&printer_page);
+    browser.wait_for_text("13\u{202f}077");
+    browser.inspect("admin-learn-printer");
+
+    site.ensure_audited("web admin (ann@example.com)")?;
+
+    // At a site that is offline, the job waits.
+    site.cluster.stop("n2")?;
+    site.cluster.stop("n1")?;
+    browser.click("Learn the meters");
+    browser.fill("Monochrome meter", "48210");
+    browser.fill("Colour meter", "13077");
+    browser.click("Find the meters");
+    browser.wait_for_text("when it connects again");
+    browser.inspect("admin-learn-waiting");
+    site.cluster.finish()
+}
+
+#[test]
+#[ignore = "full tier"]
+fn site_admin_learns_the_meters_of_another_nodes_printer_in_the_console() -> Result<()> {
+    let Some(mut browser) = TestBrowser::start() else { return Ok(()) };
+    browser.set_timeout(TRANSITION_TIMEOUT);
+    let site = Site::start(2)?;
+    // At this rate the walk outlasts the redirect, so the page has to update itself.
+    site.cluster.apply(&format!("{}rate = 10\n", site.settings))?;
+
+    browser.goto(site.cluster.quire("n1", &["login-link", "--user", "Bo"])?.ok()?.trim());
+    browser.click("Log in");
+    browser.click("Devices");
+    browser.within(SERIAL).click(MODEL);
+    browser.click("Learn the meters");
+    learn_in_browser(&browser, "node")?;
+
+    site.ensure_audited("console, Bo")?;
+    site.cluster.finish()
+}
+
+#[test]
+#[ignore = "full tier"]
+fn learn_job_returns_only_the_profile_and_obeys_the_sites_settings() -> Result<()> {
+    let site = Site::start(3)?;
+    let cluster = &site.cluster;
+    let learn = ["learn", SERIAL, "--mono", "48.210", "--color", "13077"];
+
+    let job = cluster.job(SITE, &["learn", "LM5518842", "--mono", "20000", "--color", "13077"])?;
+    ensure!(job["learned"]["mono"] == 20_000 && !job.to_string().contains(OTHER_NUMBER), "{job}");
+
+    let file = cluster.scratch("learned.rhai").display().to_string();
+    cluster.quire_admin(&[&["job", SITE], &learn[..], &["--save", &file]].concat())?.ok()?;
+    let trial = cluster.job(SITE, &["script", &file, "--device", SERIAL])?;
+    ensure!(trial["result"]["counters"]["color"] == 13_077, "{trial}");
+
+    for (setting, code) in [
+        ("[remote]\ndeny = ['learn']", "job_denied"),
+        ("[remote]\ndeny = ['script']", "job_denied"),
+        ("exclude = ['127.93.3.5']\n[remote]", "device_excluded"),
+        ("hide = ['127.93.3.5']\n[remote]", "device_unknown"),
+    ] {
+        cluster.apply(&format!("{}{setting}\n", site.settings))?;
+        let job = cluster.job(SITE, &learn)?;
+        ensure!(job["coded"]["code"] == code && job["learned"].is_null(), "{setting}: {job}");
+    }
+    site.cluster.finish()
+}
