@@ -21,7 +21,7 @@ use crate::alerts::overdue::SITE_OVERDUE;
 use crate::database::{AdminStoreError, fold_case};
 use crate::jobs::{JobKind, JobLine, SettingsUpdate, SiteStatus, add_job, settings_jobs, site_status};
 use crate::list::PAGE_ROWS;
-use crate::model::{ActionError, SiteLine, SiteState};
+use crate::model::{ActionError, SiteLine, SiteState, UnknownName};
 use crate::store::AdminStore;
 
 pub use self::preview::preview_alert_rule;
@@ -224,7 +224,10 @@ async fn chosen_sites(
     }
     if let Some(name) = choice.customers.iter().find(|name| !sites.iter().any(|site| belongs_to(site, name)))
     {
-        return Err(ActionError::NotFound(format!("no customer named `{name}` has a site")));
+        return Err(ActionError::Unknown(
+            UnknownName::Customer,
+            format!("no customer named `{name}` has a site"),
+        ));
     }
 
     sites.retain(|site| {

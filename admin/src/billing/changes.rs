@@ -90,6 +90,10 @@ pub struct MachineChange {
     /// Whether unclassified pages are billed as mono
     #[arg(long, value_name = "yes|no", value_parser = parse_managed)]
     pub unclassified_as_mono: Option<bool>,
+    /// The percentage of unclassified pages that is billed as colour; the rest is mono
+    #[arg(long, value_name = "0..100")]
+    #[schema(maximum = 100)]
+    pub unclassified_color_percent: Option<u8>,
     /// Store a meter although it looks like a typo
     #[arg(long)]
     #[serde(default)]
@@ -326,7 +330,9 @@ impl ChangeWriter<'_> {
 
         let name = |device: &MeteredDevice| device.serial.clone().unwrap_or_else(|| device.title.clone());
         let from_ms = self.change_time(&new, self.change.new_total, false).await?;
-        self.type_meter(&new, [self.change.new_total, None, self.change.new_color], from_ms).await?;
+        self.type_meter(&new, [self.change.new_total, None, self.change.new_color], from_ms)
+            .await
+            .map_err(|error| error.in_field("new_total"))?;
         let note = &format!("Replaces {}", name(device));
         put_site_term(self.tx, site.key, &new.id, NewTerm { from_ms, state: ContractState::Managed, note })
             .await?;
@@ -350,14 +356,26 @@ impl ChangeWriter<'_> {
         let site = &device.site;
         let large_twice = self.change.large_twice;
         let unclassified_as_mono = self.change.unclassified_as_mono;
+        let percent = self.change.unclassified_color_percent;
+        if percent > Some(100) {
+            return invalid("the colour percentage is a number from 0 to 100");
+        }
+        if percent.is_some() && unclassified_as_mono == Some(true) {
+            return invalid("leave the colour percentage out, or do not count everything as monochrome");
+        }
 
         let own = own_meters::take(self.tx, site.customer_key, site.key, &device.id).await?;
-        if large_twice.is_none() && unclassified_as_mono.is_none() {
+        if large_twice.is_none() && unclassified_as_mono.is_none() && percent.is_none() {
             return Ok("the customer's billing meters".to_owned());
         }
 
-        let meters =
+        let mut meters =
             own.map_or(site.payer.meters, BillingMeters::from).with(large_twice, unclassified_as_mono);
+        if percent.is_some() {
+            meters.unclassified_as_mono = false;
+            meters.unclassified_color_percent = percent;
+        }
+
         own_meters::put(self.tx, site.customer_key, site.key, &device.id, meters.stored()).await?;
         Ok(meters.describe())
     }

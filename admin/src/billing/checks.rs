@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use jiff::civil::Date;
 use quire_proto::id::Millis;
 use quire_web::grouped;
 use serde::{Deserialize, Serialize};
@@ -17,14 +18,14 @@ use crate::billing::machine::placement::GapPayer;
 use crate::billing::prices::book::PriceBook;
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
 use crate::billing::typed_input::is_unusual;
-use crate::billing::typed_meters::{lock_billed_site, metered_device};
+use crate::billing::typed_meters::{is_manual, lock_billed_site, metered_device};
 use crate::billing::unread::{self, OpenPlacement};
 use crate::billing::usage::{UsageLine, device_title};
 use crate::database::{self, AdminStoreError, fold_case, strip_nul, uint};
 use crate::jobs::site_status;
 use crate::list::SUMMARY_ROWS;
 use crate::model::period::{self, DAY_MS, TYPED_LISTING_MS};
-use crate::model::{ActionError, SiteKey, format_time};
+use crate::model::{ActionError, SiteKey, format_time, tally, units};
 use crate::store::AdminStore;
 
 /// A meter is missing if the last reading is older than this at the period's end, or now if that is earlier.
@@ -86,6 +87,32 @@ impl CheckKind {
     }
 }
 
+/// What a user should do first about pages without a price.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PriceRemedy {
+    /// Have the device's mono and colour meters learned. The pages until then must still be divided.
+    Learn,
+    /// Give unclassified pages a colour percentage.
+    Divide,
+    /// Complete the plans from this day on.
+    Plan(Date),
+    /// Charge an amount, because the device does not count pages.
+    Charge,
+}
+
+impl PriceRemedy {
+    fn advice(self) -> &'static str {
+        match self {
+            Self::Learn => "Their colour is not read. Learn the meters, then divide these pages.",
+            Self::Divide => {
+                "Only the total has counted them. Divide them in the ratio of the machine's meters."
+            }
+            Self::Plan(_) => "Add a plan for their days, or a price for further pages.",
+            Self::Charge => "The machine counts in another unit. Charge an amount, then bill without them.",
+        }
+    }
+}
+
 /// One finding about one device.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Serialize, ToSchema)]
@@ -112,6 +139,9 @@ pub struct CheckLine {
     pub is_site_case: bool,
     /// The other site that it concerns.
     pub other_site: Option<String>,
+    /// Set for pages without a price.
+    #[serde(skip)]
+    pub remedy: Option<PriceRemedy>,
 }
 
 /// The acceptance of a finding.
@@ -338,7 +368,11 @@ pub async fn billing_checks(
             title: finding.title,
             serial: finding.serial,
             equipment_id: finding.equipment_id,
-            what: finding.what,
+            what: match finding.remedy {
+                Some(remedy) => format!("{} {}", finding.what, remedy.advice()),
+                None => finding.what,
+            },
+            remedy: finding.remedy,
             month: open.month().short(),
             final_at: open.final_at?.rfc3339(),
             is_site_case: finding.is_site_case,
@@ -372,6 +406,7 @@ fn missing_finding(store: &AdminStore, row: MissingRow) -> BillingFinding {
         what,
         is_site_case: false,
         other_site: None,
+        remedy: None,
     }
 }
 
@@ -413,6 +448,7 @@ fn placement_finding(store: &AdminStore, open: OpenPlacement) -> BillingFinding 
         what,
         is_site_case: false,
         other_site: Some(open.other_site),
+        remedy: None,
     }
 }
 
@@ -468,13 +504,18 @@ async fn usage_findings(
 
         let is_site_case = duplicates.get(&line.key).is_some_and(|devices| devices.contains(&line.id));
         let duplicate = duplicate_finding(&line, is_site_case, &shared_serials);
+        let unpriced = unpriced_pages(&line, &prices);
+        let price_finding = unpriced.map(|(pages, _)| {
+            let pages = quire_web::grouped_signed(&pages);
+            (CheckKind::Unpriced, format!("{pages} pages have no price, so the amount lacks them."))
+        });
 
         // A machine with several lines gets each machine or price finding only once.
         let is_known = |kind| {
             let mut of_device = findings.iter().rev().take_while(|finding| finding.device == line.id);
             of_device.any(|finding| finding.kind == kind && finding.site == line.key)
         };
-        let of_machine = machine_findings(&line).chain(price_finding(&line, &prices));
+        let of_machine = machine_findings(&line).chain(price_finding);
         let of_machine: Vec<_> = of_machine.filter(|(kind, _)| !is_known(*kind)).collect();
 
         for (kind, what) in counter_finding(&line).into_iter().chain(duplicate).chain(of_machine) {
@@ -488,12 +529,14 @@ async fn usage_findings(
                 what,
                 is_site_case,
                 other_site: None,
+                remedy: unpriced.filter(|_| kind == CheckKind::Unpriced).map(|(_, remedy)| remedy),
             });
         }
         Ok::<(), AdminStoreError>(())
     };
 
     report.each(check_line).await?;
+    skip_known_meters(store, &mut findings).await?;
     Ok(findings)
 }
 
@@ -546,6 +589,7 @@ struct BillingFinding {
     what: String,
     is_site_case: bool,
     other_site: Option<String>,
+    remedy: Option<PriceRemedy>,
 }
 
 /// The findings that concern a line's machine as a whole: withheld pages, and an unknown count of large pages.
@@ -571,27 +615,43 @@ fn machine_findings(line: &UsageLine) -> impl Iterator<Item = (CheckKind, String
     withheld.into_iter().chain(large)
 }
 
-/// Reports the pages of a line that have no price, although its customer has plans.
-fn price_finding(line: &UsageLine, prices: &PriceBook) -> Option<(CheckKind, String)> {
-    if !line.managed || line.basis.days.is_none() {
-        return None;
-    }
+/// The pages of a line that have no price although its customer has plans, and the remedy.
+fn unpriced_pages(line: &UsageLine, prices: &PriceBook) -> Option<(i64, PriceRemedy)> {
+    let days = line.basis.days.filter(|_| line.managed)?;
+    let price = prices.find(line);
+    let pages = price.map_or(line.used.total.unwrap_or(0), |price| price.unpriced_pages());
 
-    let pages = prices.find(line).map_or(line.used.total.unwrap_or(0), |price| price.unpriced_pages());
-    if pages <= 0 {
-        return None;
-    }
-
-    let remedy = if line.used.unclassified >= Some(pages) {
-        "They are unclassified: bill those as monochrome, or type in the meters."
+    let remedy = if price.is_none() || line.used.unclassified < Some(pages) {
+        PriceRemedy::Plan(days.first)
+    } else if line.used.unit.as_deref().is_some_and(|unit| unit != units::SHEETS) {
+        PriceRemedy::Charge
+    } else if is_manual(&line.id) {
+        PriceRemedy::Divide
     } else {
-        "Add a plan for their days, or a price for further pages."
+        PriceRemedy::Learn
     };
-    let what = format!(
-        "{} pages have no price, so the amount lacks them. {remedy}",
-        quire_web::grouped_signed(&pages)
-    );
-    Some((CheckKind::Unpriced, what))
+    (pages > 0).then_some((pages, remedy))
+}
+
+/// Stops advising to learn the meters of devices whose latest reading has them. That reading may be later than the period.
+async fn skip_known_meters(store: &AdminStore, findings: &mut [BillingFinding]) -> Result<(), sqlx::Error> {
+    let mut to_learn =
+        Vec::from_iter(findings.iter_mut().filter(|finding| finding.remedy == Some(PriceRemedy::Learn)));
+
+    for of_site in to_learn.chunk_by_mut(|one, next| one.site == next.site) {
+        let tallies = sqlx::query_as("SELECT id, tally FROM devices WHERE site = $1 AND tally IS NOT NULL");
+        let tallies: Vec<(String, Vec<u8>)> = tallies.bind(of_site[0].site).fetch_all(&store.read).await?;
+        let tallies = BTreeMap::from_iter(tallies);
+
+        for finding in of_site {
+            let values =
+                tallies.get(&finding.device).map(|stored| tally::main_values(&tally::decode(stored)));
+            if let Some([_, Some(_), Some(_)]) = values {
+                finding.remedy = Some(PriceRemedy::Divide);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Deletes a site's acceptances when its period becomes final. Those about large pages stay.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: total = mono + colour + unclassified.
 
-use quire_proto::reading::Counters;
+use quire_proto::reading::{CounterField, Counters};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -92,16 +92,18 @@ impl UsedCounters {
 
     /// Adds to all other counters.
     pub(super) fn add_details(&mut self, more: &UsedCounters) {
-        for (sum, more) in [
-            (&mut self.prints, more.prints),
-            (&mut self.copies, more.copies),
-            (&mut self.faxes, more.faxes),
-            (&mut self.scans, more.scans),
-            (&mut self.duplex, more.duplex),
-            (&mut self.large, more.large),
-            (&mut self.large_mono, more.large_mono),
-            (&mut self.large_color, more.large_color),
-        ] {
+        for field in CounterField::ALL {
+            let (sum, more) = match field {
+                CounterField::Total | CounterField::Mono | CounterField::Color => continue,
+                CounterField::Prints => (&mut self.prints, more.prints),
+                CounterField::Copies => (&mut self.copies, more.copies),
+                CounterField::Faxes => (&mut self.faxes, more.faxes),
+                CounterField::Scans => (&mut self.scans, more.scans),
+                CounterField::Duplex => (&mut self.duplex, more.duplex),
+                CounterField::Large => (&mut self.large, more.large),
+                CounterField::LargeMono => (&mut self.large_mono, more.large_mono),
+                CounterField::LargeColor => (&mut self.large_color, more.large_color),
+            };
             *sum = units::sum(*sum, more);
         }
     }
@@ -128,17 +130,31 @@ pub struct BillingMeters {
     pub large_twice: bool,
     /// Unclassified pages are billed as mono.
     pub unclassified_as_mono: bool,
+    /// This percentage of the unclassified pages is billed as colour, and the rest as mono.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unclassified_color_percent: Option<u8>,
 }
 
 impl From<i64> for BillingMeters {
+    /// The two lowest bits are the flags. Those above hold the percentage plus one, or 0 without one.
     fn from(stored: i64) -> Self {
-        BillingMeters { large_twice: stored & 1 != 0, unclassified_as_mono: stored & 2 != 0 }
+        BillingMeters {
+            large_twice: stored & 1 != 0,
+            unclassified_as_mono: stored & 2 != 0,
+            unclassified_color_percent: u8::try_from((stored >> 2) - 1).ok(),
+        }
     }
 }
 
 impl BillingMeters {
     pub(super) fn stored(self) -> i64 {
-        i64::from(self.large_twice) + 2 * i64::from(self.unclassified_as_mono)
+        let percent = self.unclassified_color_percent.map_or(0, |percent| i64::from(percent) + 1);
+        i64::from(self.large_twice) + 2 * i64::from(self.unclassified_as_mono) + 4 * percent
+    }
+
+    /// Whether unclassified pages are billed as mono or colour.
+    pub(super) fn bills_unclassified(self) -> bool {
+        self.unclassified_as_mono || self.unclassified_color_percent.is_some()
     }
 
     /// Replaces the options that are given.
@@ -146,19 +162,31 @@ impl BillingMeters {
         BillingMeters {
             large_twice: large_twice.unwrap_or(self.large_twice),
             unclassified_as_mono: unclassified_as_mono.unwrap_or(self.unclassified_as_mono),
+            unclassified_color_percent: self
+                .unclassified_color_percent
+                .filter(|_| unclassified_as_mono.is_none()),
         }
     }
 
     pub fn describe(self) -> String {
-        let rest = if self.unclassified_as_mono { ", unclassified pages as mono" } else { "" };
+        let rest = match self.unclassified_color_percent {
+            Some(percent) => format!(", unclassified pages estimated as {percent} % colour"),
+            None if self.unclassified_as_mono => ", unclassified pages as mono".to_owned(),
+            None => String::new(),
+        };
         format!("A3 counts {}{rest}", if self.large_twice { "twice" } else { "as on the machine" })
     }
 
-    /// What these billing meters add to counted pages. Totals that are not impressions stay as they are.
+    /// What these billing meters add to counted pages. Totals that are not impressions stay as they are, except that a
+    /// percentage also divides sheets.
     ///
-    /// If the machine now classifies pages that were among the `unclassified_before`, they are taken off mono again.
+    /// If the machine now classifies pages that were among the `unclassified_before`, they are taken off again.
     pub(super) fn extra_pages(self, used: &UsedCounters, unclassified_before: i64) -> ExtraPages {
         let mut extra = ExtraPages::default();
+        if used.unit.as_deref() == Some(units::SHEETS) && self.unclassified_color_percent.is_some() {
+            // Nothing is taken off, because two-sided pages make mono and colour exceed the sheets.
+            extra.classified = self.divide(used.unclassified.unwrap_or(0).max(0));
+        }
         if used.unit.is_some() {
             return extra;
         }
@@ -171,12 +199,18 @@ impl BillingMeters {
             extra.large = [total, mono, color];
         }
 
-        if self.unclassified_as_mono {
+        if self.bills_unclassified() {
             let [total, mono, color] = extra.large;
             let unclassified = used.unclassified.unwrap_or(0).saturating_add(total - mono - color);
-            extra.as_mono = [0, unclassified.max(-unclassified_before), 0];
+            extra.classified = self.divide(unclassified.max(-unclassified_before));
         }
         extra
+    }
+
+    /// What unclassified pages add to total, mono and colour. A fraction of a page is mono.
+    fn divide(self, pages: i64) -> [i64; 3] {
+        let color = pages.saturating_mul(self.unclassified_color_percent.unwrap_or(0).into()) / 100;
+        [0, pages - color, color]
     }
 }
 
@@ -185,13 +219,35 @@ impl BillingMeters {
 pub(crate) struct ExtraPages {
     /// For large pages that count twice.
     pub(crate) large: [i64; 3],
-    /// For unclassified pages that count as mono.
-    pub(crate) as_mono: [i64; 3],
+    /// For unclassified pages that count as mono or colour.
+    pub(crate) classified: [i64; 3],
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn color_percentage_divides_unclassified_pages_and_takes_back_those_classified_later() {
+        let meters =
+            |percent| BillingMeters { unclassified_color_percent: Some(percent), ..BillingMeters::default() };
+        for percent in [0, 25, 100] {
+            assert_eq!(BillingMeters::from(meters(percent).stored()), meters(percent));
+        }
+        assert_eq!(meters(25).with(None, Some(false)), BillingMeters::default());
+
+        let added = |mono, unit: Option<&str>, before| {
+            let counters =
+                Counters { total: Some(103), mono, unit: unit.map(str::to_owned), ..Counters::default() };
+            meters(25).extra_pages(&counters.into(), before).classified
+        };
+        assert_eq!(added(None, None, 0), [0, 78, 25]);
+        assert_eq!(added(Some(206), None, 103), [0, -78, -25]);
+        assert_eq!(added(Some(206), None, 0), [0; 3]);
+        assert_eq!(added(None, Some("sheets"), 0), [0, 78, 25]);
+        assert_eq!(added(Some(206), Some("sheets"), 103), [0; 3]);
+        assert_eq!(added(None, Some("feet"), 0), [0; 3]);
+    }
 
     #[test]
     fn billing_options_count_large_pages_twice_and_unclassified_pages_as_mono() {
@@ -206,7 +262,7 @@ mod tests {
         let extra = |counters: &Counters| {
             [0, 1, 2, 3].map(|stored| {
                 let extra = BillingMeters::from(stored).extra_pages(&counters.clone().into(), 0);
-                [0, 1, 2].map(|n| extra.large[n] + extra.as_mono[n])
+                [0, 1, 2].map(|n| extra.large[n] + extra.classified[n])
             })
         };
 

@@ -207,9 +207,9 @@ fn extra_pages(entry: &LedgerEntry, used: &UsedCounters) -> ExtraPages {
 /// An entry's billed mono and colour pages up to a tally.
 fn pages_until(entry: &LedgerEntry, until: &Tally) -> [i64; 2] {
     let used = UsedCounters::from(tally::used(&entry.start.tally, until));
-    let ExtraPages { large, as_mono } = extra_pages(entry, &used);
+    let ExtraPages { large, classified } = extra_pages(entry, &used);
 
-    [1, 2].map(|n| used.pages()[n].saturating_add(large[n]).saturating_add(as_mono[n]))
+    [1, 2].map(|n| used.pages()[n].saturating_add(large[n]).saturating_add(classified[n]))
 }
 
 /// The part of an entry's pages that belongs to each of its customer's final periods.
@@ -323,10 +323,10 @@ impl UsageLine {
 
     /// Adds the pages of billing meters and adjustments to those that the device counted.
     fn add_uncounted_pages(&mut self) {
-        let ExtraPages { large, as_mono } = self.basis.extra;
+        let ExtraPages { large, classified } = self.basis.extra;
         let adjusted = self.adjusted.as_ref().map_or([0; 3], |sum| [sum.total, sum.mono, sum.color]);
 
-        for pages in [large, as_mono, adjusted] {
+        for pages in [large, classified, adjusted] {
             // Adding 0 must not make an absent counter known.
             let more = pages.map(|pages| (pages != 0).then_some(pages));
             self.used.add_pages(more);

@@ -4,6 +4,7 @@
 //!
 //! Invariant: a device without a row in `equipment` is managed and has no equipment ID.
 
+pub mod duplicates;
 pub(crate) mod terms;
 
 use std::collections::{BTreeMap, BTreeSet};

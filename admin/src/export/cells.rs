@@ -155,7 +155,8 @@ impl CellOptions {
             if code.chars().count() > MAX_TEXT_CHARS || code.contains(char::is_control) {
                 return invalid(&format!(
                     "the code of `{meter}` is one line of at most {MAX_TEXT_CHARS} characters"
-                ));
+                ))
+                .map_err(|error: ActionError| error.quoting(code));
             }
             if self.meter_codes.values().filter(|other| *other == code).count() > 1 {
                 return invalid(&format!("two meters have the code `{code}`: give each its own"));

@@ -140,7 +140,8 @@ fn validate_column(position: usize, given: &LayoutColumn) -> Result<LayoutColumn
 
     let header = given.header.trim();
     if header.chars().count() > MAX_HEADER_CHARS || header.contains(char::is_control) {
-        return Err(invalid(format!("a header is one line of at most {MAX_HEADER_CHARS} characters")));
+        return Err(invalid(format!("a header is one line of at most {MAX_HEADER_CHARS} characters"))
+            .quoting(&given.header));
     }
     let header = if header.is_empty() { column.clone() } else { header.to_owned() };
 
@@ -153,7 +154,8 @@ fn validate_column(position: usize, given: &LayoutColumn) -> Result<LayoutColumn
         ));
     }
     if value.chars().count() > MAX_HEADER_CHARS || value.contains(char::is_control) {
-        return Err(invalid(format!("a constant is one line of at most {MAX_HEADER_CHARS} characters")));
+        return Err(invalid(format!("a constant is one line of at most {MAX_HEADER_CHARS} characters"))
+            .quoting(&given.value));
     }
 
     Ok(LayoutColumn { column, header, value })

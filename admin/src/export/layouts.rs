@@ -14,7 +14,7 @@ use crate::export::cells::{CellOptions, DecimalMark};
 use crate::export::columns::{self, LayoutColumn};
 use crate::export::{CsvDelimiter, ExportFormat, ExportStyle};
 use crate::model::choice::{parse_choice, word_of};
-use crate::model::{ActionError, CustomerKey};
+use crate::model::{ActionError, CustomerKey, UnknownName};
 use crate::secret;
 use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
@@ -131,7 +131,12 @@ pub async fn layouts(store: &AdminStore) -> Result<Vec<LayoutLine>, AdminStoreEr
 
 /// Looks a layout in scope up by its id or name.
 pub async fn layout(store: &AdminStore, wanted: &str) -> Result<LayoutLine, ActionError> {
-    pick_by_id_or_name(layouts(store).await?, "layout", wanted, |line| (&line.id, &line.name))
+    pick_by_id_or_name(layouts(store).await?, "layout", wanted, |line| (&line.id, &line.name)).map_err(
+        |error| match error {
+            ActionError::NotFound(why) => ActionError::Unknown(UnknownName::Layout, why),
+            other => other,
+        },
+    )
 }
 
 /// The style of a file with a layout, or with the standard columns. `delimiter` overrides the layout's.

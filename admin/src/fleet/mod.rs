@@ -11,4 +11,5 @@ pub mod exposure;
 pub mod filter;
 pub mod history;
 pub mod home;
+pub mod open_checks;
 pub mod silence;

@@ -62,7 +62,7 @@ async fn faces_of(store: &AdminStore, device: &MeteredDevice) -> Result<Vec<Stor
 /// The reported device with this id, if the site has it.
 async fn find_device(store: &AdminStore, site: &str, id: &str) -> Result<Option<MeteredDevice>, ActionError> {
     match metered_device(store, site, id).await {
-        Err(ActionError::NotFound(_)) => Ok(None),
+        Err(ActionError::NotFound(_) | ActionError::Unknown(..)) => Ok(None),
         device => Ok(Some(device?).filter(|device| device.id == id)),
     }
 }

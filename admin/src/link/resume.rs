@@ -1,6 +1,7 @@
 //! The parts of a stream that deal with a database restore: unknown sites, the exchange of notes, and the pages of a
 //! replay.
 
+use quire_proto::message::RefusalCode;
 use quire_proto::text::sanitize;
 use quire_proto::upstream::{FromSite, HistoryPage, ResumeState, Welcome, from_site, to_site};
 use tonic::{Status, Streaming};
@@ -13,7 +14,8 @@ use crate::sites::unknown::{self, SiteTicket};
 use crate::store::links::AdmittedLink;
 use crate::{clock, secret};
 
-const UNKNOWN_SITE_MESSAGE: &str = "unknown: the Web Admin was restored from a backup that lacks this site, and its admin must accept the site";
+const UNKNOWN_SITE_MESSAGE: &str =
+    "the Web Admin was restored from a backup that lacks this site, and its admin must accept the site";
 
 /// The refusal for a certificate whose site is not enrolled here. Unless the site was revoked, it is listed for an
 /// admin to accept.
@@ -42,7 +44,7 @@ pub(super) async fn refuse_site(
         unknown::record(store, id, &hello.cluster_id, &ticket, now).await?;
     }
 
-    Ok(Status::permission_denied(UNKNOWN_SITE_MESSAGE))
+    Ok(Status::permission_denied(format!("{}: {UNKNOWN_SITE_MESSAGE}", RefusalCode::Unknown)))
 }
 
 impl LinkSession {

@@ -1,11 +1,26 @@
 //! Reasons for refusing a user, an enrolment or a link.
 
+use quire_proto::message::RefusalCode;
 use quire_web::list::BadListQuery;
 
 use crate::database::AdminStoreError;
 
+const MAX_QUOTED_CHARS: usize = 500;
+
 pub(crate) fn malformed(what: impl Into<String>) -> LinkError {
     LinkRefusal::Malformed(what.into()).into()
+}
+
+fn field_prefix(name: &str) -> String {
+    format!("`{name}`: ")
+}
+
+/// What a request names in vain, where a command has its own advice for that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UnknownName {
+    Customer,
+    Device,
+    Layout,
 }
 
 /// Why a request of a user, a token or a command is refused. The text says what to do.
@@ -20,6 +35,9 @@ pub enum ActionError {
     /// It does not exist, or is outside the caller's scope.
     #[error("{0}")]
     NotFound(String),
+    /// Like [`Self::NotFound`], and says what it is.
+    #[error("{1}")]
+    Unknown(UnknownName, String),
     /// The current state does not allow it.
     #[error("{0}")]
     Conflict(String),
@@ -30,6 +48,34 @@ pub enum ActionError {
 impl ActionError {
     pub fn no_site(name: &str) -> Self {
         ActionError::NotFound(format!("no site named `{name}`"))
+    }
+
+    /// Begins a refusal of input with the name of the field that it is about.
+    pub fn in_field(self, name: &str) -> Self {
+        self.reword(|why| field_prefix(name) + &why)
+    }
+
+    /// Replaces the name from [`Self::in_field`] with the field's label. A form marks the field whose label begins its error.
+    pub fn with_label(self, name: &str, label: &str) -> Self {
+        self.reword(|why| match why.strip_prefix(&field_prefix(name)) {
+            Some(rest) => format!("{label}: {rest}"),
+            None => why,
+        })
+    }
+
+    /// Adds the refused text, by which a user and a form find its field among several of one kind.
+    pub(crate) fn quoting(self, text: &str) -> Self {
+        let shown: String =
+            text.chars().filter(|letter| !letter.is_control()).take(MAX_QUOTED_CHARS).collect();
+        self.reword(|why| format!("{why}: change `{shown}`"))
+    }
+
+    fn reword(self, change: impl FnOnce(String) -> String) -> Self {
+        match self {
+            ActionError::Invalid(why) => ActionError::Invalid(change(why)),
+            ActionError::Conflict(why) => ActionError::Conflict(change(why)),
+            other => other,
+        }
     }
 
     /// The text for a failed step of a request whose earlier steps took effect, and must still be reported.
@@ -89,13 +135,13 @@ pub enum RegisterError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkRefusal {
     /// A higher epoch was accepted before.
-    #[error("epoch: lower than {highest}, which was accepted before")]
+    #[error("{}: lower than {highest}, which was accepted before", RefusalCode::Epoch)]
     Epoch {
         /// The highest epoch that was ever accepted for the cluster.
         highest: u64,
     },
     /// A newer stream of the site took this one's place.
-    #[error("replaced: another stream of the site is newer")]
+    #[error("{}: another stream of the site is newer", RefusalCode::Replaced)]
     Replaced {
         /// The highest epoch that was ever accepted for the cluster.
         highest: u64,
@@ -115,10 +161,10 @@ pub enum LinkRefusal {
     #[error("node: the certificate is another node's")]
     Node,
     /// The node is no longer a member of its cluster.
-    #[error("removed: the node was removed from its cluster")]
+    #[error("{}: the node was removed from its cluster", RefusalCode::Removed)]
     Removed,
     /// The site was revoked, or this server does not know it.
-    #[error("revoked: this site may no longer connect")]
+    #[error("{}: this site may no longer connect", RefusalCode::Revoked)]
     Revoked,
     /// The site uses a newer wire version.
     #[error("version: this server speaks wire version {}", quire_proto::WIRE_VERSION)]

@@ -27,7 +27,7 @@ pub(crate) mod tally;
 pub mod units;
 
 pub use self::device::{DeviceLine, ReadingLine};
-pub use self::error::{ActionError, LinkError, LinkRefusal, RegisterError};
+pub use self::error::{ActionError, LinkError, LinkRefusal, RegisterError, UnknownName};
 pub use self::key::{CustomerKey, SiteKey};
 pub(crate) use self::period::format_time;
 pub use self::site::{LinkLine, SiteLine};

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::tally::{MONO, TOTAL, stand_of, stand_or_insert};
 
-const SHEETS: &str = "sheets";
+pub(crate) const SHEETS: &str = "sheets";
 
 /// The units by their stored numbers, from [`FIRST_UNIT`] on. Add new ones at the end. The first one stands for every
 /// unit that a profile names and this list lacks.

@@ -157,7 +157,7 @@ pub(super) async fn accept(
         check_existing_site(&site, &ticket, &name, customer, !earlier.is_empty())?;
         renew_site_code(store, &name, now).await?
     } else {
-        if matches!(store.customer(customer).await, Err(ActionError::NotFound(_))) {
+        if matches!(store.customer(customer).await, Err(ActionError::Unknown(..))) {
             store.add_customer(customer, now).await?;
         }
         add_site_to(store, &name, Some(customer), now).await?

@@ -8,7 +8,7 @@ use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, fold_case, int, uint};
-use crate::model::{ActionError, CustomerKey, format_time, period};
+use crate::model::{ActionError, CustomerKey, UnknownName, format_time, period};
 use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
 use crate::store::scope::CustomerScope;
@@ -75,7 +75,7 @@ pub fn checked_name(what: &str, name: &str) -> Result<String, ActionError> {
 pub(crate) fn find<'c>(customers: &'c [CustomerLine], name: &str) -> Result<&'c CustomerLine, ActionError> {
     let folded = fold_case(name);
     let found = customers.iter().find(|customer| fold_case(&customer.name) == folded);
-    found.ok_or_else(|| ActionError::NotFound(format!("no customer named `{name}`")))
+    found.ok_or_else(|| ActionError::Unknown(UnknownName::Customer, format!("no customer named `{name}`")))
 }
 
 fn name_taken(name: &str) -> impl FnOnce(sqlx::Error) -> ActionError {

@@ -72,15 +72,21 @@ fn checked_text(
 
 impl ContactPerson {
     fn checked(self) -> Result<Self, ActionError> {
-        let email = checked_text("an email address", self.email, 1, 254)?;
+        // The error quotes the text, because there may be several contacts.
+        let one_line = |what, text: Option<String>, max_chars| {
+            checked_text(what, text.clone(), 1, max_chars)
+                .map_err(|error| error.quoting(&text.unwrap_or_default()))
+        };
+
+        let email = one_line("an email address", self.email, 254)?;
         if let Some(email) = email.as_ref().filter(|email| email.parse::<lettre::Address>().is_err()) {
             return Err(ActionError::Invalid(format!(
                 "`{email}` is not an email address: write one address, such as name@example.com"
             )));
         }
 
-        let name = checked_text("a contact's name", self.name, 1, 100)?;
-        Ok(ContactPerson { name, email, phone: checked_text("a phone number", self.phone, 1, 64)? })
+        let name = one_line("a contact's name", self.name, 100)?;
+        Ok(ContactPerson { name, email, phone: one_line("a phone number", self.phone, 64)? })
     }
 }
 

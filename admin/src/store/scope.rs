@@ -21,7 +21,7 @@ use crate::store::audit::AuditActor;
 use crate::store::snapshot::ReportOwner;
 
 /// The customers that a user, a token or an audit entry belongs to.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CustomerScope {
     /// Including those that are added later.
     All,
@@ -106,6 +106,10 @@ impl AdminStore {
     /// A handle whose reports may use the reserve for bills.
     pub(crate) fn with_server_capacity(self) -> AdminStore {
         AdminStore { report_owner: Arc::new(ReportOwner::Server), ..self }
+    }
+
+    pub(crate) fn customer_scope(&self) -> &CustomerScope {
+        &self.scope
     }
 
     /// Whether this handle sees all customers.

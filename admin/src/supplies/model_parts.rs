@@ -46,7 +46,16 @@ pub struct ModelPartChange {
     #[serde(default)]
     color: String,
     /// An empty text removes it.
-    part_number: String,
+    pub part_number: String,
+}
+
+impl ModelPartChange {
+    pub fn is_for(&self, line: &ModelPartLine) -> bool {
+        self.model == line.model
+            && i64::from(self.index) == line.index
+            && self.kind == line.kind
+            && self.color == line.color.as_deref().unwrap_or_default()
+    }
 }
 
 /// The supplies of the models in a list's scope.

@@ -1,11 +1,13 @@
 //! Tests of machines across sites and collectors, of dated changes, and of their pages.
 
 mod final_bills;
+mod forms;
 mod ledger;
 mod migration;
 mod notes;
 mod opening;
 mod prices;
+mod unpriced;
 
 use quire_admin::billing::adjustments::{NewAdjustment, adjust};
 use quire_admin::billing::changes::{

@@ -5,6 +5,8 @@ use quire_admin::sites::{add_site, revoke_site};
 
 use crate::site::{AdminFixture, enrolled, entries, received};
 
+const NO_DEVICES: &str = "No devices yet";
+
 #[apply(test_on_both)]
 async fn site_names_are_case_insensitive() {
     let dir = tempfile::tempdir().unwrap();
@@ -28,6 +30,7 @@ async fn site_names_are_case_insensitive() {
 async fn revoked_site_is_shown_as_revoked_and_links_to_its_successor() {
     let (_dir, admin, mut cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+    assert!(admin.get("/sites/acme-berlin/devices").await.contains(NO_DEVICES));
     assert_eq!(received(link.batch(5, 1, entries(1, 3)).await), 3);
     let site = "/sites/acme-berlin";
     let device = "/sites/acme-berlin/devices/d1";
@@ -41,7 +44,10 @@ async fn revoked_site_is_shown_as_revoked_and_links_to_its_successor() {
     cluster.enroll(&admin, &code).await;
     let page = admin.get(site).await;
     assert!(page.contains(r#"<a href="/sites/acme-hamburg">acme-hamburg</a>"#), "{page}");
-    assert!(page.contains(">revoked<") && !page.contains("No device yet"), "{page}");
+    assert!(
+        page.contains(">revoked<") && page.contains("no devices any more") && !page.contains(NO_DEVICES),
+        "{page}"
+    );
     let page = admin.get(device).await;
     assert!(page.contains("\r\nlocation: /sites/acme-hamburg/devices/d1\r\n"), "{page}");
     assert!(admin.get("/sites/acme-hamburg/devices/d1").await.starts_with("HTTP/1.1 200 "));

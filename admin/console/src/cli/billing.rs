@@ -17,13 +17,14 @@ use quire_admin::billing::month_end::month_end;
 use quire_admin::billing::schedule::{ScheduleChange, billing_schedules, set_billing_schedule};
 use quire_admin::billing::typed_meters::{NewTypedMeter, remove_typed_meter, type_meter, typed_meters};
 use quire_admin::clock;
+use quire_admin::equipment::duplicates::{IdOwner, duplicate_id_warning};
 use quire_admin::list::ListFilter;
 use quire_admin::list::columns::{
     CHECK_COLUMNS, MACHINE_COLUMNS, MANUAL_DEVICE_COLUMNS, MONTH_END_COLUMNS, SCHEDULE_COLUMNS,
     TYPED_METER_COLUMNS,
 };
 use quire_admin::list::writer::{ListingFormat, print_line};
-use quire_admin::model::{ActionError, period};
+use quire_admin::model::{ActionError, UnknownName, period};
 use quire_admin::store::AdminStore;
 use quire_proto::id::Millis;
 
@@ -126,6 +127,9 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
             effect_text(&adjust(&store, new, now).await.map_err(with_hint("machines"))?)
         }
         BillingCommand::Change(change) => {
+            let new_machine = IdOwner::Serial(change.new_serial.as_deref().unwrap_or_default());
+            warn_of_duplicate_id(&store, change.new_equipment_id.as_deref(), new_machine).await?;
+
             effect_text(&change_machine(&store, change, now).await.map_err(with_hint("machines"))?)
         }
         BillingCommand::EndContract { customer, end } => {
@@ -156,6 +160,12 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
         }
         BillingCommand::AddDevice(new) => {
             let line = add_manual_device(&store, new, now).await.map_err(with_hint("site list"))?;
+            warn_of_duplicate_id(
+                &store,
+                line.equipment_id.as_deref(),
+                IdOwner::Device(&line.site, &line.device),
+            )
+            .await?;
             format!("added device {}: its pages count from its first `billing type` on", line.device)
         }
         BillingCommand::RemoveDevice { site, device } => {
@@ -189,11 +199,22 @@ async fn set_schedule(
     Ok(format!("the open period of {} is {days}, final on {final_on}{note}", line.customer))
 }
 
+pub(super) async fn warn_of_duplicate_id(
+    store: &AdminStore,
+    id: Option<&str>,
+    owner: IdOwner<'_>,
+) -> anyhow::Result<()> {
+    if let Some(why) = duplicate_id_warning(store, id.unwrap_or_default(), owner).await? {
+        print_line(io::stderr(), &format!("warning: {why}"));
+    }
+    Ok(())
+}
+
 /// Adds the option or command that resolves an error of `billing type`.
 fn explain_typed_meter_error(error: ActionError) -> anyhow::Error {
     match error {
         ActionError::Conflict(why) => anyhow!("{why} with --confirm; after a reset, use --restarted"),
-        ActionError::NotFound(why) if why.contains("no device") => {
+        ActionError::Unknown(UnknownName::Device, why) => {
             anyhow!("{why}: `billing add-device` adds one")
         }
         error => with_hint("site list")(error),

@@ -17,7 +17,7 @@ use quire_admin::delivery::log::{
 use quire_admin::delivery::relay::{RelayChange, RelayOAuth, mail_relay, remove_mail_relay, set_mail_relay};
 use quire_admin::export::{CsvDelimiter, ExportFormat};
 use quire_admin::list::writer::{ListingFormat, ListingWriter, print_line};
-use quire_admin::model::ActionError;
+use quire_admin::model::{ActionError, UnknownName};
 use quire_admin::store::AdminStore;
 use quire_web::outgoing::chat::WebhookPayload;
 use quire_web::outgoing::mail::RelaySecurity;
@@ -249,7 +249,7 @@ impl DestinationOptions {
 
 /// Adds to a "not found" error the command that lists the valid names.
 fn explain(error: ActionError) -> anyhow::Error {
-    let is_layout = matches!(&error, ActionError::NotFound(why) if why.starts_with("no layout"));
+    let is_layout = matches!(&error, ActionError::Unknown(UnknownName::Layout, _));
     with_hint(if is_layout { "layout list" } else { "destination list" })(error)
 }
 

@@ -8,6 +8,7 @@ use clap::{ArgGroup, Subcommand};
 use quire_admin::billing::changes::{ChangeDate, change_equipment};
 use quire_admin::billing::machine::refresh::try_refresh_machines;
 use quire_admin::clock;
+use quire_admin::equipment::duplicates::IdOwner;
 use quire_admin::equipment::{EquipmentEdit, EquipmentLine, EquipmentQuery, equipment};
 use quire_admin::import::equipment::{import_equipment, read_equipment};
 use quire_admin::list::ListFilter;
@@ -20,7 +21,7 @@ use quire_proto::input::same_name;
 use quire_web::columns::Column;
 use quire_web::input_file;
 
-use crate::cli::billing::effect_text;
+use crate::cli::billing::{effect_text, warn_of_duplicate_id};
 use crate::cli::import::print_result;
 use crate::cli::{List, print};
 
@@ -89,6 +90,10 @@ pub(super) async fn run(store: &AdminStore, command: &EquipmentCommand) -> anyho
 
             if managed.is_some() {
                 print_line(io::stderr(), &effect_text(&effects));
+            }
+            if let [line] = &lines[..] {
+                warn_of_duplicate_id(store, equipment_id.as_deref(), IdOwner::Device(site, &line.device))
+                    .await?;
             }
             print(ListingFormat::Table, EQUIPMENT, &lines)
         }

@@ -57,6 +57,7 @@ use crate::server::{self, ServerOptions};
     about = "The Web Admin: collects the readings of all sites for billing, supplies and service"
 )]
 #[command(after_help = quire_web::packaging::HELP_FOOTER)]
+#[command(next_help_heading = "Global options")]
 pub struct AdminCli {
     /// The directory for keys, support bundles and the SQLite database [installed: /var/lib/quire-admin]
     #[arg(long, global = true, value_name = "D")]
@@ -305,7 +306,8 @@ enum BundleCommand {
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     let program = quire_web::packaging::with_command_groups(AdminCli::command(), COMMAND_GROUPS);
-    let matches = quire_web::with_environment(program).get_matches();
+    let matches = quire_web::with_environment(program).try_get_matches();
+    let matches = matches.unwrap_or_else(|error| quire_web::usage_tip::with_tip(error, &[]).exit());
     let cli = AdminCli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
 
     start_log(cli.log_format);

@@ -9,7 +9,7 @@ use quire_admin::billing::changes::ChangeDate;
 use quire_admin::link::connect_string;
 use quire_admin::list::columns::{CUSTOMERS, SITES};
 use quire_admin::list::writer::{ListingFormat, print_line};
-use quire_admin::model::ActionError;
+use quire_admin::model::{ActionError, UnknownName};
 use quire_admin::sites::{add_site_to, change_site, change_site_on, renew_site_code, revoke_site};
 use quire_admin::store::AdminStore;
 use quire_admin::store::customers::checked_name;
@@ -106,10 +106,12 @@ impl StoreLocation<'_> {
 /// Returns a function that adds to a "not found" error the command `hint`, which lists the valid names.
 pub(super) fn with_hint(hint: &'static str) -> impl Fn(ActionError) -> anyhow::Error {
     move |error| match error {
-        ActionError::NotFound(why) if why.starts_with("no customer") => {
+        ActionError::Unknown(UnknownName::Customer, why) => {
             anyhow::anyhow!("{why}: `customer list` names them, and `customer add` adds one")
         }
-        ActionError::NotFound(why) => anyhow::anyhow!("{why}: `{hint}` names them"),
+        ActionError::NotFound(why) | ActionError::Unknown(_, why) => {
+            anyhow::anyhow!("{why}: `{hint}` names them")
+        }
         error => error.into(),
     }
 }

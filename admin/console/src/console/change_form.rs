@@ -12,6 +12,7 @@ use quire_admin::model::ActionError;
 use quire_web::{Notice, grouped_signed};
 
 use crate::console::frame::PageFrame;
+use crate::console::job_view::return_href;
 use crate::console::pages::{FormResult, render, render_again};
 
 /// What a user typed into a [`ChangeForm`], or the query that opens it.
@@ -45,7 +46,7 @@ impl ChangeInput {
     }
 
     pub(super) fn count(&self, name: &str) -> Result<Option<u64>, ActionError> {
-        self.text(name).map(parse_count).transpose().map_err(ActionError::Invalid)
+        self.text(name).map(parse_count).transpose().map_err(|why| ActionError::Invalid(why).in_field(name))
     }
 
     pub(super) fn flag(&self, name: &str) -> Option<bool> {
@@ -105,7 +106,7 @@ pub(super) struct ChangeForm {
     /// Why the change looks like a mistake.
     pub(super) warning: Option<String>,
     pub(super) fields: Vec<ChangeField>,
-    /// The page to return to.
+    /// The page to return to, unless the input names another as `back`.
     pub(super) back: String,
     /// The notice after the change.
     pub(super) done: String,
@@ -180,11 +181,15 @@ impl ChangeForm {
     /// Redirects to `back` once the change is made. Otherwise shows the form, with the effect of the change or the
     /// reason for refusing it. `outcome` is `None` for a new form.
     pub(super) fn respond(
-        self,
+        mut self,
         frame: PageFrame,
         input: ChangeInput,
         outcome: Option<Result<Vec<BillEffect>, ActionError>>,
     ) -> FormResult {
+        if let Some(back) = input.text("back").and_then(return_href) {
+            self.back = back.to_owned();
+        }
+
         let page = ChangePage {
             frame,
             change: self,
@@ -202,6 +207,11 @@ impl ChangeForm {
             Err(error) => {
                 let has_meter = page.change.fields.iter().any(|field| field.name == "total");
                 let is_doubted = has_meter && matches!(error, ActionError::Conflict(_));
+                let error = page
+                    .change
+                    .fields
+                    .iter()
+                    .fold(error, |error, field| error.with_label(field.name, field.label));
                 render_again(error, |problem| ChangePage { problem, is_doubted, ..page })
             }
         }

@@ -44,7 +44,9 @@ impl From<ActionError> for AdminApiError {
         match error {
             ActionError::Invalid(message) => AdminApiError(StatusCode::BAD_REQUEST, message),
             ActionError::Forbidden(message) => AdminApiError(StatusCode::FORBIDDEN, message),
-            ActionError::NotFound(message) => AdminApiError(StatusCode::NOT_FOUND, message),
+            ActionError::NotFound(message) | ActionError::Unknown(_, message) => {
+                AdminApiError(StatusCode::NOT_FOUND, message)
+            }
             ActionError::Conflict(message) => AdminApiError(StatusCode::CONFLICT, message),
             ActionError::Store(error) => error.into(),
         }

@@ -267,7 +267,7 @@ impl LedgerSource {
     }
 
     fn entry(&self, start: LedgerMeter, end: LedgerMeter, state: ContractState) -> LedgerEntry {
-        let unclassified_before = if self.meters.unclassified_as_mono {
+        let unclassified_before = if self.meters.bills_unclassified() {
             UsedCounters::from(tally::used(&Tally::default(), &start.tally)).unclassified.unwrap_or(0).max(0)
         } else {
             0

@@ -337,7 +337,8 @@ impl<'a> SiteLedger<'a> {
         let open = Some(OpenSource {
             first_ms: row.first_seen_ms.map(uint).into_iter().chain(first_typed_ms).min(),
             read_ms: row.metered_at_ms,
-            has_own_meters: own_meters.is_some(),
+            // A user who divides pages has not thereby decided how large ones count.
+            has_own_meters: own_meters.is_some() && source.meters.unclassified_color_percent.is_none(),
             withheld: history.typed.withheld,
         });
 

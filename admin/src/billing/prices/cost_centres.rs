@@ -65,7 +65,7 @@ pub async fn set_cost_centres(store: &AdminStore, changes: &[CostCentreChange]) 
             let machine = find_machine(&machines, &customer.name, &change.machine)?;
             let name = match change.cost_centre.trim() {
                 "" => String::new(),
-                name => checked_name("cost centre", name)?,
+                name => checked_name("cost centre", name).map_err(|error| error.quoting(name))?,
             };
             checked.push((customer.clone(), machine, name));
         }

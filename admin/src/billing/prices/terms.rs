@@ -100,6 +100,26 @@ impl PagePrices {
     }
 }
 
+fn check_price(price: Money) -> Result<(), ActionError> {
+    if price.0 < 0 || price >= PRICE_LIMIT {
+        return invalid("a price must be 0 or more, with at most nine digits before its decimals");
+    }
+    Ok(())
+}
+
+fn check_steps(steps: &[PriceStep]) -> Result<(), ActionError> {
+    let is_misplaced = |(n, step): (usize, &PriceStep)| {
+        step.pages == Some(0) || step.pages.is_none() != (n + 1 == steps.len())
+    };
+    if steps.len() > MAX_STEPS || steps.iter().enumerate().any(is_misplaced) {
+        return invalid(&format!(
+            "give up to {MAX_STEPS} steps, each but the last with its number of pages, as in 500 at 0.05; 0.02"
+        ));
+    }
+
+    steps.iter().try_for_each(|step| check_price(step.price))
+}
+
 /// Validates a plan's terms, and normalises its currency.
 pub(super) fn checked(terms: &PlanTerms, has_machine: bool) -> Result<PlanTerms, ActionError> {
     let currency = terms.currency.trim().to_ascii_uppercase();
@@ -112,22 +132,9 @@ pub(super) fn checked(terms: &PlanTerms, has_machine: bool) -> Result<PlanTerms,
         );
     }
 
-    let mut prices = vec![terms.base_fee];
-    for steps in [&terms.mono.steps, &terms.color.steps] {
-        let is_misplaced = |(n, step): (usize, &PriceStep)| {
-            step.pages == Some(0) || step.pages.is_none() != (n + 1 == steps.len())
-        };
-        if steps.len() > MAX_STEPS || steps.iter().enumerate().any(is_misplaced) {
-            return invalid(&format!(
-                "give up to {MAX_STEPS} steps, each but the last with its number of pages, as in 500 at 0.05; 0.02"
-            ));
-        }
-        prices.extend(steps.iter().map(|step| step.price));
-    }
-
-    if prices.iter().any(|price| price.0 < 0 || *price >= PRICE_LIMIT) {
-        return invalid("a price must be 0 or more, with at most nine digits before its decimals");
-    }
+    check_price(terms.base_fee).map_err(|error| error.in_field("base_fee"))?;
+    check_steps(&terms.mono.steps).map_err(|error| error.in_field("mono.steps"))?;
+    check_steps(&terms.color.steps).map_err(|error| error.in_field("color.steps"))?;
 
     Ok(PlanTerms { currency, ..terms.clone() })
 }

@@ -97,6 +97,14 @@ impl StatementEntryKind {
 }
 
 impl StatementEntry {
+    /// The text that users see for this entry.
+    pub fn explain(&self) -> &'static str {
+        match self.kind {
+            StatementEntryKind::Unclassified if self.color != 0 => "Unclassified pages, divided by estimate",
+            kind => kind.explain(),
+        }
+    }
+
     fn new(kind: StatementEntryKind, at: &str, [total, mono, color]: [i64; 3]) -> Self {
         StatementEntry { kind, at: at.to_owned(), total, mono, color }
     }
@@ -332,9 +340,9 @@ impl StatementBasis {
         let mut entries = vec![entry(StatementEntryKind::Meters, total_rise(&self.meters))];
         entries.extend(self.corrections);
 
-        let ExtraPages { large, as_mono } = usage.basis.extra;
+        let ExtraPages { large, classified } = usage.basis.extra;
         let extra =
-            [entry(StatementEntryKind::Large, large), entry(StatementEntryKind::Unclassified, as_mono)];
+            [entry(StatementEntryKind::Large, large), entry(StatementEntryKind::Unclassified, classified)];
         entries.extend(extra.into_iter().filter(|entry| entry.pages() != [0; 3]));
 
         // An adjustment that has only money is no entry of pages.

@@ -24,7 +24,7 @@ use crate::billing::usage::{CounterSnapshot, device_title};
 use crate::database::{AdminStoreError, fold_case, int, strip_nul, uint};
 use crate::model::period::{self, DAY_MS};
 use crate::model::serial::as_labelled;
-use crate::model::{ActionError, SiteKey, format_time, tally};
+use crate::model::{ActionError, SiteKey, UnknownName, format_time, tally};
 use crate::store::machine_sources::mark_stale;
 use crate::store::{AdminStore, tallies};
 
@@ -161,10 +161,10 @@ pub async fn metered_device(
     }
 
     found.ok_or_else(|| {
-        ActionError::NotFound(format!(
-            "`{}` has no device with the id or serial number `{device}`",
-            site.name
-        ))
+        ActionError::Unknown(
+            UnknownName::Device,
+            format!("`{}` has no device with the id or serial number `{device}`", site.name),
+        )
     })
 }
 

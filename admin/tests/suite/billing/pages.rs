@@ -28,7 +28,7 @@ async fn stored_audit_entries_are_shown_without_ids_and_in_the_dealers_zone() {
         ("meter.type", "device one on 2023-12-28: total 5", "ONE on 28 Dec 2023: total 5"),
         ("check.accept", "device two: reset", "TWO: Counter reset"),
         ("device.remove", "device 0tdhqn95xjare", "A former device"),
-        ("job.create", "device (k3j2h1)", "Edit a device"),
+        ("job.create", "device (k3j2h1)", "Edit devices"),
         (
             "alert.snooze",
             "2 alerts until 2023-12-31T20:00:00.000Z: 17, 18",

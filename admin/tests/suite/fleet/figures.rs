@@ -93,12 +93,9 @@ async fn each_count_on_the_home_and_sites_pages_equals_the_length_of_its_linked_
 
     // Which meters are missing depends on the day of the month.
     fleet.oslo.send(vec![read("unread", 70, true, &printer("HP", "M404", "Black"))]).await;
-    let missing = rows(&fleet.page("/usage/checks?kind=missing").await);
-    assert!(missing > 0);
-    assert_eq!(
-        link(&fleet.page("/").await, &format!("Missing meters {missing}")),
-        "/usage/checks?kind=missing"
-    );
+    let open = rows(&fleet.page("/usage/checks").await);
+    assert!(open > 0);
+    assert_eq!(link(&fleet.page("/").await, &format!("Open checks {open}")), "/usage/checks");
 
     for (path, count) in [
         ("/devices?new=true&managed=", 2),

@@ -12,7 +12,7 @@ use crate::site::http::ConsoleClient;
 use crate::site::{AdminFixture, database};
 use crate::suite::bills::{BillingFixture, at};
 
-async fn client(admin: &AdminFixture, customers: &[&str]) -> ConsoleClient {
+pub(super) async fn client(admin: &AdminFixture, customers: &[&str]) -> ConsoleClient {
     ConsoleClient::new(admin).with_token(&admin.add_token("clerk", AdminRole::Admin, customers).await)
 }
 
@@ -23,7 +23,7 @@ async fn save_plan(client: &ConsoleClient, base_fee: &str) {
 }
 
 /// The amounts that a query selects.
-async fn amounts(client: &ConsoleClient, query: &str) -> String {
+pub(super) async fn amounts(client: &ConsoleClient, query: &str) -> String {
     let sums = client.expect(200, &format!("GET /api/v1/billing/amounts?{query}"), "").await;
     let amounts: Vec<&str> =
         sums.as_array().unwrap().iter().map(|sum| sum["amount"].as_str().unwrap()).collect();

@@ -34,6 +34,7 @@ use axum::response::{AppendHeaders, IntoResponse as _, Redirect, Response};
 use quire_admin::clock;
 use quire_admin::data_dir::DataDiskSpace;
 use quire_admin::database::AdminStoreError;
+use quire_admin::fleet::open_checks::OpenCheckCache;
 use quire_admin::login_throttle::LoginThrottle;
 use quire_admin::model::{ActionError, href};
 use quire_admin::store::AdminStore;
@@ -64,6 +65,7 @@ pub struct AdminConsoleState {
     /// The port that sites connect to. Set only if the host name that they use is not known.
     pub(super) link_port: Option<u16>,
     waiting_logins: Arc<Semaphore>,
+    pub(super) check_counts: OpenCheckCache,
     pub(super) streams: EventStreamLimit,
     pub(crate) stop: CancellationToken,
 }
@@ -77,6 +79,7 @@ impl AdminConsoleState {
             throttle: Arc::default(),
             bodies: Arc::default(),
             link_port: None,
+            check_counts: OpenCheckCache::default(),
             waiting_logins: Arc::new(Semaphore::new(login::MAX_WAITING_LOGINS)),
             streams: EventStreamLimit::default(),
             stop,

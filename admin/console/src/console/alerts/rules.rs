@@ -223,7 +223,9 @@ async fn submit(
     let (status, reason) = match outcome {
         Ok(notice) => return Ok(notice.redirect(LIST_PATH)),
         Err(ActionError::Store(error)) => return Err(error.into()),
-        Err(ActionError::NotFound(reason)) => (StatusCode::NOT_FOUND, reason),
+        Err(ActionError::NotFound(reason) | ActionError::Unknown(_, reason)) => {
+            (StatusCode::NOT_FOUND, reason)
+        }
         Err(error) => (StatusCode::UNPROCESSABLE_ENTITY, error.to_string()),
     };
     Ok((status, render(&caller, &fields, None, sentence(&reason)).await?).into_response())

@@ -1,9 +1,11 @@
 //! The page of what to check before a period becomes final.
 
 use askama::Template;
-use axum::extract::Form;
+use axum::extract::{Form, State};
 use jiff::tz::TimeZone;
-use quire_admin::billing::checks::{CheckAcceptance, CheckKind, CheckLine, accept_check, billing_checks};
+use quire_admin::billing::checks::{
+    CheckAcceptance, CheckKind, CheckLine, PriceRemedy, accept_check, billing_checks,
+};
 use quire_admin::billing::machine::placement::GapPayer;
 use quire_admin::billing::schedule::billing_schedules;
 use quire_admin::clock;
@@ -11,7 +13,7 @@ use quire_admin::list::ListFilter;
 use quire_admin::list::columns::CHECK_COLUMNS;
 use quire_admin::model::ActionError;
 use quire_admin::model::choice::parse_choice;
-use quire_admin::model::href::{percent_encode, site_href};
+use quire_admin::model::href::{device_href, percent_encode, site_href};
 use quire_admin::model::period::shorten_months;
 use quire_web::{Notice, counted, grouped};
 
@@ -21,7 +23,7 @@ use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::manage::rights::{PostedFields, field};
 use crate::console::manage::wording::actor_words;
 use crate::console::pages::{FormResult, refuse_at, render};
-use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
+use crate::console::{AdminCaller, AdminConsoleState, PageFrame, RouteAccess, RouteTable};
 
 /// The page searches and sorts in memory, so it shows at most this many findings, and says so. The API and the command
 /// line list all.
@@ -67,17 +69,50 @@ impl ChecksPage {
         [("", "All findings".to_owned())].into_iter().chain(kinds).collect()
     }
 
+    /// The label and the link of each remedy for pages without a price, the best first. Each leads back to this page.
+    fn remedies(&self, line: &CheckLine) -> Vec<(&'static str, String)> {
+        let device = device_href(&line.site, &line.device);
+        let back = percent_encode(&self.table.address.current_href());
+        let divide = ("Divide the pages", format!("{device}/divide?back={back}"));
+
+        match line.remedy {
+            Some(PriceRemedy::Learn) => {
+                vec![("Learn the meters", format!("{device}/learn?back={back}")), divide]
+            }
+            Some(PriceRemedy::Divide) => vec![divide],
+            Some(PriceRemedy::Charge) => {
+                vec![("Charge an amount", format!("{device}/adjust?way=add&back={back}"))]
+            }
+            Some(PriceRemedy::Plan(day)) => {
+                let customer = percent_encode(&line.customer);
+                let machine = percent_encode(line.serial.as_ref().unwrap_or(&line.title));
+                let query = format!("customer={customer}&unpriced={machine}&since={day}&back={back}");
+                vec![("Add the price", format!("/usage/prices/plan?{query}"))]
+            }
+            None => Vec::new(),
+        }
+    }
+
     fn open_count(&self) -> u64 {
         self.open.iter().map(|(_, count)| count).sum()
     }
 }
 
-async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
+async fn show(
+    State(console): State<AdminConsoleState>,
+    caller: AdminCaller,
+    list: ListRequest,
+) -> FormResult {
     let store = &caller.store;
     let now = clock::now();
     let ListFilter { site, customer, .. } = list.filter.clone();
 
+    let is_whole_scope = site.is_none() && customer.is_none();
     let mut lines = billing_checks(store, site, customer, now).await?;
+    if is_whole_scope {
+        console.check_counts.update(store, &lines, now);
+    }
+
     let count_open =
         |kind| lines.iter().filter(|line| line.kind == kind && line.accepted_by.is_none()).count() as u64;
     let open = CheckKind::ALL.map(|kind| (kind, count_open(kind))).into();
@@ -142,7 +177,9 @@ async fn accept(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormRe
     for (accepted, acceptance) in (0..).zip(&acceptances) {
         match accept_check(&caller.store, acceptance).await {
             Ok(()) => {}
-            Err(ActionError::NotFound(why) | ActionError::Conflict(why)) if accepted > 0 => {
+            Err(ActionError::NotFound(why) | ActionError::Unknown(_, why) | ActionError::Conflict(why))
+                if accepted > 0 =>
+            {
                 let message = format!("accepted only {}: {why}", counted(&accepted, "finding"));
                 return refuse_at(back, ActionError::Conflict(message));
             }

@@ -13,6 +13,7 @@ use quire_admin::billing::pages::BillingMeters;
 use quire_admin::billing::typed_meters::{MeteredDevice, latest_meters, metered_device};
 use quire_admin::billing::usage::CounterSnapshot;
 use quire_admin::clock;
+use quire_admin::equipment::duplicates::{IdOwner, duplicate_id_warning};
 use quire_admin::list::columns::MACHINE_COLUMNS;
 use quire_admin::model::choice::parse_choice;
 use quire_admin::model::href::percent_encode;
@@ -27,7 +28,7 @@ use crate::console::job_view::FollowedJob;
 use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::machine::{MachineHeader, MachineTab};
 use crate::console::pages::{FormResult, render};
-use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
+use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable, sentence};
 
 const COLUMNS: &[TableColumn] = &[
     ("title", "Machine", ""),
@@ -80,6 +81,8 @@ struct MachinePage {
     machine: MachineHeader,
     /// `None` for a device of a replaced collector.
     equipment: Option<EquipmentForm>,
+    /// Set if another machine has its equipment ID.
+    id_warning: Option<String>,
     source: SourceLine,
     /// The device under which the machine is billed, if that is another one and in scope.
     holder: Option<SourceLine>,
@@ -108,6 +111,10 @@ async fn show(
     };
     let source = sources.remove(index);
 
+    let equipment_id = source.equipment_id.as_deref().filter(|_| caller.can_operate()).unwrap_or_default();
+    let id_warning =
+        duplicate_id_warning(store, equipment_id, IdOwner::Device(&device.site.name, &device.id)).await?;
+
     render(&MachinePage {
         frame: caller.frame(),
         machine: MachineHeader::load(&caller, &device, MachineTab::Contract, &followed).await?,
@@ -119,13 +126,19 @@ async fn show(
         meters: source.billing_meters.map_or(device.site.payer.meters, BillingMeters::from),
         latest: latest_meters(store, &device).await?,
         month: device.site.open_period().map(|open| open.month().short()).unwrap_or_default(),
+        id_warning: id_warning.as_deref().map(sentence),
         source,
         events,
         device,
     })
 }
 
-fn form_of(device: &MeteredDevice, title: &str, about: &str, fields: Vec<ChangeField>) -> ChangeForm {
+pub(super) fn form_of(
+    device: &MeteredDevice,
+    title: &str,
+    about: &str,
+    fields: Vec<ChangeField>,
+) -> ChangeForm {
     let serial = device.serial.as_deref().filter(|serial| **serial != device.title).unwrap_or_default();
     ChangeForm {
         title: format!("{title}: {} {serial}", device.title),
@@ -214,6 +227,11 @@ async fn change_form(
         }
         MachineChangeKind::Meters => {
             fields = meter_fields(&[("", "As for the customer")]).into();
+            fields.push(ChangeField::text(
+                "color_percent",
+                "Colour percentage",
+                "To estimate unclassified pages: this part is colour, and the rest monochrome.",
+            ));
             ("Billing meters", "They apply to this machine in all open periods.")
         }
     };
@@ -242,6 +260,9 @@ async fn apply_change(
         new_color: input.count("new_color")?,
         large_twice: input.flag("large_twice"),
         unclassified_as_mono: input.flag("unclassified_as_mono"),
+        unclassified_color_percent: input
+            .count("color_percent")?
+            .map(|percent| u8::try_from(percent).unwrap_or(u8::MAX)),
         confirm: input.flag("confirm") == Some(true),
         preview: input.is_preview,
     };
@@ -261,7 +282,15 @@ async fn change(
 
     let outcome =
         if input.is_new { None } else { Some(Box::pin(apply_change(store, &device, kind, &input)).await) };
-    change_form(store, &device, kind, now).await?.respond(caller.frame(), input, outcome)
+
+    let mut form = change_form(store, &device, kind, now).await?;
+    if let Some(id) = input.text("new_equipment_id") {
+        form.warning =
+            duplicate_id_warning(store, id, IdOwner::Serial(input.text("new_serial").unwrap_or_default()))
+                .await?
+                .map(|why| sentence(&why));
+    }
+    form.respond(caller.frame(), input, outcome)
 }
 
 async fn apply_adjustment(
@@ -274,7 +303,8 @@ async fn apply_adjustment(
     let mono = input.count("mono")?.map(|pages| sign * units::signed(pages));
     let color = input.count("color")?.map(|pages| sign * units::signed(pages));
 
-    let amount = input.text("amount").map(Money::parse_typed).transpose().map_err(ActionError::Invalid)?;
+    let amount = input.text("amount").map(Money::parse_typed).transpose();
+    let amount = amount.map_err(|why| ActionError::Invalid(why).in_field("amount"))?;
     if amount.is_some_and(|amount| amount < Money::default()) {
         return Err(ActionError::Invalid("type the amount without a sign, and choose Credit".to_owned()));
     }

@@ -12,6 +12,7 @@ use quire_admin::billing::typed_meters::{
 };
 use quire_admin::billing::usage::CounterSnapshot;
 use quire_admin::clock;
+use quire_admin::equipment::duplicates::{IdOwner, duplicate_id_warning};
 use quire_admin::list::columns::{MANUAL_DEVICE_COLUMNS, TYPED_METER_COLUMNS};
 use quire_admin::model::{ActionError, SiteState};
 use quire_web::Notice;
@@ -22,7 +23,7 @@ use crate::console::job_view::{FollowedJob, return_href};
 use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::machine::{MachineHeader, MachineTab};
 use crate::console::pages::{FormResult, refuse_at, render, render_again};
-use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
 
 const METER_HEADS: &[TableColumn] = &[
     ("title", "Device", ""),
@@ -39,6 +40,9 @@ const DEVICE_HEADS: &[TableColumn] = &[
     ("equipment_id", "Equipment ID", "extra"),
     ("last_typed", "Last meter", ""),
 ];
+
+const STAYS_UNCLASSIFIED: &str = "The meter before has only a total, so the pages since then stay unclassified. To bill \
+                                  them, choose Divide the pages on the Contract tab.";
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
@@ -109,7 +113,13 @@ async fn add_device(
     match add_manual_device(&caller.store, &typed, clock::now()).await {
         Ok(line) => {
             let message = format!("Added {}. Type in the meters from which its pages count.", line.serial);
-            Ok(Notice::success(message).redirect(&meters_href(&line.site, &line.device)))
+            let id = line.equipment_id.unwrap_or_default();
+            let owner = IdOwner::Device(&line.site, &line.device);
+            let notice = match duplicate_id_warning(&caller.store, &id, owner).await? {
+                Some(why) => Notice::warning(format!("{message} {}", sentence(&why))),
+                None => Notice::success(message),
+            };
+            Ok(notice.redirect(&meters_href(&line.site, &line.device)))
         }
         Err(error) => {
             let page = devices_page(&caller, &list).await?;
@@ -217,6 +227,11 @@ async fn save(
     Path((site, device)): Path<(String, String)>,
     Form(typed): Form<MeterForm>,
 ) -> FormResult {
+    let found = metered_device(&caller.store, &site, &device).await?;
+    let latest = latest_meters(&caller.store, &found).await?;
+    let had_only_total =
+        latest.is_some_and(|latest| latest.counters.mono.or(latest.counters.color).is_none());
+
     let stored = match typed.to_meter(&site, &device) {
         Ok(meter) => type_meter(&caller.store, &meter, clock::now()).await,
         Err(error) => Err(error),
@@ -229,7 +244,12 @@ async fn save(
             let own_href = meters_href(&line.site, &line.device);
             let message =
                 format!("Saved the meters of {}: total {total} on {day}.", line.serial.unwrap_or(line.title));
-            Ok(Notice::success(message).redirect(return_href(&typed.back).unwrap_or(&own_href)))
+            let notice = if had_only_total && line.color.is_some() {
+                Notice::warning(format!("{message} {STAYS_UNCLASSIFIED}"))
+            } else {
+                Notice::success(message)
+            };
+            Ok(notice.redirect(return_href(&typed.back).unwrap_or(&own_href)))
         }
         Err(error) => {
             let is_doubted = matches!(error, ActionError::Conflict(_));

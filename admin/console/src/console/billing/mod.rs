@@ -1,7 +1,7 @@
 //! The pages and the API of billing.
 //!
 //! `usage` shows a period's usage, `checks` what to settle before it is final, `meters` the typed meters and manual
-//! devices, and `periods` each customer's schedule. `machines`, `contracts` and `identity` have the forms that change bills, and
+//! devices, and `periods` each customer's schedule. `machines`, `divide`, `contracts` and `identity` have the forms that change bills, and
 //! `month_end` and `statement` summarise them. `api` and `machines_api` have the same in JSON. `prices` and `prices_api` have
 //! price plans, cost centres and amounts.
 
@@ -9,6 +9,7 @@ mod api;
 mod checks;
 mod contracts;
 mod customer_home;
+mod divide;
 mod identity;
 mod machines;
 mod machines_api;
@@ -56,6 +57,7 @@ pub(super) fn routes() -> RouteTable {
         .merge(meters::routes())
         .merge(periods::routes())
         .merge(contracts::routes())
+        .merge(divide::routes())
         .merge(identity::routes())
         .merge(machines::routes())
         .merge(month_end::routes())

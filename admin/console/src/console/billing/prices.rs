@@ -29,6 +29,8 @@ use crate::console::pages::{FormResult, render, render_again};
 use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
 
 const PLANS_PATH: &str = "/usage/prices";
+const MONO_PRICE_LABEL: &str = "Price of a further monochrome page";
+const COLOR_PRICE_LABEL: &str = "Price of a further colour page";
 
 /// Each column is a sort key, a heading and a CSS class. An empty key cannot be sorted by. The last column has buttons.
 const PLAN_COLUMNS: &[TableColumn] = &[
@@ -126,11 +128,11 @@ async fn plan_form(store: &AdminStore) -> Result<ChangeForm, PageError> {
         ChangeField::text("mono_included", "Included monochrome pages", "In one month."),
         ChangeField::text(
             "mono_steps",
-            "Price of a further monochrome page",
+            MONO_PRICE_LABEL,
             "One price, such as 0.0085, or steps: 500 at 0.05; 0.02",
         ),
         ChangeField::text("color_included", "Included colour pages", "In one month."),
-        ChangeField::text("color_steps", "Price of a further colour page", "One price, or steps."),
+        ChangeField::text("color_steps", COLOR_PRICE_LABEL, "One price, or steps."),
         ChangeField::select("shared", "Base fee and included pages", sharing),
     ];
     Ok(ChangeForm {
@@ -160,8 +162,54 @@ fn suggest_plan(input: &mut ChangeInput, plan: &PricePlanLine) {
     input.suggest("color_steps", plan.terms.color.steps_text());
 }
 
+/// Fills the form in for the machine `unpriced`, whose pages from the day `since` on lack a price: with the plan that has none
+/// for further pages, or else with a plan for the days that have no plan.
+fn suggest_missing_price(input: &mut ChangeInput, plans: &[PricePlanLine], since: &str) {
+    let plans =
+        Vec::from_iter(plans.iter().filter(|plan| input.text("customer") == Some(plan.customer.as_str())));
+    let machine = input.text("unpriced").unwrap_or_default();
+    let is_own =
+        |plan: &&PricePlanLine| plan.machine_name.iter().chain(&plan.successors).any(|name| name == machine);
+    let own = plans_since(plans.iter().copied().filter(is_own), since);
+    let general = plans_since(plans.iter().copied().filter(|plan| plan.machine.is_none()), since);
+
+    let has_plan = own.iter().chain(&general).any(|plan| plan.first_day.as_str() <= since);
+    let incomplete = own
+        .iter()
+        .chain(&general)
+        .find(|plan| plan.terms.mono.steps.is_empty() || plan.terms.color.steps.is_empty());
+    if let Some(plan) = incomplete.filter(|_| has_plan) {
+        return suggest_plan(input, plan);
+    }
+
+    input.suggest("first_day", since);
+    if let Some(plan) = general.first().or(own.first()) {
+        suggest_plan(input, plan);
+    } else if let Some(plan) = plans.first() {
+        input.suggest("currency", &plan.terms.currency);
+    }
+}
+
+/// Those of some successive plans that hold on `day` or later.
+fn plans_since<'p>(plans: impl Iterator<Item = &'p PricePlanLine>, day: &str) -> Vec<&'p PricePlanLine> {
+    let mut plans = Vec::from_iter(plans);
+    let in_force = plans.iter().rposition(|plan| plan.first_day.as_str() <= day).unwrap_or(0);
+
+    plans.drain(..in_force);
+    plans.retain(|plan| plan.last_day.as_deref().is_none_or(|last| day <= last));
+    plans
+}
+
 fn parse_plan(input: &ChangeInput) -> Result<NewPricePlan, ActionError> {
     let text = |name: &'static str| input.text(name).unwrap_or_default();
+    let page_prices = |included, steps| {
+        Ok::<_, ActionError>(PagePrices {
+            included: PagePrices::parse(text(included), "")
+                .map_err(|error| error.in_field(included))?
+                .included,
+            steps: PagePrices::parse("", text(steps)).map_err(|error| error.in_field(steps))?.steps,
+        })
+    };
     let customer =
         input.text("customer").ok_or_else(|| ActionError::Invalid("choose a customer".to_owned()))?;
 
@@ -173,10 +221,10 @@ fn parse_plan(input: &ChangeInput) -> Result<NewPricePlan, ActionError> {
         terms: PlanTerms {
             currency: text("currency").to_owned(),
             base_fee: Money::parse_typed(input.text("base_fee").unwrap_or("0"))
-                .map_err(ActionError::Invalid)?,
+                .map_err(|why| ActionError::Invalid(why).in_field("base_fee"))?,
             shared: input.flag("shared") == Some(true),
-            mono: PagePrices::parse(text("mono_included"), text("mono_steps"))?,
-            color: PagePrices::parse(text("color_included"), text("color_steps"))?,
+            mono: page_prices("mono_included", "mono_steps")?,
+            color: page_prices("color_included", "color_steps")?,
         },
         preview: input.is_preview,
     })
@@ -191,6 +239,8 @@ async fn edit_plan(caller: AdminCaller, mut input: ChangeInput) -> FormResult {
         let plans = price_plans(store).await?;
         if let Some(plan) = plans.iter().find(|plan| input.text("plan") == Some(plan.id.as_str())) {
             suggest_plan(&mut input, plan);
+        } else if let Some(since) = input.text("since").map(str::to_owned) {
+            suggest_missing_price(&mut input, &plans, &since);
         } else if let Some(plan) = plans.first() {
             input.suggest("currency", &plan.terms.currency);
         }
@@ -201,6 +251,9 @@ async fn edit_plan(caller: AdminCaller, mut input: ChangeInput) -> FormResult {
         Ok(new) => Box::pin(save_plan(store, &new, clock::now())).await,
         Err(error) => Err(error),
     };
+    let saved = saved.map_err(|error| {
+        error.with_label("mono.steps", MONO_PRICE_LABEL).with_label("color.steps", COLOR_PRICE_LABEL)
+    });
     if let Ok(saved) = &saved {
         form.subjects = vec![(saved.plan.subject().to_owned(), format!("From {}", saved.plan.days()))];
         form.done = format!("Saved. The plan prices the open bills from {}.", saved.plan.days());

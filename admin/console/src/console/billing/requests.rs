@@ -25,8 +25,8 @@ use crate::console::billing::{customer_choices, local_time, non_empty};
 use crate::console::error::ManageResult;
 use crate::console::list::{ListRequest, ListResult, PageParams, TableColumn, TableView};
 use crate::console::manage::rights::{PostedFields, field};
-use crate::console::pages::{FormResult, refuse_at, render};
-use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable, sentence};
+use crate::console::pages::{FormResult, refuse_at, render, render_again};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
 
 const HREF: &str = "/usage/requests";
 const HEADS: &[TableColumn] = &[
@@ -73,6 +73,9 @@ struct RequestsPage {
     /// How many days before the end of a period meters are requested; 0 for never.
     days: u8,
     customers: Vec<(String, String)>,
+    chosen_site: String,
+    typed_email: String,
+    problem: String,
 }
 
 fn day_choices() -> Vec<(u64, String)> {
@@ -80,7 +83,7 @@ fn day_choices() -> Vec<(u64, String)> {
     [(0, "Never".to_owned())].into_iter().chain(before).collect()
 }
 
-async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
+async fn load(caller: &AdminCaller, list: ListRequest) -> Result<RequestsPage, PageError> {
     let store = &caller.store;
     let now = clock::now();
     let table = TableView::new(meter_requests(list.store()).await?, &list, HEADS).await?;
@@ -106,7 +109,7 @@ async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
     sites.sort();
 
     let days = request_schedule(store).await?.days_before_end;
-    let page = RequestsPage {
+    Ok(RequestsPage {
         frame: caller.frame(),
         zone: store.zone(),
         table,
@@ -114,7 +117,14 @@ async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
         without_contact,
         days,
         customers: customer_choices(store).await?,
-    };
+        chosen_site: list.address.value("site").to_owned(),
+        typed_email: String::new(),
+        problem: String::new(),
+    })
+}
+
+async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
+    let page = load(&caller, list).await?;
     page.table.export("meter-requests", COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
 
@@ -127,7 +137,7 @@ struct RequestsPreviewPage {
     fields: PostedFields,
 }
 
-async fn add(caller: AdminCaller, Form(mut fields): Form<PostedFields>) -> FormResult {
+async fn add(caller: AdminCaller, list: ListRequest, Form(mut fields): Form<PostedFields>) -> FormResult {
     let site = non_empty(field(&fields, "site").trim());
     let email = non_empty(field(&fields, "email").trim());
     let preview = fields.extract_if(.., |(name, _)| name == "preview").count() > 0;
@@ -149,7 +159,12 @@ async fn add(caller: AdminCaller, Form(mut fields): Form<PostedFields>) -> FormR
         Ok(_) => Notice::warning(
             "Nothing was sent. Add a contact with an email address, or enter one under Request meters.",
         ),
-        Err(error) => return refuse_at(HREF, error),
+        Err(error) => {
+            let page = load(&caller, list).await?;
+            let chosen_site = field(&fields, "site").to_owned();
+            let typed_email = field(&fields, "email").to_owned();
+            return render_again(error, |problem| RequestsPage { chosen_site, typed_email, problem, ..page });
+        }
     };
     Ok(notice.redirect(HREF))
 }

@@ -155,7 +155,7 @@ fn write_rows(file: &mut CsvDownload, line: &StatementLine) -> anyhow::Result<()
         .filter(|entry| !matches!(entry.kind, StatementEntryKind::Meters | StatementEntryKind::Adjustment));
     for entry in corrections {
         let pages = serde_json::json!({"total": entry.total, "mono": entry.mono, "color": entry.color});
-        file.line(&row(usage, "correction", &entry.at, &pages, entry.kind.explain()))?;
+        file.line(&row(usage, "correction", &entry.at, &pages, entry.explain()))?;
     }
 
     if let Some(adjusted) = &usage.adjusted {

@@ -1,9 +1,12 @@
 //! The first page: what needs attention, with links to the lists where that work is done.
 
 use askama::Template;
+use axum::extract::State;
 use axum::response::Html;
+use jiff::tz::TimeZone;
 use quire_admin::clock;
 use quire_admin::fleet::home::{self, HomeSummary};
+use quire_admin::fleet::open_checks::OpenChecks;
 use quire_admin::list::SUMMARY_ROWS;
 use quire_admin::model::SiteLine;
 use quire_admin::model::href::{device_href, site_href};
@@ -13,18 +16,20 @@ use quire_admin::store::device_query::DeviceQuery;
 use quire_proto::id::Millis;
 
 use crate::console::pages::{DeviceOnPage, PageResult};
-use crate::console::{AdminCaller, PageFrame};
+use crate::console::{AdminCaller, AdminConsoleState, PageFrame};
 
 const SITES_HREF: &str = "/sites?show=problems";
 const SILENT_HREF: &str = "/devices?silent=true";
 const SUPPLIES_HREF: &str = "/supplies?show=due";
+const CHECKS_HREF: &str = "/usage/checks";
 const METERS_HREF: &str = "/usage/checks?kind=missing";
 const NEW_HREF: &str = "/devices?new=true&sort=first_seen&desc=true";
 
 /// One number at the top of the page.
 struct HomeTile {
     label: &'static str,
-    count: u64,
+    /// `None` while it is being counted.
+    count: Option<u64>,
     href: &'static str,
     /// The CSS class while the number is not 0.
     tone: &'static str,
@@ -37,7 +42,10 @@ struct HomeTile {
 struct HomePage {
     frame: PageFrame,
     now: Millis,
+    zone: TimeZone,
     home: HomeSummary,
+    /// `None` while they are first counted.
+    checks: Option<OpenChecks>,
     /// The length of the device list, which includes the devices of revoked sites.
     devices: u64,
     conflicts: u64,
@@ -49,7 +57,8 @@ struct HomePage {
 
 impl HomePage {
     fn tiles(&self) -> [HomeTile; 6] {
-        let tile = |label, count, href, tone| HomeTile { label, count, href, tone, is_capped: false };
+        let tile =
+            |label, count, href, tone| HomeTile { label, count: Some(count), href, tone, is_capped: false };
         let home = &self.home;
         [
             tile("Sites to check", home.sites.count, SITES_HREF, "bad"),
@@ -59,7 +68,10 @@ impl HomePage {
                 ..tile("Supplies to order", home.supplies.count, SUPPLIES_HREF, "warn")
             },
             tile("Silent devices", home.silent.count, SILENT_HREF, "bad"),
-            tile("Missing meters", home.meters.count, METERS_HREF, "warn"),
+            HomeTile {
+                count: self.checks.as_ref().map(OpenChecks::count),
+                ..tile("Open checks", 0, CHECKS_HREF, "warn")
+            },
             tile("New devices", home.new.count, NEW_HREF, "new"),
         ]
     }
@@ -68,7 +80,8 @@ impl HomePage {
     fn is_calm(&self) -> bool {
         !self.recovery.is_open()
             && self.stopped.is_none()
-            && self.tiles().iter().all(|tile| tile.count == 0 || tile.href == NEW_HREF)
+            && self.tiles().iter().all(|tile| tile.count == Some(0) || tile.href == NEW_HREF)
+            && self.home.meters.count == 0
             && self.home.undelivered_bills.is_empty()
     }
 
@@ -89,7 +102,7 @@ fn month_name(month: &str) -> String {
     format!("{month}-01").parse().map_or_else(|_| month.to_owned(), quire_web::date::month)
 }
 
-pub(super) async fn show(caller: AdminCaller) -> PageResult {
+pub(super) async fn show(State(console): State<AdminConsoleState>, caller: AdminCaller) -> PageResult {
     let now = clock::now();
     let home = home::home(&caller.store, now).await?;
     let conflicts = caller.store.count_conflicts().await?;
@@ -99,6 +112,10 @@ pub(super) async fn show(caller: AdminCaller) -> PageResult {
     };
     let stopped = stopped_version(&caller.store).await?;
     let devices = caller.store.count_devices(&DeviceQuery::default()).await?;
+    let checks = console.check_counts.get(&caller.store, devices, now, &console.stop).await?;
 
-    Ok(Html(HomePage { stopped, frame: caller.frame(), now, home, devices, conflicts, recovery }.render()?))
+    let zone = caller.store.zone();
+    let page =
+        HomePage { stopped, frame: caller.frame(), now, zone, home, checks, devices, conflicts, recovery };
+    Ok(Html(page.render()?))
 }

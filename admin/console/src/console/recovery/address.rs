@@ -17,8 +17,8 @@ use utoipa::ToSchema;
 
 use crate::console::error::ManageResult;
 use crate::console::list::{ListRequest, TableColumn, TableView};
-use crate::console::pages::{FormResult, refuse_at, render};
-use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
+use crate::console::pages::{FormResult, render, render_again};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 
 const HREF: &str = "/sites-address";
 const COLUMNS: &[TableColumn] = &[
@@ -53,17 +53,27 @@ struct AddressPage {
     frame: PageFrame,
     recorded: PublicAddress,
     table: TableView<SiteLine>,
+    typed: String,
+    problem: String,
+}
+
+async fn load(caller: &AdminCaller, list: &ListRequest) -> Result<AddressPage, PageError> {
+    let mut sites = list.store().sites(clock::now()).await?;
+    sites.retain(|site| site.state == SiteState::Enrolled);
+    let table = TableView::new(sites, list, COLUMNS).await?;
+
+    Ok(AddressPage {
+        frame: caller.frame(),
+        recorded: recorded_address(&caller.store.dir),
+        table,
+        typed: String::new(),
+        problem: String::new(),
+    })
 }
 
 async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
-    let mut sites = list.store().sites(clock::now()).await?;
-    sites.retain(|site| site.state == SiteState::Enrolled);
-    let table = TableView::new(sites, &list, COLUMNS).await?;
-    if let Some(file) = table.export("addresses", CSV_COLUMNS)? {
-        return Ok(file);
-    }
-
-    render(&AddressPage { frame: caller.frame(), recorded: recorded_address(&caller.store.dir), table })
+    let page = load(&caller, &list).await?;
+    page.table.export("addresses", CSV_COLUMNS)?.map_or_else(|| render(&page), Ok)
 }
 
 async fn announce(caller: &AdminCaller, new: &NewAddress) -> Result<Vec<AddressJobLine>, ActionError> {
@@ -72,10 +82,13 @@ async fn announce(caller: &AdminCaller, new: &NewAddress) -> Result<Vec<AddressJ
     address::announce(&caller.store, url.to_string(), clock::now()).await
 }
 
-async fn submit(caller: AdminCaller, Form(new): Form<NewAddress>) -> FormResult {
+async fn submit(caller: AdminCaller, list: ListRequest, Form(new): Form<NewAddress>) -> FormResult {
     let lines = match announce(&caller, &new).await {
         Ok(lines) => lines,
-        Err(error) => return refuse_at(HREF, error),
+        Err(error) => {
+            let page = load(&caller, &list).await?;
+            return render_again(error, |problem| AddressPage { typed: new.address, problem, ..page });
+        }
     };
 
     let left_out = lines.iter().filter(|line| line.job.is_none()).count() as u64;

@@ -23,7 +23,7 @@ use crate::console::error::ManageResult;
 use crate::console::list::{ListRequest, TableColumn, TableView};
 use crate::console::manage::company::public_address;
 use crate::console::manage::rights::PostedFields;
-use crate::console::pages::{FormResult, find_site, refuse_at, render};
+use crate::console::pages::{FormResult, find_site, refuse_at, render, render_again};
 use crate::console::{
     AdminCaller, AdminConsoleState, PageError, PageFrame, RouteAccess, RouteTable, sentence,
 };
@@ -105,6 +105,9 @@ struct InstallLinkPage {
     valid_until: Option<Millis>,
     created: Option<CreatedInstallLink>,
     can_mail: bool,
+    days: String,
+    mail: String,
+    problem: String,
     warnings: Vec<String>,
 }
 
@@ -151,7 +154,7 @@ async fn page(
     caller: &AdminCaller,
     name: &str,
     created: Option<CreatedInstallLink>,
-) -> FormResult {
+) -> Result<InstallLinkPage, PageError> {
     let store = &caller.store;
     let site = find_site(caller, name).await?;
     let now = clock::now();
@@ -167,7 +170,7 @@ async fn page(
         ));
     }
 
-    render(&InstallLinkPage {
+    Ok(InstallLinkPage {
         frame: caller.frame(),
         href: href(&site.name),
         site,
@@ -175,6 +178,9 @@ async fn page(
         created,
         can_mail,
         warnings,
+        days: "14".to_owned(),
+        mail: String::new(),
+        problem: String::new(),
     })
 }
 
@@ -183,7 +189,7 @@ async fn show(
     caller: AdminCaller,
     Path(name): Path<String>,
 ) -> FormResult {
-    page(&console, &caller, &name, None).await
+    render(&page(&console, &caller, &name, None).await?)
 }
 
 async fn submit(
@@ -193,8 +199,13 @@ async fn submit(
     Form(new): Form<NewInstallLink>,
 ) -> FormResult {
     match create(&caller, &name, &new).await {
-        Ok(created) => page(&console, &caller, &name, Some(created)).await,
-        Err(error) => refuse_at(&href(&name), error),
+        Ok(created) => render(&page(&console, &caller, &name, Some(created)).await?),
+        Err(error) => {
+            let page = page(&console, &caller, &name, None).await?;
+            let days = new.days.map_or_else(|| page.days.clone(), |days| days.to_string());
+            let mail = new.recipient().unwrap_or_default().to_owned();
+            render_again(error, |problem| InstallLinkPage { days, mail, problem, ..page })
+        }
     }
 }
 

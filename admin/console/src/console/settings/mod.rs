@@ -139,10 +139,8 @@ fn owner(caller: &AdminCaller) -> &str {
 fn check_text(text: &str, is_addition: bool) -> Result<(), BadSettings> {
     let Err(mut bad) = check_settings(text) else { return Ok(()) };
 
-    let depends_on_site = |problem: &SettingsProblem| {
-        let is_incomplete = problem.reason.starts_with("is missing") || problem.reason.contains("both");
-        problem.key.starts_with("mail") && is_incomplete
-    };
+    let depends_on_site =
+        |problem: &SettingsProblem| problem.key.starts_with("mail") && problem.is_missing_key();
     bad.problems.retain(|problem| !(is_addition && depends_on_site(problem)));
 
     if bad.problems.is_empty() { Ok(()) } else { Err(bad) }

@@ -13,8 +13,8 @@ use quire_web::routes;
 
 use crate::console::error::ManageResult;
 use crate::console::list::{ListRequest, ListResult, PageParams, TableColumn, TableView};
-use crate::console::pages::{FormResult, refuse_at, render};
-use crate::console::{AdminCaller, PageFrame, RouteAccess, RouteTable};
+use crate::console::pages::{FormResult, render, render_again};
+use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable};
 
 const TABLE_COLUMNS: &[TableColumn] = &[
     ("model", "Model and supply", ""),
@@ -46,13 +46,28 @@ pub(super) fn routes() -> RouteTable {
 struct PartsPage {
     frame: PageFrame,
     table: TableView<ModelPartLine>,
+    refused: Option<ModelPartChange>,
+    problem: String,
 }
 
-async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
+impl PartsPage {
+    /// What was typed for a line and could not be saved.
+    fn refused_part(&self, line: &ModelPartLine) -> Option<&str> {
+        self.refused.as_ref().filter(|change| change.is_for(line)).map(|change| change.part_number.as_str())
+    }
+}
+
+async fn load(caller: &AdminCaller, mut list: ListRequest) -> Result<PartsPage, PageError> {
     let lines = model_parts(&list.scope).await?;
     // The query has already applied this filter. The table cannot, because its lines name no device.
     list.scope.managed = None;
-    let page = PartsPage { frame: caller.frame(), table: TableView::new(lines, &list, TABLE_COLUMNS).await? };
+    let table = TableView::new(lines, &list, TABLE_COLUMNS).await?;
+
+    Ok(PartsPage { frame: caller.frame(), table, refused: None, problem: String::new() })
+}
+
+async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
+    let page = load(&caller, list).await?;
 
     match page.table.export("part-numbers", EXPORT_COLUMNS)? {
         Some(download) => Ok(download),
@@ -66,7 +81,10 @@ async fn save(caller: AdminCaller, list: ListRequest, Form(change): Form<ModelPa
         Ok(()) => {
             Ok(Notice::success(format!("Saved the part number for every {}.", change.model)).redirect(&back))
         }
-        Err(error) => refuse_at(&back, error),
+        Err(error) => {
+            let page = load(&caller, list).await?;
+            render_again(error, |problem| PartsPage { refused: Some(change), problem, ..page })
+        }
     }
 }
 

@@ -1,0 +1,62 @@
+//! Tests of what forms do with wrong or doubtful input.
+
+use super::prices::client;
+use crate::suite::bills::BillingFixture;
+
+#[apply(test_on_both)]
+async fn refused_form_marks_the_wrong_field_and_keeps_its_text() {
+    let mut world = BillingFixture::with_machine().await;
+    let admin = world.serve().await;
+    let root = client(&admin, &[]).await;
+    let long = &*"x".repeat(300);
+
+    let plan = ("/usage/prices/plan", "customer=Default&currency=EUR");
+    let swap = ("/sites/acme/devices/d/change", "kind=replaced&date=2023-12-11&new_serial=N");
+    let divide = ("/sites/acme/devices/d/divide", "mono=5");
+    for ((path, others), name, value) in [
+        (plan, "color_steps", "-0.05"),
+        (plan, "color_steps", "500 at 0.05"),
+        (plan, "color_steps", "x at 0.05; 0.02"),
+        (plan, "mono_steps", "-0.05"),
+        (plan, "color_included", "-1"),
+        (plan, "base_fee", "-1"),
+        (swap, "new_total", "1234567890123456"),
+        (swap, "new_color", "x"),
+        (divide, "color", ""),
+        (("/sites/acme/devices/d/change", "kind=meters"), "color_percent", "101"),
+        (("/sites/acme/devices/d/adjust", "reason=Test"), "amount", "x"),
+        (("/sites-address", ""), "address", "a b"),
+        (("/usage/cost-centres", "customer=Default&machine=D&shown="), "cost_centre", long),
+    ] {
+        let reply = root.send(&format!("POST {path}"), &format!("{others}&{name}={value}")).await;
+        let marked = reply.text.split('<').find(|tag| tag.contains("aria-invalid")).unwrap_or_default();
+
+        assert_eq!(reply.status, 400, "{name}={value}");
+        assert!(marked.contains(&format!(r#" name="{name}""#)), "{name}={value} marks {marked}");
+        assert!(marked.contains(&format!(r#" value="{value}""#)), "{name}={value} became {marked}");
+    }
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn duplicate_equipment_id_gets_a_warning_that_names_no_other_customers_machine() {
+    let mut world = BillingFixture::with_machine().await;
+    let paris = world.enrol("paris", "Bolt", "2023-12-06").await;
+    world.switch_to(paris);
+    world.read_total("2023-12-06T09:00", "e", 50_000).await;
+    let admin = world.serve().await;
+    let root = client(&admin, &[]).await;
+    let bolt = client(&admin, &["Bolt"]).await;
+    let contract = "GET /sites/paris/devices/e/machine";
+
+    root.expect(303, "POST /sites/paris/devices/e/equipment", "only_id=true&equipment_id=EQ-1").await;
+    assert!(!root.send(contract, "").await.text.contains("also has"));
+
+    root.expect(303, "POST /sites/acme/devices/d/equipment", "only_id=true&equipment_id=eq-1").await;
+    assert!(root.send(contract, "").await.text.contains("The machine D at acme also has the equipment ID"));
+    assert!(!bolt.send(contract, "").await.text.contains("also has"));
+
+    let swap = "kind=replaced&date=2023-12-11&new_serial=N&new_equipment_id=EQ-1&preview=true";
+    assert!(root.send("POST /sites/acme/devices/d/change", swap).await.text.contains("also has"));
+    admin.stop().await;
+}
