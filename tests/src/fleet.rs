@@ -11,7 +11,7 @@ use crate::mib::MibTable;
 use crate::models::{OTHERS, PRINTERS};
 use crate::printer::{
     Behaviour, CommonDeviceConfig, DeviceReply, FleetDevice, GroundTruth, PacketClass, PrinterTables,
-    SupplyLevels,
+    SimulatedPanel, SupplyLevels,
 };
 use crate::process::raise_file_limit;
 use anyhow::{Context, Result, bail};
@@ -234,6 +234,7 @@ pub struct Fleet {
     counts: Arc<Mutex<Vec<DeviceTraffic>>>,
     truth: Vec<GroundTruth>,
     levels: BTreeMap<Ipv4Addr, SupplyLevels>,
+    started: Instant,
 }
 
 impl Fleet {
@@ -255,10 +256,11 @@ impl Fleet {
         let counts = Arc::new(Mutex::new(vec![DeviceTraffic::default(); endpoints.len()]));
         let stop = Arc::new(AtomicBool::new(false));
         let mut worker = Worker::new(endpoints, Arc::clone(&counts))?;
+        let started = worker.started;
         let worker_stop = Arc::clone(&stop);
         let thread = std::thread::Builder::new().name("fleet".to_owned());
         let worker = Some(thread.spawn(move || worker.serve(&worker_stop)).context("start a worker")?);
-        Ok(Fleet { stop, worker, counts, truth, levels })
+        Ok(Fleet { stop, worker, counts, truth, levels, started })
     }
 
     /// The simulated devices, in order of address.
@@ -270,6 +272,12 @@ impl Fleet {
     /// The printers that answer.
     pub fn printers(&self) -> impl Iterator<Item = &GroundTruth> {
         self.truth.iter().filter(|truth| truth.printer && !truth.silent)
+    }
+
+    /// What a printer's counter page shows now.
+    #[must_use]
+    pub fn panel(&self, printer: &GroundTruth) -> SimulatedPanel {
+        printer.panel(self.started.elapsed())
     }
 
     /// Sets the level of a device's `n`-th supply.

@@ -110,6 +110,9 @@ const fn unmeasured(name: &'static str, kind: u8, level_kind: LevelKind) -> Supp
     SupplyModel { name, kind, unit: 19, max: -2, level_kind, color: "" }
 }
 
+/// The index in [`PRINTERS`] of a colour model whose mono and colour counters no profile reads, so that they can be learned.
+pub const LEARNABLE_MODEL: usize = 5;
+
 /// The printer models. A fleet cycles through them.
 pub const PRINTERS: &[PrinterModel] = &[
     PrinterModel {
@@ -267,6 +270,13 @@ pub const PRINTERS: &[PrinterModel] = &[
             ("1.3.6.1.4.1.1347.43.5.1.1.1.1", VendorValue::Text("TASKalfa 3253ci")),
             ("1.3.6.1.4.1.1347.43.5.1.1.28.1", VendorValue::Text("{serial}")),
             ("1.3.6.1.4.1.1347.43.10.1.1.12.1.1", VendorValue::Total),
+            // Invented objects, which the real model does not have.
+            ("1.3.6.1.4.1.1347.90.1.1.0", VendorValue::Int(1_200)),
+            ("1.3.6.1.4.1.1347.90.1.2.0", VendorValue::Int(4_096)),
+            ("1.3.6.1.4.1.1347.90.2.1.0", VendorValue::Total),
+            ("1.3.6.1.4.1.1347.90.2.2.0", VendorValue::Mono),
+            ("1.3.6.1.4.1.1347.90.2.3.0", VendorValue::Color),
+            ("1.3.6.1.4.1.1347.90.3.1.0", VendorValue::Int(200_000)),
         ],
     },
     PrinterModel {

@@ -79,12 +79,30 @@ pub struct GroundTruth {
     pub mac: String,
     /// prtMarkerLifeCount at the start; it grows from there.
     pub total: Option<u64>,
+    /// The share of colour pages in the total.
+    pub color_percent: u64,
     /// Rows of prtMarkerSuppliesTable.
     pub supplies: usize,
     /// Whether its first supply is nearly empty.
     pub low: bool,
     /// Whether it never answers.
     pub silent: bool,
+}
+
+/// The meters on a printer's counter page.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SimulatedPanel {
+    pub mono: u64,
+    pub color: u64,
+}
+
+impl GroundTruth {
+    /// The meters at `now`, which counts from the fleet's start.
+    pub(crate) fn panel(&self, now: Duration) -> SimulatedPanel {
+        let total = self.total.unwrap_or(0) + now.as_secs() * PAGES_PER_MINUTE / 60;
+        let color = total * self.color_percent / 100;
+        SimulatedPanel { mono: total - color, color }
+    }
 }
 
 /// Whether and when a device responds.
@@ -138,9 +156,6 @@ pub struct FleetDevice {
     name: String,
     location: String,
     mac: [u8; 6],
-    /// The page count at the start.
-    pages: u64,
-    color_percent: u64,
     levels: SupplyLevels,
     rng: StdRng,
     /// When it finished, or will finish, waking up.
@@ -174,14 +189,13 @@ impl FleetDevice {
             device.levels[0].store(4, Ordering::Relaxed);
             device.table = Arc::clone(&tables.low_supply);
         }
-        device.pages = device.rng.random_range(100..900_000);
-        device.color_percent = if model.color { device.rng.random_range(5..60) } else { 0 };
+        device.truth.total = Some(device.rng.random_range(100..900_000));
+        device.truth.color_percent = if model.color { device.rng.random_range(5..60) } else { 0 };
 
         device.truth.printer = true;
         device.truth.vendor = model.vendor.to_owned();
         device.truth.model = model.model.to_owned();
         device.truth.serial = Some(generate_serial(model.serial, u32::from(address), &mut device.rng));
-        device.truth.total = Some(device.pages);
         device.truth.supplies = model.supplies.len();
         device.truth.low = low;
         device
@@ -226,6 +240,7 @@ impl FleetDevice {
                 serial: None,
                 mac: mac.map(|octet| format!("{octet:02x}")).join(":"),
                 total: None,
+                color_percent: 0,
                 supplies: 0,
                 low: false,
                 silent: behaviour.silent,
@@ -236,8 +251,6 @@ impl FleetDevice {
             name: format!("dev{:02x}{:02x}{:02x}", mac[3], mac[4], mac[5]),
             location: format!("Building {}, floor {}", ['A', 'B', 'C'][usize::from(c % 3)], b % 5),
             mac,
-            pages: 0,
-            color_percent: 0,
             levels,
             rng,
             awake_since: None,
@@ -416,13 +429,8 @@ impl FleetDevice {
         }
     }
 
-    fn total_pages(&self, now: Duration) -> u64 {
-        self.pages + now.as_secs() * PAGES_PER_MINUTE / 60
-    }
-
     fn push_row(&self, out: &mut Vec<u8>, row: &MibRow, now: Duration) {
-        let total = self.total_pages(now);
-        let color = total * self.color_percent / 100;
+        let SimulatedPanel { mono, color } = self.truth.panel(now);
         let traffic = 1_000_000_007 + now.as_secs() * 12_345;
         let level = |n: usize| i64::from(self.levels[n % self.levels.len()].load(Ordering::Relaxed));
 
@@ -439,9 +447,9 @@ impl FleetDevice {
             MibCell::Oid(bytes) => BerValue::Oid(bytes),
             MibCell::Gauge(n) => BerValue::Unsigned(tag::GAUGE32, (*n).into()),
             MibCell::UpTime => BerValue::Unsigned(tag::TICKS, 8_640_000 + now.as_millis() as u64 / 10),
-            MibCell::Total => BerValue::Unsigned(tag::COUNTER32, total),
+            MibCell::Total => BerValue::Unsigned(tag::COUNTER32, mono + color),
             MibCell::Color => BerValue::Unsigned(tag::COUNTER32, color),
-            MibCell::Mono => BerValue::Unsigned(tag::COUNTER32, total - color),
+            MibCell::Mono => BerValue::Unsigned(tag::COUNTER32, mono),
             MibCell::Traffic32 => BerValue::Unsigned(tag::COUNTER32, traffic),
             MibCell::Traffic64 => BerValue::Unsigned(tag::COUNTER64, traffic),
             MibCell::Level(n, max) => BerValue::Int(level(*n) * max / 100),

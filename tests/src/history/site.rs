@@ -7,9 +7,9 @@ use bytes::Bytes;
 use prost::Message as _;
 use quire_admin::sim::EnrolledSite;
 use quire_admin::store::AdminStore;
-use quire_coordinator::settings::JOB_KINDS;
 use quire_proto::convert;
 use quire_proto::id::{Millis, NodeId, reading_id};
+use quire_proto::job_type::JobType;
 use quire_proto::reading::{Reading, SupplyState};
 use quire_proto::store::{AlertNews, DeviceNews, OutboxEntry, ReadingRow};
 use quire_proto::upstream::{CheckIn, Hello, JobSupport};
@@ -132,7 +132,7 @@ fn hello() -> Hello {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         check_in_ms: DAY_MS,
         jobs: Some(JobSupport {
-            kinds: JOB_KINDS.map(str::to_owned).to_vec(),
+            kinds: JobType::ALL.map(|kind| kind.to_string()).to_vec(),
             settings_options: true,
             ..JobSupport::default()
         }),

@@ -156,6 +156,14 @@ fn demo_continues_its_history_and_its_processes_end_when_it_is_killed() -> Resul
     ensure!(meanwhile.matches(" console http://").count() == 4, "an address came after the history: {log}");
     ensure!(meanwhile.contains("k kills"), "the keys came after the history: {log}");
 
+    let panel = log.lines().find_map(|line| line.strip_prefix("panel ")).context("no panel was shown")?;
+    let serial = panel.split_whitespace().next().context("no serial number")?;
+    let url =
+        log.lines().find_map(|line| line.trim().strip_prefix("http://")).context("no link to the check")?;
+    let (console, path) = url.split_at(url.find('/').context("no path")?);
+    let (_, checks) = http_get(console.parse()?, path)?;
+    ensure!(checks.contains(serial) && checks.contains("Learn the meters"), "{checks}");
+
     demo.signal(Signal::SIGKILL);
     wait("its processes to end", TIMEOUT, || {
         ensure!(processes_using(&demo_dir).is_empty(), "{:?} run", processes_using(&demo_dir));

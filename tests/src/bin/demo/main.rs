@@ -10,6 +10,7 @@
 mod branches;
 mod history;
 mod keys;
+mod panel;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Parser;
@@ -169,7 +170,7 @@ fn run(
     let branches = branches.context("start the simulated devices of the branches")?;
 
     let expected = branches.iter().chain([fleet]).flat_map(Fleet::printers).count() as u64;
-    watch(cluster, history, expected, branches.is_some(), options.seconds, started)
+    watch(cluster, fleet, history, expected, branches.is_some(), options.seconds, started)
 }
 
 /// Keeps the logs of a failed start, and returns one sentence that names the one to read.
@@ -388,6 +389,7 @@ fn ensure_ports_free(first: u16) -> Result<()> {
 /// Shows the progress of discovery and acts on keys, until `q`, a signal or the time limit ends the demo.
 fn watch(
     cluster: &mut TestCluster,
+    fleet: &Fleet,
     mut history: HistoryLoader,
     expected: u64,
     has_branches: bool,
@@ -415,6 +417,7 @@ fn watch(
         {
             let line = format!("ready after {:.1} s; Ctrl-C ends it", started.elapsed().as_secs_f64());
             bar.suspend(|| print_line(&line))?;
+            bar.suspend(|| print_panels(cluster, fleet))?;
             ready_at = Some(Instant::now());
 
             if has_branches {
@@ -461,6 +464,10 @@ fn watch(
         if key == b'q' {
             break;
         }
+        if key == b'p' {
+            bar.suspend(|| print_panels(cluster, fleet))?;
+        }
+
         let outcome = faults
             .press(cluster, key, last_leader.as_deref())
             .unwrap_or_else(|error| Some(format!("{error:#}")));
@@ -493,6 +500,10 @@ fn leader_line(cluster: &TestCluster, leader: &str, former: Option<&str>) -> Res
     }
     let follower = cluster.nodes().iter().find(|node| node.name != leader).context("no other node")?;
     Ok(format!("fail-over  open http://{}, then kill the leader {leader}: press k", follower.console))
+}
+
+fn print_panels(cluster: &TestCluster, fleet: &Fleet) -> Result<()> {
+    panel::lines(cluster, fleet)?.iter().try_for_each(|line| print_line(line))
 }
 
 fn print_line(line: &str) -> Result<()> {
