@@ -1,3 +1,5 @@
+//! Tests that learn the meters of made-up and recorded printers, and read them with the resulting profile.
+
 use quire_proto::reading::{CHECKED_SPLIT_DOES_NOT_FIT, Via};
 
 use super::*;
