@@ -20,7 +20,10 @@ const SPLIT: &str = "now reports 48\u{202f}210 monochrome and 13\u{202f}077 colo
 
 /// Starts a colour printer whose meters no profile reads.
 fn printer(ip: [u8; 4], port: u16, serial: &str, mono: u32) -> Result<SnmprecAgent> {
-    let total = mono + 13_077;
+    printer_with_total(SocketAddr::from((ip, port)), serial, mono, mono + 13_077)
+}
+
+fn printer_with_total(address: SocketAddr, serial: &str, mono: u32, total: u32) -> Result<SnmprecAgent> {
     let recording = format!(
         "1.3.6.1.2.1.1.1.0|4|{MODEL}\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.32473.1\n\
          1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n1.3.6.1.2.1.25.3.2.1.3.1|4|{MODEL}\n\
@@ -31,7 +34,7 @@ fn printer(ip: [u8; 4], port: u16, serial: &str, mono: u32) -> Result<SnmprecAge
          1.3.6.1.4.1.32473.2.1.0|65|{mono}\n1.3.6.1.4.1.32473.2.2.0|65|13077\n\
          1.3.6.1.4.1.32473.3.1.0|2|{OTHER_NUMBER}\n"
     );
-    SnmprecAgent::start(SocketAddr::from((ip, port)), "second", &recording)
+    SnmprecAgent::start(address, "second", &recording)
 }
 
 /// Enrols the site with a billing day two weeks ago. In a period's first days, the checks still cover the one before.
@@ -48,7 +51,7 @@ fn enroll_in_mid_period(cluster: &TestCluster) -> Result<()> {
 struct Site {
     cluster: TestCluster,
     settings: String,
-    _printers: [SnmprecAgent; 3],
+    printers: Vec<SnmprecAgent>,
 }
 
 impl Site {
@@ -76,7 +79,8 @@ impl Site {
         })?;
 
         drop(before);
-        let site = Site { cluster, settings, _printers: [printer(ip, port, SERIAL, 48_210)?, second, third] };
+        let site =
+            Site { cluster, settings, printers: vec![printer(ip, port, SERIAL, 48_210)?, second, third] };
         let read = site.cluster.job(SITE, &["read", SERIAL])?;
         let counters = &read["result"]["counters"];
         ensure!(counters["total"] == 61_287 && counters["color"].is_null(), "{read}");
@@ -163,6 +167,16 @@ fn dealer_gets_from_pages_without_a_price_to_a_read_split() -> Result<()> {
     browser.inspect("admin-learn-printer");
 
     site.ensure_audited("web admin (ann@example.com)")?;
+
+    // The total advances without the learned meters.
+    let address = site.printers.remove(0).address;
+    site.printers.push(printer_with_total(address, SERIAL, 48_210, 62_000)?);
+    let read = site.cluster.job(SITE, &["read", SERIAL])?;
+    let counters = &read["result"]["counters"];
+    ensure!(counters["total"] == 62_000 && counters["color"].is_null(), "{read}");
+    browser.goto(&printer_page);
+    browser.wait_for_text("no longer add up to the total");
+    browser.inspect("admin-learn-left-out");
 
     // At a site that is offline, the job waits.
     site.cluster.stop("n2")?;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quire_proto::oid::Oid;
 
 use super::sums::{self, CandidateSum, MeterCandidates};
-use super::tree::{NumberGroup, SumParts, VendorTree, means, separating_positions, tail};
+use super::tree::{NumberGroup, SumParts, VendorTree, arcs_at, means, separating_positions, tail};
 use super::{LearnError, PanelMeters, siblings};
 use crate::web::merge::is_split_of;
 
@@ -64,7 +64,7 @@ struct RowMeaning {
     is_mono: bool,
     is_color: bool,
     is_total: bool,
-    /// It names a function or a size.
+    /// It names a size, or a function other than fax, which is usually black.
     is_other: bool,
     words: usize,
 }
@@ -77,6 +77,8 @@ struct SplitSearch<'a> {
     /// The vendor's objects and columns that may be a total, the objects first.
     vendor_totals: Vec<CandidateSum>,
     meanings: BTreeMap<Oid, RowMeaning>,
+    /// Values that labels show to be something else. A table without labels may repeat them.
+    refuted: BTreeSet<(u64, u64)>,
 }
 
 pub(super) fn find(
@@ -85,7 +87,14 @@ pub(super) fn find(
     total: Option<u64>,
 ) -> Result<FoundSplit, LearnError> {
     let vendor_totals = vendor_totals(tree, panel);
-    let mut search = SplitSearch { tree, panel, total, vendor_totals, meanings: BTreeMap::new() };
+    let mut search = SplitSearch {
+        tree,
+        panel,
+        total,
+        vendor_totals,
+        meanings: BTreeMap::new(),
+        refuted: BTreeSet::new(),
+    };
 
     let (exact, mut advanced): (Vec<_>, Vec<_>) =
         search.all_pairs()?.into_iter().partition(|pair| pair.mono.value + pair.color.value == panel.sum());
@@ -129,9 +138,12 @@ fn choose(mut pairs: Vec<CandidatePair>) -> Result<CandidatePair, LearnError> {
         return Err(LearnError::NoMatch);
     }
 
-    pairs.retain(|pair| pair.is_significant);
-    let best = pairs.iter().map(|pair| pair.rank).min().ok_or(LearnError::Ambiguous)?;
+    let significant = pairs.iter().filter(|pair| pair.is_significant);
+    let best = significant.map(|pair| pair.rank).min().ok_or(LearnError::Ambiguous)?;
+
+    // A pair that is as simple as the best may be the right one, even if it does not stand out from chance.
     pairs.retain(|pair| pair.rank.is_labelled == best.is_labelled);
+    pairs.retain(|pair| pair.is_significant || pair.rank.slices <= best.slices);
     let values: BTreeSet<_> = pairs.iter().map(|pair| (pair.mono.value, pair.color.value)).collect();
 
     pairs.retain(|pair| pair.rank == best);
@@ -142,6 +154,17 @@ fn choose(mut pairs: Vec<CandidatePair>) -> Result<CandidatePair, LearnError> {
     }
 
     Ok(pairs.swap_remove(0))
+}
+
+/// Whether mono has several rows where colour has one. A rarely used colour mode may then have been taken for mono.
+fn has_more_mono_modes(mono: &SumParts, color: &SumParts) -> bool {
+    separating_positions(mono, color)
+        .into_iter()
+        .all(|at| arcs_at(mono, at).len() > 1 && arcs_at(color, at).len() == 1)
+}
+
+fn is_abbreviated_black(label: &str) -> bool {
+    siblings::words(label).iter().any(|word| word == "bw" || word == "bk")
 }
 
 impl SplitSearch<'_> {
@@ -161,6 +184,10 @@ impl SplitSearch<'_> {
             let candidates = wanted.map(|wanted| MeterCandidates::of_objects(&numbers, wanted));
             self.add_pairs(&numbers, &candidates, &mut pairs)?;
         }
+
+        pairs.retain(|pair| {
+            pair.rank.is_labelled.0 || !self.refuted.contains(&(pair.mono.value, pair.color.value))
+        });
         Ok(pairs)
     }
 
@@ -190,11 +217,12 @@ impl SplitSearch<'_> {
                     0 => MAX_CHANCE,
                     _ => MAX_CHANCE_WITH_PAGES_SINCE,
                 };
+                let needs_exact = !rank.is_labelled.0 && has_more_mono_modes(&mono.parts, &color.parts);
                 pairs.push(CandidatePair {
                     mono: mono.clone(),
                     color: color.clone(),
                     gap,
-                    is_significant: chance <= limit,
+                    is_significant: chance <= limit && (pages_since == 0 || !needs_exact),
                     rank,
                 });
             }
@@ -223,7 +251,7 @@ impl SplitSearch<'_> {
         }
 
         // An engine also counts a few jams and reports.
-        let gap = self.total?.abs_diff(sum);
+        let gap = self.total?.checked_sub(sum)?;
         (sum == self.panel.sum() || gap <= (sum / 1_000).clamp(5, 100)).then_some(gap)
     }
 
@@ -240,9 +268,11 @@ impl SplitSearch<'_> {
 
         let is_contradicted =
             mono_rows.iter().any(|row| row.is_color) || color_rows.iter().any(|row| row.is_mono);
-        let is_other_split = rows()
-            .all(|row| row.column == mono_rows[0].column && row.is_other && !row.is_mono && !row.is_color);
-        if is_contradicted || is_other_split {
+        let is_one_column = rows().all(|row| row.column == mono_rows[0].column);
+        let has_both_modes = color_rows.iter().any(|row| row.is_other && !row.is_color)
+            || mono_rows.iter().any(|row| row.is_other && !row.is_mono);
+        if is_contradicted || (is_one_column && has_both_modes) {
+            self.refuted.insert((mono.value, color.value));
             return None;
         }
 
@@ -265,10 +295,10 @@ impl SplitSearch<'_> {
             for (cell, label) in column.rows {
                 let meaning = RowMeaning {
                     column: Some(column.values.clone()),
-                    is_mono: means(&label, "mono"),
+                    is_mono: means(&label, "mono") || is_abbreviated_black(&label),
                     is_color: means(&label, "color"),
                     is_total: means(&label, "total"),
-                    is_other: ["print", "copy", "fax", "scan", "duplex", "large"]
+                    is_other: ["print", "copy", "scan", "duplex", "large"]
                         .iter()
                         .any(|term| means(&label, term)),
                     words: siblings::words(&label).len(),

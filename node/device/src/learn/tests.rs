@@ -135,6 +135,24 @@ fn labels_refuse_swapped_meters_and_those_of_functions() {
 }
 
 #[test]
+fn rarely_used_colour_mode_is_not_taken_for_mono_because_pages_were_printed_since() {
+    let device = printer(10_000, "5.1.5.1.2=7000; 5.1.5.2.2=2992; 5.1.5.4.2=8");
+
+    assert_eq!(learn_from(&device, 6990, 2999).unwrap().color.value, 3000);
+    assert_eq!(learn_from(&device, 6990, 2980), Err(LearnError::Ambiguous));
+    assert_eq!(learn_from(&device, 7004, 2980), Err(LearnError::Ambiguous));
+}
+
+#[test]
+fn row_with_both_colour_modes_or_a_sum_above_the_total_is_no_meter() {
+    let sizes = table(10_000, &[("Black Small", 6400), ("Color Small", 2700), ("Total Large", 900)]);
+    assert_eq!(learn_from(&sizes, 6400, 3600), Err(LearnError::NoMatch));
+
+    let modes = table(10_000, &[("Black", 7000), ("Color", 3000), ("Single Color", 5)]);
+    assert_eq!(learn_from(&modes, 6996, 3004), Err(LearnError::NoMatch));
+}
+
+#[test]
 fn label_with_header_syntax_stays_out_of_a_learned_profile() {
     let learned =
         learn_from(&table(10_000, &[("Black\" | \"x", 7000), ("Color", 3000)]), 7000, 3000).unwrap();
