@@ -398,7 +398,7 @@ impl SettingsEditor<'_> {
         }
     }
 
-    /// The current settings, with those entries of an outdated form that nobody else has changed meanwhile.
+    /// The current settings, with those entries of an outdated form that no other user has changed meanwhile.
     fn on_current_settings(&self, outdated: FormState) -> FormState {
         let is_text = matches!(outdated.input, FormInput::Text(_));
         let mut state = self.initial_state(self.current, self.version, is_text);
