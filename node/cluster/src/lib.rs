@@ -94,7 +94,7 @@ pub use pki::join_token::BadJoinToken;
 pub use quire_coordinator::settings::SettingsOrigin;
 pub use raft::propose::{MAX_PROPOSAL_BYTES, ProposeError};
 pub use raft::status::{RaftRole, RaftStatus};
-pub use rpc::client::{MemberProbe, MemberProbeResult};
+pub use rpc::client::{MemberProbe, MemberProbeResult, ProbeFailure};
 pub use rpc::collector_queue::{PeerLearnRequest, PeerRenderRequest};
 pub use rpc::peer_service::PeerService;
 pub use settings::{

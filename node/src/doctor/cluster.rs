@@ -7,7 +7,8 @@ use std::io;
 
 use quire_cluster::net::fault::RouteFault;
 use quire_cluster::{
-    Cluster, MAX_SPOOLED_OBSERVATIONS, MemberProbe, MemberProbeResult, RaftRole, RaftStatus, clock,
+    Cluster, MAX_SPOOLED_OBSERVATIONS, MemberProbe, MemberProbeResult, ProbeFailure, RaftRole, RaftStatus,
+    clock,
 };
 use quire_coordinator::health::{ProblemKind, describe_stall};
 use quire_coordinator::raft::catch_up::Backlog;
@@ -126,27 +127,22 @@ fn check_probe(result: &MemberProbeResult, is_me: bool) -> Vec<DoctorFinding> {
 
 fn explain_unreachable(at: &str, error: &io::Error) -> (SiteMessage, String) {
     let what = message::node_unreachable(at, error);
-    let text = error.to_string();
-    let fix = match error.kind() {
-        io::ErrorKind::ConnectionRefused => {
-            "start the node there; if it runs, restart it with the right --advertise"
-        }
-        io::ErrorKind::TimedOut => {
+    let fix = match ProbeFailure::of(error) {
+        ProbeFailure::Refused => "start the node there; if it runs, restart it with the right --advertise",
+        ProbeFailure::Timeout => {
             "let TCP to this address pass every firewall between the nodes; see that the host is up"
         }
-        _ if text.contains("xpired") => certificate::NODE_FIX,
-        _ if text.contains("certificate") || text.contains("UnknownIssuer") => {
+        ProbeFailure::ExpiredCertificate => certificate::NODE_FIX,
+        ProbeFailure::UntrustedCertificate => {
             "something else answers there: two nodes with one address, or another cluster: restart it \
              with the right --advertise; or one of the two nodes was removed, and the cluster's CA \
              changed since: let it join anew with an empty directory"
         }
-        _ if text.contains("lookup") || text.contains("resolve") => {
-            "give the host a name that every node can resolve"
-        }
-        _ if text.contains("incarnation") => {
+        ProbeFailure::Lookup => "give the host a name that every node can resolve",
+        ProbeFailure::OtherIncarnation => {
             "its directory was replaced: `quire remove` the old node, and let it join anew"
         }
-        _ => "see that the host is up, and that its --advertise leads to it",
+        ProbeFailure::Other => "see that the host is up, and that its --advertise leads to it",
     };
     (what, fix.to_owned())
 }
@@ -609,11 +605,14 @@ mod tests {
         assert!(fix(io::ErrorKind::ConnectionRefused, "refused").contains("start the node"));
         assert!(fix(io::ErrorKind::TimedOut, "no answer").contains("firewall"));
         assert!(
-            fix(io::ErrorKind::Other, "invalid peer certificate: UnknownIssuer").contains("another cluster")
+            fix(io::ErrorKind::NotFound, "DNS lookup of certificates.example failed").contains("resolve")
         );
         assert!(fix(io::ErrorKind::Other, "node 2 has another incarnation").contains("quire remove"));
-        let expired = "received fatal alert: CertificateExpired";
-        assert!(fix(io::ErrorKind::InvalidData, expired).contains("renews its own"));
+
+        let tls_fix = |error: rustls::Error| explain_unreachable("n2", &io::Error::other(error)).1;
+        let expired = rustls::Error::AlertReceived(rustls::AlertDescription::CertificateExpired);
+        assert!(tls_fix(expired).contains("renews its own"));
+        assert!(tls_fix(rustls::CertificateError::UnknownIssuer.into()).contains("another cluster"));
 
         let me = check_probe(&(far.clone(), Err(io::ErrorKind::TimedOut.into())), true);
         assert_eq!(worst(&me), FindingState::Note, "routers need not lead back");

@@ -9,6 +9,7 @@ mod connect;
 mod health;
 mod peer;
 mod probe;
+mod probe_failure;
 mod recent_log;
 mod release;
 
@@ -46,6 +47,8 @@ pub(super) use health::padding;
 pub(crate) use peer::PeerClient;
 pub(crate) use probe::is_removed_error;
 pub use probe::{MemberProbe, MemberProbeResult};
+pub(crate) use probe_failure::OTHER_INCARNATION;
+pub use probe_failure::ProbeFailure;
 
 /// Size limit of a gRPC message. One carries 1 MiB of entries, or a single larger entry of up to
 /// `MAX_PROPOSAL_BYTES`.

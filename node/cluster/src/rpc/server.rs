@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::client::{RpcClient, node_uri};
+use super::client::{OTHER_INCARNATION, RpcClient, node_uri};
 use super::collector_queue::{LearnQueue, RenderQueue};
 use super::members::{MemberTable, unavailable};
 use super::{health_server, relay};
@@ -242,7 +242,7 @@ impl RaftService {
             )));
         }
         if envelope.incarnation != self.incarnation {
-            return Err(Status::failed_precondition(format!("node {} has another incarnation", self.me)));
+            return Err(Status::failed_precondition(format!("node {} {OTHER_INCARNATION}", self.me)));
         }
         if envelope.wire_version > quire_proto::WIRE_VERSION {
             return Err(Status::failed_precondition(

@@ -244,6 +244,30 @@ async fn member_probe_uses_the_address_that_the_member_last_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn member_probe_tells_a_closed_port_from_another_cluster_and_a_replaced_directory() {
+    let dir = TempDir::new().unwrap();
+    let one = init(&dir, "n1").await;
+    let stranger = init(&dir, "n2").await;
+    let member = members(&one).remove(0);
+
+    for (address, expected) in [
+        ("127.0.0.1:1", ProbeFailure::Refused),
+        (&stranger.me().address, ProbeFailure::UntrustedCertificate),
+        (&one.me().address, ProbeFailure::OtherIncarnation),
+    ] {
+        let mut replaced = member.clone();
+        replaced.address = address.to_owned();
+        replaced.incarnation = Default::default();
+
+        let why = one.probe_members(vec![replaced]).await.remove(0).1.unwrap_err();
+        assert_eq!(ProbeFailure::of(&why), expected, "{why}");
+    }
+
+    stranger.shutdown().await;
+    one.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn member_probe_with_an_expired_certificate_reports_the_expiry() {
     let dir = TempDir::new().unwrap();
     let one = init(&dir, "n1").await;
@@ -268,8 +292,8 @@ async fn member_probe_with_an_expired_certificate_reports_the_expiry() {
         one.timing().clone(),
     );
 
-    let why = net.probe_members(members(&one)).await.remove(0).1.unwrap_err().to_string();
-    assert!(why.contains("CertificateExpired"), "{why}");
+    let why = net.probe_members(members(&one)).await.remove(0).1.unwrap_err();
+    assert_eq!(ProbeFailure::of(&why), ProbeFailure::ExpiredCertificate, "{why}");
 
     drop(net);
     one.shutdown().await;

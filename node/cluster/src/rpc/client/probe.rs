@@ -15,15 +15,13 @@ use quire_proto::store::Member;
 use tokio::io::AsyncBufReadExt as _;
 use tonic::{Code, Response, Status};
 
-use super::{CONNECT_TIMEOUT, RpcClient, channel_over, dial, server_name};
+use super::{CONNECT_TIMEOUT, ProbeFailure, RpcClient, channel_over, dial, server_name};
 use crate::{clock, net};
 
 /// Timeout for probing one member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Beyond this difference one of the two clocks is wrong. Within it, the certificate has really expired.
 const MAX_CLOCK_SKEW_MS: u64 = 60_000;
-/// Error texts for a certificate that has expired by this node's clock, and by the peer's.
-const EXPIRED_ERROR_TEXTS: [&str; 2] = ["certificate expired", "CertificateExpired"];
 
 /// A member's reply to a probe.
 #[derive(Clone, Debug)]
@@ -66,7 +64,7 @@ impl RpcClient {
 
     async fn probe(&self, member: &Member) -> io::Result<MemberProbe> {
         let error = match self.request_status(member).await {
-            Err(error) if EXPIRED_ERROR_TEXTS.iter().any(|text| error.to_string().contains(text)) => error,
+            Err(error) if ProbeFailure::of(&error) == ProbeFailure::ExpiredCertificate => error,
             result => return result,
         };
 
