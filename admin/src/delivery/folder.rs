@@ -29,7 +29,7 @@ pub(super) fn checked_folder(name: &str) -> Result<String, ActionError> {
     }
 
     Err(ActionError::Invalid(format!(
-        "a folder is a name within the server's feed directory, not a path: use 1 to {MAX_NAME_BYTES} letters, digits, `-` and `_`"
+        "the folder must be directly in the server's feed directory: use 1 to {MAX_NAME_BYTES} letters, digits, `-` and `_`"
     )))
 }
 

@@ -144,8 +144,9 @@ fn match_score(message: &str, label: &str, name: &str, value: &str) -> usize {
         words(&format!("{label} {name}")).iter().filter(|word| message_words.contains(word)).count();
 
     let mut quotes = message.split(['“', '”', '`']).skip(1).step_by(2);
-    let is_quoted =
-        quotes.any(|quote| !quote.is_empty() && (value == quote || value.lines().any(|line| line == quote)));
+    let has_item =
+        |quote: &str| value.lines().chain(value.split([',', ';'])).any(|item| item.trim() == quote);
+    let is_quoted = quotes.any(|quote| !quote.is_empty() && (value == quote || has_item(quote.trim())));
     let is_named = !label.is_empty() && message.contains(label);
     let begins_message = !label.is_empty() && message.starts_with(&format!("{label}:"));
 

@@ -13,6 +13,9 @@ async fn refused_form_marks_the_wrong_field_and_keeps_its_text() {
     let plan = ("/usage/prices/plan", "customer=Default&currency=EUR");
     let swap = ("/sites/acme/devices/d/change", "kind=replaced&date=2023-12-11&new_serial=N");
     let divide = ("/sites/acme/devices/d/divide", "mono=5");
+    let rule = |others| ("/alerts/rules/edit", others);
+    let destination = |others| ("/notifications/new", others);
+    let sso = ("/sso", "issuer=https://127.0.0.1&client_id=quire");
     for ((path, others), name, value) in [
         (plan, "color_steps", "-0.05"),
         (plan, "color_steps", "500 at 0.05"),
@@ -27,11 +30,28 @@ async fn refused_form_marks_the_wrong_field_and_keeps_its_text() {
         (("/sites/acme/devices/d/adjust", "reason=Test"), "amount", "x"),
         (("/sites-address", ""), "address", "a b"),
         (("/usage/cost-centres", "customer=Default&machine=D&shown="), "cost_centre", long),
+        (rule("site=acme&kind=node-down"), "name", ""),
+        (rule("site=acme&name=R&kind=supply-below"), "percent", "101"),
+        (rule("site=acme&name=R&kind=pages"), "pages", "many"),
+        (rule("site=acme&name=R&kind=silent"), "silent_for", "soon"),
+        (rule("site=acme&name=R&kind=silent"), "silent_for", ""),
+        (rule("site=acme&name=R&kind=node-down"), "for", "soon"),
+        (rule("site=acme&name=R&kind=node-down"), "for", "9999d"),
+        (destination("customer=Default&mail=ann@example.com"), "name", long),
+        (destination("customer=Default&name=D"), "mail", "ann@example.com, bob"),
+        (destination("customer=Default&name=D"), "mail", ""),
+        (destination("customer=Default&name=D&sends=meters&mail=ann@example.com"), "max_age_days", "x"),
+        (destination("customer=Default&name=D&sends=meters&kind=folder&max_age_days=3"), "folder", "../up"),
+        (("/sso", "client_id=quire"), "issuer", "provider"),
+        (("/sso", "issuer=https://127.0.0.1"), "client_id", ""),
+        (("/sso", "issuer=https://127.0.0.1&client_id=quire&add_users=true"), "role_claim", ""),
+        (sso, "operator_value", &long.repeat(10)),
     ] {
         let reply = root.send(&format!("POST {path}"), &format!("{others}&{name}={value}")).await;
         let marked = reply.text.split('<').find(|tag| tag.contains("aria-invalid")).unwrap_or_default();
 
-        assert_eq!(reply.status, 400, "{name}={value}");
+        let status = if path.starts_with("/alerts") { 422 } else { 400 };
+        assert_eq!(reply.status, status, "{name}={value}");
         assert!(marked.contains(&format!(r#" name="{name}""#)), "{name}={value} marks {marked}");
         assert!(marked.contains(&format!(r#" value="{value}""#)), "{name}={value} became {marked}");
     }
