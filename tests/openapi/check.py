@@ -153,7 +153,9 @@ def run_jobs(admin, node):
         return admin.call("GET /sites/{site}/report").get("report", {})
 
     site = admin.names["site"]
-    first, second, third = admin.call("GET /devices")[:3]
+    # Merging and splitting clear and raise the devices' alerts, and `work_on_alerts` needs one that stays open.
+    alerting = {alert.get("device") for alert in admin.call("GET /alerts")}
+    second, third, *_, first = sorted(admin.call("GET /devices"), key=lambda device: device["id"] in alerting)
     assert [device["id"] for device in admin.call("GET /devices", query={"q": first["serial"]})] == [first["id"]]
     assert admin.call("GET /sites/{site}/devices/{device}", device=first["id"])["serial"] == first["serial"]
     assert len(admin.call("GET /sites/{site}/devices/{device}/history", device=first["id"])["days"]) == 30
