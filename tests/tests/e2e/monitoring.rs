@@ -2,12 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quire_test_support::{Need, skip};
 use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster};
 use quire_tests::process::{http_get, run, wait};
 use serde_json::{Value, json};
+
+/// promtool evaluates every rule for each simulated minute, and shares the cores with the other tests' clusters.
+const PROMTOOL_TIMEOUT: Duration = Duration::from_secs(600);
 
 fn file(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring").join(name)
@@ -34,7 +38,7 @@ fn promtool_accepts_the_rules_and_the_dashboard_queries() -> Result<()> {
     }
 
     let check = |verb: &str, path: &Path| {
-        run(promtool, &[verb, "rules", &path.to_string_lossy()], TRANSITION_TIMEOUT)?.ok()
+        run(promtool, &[verb, "rules", &path.to_string_lossy()], PROMTOOL_TIMEOUT)?.ok()
     };
     check("test", &file("quire-rules-test.yml"))?;
 
@@ -114,5 +118,5 @@ fn fleet_dashboard_invents_no_pages_for_a_zero_meter_or_a_split_device() -> Resu
 
     let tests = tempfile::NamedTempFile::new()?;
     std::fs::write(&tests, json!({"tests": [test]}).to_string())?;
-    run(promtool, &["test", "rules", &tests.path().to_string_lossy()], TRANSITION_TIMEOUT)?.ok().map(drop)
+    run(promtool, &["test", "rules", &tests.path().to_string_lossy()], PROMTOOL_TIMEOUT)?.ok().map(drop)
 }
