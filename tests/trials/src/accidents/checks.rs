@@ -19,8 +19,10 @@ use std::time::Duration;
 
 /// Packets that a node may send ahead of its even rate (docs/benchmarks.md).
 const BURST_PACKETS: u64 = 4;
-/// The engine's shortest retransmission timeout (`node/snmp/src/retransmit.rs`), less a margin for the
-/// kernel's send path.
+/// Packets that a node may send on one reading of its clock.
+const MAX_BATCH_PACKETS: usize = BURST_PACKETS as usize + 1;
+/// The engine's shortest retransmission timeout (`node/snmp/src/rate/retransmit.rs`), less a margin for the
+/// difference between its clock and the capture's.
 const MIN_RETRANSMIT_DELAY: Duration = Duration::from_millis(190);
 /// Time from the end of an accident until all nodes know who is alive, which determines their shares of the
 /// rate.
@@ -315,20 +317,31 @@ fn fault_free_periods(history: &History) -> Vec<(Duration, Duration)> {
 
 /// A node sends a device its next request only after the response to the last one, or after a timeout. The times
 /// are taken at the node's own switch port, because the switch may delay frames.
+///
+/// A timeout starts when the node reads its clock, and a busy host may send the request any time later. The capture
+/// shows only that the clock was read after the node's previous batch had left, so the timeout is counted from there.
 pub fn one_request_at_a_time(history: &History) -> Result<u64> {
     let requests = history.requests.iter().map(|packet| (packet, false));
     let responses = history.responses.iter().map(|packet| (packet, true));
     let mut packets: Vec<_> = requests.chain(responses).collect();
     packets.sort_by_key(|(packet, _)| packet.at);
 
+    let mut send_times: BTreeMap<usize, Vec<Duration>> = BTreeMap::new();
     let mut unanswered: BTreeMap<(usize, Ipv4Addr), Duration> = BTreeMap::new();
     for (packet, is_response) in packets {
         let key = (packet.port, packet.to);
         if is_response {
             unanswered.remove(&key);
-        } else if let Some(sent_at) = unanswered.insert(key, packet.at) {
-            let waited = packet.at - sent_at;
-            ensure!(waited >= MIN_RETRANSMIT_DELAY, "{packet:?}, {waited:?} after an unanswered request");
+            continue;
+        }
+
+        let times = send_times.entry(packet.port).or_default();
+        times.push(packet.at);
+        let earlier_batch_at = times.iter().nth_back(MAX_BATCH_PACKETS).copied().unwrap_or_default();
+
+        if let Some(earliest_start) = unanswered.insert(key, earlier_batch_at) {
+            let waited = packet.at - earliest_start;
+            ensure!(waited >= MIN_RETRANSMIT_DELAY, "{packet:?}, within {waited:?} of an unanswered request");
         }
     }
     Ok(history.responses.len() as u64)

@@ -107,6 +107,23 @@ fn history_checker_allows_the_next_snmp_request_only_after_a_response_or_timeout
 
 #[test]
 #[ignore = "full tier"]
+fn history_checker_allows_an_early_retransmission_only_if_the_node_paused_before_the_request() {
+    let check = |sent_at: u64, repeated_at: u64| {
+        let to_other_device =
+            |n: u8| CapturedPacket { to: Ipv4Addr::new(10, 76, 1, n), ..packet(1_000 + u64::from(n), 0) };
+        let mut requests: Vec<_> = (0..10).map(to_other_device).collect();
+        requests.extend([packet(sent_at, 0), packet(repeated_at, 0)]);
+        one_request_at_a_time(&History { requests, ..History::default() })
+    };
+
+    check(1_060, 1_210).unwrap();
+
+    let error = check(1_010, 1_160).unwrap_err().to_string();
+    assert!(error.contains("within 155ms of an unanswered request"), "{error}");
+}
+
+#[test]
+#[ignore = "full tier"]
 fn history_checker_allows_exceeding_the_packet_rate_only_during_a_fault() {
     let mut history = clean_history();
     history.requests.extend((0..10).map(|n| packet(n * 100 + 50, 1)));
