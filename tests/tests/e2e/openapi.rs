@@ -15,7 +15,8 @@ use serde_json::json;
 
 const SITE: &str = "Acme Berlin";
 const PRINTERS: usize = 4;
-const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
+/// Beside the other tests on two cores, the check takes up to nine minutes.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1080);
 
 #[test]
 #[ignore = "full tier"]

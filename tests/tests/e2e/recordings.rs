@@ -16,7 +16,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 /// Timeout for reading all recordings: snmpsim answers some hundred requests a second in total.
-const TIMEOUT: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// (recording, field, reason) of the intended differences. A row that no longer differs also fails the test.
 const KNOWN_DIFFERENCES: &[(&str, &str, &str)] = &[];
