@@ -117,6 +117,8 @@ lose_leader() {
     await "the node to return" all_alive "$old"
 }
 
+has_handed_over() { on "$(other_than "$1")" journalctl --quiet --output cat --unit quire | grep "$1 handed over: it was stop"; }
+
 upgrade() {
     step "Install a newer package, on the leader last"
     local version old machine before
@@ -133,8 +135,7 @@ upgrade() {
         [ "$(on "$machine" systemctl show --property MainPID --value 'quire*.service')" != "$before" ] || fail "$machine did not restart"
         await "all nodes after the upgrade of $machine" all_alive "${nodes[0]}"
     done
-    on "$old" journalctl --quiet --output cat "_PID=$before" --boot | grep 'hand the leadership over' ||
-        fail "$old stopped without handing over"
+    await "the event that $old handed over" has_handed_over "$old"
     await "new readings at the Web Admin" has_more_readings "$(readings)"
 }
 
