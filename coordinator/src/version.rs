@@ -36,3 +36,6 @@ pub const VERSION_13: u32 = 13;
 /// progress that nodes report. For the console, it adds replicated logins, the subjects of audit rows, each unit's number of
 /// expired devices, and `DismissConnectPrompt`.
 pub const VERSION_14: u32 = 14;
+
+/// Release 0.8.0.
+pub const VERSION_15: u32 = 15;
