@@ -119,16 +119,22 @@ fn discover_above_a_slash_16_probes_each_address_once_and_sends_the_pings_that_i
     };
 
     in_netns(Some(&namespaces.full_name("host")), || {
-        ensure!(explained_pings(&[])? == Some(0), "a new namespace allows no ping");
-        std::fs::write("/proc/sys/net/ipv4/ping_group_range", "0 65535")?;
         ensure!(explained_pings(&["--no-ping"])? == Some(0));
-        ensure!(explained_pings(&[])? == Some(272 * 7));
 
-        let output = run(&["--summary", &file])?;
-        let summary: Value = serde_json::from_slice(&std::fs::read(&file)?)?;
-        ensure!(output.code == 0 && summary["complete"] == true, "{output:?}");
-        ensure!(summary["addresses"] == 69_628 && summary["packets_sent"] == 69_628 + 272 * 7, "{summary}");
-        ensure!(summary["packets_received"].as_u64() > Some(0), "no echo reply: {summary}");
+        // With the kernel's default, root uses a raw socket.
+        for groups in ["1 0", "0 65535"] {
+            std::fs::write("/proc/sys/net/ipv4/ping_group_range", groups)?;
+            ensure!(explained_pings(&[])? == Some(272 * 7));
+
+            let output = run(&["--summary", &file])?;
+            let summary: Value = serde_json::from_slice(&std::fs::read(&file)?)?;
+            ensure!(output.code == 0 && summary["complete"] == true, "{output:?}");
+            ensure!(
+                summary["addresses"] == 69_628 && summary["packets_sent"] == 69_628 + 272 * 7,
+                "{summary}"
+            );
+            ensure!(summary["packets_received"].as_u64() > Some(0), "no echo reply: {summary}");
+        }
         Ok(())
     })?
 }

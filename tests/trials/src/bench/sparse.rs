@@ -150,7 +150,6 @@ fn build_site(
         let write = || std::fs::write(format!("/proc/sys/net/ipv4/{name}"), value);
         in_netns(Some(&namespaces.full_name(namespace)), write)?.with_context(|| format!("set {name}"))
     };
-    set(NEAR, "ping_group_range", "0 65535")?;
     set(FAR, "ip_forward", "0")?;
     set(FAR, "icmp_echo_ignore_all", if hosts_answer { "0" } else { "1" })
 }
