@@ -1,6 +1,6 @@
 //! Learning a device's meters from any node, for the console and the Web Admin's jobs.
 //!
-//! The node that reads the device walks it (`collector::learn`). The log gets only an audit entry, until a user
+//! The node that reads the device walks it (`collector::read::learn`). The log gets only an audit entry, until a user
 //! uploads the learned profile.
 
 use prost::Message as _;

@@ -126,7 +126,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     let recover = CancellationToken::new();
     let (claim_sender, held_claim) = watch::channel(None);
     let (link_sender, link) = watch::channel(Link::default());
-    let (reporter, proposer) = Reporter::new(cluster.clone());
+    let (reporter, proposer) = Reporter::new(Arc::new(cluster.clone()));
     let scripts = ProfileRegistry::with_recordings(data_dir.join("recordings"));
     let browser = Browser::new(&data_dir);
 
@@ -264,13 +264,13 @@ fn spawn_collection_tasks(
     stop_collecting: &CancellationToken,
 ) {
     let CollectionHandles { cluster, snmp, reporter, scripts, browser } = handles;
-    let collector = Collector::new(cluster.clone(), snmp.clone(), reporter.clone(), scripts.clone(), browser);
+    let collector = Collector::on_cluster(&cluster, snmp.clone(), reporter.clone(), scripts.clone(), browser);
 
-    let explorer = collector.explorer().run(stop.clone());
+    let explorer = collector.explorer(&cluster).run(stop.clone());
     tasks.spawn("explorer", after_catch_up(cluster.clone(), stop.clone(), explorer));
-    let neighbours = collector.neighbour_watcher().run(stop.clone());
+    let neighbours = collector.neighbour_watcher(&cluster).run(stop.clone());
     tasks.spawn("neighbours", after_catch_up(cluster.clone(), stop.clone(), neighbours));
-    let checker = collector.exposure_checker().run(stop_collecting.clone());
+    let checker = collector.exposure_checker(&cluster).run(stop_collecting.clone());
     tasks.spawn("exposure check", after_catch_up(cluster.clone(), stop_collecting.clone(), checker));
     let collecting = collector.run(stop_collecting.clone());
     tasks.spawn("collector", after_catch_up(cluster.clone(), stop_collecting.clone(), collecting));
@@ -279,7 +279,7 @@ fn spawn_collection_tasks(
     tasks.spawn("capabilities", after_catch_up(cluster.clone(), stop.clone(), capabilities));
     tasks.spawn("local", LocalPrinters::new(cluster.clone(), reporter).run(stop.clone()));
     tasks.spawn("scripts", ProfileSync::new(cluster.clone(), scripts).run(stop.clone()));
-    let reachability = ReachMonitor::new(cluster.clone(), snmp).run(stop.clone());
+    let reachability = ReachMonitor::new(Arc::new(cluster.clone()), snmp).run(stop.clone());
     tasks.spawn("reachability", after_catch_up(cluster, stop.clone(), reachability));
 }
 

@@ -7,7 +7,7 @@
 pub(crate) mod distance;
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use ipnet::IpNet;
 use quire_coordinator::discovery::routers::{self, MAX_NEIGHBOURS, RouterView};
@@ -38,9 +38,29 @@ pub(crate) fn down_link_addresses() -> Vec<IpAddr> {
     networks(|address| !address.running).map(|net| net.addr()).collect()
 }
 
+/// Whether the kernel has a route to the segment that does not start at one of the `down_addresses`, whose links
+/// have no carrier. Connecting a UDP socket looks up the route and its source address, and sends nothing.
+pub(crate) fn is_routed(segment: IpNet, down_addresses: &[IpAddr]) -> bool {
+    /// The port of SNMP; any would do.
+    const PORT: u16 = 161;
+
+    // Older kernels take the network's own address for a broadcast, and refuse it.
+    let host = segment.hosts().next().unwrap_or(segment.addr());
+    let any: IpAddr = match host {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+
+    let source = UdpSocket::bind(SocketAddr::new(any, 0)).and_then(|socket| {
+        socket.connect(SocketAddr::new(host, PORT))?;
+        socket.local_addr()
+    });
+    source.is_ok_and(|source| !down_addresses.contains(&source.ip()))
+}
+
 /// This host's links and routes, to detect a change.
-#[derive(PartialEq)]
-pub(crate) struct HostRouting {
+#[derive(Default, PartialEq)]
+pub struct HostRouting {
     links: Vec<IpNet>,
     /// The destination and the gateway of each route.
     routes: Vec<(IpNet, IpAddr)>,

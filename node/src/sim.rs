@@ -4,8 +4,11 @@
 //! of their own, such as admission and the Raft configuration. Tests of real processes get access
 //! to the data directory that a stopped node left behind.
 
-pub use crate::collector::Handover;
+pub use crate::collector::{CollectorHost, Handover, HostTables};
+pub use crate::hints::HintBoard;
 pub use crate::leader::task::{LeaderHost, MemberContact, run_leader};
+pub use crate::routes::HostRouting;
+pub use crate::routes::distance::MeasuredHops;
 pub use crate::upstream::outbox_batch;
 pub use quire_cluster::sim::{
     AdmissionReplies, AdmissionState, ChangeFeed, HealthHost, LogPosition, StoppedNodeDump,

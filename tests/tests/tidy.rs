@@ -18,6 +18,35 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["config", "cli", "first_run", "fuzz", "scale_tests", "sim", "lib", "main"],
 ];
 
+/// Layers of `node/src/collector`, in the same form. The top one is the loop.
+const COLLECTOR_LAYERS: &[&[&str]] =
+    &[&["host", "tasks"], &["shared"], &["search", "read", "reach"], &["mod", "follow", "loopback_tests"]];
+
+/// The files of `node/src/collector` that the simulation replaces or does not run.
+const NOT_SIMULATED: &[&str] = &[
+    "host",
+    "tasks",
+    "read/capability",
+    "read/exposure_check",
+    "read/local",
+    "read/scripts",
+    "search/explore",
+    "search/hinted/routers",
+];
+
+/// What the other files must not name, because a seed would no longer determine a run.
+const UNSEEDED_NAMES: &[&str] = &[
+    "tokio::time",
+    "tokio::spawn",
+    "tokio::task",
+    "tokio::net",
+    "Instant::now",
+    "SystemTime",
+    ".elapsed()",
+    "UdpSocket",
+    "rand::",
+];
+
 /// Layers of `admin/src`, in the same form.
 const ADMIN_LAYERS: &[&[&str]] = &[
     &["clock", "secret"],
@@ -202,9 +231,10 @@ fn module_of(src: &Path, file: &Path) -> String {
     first.to_string_lossy().trim_end_matches(".rs").to_owned()
 }
 
-/// The lines of a crate that import from their own layer or a higher one.
+/// The lines of a crate, or of one of its top-level modules, that import from their own layer or a higher one.
 fn upward_imports(src: &Path, layers: &[&[&str]]) -> Vec<String> {
     let layer_of = |module: &str| layers.iter().position(|layer| layer.contains(&module));
+    let own_path = format!("crate::{}::", src.file_name().unwrap().to_string_lossy());
     let mut violations = Vec::new();
     for file in sources(src) {
         let module = module_of(src, &file);
@@ -219,7 +249,7 @@ fn upward_imports(src: &Path, layers: &[&[&str]]) -> Vec<String> {
 
         let to_root = "super::".repeat(relative.iter().count() - usize::from(relative.ends_with("mod.rs")));
         for (n, line) in product_lines(&file) {
-            for other in crate_imports(&line.replace(&to_root, "crate::")) {
+            for other in crate_imports(&line.replace(&to_root, "crate::").replace(&own_path, "crate::")) {
                 if other != module && layer_of(&other).is_some_and(|other_layer| other_layer >= layer) {
                     violations.push(format!("{}:{n}: {module} must not import {other}", relative.display()));
                 }
@@ -234,12 +264,43 @@ fn modules_import_only_from_lower_layers() {
     for (src, layers) in [
         ("coordinator/src", COORDINATOR_LAYERS),
         ("node/src", NODE_LAYERS),
+        ("node/src/collector", COLLECTOR_LAYERS),
         ("admin/src", ADMIN_LAYERS),
         ("admin/console/src", ADMIN_CONSOLE_LAYERS),
     ] {
         let violations = upward_imports(&workspace().join(src), layers);
         assert!(violations.is_empty(), "in {src}:\n{}", violations.join("\n"));
     }
+}
+
+#[test]
+fn only_the_collectors_loop_names_the_collector() {
+    let src = workspace().join("node/src/collector");
+    let mut files = sources(&src);
+    files.retain(|file| !COLLECTOR_LAYERS.last().unwrap().contains(&module_of(&src, file).as_str()));
+    files.retain(|file| product_lines(file).iter().any(|(_, line)| has_word(line, "Collector")));
+    assert!(files.is_empty(), "give the part its own state, or use `Workload`: {files:#?}");
+}
+
+#[test]
+fn simulated_collector_code_is_deterministic() {
+    let src = workspace().join("node/src/collector");
+    let mut files = sources(&src);
+    files
+        .retain(|file| !NOT_SIMULATED.iter().any(|path| file.with_extension("").starts_with(src.join(path))));
+
+    let mut violations = Vec::new();
+    for file in files {
+        for pair in product_lines(&file).windows(2) {
+            let (n, line) = &pair[0];
+            let selects_at_random =
+                line.contains("select!") && !pair.iter().any(|(_, line)| line.contains("biased;"));
+            if selects_at_random || UNSEEDED_NAMES.iter().any(|name| line.contains(name)) {
+                violations.push(format!("{}:{n}: {}", file.display(), line.trim()));
+            }
+        }
+    }
+    assert!(violations.is_empty(), "use the host, `clock`, `tasks` or `biased;`:\n{}", violations.join("\n"));
 }
 
 /// The layer of the file of `billing` that a path such as `ledger::rows::all_rows` names.

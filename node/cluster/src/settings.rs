@@ -11,12 +11,12 @@ use std::sync::{Arc, PoisonError, RwLock};
 use data_encoding::BASE64_NOPAD;
 use quire_coordinator::settings::{self, BadSettings, Provenance, RevisionError, Settings, history};
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::TableError;
+use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::store::{Meta, SettingsVersion};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use zeroize::Zeroizing;
 
-use super::{Cluster, ClusterKeys, DbView, KeyError, ProposeError};
+use super::{Cluster, ClusterKeys, KeyError, ProposeError};
 pub use change::{SettingsChange, SettingsOutcome};
 
 /// Marks a secret that is sealed with the cluster's key.
@@ -89,7 +89,11 @@ impl Cluster {
     }
 
     /// Like [`Cluster::settings`], for a view whose `meta` row the caller has already read.
-    pub fn settings_of(&self, tables: &DbView, meta: &Meta) -> Result<Option<Arc<Settings>>, SettingsError> {
+    pub fn settings_of(
+        &self,
+        tables: &impl TableRead,
+        meta: &Meta,
+    ) -> Result<Option<Arc<Settings>>, SettingsError> {
         if meta.settings_index == 0 {
             return Ok(None);
         }
@@ -109,7 +113,11 @@ impl Cluster {
     }
 
     /// Parses and caches the settings, unless another thread has just done so.
-    fn load_settings(&self, tables: &DbView, meta: &Meta) -> Result<Option<Arc<Settings>>, SettingsError> {
+    fn load_settings(
+        &self,
+        tables: &impl TableRead,
+        meta: &Meta,
+    ) -> Result<Option<Arc<Settings>>, SettingsError> {
         // Threads wait for the parser as readers. As writers, they would keep all later callers off the fast path.
         if let Ok(Some((index, settings))) = self.settings.0.read().as_deref()
             && *index == meta.settings_index

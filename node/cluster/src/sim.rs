@@ -18,6 +18,7 @@ pub use super::admission::{AdmissionReplies, AdmissionState};
 pub use super::health::task::{HealthHost, run_health};
 pub use super::raft::timing::followed_beat_ms;
 pub use super::storage::change_feed::ChangeFeed;
+pub use super::storage::spool::{SpoolStart, SpoolStore};
 
 use super::lifecycle::node_identity::NodeIdentity;
 use super::pki::cluster_key;

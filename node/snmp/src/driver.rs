@@ -92,27 +92,24 @@ impl Snmp {
 
         quire_platform::process::use_fine_timers();
         let sockets = Sockets::open(options.receive_buffer)?;
-        let (commands, receiver) = mpsc::channel(options.window.max(MIN_COMMAND_QUEUE));
-        let counters = Arc::new(SharedStats::default());
-        let interval = AtomicU64::new(1_000_000_000_u64.checked_div(options.rate.into()).unwrap_or(0));
+        let (snmp, callers) = Callers::new(&options);
+        let counters = snmp.0.counters.clone();
 
         let now = Instant::now();
         let core = EngineCore::new(options, counters.clone(), now);
         let driver = Driver {
             core,
-            counters: counters.clone(),
+            counters,
             sockets,
             ping: None,
-            commands: receiver,
-            replies: Replies::default(),
-            sweeps: Vec::new(),
+            callers,
             batch: SendBatch::default(),
             drained: DrainMark::new(now),
             send_thread: None,
         };
         tokio::spawn(driver.run());
 
-        Ok(Snmp(Arc::new(HandleInner { commands, counters, interval })))
+        Ok(snmp)
     }
 
     /// Sends one request to one peer. The request is queued at once, before the future is polled. The future
@@ -253,17 +250,84 @@ impl Replies {
     }
 }
 
+/// The channels between the handles and the core.
+struct Callers {
+    commands: mpsc::Receiver<Command>,
+    /// At most as many as the core has slots for requests.
+    replies: Replies,
+    /// The id and event channel of each running sweep.
+    sweeps: Vec<(u32, mpsc::Sender<SweepEvent>)>,
+}
+
+impl Callers {
+    fn new(options: &SnmpOptions) -> (Snmp, Callers) {
+        let (commands, receiver) = mpsc::channel(options.window.max(MIN_COMMAND_QUEUE));
+        let counters = Arc::new(SharedStats::default());
+        let interval = AtomicU64::new(1_000_000_000_u64.checked_div(options.rate.into()).unwrap_or(0));
+
+        let snmp = Snmp(Arc::new(HandleInner { commands, counters, interval }));
+        (snmp, Callers { commands: receiver, replies: Replies::default(), sweeps: Vec::new() })
+    }
+
+    fn handle_command(&mut self, core: &mut EngineCore, command: Command, now: Instant) {
+        match command {
+            Command::Request { peer, exchange, reply } => {
+                let ticket = self.replies.add(reply);
+                core.request_encoded(ticket, peer, exchange);
+            }
+            Command::Sweep(sweep) => {
+                let SweepCommand { sweep, steps, passes, events } = *sweep;
+                self.sweeps.push((core.start_sweep(sweep, steps, &passes), events));
+            }
+            Command::Exclude(prefixes) => core.exclude(prefixes),
+            Command::Interval(interval) => core.set_interval(interval, now),
+            Command::ExternalPacket => core.count_external_packets(1, now),
+            Command::PathStats(reply) => drop(reply.send(core.path_stats(now))),
+        }
+    }
+
+    /// Delivers request results and sweep events; true if a sweep's channel is full.
+    fn deliver(&mut self, core: &mut EngineCore) -> bool {
+        while let Some((ticket, result)) = core.poll_event() {
+            if let Some(reply) = self.replies.take(ticket) {
+                // The caller may have dropped its future.
+                let _ = reply.send(result);
+            }
+        }
+
+        let mut channel_full = false;
+        self.sweeps.retain(|(id, events)| {
+            if events.is_closed() {
+                core.end_sweep(*id);
+                return false;
+            }
+
+            while core.has_sweep_event(*id) {
+                let Ok(permit) = events.try_reserve() else {
+                    channel_full = true;
+                    return true;
+                };
+                if let Some(event) = core.poll_sweep_event(*id) {
+                    let is_last = matches!(event, SweepEvent::Done(_));
+                    permit.send(event);
+                    if is_last {
+                        return false;
+                    }
+                }
+            }
+            true
+        });
+        channel_full
+    }
+}
+
 struct Driver {
     core: EngineCore,
     counters: Arc<SharedStats>,
     sockets: Sockets,
     /// Opened for the first sweep in steps at which the system allows it.
     ping: Option<PingSocket>,
-    commands: mpsc::Receiver<Command>,
-    /// At most as many as the core has slots for requests.
-    replies: Replies,
-    /// The id and event channel of each running sweep.
-    sweeps: Vec<(u32, mpsc::Sender<SweepEvent>)>,
+    callers: Callers,
     /// Packets that the core has produced and the kernel has not accepted yet.
     batch: SendBatch,
     drained: DrainMark,
@@ -318,7 +382,7 @@ impl Driver {
     async fn run(mut self) {
         loop {
             loop {
-                match self.commands.try_recv() {
+                match self.callers.commands.try_recv() {
                     Ok(command) => self.handle_command(command),
                     Err(mpsc::error::TryRecvError::Empty) => break,
                     Err(mpsc::error::TryRecvError::Disconnected) => return,
@@ -328,7 +392,7 @@ impl Driver {
             let mut busy = self.receive();
             self.core.handle_timeout(self.drained.at);
             busy |= self.transmit();
-            let sweep_channel_full = self.deliver();
+            let sweep_channel_full = self.callers.deliver(&mut self.core);
             if busy {
                 tokio::task::yield_now().await;
                 continue;
@@ -374,7 +438,7 @@ impl Driver {
         };
 
         tokio::select! {
-            command = self.commands.recv() => command.map_or(Wakeup::Closed, Wakeup::Command),
+            command = self.callers.commands.recv() => command.map_or(Wakeup::Closed, Wakeup::Command),
             () = self.sockets.ready() => Wakeup::SocketOrTimer,
             () = echo_reply => Wakeup::SocketOrTimer,
             () = sleep => Wakeup::SocketOrTimer,
@@ -382,24 +446,11 @@ impl Driver {
     }
 
     fn handle_command(&mut self, command: Command) {
-        match command {
-            Command::Request { peer, exchange, reply } => {
-                let ticket = self.replies.add(reply);
-                self.core.request_encoded(ticket, peer, exchange);
-            }
-            Command::Sweep(sweep) => {
-                let SweepCommand { sweep, steps, passes, events } = *sweep;
-                if steps.is_some() && self.ping.is_none() {
-                    self.ping = PingSocket::open(self.core.options.receive_buffer).ok();
-                    self.core.can_ping = self.ping.is_some();
-                }
-                self.sweeps.push((self.core.start_sweep(sweep, steps, &passes), events));
-            }
-            Command::Exclude(prefixes) => self.core.exclude(prefixes),
-            Command::Interval(interval) => self.core.set_interval(interval, Instant::now()),
-            Command::ExternalPacket => self.core.count_external_packets(1, Instant::now()),
-            Command::PathStats(reply) => drop(reply.send(self.core.path_stats(Instant::now()))),
+        if matches!(&command, Command::Sweep(sweep) if sweep.steps.is_some()) && self.ping.is_none() {
+            self.ping = PingSocket::open(self.core.options.receive_buffer).ok();
+            self.core.can_ping = self.ping.is_some();
         }
+        self.callers.handle_command(&mut self.core, command, Instant::now());
     }
 
     /// Reads ICMP errors and datagrams from the sockets; true if there may be more.
@@ -426,7 +477,7 @@ impl Driver {
     fn transmit(&mut self) -> bool {
         let now = Instant::now();
         if self.batch.is_done() {
-            let is_awaited = |ticket| self.replies.is_awaited(ticket);
+            let is_awaited = |ticket| self.callers.replies.is_awaited(ticket);
             while self.batch.add(|packet| {
                 send_pings(&mut self.core, self.ping.as_ref(), now);
                 self.core.poll_transmit(now, is_awaited, packet)
@@ -463,41 +514,6 @@ impl Driver {
 
         let full = self.batch.is_full();
         self.batch.send(|peer| self.sockets.for_peer(peer), on_unsent) && full
-    }
-
-    /// Delivers request results and sweep events; true if a sweep's channel is full.
-    fn deliver(&mut self) -> bool {
-        while let Some((ticket, result)) = self.core.poll_event() {
-            if let Some(reply) = self.replies.take(ticket) {
-                // The caller may have dropped its future.
-                let _ = reply.send(result);
-            }
-        }
-
-        let core = &mut self.core;
-        let mut channel_full = false;
-        self.sweeps.retain(|(id, events)| {
-            if events.is_closed() {
-                core.end_sweep(*id);
-                return false;
-            }
-
-            while core.has_sweep_event(*id) {
-                let Ok(permit) = events.try_reserve() else {
-                    channel_full = true;
-                    return true;
-                };
-                if let Some(event) = core.poll_sweep_event(*id) {
-                    let is_last = matches!(event, SweepEvent::Done(_));
-                    permit.send(event);
-                    if is_last {
-                        return false;
-                    }
-                }
-            }
-            true
-        });
-        channel_full
     }
 }
 

@@ -10,13 +10,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quire_cluster::StartOptions;
+use quire_coordinator::planner::cost::WorkFrequency;
 use quire_coordinator::schedule::coverage::Coverage;
+use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_device::RefusalExchange as _;
 use quire_device::responder::MemoryResponder;
+use quire_device::script;
 use quire_proto::convert;
-use quire_proto::id::Millis;
+use quire_proto::id::{DeviceId, Epoch, Millis, UnitId};
 use quire_proto::reading::{Facts, Reading, Via};
 use quire_proto::store::command::Kind;
 use quire_proto::store::observation::What;
@@ -26,9 +29,13 @@ use quire_proto::store::{
     UnitRow,
 };
 use quire_snmp::sim::{V3TestAgent, serve};
-use quire_snmp::{AuthProtocol, SnmpOptions, SnmpRequest, UsmConfig};
+use quire_snmp::{AuthProtocol, Credential, SnmpOptions, SnmpRequest, UsmConfig};
 use tempfile::TempDir;
+use tokio::task::JoinSet;
 
+use super::search::sweep;
+use super::shared::workload::TaskOutcome;
+use super::shared::{credentials, usm_attempts};
 use super::*;
 
 mod blocks;
@@ -172,7 +179,7 @@ impl Fixture {
 
     /// Starts the task that commits the spool, and returns the reporter that fills it.
     fn start_reporter(&mut self) -> Reporter {
-        let (reporter, committer) = Reporter::new(self.cluster.clone());
+        let (reporter, committer) = Reporter::new(Arc::new(self.cluster.clone()));
         self.tasks.spawn(committer.run(self.stop.clone()));
         reporter
     }
@@ -184,8 +191,8 @@ impl Fixture {
 
     async fn new_collector(&self, reporter: Reporter) -> Collector {
         let snmp = Snmp::bind(SnmpOptions { timeout: self.snmp_timeout, ..SnmpOptions::default() }).await;
-        Collector::new(
-            self.cluster.clone(),
+        Collector::on_cluster(
+            &self.cluster,
             snmp.unwrap(),
             reporter,
             ProfileRegistry::built_in(),
@@ -354,9 +361,9 @@ async fn new_address_exclusion_aborts_web_page_renders_running_for_other_nodes()
     let reporter = fixture.start_reporter();
     let mut collector = fixture.new_collector(reporter).await;
 
-    collector.renders.spawn(async { panic!("a hostile page") });
+    collector.reader.renders.spawn(async { panic!("a hostile page") });
     let (alive, aborted) = tokio::sync::oneshot::channel::<()>();
-    collector.renders.spawn(async move {
+    collector.reader.renders.spawn(async move {
         std::future::pending::<()>().await;
         drop(alive);
     });
@@ -552,7 +559,7 @@ async fn snmpv3_user_is_tried_once_at_an_engine_with_many_addresses() {
 
     let reason = |user| {
         let sought = EngineRefusal { zone: String::new(), reason: String::new(), user, ..refusal.clone() };
-        usm_attempts::ReplicatedRefusals(fixture.cluster.clone()).known_refusal(sought)
+        usm_attempts::ReplicatedRefusals(Arc::new(fixture.cluster.clone())).known_refusal(sought)
     };
     assert_eq!((reason(0).as_deref(), reason(1)), (Some("wrong authentication password"), None));
     fixture.shutdown().await;
@@ -632,14 +639,13 @@ async fn time_waiting_for_silent_devices_is_not_counted_in_an_address_ranges_cos
         let started_at = clock::monotonic().checked_sub(Duration::from_secs(9)).unwrap();
         for _ in 0..100 {
             let stop = CancellationToken::new();
-            let unit = Some(unit.clone());
-            let running =
-                RunningTask { stop, epoch: Epoch(1), peer: None, unit, started_at, measures_cost: true };
-            collector.reads.insert(device.clone(), running);
-            collector.finish_task(&Task::Read { device: device.clone() }, outcome);
+            let unit = unit.clone();
+            let running = read::ScheduledRead { stop, peer: None, unit, started_at, measures_cost: true };
+            collector.reader.reads.insert(device.clone(), running);
+            collector.reader.finish_read(&mut collector.work, &device, outcome);
         }
         let frequency = WorkFrequency { reads_a_day: 24.0, sweeps_a_day: 1.0 };
-        collector.costs.changed_costs(|_| Some((&row, 1)), frequency)[0].cost
+        collector.work.costs.changed_costs(|_| Some((&row, 1)), frequency)[0].cost
     };
 
     let silent = cost_after(TaskOutcome::Silent);
@@ -656,7 +662,7 @@ async fn collector_fails_when_its_snmp_engine_has_ended() {
     let mut collector = fixture.new_collector(reporter).await;
 
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    collector.context.snmp = runtime.spawn(Snmp::bind(SnmpOptions::default())).await.unwrap().unwrap();
+    collector.work.context.snmp = runtime.spawn(Snmp::bind(SnmpOptions::default())).await.unwrap().unwrap();
     runtime.shutdown_background();
 
     let result = tokio::time::timeout(HANG_TIMEOUT, collector.run(CancellationToken::new())).await;
@@ -679,9 +685,9 @@ async fn unanswered_sweep_of_an_address_range_with_recent_devices_ends_as_silent
         let row = fixture.unit_row();
         let coverage = Coverage::new(fixture.unit.prefix().unwrap());
         let epoch = Epoch(row.epoch);
-        let sweep = sweep::UnitSweep::new(&collector.context, row, epoch, started_at, coverage).unwrap();
+        let sweep = sweep::UnitSweep::new(&collector.work.context, row, epoch, started_at, coverage).unwrap();
 
-        assert_eq!(sweep.run(&collector.context, &CancellationToken::new()).await, outcome);
+        assert_eq!(sweep.run(&collector.work.context, &CancellationToken::new()).await, outcome);
         assert_eq!(net.packets(), [packets; 14]);
         fixture.wait_until("the first pass to be committed", has_first_pass).await;
     }

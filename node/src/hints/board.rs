@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The queues, and the signals that something was added to them.
 #[derive(Default)]
-pub(crate) struct HintBoard {
+pub struct HintBoard {
     queue: Mutex<HintQueue>,
     outbox: Mutex<HintOutbox>,
     sought: Mutex<SoughtMacs>,

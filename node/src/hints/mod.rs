@@ -20,19 +20,20 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quire_cluster::{Cluster, DbView, clock};
+use quire_cluster::{Cluster, LocalNode, clock};
 use quire_coordinator::hints::neighbours::SeenPairs;
 use quire_coordinator::hints::{Hint, HintDestination};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::TableError;
+use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::id::NodeId;
 use quire_proto::store::FoundBy;
 use quire_snmp::Snmp;
 use tokio_util::sync::CancellationToken;
 
 use crate::routes;
-pub(crate) use board::{HintBoard, count_hint, hint_board, send_hints};
+pub use board::HintBoard;
+pub(crate) use board::{count_hint, hint_board, send_hints};
 use nearby::{Announcement, NearbyProtocol};
 
 /// How often a listener's configuration (settings and interfaces) is checked for changes.
@@ -63,8 +64,7 @@ pub(crate) async fn run(cluster: Cluster, snmp: Snmp, stop: CancellationToken) -
 }
 
 /// The other live nodes that collect in this node's zone.
-pub(crate) fn zone_peers(cluster: &Cluster, tables: &DbView) -> Result<Vec<NodeId>, TableError> {
-    let me = cluster.me();
+pub(crate) fn zone_peers(me: &LocalNode, tables: &impl TableRead) -> Result<Vec<NodeId>, TableError> {
     let meta = rows::meta(tables)?;
 
     let mut members = rows::members(tables)?;

@@ -20,7 +20,7 @@ const SEND_INTERVAL: Duration = Duration::from_secs(1);
 /// Fetches the other nodes' pairs, and then sends them the new ones until it is dropped.
 pub(super) async fn run(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.wait_caught_up().await;
-    let peers = zone_peers(cluster, &cluster.view())?;
+    let peers = zone_peers(cluster.me(), &cluster.view())?;
     let fetch_from =
         |peer: NodeId| fetch(hint_board(cluster), move |request| send_hints(cluster, peer, request));
     join_all(peers.into_iter().map(fetch_from)).await;
@@ -35,7 +35,7 @@ pub(super) async fn run(cluster: &Cluster) -> anyhow::Result<()> {
 
         let request =
             HintRequest { probed: pairs.iter().map(Hint::encode).collect(), ..HintRequest::default() };
-        let peers = zone_peers(cluster, &cluster.view())?;
+        let peers = zone_peers(cluster.me(), &cluster.view())?;
         join_all(peers.into_iter().map(|peer| send_hints(cluster, peer, request.clone()))).await;
     }
 }

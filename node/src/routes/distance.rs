@@ -39,7 +39,7 @@ struct Hop {
 
 /// The number of routers before an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct MeasuredHops {
+pub struct MeasuredHops {
     pub(crate) count: u32,
     /// The TTL before the arrival got no reply. Either the last router is silent, or that datagram arrived too, and the
     /// host limits the rate of its ICMP messages.

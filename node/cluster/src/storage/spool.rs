@@ -35,7 +35,7 @@ const MAX_DEFERRED: u64 = 500;
 /// The disk failed; the node cannot keep observations.
 #[derive(Debug, thiserror::Error)]
 #[error("spool: {0}")]
-pub struct SpoolError(String);
+pub struct SpoolError(pub String);
 
 impl From<NodeDbError> for SpoolError {
     fn from(error: NodeDbError) -> Self {
@@ -43,11 +43,78 @@ impl From<NodeDbError> for SpoolError {
     }
 }
 
+/// The disk below a spool. An observation's key is its number, big-endian.
+pub trait SpoolStore: Send + Sync {
+    /// Records with a synced write that the numbers below this one may be in use.
+    fn reserve(&self, below: u64) -> Result<(), SpoolError>;
+    /// Stores all of the observations, or none.
+    fn insert(&self, observations: &[Observation]) -> Result<(), SpoolError>;
+    /// Visits keys and values from a number on, until `visit` returns false.
+    fn scan(&self, from: u64, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), SpoolError>;
+    fn remove(&self, keys: &[Vec<u8>]) -> Result<(), SpoolError>;
+    /// A time that has passed for certain, or 0.
+    fn cluster_time_ms(&self) -> u64;
+}
+
+impl SpoolStore for NodeDb {
+    fn reserve(&self, below: u64) -> Result<(), SpoolError> {
+        let mut batch = WriteBatch::default();
+        batch.put_cf(self.family(META)?, key::SPOOL_RESERVED, below.to_be_bytes());
+        Ok(self.write_synced(batch)?)
+    }
+
+    fn insert(&self, observations: &[Observation]) -> Result<(), SpoolError> {
+        let family = self.family(SPOOL)?;
+        let mut batch = WriteBatch::default();
+        for observation in observations {
+            batch.put_cf(family, observation.seq.to_be_bytes(), observation.encode_to_vec());
+        }
+        Ok(self.write(batch)?)
+    }
+
+    fn scan(&self, from: u64, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), SpoolError> {
+        let mut iterator = self.db().raw_iterator_cf(self.family(SPOOL)?);
+        iterator.seek(from.to_be_bytes());
+        while iterator.item().is_some_and(|(key, value)| visit(key, value)) {
+            iterator.next();
+        }
+        Ok(iterator.status().map_err(|reason| NodeDbError::new("walk the spool", reason))?)
+    }
+
+    /// Keys are deleted one by one, not as a range. Trims happen several times a second, and RocksDB sorts a memtable's
+    /// deleted ranges again for each reader. Where they overlap, that takes quadratic memory: 900 MB after half an hour
+    /// with 60 devices.
+    fn remove(&self, keys: &[Vec<u8>]) -> Result<(), SpoolError> {
+        let family = self.family(SPOOL)?;
+        let mut batch = WriteBatch::default();
+        keys.iter().for_each(|key| batch.delete_cf(family, key));
+        Ok(self.write(batch)?)
+    }
+
+    fn cluster_time_ms(&self) -> u64 {
+        let meta = self.view().ok().and_then(|view| rows::meta(&view).ok());
+        meta.map_or(0, |meta| meta.claim_renewed_at_ms)
+    }
+}
+
+/// What a spool continues from.
+pub struct SpoolStart {
+    /// The last value of [`SpoolStore::reserve`].
+    pub reserved: u64,
+    /// The node's highest committed number.
+    pub committed: u64,
+    pub is_held: bool,
+}
+
+fn parse_number(bytes: &[u8]) -> Option<u64> {
+    bytes.try_into().map(u64::from_be_bytes).ok()
+}
+
 /// The node's spool; clones share it. Its calls take microseconds, except for one synced write in every million
 /// appends.
 #[derive(Clone)]
 pub struct Spool {
-    store: NodeDb,
+    store: Arc<dyn SpoolStore>,
     state: Arc<Mutex<State>>,
     changed: Arc<Notify>,
 }
@@ -93,21 +160,24 @@ impl State {
 impl Spool {
     /// Opens the spool of `node`. Numbering continues above every number that was used or committed before.
     pub(crate) fn open(store: &NodeDb, node: NodeId, limit: u64) -> Result<Self, SpoolError> {
-        let parse_number = |bytes: &[u8]| bytes.try_into().map(u64::from_be_bytes).unwrap_or(0);
-        let reserved = store.meta(key::SPOOL_RESERVED)?.map_or(0, |bytes| parse_number(&bytes));
+        let reserved = store.meta(key::SPOOL_RESERVED)?.and_then(|bytes| parse_number(&bytes)).unwrap_or(0);
         let committed = rows::recorded_through(&store.view()?, node);
         let committed = committed.map_err(|error| SpoolError(error.to_string()))?;
 
-        let mut iterator = store.db().raw_iterator_cf(store.family(SPOOL)?);
+        let start = SpoolStart { reserved, committed, is_held: inherited::has_any(store)? };
+        Spool::on_store(Arc::new(store.clone()), start, limit)
+    }
+
+    /// Opens a spool of at most `limit` observations on any store.
+    pub fn on_store(store: Arc<dyn SpoolStore>, start: SpoolStart, limit: u64) -> Result<Self, SpoolError> {
+        let SpoolStart { reserved, committed, is_held } = start;
         let mut first = None;
         let mut len = 0;
-        iterator.seek_to_first();
-        while let Some(bytes) = iterator.key() {
-            first = first.or_else(|| Some(parse_number(bytes)));
+        store.scan(0, &mut |key, _| {
+            first.get_or_insert(parse_number(key).unwrap_or(0));
             len += 1;
-            iterator.next();
-        }
-        iterator.status().map_err(|reason| NodeDbError::new("walk the spool", reason))?;
+            true
+        })?;
 
         // If the committed number is `u64::MAX`, no number is left, and `append_all` reports that.
         let next = reserved.max(committed.saturating_add(1)).max(1);
@@ -120,9 +190,9 @@ impl Spool {
             limit,
             due_at: clock::monotonic(),
             late: None,
-            is_held: inherited::has_any(store)?,
+            is_held,
         };
-        Ok(Spool { store: store.clone(), state: Arc::new(Mutex::new(state)), changed: Arc::default() })
+        Ok(Spool { store, state: Arc::new(Mutex::new(state)), changed: Arc::default() })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -146,10 +216,7 @@ impl Spool {
         observations: Vec<Observation>,
         delay: Duration,
     ) -> Result<u64, SpoolError> {
-        let now = ClockSample::now();
-        let meta = self.store.view().ok().and_then(|view| rows::meta(&view).ok());
-        let cluster_ms = meta.map_or(0, |meta| meta.claim_renewed_at_ms);
-        self.append_at(observations, delay, now, cluster_ms)
+        self.append_at(observations, delay, ClockSample::now(), self.store.cluster_time_ms())
     }
 
     fn append_at(
@@ -170,20 +237,14 @@ impl Spool {
             .ok_or_else(|| SpoolError("the sequence numbers are used up".to_owned()))?;
         if next > state.reserved {
             let reserved = next.saturating_add(SEQUENCE_RESERVATION);
-            let mut batch = WriteBatch::default();
-            batch.put_cf(self.store.family(META)?, key::SPOOL_RESERVED, reserved.to_be_bytes());
-            self.store.write_synced(batch)?;
+            self.store.reserve(reserved)?;
             state.reserved = reserved;
         }
 
-        let mut batch = WriteBatch::default();
-        let family = self.store.family(SPOOL)?;
         let first = state.next;
-        for (seq, observation) in (first..next).zip(observations) {
-            let observation = Observation { seq, ..observation };
-            batch.put_cf(family, seq.to_be_bytes(), observation.encode_to_vec());
-        }
-        self.store.write(batch)?;
+        let numbered =
+            (first..next).zip(observations).map(|(seq, observation)| Observation { seq, ..observation });
+        self.store.insert(&Vec::from_iter(numbered))?;
         state.track_clock(first..next, now, cluster_ms);
 
         let delay = if state.len + count < MAX_DEFERRED { delay } else { Duration::ZERO };
@@ -219,8 +280,9 @@ impl Spool {
             let due_at = self.state().due_at;
             let is_held = self.state().is_held;
             tokio::select! {
+                biased;
                 () = self.changed.notified() => {}
-                () = tokio::time::sleep_until(due_at.into()), if !self.is_empty() && !is_held => {}
+                () = clock::sleep_until(due_at), if !self.is_empty() && !is_held => {}
             }
         }
     }
@@ -231,19 +293,14 @@ impl Spool {
             return Ok(());
         }
 
-        let family = self.store.family(SPOOL)?;
-        let mut batch = WriteBatch::default();
-        let mut iterator = self.store.db().raw_iterator_cf(family);
-        iterator.seek(state.first.to_be_bytes());
-        for _ in 0..excess {
-            let Some(bytes) = iterator.key() else { break };
-            batch.delete_cf(family, bytes);
-            let number = bytes.try_into().map_or(state.first, u64::from_be_bytes);
-            state.first = number.saturating_add(1);
-            iterator.next();
-        }
+        let mut keys = Vec::new();
+        self.store.scan(state.first, &mut |key, _| {
+            keys.push(key.to_vec());
+            state.first = parse_number(key).unwrap_or(state.first).saturating_add(1);
+            (keys.len() as u64) < excess
+        })?;
 
-        self.store.write(batch)?;
+        self.store.remove(&keys)?;
         state.len -= excess;
         state.dropped += excess;
         Ok(())
@@ -264,22 +321,16 @@ impl Spool {
             let state = self.state();
             (state.first, state.next)
         };
-        if first == next {
+        if first == next || limit == 0 {
             return Ok(Vec::new());
         }
 
-        let mut iterator = self.store.db().raw_iterator_cf(self.store.family(SPOOL)?);
-        // Seeking to `first` avoids iterating over the tombstones of trimmed observations.
-        iterator.seek(first.to_be_bytes());
-
+        // Beginning at `first` avoids iterating over the tombstones of trimmed observations.
         let mut page = Vec::new();
-        while page.len() < limit {
-            let Some(bytes) = iterator.value() else { break };
-            page.push(Bytes::copy_from_slice(bytes));
-            iterator.next();
-        }
-
-        iterator.status().map_err(|reason| NodeDbError::new("walk the spool", reason))?;
+        self.store.scan(first, &mut |_, value| {
+            page.push(Bytes::copy_from_slice(value));
+            page.len() < limit
+        })?;
         Ok(page)
     }
 
@@ -291,23 +342,16 @@ impl Spool {
             return Ok(());
         }
 
-        let family = self.store.family(SPOOL)?;
-        let mut iterator = self.store.db().raw_iterator_cf(family);
-        iterator.seek(state.first.to_be_bytes());
-        let mut batch = WriteBatch::default();
-        let mut deleted = 0_u64;
-        // Keys are deleted one by one, not as a range. Trims happen several times a second, and RocksDB sorts a memtable's
-        // deleted ranges again for each reader. Where they overlap, that takes quadratic memory: 900 MB after half an hour
-        // with 60 devices.
-        while let Some(bytes) = iterator.key().filter(|bytes| **bytes <= through.to_be_bytes()[..]) {
-            batch.delete_cf(family, bytes);
-            deleted += 1;
-            iterator.next();
-        }
+        let mut keys = Vec::new();
+        self.store.scan(state.first, &mut |key, _| {
+            let is_trimmed = *key <= through.to_be_bytes()[..];
+            keys.extend(is_trimmed.then(|| key.to_vec()));
+            is_trimmed
+        })?;
 
-        self.store.write(batch)?;
+        self.store.remove(&keys)?;
         state.first = through.saturating_add(1);
-        state.len -= deleted.min(state.len);
+        state.len = state.len.saturating_sub(keys.len() as u64);
         state.late.take_if(|late| late.numbers.end <= through + 1);
         Ok(())
     }

@@ -7,7 +7,7 @@
 //! Ownership, plan and profile stay where they are, nothing is written to the log, and no node needs to know in
 //! advance which devices have such pages. The owner closes its own session first. The other node then opens one with
 //! the same settings, and does not pass the page on. Both queues are bounded (the node's `cluster::rpc::remote_render`
-//! and `collector::remote_render`).
+//! and `collector::read::remote_render`).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -5,6 +5,7 @@ use quire_coordinator::planner::CROSS_SWEEP_PERIOD_MS;
 use quire_proto::store::Record;
 
 use super::*;
+use crate::collector::search::cross_sweep::CrossSweeps;
 
 const NET: &str = "127.77.13.0/28";
 const USER: &str = "[[snmp]]\nversion = \"3\"\nuser = \"meter\"\nauth = \"sha256\"\n\
@@ -59,17 +60,17 @@ async fn sweep_of_another_nodes_range_finds_missed_devices_and_tries_no_snmpv3_u
     let mut fixture = Fixture::new(NET, &text).await;
     let mut collector = cross_sweeper(&mut fixture).await;
     let before = fixture.unit_row();
-    collector.start_cross_sweep(clock::now());
-    assert!(collector.cross_sweeps.task.is_empty(), "its owner comes first");
+    collector.searcher.start_cross_sweep(&collector.work, clock::now());
+    assert!(collector.searcher.cross_sweeps.task.is_empty(), "its owner comes first");
 
-    collector.cross_sweeps = CrossSweeps::new();
+    collector.searcher.cross_sweeps = CrossSweeps::new();
     let tomorrow = Millis(clock::now().0 + rows::DAY_MS);
-    collector.start_cross_sweep(tomorrow);
+    collector.searcher.start_cross_sweep(&collector.work, tomorrow);
 
     let swept = async {
-        let outcome = collector.cross_sweeps.task.join_next().await.unwrap().unwrap();
+        let outcome = collector.searcher.cross_sweeps.task.join_next().await.unwrap().unwrap();
         assert_eq!(outcome, TaskOutcome::Done);
-        collector.cross_sweeps.finish(outcome);
+        collector.searcher.cross_sweeps.finish(outcome);
         fixture.wait_until("reported", |row| row.devices == 1 && row.refused == [2]).await;
     };
     let swept = async {
@@ -86,8 +87,8 @@ async fn sweep_of_another_nodes_range_finds_missed_devices_and_tries_no_snmpv3_u
     assert_eq!(engine.attempts(), 0, "only the owner may try users");
     assert_eq!(fixture.unit_row().sweep, before.sweep, "only the owner reports progress");
 
-    collector.start_cross_sweep(Millis(tomorrow.0 + CROSS_SWEEP_PERIOD_MS));
-    assert!(collector.cross_sweeps.task.is_empty(), "the unit has a known device now");
+    collector.searcher.start_cross_sweep(&collector.work, Millis(tomorrow.0 + CROSS_SWEEP_PERIOD_MS));
+    assert!(collector.searcher.cross_sweeps.task.is_empty(), "the unit has a known device now");
     drop(collector);
     fixture.shutdown().await;
 }
@@ -102,21 +103,22 @@ async fn sweep_of_another_nodes_range_stops_when_the_settings_or_its_owner_chang
     let tomorrow = Millis(clock::now().0 + rows::DAY_MS);
 
     for changed in ["settings", "grant"] {
-        collector.start_cross_sweep(tomorrow);
+        collector.searcher.start_cross_sweep(&collector.work, tomorrow);
         match changed {
             "settings" => fixture.apply_settings(&text("exclude = [\"127.77.14.8/29\"]")).await,
             _ => fixture.grant(1, false).await,
         }
         collector.sync().unwrap();
 
-        let outcome =
-            tokio::time::timeout(HANG_TIMEOUT, collector.cross_sweeps.task.join_next()).await.unwrap();
+        let outcome = tokio::time::timeout(HANG_TIMEOUT, collector.searcher.cross_sweeps.task.join_next())
+            .await
+            .unwrap();
         assert_eq!(outcome.unwrap().unwrap(), TaskOutcome::Stopped, "{changed}");
-        collector.cross_sweeps.finish(TaskOutcome::Stopped);
+        collector.searcher.cross_sweeps.finish(TaskOutcome::Stopped);
     }
 
-    collector.start_cross_sweep(tomorrow);
-    assert!(collector.cross_sweeps.task.is_empty(), "the unit is its own now");
+    collector.searcher.start_cross_sweep(&collector.work, tomorrow);
+    assert!(collector.searcher.cross_sweeps.task.is_empty(), "the unit is its own now");
     drop(collector);
     fixture.shutdown().await;
 }
@@ -128,8 +130,8 @@ async fn sweep_of_another_nodes_range_stops_when_a_sweep_of_an_own_range_starts(
     let mut fixture = Fixture::new("127.77.16.0/28", &settings("127.77.16.0/28", net.port, "rate = 1")).await;
     let mut collector = cross_sweeper(&mut fixture).await;
     let tomorrow = Millis(clock::now().0 + rows::DAY_MS);
-    collector.start_cross_sweep(tomorrow);
-    assert!(!collector.cross_sweeps.task.is_empty());
+    collector.searcher.start_cross_sweep(&collector.work, tomorrow);
+    assert!(!collector.searcher.cross_sweeps.task.is_empty());
 
     let own = "127.77.16.16/28";
     let grant = Grant {
@@ -145,12 +147,13 @@ async fn sweep_of_another_nodes_range_stops_when_a_sweep_of_an_own_range_starts(
     collector.sync().unwrap();
     collector.start_due();
 
-    let outcome = tokio::time::timeout(HANG_TIMEOUT, collector.cross_sweeps.task.join_next()).await.unwrap();
+    let outcome =
+        tokio::time::timeout(HANG_TIMEOUT, collector.searcher.cross_sweeps.task.join_next()).await.unwrap();
     assert_eq!(outcome.unwrap().unwrap(), TaskOutcome::Stopped);
-    collector.cross_sweeps.finish(TaskOutcome::Stopped);
+    collector.searcher.cross_sweeps.finish(TaskOutcome::Stopped);
 
-    collector.start_cross_sweep(tomorrow);
-    assert!(collector.cross_sweeps.task.is_empty(), "not before that sweep has ended");
+    collector.searcher.start_cross_sweep(&collector.work, tomorrow);
+    assert!(collector.searcher.cross_sweeps.task.is_empty(), "not before that sweep has ended");
     drop(collector);
     fixture.shutdown().await;
 }

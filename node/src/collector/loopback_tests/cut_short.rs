@@ -81,7 +81,7 @@ async fn device_whose_profile_script_keeps_stalling_is_read_with_supplies_but_no
     let before = fixture.device();
 
     let collector = fixture.new_collector(reporter).await;
-    collector.context.scripts.set_overrides(vec![script::Profile::parse(source).unwrap()]);
+    collector.work.context.scripts.set_overrides(vec![script::Profile::parse(source).unwrap()]);
     fixture.tasks.spawn(collector.run(fixture.stop.clone()));
 
     let mut changes = fixture.cluster.changes();

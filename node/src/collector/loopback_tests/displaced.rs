@@ -56,18 +56,17 @@ async fn two_devices_that_swap_addresses_are_both_read_again() {
         // The second device is found at the first one's address. The first is then sought at the second's old address.
         for devices in [1, 2] {
             collector.start_due();
-            let (task, outcome) = collector.tasks.join_next().await.unwrap().unwrap();
-            assert_eq!(outcome, TaskOutcome::Done);
-            collector.finish_task(&task, outcome);
+            collector.reader.wait(&collector.work).await;
+            collector.reader.finish_tasks(&mut collector.work).unwrap();
             fixture.wait_until("read", |row| row.devices == devices).await;
             collector.sync().unwrap();
-            collector.search_displaced(clock::monotonic()).unwrap();
+            collector.reader.schedule_displaced(&mut collector.work).unwrap();
 
             // A new collector, as after a restart, schedules both too.
             let mut other = fixture.new_collector(reporter.clone()).await;
             other.sync().unwrap();
-            other.search_displaced(clock::monotonic()).unwrap();
-            assert_eq!(other.scheduler.devices(), 2);
+            other.reader.schedule_displaced(&mut other.work).unwrap();
+            assert_eq!(other.work.scheduler.devices(), 2);
         }
     };
     let [one, other] = [1, 2].map(|host| net.sockets.remove(&host).unwrap());
@@ -126,7 +125,7 @@ async fn hint_whose_range_has_moved_is_sent_to_the_new_owner() {
     let reporter = fixture.start_reporter();
     let mut collector = fixture.new_collector(reporter).await;
     collector.sync().unwrap();
-    collector.start_hinted().unwrap();
+    collector.searcher.advance(&mut collector.work).unwrap();
 
     let outgoing = hint_board(&fixture.cluster).outbox().take(HintLane::Announced, 9);
     assert_eq!(Vec::from_iter(outgoing.iter().map(|outgoing| outgoing.hint)), [hint]);

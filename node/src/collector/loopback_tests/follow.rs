@@ -23,7 +23,7 @@ async fn collector_starts_no_task_until_readable_settings_are_loaded() {
         fixture.propose(Kind::PutSettings(settings)).await;
         collector.sync().unwrap();
         collector.start_due();
-        assert_eq!((collector.may_start(), !collector.sweeps.is_empty()), (may_start, may_start));
+        assert_eq!((collector.work.may_start(), collector.searcher.is_sweeping()), (may_start, may_start));
     }
 
     drop(collector);
@@ -36,16 +36,19 @@ async fn node_that_the_leader_does_not_hear_sends_snmp_at_a_tenth_of_the_rate() 
     let reporter = fixture.start_reporter();
     let mut collector = fixture.new_collector(reporter).await;
     collector.sync().unwrap();
-    assert_eq!(collector.packet_interval, Some(Duration::from_millis(2)), "the only member has all of it");
+    assert_eq!(
+        collector.work.context.snmp.interval(),
+        Duration::from_millis(2),
+        "the only member has all of it"
+    );
 
     let zone = fixture.cluster.me().zone.clone();
     let members = [1, 2].map(|id| Member { id, zone: zone.clone(), ..Member::default() });
-    let now = clock::monotonic_millis();
-    collector.rate_share.handle_tables(&members, &Meta::default(), 1, &zone, now, clock::now());
+    collector.rate.follow(&collector.work.context, &members, &Meta::default());
     // The collector's loop calls this even when no log entry is applied.
-    collector.update_rate_limit();
+    collector.rate.update(&collector.work.context, false);
 
-    assert_eq!(collector.packet_interval, Some(Duration::from_millis(20)));
+    assert_eq!(collector.work.context.snmp.interval(), Duration::from_millis(20));
     drop(collector);
     fixture.shutdown().await;
 }
@@ -90,7 +93,7 @@ async fn device_read_is_scheduled_in_the_owned_range_that_now_contains_its_addre
         collector.sync().unwrap();
 
         let expected: Vec<(&UnitId, usize)> = is_scheduled.then_some((&unit, 1)).into_iter().collect();
-        assert_eq!(Vec::from_iter(collector.scheduler.devices_by_unit()), expected, "{unit}");
+        assert_eq!(Vec::from_iter(collector.work.scheduler.devices_by_unit()), expected, "{unit}");
         last = unit;
     }
 
@@ -121,12 +124,12 @@ async fn devices_of_a_dropped_ipv6_range_are_scheduled_in_the_enclosing_range() 
     let grant = Grant { unit: enclosing.to_string(), node: 1, zone, prefix, segment, ..Grant::default() };
     fixture.propose(Kind::Plan(Plan { claim, grants: vec![grant], drop_units: vec![] })).await;
     collector.sync().unwrap();
-    assert_eq!(collector.scheduler.devices(), 0, "node 9 has it");
+    assert_eq!(collector.work.scheduler.devices(), 0, "node 9 has it");
 
     let drop_units = vec![fixture.unit.to_string()];
     fixture.propose(Kind::Plan(Plan { claim, grants: vec![], drop_units })).await;
     collector.sync().unwrap();
-    assert_eq!(Vec::from_iter(collector.scheduler.devices_by_unit()), [(&enclosing, 1)]);
+    assert_eq!(Vec::from_iter(collector.work.scheduler.devices_by_unit()), [(&enclosing, 1)]);
     drop(collector);
     fixture.shutdown().await;
 }
@@ -154,7 +157,7 @@ async fn device_in_a_refused_segment_inside_a_large_ipv6_range_is_not_read() {
         let decide = DecideSegment { prefix, decision, by: "test".into(), ..DecideSegment::default() };
         fixture.propose(Kind::DecideSegment(decide)).await;
         collector.sync().unwrap();
-        assert_eq!(collector.scheduler.devices(), devices);
+        assert_eq!(collector.work.scheduler.devices(), devices);
     }
 
     drop(collector);

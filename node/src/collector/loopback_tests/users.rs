@@ -219,10 +219,13 @@ async fn read_behind_a_print_server_starts_with_the_credential_of_the_last_read_
     collector.sync().unwrap();
     let epoch = Epoch(fixture.unit_row().epoch);
     let without_user = DeviceRow { credential: 0, ..first.clone() };
-    assert_eq!(read::read_known(&collector.context, &without_user, epoch, true).await, TaskOutcome::Silent);
+    assert_eq!(
+        read::known::read_known(&collector.work.context, &without_user, epoch, true).await,
+        TaskOutcome::Silent
+    );
     assert_eq!(agent.lock().unwrap().attempts(), 0, "another server may be there");
 
-    read::read_known(&collector.context, &first, epoch, false).await;
+    read::known::read_known(&collector.work.context, &first, epoch, false).await;
     let (attempts, refused) = attempts_and_refusals(&agent);
     assert_eq!((attempts > 0, refused), (true, 0));
     drop(collector);
@@ -283,8 +286,8 @@ async fn device_keeps_its_snmpv3_user_when_another_device_with_its_engine_id_ref
 
     let epoch = Epoch(row.epoch);
     let coverage = Coverage::new(fixture.unit.prefix().unwrap());
-    let sweep = sweep::UnitSweep::new(&collector.context, row, epoch, started_at, coverage).unwrap();
-    assert_eq!(sweep.run(&collector.context, &CancellationToken::new()).await, TaskOutcome::Done);
+    let sweep = sweep::UnitSweep::new(&collector.work.context, row, epoch, started_at, coverage).unwrap();
+    assert_eq!(sweep.run(&collector.work.context, &CancellationToken::new()).await, TaskOutcome::Done);
 
     fixture.wait_until("reported", |row| row.refused == [1]).await;
     assert_eq!((agent.lock().unwrap().attempts(), fixture.device().credential), (0, 1));
@@ -308,7 +311,10 @@ async fn snmpv3_user_of_a_lost_device_is_sent_only_where_its_engine_id_answers()
         reading.facts.engine_id = Some([&b"\x80\0\x1f\x88"[..], id.as_bytes()].concat());
         device.reading = convert::encode(&reading);
 
-        assert_eq!(read::read_known(&collector.context, &device, epoch, true).await, TaskOutcome::Silent);
+        assert_eq!(
+            read::known::read_known(&collector.work.context, &device, epoch, true).await,
+            TaskOutcome::Silent
+        );
         assert_eq!(agent.lock().unwrap().attempts() > 0, is_offered, "{id}");
     }
 

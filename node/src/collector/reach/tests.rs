@@ -12,8 +12,8 @@ fn loopback_is_zero_hops_away_and_routed_unless_its_link_is_down() {
     assert_eq!(topology::hops_from_links(&links, "127.2.0.0/16".parse().unwrap()), Some(0), "{links:?}");
 
     let net = "127.2.0.0/16".parse().unwrap();
-    assert!(is_routed(net, &[]));
-    assert!(!is_routed(net, &["127.0.0.1".parse().unwrap()]), "over a dead link");
+    assert!(routes::is_routed(net, &[]));
+    assert!(!routes::is_routed(net, &["127.0.0.1".parse().unwrap()]), "over a dead link");
 }
 
 #[test]
@@ -88,7 +88,7 @@ async fn hop_count_comes_from_snmp_answers_when_traceroute_gives_none() {
     let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
     let public = Arc::new(quire_snmp::Credential::v2c("public").unwrap());
     let measurement = DistanceMeasurement {
-        datagram_targets: Vec::new(),
+        by_datagrams: Box::pin(async { Ok(None) }),
         devices: vec![at],
         to_probe: vec![at],
         snmp,
@@ -96,7 +96,7 @@ async fn hop_count_comes_from_snmp_answers_when_traceroute_gives_none() {
     };
 
     tokio::select! {
-        hops = measurement.run(CancellationToken::new()) => {
+        hops = measurement.run() => {
             assert_eq!(hops, Some(0));
         }
         () = answering => (),
@@ -159,7 +159,8 @@ async fn reachability_monitor_skips_segments_of_other_zones() {
     let text = r#"[discovery]
             segments = ["10.1.0.0/24", { prefix = "10.2.0.0/24", zone = "hq" }, { prefix = "10.3.0.0/24", zone = "other" }]"#;
 
-    let targets = TargetSegments::load(&cluster, &Settings::parse(text).unwrap()).unwrap();
+    let host: Host = Arc::new(cluster.clone());
+    let targets = TargetSegments::load(&host, &Settings::parse(text).unwrap()).unwrap();
 
     assert!(
         targets.router_hops.keys().map(IpNet::to_string).eq(["10.1.0.0/24", "10.2.0.0/24"]),
@@ -174,7 +175,7 @@ async fn stopping_the_reachability_monitor_cancels_its_hop_count_measurement() {
     let dir = tempfile::TempDir::new().unwrap();
     let cluster = quire_cluster::test_support::init(&dir, "n1").await;
     let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
-    let monitor = ReachMonitor::new(cluster.clone(), snmp);
+    let monitor = ReachMonitor::new(Arc::new(cluster.clone()), snmp);
     let stop_measuring = monitor.stop_measuring.clone();
     let stop = CancellationToken::new();
 
@@ -193,7 +194,7 @@ async fn rtt_and_loss_stats_do_not_count_as_reported_when_their_commit_fails() {
     let settings = Kind::PutSettings(cluster.seal_settings(text, "test").unwrap().0);
     cluster.propose(settings, Duration::from_secs(20)).await.unwrap();
     let snmp = Snmp::bind(SnmpOptions::default()).await.unwrap();
-    let mut monitor = ReachMonitor::new(cluster.clone(), snmp);
+    let mut monitor = ReachMonitor::new(Arc::new(cluster.clone()), snmp);
 
     // Nothing is committed any more; the tables can still be read.
     cluster.shutdown().await;

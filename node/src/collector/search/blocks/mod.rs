@@ -1,0 +1,318 @@
+//! The collector's search of its blocks. `quire_coordinator::schedule::block_search` decides, and `probe` sends.
+//!
+//! The engine sends every first probe before any second pass, and a large network's first probes take hours. So once the
+//! likely addresses are probed, the search leaves most of the packet rate to the second passes of the ranges with devices.
+
+mod probe;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ipnet::{IpNet, Ipv4Net};
+use quire_cluster::clock;
+use quire_coordinator::discovery::order::StepAction;
+use quire_coordinator::network::block::Block;
+use quire_coordinator::schedule::block_search::{BlockReport, BlockSearch, BlockStep, StepResult};
+use quire_coordinator::schedule::pacing;
+use quire_coordinator::store::rows;
+use quire_proto::id::{ANY_ZONE, Millis, UnitId};
+use quire_proto::store::observation::What;
+use quire_proto::store::{BlockMark, UnitRow};
+use quire_snmp::{SnmpOptions, Sweep};
+
+use super::RunningSweeps;
+use crate::collector::shared::sweep_hints::sweep_hints;
+use crate::collector::shared::workload::{MAX_CONCURRENT_SWEEPS, Workload};
+use crate::collector::tasks::{TaskSet, catch_panic};
+
+/// A batch of first probes holds the packets of this time, or half of them if its pings are left out. It ends a timeout
+/// after its last packet, so several are under way at once. More would delay the read of a printer that one has found.
+const BATCH_TIME: Duration = Duration::from_secs(1);
+const MAX_BATCHES: usize = 7;
+/// Without a rate limit, the batches together take at most the engine's window.
+const MAX_BATCH_PACKETS: u32 = 9_000;
+
+/// The shortest time between two choices of steps. Each choice reads the state of every range.
+const MIN_CHOICE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How often the tables of this machine and of routers are read for evidence.
+const EVIDENCE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long a search without steps waits for its rows to show the end.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Progress is reported this long before a periodic batch, which then commits it.
+const REPORT_LEAD: Duration = Duration::from_secs(1);
+
+/// The results of one task, by the first address of their ranges. A step without a result was not carried out in full.
+pub(super) struct FinishedSteps {
+    steps: Vec<BlockStep>,
+    results: BTreeMap<Ipv4Addr, StepResult>,
+}
+
+/// The state and the tasks of the search.
+#[derive(Default)]
+pub(super) struct BlockWork {
+    search: BlockSearch,
+    pub(super) tasks: TaskSet<FinishedSteps>,
+    /// The steps of `tasks`, by the first address of their ranges.
+    running: BTreeMap<Ipv4Addr, BlockStep>,
+    batches: usize,
+    /// The time of the leader's latest claim.
+    pub(super) leader_time: Millis,
+    /// Routers that were asked already, and get no probe.
+    routers: Arc<BTreeSet<IpAddr>>,
+    /// The latest choice found likely steps.
+    has_likely_steps: bool,
+    /// The latest choice found no step, and nothing has changed since.
+    is_waiting: bool,
+    /// Since when the search has had no step.
+    idle_since: Option<Instant>,
+    chosen_at: Option<Instant>,
+    evidence_read_at: Option<Instant>,
+    reported_at: Option<Instant>,
+}
+
+impl BlockWork {
+    pub(super) fn is_busy(&self) -> bool {
+        self.search.is_searching()
+    }
+
+    pub(super) fn owned(&self) -> impl Iterator<Item = &UnitId> {
+        self.search.blocks().map(|(id, _)| id)
+    }
+
+    pub(super) fn owns(&self, id: &UnitId) -> bool {
+        self.search.owns(id)
+    }
+
+    /// Takes a unit's signs of life as evidence, if a node in `zone` may search there.
+    pub(super) fn learn_from(&mut self, zone: &str, row: &UnitRow) {
+        if [zone, ANY_ZONE].contains(&row.zone.as_str()) {
+            self.search.learn_from(row);
+            self.is_waiting = false;
+        }
+    }
+
+    /// Stops the steps under way. They are taken again.
+    pub(super) fn interrupt(&mut self) {
+        self.tasks = TaskSet::new();
+        self.batches = 0;
+        self.is_waiting = false;
+        std::mem::take(&mut self.running).values().for_each(|step| self.search.abandon(step));
+    }
+
+    fn second_passes(&self) -> usize {
+        self.tasks.len() - self.batches
+    }
+
+    /// Gives the search new settings.
+    pub(super) fn apply_block_settings(&mut self, work: &Workload) {
+        self.interrupt();
+        self.search.set_settings(&work.context.settings.discovery.schedule, work.context.settings_index);
+    }
+
+    /// Updates the search from a block's row; `None` if the block is not this node's.
+    pub(super) fn follow_block(&mut self, work: &mut Workload, id: &UnitId, row: Option<&UnitRow>) {
+        if let Some(row) = row {
+            if self.search.set_block(id, row, &work.context.settings.discovery.schedule) {
+                self.interrupt();
+            }
+            if let Some(block) = Block::of(row) {
+                work.unit_index.insert_block(id.zone(), &block);
+            }
+        } else if self.owns(id) {
+            // The new owner would repeat the steps that it does not know of.
+            self.report_blocks(work);
+            work.host.spool().flush();
+
+            self.interrupt();
+
+            self.search.remove_block(id);
+            work.unit_index.remove_block(id);
+        }
+    }
+
+    /// Adds this node's blocks to a new index of its units.
+    pub(super) fn index_blocks(&mut self, work: &mut Workload) {
+        for (id, block) in self.search.blocks() {
+            work.unit_index.insert_block(id.zone(), block);
+        }
+    }
+
+    /// Begins the sweeps that are due, starts their next steps, and reports their progress.
+    pub(super) fn search_blocks(&mut self, work: &mut Workload, sweeps: &RunningSweeps) {
+        let every_ms = work.context.settings.metering.every_ms;
+        if pacing::until_next_batch(every_ms, clock::now()) <= REPORT_LEAD
+            && is_time_for(&mut self.reported_at, REPORT_LEAD)
+        {
+            self.report_blocks(work);
+        }
+        if !work.may_start() || !work.may_sweep() || !is_time_for(&mut self.chosen_at, MIN_CHOICE_INTERVAL) {
+            return;
+        }
+
+        let restarts = self.search.take_restarts(self.leader_time, clock::monotonic_millis());
+        report_marks(work, restarts, true);
+
+        if !self.is_busy() {
+            self.idle_since = None;
+            return work.scheduler.set_second_pass_limit(MAX_CONCURRENT_SWEEPS);
+        }
+
+        if is_time_for(&mut self.evidence_read_at, EVIDENCE_INTERVAL) {
+            self.read_evidence(work);
+        }
+
+        if !self.is_waiting {
+            let steps = self.choose_steps(work, sweeps);
+            self.is_waiting = steps.is_empty();
+            self.start_steps(work, steps);
+        }
+        self.repeat_lost_steps(work);
+
+        let limit = if self.has_likely_steps { 0 } else { MAX_CONCURRENT_SWEEPS / 2 };
+        work.scheduler.set_second_pass_limit(limit);
+    }
+
+    /// Takes the steps again that this node has made, but that its rows do not show although all is committed.
+    fn repeat_lost_steps(&mut self, work: &Workload) {
+        if !self.tasks.is_empty() {
+            self.idle_since = None;
+            return;
+        }
+
+        let idle_since = *self.idle_since.get_or_insert_with(clock::monotonic);
+        if clock::monotonic().duration_since(idle_since) >= REPORT_TIMEOUT && work.host.spool().is_empty() {
+            tracing::info!("a part of a large network's sweep was not recorded, so this node repeats it");
+            self.search.resume_from_rows();
+            self.idle_since = None;
+            self.is_waiting = false;
+        }
+    }
+
+    /// Adds what this machine and the routers know of the networks. It only decides the order, so a table that cannot be
+    /// read is ignored.
+    fn read_evidence(&mut self, work: &Workload) {
+        let tables = work.host.view();
+        let zone = &work.host.me().zone;
+
+        let hints = sweep_hints(&work.context, Ipv4Net::default().into());
+
+        let found = rows::segments(&tables).unwrap_or_default().into_iter().filter(|row| row.zone == *zone);
+        let reaches = rows::reaches(&tables).unwrap_or_default().into_iter().filter_map(|row| row.reach);
+        let networks = found.map(|row| row.prefix).chain(reaches.flat_map(|reach| reach.links));
+        let addresses = hints.live.iter().chain(&hints.routers).map(|ip| IpNet::from(*ip));
+        for network in networks.filter_map(|text| text.parse().ok()).chain(addresses) {
+            self.search.add_evidence(network);
+        }
+        self.routers = Arc::new(hints.routers);
+        self.is_waiting = false;
+    }
+
+    fn choose_steps(&mut self, work: &Workload, sweeps: &RunningSweeps) -> Vec<BlockStep> {
+        if self.batches >= MAX_BATCHES {
+            return Vec::new();
+        }
+        let packets = BATCH_TIME
+            .div_duration_f64(work.context.snmp.interval())
+            .clamp(4.0, MAX_BATCH_PACKETS.into()) as u32;
+
+        let likely = self.search.likely_steps(packets);
+        self.has_likely_steps = !likely.is_empty();
+        if self.has_likely_steps {
+            return likely;
+        }
+
+        // Beside other sweeps, one small batch at a time keeps the search from starving.
+        let has_other_sweeps = !sweeps.is_empty() || self.second_passes() > 0;
+        let free = MAX_CONCURRENT_SWEEPS.saturating_sub(self.second_passes());
+        match has_other_sweeps {
+            true if self.batches > 0 || free == 0 => Vec::new(),
+            true => self.search.other_steps(packets / 2, free),
+            false => self.search.other_steps(packets, free),
+        }
+    }
+
+    /// Starts one task for all first probes, and one for each second pass.
+    fn start_steps(&mut self, work: &Workload, steps: Vec<BlockStep>) {
+        self.running.extend(steps.iter().map(|step| (step.order.subnet, step.clone())));
+        let (second, first): (Vec<_>, Vec<_>) =
+            steps.into_iter().partition(|step| step.order.action() == StepAction::SecondPass);
+        self.batches += usize::from(!first.is_empty());
+
+        let groups = second.into_iter().map(|step| vec![step]).chain([first]);
+        for steps in groups.filter(|steps| !steps.is_empty()) {
+            let context = work.context.clone();
+            let routers = self.routers.clone();
+            self.tasks.spawn(async move {
+                let results = catch_panic(&steps[0].block, probe::run(&context, &steps, &routers)).await;
+                FinishedSteps { results: results.unwrap_or_default(), steps }
+            });
+        }
+    }
+
+    pub(super) fn finish_block_steps(&mut self, work: &Workload, finished: FinishedSteps) {
+        let FinishedSteps { steps, results } = finished;
+        let is_batch = steps.first().is_some_and(|step| step.order.action() != StepAction::SecondPass);
+        self.batches -= usize::from(is_batch);
+        self.is_waiting = false;
+
+        let mut has_answers = false;
+        for step in &steps {
+            self.running.remove(&step.order.subnet);
+            match results.get(&step.order.subnet) {
+                Some(result) => has_answers |= self.search.finish(step, result),
+                None => self.search.abandon(step),
+            }
+        }
+
+        if has_answers {
+            let reports = self.search.take_progress(true);
+            report_marks(work, reports, true);
+        }
+    }
+
+    /// Puts all progress into the spool.
+    pub(super) fn report_blocks(&mut self, work: &Workload) {
+        let reports = self.search.take_progress(false);
+        report_marks(work, reports, false);
+    }
+}
+
+/// Whether `interval` has passed since `last`, which is then set to now.
+fn is_time_for(last: &mut Option<Instant>, interval: Duration) -> bool {
+    let now = clock::monotonic();
+    let is_due = last.is_none_or(|at| now.duration_since(at) >= interval);
+    if is_due {
+        *last = Some(now);
+    }
+    is_due
+}
+
+/// Adds the expected work to marks, and reports them. Unless they are urgent, they wait for the periodic batch.
+fn report_marks(work: &Workload, reports: Vec<BlockReport>, is_urgent: bool) {
+    if reports.is_empty() {
+        return;
+    }
+
+    let context = &work.context;
+    let options = SnmpOptions::default();
+    let packets_per_address = Sweep::packets_in_silent_network(&context.credentials, &options, false);
+    let waiting =
+        Sweep::duration_when_silent(&context.credentials, &options).div_f64(MAX_CONCURRENT_SWEEPS as f64);
+    let sending = context.snmp.interval().saturating_mul(256 * packets_per_address);
+    let range_work_ms = u32::try_from(waiting.max(sending).as_millis()).unwrap_or(u32::MAX);
+
+    let reporter = match is_urgent {
+        true => context.reporter.clone(),
+        false => context.reporter.deferred(context.settings.metering.every_ms),
+    };
+    let observations = reports.into_iter().map(|BlockReport { block, epoch, mark }| {
+        let what = What::Block(BlockMark { packets_per_address, range_work_ms, ..mark });
+        reporter.unit_observation(block.as_str(), epoch, what)
+    });
+    reporter.report_all(observations.collect());
+}

@@ -1,0 +1,203 @@
+//! The probes of a block's steps. They are a sweep's, under its exclusions and credential scope, but read no device and try
+//! no SNMPv3 user.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+
+use futures::StreamExt as _;
+use ipnet::IpNet;
+use quire_coordinator::discovery::order::StepAction;
+use quire_coordinator::network::block;
+use quire_coordinator::network::search_progress::SubnetLife;
+use quire_coordinator::schedule::block_search::{BlockStep, StepResult};
+use quire_proto::reading::Facts;
+use quire_snmp::{SubnetStep, Sweep, SweepEvent, SweepPass, SweepPasses};
+
+use crate::collector::shared::context::{PreviousRead, TaskContext};
+use crate::collector::shared::devices::is_excluded;
+use crate::collector::shared::sweep_hints::sweep_hints;
+use crate::collector::shared::web::CertPin;
+use crate::collector::shared::without_snmp;
+
+/// Addresses of one range that are asked by IPP and HTTP at a time.
+const MAX_WEB_PROBES: usize = 64;
+
+type StepResults = BTreeMap<Ipv4Addr, StepResult>;
+
+/// Carries out one second pass, or any number of other steps. Empty if the engine has ended.
+pub(super) async fn run(
+    context: &TaskContext,
+    steps: &[BlockStep],
+    routers: &BTreeSet<IpAddr>,
+) -> StepResults {
+    let results = match steps {
+        [step] if step.order.action() == StepAction::SecondPass => {
+            let result = second_pass(context, step, peers_of(context, step, routers)).await;
+            result.map(|result| StepResults::from([(step.order.subnet, result)]))
+        }
+        _ => first_probes(context, steps, routers).await,
+    };
+    results.unwrap_or_default()
+}
+
+/// A step's addresses that a sweep of its range would probe.
+fn peers_of(context: &TaskContext, step: &BlockStep, routers: &BTreeSet<IpAddr>) -> Vec<SocketAddr> {
+    let discovery = &context.settings.discovery;
+    let range = IpNet::from(block::range_around(step.order.subnet));
+    let exclude: Vec<IpNet> = discovery
+        .exclude
+        .iter()
+        .copied()
+        .filter(|other| range.contains(other) || other.contains(&range))
+        .collect();
+
+    // In a range of the settings, these are hosts too.
+    let is_edge = |ip: IpAddr| {
+        [step.segment.network(), step.segment.broadcast()].contains(&ip)
+            && !discovery.is_in_range(step.block.zone(), &range)
+    };
+    step.hosts()
+        .into_iter()
+        .map(|host| IpAddr::from(Ipv4Addr::from_bits(step.order.subnet.to_bits() | u32::from(host))))
+        .filter(|ip| !is_edge(*ip) && !routers.contains(ip) && !is_excluded(*ip, &exclude))
+        .map(|ip| SocketAddr::new(ip, discovery.port))
+        .collect()
+}
+
+/// The first address of a peer's range, and its last octet.
+fn split(peer: SocketAddr) -> (Ipv4Addr, u8) {
+    match peer.ip() {
+        IpAddr::V4(ip) => (block::range_around(ip).network(), ip.octets()[3]),
+        IpAddr::V6(_) => (Ipv4Addr::UNSPECIFIED, 0),
+    }
+}
+
+fn sweep_of(context: &TaskContext, peers: Vec<SocketAddr>) -> Sweep {
+    Sweep {
+        peers: Box::new(peers.into_iter()),
+        credentials: context.credentials.to_vec(),
+        oids: quire_device::probe_oids(),
+    }
+}
+
+async fn first_probes(
+    context: &TaskContext,
+    steps: &[BlockStep],
+    routers: &BTreeSet<IpAddr>,
+) -> Option<StepResults> {
+    let discovery = &context.settings.discovery;
+
+    // One sweep of the engine has one set of credentials, and one order of them.
+    let mut groups: BTreeMap<(bool, bool), Vec<SubnetStep>> = BTreeMap::new();
+    for step in steps {
+        let subnet = SocketAddrV4::new(step.order.subnet, discovery.port);
+        let ping = discovery.ping && matches!(step.order.action(), StepAction::FirstPass { ping: true, .. });
+        let (inside, outside): (Vec<_>, Vec<_>) =
+            peers_of(context, step, routers).into_iter().partition(|peer| context.scope.allows(*peer));
+
+        for (peers, is_allowed) in
+            [(inside, true), (outside, false)].into_iter().filter(|(peers, _)| !peers.is_empty())
+        {
+            let hosts = peers.into_iter().map(|peer| split(peer).1).collect();
+            groups.entry((is_allowed, step.alternate)).or_default().push(SubnetStep::FirstPass {
+                subnet,
+                hosts,
+                ping,
+            });
+        }
+    }
+
+    let mut results: StepResults =
+        steps.iter().map(|step| (step.order.subnet, StepResult::default())).collect();
+    for ((is_allowed, alternate), group) in groups {
+        let sweep = sweep_of(&context.restricted_unless(is_allowed), Vec::new());
+        let passes = SweepPasses { pass: SweepPass::First, alternate, ..SweepPasses::default() };
+        let mut events = context.snmp.sweep_in_steps(sweep, group.into_iter(), passes);
+        while record_event(&mut results, events.recv().await?) {}
+    }
+    Some(results)
+}
+
+/// Adds an event to the results. False after the last one.
+fn record_event(results: &mut StepResults, event: SweepEvent) -> bool {
+    match event {
+        SweepEvent::Answered { peer, .. } | SweepEvent::NeedsCredentials { peer, .. } => {
+            let (subnet, host) = split(peer);
+            results.entry(subnet).or_default().answered.insert(host);
+        }
+        SweepEvent::Progress { finished, steps, .. } => {
+            for (subnet, host) in finished.into_iter().map(split) {
+                results.entry(subnet).or_default().closed.insert(host);
+            }
+            for answers in steps {
+                let signs = &mut results.entry(*answers.subnet.ip()).or_default().signs;
+                signs.probed += answers.probed;
+                signs.icmp_hosts += answers.icmp_hosts;
+                signs.is_unrouted |= answers.is_unrouted;
+            }
+        }
+        SweepEvent::Done(_) => return false,
+    }
+    true
+}
+
+/// Sends the retries and other credentials, until the first device answers.
+async fn second_pass(context: &TaskContext, step: &BlockStep, peers: Vec<SocketAddr>) -> Option<StepResult> {
+    let range = block::range_around(step.order.subnet).into();
+    let neighbours = sweep_hints(context, range).live;
+    let has_closed_port = !step.closed.is_empty() && step.order.before.life != SubnetLife::Silent;
+    let passes = SweepPasses {
+        pass: SweepPass::Second { responders: 0 },
+        live: Vec::new(),
+        thorough: has_closed_port || !neighbours.is_empty(),
+        alternate: step.alternate,
+    };
+
+    let open = peers.iter().copied().filter(|peer| !step.closed.contains(split(*peer).1));
+    let (inside, outside): (Vec<_>, Vec<_>) = open.partition(|peer| context.scope.allows(*peer));
+    for (open, is_allowed) in
+        [(inside, true), (outside, false)].into_iter().filter(|(open, _)| !open.is_empty())
+    {
+        let sweep = sweep_of(&context.restricted_unless(is_allowed), open);
+        let mut events = context.snmp.sweep_in_passes(sweep, passes.clone());
+        loop {
+            match events.recv().await? {
+                SweepEvent::Answered { peer, .. } | SweepEvent::NeedsCredentials { peer, .. } => {
+                    return Some(answer_from(peer));
+                }
+                SweepEvent::Progress { .. } => {}
+                SweepEvent::Done(_) => break,
+            }
+        }
+    }
+
+    let printer =
+        if context.settings.discovery.without_snmp { first_web_printer(context, peers).await } else { None };
+    Some(printer.map(answer_from).unwrap_or_default())
+}
+
+fn answer_from(peer: SocketAddr) -> StepResult {
+    let mut result = StepResult::default();
+    result.answered.insert(split(peer).1);
+    result
+}
+
+/// The first of these addresses that answers IPP or HTTP as a printer.
+async fn first_web_printer(context: &TaskContext, peers: Vec<SocketAddr>) -> Option<SocketAddr> {
+    let probe = |peer: SocketAddr| {
+        let context = context.restricted_unless(context.scope.allows(peer));
+        async move {
+            let facts = Facts::default();
+            let previous = PreviousRead { facts: &facts, meters: &[], at_ms: 0 };
+            without_snmp::read(&context, peer.ip(), previous, &mut CertPin::default()).await.map(|_| peer)
+        }
+    };
+
+    let mut answers = futures::stream::iter(peers).map(probe).buffer_unordered(MAX_WEB_PROBES);
+    while let Some(answer) = answers.next().await {
+        if answer.is_some() {
+            return answer;
+        }
+    }
+    None
+}

@@ -1,0 +1,299 @@
+//! The part that finds printers: it sweeps ranges, searches blocks, and follows hints. `explore` asks routers for networks.
+
+mod blocks;
+pub(super) mod cross_sweep;
+pub(super) mod explore;
+pub(super) mod hinted;
+pub(super) mod sweep;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use quire_cluster::clock;
+use quire_coordinator::discovery::segments;
+use quire_coordinator::schedule::coverage::Coverage;
+use quire_coordinator::schedule::scheduler::Task;
+use quire_coordinator::store::tables::TableError;
+use quire_proto::id::{DeviceId, Epoch, Millis, UnitId};
+use quire_proto::store::{DeviceRow, Meta, UnitRow};
+use tokio_util::sync::CancellationToken;
+
+use self::blocks::BlockWork;
+use self::cross_sweep::CrossSweeps;
+use self::hinted::HintedWork;
+use self::sweep::UnitSweep;
+use super::host::{Host, HostTables};
+use super::shared::workload::{MAX_CONCURRENT_SWEEPS, TaskOutcome, Workload};
+use super::tasks::{TaskSet, catch_panic};
+
+/// How often neighbour tables are matched with the units while first passes start.
+const NEIGHBOURS_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A pass of a sweep in progress.
+struct RunningSweep {
+    stop: CancellationToken,
+    /// The epoch of the grant that it works under.
+    epoch: Epoch,
+    started_at: Instant,
+    /// Whether its duration is a cost sample: not if it is resumed, or waits behind the probes of blocks.
+    measures_cost: bool,
+}
+
+type RunningSweeps = BTreeMap<UnitId, RunningSweep>;
+
+/// The searches of one node.
+pub(super) struct Searcher {
+    sweeps: RunningSweeps,
+    /// The tasks of `sweeps`.
+    tasks: TaskSet<(Task, TaskOutcome)>,
+    blocks: BlockWork,
+    hinted: HintedWork,
+    pub(super) cross_sweeps: CrossSweeps,
+    /// When the neighbour tables were last matched with the node's units.
+    neighbours_read_at: Option<Instant>,
+}
+
+impl Searcher {
+    pub(super) fn new() -> Self {
+        Searcher {
+            sweeps: RunningSweeps::new(),
+            tasks: TaskSet::new(),
+            blocks: BlockWork::default(),
+            hinted: HintedWork::default(),
+            cross_sweeps: CrossSweeps::new(),
+            neighbours_read_at: None,
+        }
+    }
+
+    /// Whether a range or a block of this node is being swept.
+    pub(super) fn is_sweeping(&self) -> bool {
+        !self.sweeps.is_empty() || self.blocks.is_busy()
+    }
+
+    /// The units in which a sweep runs.
+    pub(super) fn busy_units(&self) -> impl Iterator<Item = &UnitId> {
+        self.sweeps.keys()
+    }
+
+    pub(super) fn own_blocks(&self) -> impl Iterator<Item = &UnitId> {
+        self.blocks.owned()
+    }
+
+    pub(super) fn owns_block(&self, id: &UnitId) -> bool {
+        self.blocks.owns(id)
+    }
+
+    /// Starts the work that the scheduler does not time.
+    pub(super) fn advance(&mut self, work: &mut Workload) -> Result<(), TableError> {
+        self.hinted.start_hinted(work, &self.sweeps)?;
+        self.blocks.search_blocks(work, &self.sweeps);
+        Ok(())
+    }
+
+    /// Starts the cross-sweep that is due at `now`. The node's own units come first.
+    pub(super) fn start_cross_sweep(&mut self, work: &Workload, now: Millis) {
+        if self.is_sweeping() {
+            self.cross_sweeps.stop();
+        } else {
+            self.cross_sweeps.start_cross_sweep(work, now);
+        }
+    }
+
+    /// Waits until a task has ended or a hint has arrived. Cancel safe.
+    pub(super) async fn wait(&mut self, host: &Host) {
+        tokio::select! {
+            biased;
+            () = self.tasks.wait() => {}
+            () = self.blocks.tasks.wait() => {}
+            () = self.hinted.tasks.wait() => {}
+            () = self.cross_sweeps.task.wait() => {}
+            () = host.hints().queued.notified() => {}
+        }
+    }
+
+    /// Takes the results of the tasks that have ended.
+    pub(super) fn finish_tasks(&mut self, work: &mut Workload) -> anyhow::Result<()> {
+        while let Some(joined) = self.tasks.try_join_next() {
+            let (task, outcome) = joined.context("sweep an address range")?;
+            if let Task::Sweep { unit, .. } = &task {
+                self.finish_sweep(work, unit, outcome);
+            }
+            work.finish_task(&task, outcome);
+        }
+
+        while let Some(joined) = self.blocks.tasks.try_join_next() {
+            self.blocks.finish_block_steps(work, joined.context("search a large network")?);
+        }
+        while let Some(joined) = self.hinted.tasks.try_join_next() {
+            self.hinted.finish_hinted(work, joined.context("follow a hint")?);
+        }
+        if let Some(joined) = self.cross_sweeps.task.try_join_next() {
+            self.cross_sweeps.finish(joined.context("sweep another node's address range")?);
+        }
+        Ok(())
+    }
+
+    /// Ends the tasks, spools the progress, and passes the open hints to other nodes.
+    pub(super) async fn shut_down(&mut self, work: &Workload) -> Result<(), TableError> {
+        self.blocks.report_blocks(work);
+        self.tasks.shutdown().await;
+        self.hinted.tasks.shutdown().await;
+        hinted::pass_on_hints(&work.host).await
+    }
+
+    /// Stops the probes under way. Sweeps then resume, or start over if new settings query devices differently.
+    pub(super) fn interrupt(&mut self) {
+        self.sweeps.values().for_each(|running| running.stop.cancel());
+        self.cross_sweeps.stop();
+        self.hinted.interrupt();
+        self.blocks.interrupt();
+    }
+
+    /// Takes the new settings of `work`.
+    pub(super) fn apply_settings(&mut self, work: &Workload) {
+        self.blocks.apply_block_settings(work);
+    }
+
+    /// Takes the signs of life in a unit of any node as evidence.
+    pub(super) fn learn_from(&mut self, work: &Workload, row: &UnitRow) {
+        self.blocks.learn_from(&work.host.me().zone, row);
+    }
+
+    /// Follows a block's row; `None` if the block is not this node's.
+    pub(super) fn follow_block(&mut self, work: &mut Workload, id: &UnitId, row: Option<&UnitRow>) {
+        if row.is_none() && self.blocks.owns(id) {
+            self.hinted.interrupt();
+        }
+        self.blocks.follow_block(work, id, row);
+    }
+
+    /// Adds this node's blocks to a new index of its units.
+    pub(super) fn index_blocks(&mut self, work: &mut Workload) {
+        self.blocks.index_blocks(work);
+    }
+
+    pub(super) fn handle_gained_units(&mut self) {
+        self.neighbours_read_at = None;
+    }
+
+    pub(super) fn handle_lost_units(&mut self) {
+        self.hinted.interrupt();
+    }
+
+    /// Follows the leader's time and the grants, once the units of `work` are current.
+    pub(super) fn follow_plan(
+        &mut self,
+        work: &Workload,
+        tables: &HostTables,
+        meta: &Meta,
+    ) -> Result<(), TableError> {
+        self.blocks.leader_time = Millis(meta.claim_renewed_at_ms);
+        self.cancel_stale_sweeps(work);
+        self.cross_sweeps.stop_if_regranted(tables)
+    }
+
+    /// Begins, repeats or ends the search for a known device.
+    pub(super) fn follow_device(
+        &mut self,
+        work: &Workload,
+        tables: &HostTables,
+        row: &DeviceRow,
+    ) -> Result<(), TableError> {
+        self.hinted.follow_lost(work, tables, row)
+    }
+
+    pub(super) fn forget_device(&mut self, id: &DeviceId) {
+        self.hinted.lost.forget(id);
+    }
+
+    pub(super) fn start_sweep(
+        &mut self,
+        work: &mut Workload,
+        task: &Task,
+        unit: &UnitId,
+        epoch: Epoch,
+        started_at: Millis,
+    ) {
+        let Some(row) = work.units.get(unit).cloned() else {
+            return work.scheduler.handle_failed(task, clock::now());
+        };
+        let Some(prefix) = unit.prefix() else { return work.scheduler.handle_failed(task, clock::now()) };
+
+        let mark = row.sweep.clone().unwrap_or_default();
+        let coverage = Coverage::resume(prefix, &mark, started_at.0, work.context.settings_index);
+        let is_from_start = coverage.is_empty();
+        let sweep = match UnitSweep::new(&work.context, row, epoch, started_at, coverage) {
+            Ok(sweep) => sweep.with_deferred_marks(work.units.len() > MAX_CONCURRENT_SWEEPS),
+            Err(fault) => {
+                tracing::error!(%unit, %fault, "cannot load the devices of an address range from the database, so its sweep is postponed: check this node's disk");
+                return work.scheduler.handle_failed(task, clock::now());
+            }
+        };
+
+        // The node's own units come first.
+        self.cross_sweeps.stop();
+
+        let stop = CancellationToken::new();
+        let running = RunningSweep {
+            stop: stop.clone(),
+            epoch,
+
+            started_at: clock::monotonic(),
+            measures_cost: is_from_start && !sweep.is_second_pass() && !self.blocks.is_busy(),
+        };
+        self.sweeps.insert(unit.clone(), running);
+
+        let context = work.context.clone();
+        let task = task.clone();
+        let unit = unit.clone();
+        self.tasks.spawn(async move {
+            let outcome = catch_panic(unit, sweep.run(&context, &stop)).await;
+            (task, outcome.unwrap_or(TaskOutcome::Failed))
+        });
+    }
+
+    /// Removes a sweep from the running tasks, and records its cost.
+    fn finish_sweep(&mut self, work: &mut Workload, unit: &UnitId, outcome: TaskOutcome) {
+        let Some(running) = self.sweeps.remove(unit) else { return };
+
+        let elapsed_ms = clock::monotonic().duration_since(running.started_at).as_millis() as u64;
+        match (running.measures_cost, outcome) {
+            (true, TaskOutcome::Done) => work.costs.record_sweep(unit, elapsed_ms),
+            (true, TaskOutcome::FirstPass) => work.costs.record_first_pass(unit, elapsed_ms),
+            (false, TaskOutcome::Done) => work.costs.record_second_pass(unit, elapsed_ms),
+            _ => {}
+        }
+    }
+
+    /// Before first passes start, tells the scheduler which units have an address in the neighbour table of this
+    /// machine or of a router.
+    pub(super) fn sync_live_units(&mut self, work: &mut Workload) {
+        let now = clock::monotonic();
+        let is_fresh = self.neighbours_read_at.is_some_and(|at| now.duration_since(at) < NEIGHBOURS_INTERVAL);
+        if is_fresh || !work.scheduler.is_first_pass_due(clock::now()) {
+            return;
+        }
+        self.neighbours_read_at = Some(now);
+
+        let tables = work.host.view();
+        let mut live = work.host.neighbours();
+        for family in [IpNet::from(Ipv4Net::default()), Ipv6Net::default().into()] {
+            // Neighbours only decide the order of the sweeps, so a table that cannot be read is ignored.
+            live.extend(segments::live_addresses(&tables, &work.host.me().zone, family).unwrap_or_default());
+        }
+
+        let units = live.into_iter().filter_map(|ip| work.unit_index.unit_at(ip));
+        work.scheduler.set_live_units(units.collect());
+    }
+
+    /// Cancels the sweeps whose grant has ended or was replaced.
+    fn cancel_stale_sweeps(&mut self, work: &Workload) {
+        for (unit, running) in &self.sweeps {
+            if work.units.get(unit).is_none_or(|row| row.epoch != running.epoch.0) {
+                running.stop.cancel();
+            }
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! A sweep's handling of agents that need an SNMPv3 user: it queues the attempts, runs them and reports rejections.
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use quire_cluster::clock;
+use quire_device::{RequestMiss, UsmRejection};
+use quire_proto::store::observation::What;
+use quire_proto::store::{AddressOutcome, Observation, Refusal};
+
+use super::{SweepStep, UnitSweep};
+use crate::collector::shared::context::TaskContext;
+use crate::collector::shared::usm_attempts::UserAttempt;
+
+impl UnitSweep {
+    /// Handles an agent that answered only SNMPv3's engine discovery: queues its first user, if one may be tried.
+    pub(super) fn handle_needs_credentials(
+        &mut self,
+        context: &TaskContext,
+        peer: SocketAddr,
+        engine_id: Bytes,
+    ) {
+        self.mark.responders += 1;
+        self.outcomes.set(peer.ip(), AddressOutcome::NeedsCredentials, "");
+
+        if self.is_cross_sweep {
+            // The owner gets no answers there. After this report the unit moves to a node that does, which may then
+            // try users.
+            let reason = "needs credentials, and no user was tried yet".to_owned();
+            self.report(context, peer, What::Refusal(Refusal { reason, engine_id, in_read: false }));
+        } else if self.attempts.enqueue_first(&self.coverage, peer, engine_id.clone()) {
+            self.busy.insert(peer);
+        } else if !self.attempts.has_users() {
+            tracing::info!(
+                %peer,
+                "a device needs an SNMPv3 user, and the settings have none: if it is a printer, add its \
+                 user under [[snmp]]"
+            );
+            let reason = "needs credentials".to_owned();
+            self.report(context, peer, What::Refusal(Refusal { reason, engine_id, in_read: false }));
+        }
+    }
+
+    /// Starts a subtask for each attempt that was committed.
+    pub(super) fn start_attempts(&mut self, context: &TaskContext, attempts: Vec<UserAttempt>) {
+        for attempt in attempts {
+            let context = context.clone();
+            let round = self.attempts.round;
+            self.subtasks.spawn(async move {
+                let result = attempt.run(&context, round).await;
+                SweepStep::UserTried(Box::new(attempt), result)
+            });
+        }
+    }
+
+    /// Handles a rejected user: queues the next one, or reports the refusal if none is left.
+    pub(super) fn handle_rejection(
+        &mut self,
+        context: &TaskContext,
+        mut attempt: UserAttempt,
+        reason: UsmRejection,
+    ) {
+        let peer = attempt.peer;
+        tracing::warn!(
+            %peer, user = attempt.user.user().unwrap_or_default(), %reason,
+            "a device refused the SNMPv3 user; if it accepts no other, check [[snmp]] in the settings"
+        );
+
+        // Only this device's own refusal counts. One at another address may be from another device with the same
+        // engine ID.
+        let occupant = self.known.get(&peer);
+        if matches!(reason, UsmRejection::Denied(_)) && occupant.is_some() {
+            context.access.record_refusal(peer, &attempt.user);
+        }
+
+        let number = context.credential_number(&attempt.user);
+        let was_accepted = occupant.is_some_and(|occupant| occupant.credential == number);
+        let ignores_own_user = was_accepted && matches!(reason, UsmRejection::Ignored(_));
+        if ignores_own_user {
+            // The device counts this password towards a lockout just like one from a read.
+            context.access.record_miss(peer, &attempt.user, RequestMiss::Ignored, clock::monotonic());
+        }
+        // For a printer that answered until now, its reads will tell lost packets from a changed password.
+        let may_be_packet_loss = ignores_own_user && occupant.is_some_and(|occupant| occupant.is_answering);
+
+        attempt.record_rejection(reason);
+        if self.attempts.enqueue_next(&attempt) {
+            return;
+        }
+
+        let (outcome, why) =
+            if may_be_packet_loss { (AddressOutcome::Incomplete, String::new()) } else { attempt.outcome() };
+        self.outcomes.set(peer.ip(), outcome, &why);
+        self.has_unreported_login = true;
+
+        let refusal = Refusal { reason: attempt.reason(), engine_id: attempt.engine_id, in_read: false };
+        let observation = self.observation(context, peer, What::Refusal(refusal));
+        context
+            .reporter
+            .report(Observation { credential: self.revoked_credential(context, peer), ..observation });
+        self.handle_no_snmp(context, peer);
+    }
+
+    /// The number of the credential that a known device accepted before, if it refuses that now. Otherwise 0.
+    fn revoked_credential(&self, context: &TaskContext, peer: SocketAddr) -> u32 {
+        let number = self.known.get(&peer).map_or(0, |occupant| occupant.credential);
+        let is_refused = context.credential(number).is_some_and(|user| context.access.is_refused(peer, user));
+        if is_refused { number } else { 0 }
+    }
+}

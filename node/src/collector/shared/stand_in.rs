@@ -1,0 +1,88 @@
+//! Reads of other nodes' printers while this node has no quorum.
+//!
+//! The units count as this node's own, but under no grant. So it only reads their known devices, its readings are
+//! marked as late, and it reports no silence. `health::outage` decides when a node stands in, and `planner::stand_in`
+//! for which units.
+
+use std::collections::BTreeSet;
+
+use quire_cluster::clock;
+use quire_coordinator::planner::{NodeView, PlanView, Survivors};
+use quire_coordinator::schedule::scheduler::Scheduler;
+use quire_coordinator::store::rows;
+use quire_coordinator::version::VERSION_12;
+use quire_proto::id::{Millis, NodeId, UnitId};
+use quire_proto::store::Member;
+
+use super::context::TaskContext;
+
+/// The units in which this node stands in, and the surviving nodes with which it shares that work.
+#[derive(Default)]
+pub(crate) struct StandIn {
+    survivors: Option<Survivors>,
+    pub(crate) units: BTreeSet<UnitId>,
+}
+
+impl StandIn {
+    /// Starts, updates or ends this node's work as a stand-in. True if its units have changed.
+    pub(crate) fn follow_outage(
+        &mut self,
+        context: &TaskContext,
+        scheduler: &mut Scheduler,
+    ) -> anyhow::Result<bool> {
+        let me = context.host.me().id;
+        let every_ms = context.settings.metering.every_ms;
+        let survivors = context.host.health().stand_in(me, every_ms, clock::monotonic_millis());
+        if survivors == self.survivors {
+            return Ok(false);
+        }
+
+        let members = rows::members(&context.host.view())?;
+        let units = match &survivors {
+            Some(survivors) => stand_in_units(context, &members, survivors)?,
+            None => BTreeSet::new(),
+        };
+        let shift_ms = if survivors.is_some() { phase_shift_ms(&members, me, every_ms) } else { 0 };
+        scheduler.set_phase_shift(shift_ms);
+
+        let has_changed = units != self.units;
+        *self = StandIn { survivors, units };
+        if !has_changed {
+            return Ok(false);
+        }
+
+        match self.units.len() {
+            0 => tracing::info!("this node reads only its own address ranges again"),
+            ranges => tracing::warn!(
+                ranges,
+                "no quorum: this node also reads the printers of other nodes, until a majority of the \
+                 voters is back"
+            ),
+        }
+        Ok(true)
+    }
+}
+
+/// An offset for the times of this node's reads. It differs from every other member's, and from the 0 of the nodes
+/// that have a quorum.
+fn phase_shift_ms(members: &[Member], me: NodeId, every_ms: u64) -> u64 {
+    let rank = members.iter().filter(|member| member.id <= me.0).count() as u64;
+    every_ms * rank / (members.len() as u64 + 1)
+}
+
+fn stand_in_units(
+    context: &TaskContext,
+    members: &[Member],
+    survivors: &Survivors,
+) -> anyhow::Result<BTreeSet<UnitId>> {
+    let tables = context.host.view();
+    // An earlier version would mistake the readings of two nodes for a counter reset.
+    if !context.has_settings || rows::meta(&tables)?.cluster_version < VERSION_12 {
+        return Ok(BTreeSet::new());
+    }
+
+    let node =
+        |member: &Member| NodeView::of(member, survivors.alive.contains(&NodeId(member.id)), Millis(0));
+    let view = PlanView::read(&tables, &context.settings, members.iter().map(node).collect(), clock::now())?;
+    Ok(view.stand_in_units(context.host.me().id, survivors))
+}
