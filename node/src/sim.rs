@@ -4,7 +4,7 @@
 //! of their own, such as admission and the Raft configuration. Tests of real processes get access
 //! to the data directory that a stopped node left behind.
 
-pub use crate::collector::{CollectorHost, Handover, HostTables};
+pub use crate::collector::{CollectorHost, Handover, HostTables, run_collector};
 pub use crate::hints::HintBoard;
 pub use crate::leader::task::{LeaderHost, MemberContact, run_leader};
 pub use crate::routes::HostRouting;

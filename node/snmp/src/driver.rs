@@ -8,6 +8,8 @@
 //! never requested again just because this host was slow. Under a flood, deadlines pass late, but they do
 //! pass.
 
+pub mod simulated;
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -77,6 +77,8 @@ pub use credential::{
     UsmUser,
 };
 pub use driver::Snmp;
+#[doc(hidden)]
+pub use driver::simulated;
 pub use rate::path_stats::PathStats;
 pub use stats::Stats;
 pub use sweep::{StepAnswers, StepSource, SubnetStep};

@@ -57,6 +57,28 @@ const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest sleep of the collector's loop.
 const MAX_IDLE_SLEEP: Duration = Duration::from_millis(500);
 
+/// Runs a collector without a browser or requests from peers, for the simulation. Its spool is still committed after
+/// `stop` is cancelled.
+pub async fn run_collector(
+    host: Arc<dyn CollectorHost>,
+    snmp: Snmp,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
+    let (reporter, committer) = Reporter::new(host.clone());
+    let monitor = ReachMonitor::new(host.clone(), snmp.clone());
+    let visits = WebVisits::new(Browser::off(), &host.me().zone);
+    let context = TaskContext::new(host, snmp, reporter, ProfileRegistry::built_in(), visits);
+    let collector = Collector::new(context, PeerRequests::default());
+
+    // They share one task, because the change feed wakes its subscribers in a random order.
+    futures::try_join!(
+        collector.run(stop.clone()),
+        monitor.run(stop),
+        committer.run(CancellationToken::new())
+    )?;
+    Ok(())
+}
+
 /// The collector's loop.
 pub(crate) struct Collector {
     work: Workload,

@@ -47,6 +47,11 @@ pub struct MeasuredHops {
 }
 
 impl MeasuredHops {
+    /// A count that needs no correction.
+    pub fn exact(count: u32) -> Self {
+        MeasuredHops { count, is_upper_bound: false }
+    }
+
     /// The count, where a lower one from another source corrects an upper bound.
     pub(crate) fn corrected_by(self, other: Option<u32>) -> u32 {
         other.filter(|_| self.is_upper_bound).map_or(self.count, |other| other.min(self.count))
