@@ -18,7 +18,7 @@ struct Options {
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Minutes of faults in each, of the cluster's time.
+    /// Minutes of faults in each, of the cluster's time. With 0, each has a single fault.
     #[arg(long, default_value_t = 60)]
     minutes: u64,
     /// Seeds at a time [default: as many as there are cores]

@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use quire_coordinator::store::tables::{MemoryTables, Table, TableRead as _};
+use quire_coordinator::store::tables::{MemoryTables, RawRow, Table, TableError, TableRead};
 use quire_proto::cluster::Seen;
 use tokio::sync::Notify;
 
@@ -206,6 +206,16 @@ pub struct SimDisk {
     sync_requested: Arc<Notify>,
 }
 
+impl TableRead for SimDisk {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, TableError> {
+        self.inspect(|image| image.tables.get(table, key))
+    }
+
+    fn between(&self, table: Table, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<RawRow>, TableError> {
+        self.inspect(|image| image.tables.between(table, from, to, limit))
+    }
+}
+
 /// Range of the sync latency of a healthy disk, in milliseconds.
 const HEALTHY_SYNC_MS: Range<u64> = 1..6;
 
@@ -227,6 +237,11 @@ impl SimDisk {
     /// Reads the contents, unsynced writes included.
     pub fn inspect<T>(&self, read: impl FnOnce(&DiskImage) -> T) -> T {
         read(&lock(&self.inner).image)
+    }
+
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        lock(&self.inner).full
     }
 
     /// Writes a batch without syncing it, and returns its number. Fails if the disk is full.

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_coordinator::raft::deadlines::REPLACE_AFTER_MS;
+use quire_coordinator::raft::deadlines::{MIN_STAND_IN_AFTER_MS, REPLACE_AFTER_MS};
 use quire_proto::CLUSTER_VERSION;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
@@ -37,7 +37,7 @@ pub const VOTER_REPLACED_MS: u64 = REPLACE_AFTER_MS + 30_000;
 const CLOCK_JUMPS_MS: [i64; 8] =
     [-3_600_000, -30_000, 5_000, 59_000, 90_000, 86_400_000, 100_000_000_000, -100_000_000_000];
 
-/// Injects one random fault or operator action.
+/// Injects one random fault or operator action. In a run without time for faults, the seed is its kind.
 pub async fn inject_next(world: &SimWorld, rng: &mut SmallRng) {
     let machines = world.in_use();
     if machines.is_empty() {
@@ -46,7 +46,8 @@ pub async fn inject_next(world: &SimWorld, rng: &mut SmallRng) {
 
     let machine = machines[rng.random_range(0..machines.len())];
     let ms = rng.random_range(200..25_000);
-    let kind = rng.random_range(0..120);
+    let kind =
+        if world.params.seconds == 0 { (world.params.seed % 120) as u32 } else { rng.random_range(0..120) };
     world.checks.trace(&(kind, machine, ms));
 
     match kind {
@@ -72,6 +73,7 @@ pub async fn inject_next(world: &SimWorld, rng: &mut SmallRng) {
         86..96 => inject_partial(world, machine, rng, ms),
         96..99 => slow_all_disks(world, &machines, rng, ms),
         99..106 => inject_pair(world, machine, &machines, rng, ms).await,
+        106..108 => lose_quorum(world, machine, &machines).await,
         _ => run_operator_action(world, rng).await,
     }
 }
@@ -140,7 +142,21 @@ async fn isolate(world: &SimWorld, machine: usize, rng: &mut SmallRng) {
     set_cut(false);
 }
 
-async fn sweep_all(world: &SimWorld, rng: &mut SmallRng) {
+/// Switches all machines but one off, for so long that it stands in for them.
+async fn lose_quorum(world: &SimWorld, survivor: usize, machines: &[usize]) {
+    let Some(node) = leader_or_healthy_node(world) else { return };
+    let every_ms = node.settings().1.metering.every_ms;
+    let down_ms = every_ms.max(MIN_STAND_IN_AFTER_MS) + every_ms;
+    record_fault(world, "lost quorums", format!("only machine {survivor} runs for {down_ms} ms"));
+
+    let others = machines.iter().filter(|machine| **machine != survivor);
+    others.clone().for_each(|machine| world.stop(*machine, true));
+    sleep_ms(down_ms).await;
+    others.for_each(|machine| world.start(*machine));
+}
+
+/// Requests a sweep of all networks.
+pub async fn sweep_all(world: &SimWorld, rng: &mut SmallRng) {
     if let Some(node) = random_node(world, rng) {
         let ask = Ask { by: "operator".to_owned(), what: Some(AskWhat::SweepSegment(String::new())) };
         let _ = command(&node, Kind::Ask(ask)).await;
@@ -544,7 +560,7 @@ async fn run_operator_action(world: &SimWorld, rng: &mut SmallRng) {
 }
 
 /// Marks all members that run an earlier release as upgraded. The leader then raises the cluster version.
-async fn upgrade(world: &SimWorld, rng: &mut SmallRng) {
+pub async fn upgrade(world: &SimWorld, rng: &mut SmallRng) {
     let Some(node) = random_node(world, rng) else { return };
     for member in members(&node.setup.disk).iter().filter(|member| member.cluster_version < CLUSTER_VERSION) {
         let update =

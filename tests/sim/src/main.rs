@@ -9,13 +9,15 @@
 //! - Everything that the coordinator decides: `state::apply`, planner, scheduler, sweep coverage, claim,
 //!   outbox and its window, membership, fast elections and log retention.
 //! - From the node: the leader task (`leader::task`), the health task (`cluster::health`), admission
-//!   (`cluster::admission`), the change feed, the handover of units, and the reading of outbox entries.
+//!   (`cluster::admission`), the change feed, the spool, and the reading of outbox entries.
+//! - The collector with its searches, reads, reach probes and stand-ins, down to the SNMP engine's packets.
 //!
 //! Simulated, because the real parts need sockets or RocksDB:
 //!
 //! - The node's other tasks, and the I/O of the real ones, in [`node`]. Each module there names the one that it
 //!   mirrors.
 //! - The network ([`net`]), which loses and delays messages and cuts links in one direction or both.
+//! - The printers, and the routers and firewalls before them ([`site`]).
 //! - The disks ([`disk`]), which lose what was not synced.
 //! - The Web Admin, whose database is replaced by its rules (`node::upstream`).
 //!
@@ -32,6 +34,7 @@ pub mod partial;
 pub mod plan;
 pub mod runtime;
 pub mod scenario;
+pub mod site;
 #[cfg(test)]
 mod tests;
 pub mod watch;
@@ -80,6 +83,7 @@ impl SimReport {
             ("readings upstream", 5 * minutes),
             ("states compared", 50 * minutes),
             ("ownership checked", minutes / 2),
+            ("printers read by the nearest", 1),
             ("runs that ended whole", 1),
         ];
 

@@ -3,18 +3,14 @@
 //! The rule: if a majority can talk, some node can read a printer, and some voter can reach the Web Admin, then that
 //! printer's readings arrive. Otherwise the leader reports what is overdue.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use quire_coordinator::health::MAX_HANDOVER_PAUSE_MS;
-use quire_coordinator::planner::{NodeView, PlanView};
-use quire_coordinator::store::rows;
-use quire_proto::id::Millis;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
+use crate::checks::readers::readable_printers;
 use crate::net::ADMIN_MACHINE;
-use crate::node::{SimNode, members};
 use crate::runtime::{sleep_ms, wall_clock_ms};
 use crate::scenario::{eventually, leader};
 use crate::world::SimWorld;
@@ -104,6 +100,8 @@ impl InjectedFault {
             PartialFault::UnusableSettings => {
                 for node in world.nodes().iter().filter(|node| node.setup.machine == self.other) {
                     node.has_unusable_settings.store(is_on, Ordering::Relaxed);
+                    // Makes the collector try them again.
+                    node.feed.publish(Vec::new());
                 }
             }
         }
@@ -119,23 +117,6 @@ impl InjectedFault {
     }
 }
 
-/// The units with printers that some node other than `without` may own.
-fn readable_units(leader: &SimNode, without: Option<u64>) -> BTreeSet<String> {
-    let (_, settings) = leader.settings();
-    let nodes =
-        members(&leader.setup.disk).iter().map(|member| NodeView::of(member, true, Millis(0))).collect();
-
-    leader.setup.disk.inspect(|image| {
-        let view =
-            PlanView::read(&image.tables, &settings, nodes, Millis(wall_clock_ms())).unwrap_or_default();
-        let candidates = view.nodes.iter().filter(|node| Some(node.id.0) != without);
-        let units = candidates.flat_map(|node| view.trial_units(node.id));
-        let rows = units.filter_map(|unit| rows::unit(&image.tables, unit).ok()?);
-        // Requires two printers, because one printer of a unit may be excluded.
-        rows.filter(|row| row.devices > 1).map(|row| row.unit).collect()
-    })
-}
-
 /// Checks the rule on a healthy cluster, under the fault that the seed selects.
 pub async fn check_rule(world: &SimWorld, rng: &mut SmallRng) {
     let Some(first) = leader(world).filter(|node| node.raft_status().voters.len() >= 3) else { return };
@@ -149,15 +130,16 @@ pub async fn check_rule(world: &SimWorld, rng: &mut SmallRng) {
     let other = others[rng.random_range(0..others.len())];
     let fault = InjectedFault::new(kind, first.setup.machine, other, rng);
 
-    // Units that only the disabled node can read may stay unread, provided that the leader reports overdue work.
+    // Printers that only the disabled node can read may stay unread, provided that the leader reports overdue work.
     let disabled = fault.disabled_machine().and_then(|machine| world.setup_of(machine)).map(|setup| setup.me);
-    let all_units = readable_units(&first, None);
-    let still_readable = readable_units(&first, disabled);
+    let printers = readable_printers(world, &first.settings().1);
     let since_ms = wall_clock_ms() + REACTION_MS;
     let missing = || {
         let is_reported = leader(world).is_some_and(|node| node.meta().overdue.is_some());
-        let required = if is_reported { &still_readable } else { &all_units };
-        required.iter().find(|unit| !world.admin.has_reading_since(unit, since_ms))
+        let required = printers
+            .iter()
+            .filter(|(_, readers)| !is_reported || readers.keys().any(|node| Some(*node) != disabled));
+        required.map(|(ip, _)| *ip).find(|ip| world.admin.reader_since(*ip, since_ms).is_none())
     };
 
     // An earlier leadership handover may have started a pause, during which no other happens.
@@ -168,7 +150,7 @@ pub async fn check_rule(world: &SimWorld, rng: &mut SmallRng) {
     fault.set(world, true);
     eventually(limit_ms, || missing().is_none().then_some(())).await;
     match missing() {
-        Some(unit) => world.checks.report_violation(format!("no reading of {unit} arrives under {fault:?}")),
+        Some(ip) => world.checks.report_violation(format!("no reading of {ip} arrives under {fault:?}")),
         None => world.checks.count(kind.event()),
     }
     fault.set(world, false);

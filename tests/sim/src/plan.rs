@@ -5,9 +5,8 @@ use quire_coordinator::raft::log_retention::RETAINED_BYTES;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-/// The number of segments that settings can choose from. Each is a /28: one unit of 14 addresses, three of them
-/// printers.
-const SEGMENTS: u64 = 10;
+use crate::site::{self, LARGE_NETWORK, PASSWORD, PRINTER_HOSTS, SMALL_NETWORKS, USERS};
+
 /// The zones that the machines are in.
 pub const ZONES: [&str; 2] = ["hq", "branch"];
 
@@ -47,8 +46,8 @@ impl RunParams {
 /// Random settings for the operator to apply, as TOML.
 #[must_use]
 pub fn settings(rng: &mut SmallRng) -> String {
-    let mut segments = Vec::new();
-    for n in 1..=SEGMENTS {
+    let mut segments = vec![format!("{{ prefix = \"{LARGE_NETWORK}\" }}")];
+    for n in 1..=SMALL_NETWORKS {
         if rng.random_range(0..10) < 7 {
             // A segment always has the same zone, because one prefix in two zones would be two networks.
             let zone = match n % 4 {
@@ -56,29 +55,31 @@ pub fn settings(rng: &mut SmallRng) -> String {
                 1 => ", zone = \"branch\"",
                 _ => "",
             };
-            segments.push(format!("{{ prefix = \"10.{n}.0.0/28\"{zone} }}"));
+            segments.push(format!("{{ prefix = \"{}\"{zone} }}", site::small_network(n)));
         }
     }
 
-    let excluded_segment = rng.random_range(1..=SEGMENTS);
-    let excluded_printer = [3, 7, 11][rng.random_range(0..3)];
-    let rate = rng.random_range(20..200);
+    let excluded_segment = rng.random_range(1..=SMALL_NETWORKS);
+    let excluded_printer = PRINTER_HOSTS[rng.random_range(0..PRINTER_HOSTS.len())];
+    let mut exclude: Vec<String> = site::unsearched_parts().iter().map(ToString::to_string).collect();
+    exclude.push(format!("10.{excluded_segment}.0.{excluded_printer}"));
+
+    let rate = rng.random_range(100..500);
     let read_interval = rng.random_range(20..90);
 
     format!(
-        "[discovery]\nsegments = [{}]\nexclude = [\"10.{excluded_segment}.0.{excluded_printer}\"]\nrate = {rate}\n\n\
-         [metering]\nevery = \"{read_interval}s\"\n\n\
-         [[snmp]]\nversion = \"2c\"\ncommunity = \"public\"\n\n{}{}\n[upstream]\nmode = \"service\"\n",
+        "[discovery]\nsegments = [{}]\nexclude = {exclude:?}\nrate = {rate}\n\n\
+         [metering]\nevery = \"{read_interval}s\"\n\n[http]\nports = []\nchromium = false\n\n\
+         [[snmp]]\nversion = \"2c\"\ncommunity = \"public\"\n\n{}\n[upstream]\nmode = \"service\"\n",
         segments.join(", "),
-        user_section(0),
-        user_section(1),
+        USERS.map(user_section).concat(),
     )
 }
 
-fn user_section(number: u32) -> String {
+fn user_section(user: &str) -> String {
     format!(
-        "[[snmp]]\nversion = \"3\"\nuser = \"user{number}\"\nauth = \"sha256\"\nauth_pass = \"correct horse\"\n\
-         priv = \"aes\"\npriv_pass = \"battery staple\"\npermission = \"granted by the simulation\"\n\n"
+        "[[snmp]]\nversion = \"3\"\nuser = \"{user}\"\nauth = \"sha\"\nauth_pass = \"{PASSWORD}\"\n\
+         permission = \"granted by the simulation\"\n\n"
     )
 }
 

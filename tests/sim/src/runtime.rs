@@ -20,6 +20,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use openraft::Instant;
+use quire_cluster::clock::{self, VirtualRuntime};
 use quire_coordinator::raft::timing::{DEFAULT_BEAT_MS, clamp_beat_ms};
 use quire_proto::id::Millis;
 use rand::rngs::SmallRng;
@@ -76,6 +77,7 @@ pub fn block_on<T: Send + 'static>(seed: u64, future: impl Future<Output = T> + 
         timers_created: 0,
     };
     EXECUTOR.with(|executor| *executor.borrow_mut() = Some(new_executor));
+    clock::set_virtual_runtime(&CurrentProcess);
 
     let result = Arc::new(Mutex::new(None));
     let result_slot = Arc::clone(&result);
@@ -291,6 +293,27 @@ pub fn monotonic_ms() -> Millis {
 }
 
 type BoxedFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// Gives the node's own code the clocks and tasks of the calling process.
+struct CurrentProcess;
+
+impl VirtualRuntime for CurrentProcess {
+    fn wall_time(&self) -> Millis {
+        Millis(wall_clock_ms())
+    }
+
+    fn uptime(&self) -> Duration {
+        monotonic()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxedFuture {
+        Box::pin(sleep(duration))
+    }
+
+    fn spawn(&self, task: BoxedFuture) {
+        spawn(task);
+    }
+}
 
 struct Task {
     process: Option<Arc<SimProcess>>,

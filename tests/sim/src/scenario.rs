@@ -1,5 +1,5 @@
 //! The course of one run. A cluster is formed, works, suffers random faults of every kind, is healed, and
-//! must then converge, before and after one lasting partial fault.
+//! must then converge. It must find and read every printer, also during one lasting partial fault.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -7,8 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ipnet::IpNet;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use quire_coordinator::planner::{self, UnitSpec};
+use quire_coordinator::raft::timing::{MAX_BEAT_MS, max_silence_ms};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
@@ -19,6 +21,7 @@ use quire_proto::store::{AuditRow, CreateToken, Enroll, Join, Member, PutSetting
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use super::checks::readers;
 use super::disk::{DiskImage, SimDisk};
 use super::node::upstream::identity;
 use super::node::{NodeSetup, SimNode, member, members};
@@ -34,9 +37,7 @@ const OWNERSHIP_DEADLINE: Duration = Duration::from_secs(20);
 /// leader misses the lost voter after 7.5 s, and replaces it a minute later. With the commits in between,
 /// that is 90 s.
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(faults::VOTER_REPLACED_MS);
-/// Time for the work in progress to reach the Web Admin once no more is started. A node may run four sweeps
-/// of 25 packets and 16 reads of three. With six machines in a zone of 20 packets a second, 148 packets take
-/// 45 s, and the upload two more.
+/// Time for the spools to reach the Web Admin once the collectors have stopped.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(50);
 const CONVERGE_TIMEOUT: Duration = SETTLE_TIMEOUT.saturating_add(DELIVERY_TIMEOUT);
 /// Extra entries that a log may hold at the end: those of a quiet cluster in the two minutes for which the log is
@@ -57,6 +58,10 @@ pub async fn run(world: SimWorld) {
     while world.in_use().len() < world.params.machines && world.checks.violation().is_none() {
         join(&world).await;
     }
+    // The other runs begin with the previous cluster version.
+    if rng.random_range(0..4) > 0 {
+        faults::upgrade(&world, &mut rng).await;
+    }
     apply_settings(&world, plan::settings(&mut rng)).await;
     sleep_ms(20_000).await;
 
@@ -66,6 +71,10 @@ pub async fn run(world: SimWorld) {
 
 /// Injects faults with random pauses for the planned time, and until there has been one per minute.
 async fn inject_faults(world: &SimWorld, rng: &mut SmallRng) {
+    if world.params.seconds == 0 {
+        return faults::inject_next(world, rng).await;
+    }
+
     let end = elapsed() + Duration::from_secs(world.params.seconds);
     // A short run may draw only operator actions, which are not faults.
     let lacks_faults =
@@ -214,12 +223,16 @@ pub async fn eventually<T>(within_ms: u64, mut find: impl FnMut() -> Option<T>) 
 /// Checks unit ownership once a second. A damped handover may come late, so a problem must show twice in a row.
 async fn monitor_ownership(world: SimWorld) {
     let mut last_problem = None;
+    let mut slow_at = Duration::ZERO;
     loop {
         sleep_ms(1_000).await;
         let problem_before = last_problem.take();
 
-        if world.time_undisturbed() < OWNERSHIP_DEADLINE
-            || world.is_quiet()
+        if has_slow_election_timeout(&world) {
+            slow_at = elapsed();
+        }
+        if world.time_undisturbed().min(elapsed() - slow_at) < OWNERSHIP_DEADLINE
+            || world.quiet.is_cancelled()
             || world.has_degraded_machine()
             || !world.net.is_lossless()
         {
@@ -234,6 +247,13 @@ async fn monitor_ownership(world: SimWorld) {
             }
         }
     }
+}
+
+/// Whether nobody leads, and a node may still be waiting for a timeout that slow disks have stretched.
+fn has_slow_election_timeout(world: &SimWorld) -> bool {
+    let beat_ms = world.nodes().iter().map(|node| node.process.beat_ms()).max().unwrap_or(0);
+    let timeout = Duration::from_millis(max_silence_ms(beat_ms));
+    beat_ms > MAX_BEAT_MS && world.time_undisturbed() < timeout && leader(world).is_none()
 }
 
 /// A group of healthy processes that all reach each other and include a majority of the voters. If there are
@@ -283,7 +303,10 @@ fn ownership_problem(world: &SimWorld, group: &[Arc<SimNode>]) -> Option<String>
     let reaches = disk.inspect(|image| rows::reaches(&image.tables)).unwrap_or_default();
 
     for (unit, spec) in planner::units(&settings) {
-        let Some(row) = units.iter().find(|row| row.unit == unit.as_str()) else {
+        // A range without a row of its own belongs to its block.
+        let contains_unit =
+            |row: &&UnitRow| row.prefix.parse().is_ok_and(|prefix: IpNet| prefix.contains(&spec.prefix));
+        let Some(row) = units.iter().filter(contains_unit).min_by_key(|row| row.block.is_some()) else {
             return Some(format!("unit {unit} is in nobody's plan"));
         };
 
@@ -335,13 +358,17 @@ async fn heal_and_check(world: &SimWorld, rng: &mut SmallRng) {
 
     world.checks.log(|| "everything is mended".to_owned());
     faults::heal_all(world).await;
+    faults::upgrade(world, rng).await;
     let converged = || pending_work(world, false).is_none().then_some(());
     if eventually(faults::VOTER_REPLACED_MS, converged).await.is_none() {
         let pending = pending_work(world, false);
         return world.checks.report_violation(format!("not whole after everything was mended: {pending:?}"));
     }
 
-    partial::check_rule(world, rng).await;
+    readers::check_rule(world, rng).await;
+    if world.checks.violation().is_none() {
+        partial::check_rule(world, rng).await;
+    }
     drain_and_check(world).await;
 }
 
@@ -349,21 +376,13 @@ async fn heal_and_check(world: &SimWorld, rng: &mut SmallRng) {
 async fn drain_and_check(world: &SimWorld) {
     let deadline = elapsed() + CONVERGE_TIMEOUT;
     let mut last_reason = String::new();
-    let mut quiet_at = None;
 
     while elapsed() < deadline && world.checks.violation().is_none() {
         sleep_ms(500).await;
-        match pending_work(world, quiet_at.is_some()) {
+        match pending_work(world, world.quiet.is_cancelled()) {
             Some(reason) => last_reason = reason,
-            None if quiet_at.is_none() => {
-                quiet_at = Some(elapsed());
-                world.set_quiet();
-                last_reason = "traffic ends".to_owned();
-            }
-            None if quiet_at.is_some_and(|at| elapsed() - at > DELIVERY_TIMEOUT) => {
-                return check_final_state(world);
-            }
-            None => {}
+            None if world.quiet.is_cancelled() => return check_final_state(world),
+            None => world.quiet.cancel(),
         }
     }
 
@@ -390,6 +409,9 @@ fn pending_work(world: &SimWorld, needs_empty_queues: bool) -> Option<String> {
     }
     if let Some(problem) = ownership_problem(world, &nodes) {
         return Some(problem);
+    }
+    if leader.meta().cluster_version < quire_proto::CLUSTER_VERSION {
+        return Some("the cluster version is not raised".to_owned());
     }
     if leader.link.borrow().state != "connected" {
         return Some("the leader has no link".to_owned());
@@ -429,12 +451,8 @@ fn voter_problem(leader: &SimNode, nodes: &[Arc<SimNode>]) -> Option<String> {
 
 /// Describes a spool or an outbox that is not empty.
 fn backlog(leader: &SimNode, nodes: &[Arc<SimNode>]) -> Option<String> {
-    if let Some(node) = nodes.iter().find(|node| node.spool.waiting() > 0) {
-        return Some(format!(
-            "node {} has {} observations in its spool",
-            node.setup.me,
-            node.spool.waiting()
-        ));
+    if let Some(node) = nodes.iter().find(|node| !node.spool.is_empty()) {
+        return Some(format!("node {} has {} observations in its spool", node.setup.me, node.spool.len()));
     }
 
     let pending = rows::outbox_pending(&leader.meta());

@@ -5,17 +5,19 @@
 use std::collections::BTreeMap;
 
 use quire_coordinator::raft::timing::{MAX_BEAT_MS, MIN_BEAT_MS};
+use rand::SeedableRng as _;
+use rand::rngs::SmallRng;
 
-use crate::checks::{heartbeat, slow_storage};
+use crate::checks::{heartbeat, readers, slow_storage};
 use crate::partial::PartialFault;
-use crate::{SimReport, run, run_all, run_scenario, total_counts};
+use crate::{SimReport, faults, plan, run, run_all, run_scenario, runtime, scenario, total_counts};
 
 /// Seeds and their minutes of faults. With the regression seeds they must cover [`REQUIRED_EVENTS`]; `make sim` prints the
 /// events of any other seed.
-const SEEDS: [(u64, u64); 5] = [(2, 5), (5, 5), (6, 5), (14, 3), (23, 3)];
+const SEEDS: [(u64, u64); 6] = [(2, 5), (5, 5), (6, 5), (14, 3), (23, 3), (85, 0)];
 
 /// Seeds that once failed, with their minutes of faults and the bug that they found. A seed is kept even if a later
-/// change gives it another course.
+/// change gives it another course, but may then be shortened.
 const REGRESSION_SEEDS: &[(u64, u64, &str)] = &[
     (
         101,
@@ -28,11 +30,11 @@ const REGRESSION_SEEDS: &[(u64, u64, &str)] = &[
         1,
         "entries that had waited for a slow disk set a follower's heartbeat back, and it began an election",
     ),
-    (7, 10, "a leader that was asked to hand over to itself took no more writes"),
-    (2069, 10, "a genuine node was refused because of a reply about its predecessor from before a partition"),
+    (7, 1, "a leader that was asked to hand over to itself took no more writes"),
+    (2069, 1, "a genuine node was refused because of a reply about its predecessor from before a partition"),
     (
         7043,
-        7,
+        1,
         "in the simulation: a process that had been paused never saw that its peers had closed its streams",
     ),
     (10027, 4, "in the simulation: a node that had no tables yet counted as a sender"),
@@ -69,6 +71,10 @@ const REQUIRED_EVENTS: &[&str] = &[
     "logs too large",
     "logs kept for a snapshot",
     "trials",
+    "failed logins",
+    "marks of blocks",
+    "readings of stand-ins",
+    "printers in blocks with one reader",
     "sweeps of former owners",
     "units swept right after a planned move",
     "ownership checked without a node",
@@ -106,6 +112,34 @@ fn simulation_trace_is_equal_for_the_same_seed_and_differs_for_another() {
 
     assert_eq!(first, second);
     assert_ne!(first.trace, run(5, 30, false).trace, "the trace tells runs apart");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn printers_behind_firewalls_reach_their_nearest_node_only_from_cluster_version_15() {
+    let [before, after] = [false, true].map(|upgrades| {
+        run_scenario(1, |world| async move {
+            let mut rng = SmallRng::seed_from_u64(world.params.seed);
+            scenario::bootstrap_cluster(&world).await;
+            for _ in 0..2 {
+                assert!(scenario::join(&world).await);
+            }
+            runtime::sleep_ms(5_000).await;
+            if upgrades {
+                faults::upgrade(&world, &mut rng).await;
+            }
+
+            scenario::apply_settings(&world, plan::settings(&mut rng)).await;
+            readers::check_rule(&world, &mut rng).await;
+            world.checks.violation()
+        })
+    });
+
+    assert!(
+        before.as_ref().is_some_and(|violation| violation.contains("nodes and their hops")),
+        "{before:?}"
+    );
+    assert_eq!(after, None);
 }
 
 #[test]

@@ -1,13 +1,12 @@
-//! The simulated environment: machines with their disks, the starting and stopping of processes, and the
-//! printers.
+//! The simulated environment: machines with their disks, and the starting and stopping of processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quire_proto::reading::{Counters, Facts, Reading, Via};
 use rand::RngExt as _;
+use tokio_util::sync::CancellationToken;
 
 use super::checks::Checks;
 use super::disk::{DiskImage, SimDisk};
@@ -17,6 +16,7 @@ use super::node::upstream::SimAdmin;
 use super::node::{NodeSetup, SimNode};
 use super::plan::RunParams;
 use super::runtime::{SimProcess, elapsed, fork_rng, lock, pick, sleep_ms, spawn_in};
+use super::site::SimSite;
 
 /// The whole environment; clones share it.
 #[derive(Clone)]
@@ -25,6 +25,9 @@ pub struct SimWorld {
     pub net: SimNetwork,
     pub params: Arc<RunParams>,
     pub admin: SimAdmin,
+    pub site: Arc<SimSite>,
+    /// Cancelled when the run is about to end, which stops the collectors.
+    pub quiet: CancellationToken,
     inner: Arc<Mutex<Inner>>,
 }
 
@@ -35,8 +38,6 @@ struct Inner {
     serial: u64,
     /// When a fault last began or was healed.
     disturbed_at: Duration,
-    /// The run is about to end, so nodes start no more reads or sweeps.
-    quiet: bool,
 }
 
 struct Host {
@@ -59,6 +60,8 @@ impl SimWorld {
             admin: SimAdmin::new(checks.clone()),
             checks,
             net,
+            site: Arc::new(SimSite::new(params.seed)),
+            quiet: CancellationToken::new(),
             params: Arc::new(params),
             inner: Arc::default(),
         }
@@ -73,17 +76,6 @@ impl SimWorld {
     #[must_use]
     pub fn time_undisturbed(&self) -> Duration {
         elapsed().saturating_sub(lock(&self.inner).disturbed_at)
-    }
-
-    /// Stops the nodes from starting reads and sweeps.
-    pub fn set_quiet(&self) {
-        lock(&self.inner).quiet = true;
-    }
-
-    /// Whether [`SimWorld::set_quiet`] was called.
-    #[must_use]
-    pub fn is_quiet(&self) -> bool {
-        lock(&self.inner).quiet
     }
 
     /// Adds a machine with a data directory, but does not start it.
@@ -344,40 +336,4 @@ impl SimWorld {
         machines.iter().for_each(|machine| self.stop(*machine, false));
         lock(&self.inner).machines.clear();
     }
-}
-
-/// A simulated printer. Its identity is fixed, and its page count grows with time.
-#[derive(Clone, Debug)]
-pub struct SimPrinter {
-    pub serial: String,
-    /// The number of the only SNMPv3 user that it accepts; `None` if it answers to the community.
-    pub user: Option<u32>,
-}
-
-/// The printer at an address, if any. Three of every sixteen addresses have one.
-#[must_use]
-pub fn printer(address: std::net::IpAddr) -> Option<SimPrinter> {
-    let std::net::IpAddr::V4(ip) = address else { return None };
-    let [_, net, _, host] = ip.octets();
-    let user = match host % 16 {
-        3 | 7 => None,
-        11 => Some(u32::from(net) % 2),
-        _ => return None,
-    };
-    Some(SimPrinter { serial: format!("SIM{net:03}{host:03}"), user })
-}
-
-/// A printer's reading at the current time.
-#[must_use]
-pub fn reading(printer: &SimPrinter) -> Reading {
-    let via = if printer.user.is_some() { Via::SnmpV3 } else { Via::SnmpV2c };
-    let mut reading = Reading { via: vec![via], ..Reading::default() };
-    *reading.facts = Facts {
-        vendor: Some("Simulated".to_owned()),
-        serial: Some(printer.serial.clone()),
-        ..Facts::default()
-    };
-    reading.counters = Counters { total: Some(1_000 + elapsed().as_secs() / 7), ..Counters::default() };
-    reading.sources.insert("serial".to_owned(), "1.3.6.1.2.1.43.5.1.1.17.1".to_owned());
-    reading
 }

@@ -45,7 +45,8 @@ impl StaleSweeps {
             record.observations.into_iter().filter_map(|stored| Observation::decode(stored).ok())
         {
             let Some(row) = unit_row(tables, &observation.unit) else { continue };
-            if row.node == record.node && row.epoch == observation.epoch {
+            // Other nodes take turns at the sweeps, under the owner's epoch.
+            if row.epoch == observation.epoch {
                 current.push(observation.unit);
             } else if matches!(observation.what, Some(What::Sweep(_))) {
                 stale.insert(observation.unit, row);

@@ -4,15 +4,18 @@
 //! only observes, and never influences a process. Each invariant is one `check_` function, and the first violation
 //! ends the run.
 //!
-//! The submodule `fence` checks that sweeps under an old epoch have no effect. `heartbeat` and `slow_storage` are
-//! fixed scenarios, which check that Raft's timing follows the speed of the disks.
+//! The submodule `fence` checks that sweeps under an old epoch have no effect, and `readers` that the nearest node
+//! reads each printer. `heartbeat` and `slow_storage` are fixed scenarios, which check that Raft's timing follows the
+//! speed of the disks.
 
 pub mod fence;
 pub mod heartbeat;
+pub mod readers;
 pub mod slow_storage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -20,11 +23,11 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use prost::Message as _;
 use quire_node::sim::Handover;
-use quire_proto::id::{NodeId, reading_id};
+use quire_proto::id::{NodeId, UnitId, reading_id};
 use quire_proto::store::command::Kind;
 use quire_proto::store::observation::What;
 use quire_proto::store::outcome::Result as Answer;
-use quire_proto::store::{Command, Grant, Observation, Plan, Record};
+use quire_proto::store::{Command, Grant, Observation, Plan, Record, Trial};
 
 use super::node::raft::{SimEntry, SimOutcome, digest, entry_digest};
 use super::runtime::{elapsed, lock};
@@ -32,9 +35,8 @@ use super::runtime::{elapsed, lock};
 /// The cluster's id in every run.
 pub const CLUSTER_ID: &[u8; 16] = b"simulated-quire!";
 
-/// The packets that a node may send in a second beyond its share. The three packets of a read go out together,
-/// before the pause that accounts for them. The pause after the previous read may also have ended early, because
-/// the share has grown.
+/// The packets that a node may send in a second beyond its share. The engine runs slightly ahead of the even pace, and
+/// may do so again when its share changes.
 const BURST: f64 = 6.0;
 /// How long a reported share counts. A process reports its share twice a second.
 const SHARE_TTL: Duration = Duration::from_secs(1);
@@ -62,8 +64,6 @@ struct Ledger {
     table_digests: BTreeMap<u64, u64>,
     /// Committed grants by unit and epoch.
     grants: BTreeMap<(String, u64), GrantRecord>,
-    /// Running sweeps, by the number in their [`SweepGuard`].
-    sweeps: BTreeMap<u64, RunningSweep>,
     /// The sequence number of each node's last committed observation.
     recorded_through: BTreeMap<u64, u64>,
     /// The digest of each committed observation, by node and sequence number.
@@ -72,15 +72,15 @@ struct Ledger {
     readings: BTreeMap<String, Option<u64>>,
     /// The node of each committed claim, by epoch.
     claims: BTreeMap<u64, u64>,
-    /// The node that made each attempt with an SNMPv3 user.
-    user_attempts: BTreeMap<UserAttempt, u64>,
+    /// The committed attempts with SNMPv3 users, and whether a printer has refused each.
+    user_attempts: BTreeMap<UserAttempt, bool>,
     zones: BTreeMap<String, ZoneRate>,
 }
 
 /// An attempt with one SNMPv3 user at one address in one sweep.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct UserAttempt {
-    address: String,
+    address: Ipv4Addr,
     sweep_started_at_ms: u64,
     settings_index: u64,
     user: u32,
@@ -123,7 +123,8 @@ impl ZoneRate {
         self.shares.retain(|_, report| now.saturating_sub(report.at) < SHARE_TTL);
 
         let sum: f64 = self.shares.values().map(|report| report.share).sum();
-        if sum > 1.0 + 1e-9 {
+        // The engine's interval is rounded to nanoseconds.
+        if sum > 1.0 + 1e-5 {
             self.overshared_since.get_or_insert(now);
         } else {
             self.overshared_since = None;
@@ -137,25 +138,14 @@ struct GrantRecord {
     node: u64,
     hand_over: bool,
     at: Duration,
+    /// The node has swept under this grant before the handover timed out.
+    is_taken_over: bool,
 }
 
-struct RunningSweep {
-    unit: String,
-    epoch: u64,
-    node: u64,
-    since: Duration,
-}
-
-/// Marks a sweep as running until it is dropped.
-pub struct SweepGuard {
-    checks: Checks,
-    number: u64,
-}
-
-impl Drop for SweepGuard {
-    fn drop(&mut self) {
-        lock(&self.checks.0).sweeps.remove(&self.number);
-    }
+/// The digest of an observation without its time, which the spool corrects when a late clock is set right.
+fn content_digest(stored: &Bytes) -> u64 {
+    let observation = Observation::decode(stored.clone()).unwrap_or_default();
+    digest(&Observation { at_ms: 0, ..observation }.encode_to_vec())
 }
 
 impl Checks {
@@ -291,6 +281,10 @@ impl Checks {
         let refused = matches!(outcome.0.result, Some(Answer::Rejected(_)));
         self.count(if refused { "commands refused" } else { "commands done" });
 
+        if !matches!(command.kind, Some(Kind::Record(_) | Kind::Claim(_))) {
+            self.log(|| format!("{index}: {:?}: {:?}", command.kind, outcome.0.result));
+        }
+
         match command.kind {
             Some(Kind::Plan(plan)) if !refused => self.on_plan(index, &plan),
             Some(Kind::Record(record)) => self.on_record(&record),
@@ -299,6 +293,8 @@ impl Checks {
                     self.check_claim(epoch, claim.node);
                 }
             }
+            Some(Kind::Trial(trial)) if !refused => self.on_trial(&trial),
+            Some(Kind::Release(_)) if !refused => self.count("units let go of"),
             Some(Kind::PutSettings(_)) => self.count("settings"),
             Some(Kind::Upgrade(_)) if !refused => self.count("cluster versions raised"),
             _ => {}
@@ -333,7 +329,7 @@ impl Checks {
     fn check_single_owner(&self, grant: &Grant, epoch: u64) {
         let unit = &grant.unit;
         let node = grant.node;
-        let granted = GrantRecord { node, hand_over: grant.hand_over, at: elapsed() };
+        let granted = GrantRecord { node, hand_over: grant.hand_over, at: elapsed(), is_taken_over: false };
         let before = lock(&self.0).grants.entry((unit.clone(), epoch)).or_insert(granted).node;
 
         self.require(before == node, || {
@@ -341,41 +337,59 @@ impl Checks {
         });
     }
 
-    /// Records that a node starts to sweep a unit.
-    #[must_use]
-    pub fn begin_sweep(&self, unit: &str, epoch: u64, node: u64) -> SweepGuard {
-        self.check_former_sweep_ended(unit, epoch, node);
+    /// Checks an observation that a node puts into its spool.
+    pub fn on_spooled(&self, node: u64, observation: &Observation) {
+        let Observation { unit, epoch, address, what, .. } = observation;
+        self.log(|| match what {
+            Some(What::Reading(_)) => format!("node {node} reads {address} under {epoch}"),
+            _ => format!("node {node} reports for {unit} under {epoch}: {address} {what:?}"),
+        });
 
-        let mut ledger = lock(&self.0);
-        let number = ledger.sweeps.keys().next_back().map_or(0, |last| last + 1);
-        ledger.sweeps.insert(number, RunningSweep { unit: unit.to_owned(), epoch, node, since: elapsed() });
-        drop(ledger);
-        SweepGuard { checks: self.clone(), number }
+        match what {
+            Some(What::Sweep(_)) => self.check_sweeps_do_not_overlap(unit, *epoch, node),
+            Some(What::Block(_)) => self.count("marks of blocks"),
+            Some(What::Reading(_)) if *epoch == 0 => self.count("readings of stand-ins"),
+            Some(What::Reading(_)) => self.count("readings made"),
+            _ => {}
+        }
     }
 
     /// A node that gets a unit from a live owner starts only after that owner's sweep has ended, or after the handover
-    /// timeout. A sweep that the former owner began after the grant does not count, because that node had not yet
-    /// learned of the move.
-    fn check_former_sweep_ended(&self, unit: &str, epoch: u64, node: u64) {
-        let ledger = lock(&self.0);
+    /// timeout. So once the new owner has made progress in time, the former one makes none.
+    fn check_sweeps_do_not_overlap(&self, unit: &str, epoch: u64, node: u64) {
+        let mut ledger = lock(&self.0);
         let key = |epoch| (unit.to_owned(), epoch);
-        let Some(granted) = ledger.grants.get(&key(epoch)).copied() else { return };
-        if !granted.hand_over || elapsed() >= granted.at + Handover::TIMEOUT {
-            return;
-        }
+        let mut grants = ledger.grants.range_mut(key(epoch)..key(u64::MAX)).map(|(_, grant)| grant);
+        let Some(own) = grants.next().filter(|grant| grant.node == node) else { return };
 
-        let former_epoch =
-            ledger.grants.range(key(0)..key(epoch)).next_back().map(|((_, former), _)| *former);
-        let predates_move =
-            |sweep: &&RunningSweep| Some(sweep.epoch) == former_epoch && sweep.since < granted.at;
-        let mut others = ledger.sweeps.values().filter(|sweep| sweep.unit == unit && sweep.node != node);
-        let other = others.find(predates_move).map(|sweep| sweep.node);
+        let is_in_time = own.hand_over && elapsed() < own.at + Handover::TIMEOUT;
+        let takes_over = is_in_time && !std::mem::replace(&mut own.is_taken_over, true);
+        let other =
+            grants.next().filter(|next| next.is_taken_over && next.node != node).map(|next| next.node);
         drop(ledger);
 
-        self.count("units swept right after a planned move");
+        if takes_over {
+            self.count("units swept right after a planned move");
+        }
         self.require(other.is_none(), || {
-            format!("node {node} sweeps unit {unit} under {epoch}, and node {other:?} has not let go of it")
+            format!("node {other:?} sweeps unit {unit}, and node {node} has not let go of it")
         });
+    }
+
+    fn on_trial(&self, trial: &Trial) {
+        let prefix = trial.unit.parse().ok().and_then(|unit: UnitId| unit.prefix());
+        let Some(IpAddr::V4(first)) = prefix.map(|prefix| prefix.network()) else { return };
+
+        for tried in &trial.tried {
+            self.count("trials");
+            let attempt = UserAttempt {
+                address: Ipv4Addr::from_bits(first.to_bits() + tried.address),
+                sweep_started_at_ms: trial.started_at_ms,
+                settings_index: trial.settings_index,
+                user: tried.users.saturating_sub(1),
+            };
+            lock(&self.0).user_attempts.entry(attempt).or_default();
+        }
     }
 
     /// Adds the new observations of a committed record to the ledger.
@@ -390,7 +404,7 @@ impl Checks {
 
             *through = observation.seq;
 
-            ledger.observations.insert((record.node, observation.seq), digest(stored));
+            ledger.observations.insert((record.node, observation.seq), content_digest(stored));
             if let Some(lines) = &mut ledger.lines {
                 lines.push(format!(
                     "{:9.3} node {} has recorded {}",
@@ -415,7 +429,7 @@ impl Checks {
 
         let committed = lock(&self.0).observations.get(&(node, seq)).copied();
 
-        self.require(committed == Some(digest(stored)), || match committed {
+        self.require(committed == Some(content_digest(stored)), || match committed {
             None => format!("node {node} forgets observation {seq}, which is not committed"),
             Some(_) => format!(
                 "node {node} forgets observation {seq}, but another one was committed under that number"
@@ -487,40 +501,32 @@ impl Checks {
     }
 
     /// An SNMPv3 user is tried at most once per device and sweep, even if the unit moves, because devices lock
-    /// users out.
-    pub fn check_user_tried_once(
-        &self,
-        address: &str,
-        sweep_started_at_ms: u64,
-        settings_index: u64,
-        user: u32,
-        node: u64,
-    ) {
-        self.count("trials");
-        let sweep = (sweep_started_at_ms, settings_index);
-        self.log(|| format!("node {node} tries user {user} at {address} in the sweep {sweep:?}"));
+    /// users out. So each failed login uses up one committed attempt.
+    pub fn check_failed_login(&self, node: u64, address: Ipv4Addr, user: u32) {
+        self.count("failed logins");
+        self.log(|| format!("{address} refuses user {user} of node {node}"));
 
-        let attempt = UserAttempt { address: address.to_owned(), sweep_started_at_ms, settings_index, user };
-        let before = lock(&self.0).user_attempts.insert(attempt, node);
-        self.require(before.is_none(), || {
-            format!(
-                "node {node} tries user {user} at {address} again in the sweep of {sweep_started_at_ms}: \
-                 node {before:?} did"
-            )
-        });
+        let is_allowed = lock(&self.0)
+            .user_attempts
+            .iter_mut()
+            .filter(|(attempt, _)| attempt.address == address && attempt.user == user)
+            .any(|(_, is_used)| !std::mem::replace(is_used, true));
+        self.require(is_allowed, || format!("node {node} tries user {user} at {address} again in one sweep"));
     }
 
-    /// No packet goes to an address that the sender's own settings have excluded for more than a second.
-    pub fn check_not_excluded(&self, node: u64, address: &str, excluded: bool) {
-        self.require(!excluded, || format!("node {node} sends to {address}, which is excluded"));
+    /// No packet goes to an address that the sender's own settings have forbidden for more than a second.
+    pub fn check_may_contact(&self, node: u64, address: IpAddr, is_allowed: bool) {
+        self.require(is_allowed, || {
+            format!("node {node} sends to {address}, which is excluded or in another zone")
+        });
     }
 
     /// In one second, the nodes of a zone send at most its rate plus one burst each. While their shares add up to
     /// more than 1, which [`Checks::check_rate_shares`] allows for a few seconds, the limit grows in proportion.
-    pub fn check_packet_rate(&self, zone_name: &str, node: u64, share: f64, packets: u32, rate: u32) {
+    pub fn check_packet_rate(&self, zone_name: &str, node: u64, share: f64, rate: u32) {
         let number = elapsed().as_secs();
         let mut ledger = lock(&self.0);
-        *ledger.counts.entry("packets").or_default() += u64::from(packets);
+        *ledger.counts.entry("packets").or_default() += 1;
 
         let zone = ledger.zones.entry(zone_name.to_owned()).or_default();
         let share_sum = zone.report_share(node, share);
@@ -530,7 +536,7 @@ impl Checks {
 
         let second = &mut zone.second;
         second.senders.insert(node);
-        second.packets += packets;
+        second.packets += 1;
         second.max_rate = second.max_rate.max(rate);
         second.max_share_sum = second.max_share_sum.max(share_sum);
 
@@ -596,18 +602,15 @@ mod tests {
         block_on(1, async move {
             let grant = |node, hand_over| Grant { unit: "u".into(), node, hand_over, ..Grant::default() };
             observer.check_single_owner(&grant(1, false), 5);
-            let former = observer.begin_sweep("u", 5, 1);
+            observer.check_sweeps_do_not_overlap("u", 5, 1);
 
             sleep_ms(100).await;
             observer.check_single_owner(&grant(2, true), 9);
             sleep_ms(100).await;
-            let _still_running = if former_owner_stops {
-                drop(former);
-                None
-            } else {
-                Some(former)
-            };
-            drop(observer.begin_sweep("u", 9, 2));
+            observer.check_sweeps_do_not_overlap("u", 9, 2);
+            if !former_owner_stops {
+                observer.check_sweeps_do_not_overlap("u", 5, 1);
+            }
         });
 
         checks.violation()
@@ -655,8 +658,8 @@ mod tests {
         block_on(1, async move {
             for _ in 0..3 {
                 for _ in 0..packets {
-                    observer.check_packet_rate("hq", 1, shares[0], 1, 100);
-                    observer.check_packet_rate("hq", 2, shares[1], 1, 100);
+                    observer.check_packet_rate("hq", 1, shares[0], 100);
+                    observer.check_packet_rate("hq", 2, shares[1], 100);
                 }
                 sleep_ms(1_000).await;
             }

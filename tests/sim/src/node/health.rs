@@ -55,8 +55,11 @@ impl SimNode {
 
     /// Drops the observations up to `through`, which are committed, and returns the next ones as a command.
     pub(super) fn next_results(&self, through: u64) -> SimReply {
-        self.spool.trim(through, self.setup.genuine.then_some(&self.checks));
-        let observations = self.spool.page(MAX_PULLED_OBSERVATIONS);
+        let observations = self
+            .spool
+            .trim(through)
+            .and_then(|()| self.spool.peek(MAX_PULLED_OBSERVATIONS))
+            .unwrap_or_default();
         if observations.is_empty() {
             return SimReply::Done;
         }
@@ -106,7 +109,7 @@ impl HealthHost for SimNode {
             beat_ms: beat_ms(),
             commit_delay_ms: self.timing.commit_delay_ms(),
             has_slow_disks: self.timing.has_slow_disks(),
-            spool_head: self.setup.disk.inspect(|image| image.spool.keys().next().copied()),
+            spool_head: self.spool.head(),
             has_unusable_settings: self.has_unusable_settings.load(Ordering::Relaxed),
         }
     }

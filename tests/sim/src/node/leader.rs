@@ -16,7 +16,6 @@ use quire_proto::id::{Epoch, Millis, NodeId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Member, Outcome};
 
-use super::propose::SimProposeError;
 use super::{SimNode, peer_of};
 use crate::runtime::{monotonic, wall_clock_ms};
 
@@ -103,11 +102,7 @@ impl LeaderHost for SimNode {
     }
 
     async fn commit(&self, command: Kind) -> Result<Outcome, ProposeError> {
-        self.propose_local("", command, LEADER_COMMIT_TIMEOUT).await.map_err(|error| match error {
-            SimProposeError::NoQuorum => ProposeError::NoQuorum,
-            SimProposeError::Unknown => ProposeError::Timeout,
-            SimProposeError::Rejected(reason) => ProposeError::Rejected(reason.into()),
-        })
+        Ok(self.propose_local("", command, LEADER_COMMIT_TIMEOUT).await?)
     }
 
     fn prepare_for_voters(&self, added: Vec<NodeId>) -> bool {

@@ -8,14 +8,14 @@
 //! mirrors.
 
 pub mod collector;
-mod collector_tasks;
 pub mod compaction;
 mod health;
 pub mod leader;
 pub mod liveness;
 pub mod propose;
 pub mod raft;
-pub mod spool;
+mod snmp;
+mod spool;
 pub mod state_machine;
 mod status;
 pub mod timing;
@@ -23,7 +23,8 @@ pub mod transport;
 pub mod upstream;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::net::IpAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
@@ -31,11 +32,11 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendError};
+use quire_cluster::Spool;
 use quire_coordinator::health::NodeHealth;
-use quire_coordinator::planner::rate_share::RateShare;
 use quire_coordinator::raft::divergence;
 use quire_coordinator::settings::Settings;
-use quire_coordinator::store::tables::MemoryTables;
+use quire_coordinator::store::tables::{MemoryTables, Table, TableRead as _};
 use quire_coordinator::store::{rows, settings_text};
 use quire_node::sim::{
     AdmissionReplies, AdmissionState, ChangeFeed, check_introduction, followed_beat_ms, raft_config,
@@ -43,16 +44,15 @@ use quire_node::sim::{
 };
 use quire_proto::cluster::attend_reply::Verdict;
 use quire_proto::cluster::{AttendReply, AttendRequest, LogId};
-use quire_proto::id::{Epoch, NodeId};
+use quire_proto::id::{ANY_ZONE, Epoch};
 use quire_proto::store::{Bootstrap, Link, Member, command::Kind};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
 use super::checks::{CLUSTER_ID, Checks};
 use super::disk::SimDisk;
 use super::net::{FollowerTiming, LeaderTiming, SimEnvelope, SimNetwork, SimReply, SimRequest};
 use super::node::compaction::SimCompaction;
 use super::node::raft::{SimPeer, SimRaft, Types};
-use super::node::spool::SimSpool;
 use super::node::state_machine::{SimLogStore, SimStateMachine};
 use super::node::timing::SimTiming;
 use super::node::transport::SimRpcClient;
@@ -97,9 +97,7 @@ pub struct SimNode {
     pub raft: SimRaft,
     /// Publishes changes of the tables.
     pub feed: ChangeFeed,
-    pub spool: SimSpool,
-    /// Notified when an observation is added to the spool.
-    pub spool_appended: Notify,
+    pub spool: Spool,
     /// Distinguishes this process from others that use the same data directory.
     pub session: Bytes,
     /// How often a process was started on this data directory.
@@ -119,29 +117,14 @@ pub struct SimNode {
     pub peers_at_start: BTreeSet<u64>,
     pub started_at: Duration,
     pub connected_peers: Mutex<BTreeMap<u64, ConnectedPeer>>,
-    /// This node's share of the zone's packet rate.
-    pub share: Mutex<RateShare>,
-    /// The number of packets sent to printers.
-    pub packets_sent: AtomicU64,
     /// What this node knows about its own and its peers' results.
     pub health: Arc<Mutex<NodeHealth>>,
     /// Set while the node cannot apply the settings. It then starts no work.
     pub has_unusable_settings: AtomicBool,
-    /// The task that holds this lock is the next to send packets.
-    last_send: tokio::sync::Mutex<LastSend>,
     leader_contact: Mutex<Option<SimLeaderContact>>,
     pub timing: SimTiming,
     pub compaction: SimCompaction,
-    /// The prefixes that get no packets, as the collector last set them.
-    pub exclude: Mutex<Vec<ipnet::IpNet>>,
     settings: Mutex<CachedSettings>,
-}
-
-/// The last packets that a node sent to a printer.
-#[derive(Default)]
-struct LastSend {
-    at: Duration,
-    packets: u32,
 }
 
 /// The last message from a leader.
@@ -157,7 +140,6 @@ struct CachedSettings {
     /// Their log index; 0 for the defaults.
     index: u64,
     settings: Arc<Settings>,
-    parsed_at: Duration,
 }
 
 /// A peer process with a liveness stream open to this one.
@@ -218,10 +200,9 @@ impl SimNode {
 
         let admission = if is_admitted { AdmissionState::Open } else { AdmissionState::Waiting };
         let node = Arc::new(SimNode {
-            spool: SimSpool::open(&setup.disk, setup.me),
+            spool: spool::open(&setup, &checks).map_err(|error| error.to_string())?,
             session: Bytes::copy_from_slice(&process.serial.to_be_bytes()),
             boot,
-            spool_appended: Notify::new(),
             held_claim: watch::Sender::new(None),
             link: watch::Sender::new(Link::default()),
             gone: watch::Sender::new(BTreeMap::new()),
@@ -231,15 +212,11 @@ impl SimNode {
             peers_at_start,
             started_at: monotonic(),
             connected_peers: Mutex::default(),
-            share: Mutex::default(),
-            packets_sent: AtomicU64::new(0),
             health,
             has_unusable_settings: AtomicBool::new(false),
-            last_send: tokio::sync::Mutex::default(),
             leader_contact: Mutex::default(),
             timing,
             compaction,
-            exclude: Mutex::default(),
             settings: Mutex::default(),
             setup,
             process,
@@ -264,9 +241,7 @@ impl SimNode {
         let node = Arc::clone(self);
         spawn(async move { run_health(&*node).await });
         spawn(upstream::run(Arc::clone(self)));
-        spawn(collector::commit_spool(Arc::clone(self)));
         spawn(collector::run(Arc::clone(self)));
-        spawn(collector::report_reach(Arc::clone(self)));
     }
 
     /// Ends the process when its Raft stops, which happens after a disk error. The supervisor then restarts it.
@@ -385,9 +360,10 @@ impl SimNode {
     fn is_removed(&self, node: u64) -> bool {
         self.setup.disk.inspect(|image| {
             let applied = image.applied.map_or(0, |id| id.index);
-            let known = rows::member(&image.tables, NodeId(node)).ok().flatten().is_some();
-            let bootstrapped = rows::meta(&image.tables).is_ok_and(|meta| !meta.cluster_id.is_empty());
-            !known && bootstrapped && applied >= node
+            let known =
+                image.tables.get(Table::Members, &rows::number_key(node)).is_ok_and(|row| row.is_some());
+            let is_bootstrapped = || rows::meta(&image.tables).is_ok_and(|meta| !meta.cluster_id.is_empty());
+            !known && is_bootstrapped() && applied >= node
         })
     }
 
@@ -486,16 +462,13 @@ impl SimNode {
 
     /// The settings in force here, with their log index.
     pub fn settings(&self) -> (u64, Arc<Settings>) {
-        let (index, toml) = self.setup.disk.inspect(|image| {
-            let meta = rows::meta(&image.tables).unwrap_or_default();
-            (meta.settings_index, settings_text::toml(&image.tables).unwrap_or_default())
-        });
+        let index = self.meta().settings_index;
 
         let mut cached = lock(&self.settings);
         if cached.index != index {
-            match Settings::parse(&toml) {
+            match Settings::parse(&settings_text::toml(&self.setup.disk).unwrap_or_default()) {
                 Ok(settings) => {
-                    *cached = CachedSettings { index, settings: Arc::new(settings), parsed_at: monotonic() };
+                    *cached = CachedSettings { index, settings: Arc::new(settings) };
                 }
                 Err(error) => self
                     .checks
@@ -505,9 +478,14 @@ impl SimNode {
         (cached.index, Arc::clone(&cached.settings))
     }
 
-    /// How long the settings have been in force here.
-    pub fn settings_age(&self) -> Duration {
-        monotonic().saturating_sub(lock(&self.settings).parsed_at)
+    /// False for an address that the settings exclude, or give to another zone.
+    pub fn may_contact(&self, settings: &Settings, ip: IpAddr) -> bool {
+        let discovery = &settings.discovery;
+        let foreign = discovery
+            .segments
+            .iter()
+            .filter(|segment| segment.zone != ANY_ZONE && segment.zone != self.setup.zone);
+        !foreign.map(|segment| &segment.prefix).chain(&discovery.exclude).any(|prefix| prefix.contains(&ip))
     }
 
     /// The index of the last applied entry.

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, RaftError};
 use prost::Message as _;
+use quire_cluster::ProposeError;
 use quire_node::sim::AdmissionState;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Command, Outcome, outcome};
@@ -32,6 +33,16 @@ pub enum SimProposeError {
     Unknown,
     /// The state machine rejected it.
     Rejected(String),
+}
+
+impl From<SimProposeError> for ProposeError {
+    fn from(error: SimProposeError) -> Self {
+        match error {
+            SimProposeError::NoQuorum => ProposeError::NoQuorum,
+            SimProposeError::Unknown => ProposeError::Timeout,
+            SimProposeError::Rejected(reason) => ProposeError::Rejected(reason.into()),
+        }
+    }
 }
 
 /// The result of one attempt to propose a command.

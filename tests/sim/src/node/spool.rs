@@ -1,91 +1,81 @@
-//! A node's spool of observations on a simulated disk; mirrors `cluster::storage::spool`.
-//!
-//! Sequence numbers are reserved on disk before they are used, so none is used twice.
+//! The simulated disk below the node's own spool. The checks see each observation come and go.
 
-use std::sync::Mutex;
+use std::io;
+use std::sync::Arc;
 
-use bytes::Bytes;
 use prost::Message as _;
+use quire_cluster::sim::{SpoolStart, SpoolStore};
+use quire_cluster::{MAX_SPOOLED_OBSERVATIONS, Spool, SpoolError};
 use quire_coordinator::store::rows;
+use quire_coordinator::version::VERSION_15;
 use quire_proto::id::NodeId;
 use quire_proto::store::Observation;
 
+use super::NodeSetup;
 use crate::checks::Checks;
-use crate::disk::SimDisk;
-use crate::runtime::lock;
+use crate::runtime::pick;
 
-/// How many sequence numbers one synced write reserves. Small, so that a run makes many reservations.
-const RESERVE: u64 = 20;
-
-/// The spool of one process.
-pub struct SimSpool {
-    disk: SimDisk,
-    me: u64,
-    state: Mutex<State>,
+/// Opens the spool of a process.
+pub(super) fn open(setup: &NodeSetup, checks: &Checks) -> Result<Spool, SpoolError> {
+    let start = SpoolStart {
+        reserved: setup.disk.inspect(|image| image.reserved),
+        committed: rows::recorded_through(&setup.disk, NodeId(setup.me)).unwrap_or_default(),
+        is_held: false,
+    };
+    let store = SimSpoolStore { setup: setup.clone(), checks: checks.clone() };
+    Spool::on_store(Arc::new(store), start, MAX_SPOOLED_OBSERVATIONS)
 }
 
-struct State {
-    /// The sequence number of the next observation.
-    next: u64,
-    /// The numbers below this one are reserved.
-    reserved: u64,
+struct SimSpoolStore {
+    setup: NodeSetup,
+    checks: Checks,
 }
 
-impl SimSpool {
-    /// Opens the spool. Numbering continues above every number that was reserved or committed before.
-    #[must_use]
-    pub fn open(disk: &SimDisk, me: u64) -> SimSpool {
-        let (reserved, committed) = disk.inspect(|image| {
-            (image.reserved, rows::recorded_through(&image.tables, NodeId(me)).unwrap_or_default())
-        });
-        let next = reserved.max(committed + 1).max(1);
-        SimSpool { disk: disk.clone(), me, state: Mutex::new(State { next, reserved: 0 }) }
+fn spool_result<T>(written: io::Result<T>) -> Result<(), SpoolError> {
+    written.map(drop).map_err(|error| SpoolError(error.to_string()))
+}
+
+impl SpoolStore for SimSpoolStore {
+    fn reserve(&self, below: u64) -> Result<(), SpoolError> {
+        spool_result(self.setup.disk.write_synced(|batch| batch.reserve(below)))
     }
 
-    /// Stores an observation. Returns false if it is lost because the disk is full.
-    pub fn append(&self, observation: Observation) -> bool {
-        let mut state = lock(&self.state);
-        let seq = state.next;
-        if seq + 1 > state.reserved {
-            let reserved = seq + 1 + RESERVE;
-            if self.disk.write_synced(|batch| batch.reserve(reserved)).is_err() {
-                return false;
+    fn insert(&self, observations: &[Observation]) -> Result<(), SpoolError> {
+        observations.iter().for_each(|observation| self.checks.on_spooled(self.setup.me, observation));
+
+        spool_result(self.setup.disk.write(|batch| {
+            for observation in observations {
+                batch.write_spool(observation.seq, Some(observation.encode_to_vec().into()));
             }
-            state.reserved = reserved;
-        }
-
-        let stored = Bytes::from(Observation { seq, ..observation }.encode_to_vec());
-        if self.disk.write(|batch| batch.write_spool(seq, Some(stored))).is_err() {
-            return false;
-        }
-
-        state.next += 1;
-        true
+        }))
     }
 
-    /// The oldest observations, encoded.
-    #[must_use]
-    pub fn page(&self, limit: usize) -> Vec<Bytes> {
-        self.disk.inspect(|image| image.spool.values().take(limit).cloned().collect())
-    }
-
-    /// Removes the observations up to `through`. With `checks`, verifies that they are committed.
-    pub fn trim(&self, through: u64, checks: Option<&Checks>) {
-        let through = through.min(lock(&self.state).next - 1);
-        let removed: Vec<(u64, Bytes)> = self.disk.inspect(|image| {
-            image.spool.range(..=through).map(|(seq, stored)| (*seq, stored.clone())).collect()
+    fn scan(&self, from: u64, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), SpoolError> {
+        let disk = &self.setup.disk;
+        disk.inspect(|image| {
+            image.spool.range(from..).all(|(seq, stored)| visit(&seq.to_be_bytes(), stored))
         });
-
-        if let Some(checks) = checks {
-            removed.iter().for_each(|(seq, stored)| checks.check_trimmed_is_committed(self.me, *seq, stored));
-        }
-
-        let _ = self.disk.write(|batch| removed.iter().for_each(|(seq, _)| batch.write_spool(*seq, None)));
+        Ok(())
     }
 
-    /// The number of spooled observations.
-    #[must_use]
-    pub fn waiting(&self) -> usize {
-        self.disk.inspect(|image| image.spool.len())
+    fn remove(&self, keys: &[Vec<u8>]) -> Result<(), SpoolError> {
+        let NodeSetup { me, disk, genuine, .. } = &self.setup;
+        let numbers = keys.iter().filter_map(|key| key.first_chunk().copied()).map(u64::from_be_bytes);
+
+        if *genuine {
+            for seq in numbers.clone() {
+                disk.inspect(|image| self.checks.check_trimmed_is_committed(*me, seq, &image.spool[&seq]));
+            }
+        }
+        spool_result(disk.write(|batch| numbers.for_each(|seq| batch.write_spool(seq, None))))
+    }
+
+    fn new_run(&self) -> u32 {
+        let knows_runs = rows::meta(&self.setup.disk).is_ok_and(|meta| meta.cluster_version >= VERSION_15);
+        if knows_runs { pick(1..u32::MAX.into()) as u32 } else { 0 }
+    }
+
+    fn cluster_time_ms(&self) -> u64 {
+        rows::meta(&self.setup.disk).map_or(0, |meta| meta.claim_renewed_at_ms)
     }
 }

@@ -4,6 +4,7 @@
 //! here, so [`SimAdmin`] admits links and stores readings by the rules of `admin/src/intake/`.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use prost::Message as _;
 use quire_coordinator::backoff::Backoff;
 use quire_coordinator::upstream::window::SendWindow;
 use quire_node::sim::outbox_batch;
+use quire_proto::address;
 use quire_proto::id::Epoch;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
@@ -78,8 +80,8 @@ struct State {
     connection: u64,
     /// The outbox number of each stored reading, by id.
     stored: BTreeMap<String, u64>,
-    /// The time of the last reading that arrived from each unit.
-    read_at_ms: BTreeMap<String, u64>,
+    /// The time and the node of the last reading that arrived from each address.
+    last_readings: BTreeMap<IpAddr, (u64, u64)>,
     /// All jobs, with their success once the site has reported it.
     jobs: BTreeMap<String, Option<bool>>,
 }
@@ -90,10 +92,11 @@ impl SimAdmin {
         SimAdmin { state: Arc::default(), checks }
     }
 
-    /// Whether the last reading that arrived from a unit was made at or after this time.
+    /// The node that made the last reading of a printer, unless that was before `since_ms`.
     #[must_use]
-    pub fn has_reading_since(&self, unit: &str, at_ms: u64) -> bool {
-        lock(&self.state).read_at_ms.get(unit).is_some_and(|read| *read >= at_ms)
+    pub fn reader_since(&self, ip: Ipv4Addr, since_ms: u64) -> Option<u64> {
+        let (at_ms, node) = *lock(&self.state).last_readings.get(&ip.into())?;
+        (at_ms >= since_ms).then_some(node)
     }
 
     /// Queues a job for the site.
@@ -152,7 +155,9 @@ impl SimAdmin {
                 }
                 self.checks.check_stored_once(&row.id, entry.seq);
                 state.stored.insert(row.id.clone(), entry.seq);
-                state.read_at_ms.insert(row.unit.clone(), row.at_ms);
+                state
+                    .last_readings
+                    .extend(address::socket(&row.address).map(|peer| (peer.ip(), (row.at_ms, row.node))));
             }
         }
 
