@@ -189,6 +189,59 @@ fn a_cluster_with_5000_named_networks_is_upgraded_node_by_node() -> Result<()> {
     site.cluster.finish()
 }
 
+#[test]
+#[ignore = "needs the programs of a release: run `make upgrade-test`"]
+fn the_search_of_a_large_network_continues_through_an_upgrade() -> Result<()> {
+    let mut cluster = TestCluster::empty(unique_loopback(), Ports::Free)?;
+    for name in NODES {
+        cluster.set_programs(name, old_programs()?);
+    }
+    cluster.form(&NODES)?;
+
+    let base = Ipv4Addr::new(127, 92, 0, 77);
+    let port = free_udp_port(base.into())?;
+    let networks: Vec<_> = (0..24).map(|n| Ipv4Addr::new(127, 92 + n % 2, n * 11, 0)).collect();
+    let printers = networks.len();
+    let spec = FleetSpec { base, port, printers, others: 0, per_net: 1, networks, ..FleetSpec::default() };
+    let _fleet = Fleet::start(&spec)?;
+
+    let settings = settings(&["127.92.0.0/15"], port, 300);
+    cluster.apply(&settings)?;
+    let mut site =
+        UpgradedSite { cluster, settings, serial: String::new(), rate: 300, readings: BTreeSet::new() };
+    let search_timeout = 5 * TRANSITION_TIMEOUT;
+
+    let mut covered = 0.0;
+    for name in NODES {
+        covered = wait("the search to go on", search_timeout, || {
+            let now = covered_ranges(&site.cluster)?;
+            ensure!(now > covered, "it has covered {now} ranges, and had {covered}");
+            Ok(now)
+        })?;
+        site.upgrade(name)?;
+    }
+
+    wait("the cluster version of this build", TRANSITION_TIMEOUT, || {
+        ensure!(site.cluster_version()? == CLUSTER_VERSION, "not yet");
+        Ok(())
+    })?;
+    let after = covered_ranges(&site.cluster)?;
+    ensure!(after > covered / 2.0 && after < 512.0, "{after} ranges are covered, and were {covered}");
+
+    site.cluster.apply(&site.settings.replace("rate = 300", "rate = 5000"))?;
+    wait("the end of the search", search_timeout, || {
+        let status = site.cluster.list(&["status"])?.remove(0);
+        ensure!(status["devices"] == printers && status["sweeps"]["units"] == 0, "{status}");
+        Ok(())
+    })?;
+    site.cluster.finish()
+}
+
+/// The sum of the searched shares of all ranges.
+fn covered_ranges(cluster: &TestCluster) -> Result<f64> {
+    Ok(cluster.list(&["units"])?.iter().filter_map(|unit| unit["coverage"].as_f64()).sum())
+}
+
 struct UpgradedSite {
     cluster: TestCluster,
     settings: String,

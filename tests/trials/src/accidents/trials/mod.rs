@@ -9,6 +9,7 @@ mod layouts;
 mod machines;
 mod outages;
 mod paths;
+mod reach;
 mod site;
 mod template;
 
@@ -72,7 +73,7 @@ const TEMPLATE: [(&str, Trial); 10] = [
 ];
 
 fn all() -> impl Iterator<Item = (&'static str, Trial)> {
-    TIMED.into_iter().chain(OTHERS).chain(TEMPLATE)
+    TIMED.into_iter().chain(OTHERS).chain(TEMPLATE).chain(reach::TRIALS)
 }
 
 /// The names of all trials.
