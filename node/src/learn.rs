@@ -6,6 +6,7 @@
 use prost::Message as _;
 use quire_cluster::Cluster;
 use quire_coordinator::identity::lookup;
+use quire_coordinator::network::printer_reach;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_device::learn::PanelMeters;
@@ -88,13 +89,13 @@ impl LearnTarget {
     }
 }
 
-/// The node that has the device's unit.
+/// The node that reads the device.
 fn owner_of(cluster: &Cluster, device: &str) -> Result<Option<NodeId>, TableError> {
     let tables = cluster.view();
     let Some(row) = tables.row::<DeviceRow>(Table::Devices, device.as_bytes())? else { return Ok(None) };
     let unit = tables.row::<UnitRow>(Table::Units, row.unit.as_bytes())?;
 
-    Ok(unit.filter(|unit| unit.node != 0).map(|unit| NodeId(unit.node)))
+    Ok(unit.filter(|unit| unit.node != 0).map(|unit| NodeId(printer_reach::reader_of(&unit, &row.address))))
 }
 
 /// Narrows a profile's matches to the owner of `device`. The trial goes to the node with the most matches, and no

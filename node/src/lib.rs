@@ -136,6 +136,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         scripts: scripts.clone(),
         snmp: snmp.clone(),
         devices: console::DeviceIndex::default(),
+        only_readers: console::OnlyReaderCache::default(),
         metrics: metrics_handle()?,
         sessions: console::ConsoleSessions::open(&data_dir, &cluster),
         enroll: enroll_fn(cluster.clone()),

@@ -145,6 +145,17 @@ impl WebProbe {
         web::read_without_snmp(ip, &options).await
     }
 
+    /// Whether one of the ports that [`Self::read`] tries is open.
+    pub(crate) async fn has_open_port(&self, ip: IpAddr, options: &WebReadOptions) -> bool {
+        let _permit = self.probes.acquire().await;
+        for port in probed_ports(options) {
+            if self.is_open(SocketAddr::new(ip, port)).await {
+                return true;
+            }
+        }
+        false
+    }
+
     async fn is_open(&self, peer: SocketAddr) -> bool {
         let turn = self.attempt_queue.lock().await;
         self.pacer.wait().await;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use quire_proto::convert;
-use quire_proto::id::Millis;
+use quire_proto::id::{Millis, NodeId};
 use quire_proto::reading::{Reading, Supply};
 use quire_proto::store::{AlertChange, AlertRow, AuditRow, DeviceRow, Member, Meta, UnitRow};
 
@@ -17,6 +17,7 @@ use crate::condition::AlertCondition;
 use crate::condition::field::RuleScope;
 use crate::discovery::networks::{self, AddressScope};
 use crate::metering::{expiry, levels};
+use crate::planner::OnlyReaders;
 use crate::settings::{AlertRule, NotifyTarget, Settings};
 use crate::store::alert_keys::{CLEARED, NETWORKS, OPEN, device_subject_name, key};
 use crate::store::rows;
@@ -221,6 +222,19 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
 
         let min_for_ms = if is_new && has_reported { FIRST_CLAIM_GRACE_MS } else { 0 };
         RuleResult { for_ms: result.for_ms.max(min_for_ms), ..result }
+    }
+
+    /// Adds to a new alert about a node that is away how many printers only it reaches. That reads all units, so it is no
+    /// part of each evaluation.
+    pub fn add_unread_printers(&self, change: &mut AlertChange) -> Result<(), TableError> {
+        let node = change.subject.strip_prefix("node/").and_then(|id| id.parse().ok());
+        let Some(node) = node.filter(|_| change.raised && change.waits == 0) else { return Ok(()) };
+
+        let reader = OnlyReaders::count_for(self.tables, &self.settings, NodeId(node))?;
+        if let Some(reader) = reader.filter(|reader| !reader.is_working) {
+            change.what = format!("{}. {reader}; the site's console lists them under Cluster", change.what);
+        }
+        Ok(())
     }
 
     /// Whether the member joined less than [`JOIN_GRACE_MS`] ago.

@@ -112,6 +112,7 @@ impl WorkWatch {
                     ranges * u64::from(unit.devices > 0 || configured.contains(&unit.segment));
             } else {
                 self.owners.insert(unit.node);
+                self.owners.extend(unit.readers.iter().map(|reader| reader.node));
             }
             true
         })?;

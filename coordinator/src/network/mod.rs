@@ -3,6 +3,7 @@
 
 pub mod block;
 pub mod ip_set;
+pub mod printer_reach;
 pub mod search_progress;
 pub mod topology;
 

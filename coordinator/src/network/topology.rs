@@ -8,11 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use ipnet::IpNet;
-use quire_proto::id::{Millis, NodeId};
+use quire_proto::id::NodeId;
 use quire_proto::store;
-
-/// Milliseconds between a node's checks of whether known devices answer it.
-pub const FIREWALL_PROBE_INTERVAL_MS: u64 = 3_600_000;
 
 /// One node's path to one segment, as the node last measured it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,18 +18,6 @@ pub struct SegmentReach {
     pub hops: Option<u32>,
     /// False only if it is known that there is no route.
     pub reachable: bool,
-    /// The known devices in the segment do not answer the node.
-    pub silent: bool,
-    /// When `silent` last changed.
-    pub silent_changed_at: Millis,
-}
-
-impl SegmentReach {
-    /// `silent`, or `None` if it changed within the last two probe intervals. All nodes probe within that time, so if
-    /// they still disagree, it is not because devices were switched on or off between their probes.
-    pub fn is_silent(&self, now: Millis) -> Option<bool> {
-        self.silent_changed_at.has_lasted(2 * FIREWALL_PROBE_INTERVAL_MS, now).then_some(self.silent)
-    }
 }
 
 /// What each node reported for each configured segment. Nodes that reported nothing are left out.
@@ -123,7 +108,7 @@ pub(crate) fn with_found_distances(mut map: ReachMap, found: &[store::SegmentRow
         let Ok(segment) = row.prefix.parse() else { continue };
         for path in &row.ways {
             let Some(found) = path.found.as_ref().filter(|found| !found.at_least) else { continue };
-            let reach = SegmentReach { hops: Some(found.hops), reachable: true, ..SegmentReach::default() };
+            let reach = SegmentReach { hops: Some(found.hops), reachable: true };
             map.entry(segment).or_default().entry(NodeId(path.node)).or_insert(reach);
         }
     }
@@ -133,7 +118,6 @@ pub(crate) fn with_found_distances(mut map: ReachMap, found: &[store::SegmentRow
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::rows;
 
     #[test]
     fn nodes_own_subnets_in_a_segment_make_only_the_ranges_they_overlap_reachable() {
@@ -158,21 +142,5 @@ mod tests {
         assert_eq!(hops_from_links(&own, "fd00::7/128".parse().unwrap()), Some(0));
         assert_eq!(hops_from_links(&own, "10.0.0.0/12".parse().unwrap()), None, "most of it lies elsewhere");
         assert_eq!(hops_from_links(&own, "10.2.0.0/24".parse().unwrap()), None);
-    }
-
-    #[test]
-    fn segment_counts_as_silent_to_a_node_once_the_report_is_old_or_far_in_the_future() {
-        let now = Millis(1_000_000_000_000);
-        let silent = |changed_ms| {
-            SegmentReach { silent: true, silent_changed_at: Millis(changed_ms), ..SegmentReach::default() }
-                .is_silent(now)
-        };
-
-        assert_eq!(silent(now.0 - 2 * FIREWALL_PROBE_INTERVAL_MS), Some(true));
-        assert_eq!(
-            (silent(now.0 - FIREWALL_PROBE_INTERVAL_MS), silent(now.0 + FIREWALL_PROBE_INTERVAL_MS)),
-            (None, None)
-        );
-        assert_eq!(silent(now.0 + 365 * rows::DAY_MS), Some(true));
     }
 }

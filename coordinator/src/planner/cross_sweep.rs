@@ -13,16 +13,13 @@
 //! Each node's turn follows from the unit's row and a hash, so nothing is negotiated or stored.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 
-use ipnet::IpNet;
 use quire_proto::id::{ANY_ZONE, Millis, NodeId};
-use quire_proto::store::{DeviceRow, UnitRow};
+use quire_proto::store::UnitRow;
 
 use super::view::placements;
-use super::{NodeView, PlanView, UnitSpec, rank};
+use super::{NodeView, PlanView, UnitSpec, known_devices, rank};
 use crate::discovery::routers;
-use crate::network::topology::FIREWALL_PROBE_INTERVAL_MS;
 use crate::settings::{DiscoverySettings, Settings};
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
@@ -34,11 +31,6 @@ pub const CROSS_SWEEP_PERIOD_MS: u64 = 7 * rows::DAY_MS;
 /// The minimum delay of the first cross-sweep after a unit was first granted or a sweep of it was requested, so that the
 /// owner sweeps it first. The first cross-sweeps then come at two a day.
 const FIRST_AFTER_MS: u64 = 3_600_000;
-
-/// How long a device found by a cross-sweep may have to wait for an owner that it answers: five rounds of firewall
-/// probes. The owner probes it within one round, and its result is trusted after two more. The unit may pass through a
-/// node that was a round behind, and the last round is for the read.
-const MOVE_GRACE_MS: u64 = 5 * FIREWALL_PROBE_INTERVAL_MS;
 
 /// The time at which a node cross-sweeps a unit. Turns are taken in this type's order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -148,45 +140,9 @@ fn has_known_devices(
     Ok(has_devices)
 }
 
-/// Visits the devices that can show which nodes get answers in a segment: those that a node in this zone may probe,
-/// that have not expired, and whose address is still searched. `visit` returns false to stop.
-pub fn known_devices(
-    tables: &impl TableRead,
-    zone: &str,
-    segment: IpNet,
-    discovery: &DiscoverySettings,
-    mut visit: impl FnMut(SocketAddr, DeviceRow) -> bool,
-) -> Result<(), TableError> {
-    let may_probe = |address: SocketAddr| {
-        // A printer that is attached to a node is listed at the node's address, on a port where nothing answers.
-        address.port() == discovery.port
-            && !discovery.exclude.iter().any(|prefix| prefix.contains(&address.ip()))
-    };
-
-    // The same prefix in another zone is another network.
-    for zone in [zone, ANY_ZONE] {
-        rows::devices_in(tables, zone, segment, |row| {
-            // Of several printers behind one responder, only the first has a plain address. That one is enough.
-            let Ok(address) = row.address.parse::<SocketAddr>() else { return true };
-            if !may_probe(address) || row.expired_at_ms != 0 || row.unasked {
-                return true;
-            }
-            visit(address, row)
-        })?;
-    }
-    Ok(())
-}
-
-/// Whether a cross-sweep recently found the device in a unit whose owner finds nothing. The owner's report
-/// that the device is silent then means nothing: the unit is about to move to a node that the device answers.
-pub fn is_found_by_cross_sweep(unit: &UnitRow, device: &DeviceRow, now: Millis) -> bool {
-    let is_recent = !Millis(device.metered_at_ms).has_lasted(MOVE_GRACE_MS, now);
-    is_recent && device.node != unit.node && found_nothing(unit)
-}
-
 #[cfg(test)]
 mod tests {
-    use quire_proto::store::{Member, Reach, ReachRow, SweepMark};
+    use quire_proto::store::{DeviceRow, Member, Reach, ReachRow, SweepMark};
 
     use super::*;
     use crate::calendar::Schedule;
@@ -344,19 +300,5 @@ mod tests {
             latest_turn(&ahead, NodeId(2), 2, Millis(GRANTED)).is_some(),
             "granted by a clock that was ahead"
         );
-    }
-
-    #[test]
-    fn device_counts_as_found_by_a_non_owners_sweep_until_its_range_had_time_to_move() {
-        let found = DeviceRow { node: 2, metered_at_ms: GRANTED, ..DeviceRow::default() };
-        let after = |hours: u64| Millis(GRANTED + hours * HOUR);
-
-        assert!(is_found_by_cross_sweep(&unit(1), &found, after(4)));
-        assert!(!is_found_by_cross_sweep(&unit(1), &found, after(5)), "the grace period is over");
-        assert!(!is_found_by_cross_sweep(&unit(1), &DeviceRow { node: 1, ..found.clone() }, after(4)));
-
-        let answered = SweepMark { finished: true, responders: 1, ..SweepMark::default() };
-        let unit = UnitRow { sweep: Some(answered), ..unit(1) };
-        assert!(!is_found_by_cross_sweep(&unit, &found, after(4)), "it came from a former owner");
     }
 }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use quire_proto::id::{ANY_ZONE, Millis, NodeId, UnitId};
 
-use super::{NodeView, PlanView, RANK_LAST_RESORT, RANK_PINNED, UnitSpec, WantedBlock, rank};
+use super::{NodeView, PlanView, Rank, UnitSpec, WantedBlock, rank};
 use crate::network::block;
 use crate::network::topology::Distance;
 
@@ -51,6 +51,8 @@ pub enum CandidateVerdict {
     Nearest(Distance),
     /// The node could own the unit, but others have a better rank.
     Farther(Distance),
+    /// More of the printers are known to answer another node.
+    FewerAnswers(Distance),
     /// The node has a link inside the segment, but may have no route to the unit.
     LastResort,
     /// The node does not answer.
@@ -74,6 +76,9 @@ impl fmt::Display for CandidateVerdict {
             CandidateVerdict::Forbidden => f.write_str("forbidden by the settings"),
             CandidateVerdict::Nearest(distance) => write!(f, "nearest, {distance}"),
             CandidateVerdict::Farther(distance) => write!(f, "possible, but others come first, {distance}"),
+            CandidateVerdict::FewerAnswers(distance) => {
+                write!(f, "possible, but more printers answer other nodes, {distance}")
+            }
             CandidateVerdict::LastResort => {
                 f.write_str("last resort: may have no route beyond its local networks")
             }
@@ -136,7 +141,7 @@ impl PlanView {
             let others = self.nodes.iter().filter(|other| other.id != id && other.is_eligible());
             let is_replaceable = others
                 .filter_map(|other| rank(self, other, spec))
-                .any(|other_rank| other_rank != RANK_LAST_RESORT || other_rank == own_rank);
+                .any(|other_rank| other_rank != Rank::LastResort || other_rank == own_rank);
             !is_replaceable
         })
     }
@@ -171,7 +176,7 @@ fn explain_unit(view: &PlanView, unit: &UnitId, spec: &UnitSpec) -> UnitExplanat
     }
 }
 
-fn verdict(view: &PlanView, node: &NodeView, spec: &UnitSpec, best_rank: Option<u32>) -> CandidateVerdict {
+fn verdict(view: &PlanView, node: &NodeView, spec: &UnitSpec, best_rank: Option<Rank>) -> CandidateVerdict {
     if node.witness {
         return CandidateVerdict::Witness;
     }
@@ -192,9 +197,11 @@ fn verdict(view: &PlanView, node: &NodeView, spec: &UnitSpec, best_rank: Option<
     match rank(view, node, spec) {
         None if is_forbidden => CandidateVerdict::Forbidden,
         None => CandidateVerdict::Unreachable,
-        Some(RANK_PINNED) => CandidateVerdict::Pinned,
-        Some(RANK_LAST_RESORT) => CandidateVerdict::LastResort,
+        Some(Rank::Unanswered) => CandidateVerdict::Unreachable,
+        Some(Rank::Pinned) => CandidateVerdict::Pinned,
+        Some(Rank::LastResort) => CandidateVerdict::LastResort,
         Some(rank) if Some(rank) == best_rank => CandidateVerdict::Nearest(view.distance(node.id, spec)),
+        Some(Rank::FewerAnswers { .. }) => CandidateVerdict::FewerAnswers(view.distance(node.id, spec)),
         Some(_) => CandidateVerdict::Farther(view.distance(node.id, spec)),
     }
 }

@@ -8,12 +8,13 @@
 //! Rules, in this order:
 //! 1. A node that is dead, removed, draining, a witness or unable to collect gets nothing.
 //! 2. Zones and the operator's `forbid` lists hold.
-//! 3. A node gets no unit to which it has no route, or whose devices answer other nodes but not this one
-//!    (`unit_probes`).
+//! 3. A node gets no unit to which it has no route, or whose printers answer other nodes but not this one (`prober`).
 //! 4. A stalled node comes last, and otherwise a pinned node first.
-//! 5. Then come the nodes with the fewest hops, and those with unknown hops last.
-//! 6. The cost is balanced.
+//! 5. Then come the nodes that the most printers answer, and of those the nearest. Unknown hops tie with the fewest.
+//! 6. The reads are balanced, and separately the search of the units without printers.
 //! 7. As few units as possible move.
+//!
+//! A printer that does not answer its unit's owner, or is nearer to another node, gets a reader of its own (`readers`).
 //!
 //! One exception: a node with a link inside a segment is the segment's last resort even if it has no route
 //! beyond its own links, because the one address that was checked says little about the others.
@@ -34,11 +35,16 @@ mod blocks;
 pub mod cost;
 mod cross_sweep;
 mod explain;
+mod known_devices;
+mod only_reader;
+mod printers;
+pub mod prober;
+mod rank;
 pub mod rate_share;
+mod readers;
 mod stand_in;
 mod trial;
 pub mod unit_index;
-pub mod unit_probes;
 mod units;
 mod view;
 
@@ -47,18 +53,21 @@ use std::collections::BTreeMap;
 
 use ipnet::IpNet;
 use quire_proto::id::{ANY_ZONE, Millis, NodeId, UnitId};
-use quire_proto::store::BlockGrant;
+use quire_proto::store::{BlockGrant, Reader};
 
-use crate::network::is_neighbours_only;
-use crate::network::topology::{self, Distance, ReachMap, SegmentLinks, SegmentReach};
+use crate::network::topology::{self, Distance, ReachMap, SegmentLinks};
+use crate::network::{block, is_neighbours_only};
 use balance::NodeLoads;
 pub use blocks::WantedBlock;
-pub use cross_sweep::{
-    CROSS_SWEEP_PERIOD_MS, CrossSweepTurn, is_found_by_cross_sweep, known_devices, next_cross_sweep,
-};
+pub use cross_sweep::{CROSS_SWEEP_PERIOD_MS, CrossSweepTurn, next_cross_sweep};
 pub use explain::{CandidateVerdict, OwnerCandidate, PlanExplanation, UnitExplanation, explain};
+use known_devices::probe_address;
+pub use known_devices::{known_devices, silent_segments};
+pub use only_reader::{OnlyReader, OnlyReaders};
+use printers::PrinterMap;
+pub use rank::may_contact;
+use rank::{Rank, Ranking, ReachByNode, rank};
 pub use stand_in::Survivors;
-use unit_probes::{UnitAccess, UnitAccessMap};
 pub use units::{UnitSpec, units, units_of};
 pub use view::to_command;
 
@@ -79,6 +88,8 @@ pub const IMBALANCE_MS: u64 = 3_600_000;
 /// The estimated cost of an address, in milliseconds a day. At 500 packets a second and six packets per address, a silent
 /// /24 takes 3 s plus some waiting, twice a week.
 const ADDRESS_COST: u64 = 9;
+/// That of one range of a block.
+const RANGE_COST: u64 = 256 * ADDRESS_COST;
 /// The assumed number of known addresses in an IPv6 prefix that is too large to sweep: those of a small office.
 const NEIGHBOURS_ONLY_ADDRESSES: u64 = 64;
 
@@ -154,7 +165,7 @@ pub struct PlanView {
     /// The nodes' own links inside the segments.
     pub links: SegmentLinks,
     /// Which nodes get answers from the devices of a unit.
-    pub access: UnitAccessMap,
+    pub printers: PrinterMap,
     /// The operator's placements. The first one that covers a unit applies.
     pub placements: Vec<ResolvedPlacement>,
     /// The leader's time.
@@ -177,14 +188,9 @@ impl PlanView {
     /// Whether the same rows may give another plan later, because a delay ends or a node catches up.
     pub fn is_provisional(&self) -> bool {
         let is_recent = |unit: &CurrentUnit| !unit.granted_at.has_lasted(REBALANCE_AFTER_MS, self.now);
-        let has_recent_silence = |routes: &ReachByNode| {
-            routes.values().any(|route| route.silent)
-                && routes.values().any(|route| route.is_silent(self.now).is_none())
-        };
 
         self.nodes.iter().any(|node| !node.is_stable(self.now) || (node.alive && node.behind))
             || self.current.values().any(is_recent)
-            || self.reach.values().any(has_recent_silence)
     }
 
     /// The index of the first placement that covers a unit.
@@ -206,8 +212,7 @@ impl PlanView {
 
     /// How far a unit is from a node.
     pub fn distance(&self, node: NodeId, spec: &UnitSpec) -> Distance {
-        let reach = self.reach.get(&spec.segment).and_then(|by_node| by_node.get(&node));
-        Distance::of(self.links_of(node, spec), reach.and_then(|reach| reach.hops), spec.prefix)
+        Ranking::of(self, spec).distance(node)
     }
 }
 
@@ -225,6 +230,8 @@ pub enum PlanChange {
         hops: Option<u32>,
         /// The former owner is alive, and must release the unit first.
         hand_over: bool,
+        /// The printers that other nodes read.
+        readers: Vec<Reader>,
         /// Set if the unit is a block.
         block: Option<Box<BlockGrant>>,
     },
@@ -232,8 +239,8 @@ pub enum PlanChange {
     Drop { unit: UnitId },
 }
 
-/// The changes that bring the rows to the wanted state: drops, then grants, each sorted by unit. Only the grants of blocks
-/// come first, because a block takes over the progress of the ranges that are dropped.
+/// The changes that bring the rows to the wanted state: drops, then grants, beginning with the ranges that have printers.
+/// Blocks are granted first and dropped last, because they exchange the progress of the search with ranges.
 pub fn plan(view: &PlanView) -> Vec<PlanChange> {
     let nodes = EligibleNodes::of(view);
     let (mut items, unwanted) = match_rows(view, &nodes);
@@ -246,21 +253,30 @@ pub fn plan(view: &PlanView) -> Vec<PlanChange> {
         item.tier = tiers.tier_of(view, &nodes, item.spec);
     }
 
-    let mut loads = NodeLoads::of(nodes.0.len(), &items);
-    balance::place_orphans(&mut items, &tiers, &mut loads);
-    if may_balance {
-        let may_take: Vec<bool> =
-            nodes.0.iter().map(|node| node.is_stable(view.now) && !node.behind && !node.stalled).collect();
-        balance::move_nearer(&mut items, &tiers, &may_take, &mut loads);
-        balance::rebalance(&mut items, &tiers, &may_take, &mut loads);
+    let may_take: Vec<bool> =
+        nodes.0.iter().map(|node| node.is_stable(view.now) && !node.behind && !node.stalled).collect();
+    let (mut reads, mut searches): (Vec<_>, Vec<_>) = items.into_iter().partition(|item| item.has_printers);
+    for items in [&mut reads, &mut searches] {
+        let mut loads = NodeLoads::of(nodes.0.len(), items);
+        balance::place_orphans(items, &tiers, &mut loads);
+        if may_balance {
+            balance::move_nearer(items, &tiers, &may_take, &mut loads);
+            balance::rebalance(items, &tiers, &may_take, &mut loads);
+        }
     }
 
-    let (mut changes, others): (Vec<PlanChange>, Vec<PlanChange>) = items
+    let (mut changes, others): (Vec<PlanChange>, Vec<PlanChange>) = reads
         .iter()
+        .chain(&searches)
         .filter_map(|item| item.change(view, &nodes))
         .partition(|change| matches!(change, PlanChange::Grant { block: Some(_), .. }));
-    changes.extend(unwanted.into_iter().map(|unit| PlanChange::Drop { unit: unit.clone() }));
+
+    let (unwanted_blocks, unwanted_ranges): (Vec<_>, Vec<_>) =
+        unwanted.into_iter().partition(|unit| unit.prefix().is_some_and(block::is_block));
+    let drop_unit = |unit: &UnitId| PlanChange::Drop { unit: unit.clone() };
+    changes.extend(unwanted_ranges.into_iter().map(drop_unit));
     changes.extend(others);
+    changes.extend(unwanted_blocks.into_iter().map(drop_unit));
     changes
 }
 
@@ -294,121 +310,6 @@ impl<'v> EligibleNodes<'v> {
     }
 }
 
-/// Each node's route to one segment.
-type ReachByNode = BTreeMap<NodeId, SegmentReach>;
-
-/// How suitable a node is as a unit's owner; lower is better. `None` if the node must not own the unit.
-fn rank(view: &PlanView, node: &NodeView, spec: &UnitSpec) -> Option<u32> {
-    rank_with_routes(view, view.reach.get(&spec.segment), node, spec)
-}
-
-/// Like [`rank`], for a caller that has already looked up the routes to the unit's segment.
-fn rank_with_routes(
-    view: &PlanView,
-    routes: Option<&ReachByNode>,
-    node: &NodeView,
-    spec: &UnitSpec,
-) -> Option<u32> {
-    let Some(probe_results) = view.access.get(spec) else {
-        return rank_by_path(view, routes, node, spec, false);
-    };
-
-    let access = |node: &NodeView| probe_results.get(&node.id).copied();
-    let by_path =
-        |node: &NodeView| rank_by_path(view, routes, node, spec, access(node) == Some(UnitAccess::Answered));
-    let can_replace = |other: &NodeView| {
-        let works = other.is_eligible() && !other.stalled;
-        works && access(other) != Some(UnitAccess::Blocked) && by_path(other).is_some()
-    };
-
-    match access(node) {
-        Some(UnitAccess::Blocked) if view.nodes.iter().any(can_replace) => None,
-        Some(UnitAccess::Blocked | UnitAccess::Untried) => {
-            by_path(node).map(|rank| rank.max(RANK_UNANSWERED))
-        }
-        Some(UnitAccess::Answered) | None => by_path(node),
-    }
-}
-
-/// The rank by zone, placement and path. `is_answered` says that a device in this unit answers the node, even if the rest
-/// of the segment does not.
-fn rank_by_path(
-    view: &PlanView,
-    routes: Option<&ReachByNode>,
-    node: &NodeView,
-    spec: &UnitSpec,
-    is_answered: bool,
-) -> Option<u32> {
-    if spec.zone != ANY_ZONE && spec.zone != node.zone {
-        return None;
-    }
-    let placement = view.placement(spec);
-    if placement.is_some_and(|placement| placement.forbid.contains(&node.id)) {
-        return None;
-    }
-
-    let route = routes.and_then(|routes| routes.get(&node.id));
-    let own_links = view.links_of(node.id, spec);
-    let is_pinned = !node.stalled && placement.is_some_and(|placement| placement.pin == Some(node.id));
-
-    // A node's route to a segment says nothing about the units that lie on the node's own links.
-    if let Some(routes) = routes
-        && let Some(route) = route
-        && topology::hops_from_links(own_links, spec.prefix).is_none()
-    {
-        if !route.reachable {
-            if own_links.is_empty() {
-                return None;
-            }
-            return Some(if is_pinned { RANK_PINNED } else { RANK_LAST_RESORT });
-        }
-        if !is_answered && is_firewalled(view, routes, route, spec) {
-            return None;
-        }
-    }
-
-    if node.stalled {
-        return Some(RANK_LAST_RESORT);
-    }
-    if is_pinned {
-        return Some(RANK_PINNED);
-    }
-    Some(match Distance::of(own_links, route.and_then(|route| route.hops), spec.prefix) {
-        Distance::Hops(hops) => hops.saturating_add(1).min(RANK_UNKNOWN),
-        Distance::Inside => RANK_INSIDE,
-        Distance::Unknown => RANK_UNKNOWN,
-    })
-}
-
-/// Whether the segment's devices answer another node that could own the unit, but not the node with `own_route`: a
-/// firewall may admit only some nodes. If they answer no node, all nodes count as equal.
-fn is_firewalled(view: &PlanView, routes: &ReachByNode, own_route: &SegmentReach, spec: &UnitSpec) -> bool {
-    if own_route.is_silent(view.now) != Some(true) {
-        return false;
-    }
-
-    view.nodes.iter().filter(|node| node.is_eligible() && node.is_stable(view.now)).any(|node| {
-        let Some(route) = routes.get(&node.id) else { return false };
-        let reaches_unit = route.reachable || topology::touches(view.links_of(node.id, spec), spec.prefix);
-        let gets_answers = route.is_silent(view.now) == Some(false);
-
-        reaches_unit && gets_answers && rank_by_path(view, Some(routes), node, spec, false).is_some()
-    })
-}
-
-/// The ranks of a pinned node and of unknown hops. A known distance ranks between them, as its hops plus one.
-const RANK_PINNED: u32 = 0;
-const RANK_UNKNOWN: u32 = u32::MAX - 2;
-/// The rank of a node that a firewall may block from the unit.
-const RANK_UNANSWERED: u32 = u32::MAX - 1;
-/// The rank of a node inside a segment that has no route to the first address beyond its own links. It may
-/// have routes to other parts.
-const RANK_LAST_RESORT: u32 = u32::MAX;
-/// The rank of a node in another part of the segment: that of one hop, the least possible. Measured hops are not used,
-/// because one measurement would stand for all of the segment's networks, and give them all to the node nearest to its
-/// middle.
-const RANK_INSIDE: u32 = 2;
-
 /// The tiers of one plan. A unit's tier is the list of its best-ranked nodes. Equal lists are stored once, because most
 /// units share theirs.
 struct Tiers<'v> {
@@ -426,8 +327,10 @@ struct TierKey<'v> {
     zone: &'v str,
     segment: IpNet,
     placement_index: Option<usize>,
-    /// Set only for a unit that lies on a node's own link or has probe results.
+    /// Set only for a unit that lies on a node's own link or has printers.
     prefix: Option<IpNet>,
+    /// The prefix whose printers give the unit's distance.
+    area: Option<IpNet>,
 }
 
 /// The tier of a unit that does not move.
@@ -454,18 +357,19 @@ impl<'v> Tiers<'v> {
             zone: spec.zone.as_str(),
             segment: spec.segment,
             placement_index: view.placement_index(spec),
-            prefix: (is_on_a_link || view.access.get(spec).is_some()).then_some(spec.prefix),
+            prefix: (is_on_a_link || view.printers.get(spec).is_some()).then_some(spec.prefix),
+            area: view.printers.area_of(spec),
         };
         if let Some(tier) = self.by_key.get(&key) {
             return *tier;
         }
 
-        let routes = view.reach.get(&spec.segment);
+        let ranking = Ranking::of(view, spec);
         let zone_nodes = self.by_zone.entry(&spec.zone).or_insert_with(|| nodes.of_zone(&spec.zone));
-        let mut best_rank = u32::MAX;
+        let mut best_rank = Rank::LastResort;
         let mut best_nodes = Vec::new();
         for index in zone_nodes.iter().copied() {
-            let Some(rank) = rank_with_routes(view, routes, nodes.get(index), spec) else { continue };
+            let Some(rank) = ranking.rank(nodes.get(index)) else { continue };
             if rank < best_rank {
                 best_rank = rank;
                 best_nodes.clear();
@@ -489,6 +393,8 @@ struct PlanItem<'v> {
     unit: &'v UnitId,
     spec: &'v UnitSpec,
     row: Option<&'v CurrentUnit>,
+    has_printers: bool,
+    /// The daily cost of its reads or, without printers, of its search.
     cost: u64,
     owner: Option<NodeIndex>,
     /// An index into [`Tiers`]; [`NO_TIER`] unless the unit may move.
@@ -520,10 +426,10 @@ fn match_rows<'v>(view: &'v PlanView, nodes: &EligibleNodes<'_>) -> (Vec<PlanIte
     (items, unwanted)
 }
 
-/// The routes to the segments that some node cannot reach or gets no answers from. Most segments are open to all
+/// The routes to the segments that some node cannot reach. Most segments are open to all
 /// nodes, and with 100,000 segments, looking each one up would take most of a take-over's time.
 fn restricted_segments(reach: &ReachMap) -> BTreeMap<IpNet, &ReachByNode> {
-    let is_restricted = |routes: &ReachByNode| routes.values().any(|route| !route.reachable || route.silent);
+    let is_restricted = |routes: &ReachByNode| routes.values().any(|route| !route.reachable);
     reach
         .iter()
         .filter(|(_, routes)| is_restricted(routes))
@@ -540,19 +446,26 @@ impl<'v> PlanItem<'v> {
         spec: &'v UnitSpec,
         row: Option<&'v CurrentUnit>,
     ) -> Self {
+        let printers = view.printers.get(spec);
+        let cost = match (printers, view.blocks.get(unit)) {
+            (Some(printers), _) => row.map_or(0, |row| row.cost).max(printers.min_cost),
+            (None, Some(_)) => view.range_count(unit) as u64 * RANGE_COST,
+            (None, None) => estimate_cost(spec.prefix),
+        };
         // Every unit costs at least 1. Otherwise thousands of unmeasured units would pile up on one node.
-        let cost = row.map_or_else(|| estimate_cost(spec.prefix), |row| row.cost).max(1);
+        let cost = cost.max(1);
+
         let owner = row.and_then(|row| nodes.index_of(row.owner)).filter(|index| {
             let node = nodes.get(*index);
             // A stalled owner loses the unit here, and gets it back if no other node can take it.
             !node.stalled
-                && rank_with_routes(view, restricted.get(&spec.segment).copied(), node, spec).is_some()
+                && Ranking::with_routes(view, spec, restricted.get(&spec.segment).copied()).may_own(node)
         });
         let movable = row.is_some_and(|row| {
             row.segment == spec.segment && row.granted_at.has_lasted(REBALANCE_AFTER_MS, view.now)
         });
 
-        PlanItem { unit, spec, row, cost, owner, tier: NO_TIER, movable }
+        PlanItem { unit, spec, row, has_printers: printers.is_some(), cost, owner, tier: NO_TIER, movable }
     }
 
     /// The grant for this unit; `None` if its row is already right.
@@ -560,13 +473,17 @@ impl<'v> PlanItem<'v> {
         let node = self.owner.map_or(NodeId::UNASSIGNED, |index| nodes.get(index).id);
         let block = view.blocks.get(self.unit);
         let has_new_ranges = block.is_some_and(|block| block.is_changed);
+        let readers = view.readers(self.spec, node, false);
+        let has_new_readers = readers != view.current_readers(self.spec);
         if !has_new_ranges
+            && !has_new_readers
             && self.row.is_some_and(|row| row.owner == node && row.segment == self.spec.segment)
         {
             return None;
         }
 
-        let former_owner = self.row.map(|row| row.owner).filter(|owner| *owner != node);
+        // If only the readers change, a hand-over that is under way goes on.
+        let former_owner = self.row.map(|row| row.owner).filter(|owner| *owner != node || has_new_readers);
         let hand_over = former_owner.is_some_and(|owner| {
             view.nodes.iter().any(|node| node.id == owner && node.alive && !node.stalled)
         });
@@ -574,9 +491,10 @@ impl<'v> PlanItem<'v> {
             unit: self.unit.clone(),
             node,
             spec: self.spec.clone(),
-            cost: self.cost,
+            cost: self.row.map_or_else(|| estimate_cost(self.spec.prefix), |row| row.cost).max(1),
             hops: view.distance(node, self.spec).hops(),
             hand_over,
+            readers,
             block: block.map(|block| Box::new(block.grant.clone())),
         })
     }

@@ -4,11 +4,12 @@
 //! with the highest hash of unit and node, which depends on no other unit. No grant changes.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quire_proto::id::{NodeId, UnitId, rendezvous_weight};
+use quire_proto::store::Reader;
 
-use super::{PlanView, UnitSpec, rank};
+use super::{PlanView, Ranking, UnitSpec};
 
 /// The nodes that one node reaches without a quorum, itself included.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,27 +23,37 @@ pub struct Survivors {
 impl PlanView {
     /// The units of lost owners that node `me` reads. In this view, exactly the survivors must be marked as alive.
     pub fn stand_in_units(&self, me: NodeId, survivors: &Survivors) -> BTreeSet<UnitId> {
-        let candidates: Vec<_> = self
-            .nodes
-            .iter()
-            .filter(|node| node.is_eligible() && survivors.standing_in.contains(&node.id))
-            .collect();
-        let is_orphan =
-            |unit: &UnitId| self.current.get(unit).is_some_and(|row| !survivors.alive.contains(&row.owner));
+        let ranges = self.wanted.iter().filter(|(unit, _)| !self.blocks.contains_key(unit));
+        let orphans = ranges.filter(|(unit, _)| {
+            self.current.get(unit).is_some_and(|row| !survivors.alive.contains(&row.owner))
+        });
 
-        let stand_in_for = |unit: &UnitId, spec: &UnitSpec| {
-            let ranked = candidates.iter().filter_map(|node| {
-                Some((rank(self, node, spec)?, Reverse(rendezvous_weight(unit.as_str(), node.id)), node.id))
-            });
-            ranked.min().map(|(.., node)| node)
-        };
-
-        let own = self
-            .wanted
-            .iter()
-            .filter(|(unit, _)| !self.blocks.contains_key(unit))
-            .filter(|&(unit, spec)| is_orphan(unit) && stand_in_for(unit, spec) == Some(me));
+        let own = orphans.filter(|(unit, spec)| self.stand_in_for(unit, spec, survivors) == Some(me));
         own.map(|(unit, _)| unit.clone()).collect()
+    }
+
+    /// The readers of single printers among the survivors, for the units whose grants name others.
+    pub fn stand_in_readers(&self, survivors: &Survivors) -> BTreeMap<UnitId, Vec<Reader>> {
+        let with_printers = self.wanted.iter().filter(|(_, spec)| self.printers.get(spec).is_some());
+        let changed = with_printers.filter_map(|(unit, spec)| {
+            let owner = Some(self.current.get(unit)?.owner).filter(|owner| survivors.alive.contains(owner));
+            let owner = owner.or_else(|| self.stand_in_for(unit, spec, survivors))?;
+
+            let readers = self.readers(spec, owner, false);
+            (readers != self.current_readers(spec)).then(|| (unit.clone(), readers))
+        });
+        changed.collect()
+    }
+
+    fn stand_in_for(&self, unit: &UnitId, spec: &UnitSpec, survivors: &Survivors) -> Option<NodeId> {
+        let ranking = Ranking::of(self, spec);
+        let candidates =
+            self.nodes.iter().filter(|node| node.is_eligible() && survivors.standing_in.contains(&node.id));
+
+        let ranked = candidates.filter_map(|node| {
+            Some((ranking.rank(node)?, Reverse(rendezvous_weight(unit.as_str(), node.id)), node.id))
+        });
+        ranked.min().map(|(.., node)| node)
     }
 }
 

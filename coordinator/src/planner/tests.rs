@@ -2,6 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use quire_proto::store::{NodeReach, PrinterGroup};
+
+use super::printers::PrinterRange;
 use super::*;
 use crate::network::topology::SegmentReach;
 use proptest::prelude::*;
@@ -45,6 +48,18 @@ fn view(units: u8, nodes: u64) -> PlanView {
         nodes: (1..=nodes).map(|id| node(id, "hq")).collect(),
         now: NOW,
         ..PlanView::default()
+    }
+}
+
+/// Gives every range printers, so that its measured cost counts.
+fn add_printers(view: &mut PlanView) {
+    let nodes =
+        view.nodes.iter().map(|node| NodeReach { node: node.id.0, answers: true, ..NodeReach::default() });
+    let groups = vec![PrinterGroup { hosts: vec![1].into(), nodes: nodes.collect() }];
+    let range = PrinterRange { groups, is_probed: true, min_cost: RANGE_COST, ..PrinterRange::default() };
+
+    for spec in view.wanted.values() {
+        view.printers.insert(&spec.zone, spec.prefix, range.clone());
     }
 }
 
@@ -93,7 +108,7 @@ fn set_alive(view: &mut PlanView, index: usize, alive: bool) {
 fn nodes_inside_a_wide_segment_own_their_attached_subnets_and_share_the_rest() {
     let mut view = view(12, 3);
     let wide = net("10.0.0.0/8");
-    let route = |hops, reachable| SegmentReach { hops, reachable, ..SegmentReach::default() };
+    let route = |hops, reachable| SegmentReach { hops, reachable };
     view.reach
         .insert(wide, [(N1, route(None, true)), (N2, route(None, true)), (N3, route(Some(5), true))].into());
     let links = [(N1, vec![net("10.0.10.0/23"), net("10.0.5.248/29")]), (N2, vec![net("10.0.0.0/24")])];
@@ -105,8 +120,7 @@ fn nodes_inside_a_wide_segment_own_their_attached_subnets_and_share_the_rest() {
     settle_and_wait(&mut view);
     settle_and_wait(&mut view);
     assert_eq!([0, 10, 11].map(|third| owner(&view, third)), [N2, N1, N1]);
-    assert!(owned(&view)[..2].iter().all(|units| (5..=7).contains(units)), "{:?}", owned(&view));
-    assert_eq!(owned(&view)[2], 0, "it is far outside");
+    assert_eq!(owned(&view), [4, 4, 4], "a link elsewhere in the network does not make a node nearer");
 
     let candidates = explain(&view, "10.0.0.7".parse().unwrap()).units.remove(0).candidates;
     let verdicts: Vec<String> = candidates.iter().map(|node| node.verdict.to_string()).collect();
@@ -123,10 +137,10 @@ fn nodes_inside_a_wide_segment_own_their_attached_subnets_and_share_the_rest() {
 }
 
 #[test]
-fn last_resort_node_gets_a_range_only_if_pinned_or_no_other_node_gets_answers() {
+fn last_resort_node_gets_a_range_only_if_pinned_or_no_other_node_works() {
     let mut view = view(1, 2);
     let wide = net("10.0.0.0/8");
-    let outside = SegmentReach { hops: Some(2), reachable: true, ..SegmentReach::default() };
+    let outside = SegmentReach { hops: Some(2), reachable: true };
     view.reach.insert(wide, [(N1, SegmentReach::default()), (N2, outside)].into());
     view.links.insert(wide, [(N1, vec![net("10.0.0.0/25")])].into());
     let owners = |mut view: PlanView| {
@@ -143,7 +157,7 @@ fn last_resort_node_gets_a_range_only_if_pinned_or_no_other_node_gets_answers() 
     let pin = ResolvedPlacement { segment: wide, zone: ANY_ZONE.into(), pin: Some(N1), forbid: Vec::new() };
     assert_eq!(owners(PlanView { placements: vec![pin], ..view.clone() }), [1, 0]);
 
-    view.reach.get_mut(&wide).unwrap().insert(N2, SegmentReach { silent: true, ..outside });
+    view.nodes[1].alive = false;
     assert_eq!(owners(view), [1, 0]);
 }
 
@@ -253,6 +267,7 @@ fn planner_tolerates_a_small_imbalance_but_gives_ranges_to_an_idle_node() {
 #[test]
 fn planner_balances_nodes_by_the_cost_of_their_ranges_not_by_their_number() {
     let mut view = view(10, 2);
+    add_printers(&mut view);
     let heavy = view.wanted.keys().next().unwrap().clone();
     let row = CurrentUnit {
         owner: N3,
@@ -269,6 +284,7 @@ fn planner_balances_nodes_by_the_cost_of_their_ranges_not_by_their_number() {
 #[test]
 fn node_with_few_but_costly_address_ranges_gives_some_away() {
     let mut view = view(6, 2);
+    add_printers(&mut view);
     settle_and_wait(&mut view);
     assert_eq!(owned(&view), [3, 3]);
 
@@ -316,15 +332,15 @@ fn address_ranges_are_assigned_only_to_nodes_of_their_zone() {
 #[test]
 fn ranges_go_to_the_node_with_the_fewest_hops_and_never_to_one_without_a_route() {
     let mut view = view(6, 3);
-    let route = |hops, reachable| SegmentReach { hops, reachable, ..SegmentReach::default() };
+    let route = |hops, reachable| SegmentReach { hops, reachable };
 
     view.reach.insert(net("10.0.0.0/8"), [(N1, route(Some(2), true)), (N2, route(Some(1), true))].into());
     settle(&mut view);
-    assert_eq!(owned(&view), [0, 6, 0], "unknown hops are the last choice");
+    assert_eq!(owned(&view), [0, 3, 3], "unknown hops tie with the fewest");
 
     view.reach.insert(net("10.0.0.0/8"), [(N1, route(Some(2), true)), (N2, route(Some(1), false))].into());
     settle(&mut view);
-    assert_eq!(owned(&view), [6, 0, 0], "at once");
+    assert_eq!(owned(&view), [3, 0, 3], "at once");
 
     let all = [(N1, route(Some(2), true)), (N2, route(Some(1), true)), (N3, route(Some(1), true))];
     view.reach.insert(net("10.0.0.0/8"), all.into());
@@ -336,48 +352,6 @@ fn ranges_go_to_the_node_with_the_fewest_hops_and_never_to_one_without_a_route()
     view.reach.insert(net("10.0.0.0/8"), [N1, N2, N3].map(|n| (n, route(None, false))).into());
     settle(&mut view);
     assert_eq!(owned(&view), [0, 0, 0]);
-}
-
-#[test]
-fn firewalled_node_loses_its_address_ranges_to_a_node_that_gets_answers() {
-    let mut view = view(8, 2);
-    settle(&mut view);
-    // For each node: whether the segment is silent to it, and when that last changed.
-    let set_silence = |view: &mut PlanView, states: [(bool, Millis); 2]| {
-        let route = |(silent, silent_changed_at)| SegmentReach {
-            reachable: true,
-            silent,
-            silent_changed_at,
-            ..SegmentReach::default()
-        };
-        view.reach.insert(net("10.0.0.0/8"), [N1, N2].into_iter().zip(states.map(route)).collect());
-    };
-    let long_ago = Millis(0);
-
-    set_silence(&mut view, [(true, NOW), (false, long_ago)]);
-    assert_eq!(plan(&view), [], "the devices may have been switched off since the other one asked");
-    set_silence(&mut view, [(true, long_ago), (false, NOW)]);
-    assert_eq!(plan(&view), [], "or on");
-    set_silence(&mut view, [(true, long_ago); 2]);
-    assert_eq!(plan(&view), [], "the segment is down for all");
-
-    set_silence(&mut view, [(true, long_ago), (false, long_ago)]);
-    settle(&mut view);
-    assert_eq!(owned(&view), [0, 8]);
-    let explanation = explain(&view, "10.0.1.77".parse().unwrap());
-    assert_eq!(explanation.units[0].candidates[0].verdict, CandidateVerdict::Unreachable);
-
-    set_alive(&mut view, 1, false);
-    settle(&mut view);
-    assert_eq!(owned(&view), [8, 0], "nobody else is left");
-
-    set_alive(&mut view, 1, true);
-    assert_eq!(plan(&view), [], "it may be gone again in a second");
-
-    view.now.0 += REBALANCE_AFTER_MS;
-    settle(&mut view);
-    assert_eq!(owned(&view), [0, 8]);
-    assert_eq!(plan(&view), []);
 }
 
 #[test]
@@ -397,7 +371,7 @@ fn range_ownership_explanation_says_why_each_node_was_or_was_not_chosen() {
     let mut view = view(2, 3);
     view.reach.insert(
         net("10.0.0.0/8"),
-        [(N1, SegmentReach { hops: Some(1), reachable: true, ..SegmentReach::default() })].into(),
+        [N1, N2].map(|id| (id, SegmentReach { hops: Some(id.0 as u32), reachable: true })).into(),
     );
     view.nodes[2].witness = true;
     settle(&mut view);
@@ -412,7 +386,7 @@ fn range_ownership_explanation_says_why_each_node_was_or_was_not_chosen() {
         verdicts,
         [
             CandidateVerdict::Nearest(Distance::Hops(1)),
-            CandidateVerdict::Farther(Distance::Unknown),
+            CandidateVerdict::Farther(Distance::Hops(2)),
             CandidateVerdict::Witness
         ]
     );
@@ -510,7 +484,7 @@ prop_compose! {
             view.current.insert(UnitId::new(zones[zone], prefix(n)), row);
         }
         for (n, id, hops, reachable) in routes {
-            view.reach.entry(segment(n)).or_default().insert(NodeId(id), SegmentReach { hops, reachable, ..SegmentReach::default() });
+            view.reach.entry(segment(n)).or_default().insert(NodeId(id), SegmentReach { hops, reachable });
         }
         for (n, len, zone, pin, forbid) in placements {
             let segment = net(&format!("10.0.{n}.0/{len}")).trunc();
@@ -599,9 +573,7 @@ fn planner_spreads_thousands_of_ranges_evenly_and_a_node_death_moves_few() {
             UnitSpec { zone: ANY_ZONE.into(), prefix, segment: prefix },
         );
         // Every node measured every segment: the worst case for the planner.
-        let routes = (1..=nodes).map(|id| {
-            (NodeId(id), SegmentReach { hops: Some(1), reachable: true, ..SegmentReach::default() })
-        });
+        let routes = (1..=nodes).map(|id| (NodeId(id), SegmentReach { hops: Some(1), reachable: true }));
         view.reach.insert(prefix, routes.collect());
     }
 

@@ -3,7 +3,7 @@
 
 use quire_proto::id::{NodeId, UnitId};
 
-use super::{PlanChange, PlanView, UnitSpec, rank};
+use super::{PlanChange, PlanView, Rank, UnitSpec, rank};
 
 impl PlanView {
     /// The units that this node may be given for its trial: its own first, then the nearest.
@@ -29,7 +29,9 @@ impl PlanView {
         }
 
         changes.retain(|change| !matches!(change, PlanChange::Grant { unit: other, .. } if other == unit));
-        if row.owner != node {
+
+        let readers = self.readers(spec, node, true);
+        if row.owner != node || readers != self.current_readers(spec) {
             changes.push(PlanChange::Grant {
                 unit: unit.clone(),
                 node,
@@ -37,13 +39,14 @@ impl PlanView {
                 cost: row.cost,
                 hops: self.distance(node, spec).hops(),
                 hand_over: self.nodes.iter().any(|owner| owner.id == row.owner && owner.alive),
+                readers,
                 block: None,
             });
         }
     }
 
     /// `None` for a unit that the node cannot work on, or that the operator pinned to another one.
-    fn trial_rank(&self, id: NodeId, spec: &UnitSpec) -> Option<u32> {
+    fn trial_rank(&self, id: NodeId, spec: &UnitSpec) -> Option<Rank> {
         let node = self.nodes.iter().find(|node| node.id == id && node.is_eligible())?;
         let pin = self.placement(spec).and_then(|placement| placement.pin);
         if pin.is_some_and(|pin| pin != id) {

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use quire_proto::id::{Epoch, Millis, NodeId, UnitId};
 use quire_proto::store::{Grant, Member, Plan, UnitRow};
 
-use super::unit_probes::UnitAccessMap;
+use super::printers::PrinterMap;
 use super::units::units_with_found;
-use super::{CurrentUnit, NodeView, PlanChange, PlanView, ResolvedPlacement};
+use super::{CurrentUnit, NodeView, PlanChange, PlanView, ResolvedPlacement, UnitSpec};
 use crate::discovery::segments;
 use crate::network::topology::with_found_distances;
 use crate::settings::{self, Settings};
@@ -34,8 +34,13 @@ impl PlanView {
         let uses_blocks = rows::meta(tables)?.cluster_version >= VERSION_14;
         let cut = units_with_found(settings, &found, uses_blocks);
 
+        // A single node has nothing to choose, but may have to take printers back from a former member.
+        let has_choice = nodes.len() > 1 || units.iter().any(|unit| !unit.readers.is_empty());
+        let printers =
+            PrinterMap::read(tables, if has_choice { &units } else { &[] }, settings.metering.every_ms)?;
+
         let mut view = PlanView {
-            access: UnitAccessMap::of(&units, &members),
+            printers,
             current: units.iter().filter_map(current_unit).collect(),
             wanted: cut.units,
             blocks: BTreeMap::new(),
@@ -47,6 +52,16 @@ impl PlanView {
         };
         view.add_blocks(tables, cut.blocks, &units, &settings.discovery.schedule)?;
         Ok(view)
+    }
+}
+
+impl UnitSpec {
+    pub(super) fn of_row(row: &UnitRow) -> Option<UnitSpec> {
+        Some(UnitSpec {
+            zone: row.zone.clone(),
+            prefix: row.prefix.parse().ok()?,
+            segment: row.segment.parse().ok()?,
+        })
     }
 }
 
@@ -72,17 +87,20 @@ pub fn to_command(claim: Epoch, changes: &[PlanChange]) -> Plan {
     let mut plan = Plan { claim: claim.0, ..Plan::default() };
     for change in changes {
         match change {
-            PlanChange::Grant { unit, node, spec, cost, hops, hand_over, block } => plan.grants.push(Grant {
-                unit: unit.to_string(),
-                node: node.0,
-                zone: spec.zone.clone(),
-                prefix: spec.prefix.to_string(),
-                segment: spec.segment.to_string(),
-                cost: *cost,
-                hops: *hops,
-                hand_over: *hand_over,
-                block: block.as_deref().cloned(),
-            }),
+            PlanChange::Grant { unit, node, spec, cost, hops, hand_over, readers, block } => {
+                plan.grants.push(Grant {
+                    unit: unit.to_string(),
+                    node: node.0,
+                    zone: spec.zone.clone(),
+                    prefix: spec.prefix.to_string(),
+                    segment: spec.segment.to_string(),
+                    cost: *cost,
+                    hops: *hops,
+                    hand_over: *hand_over,
+                    readers: readers.clone(),
+                    block: block.as_deref().cloned(),
+                })
+            }
             PlanChange::Drop { unit } => plan.drop_units.push(unit.to_string()),
         }
     }
@@ -133,7 +151,7 @@ mod tests {
     #[test]
     fn planner_prefers_measured_hop_counts_to_those_from_router_discovery() {
         let found = [found("10.2.0.0/24", 1, 2), found("10.3.0.0/24", 2, 3)];
-        let route = SegmentReach { hops: Some(4), reachable: true, ..SegmentReach::default() };
+        let route = SegmentReach { hops: Some(4), reachable: true };
         let measured = ReachMap::from([("10.2.0.0/24".parse().unwrap(), [(NodeId(1), route)].into())]);
 
         let map = with_found_distances(measured, &found);

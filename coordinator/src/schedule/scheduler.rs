@@ -18,7 +18,7 @@
 //! Memory: only what scheduling needs, about 130 bytes a device (13 MB for 100,000). The node fetches a
 //! device's row when it reads the device.
 //!
-//! Invariant: there are never two tasks at once for one device or unit, and none for another node's unit.
+//! Invariant: there are never two tasks at once for one device or unit, and none for another node's work.
 
 mod device_entry;
 mod sweep_queue;
@@ -33,7 +33,7 @@ use quire_proto::store::{DeviceRow, UnitRow};
 use crate::calendar::Schedule;
 use crate::calendar::hours::WorkingHours;
 use crate::metering::levels;
-use crate::planner;
+use crate::network::printer_reach;
 use crate::schedule::sweep_state::LatestSweep;
 use crate::store::rows::CLOCK_TOLERANCE_MS;
 use device_entry::DeviceEntry;
@@ -50,6 +50,8 @@ const MAX_SWEEP_REPEATS: u8 = 2;
 /// Due times that sort before all scheduled reads: requested reads first, then new devices.
 const DUE_REQUESTED: Millis = Millis(0);
 const DUE_NEW: Millis = Millis(1);
+/// The unit number of the devices that this node reads in other nodes' units.
+const FOREIGN_UNIT: u32 = u32::MAX;
 
 /// What the scheduler needs from the row of a unit that this node owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +69,7 @@ pub struct OwnedUnit {
     pub is_populated: bool,
     /// The latest sweep has finished its first pass.
     pub has_first_pass: bool,
-    /// A device has just answered this node's probe, so misses under a former owner delay no read.
+    /// Some node gets no answer from a printer here, so misses under a former owner delay no read.
     pub is_answering: bool,
 }
 
@@ -83,7 +85,7 @@ impl OwnedUnit {
             asked_at: Millis(row.asked_at_ms),
             is_populated: row.devices > 0 || has_responders || passes.populated,
             has_first_pass: passes.first_done,
-            is_answering: planner::unit_probes::answers_owner(row),
+            is_answering: printer_reach::has_silence(&row.printers),
         }
     }
 }
@@ -313,9 +315,18 @@ impl Scheduler {
     /// Adds or updates a device, when it is new, has moved, was read or missed a read.
     pub fn set_device(&mut self, row: &OwnedDevice, now: Millis) {
         let unit = self.intern_unit(&row.unit);
+        self.put_device(row, unit, now);
+    }
+
+    /// Like [`Self::set_device`], for a device that this node reads in another node's unit. It stays until it is removed.
+    pub fn set_foreign_device(&mut self, row: &OwnedDevice, now: Millis) {
+        self.put_device(row, FOREIGN_UNIT, now);
+    }
+
+    fn put_device(&mut self, row: &OwnedDevice, unit: u32, now: Millis) {
         let slot = match self.device_slots.get(&row.id) {
             Some(slot) => *slot,
-            None => self.add_device(row, now),
+            None => self.add_device(row, unit == FOREIGN_UNIT, now),
         };
 
         if let Some(device) = &mut self.devices[slot as usize] {
@@ -363,7 +374,8 @@ impl Scheduler {
 
     /// Forgets the devices of every unit that is not this node's.
     pub fn forget_foreign(&mut self) {
-        let is_foreign = |device: &&DeviceEntry| !self.owned_units.contains(&device.unit);
+        let is_foreign =
+            |device: &&DeviceEntry| device.unit != FOREIGN_UNIT && !self.owned_units.contains(&device.unit);
         let gone: Vec<DeviceId> =
             self.devices.iter().flatten().filter(is_foreign).map(|device| device.id.clone()).collect();
         gone.iter().for_each(|id| self.remove_device(id));
@@ -687,8 +699,8 @@ impl Scheduler {
     }
 
     /// Adds an empty entry, which `set_device` fills in, and returns its slot.
-    fn add_device(&mut self, row: &OwnedDevice, now: Millis) -> u32 {
-        let is_answering = self.units.get(&row.unit).is_some_and(|unit| unit.row.is_answering);
+    fn add_device(&mut self, row: &OwnedDevice, is_foreign: bool, now: Millis) -> u32 {
+        let is_answering = is_foreign || self.units.get(&row.unit).is_some_and(|unit| unit.row.is_answering);
         let device = DeviceEntry {
             id: row.id.clone(),
             unit: 0,
@@ -729,7 +741,8 @@ impl Scheduler {
     fn queue_read(&mut self, slot: u32) {
         let Some(device) = &mut self.devices[slot as usize] else { return };
         self.reads.remove(&(device.due, slot));
-        if self.owned_units.contains(&device.unit) && !self.running_reads.contains(&device.id) {
+        let is_ours = device.unit == FOREIGN_UNIT || self.owned_units.contains(&device.unit);
+        if is_ours && !self.running_reads.contains(&device.id) {
             device.due = device.next_read(self.every_ms, self.phase_shift_ms);
             self.reads.insert((device.due, slot));
         }

@@ -16,7 +16,7 @@ use super::search_tally::SearchCounts;
 use super::sweep_state::SweepState;
 use crate::calendar::Schedule;
 use crate::discovery::networks::network_name;
-use crate::network::block;
+use crate::network::{block, printer_reach};
 use crate::settings::{DiscoverySettings, Segment};
 use crate::store::rows;
 
@@ -32,6 +32,8 @@ struct Network {
 struct UnitShare {
     node: NodeId,
     devices: u32,
+    /// The further devices that other nodes read.
+    readers: Box<[(NodeId, u32)]>,
     /// A hash of the last sweep's result, if that has failures.
     failures: Option<u64>,
     network: Arc<Network>,
@@ -138,6 +140,9 @@ impl UnitTotals {
         let before = self.units.remove(key);
         if let Some(before) = &before {
             self.nodes.entry(before.node).or_default().subtract(before);
+            for (node, devices) in &before.readers {
+                self.nodes.entry(*node).or_default().devices -= u64::from(*devices);
+            }
             self.search = self.search.minus(before.search);
         }
 
@@ -147,6 +152,9 @@ impl UnitTotals {
         let Some(row) = row else { return before.is_some() };
         let mut unit = self.share_of(row);
         self.nodes.entry(unit.node).or_default().add(&mut unit);
+        for (node, devices) in &unit.readers {
+            self.nodes.entry(*node).or_default().devices += u64::from(*devices);
+        }
         self.search = self.search.plus(unit.search);
 
         let affects_networks =
@@ -196,9 +204,13 @@ impl UnitTotals {
             name: range.map_or_else(|| row.segment.clone(), |range| network_name(range, &self.hide)),
         };
 
+        let readers: Box<[_]> = printer_reach::reader_counts(row).collect();
+        let read_by_others = readers.iter().map(|(_, devices)| devices).sum();
+
         UnitShare {
             node: NodeId(row.node),
-            devices: rows::active_devices_in(row),
+            devices: rows::active_devices_in(row).saturating_sub(read_by_others),
+            readers,
             failures: row
                 .last_sweep_has_failures
                 .then(|| fnv1a(row.last_sweep.iter().flat_map(prost::Message::encode_to_vec))),

@@ -38,6 +38,7 @@ pub mod logins;
 mod members;
 mod plan;
 pub(crate) mod prefetch;
+mod printer_reach;
 pub mod put_settings;
 mod reach;
 pub(crate) mod record;
@@ -62,7 +63,7 @@ use quire_proto::store::{Join, Member, Plan, Releases, RemoveMember, UnitRow, Up
 use crate::discovery::segments;
 use crate::identity::{lookup, overrides, review};
 use crate::metering::{expiry, history};
-use crate::planner::{cost, unit_probes};
+use crate::planner::cost;
 use crate::raft::{admission, divergence, rotation, upgrade};
 use crate::schedule::{coverage, usm_refusals};
 use crate::store::events::{self, IdAllocator};
@@ -135,7 +136,8 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::SelfUpdate(step)) => return crate::update::apply(tables, index, led_at_ms, step),
         Some(Kind::PutUpstreamIdentities(identities)) => put_upstream_identities(tables, identities)?,
         Some(Kind::ReportReach(report)) => reach::apply_report(tables, index, report)?,
-        Some(Kind::ReportProbes(report)) => unit_probes::apply(tables, report)?,
+        Some(Kind::ReportProbes(report)) => printer_reach::apply_unit_probes(tables, report)?,
+        Some(Kind::ReportPrinterReach(report)) => printer_reach::apply_report(tables, report)?,
         Some(Kind::Ask(ask)) => return apply_ask(tables, index, led_at_ms, ask),
         Some(Kind::CreateApiToken(token)) => tokens::create_api_token(tables, index, at_ms, token),
         Some(Kind::SetUpstreamMode(mode)) => set_upstream_mode(tables, index, at_ms, mode)?,
@@ -217,6 +219,7 @@ fn apply_upgrade(
 
     let old_version = rows::meta(tables)?.cluster_version;
     let answer = upgrade::apply(tables, index, at_ms, to)?;
+    printer_reach::after_upgrade(tables, old_version)?;
     crate::identity::faces::relink::after_upgrade(tables, &mut IdAllocator::new(index, at_ms), old_version)?;
 
     // The count must come after the changes of the relinked devices, or it would include those twice.

@@ -8,7 +8,7 @@ use quire_proto::store::{Grant, Meta, Plan, Releases, UnitRow};
 use super::blocks::{self, DroppedRow};
 use super::{prefetch, reach, timeline};
 use crate::metering::expiry;
-use crate::network::{V4_UNIT_PREFIX_LEN, block};
+use crate::network::{V4_UNIT_PREFIX_LEN, block, printer_reach};
 use crate::planner::unit_index;
 use crate::store::outcome::refuse;
 use crate::store::rows;
@@ -81,11 +81,14 @@ fn grant_unit(
         node: grant.node,
         epoch: index,
         cost: grant.cost,
+        readers: grant.readers.clone(),
         hops: reach::hops_for_grant(tables, grant)?,
         granted_at_ms: at_ms,
         planned_at_ms,
         ..before.unwrap_or_default()
     };
+    row.hops = printer_reach::hops_in_wide_segment(&row, row.node).or(row.hops);
+
     let populated = blocks::set_ranges(tables, &mut row, grant, at_ms)?;
     put_granted(tables, meta, &row)?;
 

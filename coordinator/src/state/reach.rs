@@ -4,12 +4,15 @@
 //! segment every second, and entries are applied serially. So a report touches only the units that the
 //! reporting node owns in the reported segments.
 
+use std::collections::BTreeMap;
+
 use quire_proto::id::NodeId;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{DeviceRow, Grant, Meta, Reach, ReachRow, ReportReach, UnitRow};
 
+use super::printer_reach::follow_routes;
 use crate::metering::expiry;
-use crate::network::topology;
+use crate::network::{printer_reach, topology};
 use crate::store::outcome::refuse;
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
@@ -39,6 +42,7 @@ pub(crate) fn apply_report(
     }
 
     let mut meta = rows::meta(tables)?;
+    let mut new_routes = BTreeMap::new();
     for reach in &report.reaches {
         let key = rows::reach_key(NodeId(report.node), &reach.segment);
         let before: Option<ReachRow> = tables.row(Table::Reach, &key)?;
@@ -52,12 +56,20 @@ pub(crate) fn apply_report(
             update_units(tables, &meta, report.node, reach)?;
         }
 
-        let has_turned =
-            before.is_some_and(|before| (before.silent, before.turned_ms) != (reach.silent, reach.turned_ms));
+        let has_turned = before
+            .as_ref()
+            .is_some_and(|before| (before.silent, before.turned_ms) != (reach.silent, reach.turned_ms));
         if (has_new_path || has_turned) && meta.cluster_version >= VERSION_14 {
             meta.routes_index = index;
         }
+
+        let has_new_route =
+            |before: &Reach| before.reachable != reach.reachable || before.links != reach.links;
+        if let Some(before) = before.filter(has_new_route) {
+            new_routes.insert(reach.segment.as_str(), (before, reach));
+        }
     }
+    follow_routes(tables, report.node, &new_routes)?;
 
     if meta.routes_index == index {
         rows::put_meta(tables, &meta);
@@ -82,6 +94,7 @@ fn update_units(tables: &mut Overlay<'_>, meta: &Meta, node: u64, reach: &Reach)
     for id in unit_ids {
         let Some(mut unit) = tables.row::<UnitRow>(Table::Units, &id)? else { continue };
         let (hops, _) = topology::reach_of_unit(reach, &unit.prefix);
+        let hops = printer_reach::hops_in_wide_segment(&unit, node).or(hops);
         if unit.hops != hops {
             let was_unknown = unit.hops.is_none();
             unit.hops = hops;

@@ -41,11 +41,12 @@ use crate::identity::billed_agent::AgentChoice;
 use crate::identity::faces::{self, DeviceMatch, agents, fast_path};
 use crate::identity::observation::ParsedObservation;
 use crate::metering::{expiry, history, meters, monthly, replacements, supplies};
+use crate::network::printer_reach;
 use crate::raft::clock_skew::correct_clock_skew;
 use crate::state::{blocks, prefetch};
 use crate::store::address_index;
 use crate::store::events::{self, IdAllocator};
-use crate::store::projection::ReadingView;
+use crate::store::projection::{ReadingView, UnitGrantView};
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS, is_hidden_address};
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
 use crate::upstream::{device_updates, outbox};
@@ -141,7 +142,9 @@ fn apply_observation(
         Some(id) => blocks::grant_of(tables, meta, id, observation, ids.at_ms)?,
         None => None,
     };
-    let is_granted = grant.is_some_and(|grant| grant.node == node.0 && grant.epoch == observation.epoch);
+    let grant = grant.as_ref();
+    let is_granted = grant
+        .is_some_and(|grant| responsible_node(grant, parsed) == node.0 && grant.epoch == observation.epoch);
     // A printer that is attached to the node itself needs no grant.
     let is_authorized = is_granted || observation.local;
 
@@ -191,6 +194,21 @@ fn apply_observation(
         }
         Some(What::Silence(_) | What::Sweep(_)) | None => Ok(()),
     }
+}
+
+/// The node whose work an observation is: the unit's owner, unless the grant names another reader for the address.
+fn responsible_node(grant: &UnitGrantView, parsed: &ParsedObservation) -> u64 {
+    let is_of_device =
+        matches!(parsed.observation.what, Some(What::Reading(_) | What::Silence(_) | What::Refusal(_)));
+    if grant.readers.is_empty() || !is_of_device {
+        return grant.node;
+    }
+
+    let place =
+        parsed.unit.as_ref().and_then(UnitId::prefix).zip(address::socket(&parsed.observation.address));
+    place
+        .and_then(|(range, peer)| printer_reach::other_reader(range, &grant.readers, peer.ip()))
+        .unwrap_or(grant.node)
 }
 
 /// Finds or creates the reading's device, updates the device's row, and stores the reading.

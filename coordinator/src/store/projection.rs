@@ -49,7 +49,7 @@ pub(crate) struct DeviceFacesView {
 }
 
 /// The fields of a `store::UnitRow` that every observation needs.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub(crate) struct UnitGrantView {
     #[prost(uint64, tag = "5")]
     pub(crate) node: u64,
@@ -57,6 +57,8 @@ pub(crate) struct UnitGrantView {
     pub(crate) epoch: u64,
     #[prost(uint32, optional, tag = "8")]
     pub(crate) hops: Option<u32>,
+    #[prost(message, repeated, tag = "75")]
+    pub(crate) readers: Vec<quire_proto::store::Reader>,
     #[prost(bool, tag = "231")]
     pub(crate) last_sweep_has_failures: bool,
 }
@@ -233,7 +235,7 @@ mod tests {
         assert_eq!((decision_view.apart, decision_view.settled), (decision.apart, decision.settled));
 
         let unit = UnitRow { node: 7, epoch: 8, hops: Some(0), cost: 9, ..UnitRow::default() };
-        let grant_view = UnitGrantView { node: 7, epoch: 8, hops: Some(0), last_sweep_has_failures: false };
+        let grant_view = UnitGrantView { node: 7, epoch: 8, hops: Some(0), ..UnitGrantView::default() };
         assert_eq!(UnitGrantView::decode(&unit.encode_to_vec()[..]).unwrap(), grant_view);
 
         let row = ReadingRow {

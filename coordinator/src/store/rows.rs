@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use ipnet::IpNet;
 use quire_proto::address;
-use quire_proto::id::{DeviceId, Millis, NodeId, UnitId};
+use quire_proto::id::{DeviceId, NodeId, UnitId};
 use quire_proto::reading::Status;
 use quire_proto::store::{
     AuditRow, DeviceRow, EventRow, Heard, Member, Meta, ReachRow, RouterRow, ScriptRow, SegmentRow, Timeline,
@@ -384,12 +384,7 @@ pub fn reach_map(tables: &(impl TableRead + ?Sized)) -> Result<(ReachMap, Segmen
             links.entry(segment).or_default().entry(node).or_default().push(link);
         }
 
-        let path = SegmentReach {
-            hops: reach.hops,
-            reachable: reach.reachable,
-            silent: reach.silent,
-            silent_changed_at: Millis(reach.turned_ms),
-        };
+        let path = SegmentReach { hops: reach.hops, reachable: reach.reachable };
         map.entry(segment).or_default().insert(node, path);
     }
     Ok((map, links))

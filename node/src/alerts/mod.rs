@@ -215,6 +215,7 @@ impl EvaluationTask {
         }
         for change in &mut changes {
             change.targets = self.targets.of_rule(&change.rule).to_vec();
+            evaluator.add_unread_printers(change)?;
         }
         Ok(changes)
     }

@@ -149,6 +149,9 @@ pub(crate) enum CliCommand {
         /// Include retired devices, and expired ones, which have not been read for too long
         #[arg(long)]
         all: bool,
+        /// Only the printers that this node alone reaches
+        #[arg(long, value_name = "NODE")]
+        only_node: Option<String>,
     },
     /// Show or retire one device, or set its name, location or asset number
     Device {

@@ -40,6 +40,12 @@ pub(super) async fn list(node: &NodeClient, all: bool, format: OutputFormat) -> 
     Ok(())
 }
 
+/// Lists the printers that only the named node reaches.
+pub(super) async fn list_only_of(node: &NodeClient, name: &str, format: OutputFormat) -> anyhow::Result<()> {
+    let path = format!("devices?only_node={}", percent_encode(name));
+    node.list(&path, output::columns(DEVICES, format), format).await
+}
+
 pub(super) async fn device(
     node: &NodeClient,
     command: DeviceCommand,

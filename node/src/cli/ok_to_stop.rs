@@ -41,7 +41,7 @@ async fn ask(data_dir: &Path, options: &StopCheckOptions) -> anyhow::Result<Stop
 }
 
 fn print(reply: &StopCheckReply) -> anyhow::Result<()> {
-    if let Some(warning) = &reply.warning {
+    for warning in reply.only_reader.iter().chain(&reply.warning) {
         output::print_note(&format!("warning: {warning}"));
     }
     Ok(output::line(&format!("{} may stop: the site keeps its quorum without it", reply.node))?)

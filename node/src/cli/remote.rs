@@ -45,7 +45,10 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         CliCommand::Reachability => node.list("reachability", REACHABILITY, format).await,
         CliCommand::Segments { command: None } => node.list("segments", SEGMENTS, format).await,
         CliCommand::Segments { command: Some(command) } => decide_segment(&node, command).await,
-        CliCommand::Devices { all } => devices::list(&node, all, format).await,
+        CliCommand::Devices { all, only_node: None } => devices::list(&node, all, format).await,
+        CliCommand::Devices { only_node: Some(name), .. } => {
+            devices::list_only_of(&node, &name, format).await
+        }
         CliCommand::Device { command } => devices::device(&node, command, format).await,
         CliCommand::Events { device: None } => node.list("events", devices::EVENTS, format).await,
         CliCommand::Events { device: Some(id) } => {

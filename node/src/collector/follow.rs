@@ -3,8 +3,8 @@
 //! The collector reads only the rows that changed. It reloads everything only at startup, after a snapshot,
 //! or when too much changed at once. When the node gains units, their devices are looked up by address.
 //!
-//! Invariant: the owner of the unit that contains a device's address reads the device. The device's row names
-//! the unit of its last reading, which the planner may have cut differently since.
+//! Invariant: the owner of the unit that contains a device's address reads the device, unless the grant names another
+//! reader. The device's row names the unit of its last reading, which the planner may have cut differently since.
 //!
 //! Invariant: an excluded address is not contacted, even for a known device or by a task under way. New
 //! exclusions go to the SNMP engine first, which refuses at the moment of sending.
@@ -27,6 +27,7 @@ use quire_proto::store::{DeviceRow, Meta, UnitRow};
 use super::Collector;
 use super::host::HostTables;
 use super::shared::devices::{candidate_devices, units_with_devices};
+use super::shared::readers::OtherReaders;
 
 /// The units whose rows changed since the last sync.
 #[derive(Default)]
@@ -39,6 +40,8 @@ struct UnitChanges {
     updated: Vec<OwnedUnit>,
     /// Units of any node that are no longer in the plan.
     dropped: Vec<UnitId>,
+    /// Units of any node in which single printers have changed their reader.
+    with_new_readers: Vec<UnitId>,
 }
 
 impl Collector {
@@ -71,12 +74,13 @@ impl Collector {
             .map(|member| member.id)
             .collect();
         self.rate.follow(&self.work.context, &members, &meta);
-        self.rate.update(&self.work.context, self.searcher.is_sweeping());
+        self.rate.update(&self.work.context, self.searcher.is_sweeping() || self.probes.has_backlog());
 
         self.sync_units(&tables, &changes, &peers)?;
         self.searcher.follow_plan(&self.work, &tables, &meta)?;
 
         if has_new_settings || changes.everything {
+            self.probes.restart();
             // Exclusions may have been added or removed.
             self.sync_all_devices(&tables)
         } else {
@@ -150,7 +154,7 @@ impl Collector {
             return Ok(());
         }
 
-        let UnitChanges { gained, lost, updated, dropped } =
+        let UnitChanges { gained, lost, updated, dropped, with_new_readers } =
             self.update_changed_units(tables, changes, peers, now)?;
         for own in &gained {
             self.work.scheduler.add_unit(own);
@@ -173,7 +177,12 @@ impl Collector {
             .map(|own| &own.unit)
             .filter(|id| id.prefix().is_some_and(network::is_neighbours_only));
 
-        let units = gained.iter().map(|own| &own.unit).chain(dropped_ipv6).chain(updated_large);
+        let units = gained
+            .iter()
+            .map(|own| &own.unit)
+            .chain(dropped_ipv6)
+            .chain(updated_large)
+            .chain(&with_new_readers);
         for unit in &units_with_devices(tables, units)? {
             self.sync_unit_devices(tables, unit)?;
         }
@@ -189,6 +198,7 @@ impl Collector {
     ) -> Result<(), TableError> {
         let me = self.work.host.me().id.0;
         self.work.units.clear();
+        self.work.readers = OtherReaders::default();
         self.handover.clear_outgoing();
         let mut blocks: BTreeMap<UnitId, Option<UnitRow>> =
             self.searcher.own_blocks().map(|id| (id.clone(), None)).collect();
@@ -200,6 +210,7 @@ impl Collector {
             }
 
             self.searcher.learn_from(&self.work, &row);
+            self.work.readers.follow_unit(&id, Some(&row), &self.work.stand_in);
 
             let is_ours = self.handover.is_ours(me, &id, &row, now);
             if row.block.is_some() {
@@ -245,6 +256,10 @@ impl Collector {
 
             if let Some(row) = &row {
                 self.searcher.learn_from(&self.work, row);
+                self.probes.prober.handle_unit(row, self.work.host.me().id, clock::monotonic_millis());
+            }
+            if self.work.readers.follow_unit(&id, row.as_ref(), &self.work.stand_in) {
+                units.with_new_readers.push(id.clone());
             }
 
             match row.filter(|row| self.handover.is_ours(me, &id, row, now)) {
@@ -285,8 +300,11 @@ impl Collector {
         self.work.host.spool().flush();
 
         self.searcher.handle_lost_units();
-        self.work.context.access.retain(|peer| self.work.unit_index.unit_at(peer.ip()).is_some());
-        self.work.context.web.retain(|ip| self.work.unit_index.unit_at(ip).is_some());
+
+        let single = self.work.readers.addresses_of(self.work.host.me().id);
+        let is_own = |ip| self.work.unit_index.unit_at(ip).is_some() || single.contains_key(&ip);
+        self.work.context.access.retain(|peer| is_own(peer.ip()));
+        self.work.context.web.retain(is_own);
     }
 
     /// Takes over the units whose former owner has not released them in time.
@@ -310,6 +328,11 @@ impl Collector {
         for (_, id) in changes.rows.iter().filter(|(table, _)| *table == Table::Devices) {
             if let Some(row) = tables.row::<DeviceRow>(Table::Devices, id)? {
                 self.sync_device(tables, &row)?;
+                self.probes.prober.handle_device(
+                    &row,
+                    &self.work.context.settings.discovery,
+                    clock::monotonic_millis(),
+                );
             } else {
                 let id = DeviceId::from(String::from_utf8_lossy(id).into_owned());
                 self.work.scheduler.remove_device(&id);
@@ -320,7 +343,9 @@ impl Collector {
     }
 
     fn sync_all_devices(&mut self, tables: &HostTables) -> anyhow::Result<()> {
-        let units = units_with_devices(tables, self.work.units.keys())?;
+        let foreign = self.work.readers.units_of(self.work.host.me().id);
+        let units = units_with_devices(tables, self.work.units.keys().chain(foreign.iter().copied()))?;
+
         let mut owned = HashSet::new();
         for unit in &units {
             owned.extend(self.sync_unit_devices(tables, unit)?);

@@ -44,6 +44,7 @@ mod cut_short;
 mod displaced;
 mod follow;
 mod multi_device;
+mod readers;
 mod users;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);

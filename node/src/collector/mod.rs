@@ -2,7 +2,7 @@
 //!
 //! It has three parts that own their state: `search` finds printers, `read` reads the known ones, and `reach` measures the
 //! paths to them. They build on `shared`, and get to the cluster and the machine through `host`, so the simulation runs them too.
-//! The loop, here and in `follow`, gives the committed rows to `search` and `read`, and starts what is due. `reach` is a task of its own.
+//! The loop, here and in `follow`, gives the committed rows to the parts, and starts what is due. `ReachMonitor` is a task of its own.
 //!
 //! Without a quorum, a node keeps reading the devices that it owned and spools the readings, but starts no sweep. Later it
 //! reads the devices of lost nodes too (`shared::stand_in`).
@@ -32,6 +32,7 @@ use quire_device::web::browser::Browser;
 use quire_snmp::Snmp;
 use tokio_util::sync::CancellationToken;
 
+use self::reach::printers::PrinterProbes;
 use self::read::exposure_check::ExposureChecker;
 use self::read::remote_render::PeerRenderer;
 use self::read::{PeerRequests, Reader};
@@ -84,6 +85,7 @@ pub(crate) struct Collector {
     work: Workload,
     searcher: Searcher,
     reader: Reader,
+    probes: PrinterProbes,
     handover: Handover,
     rate: PacketRate,
     changes: ChangeSubscriber,
@@ -117,6 +119,7 @@ impl Collector {
             work: Workload::new(context),
             searcher: Searcher::new(),
             reader: Reader::new(requests),
+            probes: PrinterProbes::default(),
             handover: Handover::default(),
             rate: PacketRate::default(),
             settings_index: 0,
@@ -161,6 +164,7 @@ impl Collector {
                 () = async { self.changes.changed().await; clock::sleep_until(next_sync_at).await } => self.sync()?,
                 () = self.reader.wait(&self.work) => {}
                 () = self.searcher.wait(&self.work.host) => {}
+                () = self.probes.wait() => {}
                 () = clock::sleep(idle_sleep) => {}
             }
         }
@@ -188,11 +192,12 @@ impl Collector {
             self.searcher.follow_device(&self.work, &self.work.host.view(), &device)?;
         }
         self.reader.advance(&self.work)?;
+        self.probes.advance(&self.work)?;
         self.searcher.advance(&mut self.work)?;
         self.start_due();
         self.searcher.start_cross_sweep(&self.work, clock::now());
 
-        self.rate.update(&self.work.context, self.searcher.is_sweeping());
+        self.rate.update(&self.work.context, self.searcher.is_sweeping() || self.probes.has_backlog());
         self.work.report_costs();
         Ok(())
     }

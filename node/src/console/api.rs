@@ -201,6 +201,8 @@ struct DevicesQuery {
     /// Include expired devices.
     #[serde(default)]
     all: bool,
+    /// Only the printers that the node with this name alone reaches.
+    only_node: Option<String>,
 }
 
 /// List devices.
@@ -211,14 +213,18 @@ async fn list_devices(
     State(state): State<Arc<ConsoleState>>,
     StrictQuery(query): StrictQuery<DevicesQuery>,
     headers: HeaderMap,
-) -> Response {
+) -> Result<Response, ApiError> {
     let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
+    let only =
+        query.only_node.map(|name| super::members::printers_only_of(&state.cluster, &name)).transpose()?;
 
-    TableListing::new(&state.cluster, Table::Devices, &headers, move |_, row: DeviceRow, names| {
-        (query.all || row.expired_at_ms == 0)
-            .then(|| DeviceObject::new(&row, names).labelled(&row, &settings))
-    })
-    .respond_sorted(|view, _| Ok((order::device_keys(view)?, None)))
+    let listing =
+        TableListing::new(&state.cluster, Table::Devices, &headers, move |_, row: DeviceRow, names| {
+            let is_chosen = only.as_ref().is_none_or(|ids| ids.contains(&row.id));
+            let is_listed = is_chosen && (query.all || row.expired_at_ms == 0);
+            is_listed.then(|| DeviceObject::new(&row, names).labelled(&row, &settings))
+        });
+    Ok(listing.respond_sorted(|view, _| Ok((order::device_keys(view)?, None))))
 }
 
 #[derive(Deserialize, IntoParams)]

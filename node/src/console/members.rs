@@ -1,12 +1,14 @@
 //! An operator's actions on nodes: drain, resume, remove, transfer of leadership, and the question whether one may stop.
 
+pub(super) mod only_readers;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
 use quire_cluster::{Cluster, ProposeError, RaftStatus, clock};
-use quire_coordinator::planner::NodeView;
+use quire_coordinator::planner::{NodeView, OnlyReaders};
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::raft::readiness::StopRefusal;
 use quire_coordinator::store::rows;
@@ -33,7 +35,10 @@ pub(super) async fn act(
 ) -> JsonResult {
     match verb.as_str() {
         "drain" => {
-            let warnings = drain(&state, &name, &audit_actor()).await?;
+            let only_reader = only_reader_warning(&state.cluster, find_member_id(&state.cluster, &name)?)?;
+            let mut warnings = drain(&state, &name, &audit_actor()).await?;
+            warnings.extend(only_reader);
+
             let warnings: String = warnings.iter().map(|warning| format!("\nwarning: {warning}")).collect();
             changes_response(format!("{name} is drained: it gets no work{warnings}"))
         }
@@ -45,7 +50,7 @@ pub(super) async fn act(
             remove(&state, &name, &audit_actor()).await?;
             changes_response(format!("{name} is removed, and shuts down. {REMOVAL_ADVICE}"))
         }
-        "lead" => transfer_leader(&state, &name, find_member_id(&state, &name)?).await,
+        "lead" => transfer_leader(&state, &name, find_member_id(&state.cluster, &name)?).await,
         other => Err(bad_request(format!(
             "`{other}` cannot be done to a node: choose drain, resume, remove or lead"
         ))),
@@ -53,8 +58,8 @@ pub(super) async fn act(
 }
 
 /// Returns the id of the member with this name, if there is exactly one.
-fn find_member_id(state: &ConsoleState, name: &str) -> Result<NodeId, ApiError> {
-    let members = rows::members(&state.cluster.view())?;
+fn find_member_id(cluster: &Cluster, name: &str) -> Result<NodeId, ApiError> {
+    let members = rows::members(&cluster.view())?;
     let named: Vec<u64> =
         members.iter().filter(|member| member.name == name).map(|member| member.id).collect();
 
@@ -70,6 +75,23 @@ fn find_member_id(state: &ConsoleState, name: &str) -> Result<NodeId, ApiError> 
     }
 }
 
+/// The ids of the printers that only the named node reaches.
+pub(super) fn printers_only_of(cluster: &Cluster, name: &str) -> Result<BTreeSet<String>, ApiError> {
+    let id = find_member_id(cluster, name)?;
+    let settings = cluster.settings().ok().flatten().unwrap_or_default();
+    let tables = cluster.view();
+    Ok(OnlyReaders::read(&tables, &settings)?.printers_of(&tables, id)?)
+}
+
+/// The warning that some printers are not read without a node.
+fn only_reader_warning(cluster: &Cluster, id: NodeId) -> Result<Option<String>, ApiError> {
+    let settings = cluster.settings().ok().flatten().unwrap_or_default();
+    let reader = OnlyReaders::count_for(&cluster.view(), &settings, id)?;
+    Ok(reader.map(|reader| {
+        format!("{reader}, which no other node can read. {} has the list.", reader.list_command())
+    }))
+}
+
 /// The control socket's handler for `quire ok-to-stop`. It fails unless the node may stop.
 pub(super) async fn ok_to_stop(
     State(state): State<Arc<ConsoleState>>,
@@ -77,13 +99,15 @@ pub(super) async fn ok_to_stop(
 ) -> JsonResult<StopCheckReply> {
     let cluster = &state.cluster;
     let (id, node) = match options.node {
-        Some(name) => (find_member_id(&state, &name)?, name),
+        Some(name) => (find_member_id(&state.cluster, &name)?, name),
         None => (cluster.me().id, cluster.me().name.clone()),
     };
 
+    let only_reader = only_reader_warning(cluster, id)?;
     if let Err(refusal) = cluster.check_stop(id).await {
         let why = explain_refused_stop(cluster, &refusal)?;
-        return Err(ApiError::unavailable(format!("{node} may not stop now: {why}")));
+        let cost = only_reader.map(|warning| format!(". {warning}")).unwrap_or_default();
+        return Err(ApiError::unavailable(format!("{node} may not stop now: {why}{cost}")));
     }
 
     let view = cluster.view();
@@ -93,7 +117,7 @@ pub(super) async fn ok_to_stop(
              site must enrol again"
         )
     });
-    Ok(Json(StopCheckReply { node, warning }))
+    Ok(Json(StopCheckReply { node, warning, only_reader }))
 }
 
 fn is_last_with_certificate(id: NodeId, meta: &Meta, members: &[Member]) -> bool {
@@ -141,7 +165,7 @@ fn explain_refused_stop(cluster: &Cluster, refusal: &StopRefusal) -> Result<Stri
 
 /// Takes all work from a node. Returns warnings: about work that no node can take, and if the node may not stop.
 pub(super) async fn drain(state: &ConsoleState, name: &str, by: &str) -> Result<Vec<String>, ApiError> {
-    let id = find_member_id(state, name)?;
+    let id = find_member_id(&state.cluster, name)?;
     let index = set_draining(state, id, true, by).await?;
 
     let mut warnings = Vec::new();
@@ -170,12 +194,12 @@ fn count_unassigned(state: &ConsoleState) -> Result<(usize, usize), ApiError> {
 
 /// Gives a drained node work again.
 pub(super) async fn resume(state: &ConsoleState, name: &str, by: &str) -> Result<(), ApiError> {
-    set_draining(state, find_member_id(state, name)?, false, by).await.map(drop)
+    set_draining(state, find_member_id(&state.cluster, name)?, false, by).await.map(drop)
 }
 
 /// Removes a node, unless that would cost the quorum.
 pub(super) async fn remove(state: &ConsoleState, name: &str, by: &str) -> Result<(), ApiError> {
-    let id = find_member_id(state, name)?;
+    let id = find_member_id(&state.cluster, name)?;
     let mut status_watch = state.cluster.watch_status();
     let status = status_watch.borrow().clone();
     let view = state.cluster.view();

@@ -53,6 +53,7 @@ pub(crate) use control_socket::{CONTROL_SOCKET, check_socket_path};
 pub(crate) use device_index::DeviceIndex;
 pub(crate) use guard::TokenRole;
 pub(crate) use guard::sessions::{ConsoleSessions, console_url};
+pub(crate) use members::only_readers::OnlyReaderCache;
 pub(crate) use setup::join_line::JoinLine;
 pub(crate) use setup::socket::{ClusterChoice, SETUP_SOCKET, SetupRequest};
 pub(crate) use setup::waiting::serve_while_waiting;
@@ -68,6 +69,7 @@ pub(crate) struct ConsoleState {
     pub(crate) test_alerts: TestAlertsFn,
     pub(crate) sessions: ConsoleSessions,
     pub(crate) devices: DeviceIndex,
+    pub(crate) only_readers: OnlyReaderCache,
     /// What the doctor's checks inspect.
     pub(crate) doctor: CheckContext,
     /// True where the console listens on loopback without `--login`, so that viewing pages needs no login.

@@ -44,6 +44,7 @@ async fn console_state(dir: &TempDir, is_open: bool) -> Arc<ConsoleState> {
         snmp: Snmp::bind(quire_snmp::SnmpOptions::default()).await.unwrap(),
         scripts: ProfileRegistry::built_in(),
         devices: DeviceIndex::default(),
+        only_readers: super::OnlyReaderCache::default(),
         metrics: PrometheusBuilder::new().build_recorder().handle(),
         enroll: Box::new(|_| {
             Box::pin(async { Err(EnrollError::Refused("there is no Web Admin".to_owned())) })

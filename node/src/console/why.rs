@@ -9,6 +9,7 @@ use ipnet::IpNet;
 use quire_coordinator::discovery::segments::{self, SegmentState};
 use quire_coordinator::discovery::{networks, sweep_result};
 use quire_coordinator::identity::lookup;
+use quire_coordinator::network::printer_reach;
 use quire_coordinator::schedule::progress;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::tables::{Table, TableError, TableRead};
@@ -103,7 +104,7 @@ fn answer_in(tables: &impl TableRead, unit: &UnitRow, ip: IpAddr) -> Result<Addr
     };
 
     let mut answer = AddressAnswer {
-        node: objects::node_names(tables)?.remove(&unit.node),
+        node: objects::node_names(tables)?.remove(&printer_reach::reader_at(unit, ip)),
         network: Some(unit.segment.clone()),
         zone: Some(unit.zone.clone()),
         swept_at: ApiTime::known(unit.swept_at_ms),

@@ -16,6 +16,7 @@ mod hints;
 mod machine;
 mod network;
 mod notifications;
+mod only_readers;
 mod ping;
 mod readings;
 mod segments;
@@ -205,6 +206,7 @@ impl CheckContext {
             if has_quorum && cluster::own_backlog(&cluster).is_none() {
                 let view = cluster.view();
                 found.extend(silent_devices::check(&view));
+                found.extend(only_readers::check(&view, &valid_settings.clone().unwrap_or_default()));
                 found.extend(hints::check(&cluster, for_report || leaves_site));
                 if !for_report {
                     found.extend(check_sweeps(

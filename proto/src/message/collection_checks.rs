@@ -1,7 +1,7 @@
 //! Findings about networks, sweeps, devices, notifications and settings.
 
 use super::DealerText::{self, Finding};
-use super::FindingRemedy::{Customer, Dealer, Nothing};
+use super::FindingRemedy::{Customer, Dealer, Nothing, Optional};
 
 const NETWORK_UNREACHABLE: DealerText = Finding(
     "No collector reaches the network {about}",
@@ -99,6 +99,19 @@ catalogue! {
             "The last one answered on {at:time}. They probably have one cause.",
             Customer("Check their power, the firewall (UDP port 161), and whether their SNMP credentials \
                       changed."),
+        );
+    only_reader(name, printers): "only {name} reaches {printers}"
+        => Finding(
+            "Only collector {name} reaches {printers}",
+            "If it fails, no other collector can take over there.",
+            Optional("Let a second collector reach these printers."),
+        );
+    only_reader_away(name, printers): "only {name} reaches {printers}, and it is not collecting"
+        => Finding(
+            "No working collector reaches {printers}",
+            "Only collector {name} does, and it is offline, drained or unable to read.",
+            Customer("Start or resume the collector. The start page of any collector's console leads to \
+                      the printers."),
         );
     no_snmp_answer(searched): "{searched}, and nobody answered SNMP"
         => Finding(

@@ -460,10 +460,10 @@ fn node_owns_the_range_of_its_own_subnet_unless_a_placement_rule_forbids_it() ->
 
     let placement = "[[placement]]\nsegment = \"10.77.2.0/24\"\npin = \"n1\"\nforbid = [\"n2\"]\n";
     cluster.apply(&format!("{wide}{placement}"))?;
-    await_owners(&cluster, &[(0, "n1", Some(0)), (2, "n1", None), (3, "n3", Some(0))])?;
+    await_owners(&cluster, &[(0, "n1", Some(0)), (2, "n1", Some(2)), (3, "n3", Some(0))])?;
 
     let printed = cluster.quire_any(&["plan", "--explain", "10.77.2.10"])?.ok()?;
-    for (node, verdict) in [("n1", "pinned"), ("n2", "forbidden"), ("n3", "inside the network")] {
+    for (node, verdict) in [("n1", "pinned"), ("n2", "forbidden"), ("n3", "others come first")] {
         ensure!(
             printed.lines().any(|line| line.contains(node) && line.contains(verdict)),
             "{node}: {printed}"

@@ -10,10 +10,10 @@
 //!   answer, the distance stays as it was.
 //!
 //! Nothing is ever sent to an excluded address. The report also says where known devices do not answer this
-//! node (`firewall_probe`), and gives round-trip time and loss (`path_stats`).
+//! node (as `printers` finds), and gives round-trip time and loss (`path_stats`).
 
-mod firewall_probe;
 mod path_stats;
+pub(super) mod printers;
 mod route_cache;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,17 +30,18 @@ use quire_cluster::clock;
 use quire_coordinator::discovery::routers::SegmentVerdict;
 use quire_coordinator::discovery::segments::{self, NodeZones, SegmentState};
 use quire_coordinator::network::ip_set::IpSet;
-use quire_coordinator::network::topology::{self, FIREWALL_PROBE_INTERVAL_MS, ReachMap};
+use quire_coordinator::network::topology::{self, ReachMap};
 use quire_coordinator::planner;
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::schedule::pacing;
 use quire_coordinator::settings::{DiscoverySettings, Segment, Settings};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_coordinator::version::VERSION_15;
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Reach, ReachRow, ReportReach};
-use quire_snmp::Snmp;
+use quire_snmp::{Snmp, Sweep};
 use tokio_util::sync::CancellationToken;
 
 use self::path_stats::{NetworkPathStats, ReportedPaths};
@@ -54,7 +55,10 @@ use crate::routes::{self, distance};
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a measured distance is valid, and the time between two probes of one device: an hour.
-const PROBE_INTERVAL: Duration = Duration::from_millis(FIREWALL_PROBE_INTERVAL_MS);
+const PROBE_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// How often the units are read for the segments in which no printer answers.
+const SILENCE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The shortest time spent on one segment. Without answers it takes about
 /// ten seconds. So 1,000 segments take between 20 minutes and three hours.
@@ -69,7 +73,7 @@ const ADDRESSES_PER_SEGMENT: usize = 2;
 /// By segment: the measured hop count, if there was a result, and the time of the measurement.
 type Distances = BTreeMap<IpNet, (Option<u32>, Instant)>;
 
-/// The devices that were probed within the hour, for whatever reason, and when.
+/// The devices that were probed within the hour, and when.
 type RecentProbes = BTreeMap<SocketAddr, Instant>;
 
 /// The task that reports changes in this node's paths to segments.
@@ -88,11 +92,9 @@ pub(crate) struct ReachMonitor {
     stop_measuring: CancellationToken,
     snmp: Snmp,
     credentials: credentials::CredentialCache,
-    /// Segments whose known devices do not answer this node. `None` until this process has probed.
+    /// Segments whose known devices do not answer this node. `None` before cluster version 15.
     silent: Option<BTreeSet<String>>,
-    /// At most one task: the firewall probe that recomputes `silent`.
-    probing: TaskSet<BTreeSet<String>>,
-    probed_at: Instant,
+    next_silence_at: Instant,
     recent_probes: RecentProbes,
     /// When round-trip times and losses were last reported.
     stats_reported_at: Option<Instant>,
@@ -112,24 +114,14 @@ impl ReachMonitor {
             snmp,
             credentials: credentials::CredentialCache::default(),
             silent: None,
-            probing: TaskSet::new(),
-            probed_at: clock::monotonic(),
+            next_silence_at: clock::monotonic(),
             recent_probes: RecentProbes::new(),
             stats_reported_at: None,
         }
     }
 
     /// Runs until `stop` is cancelled.
-    pub(crate) async fn run(self, stop: CancellationToken) -> anyhow::Result<()> {
-        let unit_probes = firewall_probe::probe_silent_units(self.host.clone(), self.snmp.clone());
-        tokio::select! {
-            biased;
-            result = self.watch_segments(stop) => result,
-            result = unit_probes => result,
-        }
-    }
-
-    async fn watch_segments(mut self, stop: CancellationToken) -> anyhow::Result<()> {
+    pub(crate) async fn run(mut self, stop: CancellationToken) -> anyhow::Result<()> {
         let mut status = self.host.status_changes();
         let mut settings_index = 0;
         let mut explored_index = 0;
@@ -154,11 +146,6 @@ impl ReachMonitor {
                     }
                     true
                 }
-                Some(silent) = self.probing.join_next(), if !self.probing.is_empty() => {
-                    self.silent = Some(silent.context("ask known devices")?);
-                    self.next_report_at = None;
-                    true
-                }
                 changed = status.next() => {
                     changed.context("follow the cluster")?;
                     false
@@ -180,11 +167,11 @@ impl ReachMonitor {
             }
 
             if settings_index > 0 && (is_due || has_new_settings) {
+                self.poll_silence(meta.cluster_version)?;
                 if self.next_report_at.is_none_or(|at| at <= clock::monotonic()) {
                     self.report().await?;
                 }
                 self.measure_next()?;
-                self.start_firewall_probe()?;
             }
         }
     }
@@ -197,26 +184,19 @@ impl ReachMonitor {
         }
     }
 
-    /// Probes whether known devices answer this node, in the segments where that is in doubt.
-    fn start_firewall_probe(&mut self) -> anyhow::Result<()> {
+    /// Makes a report due if the segments have changed in which no printer answers this node.
+    fn poll_silence(&mut self, cluster_version: u32) -> anyhow::Result<()> {
         let now = clock::monotonic();
-        if !self.probing.is_empty() || now.duration_since(self.probed_at) < PROBE_INTERVAL {
+        if cluster_version < VERSION_15 || now < self.next_silence_at {
             return Ok(());
         }
-        let Ok(Some(settings)) = self.host.settings() else { return Ok(()) };
-        if !settings.metering.hours.contains(clock::now()) {
-            return Ok(());
+        self.next_silence_at = now + SILENCE_INTERVAL;
+
+        let silent = Some(planner::silent_segments(&self.host.view(), self.host.me().id)?);
+        if silent != self.silent {
+            self.silent = silent;
+            self.next_report_at = None;
         }
-
-        let tables = self.host.view();
-        let me = self.host.me();
-        let targets =
-            firewall_probe::select_targets(&tables, me.id.0, &me.zone, &settings.discovery, clock::now().0)?;
-        self.probed_at = now;
-        self.recent_probes.extend(targets.values().flatten().map(|device| (*device, now)));
-
-        let credentials = self.credentials.get(&*self.host, &settings)?;
-        self.probing.spawn(firewall_probe::probe(self.snmp.clone(), credentials, targets));
         Ok(())
     }
 
@@ -372,7 +352,7 @@ fn datagram_targets(net: Ipv4Net, devices: &[SocketAddr], exclude: &[IpNet]) -> 
 }
 
 /// Returns the devices that were not probed within the hour, and records them as probed. A device may serve
-/// several segments, and the firewall probe too.
+/// several segments.
 fn take_unprobed(recent: &mut RecentProbes, devices: &[SocketAddr], now: Instant) -> Vec<SocketAddr> {
     recent.retain(|_, at| now.duration_since(*at) < PROBE_INTERVAL);
 
@@ -398,9 +378,7 @@ impl DistanceMeasurement {
     async fn run(self) -> Option<u32> {
         let DistanceMeasurement { by_datagrams, devices, to_probe, snmp, credentials } = self;
 
-        let probe_targets = [(String::new(), to_probe)].into();
-        let (measured, _) =
-            tokio::join!(by_datagrams, firewall_probe::probe(snmp.clone(), credentials, probe_targets));
+        let (measured, ()) = tokio::join!(by_datagrams, sample_path(&snmp, credentials, to_probe));
         let measured = measured.inspect_err(|error| tracing::debug!(%error, "distance not measured"));
 
         let by_answers = match devices.is_empty() {
@@ -408,6 +386,19 @@ impl DistanceMeasurement {
             false => NetworkPathStats::new(snmp.path_stats().await).hops_to(&devices),
         };
         measured.ok().flatten().map(|hops| hops.corrected_by(by_answers)).or(by_answers)
+    }
+}
+
+/// Probes devices, so that the engine has statistics of the path to them.
+async fn sample_path(snmp: &Snmp, credentials: credentials::ScopedCredentials, devices: Vec<SocketAddr>) {
+    for (peers, credentials) in credentials.partition(devices) {
+        if peers.is_empty() || credentials.is_empty() {
+            continue;
+        }
+
+        let peers = Box::new(peers.into_iter());
+        let mut events = snmp.sweep(Sweep { peers, credentials, oids: quire_device::probe_oids() });
+        while events.recv().await.is_some() {}
     }
 }
 
@@ -511,7 +502,7 @@ fn first_off_link_part(inside: &[IpNet], segment: IpNet) -> IpNet {
 }
 
 /// Sets whether the segment's devices are silent, and since when. Both survive other changes of the path, and a
-/// restart: `silent_segments` is `None` until the first firewall probe.
+/// restart: `silent_segments` is `None` while they are unknown.
 fn with_silence(path: Reach, before: Option<&Reach>, silent_segments: Option<&BTreeSet<String>>) -> Reach {
     let was_silent = before.is_some_and(|before| before.silent);
     let silent = silent_segments.map_or(was_silent, |segments| segments.contains(&path.segment));

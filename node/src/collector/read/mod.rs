@@ -19,7 +19,6 @@ use std::time::Instant;
 use anyhow::Context as _;
 use ipnet::IpNet;
 use quire_cluster::{PeerLearnRequest, PeerRenderRequest, clock};
-use quire_coordinator::planner;
 use quire_coordinator::schedule::scheduler::{OwnedDevice, Task};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
@@ -167,12 +166,12 @@ impl Reader {
         };
         self.displaced.record_query(id, &device.address);
 
-        let unit_row = work.units.get(&unit);
-        let epoch = Epoch(unit_row.map_or(0, |row| row.epoch));
+        let own_epoch = work.units.get(&unit).map(|row| row.epoch);
+        let epoch = Epoch(own_epoch.or_else(|| work.readers.epoch(&unit)).unwrap_or(0));
         // In these cases silence proves nothing: the device may be at another address, or answer only another node.
         let may_be_elsewhere = self.displaced.contains(id)
             || work.stand_in.units.contains(&unit)
-            || unit_row.is_some_and(|row| planner::is_found_by_cross_sweep(row, &device, clock::now()));
+            || work.stand_in.readers.contains_key(&unit);
 
         let device = DeviceRow { unit: unit.to_string(), ..device };
         let mut context = work.context.for_read(&device, may_be_elsewhere);
@@ -258,7 +257,11 @@ impl Reader {
             return Ok(false);
         };
 
-        work.scheduler.set_device(&OwnedDevice::of(row, unit), clock::now());
+        if work.units.contains_key(&unit) {
+            work.scheduler.set_device(&OwnedDevice::of(row, unit), clock::now());
+        } else {
+            work.scheduler.set_foreign_device(&OwnedDevice::of(row, unit), clock::now());
+        }
         Ok(true)
     }
 }

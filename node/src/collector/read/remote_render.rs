@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use quire_cluster::{Cluster, PeerRenderRequest};
-use quire_coordinator::network::topology;
+use quire_coordinator::network::{printer_reach, topology};
 use quire_coordinator::planner::{NodeView, unit_index};
 use quire_coordinator::settings::Placement;
 use quire_coordinator::store::rows;
@@ -114,12 +114,18 @@ fn candidate_peers(cluster: &Cluster, ip: IpAddr) -> Result<Vec<NodeId>, TableEr
     let view = cluster.view();
     let me = cluster.me().id.0;
     let units = unit_index::units_around(&view, &cluster.me().zone, ip)?;
-    let Some(unit) = units.iter().find(|unit| unit.node == me) else {
+    let Some(unit) = units.iter().find(|unit| unit.node == me || printer_reach::reader_at(unit, ip) == me)
+    else {
         return Ok(Vec::new());
     };
 
     let meta = rows::meta(&view)?;
+    let results = printer_reach::results_at(unit.prefix.parse().unwrap_or_default(), &unit.printers, ip);
     let hops = |node: u64| {
+        if let Some(result) = printer_reach::result_of(results, node) {
+            return result.answers.then_some(result.hops.unwrap_or(u32::MAX));
+        }
+
         let row: ReachRow = view.row(Table::Reach, &rows::reach_key(NodeId(node), &unit.segment)).ok()??;
         let path = row.reach.filter(|reach| !reach.silent)?;
         let (hops, reachable) = topology::reach_of_unit(&path, &unit.prefix);

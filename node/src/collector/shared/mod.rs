@@ -8,6 +8,7 @@ pub(super) mod devices;
 pub(super) mod handover;
 pub(super) mod multi_device;
 pub(super) mod rate;
+pub(super) mod readers;
 pub(super) mod report;
 pub(super) mod stand_in;
 pub(super) mod sweep_hints;

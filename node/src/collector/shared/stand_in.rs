@@ -4,7 +4,7 @@
 //! marked as late, and it reports no silence. `health::outage` decides when a node stands in, and `planner::stand_in`
 //! for which units.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quire_cluster::clock;
 use quire_coordinator::planner::{NodeView, PlanView, Survivors};
@@ -12,7 +12,7 @@ use quire_coordinator::schedule::scheduler::Scheduler;
 use quire_coordinator::store::rows;
 use quire_coordinator::version::VERSION_12;
 use quire_proto::id::{Millis, NodeId, UnitId};
-use quire_proto::store::Member;
+use quire_proto::store::{Member, Reader};
 
 use super::context::TaskContext;
 
@@ -21,10 +21,12 @@ use super::context::TaskContext;
 pub(crate) struct StandIn {
     survivors: Option<Survivors>,
     pub(crate) units: BTreeSet<UnitId>,
+    /// The readers of single printers, where they differ from the grant.
+    pub(crate) readers: BTreeMap<UnitId, Vec<Reader>>,
 }
 
 impl StandIn {
-    /// Starts, updates or ends this node's work as a stand-in. True if its units have changed.
+    /// Starts, updates or ends this node's work as a stand-in. True if its units or printers have changed.
     pub(crate) fn follow_outage(
         &mut self,
         context: &TaskContext,
@@ -38,17 +40,23 @@ impl StandIn {
         }
 
         let members = rows::members(&context.host.view())?;
-        let units = match &survivors {
-            Some(survivors) => stand_in_units(context, &members, survivors)?,
-            None => BTreeSet::new(),
-        };
+        let mut units = BTreeSet::new();
+        let mut readers = BTreeMap::new();
+        if let Some(survivors) = &survivors
+            && let Some(view) = plan_view(context, &members, survivors)?
+        {
+            units = view.stand_in_units(me, survivors);
+            readers = view.stand_in_readers(survivors);
+        }
+
         let shift_ms = if survivors.is_some() { phase_shift_ms(&members, me, every_ms) } else { 0 };
         scheduler.set_phase_shift(shift_ms);
 
         let has_changed = units != self.units;
-        *self = StandIn { survivors, units };
+        let has_new_readers = readers != self.readers;
+        *self = StandIn { survivors, units, readers };
         if !has_changed {
-            return Ok(false);
+            return Ok(has_new_readers);
         }
 
         match self.units.len() {
@@ -70,19 +78,19 @@ fn phase_shift_ms(members: &[Member], me: NodeId, every_ms: u64) -> u64 {
     every_ms * rank / (members.len() as u64 + 1)
 }
 
-fn stand_in_units(
+fn plan_view(
     context: &TaskContext,
     members: &[Member],
     survivors: &Survivors,
-) -> anyhow::Result<BTreeSet<UnitId>> {
+) -> anyhow::Result<Option<PlanView>> {
     let tables = context.host.view();
     // An earlier version would mistake the readings of two nodes for a counter reset.
     if !context.has_settings || rows::meta(&tables)?.cluster_version < VERSION_12 {
-        return Ok(BTreeSet::new());
+        return Ok(None);
     }
 
     let node =
         |member: &Member| NodeView::of(member, survivors.alive.contains(&NodeId(member.id)), Millis(0));
     let view = PlanView::read(&tables, &context.settings, members.iter().map(node).collect(), clock::now())?;
-    Ok(view.stand_in_units(context.host.me().id, survivors))
+    Ok(Some(view))
 }

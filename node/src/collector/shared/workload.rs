@@ -21,6 +21,7 @@ use quire_proto::store::{DeviceRow, Meta, ReportCosts, UnitRow};
 use super::access::AccessCache;
 use super::context::TaskContext;
 use super::credentials;
+use super::readers::OtherReaders;
 use super::stand_in::StandIn;
 use crate::collector::host::{Host, HostTables};
 use crate::collector::tasks;
@@ -63,6 +64,7 @@ pub(crate) struct Workload {
     /// Only the units that this node works on, without blocks.
     pub(crate) units: BTreeMap<UnitId, UnitRow>,
     pub(crate) unit_index: UnitIndex,
+    pub(crate) readers: OtherReaders,
     pub(crate) stand_in: StandIn,
     pub(crate) costs: CostTracker,
     costs_reported_at: Instant,
@@ -82,6 +84,7 @@ impl Workload {
             context,
             units: BTreeMap::new(),
             unit_index: UnitIndex::default(),
+            readers: OtherReaders::default(),
             stand_in: StandIn::default(),
             costs: CostTracker::default(),
             costs_reported_at: clock::monotonic(),
@@ -185,9 +188,13 @@ impl Workload {
         self.context.restricted = Arc::new(restricted);
     }
 
-    /// This node's unit that contains a device. `None` if there is none, or the operator refused the device's network.
+    /// The unit in which this node reads a device. `None` if there is none, or the operator refused the device's network.
     pub(crate) fn unit_of(&self, tables: &HostTables, row: &DeviceRow) -> Result<Option<UnitId>, TableError> {
-        let Some(unit) = self.containing_unit(tables, row)? else { return Ok(None) };
+        let unit = match self.readers.reader_of(row) {
+            Some((reader, unit)) => (reader == self.host.me().id).then_some(unit),
+            None => self.containing_unit(tables, row)?,
+        };
+        let Some(unit) = unit else { return Ok(None) };
 
         if let Some(peer) = address::socket(&row.address)
             && segments::is_refused(tables, unit.as_str(), peer.ip())?

@@ -50,6 +50,8 @@ pub(crate) struct StopCheckReply {
     pub(crate) node: String,
     /// What stops with it although the quorum stays.
     pub(crate) warning: Option<String>,
+    /// The printers that only this node reaches.
+    pub(crate) only_reader: Option<String>,
 }
 
 #[derive(Deserialize, Serialize)]

@@ -9,6 +9,7 @@ use axum::extract::{Form, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use quire_cluster::{Cluster, clock};
+use quire_coordinator::planner::OnlyReader;
 use quire_coordinator::settings::UpstreamMode;
 use quire_coordinator::state::timeline;
 use quire_coordinator::store::rows;
@@ -52,6 +53,7 @@ struct ClusterPage {
     /// Some of the open alerts.
     alerts: Vec<JsonRow>,
     takeovers: Vec<ReportedTakeover>,
+    only_readers: Vec<OnlyReader>,
     now: Millis,
     connect_prompt: ConnectPrompt,
 }
@@ -63,6 +65,7 @@ async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageR
     let alerts = AlertObject::most_urgent(&state.cluster, MAX_ALERTS)?.iter().map(JsonRow::of).collect();
     let takeovers = timeline::takeovers(&state.cluster.view(), &[])?;
     let connect_prompt = ConnectPrompt::of(&rows::meta(&state.cluster.view())?);
+    let only_readers = state.only_readers.get(&state.cluster)?;
 
     Ok(render_page(&ClusterPage {
         head,
@@ -70,6 +73,7 @@ async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageR
         diagram,
         alerts,
         takeovers,
+        only_readers,
         now: clock::now(),
         connect_prompt,
     }))
@@ -209,15 +213,24 @@ mod tests {
             diagram,
             alerts,
             takeovers: Vec::new(),
+            only_readers: vec![OnlyReader {
+                node: NodeId(3),
+                name: "vm3".into(),
+                printers: 8,
+                is_working: false,
+            }],
             now: Millis::default(),
             connect_prompt: ConnectPrompt::Dismissed,
         }
         .render()
         .unwrap();
 
-        for text in
-            ["No node reaches 1 of 1 address range.", ">Open alerts</h2>", r#"<a href="/alerts">All 7</a>"#]
-        {
+        for text in [
+            "No node reaches 1 of 1 address range.",
+            r#"Only vm3 reaches 8 printers, and it is not collecting. <a href="/devices?only_node=vm3">"#,
+            ">Open alerts</h2>",
+            r#"<a href="/alerts">All 7</a>"#,
+        ] {
             assert!(html.contains(text), "{text} is not in {html}");
         }
     }

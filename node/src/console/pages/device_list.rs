@@ -22,7 +22,7 @@ use serde::Deserialize;
 use super::{ListQuery, Operator, PageHeader, PageResult, render_page, show_result};
 use crate::console::device_index::DeviceSummary;
 use crate::console::listing::order;
-use crate::console::{ConsoleState, control, objects, why};
+use crate::console::{ConsoleState, control, members, objects, why};
 
 const COLUMNS: &[TableColumn] = &[
     ("model", "Device", ""),
@@ -144,6 +144,11 @@ fn respond(
         devices.retain(|device| !device.is_expired);
     }
     let all = devices.len();
+
+    if address.has_any(["only_node"]) {
+        let ids = members::printers_only_of(cluster, address.value("only_node"))?;
+        devices.retain(|device| ids.contains(&device.id));
+    }
     let choices = apply_filters(&mut devices, &address);
 
     let ip = searched_address(address.value("q"));

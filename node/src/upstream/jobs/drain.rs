@@ -3,7 +3,7 @@
 //! Jobs run one after the other on the leader, so the check of a second drain sees the first.
 
 use quire_cluster::{Cluster, clock};
-use quire_coordinator::planner::{NodeView, PlanView};
+use quire_coordinator::planner::{NodeView, OnlyReaders, PlanView};
 use quire_coordinator::store::rows;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::message;
@@ -33,7 +33,10 @@ pub(super) fn resolve(cluster: &Cluster, by: String, job: &NodeJob) -> Result<Up
         if !plan.has_other_collector(NodeId(member.id)) {
             return Err(refusal(message::last_working_node()));
         }
-        if plan.has_unit_only_for(NodeId(member.id)) {
+
+        let is_only_reader = OnlyReaders::count_for(&tables, &settings, NodeId(member.id))?
+            .is_some_and(|reader| reader.is_working);
+        if is_only_reader || plan.has_unit_only_for(NodeId(member.id)) {
             return Err(refusal(message::node_irreplaceable()));
         }
     }

@@ -80,10 +80,7 @@ fn unplanned_view(size: ScaleSize) -> PlanView {
 
     let paths = |segment: &Segment| {
         let near = (1..=size.nodes).filter(|id| zone(*id) == segment.zone);
-        near.map(|id| {
-            (NodeId(id), SegmentReach { hops: Some(1), reachable: true, ..SegmentReach::default() })
-        })
-        .collect()
+        near.map(|id| (NodeId(id), SegmentReach { hops: Some(1), reachable: true })).collect()
     };
 
     let wanted = planner::units_of(&segments, &[]);

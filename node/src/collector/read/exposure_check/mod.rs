@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use quire_cluster::{ChangeSet, Cluster, DbView, clock};
 use quire_coordinator::discovery::segments;
+use quire_coordinator::network::printer_reach;
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows::{self, DAY_MS};
@@ -223,8 +224,8 @@ fn as_due(cluster: &Cluster, tables: &DbView, settings: &Settings, device: Devic
     }
 
     let unit: UnitRow = tables.row(Table::Units, device.unit.as_bytes()).ok()??;
-    let is_own =
-        unit.node == cluster.me().id.0 && !segments::is_refused(tables, &device.unit, peer.ip()).ok()?;
+    let is_own = printer_reach::reader_at(&unit, peer.ip()) == cluster.me().id.0
+        && !segments::is_refused(tables, &device.unit, peer.ip()).ok()?;
     is_own.then_some(DueDevice { id: device.id, address: device.address, peer })
 }
 

@@ -1,0 +1,230 @@
+//! Tests of who reads a printer, behind firewalls and routers.
+
+mod site;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quire_proto::store::AlertChange;
+
+use super::*;
+use crate::alert::RuleEvaluator;
+use crate::planner::{OnlyReaders, Survivors, silent_segments};
+use crate::version::VERSION_14;
+use site::{HOSTS, Paths, ProbedSite, RANGES, address};
+
+const PRINTERS: usize = (RANGES * HOSTS) as usize;
+const OPEN: Paths = |_, _, _| Some(1);
+const SWITCHED_OFF: Paths = |_, _, _| None;
+/// The first two ranges admit only node 3.
+const TWO_CLOSED: Paths = |node, range, _| (range >= 2 || node == 3).then_some(1);
+
+fn only_readers(site: &ProbedSite) -> Vec<(String, bool)> {
+    let readers = OnlyReaders::count(&site.tables, &site.settings).unwrap();
+    readers.iter().map(|reader| (reader.to_string(), reader.is_working)).collect()
+}
+
+#[test]
+fn printers_of_one_range_that_admit_different_nodes_are_all_read() {
+    let site = ProbedSite::settled(|node, _, host| (host == 4 || node == u64::from(host)).then_some(1));
+
+    assert_eq!(site.readers(0), [1, 2, 3, site.unit(0).node]);
+    assert_eq!(site.misses, 0);
+}
+
+#[test]
+fn printers_inside_one_network_are_read_by_the_nearest_node() {
+    let site = ProbedSite::settled(|node, range, host| {
+        let is_in_branch = range >= 4 || (range == 0 && host == 4);
+        Some(if is_in_branch == (node == 3) { 1 } else { 3 })
+    });
+
+    assert_eq!(site.owners()[4..], [3, 3]);
+    assert!(!site.owners()[..4].contains(&3), "{:?}", site.owners());
+    assert_eq!(site.readers(0)[3], 3);
+    assert_eq!(site.unit(6).node, 3, "an empty range is as far away as the printers beside it");
+}
+
+#[test]
+fn nearest_working_node_reads_each_printer_straight_after_any_fail_over() {
+    let paths: Paths = |node, range, host| {
+        let hash = rendezvous_weight(&address(range, host).to_string(), NodeId(node)) % 5;
+        (hash < 3 || node == u64::from(host)).then_some(hash as u32 + 1)
+    };
+    let mut site = ProbedSite::new(5, paths, "");
+    site.probe_and_plan();
+
+    for dead in 1..=5 {
+        site.set_dead(Some(dead));
+        for range in 0..RANGES {
+            for (host, reader) in (1..).zip(site.readers(range)) {
+                let others = (1..=5).filter(|node| *node != dead);
+                let fewest = others.filter_map(|node| paths(node, range, host)).min();
+                assert_ne!(reader, dead);
+                assert_eq!(paths(reader, range, host), fewest, "{range}.{host} without n{dead}");
+            }
+        }
+
+        site.set_dead(None);
+        site.run(1);
+    }
+    assert_eq!(site.misses, 0);
+}
+
+#[test]
+fn equally_near_nodes_share_reads_and_search_separately_also_after_a_restart() {
+    let mut site = ProbedSite::settled(OPEN);
+    site.set_dead(Some(2));
+    site.run(1);
+    site.set_dead(None);
+    site.run(1);
+
+    for node in 1..=3 {
+        assert_eq!(site.owners().iter().filter(|owner| **owner == node).count(), 2);
+        assert!((3..=4).contains(&(RANGES..16).filter(|range| site.unit(*range).node == node).count()));
+    }
+}
+
+#[test]
+fn ranges_leave_a_firewalled_node_in_one_read_cycle_and_return_once_it_gets_answers() {
+    let mut site = ProbedSite::settled(OPEN);
+
+    site.paths = |node, _, _| (node != 1).then_some(1);
+    site.run(1);
+    assert!(!site.owners().contains(&1), "{:?}", site.owners());
+    for _ in 0..3 {
+        assert_eq!(site.read_all(), 0, "the idle node gets no other range in their place");
+        site.probe_and_plan();
+    }
+    assert!(silent_segments(&site.tables, NodeId(1)).unwrap().contains("10.0.0.0/20"));
+
+    site.paths = OPEN;
+    site.next_day();
+    assert!(site.owners().contains(&1), "{:?}", site.owners());
+    assert!(silent_segments(&site.tables, NodeId(1)).unwrap().is_empty());
+}
+
+#[test]
+fn range_moves_back_at_once_if_the_firewall_blocks_the_new_owner_instead() {
+    let mut site = ProbedSite::settled(TWO_CLOSED);
+
+    site.paths = |node, range, _| (range >= 2 || node == 1).then_some(1);
+    site.run(1);
+    assert_eq!(site.owners()[..2], [1, 1]);
+}
+
+#[test]
+fn switching_printers_off_and_on_moves_nothing() {
+    for paths in [OPEN, TWO_CLOSED] {
+        let mut site = ProbedSite::settled(paths);
+        site.grants = 0;
+        site.reports = 0;
+
+        site.paths = SWITCHED_OFF;
+        site.next_day();
+        assert_eq!(site.reports, 0);
+
+        // The other nodes get an answer before the owner reads again.
+        site.paths = paths;
+        site.now.0 += rows::DAY_MS;
+        site.probe_and_plan();
+        site.run(1);
+        assert_eq!(site.grants, 0);
+    }
+}
+
+#[test]
+fn printer_that_answers_a_nodes_probes_but_refuses_its_reads_goes_back_to_another() {
+    let mut site = ProbedSite::new(3, |node, _, _| Some(if node == 2 { 1 } else { 2 }), "");
+    site.refused = Some(2);
+    site.run(6);
+    assert!(site.misses > 0);
+
+    site.misses = 0;
+    site.next_day();
+    assert_eq!(site.misses, 0);
+}
+
+#[test]
+fn unchanged_printers_get_three_probes_a_day_from_any_number_of_nodes_and_cause_no_commit() {
+    for nodes in [3, 9] {
+        let mut site = ProbedSite::new(nodes, OPEN, "");
+        site.run(1);
+        assert_eq!((site.probed.len(), site.reports), (nodes as usize * PRINTERS, nodes as usize));
+
+        site.probed.clear();
+        (0..3).for_each(|_| site.next_day());
+        assert_eq!((site.probed.len(), site.reports), (3 * 3 * PRINTERS, nodes as usize));
+    }
+}
+
+#[test]
+fn reach_probes_obey_exclusions_placements_and_working_hours() {
+    let rules =
+        "discovery.exclude = ['10.0.0.1/32']\n[[placement]]\nsegment = '10.0.0.0/16'\nforbid = ['n3']";
+    let mut site = ProbedSite::new(3, OPEN, rules);
+    site.run(1);
+    assert_eq!(site.probed.len(), 2 * (PRINTERS - 1));
+    assert!(site.probed.iter().all(|(node, at)| *node != 3 && *at != address(0, 1)));
+
+    let mut site = ProbedSite::new(3, TWO_CLOSED, "metering.hours = 'Sat 10:00-11:00'");
+    site.probe_and_plan();
+    assert_eq!((site.probed.len(), site.read_all()), (0, 0));
+}
+
+#[test]
+fn pinned_node_keeps_the_printers_that_answer_it() {
+    let paths: Paths = |node, _, host| if node == 1 { (host > 1).then_some(9) } else { Some(node as u32) };
+    let mut site = ProbedSite::new(3, paths, "[[placement]]\nsegment = '10.0.0.0/20'\npin = 'n1'");
+    site.probe_and_plan();
+
+    assert_eq!(site.readers(0), [2, 1, 1, 1]);
+}
+
+#[test]
+fn range_returns_to_its_last_reader_without_probes_before_cluster_version_15() {
+    let mut site = ProbedSite::new(3, TWO_CLOSED, "");
+    site.edit_meta(|meta| meta.cluster_version = VERSION_14);
+    site.set_dead(Some(3));
+    site.run(1);
+    site.set_dead(None);
+    site.run(1);
+
+    assert_eq!((site.read_all(), site.reports, site.probed.len()), (0, 0, 0));
+    assert!(rows::units(&site.tables).unwrap().iter().all(|unit| unit.readers.is_empty()));
+}
+
+#[test]
+fn survivor_without_a_quorum_reads_the_single_printers_of_a_lost_reader() {
+    let site = ProbedSite::settled(|node, _, host| match host {
+        1 => (node > 1).then_some(5 - node as u32),
+        _ => (node == 1).then_some(1),
+    });
+    assert_eq!(site.readers(0), [3, 1, 1, 1]);
+
+    let alive = BTreeSet::from([1, 2].map(NodeId));
+    let readers = site.view(Some(3)).stand_in_readers(&Survivors { standing_in: alive.clone(), alive });
+    assert!(readers.values().flatten().map(|reader| reader.node).eq([2; RANGES as usize]));
+}
+
+#[test]
+fn only_readers_printers_are_counted_and_listed_before_and_after_its_failure() {
+    assert_eq!(only_readers(&ProbedSite::settled(OPEN)), []);
+
+    let mut site = ProbedSite::settled(TWO_CLOSED);
+    assert_eq!(only_readers(&site), [("Only n3 reaches 8 printers".to_owned(), true)]);
+
+    site.set_dead(Some(3));
+    site.run(2);
+    assert_eq!(only_readers(&site), [("Only n3 reaches 8 printers".to_owned(), false)]);
+
+    let only = OnlyReaders::read(&site.tables, &site.settings).unwrap();
+    let closed = (0..2).flat_map(|range| (1..=HOSTS).map(move |host| address(range, host).to_string()));
+    assert!(only.printers_of(&site.tables, NodeId(3)).unwrap().into_iter().eq(closed));
+
+    let mut alert = AlertChange { subject: "node/3".into(), raised: true, ..AlertChange::default() };
+    let evaluator =
+        RuleEvaluator::new(&[], &site.tables).unwrap().with_settings(Arc::new(site.settings.clone()));
+    evaluator.add_unread_printers(&mut alert).unwrap();
+    assert!(alert.what.contains("Only n3 reaches 8 printers"), "{}", alert.what);
+}

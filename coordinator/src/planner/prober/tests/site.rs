@@ -1,0 +1,240 @@
+//! A site in virtual time, with the real probers, planner and state machine.
+
+use std::collections::BTreeSet;
+
+use quire_proto::id::{ANY_ZONE, Epoch};
+use quire_proto::store::command::Kind;
+use quire_proto::store::{Command, Heard, Member, Meta};
+
+use super::*;
+use crate::planner::{plan, to_command};
+use crate::state;
+use crate::store::tables::MemoryTables;
+
+const CYCLE_MS: u64 = 600_000;
+const ROUNDS_PER_CYCLE: u64 = 4;
+pub(super) const RANGES: u8 = 6;
+pub(super) const HOSTS: u8 = 4;
+
+/// The hops from a node to a host of a range; `None` if it gets no answer.
+pub(super) type Paths = fn(u64, u8, u8) -> Option<u32>;
+
+/// A /20, whose first six ranges have four printers each.
+pub(super) struct ProbedSite {
+    pub(super) tables: MemoryTables,
+    pub(super) settings: Settings,
+    probers: BTreeMap<u64, ReachProber>,
+    pub(super) now: Millis,
+    pub(super) paths: Paths,
+    /// A node whose reads fail, although its probes are answered.
+    pub(super) refused: Option<u64>,
+    dead: Option<u64>,
+    pub(super) grants: usize,
+    pub(super) reports: usize,
+    pub(super) misses: usize,
+    /// The node and target of each probe.
+    pub(super) probed: Vec<(u64, SocketAddr)>,
+}
+
+pub(super) fn address(range: u8, host: u8) -> SocketAddr {
+    SocketAddr::from(([10, 0, range, host], 161))
+}
+
+impl ProbedSite {
+    /// Three nodes, after two read cycles.
+    pub(super) fn settled(paths: Paths) -> ProbedSite {
+        let mut site = ProbedSite::new(3, paths, "");
+        site.probe_and_plan();
+        site.run(2);
+        site
+    }
+
+    /// Each printer has just been found, by the first node that reaches it.
+    pub(super) fn new(nodes: u64, paths: Paths, more_settings: &str) -> ProbedSite {
+        let text = format!("metering.every = '10m'\ndiscovery.segments = ['10.0.0.0/20']\n{more_settings}");
+        let mut site = ProbedSite {
+            tables: MemoryTables::default(),
+            settings: Settings::parse(&text).unwrap(),
+            probers: (1..=nodes).map(|node| (node, ReachProber::default())).collect(),
+            now: Millis(1_000 * CYCLE_MS),
+            paths,
+            refused: None,
+            dead: None,
+            grants: 0,
+            reports: 0,
+            misses: 0,
+            probed: Vec::new(),
+        };
+
+        site.edit_meta(|meta| meta.cluster_version = VERSION_15);
+        for id in 1..=nodes {
+            let member = Member { id, name: format!("n{id}"), zone: "hq".into(), ..Member::default() };
+            site.tables.change(|tables| tables.put(Table::Members, &rows::number_key(id), &member));
+        }
+        site.set_dead(None);
+        (0..RANGES).for_each(|range| site.add_printers(range));
+        site
+    }
+
+    pub(super) fn edit_meta(&mut self, edit: impl FnOnce(&mut Meta)) {
+        let mut meta = rows::meta(&self.tables).unwrap();
+        edit(&mut meta);
+        self.tables.change(|tables| rows::put_meta(tables, &meta));
+    }
+
+    fn add_printers(&mut self, range: u8) {
+        let unit = UnitRow { devices: HOSTS.into(), ..self.unit(range) };
+        for at in (1..=HOSTS).map(|host| address(range, host)) {
+            let row = DeviceRow {
+                id: at.to_string(),
+                address: at.to_string(),
+                unit: unit.unit.clone(),
+                node: *self.probers.keys().find(|node| self.hops(**node, at).is_some()).unwrap(),
+                ..DeviceRow::default()
+            };
+            let index_key = rows::address_index_key(ANY_ZONE, &row.address, &row.id);
+            self.tables.change(|tables| {
+                tables.put_bytes(Table::Places, &index_key, row.id.clone().into());
+                tables.put(Table::Devices, row.id.as_bytes(), &row);
+            });
+        }
+
+        self.tables.change(|tables| tables.put(Table::Units, unit.unit.as_bytes(), &unit));
+        self.edit_meta(|meta| meta.devices += u64::from(HOSTS));
+    }
+
+    /// Kills a node or starts it again, and commits one plan.
+    pub(super) fn set_dead(&mut self, dead: Option<u64>) {
+        self.dead = dead;
+        self.probers.extend(dead.map(|node| (node, ReachProber::default())));
+
+        let heard = self.alive().into_iter().map(|node| Heard { node, ..Heard::default() }).collect();
+        self.edit_meta(|meta| meta.heard = heard);
+        self.plan();
+    }
+
+    fn alive(&self) -> BTreeSet<u64> {
+        self.probers.keys().copied().filter(|node| self.dead != Some(*node)).collect()
+    }
+
+    pub(super) fn unit(&self, range: u8) -> UnitRow {
+        self.tables.row(Table::Units, format!("any:10.0.{range}.0/24").as_bytes()).unwrap().unwrap()
+    }
+
+    /// The owners of the ranges with printers.
+    pub(super) fn owners(&self) -> Vec<u64> {
+        (0..RANGES).map(|range| self.unit(range).node).collect()
+    }
+
+    pub(super) fn readers(&self, range: u8) -> Vec<u64> {
+        let unit = self.unit(range);
+        (1..=HOSTS).map(|host| printer_reach::reader_at(&unit, address(range, host).ip())).collect()
+    }
+
+    fn hops(&self, node: u64, at: SocketAddr) -> Option<u32> {
+        let SocketAddr::V4(at) = at else { panic!("{at}") };
+        let [_, _, range, host] = at.ip().octets();
+        (self.paths)(node, range, host)
+    }
+
+    fn apply(&mut self, kind: Kind) {
+        let before = rows::units(&self.tables).unwrap();
+        let command = Command { at_ms: self.now.0, kind: Some(kind), ..Command::default() };
+        self.tables.change(|tables| state::apply(tables, self.now.0, &command)).unwrap();
+
+        for unit in rows::units(&self.tables).unwrap().iter().filter(|unit| !before.contains(unit)) {
+            for (node, prober) in &mut self.probers {
+                prober.handle_unit(unit, NodeId(*node), self.now);
+            }
+        }
+    }
+
+    pub(super) fn view(&self, dead: Option<u64>) -> PlanView {
+        let members = rows::members(&self.tables).unwrap();
+        let nodes = members.iter().map(|member| NodeView::of(member, dead != Some(member.id), Millis(0)));
+        PlanView::read(&self.tables, &self.settings, nodes.collect(), self.now).unwrap()
+    }
+
+    fn plan(&mut self) {
+        let changes = plan(&self.view(self.dead));
+        if !changes.is_empty() {
+            self.grants += changes.len();
+            self.apply(Kind::Plan(to_command(Epoch(0), &changes)));
+            assert_eq!(plan(&self.view(self.dead)), [], "one plan is enough");
+        }
+    }
+
+    /// Returns the number of missed reads.
+    pub(super) fn read_all(&mut self) -> usize {
+        let before = self.misses;
+        for range in 0..RANGES {
+            for (host, node) in (1..).zip(self.readers(range)) {
+                self.read(node, address(range, host));
+            }
+        }
+        self.misses - before
+    }
+
+    fn read(&mut self, node: u64, at: SocketAddr) {
+        let row: DeviceRow = self.tables.row(Table::Devices, at.to_string().as_bytes()).unwrap().unwrap();
+        let row = if self.hops(node, at).is_some() && ![self.refused, self.dead].contains(&Some(node)) {
+            DeviceRow { node, misses: 0, metered_at_ms: self.now.0, ..row }
+        } else {
+            self.misses += 1;
+            DeviceRow { misses: row.misses + 1, ..row }
+        };
+
+        self.tables.change(|tables| tables.put(Table::Devices, row.id.as_bytes(), &row));
+        for prober in self.probers.values_mut() {
+            prober.handle_device(&row, &self.settings.discovery, self.now);
+        }
+    }
+
+    fn run_round(&mut self, node: u64) {
+        let me = NodeId(node);
+        let now = self.now;
+        let context = ProbeContext {
+            tables: &self.tables,
+            settings: &self.settings,
+            me,
+            wall_now: now,
+            now,
+            max_probes: 512,
+        };
+        let round = self.probers.get_mut(&node).unwrap().next_round(&context).unwrap();
+
+        let mut results = BTreeMap::new();
+        for target in &round.targets {
+            let hops = self.hops(node, target.peer);
+            results.insert(target.peer, hops.map_or(ProbeResult::Silent, |_| ProbeResult::Answered { hops }));
+            self.probed.push((node, target.peer));
+        }
+
+        if let Some(report) = self.probers.get_mut(&node).unwrap().finish(round, &results, me, now) {
+            self.reports += 1;
+            self.apply(Kind::ReportPrinterReach(report));
+        }
+    }
+
+    /// The rounds of one read cycle, without its reads.
+    pub(super) fn probe_and_plan(&mut self) {
+        for _ in 0..ROUNDS_PER_CYCLE {
+            self.alive().into_iter().for_each(|node| self.run_round(node));
+            self.plan();
+            self.now.0 += CYCLE_MS / ROUNDS_PER_CYCLE;
+        }
+    }
+
+    pub(super) fn run(&mut self, cycles: u64) {
+        for _ in 0..cycles {
+            self.read_all();
+            self.probe_and_plan();
+        }
+    }
+
+    /// Skips a day, and runs two cycles.
+    pub(super) fn next_day(&mut self) {
+        self.now.0 += rows::DAY_MS;
+        self.run(2);
+    }
+}
