@@ -38,4 +38,5 @@ pub const VERSION_13: u32 = 13;
 pub const VERSION_14: u32 = 14;
 
 /// Release 0.8.0.
+/// Adds routers' reports, the problem of a slow search, and `discovery.dscp`.
 pub const VERSION_15: u32 = 15;

@@ -6,7 +6,10 @@
 
 mod browser;
 mod dedup;
+mod doubts;
+mod estimate;
 mod hops;
+mod load;
 mod ordered;
 mod progress;
 mod read;
@@ -21,7 +24,6 @@ use bytes::Bytes;
 use ipnet::IpNet;
 use quire_cluster::clock;
 use quire_coordinator::discovery::order::OrderTotals;
-use quire_coordinator::discovery::routers::RouterView;
 use quire_coordinator::network::ip_set::{self, IpSet};
 use quire_device::local::{self, LocalSources};
 use quire_device::script::ProfileRegistry;
@@ -29,7 +31,7 @@ use quire_device::web::{WebFindings, WebReadOptions};
 use quire_device::{DeviceClass, LockoutGuard, UsmLoginOutcome, UsmRound};
 use quire_platform::advice;
 use quire_proto::address::{self, ScanTarget};
-use quire_snmp::{Credential, Snmp, SnmpAnswer, Sweep, SweepEvent, SweepPass, SweepPasses};
+use quire_snmp::{Credential, SearchPolicy, Snmp, SnmpAnswer, Sweep, SweepEvent, SweepPass, SweepPasses};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -37,9 +39,11 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::routes;
-use crate::web_probe::{self, WebProbe};
+use crate::web_probe::WebProbe;
 use browser::ScanBrowser;
 use dedup::AddressSighting;
+use doubts::SearchDoubts;
+pub(crate) use estimate::{DiscoverEstimate, explain};
 use ordered::{OrderedSearch, OrderedTargets};
 pub(crate) use progress::DiscoverProgress;
 use read::{ResponderRead, ScannedPrinter};
@@ -51,6 +55,7 @@ pub(crate) struct DiscoverOptions {
     pub(crate) credentials: Vec<Arc<Credential>>,
     pub(crate) exclude: Vec<IpNet>,
     pub(crate) rate: u32,
+    pub(crate) dscp: u8,
     pub(crate) timeout: Duration,
     pub(crate) retries: u8,
     /// Silent and unreachable /24s get all retries too.
@@ -87,6 +92,11 @@ impl DiscoverOptions {
     /// How long the scan waits for the last silent address after that address's second pass has begun.
     pub(crate) fn final_wait(&self) -> Duration {
         Sweep::duration_when_silent(&self.credentials, &self.snmp_options()).saturating_sub(self.timeout)
+    }
+
+    /// The packets a second that the limits of links leave.
+    pub(crate) fn expected_rate(&self) -> u32 {
+        load::expected_rate(&self.targets, self.rate, &routes::lans())
     }
 
     fn snmp_options(&self) -> quire_snmp::SnmpOptions {
@@ -144,49 +154,20 @@ pub(crate) struct DiscoverSummary {
     pub(crate) bytes_sent: u64,
     pub(crate) bytes_received: u64,
     pub(crate) seconds: f64,
-    /// The search ran to its end.
+    /// The search ran to its end, and all its silence is confirmed.
     pub(crate) complete: bool,
+    /// The prefixes whose silence does not count, because their path was not known to work.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unconfirmed: Vec<String>,
+    /// The search ran to its end.
+    #[serde(skip)]
+    pub(crate) has_ended: bool,
     /// Packets that this host could not send: it has no route, or blocks them itself.
     #[serde(skip)]
     pub(crate) packets_unsent: u64,
     /// Received packets that are not SNMP, or match no request.
     #[serde(skip)]
     pub(crate) packets_odd: u64,
-}
-
-/// The traffic that a scan would cause, computed without sending anything.
-#[serde_with::skip_serializing_none]
-#[derive(Debug, Serialize)]
-pub(crate) struct DiscoverEstimate {
-    /// Addresses that would be probed.
-    pub(crate) addresses: u64,
-    /// Packets if no address answers and no network asks for a slower pace.
-    pub(crate) packets_at_most: u64,
-    /// Packets if every address answers its first probe.
-    pub(crate) packets_at_least: u64,
-    /// Seconds for `packets_at_most` at the rate, including timeouts. The reads of devices come on top.
-    pub(crate) seconds_at_most: f64,
-    /// Seconds at the rate until every address has had its first probe, which nearly all printers answer.
-    pub(crate) first_pass_seconds: f64,
-    /// SNMP packets to an address that does not answer, and to one of a /24 in which none does.
-    pub(crate) packets_per_silent_address: u32,
-    pub(crate) packets_per_address_of_silent_network: u32,
-    /// Whether likely addresses are probed first.
-    pub(crate) likely_first: bool,
-    /// ICMP echo requests to the first samples of each /24. `packets_at_most` includes them.
-    pub(crate) pings_at_most: u64,
-    /// Addresses of the targets that are excluded.
-    pub(crate) excluded: u64,
-    /// TCP ports at which web pages are read from devices whose SNMP reading has gaps.
-    pub(crate) http_ports: Vec<u16>,
-    /// Whether such devices are queried by IPP.
-    pub(crate) ipp: bool,
-    /// TCP ports that are tried at every address that is silent to SNMP. The packets and seconds above include that.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) without_snmp_ports: Vec<u16>,
-    /// What `--hops` would explore first. The numbers above include this host's own links, but not the segments that
-    /// routers name.
-    pub(crate) explore: Option<hops::HopEstimate>,
 }
 
 /// The addresses to probe, each once: `singles`, then the other targets in their order, without the `ordered` ones.
@@ -241,71 +222,6 @@ fn count_addresses(targets: &[ScanTarget], options: &DiscoverOptions) -> (u64, u
     (named - excluded, excluded)
 }
 
-/// What [`run`] would send.
-pub(crate) fn explain(options: &DiscoverOptions) -> DiscoverEstimate {
-    explain_from(options, routes::own_view)
-}
-
-/// [`explain`] on a host with the links and routes that `own_view` returns.
-fn explain_from(options: &DiscoverOptions, own_view: impl FnOnce() -> RouterView) -> DiscoverEstimate {
-    let explore = options.hops.map(|max_hops| hops::plan(options, max_hops, &own_view()));
-    let targets = explore.as_ref().map_or(&options.targets, |plan| &plan.targets);
-    let (addresses, excluded) = count_addresses(targets, options);
-
-    let engine = options.snmp_options();
-    let packets_per_silent_address = Sweep::packets_when_silent(&options.credentials, &engine);
-    let packets_in_silent_network = Sweep::packets_in_silent_network(&options.credentials, &engine, false);
-    let ordered = OrderedTargets::of(targets, options);
-    let pinged = ordered.as_ref().filter(|_| options.ping && ordered::may_ping());
-    let pings = pinged.map_or(0, OrderedTargets::max_pings);
-    let snmp_packets = addresses.saturating_mul(u64::from(packets_per_silent_address)).saturating_add(pings);
-
-    // The last address times out after its last packet. Without a rate limit, each window of addresses does.
-    let timeout = Sweep::duration_when_silent(&options.credentials, &engine).as_secs_f64();
-    let windows = addresses.div_ceil(engine.window as u64) as f64;
-    let earlier_timeouts = (windows - 1.0).max(0.0) * timeout;
-    let last_timeout = if addresses > 0 { timeout } else { 0.0 };
-    let snmp_seconds = sending_seconds(snmp_packets, options.rate).max(earlier_timeouts) + last_timeout;
-
-    let without_snmp_ports =
-        if options.without_snmp { web_probe::probed_ports(&options.web_options()) } else { Vec::new() };
-    let (tcp_packets, tcp_seconds) = estimate_tcp(addresses, without_snmp_ports.len() as u64, options.rate);
-
-    DiscoverEstimate {
-        addresses,
-        packets_at_most: snmp_packets.saturating_add(tcp_packets),
-        packets_at_least: addresses,
-        first_pass_seconds: sending_seconds(addresses.saturating_add(pings), options.rate),
-        likely_first: ordered.is_some(),
-        pings_at_most: pings,
-        packets_per_silent_address,
-        packets_per_address_of_silent_network: if options.thorough {
-            packets_per_silent_address
-        } else {
-            packets_in_silent_network
-        },
-        without_snmp_ports,
-        seconds_at_most: snmp_seconds + tcp_seconds,
-        excluded,
-        http_ports: options.http.clone(),
-        ipp: options.ipp,
-        explore,
-    }
-}
-
-/// The time to send this many packets at `rate` a second. 0 without a rate limit.
-fn sending_seconds(packets: u64, rate: u32) -> f64 {
-    if rate > 0 { packets as f64 / f64::from(rate) } else { 0.0 }
-}
-
-/// The packets and seconds that it takes to try so many TCP ports at addresses that drop everything.
-fn estimate_tcp(addresses: u64, ports: u64, rate: u32) -> (u64, f64) {
-    let packets = addresses.saturating_mul(ports * u64::from(web_probe::PACKETS_PER_ATTEMPT));
-    let sending = sending_seconds(packets, rate);
-    let rounds = addresses.div_ceil(web_probe::MAX_CONCURRENT_PROBES as u64) as f64;
-    (packets, sending + rounds * ports as f64 * web_probe::CONNECT_TIMEOUT.as_secs_f64())
-}
-
 /// Devices read concurrently. Each has one request in flight, so memory stays at a few megabytes and a slow
 /// device delays no other.
 const MAX_CONCURRENT_READS: usize = 1_000;
@@ -323,6 +239,12 @@ pub(crate) async fn run(
 ) -> anyhow::Result<DiscoverSummary> {
     let started = clock::monotonic();
     let snmp = Snmp::bind(options.snmp_options()).await.context("open the SNMP sockets")?;
+    snmp.set_policy(SearchPolicy {
+        own_links: routes::lans(),
+        needs_proof: true,
+        dscp: options.dscp,
+        ..SearchPolicy::default()
+    });
     let browser = if options.http.is_empty() { None } else { ScanBrowser::create() };
     let mut scan = Scan::new(&options, browser.as_ref(), events);
 
@@ -335,6 +257,7 @@ pub(crate) async fn run(
     if let Some(browser) = browser {
         browser.close().await;
     }
+    scan.report_doubts().await;
     scan.emit_devices().await;
     result?;
 
@@ -360,6 +283,7 @@ pub(crate) fn ping_advice() -> String {
 struct Scan {
     events: mpsc::Sender<DiscoverEvent>,
     summary: DiscoverSummary,
+    doubts: SearchDoubts,
     progress: DiscoverProgress,
     /// How far the search is, if it takes likely addresses first.
     order_totals: Option<watch::Receiver<OrderTotals>>,
@@ -402,6 +326,7 @@ impl Scan {
         Scan {
             events,
             summary: DiscoverSummary::default(),
+            doubts: SearchDoubts::default(),
             progress: DiscoverProgress::default(),
             order_totals: None,
             read: options.read,
@@ -444,14 +369,27 @@ impl Scan {
         if options.local {
             self.find_local_printers().await;
         }
-        self.drain(snmp, sweep_events).await?;
+        if !self.drain(snmp, sweep_events).await? {
+            return Ok(());
+        }
 
         if options.without_snmp {
             self.visit_silent(snmp, peers(&options, &singles, None)).await?;
         }
 
-        self.summary.complete = true;
+        self.summary.has_ended = true;
         Ok(())
+    }
+
+    async fn report_doubts(&mut self) {
+        let has_ended = self.summary.has_ended;
+        self.summary.unconfirmed =
+            self.doubts.unconfirmed_prefixes(has_ended).iter().map(IpNet::to_string).collect();
+        self.summary.complete = has_ended && self.summary.unconfirmed.is_empty();
+
+        for remark in self.doubts.remarks(has_ended) {
+            self.emit(DiscoverEvent::Remark(remark)).await;
+        }
     }
 
     /// Starts both passes over all targets, beginning with `singles`.
@@ -480,13 +418,15 @@ impl Scan {
         snmp.sweep_in_steps(sweep, search, passes)
     }
 
-    /// Handles the sweep's events, and the results of the tasks that they start, until none is left.
+    /// Handles the sweep's events, and the results of the tasks that they start, until none is left. False if the path
+    /// has failed for so long that the search is given up.
     async fn drain(
         &mut self,
         snmp: &Snmp,
         mut sweep_events: mpsc::Receiver<SweepEvent>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<bool> {
         let mut reads = ReadTasks::new();
+        let mut seconds = tokio::time::interval(Duration::from_secs(1));
         let mut is_sweeping = true;
 
         loop {
@@ -499,7 +439,15 @@ impl Scan {
                     let outcome = joined.context("read a device")?;
                     self.handle_outcome(snmp, outcome, &mut reads).await;
                 }
-                else => return Ok(()),
+                _ = seconds.tick(), if is_sweeping => {
+                    if let Some(remark) = self.doubts.follow(snmp.slowdown(), clock::monotonic()) {
+                        self.emit(DiscoverEvent::Remark(remark)).await;
+                    }
+                    if self.doubts.has_waited_too_long(clock::monotonic()) {
+                        return Ok(false);
+                    }
+                }
+                else => return Ok(true),
             }
         }
     }
@@ -525,7 +473,9 @@ impl Scan {
             SweepEvent::Answered { peer, credential, answer } => {
                 self.on_responder(snmp, peer, credential, answer, reads);
             }
-            SweepEvent::Progress { work, .. } => {
+            SweepEvent::Progress { work, unconfirmed, reports, .. } => {
+                self.doubts.unconfirmed.extend(unconfirmed);
+                self.doubts.reports.extend(reports);
                 self.summary.addresses = work.probed;
                 self.progress.set_sweep(work);
                 self.emit_progress().await;

@@ -22,7 +22,7 @@ pub mod conn_limit;
 mod supervisor;
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
@@ -40,6 +40,18 @@ pub enum IcmpError {
     NoNetwork,
     /// A router or firewall blocks the packet (RFC 1812 section 5.2.7.1 codes 9, 10 and 13; RFC 4443 code 1).
     Prohibited,
+    /// The packet's TTL ran out, which within a site means a routing loop.
+    TimeExceeded,
+}
+
+/// A received ICMP error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IcmpMessage {
+    /// Where the packet was sent.
+    pub peer: SocketAddr,
+    pub error: IcmpError,
+    /// The host or router that reports it.
+    pub sender: Option<IpAddr>,
 }
 
 /// The maximum number of datagrams that one call of [`udp::receive`] delivers.

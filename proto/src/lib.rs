@@ -26,6 +26,7 @@ pub mod reading;
 mod release;
 #[cfg(feature = "grpc")]
 pub mod report_delta;
+pub mod router_report;
 pub mod shared;
 mod sweep_outcome;
 pub mod text;

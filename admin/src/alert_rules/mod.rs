@@ -30,7 +30,7 @@ pub use self::preview::preview_alert_rule;
 const UPSTREAM: &str = "upstream";
 
 /// Name and description of each built-in rule, in the order in which they are listed.
-const BUILTIN_DESCRIPTIONS: [(&str, &str); 18] = [
+const BUILTIN_DESCRIPTIONS: [(&str, &str); 19] = [
     ("low toner", "Toner or ink is low, by its level or as the printer reports"),
     ("toner empty", "Toner or ink is empty, by its level or as the printer reports"),
     ("waste box full", "The waste box is full, by its level or as the printer reports"),
@@ -48,6 +48,7 @@ const BUILTIN_DESCRIPTIONS: [(&str, &str); 18] = [
     ("join failed", "A new collector was refused, or cannot be reached"),
     ("peer missing", "A machine that the collectors' template lists is missing"),
     ("node waiting", "A collector keeps its data, and waits for an operator's choice"),
+    ("search slowed", "A firewall or an outage has slowed a collector's search down for two minutes"),
     (SITE_OVERDUE, "The site has missed its contact with the Web Admin by two minutes"),
 ];
 

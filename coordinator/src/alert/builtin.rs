@@ -12,14 +12,16 @@ use crate::calendar::hours::WorkingHours;
 use crate::condition::AlertCondition;
 use crate::settings::rule_names::{
     BACKUP_FAILED, BUILTIN_SUFFIX, CANNOT_PRINT, FREQUENT_TAKEOVERS, JOIN_FAILED, LOGIN_REJECTED, LOW_TONER,
-    NODE_DOWN, NODE_STALLED, NODE_WAITING, PEER_MISSING, PRINTER_SILENT, READINGS_OVERDUE, SERVICE_NEEDED,
-    TEMPLATE_FAILED, TONER_EMPTY, UPLOAD_OVERDUE, WASTE_FULL,
+    NODE_DOWN, NODE_STALLED, NODE_WAITING, PEER_MISSING, PRINTER_SILENT, READINGS_OVERDUE, SEARCH_SLOWED,
+    SERVICE_NEEDED, TEMPLATE_FAILED, TONER_EMPTY, UPLOAD_OVERDUE, WASTE_FULL,
 };
 use crate::settings::{AlertRule, BuiltinRule, NotifyTarget, Settings};
 use crate::store::rows::DAY_MS;
 use crate::version::{VERSION_9, VERSION_11};
 
 const CANNOT_PRINT_AFTER_MS: u64 = 15 * 60_000;
+/// Longer than a search takes to regain its rate after a brief outage.
+const SEARCH_SLOWED_AFTER_MS: u64 = 2 * 60_000;
 
 /// A rolling restart of five voters may move the leadership this often.
 const MAX_LEADER_CHANGES: u32 = 5;
@@ -114,6 +116,7 @@ fn builtin_rules(read_every_ms: u64, hours: &WorkingHours) -> Vec<AlertRule> {
         (JOIN_FAILED, r#"node.join_error != """#.to_owned(), None),
         (PEER_MISSING, r#"node.peer_error != """#.to_owned(), None),
         (NODE_WAITING, r#"node.waiting != """#.to_owned(), None),
+        (SEARCH_SLOWED, r#"node.slow_search != """#.to_owned(), None),
     ];
 
     rules
@@ -130,6 +133,7 @@ fn parse_rule(name: &str, when: &str, covered_by: Option<&str>) -> Option<AlertR
         for_ms: match name {
             NODE_DOWN | NODE_STALLED | READINGS_OVERDUE | UPLOAD_OVERDUE => OUTAGE_AFTER_MS,
             CANNOT_PRINT => CANNOT_PRINT_AFTER_MS,
+            SEARCH_SLOWED => SEARCH_SLOWED_AFTER_MS,
             _ => 0,
         },
         notify: match name {
@@ -145,7 +149,7 @@ mod tests {
     use super::*;
     use crate::alert::BUILTIN_RULE_NAMES;
     use crate::condition::field::FieldValue;
-    use crate::version::{VERSION_12, VERSION_13, VERSION_14};
+    use crate::version::{VERSION_12, VERSION_13, VERSION_14, VERSION_15};
 
     fn names(text: &str, cluster_version: u32) -> Vec<String> {
         let rules = rules_in_force(&Settings::parse(text).unwrap(), cluster_version);
@@ -159,9 +163,10 @@ mod tests {
         assert!(!names("", VERSION_12).contains(&CANNOT_PRINT.to_owned()));
 
         assert_eq!(names("", VERSION_13).last().unwrap(), FREQUENT_TAKEOVERS);
+        assert_eq!(names("", VERSION_14).last().unwrap(), NODE_WAITING);
 
-        let mut all = names("[metering]\nstatus_every = '2m'", VERSION_14);
-        assert_eq!(all.len(), 20, "every condition parses");
+        let mut all = names("[metering]\nstatus_every = '2m'", VERSION_15);
+        assert_eq!(all.len(), 21, "every condition parses");
         all.dedup();
         assert_eq!(all, BUILTIN_RULE_NAMES);
 

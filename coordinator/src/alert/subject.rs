@@ -249,6 +249,7 @@ fn node_value<'a>(member: &'a Member, meta: &'a Meta, is_new: bool, field: NodeF
         NodeField::JoinError => problem(ProblemKind::Join),
         NodeField::PeerError => problem(ProblemKind::Peer),
         NodeField::Waiting => problem(ProblemKind::Waiting),
+        NodeField::SlowSearch => problem(ProblemKind::SlowSearch),
     }
 }
 

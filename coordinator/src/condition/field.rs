@@ -220,6 +220,8 @@ fields! {
         PeerError = "node.peer_error", Text;
         /// The choice for which it needs an operator; empty if it needs none.
         Waiting = "node.waiting", Text;
+        /// Why its search waits or has slowed down; empty if it has not.
+        SlowSearch = "node.slow_search", Text;
     }
     /// A field of the cluster.
     Cluster, ClusterField {
@@ -261,6 +263,7 @@ impl Field {
                 | NodeField::TemplateError
                 | NodeField::JoinError
                 | NodeField::PeerError
+                | NodeField::SlowSearch
                 | NodeField::Waiting,
             ) => &["address"],
             Field::Device(
@@ -321,8 +324,11 @@ impl Field {
 
     /// Whether the field has the text of a problem that a node reports.
     pub(crate) fn is_node_problem(self) -> bool {
-        use NodeField::{BackupError, JoinError, PeerError, TemplateError, Waiting};
-        matches!(self, Field::Node(BackupError | TemplateError | JoinError | PeerError | Waiting))
+        use NodeField::{BackupError, JoinError, PeerError, SlowSearch, TemplateError, Waiting};
+        matches!(
+            self,
+            Field::Node(BackupError | TemplateError | JoinError | PeerError | SlowSearch | Waiting)
+        )
     }
 
     /// The words that the field's values are limited to. `None` if it has no such list.

@@ -15,6 +15,7 @@
 pub mod credential_scope;
 pub mod networks;
 pub mod order;
+pub mod router_reports;
 pub mod routers;
 pub mod segments;
 pub mod sweep_result;

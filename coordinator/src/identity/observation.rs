@@ -30,7 +30,10 @@ impl ParsedObservation {
         let address_key = address_key(unit.as_ref().map_or("", UnitId::zone), &observation.address);
         let reading_view = match &observation.what {
             Some(What::Reading(stored)) => ReadingView::decode(stored.clone()).ok(),
-            Some(What::Silence(_) | What::Sweep(_) | What::Block(_) | What::Refusal(_)) | None => None,
+            Some(
+                What::Silence(_) | What::Sweep(_) | What::Block(_) | What::Routers(_) | What::Refusal(_),
+            )
+            | None => None,
         };
 
         ParsedObservation { observation, unit, address_key, reading_view, identity: OnceCell::new() }

@@ -35,7 +35,7 @@ pub(super) enum KeyClass {
 pub(super) const KEYS: &[(&str, KeyClass, &[&str])] = &[
     ("discovery", KeyClass::Addresses, &["segments", "exclude", "hide", "routers"]),
     ("discovery", KeyClass::Text, &["hops", "accept", "schedule", "time_zone", "rate", "rate_per"]),
-    ("discovery", KeyClass::Text, &["local", "port", "without_snmp", "ping", "hints", "trap_port"]),
+    ("discovery", KeyClass::Text, &["local", "port", "without_snmp", "ping", "dscp", "hints", "trap_port"]),
     ("discovery.segments", KeyClass::Addresses, &["prefix"]),
     ("discovery.segments", KeyClass::Label, &["name", "location"]),
     ("discovery.segments", KeyClass::Text, &["zone", "confirm_large"]),

@@ -188,6 +188,7 @@ fn diff_discovery(old: &DiscoverySettings, new: &DiscoverySettings, changes: &mu
         port,
         without_snmp,
         ping,
+        dscp,
         hints,
     } = new;
 
@@ -208,6 +209,7 @@ fn diff_discovery(old: &DiscoverySettings, new: &DiscoverySettings, changes: &mu
     diff_value("discovery.port", old.port, port, changes);
     diff_value("discovery.without_snmp", old.without_snmp, without_snmp, changes);
     diff_value("discovery.ping", old.ping, ping, changes);
+    diff_value("discovery.dscp", old.dscp, dscp, changes);
     diff_hints(&old.hints, hints, changes);
 }
 

@@ -51,7 +51,7 @@ mod targets;
 use crate::calendar::Schedule;
 use crate::calendar::hours::WorkingHours;
 use crate::calendar::local_time::SiteTimeZone;
-use crate::version::{VERSION_9, VERSION_10, VERSION_12, VERSION_13, VERSION_14};
+use crate::version::{VERSION_9, VERSION_10, VERSION_12, VERSION_13, VERSION_14, VERSION_15};
 pub use alerts::{AlertRule, BuiltinRule, MailOAuth, MailSettings, MailTls, NotifyTarget};
 pub(crate) use credentials::assign_credential_numbers;
 pub use credentials::{HttpLogin, SnmpCredential, V3User, credential_numbers, kept_credential_numbers};
@@ -148,6 +148,8 @@ pub struct DiscoverySettings {
     pub without_snmp: bool,
     /// Whether the first samples of networks above a /16 are also pinged.
     pub ping: bool,
+    /// The DSCP of SNMP packets and pings.
+    pub dscp: u8,
     /// Where nodes learn of printers between sweeps.
     pub hints: HintSettings,
 }
@@ -306,6 +308,7 @@ impl Default for Settings {
                 rate_per: RatePer::Zone,
                 local: true,
                 port: 161,
+                dscp: 0,
                 without_snmp: false,
                 ping: true,
                 hints: HintSettings::default(),
@@ -461,6 +464,8 @@ fn read_discovery(mut table: TomlTable<'_>, into: &mut DiscoverySettings, proble
     set_if_some(&mut into.rate, table.take("rate").and_then(|field| field.number(0..=MAX_RATE)));
     let rate_per = table.take_since(VERSION_10, "rate_per");
     set_if_some(&mut into.rate_per, rate_per.and_then(|field| field.parsed("\"node\"", RatePer::parse)));
+    let dscp = table.take_since(VERSION_15, "dscp").and_then(|field| field.number(0..=63));
+    set_if_some(&mut into.dscp, dscp.and_then(|dscp| u8::try_from(dscp).ok()));
 
     set_if_some(&mut into.local, table.take("local").and_then(|field| field.boolean()));
     let port = table.take("port").and_then(|field| field.number(1..=65535));
@@ -483,6 +488,7 @@ fn read_discovery(mut table: TomlTable<'_>, into: &mut DiscoverySettings, proble
         "port",
         "without_snmp",
         "ping",
+        "dscp",
         "hints",
         "routers",
         "trap_port",

@@ -39,6 +39,7 @@ const KEYS: &[(&str, &str, Shape)] = &[
     ("discovery", "hops", Shape::Bare(number)),
     ("discovery", "rate_per", Shape::Text(keyword)),
     ("discovery", "rate", Shape::Bare(number)),
+    ("discovery", "dscp", Shape::Bare(number)),
     ("discovery", "port", Shape::Bare(number)),
     ("discovery", "local", Shape::Bare(boolean)),
     ("discovery", "without_snmp", Shape::Bare(boolean)),

@@ -1,6 +1,6 @@
 //! The names of the built-in alert rules. A rule in the settings replaces the one with its name.
 
-pub const BUILTIN_RULE_NAMES: [&str; 17] = [
+pub const BUILTIN_RULE_NAMES: [&str; 18] = [
     LOW_TONER,
     TONER_EMPTY,
     WASTE_FULL,
@@ -18,6 +18,7 @@ pub const BUILTIN_RULE_NAMES: [&str; 17] = [
     JOIN_FAILED,
     PEER_MISSING,
     NODE_WAITING,
+    SEARCH_SLOWED,
 ];
 
 pub(crate) const LOW_TONER: &str = "low toner";
@@ -41,6 +42,7 @@ pub(crate) const TEMPLATE_FAILED: &str = "template failed";
 pub(crate) const JOIN_FAILED: &str = "join failed";
 pub(crate) const PEER_MISSING: &str = "peer missing";
 pub(crate) const NODE_WAITING: &str = "node waiting";
+pub(crate) const SEARCH_SLOWED: &str = "search slowed";
 
 /// Follows the name of a built-in rule that stays in force beside a site's rule of that name.
 pub(crate) const BUILTIN_SUFFIX: &str = " (built-in)";

@@ -594,3 +594,10 @@ fn enabling_discovery_without_snmp_requires_a_new_sweep() {
     let other_port = Settings::parse("[discovery]\nwithout_snmp = true\n[http]\nports = [8631]\n").unwrap();
     assert!(on.needs_resweep(&other_port));
 }
+
+#[test]
+fn dscp_has_six_bits_and_needs_cluster_version_15() {
+    assert_eq!(Settings::parse("[discovery]\ndscp = 8").unwrap().discovery.dscp, 8);
+    assert!(Settings::parse("[discovery]\ndscp = 64").is_err());
+    assert!(Settings::parse_new_at("[discovery]\ndscp = 8", crate::version::VERSION_14).is_err());
+}

@@ -34,7 +34,7 @@ use quire_proto::id::{NodeId, UnitId, reading_id};
 use quire_proto::store::observation::What;
 use quire_proto::store::{DeviceRow, EventRow, Meta, Observation, ReadingRow, Record, SweepMark, UnitRow};
 
-use crate::discovery::sweep_result;
+use crate::discovery::{router_reports, sweep_result};
 use crate::exposure;
 use crate::identity::addresses::{self, ReadingLocation};
 use crate::identity::billed_agent::AgentChoice;
@@ -185,6 +185,9 @@ fn apply_observation(
             Some(id) => blocks::apply_mark(tables, meta, id, mark, is_granted, ids.at_ms),
             None => Ok(()),
         },
+        Some(What::Routers(reports)) => {
+            unit_id.map_or(Ok(()), |id| router_reports::apply(tables, id, reports))
+        }
         Some(What::Refusal(refusal)) => {
             clear_refused_credential(tables, ids.at_ms, parsed)?;
             if is_granted && refusal.in_read && meta.cluster_version >= VERSION_11 {

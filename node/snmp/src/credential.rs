@@ -101,6 +101,16 @@ impl Credential {
         Community::new(community.as_ref()).map(Credential::V2c)
     }
 
+    /// Whether both are the same community in the same version.
+    pub fn is_same_community(&self, other: &Credential) -> bool {
+        match (self, other) {
+            (Credential::V1(own), Credential::V1(other)) | (Credential::V2c(own), Credential::V2c(other)) => {
+                own.as_bytes() == other.as_bytes()
+            }
+            _ => false,
+        }
+    }
+
     /// An SNMPv3 credential. Hashes a megabyte per password: 2 to 30 milliseconds, so not on a hot path.
     pub fn v3(config: UsmConfig<'_>) -> Result<Credential, BadCredential> {
         if config.user.is_empty() || config.user.len() > 32 {
@@ -318,7 +328,7 @@ mod tests {
             let response = SnmpResponse { error_status, ..SnmpResponse::default() };
             let rtt = Duration::ZERO;
             let from = ([127, 0, 0, 1], 161).into();
-            let answer = SnmpAnswer { response, expected: None, rtt, from, engine_id: None };
+            let answer = SnmpAnswer { response, expected: None, rtt, hops: None, from, engine_id: None };
             Credential::v3(config).unwrap().access_denied_hint(&answer)
         };
 

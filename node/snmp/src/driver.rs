@@ -8,6 +8,7 @@
 //! never requested again just because this host was slow. Under a flood, deadlines pass late, but they do
 //! pass.
 
+mod check_sockets;
 pub mod simulated;
 
 use std::io;
@@ -20,6 +21,7 @@ use futures::FutureExt as _;
 use ipnet::IpNet;
 use tokio::sync::{mpsc, oneshot};
 
+use self::check_sockets::CheckSockets;
 use crate::engine::EngineCore;
 use crate::exchange::Exchange;
 use crate::ping::{ECHO_REQUEST, PingSocket};
@@ -28,8 +30,8 @@ use crate::send_thread::SendThread;
 use crate::socket::{SendBatch, Sockets, UnsentPacket};
 use crate::stats::SharedStats;
 use crate::{
-    AnyRequest, Credential, RetryPolicy, SnmpAnswer, SnmpError, SnmpOptions, Stats, StepSource, Sweep,
-    SweepEvent, SweepPasses,
+    AnyRequest, Credential, RetryPolicy, SearchPolicy, Slowdown, SnmpAnswer, SnmpError, SnmpOptions, Stats,
+    StepSource, Sweep, SweepEvent, SweepPasses,
 };
 
 /// Lower bound on the capacity of the command queue, which is otherwise `SnmpOptions::window`. The driver
@@ -75,6 +77,7 @@ enum Command {
     ExternalPacket,
     PathStats(oneshot::Sender<Vec<(IpNet, PathStats)>>),
     Exclude(Vec<IpNet>),
+    Policy(Box<SearchPolicy>),
 }
 
 /// A sweep to start, and the channel for its events.
@@ -104,6 +107,7 @@ impl Snmp {
             counters,
             sockets,
             ping: None,
+            checks: CheckSockets::default(),
             callers,
             batch: SendBatch::default(),
             drained: DrainMark::new(now),
@@ -172,6 +176,15 @@ impl Snmp {
     /// Stops sending to these prefixes. Requests in flight to them end as if nothing answered there.
     pub fn exclude(&self, prefixes: Vec<IpNet>) {
         self.command(Command::Exclude(prefixes));
+    }
+
+    pub fn set_policy(&self, policy: SearchPolicy) {
+        self.command(Command::Policy(Box::new(policy)));
+    }
+
+    /// Why the running sweeps are slower than the rate limit allows, if they are.
+    pub fn slowdown(&self) -> Option<Slowdown> {
+        self.0.counters.slowdown()
     }
 
     /// Changes the rate limit, given as the time between two packets. Zero means no limit.
@@ -282,6 +295,7 @@ impl Callers {
                 self.sweeps.push((core.start_sweep(sweep, steps, &passes), events));
             }
             Command::Exclude(prefixes) => core.exclude(prefixes),
+            Command::Policy(policy) => core.set_policy(*policy),
             Command::Interval(interval) => core.set_interval(interval, now),
             Command::ExternalPacket => core.count_external_packets(1, now),
             Command::PathStats(reply) => drop(reply.send(core.path_stats(now))),
@@ -329,6 +343,7 @@ struct Driver {
     sockets: Sockets,
     /// Opened for the first sweep in steps at which the system allows it.
     ping: Option<PingSocket>,
+    checks: CheckSockets,
     callers: Callers,
     /// Packets that the core has produced and the kernel has not accepted yet.
     batch: SendBatch,
@@ -417,6 +432,9 @@ impl Driver {
         if sweep_channel_full {
             no_later_than(Instant::now() + FULL_CHANNEL_RETRY);
         }
+        if let Some(at) = self.checks.poll_at {
+            no_later_than(at);
+        }
         if !self.batch.is_done() {
             no_later_than(Instant::now() + SEND_RETRY);
         }
@@ -452,7 +470,13 @@ impl Driver {
             self.ping = PingSocket::open(self.core.options.receive_buffer).ok();
             self.core.can_ping = self.ping.is_some();
         }
+
+        let may_change_dscp = matches!(command, Command::Policy(_) | Command::Sweep(_));
         self.callers.handle_command(&mut self.core, command, Instant::now());
+        if may_change_dscp {
+            self.sockets.set_dscp(self.core.guard.dscp());
+            self.ping.iter().for_each(|ping| ping.set_dscp(self.core.guard.dscp()));
+        }
     }
 
     /// Reads ICMP errors and datagrams from the sockets; true if there may be more.
@@ -462,10 +486,12 @@ impl Driver {
         let force_read = self.core.is_overdue(now);
 
         let core = &mut self.core;
+        self.checks.receive(core, now);
         // An echo reply counts only while its step runs, and the errors and datagrams may end that.
         let replies_drained =
             self.ping.as_ref().is_none_or(|ping| ping.receive(|from| core.handle_echo_reply(from)));
-        let errors_drained = self.sockets.receive_errors(|peer, icmp| core.handle_icmp(peer, icmp, now));
+        let errors_drained =
+            self.sockets.receive_errors(|icmp| core.handle_icmp(icmp.peer, icmp.error, icmp.sender, now));
         let datagrams_drained = self
             .sockets
             .receive(force_read, |from, ttl, datagram| core.handle_datagram(from, ttl, datagram, now));
@@ -478,6 +504,7 @@ impl Driver {
     /// Sends a batch; true if it was sent and there may be more.
     fn transmit(&mut self) -> bool {
         let now = Instant::now();
+        self.checks.transmit(&mut self.core, now);
         if self.batch.is_done() {
             let is_awaited = |ticket| self.callers.replies.is_awaited(ticket);
             while self.batch.add(|packet| {

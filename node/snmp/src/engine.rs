@@ -1,6 +1,6 @@
 //! Sans-IO core of the engine: requests, probes, deadlines and results. It has no socket and no clock.
 //!
-//! [`EngineCore`] has further methods in `fair_queue`, `retransmit` and `exchange`.
+//! [`EngineCore`] has further methods in `icmp`, `fair_queue`, `retransmit`, `exchange` and `guard`.
 //!
 //! Bounds: `SnmpOptions::window` slots for requests and as many for probes; `MAX_QUEUED_PER_PEER` requests
 //! waiting for one peer; one in flight to each peer. At a bound, a request fails with `Busy` and a sweep
@@ -8,6 +8,8 @@
 //!
 //! Invariant: an excluded address is never contacted. `poll_transmit` and `poll_ping` check every packet, so an
 //! exclusion also stops requests and probes that are already under way.
+
+mod icmp;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -20,12 +22,13 @@ pub(crate) use quire_platform::IcmpError;
 use crate::codec::message::{self, ParsedMessage, ResponsePdu};
 use crate::exchange::Exchange;
 use crate::exchange::contexts::ContextCache;
+use crate::guard::{CanaryKind, SearchGuard};
 use crate::in_flight::{InFlightTable, KeyedHashBuilder, MAX_RETRIES, SlotWork};
-use crate::peers::{EngineCache, RttCache};
+use crate::peers::{EngineCache, RefusedCommunities, RttCache};
 use crate::ping::ECHO_REQUEST;
 use crate::rate::aimd::CongestionSignal;
 use crate::rate::pacing::{PacketLimiter, SplitMix64};
-use crate::rate::path_stats::{PathSample, PathStats, PathTable};
+use crate::rate::path_stats::{PathSample, PathStats, PathTable, hops_from_ttl};
 use crate::stats::SharedStats;
 use crate::sweep::{ActiveSweep, ProbeKind, StepSource};
 use crate::timer_wheel::{SlotRef, TimerWheel};
@@ -52,6 +55,8 @@ pub(crate) struct EngineCore {
     pub(crate) contexts: ContextCache,
     pub(crate) round_trips: RttCache,
     pub(crate) paths: PathTable,
+    pub(crate) guard: SearchGuard,
+    pub(crate) refused_communities: RefusedCommunities,
     /// The remaining TTL of the datagram that is being handled.
     ttl: Option<u8>,
     /// The active slot of each peer; the peer's other slots are in `waiting`.
@@ -92,6 +97,8 @@ impl EngineCore {
             contexts: ContextCache::default(),
             round_trips: RttCache::default(),
             paths: PathTable::default(),
+            guard: SearchGuard::default(),
+            refused_communities: RefusedCommunities::default(),
             ttl: None,
             active: HashMap::default(),
             waiting: HashMap::default(),
@@ -172,9 +179,10 @@ impl EngineCore {
     /// Stops sending to these prefixes. Requests and probes already under way end as if nothing answered there.
     pub(crate) fn exclude(&mut self, prefixes: Vec<IpNet>) {
         self.excluded = prefixes;
+        self.remove_forbidden_canaries();
     }
 
-    fn is_excluded(&self, ip: IpAddr) -> bool {
+    pub(crate) fn is_excluded(&self, ip: IpAddr) -> bool {
         self.excluded.iter().any(|prefix| prefix.contains(&ip))
     }
 
@@ -247,54 +255,10 @@ impl EngineCore {
         }
     }
 
-    /// Handles an ICMP error from or about a peer. An unreachable host or network is retried; a closed port or a
-    /// prohibition ends the probe or request, unless the request is waking a sleeping device.
-    pub(crate) fn handle_icmp(&mut self, peer: SocketAddr, icmp: IcmpError, now: Instant) {
-        let now = self.micros(now);
-        self.counters.unreachable.add(1);
-
-        let Some(index) = self.active.get(&peer).copied() else { return };
-        if self.table.slot(index).sends == 0 {
-            return;
-        }
-
-        if let SlotWork::Probe { sweep, .. } = &self.table.slot(index).work
-            && let Some(active_sweep) = self.sweeps.get_mut(sweep)
-        {
-            match icmp {
-                IcmpError::ClosedPort => active_sweep.on_closed_port(peer, true),
-                IcmpError::Rejected => active_sweep.on_closed_port(peer, false),
-                IcmpError::NoNetwork => active_sweep.on_no_network(peer),
-                IcmpError::NoHost | IcmpError::Prohibited => {}
-            }
-        }
-
-        match icmp {
-            IcmpError::ClosedPort | IcmpError::Rejected => {}
-            // This means no more than silence: a host that is waking up does not answer its router yet, and routes
-            // come back.
-            IcmpError::NoHost | IcmpError::NoNetwork => {
-                return self.on_congestion(index, CongestionSignal::NoHost, now);
-            }
-            IcmpError::Prohibited => self.on_congestion(index, CongestionSignal::Prohibited, now),
-        }
-
-        match &self.table.slot(index).work {
-            SlotWork::Vacant => {}
-            SlotWork::Exchange(exchange) if exchange.retry_policy == RetryPolicy::WakeSleeping => {}
-            SlotWork::Exchange(_) => self.abandon(index, SnmpError::Unreachable, now),
-            SlotWork::Probe { sweep, .. } => {
-                if let Some(active_sweep) = self.sweeps.get_mut(sweep) {
-                    active_sweep.counts.unreachable += 1;
-                }
-                self.abandon_probe(index, now);
-            }
-        }
-    }
-
     pub(crate) fn handle_echo_reply(&mut self, from: Ipv4Addr) {
         self.counters.packets_received.add(1);
         self.counters.bytes_received.add(ECHO_REQUEST.len() as u64);
+        self.guard.on_echo_reply(from.into());
         self.sweeps.values_mut().for_each(|active_sweep| active_sweep.on_echo_reply(from));
     }
 
@@ -330,6 +294,8 @@ impl EngineCore {
                 }
             }
         }
+
+        self.advance_guard(now);
     }
 
     /// The next address to send an echo request to. Call it before each `poll_transmit`.
@@ -374,7 +340,10 @@ impl EngineCore {
             if self.defer_if_peer_busy(next, now) || self.defer_if_congested(next, now) {
                 continue;
             }
-            if self.expire_if_exhausted(next.slot, now) || !self.write_packet(next.slot, now, out) {
+            if self.expire_if_exhausted(next.slot, now) || self.defer_if_guarded(next, now) {
+                continue;
+            }
+            if !self.write_packet(next.slot, now, out) {
                 continue;
             }
 
@@ -396,18 +365,16 @@ impl EngineCore {
 
     /// When to call `handle_timeout` and `poll_transmit` again.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        let deadline = self.wheel.next_deadline();
+        let deadline = self.wheel.next_deadline().into_iter().chain(self.guard.tick_at);
 
-        let window_open = self.window_open();
-        let sending_sweeps =
-            self.sweeps.values().filter(|active_sweep| active_sweep.wants_to_send(window_open));
-        let sweeps_ready_at = sending_sweeps.map(|active_sweep| active_sweep.pace.ready_at());
-        let requests_ready_at =
-            if self.requests.is_empty() && self.pings.is_empty() { None } else { Some(0) };
+        let sweeps_ready_at =
+            self.sweeps.values().filter_map(|active_sweep| self.sweep_ready_at(active_sweep));
+        let has_packet = !self.requests.is_empty() || !self.pings.is_empty() || self.guard.has_check();
+        let requests_ready_at = has_packet.then_some(0);
         let ready_at = sweeps_ready_at.chain(requests_ready_at).chain(self.paths.next_at()).min();
         let send_at = ready_at.map(|at| at.max(self.limiter.ready_at()));
 
-        let at = deadline.into_iter().chain(send_at).min()?;
+        let at = deadline.chain(send_at).min()?;
         Some(self.began + Duration::from_micros(at))
     }
 
@@ -480,15 +447,17 @@ impl EngineCore {
         slot.sends += 1;
         slot.last_sent = now;
         slot.deadline = now + timeout;
+        self.wheel.set(now + timeout, SlotRef { slot: index, id: slot.last_id() });
 
+        let peer = slot.peer;
         if let SlotWork::Probe { sweep, .. } = &slot.work
             && let Some(active_sweep) = self.sweeps.get_mut(sweep)
         {
             active_sweep.pace.on_sent(now);
+            if active_sweep.guards(peer) {
+                self.on_guarded_probe(peer.ip(), now);
+            }
         }
-
-        let timer = SlotRef { slot: index, id: slot.last_id() };
-        self.wheel.set(now + timeout, timer);
     }
 
     fn handle_community_response(
@@ -522,6 +491,9 @@ impl EngineCore {
             return self.counters.malformed.add(1);
         }
 
+        if from.ip() == self.table.slot(index).peer.ip() {
+            self.add_canary(index, || CanaryKind::Community(credential.clone()), now);
+        }
         self.complete(index, transmission, from, &credential, pdu, now);
     }
 
@@ -563,7 +535,9 @@ impl EngineCore {
             }
             Credential::V1(_) | Credential::V2c(_) => None,
         };
-        let answer = SnmpAnswer { response, expected, rtt: Duration::from_micros(rtt), from, engine_id };
+        let hops = self.ttl.and_then(hops_from_ttl);
+        let answer =
+            SnmpAnswer { response, expected, rtt: Duration::from_micros(rtt), hops, from, engine_id };
 
         let sweep = match self.finish_slot(index, now) {
             SlotWork::Vacant => return,
@@ -591,6 +565,9 @@ impl EngineCore {
         let begun_at = if slot.voided > 0 { slot.last_sent } else { slot.first_sent };
         let asked_at = matches!(slot.work, SlotWork::Exchange(_)).then_some(begun_at);
         self.paths.on_response(peer.ip(), PathSample { rtt: measured, lost, asked_at, ttl: self.ttl }, now);
+        if let Some(lost) = lost.filter(|_| asked_at.is_some()) {
+            self.guard.on_request_answered(lost > 0);
+        }
 
         let Some(rtt) = measured else { return elapsed };
         if let SlotWork::Probe { sweep, .. } = &slot.work

@@ -29,6 +29,7 @@ use crate::codec::usm::{self, LocalizedKeys};
 use crate::codec::value::AnyRequest;
 use crate::credential::UsmUser;
 use crate::engine::EngineCore;
+use crate::guard::CanaryKind;
 use crate::in_flight::SlotWork;
 use crate::peers::{AuthoritativeEngine, BootsAndTime};
 use crate::sweep::ProbeKind;
@@ -418,12 +419,16 @@ impl EngineCore {
             *cached = Some(Box::new(AuthoritativeEngine::new(parsed.engine_id)));
         }
 
+        if from.ip() == peer.ip() {
+            self.add_canary(index, || CanaryKind::Engine, now);
+        }
         if self.restart_if_out_of_order(index) {
             return;
         }
         if let SlotWork::Probe { sweep, .. } = self.table.slot(index).work {
             if let Some(active_sweep) = self.sweeps.get_mut(&sweep) {
                 let engine_id = Bytes::copy_from_slice(parsed.engine_id);
+                *self.refused_communities.get_or_default(peer) = Some(active_sweep.stages.fingerprint);
                 active_sweep.push_event(SweepEvent::NeedsCredentials { peer, from, engine_id });
             }
             return self.end_probe(index, now);

@@ -68,7 +68,7 @@ impl EngineCore {
             let is_unlimited = self.limiter.is_unlimited();
             let window_open = self.window_open();
             let active_sweep = self.sweeps.get_mut(&id)?;
-            if !active_sweep.pace.is_ready(now) {
+            if !active_sweep.pace.is_ready(now) || active_sweep.held_until > now {
                 return None;
             }
 
@@ -79,15 +79,34 @@ impl EngineCore {
             if !window_open {
                 return None;
             }
-            let NextProbe { peer, stage, ping } = active_sweep.next_address(now)?;
-            if let (true, IpAddr::V4(ip)) = (ping && self.can_ping, peer.ip()) {
-                active_sweep.pace.on_sent(now);
-                self.pings.push_back(ip);
-            }
 
             // If the peer is busy, the slot waits and the next address is taken: at most `window` times.
-            self.open_slot(peer, SlotWork::Probe { sweep: id, stage });
+            let probe = self.next_admitted(id, now)?;
+            self.begin_probe(id, probe, now);
         }
+    }
+
+    /// Opens the slot of an address, and queues its echo request.
+    fn begin_probe(&mut self, sweep: u32, probe: NextProbe, now: u64) {
+        let NextProbe { peer, mut stage, ping, repeats, .. } = probe;
+        if let (true, IpAddr::V4(ip)) = (ping && self.can_ping, peer.ip()) {
+            self.sweeps.entry(sweep).and_modify(|active_sweep| active_sweep.pace.on_sent(now));
+            self.pings.push_back(ip);
+        }
+
+        if !probe.is_first_pass
+            && let Some(refused) = self.refused_communities.get(peer).and_then(Option::take)
+            && let Some(active_sweep) = self.sweeps.get(&sweep).filter(|it| it.pass != SweepPass::Single)
+            && active_sweep.stages.fingerprint == refused
+        {
+            stage = active_sweep.stages.after_refusal.start.unwrap_or(stage);
+        }
+
+        let index = self.open_slot(peer, SlotWork::Probe { sweep, stage });
+        let slot = self.table.slot(index);
+        slot.begun_at = now;
+        slot.repeats = repeats;
+        slot.ping = ping;
     }
 
     /// True while there is room for another probe.
@@ -95,8 +114,8 @@ impl EngineCore {
         self.table.len() - self.request_slots < self.options.window
     }
 
-    /// Opens a slot and starts it, or queues it behind the peer's active slot.
-    pub(crate) fn open_slot(&mut self, peer: SocketAddr, work: SlotWork) {
+    /// Opens a slot and starts it, or queues it behind the peer's active slot. Returns its index.
+    pub(crate) fn open_slot(&mut self, peer: SocketAddr, work: SlotWork) -> u32 {
         let index = self.table.open(peer, work, &mut self.rng);
         match self.active.entry(peer) {
             Entry::Occupied(_) => self.waiting.entry(peer).or_default().push_back(index),
@@ -105,6 +124,7 @@ impl EngineCore {
                 self.start_slot(index);
             }
         }
+        index
     }
 
     fn start_slot(&mut self, index: u32) {

@@ -257,7 +257,7 @@ impl Harness {
                 let errors =
                     [IcmpError::ClosedPort, IcmpError::NoHost, IcmpError::NoNetwork, IcmpError::Prohibited];
                 let icmp = errors[input.below(4)];
-                self.core.handle_icmp(peer(input.below(8)), icmp, self.now);
+                self.core.handle_icmp(peer(input.below(8)), icmp, None, self.now);
             }
             5 => self.echo(input),
             _ => self.answer(input),

@@ -37,6 +37,10 @@ pub(crate) struct RequestSlot {
     pub(crate) sends: u8,
     /// How many of `sends` went out at a rate that proved too high. They do not count as tries (`aimd`).
     pub(crate) voided: u8,
+    /// For a probe: when its sequence began, and the rest as in `NextProbe`.
+    pub(crate) begun_at: u64,
+    pub(crate) repeats: u8,
+    pub(crate) ping: bool,
 }
 
 /// What a slot is for.
@@ -159,6 +163,9 @@ impl InFlightTable {
             base: 0,
             sends: 0,
             voided: 0,
+            begun_at: 0,
+            repeats: 0,
+            ping: false,
         };
         let index = match self.free.pop() {
             Some(index) => {

@@ -15,7 +15,8 @@
 //! `engine` is a sans-IO state machine, `socket`, `ping` and `send_thread` do the network I/O, and `driver` is the
 //! tokio task that connects them. All other modules take time and datagrams as arguments, so a test can
 //! replay a bad network from a seed (`sim`). A sweep's packet to one address is called a *probe*. The rate
-//! limit (`SnmpOptions::rate`) covers all traffic of the engine together.
+//! limit (`SnmpOptions::rate`) covers all traffic of the engine together, and `guard` keeps a search within
+//! what its links and firewalls bear.
 //!
 //! Invariant: the engine can only read. No type or encoder can express SET; `ber` has no SetRequest-PDU tag.
 //!
@@ -44,6 +45,7 @@ mod exchange;
 mod fair_queue;
 #[doc(hidden)]
 pub mod fuzz;
+mod guard;
 mod in_flight;
 mod peers;
 mod ping;
@@ -63,12 +65,15 @@ pub mod sim;
 #[cfg(test)]
 mod sweep_tests;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ipnet::IpNet;
 use quire_proto::oid::Oid;
+use quire_proto::router_report::RouterReport;
 
 pub use codec::prepared::{MatchedVarBinds, OtherValue, PreparedRequest, ValueRef};
 pub use codec::value::{AnyRequest, SnmpRequest, SnmpResponse, SnmpValue, VarBind};
@@ -79,6 +84,7 @@ pub use credential::{
 pub use driver::Snmp;
 #[doc(hidden)]
 pub use driver::simulated;
+pub use guard::{CanaryFilter, LINK_SHARE, SearchPolicy, Slowdown, SlowdownCause};
 pub use rate::path_stats::PathStats;
 pub use stats::Stats;
 pub use sweep::{StepAnswers, StepSource, SubnetStep};
@@ -143,6 +149,8 @@ pub struct SnmpAnswer {
     pub expected: Option<MatchedVarBinds>,
     /// The time from the answered transmission to the arrival of the response.
     pub rtt: Duration,
+    /// The routers on the way, from the remaining TTL of the response.
+    pub hops: Option<u8>,
     /// The source address. A device with several addresses may answer from a different one than the request went to.
     pub from: SocketAddr,
     /// snmpEngineID, with SNMPv3.
@@ -278,6 +286,10 @@ pub enum SweepEvent {
         work: SweepWork,
         /// In a sweep in steps: those that ended since the last such event. Their responders were reported before.
         steps: Vec<StepAnswers>,
+        /// The /24s in which addresses were given up since the last such event, because the path did not work.
+        unconfirmed: BTreeSet<IpNet>,
+        /// In the last such event: the /24s for which a router has refused probes.
+        reports: BTreeMap<IpNet, RouterReport>,
     },
     /// An SNMPv3 engine answered discovery, but no community.
     NeedsCredentials {
@@ -301,6 +313,10 @@ pub struct SweepCounts {
     pub answered: u64,
     /// Addresses for which ICMP reported that nothing listens.
     pub unreachable: u64,
+    /// Addresses whose silence does not count, because the path did not work. They are neither finished nor open.
+    pub unconfirmed: u64,
+    /// One of the routers' reports, for a caller that sweeps a single range.
+    pub router_report: Option<RouterReport>,
     /// After [`SweepPass::First`]: the addresses that are left for a second pass.
     pub open: u64,
     /// The /24s of the open addresses that need all retries.

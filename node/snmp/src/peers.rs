@@ -159,6 +159,9 @@ impl AuthoritativeEngine {
 /// The SNMPv3 engines of peers that responded recently.
 pub(crate) type EngineCache = BoundedMap<SocketAddr, Option<Box<AuthoritativeEngine>>, MAX_ENGINES>;
 
+/// The peers that answered only engine discovery in their last sweep, each with a hash of the probes that it ignored.
+pub(crate) type RefusedCommunities = BoundedMap<SocketAddr, Option<u64>, 32_768>;
+
 /// The round-trip estimates of peers that responded recently.
 pub(crate) type RttCache = BoundedMap<SocketAddr, RttEstimator, MAX_RTT_ENTRIES>;
 

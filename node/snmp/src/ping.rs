@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use socket2::SockRef;
 use tokio::net::UdpSocket;
 
-use crate::socket::{BATCH, SEND_BUFFER};
+use crate::socket::{BATCH, SEND_BUFFER, TTL};
 
 /// An echo request (RFC 792). A ping socket replaces the checksum and the identifier; a raw socket sends these. The
 /// data tells the reader of a packet capture who sent it.
@@ -26,9 +26,14 @@ impl PingSocket {
         let socket = quire_platform::ping::open()?;
         let _ = socket.set_recv_buffer_size(receive_buffer);
         let _ = socket.set_send_buffer_size(SEND_BUFFER);
+        let _ = socket.set_ttl_v4(TTL);
 
         socket.set_nonblocking(true)?;
         UdpSocket::from_std(socket.into()).map(PingSocket)
+    }
+
+    pub(crate) fn set_dscp(&self, dscp: u8) {
+        quire_platform::udp::set_dscp(&SockRef::from(&self.0), false, dscp);
     }
 
     /// Sends an echo request. One that the kernel has no room for is lost.

@@ -533,11 +533,11 @@ impl SnmpSim {
         let now = self.now;
         let Some(device) = self.devices.get_mut(&to) else {
             if let Some(error) = self.errors.get(&to).copied() {
-                self.core.handle_icmp(to, error, self.instant());
+                self.core.handle_icmp(to, error, None, self.instant());
             } else if self.unrouted.iter().any(|network| network.contains(&to.ip())) {
-                self.core.handle_icmp(to, IcmpError::NoNetwork, self.instant());
+                self.core.handle_icmp(to, IcmpError::NoNetwork, None, self.instant());
             } else if self.conditions.routed {
-                self.core.handle_icmp(to, IcmpError::NoHost, self.instant());
+                self.core.handle_icmp(to, IcmpError::NoHost, None, self.instant());
             }
             return;
         };

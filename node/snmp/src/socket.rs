@@ -3,9 +3,9 @@
 //! This module parses no datagram and retransmits nothing. The system calls are in `quire_platform::udp`.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use quire_platform::{IcmpError, MAX_DATAGRAM_BYTES, RECEIVE_BATCH, udp};
+use quire_platform::{IcmpMessage, MAX_DATAGRAM_BYTES, RECEIVE_BATCH, udp};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
@@ -17,6 +17,8 @@ const SEND_TRIES: usize = 8;
 /// The send buffer to request from the kernel, in bytes. A small packet takes about 1 KB until its interface has sent
 /// it.
 pub(crate) const SEND_BUFFER: usize = 4 << 20;
+/// The TTL of all packets. No path within a site is longer, and a routing loop carries each packet this often.
+pub(crate) const TTL: u32 = 32;
 
 pub(crate) struct Sockets {
     v4: UdpSocket,
@@ -114,10 +116,17 @@ impl Sockets {
     /// Opens both sockets on ports that the kernel chooses. A host without IPv6 gets only the IPv4 socket.
     pub(crate) fn open(receive_buffer: usize) -> io::Result<Sockets> {
         Ok(Sockets {
-            v4: open(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), receive_buffer)?,
-            v6: open(SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)), receive_buffer).ok(),
+            v4: open(false, receive_buffer)?,
+            v6: open(true, receive_buffer).ok(),
             buffer: vec![0; RECEIVE_BATCH * MAX_DATAGRAM_BYTES],
         })
+    }
+
+    pub(crate) fn set_dscp(&self, dscp: u8) {
+        udp::set_dscp(&SockRef::from(&self.v4), false, dscp);
+        if let Some(v6) = &self.v6 {
+            udp::set_dscp(&SockRef::from(v6), true, dscp);
+        }
     }
 
     /// The socket that sends to a peer.
@@ -149,12 +158,12 @@ impl Sockets {
         })
     }
 
-    /// Passes the received ICMP errors to `on_error`, each with the peer that it is about. True if none is left.
-    pub(crate) fn receive_errors(&self, mut on_error: impl FnMut(SocketAddr, IcmpError)) -> bool {
+    /// Passes the received ICMP errors to `on_error`. True if none is left.
+    pub(crate) fn receive_errors(&self, mut on_error: impl FnMut(IcmpMessage)) -> bool {
         read_both(&self.v4, self.v6.as_ref(), |socket, is_ipv6| {
             for _ in 0..BATCH {
                 match socket.try_io(Interest::ERROR, || udp::take_error(&SockRef::from(socket), is_ipv6)) {
-                    Ok(Some((peer, icmp))) => on_error(peer, icmp),
+                    Ok(Some(icmp)) => on_error(icmp),
                     Ok(None) => {}
                     Err(_) => return true,
                 }
@@ -190,15 +199,23 @@ fn read_both(v4: &UdpSocket, v6: Option<&UdpSocket>, mut read: impl FnMut(&UdpSo
     read(v4, false) & v6.is_none_or(|socket| read(socket, true))
 }
 
-fn open(address: SocketAddr, receive_buffer: usize) -> io::Result<UdpSocket> {
+fn open(is_ipv6: bool, receive_buffer: usize) -> io::Result<UdpSocket> {
+    UdpSocket::from_std(bind(is_ipv6, receive_buffer)?.into())
+}
+
+/// A non-blocking socket on a port that the kernel chooses.
+pub(crate) fn bind(is_ipv6: bool, receive_buffer: usize) -> io::Result<Socket> {
+    let any: IpAddr = if is_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    let address = SocketAddr::new(any, 0);
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
-    if address.is_ipv6() {
+    if is_ipv6 {
         socket.set_only_v6(true)?;
     }
-    udp::configure(&socket, address.is_ipv6(), receive_buffer)?;
+    udp::configure(&socket, is_ipv6, receive_buffer)?;
     let _ = socket.set_send_buffer_size(SEND_BUFFER);
+    let _ = if is_ipv6 { socket.set_unicast_hops_v6(TTL) } else { socket.set_ttl_v4(TTL) };
 
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
-    UdpSocket::from_std(socket.into())
+    Ok(socket)
 }

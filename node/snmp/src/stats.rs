@@ -1,6 +1,9 @@
 //! The engine's packet and error counters, readable from any thread at any time.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
+
+use crate::Slowdown;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -14,6 +17,7 @@ macro_rules! counters {
         #[derive(Debug, Default)]
         pub(crate) struct SharedStats {
             $(pub(crate) $name: StatCounter,)*
+            slowdown: Mutex<Option<Slowdown>>,
         }
 
         impl SharedStats {
@@ -61,6 +65,16 @@ counters! {
     unreachable,
     /// Packets of other protocols that were charged to the rate limit.
     external_packets,
+}
+
+impl SharedStats {
+    pub(crate) fn slowdown(&self) -> Option<Slowdown> {
+        *self.slowdown.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_slowdown(&self, slowdown: Option<Slowdown>) {
+        *self.slowdown.lock().unwrap_or_else(PoisonError::into_inner) = slowdown;
+    }
 }
 
 /// One atomic counter.

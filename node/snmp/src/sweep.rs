@@ -4,7 +4,8 @@
 //! costs one bit (`networks`). `stages` says what each pass sends.
 //!
 //! Invariant: no address gets its second pass before every address has had its first probe, unless a step asks for it
-//! (`steps`). The passes still overlap: a network waits only for the answers to its own probes.
+//! (`steps`) or the first probes wait for their links (`guard`). The passes still overlap:
+//! a network waits only for the answers to its own probes.
 //!
 //! Loss shows only in the second pass, as responders that missed their first probe. Once loss has slowed the sweep
 //! down, silence to a single packet proves nothing, so every open address gets all retries. Silent networks are
@@ -14,13 +15,17 @@ mod networks;
 mod stages;
 mod steps;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::iter::Fuse;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipnet::IpNet;
+use quire_proto::router_report::RouterReport;
+
 use crate::credential::Credential;
+use crate::guard::{StartQueue, range_of};
 use crate::rate::aimd::{Aimd, ProbeLoss};
 use crate::rate::pacing::RttEstimator;
 use crate::rate::retransmit;
@@ -44,6 +49,9 @@ const PROGRESS_INTERVAL_PER_NETWORK: u64 = 15;
 /// Round trips needed before the estimate is applied to addresses that have not responded yet.
 const MIN_RTT_SAMPLES: u32 = 16;
 
+/// A single pass over at most so many addresses asks particular hosts. Like a request, it waits for no safeguard.
+const MAX_UNGUARDED_ADDRESSES: usize = 32;
+
 /// The network whose open addresses are being started.
 #[derive(Clone, Copy)]
 struct CurrentNetwork {
@@ -55,12 +63,18 @@ struct CurrentNetwork {
 }
 
 /// An address whose probe begins.
+#[derive(Clone, Copy)]
 pub(crate) struct NextProbe {
     pub(crate) peer: SocketAddr,
     /// Its first stage.
     pub(crate) stage: u16,
     /// It also gets an echo request.
     pub(crate) ping: bool,
+    pub(crate) is_first_pass: bool,
+    /// Its packets if it stays silent.
+    pub(crate) packets: u32,
+    /// How often its silence to this sequence was discarded.
+    pub(crate) repeats: u8,
 }
 
 /// A running sweep.
@@ -86,6 +100,15 @@ pub(crate) struct ActiveSweep {
     pub(crate) fresh: VecDeque<SlotRef>,
     pub(crate) retries: VecDeque<SlotRef>,
     pub(crate) pace: Aimd<ProbeLoss>,
+    /// The safeguards of `guard` apply.
+    pub(crate) is_guarded: bool,
+    pub(crate) waiting: StartQueue,
+    /// The link of the next queued slot is busy until then.
+    pub(crate) held_until: u64,
+    /// The latest report of a router about each network.
+    reports: BTreeMap<IpNet, RouterReport>,
+    /// The networks with addresses that were given up as unconfirmed since the last progress event.
+    unconfirmed: BTreeSet<IpNet>,
     /// The round trips of all responders.
     rtt: RttEstimator,
     rtt_samples: u32,
@@ -94,7 +117,7 @@ pub(crate) struct ActiveSweep {
     /// Answers to delayed retransmissions that were counted as loss instead of sleep.
     delayed_as_loss: u32,
     pub(crate) counts: SweepCounts,
-    /// Addresses that have a slot.
+    /// Addresses that have a slot, or wait for their link or for a path check.
     outstanding: usize,
     /// Addresses that are finished.
     done: u64,
@@ -120,6 +143,8 @@ impl ActiveSweep {
         // With no packets to save and no rate to share, a single pass is faster. It also prefers new addresses to
         // retries.
         let is_single = passes.pass == SweepPass::Both && thorough && is_unlimited && steps.is_none();
+        let is_search =
+            passes.pass != SweepPass::Single || sweep.peers.size_hint().0 > MAX_UNGUARDED_ADDRESSES;
 
         let mut active_sweep = ActiveSweep {
             peers: sweep.peers.fuse(),
@@ -136,6 +161,11 @@ impl ActiveSweep {
             fresh: VecDeque::new(),
             retries: VecDeque::new(),
             pace: Aimd::default(),
+            is_guarded: is_search && !is_unlimited,
+            waiting: StartQueue::default(),
+            held_until: 0,
+            reports: BTreeMap::new(),
+            unconfirmed: BTreeSet::new(),
             rtt: RttEstimator::default(),
             rtt_samples: 0,
             answered_retries: 0,
@@ -208,7 +238,37 @@ impl ActiveSweep {
         let stage = sequence.start?;
         self.outstanding += 1;
         self.work.packets_begun += u64::from(sequence.packets);
-        Some(NextProbe { peer, stage, ping: false })
+        Some(self.probe_from(peer, stage, sequence.packets))
+    }
+
+    fn probe_from(&self, peer: SocketAddr, stage: u16, packets: u32) -> NextProbe {
+        let is_first_pass = self.stages.get(stage).role == StageRole::First;
+        NextProbe { peer, stage, ping: false, is_first_pass, packets, repeats: 0 }
+    }
+
+    pub(crate) fn has_steps(&self) -> bool {
+        self.steps.is_some()
+    }
+
+    /// Whether the safeguards apply to an address. Loopback has no link and no path.
+    pub(crate) fn guards(&self, peer: SocketAddr) -> bool {
+        self.is_guarded && !peer.ip().is_loopback()
+    }
+
+    /// Begins the sequence of `stage` again, because the path had failed. What routers said meanwhile is dropped.
+    pub(crate) fn start_over(&mut self, peer: SocketAddr, stage: u16) -> NextProbe {
+        self.reports.remove(&range_of(peer.ip()));
+        if let Some(network) = self.networks.containing(peer) {
+            network.unrouted = 0;
+            network.prohibited = 0;
+        }
+        if let Some(steps) = &mut self.steps {
+            steps.set_unrouted(peer, false);
+        }
+
+        let sequence = self.stages.sequence_of(stage);
+        self.work.packets_begun += u64::from(sequence.packets);
+        self.probe_from(peer, sequence.start.unwrap_or(stage), sequence.packets)
     }
 
     /// The next open address of the current network. Without one, decides what the next ready network gets.
@@ -261,10 +321,11 @@ impl ActiveSweep {
     }
 
     /// Routers limit their ICMP errors, so one stands for the whole network. That may hide a subnet in it, which is
-    /// why an alternate sweep needs one for each address.
+    /// why an alternate sweep needs one for each address. Where most addresses are prohibited, the others are allowed.
     fn is_unrouted(&self, network: &SweptNetwork) -> bool {
         let needed_errors = if self.alternate { network.probed } else { 1 };
-        !self.is_populated(network) && network.unrouted >= needed_errors
+        let prohibited = if network.prohibited < network.probed / 2 { network.prohibited } else { 0 };
+        !self.is_populated(network) && network.unrouted.max(prohibited) >= needed_errors
     }
 
     /// Adds a network's answers to first probes to the loss estimate when its second pass begins. Counted earlier,
@@ -289,7 +350,11 @@ impl ActiveSweep {
 
     /// True if `next_address` may return an address.
     pub(crate) fn has_more(&self) -> bool {
-        self.has_waiting() && self.events.len() < MAX_PENDING_EVENTS
+        self.has_waiting() && self.has_room_for_events()
+    }
+
+    pub(crate) fn has_room_for_events(&self) -> bool {
+        self.events.len() < MAX_PENDING_EVENTS
     }
 
     fn has_waiting(&self) -> bool {
@@ -345,18 +410,34 @@ impl ActiveSweep {
             network.unrouted = network.unrouted.saturating_add(1);
         }
         if let Some(steps) = &mut self.steps {
-            steps.on_no_network(peer);
+            steps.set_unrouted(peer, true);
         }
     }
 
-    /// Records silence to a whole stage, and returns the next one. Without one, the address gives up its slot.
-    pub(crate) fn on_silence(&mut self, peer: SocketAddr, stage: u16, now: u64) -> Option<u16> {
-        match self.stages.get(stage) {
-            SweepStage { is_last: false, .. } => return Some(stage + 1),
-            SweepStage { role: StageRole::Full, .. } => self.finish_one(peer, now),
-            SweepStage { .. } => self.release_slot(peer, true, now),
+    pub(crate) fn on_prohibited(&mut self, peer: SocketAddr) {
+        if let Some(network) = self.networks.containing(peer) {
+            network.prohibited = network.prohibited.saturating_add(1);
         }
-        None
+    }
+
+    /// Keeps a router's report for the caller. True for the first about a network.
+    pub(crate) fn on_router_report(&mut self, peer: SocketAddr, report: RouterReport) -> bool {
+        self.reports.insert(range_of(peer.ip()), report).is_none()
+    }
+
+    /// Records silence to the last stage of a sequence.
+    pub(crate) fn on_silence(&mut self, peer: SocketAddr, stage: u16, now: u64) {
+        match self.stages.get(stage).role {
+            StageRole::Full => self.finish_one(peer, now),
+            StageRole::First | StageRole::Sparse => self.release_slot(peer, true, now),
+        }
+    }
+
+    /// Gives up an address whose silence does not count. It is not reported as finished.
+    pub(crate) fn on_unconfirmed(&mut self, peer: SocketAddr, now: u64) {
+        self.counts.unconfirmed += 1;
+        self.unconfirmed.insert(range_of(peer.ip()));
+        self.release_slot(peer, false, now);
     }
 
     /// The next queued slot to send; `None` asks the caller to start a new address.
@@ -380,9 +461,9 @@ impl ActiveSweep {
         if has_new_address { None } else { self.retries.pop_front() }
     }
 
-    /// True if there is something to send, whether or not the rate allows it now.
-    pub(crate) fn wants_to_send(&self, window_open: bool) -> bool {
-        !self.fresh.is_empty() || !self.retries.is_empty() || window_open && self.has_more()
+    /// True if a slot is ready to send, whether or not the rate allows it now.
+    pub(crate) fn has_queued(&self) -> bool {
+        !self.fresh.is_empty() || !self.retries.is_empty()
     }
 
     pub(crate) fn record_rtt(&mut self, micros: u64) {
@@ -451,8 +532,22 @@ impl ActiveSweep {
     fn push_progress(&mut self) {
         let finished = std::mem::take(&mut self.finished);
         let steps = self.steps.as_mut().map(|steps| std::mem::take(&mut steps.ended)).unwrap_or_default();
-        self.work.probed = self.counts.addresses;
-        self.push_event(SweepEvent::Progress { done: self.done, finished, work: self.work, steps });
+        let unconfirmed = std::mem::take(&mut self.unconfirmed);
+        let reports = if self.over { std::mem::take(&mut self.reports) } else { BTreeMap::new() };
+
+        let work = SweepWork {
+            probed: self.counts.addresses - self.waiting.unprobed,
+            packets_begun: self.work.packets_begun - self.waiting.packets,
+            packets_left: self.work.packets_left + self.waiting.packets,
+        };
+        self.push_event(SweepEvent::Progress {
+            done: self.done,
+            finished,
+            work,
+            steps,
+            unconfirmed,
+            reports,
+        });
     }
 
     fn finish_if_done(&mut self) {
@@ -464,6 +559,7 @@ impl ActiveSweep {
         // Releasing may have made networks ready, so the condition is checked again.
         if self.outstanding == 0 && !self.has_waiting() && !self.over {
             self.over = true;
+            self.counts.router_report = self.reports.values().next().copied();
             self.work.packets_left = 0;
             self.push_progress();
             self.push_event(SweepEvent::Done(self.counts));

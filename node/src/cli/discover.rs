@@ -64,7 +64,7 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
     if let Some(max_time) = max_time {
         tokio::spawn(cancel_after(max_time, end.clone()));
     }
-    let pass = tokio::spawn(discovery::run(options, findings_sender, end));
+    let pass = tokio::spawn(discovery::run(options, findings_sender, end.clone()));
 
     let mut listing = ListingPrinter::new(format, output::columns(DEVICES, format))?;
     let printed = print_findings(findings, display, &mut listing).await;
@@ -72,7 +72,7 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
 
     if let Ok(summary) = &summary
         && summary.devices == 0
-        && summary.complete
+        && summary.has_ended
     {
         output::print_note(&explain_empty_result(summary));
         if asks_snmp_only && summary.responders < summary.addresses {
@@ -93,10 +93,11 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
         let status = interruption.await.context("wait for a signal")??;
         return Err(Interrupted { status, done: format!("addresses asked: {}", summary.addresses) }.into());
     }
-    if !summary.complete {
+    if !summary.has_ended {
         let asked = summary.addresses;
+        let cause = if end.is_cancelled() { "--max-time" } else { "a lasting outage" };
         output::print_note(&format!(
-            "--max-time ended the search, so printers may be missing; addresses asked: {asked}"
+            "{cause} ended the search, so printers may be missing; addresses asked: {asked}"
         ));
     }
     Ok(())
@@ -253,7 +254,7 @@ impl ProgressDisplay {
 
         let line_at = prints_lines.then_some(PROGRESS_LINE_INTERVAL);
         let final_wait = options.final_wait();
-        ProgressDisplay { bar, line_at, rate: options.rate, final_wait, ends_at: final_wait }
+        ProgressDisplay { bar, line_at, rate: options.expected_rate(), final_wait, ends_at: final_wait }
     }
 
     fn show(&mut self, progress: &DiscoverProgress) {
@@ -307,6 +308,7 @@ fn describe_estimate(estimate: &DiscoverEstimate, options: &DiscoverOptions) -> 
     );
     let order = describe_order(estimate, options);
     let tcp = describe_tcp_requests(estimate, options);
+    let load = &estimate.load;
 
     let first_pass = match options.rate {
         0 => String::new(),
@@ -322,7 +324,7 @@ fn describe_estimate(estimate: &DiscoverEstimate, options: &DiscoverOptions) -> 
     };
 
     format!(
-        "{exploration}{local}{} addresses ({} excluded){more}\n{} to {} packets to find responders; reading a device takes a few more\n{per_address}{order}{tcp}{first_pass}{time}\nnothing was sent",
+        "{exploration}{local}{} addresses ({} excluded){more}\n{} to {} packets to find responders; reading a device takes a few more\n{per_address}{order}{tcp}{load}{first_pass}{time}\nnothing was sent",
         estimate.addresses, estimate.excluded, estimate.packets_at_least, estimate.packets_at_most,
     )
 }
@@ -389,6 +391,7 @@ fn options(discover: DiscoverArgs) -> anyhow::Result<DiscoverOptions> {
         credentials,
         exclude: excluded.into_iter().chain(non_hosts).collect(),
         rate: discover.rate,
+        dscp: discover.dscp,
         timeout: discover.timeout,
         retries: discover.retries,
         thorough: discover.thorough,

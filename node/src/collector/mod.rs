@@ -41,6 +41,7 @@ use self::search::explore::RouterExplorer;
 use self::search::hinted::NeighbourWatcher;
 use self::shared::context::TaskContext;
 use self::shared::rate::PacketRate;
+use self::shared::safeguards::SearchSafeguards;
 use self::shared::web::WebVisits;
 use self::shared::workload::Workload;
 
@@ -88,6 +89,7 @@ pub(crate) struct Collector {
     probes: PrinterProbes,
     handover: Handover,
     rate: PacketRate,
+    safeguards: SearchSafeguards,
     changes: ChangeSubscriber,
     /// Log index of the settings that were last loaded, or found unreadable.
     settings_index: u64,
@@ -122,6 +124,7 @@ impl Collector {
             probes: PrinterProbes::default(),
             handover: Handover::default(),
             rate: PacketRate::default(),
+            safeguards: SearchSafeguards::default(),
             settings_index: 0,
             scope_read_at: [0; 3],
             synced_at: clock::monotonic(),
@@ -191,6 +194,7 @@ impl Collector {
         for device in self.reader.schedule_displaced(&mut self.work)? {
             self.searcher.follow_device(&self.work, &self.work.host.view(), &device)?;
         }
+        self.safeguards.update(&self.work, self.scope_read_at);
         self.reader.advance(&self.work)?;
         self.probes.advance(&self.work)?;
         self.searcher.advance(&mut self.work)?;

@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 use ipnet::IpNet;
 use quire_coordinator::discovery::segments::{self, SegmentState};
-use quire_coordinator::discovery::{networks, sweep_result};
+use quire_coordinator::discovery::{networks, router_reports, sweep_result};
 use quire_coordinator::identity::lookup;
 use quire_coordinator::network::printer_reach;
 use quire_coordinator::schedule::progress;
@@ -61,8 +61,10 @@ pub(super) fn answer(
     }
 
     let mut answers = Vec::new();
-    for unit in rows::units(tables)?.iter().filter_map(|unit| ranges::narrowed_to(unit, ip)) {
-        answers.push(with_network(answer_in(tables, &unit, ip)?, settings, &unit.zone, ip));
+    for row in rows::units(tables)? {
+        let Some(unit) = ranges::narrowed_to(&row, ip) else { continue };
+        let answer = with_router_report(answer_in(tables, &unit, ip)?, &row, ip);
+        answers.push(with_network(answer, settings, &unit.zone, ip));
     }
     if answers.is_empty() {
         return answer_outside(tables, settings, ip);
@@ -70,6 +72,19 @@ pub(super) fn answer(
 
     let first = answers.remove(0);
     Ok(AddressAnswer { others: answers, ..first })
+}
+
+/// Explains silence by what a router has said about the address's range.
+fn with_router_report(answer: AddressAnswer, row: &UnitRow, ip: IpAddr) -> AddressAnswer {
+    let is_unexplained = matches!(answer.outcome.as_str(), "silent" | "not-swept");
+    let Some(report) = router_reports::report_at(row, ip).filter(|_| is_unexplained) else { return answer };
+
+    AddressAnswer {
+        what: "A router stopped probes to its address range.".to_owned(),
+        reason: Some(report.to_string()),
+        remedy: report.remedy().to_owned(),
+        ..answer
+    }
 }
 
 /// Adds the network in the settings that contains the address, if there is one.
@@ -172,9 +187,25 @@ fn answer_outside(
 #[cfg(test)]
 mod tests {
     use quire_coordinator::store::tables::MemoryTables;
+    use quire_proto::router_report::{RouterReason, RouterReport};
     use quire_proto::store::SegmentRow;
 
     use super::*;
+
+    #[test]
+    fn routers_report_explains_only_the_silence_of_its_range() {
+        let report = RouterReport { router: IpAddr::from([10, 0, 0, 1]), reason: RouterReason::Prohibited };
+        let searched = [("10.2.3.0/24".parse().unwrap(), Some(report))].into();
+        let reports = router_reports::changes(&UnitRow::default(), &searched).unwrap();
+        let row = UnitRow { router_reports: reports.entries, ..UnitRow::default() };
+
+        let reason = |octet: u8, outcome: &str| {
+            let ip = IpAddr::from([10, 2, octet, 7]);
+            with_router_report(AddressAnswer::new(ip, outcome), &row, ip).reason
+        };
+        assert_eq!(reason(3, "silent").as_deref(), Some("prohibited by 10.0.0.1"));
+        assert_eq!((reason(4, "silent"), reason(3, "printer")), (None, None));
+    }
 
     #[test]
     fn why_not_listed_lookup_gives_each_address_the_reason_that_applies_to_it() {

@@ -1,10 +1,13 @@
 //! Tests of `quire discover` scans against simulated devices on loopback.
 
+use quire_coordinator::discovery::routers::RouterView;
 use quire_device::responder::MemoryResponder;
 use quire_snmp::sim::serve;
 use quire_snmp::{SnmpRequest, StepAnswers, StepSource as _, SubnetStep};
 use tokio::net::UdpSocket;
 
+use super::estimate::explain_from;
+use super::load::NetworkLoad;
 use super::*;
 
 /// Answers as an HP that ignores the first `silences` requests for its vendor's objects.
@@ -39,6 +42,7 @@ fn options(targets: Vec<ScanTarget>) -> DiscoverOptions {
         credentials: vec![Arc::new(Credential::v2c("public").unwrap())],
         exclude: Vec::new(),
         rate: 0,
+        dscp: 0,
         timeout: Duration::from_secs(1),
         retries: 0,
         thorough: false,
@@ -52,6 +56,19 @@ fn options(targets: Vec<ScanTarget>) -> DiscoverOptions {
         hops: None,
         local: false,
     }
+}
+
+#[test]
+fn discover_estimate_has_the_load_on_firewalls_and_the_limits_of_links() {
+    let targets = |text: &str| vec![text.parse::<ScanTarget>().unwrap()];
+    let options = DiscoverOptions { rate: 500, retries: 2, ..options(Vec::new()) };
+    let load = serde_json::to_value(NetworkLoad::of(1 << 24, &options)).unwrap();
+    let figures =
+        ["open_sessions", "arp_broadcasts_per_second", "traps_per_agent"].map(|key| load[key].as_u64());
+    assert_eq!(figures, [90_000, 300, 3].map(Some));
+
+    let rate = |text| load::expected_rate(&targets(text), 500, &["10.9.0.0/16".parse().unwrap()]);
+    assert_eq!(["10.1.0.0/24", "10.1.0.0/16", "10.9.0.0/16", "127.1.0.0/24"].map(rate), [100, 500, 100, 500]);
 }
 
 #[test]

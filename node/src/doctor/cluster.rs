@@ -234,6 +234,7 @@ fn check_problem(problem: &NodeProblem, is_own: bool) -> Option<DoctorFinding> {
         ProblemKind::Join => "join",
         ProblemKind::Peer => "peers",
         ProblemKind::Waiting => "waiting",
+        ProblemKind::SlowSearch => "search",
     };
     let fix = if is_own { "this node's log has more" } else { "run `quire doctor` on that node" };
     Some(DoctorFinding::problem(check, message::node_problem(&problem.what), fix))

@@ -20,7 +20,7 @@ use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
 use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, SocketAddrAny, sendmmsg};
 use socket2::Socket;
 
-use crate::{IcmpError, MAX_DATAGRAM_BYTES, RECEIVE_BATCH};
+use crate::{IcmpError, IcmpMessage, MAX_DATAGRAM_BYTES, RECEIVE_BATCH};
 
 thread_local! {
     /// The headers in which `recvmmsg` returns addresses and lengths, allocated once and reused. They contain pointers,
@@ -56,6 +56,12 @@ pub fn configure(socket: &Socket, is_ipv6: bool, receive_buffer: usize) -> io::R
         let _ = socket.set_recv_buffer_size(receive_buffer);
     }
     Ok(())
+}
+
+/// Marks the socket's packets with a DSCP (RFC 2474). Any process may set any value.
+pub fn set_dscp(socket: &Socket, is_ipv6: bool, dscp: u8) {
+    let class = u32::from(dscp) << 2;
+    let _ = if is_ipv6 { socket.set_tclass_v6(class) } else { socket.set_tos_v4(class) };
 }
 
 /// Asks for a receive buffer of `wanted` bytes without privileges, and returns the size granted. The kernel limits the
@@ -150,13 +156,13 @@ fn ttl<S>(message: &RecvMsg<'_, '_, S>) -> Option<u8> {
 
 /// Takes one ICMP error from the queue, with the peer that it concerns. Returns `None` for an error that does not show
 /// the peer to be unreachable, and fails with `WouldBlock` if the queue is empty.
-pub fn take_error(socket: &Socket, is_ipv6: bool) -> io::Result<Option<(SocketAddr, IcmpError)>> {
+pub fn take_error(socket: &Socket, is_ipv6: bool) -> io::Result<Option<IcmpMessage>> {
     if is_ipv6 { read_error_queue::<SockaddrIn6>(socket) } else { read_error_queue::<SockaddrIn>(socket) }
 }
 
 fn read_error_queue<S: SockaddrLike + Copy + Into<SocketAddr>>(
     socket: &Socket,
-) -> io::Result<Option<(SocketAddr, IcmpError)>> {
+) -> io::Result<Option<IcmpMessage>> {
     let mut quoted = [0; 64];
     let mut buffers = [IoSliceMut::new(&mut quoted)];
     // Room for the error, its sender, and the time to live.
@@ -175,15 +181,17 @@ fn read_error_queue<S: SockaddrLike + Copy + Into<SocketAddr>>(
             }
             _ => return None,
         };
-        classify_icmp(&error, sender == Some(peer.ip()))
+        classify_icmp(&error, sender == Some(peer.ip())).map(|error| IcmpMessage { peer, error, sender })
     });
-    Ok(icmp.map(|icmp| (peer, icmp)))
+    Ok(icmp)
 }
 
 /// Why the peer is unreachable, or `None` for any other error.
 fn classify_icmp(error: &libc::sock_extended_err, is_from_peer: bool) -> Option<IcmpError> {
     const DESTINATION_UNREACHABLE: u8 = 3;
     const V6_DESTINATION_UNREACHABLE: u8 = 1;
+    const TIME_EXCEEDED: u8 = 11;
+    const V6_TIME_EXCEEDED: u8 = 3;
 
     let errno = i32::try_from(error.ee_errno).ok();
     match (error.ee_origin, error.ee_type, error.ee_code) {
@@ -192,6 +200,9 @@ fn classify_icmp(error: &libc::sock_extended_err, is_from_peer: bool) -> Option<
         (libc::SO_EE_ORIGIN_ICMP6, V6_DESTINATION_UNREACHABLE, 1 | 5) => Some(IcmpError::Prohibited),
         (libc::SO_EE_ORIGIN_ICMP, DESTINATION_UNREACHABLE, 0 | 6)
         | (libc::SO_EE_ORIGIN_ICMP6, V6_DESTINATION_UNREACHABLE, 0) => Some(IcmpError::NoNetwork),
+        (libc::SO_EE_ORIGIN_ICMP, TIME_EXCEEDED, 0) | (libc::SO_EE_ORIGIN_ICMP6, V6_TIME_EXCEEDED, 0) => {
+            Some(IcmpError::TimeExceeded)
+        }
         _ if errno == Some(libc::ECONNREFUSED) && is_from_peer => Some(IcmpError::ClosedPort),
         _ if errno == Some(libc::ECONNREFUSED) => Some(IcmpError::Rejected),
         _ => is_unreachable(errno).then_some(IcmpError::NoHost),

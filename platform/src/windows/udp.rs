@@ -17,7 +17,7 @@ use windows_sys::Win32::Networking::WinSock::{
 };
 
 use super::ffi::size_u32;
-use crate::{IcmpError, MAX_DATAGRAM_BYTES, RECEIVE_BATCH};
+use crate::{IcmpMessage, MAX_DATAGRAM_BYTES, RECEIVE_BATCH};
 
 /// `WSARecvMsg`, the only call that returns a datagram's time to live. Its address has to be looked up at run time.
 static RECEIVE_MESSAGE: OnceLock<LPFN_WSARECVMSG> = OnceLock::new();
@@ -82,6 +82,9 @@ pub fn configure(socket: &Socket, is_ipv6: bool, receive_buffer: usize) -> io::R
     drop(socket.set_recv_buffer_size(2 * receive_buffer));
     Ok(())
 }
+
+/// Does nothing: Windows takes the DSCP only from a QoS policy.
+pub fn set_dscp(_socket: &Socket, _is_ipv6: bool, _dscp: u8) {}
 
 /// The receive buffer that an unprivileged socket gets when it asks for `wanted` bytes: twice that, at most.
 pub fn granted_receive_buffer(socket: &Socket, wanted: usize) -> io::Result<usize> {
@@ -164,6 +167,6 @@ fn receive_one(socket: &Socket, buffer: &mut [u8]) -> io::Result<Received> {
 }
 
 /// Would take one ICMP error with the peer that it concerns, but Windows never queues one.
-pub fn take_error(_socket: &Socket, _is_ipv6: bool) -> io::Result<Option<(SocketAddr, IcmpError)>> {
+pub fn take_error(_socket: &Socket, _is_ipv6: bool) -> io::Result<Option<IcmpMessage>> {
     Err(io::ErrorKind::WouldBlock.into())
 }

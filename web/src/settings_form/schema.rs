@@ -181,6 +181,10 @@ const SEARCH: SectionSpec = SectionSpec {
             .doc("In networks above a /16, also ping up to seven addresses of each /24, to [find those in use](discovery.md#large-networks) sooner.")
             .or("true")
             .advanced(),
+        field("dscp", "DSCP of SNMP and ping", Number, "0 to 63. Many networks give 8 the lowest priority.")
+            .doc("The DSCP of all SNMP packets and pings, 0 to 63. Windows ignores it, and needs a QoS policy.")
+            .or("0")
+            .advanced(),
         field("port", "SNMP port", Number, "The same UDP port on all printers.").doc("The SNMP port of all devices.").or("161").advanced(),
         field("local", "Report printers on the nodes' own USB and parallel ports", Flag, "")
             .or("true")

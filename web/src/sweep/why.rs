@@ -27,7 +27,7 @@ pub struct AddressAnswer {
     pub remedy: String,
     /// The outcome as a sentence.
     pub what: String,
-    /// Why a login was rejected, or which exclusion applies.
+    /// Why a login was rejected, which exclusion applies, or what a router has reported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// The network that it is in.

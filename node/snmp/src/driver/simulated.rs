@@ -2,6 +2,7 @@
 
 mod agent;
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::task::{Context, Poll};
 use std::time::Instant;
@@ -30,6 +31,8 @@ pub enum IncomingPacket {
 pub struct SimulatedDriver {
     core: EngineCore,
     callers: Callers,
+    /// The port of each peer's latest path check. The simulation has no ports, so the peer's next packet answers it.
+    checks: BTreeMap<SocketAddr, u64>,
 }
 
 impl SimulatedDriver {
@@ -37,7 +40,7 @@ impl SimulatedDriver {
         let (snmp, callers) = Callers::new(&options);
         let mut core = EngineCore::new(options, snmp.0.counters.clone(), now);
         core.can_ping = true;
-        (snmp, SimulatedDriver { core, callers })
+        (snmp, SimulatedDriver { core, callers, checks: BTreeMap::new() })
     }
 
     /// Takes the commands of the handles. Ready if there were any.
@@ -51,13 +54,19 @@ impl SimulatedDriver {
     }
 
     pub fn receive(&mut self, packet: IncomingPacket, now: Instant) {
+        if let IncomingPacket::Datagram { from, .. } | IncomingPacket::PortClosed(from) = &packet
+            && let Some(port) = self.checks.remove(from)
+        {
+            self.core.handle_check_reply(port, true, now);
+        }
+
         match packet {
             IncomingPacket::Datagram { from, ttl, bytes } => {
                 self.core.handle_datagram(from, Some(ttl), &bytes, now)
             }
             IncomingPacket::EchoReply(from) => self.core.handle_echo_reply(from),
-            IncomingPacket::PortClosed(peer) => self.core.handle_icmp(peer, IcmpError::ClosedPort, now),
-            IncomingPacket::Prohibited(peer) => self.core.handle_icmp(peer, IcmpError::Prohibited, now),
+            IncomingPacket::PortClosed(peer) => self.core.handle_icmp(peer, IcmpError::ClosedPort, None, now),
+            IncomingPacket::Prohibited(peer) => self.core.handle_icmp(peer, IcmpError::Prohibited, None, now),
         }
     }
 
@@ -66,6 +75,11 @@ impl SimulatedDriver {
         self.core.handle_timeout(now);
 
         let mut datagram = Vec::new();
+        while let Some(check) = self.core.poll_check(now, &mut datagram) {
+            self.checks.insert(check.peer, check.port);
+            send(OutgoingPacket::Datagram(check.peer, &datagram));
+        }
+
         loop {
             while let Some(to) = self.core.poll_ping(now) {
                 send(OutgoingPacket::EchoRequest(to));

@@ -120,12 +120,12 @@ fn wake_sleeping_retry_policy_reaches_a_device_for_which_the_normal_one_times_ou
     // A closed port does not end a request to a device that is waking up, but it ends a normal one.
     sim.core.request(1, peer(2), public(), &get(), RetryPolicy::WakeSleeping);
     sim.step(sim.now + Duration::from_millis(1));
-    sim.core.handle_icmp(peer(2), IcmpError::ClosedPort, sim.instant());
+    sim.core.handle_icmp(peer(2), IcmpError::ClosedPort, None, sim.instant());
     assert!(sim.core.poll_event().is_none());
 
     sim.core.request(2, peer(3), public(), &get(), RetryPolicy::Normal);
     sim.step(sim.now + Duration::from_millis(1));
-    sim.core.handle_icmp(peer(3), IcmpError::ClosedPort, sim.instant());
+    sim.core.handle_icmp(peer(3), IcmpError::ClosedPort, None, sim.instant());
     assert_eq!(sim.core.poll_event().unwrap().1.unwrap_err(), SnmpError::Unreachable);
 }
 
@@ -138,14 +138,14 @@ fn snmp_is_retried_after_icmp_no_host_but_not_after_closed_port_or_prohibited() 
         let mut sim = sim_with(waking());
         sim.core.request(1, peer(1), public(), &get(), RetryPolicy::Normal);
         sim.step(Duration::from_millis(1));
-        sim.core.handle_icmp(peer(1), icmp, sim.instant());
+        sim.core.handle_icmp(peer(1), icmp, None, sim.instant());
         assert_eq!(sim.result().1.is_ok(), is_retried, "{icmp:?}");
 
         let mut sim = sim_with(waking());
         let peers = Box::new(std::iter::once(peer(1)));
         let sweep = sim.core.sweep(Sweep { peers, credentials: vec![public()], oids: oids() });
         sim.step(Duration::from_millis(1));
-        sim.core.handle_icmp(peer(1), icmp, sim.instant());
+        sim.core.handle_icmp(peer(1), icmp, None, sim.instant());
         let Some(SweepEvent::Done(counts)) = sim.sweep_events(sweep).pop() else { panic!("{icmp:?}") };
         let found = u64::from(is_retried);
         let refused = u64::from(!is_retried);

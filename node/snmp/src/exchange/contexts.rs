@@ -170,7 +170,8 @@ impl EngineCore {
     fn end_search(&mut self, index: u32, ticket: u64, response: SnmpResponse, now: u64) {
         let peer = self.table.slot(index).peer;
         let engine_id = self.engine_id(peer);
-        let answer = SnmpAnswer { response, expected: None, rtt: Duration::ZERO, from: peer, engine_id };
+        let answer =
+            SnmpAnswer { response, expected: None, rtt: Duration::ZERO, hops: None, from: peer, engine_id };
 
         self.finish_slot(index, now);
         self.push_result(ticket, Ok(answer));

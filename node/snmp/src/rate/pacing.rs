@@ -80,6 +80,10 @@ impl PacketLimiter {
         self.interval = interval;
     }
 
+    pub(crate) fn interval_nanos(&self) -> u64 {
+        self.interval
+    }
+
     pub(crate) fn is_unlimited(&self) -> bool {
         self.interval == 0
     }

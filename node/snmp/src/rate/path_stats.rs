@@ -231,7 +231,7 @@ impl HopVote {
 }
 
 /// The number of routers that a response passed: each decrements its TTL, which starts at one of a few values.
-fn hops_from_ttl(ttl: u8) -> Option<u8> {
+pub(crate) fn hops_from_ttl(ttl: u8) -> Option<u8> {
     // Only some old print servers start at 32. A packet that starts at 64 never arrives with so little left.
     let initial = [32, 64, 128, 255].into_iter().find(|initial| *initial >= ttl)?;
     let hops = initial - ttl;

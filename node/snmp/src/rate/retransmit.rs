@@ -188,17 +188,24 @@ impl EngineCore {
                 slot.deadline = now;
                 self.handle_silence(index, failure, now);
             }
-            SlotWork::Probe { sweep, stage } => {
-                let active_sweep = self.sweeps.get_mut(&sweep);
-                match active_sweep.and_then(|active_sweep| active_sweep.on_silence(slot.peer, stage, now)) {
-                    Some(next_stage) => {
-                        slot.work = SlotWork::Probe { sweep, stage: next_stage };
-                        self.restart_slot(index);
-                    }
-                    None => drop(self.close_slot(index)),
-                }
-            }
+            SlotWork::Probe { sweep, stage } => self.end_stage(index, sweep, stage, now),
         }
+    }
+
+    /// Handles silence to a whole stage: begins the next one, or gives up the slot.
+    fn end_stage(&mut self, index: u32, sweep: u32, stage: u16, now: u64) {
+        if self.sweeps.get(&sweep).is_some_and(|active_sweep| !active_sweep.stages.get(stage).is_last) {
+            self.table.slot(index).work = SlotWork::Probe { sweep, stage: stage + 1 };
+            return self.restart_slot(index);
+        }
+        if self.submit_unanswered(index, false, now) {
+            return;
+        }
+
+        if let Some(active_sweep) = self.sweeps.get_mut(&sweep) {
+            active_sweep.on_silence(self.table.slot(index).peer, stage, now);
+        }
+        self.close_slot(index);
     }
 
     /// A probe got a short timeout because a retry was expected. If none follows after all, this extends its deadline to
@@ -265,6 +272,16 @@ impl EngineCore {
                 !is_unlimited || is_on_time || !active_sweep.has_more() || active_sweep.pace.is_throttled();
             let lost = active_sweep.network_losses(lost + spent, slept && !is_unlimited);
             active_sweep.pace.on_response(last_sent, lost, timely, now);
+
+            // A sweep that has lost packets starts its addresses over, and no longer counts their first probes.
+            let is_late = lost > 0 || transmission == 0 && active_sweep.pace.has_lost();
+            if is_late && active_sweep.guards(slot.peer) {
+                self.guard.on_late_answer(slot.peer.ip(), slot.begun_at, transmission > 0, now);
+            }
+        } else if let SlotWork::Probe { sweep, .. } = &slot.work
+            && self.sweeps.get(sweep).is_some_and(|active_sweep| active_sweep.guards(slot.peer))
+        {
+            self.guard.on_first_answer(slot.peer.ip());
         }
 
         if slept { None } else { Some(lost) }

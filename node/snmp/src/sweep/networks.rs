@@ -55,6 +55,8 @@ pub(super) struct SweptNetwork {
     pub(super) responders: u16,
     /// The addresses for which a router reported an unreachable network.
     pub(super) unrouted: u16,
+    /// The addresses that a router has prohibited.
+    pub(super) prohibited: u16,
     /// A host answered, if only by ICMP, or is known to be there.
     pub(super) has_life: bool,
     /// The second pass has begun here.

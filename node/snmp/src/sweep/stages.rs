@@ -8,6 +8,7 @@
 //! probe may have been hours ago, so two methods miss it in each sweep. The alternate order sends those two after the
 //! wake-up.
 
+use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 
 use zeroize::Zeroizing;
@@ -89,6 +90,11 @@ pub(crate) struct StageTable {
     pub(crate) after_first: Sequence,
     /// What is left of `full` after `first` and `sparse`.
     pub(crate) after_sparse: Sequence,
+    /// The second pass for an agent that has ignored these communities before, and may send a trap for each attempt: one
+    /// packet for each other method, and `full` only if it does not answer engine discovery either.
+    pub(crate) after_refusal: Sequence,
+    /// A hash of the probes with a community.
+    pub(crate) fingerprint: u64,
 }
 
 impl StageTable {
@@ -137,7 +143,31 @@ impl StageTable {
         // Without retries there are no packets to save.
         let sparse = if retries == 0 { after_first } else { once(StageRole::Sparse, &sparse_methods) };
 
-        StageTable { methods, stages, full, first, sparse, after_first, after_sparse }
+        let others = (0..=last).filter(|method| *method != first_method).map(|method| (method, 1));
+        let planned = others.chain((0..=last).map(|method| (method, tries(method))));
+        let planned = planned.map(|(method, tries)| PlannedStage { method, tries, spent: 0 });
+        let after_refusal = push_sequence(&mut stages, StageRole::Full, planned);
+
+        let fingerprint = fingerprint(&methods);
+        StageTable {
+            methods,
+            stages,
+            full,
+            first,
+            sparse,
+            after_first,
+            after_sparse,
+            after_refusal,
+            fingerprint,
+        }
+    }
+
+    /// The sequence that a stage is part of.
+    pub(crate) fn sequence_of(&self, stage: u16) -> Sequence {
+        let all =
+            [self.full, self.first, self.sparse, self.after_first, self.after_sparse, self.after_refusal];
+        let begun = all.into_iter().filter(|sequence| sequence.start <= Some(stage));
+        begun.max_by_key(|sequence| sequence.start).unwrap_or(self.full)
     }
 
     /// Whether a silent network may be spared the retries.
@@ -155,6 +185,16 @@ impl StageTable {
     pub(crate) fn probe(&self, stage: u16) -> &ProbeKind {
         &self.methods[self.get(stage).method]
     }
+}
+
+fn fingerprint(methods: &[ProbeKind]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for method in methods {
+        if let ProbeKind::Community { message, .. } = method {
+            hasher.write(message);
+        }
+    }
+    hasher.finish()
 }
 
 /// The methods of the second pass in a silent network, in order. The last method goes first and wakes sleeping printers.

@@ -28,7 +28,7 @@ pub struct StepAnswers {
     pub icmp_hosts: u16,
     /// An SNMP agent answered.
     pub has_snmp: bool,
-    /// A router reported that it has no route there.
+    /// A router reported that it has no route there, or a routing loop.
     pub is_unrouted: bool,
 }
 
@@ -136,9 +136,9 @@ impl StepQueue {
         }
     }
 
-    pub(super) fn on_no_network(&mut self, peer: SocketAddr) {
+    pub(super) fn set_unrouted(&mut self, peer: SocketAddr, is_unrouted: bool) {
         if let Some((step, _)) = self.containing(peer) {
-            step.answers.is_unrouted = true;
+            step.answers.is_unrouted = is_unrouted;
         }
     }
 

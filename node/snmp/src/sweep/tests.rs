@@ -141,6 +141,20 @@ fn lone_device_of_any_kind_is_found_within_two_sweeps_under_its_best_snmp_versio
 }
 
 #[test]
+fn agent_that_needs_credentials_gets_each_community_once_in_later_sweeps() {
+    let user = Arc::new(Credential::v3(UsmConfig { user: "meter", ..UsmConfig::default() }).unwrap());
+    let mut sim = sim_with_printers(500, 0, []);
+    sim.devices.insert(peer(1), SimAgent::new(AgentVersion::V3(SimUsmEngine::new(&user))));
+
+    for with_community in [5, 2, 2] {
+        sim.sent.clear();
+        let sweep = begin(&mut sim, 0..4, &both_passes());
+        assert_eq!(found(&mut sim, sweep), [(peer(1), "3")].into());
+        assert_eq!(packets_to(&sim, 1), with_community + 1);
+    }
+}
+
+#[test]
 fn sweep_gives_a_silent_network_all_retries_once_a_device_in_it_answers() {
     let mut sim = sim_with_printers(500, 0, []);
     sim.devices.insert(peer(200), SimAgent::new(AgentVersion::V1));

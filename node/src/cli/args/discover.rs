@@ -42,6 +42,9 @@ pub(crate) struct DiscoverArgs {
     /// Packets a second; 0 is unlimited
     #[arg(long, default_value_t = 500, value_name = "PPS")]
     pub(crate) rate: u32,
+    /// Mark SNMP packets and pings with this DSCP, 0 to 63
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=63), value_name = "N")]
+    pub(crate) dscp: u8,
     /// How long to wait for an answer before asking again
     #[arg(long, default_value = "2s", value_parser = parse_duration, value_name = "TIME")]
     pub(crate) timeout: Duration,

@@ -48,7 +48,7 @@ const DISCOVER: CommandHelp = CommandHelp {
         SNMP,
         SNMP_V3,
         ("What to read", "without_snmp http_port no_http no_ipp no_read"),
-        ("Speed", "rate timeout retries thorough no_ping max_time"),
+        ("Speed", "rate dscp timeout retries thorough no_ping max_time"),
         ("Output", "explain progress summary"),
     ],
     examples: &[

@@ -47,6 +47,7 @@ use crate::collector::shared::context::TaskContext;
 use crate::collector::shared::devices::is_excluded;
 use crate::collector::shared::multi_device::{self, AgentLocation};
 use crate::collector::shared::report::RunningRead;
+use crate::collector::shared::safeguards::report_routers;
 use crate::collector::shared::sweep_hints::sweep_hints;
 use crate::collector::shared::usm_attempts::{UserAttempt, UsmAttempts};
 use crate::collector::shared::web::{CertPin, ReadOrigin};
@@ -240,7 +241,15 @@ impl UnitSweep {
             return TaskOutcome::Failed;
         };
 
-        let needs_second_pass = self.end_pass(&counts);
+        let needs_second_pass = self.end_pass(&counts, context.settings.discovery.without_snmp);
+        if !needs_second_pass && counts.iter().any(|counts| counts.unrouted_networks > 0) {
+            // A router has spared the open addresses their second pass, which would have given them an outcome.
+            for host in &hosts {
+                if !self.coverage.is_covered(host.ip()) {
+                    self.mark_covered(*host);
+                }
+            }
+        }
         self.mark.finished = !needs_second_pass;
         self.report_mark(context, &hosts);
 
@@ -291,7 +300,17 @@ impl UnitSweep {
         let sweep =
             Sweep { peers: Box::new(peers.into_iter()), credentials, oids: quire_device::probe_oids() };
         let mut events = context.snmp.sweep_in_passes(sweep, self.engine_passes());
-        self.drain(context, &mut events, hosts).await
+        let counts =
+            self.drain(context, &mut events, hosts).await.filter(|counts| counts.unconfirmed == 0)?;
+
+        // A later pass leaves out the addresses that a router has prohibited, so only the first can end a report.
+        let is_whole_range =
+            self.hinted.is_none() && !self.is_second_pass() && 2 * counts.addresses > hosts.len() as u64;
+        if let Some(prefix) = self.unit.prefix().filter(|_| is_whole_range || counts.router_report.is_some())
+        {
+            report_routers(context, &self.unit, &[(prefix, counts.router_report)].into());
+        }
+        Some(counts)
     }
 
     /// Outside working hours, a sweep that no operator requested skips the devices that answered their last read, and

@@ -10,6 +10,7 @@ pub(super) mod multi_device;
 pub(super) mod rate;
 pub(super) mod readers;
 pub(super) mod report;
+pub(super) mod safeguards;
 pub(super) mod stand_in;
 pub(super) mod sweep_hints;
 pub(super) mod usm_attempts;

@@ -169,7 +169,7 @@ fn icmp_prohibited_throttles_a_sweep() {
     sim.step(Duration::from_millis(1));
 
     for n in 0..200 {
-        sim.core.handle_icmp(peer(n), IcmpError::Prohibited, sim.instant());
+        sim.core.handle_icmp(peer(n), IcmpError::Prohibited, None, sim.instant());
     }
     let before = sim.sent.len();
     sim.step(Duration::from_millis(2));

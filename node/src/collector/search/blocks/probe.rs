@@ -10,11 +10,14 @@ use quire_coordinator::discovery::order::StepAction;
 use quire_coordinator::network::block;
 use quire_coordinator::network::search_progress::SubnetLife;
 use quire_coordinator::schedule::block_search::{BlockStep, StepResult};
+use quire_proto::id::UnitId;
 use quire_proto::reading::Facts;
+use quire_proto::router_report::{RouterReason, RouterReport};
 use quire_snmp::{SubnetStep, Sweep, SweepEvent, SweepPass, SweepPasses};
 
 use crate::collector::shared::context::{PreviousRead, TaskContext};
 use crate::collector::shared::devices::is_excluded;
+use crate::collector::shared::safeguards::report_routers;
 use crate::collector::shared::sweep_hints::sweep_hints;
 use crate::collector::shared::web::CertPin;
 use crate::collector::shared::without_snmp;
@@ -22,9 +25,21 @@ use crate::collector::shared::without_snmp;
 /// Addresses of one range that are asked by IPP and HTTP at a time.
 const MAX_WEB_PROBES: usize = 64;
 
+/// Routers limit their ICMP errors, so only a step of so many probes shows what they do with a whole range.
+const MIN_TELLING_PROBES: u16 = 100;
+
 type StepResults = BTreeMap<Ipv4Addr, StepResult>;
 
-/// Carries out one second pass, or any number of other steps. Empty if the engine has ended.
+/// What the engine has reported about a batch of first probes.
+#[derive(Default)]
+struct BatchFindings {
+    results: StepResults,
+    unconfirmed: BTreeSet<IpNet>,
+    reports: BTreeMap<IpNet, RouterReport>,
+}
+
+/// Carries out one second pass, or any number of other steps. A step has no result if its silence is unconfirmed, or the
+/// engine has ended.
 pub(super) async fn run(
     context: &TaskContext,
     steps: &[BlockStep],
@@ -107,25 +122,53 @@ async fn first_probes(
         }
     }
 
-    let mut results: StepResults =
-        steps.iter().map(|step| (step.order.subnet, StepResult::default())).collect();
+    let results = steps.iter().map(|step| (step.order.subnet, StepResult::default())).collect();
+    let mut findings = BatchFindings { results, ..BatchFindings::default() };
     for ((is_allowed, alternate), group) in groups {
         let sweep = sweep_of(&context.restricted_unless(is_allowed), Vec::new());
         let passes = SweepPasses { pass: SweepPass::First, alternate, ..SweepPasses::default() };
         let mut events = context.snmp.sweep_in_steps(sweep, group.into_iter(), passes);
-        while record_event(&mut results, events.recv().await?) {}
+        while record_event(&mut findings, events.recv().await?) {}
     }
-    Some(results)
+
+    findings.results.retain(|subnet, _| !findings.unconfirmed.contains(&block::range_around(*subnet).into()));
+    use_router_reports(context, steps, &mut findings);
+    Some(findings.results)
+}
+
+/// Stores the routers' reports, and spares prohibited ranges their second pass.
+fn use_router_reports(context: &TaskContext, steps: &[BlockStep], findings: &mut BatchFindings) {
+    let mut by_block: BTreeMap<&UnitId, BTreeMap<_, _>> = BTreeMap::new();
+    for step in steps {
+        let Some(result) = findings.results.get_mut(&step.order.subnet) else { continue };
+        let range = IpNet::from(block::range_around(step.order.subnet));
+        let report = findings.reports.get(&range).copied();
+        let is_telling = result.signs.probed >= MIN_TELLING_PROBES;
+
+        // Where most addresses are prohibited one by one, the others are allowed. So may IPP and HTTP be.
+        let is_prohibited = !context.settings.discovery.without_snmp
+            && report.is_some_and(|report| report.reason == RouterReason::Prohibited);
+        result.signs.is_unrouted |=
+            is_prohibited && is_telling && result.closed.len() < u32::from(result.signs.probed / 2);
+        if report.is_some() || is_telling {
+            by_block.entry(&step.block).or_default().insert(range, report);
+        }
+    }
+
+    by_block.iter().for_each(|(block, searched)| report_routers(context, block, searched));
 }
 
 /// Adds an event to the results. False after the last one.
-fn record_event(results: &mut StepResults, event: SweepEvent) -> bool {
+fn record_event(findings: &mut BatchFindings, event: SweepEvent) -> bool {
+    let results = &mut findings.results;
     match event {
         SweepEvent::Answered { peer, .. } | SweepEvent::NeedsCredentials { peer, .. } => {
             let (subnet, host) = split(peer);
             results.entry(subnet).or_default().answered.insert(host);
         }
-        SweepEvent::Progress { finished, steps, .. } => {
+        SweepEvent::Progress { finished, steps, unconfirmed, reports, .. } => {
+            findings.unconfirmed.extend(unconfirmed);
+            findings.reports.extend(reports);
             for (subnet, host) in finished.into_iter().map(split) {
                 results.entry(subnet).or_default().closed.insert(host);
             }
@@ -166,6 +209,7 @@ async fn second_pass(context: &TaskContext, step: &BlockStep, peers: Vec<SocketA
                     return Some(answer_from(peer));
                 }
                 SweepEvent::Progress { .. } => {}
+                SweepEvent::Done(counts) if counts.unconfirmed > 0 => return None,
                 SweepEvent::Done(_) => break,
             }
         }

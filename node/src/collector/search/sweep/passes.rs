@@ -13,6 +13,7 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::version::VERSION_9;
 use quire_proto::id::Millis;
+use quire_proto::router_report::RouterReason;
 use quire_proto::store::{PassMark, SweepMark, UnitRow};
 use quire_snmp::{SnmpOptions, Sweep, SweepCounts, SweepPass, SweepPasses};
 
@@ -82,7 +83,7 @@ impl UnitSweep {
     }
 
     /// Records the end of a run in the mark. True if addresses are left for a second pass.
-    pub(super) fn end_pass(&mut self, runs: &[SweepCounts]) -> bool {
+    pub(super) fn end_pass(&mut self, runs: &[SweepCounts], without_snmp: bool) -> bool {
         let Some(passes) = &mut self.mark.passes else { return false };
         let was_sampled = !std::mem::take(&mut self.mark.sampled).is_empty();
         let has_open = was_sampled || runs.iter().any(|counts| counts.open > 0);
@@ -90,7 +91,12 @@ impl UnitSweep {
 
         passes.populated |= is_populated || self.mark.responders > 0;
         passes.first_done = true;
-        has_open && (passes.populated || runs.iter().all(|counts| counts.unrouted_networks == 0))
+
+        // A firewall that prohibits SNMP may pass IPP and HTTP.
+        let mut reports = runs.iter().filter_map(|counts| counts.router_report);
+        let may_pass_tcp = without_snmp && reports.any(|report| report.reason == RouterReason::Prohibited);
+        has_open
+            && (passes.populated || may_pass_tcp || runs.iter().all(|counts| counts.unrouted_networks == 0))
     }
 
     /// Sets the mark's `done` and expected sending time, from the number of finished addresses.

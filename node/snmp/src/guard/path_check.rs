@@ -1,0 +1,527 @@
+//! Path checks: while addresses are probed, the nearest canaries are asked about once a second, as nmap does.
+//!
+//! Each check has a new source port, because a firewall whose session table is full still passes its open sessions.
+//! Silence to a probe counts once a check that was sent after it is answered. A *round* asks the hosts of one group until
+//! one answers. After three misses the group is *down*, and two more questions find the cause:
+//!
+//! | answer in the open session | answer from another group | cause | effect |
+//! |---|---|---|---|
+//! | yes | | a session limit | the search stalls |
+//! | no | no | an outage | the search stalls, if several hosts are silent |
+//! | no | yes | a local failure | only the silence nearby waits; a lone host is forgotten |
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+
+use super::canaries::{Canary, CanaryKind, CanaryTable, PathClass, RangeKey};
+use super::throttle::PathFailure;
+use super::{HOUR, MILLISECOND, MINUTE, SECOND, SlowdownCause};
+
+/// The source ports of this many of the latest checks stay open.
+pub(crate) const MAX_CHECK_PORTS: u64 = 64;
+
+/// The time between two rounds of a group. Linux sends one port unreachable a second.
+const ROUND_INTERVAL: u64 = 1_200 * MILLISECOND;
+const MIN_CHECK_TIMEOUT: u64 = 500 * MILLISECOND;
+const MAX_CHECK_TIMEOUT: u64 = 3 * SECOND;
+/// A round ends if no probe has needed it for this long.
+const ROUND_IDLE_TIMEOUT: u64 = 30 * SECOND;
+
+const MISSES_UNTIL_DOWN: u32 = 3;
+/// The checks of a round that follow each other at once. Later ones come every [`DOWN_INTERVAL`].
+const QUICK_CHECKS: u32 = 10;
+const DOWN_INTERVAL: u64 = 2 * SECOND;
+
+/// Answers in the open session, each beside a miss in a new one, from which the search stalls, and from which the cause
+/// is certain.
+const OPEN_ANSWERS_TO_STALL: u32 = 2;
+const OPEN_ANSWERS_TO_PROVE: u32 = 5;
+/// No session lasts longer. A firewall that still refuses new ones has a new rule.
+const MAX_SESSION_TIME: u64 = 15 * MINUTE;
+
+/// A shorter silence may be that of printers that wake up.
+pub(super) const MIN_OUTAGE: u64 = 7 * SECOND;
+/// How long the only host that can be asked may be silent before it counts as switched off.
+const LONE_HOST_TIMEOUT: u64 = 75 * SECOND;
+/// The same for a group of several, since its last answer, while other groups answer.
+const GROUP_TIMEOUT: u64 = HOUR;
+
+/// A local failure concerns the /20 around its group.
+const LOCAL_DISTANCE: u128 = 16;
+/// Silence waits this long for the end of a local failure. Later silence waits for the second time, which paces a caller
+/// that repeats what was unconfirmed.
+const LOCAL_FAILURE_WAIT: u64 = 2 * MINUTE;
+const MIN_SILENCE_WAIT: u64 = 20 * SECOND;
+
+/// What silence to a probe means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SilenceVerdict {
+    /// The path worked.
+    Confirmed,
+    /// That is not known yet.
+    Pending,
+    /// The path failed meanwhile.
+    Repeat,
+    /// The path has failed for too long to wait.
+    Unconfirmed,
+}
+
+/// Where a check goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CheckPacket {
+    /// The number of its source port. Numbers count up, and one that was not used before stands for a new socket.
+    pub(crate) port: u64,
+    pub(crate) peer: SocketAddr,
+}
+
+/// A check that has had no answer yet.
+struct SentCheck {
+    key: RangeKey,
+    peer: SocketAddr,
+    sent_at: u64,
+    is_in_open_session: bool,
+}
+
+/// The checks of one group since its last answer.
+#[derive(Default)]
+struct CheckRound {
+    /// When the next check is due, or the last one is missed. `u64::MAX` while one is queued.
+    due_at: u64,
+    needed_at: u64,
+    first_sent_at: u64,
+    sent: u32,
+    misses: u32,
+    down_at: Option<u64>,
+    /// Misses after another group has answered.
+    local_misses: u32,
+    open_answers: u32,
+    /// A router has answered a check with an error.
+    is_refused: bool,
+}
+
+impl CheckRound {
+    fn lacks_sessions(&self, now: u64) -> bool {
+        self.open_answers >= OPEN_ANSWERS_TO_STALL && now < self.first_sent_at + MAX_SESSION_TIME
+    }
+
+    fn is_local_failure(&self, now: u64) -> bool {
+        self.local_misses >= MISSES_UNTIL_DOWN && !self.lacks_sessions(now)
+    }
+}
+
+/// A failure that stops all probes.
+#[derive(Clone, Copy)]
+pub(super) struct Stall {
+    pub(super) failure: PathFailure,
+    /// It has lasted so long that the probes under way were discarded.
+    pub(super) is_lasting: bool,
+}
+
+#[derive(Default)]
+pub(super) struct PathMonitor {
+    pub(super) canaries: CanaryTable,
+    rounds: BTreeMap<RangeKey, CheckRound>,
+    /// Checks that wait for the rate limit, each with whether it uses the open session. At most two for a round.
+    queued: VecDeque<(RangeKey, bool)>,
+    /// By port number; at most [`MAX_CHECK_PORTS`].
+    sent: BTreeMap<u64, SentCheck>,
+    last_port: u64,
+    /// The time up to which the share of routine checks is used.
+    budget_used_until: u64,
+    /// When the latest answered check was sent.
+    confirmed_at: BTreeMap<PathClass, u64>,
+    other_group_asked_at: u64,
+    /// When a probe last caused an ICMP error.
+    pub(super) icmp_at: Option<u64>,
+    /// When the first canary was found.
+    pub(super) first_heard_at: Option<u64>,
+    pub(super) stall: Option<Stall>,
+    /// No silence to probes that began earlier counts.
+    pub(super) discard_before: u64,
+    /// Failures that have ended, for the throttle.
+    pub(super) ended: Vec<PathFailure>,
+}
+
+impl PathMonitor {
+    /// Adds a host that has answered. A new group takes over from its neighbour, and so inherits its failures.
+    pub(super) fn add_canary(&mut self, key: RangeKey, canary: Canary) {
+        let now = canary.heard_at;
+        let is_new = !self.canaries.groups.contains_key(&key);
+        let neighbour = if is_new { self.group_for(key, now) } else { None };
+        let inherited = neighbour.map(|neighbour| match self.is_down(neighbour) {
+            true => now,
+            false => self.canaries.groups[&neighbour].discard_before,
+        });
+
+        self.first_heard_at.get_or_insert(now);
+        self.canaries.insert(key, canary);
+        if let Some(discard_before) = inherited
+            && let Some(group) = self.canaries.groups.get_mut(&key)
+        {
+            group.discard_before = discard_before;
+        }
+    }
+
+    fn is_down(&self, key: RangeKey) -> bool {
+        self.rounds.get(&key).is_some_and(|round| round.down_at.is_some())
+    }
+
+    /// The group that vouches for a range.
+    fn group_for(&self, range: RangeKey, now: u64) -> Option<RangeKey> {
+        self.canaries.nearest(range, |key| {
+            key.distance(range) < LOCAL_DISTANCE
+                || !self.rounds.get(&key).is_some_and(|round| round.is_local_failure(now))
+        })
+    }
+
+    /// Records a probe, which a check must follow.
+    pub(super) fn on_probe(&mut self, range: RangeKey, now: u64) {
+        if let Some(key) = self.group_for(range, now) {
+            self.need_round(key, now);
+        }
+    }
+
+    fn need_round(&mut self, key: RangeKey, now: u64) -> &mut CheckRound {
+        let round = self.rounds.entry(key).or_insert_with(|| {
+            let checked = self.canaries.groups.get(&key).filter(|group| group.open_session.is_some());
+            let due_at = checked.map_or(now, |group| now.max(group.confirmed_at + ROUND_INTERVAL));
+            CheckRound { due_at, ..CheckRound::default() }
+        });
+        round.needed_at = now;
+        round
+    }
+
+    /// Judges silence to the probes that an address got between two times. `None` if no host can be asked.
+    pub(super) fn judge(
+        &mut self,
+        range: RangeKey,
+        begun_at: u64,
+        last_sent: u64,
+        now: u64,
+    ) -> Option<SilenceVerdict> {
+        if begun_at < self.discard_before {
+            return Some(SilenceVerdict::Repeat);
+        }
+
+        let key = self.group_for(range, now)?;
+        let group = &self.canaries.groups[&key];
+        if begun_at < group.discard_before {
+            return Some(SilenceVerdict::Repeat);
+        }
+        if group.confirmed_at >= last_sent {
+            return Some(SilenceVerdict::Confirmed);
+        }
+
+        let round = self.need_round(key, now);
+        let gives_up = round.is_local_failure(now)
+            && now >= round.first_sent_at + LOCAL_FAILURE_WAIT
+            && now >= last_sent + MIN_SILENCE_WAIT;
+        Some(if gives_up { SilenceVerdict::Unconfirmed } else { SilenceVerdict::Pending })
+    }
+
+    /// Counts the misses, and queues the checks that are due. `packet_time` is the search's time for one packet.
+    pub(super) fn advance(&mut self, packet_time: u64, now: u64) {
+        let is_stalled = self.stall.is_some();
+        self.rounds.retain(|key, round| {
+            let is_needed = is_stalled || now < round.needed_at + ROUND_IDLE_TIMEOUT;
+            is_needed && self.canaries.usable(*key).next().is_some()
+        });
+
+        let due = self.rounds.iter().filter(|(_, round)| round.due_at <= now);
+        let mut due: Vec<_> = due.map(|(key, round)| (round.due_at, *key)).collect();
+        due.sort_unstable();
+        for (_, key) in due {
+            self.count_miss(key, now);
+            if self.is_useless(key, now) {
+                self.forget(key, now);
+            } else {
+                self.queue_check(key, packet_time, now);
+            }
+        }
+
+        self.ask_other_group(now);
+        self.update_stall(now);
+    }
+
+    /// Ends all checks, because nothing is searched.
+    pub(super) fn stop(&mut self, now: u64) {
+        self.rounds.clear();
+        self.queued.clear();
+        self.sent.clear();
+        self.stall = None;
+        self.canaries.groups.values_mut().for_each(|group| group.open_session = None);
+        self.canaries.remove_expired(now);
+    }
+
+    fn has_answer_since(&self, class: PathClass, since: u64) -> bool {
+        self.confirmed_at.iter().any(|(other, at)| class.is_covered_by(*other) && *at >= since)
+    }
+
+    fn count_miss(&mut self, key: RangeKey, now: u64) {
+        let down_at = self.rounds.get(&key).and_then(|round| round.down_at);
+        let is_local = down_at.is_some_and(|at| self.has_answer_since(key.class, at));
+        let Some(round) = self.rounds.get_mut(&key).filter(|round| round.misses < round.sent) else { return };
+
+        round.misses += 1;
+        round.local_misses += u32::from(is_local);
+        if round.misses == MISSES_UNTIL_DOWN {
+            round.down_at = Some(now);
+        }
+    }
+
+    /// Whether a group is one host that answers by ICMP. Routers limit that, so its misses may mean nothing.
+    fn is_lone_closed_port(&self, key: RangeKey) -> bool {
+        self.canaries.usable(key).map(|host| host.kind.is_agent()).eq([false])
+    }
+
+    /// Whether a group's silence is its own, and says nothing about the path.
+    fn is_useless(&self, key: RangeKey, now: u64) -> bool {
+        let round = &self.rounds[&key];
+        if round.down_at.is_none() || round.lacks_sessions(now) {
+            return false;
+        }
+
+        let has_other_icmp = self.icmp_at.is_some_and(|at| at > round.first_sent_at);
+        if has_other_icmp && !round.is_refused && self.stall.is_none() && self.is_lone_closed_port(key) {
+            return true;
+        }
+
+        let silent_for = now.saturating_sub(round.first_sent_at);
+        let is_lone = self.canaries.usable(key).count() == 1;
+        if round.is_local_failure(now) {
+            silent_for >= MIN_OUTAGE
+                && (is_lone || now >= self.canaries.groups[&key].heard_at() + GROUP_TIMEOUT)
+        } else {
+            is_lone && self.stall.is_none() && silent_for >= LONE_HOST_TIMEOUT
+        }
+    }
+
+    /// Drops a group. Its neighbour was not asked meanwhile, and so cannot confirm the silence so far.
+    fn forget(&mut self, key: RangeKey, now: u64) {
+        self.rounds.remove(&key);
+        self.canaries.groups.remove(&key);
+        if let Some(neighbour) = self.group_for(key, now) {
+            self.canaries.groups.entry(neighbour).and_modify(|group| group.discard_before = now);
+        }
+    }
+
+    /// Routine checks take a fiftieth of the packets. A slow search gets two a second, up to a fifth.
+    fn queue_check(&mut self, key: RangeKey, packet_time: u64, now: u64) {
+        let Some(round) = self.rounds.get_mut(&key) else { return };
+
+        let is_urgent = (1..QUICK_CHECKS).contains(&round.sent);
+        if !is_urgent {
+            if self.budget_used_until > now {
+                return;
+            }
+            let cost = (50 * packet_time).min(SECOND / 2).max(5 * packet_time);
+            self.budget_used_until = self.budget_used_until.max(now.saturating_sub(SECOND / 2)) + cost;
+        }
+
+        round.due_at = u64::MAX;
+        self.queued.push_back((key, false));
+        if is_urgent && round.down_at.is_some() {
+            self.queued.push_back((key, true));
+        }
+    }
+
+    /// The rounds that are down, and after whose failure no other group has answered.
+    fn unexplained(&self) -> impl Iterator<Item = (&RangeKey, &CheckRound)> {
+        self.rounds
+            .iter()
+            .filter(|(key, round)| round.down_at.is_some_and(|at| !self.has_answer_since(key.class, at)))
+    }
+
+    /// Asks one more group, to tell an outage from a local failure. The longer it lasts, the less often.
+    fn ask_other_group(&mut self, now: u64) {
+        let Some(class) = self.unexplained().map(|(key, _)| key.class).next() else { return };
+        let pause = self.stall.map_or(0, |stall| now.saturating_sub(stall.failure.began_at) / 4);
+        if now < self.other_group_asked_at + pause.max(SECOND) {
+            return;
+        }
+
+        self.other_group_asked_at = now;
+        if let Some(other) =
+            self.canaries.freshest(|key| class.is_covered_by(key.class) && !self.is_down(key))
+        {
+            let round = self.need_round(other, now);
+            if round.sent == 0 && round.due_at != u64::MAX {
+                round.due_at = 0;
+            }
+        }
+    }
+
+    /// The failure that should stop all probes now.
+    fn stalling_failure(&self, now: u64) -> Option<PathFailure> {
+        let lacking = self.rounds.iter().filter(|(_, round)| round.lacks_sessions(now));
+        if let Some((key, round)) = lacking.min_by_key(|(_, round)| round.first_sent_at) {
+            return Some(self.failure_of(*key, round, SlowdownCause::SessionLimit));
+        }
+
+        let silent_hosts: usize = self.unexplained().map(|(key, _)| self.canaries.usable(*key).count()).sum();
+        let (key, round) = self.unexplained().min_by_key(|(_, round)| round.first_sent_at)?;
+        (silent_hosts > 1).then(|| self.failure_of(*key, round, SlowdownCause::Outage))
+    }
+
+    fn failure_of(&self, key: RangeKey, round: &CheckRound, cause: SlowdownCause) -> PathFailure {
+        // It began between the last answered check and the first missed one.
+        let missed_at = round.first_sent_at;
+        let answered_at =
+            self.confirmed_at.get(&key.class).copied().filter(|at| *at <= missed_at).unwrap_or(0);
+        let began_at = missed_at.midpoint(answered_at.max(missed_at.saturating_sub(ROUND_INTERVAL)));
+
+        PathFailure { cause, near: key.prefix(), began_at, is_local: round.local_misses >= MISSES_UNTIL_DOWN }
+    }
+
+    fn update_stall(&mut self, now: u64) {
+        let before = self.stall.take().filter(|stall| stall.is_lasting);
+        let Some(failure) = self.stalling_failure(now) else {
+            if let Some(stall) = before {
+                self.resume_after(stall.failure, now);
+            }
+            return;
+        };
+
+        let is_lasting = before.is_some() || now >= failure.began_at + MIN_OUTAGE;
+        if is_lasting && before.is_none() {
+            self.discard_before = now;
+        }
+        self.stall = Some(Stall { failure, is_lasting });
+    }
+
+    /// Ends a failure that may have concerned every probe.
+    fn resume_after(&mut self, failure: PathFailure, now: u64) {
+        self.ended.push(failure);
+        self.discard_before = now;
+        self.stall = None;
+        self.rounds.clear();
+        self.queued.clear();
+    }
+
+    /// A local failure of several hosts, for which silence waits.
+    pub(super) fn local_failure(&self, now: u64) -> Option<RangeKey> {
+        let lasts =
+            |round: &CheckRound| round.is_local_failure(now) && now >= round.first_sent_at + 2 * MIN_OUTAGE;
+        self.rounds.iter().find(|(_, round)| lasts(round)).map(|(key, _)| *key)
+    }
+
+    pub(super) fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
+    /// The next check, which counts as sent, and how its host is asked. Hosts with a request in flight are passed over.
+    pub(super) fn next_check(
+        &mut self,
+        is_busy: impl Fn(SocketAddr) -> bool,
+        now: u64,
+    ) -> Option<(CheckPacket, CanaryKind)> {
+        while let Some((key, is_in_open_session)) = self.queued.pop_front() {
+            let check = if is_in_open_session {
+                self.check_in_open_session(key)
+            } else {
+                self.new_check(key, &is_busy, now)
+            };
+            let Some((packet, _)) = &check else { continue };
+
+            self.sent
+                .insert(packet.port, SentCheck { key, peer: packet.peer, sent_at: now, is_in_open_session });
+            self.sent.retain(|port, _| port + MAX_CHECK_PORTS > self.last_port);
+            return check;
+        }
+        None
+    }
+
+    fn check_in_open_session(&self, key: RangeKey) -> Option<(CheckPacket, CanaryKind)> {
+        let (peer, port) = self.canaries.groups.get(&key)?.open_session?;
+        let host = self.canaries.usable(key).find(|host| host.peer == peer)?;
+        let is_open = port + MAX_CHECK_PORTS > self.last_port;
+        (is_open && self.is_down(key)).then(|| (CheckPacket { port, peer }, host.kind.clone()))
+    }
+
+    fn new_check(
+        &mut self,
+        key: RangeKey,
+        is_busy: impl Fn(SocketAddr) -> bool,
+        now: u64,
+    ) -> Option<(CheckPacket, CanaryKind)> {
+        let round = self.rounds.get_mut(&key)?;
+        round.due_at = now;
+
+        // Printers are spared until another host has missed. Hosts of one kind take turns.
+        let prefers_agents = round.sent > 0;
+        let rank = |host: &&Canary| (host.unanswered, host.kind.is_agent() != prefers_agents, host.heard_at);
+        let peer = self.canaries.usable(key).filter(|host| !is_busy(host.peer)).min_by_key(rank)?.peer;
+        let host = self.canaries.host_mut(key, peer)?;
+        host.unanswered += 1;
+
+        if round.sent == 0 {
+            round.first_sent_at = now;
+        }
+        round.sent += 1;
+        let min_timeout = if round.sent < QUICK_CHECKS { MIN_CHECK_TIMEOUT } else { DOWN_INTERVAL };
+        round.due_at = now + (2 * host.rtt).clamp(min_timeout, MAX_CHECK_TIMEOUT);
+
+        self.last_port += 1;
+        Some((CheckPacket { port: self.last_port, peer }, host.kind.clone()))
+    }
+
+    /// Records a router's error in reply to a check.
+    pub(super) fn on_refusal(&mut self, port: u64) {
+        if let Some(round) = self.sent.remove(&port).and_then(|check| self.rounds.get_mut(&check.key)) {
+            round.is_refused = true;
+        }
+    }
+
+    /// Records a canary's answer to a check.
+    pub(super) fn on_answer(&mut self, port: u64, now: u64) {
+        let Some(SentCheck { key, peer, sent_at, is_in_open_session }) = self.sent.remove(&port) else {
+            return;
+        };
+        let Some(host) = self.canaries.host_mut(key, peer) else { return };
+        let was_awake = now < host.heard_at + 2 * MIN_OUTAGE;
+        host.unanswered = 0;
+        host.heard_at = now;
+        host.rtt = now.saturating_sub(sent_at);
+
+        if is_in_open_session {
+            self.rounds.entry(key).and_modify(|round| round.open_answers += 1);
+            return;
+        }
+
+        let round = self.rounds.remove(&key).unwrap_or_default();
+        self.queued.retain(|(queued, _)| *queued != key);
+        if round.down_at.is_some() {
+            self.recover(key, &round, was_awake, now);
+        }
+
+        let latest = self.confirmed_at.entry(key.class).or_default();
+        *latest = sent_at.max(*latest);
+        if let Some(group) = self.canaries.groups.get_mut(&key) {
+            group.confirmed_at = group.confirmed_at.max(sent_at);
+            group.open_session = Some((peer, port));
+        }
+        if round.needed_at > sent_at {
+            self.need_round(key, now);
+        }
+        self.update_stall(now);
+    }
+
+    /// Handles the first answer of a group that was down.
+    fn recover(&mut self, key: RangeKey, round: &CheckRound, was_awake: bool, now: u64) {
+        self.canaries.groups.entry(key).and_modify(|group| group.discard_before = now);
+
+        if let Some(stall) = self.stall.filter(|stall| stall.is_lasting) {
+            self.resume_after(stall.failure, now);
+        } else if round.open_answers >= OPEN_ANSWERS_TO_PROVE {
+            self.resume_after(self.failure_of(key, round, SlowdownCause::SessionLimit), now);
+        } else if round.open_answers > 0 {
+            self.resume_after(self.failure_of(key, round, SlowdownCause::Loss), now);
+        } else if now >= round.first_sent_at + MIN_OUTAGE {
+            self.ended.push(self.failure_of(key, round, SlowdownCause::Outage));
+        } else if self.is_lone_closed_port(key) && !round.is_refused {
+            self.forget(key, now);
+        } else if was_awake {
+            self.ended.push(self.failure_of(key, round, SlowdownCause::Loss));
+        }
+    }
+}

@@ -1,0 +1,341 @@
+//! Tests of searches behind routers and firewalls, in virtual time.
+
+mod lab;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use self::lab::{ROUTER, RoutedSite, SessionTable, TokenBucket, net, secs};
+use super::*;
+use crate::engine::IcmpError;
+use crate::{RetryPolicy, SnmpRequest, SubnetStep, Sweep, SweepPass, SweepPasses};
+
+/// A /21 with a gateway and four printers in each /24.
+fn office() -> RoutedSite {
+    let mut site = RoutedSite::new(500);
+    site.populate("10.2.0.0/21", 4);
+    site
+}
+
+/// A node that has found ten printers in 10.1.0.0/24.
+fn node() -> RoutedSite {
+    let mut site = RoutedSite::new(500);
+    site.populate("10.1.0.0/24", 10);
+    site.search("10.1.0.0/24", 60);
+    site
+}
+
+#[test]
+#[ignore = "full tier"]
+fn search_of_a_working_network_keeps_its_rate_and_spends_little_on_checks() {
+    for lost in [0, 80] {
+        let mut site = RoutedSite::new(500);
+        site.populate("10.2.0.0/19", 2);
+        site.lost_per_mille = lost;
+        site.search("10.2.0.0/19", 600);
+
+        assert_eq!((site.found.len(), site.finished, &site.causes[..]), (64, 8_192, &[][..]));
+        assert!(site.now < secs(150), "{:?}", site.now);
+        assert!(site.sent.len() < 6 * 8_192 * 103 / 100, "{}", site.sent.len());
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn search_behind_a_session_limit_finds_all_printers() {
+    for (size, timeout) in [(600, 15), (300, 10), (400, 20), (1_000, 30), (1_500, 60)] {
+        let mut site = office();
+        site.sessions = Some(SessionTable::new(size, timeout));
+        site.search("10.2.0.0/21", 240);
+
+        assert_eq!(site.found.len(), 32, "{size} sessions");
+        assert!(site.causes.contains(&SlowdownCause::SessionLimit), "{size} sessions: {:?}", site.causes);
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn search_leaves_sessions_for_reads_and_the_next_sweep_keeps_its_rate() {
+    for (size, timeout) in [(1_500, 40), (700, 30), (3_000, 30), (400, 20), (5_000, 180)] {
+        let mut site = node();
+        site.sessions = Some(SessionTable::new(size, timeout));
+        let sweep = site.search("10.16.0.0/14", timeout + 20);
+        site.core.end_sweep(sweep);
+        site.run(10);
+
+        site.denied = 0;
+        site.sent.clear();
+        site.search("10.32.0.0/14", 240);
+        let bearable = 240 * size / timeout as usize;
+        assert_eq!(site.denied, 0, "{size} sessions");
+        assert!(site.sent.len() > bearable * 2 / 5, "{} of {bearable}", site.sent.len());
+        assert_eq!(site.core.counters.slowdown().unwrap().cause, SlowdownCause::SessionLimit);
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn hosts_on_the_own_link_do_not_hide_a_failure_behind_the_router() {
+    let mut site = office();
+    site.core.set_policy(SearchPolicy { own_links: vec![net("10.2.4.0/24")], ..SearchPolicy::default() });
+    site.outages =
+        ["10.2.0.0/22", "10.2.5.0/24", "10.2.6.0/23"].map(|it| (net(it), secs(1)..secs(60))).into();
+    site.search("10.2.0.0/21", 400);
+    assert_eq!((site.found.len(), site.finished), (32, 2_048));
+}
+
+#[test]
+#[ignore = "full tier"]
+fn silent_hosts_on_the_own_link_do_not_stall_the_search_behind_the_router() {
+    let mut site = office();
+    site.core.set_policy(SearchPolicy { own_links: vec![net("10.2.0.0/24")], ..SearchPolicy::default() });
+    site.outages.push((net("10.2.0.0/24"), secs(3)..secs(9_999)));
+    site.search("10.2.0.0/21", 100);
+    assert!(site.finished >= 7 * 256, "{}", site.finished);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn silence_during_an_outage_is_repeated() {
+    for prefix in ["10.0.0.0/8", "10.2.4.0/22"] {
+        for (from, until) in [(1, 61), (3, 8), (2, 100), (14, 45)] {
+            for error in [None, Some(IcmpError::NoNetwork), Some(IcmpError::Prohibited)] {
+                let mut site = office();
+                site.outages.push((net(prefix), secs(from)..secs(until)));
+                site.outage_error = error;
+                site.search("10.2.0.0/21", until + 150);
+                assert_eq!(
+                    (site.found.len(), site.finished, site.reports.len()),
+                    (32, 2_048, 0),
+                    "{prefix} from {from}: {error:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn first_passes_wait_for_the_end_of_an_outage_and_the_rate_returns() {
+    let mut site = node();
+    site.populate("10.1.4.0/22", 3);
+    site.outages.push((net("10.0.0.0/8"), site.now..site.now + secs(600)));
+    for octet in 4..8 {
+        site.begin(&format!("10.1.{octet}.0/24"), SweepPass::First);
+    }
+
+    site.run(590);
+    assert_eq!((site.core.sweeps.len(), site.core.counters.slowdown().unwrap().limit), (4, None));
+    site.run(60);
+    assert_eq!((site.found.len(), site.core.sweeps.len()), (22, 0));
+
+    site.search("10.16.0.0/12", 500);
+    assert_eq!(site.core.counters.slowdown(), None);
+}
+
+#[test]
+fn branch_that_stays_down_is_unconfirmed_and_the_rest_is_searched() {
+    let mut site = office();
+    site.outages.push((net("10.2.0.0/24"), secs(2)..secs(9_999)));
+    site.search("10.2.0.0/21", 300);
+
+    assert!(site.core.sweeps.is_empty() && site.found.len() >= 28);
+    assert_eq!(site.unconfirmed, [net("10.2.0.0/24")].into());
+}
+
+#[test]
+fn silence_without_any_answer_is_unconfirmed_only_if_proof_is_needed() {
+    for (needs_proof, finished) in [(true, 0), (false, 512)] {
+        let mut site = RoutedSite::new(500);
+        site.core.set_policy(SearchPolicy { needs_proof, ..SearchPolicy::default() });
+        site.search("10.2.0.0/23", 60);
+        assert_eq!((site.finished, site.unconfirmed.len() * 256), (finished, 512 - finished));
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn host_that_is_switched_off_does_not_slow_the_search() {
+    for others in ["10.2.0.0/24", "10.2.1.0/24", "10.9.0.0/24"] {
+        let mut site = RoutedSite::new(500);
+        site.populate(others, 2);
+        site.add_printer(IpAddr::from([10, 2, 0, 2]));
+        site.outages.push((net("10.2.0.2/32"), secs(1)..secs(9_999)));
+        site.search("10.2.0.0/22", 120);
+        assert_eq!((site.finished, &site.causes[..]), (1_024, &[][..]), "{others}");
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn search_stays_below_a_scan_detection_after_it_was_blocked() {
+    for threshold in [100, 50] {
+        let mut site = office();
+        site.scan_detection = Some((TokenBucket::new(threshold, threshold), secs(40)));
+        site.search("10.2.0.0/21", 200);
+        assert_eq!(site.found.len(), 32, "{threshold} sessions a second");
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn search_behind_an_arp_policer_misses_at_most_one_printer() {
+    for (rate, prefix) in
+        [(100, "10.2.0.0/21"), (150, "10.3.0.0/21"), (60, "10.4.0.0/21"), (100, "10.5.0.0/20")]
+    {
+        let mut site = RoutedSite::new(500);
+        site.populate(prefix, 4);
+        site.arp_policer = Some(TokenBucket::new(rate, 20));
+        site.search(prefix, 8 * site.printers.len() as u64);
+        assert!(
+            site.found.len() + 1 >= site.printers.len(),
+            "{} in {prefix} after {:?}",
+            site.found.len(),
+            site.now
+        );
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn link_gets_a_fifth_of_the_rate_while_the_search_uses_all_of_it() {
+    for rate in [500, 1_000] {
+        let mut site = RoutedSite::new(rate);
+        site.core.set_policy(SearchPolicy { own_links: vec![net("10.2.0.0/20")], ..SearchPolicy::default() });
+        site.populate("10.2.20.0/22", 3);
+        site.search("10.2.0.0/18", 60);
+
+        for link in ["10.2.0.0/20", "10.2.20.0/22", "10.2.40.0/24"] {
+            assert!(site.peak_rate(link, 0) <= rate as usize / 4, "{} to {link}", site.peak_rate(link, 0));
+        }
+        assert!(site.sent[25 * rate as usize].at < secs(27));
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn link_behind_a_router_that_reports_absent_hosts_gets_a_fifth_of_the_rate() {
+    for printers in [2, 0] {
+        let mut site = RoutedSite::new(500);
+        site.populate("10.2.0.0/20", printers);
+        site.errors.push((net("10.2.0.0/20"), IcmpError::NoHost, secs(3)));
+        site.icmp_limit = Some(TokenBucket::new(1, 6));
+        site.search("10.2.0.0/20", 300);
+
+        assert!(site.peak_rate("10.2.0.0/20", 15) <= 130, "{}", site.peak_rate("10.2.0.0/20", 15));
+        assert_eq!((site.found.len(), site.finished, site.reports.len()), (16 * printers, 4_096, 0));
+    }
+}
+
+#[test]
+fn routers_report_is_kept_and_saves_the_second_pass_of_its_range_only() {
+    let reasons = [
+        (IcmpError::Prohibited, "prohibited by"),
+        (IcmpError::NoNetwork, "no route at"),
+        (IcmpError::TimeExceeded, "routing loop at"),
+    ];
+    for (error, reason) in reasons {
+        for icmp_limit in [None, Some(TokenBucket::new(1, 6))] {
+            let mut site = RoutedSite::new(500);
+            site.errors.push((net("10.2.1.0/24"), error, Duration::ZERO));
+            site.icmp_limit = icmp_limit;
+            site.search("10.2.0.0/22", 60);
+
+            assert_eq!((site.sent.len(), site.reports.len()), (256 + 3 * 768, 1), "{reason}");
+            assert_eq!(site.reports[&net("10.2.1.0/24")].to_string(), format!("{reason} {ROUTER}"));
+        }
+    }
+}
+
+#[test]
+fn search_yields_where_nearly_everything_is_prohibited() {
+    let mut site = RoutedSite::new(500);
+    site.errors.push((net("10.16.0.0/14"), IcmpError::Prohibited, Duration::ZERO));
+    site.search("10.16.0.0/14", 60);
+
+    assert!(site.peak_rate("10.16.0.0/14", 15) <= 130);
+    assert_eq!(site.causes, [SlowdownCause::Prohibited(ROUTER)]);
+}
+
+#[test]
+fn path_checks_obey_exclusions_working_hours_and_the_filter_and_end_with_the_search() {
+    let asked = |policy: SearchPolicy, excluded: &str| {
+        let mut site = node();
+        site.core.set_policy(policy);
+        site.core.exclude(vec![net(excluded)]);
+        site.sent.clear();
+        site.search("10.2.0.0/24", 60);
+
+        let ended_at = site.now;
+        site.run(60);
+        assert!(site.sent.iter().all(|packet| packet.at <= ended_at) && site.core.poll_timeout().is_none());
+        BTreeSet::from_iter(site.sent.iter().filter(|packet| packet.port > 0).map(|packet| packet.to)).len()
+    };
+
+    assert_eq!(asked(SearchPolicy::default(), "10.9.0.0/24"), 1, "the gateway spares the printers");
+    assert_eq!(asked(SearchPolicy::default(), "10.1.0.1/32"), 3);
+    assert_eq!(asked(SearchPolicy { spares_agents: true, ..SearchPolicy::default() }, "10.1.0.1/32"), 0);
+    let may_ask: CanaryFilter = Box::new(|_, community| community.is_none());
+    assert_eq!(asked(SearchPolicy { may_ask: Some(may_ask), ..SearchPolicy::default() }, "10.1.0.1/32"), 0);
+}
+
+#[test]
+fn search_without_a_rate_limit_has_no_link_limits_and_no_checks() {
+    let mut site = RoutedSite::new(0);
+    site.populate("10.2.0.0/22", 4);
+    site.search("10.2.0.0/22", 60);
+    assert!(site.sent[1_023].at.is_zero() && site.sent.iter().all(|packet| packet.port == 0));
+}
+
+#[test]
+fn live_range_of_a_large_search_gets_its_first_probes_twice_if_reads_lose_packets() {
+    for (lost, expected) in [(0, [1, 1]), (200, [2, 1])] {
+        let mut site = RoutedSite::new(500);
+        let printer = IpAddr::from([10, 1, 0, 9]);
+        let public = Arc::new(Credential::v2c("public").unwrap());
+        site.add_printer(printer);
+        site.lost_per_mille = lost;
+        for ticket in 0..30 {
+            let request = SnmpRequest::Get(Vec::new()).into();
+            site.core.request(ticket, (printer, 161).into(), public.clone(), &request, RetryPolicy::Normal);
+        }
+        site.run(60);
+
+        site.lost_per_mille = 0;
+        let step = |subnet: &str| SubnetStep::FirstPass {
+            subnet: subnet.parse().unwrap(),
+            hosts: vec![7],
+            ping: false,
+        };
+        let steps = vec![step("10.1.0.0:161"), step("10.1.1.0:161")];
+        let sweep =
+            Sweep { peers: Box::new(std::iter::empty()), credentials: vec![public], oids: Vec::new() };
+        let passes = SweepPasses { pass: SweepPass::First, ..SweepPasses::default() };
+        site.core.start_sweep(sweep, Some(Box::new(steps.into_iter())), &passes);
+        site.run(20);
+
+        let packets =
+            |third| site.sent.iter().filter(|packet| packet.to == IpAddr::from([10, 1, third, 7])).count();
+        assert_eq!([0, 1].map(packets), expected);
+    }
+}
+
+#[test]
+fn path_checks_and_reads_never_ask_a_printer_at_the_same_time() {
+    let mut site = RoutedSite::new(500);
+    let printer = IpAddr::from([10, 1, 0, 9]);
+    let public = Arc::new(Credential::v2c("public").unwrap());
+    site.add_printer(printer);
+    site.begin("10.2.0.0/24", SweepPass::Both);
+
+    for ticket in 0..600 {
+        let request = SnmpRequest::Get(Vec::new()).into();
+        site.core.request(ticket, (printer, 161).into(), public.clone(), &request, RetryPolicy::Normal);
+        if ticket % 30 == 29 {
+            site.run(1);
+        }
+    }
+
+    let packets = Vec::from_iter(site.sent.iter().filter(|packet| packet.to == printer));
+    assert!(packets.len() > 605 && packets.windows(2).all(|pair| pair[1].at >= pair[0].at + lab::ROUND_TRIP));
+}

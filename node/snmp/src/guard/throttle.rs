@@ -1,0 +1,217 @@
+//! The rate at which a search begins addresses after a failure of its path.
+//!
+//! It counts addresses and not packets, because each is one session in a firewall. A session table passes what fits into
+//! it, and then nothing until the first sessions expire. So the addresses that passed, divided by the time until the path
+//! worked again, are the rate that it can bear.
+
+use std::collections::VecDeque;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use super::{HOUR, MILLISECOND, MINUTE, SECOND, Slowdown, SlowdownCause};
+
+/// Begun addresses are counted in buckets of the first time, and kept for the second.
+const BUCKET: u64 = 100 * MILLISECOND;
+const HISTORY: u64 = 15 * MINUTE;
+
+/// The search's part of a session table. The rest is for reads, and for the error of the estimate.
+const SESSION_SHARE_PERCENT: u32 = 65;
+/// The lowest limit after one failure, and after any number.
+const MIN_FIRST_LIMIT: u32 = 8;
+const MIN_LIMIT: u32 = 2;
+
+/// A firewall's scan detection reacts within this time from the start of a search.
+const DETECTION_TIME: u64 = MINUTE;
+
+/// So many brief failures within this time count as loss.
+const MAX_BRIEF_FAILURES: usize = 3;
+const BRIEF_FAILURE_WINDOW: u64 = 2 * MINUTE;
+
+/// Bounds of the time that a limit must work before it rises by a fifth.
+const MIN_TRIAL_TIME: u64 = 20 * SECOND;
+const MAX_TRIAL_TIME: u64 = 6 * HOUR;
+
+/// After so many prohibited ranges without an answer in between, the search yields, until the reports have ended for
+/// this long.
+const MAX_PROHIBITED_RANGES: u32 = 16;
+const PROHIBITION_TIMEOUT: u64 = 15 * SECOND;
+
+/// A time in which canaries did not answer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PathFailure {
+    pub(super) cause: SlowdownCause,
+    pub(super) near: IpNet,
+    pub(super) began_at: u64,
+    /// Canaries elsewhere answered.
+    pub(super) is_local: bool,
+}
+
+#[derive(Clone, Copy)]
+struct AddressLimit {
+    rate: u32,
+    failure: PathFailure,
+    lowered_at: u64,
+    /// How long it must work before its first rise. Each further rise comes sooner.
+    trial_time: u64,
+    rises: u64,
+    /// Addresses since its last change. Idle time proves nothing, so these measure the trial.
+    begun: u64,
+}
+
+/// Consecutive ranges that routers have prohibited.
+#[derive(Clone, Copy)]
+struct Prohibitions {
+    router: IpAddr,
+    first: IpNet,
+    ranges: u32,
+    last_at: u64,
+}
+
+#[derive(Default)]
+pub(super) struct SearchThrottle {
+    limit: Option<AddressLimit>,
+    prohibitions: Option<Prohibitions>,
+    /// The start and the addresses of each bucket.
+    history: VecDeque<(u64, u64)>,
+    /// The ends of recent brief failures.
+    brief_failures: Vec<u64>,
+}
+
+impl SearchThrottle {
+    /// The limit in force, if it is below the configured `rate`.
+    pub(super) fn slowdown(&self, rate: u32, now: u64) -> Option<Slowdown> {
+        let after_failure = self.limit.filter(|limit| limit.rate < rate).map(|limit| Slowdown {
+            cause: limit.failure.cause,
+            near: limit.failure.near,
+            limit: Some(limit.rate),
+        });
+
+        let prohibitions = self.recent_prohibitions(now).filter(|seen| seen.ranges >= MAX_PROHIBITED_RANGES);
+        let prohibited = prohibitions.map(|seen| Slowdown {
+            cause: SlowdownCause::Prohibited(seen.router),
+            near: seen.first,
+            limit: Some(rate.div_ceil(4)),
+        });
+        after_failure.into_iter().chain(prohibited).min_by_key(|slowdown| slowdown.limit)
+    }
+
+    fn recent_prohibitions(&self, now: u64) -> Option<Prohibitions> {
+        self.prohibitions.filter(|seen| now < seen.last_at + PROHIBITION_TIMEOUT)
+    }
+
+    /// Records a prohibited probe; `is_first` in its range.
+    pub(super) fn on_prohibited(&mut self, router: IpAddr, range: IpNet, is_first: bool, now: u64) {
+        let seen = self.recent_prohibitions(now).unwrap_or(Prohibitions {
+            router,
+            first: range,
+            ranges: 0,
+            last_at: now,
+        });
+        let ranges = seen.ranges.saturating_add(is_first.into());
+        self.prohibitions = Some(Prohibitions { ranges, last_at: now, ..seen });
+    }
+
+    /// Records a host's answer to a probe.
+    pub(super) fn on_answer(&mut self) {
+        self.prohibitions = None;
+    }
+
+    /// Records that an address was begun while the path seemed to work.
+    pub(super) fn on_begun(&mut self, rate: u32, now: u64) {
+        match self.history.back_mut() {
+            Some((start, count)) if now < *start + BUCKET => *count += 1,
+            _ => self.history.push_back((now, 1)),
+        }
+        while self.history.front().is_some_and(|(start, _)| start + HISTORY < now) {
+            self.history.pop_front();
+        }
+
+        let Some(limit) = &mut self.limit else { return };
+        limit.begun += 1;
+        let trial_time = (2 * limit.trial_time / (2 + limit.rises)).max(MIN_TRIAL_TIME);
+        if limit.begun * SECOND < trial_time * u64::from(limit.rate) {
+            return;
+        }
+
+        limit.rate = limit.rate.saturating_add(limit.rate.div_ceil(5));
+        limit.rises += 1;
+        limit.begun = 0;
+        if limit.rate >= rate {
+            self.limit = None;
+        }
+    }
+
+    /// Lowers the limit after a failure that has just ended.
+    pub(super) fn on_failure(&mut self, mut failure: PathFailure, rate: u32, now: u64) {
+        let before = self.limit;
+        if before.is_some_and(|limit| failure.began_at + SECOND < limit.lowered_at) {
+            return;
+        }
+        if failure.cause == SlowdownCause::Loss && !self.is_frequent(now) {
+            return;
+        }
+
+        // A session table that is only just too small fails briefly.
+        let had_session_limit =
+            before.is_some_and(|limit| limit.failure.cause == SlowdownCause::SessionLimit);
+        if had_session_limit && failure.cause == SlowdownCause::Loss {
+            failure.cause = SlowdownCause::SessionLimit;
+        }
+
+        self.history.retain(|(start, _)| *start < failure.began_at);
+        let current = before.map_or(rate, |limit| limit.rate.min(rate));
+        let (lowered, trial_time) = match failure.cause {
+            SlowdownCause::SessionLimit => {
+                let estimate = self.passed_rate(now).saturating_mul(SESSION_SHARE_PERCENT) / 100;
+                (estimate.max(MIN_FIRST_LIMIT).min(current - current.div_ceil(5)), 10 * MINUTE)
+            }
+            SlowdownCause::Outage if before.is_none() && self.may_be_scan_detection(failure) => {
+                ((rate / 6).max(MIN_FIRST_LIMIT), 2 * MINUTE)
+            }
+            // A line may fail or lose packets at any rate.
+            _ => ((current / 2).max(rate / 25), MIN_TRIAL_TIME),
+        };
+
+        // A rise that ended in a failure makes the next one wait longer.
+        let earlier_time = before.map_or(0, |limit| limit.trial_time * if limit.rises > 0 { 4 } else { 1 });
+        let max_time = if failure.cause == SlowdownCause::Loss { 5 * MINUTE } else { MAX_TRIAL_TIME };
+        self.limit = Some(AddressLimit {
+            rate: lowered.min(current).max(MIN_LIMIT),
+            failure,
+            lowered_at: now,
+            trial_time: trial_time.max(earlier_time).min(max_time),
+            rises: 0,
+            begun: 0,
+        });
+    }
+
+    /// Counts a brief failure. True if there were too many.
+    fn is_frequent(&mut self, now: u64) -> bool {
+        self.brief_failures.retain(|at| now < at + BRIEF_FAILURE_WINDOW);
+        self.brief_failures.push(now);
+
+        let is_frequent = self.brief_failures.len() >= MAX_BRIEF_FAILURES;
+        if is_frequent {
+            self.brief_failures.clear();
+        }
+        is_frequent
+    }
+
+    /// Whether everything fell silent soon after the search had begun.
+    fn may_be_scan_detection(&self, failure: PathFailure) -> bool {
+        let searched_for = self.history.len() as u64 * BUCKET;
+        !failure.is_local && searched_for < DETECTION_TIME
+    }
+
+    /// The highest average of passed addresses a second, from any moment until now.
+    fn passed_rate(&self, now: u64) -> u32 {
+        let mut passed = 0;
+        let mut highest = 0;
+        for (start, count) in self.history.iter().rev() {
+            passed += count;
+            highest = highest.max(passed * SECOND / now.saturating_sub(*start).max(SECOND));
+        }
+        u32::try_from(highest).unwrap_or(u32::MAX)
+    }
+}

@@ -1,0 +1,127 @@
+//! The collector's side of the SNMP engine's safeguards: their policy, the problem of a slow search, and routers' reports.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use ipnet::IpNet;
+use quire_cluster::clock;
+use quire_coordinator::discovery::router_reports;
+use quire_coordinator::health::ProblemKind;
+use quire_coordinator::network::ip_set::IpSet;
+use quire_coordinator::store::rows;
+use quire_coordinator::version::VERSION_15;
+use quire_proto::id::{ANY_ZONE, Epoch, UnitId};
+use quire_proto::router_report::RouterReport;
+use quire_proto::store::observation::What;
+use quire_snmp::{CanaryFilter, SearchPolicy, Slowdown};
+
+use super::context::TaskContext;
+use super::workload::Workload;
+
+/// How often the policy is renewed for this machine's links.
+const POLICY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What else the policy depends on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct PolicyInputs {
+    log_indices: [u64; 3],
+    units: usize,
+    is_working_time: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct SearchSafeguards {
+    policy_set: Option<(PolicyInputs, Instant)>,
+    slowdown: Option<Slowdown>,
+}
+
+impl SearchSafeguards {
+    /// `log_indices` are those of the settings, the exploration and the plan.
+    pub(crate) fn update(&mut self, work: &Workload, log_indices: [u64; 3]) {
+        self.update_policy(work, log_indices);
+        self.report_slowdown(&work.context);
+    }
+
+    fn update_policy(&mut self, work: &Workload, log_indices: [u64; 3]) {
+        let settings = &work.context.settings;
+        let now = clock::monotonic();
+        let is_working_time = settings.metering.hours.contains(clock::now());
+        let inputs = PolicyInputs { log_indices, units: work.units.len(), is_working_time };
+        if self.policy_set.is_some_and(|(before, at)| before == inputs && now < at + POLICY_INTERVAL) {
+            return;
+        }
+
+        self.policy_set = Some((inputs, now));
+        work.context.snmp.set_policy(SearchPolicy {
+            rate: Some(settings.discovery.rate),
+            own_links: work.host.lans(),
+            may_ask: Some(canary_filter(work)),
+            spares_agents: !is_working_time,
+            // The sweep of an empty network would never end.
+            needs_proof: false,
+            dscp: settings.discovery.dscp,
+        });
+    }
+
+    fn report_slowdown(&mut self, context: &TaskContext) {
+        let slowdown = context.snmp.slowdown();
+        if std::mem::replace(&mut self.slowdown, slowdown) == slowdown {
+            return;
+        }
+
+        let text = slowdown.map(|slowdown| slowdown.to_string());
+        if let Some(text) = &text {
+            tracing::warn!("{text}");
+        }
+        let problem = text.filter(|_| has_version_15(context));
+        context.host.health().set_problem(ProblemKind::SlowSearch, problem.as_deref());
+    }
+}
+
+/// Allows the hosts of this node's units, and of its zone's networks unless a placement may forbid them. A community must
+/// still be in the settings, and in scope.
+fn canary_filter(work: &Workload) -> CanaryFilter {
+    let context = &work.context;
+    let settings = &context.settings;
+
+    let mut networks: Vec<IpNet> = work.units.keys().filter_map(UnitId::prefix).collect();
+    if settings.placements.is_empty() {
+        let zones = [work.host.me().zone.as_str(), ANY_ZONE];
+        let in_zone =
+            settings.discovery.segments.iter().filter(|segment| zones.contains(&segment.zone.as_str()));
+        networks.extend(in_zone.map(|segment| segment.prefix));
+    }
+
+    let networks = IpSet::of(&networks);
+    let port = settings.discovery.port;
+    let scope = context.scope.clone();
+    let inside = context.credentials.clone();
+    let outside = context.restricted_unless(false).credentials.clone();
+    Box::new(move |ip, community| {
+        let allowed = if scope.allows(SocketAddr::new(ip, port)) { &inside } else { &outside };
+        networks.contains(ip)
+            && community
+                .is_none_or(|community| allowed.iter().any(|other| other.is_same_community(community)))
+    })
+}
+
+fn has_version_15(context: &TaskContext) -> bool {
+    rows::meta(&context.host.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_15)
+}
+
+/// Reports what routers have said about searched ranges of a unit or block, where its row says something else.
+pub(crate) fn report_routers(
+    context: &TaskContext,
+    unit: &UnitId,
+    searched: &BTreeMap<IpNet, Option<RouterReport>>,
+) {
+    let Ok(Some(row)) = rows::unit(&context.host.view(), unit) else { return };
+    let Some(reports) = router_reports::changes(&row, searched).filter(|_| has_version_15(context)) else {
+        return;
+    };
+
+    // The progress that follows it through the spool commits it.
+    let reporter = context.reporter.deferred(context.settings.metering.every_ms);
+    reporter.report(reporter.unit_observation(unit.as_str(), Epoch(row.epoch), What::Routers(reports)));
+}

@@ -1,0 +1,117 @@
+//! What a search means for firewalls, links and other devices, as `--explain` tells their owners.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+
+use ipnet::IpNet;
+use quire_coordinator::discovery::order::MAX_UNORDERED_ADDRESSES;
+use quire_coordinator::network::ip_set::IpSet;
+use quire_proto::address::ScanTarget;
+use quire_snmp::{LINK_SHARE, SnmpOptions, Sweep};
+use serde::Serialize;
+
+use super::DiscoverOptions;
+
+/// A long, but common, timeout of a firewall's UDP sessions.
+const SESSION_SECONDS: u64 = 180;
+/// The ARP requests for one absent host.
+const ARP_REQUESTS: u64 = 3;
+/// The addresses of a /22, which share a link's rate once a host has answered there.
+const BRANCH_ADDRESSES: u64 = 1_024;
+
+/// A cluster's defaults.
+const SWEEPS_A_WEEK: u64 = 2;
+const WEEKS_FOR_SILENT_RANGES: u64 = 4;
+const SAMPLE_PACKETS_A_RANGE: u64 = 14;
+
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Serialize)]
+pub(crate) struct NetworkLoad {
+    /// New sessions in a firewall: one for each address in each pass.
+    sessions: u64,
+    /// Those that are open at a time, if each lasts [`SESSION_SECONDS`].
+    open_sessions: u64,
+    /// On one link; `None` without a rate limit.
+    arp_broadcasts_per_second: Option<u64>,
+    /// The `authenticationFailure` traps of an agent with another community.
+    traps_per_agent: u32,
+    /// What a cluster at its default schedule sends to these addresses, if they are empty.
+    packets_per_week: u64,
+}
+
+impl NetworkLoad {
+    pub(super) fn of(addresses: u64, options: &DiscoverOptions) -> NetworkLoad {
+        let engine = options.snmp_options();
+        let rate = Some(u64::from(options.rate)).filter(|rate| *rate > 0);
+
+        let per_address = Sweep::packets_in_silent_network(&options.credentials, &engine, false);
+        let per_sweep = addresses.saturating_mul(per_address.into());
+        let packets_per_week = if addresses > MAX_UNORDERED_ADDRESSES {
+            per_sweep / WEEKS_FOR_SILENT_RANGES + addresses / 256 * SAMPLE_PACKETS_A_RANGE * SWEEPS_A_WEEK
+        } else {
+            per_sweep * SWEEPS_A_WEEK
+        };
+
+        let communities: Vec<_> =
+            options.credentials.iter().filter(|it| it.user().is_none()).cloned().collect();
+        let traps_per_agent = match communities.is_empty() {
+            true => 0,
+            false => Sweep::packets_when_silent(&communities, &SnmpOptions { find_engines: false, ..engine }),
+        };
+
+        NetworkLoad {
+            sessions: addresses.saturating_mul(2),
+            open_sessions: rate.map_or(addresses, |rate| addresses.min(rate * SESSION_SECONDS)),
+            arp_broadcasts_per_second: rate
+                .map(|rate| (rate * ARP_REQUESTS).div_ceil(LINK_SHARE.into()).min(addresses)),
+            traps_per_agent,
+            packets_per_week,
+        }
+    }
+}
+
+impl fmt::Display for NetworkLoad {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let NetworkLoad { sessions, open_sessions, traps_per_agent, packets_per_week, .. } = self;
+        writeln!(
+            f,
+            "firewalls: about {sessions} UDP sessions, {open_sessions} at a time if each lasts {SESSION_SECONDS} s"
+        )?;
+        match self.arp_broadcasts_per_second {
+            Some(broadcasts) => writeln!(f, "ARP: about {broadcasts} broadcasts a second on one link")?,
+            None => writeln!(f, "ARP: {ARP_REQUESTS} broadcasts for each absent host, with no limit")?,
+        }
+
+        if *traps_per_agent > 0 {
+            writeln!(
+                f,
+                "traps: up to {traps_per_agent} authenticationFailure from each agent with another community"
+            )?;
+            writeln!(
+                f,
+                "communities: sent in clear to every address; for unused ones, maybe out to your provider"
+            )?;
+        }
+        writeln!(f, "unused private networks: give them an unreachable route, so that probes stay on site")?;
+        writeln!(
+            f,
+            "a cluster at its default schedule: about {packets_per_week} packets a week, and more where hosts are"
+        )
+    }
+}
+
+/// The packets a second that the limit of the busiest link leaves of the rate. 0 without a rate limit.
+pub(super) fn expected_rate(targets: &[ScanTarget], rate: u32, own_links: &[IpNet]) -> u32 {
+    let mut hosts = IpSet::default();
+    targets.iter().for_each(|target| hosts.insert_hosts(target));
+    let hosts_in = |network: &IpNet| hosts.intersection_count(&IpSet::of(&[*network]));
+
+    let limited = hosts.count() - hosts_in(&IpNet::new_assert(Ipv4Addr::LOCALHOST.into(), 8).trunc());
+    let on_one_link = own_links.iter().map(hosts_in).fold(limited.min(BRANCH_ADDRESSES), u64::max);
+    if on_one_link == 0 {
+        return rate;
+    }
+
+    let share = hosts.count() as f64 / (on_one_link as f64 * f64::from(LINK_SHARE));
+    (f64::from(rate) * share.min(1.0)).ceil() as u32
+}
