@@ -39,4 +39,5 @@ pub const VERSION_14: u32 = 14;
 
 /// Release 0.8.0.
 /// Adds routers' reports, the problem of a slow search, and `discovery.dscp`.
+/// Adds `discovery.paused`, with its author.
 pub const VERSION_15: u32 = 15;

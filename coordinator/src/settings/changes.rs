@@ -75,6 +75,10 @@ impl Settings {
     pub fn notes(&self, new: &Settings, asked: &str) -> Vec<String> {
         let mut notes = Vec::new();
 
+        if self.discovery.paused && !new.discovery.paused {
+            notes.push("note: this ends the pause, so the search continues".to_owned());
+        }
+
         let is_mail = |notify: &NotifyTarget| matches!(notify, NotifyTarget::Mail(_));
         if new.mail.is_none() && new.targets().any(is_mail) {
             notes.push(format!("note: nobody gets mail until {MAIL_IS_SET}"));
@@ -181,6 +185,7 @@ fn diff_discovery(old: &DiscoverySettings, new: &DiscoverySettings, changes: &mu
         accept,
         exclude,
         hide,
+        paused,
         schedule,
         rate,
         rate_per,
@@ -201,6 +206,7 @@ fn diff_discovery(old: &DiscoverySettings, new: &DiscoverySettings, changes: &mu
     diff_sets("exclusion", &texts(&old.exclude), &texts(exclude), changes);
     diff_sets("hidden prefix", &texts(&old.hide), &texts(hide), changes);
 
+    diff_value("discovery.paused", old.paused, paused, changes);
     diff_value("discovery.schedule", &old.schedule, schedule, changes);
     diff_value("discovery.time_zone", old.schedule.time_zone().name(), schedule.time_zone().name(), changes);
     diff_value("discovery.rate", old.rate, rate, changes);

@@ -38,7 +38,9 @@ mod masked;
 mod merge;
 mod normalize;
 pub(crate) mod origins;
+pub mod pause;
 mod placement;
+pub mod read_scope;
 mod remote;
 mod revision;
 pub(crate) mod rule_names;
@@ -134,6 +136,8 @@ pub struct DiscoverySettings {
     pub exclude: Vec<IpNet>,
     /// Addresses that are collected but never reported upstream.
     pub hide: Vec<IpNet>,
+    /// Whether all searching is suspended. Known devices are still read.
+    pub paused: bool,
     /// When sweeps begin.
     pub schedule: Schedule,
     /// Packets per second; 0 is unlimited.
@@ -311,6 +315,7 @@ impl Default for Settings {
                 dscp: 0,
                 without_snmp: false,
                 ping: true,
+                paused: false,
                 hints: HintSettings::default(),
             },
             metering: MeteringSettings {
@@ -453,6 +458,7 @@ fn read_discovery(mut table: TomlTable<'_>, into: &mut DiscoverySettings, proble
     set_if_some(&mut into.exclude, table.take("exclude").map(addresses));
     set_if_some(&mut into.hide, table.take("hide").map(addresses));
 
+    set_if_some(&mut into.paused, table.take_since(VERSION_15, "paused").and_then(|field| field.boolean()));
     let schedule =
         table.take("schedule").and_then(|field| field.parsed("\"Mon,Thu 02:00\"", Schedule::parse));
     set_if_some(&mut into.schedule, schedule);
@@ -480,6 +486,7 @@ fn read_discovery(mut table: TomlTable<'_>, into: &mut DiscoverySettings, proble
         "accept",
         "exclude",
         "hide",
+        "paused",
         "schedule",
         "time_zone",
         "rate",

@@ -43,6 +43,7 @@ const KEYS: &[(&str, &str, Shape)] = &[
     ("discovery", "port", Shape::Bare(number)),
     ("discovery", "local", Shape::Bare(boolean)),
     ("discovery", "without_snmp", Shape::Bare(boolean)),
+    ("discovery", "paused", Shape::Bare(boolean)),
     ("discovery", "ping", Shape::Bare(boolean)),
     ("metering", "every", Shape::Text(duration)),
     ("metering", "status_every", Shape::Text(duration)),

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use ipnet::IpNet;
 use quire_proto::id::ANY_ZONE;
-use quire_proto::store::{RemoteTargets, SettingsOrigins, SiteSegment};
+use quire_proto::store::{RemoteTargets, SearchPause, SettingsOrigins, SiteSegment};
 use toml::de::DeTable;
 use toml_edit::DocumentMut;
 
@@ -39,6 +39,8 @@ pub struct Provenance {
     pub(super) remote_relay: bool,
     pub(super) remote_targets: RemotePositions,
     pub(crate) site: SiteChoices,
+    /// The author of `discovery.paused`. In a revision, `None` stands for the revision's own author.
+    pub(super) pause: Option<SearchPause>,
 }
 
 /// The values that the site last chose for the keys that decide which addresses and ports the nodes contact.
@@ -62,6 +64,7 @@ impl Provenance {
             remote_relay: false,
             remote_targets: settings.target_positions(|_| false),
             site: SiteChoices::of(settings),
+            pause: None,
         }
     }
 
@@ -79,6 +82,7 @@ impl Provenance {
                 remote_relay: settings.mail.is_some(),
                 remote_targets: settings.target_positions(|_| true),
                 site: SiteChoices::of(&Settings::default()),
+                pause: None,
             },
             None => Provenance::all_from_site(settings),
         }
@@ -94,6 +98,7 @@ impl Provenance {
             remote_secrets: stored.remote_secrets.iter().cloned().collect(),
             remote_relay: stored.remote_relay,
             remote_targets,
+            pause: stored.pause.clone(),
             site: SiteChoices {
                 segments: stored.segments.iter().filter_map(segment).collect(),
                 exclude: prefixes(&stored.exclude),
@@ -123,6 +128,7 @@ impl Provenance {
             exclude: texts(&self.site.exclude),
             hide: texts(&self.site.hide),
             hops: self.site.hops,
+            pause: self.pause.clone(),
             accept: self.site.accept.as_str().to_owned(),
             port: self.site.port.into(),
             http_ports: self.site.http_ports.iter().copied().map(u32::from).collect(),

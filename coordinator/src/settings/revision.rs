@@ -20,7 +20,7 @@ use super::secrets::secrets;
 use super::targets::RemotePositions;
 use super::{
     AlertRule, BadSettings, HttpLogin, MAX_LISTED_PROBLEMS, MailSettings, MailTls, NotifyTarget, Settings,
-    SettingsProblem, credentials,
+    SettingsProblem, credentials, pause,
 };
 use crate::condition::field::Field;
 use crate::settings;
@@ -100,6 +100,7 @@ impl SettingsInForce<'_> {
         if file.origin == SettingsOrigin::WebAdmin {
             self.keep_site_sections(&mut next)?;
             self.keep_site_lists(&mut next)?;
+            self.keep_site_pause(&mut next)?;
             self.check_masked_conditions(&next.settings)?;
         }
 
@@ -242,6 +243,21 @@ impl SettingsInForce<'_> {
         Ok(())
     }
 
+    /// Refuses to lift the site's own pause, and puts it back where the file leaves it out.
+    fn keep_site_pause(&self, next: &mut SettingsRevision) -> Result<(), RevisionError> {
+        if next.settings.discovery.paused || !self.settings.pause().is_some_and(pause::is_on_site) {
+            return Ok(());
+        }
+
+        let why = "the search was paused on site, and only the site's administrator can resume it";
+        if pause::is_named_in(&parse_document(&next.text)?) {
+            return Err(RevisionError::Denied(why.to_owned()));
+        }
+
+        next.warnings.push(why.to_owned());
+        Ok(next.add(pause::settings_text(true))?)
+    }
+
     /// Works out which parts of the `next` settings come from the Web Admin, and what the site has chosen.
     fn provenance_after(
         &self,
@@ -295,7 +311,10 @@ impl SettingsInForce<'_> {
             false => before.site.after_edit(self.settings, &next.settings, &named),
         };
 
-        Ok(Provenance { remote_secrets, remote_relay, remote_targets, site })
+        // The site takes over the Web Admin's pause by naming it.
+        let pause = before.pause.clone().filter(|_| is_remote || !pause::is_named_in(&merged));
+
+        Ok(Provenance { remote_secrets, remote_relay, remote_targets, site, pause })
     }
 
     /// The Web Admin's notification targets in `next`. The file names a target if one of its `merged` rules has it, or

@@ -47,6 +47,11 @@ impl Segment {
 }
 
 impl DiscoverySettings {
+    /// Whether the search of a listed network uses ping.
+    pub fn uses_ping(&self) -> bool {
+        self.ping && self.segments.iter().any(|segment| segment.prefix.prefix_len() < 16)
+    }
+
     /// Whether one of the ranges contains the unit, so that all of the unit's addresses are hosts.
     pub fn is_in_range(&self, zone: &str, unit: &IpNet) -> bool {
         self.segments.iter().any(|part| part.is_range_containing(zone, unit))

@@ -48,7 +48,11 @@ impl Cluster {
     /// The activity of each of `members`.
     pub fn activity(&self, meta: &Meta, members: &[Member], totals: &UnitTotals) -> Vec<ReportedActivity> {
         let now = clock::now();
-        let work = members.iter().map(|member| work_of(totals.of_node(NodeId(member.id)), now));
+        let is_paused = self.is_search_paused();
+        let work = members.iter().map(|member| {
+            let work = work_of(totals.of_node(NodeId(member.id)), now);
+            if is_paused { ReportedActivity { sweep: None, ..work } } else { work }
+        });
         let links = self.links(meta, members);
 
         work.zip(links).map(|(work, links)| ReportedActivity { links: Some(links), ..work }).collect()

@@ -5,6 +5,7 @@
 //! are rejected, and `change` seals and proposes them again.
 
 mod change;
+mod unread;
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -82,6 +83,11 @@ pub enum PutSettingsError {
 pub(super) struct SettingsCache(RwLock<Option<(u64, Arc<Settings>)>>);
 
 impl Cluster {
+    /// Whether the settings in force pause the search.
+    pub fn is_search_paused(&self) -> bool {
+        self.settings().ok().flatten().is_some_and(|settings| settings.discovery.paused)
+    }
+
     /// The settings in force; `None` before the first were applied.
     pub fn settings(&self) -> Result<Option<Arc<Settings>>, SettingsError> {
         let tables = self.view();

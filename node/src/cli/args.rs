@@ -262,11 +262,17 @@ pub(crate) enum CliCommand {
         #[command(subcommand)]
         command: Option<super::enroll::ProxyCommand>,
     },
-    /// Search one network for devices now, or all networks
+    /// Search one network for devices now, or all networks; or pause the search
     Sweep {
         /// A network as written in the settings, the prefix of an address range, or one address in it
         #[arg(value_name = "NETWORK")]
         segment: Option<String>,
+        /// Stop all searching until --resume; known printers are still read
+        #[arg(long, conflicts_with_all = ["segment", "resume"])]
+        pause: bool,
+        /// Continue a paused search where it was
+        #[arg(long, conflicts_with = "segment")]
+        resume: bool,
     },
     /// Read a device now; exit status 1 if no node can reach it
     Read {

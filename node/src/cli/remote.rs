@@ -107,7 +107,10 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         CliCommand::TransferLeader { node: name } => node.change_member(&name, "lead").await,
         CliCommand::Enroll(args) => super::enroll::enroll(&node, args).await,
         CliCommand::Proxy { command } => super::enroll::proxy(&node, command).await,
-        CliCommand::Sweep { segment } => node.sweep(segment).await,
+        CliCommand::Sweep { pause, resume, .. } if pause || resume => {
+            node.change("control/settings/paused", &pause).await
+        }
+        CliCommand::Sweep { segment, .. } => node.sweep(segment).await,
         CliCommand::Read { device, wait: true } => devices::read_and_wait(&node, device, format).await,
         CliCommand::Read { device, wait: false } => {
             node.change("control/read", &ReadOptions { device }).await
@@ -573,6 +576,11 @@ impl NodeClient {
                 };
                 let swept = pluralize(swept as u64, "address range");
                 return Ok(output::line(&format!("swept {swept}{missing}"))?);
+            }
+
+            if let Some(pause) = &due.paused {
+                bar.finish_and_clear();
+                anyhow::bail!("the search was paused by {}: `quire sweep --resume` continues it", pause.by);
             }
 
             bar.set_length(due.addresses);

@@ -32,6 +32,7 @@ fn summary(status: &StatusObject) -> String {
         0 => "nothing is searched yet: `quire doctor` says why".to_owned(),
         _ => format_sweeps(&status.sweeps, *quorum),
     };
+    let obstacles = format_search_obstacles(status);
     let clocks: String =
         status.wrong_clocks.iter().flatten().map(|wrong| format!("\nclocks    {wrong}")).collect();
     let overdue = status.overdue.as_ref().map_or_else(String::new, |what| format!("\noverdue   {what}"));
@@ -44,7 +45,7 @@ fn summary(status: &StatusObject) -> String {
 
     format!(
         "cluster   {} ({}, {}, {unassigned} unassigned)\nnode      {node} ({role})\nleader    {} in term {term}\n\
-         quorum    {quorum}\nvoters    {} may fail now{}\ntiming    {timing}{clocks}\nsweeps    {sweeps}{overdue}\n\
+         quorum    {quorum}\nvoters    {} may fail now{}\ntiming    {timing}{clocks}\nsweeps    {sweeps}{obstacles}{overdue}\n\
          upstream  {}{updates}\nbackup    {backup}",
         strip_control_chars(cluster),
         format_devices(status),
@@ -54,6 +55,19 @@ fn summary(status: &StatusObject) -> String {
         format_node_states(status),
         format_upstream(&status.upstream),
     )
+}
+
+/// A line if the search is paused, and one if a node may not ping.
+fn format_search_obstacles(status: &StatusObject) -> String {
+    let pause = status.sweeps.paused.iter().map(|pause| {
+        let by = strip_control_chars(&pause.by);
+        format!(
+            "\npaused    by {by} at {}; reads go on, and `quire sweep --resume` continues the search",
+            pause.at
+        )
+    });
+    let ping = status.ping_problem.iter().map(|problem| format!("\nping      {problem}"));
+    pause.chain(ping).collect()
 }
 
 /// A line if this node is not ready, one for each other node that catches up, and one for each problem.
@@ -90,6 +104,7 @@ pub(super) fn format_sweeps(sweeps: &SweepsObject, quorum: bool) -> String {
 
     let left = match sweeps.seconds_left {
         Some(left) => format!("about {} left", format_duration(left)),
+        None if sweeps.paused.is_some() => "paused".to_owned(),
         None if !quorum => "paused: no quorum".to_owned(),
         None => "time left not known yet".to_owned(),
     };

@@ -18,9 +18,10 @@ use quire_coordinator::identity::lookup;
 use quire_coordinator::network::block;
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::schedule::search_tally::SearchCounts;
-use quire_coordinator::settings::DiscoverySettings;
+use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::version::VERSION_13;
+use quire_proto::message;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
@@ -206,6 +207,10 @@ async fn sweep(State(state): State<Arc<ConsoleState>>, Json(options): Json<Sweep
 
 /// Asks for a sweep of a segment, or of all if `segment` is empty. Returns a message that gives its size.
 pub(super) async fn request_sweep(state: &ConsoleState, segment: &str, by: &str) -> Result<String, ApiError> {
+    if state.cluster.is_search_paused() {
+        return Err(ApiError(StatusCode::CONFLICT, message::search_paused().text));
+    }
+
     let units = lookup::units_for(&state.cluster.view(), segment)?;
     let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
     let exclude = &settings.discovery.exclude;
@@ -228,12 +233,12 @@ async fn sweep_progress(
 
     let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
     let quorum = state.cluster.watch_status().borrow().quorum;
-    Ok(Json(count_progress(&units, &settings.discovery, quorum)))
+    Ok(Json(count_progress(&units, &settings, quorum)))
 }
 
 /// Counts the units by whether they were swept since the request. Units without an owner are counted separately,
 /// because no node will sweep them.
-fn count_progress(units: &[UnitRow], discovery: &DiscoverySettings, quorum: bool) -> SweepReply {
+fn count_progress(units: &[UnitRow], settings: &Settings, quorum: bool) -> SweepReply {
     let finished = |unit: &&UnitRow| quire_coordinator::schedule::progress::is_done(unit);
     let (assigned, unassigned): (Vec<&UnitRow>, Vec<&UnitRow>) = units.iter().partition(|unit| unit.node > 0);
     let (swept, due): (Vec<&UnitRow>, Vec<&UnitRow>) = assigned.into_iter().partition(finished);
@@ -242,7 +247,7 @@ fn count_progress(units: &[UnitRow], discovery: &DiscoverySettings, quorum: bool
     let counts = units.iter().map(SearchCounts::of_row).fold(SearchCounts::default(), SearchCounts::plus);
     let printers = units.iter().map(|unit| u64::from(rows::active_devices_in(unit))).sum();
     SweepReply {
-        due: SweepsObject::new(due, discovery, quorum).with_summary(counts, printers, quorum),
+        due: SweepsObject::new(due, settings, quorum).with_summary(counts, printers, quorum),
         swept: ranges(swept),
         unassigned: ranges(unassigned),
     }
@@ -317,8 +322,7 @@ mod tests {
             ..UnitRow::default()
         };
         let counts = |units: &[UnitRow]| {
-            let progress =
-                count_progress(units, &quire_coordinator::settings::Settings::default().discovery, true);
+            let progress = count_progress(units, &Settings::default(), true);
             (progress.due.units, progress.swept, progress.unassigned)
         };
 

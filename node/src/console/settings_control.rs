@@ -1,4 +1,4 @@
-//! The control socket's handlers for `quire settings`.
+//! The control socket's handlers for `quire settings`, and for the pause of the search.
 
 use std::sync::Arc;
 
@@ -8,13 +8,14 @@ use quire_cluster::{SettingsChange, SettingsOrigin, SettingsOutcome};
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::settings;
 use quire_coordinator::store::{rows, settings_text};
+use quire_coordinator::version::VERSION_15;
 use quire_proto::store::SettingsVersion;
 use quire_web::api::ApiTime;
 use quire_web::routing::{get, post};
 use serde::{Deserialize, Serialize};
 
 use super::ConsoleState;
-use super::control::{ApiError, JsonResult, audit_actor};
+use super::control::{ApiError, JsonResult, audit_actor, bad_request, changes_response};
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
@@ -23,6 +24,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/control/settings/history", get(history))
         .route("/control/settings/rollback/{version}", post(rollback))
         .route("/control/settings/adopt", post(adopt))
+        .route("/control/settings/paused", post(pause))
 }
 
 #[derive(Clone, Copy, Default, Deserialize)]
@@ -90,4 +92,29 @@ async fn rollback(
 
 async fn adopt(State(state): State<Arc<ConsoleState>>) -> JsonResult<SettingsOutcome> {
     Ok(Json(state.cluster.adopt_settings(&audit_actor(), LONG_COMMIT_TIMEOUT).await?))
+}
+
+async fn pause(State(state): State<Arc<ConsoleState>>, Json(is_paused): Json<bool>) -> JsonResult {
+    changes_response(set_paused(&state, is_paused, &audit_actor()).await?)
+}
+
+/// Pauses or resumes the search, and says what happened.
+pub(super) async fn set_paused(
+    state: &ConsoleState,
+    is_paused: bool,
+    by: &str,
+) -> Result<&'static str, ApiError> {
+    if rows::meta(&state.cluster.view())?.cluster_version < VERSION_15 {
+        return Err(bad_request("a pause needs release 0.8.0: upgrade every node first"));
+    }
+
+    let flags = ApplyFlags { merge: true, force: false };
+    let change = flags.change(settings::pause::settings_text(is_paused), by, false);
+    let outcome = state.cluster.change_settings(change, LONG_COMMIT_TIMEOUT).await?;
+
+    Ok(match is_paused {
+        true => "the search is paused; known printers are still read",
+        false if outcome.changes.is_empty() => "the search was not paused",
+        false => "the search continues where it was",
+    })
 }

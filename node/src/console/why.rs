@@ -70,7 +70,7 @@ pub(super) fn answer(
         return answer_outside(tables, settings, ip);
     }
 
-    let first = answers.remove(0);
+    let first = answers.remove(0).with_pause(settings.discovery.paused);
     Ok(AddressAnswer { others: answers, ..first })
 }
 

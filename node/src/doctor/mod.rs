@@ -40,6 +40,7 @@ use crate::alert_targets::AlertTargets;
 
 pub(crate) use certificate::EXPIRY_WARNING_MS;
 pub(crate) use clocks::wrong_clocks;
+pub(crate) use ping::PING_CAPABILITY;
 pub(crate) use stopped::check_stopped_node;
 pub(crate) use sweeps::check_sweeps;
 

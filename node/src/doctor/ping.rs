@@ -8,6 +8,9 @@ use quire_proto::message;
 
 use super::DoctorFinding;
 
+/// The entry in a member's capabilities if it may ping.
+pub(crate) const PING_CAPABILITY: &str = "ping";
+
 const CHECK: &str = "ping";
 
 pub(super) fn check(discovery: &DiscoverySettings) -> Option<DoctorFinding> {
@@ -15,8 +18,7 @@ pub(super) fn check(discovery: &DiscoverySettings) -> Option<DoctorFinding> {
 }
 
 fn evaluate(discovery: &DiscoverySettings, open: impl FnOnce() -> io::Result<()>) -> Option<DoctorFinding> {
-    let has_large_network = discovery.segments.iter().any(|segment| segment.prefix.prefix_len() < 16);
-    if !discovery.ping || !has_large_network {
+    if !discovery.uses_ping() {
         return None;
     }
 

@@ -79,6 +79,9 @@ fn lint(settings: &Settings, site: &ClusterNames) -> Vec<DoctorFinding> {
 fn lint_discovery(settings: &Settings, site: &ClusterNames) -> Vec<DoctorFinding> {
     let mut found = Vec::new();
     let discovery = &settings.discovery;
+    if discovery.paused {
+        found.push(DoctorFinding::note(CHECK, message::discovery_paused(), "`quire sweep --resume`"));
+    }
     if discovery.segments.is_empty() && discovery.hops.is_none() {
         found.push(DoctorFinding::note(
             CHECK,

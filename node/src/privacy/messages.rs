@@ -62,6 +62,7 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
         version: _,
         cluster_version: _,
         sweep: _,
+        pause: _,
         failure_tolerance: _,
         truncated: _,
         nodes,

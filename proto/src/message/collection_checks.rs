@@ -172,6 +172,12 @@ catalogue! {
             "Only collectors of the named zones search it.",
             Dealer("Give the entry a zone in the site's settings, or remove it."),
         );
+    discovery_paused(): "the search is paused, so new and moved printers are not found"
+        => Finding(
+            "The search is paused",
+            "Known printers are still read, but new and moved ones are not found.",
+            Dealer("Resume it under Networks. If it was paused on site, ask the customer's IT."),
+        );
     rate_unlimited(): "discovery.rate = 0: sweeps have no packet rate limit"
         => Finding(
             "Sweeps have no speed limit",

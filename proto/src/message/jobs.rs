@@ -6,6 +6,8 @@ catalogue! {
     job_denied(kind): "the site denies `{kind}` jobs in [remote] deny of its settings"
         => Text("The site does not allow this. Only the customer's IT can allow it, in the collector's \
                  settings.");
+    search_paused(): "the search is paused: resume it first, under Networks or with `quire sweep --resume`"
+        => Text("The search is paused at this site. It must be resumed first.");
     nodes_outdated(): "some nodes of the site run an earlier release: upgrade them first"
         => Text("Some collectors of this site run an earlier release of Quire. Upgrade them first.");
     unknown_request(what): "this version does not know the {what}"

@@ -139,6 +139,8 @@ const SEARCH: SectionSpec = SectionSpec {
     path: "discovery",
     rows: None,
     fields: &[
+        field("paused", "Pause the search", Flag, "Known printers are still read.")
+            .doc("[Stops all searching](discovery.md#pause-the-search). Known printers are still read."),
         field("schedule", "Schedule", Text, "Such as “daily 02:00”, “Mon,Thu 02:00” or “every 6h”.").doc("When sweeps begin; also `\"daily 02:00\"`, or `\"every 6h\"` (1 minute to 28 days).")
             .or("Mon,Thu 02:00")
             .suggest(SCHEDULES),

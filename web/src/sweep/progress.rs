@@ -14,6 +14,8 @@ pub enum SearchPhase {
     /// Both passes will end in this time, if it is known.
     Remaining { seconds: Option<f64> },
     /// The cluster has no quorum.
+    NoQuorum,
+    /// The settings pause the search.
     Paused,
 }
 
@@ -32,7 +34,8 @@ pub fn describe_search(live_networks: u64, printers: u64, phase: SearchPhase) ->
             format!("Checking the remaining addresses: about {}.", about(seconds))
         }
         SearchPhase::Remaining { seconds: None } => "Checking the remaining addresses.".to_owned(),
-        SearchPhase::Paused => "The search is paused: the cluster has no quorum.".to_owned(),
+        SearchPhase::Paused => "The search is paused.".to_owned(),
+        SearchPhase::NoQuorum => "The search is paused: the cluster has no quorum.".to_owned(),
     };
 
     format!("{} searched, {}. {next}", counted(&live_networks, "live network"), counted(&printers, "printer"))

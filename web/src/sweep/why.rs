@@ -178,6 +178,16 @@ const OUTCOMES: [OutcomeText; 18] = [
 ];
 
 impl AddressAnswer {
+    /// Adjusts the answer if the search is paused.
+    #[must_use]
+    pub fn with_pause(mut self, is_paused: bool) -> AddressAnswer {
+        self.sweeping &= !is_paused;
+        if is_paused && self.searched && self.outcome != "printer" {
+            self.remedy.insert_str(0, "The search is paused, so nothing is found until it is resumed. ");
+        }
+        self
+    }
+
     /// The answer with an outcome's wording. An unknown outcome, from a later release, becomes `not-reported`.
     pub fn new(address: IpAddr, outcome: &str) -> AddressAnswer {
         let find = |outcome: &str| OUTCOMES.into_iter().find(|known| known.outcome == outcome);

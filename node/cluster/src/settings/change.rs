@@ -20,9 +20,9 @@ use quire_proto::message::settings_note::SWEPT_AGAIN;
 use quire_proto::store::{JobRow, Meta, PutSettings, SettingsVersion, command};
 use zeroize::Zeroizing;
 
-use super::{PutSettingsError, SettingsError, open, open_text, reseal, seal_text};
+use super::{PutSettingsError, SettingsError, open, open_text, reseal, seal_text, unread};
 use crate::pki::cluster_key;
-use crate::{Cluster, DbView, ProposeError};
+use crate::{Cluster, DbView, ProposeError, clock};
 
 /// The pause before a change is computed again. A follower applies a committed entry within a heartbeat.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -166,11 +166,19 @@ impl Cluster {
 
             let text = open_text(&self.keys(), &wanted.toml)?;
             let settings = self.parse_version(&base.meta, wanted)?;
-            let warnings = settings::removal_warnings(&base.settings, &settings);
+            let mut warnings = settings::removal_warnings(&base.settings, &settings);
+            warnings.extend(unread::warnings(&base.tables, &base.settings, &settings, SettingsOrigin::Site)?);
             let action = format!("rollback to version {version}");
             self.build_command(base, SettingsRevision { text, settings, warnings }, by, Some(action))
         })
         .await
+    }
+
+    /// The warnings about reads and the packet rate for the review of a rollback.
+    pub fn rollback_warnings(&self, wanted: &SettingsVersion) -> Result<Vec<String>, SettingsError> {
+        let base = self.base_settings()?;
+        let settings = self.parse_version(&base.meta, wanted)?;
+        Ok(unread::warnings(&base.tables, &base.settings, &settings, SettingsOrigin::Site)?)
     }
 
     /// Makes the networks and ports that the Web Admin chose the site's own, so that the site's credentials are
@@ -345,7 +353,9 @@ impl Cluster {
         }
 
         let file = SettingsFile { text: &text, origin, merge, force, is_edit: change.base_version.is_some() };
-        self.build_command(base, in_force.revise(file)?, change.by, None)
+        let mut next = in_force.revise(file)?;
+        next.warnings.extend(unread::warnings(&base.tables, &base.settings, &next.settings, origin)?);
+        self.build_command(base, next, change.by, None)
     }
 
     /// Makes the command that puts `next` in force. `action` begins its description in the history.
@@ -392,6 +402,7 @@ impl Cluster {
         // Fields that the cluster's version does not know yet are left out.
         let is_version_9 = meta.cluster_version >= VERSION_9;
         let mut origins = new.provenance().encode();
+        origins.pause = old.pause_after(new, by, clock::now());
         if meta.cluster_version < VERSION_10 {
             origins.remote_targets = None;
         }

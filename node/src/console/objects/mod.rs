@@ -7,6 +7,7 @@ mod alerts;
 mod audit;
 mod devices;
 mod networks;
+mod search_state;
 mod searched;
 mod status;
 mod update;

@@ -11,7 +11,7 @@ use quire_coordinator::raft::timing::{ELECTION_BEATS, NodeLatency, max_silence_m
 use quire_coordinator::schedule::progress;
 use quire_coordinator::schedule::search_tally::SearchCounts;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
-use quire_coordinator::settings::DiscoverySettings;
+use quire_coordinator::settings::Settings;
 use quire_coordinator::settings::UpstreamMode;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
+use super::search_state::{PauseObject, ping_problem};
 use super::update::UpdateObject;
 use super::{NodeNames, milliseconds, node_name};
 use crate::doctor::wrong_clocks;
@@ -72,6 +73,8 @@ pub(crate) struct StatusObject {
     pub(crate) plan_epoch: u64,
     pub(crate) cluster_version: u32,
     pub(crate) sweeps: SweepsObject,
+    /// The nodes that may not ping although a large network needs it, and the remedy.
+    pub(crate) ping_problem: Option<String>,
     pub(crate) upstream: UpstreamObject,
     /// Absent without a Web Admin, and below cluster version 10.
     pub(crate) update: Option<UpdateObject>,
@@ -103,6 +106,8 @@ pub(crate) struct SweepsObject {
     /// Addresses that were asked.
     pub(crate) done: u64,
     pub(crate) seconds_left: Option<u64>,
+    /// Absent unless the search is paused.
+    pub(crate) paused: Option<PauseObject>,
     /// The address ranges with a sign of life in which every address has had a probe. Only while more than a /16 is due.
     pub(crate) live_networks: Option<u64>,
     /// The progress in words. Only while more than a /16 is due.
@@ -180,6 +185,9 @@ impl StatusObject {
         let members = rows::members(&tables)?;
         let names: NodeNames = members.iter().map(|member| (member.id, member.name.clone())).collect();
 
+        let settings = cluster.settings_of(&tables, &meta).ok().flatten().unwrap_or_default();
+        let ping_problem = ping_problem(&members, &settings.discovery);
+
         let me = cluster.me();
         let witness = members.iter().any(|member| member.id == me.id.0 && member.witness);
         // Raft names the last leader that it heard, even long after that one died.
@@ -192,7 +200,7 @@ impl StatusObject {
         let backups = members.iter().filter_map(|member| Some((member.backup_at?, member.name.clone())));
         let (backup_at, backup_node) = backups.max_by_key(|(at, _)| at.0).unzip();
         let devices = rows::active_device_count(&meta);
-        let sweeps = SweepsObject::of(totals.progress(clock::now()), raft.quorum);
+        let sweeps = SweepsObject::of(totals.progress(clock::now()), &settings, raft.quorum);
         let stale_reason = stale_link_reason(raft.quorum, cluster.health().is_claim_stale());
 
         Ok(StatusObject {
@@ -219,6 +227,7 @@ impl StatusObject {
             plan_epoch: meta.plan_epoch,
             cluster_version: meta.cluster_version,
             sweeps: sweeps.with_summary(totals.search_counts(), devices, raft.quorum),
+            ping_problem,
             upstream: upstream_object(&meta, &names, stale_reason),
             update: crate::update::status(cluster)?
                 .filter(|_| meta.upstream.is_some())
@@ -254,18 +263,19 @@ impl SweepsObject {
     /// Sums up the sweep progress of these units. Without a quorum no sweep continues, so the time left is unknown.
     pub(crate) fn new<'a>(
         due: impl IntoIterator<Item = &'a UnitRow>,
-        discovery: &DiscoverySettings,
+        settings: &Settings,
         quorum: bool,
     ) -> Self {
-        SweepsObject::of(progress::summarize(due, discovery), quorum)
+        SweepsObject::of(progress::summarize(due, &settings.discovery), settings, quorum)
     }
 
-    fn of(progress: progress::SweepProgress, quorum: bool) -> Self {
+    fn of(progress: progress::SweepProgress, settings: &Settings, quorum: bool) -> Self {
         SweepsObject {
             units: progress.units,
             addresses: progress.addresses,
             done: progress.done,
-            seconds_left: progress.seconds_left.filter(|_| quorum),
+            seconds_left: progress.seconds_left.filter(|_| quorum && !settings.discovery.paused),
+            paused: PauseObject::of(settings),
             ..SweepsObject::default()
         }
     }
@@ -278,7 +288,8 @@ impl SweepsObject {
         }
 
         let phase = match counts.unsampled {
-            _ if !quorum => SearchPhase::Paused,
+            _ if self.paused.is_some() => SearchPhase::Paused,
+            _ if !quorum => SearchPhase::NoQuorum,
             0 => SearchPhase::Remaining { seconds: self.seconds_left.map(|seconds| seconds as f64) },
             networks => SearchPhase::Sampling { networks },
         };

@@ -30,7 +30,7 @@ use crate::console::guard::Caller;
 use crate::console::listing::order;
 use crate::console::objects::{self, StatusObject, UnitObject};
 use crate::console::reachability::ReachMatrix;
-use crate::console::segments;
+use crate::console::{segments, settings_control};
 
 /// Rows of the reachability page: with 100 nodes they have 10,000 cells.
 const MATRIX_ROWS: usize = 100;
@@ -39,6 +39,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
         .route("/segments", get(list).merge(post(decide)))
         .route("/segments/sweep", post(sweep))
+        .route("/segments/pause", post(pause))
         .route("/units", get(units))
         .route("/reachability", get(reachability))
 }
@@ -165,6 +166,20 @@ async fn sweep(
     let asked = control::request_sweep(&state, &segment, &caller.by).await;
     let what = if segment.is_empty() { "all networks" } else { &segment };
     show_result("/segments", asked.map(|_| format!("The sweep of {what} has started.")))
+}
+
+#[derive(Deserialize)]
+struct PauseForm {
+    paused: bool,
+}
+
+async fn pause(
+    State(state): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    Form(form): Form<PauseForm>,
+) -> Response {
+    let result = settings_control::set_paused(&state, form.paused, &caller.by).await;
+    show_result("/segments", result.map(sentence))
 }
 
 #[derive(Template)]

@@ -265,6 +265,7 @@ struct VersionPage<'a> {
     own_diff: Option<String>,
     /// The diff from the settings in effect.
     rollback_diff: String,
+    rollback_warnings: Vec<String>,
 }
 
 async fn show_version(
@@ -301,6 +302,10 @@ async fn show_version(
         current: history::current_version(&meta),
         own_diff: previous.map(|previous| diff_from(&previous.toml)),
         rollback_diff: diff_from(&settings_text::toml(&tables)?),
+        rollback_warnings: state
+            .cluster
+            .rollback_warnings(row)
+            .unwrap_or_else(|error| vec![error.to_string()]),
     }))
 }
 

@@ -96,6 +96,24 @@ async fn audit_entries_name_and_link_what_was_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn pause_is_shown_with_its_author_and_refuses_sweeps_until_it_ends() {
+    let dir = TempDir::new().unwrap();
+    let console = OperatorConsole::start(&dir).await;
+    let sweep = || crate::console::control::request_sweep(&console.state, NETWORK, "test");
+
+    console.post("/segments/pause", "paused=true").await;
+    let page = console.get("/segments").await;
+    assert!(page.contains("The search was paused by ") && page.contains("Resume the search"), "{page}");
+    assert!(console.get("/api/v1/status").await.contains(r#""on_site":true"#));
+    assert!(sweep().await.is_err_and(|error| error.message().contains("--resume")));
+
+    console.post("/segments/pause", "paused=false").await;
+    assert!(!console.get("/api/v1/status").await.contains("paused\":"));
+    assert!(sweep().await.is_ok());
+    console.state.cluster.clone().shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn retired_printer_is_grey_is_found_by_a_search_and_leaves_its_networks_count() {
     let dir = TempDir::new().unwrap();
     let console = OperatorConsole::start(&dir).await;

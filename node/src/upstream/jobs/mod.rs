@@ -438,6 +438,10 @@ impl JobRunner {
     /// Requests a sweep. One prefix may match units in several zones. Each request is committed under its own job id,
     /// so that a repeated job sweeps none twice.
     async fn sweep(&self, id: &str, by: &str, segment: &str) -> Result<Accepted, JobFailure> {
+        if self.cluster.is_search_paused() {
+            return Err(refusal(message::search_paused()));
+        }
+
         let mut units = lookup::units_for(&self.cluster.view(), segment)?;
         let settings = session::settings(&self.cluster);
         let hidden = HiddenNetworks::without_labels(&rows::meta(&self.cluster.view())?);

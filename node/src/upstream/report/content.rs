@@ -12,18 +12,18 @@ use quire_coordinator::privacy::hidden::HiddenNetworks;
 use quire_coordinator::profile;
 use quire_coordinator::schedule::progress;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
-use quire_coordinator::settings::{DiscoverySettings, history};
+use quire_coordinator::settings::{DiscoverySettings, history, pause};
 use quire_coordinator::state::timeline;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_coordinator::store::{rows, settings_text};
 use quire_coordinator::version::VERSION_14;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::message::{self, SiteMessage};
-use quire_proto::store::{AddressOutcome, DecisionRow, Member, Meta, ReviewRow, UnitRow};
+use quire_proto::store::{AddressOutcome, DecisionRow, Member, Meta, ReviewRow, SearchPause, UnitRow};
 use quire_proto::upstream::{
     ReportedChecks, ReportedDecision, ReportedDuplicate, ReportedExposure, ReportedExposureGroup,
-    ReportedFinding, ReportedNetwork, ReportedNode, ReportedProfile, ReportedSettings, ReportedSweep,
-    SiteReport,
+    ReportedFinding, ReportedNetwork, ReportedNode, ReportedPause, ReportedProfile, ReportedSettings,
+    ReportedSweep, SiteReport,
 };
 use ring::hmac;
 
@@ -107,8 +107,9 @@ pub(super) fn build(
         sweep: (sweep.units > 0).then_some(ReportedSweep {
             addresses: sweep.addresses,
             done: sweep.done,
-            seconds_left: sweep.seconds_left,
+            seconds_left: sweep.seconds_left.filter(|_| !discovery.paused),
         }),
+        pause: settings_in_force.pause().map(reported_pause),
         doctor: findings.map(|cached| checks(&tables, discovery, &hidden, cached, &mut truncated)),
         duplicates: bounded("duplicates", duplicates(&tables, &meta, &hidden, &secret)?, &mut truncated),
         decisions: bounded("decisions", decisions(&tables, &meta, &hidden)?, &mut truncated),
@@ -123,6 +124,13 @@ pub(super) fn build(
     // A new view, because a mask may have been set meanwhile.
     privacy::mask_report(&cluster.view(), &mut report)?;
     Ok(report)
+}
+
+/// The names of the site's users stay on site.
+fn reported_pause(pause: &SearchPause) -> ReportedPause {
+    let on_site = pause::is_on_site(pause);
+    let by = if on_site { String::new() } else { pause.by.clone() };
+    ReportedPause { by, at: Millis(pause.at_ms).rfc3339(), on_site }
 }
 
 /// The cached findings of `doctor`, together with a fresh check of the sweeps.

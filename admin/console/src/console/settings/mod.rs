@@ -8,6 +8,7 @@ mod api;
 mod networks;
 mod proposed;
 mod several;
+mod unread;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -249,7 +250,7 @@ async fn warnings(
         ]);
     };
 
-    let mut warnings = Vec::new();
+    let mut warnings = unread::warnings(store, target, &reported.toml, draft.masked_text()).await?;
     if adds_networks_to_credentials(&reported.toml, draft.masked_text()) {
         warnings.push(CREDENTIALS_WARNING.to_owned());
     }

@@ -24,7 +24,7 @@ use quire_web::settings_form::{
 use crate::console::frame::PageFrame;
 use crate::console::settings::{
     CREDENTIALS_WARNING, SettingsTarget, adds_networks_to_credentials, check_for_sites, check_text,
-    form_problems, owner,
+    form_problems, owner, unread,
 };
 use crate::console::{AdminCaller, PageError, RouteAccess, RouteTable};
 
@@ -272,6 +272,7 @@ struct PreviewView {
 
 async fn preview(store: &AdminStore, sites: &[SiteLine], addition: &str) -> Result<ReviewNotes, PageError> {
     let mut previews = Vec::new();
+    let mut warnings = Vec::new();
     let mut adds_networks = false;
     for site in sites.iter().take(MAX_LISTED_SITES) {
         let target = SettingsTarget::load(store, site.clone()).await?;
@@ -284,6 +285,8 @@ async fn preview(store: &AdminStore, sites: &[SiteLine], addition: &str) -> Resu
             }
             (None, Some((before, after))) => {
                 adds_networks |= adds_networks_to_credentials(before, &after);
+                let of_site = unread::warnings(store, &target, before, &after).await?;
+                warnings.extend(of_site.iter().map(|warning| format!("{}: {warning}", site.name)));
                 (String::new(), settings_form::diff(before, &after, EditorMode::Remote))
             }
         };
@@ -291,6 +294,6 @@ async fn preview(store: &AdminStore, sites: &[SiteLine], addition: &str) -> Resu
     }
 
     let html = PreviewView { unlisted: sites.len() - previews.len(), previews }.render()?;
-    let warnings = if adds_networks { vec![CREDENTIALS_WARNING.to_owned()] } else { Vec::new() };
+    warnings.extend(adds_networks.then(|| CREDENTIALS_WARNING.to_owned()));
     Ok(ReviewNotes { effects: Vec::new(), warnings, html })
 }

@@ -5,9 +5,12 @@ use std::time::Duration;
 use axum::extract::{Form, Path};
 use axum::response::{IntoResponse as _, Redirect};
 use quire_admin::clock;
-use quire_admin::jobs::{IdentityAction, JobKind, SegmentChoice, SegmentVerb, add_job, wait_for_job};
+use quire_admin::jobs::{
+    IdentityAction, JobKind, SegmentChoice, SegmentVerb, SettingsUpdate, add_job, wait_for_job,
+};
 use quire_admin::model::href::site_href;
 use quire_admin::model::{ActionError, SiteLine};
+use quire_coordinator::settings::pause;
 use quire_web::Notice;
 
 use crate::console::job_view::{return_href, with_job};
@@ -46,6 +49,12 @@ impl ButtonForm {
 
         Ok(match action.as_str() {
             "sweep" => JobKind::Sweep(target),
+            "pause-search" | "resume-search" => JobKind::Settings(SettingsUpdate {
+                text: pause::settings_text(action == "pause-search").to_owned(),
+                merge: true,
+                force: false,
+                base_version: None,
+            }),
             "read" => JobKind::Read(target),
             "drain" => JobKind::Drain(target),
             "resume" => JobKind::Resume(target),

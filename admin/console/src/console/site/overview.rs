@@ -10,7 +10,10 @@ use quire_admin::model::href::site_href;
 use quire_admin::store::ListScope;
 use quire_admin::store::device_query::{DeviceOrder, DeviceQuery};
 use quire_coordinator::network::MIN_V4_PREFIX_LEN;
-use quire_proto::upstream::{ReportedNetwork, ReportedNode, ReportedSweep, ReportedTakeover, SiteReport};
+use quire_coordinator::version::VERSION_15;
+use quire_proto::upstream::{
+    ReportedNetwork, ReportedNode, ReportedPause, ReportedSweep, ReportedTakeover, SiteReport,
+};
 use quire_web::columns::Column;
 use quire_web::topology::{TopologyDiagram, TopologyFacts, UplinkCondition};
 use serde::Serialize;
@@ -147,6 +150,14 @@ impl SiteHeader {
         self.report()?.sweep.as_ref()
     }
 
+    fn pause(&self) -> Option<&ReportedPause> {
+        self.report()?.pause.as_ref()
+    }
+
+    fn can_pause(&self) -> bool {
+        self.report().is_some_and(|report| report.cluster_version >= VERSION_15)
+    }
+
     /// The progress of the sweep in words.
     fn sweep_text(&self) -> String {
         let Some(sweep) = self.sweep() else { return String::new() };
@@ -155,7 +166,8 @@ impl SiteHeader {
         let all = quire_web::grouped(&sweep.addresses);
         let left =
             sweep.seconds_left.map(|left| format!(", about {} left", quire_web::format_duration(left)));
-        format!("Sweeping: {done} of {all} addresses{}", left.unwrap_or_default())
+        let state = if self.pause().is_some() { "Paused" } else { "Sweeping" };
+        format!("{state}: {done} of {all} addresses{}", left.unwrap_or_default())
     }
 
     /// The labels of the kinds of jobs that the site denies.

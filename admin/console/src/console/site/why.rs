@@ -173,7 +173,8 @@ pub fn answer_from_report(report: &SiteReport, device: Option<DeviceAtAddress>, 
         sweeping: network.is_some_and(|network| network.sweeping),
         device: device.as_ref().map(|device| device.id.clone()),
         ..AddressAnswer::new(ip, outcome)
-    };
+    }
+    .with_pause(report.pause.is_some());
     if let Some(rejection) = rejection
         && outcome == "rejected"
     {

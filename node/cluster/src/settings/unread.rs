@@ -1,0 +1,70 @@
+//! The count of the printers whose reads a change of the settings ends.
+
+use quire_coordinator::discovery::segments;
+use quire_coordinator::settings::read_scope::{self, ReadScope};
+use quire_coordinator::settings::{Settings, SettingsOrigin, credential_numbers};
+use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
+use quire_proto::address;
+use quire_proto::store::{DeviceRow, Meta};
+use quire_proto::text::counted;
+
+use crate::DbView;
+
+/// The warnings for the author of a change. Hidden printers do not count for the Web Admin.
+pub(super) fn warnings(
+    tables: &DbView,
+    old: &Settings,
+    new: &Settings,
+    origin: SettingsOrigin,
+) -> Result<Vec<String>, TableError> {
+    let meta = rows::meta(tables)?;
+    let [before, after] = scopes(tables, [old, new])?;
+    let removed = removed_credentials(&meta, old, new);
+
+    let mut unread = 0;
+    let mut without_credential = 0;
+    let count = |_: &[u8], device: DeviceRow| {
+        let is_hidden = origin == SettingsOrigin::WebAdmin && rows::is_hidden_address(&meta, &device.address);
+        let counts = device.expired_at_ms == 0 && !device.unasked && !is_hidden;
+        match address::socket(&device.address).filter(|_| counts) {
+            Some(peer) if before.loses(&after, &device.zone, peer.ip()) => unread += 1,
+            Some(_) if removed.contains(&device.credential) => without_credential += 1,
+            _ => {}
+        }
+        true
+    };
+    if before != after || !removed.is_empty() {
+        tables.each(Table::Devices, &[], count)?;
+    }
+
+    let mut warnings = read_scope::warnings(&old.discovery, &new.discovery, unread);
+    if without_credential > 0 {
+        let printers = counted(&without_credential, "printer");
+        warnings.push(format!(
+            "{printers} will no longer be read, unless one of the remaining credentials works there"
+        ));
+    }
+    Ok(warnings)
+}
+
+fn scopes(tables: &DbView, settings: [&Settings; 2]) -> Result<[ReadScope; 2], TableError> {
+    let found = rows::segments(tables)?;
+    let zones = segments::zones(&rows::members(tables)?);
+    let (reach, _) = if found.is_empty() { Default::default() } else { rows::reach_map(tables)? };
+
+    Ok(settings.map(|settings| {
+        let selection = segments::select(&found, &settings.discovery, &reach, &zones);
+        ReadScope::new(&settings.discovery, &selection.search)
+    }))
+}
+
+/// The numbers of the credentials that `new` removes. None if it also adds one, which probably replaces them.
+fn removed_credentials(meta: &Meta, old: &Settings, new: &Settings) -> Vec<u32> {
+    if new.snmp.iter().any(|credential| !old.snmp.contains(credential)) {
+        return Vec::new();
+    }
+
+    let numbered = old.snmp.iter().zip(credential_numbers(meta, old));
+    numbered.filter(|(credential, _)| !new.snmp.contains(credential)).map(|(_, number)| number).collect()
+}
