@@ -29,6 +29,7 @@ for name in quire quire-admin; do
     for share in "$tree/usr/share" "$work/tarball/share"; do
         diff -r "$root/docs" "$share/doc/$name/manual/docs" || fail "$share lacks the manual of $name"
         cmp "$root/deploy/monitoring/quire-rules.yml" "$share/$name/quire-rules.yml"
+        [[ $name != quire || -x $share/quire/allow-ping.sh ]] || fail "$share lacks allow-ping.sh"
     done
     grep -qx Environment=QUIRE_LOGIN=1 "$work/tarball/lib/systemd/system/$name.service" ||
         fail "the tarball's $name.service requires no login"

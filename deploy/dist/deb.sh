@@ -69,5 +69,6 @@ done
 if [ -n "$tree" ]; then
     install -D -t "$tree/bin" "$stage"/release/{quire,quire-admin,quire-updater}
     for name in quire quire-admin; do cp -rT "$stage/release/share/$name" "$tree/share"; done
+    install -t "$tree/share/quire" deploy/allow-ping.sh
     rm -r "$tree/share/lintian"
 fi

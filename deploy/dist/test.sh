@@ -104,6 +104,23 @@ form_cluster() {
     await "three voters" three_vote "${nodes[0]}"
 }
 
+may_ping() { json "$1" quire members | jq -es --arg name "$1" 'any(.name == $name and any(.capabilities[]; . == "ping"))'; }
+
+allow_ping() {
+    step "Allow ping on a machine with the kernel's default"
+    # Docker allows ping to all groups, and makes the container's own network settings read-only.
+    on "${nodes[0]}" sh -e <<'END'
+mount --bind /proc/sys/net /proc/sys/net
+mount -o remount,bind,rw /proc/sys/net
+echo 1 0 >/proc/sys/net/ipv4/ping_group_range
+systemctl restart quire
+[ "$(xargs </proc/sys/net/ipv4/ping_group_range)" = "$(id -g quire) $(id -g quire)" ]
+[ "$(systemctl show --property CapabilityBoundingSet --value quire)" = cap_net_bind_service ]
+END
+    await "the node to return" all_alive "${nodes[0]}"
+    await "the capability to ping" may_ping "${nodes[0]}"
+}
+
 lose_leader() {
     step "Lose the leader's machine, and boot it again"
     local old survivor
@@ -227,6 +244,7 @@ trap finish EXIT
 exec </dev/null
 prepare
 form_cluster
+allow_ping
 lose_leader
 upgrade
 read_page

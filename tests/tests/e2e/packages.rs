@@ -132,3 +132,24 @@ fn command_run_as_root_accesses_a_data_directory_with_its_owners_rights() -> Res
     ensure!(!path("private/planted").exists());
     Ok(())
 }
+
+#[test]
+fn service_allows_ping_to_its_group_and_never_narrows_the_range() -> Result<()> {
+    const SETTING: &str = "/proc/sys/net/ipv4/ping_group_range";
+    if !can_run(Need::Root, &["unshare", "--net", "sh", "-c", &format!("echo 0 65535 >{SETTING}")]) {
+        return Ok(());
+    }
+
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/allow-ping.sh");
+    for (before, after) in [
+        ("1 0", "65534 65534"),
+        ("0 65535", "0 65535"),
+        ("10 20", "10 65534"),
+        ("65535 65535", "65534 65535"),
+    ] {
+        let line = format!("echo {before} >{SETTING} && \"$0\" nobody >&2 && xargs <{SETTING}");
+        let range = run("unshare".as_ref(), &["--net", "sh", "-c", &line, script], COMMAND_TIMEOUT)?.ok()?;
+        ensure!(range.trim() == after, "{before} became {range}");
+    }
+    Ok(())
+}
