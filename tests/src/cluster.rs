@@ -61,7 +61,7 @@ pub struct Programs {
 
 impl Programs {
     /// Uses `QUIRE_BIN_DIR` if it is set. Otherwise looks for `quire` beside the running program and in the
-    /// directories above it, because tests run from `target/debug/deps/`.
+    /// directories above it, because tests run from `target/debug/deps/`, and refuses outdated programs.
     pub fn find() -> Result<Programs> {
         if let Some(dir) = std::env::var_os("QUIRE_BIN_DIR") {
             return Ok(Programs { dir: dir.into() });
@@ -70,6 +70,7 @@ impl Programs {
         let this = std::env::current_exe().context("find this program")?;
         let dir = this.ancestors().skip(1).find(|dir| dir.join("quire").is_file());
         let dir = dir.context("find `quire` beside this program: run `cargo build --bins` first")?;
+        crate::outdated::ensure_current(dir)?;
         Ok(Programs { dir: dir.to_owned() })
     }
 

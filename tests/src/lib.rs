@@ -14,6 +14,7 @@ pub mod lab;
 pub mod mib;
 pub mod models;
 pub mod netns;
+mod outdated;
 pub mod printer;
 pub mod probe_order;
 pub mod process;
