@@ -44,6 +44,7 @@ mod cut_short;
 mod displaced;
 mod follow;
 mod multi_device;
+mod pause;
 mod readers;
 mod users;
 

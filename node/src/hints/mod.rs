@@ -145,16 +145,19 @@ async fn watch_links(cluster: &Cluster, snmp: &Snmp, protocol: &'static NearbyPr
 
     let config_from = |settings: &Settings| {
         let discovery = &settings.discovery;
-        discovery.hints.has(protocol.source).then(|| (routes::lan_interfaces(), discovery.segments.clone()))
+        discovery
+            .hints
+            .has(protocol.source)
+            .then(|| (routes::lan_interfaces(), discovery.segments.clone(), discovery.paused))
     };
-    let listen = async |(interfaces, _networks): (Vec<_>, _)| {
+    let listen = async |(interfaces, _networks, is_paused): (Vec<_>, _, bool)| {
         // A device that answered before may be in a network that is searched only now.
         *answered.lock().unwrap_or_else(PoisonError::into_inner) = SeenPairs::default();
         let links = nearby::Links::open(protocol, &interfaces)?;
 
         let query = async {
             loop {
-                if settings_of(cluster).metering.hours.contains(clock::now()) {
+                if !is_paused && settings_of(cluster).metering.hours.contains(clock::now()) {
                     links.query(|| snmp.count_external_packet()).await;
                 }
                 tokio::time::sleep(QUERY_INTERVAL).await;

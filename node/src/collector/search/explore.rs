@@ -3,7 +3,7 @@
 //! `quire_coordinator::discovery::routers` decides from the replicated tables which node queries which
 //! router. This task only carries that out, and commits every answer to the same tables. Each router is
 //! queried once per round. A round begins with the sweep schedule or at an operator's request. Without a
-//! quorum, no router is queried.
+//! quorum, or while the search is paused, no router is queried.
 //!
 //! A discovered segment is only recorded as a fact. Whether it is searched follows from the settings and the
 //! operator's decision (`quire_coordinator::discovery::segments`).
@@ -144,6 +144,13 @@ impl RouterExplorer {
     }
 
     async fn poll(&mut self) -> anyhow::Result<()> {
+        if self.cluster.is_search_paused() {
+            // Dropping the queries aborts them. Their routers are queried again after the pause.
+            self.queries = JoinSet::new();
+            self.answers.clear();
+            self.busy.clear();
+            return Ok(());
+        }
         if !self.cluster.watch_status().borrow().quorum || !self.commit_answers().await {
             return Ok(());
         }

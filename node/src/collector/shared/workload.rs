@@ -97,8 +97,13 @@ impl Workload {
         self.context.has_settings && !self.host.is_disk_short()
     }
 
+    /// While the search is paused, only known printers get packets.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.context.settings.discovery.paused
+    }
+
     pub(crate) fn may_sweep(&self) -> bool {
-        self.host.has_quorum() && self.stand_in.units.is_empty()
+        !self.is_paused() && self.host.has_quorum() && self.stand_in.units.is_empty()
     }
 
     /// Tells the scheduler how a task has ended.

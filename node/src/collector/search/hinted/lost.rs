@@ -42,7 +42,7 @@ impl HintedWork {
             self.lost.forget(&id);
             return Ok(());
         };
-        if !work.context.settings.metering.hours.contains(clock::now()) {
+        if work.is_paused() || !work.context.settings.metering.hours.contains(clock::now()) {
             return Ok(());
         }
 
@@ -95,7 +95,7 @@ impl HintedWork {
         work: &Workload,
         sweeps: &RunningSweeps,
     ) -> Result<(), TableError> {
-        if self.running_range_passes >= MAX_RANGE_PASSES || !work.host.has_quorum() {
+        if self.running_range_passes >= MAX_RANGE_PASSES || work.is_paused() || !work.host.has_quorum() {
             return Ok(());
         }
 

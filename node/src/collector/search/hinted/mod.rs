@@ -1,7 +1,7 @@
 //! The collector's work between sweeps: it acts on hints, and searches for lost printers.
 //!
 //! A known printer is read through the scheduler. Any other address gets the probe of a sweep (`sweep::hinted`), with all its
-//! limits. Nothing here starts outside the working hours.
+//! limits. Nothing here starts outside the working hours, and probes wait while the search is paused.
 
 mod lost;
 mod routers;
@@ -104,7 +104,7 @@ impl HintedWork {
                 finish_hint(work, hint, HintOutcome::NoPrinter);
             } else if read_known_printers(work, &tables, &unit, hint)? {
                 finish_hint(work, hint, HintOutcome::Printer);
-            } else if may_probe(work, sweeps, &unit) {
+            } else if !work.is_paused() && may_probe(work, sweeps, &unit) {
                 probes.entry(unit).or_default().push(hint);
             } else {
                 finish_hint(work, hint, HintOutcome::Deferred);

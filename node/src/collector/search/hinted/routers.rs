@@ -122,7 +122,8 @@ impl NeighbourWatcher {
         let is_wanted =
             is_router_source_on || hint_board(&self.cluster).sought().has_any(clock::monotonic_millis());
         let has_quorum = self.cluster.watch_status().borrow().quorum;
-        if !is_wanted || !has_quorum || !settings.metering.hours.contains(clock::now()) {
+        let is_allowed = !settings.discovery.paused && settings.metering.hours.contains(clock::now());
+        if !is_wanted || !has_quorum || !is_allowed {
             return Ok(());
         }
 
@@ -234,7 +235,11 @@ impl NeighbourWatcher {
         }
 
         Ok(async move {
-            let table = read_table(&login, &mut state).await;
+            let table = tokio::select! {
+                biased;
+                () = wait_for_pause(&login.cluster) => Ok(NeighbourTable::default()),
+                table = read_table(&login, &mut state) => table,
+            };
             state.read_at = Some(clock::monotonic());
             state.problem = match &table {
                 Ok(table) => table.gap.map(|why| format!("was read only in part, because {why}")),
@@ -270,6 +275,12 @@ impl NeighbourWatcher {
         {
             tracing::warn!(%problem, "a source of hints does not work, so new printers may be found only by the next sweep");
         }
+    }
+}
+
+async fn wait_for_pause(cluster: &Cluster) {
+    while !cluster.is_search_paused() {
+        clock::sleep(POLL_INTERVAL).await;
     }
 }
 
