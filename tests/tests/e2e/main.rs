@@ -43,6 +43,7 @@ mod newer_format;
 mod openapi;
 mod packages;
 mod pages;
+mod pause;
 mod pins;
 mod prices;
 mod privacy;
