@@ -8,6 +8,7 @@ use quire_proto::id::{ANY_ZONE, NodeId, UnitId};
 use quire_proto::store::{Meta, UnitRow};
 
 use crate::discovery::segments;
+use crate::network::printer_reach::reader_at;
 use crate::planner::unit_index;
 use crate::settings::DiscoverySettings;
 use crate::store::ranges;
@@ -16,7 +17,7 @@ use crate::store::tables::{TableError, TableRead};
 /// Where a hint goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HintDestination {
-    /// To the owners of its address. There are several only if the hint came from a zone that has no such network, and
+    /// To the nodes that read its address. There are several only if the hint came from a zone that has no such network, and
     /// none while its unit is unassigned.
     Owners(Vec<NodeId>),
     /// The address is in no searched network.
@@ -65,7 +66,8 @@ pub fn destination(
     if segments::is_refused(tables, &first.unit, ip)? {
         return Ok(HintDestination::Forbidden);
     }
-    let owners = units.iter().map(|unit| NodeId(unit.node)).filter(|node| *node != NodeId::UNASSIGNED);
+    let owners =
+        units.iter().map(|unit| NodeId(reader_at(unit, ip))).filter(|node| *node != NodeId::UNASSIGNED);
     Ok(HintDestination::Owners(owners.collect()))
 }
 

@@ -9,7 +9,8 @@
 //!   use the same two, because each would otherwise seem nearest to the devices that it reads. Without an
 //!   answer, the distance stays as it was.
 //!
-//! Nothing is ever sent to an excluded address. The report also says where known devices do not answer this
+//! Nothing is ever sent to an excluded address, and no segment is measured while the search is paused.
+//! The report also says where known devices do not answer this
 //! node (as `printers` finds), and gives round-trip time and loss (`path_stats`).
 
 mod path_stats;
@@ -206,6 +207,9 @@ impl ReachMonitor {
             return Ok(());
         }
         let Ok(Some(settings)) = self.host.settings() else { return Ok(()) };
+        if settings.discovery.paused {
+            return Ok(());
+        }
 
         let links = self.host.links();
         let is_routed = self.host.route_lookup();

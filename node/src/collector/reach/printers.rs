@@ -193,7 +193,8 @@ async fn probe(context: &TaskContext, target: &ProbeTarget) -> Option<ProbeResul
 
     let request = SnmpRequest::Get(quire_device::probe_oids());
     match context.snmp.request(*peer, credential, request, RetryPolicy::WakeSleeping).await {
-        Ok(_) | Err(SnmpError::Malformed) => without_hops(true),
+        Ok(answer) => Some(ProbeResult::Answered { hops: answer.hops.map(u32::from) }),
+        Err(SnmpError::Malformed) => without_hops(true),
         Err(SnmpError::Timeout | SnmpError::Unreachable) => Some(ProbeResult::Silent),
         Err(_) => None,
     }

@@ -62,6 +62,14 @@ impl OtherReaders {
         addresses
     }
 
+    /// The unit in which a node is the reader of an address.
+    pub(crate) fn unit_at(&self, node: NodeId, ip: IpAddr) -> Option<UnitId> {
+        self.0.iter().find_map(|(unit, grant)| {
+            let reader = printer_reach::other_reader(unit.prefix()?, &grant.readers, ip)?;
+            (reader == node.0).then(|| unit.clone())
+        })
+    }
+
     /// The units in which a node is a reader.
     pub(crate) fn units_of(&self, node: NodeId) -> BTreeSet<&UnitId> {
         self.addresses_of(node).into_values().collect()

@@ -95,7 +95,8 @@ impl HintedWork {
         let tables = work.host.view();
         let mut probes: BTreeMap<UnitId, Vec<Hint>> = BTreeMap::new();
         for hint in due {
-            let Some(unit) = work.unit_index.unit_at(hint.ip) else {
+            let as_reader = || work.readers.unit_at(work.host.me().id, hint.ip);
+            let Some(unit) = work.unit_index.unit_at(hint.ip).or_else(as_reader) else {
                 redirect_hint(work, &tables, hint)?;
                 continue;
             };
