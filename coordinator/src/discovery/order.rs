@@ -19,7 +19,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::net::Ipv4Addr;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 
 use crate::network::search_progress::{self, LAST_LEVEL, SAMPLE_LEVEL, SUBNETS};
 pub use crate::network::search_progress::{
@@ -54,9 +54,31 @@ pub struct OrderStep {
     pub before: SubnetProgress,
     /// The subnet is live, so the step covers all its remaining hosts.
     is_live: bool,
+    /// The bits of its score, which order it among the steps of another search.
+    pub(crate) score: u32,
 }
 
 impl OrderStep {
+    /// All that is left of a subnet's current pass, outside any order.
+    pub(crate) fn whole_pass(subnet: Ipv4Addr, before: SubnetProgress) -> OrderStep {
+        OrderStep { subnet, before, is_live: true, score: 0 }
+    }
+
+    pub(crate) fn divide_score(&mut self, divisor: usize) {
+        self.score = (f32::from_bits(self.score) / divisor as f32).to_bits();
+    }
+
+    /// The subnet's progress after this step.
+    pub(crate) fn after(&self, signs: SubnetSigns) -> SubnetProgress {
+        let mut progress = self.before;
+        match self.action() {
+            StepAction::FirstPass { .. } => progress.level = self.next_level(),
+            StepAction::SecondPass => progress.is_finished = true,
+        }
+        progress.record(signs);
+        progress
+    }
+
     pub fn action(&self) -> StepAction {
         if self.before.is_probed() {
             return StepAction::SecondPass;
@@ -70,7 +92,7 @@ impl OrderStep {
         if self.is_live { LAST_LEVEL } else { self.before.level + 1 }
     }
 
-    fn packets(&self) -> u32 {
+    pub(crate) fn packets(&self) -> u32 {
         match self.action() {
             StepAction::FirstPass { hosts, ping } => hosts.len() as u32 * (1 + u32::from(ping)),
             StepAction::SecondPass => SECOND_PASS_PACKETS,
@@ -97,6 +119,13 @@ struct OwnedBlock {
     progress: BlockProgress,
     /// The subnets with a step under way.
     is_busy: [bool; SUBNETS],
+}
+
+impl OwnedBlock {
+    fn awaits_second_pass(&self, octet: u8) -> bool {
+        let progress = self.progress.get(octet);
+        progress.is_probed() && !progress.is_finished && !self.is_busy[usize::from(octet)]
+    }
 }
 
 /// The search of one node, or of `quire discover`, over its blocks.
@@ -148,15 +177,20 @@ impl SearchOrder {
     /// Begins the most promising steps, best first, until they add up to `packets`. It reads every subnet, so ask for
     /// about a second's packets at a time. Empty if only steps under way and [`Self::last_steps`] are left.
     pub fn next_steps(&mut self, packets: u32) -> Vec<OrderStep> {
-        self.steps_above(0.0, packets)
+        self.steps_above(|_| 0.0, packets)
     }
 
     /// Like [`Self::next_steps`], but only those that come before the second passes of live subnets.
     pub fn likely_steps(&mut self, packets: u32) -> Vec<OrderStep> {
-        self.steps_above(SECOND_PASS_SCORE, packets)
+        self.steps_above(|_| SECOND_PASS_SCORE, packets)
     }
 
-    fn steps_above(&mut self, min_score: f32, packets: u32) -> Vec<OrderStep> {
+    /// Like [`Self::next_steps`], but only the gateways, and the subnets that are live or very likely.
+    pub(crate) fn survey_steps(&mut self, packets: u32) -> Vec<OrderStep> {
+        self.steps_above(likelihood::min_survey_score, packets)
+    }
+
+    fn steps_above(&mut self, min_score: impl Fn(SubnetProgress) -> f32, packets: u32) -> Vec<OrderStep> {
         let blocks = self.blocks.iter().map(|(key, block)| (*key, &block.progress));
         let likelihood = Likelihood::new(&self.known, blocks);
 
@@ -167,7 +201,8 @@ impl SearchOrder {
             let rating = likelihood.of_block(*key);
             for octet in (0..=u8::MAX).filter(|octet| !block.is_busy[usize::from(*octet)]) {
                 let progress = block.progress.get(octet);
-                let Some(score) = rating.score(octet, progress).filter(|score| *score > min_score) else {
+                let Some(score) = rating.score(octet, progress).filter(|score| *score > min_score(progress))
+                else {
                     continue;
                 };
 
@@ -184,37 +219,50 @@ impl SearchOrder {
         }
 
         let sorted = best.into_sorted_vec().into_iter();
-        self.begin_steps(sorted.map(|(_, key, octet, is_live)| (key, octet, is_live)), packets)
+        self.begin_steps(sorted.map(|(score, key, octet, is_live)| (key, octet, is_live, score.0)), packets)
     }
 
     /// Begins the second passes that [`Self::next_steps`] leaves out, those of silent subnets, until they add up to
     /// `packets`. Call it only when that returns nothing.
     pub fn last_steps(&mut self, packets: u32) -> Vec<OrderStep> {
         let waiting = self.blocks.iter().flat_map(|(key, block)| {
-            let is_waiting = move |octet: &u8| {
-                let progress = block.progress.get(*octet);
-                progress.is_probed() && !progress.is_finished && !block.is_busy[usize::from(*octet)]
-            };
-            (0..=u8::MAX).filter(is_waiting).map(|octet| (*key, octet, false))
+            (0..=u8::MAX)
+                .filter(|octet| block.awaits_second_pass(*octet))
+                .map(|octet| (*key, octet, false, 0))
         });
 
         let chosen: Vec<_> = waiting.take(packets.div_ceil(SECOND_PASS_PACKETS) as usize).collect();
         self.begin_steps(chosen.into_iter(), packets)
     }
 
-    /// Begins a step in each subnet, given with whether it is live, until the steps add up to `packets`.
+    /// Like [`Self::last_steps`], for one subnet of `prefix`, which is a /16 or longer.
+    pub(crate) fn last_step_in(&mut self, prefix: Ipv4Net) -> Option<OrderStep> {
+        let (key, first) = split(prefix.network());
+        let block = self.blocks.get(&key)?;
+        let octet = (first..=split(prefix.broadcast()).1).find(|octet| block.awaits_second_pass(*octet))?;
+        self.begin_steps([(key, octet, false, 0)].into_iter(), 1).pop()
+    }
+
+    /// Whether a step is under way in `prefix`, which is a /16 or longer.
+    pub(crate) fn is_busy_in(&self, prefix: Ipv4Net) -> bool {
+        let (key, first) = split(prefix.network());
+        let octets = usize::from(first)..=usize::from(split(prefix.broadcast()).1);
+        self.blocks.get(&key).is_some_and(|block| block.is_busy[octets].contains(&true))
+    }
+
+    /// Begins a step in each subnet, given with whether it is live and its score, until the steps add up to `packets`.
     fn begin_steps(
         &mut self,
-        subnets: impl Iterator<Item = (BlockKey, u8, bool)>,
+        subnets: impl Iterator<Item = (BlockKey, u8, bool, u32)>,
         mut packets: u32,
     ) -> Vec<OrderStep> {
         let mut steps = Vec::new();
-        for (key, octet, is_live) in subnets {
+        for (key, octet, is_live, score) in subnets {
             let Some(block) = self.blocks.get_mut(&key).filter(|_| packets > 0) else { break };
             block.is_busy[usize::from(octet)] = true;
 
             let subnet = Ipv4Addr::new(key[0], key[1], octet, 0);
-            let step = OrderStep { subnet, before: block.progress.get(octet), is_live };
+            let step = OrderStep { subnet, before: block.progress.get(octet), is_live, score };
             packets = packets.saturating_sub(step.packets());
             steps.push(step);
         }
@@ -223,13 +271,9 @@ impl SearchOrder {
 
     /// Records that a step was carried out, and what answered.
     pub fn finish(&mut self, step: &OrderStep, signs: SubnetSigns) {
-        let Some(progress) = self.end_step(step) else { return };
-
-        match step.action() {
-            StepAction::FirstPass { .. } => progress.level = step.next_level(),
-            StepAction::SecondPass => progress.is_finished = true,
+        if let Some(progress) = self.end_step(step) {
+            *progress = step.after(signs);
         }
-        progress.record(signs);
     }
 
     /// Gives back a step that was not carried out in full. It will be handed out again.

@@ -24,7 +24,6 @@ use crate::settings::AcceptPolicy;
 pub(crate) use rule::is_private;
 pub use rule::{SegmentEvidence, SegmentVerdict, classify_segment, is_virtual_interface};
 use rule::{is_host, is_public, is_segment};
-pub(crate) use split::rendezvous_hash;
 pub use split::{KnownRouter, RouterSurvey, survey};
 
 /// Routers that one exploration queries. 256 of them at 300 requests each are at most 76,800 requests, two

@@ -136,21 +136,36 @@ pub fn canonical_segment(text: &str) -> String {
 pub fn unit_matches(unit: &UnitRow, text: &str) -> bool {
     let is_network = text.is_empty() || unit.segment == text || is_in_range(unit, text);
     is_network
+        || text.parse().is_ok_and(|part| is_in_part(unit, part))
         || (unit.block.is_none() && (unit.unit == text || unit.prefix == text || has_address(unit, text)))
 }
 
-/// All units. If `text` names one range by its id, its prefix or an address, that is among them even without a row.
+/// Whether `part` is a prefix inside the unit's network that has addresses of the unit. A part up to a /16 names ranges, and
+/// no block.
+pub(crate) fn is_in_part(unit: &UnitRow, part: IpNet) -> bool {
+    let is_inside = unit.segment.parse().is_ok_and(|segment: IpNet| segment.contains(&part));
+    let overlaps = |prefix: IpNet| part.contains(&prefix) || prefix.contains(&part);
+    is_inside
+        && unit.prefix.parse().is_ok_and(overlaps)
+        && (unit.block.is_none() || block::block_length(part).is_some())
+}
+
+/// All units. If `text` names ranges by an id, an address or a prefix up to a /16, those are among them even without a row.
 pub fn units_for(tables: &impl TableRead, text: &str) -> Result<Vec<UnitRow>, TableError> {
     let text = canonical_segment(text);
     let prefix = text.parse::<IpNet>().ok().or_else(|| text.parse::<UnitId>().ok()?.prefix());
-    let ip = prefix.map(|prefix| prefix.addr()).or_else(|| text.parse::<IpAddr>().ok());
+    let prefix = prefix.or_else(|| Some(text.parse::<IpAddr>().ok()?.to_canonical().into()));
+    let part = IpSet::of(prefix.filter(|prefix| block::block_length(*prefix).is_none()).as_slice());
 
     let mut units = rows::units(tables)?;
-    let blocks = units.iter().filter(|unit| unit.block.is_some());
-    let rowless = blocks.filter_map(|block| ranges::narrowed_to(block, ip?.to_canonical()));
-    let named: Vec<UnitRow> =
-        rowless.filter(|range| range.segment != text && unit_matches(range, &text)).collect();
-    units.extend(named);
+    let mut named = Vec::new();
+    for row in units.iter().filter(|row| row.prefix.parse().is_ok_and(|prefix| part.touches(prefix))) {
+        let Some(block) = block::Block::of(row) else { continue };
+        let octets = block.rowless().iter().filter(|octet| part.touches(block.range(*octet).into()));
+        named.extend(octets.map(|octet| ranges::row_of_range(row, &block, octet)));
+    }
+
+    units.extend(named.into_iter().filter(|range| unit_matches(range, &text)));
     Ok(units)
 }
 
@@ -185,8 +200,8 @@ fn segments_of_range(units: &[UnitRow], exclude: &[IpNet], text: &str) -> BTreeS
     if is_covered { segments } else { BTreeSet::new() }
 }
 
-/// The names to request for a sweep of `text`, and a message that gives its size. The cluster knows segments
-/// and unit ids, while users also write a unit's bare prefix, a range or an address. A text that matches nothing is
+/// The names to request for a sweep of `text`, and a message that gives its size. The cluster knows segments,
+/// their parts and unit ids, while users also write a unit's bare prefix, a range or an address. A text that matches nothing is
 /// passed on unchanged, and the state machine rejects it.
 pub fn sweep_targets(units: &[UnitRow], exclude: &[IpNet], text: &str) -> (Vec<String>, SiteMessage) {
     let text = &canonical_segment(text);

@@ -31,7 +31,12 @@ impl ParsedObservation {
         let reading_view = match &observation.what {
             Some(What::Reading(stored)) => ReadingView::decode(stored.clone()).ok(),
             Some(
-                What::Silence(_) | What::Sweep(_) | What::Block(_) | What::Routers(_) | What::Refusal(_),
+                What::Silence(_)
+                | What::Sweep(_)
+                | What::Block(_)
+                | What::Survey(_)
+                | What::Routers(_)
+                | What::Refusal(_),
             )
             | None => None,
         };

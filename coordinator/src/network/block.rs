@@ -98,6 +98,14 @@ impl OctetSet {
     }
 }
 
+impl FromIterator<u8> for OctetSet {
+    fn from_iter<I: IntoIterator<Item = u8>>(octets: I) -> OctetSet {
+        let mut set = OctetSet::default();
+        octets.into_iter().for_each(|octet| set.insert(octet));
+        set
+    }
+}
+
 /// A range's number in its /16.
 pub fn octet_of(range: Ipv4Net) -> u8 {
     range.network().octets()[2]
@@ -107,6 +115,16 @@ pub fn octet_of(range: Ipv4Net) -> u8 {
 pub fn range_in(block: Ipv4Net, octet: u8) -> Ipv4Net {
     let [first, second, ..] = block.network().octets();
     range_around(Ipv4Addr::new(first, second, octet, 0))
+}
+
+/// The first time after `after_ms` at which the paced search is due in a range. Its place in the period is its number with the
+/// bits reversed. That spreads any network evenly, puts consecutive ranges far apart, and does not depend on the blocks.
+pub(crate) fn next_slot_ms(range: Ipv4Net, period_ms: u64, after_ms: u64) -> u64 {
+    let fraction = (range.network().to_bits() >> 8).reverse_bits();
+    let offset_ms = ((u128::from(fraction) * u128::from(period_ms)) >> 32) as u64;
+
+    let slot = after_ms - after_ms % period_ms + offset_ms;
+    if slot > after_ms { slot } else { slot + period_ms }
 }
 
 /// A range's state in its block.

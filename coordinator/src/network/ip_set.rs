@@ -141,14 +141,16 @@ impl IpSet {
         self.ranges[family].range(..=first).next_back().is_some_and(|(_, end)| *end >= last)
     }
 
-    /// Appends to `left` the part of `prefix` that is not in this set, as the fewest possible prefixes.
-    pub fn subtract_from(&self, prefix: IpNet, left: &mut Vec<IpNet>) {
+    /// Whether some address of `prefix` is in this set.
+    pub(crate) fn touches(&self, prefix: IpNet) -> bool {
         let (family, first) = family_and_bits(prefix.network());
         let (_, last) = family_and_bits(prefix.broadcast());
-        let nearest = self.ranges[family].range(..=last).next_back();
-        let is_disjoint = nearest.is_none_or(|(_, end)| *end < first);
+        self.ranges[family].range(..=last).next_back().is_some_and(|(_, end)| *end >= first)
+    }
 
-        if is_disjoint {
+    /// Appends to `left` the part of `prefix` that is not in this set, as the fewest possible prefixes.
+    pub fn subtract_from(&self, prefix: IpNet, left: &mut Vec<IpNet>) {
+        if !self.touches(prefix) {
             left.push(prefix);
         } else if !self.covers(prefix) {
             for half in prefix.subnets(prefix.prefix_len() + 1).into_iter().flatten() {

@@ -111,6 +111,9 @@ impl SubnetProgress {
         is_finished: false,
     };
 
+    /// A subnet whose usual gateways were silent.
+    pub const SAMPLED: SubnetProgress = SubnetProgress { level: GATEWAY_LEVEL, ..Self::PROBED };
+
     /// A subnet in which nothing is left to do.
     pub const FINISHED: SubnetProgress = SubnetProgress { is_finished: true, ..Self::PROBED };
 

@@ -27,7 +27,9 @@ use crate::identity::addresses;
 use crate::store::events::{EVENT_RETENTION_MS, IdAllocator};
 use crate::store::outcome::refuse;
 use crate::store::rows::{self, address_key};
+use crate::store::search_log;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
+use crate::version::VERSION_15;
 
 /// A mark is due after this many addresses. So a /24 has about six, and a take-over repeats at most this many
 /// finished addresses, besides those in progress and those whose mark waits for its batch.
@@ -154,15 +156,20 @@ pub fn users_tried(row: &UnitRow, started_at_ms: u64, settings_index: u64, offse
 
 /// Records attempts with SNMPv3 users before they are made. Only the node whose command commits may make
 /// them, so a user is tried at most once per device and sweep, however often the unit moves. Refused if the
-/// unit has another owner by now.
+/// unit has another grant by now.
 pub(crate) fn apply_trial(tables: &mut Overlay<'_>, trial: &Trial) -> Result<Answer, TableError> {
     let Some(mut unit) = tables.row::<UnitRow>(Table::Units, trial.unit.as_bytes())? else {
         return Ok(refuse(format!("no address range `{}`", trial.unit)));
     };
-    if unit.node != trial.node || unit.epoch != trial.epoch {
+    let meta = rows::meta(tables)?;
+
+    // Another node must not bring back an earlier sweep, which would clear the attempts of the present one.
+    let is_present = trial.started_at_ms >= unit.tried_at_ms || search_log::of(&unit).guest == trial.node;
+    let is_admitted = unit.node == trial.node || (meta.cluster_version >= VERSION_15 && is_present);
+    if !is_admitted || unit.epoch != trial.epoch {
         return Ok(refuse(format!("unit {} is not node {}'s any more", trial.unit, trial.node)));
     }
-    if rows::query_settings_index(&rows::meta(tables)?) != trial.settings_index {
+    if rows::query_settings_index(&meta) != trial.settings_index {
         return Ok(refuse("the settings have changed meanwhile"));
     }
 

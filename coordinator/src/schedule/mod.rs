@@ -1,9 +1,10 @@
 //! Scheduling of a node's work: when units are swept and devices are read, and how far each sweep is.
 //!
-//! The planner decides which node owns a unit; this folder decides what the owner does, and when.
+//! The planner decides which node owns a unit; this folder decides what each node does there, and when.
 //!
 //! - `scheduler`: one node's queues of due sweeps and reads.
-//! - `block_search`: one node's sweep of the ranges that have no row.
+//! - `block_search`: one node's search of the ranges that have no row.
+//! - `turns`: the rules for which node searches a unit.
 //! - `sweep_state`: the rule for when a sweep is due.
 //! - `coverage`: the addresses that a sweep has finished, and the SNMPv3 users that it has tried.
 //! - `progress`: progress and remaining time of sweeps, for display.
@@ -17,5 +18,6 @@ pub mod progress;
 pub mod scheduler;
 pub mod search_tally;
 pub mod sweep_state;
+pub mod turns;
 pub mod unit_totals;
 pub mod usm_refusals;

@@ -11,9 +11,11 @@ use quire_proto::store::{SweepMark, UnitRow};
 
 use crate::calendar::Schedule;
 use crate::network::ip_set::{self, IpSet};
+use crate::network::search_progress::SubnetProgress;
 use crate::network::{self, block};
 use crate::schedule::sweep_state::SweepState;
 use crate::settings::{DiscoverySettings, Segment};
+use crate::store::search_log;
 
 /// Waiting time after the last packets were queued: for sleeping printers, and for the last answers.
 const FINAL_WAIT_MS: u64 = 8_000;
@@ -38,7 +40,7 @@ pub(super) struct SweepSums {
 impl SweepSums {
     /// `ranges` are the segments of the settings that are part of an address range.
     pub(super) fn of(row: &UnitRow, ranges: &[Segment]) -> SweepSums {
-        let sweep = running_sweep(row).cloned().unwrap_or_default();
+        let sweep = search_log::open_sweep(row).cloned().unwrap_or_default();
         let addresses = if sweep.total > 0 { u64::from(sweep.total) } else { address_count(row, ranges) };
         let done = u64::from(sweep.done).min(addresses);
         let sums = SweepSums {
@@ -138,7 +140,7 @@ pub(super) fn of_nodes(nodes: &[SweepSums]) -> SweepProgress {
 /// The seconds until one unit's sweep is done, estimated from its last mark. `None` if that time has passed, and before the
 /// second pass, which waits for other units.
 pub fn seconds_left(row: &UnitRow, now: Millis) -> Option<u64> {
-    let sweep = running_sweep(row)?;
+    let sweep = search_log::open_sweep(row)?;
     let seconds_at_mark = match sweep.passes {
         Some(passes) if passes.second_begun => seconds_by_work(work_left_ms(sweep)),
         Some(_) => return None,
@@ -166,16 +168,7 @@ fn work_left_ms(sweep: &SweepMark) -> u64 {
 
 /// Whether a unit has been swept since the last request for a sweep.
 pub fn is_done(row: &UnitRow) -> bool {
-    sweep_since_request(row).is_some_and(|sweep| sweep.finished)
-}
-
-fn running_sweep(row: &UnitRow) -> Option<&SweepMark> {
-    sweep_since_request(row).filter(|sweep| !sweep.finished)
-}
-
-/// The latest sweep, unless a new one was requested after it began.
-fn sweep_since_request(row: &UnitRow) -> Option<&SweepMark> {
-    row.sweep.as_ref().filter(|sweep| sweep.started_at_ms >= row.asked_at_ms)
+    search_log::current_sweep(row).is_some_and(|sweep| sweep.finished)
 }
 
 /// A sweep's pace, in addresses per 1,000 seconds.
@@ -187,6 +180,10 @@ fn pace(row: &UnitRow, sweep: &SweepMark) -> u64 {
 /// The number of addresses that a sweep of the unit will probe.
 fn address_count(row: &UnitRow, ranges: &[Segment]) -> u64 {
     if let Some(block) = block::Block::of(row) {
+        // The schedule gives a swept block only a survey.
+        if is_done(row) && row.search.is_some() {
+            return u64::from(block.rowless().len()) * SubnetProgress::SAMPLED.probed_hosts().len() as u64;
+        }
         return block.rowless().iter().map(|octet| u64::from(block.hosts(octet).1)).sum();
     }
 

@@ -36,6 +36,7 @@ use crate::metering::levels;
 use crate::network::printer_reach;
 use crate::schedule::sweep_state::LatestSweep;
 use crate::store::rows::CLOCK_TOLERANCE_MS;
+use crate::store::search_log;
 use device_entry::DeviceEntry;
 use sweep_queue::SweepQueue;
 use unit_entry::{FinishedPass, UnitEntry};
@@ -65,7 +66,7 @@ pub struct OwnedUnit {
     pub sweep: Option<LatestSweep>,
     /// When a sweep was last requested; 0 for never.
     pub asked_at: Millis,
-    /// The unit has known devices, or its latest sweep found a sign of life.
+    /// The unit has known devices, its latest sweep found a sign of life, or a person has named it.
     pub is_populated: bool,
     /// The latest sweep has finished its first pass.
     pub has_first_pass: bool,
@@ -76,14 +77,13 @@ pub struct OwnedUnit {
 impl OwnedUnit {
     pub fn of(unit: &UnitId, row: &UnitRow) -> OwnedUnit {
         let passes = row.sweep.as_ref().and_then(|mark| mark.passes).unwrap_or_default();
-        let has_responders = row.sweep.as_ref().is_some_and(|mark| mark.responders > 0);
         OwnedUnit {
             unit: unit.clone(),
             epoch: Epoch(row.epoch),
             swept_at: Millis(row.swept_at_ms),
             sweep: row.sweep.as_ref().map(LatestSweep::of),
             asked_at: Millis(row.asked_at_ms),
-            is_populated: row.devices > 0 || has_responders || passes.populated,
+            is_populated: search_log::is_live(row) || search_log::is_urgent(row),
             has_first_pass: passes.first_done,
             is_answering: printer_reach::has_silence(&row.printers),
         }
@@ -165,6 +165,8 @@ pub struct Scheduler {
     sweeps: SweepQueue,
     /// Units with an address in a neighbour table.
     live_units: BTreeSet<UnitId>,
+    /// Units whose sweep is another node's turn.
+    swept_elsewhere: BTreeSet<UnitId>,
     running_sweeps: BTreeSet<UnitId>,
     /// Interned unit ids. Every device refers to a unit, and a number is smaller than an id.
     unit_numbers: BTreeMap<UnitId, u32>,
@@ -195,6 +197,7 @@ impl Scheduler {
             units: BTreeMap::new(),
             sweeps: SweepQueue::default(),
             live_units: BTreeSet::new(),
+            swept_elsewhere: BTreeSet::new(),
             running_sweeps: BTreeSet::new(),
             unit_numbers: BTreeMap::new(),
             owned_units: BTreeSet::new(),
@@ -247,14 +250,14 @@ impl Scheduler {
         if let Some(entry) = self.units.get_mut(&row.unit)
             && entry.row != *row
         {
-            entry.row = row.clone();
+            entry.set_row(row);
             self.queue_sweep(&row.unit);
         }
     }
 
-    /// Adds a unit that this node has gained. The caller then adds its devices.
+    /// Adds a unit that this node has gained, or whose sweep is its turn. The caller then adds the devices to read.
     pub fn add_unit(&mut self, row: &OwnedUnit) {
-        self.units.entry(row.unit.clone()).or_insert_with(|| UnitEntry::new(row.clone()));
+        self.units.entry(row.unit.clone()).or_insert_with(|| UnitEntry::new(row.clone())).set_row(row);
         self.queue_sweep(&row.unit);
 
         let number = self.intern_unit(&row.unit);
@@ -286,6 +289,21 @@ impl Scheduler {
         self.sweeps.set_foreign(unit, row, now);
     }
 
+    /// Leaves the sweeps of a unit to another node, or takes them back.
+    pub fn set_swept_elsewhere(&mut self, unit: &UnitId, is_elsewhere: bool) {
+        let units = &mut self.swept_elsewhere;
+        let has_changed = if is_elsewhere { units.insert(unit.clone()) } else { units.remove(unit) };
+        if has_changed && let Some(entry) = self.units.get_mut(unit) {
+            entry.first_pass = None;
+            self.queue_sweep(unit);
+        }
+    }
+
+    /// Whether second passes wait for the first passes of other nodes.
+    pub fn waits_for_peers(&self, now: Millis) -> bool {
+        self.sweeps.foreign_until() > now
+    }
+
     /// Whether `poll` would start a first pass.
     pub fn is_first_pass_due(&self, now: Millis) -> bool {
         self.may_sweep() && self.sweeps.first_due().is_some_and(|due| due <= now)
@@ -297,10 +315,8 @@ impl Scheduler {
         let mut old_units = std::mem::take(&mut self.units);
         self.sweeps.clear();
         for row in rows {
-            let unit = match old_units.remove(&row.unit) {
-                Some(entry) => UnitEntry { row: row.clone(), ..entry },
-                None => UnitEntry::new(row.clone()),
-            };
+            let mut unit = old_units.remove(&row.unit).unwrap_or_else(|| UnitEntry::new(row.clone()));
+            unit.set_row(row);
             self.units.insert(row.unit.clone(), unit);
             self.queue_sweep(&row.unit);
         }
@@ -683,7 +699,7 @@ impl Scheduler {
 
         let is_live = self.live_units.contains(unit);
         (entry.lane, entry.due) = entry.next_pass(&self.schedule, is_live, self.last_poll);
-        if !self.running_sweeps.contains(unit) {
+        if !self.running_sweeps.contains(unit) && !self.swept_elsewhere.contains(unit) {
             self.sweeps.insert(entry.lane, entry.due, unit);
         }
     }

@@ -1,9 +1,10 @@
 //! Comparison of two settings: the list of changes for the operator and the audit log, and their effect on
 //! sweeps. No message contains a secret.
 //!
-//! New credentials, another port, lifted exclusions and `without_snmp` start a sweep of everything at once
+//! New credentials, another port and `without_snmp` start a sweep of everything at once
 //! ([`Settings::needs_resweep`]), because the operator who applies them waits for the result, and the next scheduled
-//! sweep may be days away. Settings that change how devices are queried restart the running sweeps
+//! sweep may be days away. A lifted exclusion does so only in its ranges ([`Settings::added_addresses`]).
+//! Settings that change how devices are queried restart the running sweeps
 //! ([`Settings::queries_like`]).
 //!
 //! The comparisons destructure each section without `..`, so that the compiler reports a setting that they lack.
@@ -22,9 +23,10 @@ use super::{
     KeyExtension, MailSettings, MeteringSettings, NotifyTarget, Placement, PrivacySettings, RemoteSettings,
     Segment, Settings, SnmpCredential, UpdateSettings, UpstreamMode, UpstreamSettings, format_duration_ms,
 };
+use crate::network::ip_set::IpSet;
 
 impl Settings {
-    /// Whether a sweep under `new` may find devices in the same segments that one under these settings could
+    /// Whether a sweep under `new` may find devices at the same addresses that one under these settings could
     /// not.
     pub fn needs_resweep(&self, new: &Settings) -> bool {
         let before = &self.discovery;
@@ -37,22 +39,31 @@ impl Settings {
         let removes_user = self.snmp.iter().any(|old| is_user(old) && !new.snmp.contains(old));
         let needs_other_user = removes_user && new.snmp.iter().any(is_user);
 
+        let adds_web_port = new.http.ports.iter().any(|port| !self.http.ports.contains(port));
+        let adds_web_probes = after.without_snmp && (!before.without_snmp || adds_web_port);
+
+        adds_credential || needs_other_user || adds_web_probes || before.port != after.port
+    }
+
+    /// The addresses that a sweep of the same segments probes under `new`, but not under these settings.
+    pub fn added_addresses(&self, new: &Settings) -> Vec<IpNet> {
+        let before = &self.discovery;
+        let after = &new.discovery;
+
         // When a prefix becomes part of a range, its network and broadcast address become hosts.
-        let has_more_hosts = |part: &Segment| {
+        let has_more_hosts = |part: &&Segment| {
             let was_there = |old: &Segment| old.prefix == part.prefix && old.zone == part.zone;
             part.range.is_some()
                 && part.prefix.prefix_len() < 31
                 && before.segments.iter().any(was_there)
                 && !before.is_in_range(&part.zone, &part.prefix)
         };
-        let is_still_excluded = |old: &IpNet| after.exclude.iter().any(|exclusion| exclusion.contains(old));
-        let adds_addresses =
-            after.segments.iter().any(has_more_hosts) || !before.exclude.iter().all(is_still_excluded);
+        let edges = |part: &Segment| [part.prefix.network(), part.prefix.broadcast()].map(IpNet::from);
+        let mut added: Vec<IpNet> = after.segments.iter().filter(has_more_hosts).flat_map(edges).collect();
 
-        let adds_web_port = new.http.ports.iter().any(|port| !self.http.ports.contains(port));
-        let adds_web_probes = after.without_snmp && (!before.without_snmp || adds_web_port);
-
-        adds_credential || needs_other_user || adds_addresses || adds_web_probes || before.port != after.port
+        let excluded = IpSet::of(&after.exclude);
+        before.exclude.iter().for_each(|old| excluded.subtract_from(*old, &mut added));
+        added
     }
 
     /// Whether `new` queries devices in the same way as these settings. Running sweeps then continue, and no
@@ -62,8 +73,6 @@ impl Settings {
         let after = &new.discovery;
 
         self.snmp == new.snmp
-            && before.segments == after.segments
-            && before.exclude == after.exclude
             && before.port == after.port
             && before.hops == after.hops
             && before.without_snmp == after.without_snmp
@@ -187,6 +196,7 @@ fn diff_discovery(old: &DiscoverySettings, new: &DiscoverySettings, changes: &mu
         hide,
         paused,
         schedule,
+        silent_every_ms,
         rate,
         rate_per,
         local,
@@ -209,6 +219,8 @@ fn diff_discovery(old: &DiscoverySettings, new: &DiscoverySettings, changes: &mu
     diff_value("discovery.paused", old.paused, paused, changes);
     diff_value("discovery.schedule", &old.schedule, schedule, changes);
     diff_value("discovery.time_zone", old.schedule.time_zone().name(), schedule.time_zone().name(), changes);
+    let period = |every_ms: Option<u64>| every_ms.map_or_else(|| "sweep".to_owned(), format_duration_ms);
+    diff_value("discovery.silent_every", period(old.silent_every_ms), period(*silent_every_ms), changes);
     diff_value("discovery.rate", old.rate, rate, changes);
     diff_value("discovery.rate_per", old.rate_per.as_str(), rate_per.as_str(), changes);
     diff_value("discovery.local", old.local, local, changes);

@@ -140,6 +140,8 @@ pub struct DiscoverySettings {
     pub paused: bool,
     /// When sweeps begin.
     pub schedule: Schedule,
+    /// The period in which the silent ranges of networks above a /16 are probed; `None` for every sweep.
+    pub silent_every_ms: Option<u64>,
     /// Packets per second; 0 is unlimited.
     pub rate: u32,
     /// What `rate` limits.
@@ -311,6 +313,7 @@ impl Default for Settings {
                 rate: 500,
                 rate_per: RatePer::Zone,
                 local: true,
+                silent_every_ms: Some(28 * DAY_MS),
                 port: 161,
                 dscp: 0,
                 without_snmp: false,
@@ -478,6 +481,11 @@ fn read_discovery(mut table: TomlTable<'_>, into: &mut DiscoverySettings, proble
     set_if_some(&mut into.port, port.and_then(|port| u16::try_from(port).ok()));
     let without_snmp = table.take_since(VERSION_9, "without_snmp").and_then(|field| field.boolean());
     set_if_some(&mut into.without_snmp, without_snmp);
+    let silent_every = table.take_since(VERSION_15, "silent_every");
+    set_if_some(
+        &mut into.silent_every_ms,
+        silent_every.and_then(|field| field.parsed("\"28d\"", parse_silent_every)),
+    );
     set_if_some(&mut into.ping, table.take_since(VERSION_14, "ping").and_then(|field| field.boolean()));
 
     table.finish(&[
@@ -488,6 +496,7 @@ fn read_discovery(mut table: TomlTable<'_>, into: &mut DiscoverySettings, proble
         "hide",
         "paused",
         "schedule",
+        "silent_every",
         "time_zone",
         "rate",
         "rate_per",
@@ -547,6 +556,15 @@ fn duration_within(min_ms: u64, max_ms: u64) -> impl FnOnce(&str) -> Result<u64,
         ms if ms > max_ms => Err(format!("`{text}` is too long: {} at the most", format_duration_ms(max_ms))),
         ms => Ok(ms),
     }
+}
+
+fn parse_silent_every(text: &str) -> Result<Option<u64>, String> {
+    if text.trim().eq_ignore_ascii_case("sweep") {
+        return Ok(None);
+    }
+
+    let period = duration_within(10_000, 366 * DAY_MS)(text);
+    period.map(Some).map_err(|why| format!("{why}; \"sweep\" probes silent ranges in every sweep"))
 }
 
 fn read_metering(

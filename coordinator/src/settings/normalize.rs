@@ -40,6 +40,7 @@ const KEYS: &[(&str, &str, Shape)] = &[
     ("discovery", "rate_per", Shape::Text(keyword)),
     ("discovery", "rate", Shape::Bare(number)),
     ("discovery", "dscp", Shape::Bare(number)),
+    ("discovery", "silent_every", Shape::Text(duration)),
     ("discovery", "port", Shape::Bare(number)),
     ("discovery", "local", Shape::Bare(boolean)),
     ("discovery", "without_snmp", Shape::Bare(boolean)),

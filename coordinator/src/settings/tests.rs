@@ -503,22 +503,25 @@ fn resweep_is_needed_only_when_new_settings_can_find_more_devices() {
     assert!(!old.needs_resweep(&old));
     assert!(old.queries_like(&settings("exclude = [\"10.1.0.0/24\"]\nrate = 7", "a")));
     assert!(
-        !old.queries_like(&settings("", "a"))
+        old.queries_like(&settings("", "a"))
             && !old.queries_like(&settings("exclude = [\"10.1.0.0/24\"]", "b"))
     );
     let excludes_more = settings("exclude = [\"10.1.0.0/16\"]\nrate = 7", "a");
     assert!(!old.needs_resweep(&excludes_more));
-    assert!(old.needs_resweep(&settings("", "a")));
-    assert!(old.needs_resweep(&settings("exclude = [\"10.1.0.0/25\"]", "a")));
+    let added = |old: &Settings, new: &Settings| format!("{:?}", old.added_addresses(new));
+    assert!(!old.needs_resweep(&settings("", "a")));
+    assert_eq!(added(&old, &excludes_more), "[]");
+    assert_eq!(added(&old, &settings("", "a")), "[10.1.0.0/24]");
+    assert_eq!(added(&old, &settings("exclude = [\"10.1.0.0/25\"]", "a")), "[10.1.0.128/25]");
     assert!(old.needs_resweep(&settings("exclude = [\"10.1.0.0/24\"]\nport = 1161", "a")));
     assert!(old.needs_resweep(&settings("exclude = [\"10.1.0.0/24\"]", "b")));
 
     let segment = |name: &str| settings(&format!("segments = [\"{name}\"]"), "a");
     let prefix = segment("10.1.0.0/24");
     let range = segment("10.1.0.0-255");
-    assert!(prefix.needs_resweep(&range), "two more addresses in the same unit");
-    assert!(!range.needs_resweep(&prefix) && !range.needs_resweep(&range));
-    assert!(!segment("10.1.0.5").needs_resweep(&segment("10.1.0.5-90")), "the others are new units");
+    assert_eq!(added(&prefix, &range), "[10.1.0.0/32, 10.1.0.255/32]");
+    assert_eq!([added(&range, &prefix), added(&range, &range)], ["[]", "[]"]);
+    assert_eq!(added(&segment("10.1.0.5"), &segment("10.1.0.5-90")), "[]", "the others are new units");
 
     let users = |names: &[&str]| {
         let user =
@@ -600,4 +603,18 @@ fn dscp_has_six_bits_and_needs_cluster_version_15() {
     assert_eq!(Settings::parse("[discovery]\ndscp = 8").unwrap().discovery.dscp, 8);
     assert!(Settings::parse("[discovery]\ndscp = 64").is_err());
     assert!(Settings::parse_new_at("[discovery]\ndscp = 8", crate::version::VERSION_14).is_err());
+}
+
+#[test]
+fn silent_every_is_a_period_or_sweep_and_needs_cluster_version_15() {
+    let text = |value: &str| format!("[discovery]\nsilent_every = {value}");
+    let period = |value: &str| Settings::parse(&text(value)).ok().map(|new| new.discovery.silent_every_ms);
+
+    assert_eq!(period("'7d'"), Some(Some(7 * DAY_MS)));
+    assert_eq!(period("'sweep'"), Some(None));
+    assert_eq!(["'never'", "'0s'", "'400d'", "28"].map(period), [None; 4]);
+    assert!(Settings::parse_new_at(&text("'sweep'"), VERSION_14).is_err());
+
+    let every_sweep = Settings::parse(&text("'sweep'")).unwrap();
+    assert_eq!(Settings::default().changes(&every_sweep), ["discovery.silent_every: 28d -> sweep"]);
 }

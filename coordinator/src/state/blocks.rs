@@ -14,20 +14,24 @@ use ipnet::{IpNet, Ipv4Net};
 use quire_proto::address;
 use quire_proto::id::{ANY_ZONE, UnitId};
 use quire_proto::store::observation::What;
-use quire_proto::store::{AnsweredRange, BlockMark, Grant, Meta, Observation, PassMark, SweepMark, UnitRow};
+use quire_proto::store::{
+    AnsweredRange, BlockMark, Grant, Meta, Observation, PassMark, SearchLog, SweepMark, UnitRow,
+};
 
 use super::plan;
+use super::searches::{self, MarkOrigin};
 use crate::network::block::{self, Block, OctetSet, RangeState, RangeStates};
 use crate::network::search_progress::{SubnetLife, SubnetProgress};
 use crate::store::projection::UnitGrantView;
-use crate::store::ranges;
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
-use crate::version::VERSION_14;
+use crate::store::{ranges, search_log};
+use crate::version::{VERSION_14, VERSION_15};
 
 /// Sets the ranges of a block's `row` to those of its grant. Returns the ids of those that need a row for their devices.
 pub(super) fn set_ranges(
     tables: &Overlay<'_>,
+    meta: &Meta,
     row: &mut UnitRow,
     grant: &Grant,
     at_ms: u64,
@@ -48,13 +52,59 @@ pub(super) fn set_ranges(
 
     let added = searched.without(block.ranges);
     added.iter().for_each(|octet| block.states.set(octet, RangeState::default()));
+    if meta.cluster_version >= VERSION_15 {
+        inherit_ranges(tables, row, &mut block, added)?;
+    }
     block.ranges = searched;
     block.with_row = searched.without(searched.without(stored_ranges(tables, &row.zone, block.prefix)?));
     block.write_to(row);
+    searches::settle_block(row, at_ms);
 
     let rowless = added.without(block.with_row).iter().map(|octet| IpNet::from(block.range(octet)));
     let populated = rows::prefixes_with_devices(tables, rowless)?;
     Ok(populated.into_iter().map(|range| UnitId::new(&row.zone, range)).collect())
+}
+
+/// Gives the `added` ranges the progress that they have in the blocks that this one replaces. The nodes owe the others a survey.
+fn inherit_ranges(
+    tables: &Overlay<'_>,
+    row: &mut UnitRow,
+    block: &mut Block,
+    added: OctetSet,
+) -> Result<(), TableError> {
+    let mut known = block.ranges;
+    for (former_row, former) in ranges::blocks_overlapping(tables, &row.zone, block.prefix)? {
+        let shared = added.without(added.without(former.ranges));
+        if shared.is_empty() || search_log::current_sweep(&former_row).is_none() {
+            continue;
+        }
+
+        if known.is_empty() {
+            block.packets_per_address = former.packets_per_address;
+            block.range_work_ms = former.range_work_ms;
+            row.sweep.clone_from(&former_row.sweep);
+            row.search.clone_from(&former_row.search);
+            row.swept_at_ms = former_row.swept_at_ms;
+            row.asked_at_ms = former_row.asked_at_ms;
+        }
+
+        let log = row.search.get_or_insert_default();
+        log.silent_until_ms = log.silent_until_ms.min(search_log::of(&former_row).silent_until_ms);
+        log.queued_at_ms = log.queued_at_ms.max(search_log::of(&former_row).queued_at_ms);
+        for octet in shared.iter() {
+            block.states.set(octet, former.states.get(octet));
+            known.insert(octet);
+        }
+    }
+
+    if !added.without(known).is_empty() {
+        let others =
+            row.search.iter_mut().flat_map(|log| &mut log.nodes).filter(|entry| entry.node != row.node);
+        for entry in others.filter(|entry| entry.round_ms > 0 && entry.sampled.is_empty()) {
+            entry.sampled = known.encode();
+        }
+    }
+    Ok(())
 }
 
 /// The ranges in the /16 of `block` that have a row.
@@ -86,7 +136,8 @@ pub(super) fn create_row(
     let mut created = None;
     let blocks: Vec<_> = ranges::blocks_with(tables, id.zone(), range).collect::<Result<_, _>>()?;
     for (block_row, mut block) in blocks.into_iter().filter(|(_, block)| block.stands_for(range)) {
-        created = Some(ranges::row_of_range(&block_row, &block, octet));
+        let search = searches::log_of_range(&block_row, block.states.get(octet).search.is_probed());
+        created = Some(UnitRow { search, ..ranges::row_of_range(&block_row, &block, octet) });
         block.with_row.insert(octet);
         put_progress(tables, block_row, &block, at_ms);
     }
@@ -180,43 +231,89 @@ fn state_of_row(row: &UnitRow, block_sweep: Option<&SweepMark>) -> RangeState {
     RangeState { search, was_live: passes.populated, has_result: row.swept_at_ms > 0 }
 }
 
-/// Begins a block's sweep, or adds progress to it. Only the owner begins one. Progress counts under any grant, so that
-/// the next owner repeats none.
+/// Begins a block's sweep, or adds progress to it, and gives rows to the ranges that have answered. Progress counts under any
+/// grant, so that the next owner repeats none.
 pub(super) fn apply_mark(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     id: &UnitId,
     mark: &BlockMark,
-    is_granted: bool,
-    at_ms: u64,
+    origin: MarkOrigin,
 ) -> Result<(), TableError> {
     let Some(mut row) = rows::unit(tables, id)? else { return Ok(()) };
     let Some(mut block) = Block::of(&row) else { return Ok(()) };
-    if mark.started_at_ms != row.sweep.as_ref().map_or(0, |sweep| sweep.started_at_ms) {
-        return Ok(());
-    }
+    let has_log = meta.cluster_version >= VERSION_15;
 
-    match (mark.restart, &mut row.sweep) {
-        (true, _) if is_granted => restart(&mut row, &mut block, mark.settings_index, at_ms),
-        (false, Some(sweep)) => {
-            sweep.settings_index = sweep.settings_index.max(mark.settings_index);
-            block.states.merge(&RangeStates::decode(&mark.states));
+    let is_only_answers = has_log && !mark.restart && mark.states.is_empty();
+    if !is_only_answers {
+        if !advance_sweep(meta, &mut row, &mut block, mark, origin) {
+            return Ok(());
         }
-        _ => return Ok(()),
+        put_progress(tables, row, &block, origin.at_ms);
     }
-    block.packets_per_address = mark.packets_per_address;
-    block.range_work_ms = mark.range_work_ms;
-    row.marked_at_ms = at_ms;
-    put_progress(tables, row, &block, at_ms);
 
     for answered in &mark.answered {
         let Ok(octet) = u8::try_from(answered.octet) else { continue };
         let range = UnitId::new(id.zone(), block.range(octet).into());
-        if let Some(row) = create_row(tables, meta, &range, at_ms)? {
-            tables.put(Table::Units, range.as_str().as_bytes(), &awaiting_first_pass(row, answered));
+        let Some(row) = create_row(tables, meta, &range, origin.at_ms)? else { continue };
+
+        let mut row = awaiting_first_pass(row, answered);
+        if has_log {
+            hand_to_finder(meta, &mut row, answered, origin);
         }
+        tables.put(Table::Units, range.as_str().as_bytes(), &row);
     }
     Ok(())
+}
+
+/// Applies a mark to the block's sweep. False if it is for another sweep, or its node may not begin one.
+fn advance_sweep(
+    meta: &Meta,
+    row: &mut UnitRow,
+    block: &mut Block,
+    mark: &BlockMark,
+    origin: MarkOrigin,
+) -> bool {
+    if mark.started_at_ms != row.sweep.as_ref().map_or(0, |sweep| sweep.started_at_ms) {
+        return false;
+    }
+
+    let may_restart = origin.may_sweep(meta, row, None);
+    match (mark.restart, &mut row.sweep) {
+        (true, _) if may_restart => restart(meta, row, block, mark.settings_index, origin),
+        (false, Some(sweep)) => {
+            sweep.settings_index = sweep.settings_index.max(mark.settings_index);
+            if meta.cluster_version >= VERSION_15 {
+                searches::continue_sweep(row, origin.node, is_sampled(block));
+            }
+            block.states.merge(&RangeStates::decode(&mark.states));
+        }
+        _ => return false,
+    }
+
+    block.packets_per_address = mark.packets_per_address;
+    block.range_work_ms = mark.range_work_ms;
+    row.marked_at_ms = origin.at_ms;
+    true
+}
+
+/// Whether the sweep has done all that a survey would: each range is silent at its gateways, or has had its first pass.
+fn is_sampled(block: &Block) -> bool {
+    let mut ranges = block.rowless().iter().map(|octet| block.states.get(octet).search);
+    ranges.all(|range| {
+        range.is_probed() || (range.life == SubnetLife::Silent && !range.probed_hosts().is_empty())
+    })
+}
+
+/// Lets the node that got the answer sweep the new row from now, because the owner may get none.
+fn hand_to_finder(meta: &Meta, row: &mut UnitRow, answered: &AnsweredRange, origin: MarkOrigin) {
+    let started_at_ms = origin.at_ms.max(row.asked_at_ms);
+    if let Some(sweep) = &mut row.sweep {
+        sweep.started_at_ms = started_at_ms;
+    }
+
+    searches::begin_sweep(meta, row, origin, started_at_ms);
+    row.search.get_or_insert_default().answered = answered.hosts.clone();
 }
 
 /// The new row of a range in which a device has answered. Its first pass reads that device at once.
@@ -231,7 +328,9 @@ fn awaiting_first_pass(mut row: UnitRow, answered: &AnsweredRange) -> UnitRow {
     row
 }
 
-fn restart(row: &mut UnitRow, block: &mut Block, settings_index: u64, at_ms: u64) {
+fn restart(meta: &Meta, row: &mut UnitRow, block: &mut Block, settings_index: u64, origin: MarkOrigin) {
+    let at_ms = origin.at_ms;
+
     // As in `coverage::pass_to_run`, finished sweeps alternate the order of their probes.
     let previous = row.sweep.take().unwrap_or_default();
     let was_alternate = previous.passes.is_some_and(|passes| passes.alternate);
@@ -245,6 +344,12 @@ fn restart(row: &mut UnitRow, block: &mut Block, settings_index: u64, at_ms: u64
     row.asked_at_ms = row.asked_at_ms.min(at_ms);
     row.swept_at_ms = row.swept_at_ms.min(at_ms.saturating_sub(1));
     block.states.restart();
+
+    if meta.cluster_version >= VERSION_15 {
+        let nodes = row.search.take().unwrap_or_default().nodes;
+        row.search = Some(SearchLog { nodes, ..SearchLog::default() });
+        searches::begin_sweep(meta, row, origin, started_at_ms);
+    }
 }
 
 /// Stores a block, and the time if its sweep has just ended.
@@ -255,5 +360,6 @@ fn put_progress(tables: &mut Overlay<'_>, mut row: UnitRow, block: &Block, at_ms
     {
         row.swept_at_ms = at_ms.max(sweep.started_at_ms);
     }
+    searches::settle_block(&mut row, at_ms);
     tables.put(Table::Units, row.unit.as_bytes(), &row);
 }

@@ -44,6 +44,8 @@ mod reach;
 pub(crate) mod record;
 pub mod recover;
 mod retire;
+mod searches;
+mod sweep_requests;
 pub mod timeline;
 pub(crate) mod tokens;
 
@@ -225,6 +227,7 @@ fn apply_upgrade(
     // The count must come after the changes of the relinked devices, or it would include those twice.
     address_index::update(tables)?;
     expired_count::after_upgrade(tables, old_version)?;
+    searches::after_upgrade(tables, old_version, at_ms)?;
     Ok(answer)
 }
 
@@ -402,7 +405,7 @@ fn apply_ask(tables: &mut Overlay<'_>, index: u64, at_ms: u64, ask: &Ask) -> Res
     let what = match &ask.what {
         Some(AskWhat::SweepSegment(segment)) => {
             let is_for_all = segment.is_empty();
-            let unit_count = plan::request_sweeps(tables, at_ms, segment)?;
+            let unit_count = sweep_requests::request_sweeps(tables, at_ms, segment)?;
             if unit_count == 0 {
                 let why = if is_for_all {
                     message::nothing_to_sweep()

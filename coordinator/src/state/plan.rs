@@ -1,4 +1,4 @@
-//! Application of the commands that change units: plans, releases after a hand-over, and requests for sweeps.
+//! Application of the commands that change units: plans, and releases after a hand-over.
 
 use bytes::Bytes;
 use quire_proto::id::UnitId;
@@ -8,7 +8,7 @@ use quire_proto::store::{Grant, Meta, Plan, Releases, UnitRow};
 use super::blocks::{self, DroppedRow};
 use super::{prefetch, reach, timeline};
 use crate::metering::expiry;
-use crate::network::{V4_UNIT_PREFIX_LEN, block, printer_reach};
+use crate::network::{V4_UNIT_PREFIX_LEN, printer_reach};
 use crate::planner::unit_index;
 use crate::store::outcome::refuse;
 use crate::store::rows;
@@ -89,7 +89,7 @@ fn grant_unit(
     };
     row.hops = printer_reach::hops_in_wide_segment(&row, row.node).or(row.hops);
 
-    let populated = blocks::set_ranges(tables, &mut row, grant, at_ms)?;
+    let populated = blocks::set_ranges(tables, meta, &mut row, grant, at_ms)?;
     put_granted(tables, meta, &row)?;
 
     for id in populated {
@@ -193,21 +193,6 @@ fn count_devices(tables: &mut Overlay<'_>, new_units: &[UnitId]) -> Result<(), T
         }
     }
     Ok(())
-}
-
-/// Requests a sweep of the network or range with this name, or of all if it is empty. Returns the number of ranges.
-pub(super) fn request_sweeps(tables: &mut Overlay<'_>, at_ms: u64, name: &str) -> Result<usize, TableError> {
-    ensure_row(tables, name, at_ms)?;
-
-    let mut count = 0;
-    for mut unit in rows::units(tables)? {
-        if name.is_empty() || unit.segment == name || unit.unit == name {
-            rows::request_sweep(&mut unit, at_ms);
-            tables.put(Table::Units, unit.unit.as_bytes(), &unit);
-            count += block::range_count(&unit) as usize;
-        }
-    }
-    Ok(count)
 }
 
 /// Gives the range with this id a row, if a block stands for it.

@@ -69,6 +69,7 @@ pub(crate) fn put_settings(
     crate::privacy::apply::set_mask(tables, &mut meta, settings)?;
     rows::put_meta(tables, &meta);
 
+    super::sweep_requests::request_addresses(tables, at_ms, &settings.sweep_prefixes)?;
     let units = if settings.sweep_again { rows::units(tables)? } else { rows::ipv6_units(tables)? };
     for mut unit in units {
         // A unit that probes only known neighbours skips the addresses that another network names, so any new settings

@@ -32,7 +32,7 @@ use prost::Message;
 use quire_proto::address;
 use quire_proto::id::{NodeId, UnitId, reading_id};
 use quire_proto::store::observation::What;
-use quire_proto::store::{DeviceRow, EventRow, Meta, Observation, ReadingRow, Record, SweepMark, UnitRow};
+use quire_proto::store::{DeviceRow, EventRow, Meta, Observation, ReadingRow, Record};
 
 use crate::discovery::{router_reports, sweep_result};
 use crate::exposure;
@@ -43,6 +43,7 @@ use crate::identity::observation::ParsedObservation;
 use crate::metering::{expiry, history, meters, monthly, replacements, supplies};
 use crate::network::printer_reach;
 use crate::raft::clock_skew::correct_clock_skew;
+use crate::state::searches::{self, MarkOrigin};
 use crate::state::{blocks, prefetch};
 use crate::store::address_index;
 use crate::store::events::{self, IdAllocator};
@@ -147,6 +148,8 @@ fn apply_observation(
         .is_some_and(|grant| responsible_node(grant, parsed) == node.0 && grant.epoch == observation.epoch);
     // A printer that is attached to the node itself needs no grant.
     let is_authorized = is_granted || observation.local;
+    let is_current = grant.is_some_and(|grant| grant.epoch == observation.epoch);
+    let origin = MarkOrigin { node: node.0, is_current, at_ms: ids.at_ms };
 
     match &observation.what {
         Some(What::Reading(encoded)) => {
@@ -173,16 +176,26 @@ fn apply_observation(
         Some(What::Silence(silence)) if is_authorized => {
             record_silence(tables, meta, observation, unit_id, &silence.device)
         }
-        Some(What::Sweep(mark)) if is_authorized => {
+        Some(What::Sweep(mark)) => {
             if let Some(id) = unit_id
                 && let Some(unit) = rows::unit(tables, id)?
+                && (is_authorized || origin.may_sweep(meta, &unit, Some(mark.started_at_ms)))
             {
-                record_sweep_progress(tables, meta, unit, mark, observation.at_ms);
+                searches::apply_range_mark(
+                    tables,
+                    meta,
+                    unit,
+                    MarkOrigin { at_ms: observation.at_ms, ..origin },
+                    mark,
+                );
             }
             Ok(())
         }
+        Some(What::Survey(mark)) => {
+            unit_id.map_or(Ok(()), |id| searches::apply_survey(tables, id, origin, mark))
+        }
         Some(What::Block(mark)) => match unit_id {
-            Some(id) => blocks::apply_mark(tables, meta, id, mark, is_granted, ids.at_ms),
+            Some(id) => blocks::apply_mark(tables, meta, id, mark, origin),
             None => Ok(()),
         },
         Some(What::Routers(reports)) => {
@@ -195,7 +208,7 @@ fn apply_observation(
             }
             crate::schedule::coverage::record_refusal(tables, node, ids, observation, refusal)
         }
-        Some(What::Silence(_) | What::Sweep(_)) | None => Ok(()),
+        Some(What::Silence(_)) | None => Ok(()),
     }
 }
 
@@ -742,28 +755,4 @@ fn record_silence(
     tables.put(Table::Devices, device_id.as_bytes(), &device);
     device_updates::announce_status(tables, meta, &mut device)?;
     Ok(())
-}
-
-fn record_sweep_progress(
-    tables: &mut Overlay<'_>,
-    meta: &Meta,
-    mut unit: UnitRow,
-    mark: &SweepMark,
-    at_ms: u64,
-) {
-    let mut mark = mark.clone();
-    if meta.cluster_version < VERSION_11 {
-        mark.result = None;
-    }
-    sweep_result::merge_mark(&mut unit, &mut mark);
-
-    if mark.finished {
-        unit.swept_at_ms = at_ms;
-        // A start time from a clock that is ahead would block every scheduled sweep until that time.
-        mark.started_at_ms = mark.started_at_ms.min(at_ms);
-    }
-
-    unit.sweep = Some(mark);
-    unit.marked_at_ms = at_ms;
-    tables.put(Table::Units, unit.unit.as_bytes(), &unit);
 }

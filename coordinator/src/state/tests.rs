@@ -18,6 +18,7 @@ mod blocks;
 mod clock_jump;
 mod healing;
 mod hide;
+mod search;
 mod settings_size;
 mod upkeep;
 

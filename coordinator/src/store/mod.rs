@@ -29,6 +29,7 @@ pub mod reading_index;
 pub(crate) mod retention;
 pub mod retention_cursor;
 pub mod rows;
+pub mod search_log;
 pub mod settings_text;
 pub mod tables;
 pub mod upstream_state;

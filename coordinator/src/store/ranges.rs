@@ -7,10 +7,11 @@ use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv4Net};
 use quire_proto::id::UnitId;
+use quire_proto::store::search_log::Request;
 use quire_proto::store::{AddressOutcome, OutcomeGroup, PassMark, SweepMark, SweepResult, UnitRow};
 
-use super::rows;
-use super::tables::{TableError, TableRead};
+use super::tables::{Table, TableError, TableRead, TableReadExt as _};
+use super::{rows, search_log};
 use crate::network::V4_UNIT_PREFIX_LEN;
 use crate::network::block::{self, Block, MIN_BLOCK_PREFIX_LEN};
 
@@ -46,6 +47,25 @@ pub(crate) fn blocks_with<'t>(
     })
 }
 
+/// The other blocks of a zone that contain `prefix`, or lie in it.
+pub(crate) fn blocks_overlapping(
+    tables: &(impl TableRead + ?Sized),
+    zone: &str,
+    prefix: Ipv4Net,
+) -> Result<Vec<(UnitRow, Block)>, TableError> {
+    let [first, second, ..] = prefix.network().octets();
+    let overlaps = |other: Ipv4Net| other != prefix && (other.contains(&prefix) || prefix.contains(&other));
+
+    let mut blocks = Vec::new();
+    tables.each(Table::Units, format!("{zone}:{first}.{second}.").as_bytes(), |_, row: UnitRow| {
+        if row.prefix.parse().is_ok_and(overlaps) {
+            blocks.extend(Block::of(&row).map(|block| (row, block)));
+        }
+        true
+    })?;
+    Ok(blocks)
+}
+
 /// The row of the range that contains an address: `row` itself, or one that it stands for. `None` if it has no such range.
 pub fn narrowed_to(row: &UnitRow, ip: IpAddr) -> Option<UnitRow> {
     let Some(block) = Block::of(row) else {
@@ -69,7 +89,7 @@ pub fn row_of_range(block_row: &UnitRow, block: &Block, octet: u8) -> UnitRow {
     } else if (state.search.is_finished && is_block_open) || block_row.swept_at_ms == 0 {
         block_row.marked_at_ms
     } else {
-        block_row.swept_at_ms
+        paced_at_ms(block_row, range).filter(|_| !state.is_live()).unwrap_or(block_row.swept_at_ms)
     };
 
     UnitRow {
@@ -91,6 +111,16 @@ pub fn row_of_range(block_row: &UnitRow, block: &Block, octet: u8) -> UnitRow {
         last_sweep: state.has_result.then(|| silent_result(block, octet)),
         ..UnitRow::default()
     }
+}
+
+/// When all addresses of a silent range were last probed, if the block's `swept_at_ms` is only that of a survey.
+fn paced_at_ms(block_row: &UnitRow, range: Ipv4Net) -> Option<u64> {
+    let log = block_row.search.as_ref().filter(|log| (1..log.round_ms).contains(&log.began_at_ms))?;
+    let slot_ms = match log.silent_every_ms {
+        0 => 0,
+        period_ms => block::next_slot_ms(range, period_ms, log.silent_until_ms).saturating_sub(period_ms),
+    };
+    Some(slot_ms.max(log.began_at_ms))
 }
 
 fn mark_of_range(sweep: &SweepMark, block: &Block, octet: u8) -> SweepMark {
@@ -138,7 +168,9 @@ pub(crate) fn is_empty(row: &UnitRow, block_asked_at_ms: u64) -> bool {
     let has_logins = (!row.tried.is_empty() && row.tried_at_ms >= sweep.started_at_ms)
         || (!row.refused.is_empty() && row.refused_at_ms >= sweep.started_at_ms);
 
-    let has_own_request = row.asked_at_ms > row.swept_at_ms.max(block_asked_at_ms);
+    let log = search_log::of(row);
+    let awaits_other_nodes = log.request() == Request::Single && log.turns_due > 0;
+    let has_own_request = row.asked_at_ms > row.swept_at_ms.max(block_asked_at_ms) || awaits_other_nodes;
     let is_live_and_open = !sweep.finished && sweep.passes.is_some_and(|passes| passes.populated);
     !has_answers && !has_logins && !has_own_request && !is_live_and_open && row.probes.is_empty()
 }

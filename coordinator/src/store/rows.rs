@@ -447,6 +447,12 @@ pub fn address_key(zone: &str, address: &str) -> String {
 /// Records a request for a sweep at the leader's time `at_ms`. Sweep times in the future, from a wall clock that has
 /// since been corrected, are moved back. They would otherwise make the request look done.
 pub(crate) fn request_sweep(unit: &mut UnitRow, at_ms: u64) {
+    // A request that a person still waits for keeps its priority.
+    if !super::search_log::is_urgent(unit)
+        && let Some(log) = &mut unit.search
+    {
+        log.set_request(quire_proto::store::search_log::Request::General);
+    }
     unit.asked_at_ms = at_ms;
 
     let move_back = |time_ms: &mut u64| {

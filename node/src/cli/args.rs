@@ -264,7 +264,7 @@ pub(crate) enum CliCommand {
     },
     /// Search one network for devices now, or all networks; or pause the search
     Sweep {
-        /// A network as written in the settings, the prefix of an address range, or one address in it
+        /// A network as written in the settings, a prefix inside it, or one address in it
         #[arg(value_name = "NETWORK")]
         segment: Option<String>,
         /// Stop all searching until --resume; known printers are still read

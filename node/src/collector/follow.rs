@@ -77,7 +77,7 @@ impl Collector {
         self.rate.update(&self.work.context, self.searcher.is_sweeping() || self.probes.has_backlog());
 
         self.sync_units(&tables, &changes, &peers)?;
-        self.searcher.follow_plan(&self.work, &tables, &meta)?;
+        self.searcher.follow_plan(&mut self.work, &tables, &meta)?;
 
         if has_new_settings || changes.everything {
             self.probes.restart();
@@ -134,7 +134,7 @@ impl Collector {
         self.searcher.interrupt();
 
         self.work.apply_settings(settings, meta);
-        self.searcher.apply_settings(&self.work);
+        self.searcher.handle_new_settings();
     }
 
     /// Updates the node's own units. Devices come and go with their units. `peers` are the zone's other nodes.
@@ -254,6 +254,7 @@ impl Collector {
                 units.dropped.push(id.clone());
             }
 
+            self.searcher.handle_changed_unit(&id);
             if let Some(row) = &row {
                 self.searcher.learn_from(&self.work, row);
                 self.probes.prober.handle_unit(row, self.work.host.me().id, clock::monotonic_millis());
@@ -286,7 +287,7 @@ impl Collector {
         self.work.scheduler.set_units(&own);
         self.work.scheduler.forget_foreign();
         self.work.unit_index = UnitIndex::of(self.work.units.keys());
-        self.searcher.index_blocks(&mut self.work);
+        self.searcher.handle_reloaded_units(&mut self.work);
         self.searcher.handle_gained_units();
 
         if before.iter().any(|id| !self.work.units.contains_key(id)) {

@@ -39,13 +39,13 @@ use super::shared::{credentials, usm_attempts};
 use super::*;
 
 mod blocks;
-mod cross_sweep;
 mod cut_short;
 mod displaced;
 mod follow;
 mod multi_device;
 mod pause;
 mod readers;
+mod turns;
 mod users;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -330,10 +330,8 @@ async fn exclusion_added_during_a_sweep_is_honoured() {
     fixture
         .apply_settings(&settings("127.77.1.0/28", net.port, "rate = 10\nexclude = [\"127.77.1.8/29\"]"))
         .await;
-    let index = fixture.settings_index();
-    let has_new_settings =
-        |row: &UnitRow| row.sweep.as_ref().is_some_and(|sweep| sweep.settings_index == index);
-    fixture.wait_until("begun anew", has_new_settings).await;
+    let has_new_settings = |row: &UnitRow| row.sweep.as_ref().is_some_and(|sweep| sweep.total == 7);
+    fixture.wait_until("resumed", has_new_settings).await;
     let _ = net.contacted_hosts();
     fixture.wait_until("swept", |row| has_new_settings(row) && is_swept(row)).await;
 
@@ -376,9 +374,7 @@ async fn new_address_exclusion_aborts_web_page_renders_running_for_other_nodes()
     assert!(tokio::time::timeout(HANG_TIMEOUT, aborted).await.unwrap().is_err());
 
     // The collector survives both the panic and the abort.
-    let index = fixture.settings_index();
-    let has_new_settings =
-        |row: &UnitRow| row.sweep.as_ref().is_some_and(|sweep| sweep.settings_index == index);
+    let has_new_settings = |row: &UnitRow| row.sweep.as_ref().is_some_and(|sweep| sweep.total == 7);
     fixture.wait_until("swept", |row| has_new_settings(row) && is_swept(row)).await;
     fixture.shutdown().await;
 }

@@ -118,8 +118,8 @@ impl Collector {
     fn new(context: TaskContext, requests: PeerRequests) -> Self {
         Collector {
             changes: context.host.changes(),
+            searcher: Searcher::new(context.host.me().id),
             work: Workload::new(context),
-            searcher: Searcher::new(),
             reader: Reader::new(requests),
             probes: PrinterProbes::default(),
             handover: Handover::default(),
@@ -199,7 +199,6 @@ impl Collector {
         self.probes.advance(&self.work)?;
         self.searcher.advance(&mut self.work)?;
         self.start_due();
-        self.searcher.start_cross_sweep(&self.work, clock::now());
 
         self.rate.update(&self.work.context, self.searcher.is_sweeping() || self.probes.has_backlog());
         self.work.report_costs();

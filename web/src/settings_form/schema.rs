@@ -179,8 +179,18 @@ const SEARCH: SectionSpec = SectionSpec {
              each node.")
         .or("zone")
         .advanced(),
-        field("ping", "Ping samples of networks above a /16", Flag, "Finds the networks in use sooner.")
-            .doc("In networks above a /16, also ping up to seven addresses of each /24, to [find those in use](discovery.md#large-networks) sooner.")
+        field(
+            "silent_every",
+            "Search silent ranges every",
+            Text,
+            "In networks above a /16, ranges without a sign of life are spread over this time. \"sweep\" includes them in every search.",
+        )
+        .doc("In networks above a /16, the period over which the [silent ranges](discovery.md#later-sweeps-of-large-networks) are \
+             probed, up to 366d. `\"sweep\"` probes them in every sweep.")
+        .or("28d")
+        .advanced(),
+        field("ping", "Ping samples of networks", Flag, "Finds the networks in use sooner.")
+            .doc("Ping up to seven addresses of each /24 in networks above a /16, and two from a cluster's other nodes in any network, to [find those in use](discovery.md#large-networks) sooner.")
             .or("true")
             .advanced(),
         field("dscp", "DSCP of SNMP and ping", Number, "0 to 63. Many networks give 8 the lowest priority.")

@@ -42,6 +42,9 @@ const CONFIRMATION_SCORE: f32 = 2.0;
 /// The score of a live subnet's second pass: below all gateways, and above the samples of unlikely subnets.
 pub(super) const SECOND_PASS_SCORE: f32 = 2e-5;
 
+/// A survey goes beyond the gateways of a subnet with at least this chance.
+const SURVEYED_CHANCE: f32 = 0.25;
+
 /// ICMP is trusted in this many subnets, and in [`TRUSTED_PER_PROVEN`] more for each that is proven to be live. A
 /// firewall that answers for any address, but limits its rate, would otherwise make every subnet look live.
 const TRUSTED_SUBNETS: usize = 1024;
@@ -212,6 +215,14 @@ impl BlockRating<'_> {
             _ => chance + self.likelihood.doubtful_chance,
         };
         Some(chance * YIELD_AT_LEVEL[usize::from(progress.level)])
+    }
+}
+
+/// The score that a subnet's next step must exceed to be part of a survey.
+pub(super) fn min_survey_score(progress: SubnetProgress) -> f32 {
+    match progress.level {
+        0 | LAST_LEVEL => 0.0,
+        level => SURVEYED_CHANCE * YIELD_AT_LEVEL[usize::from(level)],
     }
 }
 

@@ -168,7 +168,7 @@ fn router_weight(router: IpAddr, node: NodeId) -> u64 {
 }
 
 /// The rendezvous hash of a key and a node, which is the same on every node.
-pub(crate) fn rendezvous_hash(bytes: &[u8], node: NodeId) -> u64 {
+fn rendezvous_hash(bytes: &[u8], node: NodeId) -> u64 {
     // Mix as the finaliser of SplitMix64 does, because the last bytes of addresses differ in few bits.
     let hash = fnv1a(bytes.iter().chain(&node.0.to_be_bytes()).copied());
     let mixed = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -11,6 +11,7 @@ use quire_proto::id::{Millis, UnitId};
 use quire_proto::store::UnitRow;
 
 use crate::schedule::sweep_state::SweepState;
+use crate::store::search_log;
 
 /// How long after its last mark another node's first pass holds second passes back. A node that has stopped
 /// sweeping therefore delays the others by at most this.
@@ -53,6 +54,7 @@ impl SweepQueue {
         let is_in_first_pass = |row: &&UnitRow| {
             let mark = row.sweep.as_ref().filter(|mark| !mark.finished && row.block.is_none());
             mark.and_then(|mark| mark.passes).is_some_and(|passes| !passes.first_done)
+                && !search_log::is_urgent(row)
         };
 
         self.foreign.retain(|other, until| other != unit && *until > now);
@@ -104,7 +106,11 @@ impl SweepQueue {
         if self.lanes[Lane::Second as usize].is_empty() {
             return None;
         }
-        Some(self.foreign.values().copied().max().unwrap_or_default())
+        Some(self.foreign_until())
+    }
+
+    pub(super) fn foreign_until(&self) -> Millis {
+        self.foreign.values().copied().max().unwrap_or_default()
     }
 
     fn front(&self, lane: Lane) -> Option<Millis> {

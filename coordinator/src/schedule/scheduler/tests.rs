@@ -727,3 +727,19 @@ fn only_scheduled_reads_wait_for_a_batch() {
     assert!(!may_defer(device(1, 0), false));
     assert!(!may_defer(OwnedDevice { asked_at: Millis(NOW.0 + 1), ..device(1, NOW.0) }, false));
 }
+
+#[test]
+fn sweep_waits_for_its_turn_and_is_resumed_if_a_new_grant_voids_its_last_mark() {
+    let mut scheduler = Scheduler::new(Schedule::default(), HOUR, TaskLimits { sweeps: 1, reads: 1 });
+    scheduler.add_unit(&after_first_pass(1));
+    scheduler.set_swept_elsewhere(&unit(1), true);
+    assert_eq!(scheduler.poll(NOW), None);
+
+    scheduler.set_swept_elsewhere(&unit(1), false);
+    let task = scheduler.poll(NOW).unwrap();
+    scheduler.handle_done(&task, NOW);
+    assert_eq!(scheduler.poll(NOW), None);
+
+    scheduler.set_unit(&OwnedUnit { epoch: Epoch(8), ..after_first_pass(1) });
+    assert!(matches!(scheduler.poll(NOW), Some(Task::Sweep { epoch: Epoch(8), .. })));
+}

@@ -60,6 +60,16 @@ impl UnitEntry {
         }
     }
 
+    /// Under a new grant, only the row says what is done: marks that were not committed before it do not count.
+    pub(super) fn set_row(&mut self, row: &OwnedUnit) {
+        if row.epoch != self.row.epoch {
+            self.last_finished = None;
+            self.ended_sweeps = [None; 2];
+            self.served_request = Millis(0);
+        }
+        self.row = row.clone();
+    }
+
     /// The first pass that this node finished, unless a new grant or a new request has replaced its sweep.
     fn own_first_pass(&self) -> Option<FinishedPass> {
         self.first_pass.filter(|pass| pass.epoch == self.row.epoch && pass.asked_at == self.row.asked_at)

@@ -1,4 +1,5 @@
-//! Tests of blocks: the planner, the state machine and the nodes' searches together.
+//! Tests of blocks: the planner, the state machine and the nodes' searches together. Only owners search here, as before
+//! cluster version 15; `search` has the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -11,7 +12,7 @@ use crate::discovery::networks::{self, AddressScope};
 use crate::discovery::order::StepAction;
 use crate::network::block::{self, Block, OctetSet};
 use crate::planner::{self, NodeView, PlanChange, PlanView};
-use crate::schedule::block_search::{BlockReport, BlockSearch, BlockStep, StepResult};
+use crate::schedule::block_search::{BlockReport, BlockSearch, BlockStep, SearchRules, StepResult};
 use crate::schedule::unit_totals::UnitTotals;
 use crate::settings::Settings;
 use crate::store::ranges;
@@ -134,8 +135,8 @@ impl Site {
     }
 
     fn report(&mut self, node: u64, reports: Vec<BlockReport>) {
-        for BlockReport { block, epoch, mark } in reports {
-            let what = Some(What::Block(mark));
+        for BlockReport { block, epoch, what } in reports {
+            let what = Some(what);
             self.record(
                 node,
                 Observation { unit: block.to_string(), epoch: epoch.0, what, ..Observation::default() },
@@ -144,11 +145,15 @@ impl Site {
     }
 
     fn follow_rows(&self, node: u64, search: &mut BlockSearch) {
+        let schedule = self.settings.discovery.schedule.clone();
+        let settings_index = rows::meta(&self.state.tables).unwrap().settings_index;
+        search.follow(&SearchRules { schedule, silent_every_ms: None, settings_index }, Millis(self.now));
+
         for row in self.rows() {
             let id: UnitId = row.unit.parse().unwrap();
             search.learn_from(&row);
             if row.node == node {
-                search.set_block(&id, &row, &self.settings.discovery.schedule);
+                search.set_block(&id, &row, Vec::new());
             } else {
                 search.remove_block(&id);
             }
@@ -157,15 +162,15 @@ impl Site {
 
     /// Lets a node send about `packets`, and report them if `is_reported`. False if it had nothing to do.
     fn work(&mut self, node: u64, packets: u32, is_reported: bool) -> bool {
-        let mut search = self.searches.remove(&node).unwrap_or_default();
+        let mut search = self.searches.remove(&node).unwrap_or_else(|| BlockSearch::new(node));
         self.follow_rows(node, &mut search);
-        let restarts = search.take_restarts(Millis(self.now), Millis(self.now));
+        let restarts = search.take_restarts(Millis(self.now));
         if !restarts.is_empty() {
             self.report(node, restarts);
             self.follow_rows(node, &mut search);
         }
 
-        let mut steps = search.likely_steps(packets);
+        let mut steps = search.likely_steps(packets, 0);
         if steps.is_empty() {
             steps = search.other_steps(packets, packets as usize / 256);
         }
@@ -174,7 +179,7 @@ impl Site {
             search.finish(step, &result);
         }
 
-        let reports = search.take_progress(false);
+        let reports = [search.take_urgent(), search.take_progress()].concat();
         if is_reported {
             self.report(node, reports);
         }
@@ -389,7 +394,7 @@ fn new_settings_continue_a_search_unless_they_request_a_sweep() {
     let mut site = Site::new(FEW_BLOCKS, VERSION_14);
     site.work(1, 100, true);
 
-    site.searches.get_mut(&1).unwrap().set_settings(&site.settings.discovery.schedule, 77);
+    site.state.apply_at(site.now, Kind::PutSettings(PutSettings::default()));
     site.work(1, 100, true);
     assert_eq!(site.repeats, 0);
 

@@ -15,7 +15,7 @@ use quire_coordinator::settings::{
 use quire_coordinator::state::put_settings;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_coordinator::store::{rows, settings_text};
-use quire_coordinator::version::{VERSION_9, VERSION_10};
+use quire_coordinator::version::{VERSION_9, VERSION_10, VERSION_15};
 use quire_proto::message::settings_note::SWEPT_AGAIN;
 use quire_proto::store::{JobRow, Meta, PutSettings, SettingsVersion, command};
 use zeroize::Zeroizing;
@@ -375,7 +375,10 @@ impl Cluster {
         // Describe the change.
         let credential_warnings = credential_scope::credential_warnings(tables, new)?;
         let widens_credentials = old.withholds_more_than(new);
-        let sweep_again = base.is_unreadable || (has_old && (old.needs_resweep(new) || widens_credentials));
+        let added = if has_old { old.added_addresses(new) } else { Vec::new() };
+        let cannot_name_ranges = meta.cluster_version < VERSION_15 && !added.is_empty();
+        let finds_more = old.needs_resweep(new) || widens_credentials || cannot_name_ranges;
+        let sweep_again = base.is_unreadable || (has_old && finds_more);
         let mut changes = list_changes(old, new);
         let description = describe(action, &changes);
         changes.extend(notes(base, new, sweep_again)?);
@@ -411,6 +414,7 @@ impl Cluster {
             toml,
             by: by.to_owned(),
             sweep_again,
+            sweep_prefixes: added.iter().filter(|_| !sweep_again).map(ToString::to_string).collect(),
             key_generation,
             credentials,
             asks_like: if has_same_queries { meta.settings_index } else { 0 },

@@ -1,10 +1,11 @@
 //! The part that finds printers: it sweeps ranges, searches blocks, and follows hints. `explore` asks routers for networks.
 
 mod blocks;
-pub(super) mod cross_sweep;
 pub(super) mod explore;
 pub(super) mod hinted;
+mod surveys;
 pub(super) mod sweep;
+mod turns;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,15 +16,17 @@ use quire_cluster::clock;
 use quire_coordinator::discovery::segments;
 use quire_coordinator::schedule::coverage::Coverage;
 use quire_coordinator::schedule::scheduler::Task;
+use quire_coordinator::store::search_log;
 use quire_coordinator::store::tables::TableError;
-use quire_proto::id::{DeviceId, Epoch, Millis, UnitId};
+use quire_proto::id::{DeviceId, Epoch, Millis, NodeId, UnitId};
 use quire_proto::store::{DeviceRow, Meta, UnitRow};
 use tokio_util::sync::CancellationToken;
 
 use self::blocks::BlockWork;
-use self::cross_sweep::CrossSweeps;
 use self::hinted::HintedWork;
+use self::surveys::RangeSurveys;
 use self::sweep::UnitSweep;
+use self::turns::SweepTurns;
 use super::host::{Host, HostTables};
 use super::shared::workload::{MAX_CONCURRENT_SWEEPS, TaskOutcome, Workload};
 use super::tasks::{TaskSet, catch_panic};
@@ -39,6 +42,8 @@ struct RunningSweep {
     started_at: Instant,
     /// Whether its duration is a cost sample: not if it is resumed, or waits behind the probes of blocks.
     measures_cost: bool,
+    /// A person has named its range.
+    is_urgent: bool,
 }
 
 type RunningSweeps = BTreeMap<UnitId, RunningSweep>;
@@ -50,26 +55,30 @@ pub(super) struct Searcher {
     tasks: TaskSet<(Task, TaskOutcome)>,
     blocks: BlockWork,
     hinted: HintedWork,
-    pub(super) cross_sweeps: CrossSweeps,
+    turns: SweepTurns,
+    surveys: RangeSurveys,
+    had_quorum: bool,
     /// When the neighbour tables were last matched with the node's units.
     neighbours_read_at: Option<Instant>,
 }
 
 impl Searcher {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(me: NodeId) -> Self {
         Searcher {
             sweeps: RunningSweeps::new(),
             tasks: TaskSet::new(),
-            blocks: BlockWork::default(),
+            blocks: BlockWork::new(me),
             hinted: HintedWork::default(),
-            cross_sweeps: CrossSweeps::new(),
+            turns: SweepTurns::default(),
+            surveys: RangeSurveys::default(),
+            had_quorum: false,
             neighbours_read_at: None,
         }
     }
 
-    /// Whether a range or a block of this node is being swept.
+    /// Whether this node sweeps or surveys a range or a block.
     pub(super) fn is_sweeping(&self) -> bool {
-        !self.sweeps.is_empty() || self.blocks.is_busy()
+        !self.sweeps.is_empty() || self.blocks.is_busy() || !self.surveys.tasks.is_empty()
     }
 
     /// The units in which a sweep runs.
@@ -87,18 +96,24 @@ impl Searcher {
 
     /// Starts the work that the scheduler does not time.
     pub(super) fn advance(&mut self, work: &mut Workload) -> Result<(), TableError> {
+        self.follow_quorum(work);
         self.hinted.start_hinted(work, &self.sweeps)?;
         self.blocks.search_blocks(work, &self.sweeps);
-        Ok(())
+        self.surveys.start_due(work)
     }
 
-    /// Starts the cross-sweep that is due at `now`. The node's own units come first.
-    pub(super) fn start_cross_sweep(&mut self, work: &Workload, now: Millis) {
-        if self.is_sweeping() {
-            self.cross_sweeps.stop();
-        } else {
-            self.cross_sweeps.start_cross_sweep(work, now);
+    /// Discards recent silence when the quorum is lost, because this node may be cut off from the printers too. In its own
+    /// ranges, the next grant does that.
+    fn follow_quorum(&mut self, work: &Workload) {
+        let has_quorum = work.host.has_quorum();
+        if !std::mem::replace(&mut self.had_quorum, has_quorum) || has_quorum {
+            return;
         }
+
+        self.blocks.discard_unreported();
+        self.surveys.interrupt();
+        let borrowed = self.sweeps.iter().filter(|(unit, _)| !work.units.contains_key(unit));
+        borrowed.for_each(|(_, running)| running.stop.cancel());
     }
 
     /// Waits until a task has ended or a hint has arrived. Cancel safe.
@@ -108,7 +123,7 @@ impl Searcher {
             () = self.tasks.wait() => {}
             () = self.blocks.tasks.wait() => {}
             () = self.hinted.tasks.wait() => {}
-            () = self.cross_sweeps.task.wait() => {}
+            () = self.surveys.tasks.wait() => {}
             () = host.hints().queued.notified() => {}
         }
     }
@@ -129,8 +144,9 @@ impl Searcher {
         while let Some(joined) = self.hinted.tasks.try_join_next() {
             self.hinted.finish_hinted(work, joined.context("follow a hint")?);
         }
-        if let Some(joined) = self.cross_sweeps.task.try_join_next() {
-            self.cross_sweeps.finish(joined.context("sweep another node's address range")?);
+        while let Some(joined) = self.surveys.tasks.try_join_next() {
+            let (unit, was_stopped) = joined.context("survey an address range")?;
+            self.surveys.finish(unit, was_stopped);
         }
         Ok(())
     }
@@ -139,6 +155,7 @@ impl Searcher {
     pub(super) async fn shut_down(&mut self, work: &Workload) -> Result<(), TableError> {
         self.blocks.report_blocks(work);
         self.tasks.shutdown().await;
+        self.surveys.tasks.shutdown().await;
         self.hinted.tasks.shutdown().await;
         hinted::pass_on_hints(&work.host).await
     }
@@ -146,19 +163,25 @@ impl Searcher {
     /// Stops the probes under way. Sweeps then resume, or start over if new settings query devices differently.
     pub(super) fn interrupt(&mut self) {
         self.sweeps.values().for_each(|running| running.stop.cancel());
-        self.cross_sweeps.stop();
+        self.surveys.interrupt();
         self.hinted.interrupt();
         self.blocks.interrupt();
     }
 
-    /// Takes the new settings of `work`.
-    pub(super) fn apply_settings(&mut self, work: &Workload) {
-        self.blocks.apply_block_settings(work);
+    pub(super) fn handle_new_settings(&mut self) {
+        self.turns.mark_all_changed();
+    }
+
+    pub(super) fn handle_changed_unit(&mut self, id: &UnitId) {
+        self.turns.mark_changed(id);
     }
 
     /// Takes the signs of life in a unit of any node as evidence.
     pub(super) fn learn_from(&mut self, work: &Workload, row: &UnitRow) {
         self.blocks.learn_from(&work.host.me().zone, row);
+        if self.surveys.learn_from(row) {
+            self.surveys.units().for_each(|id| self.turns.mark_changed(id));
+        }
     }
 
     /// Follows a block's row; `None` if the block is not this node's.
@@ -169,8 +192,9 @@ impl Searcher {
         self.blocks.follow_block(work, id, row);
     }
 
-    /// Adds this node's blocks to a new index of its units.
-    pub(super) fn index_blocks(&mut self, work: &mut Workload) {
+    /// Adds this node's blocks to a new index of its units, and derives all turns again.
+    pub(super) fn handle_reloaded_units(&mut self, work: &mut Workload) {
+        self.turns.mark_all_changed();
         self.blocks.index_blocks(work);
     }
 
@@ -185,13 +209,14 @@ impl Searcher {
     /// Follows the leader's time and the grants, once the units of `work` are current.
     pub(super) fn follow_plan(
         &mut self,
-        work: &Workload,
+        work: &mut Workload,
         tables: &HostTables,
         meta: &Meta,
     ) -> Result<(), TableError> {
-        self.blocks.leader_time = Millis(meta.claim_renewed_at_ms);
+        self.blocks.follow_rules(work, meta);
+        self.turns.follow(work, tables, meta, &mut self.blocks, &mut self.surveys)?;
         self.cancel_stale_sweeps(work);
-        self.cross_sweeps.stop_if_regranted(tables)
+        Ok(())
     }
 
     /// Begins, repeats or ends the search for a known device.
@@ -216,24 +241,25 @@ impl Searcher {
         epoch: Epoch,
         started_at: Millis,
     ) {
-        let Some(row) = work.units.get(unit).cloned() else {
+        let Some(row) = self.turns.row(work, unit).cloned() else {
             return work.scheduler.handle_failed(task, clock::now());
         };
         let Some(prefix) = unit.prefix() else { return work.scheduler.handle_failed(task, clock::now()) };
+
+        let is_urgent = search_log::is_urgent(&row);
+        let is_rushed = is_urgent && self.has_routine_search(work);
+        let defers_marks = work.units.len() > MAX_CONCURRENT_SWEEPS && !is_rushed;
 
         let mark = row.sweep.clone().unwrap_or_default();
         let coverage = Coverage::resume(prefix, &mark, started_at.0, work.context.settings_index);
         let is_from_start = coverage.is_empty();
         let sweep = match UnitSweep::new(&work.context, row, epoch, started_at, coverage) {
-            Ok(sweep) => sweep.with_deferred_marks(work.units.len() > MAX_CONCURRENT_SWEEPS),
+            Ok(sweep) => sweep.with_deferred_marks(defers_marks).with_both_passes(is_rushed),
             Err(fault) => {
                 tracing::error!(%unit, %fault, "cannot load the devices of an address range from the database, so its sweep is postponed: check this node's disk");
                 return work.scheduler.handle_failed(task, clock::now());
             }
         };
-
-        // The node's own units come first.
-        self.cross_sweeps.stop();
 
         let stop = CancellationToken::new();
         let running = RunningSweep {
@@ -241,6 +267,7 @@ impl Searcher {
             epoch,
 
             started_at: clock::monotonic(),
+            is_urgent,
             measures_cost: is_from_start && !sweep.is_second_pass() && !self.blocks.is_busy(),
         };
         self.sweeps.insert(unit.clone(), running);
@@ -254,9 +281,18 @@ impl Searcher {
         });
     }
 
+    /// Whether a second pass would have to wait for searches that nobody has named.
+    fn has_routine_search(&self, work: &Workload) -> bool {
+        self.blocks.is_busy()
+            || self.sweeps.values().any(|running| !running.is_urgent)
+            || work.scheduler.waits_for_peers(clock::now())
+    }
+
     /// Removes a sweep from the running tasks, and records its cost.
     fn finish_sweep(&mut self, work: &mut Workload, unit: &UnitId, outcome: TaskOutcome) {
-        let Some(running) = self.sweeps.remove(unit) else { return };
+        let Some(running) = self.sweeps.remove(unit).filter(|_| work.units.contains_key(unit)) else {
+            return;
+        };
 
         let elapsed_ms = clock::monotonic().duration_since(running.started_at).as_millis() as u64;
         match (running.measures_cost, outcome) {
@@ -288,10 +324,10 @@ impl Searcher {
         work.scheduler.set_live_units(units.collect());
     }
 
-    /// Cancels the sweeps whose grant has ended or was replaced.
+    /// Cancels the sweeps whose grant or turn has ended or was replaced.
     fn cancel_stale_sweeps(&mut self, work: &Workload) {
         for (unit, running) in &self.sweeps {
-            if work.units.get(unit).is_none_or(|row| row.epoch != running.epoch.0) {
+            if self.turns.row(work, unit).is_none_or(|row| row.epoch != running.epoch.0) {
                 running.stop.cancel();
             }
         }

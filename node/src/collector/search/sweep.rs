@@ -16,6 +16,7 @@ mod hinted;
 mod logins;
 mod occupants;
 mod passes;
+mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -37,7 +38,7 @@ use quire_proto::convert;
 use quire_proto::id::{ANY_ZONE, Epoch, Millis, UnitId};
 use quire_proto::store::observation::What;
 use quire_proto::store::{AddressOutcome, Observation, SweepMark, UnitRow};
-use quire_snmp::{Credential, RetryPolicy, SnmpAnswer, Sweep, SweepCounts, SweepEvent};
+use quire_snmp::{Credential, RetryPolicy, SnmpAnswer, Sweep, SweepCounts, SweepEvent, SweepPass};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -60,7 +61,7 @@ pub(super) use self::hinted::HintedProbe;
 /// Concurrent reads of new devices in one unit. All sweeps together have `MAX_SWEEP_READS`.
 const MAX_READS_PER_UNIT: usize = 64;
 
-/// The state of one run over a unit: a pass of its sweep, a cross-sweep or a hinted probe.
+/// The state of one run over a unit: a pass of its sweep, a survey or a hinted probe.
 pub(crate) struct UnitSweep {
     row: UnitRow,
     unit: UnitId,
@@ -82,9 +83,8 @@ pub(crate) struct UnitSweep {
     defers_marks: bool,
     attempts: UsmAttempts,
     subtasks: TaskSet<SweepStep>,
-    /// The unit is another node's (`cross_sweep`). Only its owner reports progress and tries SNMPv3 users
-    /// there.
-    is_cross_sweep: bool,
+    /// What the engine is to send, if that is not the next pass of the mark.
+    pass: Option<SweepPass>,
     /// Set if this run is a probe between two sweeps, and not a pass of one.
     hinted: Option<HintedProbe>,
 }
@@ -193,20 +193,13 @@ impl UnitSweep {
             defers_marks: false,
             attempts,
             subtasks: TaskSet::new(),
-            is_cross_sweep: false,
+            pass: None,
             hinted: None,
         })
     }
 
     pub(super) fn with_deferred_marks(self, defers_marks: bool) -> Self {
         UnitSweep { defers_marks, ..self }
-    }
-
-    /// A sweep of another node's unit, from the start.
-    pub(super) fn cross_sweep(context: &TaskContext, row: UnitRow) -> Result<Self, TableError> {
-        let epoch = Epoch(row.epoch);
-        let coverage = Coverage::new(row.prefix.parse().unwrap_or_default());
-        Ok(UnitSweep { is_cross_sweep: true, ..Self::new(context, row, epoch, clock::now(), coverage)? })
     }
 
     /// Runs the pass to its end. Returns at once if `stop` is cancelled.
@@ -234,7 +227,7 @@ impl UnitSweep {
         self.report_mark(context, &hosts);
 
         let open = self.skip_sleeping(context, open);
-        let Some(counts) = self.probe_by_scope(context, open, &hosts).await else {
+        let Some(counts) = self.probe_answered_first(context, open, &hosts).await else {
             // The engine has ended or the quorum is lost. Report the covered addresses, so that they are not probed
             // again.
             self.report_mark(context, &hosts);
@@ -316,7 +309,7 @@ impl UnitSweep {
     /// Outside working hours, a sweep that no operator requested skips the devices that answered their last read, and
     /// counts them as responders. Returns the other addresses.
     fn skip_sleeping(&mut self, context: &TaskContext, peers: Vec<SocketAddr>) -> Vec<SocketAddr> {
-        let is_requested = self.row.asked_at_ms > self.row.swept_at_ms && !self.is_cross_sweep;
+        let is_requested = self.row.asked_at_ms > self.row.swept_at_ms;
         if is_requested || context.settings.metering.hours.contains(clock::now()) {
             return peers;
         }
@@ -680,13 +673,13 @@ impl UnitSweep {
         context.reporter.report(self.observation(context, peer, what));
     }
 
-    /// Updates the progress mark, and reports it unless this is a cross-sweep or a hinted probe.
+    /// Updates the progress mark, and reports it unless this is a survey or a hinted probe.
     fn report_mark(&mut self, context: &TaskContext, hosts: &[SocketAddr]) {
         let done = hosts.iter().filter(|host| self.coverage.is_covered(host.ip())).count();
         self.set_progress(context, u32::try_from(done).unwrap_or(u32::MAX));
         self.mark.covered = self.coverage.take_mark().into();
         let is_urgent = std::mem::take(&mut self.has_unreported_login) || !self.defers_marks;
-        if self.is_cross_sweep || self.hinted.is_some() {
+        if self.hinted.is_some() {
             return;
         }
 

@@ -178,7 +178,10 @@ impl Workload {
     fn apply_credentials(&mut self, settings: &Settings, meta: &Meta) {
         let (credentials, numbers) = credentials::numbered(settings, meta);
         self.context.credential_numbers = Arc::new(numbers);
-        if !self.context.has_settings || !self.context.settings.queries_like(settings) {
+        let old = &self.context.settings;
+        let has_same_scope = old.discovery.segments == settings.discovery.segments
+            && old.discovery.exclude == settings.discovery.exclude;
+        if !self.context.has_settings || !old.queries_like(settings) || !has_same_scope {
             self.context.credentials = Arc::new(credentials);
             // Reads under way keep the old cache: their results say nothing about the new credentials.
             self.context.access = AccessCache::default();

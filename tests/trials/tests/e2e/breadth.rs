@@ -64,7 +64,10 @@ fn sweep_probes_every_address_before_retrying_and_failover_does_not_repeat_that_
     let responder = start_network(&lab)?;
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     let segment = format!("{}/22", lab.first_address());
-    cluster.apply(&settings(&segment, responder.spec.port, 900))?;
+    // Every loopback address answers pings, so the other nodes would take the silent ranges for live ones.
+    let text =
+        settings(&segment, responder.spec.port, 900).replace("[discovery]", "[discovery]\nping = false");
+    cluster.apply(&text)?;
 
     let units = wait("all first passes", TRANSITION_TIMEOUT, || {
         let units = cluster.list(&["units"])?;
@@ -87,6 +90,7 @@ fn sweep_probes_every_address_before_retrying_and_failover_does_not_repeat_that_
 
     let seen = responder.stats()?.probes;
     ensure!(seen.silent_packets >= SILENT_PACKETS, "{seen:?}");
-    ensure!(seen.v2c_by_network[3] == 255, "the first pass was repeated: {seen:?}");
+    // Each of the two other nodes samples two gateways.
+    ensure!((255..=259).contains(&seen.v2c_by_network[3]), "the first pass was repeated: {seen:?}");
     cluster.finish()
 }

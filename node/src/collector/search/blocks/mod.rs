@@ -1,4 +1,4 @@
-//! The collector's search of its blocks. `quire_coordinator::schedule::block_search` decides, and `probe` sends.
+//! The collector's search of blocks. `quire_coordinator::schedule::block_search` decides, and `probe` sends.
 //!
 //! The engine sends every first probe before any second pass, and a large network's first probes take hours. So once the
 //! likely addresses are probed, the search leaves most of the packet rate to the second passes of the ranges with devices.
@@ -14,12 +14,16 @@ use ipnet::{IpNet, Ipv4Net};
 use quire_cluster::clock;
 use quire_coordinator::discovery::order::StepAction;
 use quire_coordinator::network::block::Block;
-use quire_coordinator::schedule::block_search::{BlockReport, BlockSearch, BlockStep, StepResult};
+use quire_coordinator::schedule::block_search::{
+    BlockReport, BlockSearch, BlockStep, SearchRules, StepKind, StepResult,
+};
 use quire_coordinator::schedule::pacing;
+use quire_coordinator::schedule::turns::UnitTurns;
 use quire_coordinator::store::rows;
-use quire_proto::id::{ANY_ZONE, Millis, UnitId};
+use quire_coordinator::version::VERSION_15;
+use quire_proto::id::{ANY_ZONE, Millis, NodeId, UnitId};
 use quire_proto::store::observation::What;
-use quire_proto::store::{BlockMark, UnitRow};
+use quire_proto::store::{Meta, UnitRow};
 use quire_snmp::{SnmpOptions, Sweep};
 
 use super::RunningSweeps;
@@ -30,9 +34,9 @@ use crate::collector::tasks::{TaskSet, catch_panic};
 /// A batch of first probes holds the packets of this time, or half of them if its pings are left out. It ends a timeout
 /// after its last packet, so several are under way at once. More would delay the read of a printer that one has found.
 const BATCH_TIME: Duration = Duration::from_secs(1);
-const MAX_BATCHES: usize = 7;
+const MAX_BATCHES: usize = 12;
 /// Without a rate limit, the batches together take at most the engine's window.
-const MAX_BATCH_PACKETS: u32 = 9_000;
+const MAX_BATCH_PACKETS: u32 = 5_250;
 
 /// The shortest time between two choices of steps. Each choice reads the state of every range.
 const MIN_CHOICE_INTERVAL: Duration = Duration::from_millis(250);
@@ -43,8 +47,10 @@ const EVIDENCE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a search without steps waits for its rows to show the end.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Progress is reported this long before a periodic batch, which then commits it.
-const REPORT_LEAD: Duration = Duration::from_secs(1);
+/// Progress is taken this long before a periodic batch, which then commits it.
+const REPORT_LEAD: Duration = Duration::from_secs(3);
+/// It is reported only if the quorum lasts this much longer. A node that was cut off has noticed by then.
+const REPORT_DELAY: Duration = Duration::from_secs(2);
 
 /// The results of one task, by the first address of their ranges. A step without a result was not carried out in full.
 pub(super) struct FinishedSteps {
@@ -57,11 +63,14 @@ pub(super) struct FinishedSteps {
 pub(super) struct BlockWork {
     search: BlockSearch,
     pub(super) tasks: TaskSet<FinishedSteps>,
-    /// The steps of `tasks`, by the first address of their ranges.
-    running: BTreeMap<Ipv4Addr, BlockStep>,
+    /// The blocks that this node owns, whoever searches them.
+    owned: BTreeMap<UnitId, Block>,
+    /// The steps of `tasks`, by their kind and the first address of their ranges.
+    running: BTreeMap<(StepKind, Ipv4Addr), BlockStep>,
     batches: usize,
-    /// The time of the leader's latest claim.
-    pub(super) leader_time: Millis,
+    second_passes: usize,
+    /// The progress that was taken at `reported_at`, until [`REPORT_DELAY`] has passed.
+    delayed: Vec<BlockReport>,
     /// Routers that were asked already, and get no probe.
     routers: Arc<BTreeSet<IpAddr>>,
     /// The latest choice found likely steps.
@@ -76,16 +85,25 @@ pub(super) struct BlockWork {
 }
 
 impl BlockWork {
+    pub(super) fn new(me: NodeId) -> BlockWork {
+        BlockWork { search: BlockSearch::new(me.0), ..BlockWork::default() }
+    }
+
     pub(super) fn is_busy(&self) -> bool {
         self.search.is_searching()
     }
 
     pub(super) fn owned(&self) -> impl Iterator<Item = &UnitId> {
-        self.search.blocks().map(|(id, _)| id)
+        self.owned.keys()
+    }
+
+    /// The blocks that this node may search.
+    pub(super) fn known(&self) -> impl Iterator<Item = &UnitId> {
+        self.search.block_ids()
     }
 
     pub(super) fn owns(&self, id: &UnitId) -> bool {
-        self.search.owns(id)
+        self.owned.contains_key(id)
     }
 
     /// Takes a unit's signs of life as evidence, if a node in `zone` may search there.
@@ -100,70 +118,88 @@ impl BlockWork {
     pub(super) fn interrupt(&mut self) {
         self.tasks = TaskSet::new();
         self.batches = 0;
+        self.second_passes = 0;
         self.is_waiting = false;
         std::mem::take(&mut self.running).values().for_each(|step| self.search.abandon(step));
     }
 
-    fn second_passes(&self) -> usize {
-        self.tasks.len() - self.batches
-    }
-
-    /// Gives the search new settings.
-    pub(super) fn apply_block_settings(&mut self, work: &Workload) {
+    /// Forgets the progress that is not in the spool, so that it is made again.
+    pub(super) fn discard_unreported(&mut self) {
         self.interrupt();
-        self.search.set_settings(&work.context.settings.discovery.schedule, work.context.settings_index);
+        self.delayed.clear();
+        self.search.resume_from_rows();
     }
 
-    /// Updates the search from a block's row; `None` if the block is not this node's.
+    /// Gives the search the settings, and the time of the leader's latest claim.
+    pub(super) fn follow_rules(&mut self, work: &Workload, meta: &Meta) {
+        let discovery = &work.context.settings.discovery;
+        let rules = SearchRules {
+            schedule: discovery.schedule.clone(),
+            silent_every_ms: discovery.silent_every_ms.filter(|_| meta.cluster_version >= VERSION_15),
+            settings_index: work.context.settings_index,
+        };
+        self.search.follow(&rules, Millis(meta.claim_renewed_at_ms));
+        self.is_waiting &= !self.tasks.is_empty();
+    }
+
+    /// Updates the index of this node's units from a block's row; `None` if the block is not this node's.
     pub(super) fn follow_block(&mut self, work: &mut Workload, id: &UnitId, row: Option<&UnitRow>) {
-        if let Some(row) = row {
-            if self.search.set_block(id, row, &work.context.settings.discovery.schedule) {
-                self.interrupt();
-            }
-            if let Some(block) = Block::of(row) {
-                work.unit_index.insert_block(id.zone(), &block);
-            }
-        } else if self.owns(id) {
-            // The new owner would repeat the steps that it does not know of.
+        if let Some(block) = row.and_then(Block::of) {
+            work.unit_index.insert_block(id.zone(), &block);
+            self.owned.insert(id.clone(), block);
+        } else if self.owned.remove(id).is_some() {
+            work.unit_index.remove_block(id);
+        }
+    }
+
+    /// Updates the search from a block of any node. A new owner waits for the hand-over.
+    pub(super) fn follow_turns(&mut self, work: &Workload, id: &UnitId, turns: Option<UnitTurns<'_>>) {
+        let me = work.host.me().id.0;
+        let may_search =
+            |turns: &UnitTurns<'_>| self.owns(id) || (turns.row.node != me && turns.node(me).is_some());
+        let has_left = match turns.filter(may_search) {
+            Some(turns) => self.search.set_block(id, turns.row, turns.nodes.to_vec()),
+            None => self.search.remove_block(id),
+        };
+        self.is_waiting = false;
+
+        // The next node would repeat the steps that it does not know of.
+        if has_left {
             self.report_blocks(work);
             work.host.spool().flush();
-
-            self.interrupt();
-
-            self.search.remove_block(id);
-            work.unit_index.remove_block(id);
+            if self.running.values().any(|step| step.block == *id) {
+                self.interrupt();
+            }
         }
     }
 
     /// Adds this node's blocks to a new index of its units.
     pub(super) fn index_blocks(&mut self, work: &mut Workload) {
-        for (id, block) in self.search.blocks() {
+        for (id, block) in &self.owned {
             work.unit_index.insert_block(id.zone(), block);
         }
     }
 
     /// Begins the sweeps that are due, starts their next steps, and reports their progress.
     pub(super) fn search_blocks(&mut self, work: &mut Workload, sweeps: &RunningSweeps) {
-        let every_ms = work.context.settings.metering.every_ms;
-        if pacing::until_next_batch(every_ms, clock::now()) <= REPORT_LEAD
-            && is_time_for(&mut self.reported_at, REPORT_LEAD)
-        {
-            self.report_blocks(work);
-        }
+        self.report_periodically(work);
         if !work.may_start() || !work.may_sweep() || !is_time_for(&mut self.chosen_at, MIN_CHOICE_INTERVAL) {
             return;
         }
 
-        let restarts = self.search.take_restarts(self.leader_time, clock::monotonic_millis());
-        report_marks(work, restarts, true);
+        report_marks(work, self.search.take_restarts(clock::monotonic_millis()), true);
+
+        let silent_steps = self.search.silent_steps();
+        if (self.is_busy() || !silent_steps.is_empty())
+            && is_time_for(&mut self.evidence_read_at, EVIDENCE_INTERVAL)
+        {
+            self.read_evidence(work);
+        }
+        silent_steps.into_iter().for_each(|step| self.start_task(work, vec![step]));
 
         if !self.is_busy() {
             self.idle_since = None;
             return work.scheduler.set_second_pass_limit(MAX_CONCURRENT_SWEEPS);
-        }
-
-        if is_time_for(&mut self.evidence_read_at, EVIDENCE_INTERVAL) {
-            self.read_evidence(work);
         }
 
         if !self.is_waiting {
@@ -177,9 +213,20 @@ impl BlockWork {
         work.scheduler.set_second_pass_limit(limit);
     }
 
+    fn report_periodically(&mut self, work: &Workload) {
+        if self.reported_at.is_some_and(|at| clock::monotonic().duration_since(at) >= REPORT_DELAY) {
+            report_marks(work, std::mem::take(&mut self.delayed), false);
+        }
+
+        let until_batch = pacing::until_next_batch(work.context.settings.metering.every_ms, clock::now());
+        if until_batch <= REPORT_LEAD && is_time_for(&mut self.reported_at, REPORT_LEAD) {
+            self.delayed.extend(self.search.take_progress());
+        }
+    }
+
     /// Takes the steps again that this node has made, but that its rows do not show although all is committed.
     fn repeat_lost_steps(&mut self, work: &Workload) {
-        if !self.tasks.is_empty() {
+        if self.batches + self.second_passes > 0 {
             self.idle_since = None;
             return;
         }
@@ -187,9 +234,8 @@ impl BlockWork {
         let idle_since = *self.idle_since.get_or_insert_with(clock::monotonic);
         if clock::monotonic().duration_since(idle_since) >= REPORT_TIMEOUT && work.host.spool().is_empty() {
             tracing::info!("a part of a large network's sweep was not recorded, so this node repeats it");
-            self.search.resume_from_rows();
+            self.discard_unreported();
             self.idle_since = None;
-            self.is_waiting = false;
         }
     }
 
@@ -220,15 +266,15 @@ impl BlockWork {
             .div_duration_f64(work.context.snmp.interval())
             .clamp(4.0, MAX_BATCH_PACKETS.into()) as u32;
 
-        let likely = self.search.likely_steps(packets);
+        let free = MAX_CONCURRENT_SWEEPS.saturating_sub(self.second_passes);
+        let likely = self.search.likely_steps(packets, free);
         self.has_likely_steps = !likely.is_empty();
         if self.has_likely_steps {
             return likely;
         }
 
         // Beside other sweeps, one small batch at a time keeps the search from starving.
-        let has_other_sweeps = !sweeps.is_empty() || self.second_passes() > 0;
-        let free = MAX_CONCURRENT_SWEEPS.saturating_sub(self.second_passes());
+        let has_other_sweeps = !sweeps.is_empty() || self.second_passes > 0;
         match has_other_sweeps {
             true if self.batches > 0 || free == 0 => Vec::new(),
             true => self.search.other_steps(packets / 2, free),
@@ -238,47 +284,50 @@ impl BlockWork {
 
     /// Starts one task for all first probes, and one for each second pass.
     fn start_steps(&mut self, work: &Workload, steps: Vec<BlockStep>) {
-        self.running.extend(steps.iter().map(|step| (step.order.subnet, step.clone())));
         let (second, first): (Vec<_>, Vec<_>) =
             steps.into_iter().partition(|step| step.order.action() == StepAction::SecondPass);
         self.batches += usize::from(!first.is_empty());
+        self.second_passes += second.len();
 
         let groups = second.into_iter().map(|step| vec![step]).chain([first]);
-        for steps in groups.filter(|steps| !steps.is_empty()) {
-            let context = work.context.clone();
-            let routers = self.routers.clone();
-            self.tasks.spawn(async move {
-                let results = catch_panic(&steps[0].block, probe::run(&context, &steps, &routers)).await;
-                FinishedSteps { results: results.unwrap_or_default(), steps }
-            });
-        }
+        groups.filter(|steps| !steps.is_empty()).for_each(|steps| self.start_task(work, steps));
+    }
+
+    fn start_task(&mut self, work: &Workload, steps: Vec<BlockStep>) {
+        self.running.extend(steps.iter().map(|step| ((step.kind, step.order.subnet), step.clone())));
+
+        let context = work.context.clone();
+        let routers = self.routers.clone();
+        self.tasks.spawn(async move {
+            let results = catch_panic(&steps[0].block, probe::run(&context, &steps, &routers)).await;
+            FinishedSteps { results: results.unwrap_or_default(), steps }
+        });
     }
 
     pub(super) fn finish_block_steps(&mut self, work: &Workload, finished: FinishedSteps) {
         let FinishedSteps { steps, results } = finished;
-        let is_batch = steps.first().is_some_and(|step| step.order.action() != StepAction::SecondPass);
-        self.batches -= usize::from(is_batch);
+        match steps.first().filter(|step| step.kind != StepKind::Silent).map(|step| step.order.action()) {
+            Some(StepAction::FirstPass { .. }) => self.batches -= 1,
+            Some(StepAction::SecondPass) => self.second_passes -= 1,
+            None => {}
+        }
         self.is_waiting = false;
 
-        let mut has_answers = false;
         for step in &steps {
-            self.running.remove(&step.order.subnet);
+            self.running.remove(&(step.kind, step.order.subnet));
             match results.get(&step.order.subnet) {
-                Some(result) => has_answers |= self.search.finish(step, result),
+                Some(result) => self.search.finish(step, result),
                 None => self.search.abandon(step),
             }
         }
-
-        if has_answers {
-            let reports = self.search.take_progress(true);
-            report_marks(work, reports, true);
-        }
+        report_marks(work, self.search.take_urgent(), true);
     }
 
     /// Puts all progress into the spool.
     pub(super) fn report_blocks(&mut self, work: &Workload) {
-        let reports = self.search.take_progress(false);
-        report_marks(work, reports, false);
+        let reports =
+            [self.search.take_urgent(), std::mem::take(&mut self.delayed), self.search.take_progress()];
+        report_marks(work, reports.concat(), false);
     }
 }
 
@@ -310,8 +359,11 @@ fn report_marks(work: &Workload, reports: Vec<BlockReport>, is_urgent: bool) {
         true => context.reporter.clone(),
         false => context.reporter.deferred(context.settings.metering.every_ms),
     };
-    let observations = reports.into_iter().map(|BlockReport { block, epoch, mark }| {
-        let what = What::Block(BlockMark { packets_per_address, range_work_ms, ..mark });
+    let observations = reports.into_iter().map(|BlockReport { block, epoch, mut what }| {
+        if let What::Block(mark) = &mut what {
+            mark.packets_per_address = packets_per_address;
+            mark.range_work_ms = range_work_ms;
+        }
         reporter.unit_observation(block.as_str(), epoch, what)
     });
     reporter.report_all(observations.collect());

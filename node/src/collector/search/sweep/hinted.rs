@@ -12,7 +12,7 @@ use quire_coordinator::schedule::coverage::Coverage;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::{AddressOutcome, FoundBy, UnitRow};
-use quire_snmp::Credential;
+use quire_snmp::{Credential, SweepPass};
 
 use super::UnitSweep;
 use crate::collector::shared::context::TaskContext;
@@ -23,6 +23,8 @@ pub(in crate::collector) enum HintedProbe {
     Addresses(BTreeMap<IpAddr, FoundBy>),
     /// Every address without an answering printer, with one packet for each of the credentials of these numbers.
     Range(BTreeSet<u32>),
+    /// The addresses that were silent in another node's sweep (`survey`).
+    Silent,
 }
 
 impl UnitSweep {
@@ -39,6 +41,7 @@ impl UnitSweep {
 
         let mut sweep = Self::prepare(context, row, epoch, started_at, coverage)?;
         sweep.mark.passes = None;
+        sweep.pass = matches!(probe, HintedProbe::Range(_)).then_some(SweepPass::First);
         sweep.hinted = Some(probe);
         for occupant in sweep.known.values_mut() {
             occupant.is_fresh &= occupant.is_answering;
@@ -94,6 +97,7 @@ impl UnitSweep {
             Some(HintedProbe::Range(_)) => {
                 !self.known.get(&peer).is_some_and(|occupant| occupant.is_answering)
             }
+            Some(HintedProbe::Silent) => self.was_silent(peer),
             None => false,
         }
     }
@@ -122,7 +126,7 @@ impl UnitSweep {
         match &self.hinted {
             Some(HintedProbe::Addresses(sources)) => sources.get(&ip).copied().unwrap_or_default(),
             Some(HintedProbe::Range(_)) => FoundBy::RangeSearch,
-            None => FoundBy::Sweep,
+            Some(HintedProbe::Silent) | None => FoundBy::Sweep,
         }
     }
 }

@@ -23,12 +23,7 @@ impl UnitSweep {
         self.mark.responders += 1;
         self.outcomes.set(peer.ip(), AddressOutcome::NeedsCredentials, "");
 
-        if self.is_cross_sweep {
-            // The owner gets no answers there. After this report the unit moves to a node that does, which may then
-            // try users.
-            let reason = "needs credentials, and no user was tried yet".to_owned();
-            self.report(context, peer, What::Refusal(Refusal { reason, engine_id, in_read: false }));
-        } else if self.attempts.enqueue_first(&self.coverage, peer, engine_id.clone()) {
+        if self.attempts.enqueue_first(&self.coverage, peer, engine_id.clone()) {
             self.busy.insert(peer);
         } else if !self.attempts.has_users() {
             tracing::info!(

@@ -9,15 +9,15 @@ use std::time::Duration;
 use quire_coordinator::network;
 use quire_coordinator::network::block::OctetSet;
 use quire_coordinator::schedule::coverage;
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
+use quire_coordinator::store::{rows, search_log};
 use quire_coordinator::version::VERSION_9;
 use quire_proto::id::Millis;
 use quire_proto::router_report::RouterReason;
 use quire_proto::store::{PassMark, SweepMark, UnitRow};
 use quire_snmp::{SnmpOptions, Sweep, SweepCounts, SweepPass, SweepPasses};
 
-use super::{HintedProbe, UnitSweep};
+use super::UnitSweep;
 use crate::collector::shared::context::TaskContext;
 use crate::collector::shared::workload::MAX_CONCURRENT_SWEEPS;
 
@@ -38,9 +38,36 @@ pub(super) fn initial_mark(
     Ok(Some(coverage::pass_to_run(&latest, started_at.0, context.settings_index)))
 }
 
+fn has_host(last_octets: OctetSet, peer: SocketAddr) -> bool {
+    matches!(peer, SocketAddr::V4(peer) if last_octets.contains(peer.ip().octets()[3]))
+}
+
 impl UnitSweep {
     pub(in crate::collector) fn is_second_pass(&self) -> bool {
         self.mark.passes.is_some_and(|passes| passes.first_done)
+    }
+
+    /// If `is_rushed`, this run finishes the sweep, with the priority of a first pass.
+    pub(in crate::collector) fn with_both_passes(self, is_rushed: bool) -> Self {
+        UnitSweep { pass: is_rushed.then_some(SweepPass::Both), ..self }
+    }
+
+    /// Probes `peers`. Those that answered before the range got its row come first, with all credentials and retries.
+    pub(super) async fn probe_answered_first(
+        &mut self,
+        context: &TaskContext,
+        mut peers: Vec<SocketAddr>,
+        hosts: &[SocketAddr],
+    ) -> Option<Vec<SweepCounts>> {
+        let octets = OctetSet::decode(&search_log::of(&self.row).answered);
+        let answered = peers.extract_if(.., |peer| has_host(octets, *peer)).collect();
+
+        let pass = self.pass.replace(SweepPass::Single);
+        let counts = self.probe_by_scope(context, answered, hosts).await;
+        self.pass = pass;
+        counts?;
+
+        self.probe_by_scope(context, peers, hosts).await
     }
 
     /// Records the start of a pass in the mark.
@@ -63,22 +90,19 @@ impl UnitSweep {
 
         self.mark.sampled = latest.sampled.clone();
         let sampled = OctetSet::decode(&self.mark.sampled);
-        peers.retain(|peer| !matches!(peer, SocketAddr::V4(peer) if sampled.contains(peer.ip().octets()[3])));
+        peers.retain(|peer| !has_host(sampled, *peer));
         peers
     }
 
     /// What the engine is to send in this run.
     pub(super) fn engine_passes(&self) -> SweepPasses {
-        if let Some(HintedProbe::Range(_)) = self.hinted {
-            return SweepPasses { pass: SweepPass::First, ..SweepPasses::default() };
-        }
-        let Some(passes) = self.mark.passes else { return SweepPasses::default() };
+        let pass = self.pass.unwrap_or(match self.mark.passes {
+            None => SweepPass::Single,
+            Some(passes) if passes.first_done => SweepPass::Second { responders: self.mark.responders },
+            Some(_) => SweepPass::First,
+        });
 
-        let pass = match passes.first_done {
-            _ if self.is_cross_sweep => SweepPass::Both,
-            false => SweepPass::First,
-            true => SweepPass::Second { responders: self.mark.responders },
-        };
+        let passes = self.mark.passes.unwrap_or_default();
         SweepPasses { pass, live: Vec::new(), thorough: passes.populated, alternate: passes.alternate }
     }
 

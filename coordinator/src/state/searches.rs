@@ -1,0 +1,242 @@
+//! Application of the marks of ranges and surveys. From cluster version 15 on, they keep each unit's `SearchLog`, from which
+//! `schedule::turns` derives who searches next.
+
+use quire_proto::id::UnitId;
+use quire_proto::store::search_log::Request;
+use quire_proto::store::{Meta, NodeSearch, SearchLog, SurveyMark, SweepMark, UnitRow};
+
+use crate::discovery::sweep_result;
+use crate::network::block::Block;
+use crate::network::search_progress::SubnetLife;
+use crate::store::rows::{self, CLOCK_TOLERANCE_MS};
+use crate::store::search_log;
+use crate::store::tables::{Overlay, Table, TableError};
+use crate::version::{VERSION_11, VERSION_15};
+
+/// The most nodes that owe a range a search at one time.
+const MAX_TURNS_DUE: usize = 2;
+/// A log with more entries of absent nodes than this loses them.
+const MAX_ABSENT_NODES: usize = 8;
+
+/// The node that reports, and when.
+#[derive(Clone, Copy)]
+pub(super) struct MarkOrigin {
+    pub(super) node: u64,
+    /// The mark was made under the unit's present grant.
+    pub(super) is_current: bool,
+    pub(super) at_ms: u64,
+}
+
+impl MarkOrigin {
+    /// Whether the node may begin a sweep, or continue that of a range. A guest cannot replace an open sweep.
+    pub(super) fn may_sweep(self, meta: &Meta, row: &UnitRow, started_at_ms: Option<u64>) -> bool {
+        let is_same_sweep =
+            started_at_ms.is_some() && row.sweep.as_ref().map(|sweep| sweep.started_at_ms) == started_at_ms;
+        let is_free = !is_same_sweep && row.search.is_some() && search_log::open_sweep(row).is_none();
+        let is_guest =
+            meta.cluster_version >= VERSION_15 && (is_free || search_log::of(row).guest == self.node);
+        self.is_current && (row.node == self.node || is_guest)
+    }
+}
+
+/// Records that a node has begun a sweep, which is its turn and includes its survey.
+pub(super) fn begin_sweep(meta: &Meta, row: &mut UnitRow, origin: MarkOrigin, started_at_ms: u64) {
+    let log = row.search.get_or_insert_default();
+    if log.nodes.len() > meta.heard.len() + MAX_ABSENT_NODES {
+        log.nodes.retain(|entry| rows::node_liveness(meta, entry.node).is_some());
+    }
+
+    // A time from a clock that was ahead would cost its node all turns.
+    for entry in &mut log.nodes {
+        entry.searched_at_ms = entry.searched_at_ms.min(started_at_ms.saturating_sub(1));
+    }
+
+    let node = origin.node;
+    *search_log::entry_mut(log, node) =
+        NodeSearch { node, searched_at_ms: started_at_ms, round_ms: started_at_ms, ..NodeSearch::default() };
+    log.starter = node;
+    log.guest = if node == row.node { 0 } else { node };
+    log.newest_node = meta.heard.iter().map(|heard| heard.node).max().unwrap_or(0);
+}
+
+/// Records progress by any node. If the sweep changes hands before it `is_sampled`, its starter owes a survey again.
+pub(super) fn continue_sweep(row: &mut UnitRow, node: u64, is_sampled: bool) {
+    let log = row.search.get_or_insert_default();
+    if node == row.node {
+        log.guest = 0;
+    }
+
+    if log.starter != node {
+        let starter = std::mem::take(&mut log.starter);
+        if starter > 0 && !is_sampled {
+            search_log::entry_mut(log, starter).round_ms = 0;
+        }
+    }
+}
+
+/// Stores the progress of a range's sweep.
+pub(super) fn apply_range_mark(
+    tables: &mut Overlay<'_>,
+    meta: &Meta,
+    mut unit: UnitRow,
+    origin: MarkOrigin,
+    mark: &SweepMark,
+) {
+    let mut mark = mark.clone();
+    if meta.cluster_version < VERSION_11 {
+        mark.result = None;
+    }
+    if meta.cluster_version >= VERSION_15 {
+        record_range_mark(meta, &mut unit, origin, &mark);
+    }
+    sweep_result::merge_mark(&mut unit, &mut mark);
+
+    if mark.finished {
+        unit.swept_at_ms = origin.at_ms;
+        // A start time from a clock that is ahead would block every scheduled sweep until that time.
+        mark.started_at_ms = mark.started_at_ms.min(origin.at_ms);
+    }
+
+    unit.sweep = Some(mark);
+    unit.marked_at_ms = origin.at_ms;
+    tables.put(Table::Units, unit.unit.as_bytes(), &unit);
+}
+
+/// Updates the log of a range for a mark that is about to be stored.
+fn record_range_mark(meta: &Meta, row: &mut UnitRow, origin: MarkOrigin, mark: &SweepMark) {
+    let is_requested = search_log::current_sweep(row).is_none();
+    let before = row.sweep.as_ref().filter(|before| before.started_at_ms == mark.started_at_ms);
+    let is_new = before.is_none();
+    let was_finished = before.is_some_and(|before| before.finished);
+    let had_first_pass = before.and_then(|before| before.passes).is_some_and(|passes| passes.first_done);
+
+    // A row that comes from a block has a sweep, but may have no node that began it.
+    let has_starter =
+        search_log::of(row).nodes.iter().any(|entry| entry.searched_at_ms >= mark.started_at_ms);
+    if is_new || !has_starter {
+        begin_sweep(meta, row, origin, mark.started_at_ms);
+    }
+    continue_sweep(row, origin.node, had_first_pass);
+
+    let log = row.search.get_or_insert_default();
+    if is_new && !is_requested {
+        log.set_request(Request::General);
+    }
+    if mark.finished && !was_finished {
+        let turns =
+            if log.request() == Request::Single { MAX_TURNS_DUE } else { usize::from(row.swept_at_ms > 0) };
+        let most = MAX_TURNS_DUE.min(meta.heard.len().saturating_sub(1));
+        log.turns_due = most.min(log.turns_due as usize + turns) as u32;
+        log.guest = 0;
+        log.answered.clear();
+    }
+}
+
+/// The log with which a range leaves its block: the nodes that have searched it there.
+pub(super) fn log_of_range(block_row: &UnitRow, is_probed: bool) -> Option<SearchLog> {
+    let began_at_ms = search_log::began_at_ms(block_row);
+    let entries = block_row.search.as_ref()?.nodes.iter();
+    let searched =
+        entries.filter(|entry| entry.searched_at_ms > 0 && (is_probed || entry.searched_at_ms < began_at_ms));
+
+    let nodes = searched.map(|entry| NodeSearch { sampled: bytes::Bytes::new(), ..*entry }).collect();
+    Some(SearchLog { nodes, ..SearchLog::default() })
+}
+
+/// Brings the times of a block without an open sweep up to date. A request that has waited becomes due. Otherwise the
+/// owner's latest survey counts as the sweep of its slot.
+pub(super) fn settle_block(row: &mut UnitRow, at_ms: u64) {
+    let began_at_ms = search_log::began_at_ms(row);
+    let Some(sweep) = row.sweep.as_mut().filter(|sweep| sweep.finished) else { return };
+    let Some(log) = &mut row.search else { return };
+
+    log.guest = 0;
+    log.began_at_ms = began_at_ms;
+    if log.silent_until_ms == 0 {
+        log.silent_until_ms = at_ms;
+    }
+
+    if log.queued_at_ms > 0 {
+        row.asked_at_ms = std::mem::take(&mut log.queued_at_ms).max(sweep.started_at_ms + 1);
+    } else if row.asked_at_ms <= sweep.started_at_ms && log.round_ms > sweep.started_at_ms {
+        sweep.started_at_ms = log.round_ms;
+        row.swept_at_ms = at_ms.max(log.round_ms);
+    }
+}
+
+/// Stores the progress of a survey, or of the paced search. It counts under any grant.
+pub(super) fn apply_survey(
+    tables: &mut Overlay<'_>,
+    id: &UnitId,
+    origin: MarkOrigin,
+    mark: &SurveyMark,
+) -> Result<(), TableError> {
+    let Some(mut row) = rows::unit(tables, id)? else { return Ok(()) };
+    let log = row.search.get_or_insert_default();
+
+    if mark.silent_until_ms == 0 {
+        let own = search_log::entry_mut(log, origin.node);
+        own.round_ms = mark.round_ms;
+        own.sampled = mark.sampled.clone();
+    } else if (1..mark.silent_until_ms).contains(&log.silent_until_ms)
+        || log.silent_until_ms > origin.at_ms + CLOCK_TOLERANCE_MS
+    {
+        log.silent_until_ms = mark.silent_until_ms;
+        log.silent_every_ms = mark.silent_every_ms;
+    }
+
+    if mark.is_search && row.block.is_none() {
+        search_log::entry_mut(log, origin.node).searched_at_ms = mark.round_ms;
+        log.turns_due = log.turns_due.saturating_sub(1);
+    } else if mark.is_search && origin.node == row.node {
+        log.round_ms = mark.round_ms;
+    }
+
+    if row.block.is_some() {
+        record_life(&mut row, &mark.live);
+        settle_block(&mut row, origin.at_ms);
+    }
+    tables.put(Table::Units, id.as_str().as_bytes(), &row);
+    Ok(())
+}
+
+/// Marks swept ranges of a block as live, so that the schedule covers them.
+fn record_life(row: &mut UnitRow, octets: &[u32]) {
+    if octets.is_empty() {
+        return;
+    }
+    let Some(mut block) = Block::of(row) else { return };
+
+    for octet in octets.iter().filter_map(|octet| u8::try_from(*octet).ok()) {
+        let mut state = block.states.get(octet);
+        if state.search.is_finished && state.search.life == SubnetLife::Silent {
+            state.search.life = SubnetLife::Hosts;
+            block.states.set(octet, state);
+        }
+    }
+    block.write_to(row);
+}
+
+/// Credits the sweeps so far to the units' owners when the cluster reaches version 15.
+pub(super) fn after_upgrade(
+    tables: &mut Overlay<'_>,
+    old_version: u32,
+    at_ms: u64,
+) -> Result<(), TableError> {
+    let meta = rows::meta(tables)?;
+    if old_version >= VERSION_15 || meta.cluster_version < VERSION_15 {
+        return Ok(());
+    }
+
+    for mut row in rows::units(tables)?.into_iter().filter(|row| row.node > 0) {
+        let Some(started_at_ms) = row.sweep.as_ref().map(|sweep| sweep.started_at_ms) else { continue };
+        let origin = MarkOrigin { node: row.node, is_current: true, at_ms };
+        begin_sweep(&meta, &mut row, origin, started_at_ms);
+
+        if row.block.is_some() {
+            settle_block(&mut row, at_ms);
+        }
+        tables.put(Table::Units, row.unit.as_bytes(), &row);
+    }
+    Ok(())
+}

@@ -1,0 +1,427 @@
+//! A site under virtual time. The planner, the state machine, the turns and the search of blocks are the real ones. The
+//! network, and the passes in ranges that have a row, are a model without delay or loss.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+use quire_proto::id::{Epoch, Millis, UnitId};
+use quire_proto::store::{Heard, PassMark, SurveyMark};
+
+use super::super::*;
+use crate::discovery::order::StepAction;
+use crate::network::block::{self, OctetSet};
+use crate::planner::{self, NodeView, PlanView, Searchers};
+use crate::schedule::block_search::{BlockReport, BlockSearch, BlockStep, SearchRules, StepKind, StepResult};
+use crate::schedule::progress;
+use crate::schedule::turns::{DueSurvey, SurveyDepth, SurveyedNetwork, UnitTurns};
+use crate::settings::Settings;
+use crate::store::search_log;
+use crate::version::VERSION_15;
+
+pub(super) const RATE: u64 = 500;
+pub(super) const MINUTE: u64 = 60_000;
+pub(super) const HOUR: u64 = 60 * MINUTE;
+/// A Thursday, 03:00.
+const START: u64 = 1_001 * rows::DAY_MS + 3 * HOUR;
+/// The tick while only silent ranges are searched.
+const IDLE_TICK_MS: u64 = 15_000;
+
+#[derive(Clone, Copy)]
+pub(super) struct TestHost {
+    pub(super) is_printer: bool,
+    /// The only node that it answers.
+    pub(super) admits: Option<u64>,
+}
+
+/// What a range has been sent.
+#[derive(Clone, Default)]
+pub(super) struct RangeTraffic {
+    pub(super) packets: u64,
+    probed: OctetSet,
+    /// The time and the node of each second pass that followed a first probe of every address.
+    pub(super) completed: Vec<(u64, u64)>,
+}
+
+pub(super) struct SearchSite {
+    pub(super) state: StateFixture,
+    pub(super) now: u64,
+    /// The tick while sweeps or surveys run.
+    pub(super) tick_ms: u64,
+    pub(super) hosts: BTreeMap<Ipv4Addr, TestHost>,
+    pub(super) found: BTreeSet<Ipv4Addr>,
+    pub(super) traffic: BTreeMap<Ipv4Addr, RangeTraffic>,
+    pub(super) packets: u64,
+    /// Those of `packets` that the paced search has sent.
+    pub(super) paced_packets: u64,
+    /// No silence is confirmed.
+    pub(super) has_outage: bool,
+    settings: Settings,
+    rules: SearchRules,
+    searchers: Searchers,
+    /// The nodes that are alive.
+    searches: BTreeMap<u64, BlockSearch>,
+    range_rows: BTreeMap<UnitId, UnitRow>,
+    seq: u64,
+}
+
+impl SearchSite {
+    pub(super) fn new(discovery: &str, cluster_version: u32) -> SearchSite {
+        let mut site = SearchSite {
+            state: StateFixture::new(),
+            now: START,
+            tick_ms: 10_000,
+            hosts: BTreeMap::new(),
+            found: BTreeSet::new(),
+            traffic: BTreeMap::new(),
+            packets: 0,
+            paced_packets: 0,
+            has_outage: false,
+            settings: Settings::default(),
+            rules: SearchRules::default(),
+            searchers: Searchers::default(),
+            searches: BTreeMap::new(),
+            range_rows: BTreeMap::new(),
+            seq: 0,
+        };
+
+        let meta = Meta { cluster_version, ..rows::meta(&site.state.tables).unwrap() };
+        site.state.tables.change(|tables| rows::put_meta(tables, &meta));
+        (1..=3).for_each(|node| site.start(node));
+        site.configure(discovery);
+        site
+    }
+
+    pub(super) fn configure(&mut self, discovery: &str) {
+        let new = Settings::parse(&format!("[discovery]\ntime_zone = 'UTC'\n{discovery}")).unwrap();
+        let sweep_prefixes = self.settings.added_addresses(&new).iter().map(ToString::to_string).collect();
+        self.settings = new;
+        self.apply(Kind::PutSettings(PutSettings { sweep_prefixes, ..PutSettings::default() }));
+    }
+
+    /// Adds or restarts a node.
+    pub(super) fn start(&mut self, id: u64) {
+        let member = Member {
+            id,
+            name: format!("n{id}"),
+            zone: "hq".into(),
+            cluster_version: VERSION_15,
+            ..Member::default()
+        };
+        self.state.tables.change(|tables| tables.put(Table::Members, &number_key(id), &member));
+        self.searches.insert(id, BlockSearch::new(id));
+        self.plan();
+    }
+
+    pub(super) fn kill(&mut self, id: u64) {
+        self.searches.remove(&id);
+        self.plan();
+    }
+
+    pub(super) fn request(&mut self, name: &str) {
+        self.apply(Kind::Ask(Ask { by: "op".into(), what: Some(AskWhat::SweepSegment(name.into())) }));
+    }
+
+    pub(super) fn apply(&mut self, command: Kind) {
+        self.now += 1;
+        let answer = self.state.apply_at(self.now, command);
+        assert!(!matches!(answer, Answer::Rejected(_)), "{answer:?}");
+        self.plan();
+    }
+
+    pub(super) fn rows(&self) -> Vec<UnitRow> {
+        rows::units(&self.state.tables).unwrap()
+    }
+
+    pub(super) fn is_swept(&self) -> bool {
+        !self.rows().iter().any(|row| progress::is_due(row, &self.rules.schedule, Millis(self.now)))
+    }
+
+    /// Commits a plan, and lets the nodes read all rows.
+    pub(super) fn plan(&mut self) {
+        let heard = self.searches.keys().map(|node| Heard { node: *node, ..Heard::default() }).collect();
+        let meta = Meta { heard, ..rows::meta(&self.state.tables).unwrap() };
+        self.state.tables.change(|tables| rows::put_meta(tables, &meta));
+
+        let members = rows::members(&self.state.tables).unwrap();
+        let nodes = members
+            .iter()
+            .map(|member| NodeView::of(member, self.searches.contains_key(&member.id), Millis(0)));
+        let view =
+            PlanView::read(&self.state.tables, &self.settings, nodes.collect(), Millis(self.now)).unwrap();
+        self.state.apply_at(
+            self.now,
+            Kind::Plan(planner::to_command(Epoch(self.state.claim), &planner::plan(&view))),
+        );
+
+        self.searchers = Searchers::read(&self.state.tables, &self.settings).unwrap();
+        self.rules.schedule = self.settings.discovery.schedule.clone();
+        self.rules.silent_every_ms =
+            self.settings.discovery.silent_every_ms.filter(|_| meta.cluster_version >= VERSION_15);
+        self.follow_time();
+
+        let known = self.searches.values().flat_map(BlockSearch::block_ids).chain(self.range_rows.keys());
+        let mut ids: BTreeSet<UnitId> = known.cloned().collect();
+        ids.extend(self.rows().iter().map(|row| row.unit.parse::<UnitId>().unwrap()));
+        ids.iter().for_each(|id| self.follow(id));
+    }
+
+    fn follow_time(&mut self) {
+        self.searches.values_mut().for_each(|search| search.follow(&self.rules, Millis(self.now)));
+    }
+
+    fn follow(&mut self, id: &UnitId) {
+        let row = rows::unit(&self.state.tables, id).unwrap();
+        let nodes = row.as_ref().map(|row| self.searchers.of(row)).unwrap_or_default();
+        for search in self.searches.values_mut() {
+            row.iter().for_each(|row| search.learn_from(row));
+            match &row {
+                Some(row) => search.set_block(id, row, nodes.clone()),
+                None => search.remove_block(id),
+            };
+        }
+
+        match row.filter(|row| row.block.is_none()) {
+            Some(row) => self.range_rows.insert(id.clone(), row),
+            None => self.range_rows.remove(id),
+        };
+    }
+
+    fn record(&mut self, node: u64, observation: Observation) {
+        self.seq += 1;
+        let id = observation.unit.parse().unwrap();
+        let observations =
+            vec![Observation { seq: self.seq, at_ms: self.now, ..observation }.encode_to_vec().into()];
+        self.state.apply_at(self.now, Kind::Record(Record { node, observations }));
+        self.follow(&id);
+    }
+
+    pub(super) fn mark(&mut self, node: u64, row: &UnitRow, what: What) {
+        self.record(
+            node,
+            Observation {
+                unit: row.unit.clone(),
+                epoch: row.epoch,
+                what: Some(what),
+                ..Observation::default()
+            },
+        );
+    }
+
+    fn report(&mut self, node: u64, take: impl FnOnce(&mut BlockSearch) -> Vec<BlockReport>) -> bool {
+        let reports = take(self.search(node));
+        for BlockReport { block, epoch, what } in &reports {
+            self.mark(
+                node,
+                &UnitRow { unit: block.to_string(), epoch: epoch.0, ..UnitRow::default() },
+                what.clone(),
+            );
+        }
+        !reports.is_empty()
+    }
+
+    fn search(&mut self, node: u64) -> &mut BlockSearch {
+        self.searches.get_mut(&node).unwrap()
+    }
+
+    fn nodes(&self) -> Vec<u64> {
+        self.searches.keys().copied().collect()
+    }
+
+    /// Lets each node send its share of one tick's packets, which take their time. False if none had anything to do.
+    pub(super) fn tick(&mut self) -> bool {
+        let share = self.tick_ms * RATE / 1_000 / self.searches.len() as u64;
+        let before = self.packets;
+        let now = Millis(self.now);
+        self.follow_time();
+
+        let mut has_reported = false;
+        for node in self.nodes() {
+            has_reported |= self.report(node, |search| search.take_restarts(now));
+            let limit = self.packets + share;
+            self.work_in_rows(node, false, limit);
+
+            let passes = share as usize / 512;
+            let mut steps = self.search(node).likely_steps(share as u32, passes);
+            if steps.is_empty() {
+                self.work_in_rows(node, true, limit);
+                let divisor = if self.packets < limit { 1 } else { 8 };
+                steps = self.search(node).other_steps(share as u32 / divisor, passes);
+            }
+            self.send_all(node, &steps);
+            has_reported |= self.report(node, BlockSearch::take_progress);
+        }
+
+        self.now += 1 + (self.packets - before) * 1_000 / RATE;
+        has_reported || self.packets > before
+    }
+
+    /// Runs until no sweep or survey is left.
+    pub(super) fn settle(&mut self) {
+        assert!((0..10_000).any(|_| !self.tick()), "the search does not end");
+    }
+
+    /// Runs all searches until `end`. The paced one reports only there, and beside the schedule's sweeps.
+    pub(super) fn run_until(&mut self, end: u64) {
+        while self.now < end {
+            while self.tick() && !self.has_outage {
+                self.send_paced();
+            }
+
+            let idle_end = end.min(self.rules.schedule.next_slot(Millis(self.now)).0);
+            while self.now < idle_end {
+                self.now += IDLE_TICK_MS;
+                self.send_paced();
+            }
+        }
+    }
+
+    fn send_paced(&mut self) {
+        self.follow_time();
+        for node in self.nodes() {
+            let steps = self.search(node).silent_steps();
+            self.send_all(node, &steps);
+        }
+    }
+
+    fn send_all(&mut self, node: u64, steps: &[BlockStep]) {
+        for step in steps {
+            if self.has_outage {
+                self.search(node).abandon(step);
+                continue;
+            }
+
+            let result = self.send(node, step);
+            self.search(node).finish(step, &result);
+            if self.report(node, BlockSearch::take_urgent) {
+                self.follow(&UnitId::new("any", block::range_around(step.order.subnet).into()));
+            }
+        }
+    }
+
+    /// The hosts of a range that answer a node, and whether each is a printer.
+    fn visible(&self, node: u64, subnet: Ipv4Addr) -> Vec<(Ipv4Addr, bool)> {
+        let hosts = self.hosts.range(subnet..=block::range_around(subnet).broadcast());
+        hosts
+            .filter(|(_, host)| host.admits.is_none_or(|only| only == node))
+            .map(|(ip, host)| (*ip, host.is_printer))
+            .collect()
+    }
+
+    fn send(&mut self, node: u64, step: &BlockStep) -> StepResult {
+        let subnet = step.order.subnet;
+        let before = self.packets;
+        let mut result = StepResult::default();
+
+        if let StepAction::FirstPass { hosts, ping } = step.order.action() {
+            self.first_pass(subnet, hosts.iter().copied(), ping);
+            result.signs.probed = hosts.len() as u16;
+            for (ip, is_printer) in
+                self.visible(node, subnet).into_iter().filter(|(ip, _)| hosts.contains(&ip.octets()[3]))
+            {
+                result.signs.icmp_hosts += 1;
+                if is_printer {
+                    result.answered.insert(ip.octets()[3]);
+                }
+            }
+        } else {
+            self.second_pass(node, subnet);
+        }
+
+        if step.kind == StepKind::Silent {
+            self.paced_packets += self.packets - before;
+        }
+        result
+    }
+
+    fn first_pass(&mut self, subnet: Ipv4Addr, hosts: impl Iterator<Item = u8>, ping: bool) {
+        let traffic = self.traffic.entry(subnet).or_default();
+        for host in hosts {
+            traffic.probed.insert(host);
+            traffic.packets += 1 + u64::from(ping);
+            self.packets += 1 + u64::from(ping);
+        }
+    }
+
+    fn second_pass(&mut self, node: u64, subnet: Ipv4Addr) {
+        let packets = if self.visible(node, subnet).is_empty() { 2 * 256 } else { 5 * 256 };
+        self.packets += packets;
+
+        let traffic = self.traffic.entry(subnet).or_default();
+        traffic.packets += packets;
+        if std::mem::take(&mut traffic.probed).len() == 256 {
+            traffic.completed.push((self.now, node));
+        }
+    }
+
+    /// Makes a node's passes and surveys in the ranges that have a row, until `limit` packets are sent.
+    fn work_in_rows(&mut self, node: u64, with_second_passes: bool, limit: u64) {
+        for row in self.range_rows.clone().values() {
+            if self.packets >= limit || self.has_outage {
+                return;
+            }
+
+            let nodes = self.searchers.of(row);
+            let turns = UnitTurns { row, nodes: &nodes };
+            let network = SurveyedNetwork {
+                has_printers: !self.found.is_empty(),
+                silent_every_ms: self.rules.silent_every_ms,
+            };
+            let survey = turns.range_survey(node, network);
+            if turns.sweeper() == node && progress::is_due(row, &self.rules.schedule, Millis(self.now)) {
+                self.sweep_row(node, row, with_second_passes);
+            } else if let Some(due) = survey.filter(|due| due.not_before.0 <= self.now) {
+                self.survey_row(node, row, due);
+            }
+        }
+    }
+
+    fn sweep_row(&mut self, node: u64, row: &UnitRow, with_second_pass: bool) {
+        let subnet = row.prefix.parse::<Ipv4Net>().unwrap().network();
+        let open = search_log::open_sweep(row).cloned();
+        let mut mark = open.unwrap_or_else(|| SweepMark { started_at_ms: self.now, ..SweepMark::default() });
+
+        if !mark.passes.is_some_and(|passes| passes.first_done) {
+            let sampled = OctetSet::decode(&mark.sampled);
+            self.first_pass(subnet, (0..=u8::MAX).filter(|host| !sampled.contains(*host)), false);
+        } else if with_second_pass {
+            self.second_pass(node, subnet);
+            mark.finished = true;
+        } else {
+            return;
+        }
+
+        self.read_printers(node, row, subnet);
+        let populated = !self.visible(node, subnet).is_empty();
+        mark.passes = Some(PassMark { first_done: true, populated, ..PassMark::default() });
+        self.mark(node, row, What::Sweep(mark));
+    }
+
+    fn survey_row(&mut self, node: u64, row: &UnitRow, due: DueSurvey) {
+        let subnet = row.prefix.parse::<Ipv4Net>().unwrap().network();
+        let has_gateway = self.visible(node, subnet).iter().any(|(ip, _)| ip.octets()[3] == 1);
+        let is_search = due.depth == SurveyDepth::Search || has_gateway;
+
+        if is_search {
+            self.first_pass(subnet, 0..=u8::MAX, false);
+            self.second_pass(node, subnet);
+            self.read_printers(node, row, subnet);
+        } else {
+            self.first_pass(subnet, [1, 254].into_iter(), true);
+        }
+        self.mark(
+            node,
+            row,
+            What::Survey(SurveyMark { round_ms: due.round_ms, is_search, ..SurveyMark::default() }),
+        );
+    }
+
+    fn read_printers(&mut self, node: u64, row: &UnitRow, subnet: Ipv4Addr) {
+        for (ip, is_printer) in self.visible(node, subnet) {
+            if is_printer && self.found.insert(ip) {
+                let reading = observed(0, &ip.to_string(), &format!("S{}", ip.to_bits()), "", 100);
+                self.record(node, Observation { unit: row.unit.clone(), epoch: row.epoch, ..reading });
+            }
+        }
+    }
+}
