@@ -23,6 +23,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // It also stores and serves the result of a learn job.
     let derives = "#[derive(serde::Serialize, serde::Deserialize, utoipa::ToSchema)]";
     builder = builder.message_attribute(".quire.upstream.v1.LearnResult", derives);
+    builder = builder.field_attribute(".quire.upstream.v1.LearnResult.proof", "#[serde(default)]");
+    for field in ["present_mono", "present_color"] {
+        let path = format!(".quire.upstream.v1.LearnResult.{field}");
+        builder = builder.field_attribute(path, r#"#[serde(skip_serializing_if = "Option::is_none")]"#);
+    }
 
     let grpc = std::env::var_os("CARGO_FEATURE_GRPC").is_some();
     builder = builder.build_client(grpc).build_server(grpc);

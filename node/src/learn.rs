@@ -67,12 +67,14 @@ impl LearnTarget {
         &self,
         cluster: &Cluster,
         panel: PanelMeters,
+        test_page: Option<String>,
     ) -> Result<LearnResult, SiteMessage> {
         let request = LearnRequest {
             envelope: None,
             device: self.device.clone(),
             mono: panel.mono,
             color: panel.color,
+            test_page,
         };
         let reply = cluster.learn_on(self.owner, request).await.map_err(|status| {
             tracing::warn!(node = %self.owner, %status, "a node did not finish learning a device's meters");

@@ -19,6 +19,7 @@ pub mod input;
 #[cfg(feature = "grpc")]
 pub mod job_cipher;
 pub mod job_type;
+pub mod learn;
 pub mod message;
 pub mod oid;
 pub mod origin;

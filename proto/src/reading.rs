@@ -101,6 +101,15 @@ impl From<ExtraCounter> for AlternativeValue {
     }
 }
 
+impl AlternativeValue {
+    /// Whether it is an extra counter of mono or colour pages, such as `color_tier_1`.
+    pub fn is_split_tier(&self) -> bool {
+        self.field
+            .strip_prefix(EXTRA_PREFIX)
+            .is_some_and(|name| name.contains("mono") || name.contains("color"))
+    }
+}
+
 /// Divides a reading's `others` into the values that were not chosen and the extra counters.
 pub fn split_extra_counters(others: Vec<AlternativeValue>) -> (Vec<AlternativeValue>, Vec<ExtraCounter>) {
     let mut alternatives = Vec::new();

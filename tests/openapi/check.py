@@ -363,6 +363,7 @@ def bill(admin):
     admin.call("POST /billing/changes", 200, {**typed, "kind": "meters", "large_twice": True})
     (effect,) = admin.call("POST /billing/adjustments", 200, {**typed, "mono": -5, "reason": "Test pages"})
     assert effect["after"]["total"] == effect["before"]["total"] - 5, effect
+    assert admin.call("POST /billing/corrections", 200, typed)["machines"] == []
     admin.call("POST /customers/{customer}/contract", 200, {"preview": True}, customer=customer)
     owner = next(line["customer"] for line in admin.call("GET /machines") if line.get("serial") == "TYPED")
     terms = {"currency": "EUR", "base_fee": "20", "mono": {"steps": [{"pages": 5, "price": "0.05"}, {"price": "0.02"}]}}

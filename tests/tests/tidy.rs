@@ -70,7 +70,7 @@ const ADMIN_CONSOLE_LAYERS: &[&[&str]] = &[&["console"], &["server"], &["cli", "
 /// Layers of `admin/src/billing`, lowest first, by file. A file imports only from lower layers.
 const BILLING_LAYERS: &[&[&str]] = &[
     // Values and rules.
-    &["money", "adjustments/rows", "machine/links", "machine/own_meters"],
+    &["money", "percent", "adjustments/rows", "machine/links", "machine/own_meters"],
     &["pages"],
     &["calendar", "typed_input"],
     &["machine/placement", "prices/terms"],
@@ -81,17 +81,17 @@ const BILLING_LAYERS: &[&[&str]] = &[
     &["ledger/days", "ledger/rows"],
     &["ledger/marks", "prices/rating"],
     &["machine/family", "typed_meters/opening", "usage"],
-    &["ledger/accounts", "ledger/sums", "prices/bill", "typed_meters"],
+    &["ledger/accounts", "ledger/sums", "prices/bill", "split/history", "split/review", "typed_meters"],
     // Machines.
     &["machine/notes", "machine/sources", "manual_devices", "unread"],
     &["merges"],
     &["machine/refresh"],
     // Reports.
-    &["machine/list", "report"],
+    &["machine/list", "missing_meters", "report"],
     &["feed", "prices/book"],
     &["checks", "effect", "statement"],
     // Changes, and final bills.
-    &["adjustments", "changes", "contracts", "month_end", "prices/plans"],
+    &["adjustments", "changes", "contracts", "month_end", "prices/plans", "split/correction"],
     &["bills", "prices/cost_centres"],
     &["schedule"],
 ];
@@ -430,6 +430,7 @@ const TABLE_WRITERS: &[(&str, &str)] = &[
     ("price_plans", "billing/prices/plans"),
     ("service_notes", "billing/machine/notes"),
     ("site_moves", "billing/contracts"),
+    ("split_reviews", "billing/split/review"),
     ("statements", "billing/statement"),
     ("typed_meters", "billing/typed_meters"),
 ];

@@ -15,6 +15,7 @@ use crate::billing::machine::refresh::refresh_in;
 use crate::billing::machine::{links, own_meters};
 use crate::billing::manual_devices::{NewManualDevice, put_manual_device};
 use crate::billing::pages::BillingMeters;
+use crate::billing::percent::ColorPercent;
 use crate::billing::typed_input::{TypedCounts, parse_count};
 use crate::billing::typed_meters::{
     MeteredDevice, NewTypedMeter, billed_site, find_metered_device, mark_arrival, metered_device, put_meter,
@@ -92,8 +93,8 @@ pub struct MachineChange {
     pub unclassified_as_mono: Option<bool>,
     /// The percentage of unclassified pages that is billed as colour; the rest is mono
     #[arg(long, value_name = "0..100")]
-    #[schema(maximum = 100)]
-    pub unclassified_color_percent: Option<u8>,
+    #[schema(value_type = Option<f64>, minimum = 0, maximum = 100)]
+    pub unclassified_color_percent: Option<ColorPercent>,
     /// Store a meter although it looks like a typo
     #[arg(long)]
     #[serde(default)]
@@ -357,9 +358,6 @@ impl ChangeWriter<'_> {
         let large_twice = self.change.large_twice;
         let unclassified_as_mono = self.change.unclassified_as_mono;
         let percent = self.change.unclassified_color_percent;
-        if percent > Some(100) {
-            return invalid("the colour percentage is a number from 0 to 100");
-        }
         if percent.is_some() && unclassified_as_mono == Some(true) {
             return invalid("leave the colour percentage out, or do not count everything as monochrome");
         }

@@ -1,7 +1,7 @@
 //! Checks of the open period: what a user should settle before it becomes final. Only managed devices are checked.
 //!
 //! Findings are computed on request. Only a user's acceptance is stored. It lasts until the period is final, except
-//! that an acceptance about large pages is permanent.
+//! that one about large pages or changed meters is permanent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,29 +9,23 @@ use jiff::civil::Date;
 use quire_proto::id::Millis;
 use quire_web::grouped;
 use serde::{Deserialize, Serialize};
-use sqlx::{AnyConnection, AssertSqlSafe};
+use sqlx::AnyConnection;
 use utoipa::ToSchema;
 
-use crate::billing::calendar::{SiteBilling, SitePeriod, site_billing};
-use crate::billing::ledger::rows::REPLACEMENT_MS;
+use crate::billing::calendar::SitePeriod;
 use crate::billing::machine::placement::GapPayer;
+use crate::billing::missing_meters::{MissingRow, missing_rows};
 use crate::billing::prices::book::PriceBook;
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
+use crate::billing::split::review::{self, DeviceSplit};
 use crate::billing::typed_input::is_unusual;
 use crate::billing::typed_meters::{is_manual, lock_billed_site, metered_device};
 use crate::billing::unread::{self, OpenPlacement};
 use crate::billing::usage::{UsageLine, device_title};
-use crate::database::{self, AdminStoreError, fold_case, strip_nul, uint};
+use crate::database::{AdminStoreError, fold_case, strip_nul, uint};
 use crate::jobs::site_status;
-use crate::list::SUMMARY_ROWS;
-use crate::model::period::{self, DAY_MS, TYPED_LISTING_MS};
-use crate::model::{ActionError, SiteKey, format_time, tally, units};
-use crate::store::AdminStore;
-
-/// A meter is missing if the last reading is older than this at the period's end, or now if that is earlier.
-const MAX_READING_AGE_MS: u64 = 3 * DAY_MS;
-/// The same for a typed meter.
-const MAX_TYPED_AGE_MS: u64 = 10 * DAY_MS;
+use crate::model::{ActionError, SiteKey, period, tally, units};
+use crate::store::{AdminStore, tallies};
 
 /// What a check found.
 #[derive(
@@ -55,10 +49,14 @@ pub enum CheckKind {
     Large,
     /// The customer has prices, but none for some of its pages.
     Unpriced,
+    /// Its mono and colour meters are learned, and may be swapped.
+    Unproven,
+    /// Its mono and colour meters were exchanged or learned again, so earlier pages may be wrong.
+    Relearned,
 }
 
 impl CheckKind {
-    pub const ALL: [CheckKind; 8] = [
+    pub const ALL: [CheckKind; 10] = [
         Self::Missing,
         Self::Reset,
         Self::Jump,
@@ -67,10 +65,23 @@ impl CheckKind {
         Self::Removed,
         Self::Large,
         Self::Unpriced,
+        Self::Unproven,
+        Self::Relearned,
     ];
 
     pub fn word(self) -> &'static str {
-        ["missing", "reset", "jump", "duplicate", "unread", "removed", "large", "unpriced"][self as usize]
+        [
+            "missing",
+            "reset",
+            "jump",
+            "duplicate",
+            "unread",
+            "removed",
+            "large",
+            "unpriced",
+            "unproven",
+            "relearned",
+        ][self as usize]
     }
 
     pub fn label(self) -> &'static str {
@@ -83,6 +94,8 @@ impl CheckKind {
             "Used after removal",
             "A3 count unknown",
             "Pages without a price",
+            "Unproven meters",
+            "Meters changed",
         ][self as usize]
     }
 }
@@ -164,158 +177,12 @@ pub struct CheckAcceptance {
     pub payer: Option<GapPayer>,
 }
 
-/// The managed devices that lack a meter for their next bill.
-#[derive(Clone, Debug, Default, Serialize, ToSchema)]
-pub struct MissingMeters {
-    /// How many there are.
-    pub count: u64,
-    /// The first few.
-    pub first: Vec<MissingMeter>,
-}
-
-/// A device that lacks a meter.
-#[serde_with::skip_serializing_none]
-#[derive(Clone, Debug, Serialize, ToSchema)]
-pub struct MissingMeter {
-    pub site: String,
-    pub id: String,
-    /// Make and model.
-    pub title: String,
-    pub serial: Option<String>,
-    /// Of its latest meter, read or typed.
-    #[schema(format = DateTime)]
-    pub last_at: Option<String>,
-}
-
-#[derive(sqlx::FromRow)]
-struct MissingRow {
-    site: SiteKey,
-    id: String,
-    vendor: Option<String>,
-    model: Option<String>,
-    serial: Option<String>,
-    equipment_id: Option<String>,
-    read_ms: i64,
-    typed_ms: Option<i64>,
-    found: i64,
-}
-
-impl MissingRow {
-    fn title(&self) -> String {
-        device_title(self.vendor.as_deref(), self.model.as_deref(), self.serial.as_ref().unwrap_or(&self.id))
-    }
-
-    fn last_ms(&self) -> Option<i64> {
-        let last_ms = self.read_ms.max(self.typed_ms.unwrap_or(0));
-        (last_ms > 0).then_some(last_ms)
-    }
-}
-
-/// The devices with a missing meter. It continues a `WITH` clause whose table `p` has each site with the beginning of its
-/// period and its cut-off time.
-///
-/// `$1` is the maximum age of a reading, `$2` that of a typed meter, `$3` the present time, and `$4` 1 to include accepted findings.
-/// `$5` is [`REPLACEMENT_MS`], `$6` [`TYPED_LISTING_MS`], and `$7` the limit. `SILENT` is replaced by the condition that a device has
-/// not been heard for `$1`.
-const MISSING_SQL: &str = "unread AS (
-         SELECT l.site, l.id, l.metered_at_ms AS read_ms, p.cutoff FROM p JOIN device_list l ON l.site = p.site
-         WHERE SILENT AND l.managed = 1 AND l.metered_at_ms < p.cutoff - $1
-             AND (l.expired_at_ms = 0 OR l.expired_at_ms > p.from_ms
-                 OR l.expired_at_ms > p.from_ms - $5
-                     AND EXISTS (SELECT 1 FROM devices d WHERE d.site = l.site AND d.id = l.id AND d.replaced_at_ms = l.expired_at_ms)
-                 OR EXISTS (SELECT 1 FROM bill_prices b WHERE b.until_ms = p.from_ms AND b.site = l.site AND b.device = l.id)
-                 OR EXISTS (SELECT 1 FROM typed_meters y WHERE y.site = l.site AND y.device = l.id AND y.at_ms > p.from_ms - $6))
-         UNION ALL SELECT m.site, m.id, 0, p.cutoff FROM p JOIN manual_devices m ON m.site = p.site
-         LEFT JOIN equipment e ON e.site = m.site AND e.device = m.id
-         WHERE m.retired_at_ms = 0 AND coalesce(e.managed, 1) = 1),
-     missing AS (
-         SELECT u.site, u.id, u.read_ms FROM unread u
-         WHERE NOT EXISTS (SELECT 1 FROM typed_meters t WHERE t.site = u.site AND t.device = u.id
-                               AND t.at_ms BETWEEN u.cutoff - $2 AND u.cutoff)
-             AND NOT EXISTS (SELECT 1 FROM machine_sources m WHERE m.site = u.site AND m.device = u.id AND m.role <> 0)
-             AND NOT EXISTS (SELECT 1 FROM accepted_checks a WHERE a.site = u.site AND a.device = u.id
-                                 AND a.kind = 'missing' AND $4 = 0))
-     SELECT x.site, x.id, d.vendor, coalesce(d.model, m.model) AS model, coalesce(d.serial, m.serial) AS serial,
-            e.equipment_id, x.read_ms, (SELECT count(*) FROM missing) AS found,
-            (SELECT max(t.at_ms) FROM typed_meters t WHERE t.site = x.site AND t.device = x.id) AS typed_ms
-     FROM (SELECT * FROM missing ORDER BY site, id LIMIT $7) x
-     LEFT JOIN devices d ON d.site = x.site AND d.id = x.id
-     LEFT JOIN manual_devices m ON m.site = x.site AND m.id = x.id
-     LEFT JOIN equipment e ON e.site = x.site AND e.device = x.id ORDER BY x.site, x.id";
-
 /// Serial numbers of different managed machines at more than one site.
 const SHARED_SERIALS_SQL: &str = "SELECT x.serial FROM (
         SELECT site, id, serial FROM device_list WHERE managed = 1 AND expired_at_ms = 0 AND serial IS NOT NULL
         UNION ALL SELECT site, id, folded FROM manual_devices WHERE retired_at_ms = 0) x
      JOIN machine_sources m ON m.site = x.site AND m.device = x.id AND m.role = 0
      JOIN sites s ON s.key = x.site WHERE s.revoked_at_ms IS NULL GROUP BY x.serial HAVING min(x.site) < max(x.site)";
-
-/// The devices that lack a meter for their next bill, except those for which a user has accepted that.
-pub async fn meters_missing(store: &AdminStore, now: Millis) -> Result<MissingMeters, AdminStoreError> {
-    let sites = site_billing(store, &mut *store.read.acquire().await?, None).await?;
-    let sites: Vec<SitePeriod> = sites.iter().filter_map(SiteBilling::open_period).collect();
-    let rows = missing_rows(store, &sites, now, false, SUMMARY_ROWS.into()).await?;
-
-    let site_name =
-        |key: SiteKey| sites.iter().find(|open| open.site.key == key).map(|open| open.site.name.clone());
-    let meter = |row: &MissingRow| MissingMeter {
-        site: site_name(row.site).unwrap_or_default(),
-        id: row.id.clone(),
-        title: row.title(),
-        serial: row.serial.clone(),
-        last_at: row.last_ms().map(format_time),
-    };
-    Ok(MissingMeters {
-        count: rows.first().map_or(0, |row| uint(row.found)),
-        first: rows.iter().map(meter).collect(),
-    })
-}
-
-/// The ids of the devices that [`meters_missing`] counts, in the given open periods, by site key.
-pub async fn devices_without_meter(
-    store: &AdminStore,
-    sites: &[SitePeriod],
-    now: Millis,
-) -> Result<BTreeMap<SiteKey, Vec<String>>, AdminStoreError> {
-    let mut by_site = BTreeMap::<SiteKey, Vec<String>>::new();
-    for row in missing_rows(store, sites, now, false, i64::MAX).await? {
-        by_site.entry(row.site).or_default().push(row.id);
-    }
-    Ok(by_site)
-}
-
-async fn missing_rows(
-    store: &AdminStore,
-    sites: &[SitePeriod],
-    now: Millis,
-    with_accepted: bool,
-    limit: i64,
-) -> Result<Vec<MissingRow>, AdminStoreError> {
-    let active = sites.iter().filter(|open| open.site.revoked_at_ms.is_none());
-    let values: Vec<String> = active
-        .map(|open| format!("({}, {}, {})", open.site.key, open.period.from.0, open.period.to.min(now).0))
-        .collect();
-    if values.is_empty() {
-        return Ok(Vec::new());
-    }
-
-    let missing = MISSING_SQL.replace("SILENT", &store.kind.heard_before_sql("l", "$3 - $1"));
-    let sql = format!("WITH p (site, from_ms, cutoff) AS (VALUES {}), {missing}", values.join(", "));
-
-    // The statement's text contains the present time, so caching it is useless.
-    let mut query = sqlx::query_as(AssertSqlSafe(sql)).persistent(false);
-    for number in [
-        MAX_READING_AGE_MS,
-        MAX_TYPED_AGE_MS,
-        now.0,
-        u64::from(with_accepted),
-        REPLACEMENT_MS,
-        TYPED_LISTING_MS,
-    ] {
-        query = query.bind(database::int(number)?);
-    }
-    Ok(query.bind(limit).fetch_all(&store.read).await?)
-}
 
 /// The user who accepted each finding, by site, device and kind.
 async fn load_acceptances(
@@ -496,6 +363,11 @@ async fn usage_findings(
     let duplicates = site_duplicates(store, report).await?;
     let prices = PriceBook::load(report).await?;
 
+    let mut splits = BTreeMap::new();
+    for open in &report.sites {
+        splits.insert(open.site.key, review::load(&mut *report.store.reader().await?, open.site.key).await?);
+    }
+
     let mut findings = Vec::<BillingFinding>::new();
     let check_line = |line: UsageLine| {
         if !line.managed && !line.is_removed {
@@ -515,7 +387,8 @@ async fn usage_findings(
             let mut of_device = findings.iter().rev().take_while(|finding| finding.device == line.id);
             of_device.any(|finding| finding.kind == kind && finding.site == line.key)
         };
-        let of_machine = machine_findings(&line).chain(price_finding);
+        let split = splits.get(&line.key).and_then(|devices| devices.get(&line.id));
+        let of_machine = machine_findings(&line, split).chain(price_finding);
         let of_machine: Vec<_> = of_machine.filter(|(kind, _)| !is_known(*kind)).collect();
 
         for (kind, what) in counter_finding(&line).into_iter().chain(duplicate).chain(of_machine) {
@@ -558,7 +431,11 @@ pub async fn accept_check(store: &AdminStore, acceptance: &CheckAcceptance) -> R
 
     let delete = sqlx::query("DELETE FROM accepted_checks WHERE site = $1 AND device = $2 AND kind = $3");
     delete.bind(device.site.key).bind(&device.id).bind(kind).execute(&mut *tx).await?;
-    if !acceptance.undo {
+    if acceptance.kind == CheckKind::Relearned {
+        let (latest, _) = tallies::neighbours(&mut tx, device.site.key, &device.id, i64::MAX).await?;
+        let state = latest.and_then(|tally| tally.split).filter(|_| !acceptance.undo).unwrap_or_default();
+        review::settle(&mut tx, device.site.key, &device.id, state.relearned_ms).await?;
+    } else if !acceptance.undo {
         let insert = sqlx::query(
             "INSERT INTO accepted_checks (site, device, kind, accepted_by) VALUES ($1, $2, $3, $4)",
         );
@@ -592,8 +469,11 @@ struct BillingFinding {
     remedy: Option<PriceRemedy>,
 }
 
-/// The findings that concern a line's machine as a whole: withheld pages, and an unknown count of large pages.
-fn machine_findings(line: &UsageLine) -> impl Iterator<Item = (CheckKind, String)> {
+/// The findings that concern a line's machine as a whole: withheld pages, an unknown count of large pages, and its split.
+fn machine_findings(
+    line: &UsageLine,
+    split: Option<&DeviceSplit>,
+) -> impl Iterator<Item = (CheckKind, String)> {
     let withheld = line.basis.withheld.filter(|_| line.managed).map(|withheld| {
         let day = period::long_day(Millis(withheld.at_ms), &line.zone);
         let pages = grouped(&withheld.pages);
@@ -612,7 +492,11 @@ fn machine_findings(line: &UsageLine) -> impl Iterator<Item = (CheckKind, String
         (CheckKind::Large, what)
     });
 
-    withheld.into_iter().chain(large)
+    let split = split.filter(|_| line.managed);
+    let unproven = split.and_then(|split| Some((CheckKind::Unproven, split.unproven_finding(line)?)));
+    let relearned = split.and_then(|split| Some((CheckKind::Relearned, split.relearned_finding(line)?)));
+
+    [withheld, large, unproven, relearned].into_iter().flatten()
 }
 
 /// The pages of a line that have no price although its customer has plans, and the remedy.
@@ -644,9 +528,7 @@ async fn skip_known_meters(store: &AdminStore, findings: &mut [BillingFinding]) 
         let tallies = BTreeMap::from_iter(tallies);
 
         for finding in of_site {
-            let values =
-                tallies.get(&finding.device).map(|stored| tally::main_values(&tally::decode(stored)));
-            if let Some([_, Some(_), Some(_)]) = values {
+            if tallies.get(&finding.device).is_some_and(|stored| tally::has_split(&tally::decode(stored))) {
                 finding.remedy = Some(PriceRemedy::Divide);
             }
         }

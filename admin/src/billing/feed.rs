@@ -111,8 +111,10 @@ fn meter_breaks(line: &UsageLine) -> u32 {
     let unclassified =
         |meter: &CounterSnapshot| UsedCounters::from(meter.counters.clone()).unclassified.unwrap_or(0).max(0);
     let unclassified_fell = unclassified(&line.end) < unclassified(&line.start);
+    let has_new_split = line.start.counters.color.is_some()
+        && line.basis.start_split.since_ms != line.basis.end_split.since_ms;
 
-    line.resets.max(u32::from(total_differs || unclassified_fell))
+    line.resets.max(u32::from(total_differs || unclassified_fell || has_new_split))
 }
 
 /// A stay, with the customer's billing meters at both of its ends.

@@ -8,7 +8,8 @@
 //! - `prices/`: price plans, and what the lines of a bill cost, in the exact amounts of `money`.
 //! - `typed_*`, `manual_devices`: meters that users type in, and devices that no site reports. `merges` moves them when devices merge.
 //! - `changes`, `adjustments`: what users record about a machine. `effect` previews any change.
-//! - `checks`, `unread`, `month_end`: what users review before and after a period becomes final.
+//! - `split/`: mono and colour meters that are unproven or were wrong, and the correction of their pages.
+//! - `checks`, `missing_meters`, `unread`, `month_end`: what users review before and after a period becomes final.
 //!
 //! Invariant: the months of a year add up to the year. Each reading is stored with its tally, computed by
 //! the site's own rules (`quire_coordinator::metering::meters`). Usage is the difference between the tallies
@@ -30,14 +31,17 @@ pub(crate) mod ledger;
 pub mod machine;
 pub mod manual_devices;
 pub(crate) mod merges;
+pub mod missing_meters;
 pub mod money;
 pub mod month_end;
 pub mod pages;
+pub mod percent;
 pub mod prices;
 #[cfg(test)]
 mod record_tests;
 pub mod report;
 pub mod schedule;
+pub mod split;
 pub mod statement;
 
 mod typed_input;

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::billing::money::Money;
+use crate::billing::percent::ColorPercent;
 use crate::model::units;
 
 /// The pages of a period. Total, mono and colour are negative where a credit exceeds them.
@@ -132,23 +133,28 @@ pub struct BillingMeters {
     pub unclassified_as_mono: bool,
     /// This percentage of the unclassified pages is billed as colour, and the rest as mono.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub unclassified_color_percent: Option<u8>,
+    #[schema(value_type = Option<f64>)]
+    pub unclassified_color_percent: Option<ColorPercent>,
 }
 
 impl From<i64> for BillingMeters {
-    /// The two lowest bits are the flags. Those above hold the percentage plus one, or 0 without one.
+    /// The two lowest bits are the flags. The next eight hold the whole percentage plus one, or 0 without one, and those
+    /// above its hundredths.
     fn from(stored: i64) -> Self {
+        let whole = ((stored >> 2) & 0xff) - 1;
         BillingMeters {
             large_twice: stored & 1 != 0,
             unclassified_as_mono: stored & 2 != 0,
-            unclassified_color_percent: u8::try_from((stored >> 2) - 1).ok(),
+            unclassified_color_percent: u16::try_from(whole * 100 + (stored >> 10)).ok().map(ColorPercent),
         }
     }
 }
 
 impl BillingMeters {
     pub(super) fn stored(self) -> i64 {
-        let percent = self.unclassified_color_percent.map_or(0, |percent| i64::from(percent) + 1);
+        let percent = self.unclassified_color_percent.map_or(0, |ColorPercent(hundredths)| {
+            i64::from(hundredths / 100 + 1 + ((hundredths % 100) << 8))
+        });
         i64::from(self.large_twice) + 2 * i64::from(self.unclassified_as_mono) + 4 * percent
     }
 
@@ -170,7 +176,7 @@ impl BillingMeters {
 
     pub fn describe(self) -> String {
         let rest = match self.unclassified_color_percent {
-            Some(percent) => format!(", unclassified pages estimated as {percent} % colour"),
+            Some(percent) => format!(", unclassified pages estimated as {percent} colour"),
             None if self.unclassified_as_mono => ", unclassified pages as mono".to_owned(),
             None => String::new(),
         };
@@ -209,7 +215,7 @@ impl BillingMeters {
 
     /// What unclassified pages add to total, mono and colour. A fraction of a page is mono.
     fn divide(self, pages: i64) -> [i64; 3] {
-        let color = pages.saturating_mul(self.unclassified_color_percent.unwrap_or(0).into()) / 100;
+        let color = self.unclassified_color_percent.unwrap_or_default().of(pages);
         [0, pages - color, color]
     }
 }
@@ -229,17 +235,20 @@ mod tests {
 
     #[test]
     fn color_percentage_divides_unclassified_pages_and_takes_back_those_classified_later() {
-        let meters =
-            |percent| BillingMeters { unclassified_color_percent: Some(percent), ..BillingMeters::default() };
-        for percent in [0, 25, 100] {
+        let meters = |percent| BillingMeters {
+            unclassified_color_percent: Some(ColorPercent(percent)),
+            ..BillingMeters::default()
+        };
+        for percent in [0, 1, 2_146, 9_999, 10_000] {
             assert_eq!(BillingMeters::from(meters(percent).stored()), meters(percent));
         }
-        assert_eq!(meters(25).with(None, Some(false)), BillingMeters::default());
+        assert_eq!(BillingMeters::from(104), meters(2_500), "as release 0.7.0 stored it");
+        assert_eq!(meters(2_500).with(None, Some(false)), BillingMeters::default());
 
         let added = |mono, unit: Option<&str>, before| {
             let counters =
                 Counters { total: Some(103), mono, unit: unit.map(str::to_owned), ..Counters::default() };
-            meters(25).extra_pages(&counters.into(), before).classified
+            meters(2_500).extra_pages(&counters.into(), before).classified
         };
         assert_eq!(added(None, None, 0), [0, 78, 25]);
         assert_eq!(added(Some(206), None, 103), [0, -78, -25]);

@@ -49,6 +49,7 @@ const RULES: &[(&str, [Rule; 3])] = &[
     ("price_plans", [LookedUp, LookedUp, PerCustomer]),
     ("reading_series", [Follows, Stays, Hidden]),
     ("service_notes", [Follows, LookedUp, PerCustomer]),
+    ("split_reviews", [Stays, Stays, WithSite]),
     ("statements", [Stays, Stays, PerCustomer]),
     ("supplies", [Derived, Stays, WithSite]),
     ("supply_histories", [Derived, Stays, WithSite]),

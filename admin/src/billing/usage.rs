@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use jiff::civil::Date;
 use quire_proto::id::Millis;
 use quire_proto::reading::Counters;
-use quire_proto::store::Tally;
+use quire_proto::store::{SplitState, Tally};
 use serde::{Deserialize, Serialize};
 
 use crate::billing::calendar::SitePeriod;
@@ -173,6 +173,10 @@ pub struct LineBasis {
     pub(crate) span: Period,
     /// What total, mono and colour had counted at its start.
     pub(crate) start_usage: [i64; 3],
+    pub(crate) start_split: SplitState,
+    pub(crate) end_split: SplitState,
+    /// Its device has been on a final bill. Known only in the first open period.
+    pub(crate) was_billed: bool,
     pub(crate) extra: ExtraPages,
     /// Large pages count twice by the customer's setting, and the machine does not say whether it does that itself.
     pub(crate) may_count_large_twice: bool,
@@ -306,6 +310,9 @@ impl UsageLine {
                 part,
                 span: entry.span,
                 start_usage: tally::main_usage(&start),
+                start_split: start.split.unwrap_or_default(),
+                end_split: end.split.unwrap_or_default(),
+                was_billed: entry.timing.was_billed,
                 extra,
                 may_count_large_twice: extra.large[0] > 0
                     && is_twice.is_none()

@@ -32,6 +32,9 @@ pub(super) fn between(before: &DeviceSample, after: &DeviceSample) -> Vec<Device
     if tally::resets(&before.tally, &after.tally) > 0 {
         add("counter-reset", "A counter was reset".to_owned());
     }
+    if before.tally.split.unwrap_or_default().since_ms < after.tally.split.unwrap_or_default().since_ms {
+        add("changed", "Monochrome and colour are read from new counters".to_owned());
+    }
 
     let words = |condition: &Condition| condition.word().replace('-', " ");
     for condition in new.conditions.iter().filter(|condition| !old.conditions.contains(condition)) {

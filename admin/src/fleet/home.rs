@@ -7,7 +7,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::alerts::{AlertsToDo, alerts_to_do};
-use crate::billing::checks::{MissingMeters, meters_missing};
+use crate::billing::missing_meters::{MissingMeters, meters_missing};
 use crate::billing::month_end::{UndeliveredBill, undelivered_bills};
 use crate::list::{ManagedFilter, SUMMARY_ROWS};
 use crate::model::{ActionError, DeviceLine, SiteLine};

@@ -34,7 +34,8 @@ pub enum JobKind {
     /// Upload a profile, begin its trial on the node that reads the device, and read the device.
     Trial { source: String, device: String },
     /// Find the objects that give the meters on a device's panel, and write a profile for them.
-    Learn { device: String, mono: u64, color: u64 },
+    /// `test_page` is the profile that gave these meters before the user printed a colour page.
+    Learn { device: String, mono: u64, color: u64, test_page: Option<String> },
     /// Stop the trial of the profile with this name.
     StopTrial(String),
     /// Remove the uploaded profile with this name.
@@ -154,6 +155,10 @@ pub enum IdentityAction {
     },
 }
 
+/// The stored mono, colour and test page of a `learn` job.
+#[derive(Deserialize)]
+struct LearnOptions(u64, u64, #[serde(default)] Option<String>);
+
 impl JobKind {
     /// The name in listings and in the API.
     pub fn word(&self) -> &'static str {
@@ -212,6 +217,9 @@ impl JobKind {
             JobKind::Device(edit) => serde_json::to_string(edit).ok(),
             JobKind::Identity(action) => serde_json::to_string(action).ok(),
             JobKind::Trial { device, .. } => serde_json::to_string(device).ok(),
+            JobKind::Learn { mono, color, test_page: Some(source), .. } => {
+                serde_json::to_string(&(mono, color, source)).ok()
+            }
             JobKind::Learn { mono, color, .. } => serde_json::to_string(&(mono, color)).ok(),
             _ => None,
         }
@@ -241,8 +249,8 @@ impl JobKind {
                 Some(JobKind::Trial { source: argument, device: serde_json::from_str(options).ok()? })
             }
             (JobType::Learn, Some(options)) => {
-                let (mono, color) = serde_json::from_str(options).ok()?;
-                Some(JobKind::Learn { device: argument, mono, color })
+                let LearnOptions(mono, color, test_page) = serde_json::from_str(options).ok()?;
+                Some(JobKind::Learn { device: argument, mono, color, test_page })
             }
             (JobType::Address, _) => Some(JobKind::Address(argument)),
             (JobType::Update, _) => {
@@ -279,7 +287,9 @@ impl JobKind {
             JobKind::Settings(update) => job::What::SettingsToml(update.text),
             JobKind::Script(source) => job::What::ScriptSource(source),
             JobKind::Trial { source, device } => job::What::Trial(TrialJob { device, source }),
-            JobKind::Learn { device, mono, color } => job::What::Learn(LearnJob { device, mono, color }),
+            JobKind::Learn { device, mono, color, test_page } => {
+                job::What::Learn(LearnJob { device, mono, color, test_page })
+            }
             JobKind::Address(url) => job::What::Address(url),
             JobKind::Update(version) => job::What::Update(UpdateJob {
                 cancel: version.is_none(),

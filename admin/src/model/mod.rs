@@ -21,6 +21,7 @@ pub(crate) mod reading_id;
 mod restored_count;
 pub(crate) mod serial;
 pub mod site;
+mod split_state;
 mod state;
 pub(crate) mod supply_level;
 pub(crate) mod tally;

@@ -10,7 +10,7 @@ use quire_proto::reading::{Counters, LARGE_ONCE, LARGE_TWICE, Reading};
 use quire_proto::store::{Meter, Meters, Stand, Tally};
 
 use crate::model::units::{self, UsageByUnit};
-use crate::model::{period, restored_count};
+use crate::model::{period, restored_count, split_state};
 
 /// `Stand::counter` of the total.
 pub(crate) const TOTAL: u32 = 0;
@@ -44,7 +44,7 @@ pub(crate) fn decode(stored: &[u8]) -> Tally {
 /// the reading before.
 pub(crate) fn advance(meters: &mut Vec<Meter>, last: &Tally, reading: &Reading, at_ms: u64) -> Tally {
     restored_count::skip_restored(meters, last, reading, at_ms);
-    meters::advance(meters, reading, at_ms);
+    let events = meters::advance(meters, reading, at_ms);
 
     let fields = meters::fields(&Counters::default());
     let large_unit = large_page_unit(last, reading);
@@ -60,7 +60,8 @@ pub(crate) fn advance(meters: &mut Vec<Meter>, last: &Tally, reading: &Reading, 
             unit: large_unit.filter(|_| counter == LARGE).unwrap_or(&confirmed.unit).to_owned(),
         })
     };
-    let mut tally = Tally { at_ms, stands: meters.iter().filter_map(to_stand).collect() };
+    let mut tally = Tally { at_ms, stands: meters.iter().filter_map(to_stand).collect(), split: None };
+    tally.split = split_state::advance(&tally, last, reading, meters, &events);
 
     units::book(&mut tally, last);
     units::book_mono(&mut tally, last, reading);
@@ -97,6 +98,11 @@ pub(crate) fn main_values(tally: &Tally) -> [Option<u64>; 3] {
     [0, 1, 2].map(|counter| Some(stand_of(tally, counter)?.value))
 }
 
+/// Whether it has both mono and colour.
+pub(crate) fn has_split(tally: &Tally) -> bool {
+    matches!(main_values(tally), [_, Some(_), Some(_)])
+}
+
 /// The usage of the total, mono and colour counters.
 pub(crate) fn main_usage(tally: &Tally) -> [i64; 3] {
     [0, 1, 2].map(|counter| stand_of(tally, counter).map_or(0, |stand| units::signed(stand.used)))
@@ -110,7 +116,7 @@ pub(crate) fn shown(reading: &Reading, at_ms: u64) -> Tally {
 /// The tally of a late reading, between the tallies before and after it. It counts forward from `before` or, if the
 /// counter was reset since, back from `after`.
 pub(crate) fn interpolate(before: &Tally, reading: &Reading, at_ms: u64, after: &Tally) -> Tally {
-    let mut tally = shown(reading, at_ms);
+    let mut tally = Tally { split: before.split, ..shown(reading, at_ms) };
     for stand in &mut tally.stands {
         // If only one neighbour has the counter, it serves as both.
         let (before, after) = match (stand_of(before, stand.counter), stand_of(after, stand.counter)) {
@@ -350,7 +356,7 @@ mod tests {
     fn billed_page_counts_are_divided_among_devices_without_loss() {
         let tally = |used: [u64; 2]| {
             let stand = |(counter, used)| Stand { counter, used, ..Stand::default() };
-            Tally { at_ms: HOUR, stands: (0..).zip(used).map(stand).collect() }
+            Tally { at_ms: HOUR, stands: (0..).zip(used).map(stand).collect(), split: None }
         };
         let uses = |tally: &Tally| -> Vec<u64> { tally.stands.iter().map(|stand| stand.used).collect() };
         let mut billed = tally([100, 9]);

@@ -2,10 +2,9 @@
 
 mod pages;
 
-use quire_admin::billing::checks::{
-    CheckAcceptance, CheckKind, accept_check, billing_checks, meters_missing,
-};
+use quire_admin::billing::checks::{CheckAcceptance, CheckKind, accept_check, billing_checks};
 use quire_admin::billing::manual_devices::{NewManualDevice, add_manual_device, remove_manual_device};
+use quire_admin::billing::missing_meters::meters_missing;
 use quire_admin::billing::report::{UsagePeriod, UsageQuery, usage_report};
 use quire_admin::billing::schedule::{PeriodLength, ScheduleChange, set_billing_schedule};
 use quire_admin::billing::typed_meters::{NewTypedMeter, remove_typed_meter, type_meter};

@@ -7,6 +7,7 @@ mod migration;
 mod notes;
 mod opening;
 mod prices;
+mod splits;
 mod unpriced;
 
 use quire_admin::billing::adjustments::{NewAdjustment, adjust};

@@ -197,22 +197,34 @@ async fn learned_profile_is_shown_as_text_and_tried_only_on_its_device() {
     let search = next_job(&mut link).await;
     assert_eq!(
         search.what,
-        Some(job::What::Learn(LearnJob { device: "d1".into(), mono: 48_210, color: 1_300 }))
+        Some(job::What::Learn(LearnJob { device: "d1".into(), mono: 48_210, color: 1_300, test_page: None }))
     );
 
-    let learned = LearnResult { device: "d1".into(), source: "// <b>".into(), ..LearnResult::default() };
+    let learned = LearnResult {
+        device: "d1".into(),
+        model: "C <b>".into(),
+        source: "// <b>".into(),
+        proof: "none".into(),
+        present_mono: Some(7),
+        present_color: Some(3),
+        ..LearnResult::default()
+    };
     let result =
         JobResult { id: search.id.clone(), ok: true, learned: Some(learned), ..JobResult::default() };
     link.send(5, from_site::What::JobResult(result)).await;
     wait_for_job(&admin.store, &search.id, std::time::Duration::from_secs(60)).await.unwrap();
 
     let form = format!("job={}", search.id);
-    assert_has(&client.send(&format!("GET {path}?{form}"), "").await.text, &["// &#60;b&#62;"]);
+    assert_has(
+        &client.send(&format!("GET {path}?{form}"), "").await.text,
+        &["C &#60;b&#62;", "Nothing confirms", "7 monochrome and 3 colour"],
+    );
     assert_has(&client.send("GET /jobs", "").await.text, &[&format!("{path}?{form}")]);
 
     let other = format!("{SITE}/devices/d2/learn/trial");
     assert_has(&post_form(&client, &other, &form).await, &["no result for this printer"]);
-    post_form(&client, &format!("{path}/trial"), &form).await;
+    assert_has(&post_form(&client, &format!("{path}/trial"), &form).await, &["Nothing was changed"]);
+    post_form(&client, &format!("{path}/trial"), &format!("{form}&replace=true")).await;
     let trial = TrialJob { device: "d1".into(), source: "// <b>".into() };
     assert_eq!(next_job(&mut link).await.what, Some(job::What::Trial(trial)));
     admin.stop().await;

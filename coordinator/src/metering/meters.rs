@@ -18,10 +18,12 @@
 //! - `before`: the previous state, while the epoch is tentative;
 //! - `unsure` and `unsure_ms`: the size and duration of a jump that awaits proof;
 //! - `elsewhere`: the state under the previous source, in case that returns;
+//! - `unsplit`: the pages of a total that mono and colour have yet to count (`split`);
 //! - `ended`: the total began an epoch while this counter was not reported.
 
 mod confirmation;
 mod counters;
+mod split;
 mod thinning;
 mod usual_source;
 mod wraps;
@@ -31,16 +33,19 @@ use quire_proto::reading::{CounterField, Counters, Reading};
 use quire_proto::store::{EventRow, Meter};
 
 use confirmation::{confirm_epochs, prove_jumps};
-pub(crate) use counters::metered_samples;
+use counters::metered_samples;
 pub use counters::{COUNTER_COUNT, fields, fields_mut};
-pub(crate) use thinning::advance_and_detect_turn;
+use split::SplitAdvance;
+pub use split::{SOURCE_EVENT, SWAP_EVENT};
+use thinning::advance_and_detect_turn;
 pub use thinning::is_redundant;
-pub(crate) use usual_source::{OutrankedValue, finish_replaced_sources};
+pub(crate) use usual_source::OutrankedValue;
+use usual_source::finish_replaced_sources;
 pub use usual_source::{defer_lower_counters, omit_substitute_counters};
-pub(crate) use wraps::apply_wraps;
+use wraps::apply_wraps;
 
 use crate::metering::jump_limit::{self, WEEK_MS, max_increase};
-use crate::version::{VERSION_10, VERSION_12};
+use crate::version::{VERSION_10, VERSION_12, VERSION_15};
 
 /// Where a Counter32 starts over (RFC 2578 section 7.1.6).
 const WRAP: u64 = 1 << 32;
@@ -140,22 +145,46 @@ pub(crate) fn advance_at_version(
     at_ms: u64,
     cluster_version: u32,
 ) -> Vec<EventRow> {
-    let samples = metered_samples(meters, samples_of(reading), cluster_version);
+    let outranked = reading.others.iter().map(|other| OutrankedValue {
+        path: &other.field,
+        source: &other.source,
+        value: other.value,
+    });
+    apply_rules(meters, samples_of(reading), outranked, at_ms, cluster_version).0
+}
+
+/// Applies all rules of a cluster version to a reading's samples. Returns the events, and whether the reading is a turning
+/// point (`thinning`).
+pub(crate) fn apply_rules<'r>(
+    meters: &mut Vec<Meter>,
+    samples: CounterSamples<'_>,
+    outranked: impl Iterator<Item = OutrankedValue<'r>> + Clone,
+    at_ms: u64,
+    cluster_version: u32,
+) -> (Vec<EventRow>, bool) {
+    let mut samples = metered_samples(meters, samples, cluster_version);
+
+    let mut splits = [None, None];
+    if cluster_version >= VERSION_15 {
+        splits = [split::ALL_PAGES, split::LARGE_PAGES]
+            .map(|fields| SplitAdvance::begin(fields, meters, &mut samples, outranked.clone(), at_ms));
+    }
     if cluster_version >= VERSION_10 {
-        let outranked = reading.others.iter().map(|other| OutrankedValue {
-            path: &other.field,
-            source: &other.source,
-            value: other.value,
-        });
         finish_replaced_sources(meters, &samples, outranked, at_ms);
     }
 
-    let mut events = Vec::new();
+    let mut wraps = Vec::new();
     if cluster_version >= VERSION_12 {
-        events = apply_wraps(meters, &samples, at_ms);
+        wraps = apply_wraps(meters, &samples, at_ms);
     }
-    events.extend(advance_samples(meters, &samples, at_ms));
-    events
+    let (mut events, mut is_turning_point) = advance_and_detect_turn(meters, &samples, at_ms);
+    is_turning_point |= !wraps.is_empty();
+    events.extend(wraps);
+
+    for split in splits.into_iter().flatten() {
+        events.extend(split.finish(meters));
+    }
+    (events, is_turning_point)
 }
 
 /// Like [`advance`], for a reading's samples.
@@ -539,7 +568,7 @@ fn switch_source(meter: &mut Meter, observed: &Meter) -> Option<EventRow> {
         "{} is counted elsewhere or otherwise now: {before}, then {}",
         observed.field, observed.value
     );
-    needs_epoch.then(|| counter_event("counter-source", before, observed, what))
+    needs_epoch.then(|| counter_event(SOURCE_EVENT, before, observed, what))
 }
 
 /// Whether a returning source continues its `former` state, after `substitute` has counted in its place.

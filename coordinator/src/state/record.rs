@@ -618,29 +618,14 @@ fn update_meters_and_supplies(
     let counters = view.counters();
     let sources = view.sources();
     let source_of = |field: &str| sources.iter().find(|(known, _)| *known == *field).map(|(_, from)| &**from);
-    let samples = meters::metered_samples(
-        &device.meters,
-        meters::samples_from(&counters, source_of),
-        meta.cluster_version,
-    );
-
-    if meta.cluster_version >= VERSION_10 {
-        let outranked = view.others.iter().map(|other| meters::OutrankedValue {
-            path: &other.field,
-            source: &other.from,
-            value: other.value,
-        });
-        meters::finish_replaced_sources(&mut device.meters, &samples, outranked, at_ms);
-    }
-
-    let mut wraps = Vec::new();
-    if meta.cluster_version >= VERSION_12 {
-        wraps = meters::apply_wraps(&mut device.meters, &samples, at_ms);
-    }
-    let (mut events, mut is_turning_point) =
-        meters::advance_and_detect_turn(&mut device.meters, &samples, at_ms);
-    is_turning_point |= !wraps.is_empty();
-    events.extend(wraps);
+    let samples = meters::samples_from(&counters, source_of);
+    let outranked = view.others.iter().map(|other| meters::OutrankedValue {
+        path: &other.field,
+        source: &other.from,
+        value: other.value,
+    });
+    let (mut events, is_turning_point) =
+        meters::apply_rules(&mut device.meters, samples, outranked, at_ms, meta.cluster_version);
 
     let supply_events = if meta.cluster_version >= VERSION_10 {
         replacements::advance(&mut device.parts, &view.supplies, at_ms, meta.cluster_version)

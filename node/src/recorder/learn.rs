@@ -3,23 +3,25 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quire_device::learn::{LearnError, LearnedProfile, PanelMeters, learn};
+use quire_device::learn::{LearnError, LearnedProfile, PanelMeters, learn, learn_after_test_page};
 use quire_device::script::{ProfileRegistry, Recording};
 use quire_snmp::{Credential, Snmp};
 
 use super::capture;
 
-/// Walks a printer, and finds the panel's meters among its objects.
+/// Walks a printer, and finds the panel's meters among its objects. `test_page` is the profile that gave those meters
+/// before the user printed a colour page.
 pub(crate) async fn learn_profile(
     snmp: &Snmp,
     peer: SocketAddr,
     credential: &Arc<Credential>,
     profiles: &ProfileRegistry,
     panel: PanelMeters,
+    test_page: Option<String>,
 ) -> Result<LearnedProfile, LearnError> {
     let (objects, gaps) = capture::run(snmp, peer, credential).await.map_err(|_| LearnError::NoAnswer)?;
 
-    match learn_from_recording(&Recording::from(objects), profiles, panel).await {
+    match learn_from_recording(&Recording::from(objects), profiles, panel, test_page).await {
         Err(LearnError::NoMatch) if !gaps.is_empty() => Err(LearnError::IncompleteWalk),
         result => result,
     }
@@ -30,12 +32,17 @@ pub(crate) async fn learn_from_recording(
     recording: &Recording,
     profiles: &ProfileRegistry,
     panel: PanelMeters,
+    test_page: Option<String>,
 ) -> Result<LearnedProfile, LearnError> {
     let mut objects = recording.objects().clone();
     objects.retain(|oid, _| capture::skipped_subtree(oid).is_none());
 
     let active = profiles.active();
-    let search = tokio::task::spawn_blocking(move || learn(&Recording::from(objects), &active, panel));
+    let recording = Recording::from(objects);
+    let search = tokio::task::spawn_blocking(move || match test_page {
+        Some(source) => learn_after_test_page(&recording, &active, &source, panel),
+        None => learn(&recording, &active, panel),
+    });
     search.await.unwrap_or(Err(LearnError::Interrupted))
 }
 
@@ -54,6 +61,7 @@ mod tests {
                 &recording,
                 &ProfileRegistry::built_in(),
                 PanelMeters { mono: 7000, color: 3000 },
+                None,
             )
             .await
         };

@@ -20,10 +20,16 @@ const SPLIT: &str = "now reports 48\u{202f}210 monochrome and 13\u{202f}077 colo
 
 /// Starts a colour printer whose meters no profile reads.
 fn printer(ip: [u8; 4], port: u16, serial: &str, mono: u32) -> Result<SnmprecAgent> {
-    printer_with_total(SocketAddr::from((ip, port)), serial, mono, mono + 13_077)
+    printer_with_total(SocketAddr::from((ip, port)), serial, mono, 13_077, mono + 13_077)
 }
 
-fn printer_with_total(address: SocketAddr, serial: &str, mono: u32, total: u32) -> Result<SnmprecAgent> {
+fn printer_with_total(
+    address: SocketAddr,
+    serial: &str,
+    mono: u32,
+    color: u32,
+    total: u32,
+) -> Result<SnmprecAgent> {
     let recording = format!(
         "1.3.6.1.2.1.1.1.0|4|{MODEL}\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.32473.1\n\
          1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n1.3.6.1.2.1.25.3.2.1.3.1|4|{MODEL}\n\
@@ -31,7 +37,7 @@ fn printer_with_total(address: SocketAddr, serial: &str, mono: u32, total: u32) 
          1.3.6.1.2.1.43.10.2.1.3.1.1|2|7\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|{total}\n\
          1.3.6.1.2.1.43.11.1.1.5.1.1|2|3\n1.3.6.1.2.1.43.11.1.1.6.1.1|4|Cyan Toner\n\
          1.3.6.1.2.1.43.11.1.1.8.1.1|2|100\n1.3.6.1.2.1.43.11.1.1.9.1.1|2|80\n\
-         1.3.6.1.4.1.32473.2.1.0|65|{mono}\n1.3.6.1.4.1.32473.2.2.0|65|13077\n\
+         1.3.6.1.4.1.32473.2.1.0|65|{mono}\n1.3.6.1.4.1.32473.2.2.0|65|{color}\n\
          1.3.6.1.4.1.32473.3.1.0|2|{OTHER_NUMBER}\n"
     );
     SnmprecAgent::start(address, "second", &recording)
@@ -87,6 +93,13 @@ impl Site {
         Ok(site)
     }
 
+    /// Changes the meters of the printer [`SERIAL`].
+    fn set_meters(&mut self, mono: u32, color: u32, total: u32) -> Result<()> {
+        let address = self.printers.remove(0).address;
+        self.printers.insert(0, printer_with_total(address, SERIAL, mono, color, total)?);
+        Ok(())
+    }
+
     fn ensure_audited(&self, by: &str) -> Result<()> {
         let audit = self.cluster.list(&["audit"])?;
         let mut lines = audit.iter().map(Value::to_string);
@@ -116,7 +129,7 @@ fn learn_in_browser(browser: &TestBrowser, console: &str) -> Result<()> {
     browser.fill("Colour meter", "13 077");
     browser.click("Find the meters");
     browser.wait_for_text(&format!("Meters found for {MODEL}"));
-    browser.within("Colour from").wait_for_text("32473.2.2.0");
+    browser.wait_for_text("These say that 21.3 % of all pages are colour");
     browser.inspect(&format!("{console}-learn-preview"));
 
     browser.click("Use these meters");
@@ -125,12 +138,8 @@ fn learn_in_browser(browser: &TestBrowser, console: &str) -> Result<()> {
     Ok(())
 }
 
-#[test]
-#[ignore = "full tier"]
-fn dealer_gets_from_pages_without_a_price_to_a_read_split() -> Result<()> {
-    let Some(mut browser) = TestBrowser::start() else { return Ok(()) };
-    browser.set_timeout(TRANSITION_TIMEOUT);
-    let mut site = Site::start(1)?;
+/// Returns the URL of the Web Admin.
+fn log_in_and_add_plan(browser: &TestBrowser, site: &Site) -> Result<String> {
     let console = format!("http://{}", site.cluster.admin().context("no Web Admin")?.console);
 
     let file = site.cluster.scratch("password");
@@ -152,6 +161,80 @@ fn dealer_gets_from_pages_without_a_price_to_a_read_split() -> Result<()> {
     browser.fill("Price of a further colour page", "0.10");
     browser.click("Show the effect");
     browser.click("Confirm");
+    Ok(console)
+}
+
+#[test]
+#[ignore = "full tier"]
+fn clerk_who_swaps_the_meters_is_told_corrects_them_and_gets_the_right_bill() -> Result<()> {
+    let Some(mut browser) = TestBrowser::start() else { return Ok(()) };
+    browser.set_timeout(TRANSITION_TIMEOUT);
+    let mut site = Site::start(4)?;
+    let checks = format!("{}/usage/checks", log_in_and_add_plan(&browser, &site)?);
+
+    browser.goto(&checks);
+    browser.click("Learn the meters");
+    browser.fill("Monochrome meter", "13077");
+    browser.fill("Colour meter", "48210");
+    browser.click("Find the meters");
+    browser.wait_for_text("These say that 78.7 % of all pages are colour");
+    browser.inspect("swap-preview");
+    browser.click("Use these meters");
+    browser.wait_for_text("now reports 13\u{202f}077 monochrome");
+    let printer_page = browser.link("Show the printer");
+
+    site.set_meters(48_510, 13_177, 61_687)?;
+    site.cluster.job(SITE, &["read", SERIAL])?;
+    browser.goto(&printer_page);
+    browser.wait_for_text("learned, and not proven");
+    browser.inspect("swap-printer");
+
+    browser.goto(&checks);
+    browser.click("Divide the pages");
+    browser.click("Show the effect");
+    browser.click("Confirm");
+    browser.wait_for_text("103 monochrome and 307 colour pages are billed by learned meters");
+    browser.inspect("swap-check");
+
+    browser.click("Prove the meters");
+    browser.click("Find the meters");
+    browser.wait_for_text("Nothing confirms which meter is colour");
+    for (pages, outcome) in [(1, "the two were swapped"), (2, "Proven")] {
+        site.set_meters(48_510, 13_177 + pages, 61_687 + pages)?;
+        browser.click("I have printed a colour page");
+        browser.wait_for_text(outcome);
+        browser.inspect(&format!("swap-test-page-{pages}"));
+    }
+    browser.click("Use these meters");
+    browser.wait_for_text("Nothing was changed");
+    browser.check("Replace the present meters", true);
+    browser.click("Use these meters");
+    browser.wait_for_text("now reports 48\u{202f}510 monochrome and 13\u{202f}179 colour pages");
+
+    browser.click("Open the checks");
+    browser.inspect("swap-changed");
+    browser.within(SERIAL).click("Correct the pages");
+    browser.click("Show the effect");
+    browser.wait_for_text("200 pages from colour to monochrome");
+    browser.inspect("swap-correction");
+    browser.click("Confirm");
+    browser.wait_for_text("Nothing is left to check");
+
+    // 300 + 8 monochrome pages, and 102 + 2 in colour.
+    browser.goto(&format!("{printer_page}/machine"));
+    browser.click("Statement");
+    browser.wait_for_text("13.48");
+    browser.inspect("swap-statement");
+    site.cluster.finish()
+}
+
+#[test]
+#[ignore = "full tier"]
+fn dealer_gets_from_pages_without_a_price_to_a_read_split() -> Result<()> {
+    let Some(mut browser) = TestBrowser::start() else { return Ok(()) };
+    browser.set_timeout(TRANSITION_TIMEOUT);
+    let mut site = Site::start(1)?;
+    let console = log_in_and_add_plan(&browser, &site)?;
 
     browser.goto(&format!("{console}/usage/checks"));
     browser.wait_for_text("10 pages have no price");
@@ -169,8 +252,7 @@ fn dealer_gets_from_pages_without_a_price_to_a_read_split() -> Result<()> {
     site.ensure_audited("web admin (ann@example.com)")?;
 
     // The total advances without the learned meters.
-    let address = site.printers.remove(0).address;
-    site.printers.push(printer_with_total(address, SERIAL, 48_210, 62_000)?);
+    site.set_meters(48_210, 13_077, 62_000)?;
     let read = site.cluster.job(SITE, &["read", SERIAL])?;
     let counters = &read["result"]["counters"];
     ensure!(counters["total"] == 62_000 && counters["color"].is_null(), "{read}");

@@ -1,6 +1,9 @@
 //! "Learn the meters" in both consoles: the form for a panel's meters, and what `templates/device/learn.html` shows.
 
+pub mod review;
+
 use quire_proto::input::parse_count;
+use quire_proto::learn::UNPROVEN;
 use quire_proto::upstream::LearnResult;
 use serde::Deserialize;
 
@@ -15,6 +18,14 @@ pub struct PanelForm {
 }
 
 impl PanelForm {
+    /// The form before any input. It suggests a device's unproven meters, so that the user can go on to prove them.
+    pub fn first(device: &JsonRow) -> PanelForm {
+        if !device.has_unproven_split() {
+            return PanelForm::default();
+        }
+        PanelForm { mono: device.text("counters.mono"), color: device.text("counters.color") }
+    }
+
     /// The monochrome and the colour meter.
     ///
     /// # Errors
@@ -24,6 +35,27 @@ impl PanelForm {
             parse_count(text).map_err(|_| format!("{label}: type a whole number, as in 48210."))
         };
         Ok((parse("Monochrome meter", &self.mono)?, parse("Colour meter", &self.color)?))
+    }
+}
+
+/// What the buttons of the preview post.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct PreviewChoice {
+    /// The id of the attempt.
+    pub job: String,
+    /// The user has printed a colour page, and asks which meter moved.
+    pub test_page: bool,
+    /// The user agrees to replace the present split.
+    pub replace: bool,
+}
+
+pub const REPLACEMENT_UNCONFIRMED: &str =
+    "Nothing was changed. To use these meters, tick “Replace the present meters”.";
+
+impl PreviewChoice {
+    pub fn may_use(&self, found: &LearnResult) -> bool {
+        self.replace || review::replacement_warning(found).is_none()
     }
 }
 
@@ -41,6 +73,22 @@ pub enum LearnStep {
 }
 
 impl LearnStep {
+    /// The preview of a site's result. Release 0.7.0 does not name the present split, so the device's last reading does.
+    pub fn preview(mut found: LearnResult, device: &JsonRow) -> LearnStep {
+        let counter = |path: &str| device.text(path).parse::<u64>().ok();
+
+        if found.proof.is_empty()
+            && let Some((mono, color)) = counter("counters.mono").zip(counter("counters.color"))
+        {
+            let printed = counter("counters.total").map_or(0, |total| total.abs_diff(found.total));
+            if mono.abs_diff(found.mono).saturating_add(color.abs_diff(found.color)) > printed {
+                found.present_mono = Some(mono);
+                found.present_color = Some(color);
+            }
+        }
+        LearnStep::Preview(Box::new(found))
+    }
+
     /// The step before any attempt.
     pub fn first(device: &JsonRow) -> LearnStep {
         let via = device.texts("via");
@@ -68,6 +116,11 @@ pub struct LearnView {
 }
 
 impl JsonRow {
+    /// Whether a device's mono and colour are learned, and may be swapped.
+    pub fn has_unproven_split(&self) -> bool {
+        self.text("sources.learned_split") == UNPROVEN
+    }
+
     /// Whether a device may print in colour. False only if its black supplies show that it does not.
     pub fn may_print_color(&self) -> bool {
         let supplies = self.list("supplies");
@@ -94,8 +147,8 @@ pub fn describe_trial_read(split: Option<(u64, u64)>) -> String {
             )
         }
         None => {
-            "The printer was read, but gave no monochrome and colour meters. Read it again, and if they are \
-                 still missing, learn them again."
+            "The printer was read, but the new meters do not count yet. Read it again, and if its page still lacks \
+             them, learn them again."
                 .to_owned()
         }
     }
@@ -106,6 +159,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn result_of_an_old_site_needs_a_confirmation_if_the_last_reading_has_another_split() {
+        let device = JsonRow(json!({"counters": {"total": 1000, "mono": 700, "color": 300}}));
+        let needs_confirmation = |mono, color| {
+            let found = LearnResult { total: 1010, mono, color, ..LearnResult::default() };
+            let LearnStep::Preview(found) = LearnStep::preview(found, &device) else { unreachable!() };
+            !PreviewChoice::default().may_use(&found)
+        };
+
+        assert!(!needs_confirmation(707, 303));
+        assert!(needs_confirmation(303, 707));
+    }
 
     #[test]
     fn learning_is_unavailable_for_a_printer_without_snmp() {

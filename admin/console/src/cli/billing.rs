@@ -15,6 +15,7 @@ use quire_admin::billing::manual_devices::{
 };
 use quire_admin::billing::month_end::month_end;
 use quire_admin::billing::schedule::{ScheduleChange, billing_schedules, set_billing_schedule};
+use quire_admin::billing::split::correction::{CorrectionOutcome, SplitCorrection, correct_split};
 use quire_admin::billing::typed_meters::{NewTypedMeter, remove_typed_meter, type_meter, typed_meters};
 use quire_admin::clock;
 use quire_admin::equipment::duplicates::{IdOwner, duplicate_id_warning};
@@ -64,6 +65,8 @@ enum BillingCommand {
     Adjust(NewAdjustment),
     /// Record that a machine was moved, replaced or removed, or change its contract or its billing meters
     Change(MachineChange),
+    /// Correct the pages that a machine's former mono and colour meters counted
+    Correct(SplitCorrection),
     /// End a customer's contract with a last bill; then it is archived, and its sites are revoked
     EndContract {
         /// The customer's name
@@ -126,6 +129,9 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
         BillingCommand::Adjust(new) => {
             effect_text(&adjust(&store, new, now).await.map_err(with_hint("machines"))?)
         }
+        BillingCommand::Correct(correction) => correction_text(
+            &Box::pin(correct_split(&store, correction, now)).await.map_err(with_hint("machines"))?,
+        ),
         BillingCommand::Change(change) => {
             let new_machine = IdOwner::Serial(change.new_serial.as_deref().unwrap_or_default());
             warn_of_duplicate_id(&store, change.new_equipment_id.as_deref(), new_machine).await?;
@@ -232,6 +238,14 @@ pub(super) fn effect_text(effects: &[BillEffect]) -> String {
     }
 
     effects.iter().map(effect_line).collect::<Vec<_>>().join("\n")
+}
+
+fn correction_text(outcome: &CorrectionOutcome) -> String {
+    let warning = outcome.warning.iter().map(|warning| format!("warning: {warning}"));
+    let machines =
+        outcome.machines.iter().map(|machine| format!("{}: {}", machine.name, machine.changes.join(" ")));
+
+    Vec::from_iter(warning.chain(machines).chain([effect_text(&outcome.effects)])).join("\n")
 }
 
 fn effect_line(effect: &BillEffect) -> String {

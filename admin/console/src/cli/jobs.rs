@@ -17,6 +17,7 @@ use quire_admin::model::{JobState, SiteKey};
 use quire_admin::store::AdminStore;
 use quire_proto::input::{parse_count, parse_duration};
 use quire_web::input_file::read_text;
+use quire_web::learn::review;
 
 /// How long `--wait` waits before it reports that the site has not fetched the job.
 const QUIET_WAIT: Duration = Duration::from_secs(2);
@@ -80,6 +81,9 @@ enum JobCommand {
         /// The colour meter on its panel
         #[arg(long, alias = "colour", value_name = "N", value_parser = parse_count)]
         color: u64,
+        /// Prove the learned profile in FILE: it gave --mono and --color, and you have printed one colour page since
+        #[arg(long, value_name = "FILE")]
+        test_page: Option<PathBuf>,
         /// Wait, and write the profile to this file instead of printing it
         #[arg(long, value_name = "FILE")]
         save: Option<PathBuf>,
@@ -209,8 +213,9 @@ pub(super) async fn run(store: &AdminStore, args: &JobArgs) -> anyhow::Result<()
             force: *force,
             base_version: *base_version,
         }),
-        JobCommand::Learn { device, mono, color, .. } => {
-            JobKind::Learn { device: device.clone(), mono: *mono, color: *color }
+        JobCommand::Learn { device, mono, color, test_page, .. } => {
+            let test_page = test_page.as_ref().map(|file| read_text(file, MAX_SCRIPT_BYTES)).transpose()?;
+            JobKind::Learn { device: device.clone(), mono: *mono, color: *color, test_page }
         }
         JobCommand::Script { file, device: Some(device) } => {
             JobKind::Trial { source: read_text(file, MAX_SCRIPT_BYTES)?, device: device.clone() }
@@ -300,6 +305,15 @@ async fn wait(
         JobState::Done => print_line(io::stdout(), &format!("done: {detail}")),
         JobState::Failed => bail!("the job failed: {detail}"),
         _ => bail!("job {id} has not ended yet: `quire-admin jobs` shows its state"),
+    }
+
+    if let Some(learned) = &job.learned {
+        if let Some(proof) = review::describe_proof(learned) {
+            print_line(io::stderr(), proof);
+        }
+        for warning in review::command_warnings(learned) {
+            print_line(io::stderr(), &format!("warning: {warning}"));
+        }
     }
 
     match (job.learned, save) {

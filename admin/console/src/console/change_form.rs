@@ -6,6 +6,7 @@ use axum::extract::{Form, FromRequest, Request};
 use axum::http::Method;
 use quire_admin::billing::changes::ChangeDate;
 use quire_admin::billing::effect::{BillEffect, BilledPages};
+use quire_admin::billing::percent::ColorPercent;
 use quire_admin::billing::typed_meters::parse_count;
 use quire_admin::clock;
 use quire_admin::model::ActionError;
@@ -47,6 +48,11 @@ impl ChangeInput {
 
     pub(super) fn count(&self, name: &str) -> Result<Option<u64>, ActionError> {
         self.text(name).map(parse_count).transpose().map_err(|why| ActionError::Invalid(why).in_field(name))
+    }
+
+    pub(super) fn percent(&self, name: &str) -> Result<Option<ColorPercent>, ActionError> {
+        let percent = self.text(name).map(str::parse::<ColorPercent>).transpose();
+        percent.map_err(|why| ActionError::Invalid(why.to_owned()).in_field(name))
     }
 
     pub(super) fn flag(&self, name: &str) -> Option<bool> {

@@ -114,6 +114,8 @@ struct JobRequest {
     mono: Option<u64>,
     /// `learn`: the colour meter on the device's panel.
     color: Option<u64>,
+    /// `learn`: the learned profile that gave `mono` and `color`, to prove it after one colour page was printed.
+    test_page: Option<String>,
     /// `script`: begin the trial on the node that reads this device, and read it.
     device: Option<String>,
 }
@@ -130,7 +132,9 @@ impl JobRequest {
                 None => JobKind::Script(argument),
             },
             RequestedKind::Learn => match self.mono.take().zip(self.color.take()) {
-                Some((mono, color)) => JobKind::Learn { device: argument, mono, color },
+                Some((mono, color)) => {
+                    JobKind::Learn { device: argument, mono, color, test_page: self.test_page.take() }
+                }
                 None => return Err("a `learn` job needs the panel's meters in `mono` and `color`".to_owned()),
             },
             RequestedKind::Bundle if argument.is_empty() => JobKind::Bundle,
@@ -225,6 +229,7 @@ impl JobRequest {
             ("evidence", self.evidence.is_some()),
             ("mono", self.mono.is_some()),
             ("color", self.color.is_some()),
+            ("test_page", self.test_page.is_some()),
             ("device", self.device.is_some()),
         ];
         fields.into_iter().find_map(|(name, is_set)| is_set.then_some(name))

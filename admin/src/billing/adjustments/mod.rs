@@ -7,6 +7,7 @@ use quire_proto::input::normalize_name;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
+use crate::billing::adjustments::rows::AdjustmentRow;
 use crate::billing::effect::{BillChange, BillEffect};
 use crate::billing::money::{Money, minor_unit};
 use crate::billing::prices::lookup::CustomerPlans;
@@ -90,19 +91,15 @@ pub async fn adjust(
     let currency = CustomerPlans::load(&mut change.tx, open.customer_key).await?.currency;
     let money = describe_amount(amount, &currency)?;
 
-    let insert = sqlx::query(
-        "INSERT INTO adjustments (site, device, period_ms, mono, color, reason, amount) VALUES ($1, $2, $3, $4, $5, $6, $7)",
-    );
-    insert
-        .bind(device.site.key)
-        .bind(&device.id)
-        .bind(period_ms)
-        .bind(mono)
-        .bind(color)
-        .bind(&reason)
-        .bind(amount.0)
-        .execute(&mut *change.tx)
-        .await?;
+    let row = AdjustmentRow {
+        period_ms,
+        mono,
+        color,
+        amount: amount.0,
+        reason: &reason,
+        ..AdjustmentRow::default()
+    };
+    rows::insert(&mut change.tx, device.site.key, &device.id, &row).await?;
 
     let detail = format!("device {}: mono {mono:+}, colour {color:+}, {money}{reason}", device.id);
     store.audit_site_in(&mut change.tx, device.site.key, "billing.adjust", &detail).await?;

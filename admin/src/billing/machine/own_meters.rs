@@ -4,6 +4,19 @@ use sqlx::AnyConnection;
 
 use crate::model::{CustomerKey, SiteKey};
 
+pub(crate) async fn get(
+    db: &mut AnyConnection,
+    customer: CustomerKey,
+    site: SiteKey,
+    device: &str,
+) -> Result<Option<i64>, sqlx::Error> {
+    let own = sqlx::query_scalar(
+        "SELECT r.billing_meters FROM machine_meters r JOIN machine_sources m ON m.machine = r.machine
+         WHERE m.site = $1 AND m.device = $2 AND r.customer = $3",
+    );
+    own.bind(site).bind(device).bind(customer).fetch_optional(db).await
+}
+
 /// Deletes a machine's own billing meters, and returns them.
 pub(crate) async fn take(
     db: &mut AnyConnection,

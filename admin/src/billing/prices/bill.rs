@@ -9,6 +9,7 @@ use jiff::civil::Date;
 use quire_proto::id::Millis;
 use sqlx::AnyConnection;
 
+use crate::billing::adjustments::rows::moved_after_bill;
 use crate::billing::calendar::SitePeriod;
 use crate::billing::ledger::days::LineDays;
 use crate::billing::money::Money;
@@ -306,6 +307,52 @@ pub(super) async fn price_bill(
 
     let pricing = BillPricing { plans, billing_day: first.billing_day, lines, machines, billed, was_billed };
     Ok(pricing.prices(&closing))
+}
+
+/// By how much a final bill would differ if a device's `to_color` pages had been colour instead of mono, and the currency.
+/// `None` unless that device has a final price.
+pub(crate) async fn price_of_correction(
+    db: &mut AnyConnection,
+    billed: &SitePeriod,
+    device: &str,
+    to_color: i64,
+) -> Result<Option<(Money, String)>, AdminStoreError> {
+    let plans = CustomerPlans::load(db, billed.customer_key).await?;
+    let mut lines = BilledLine::load(db, billed.customer_key, billed.period.from).await?;
+    lines.retain(|line| {
+        line.until <= billed.period.to && !line.is_late && line.price.currency == plans.currency
+    });
+
+    let position = |site: SiteKey, device: &str| {
+        let of_device = (0..lines.len()).filter(|n| lines[*n].site == site && lines[*n].device == device);
+        of_device.max_by_key(|n| lines[*n].price.days)
+    };
+    let Some(own) = position(billed.site.key, device) else { return Ok(None) };
+
+    let machines = DeviceMachines::load(db, lines.iter().map(|line| line.site).collect()).await?;
+    let mut rated = Vec::from_iter(lines.iter().map(|line| RatedLine {
+        machine: machines.machine_of(line.site, &line.device),
+        days: line.price.billed_days().unwrap_or(LineDays::none_on(billed.first_day)),
+        pages: line.pages(None),
+    }));
+    let move_pages = |line: &mut RatedLine, to_color: i64| {
+        line.pages[0] -= to_color;
+        line.pages[1] += to_color;
+    };
+    for (site, device, moved) in moved_after_bill(db, billed.period).await? {
+        if let Some(n) = position(site, &device) {
+            move_pages(&mut rated[n], moved);
+        }
+    }
+
+    let billing_day = billed.site.payer_after(billed.period.from).schedule.billing_day;
+    let amount = |rated: &[RatedLine]| {
+        let charges = rate(&plans, i8::try_from(billing_day).unwrap_or(1), rated, &[]);
+        charges.iter().flatten().fold(Money::default(), |sum, charge| sum.plus(charge.amount))
+    };
+    let before = amount(&rated);
+    move_pages(&mut rated[own], to_color);
+    Ok(Some((amount(&rated).plus(before.negated()), plans.currency)))
 }
 
 /// Stores the prices of the lines that become final together: a customer's bill, and the late bills of its sites.

@@ -78,6 +78,7 @@ pub enum StatementEntryKind {
     Large,
     Unclassified,
     Adjustment,
+    Split,
 }
 
 impl StatementEntryKind {
@@ -92,6 +93,7 @@ impl StatementEntryKind {
             Self::Large => "A3 pages, counted a second time",
             Self::Unclassified => "Unclassified pages as monochrome",
             Self::Adjustment => "Adjustment",
+            Self::Split => "Monochrome and colour are read from other counters",
         }
     }
 }
@@ -153,9 +155,11 @@ fn push_correction(entries: &mut Vec<StatementEntry>, kind: StatementEntryKind, 
 fn corrections(line: &UsageLine, meters: &[StatementMeter], history: &MeterHistory) -> Vec<StatementEntry> {
     let start = line.basis.start_usage;
     let end = add(start, UsedCounters::from(line.counted.clone()).pages());
-    let counted_at = |meter: &StatementMeter| {
-        let counted = meter.at.parse().ok().and_then(|at: Millis| history.counted(at.0));
-        counted.map_or(start, |counted| tally::main_usage(&counted.tally))
+    let tally_at = |meter: &StatementMeter| Some(history.counted(meter.at.parse::<Millis>().ok()?.0)?.tally);
+    let counted_at =
+        |meter: &StatementMeter| tally_at(meter).map_or(start, |tally| tally::main_usage(&tally));
+    let split_since = |meter: &StatementMeter| {
+        tally_at(meter).and_then(|tally| tally.split).map_or(0, |split| split.since_ms)
     };
 
     let mut entries = Vec::<StatementEntry>::new();
@@ -169,7 +173,9 @@ fn corrections(line: &UsageLine, meters: &[StatementMeter], history: &MeterHisto
 
         let total_fell = shown[0] < 0;
         let counts_less = difference.iter().find(|pages| **pages != 0).is_some_and(|pages| *pages < 0);
-        let kind = if pair[1].source == "restarted" || line.resets > 0 {
+        let kind = if difference[0] == 0 && split_since(&pair[0]) != split_since(&pair[1]) {
+            StatementEntryKind::Split
+        } else if pair[1].source == "restarted" || line.resets > 0 {
             StatementEntryKind::Reset
         } else if (total_fell && counted == start) || (counts_less && counted_at(&pair[0])[0] < start[0]) {
             StatementEntryKind::Credit

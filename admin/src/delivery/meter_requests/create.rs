@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 
 use super::{WAITING_SQL, code_context};
 use crate::billing::calendar::SitePeriod;
-use crate::billing::checks::devices_without_meter;
+use crate::billing::missing_meters::devices_without_meter;
 use crate::billing::report::{UsagePeriod, UsageQuery, usage_report};
 use crate::database::{AdminStoreError, int};
 use crate::delivery::has_relay;

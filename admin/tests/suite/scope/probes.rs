@@ -317,6 +317,9 @@ pub(super) const PROBES: &[RouteProbe] = &[
     probe(Viewer, "GET /api/v1/billing/statement?month={month}"),
     probe(Operator, "POST /api/v1/billing/changes")
         .body(r#"{"site": "{own}", "device": "ours-device", "kind": "moved", "to_site": "{site}"}"#),
+    probe(Operator, "GET /sites/{site}/devices/{device}/correct"),
+    probe(Operator, "POST /sites/{site}/devices/{device}/correct").body("whole_model=true"),
+    probe(Operator, "POST /api/v1/billing/corrections").body(r#"{"site": "{site}", "device": "{device}"}"#),
     probe(Operator, "POST /api/v1/billing/adjustments")
         .body(r#"{"site": "{site}", "device": "{device}", "mono": 1, "reason": "Test"}"#),
     probe(Viewer, "GET /sites/{site}/devices/{device}?tab=supplies"),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::*;
 use proptest::prelude::*;
 
+mod split;
 mod upgrade;
 mod usual_source;
 mod wraps;

@@ -3,10 +3,13 @@
 //! Two sources need not agree on a count. If the usual source failed in a read, as when a script fails, the
 //! counter is omitted rather than taken from another source; this lasts a week at most. If the usual source
 //! is merely missing, a lower value from another source counts only once a second reading confirms it.
+//! Mono and colour are judged by their sum, and wait together with their tiers.
 
+use quire_proto::learn::LEARNED_SPLIT;
 use quire_proto::reading::{AlternativeValue, CounterField, Counters, Reading};
 use quire_proto::store::Meter;
 
+use super::split::{ALL_PAGES, LARGE_PAGES, SplitFields, meter_of};
 use super::{
     CounterSample, CounterSamples, SOURCE_TIMEOUT_MS, TOTAL, is_plausible, samples_of, stable_source,
 };
@@ -39,7 +42,12 @@ pub fn omit_substitute_counters(reading: &mut Reading, meters: &[Meter], at_ms: 
         return;
     }
 
-    let substitutes = samples.iter().flatten().filter(|sample| !has_usual_source(sample));
+    // A learned split outranks the failed source, so it is no substitute.
+    let is_learned = |sample: &CounterSample<'_>| {
+        reading.sources.contains_key(LEARNED_SPLIT) && is_part(ALL_PAGES, sample)
+    };
+    let substitutes =
+        samples.iter().flatten().filter(|sample| !has_usual_source(sample) && !is_learned(sample));
     let substitutes: Vec<OmittedCounter> = substitutes.map(OmittedCounter::of).collect();
     for counter in substitutes {
         omit(
@@ -63,19 +71,48 @@ fn is_outranked(reading: &Reading, meter: &Meter) -> bool {
 /// source than the device's `meters` have. If the usual source is gone for good, the next reading lacks it
 /// too, and the other source is accepted.
 pub fn defer_lower_counters(reading: &mut Reading, meters: &[Meter], read_ms: u64) {
-    let mut deferred = Vec::new();
-    for sample in samples_of(reading).into_iter().flatten() {
-        let Some(meter) = meters.iter().find(|meter| meter.field == sample.field) else { continue };
-        let was_in_previous_reading = meter.at_ms >= read_ms;
-        if was_in_previous_reading && !sample.has_same_source(meter) && sample.value < meter.value {
-            deferred.push(OmittedCounter::of(&sample));
-        }
+    let samples = samples_of(reading);
+    let is_lower = |sample: &CounterSample<'_>| {
+        let meter = meters.iter().find(|meter| meter.field == sample.field && meter.at_ms >= read_ms);
+        meter.is_some_and(|meter| !sample.has_same_source(meter) && sample.value < meter.value)
+    };
+    if !samples.iter().flatten().any(is_lower) {
+        return;
     }
 
+    let is_lower_split = |split: SplitFields| {
+        let parts = || split.parts.into_iter().filter_map(|field| samples[field as usize]);
+        let before = split.parts.into_iter().filter_map(|field| meter_of(meters, field));
+        let sum_before: u128 = before.map(|meter| u128::from(meter.value)).sum();
+        let sum: u128 = parts().map(|sample| u128::from(sample.value)).sum();
+        sum < sum_before && parts().any(|sample| is_lower(&sample))
+    };
+    // A learned split was compared with the total, so it lacks no operand.
+    let defers_split = is_lower_split(ALL_PAGES) && !reading.sources.contains_key(LEARNED_SPLIT);
+    let defers_large =
+        if ALL_PAGES.has_new_source(meters, &samples) { defers_split } else { is_lower_split(LARGE_PAGES) };
+
+    let deferred = samples.iter().flatten().filter(|sample| {
+        if is_part(ALL_PAGES, sample) {
+            defers_split
+        } else if is_part(LARGE_PAGES, sample) {
+            defers_large
+        } else {
+            is_lower(sample)
+        }
+    });
+    let deferred: Vec<OmittedCounter> = deferred.map(OmittedCounter::of).collect();
     for counter in deferred {
         let why = "lower than before and from another source: it counts if the next reading has it so, too";
         omit(reading, counter, why);
     }
+    if defers_split {
+        reading.others.retain(|other| !other.is_split_tier());
+    }
+}
+
+fn is_part(split: SplitFields, sample: &CounterSample<'_>) -> bool {
+    split.parts.iter().any(|field| field.name() == sample.field)
 }
 
 /// One of a reading's `others`: a counter's value from a source that the reading does not use.

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
+use quire_proto::learn::proof;
 use quire_proto::oid::Oid;
 use quire_proto::reading::Reading;
 use quire_snmp::VarBind;
@@ -13,6 +14,7 @@ use ring::digest::{SHA256, digest};
 use super::search::FoundSplit;
 use super::tree::{KeyedColumn, SumParts, VendorTree, means};
 use super::{LearnError, LearnedMeter, LearnedProfile, siblings};
+use crate::mib::checked_split::{ABOUT_CONFIRMED, ABOUT_LEARNED};
 use crate::mib::{brand, oids};
 use crate::read::answers::SnmpAnswers;
 use crate::script::Profile;
@@ -35,6 +37,7 @@ pub(super) fn write_profile(
     split: &FoundSplit,
     before: &Reading,
     active: &[Arc<Profile>],
+    proof: &'static str,
 ) -> Result<LearnedProfile, LearnError> {
     let model =
         before.facts.model.clone().filter(|model| !model.contains(char::is_control)).unwrap_or_default();
@@ -50,14 +53,16 @@ pub(super) fn write_profile(
     let percent = 1 + total.saturating_sub(sum) * 200 / total.max(1);
     let for_model = if model.is_empty() { String::new() } else { format!(" for {model}") };
 
-    let mut lines = vec![
-        format!("name: {name}"),
-        format!("version: {version}"),
-        "about: Mono and colour, learned from the meters on a printer's panel.".to_owned(),
+    let mut lines =
+        vec![format!("name: {name}"), format!("version: {version}"), format!("about: {ABOUT_LEARNED}")];
+    if proof::confirms(proof) {
+        lines.push(format!("about: {ABOUT_CONFIRMED}"));
+    }
+    lines.extend([
         format!("priority: {PRIORITY}"),
         format!("match: {rule}"),
         format!("check-split: {percent}%{for_model}"),
-    ];
+    ]);
 
     let mut last_table = None;
     let mut add_counter = |counter: &str, parts: &SumParts| {
@@ -76,7 +81,7 @@ pub(super) fn write_profile(
     let color = add_counter("color", &split.color);
 
     let source = lines.iter().map(|line| format!("//! {line}\n")).collect();
-    Ok(LearnedProfile { name, model, source, total, mono, color })
+    Ok(LearnedProfile { name, model, source, total, mono, color, proof, present: None })
 }
 
 /// Selects the model as narrowly as the standard objects allow. A whole description may contain a serial number.

@@ -3,10 +3,12 @@
 //! `tree` groups the numbers of the vendor's objects, `sums` lists those and their small sums near each meter, and
 //! `search` picks the pair that gives both. `siblings` adds the parts that are still zero, and `header` writes the
 //! profile. Every later read compares the split with the total (`mib::checked_split`).
+//! `known` refuses other counters and parts. Where no label says which meter is colour, a test page can.
 //!
 //! Invariant: the result and the errors contain nothing of the walk but the matching objects, their labels and the model.
 
 mod header;
+mod known;
 mod search;
 mod siblings;
 mod sums;
@@ -16,7 +18,9 @@ mod tree;
 
 use std::sync::Arc;
 
+use quire_proto::learn::{LEARNED_SPLIT, UNPROVEN, proof};
 use quire_proto::reading::{Counters, Reading};
+use quire_proto::upstream::LearnResult;
 use tokio_util::sync::CancellationToken;
 
 use crate::script::{Profile, Recording, ScriptLimits, dry_run};
@@ -27,13 +31,21 @@ use tree::VendorTree;
 const MIN_PAGES: u64 = 20;
 
 /// What the user read on the printer's counter page.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 pub struct PanelMeters {
     pub mono: u64,
     pub color: u64,
 }
 
 impl PanelMeters {
+    fn of(counters: &Counters) -> Option<PanelMeters> {
+        Some(PanelMeters { mono: counters.mono?, color: counters.color? })
+    }
+
+    fn swapped(self) -> PanelMeters {
+        PanelMeters { mono: self.color, color: self.mono }
+    }
+
     fn sum(self) -> u64 {
         self.mono.saturating_add(self.color)
     }
@@ -67,6 +79,31 @@ pub struct LearnedProfile {
     pub total: u64,
     pub mono: LearnedMeter,
     pub color: LearnedMeter,
+    /// One of [`proof`].
+    pub proof: &'static str,
+    /// What the active profiles read, if that is another split.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub present: Option<PanelMeters>,
+}
+
+impl LearnedProfile {
+    /// The form in which a site reports it for the device with this id.
+    pub fn into_result(self, device: String) -> LearnResult {
+        LearnResult {
+            device,
+            name: self.name,
+            model: self.model,
+            source: self.source,
+            total: self.total,
+            mono: self.mono.value,
+            color: self.color.value,
+            mono_objects: self.mono.objects,
+            color_objects: self.color.objects,
+            proof: self.proof.to_owned(),
+            present_mono: self.present.map(|present| present.mono),
+            present_color: self.present.map(|present| present.color),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
@@ -110,6 +147,18 @@ pub enum LearnError {
     )]
     Swapped,
     #[error(
+        "{value} is the printer's counter “{counter}”: type the meters of all its monochrome and of all its colour pages"
+    )]
+    OtherCounter { value: u64, counter: &'static str },
+    #[error(
+        "these meters are only a part, and leave out {missing} pages: add up prints, copies and faxes in every colour mode, and try again"
+    )]
+    OnlyPart { missing: u64 },
+    #[error(
+        "the test page needs a profile that was just learned from this printer, and the meters that it gave: learn them again"
+    )]
+    NotTestable,
+    #[error(
         "the two meters add up to {sum}, but the printer's total is {total}: type today's meters of all its pages, and try again"
     )]
     OtherTotal { sum: u64, total: u64 },
@@ -130,15 +179,67 @@ pub fn learn(
     active: &[Arc<Profile>],
     panel: PanelMeters,
 ) -> Result<LearnedProfile, LearnError> {
-    // A split that was learned before is about to be replaced.
-    let mut profiles = active.to_vec();
-    profiles.retain(|profile| profile.family.split_check.is_none());
+    learn_with_proof(recording, active, panel, proof::NONE)
+}
+
+/// Learns the meters again after the user has printed a colour page. Before that, the profile `source` gave `earlier`. Blocks.
+pub fn learn_after_test_page(
+    recording: &Recording,
+    active: &[Arc<Profile>],
+    source: &str,
+    earlier: PanelMeters,
+) -> Result<LearnedProfile, LearnError> {
+    let tested = Profile::parse(source).ok().filter(|profile| !profile.has_code);
+    let mut profiles = without_checked_splits(active);
+    profiles.push(Arc::new(tested.ok_or(LearnError::NotTestable)?));
+
+    let reading =
+        read(recording, &mut profiles).filter(|reading| reading.sources.contains_key(LEARNED_SPLIT));
+    let now = reading.and_then(|reading| PanelMeters::of(&reading.counters));
+    let now = now.filter(|now| earlier.can_reach(now.mono, now.color)).ok_or(LearnError::NotTestable)?;
+
+    let (panel, outcome) = match (now.mono > earlier.mono, now.color > earlier.color) {
+        (false, true) => (now, proof::COLOR_MOVED),
+        (true, false) => (now.swapped(), proof::MONO_MOVED),
+        (true, true) => (now, proof::BOTH_MOVED),
+        (false, false) => (now, proof::NEITHER_MOVED),
+    };
+    learn_with_proof(recording, active, panel, outcome)
+}
+
+/// The profiles without a split that was learned before, which is about to be replaced.
+fn without_checked_splits(active: &[Arc<Profile>]) -> Vec<Arc<Profile>> {
+    active.iter().filter(|profile| profile.family.split_check.is_none()).cloned().collect()
+}
+
+/// `test_page` is one of [`proof`].
+fn learn_with_proof(
+    recording: &Recording,
+    active: &[Arc<Profile>],
+    panel: PanelMeters,
+    test_page: &'static str,
+) -> Result<LearnedProfile, LearnError> {
+    let mut profiles = without_checked_splits(active);
     let before = read(recording, &mut profiles).ok_or(LearnError::NotAPrinter)?;
     check_panel(panel, &before.counters)?;
 
     let tree = VendorTree::new(recording.objects());
     let split = find_split(&tree, panel, &before.counters)?;
-    let learned = header::write_profile(&tree, &split, &before, active)?;
+    known::check(&tree, &split, &before)?;
+
+    let found = PanelMeters { mono: tree.sum(&split.mono), color: tree.sum(&split.color) };
+    let present = read(recording, &mut active.to_vec()).unwrap_or_default();
+    let confirms = |reading: &Reading| {
+        PanelMeters::of(&reading.counters) == Some(found)
+            && reading.sources.get(LEARNED_SPLIT).is_none_or(|state| state != UNPROVEN)
+    };
+    let proof = match test_page {
+        _ if split.is_labelled => proof::LABELS,
+        proof::NONE if confirms(&before) || confirms(&present) => proof::PROFILE,
+        outcome => outcome,
+    };
+    let mut learned = header::write_profile(&tree, &split, &before, active, proof)?;
+    learned.present = PanelMeters::of(&present.counters).filter(|present| *present != found);
 
     profiles.push(Arc::new(Profile::parse(&learned.source).map_err(|_| LearnError::NotReproduced)?));
     let after = read(recording, &mut profiles).unwrap_or_default().counters;
@@ -179,7 +280,7 @@ fn find_split(tree: &VendorTree<'_>, panel: PanelMeters, known: &Counters) -> Re
         return found;
     }
 
-    let swapped = PanelMeters { mono: panel.color, color: panel.mono };
+    let swapped = panel.swapped();
     let is_known = |panel: PanelMeters| {
         known.mono.zip(known.color).is_some_and(|(mono, color)| panel.can_reach(mono, color))
     };

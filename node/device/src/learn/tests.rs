@@ -221,6 +221,70 @@ fn repeated_reads_leave_out_a_learned_split_while_it_does_not_fit_the_total() {
     }
 }
 
+/// Black, full-colour and two-colour pages, each as copies and prints.
+const GRID: &str = "5.1.1.1=3672; 5.1.1.2=22876; 5.1.2.1=544; 5.1.2.2=6711; 5.1.3.1=0; 5.1.3.2=0";
+
+fn grid_profile() -> [Arc<Profile>; 1] {
+    let source = "//! name: acme\n//! version: 1\n//! match: descr acme\n//! mono: G.1.1 + G.1.2\n\
+                  //! color: G.2.1 + G.2.2 + G.3.1 + G.3.2\n//! prints: G.1.2 + G.2.2 + G.3.2\n//! copies: G.1.1 + G.2.1 + G.3.1";
+    [Arc::new(Profile::parse(&source.replace('G', "E.99999.5.1")).unwrap())]
+}
+
+#[test]
+fn other_counters_and_parts_of_a_split_are_refused() {
+    let device = printer(33_810, GRID);
+    let with_profile = |mono, color| learn(&device, &grid_profile(), PanelMeters { mono, color });
+
+    assert_eq!(
+        with_profile(29_587, 4_216),
+        Err(LearnError::OtherCounter { value: 29_587, counter: "Prints" })
+    );
+    assert_eq!(with_profile(26_548, 6_711), Err(LearnError::OnlyPart { missing: 544 }));
+    assert_eq!(learn_from(&device, 26_548, 6_711), Err(LearnError::OnlyPart { missing: 544 }));
+
+    let same = with_profile(26_548, 7_255).unwrap();
+    assert_eq!((same.proof, same.present), (proof::PROFILE, None));
+}
+
+#[test]
+fn another_true_split_is_learned_with_the_present_one_beside_it() {
+    let device = printer(34_103, &format!("{}; 8.1.0=26848; 8.2.0=7255", GRID.replace("3.2=0", "3.2=300")));
+    let learned = learn(&device, &grid_profile(), PanelMeters { mono: 26_848, color: 7_255 }).unwrap();
+
+    assert_eq!(learned.present, Some(PanelMeters { mono: 26_548, color: 7_555 }));
+}
+
+#[test]
+fn readings_say_whether_a_label_confirms_their_learned_split() {
+    let labelled = table(10_000, &[("Black", 7000), ("Color", 3000)]);
+    for (device, state) in [(labelled, "confirmed"), (printer(10_000, SCALARS), "unproven")] {
+        let reading = read_with(&learn_from(&device, 7000, 3000).unwrap(), &device);
+        assert_eq!(reading.sources.get(LEARNED_SPLIT).unwrap(), state);
+    }
+}
+
+#[test]
+fn colour_page_proves_right_meters_and_exchanges_swapped_ones() {
+    let right = PanelMeters { mono: 7000, color: 3000 };
+    for (typed, black, color, outcome, state) in [
+        (right, 7000, 3001, proof::COLOR_MOVED, "confirmed"),
+        (right.swapped(), 7000, 3001, proof::MONO_MOVED, "unproven"),
+        (right, 7004, 3001, proof::BOTH_MOVED, "unproven"),
+        (right, 7000, 3000, proof::NEITHER_MOVED, "unproven"),
+    ] {
+        // The total is too far ahead to confirm pages that were printed since.
+        let first = learn(&printer(10_300, SCALARS), &[], typed).unwrap();
+        let device = printer(black + color + 300, &format!("2.1.0={black}; 2.2.0={color}"));
+        let tested = learn_after_test_page(&device, &[], &first.source, typed).unwrap();
+
+        assert_eq!((tested.proof, split_with(&tested, &device)), (outcome, Some((black, color))));
+        assert_eq!(read_with(&tested, &device).sources.get(LEARNED_SPLIT).unwrap(), state);
+
+        let with_code = format!("{}let a = 1;", first.source);
+        assert_eq!(learn_after_test_page(&device, &[], &with_code, typed), Err(LearnError::NotTestable));
+    }
+}
+
 /// Without any profile, every maker is unknown. The built-in profiles give the panel's meters.
 #[test]
 fn recorded_colour_printers_are_learned_from_their_meters_and_not_from_false_ones() {

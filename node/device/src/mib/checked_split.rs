@@ -5,6 +5,7 @@
 //!
 //! Invariant: such a split has no part in the choice of the total, and other profiles' values stay if it does not fit.
 
+use quire_proto::learn::{CONFIRMED, LEARNED_SPLIT, UNPROVEN};
 use quire_proto::reading::{AlternativeValue, CHECKED_SPLIT_DOES_NOT_FIT, CounterField, Reading};
 
 /// Pages that a device can print between the requests of one read.
@@ -12,15 +13,22 @@ const MAX_PAGES_DURING_READ: u64 = 20;
 
 const FIELDS: [CounterField; 2] = [CounterField::Mono, CounterField::Color];
 
+/// The `about` line of a learned profile. Earlier releases would refuse a header key of its own.
+pub(crate) const ABOUT_LEARNED: &str = "Mono and colour, learned from the meters on a printer's panel.";
+/// The further `about` line of one whose colour meter is confirmed.
+pub(crate) const ABOUT_CONFIRMED: &str = "The colour meter is confirmed.";
+
 /// The value of a `check-split` line.
 #[derive(Clone, Debug)]
 pub(crate) struct SplitCheck {
     /// The name of the profile.
-    pub(crate) profile: String,
+    profile: String,
     /// By how much the total may exceed mono plus colour.
     percent: u64,
     /// Devices that report another model ignore the split.
     model: Option<String>,
+    /// For a learned profile, what its readings have under [`LEARNED_SPLIT`].
+    pub(crate) learned: Option<&'static str>,
 }
 
 /// Why a checked split was left out.
@@ -42,7 +50,15 @@ impl SplitCheck {
         })?;
 
         let model = (!model.is_empty()).then(|| model.trim().to_owned());
-        Ok(SplitCheck { profile: String::new(), percent, model })
+        Ok(SplitCheck { profile: String::new(), percent, model, learned: None })
+    }
+
+    /// Completes the check with its profile's name and `about` lines.
+    pub(crate) fn set_profile(&mut self, name: &str, about: &[&str]) {
+        name.clone_into(&mut self.profile);
+
+        let state = if about.contains(&ABOUT_CONFIRMED) { CONFIRMED } else { UNPROVEN };
+        self.learned = about.contains(&ABOUT_LEARNED).then_some(state);
     }
 
     /// The entry of `others` that holds a counter until [`SplitCheck::apply`].
@@ -78,7 +94,14 @@ impl SplitCheck {
             }
         }
 
-        if fits { Ok(()) } else { Err(SplitMisfit::Sum) }
+        if !fits {
+            return Err(SplitMisfit::Sum);
+        }
+        match self.learned {
+            Some(state) => reading.sources.insert(LEARNED_SPLIT.to_owned(), state.to_owned()),
+            None => reading.sources.remove(LEARNED_SPLIT),
+        };
+        Ok(())
     }
 
     fn fits(&self, sum: u64, total: u64) -> bool {

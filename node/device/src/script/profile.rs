@@ -172,6 +172,7 @@ impl Profile {
         let mut rules = Vec::new();
         let mut family = FamilyObjects::default();
         let mut pages = Vec::new();
+        let mut about = Vec::new();
         for HeaderLine { line, key, value } in parse_header(text)? {
             let invalid = |reason: String| ProfileParseError::Header { line, reason };
             match key {
@@ -187,7 +188,7 @@ impl Profile {
                     value.split(" and ").map(MatchTerm::parse).collect::<Result<_, _>>().map_err(invalid)?,
                 ),
                 "pages" => pages.extend(value.split('|').map(|family| family.trim().to_owned())),
-                "about" => {}
+                "about" => about.push(value),
                 _ if family.parse_line(key, value).map_err(invalid)? => {}
                 _ => {
                     let known = "expected name, version, priority, match, pages, about, a fact or a counter";
@@ -205,7 +206,7 @@ impl Profile {
 
         let name = name.ok_or(ProfileParseError::Missing("name"))?;
         if let Some(check) = &mut family.split_check {
-            check.profile.clone_from(&name);
+            check.set_profile(&name, &about);
         }
 
         Ok(Profile {

@@ -114,6 +114,9 @@ pub(crate) struct LearnArgs {
     /// All colour pages, from the same page
     #[arg(long, alias = "colour", value_parser = parse_count, value_name = "N")]
     pub(crate) color: u64,
+    /// Prove the learned profile in FILE: it gave --mono and --color, and you have printed one colour page since
+    #[arg(long, value_name = "FILE")]
+    pub(crate) test_page: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) walk: WalkArgs,
 }

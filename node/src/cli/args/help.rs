@@ -71,7 +71,12 @@ const RECORD: CommandHelp = CommandHelp {
 
 const LEARN: CommandHelp = CommandHelp {
     name: "script learn",
-    headings: &[("The printer", "mono color recording"), SNMP, SNMP_V3, ("Speed", "rate timeout retries")],
+    headings: &[
+        ("The printer", "mono color recording test_page"),
+        SNMP,
+        SNMP_V3,
+        ("Speed", "rate timeout retries"),
+    ],
     examples: &[(
         "Learn from the counter page of one printer",
         "10.1.0.5 --mono 91164 --color 29940 > learned.rhai",

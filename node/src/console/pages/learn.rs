@@ -17,7 +17,10 @@ use quire_device::script;
 use quire_proto::convert;
 use quire_proto::store::command::Kind;
 use quire_proto::upstream::LearnResult;
-use quire_web::learn::{LearnStep, LearnView, PanelForm, TRIAL_NOT_READ, describe_trial_read};
+use quire_web::learn::{
+    LearnStep, LearnView, PanelForm, PreviewChoice, REPLACEMENT_UNCONFIRMED, TRIAL_NOT_READ,
+    describe_trial_read,
+};
 use quire_web::routing::{get, post};
 use quire_web::{ExpiringStore, JsonRow, Notice};
 use serde::Deserialize;
@@ -80,7 +83,7 @@ impl LearnPage {
             device_href: format!("/devices/{id}"),
             query: String::new(),
             job: String::new(),
-            typed: PanelForm::default(),
+            typed: PanelForm::first(&device),
             step: LearnStep::first(&device),
         };
         Ok(LearnPage { head, device, learn })
@@ -115,7 +118,7 @@ async fn submit(
 ) -> PageResult {
     let Some(row) = find(&state, &id)? else { return Ok(not_found(head)) };
 
-    match start(&state, &row.id, &typed, &caller.by).await {
+    match start(&state, &row.id, &typed, None, &caller.by).await {
         Ok(key) => Ok(Redirect::to(&format!("/devices/{}/learn?job={key}", row.id)).into_response()),
         Err(error) => {
             let mut page = LearnPage::new(&state, head, &row.id)?;
@@ -127,7 +130,13 @@ async fn submit(
 }
 
 /// Starts the walk in the background, and returns the key of the attempt.
-async fn start(state: &ConsoleState, id: &str, typed: &PanelForm, by: &str) -> Result<String, ApiError> {
+async fn start(
+    state: &ConsoleState,
+    id: &str,
+    typed: &PanelForm,
+    test_page: Option<String>,
+    by: &str,
+) -> Result<String, ApiError> {
     let (mono, color) = typed.parse().map_err(bad_request)?;
     let target = LearnTarget::find(&state.cluster, id)?.map_err(bad_request)?;
     state.cluster.propose(target.audit_command(by), LONG_COMMIT_TIMEOUT).await?;
@@ -140,7 +149,8 @@ async fn start(state: &ConsoleState, id: &str, typed: &PanelForm, by: &str) -> R
     let cluster = state.cluster.clone();
     let stop = state.stop.clone();
     tokio::spawn(async move {
-        let step = match stop.run_until_cancelled(target.learn(&cluster, PanelMeters { mono, color })).await {
+        let walk = target.learn(&cluster, PanelMeters { mono, color }, test_page);
+        let step = match stop.run_until_cancelled(walk).await {
             Some(Ok(learned)) => LearnStep::Preview(Box::new(learned)),
             Some(Err(why)) => LearnStep::Form(Some(sentence(&why.text))),
             None => LearnStep::Form(Some(EXPIRED.to_owned())),
@@ -155,17 +165,30 @@ async fn submit_trial(
     Operator(caller): Operator,
     head: PageHeader,
     Path(id): Path<String>,
-    Form(key): Form<AttemptKey>,
+    Form(choice): Form<PreviewChoice>,
 ) -> PageResult {
     let Some(row) = find(&state, &id)? else { return Ok(not_found(head)) };
     let path = format!("/devices/{}", row.id);
+    let key = AttemptKey { job: choice.job.clone() };
     let (_, LearnStep::Preview(learned)) = key.load(&row.id) else {
         return Ok(Notice::error(EXPIRED).redirect(&format!("{path}/learn")));
     };
 
+    let preview = format!("{path}/learn?job={}", key.job);
+    if choice.test_page {
+        let typed = PanelForm { mono: learned.mono.to_string(), color: learned.color.to_string() };
+        return Ok(match start(&state, &row.id, &typed, Some(learned.source), &caller.by).await {
+            Ok(key) => Redirect::to(&format!("{path}/learn?job={key}")).into_response(),
+            Err(error) => show_result(&preview, Err(error)),
+        });
+    }
+    if !choice.may_use(&learned) {
+        return Ok(Notice::error(REPLACEMENT_UNCONFIRMED).redirect(&preview));
+    }
+
     Ok(match try_profile(&state, &learned, &caller.by).await {
         Ok(notice) => notice.redirect(&path),
-        Err(error) => show_result(&format!("{path}/learn?job={}", key.job), Err(error)),
+        Err(error) => show_result(&preview, Err(error)),
     })
 }
 

@@ -139,7 +139,7 @@ impl PendingReads {
         let id = id.to_owned();
         let panel = PanelMeters { mono: job.mono, color: job.color };
         self.tasks.spawn(async move {
-            match learn_unless_hidden(&cluster, &target, panel).await {
+            match learn_unless_hidden(&cluster, &target, panel, job.test_page).await {
                 Ok(learned) => {
                     let detail =
                         format!("learned the meters: mono {}, color {}", learned.mono, learned.color);
@@ -170,8 +170,9 @@ async fn learn_unless_hidden(
     cluster: &Cluster,
     target: &LearnTarget,
     panel: PanelMeters,
+    test_page: Option<String>,
 ) -> Result<LearnResult, SiteMessage> {
-    let learned = target.learn(cluster, panel).await;
+    let learned = target.learn(cluster, panel, test_page).await;
 
     let visible =
         lookup::find_device(&cluster.view(), &target.device, true).map_err(|error| error.to_string())?;

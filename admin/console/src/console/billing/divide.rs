@@ -4,6 +4,7 @@
 
 use axum::extract::Path;
 use quire_admin::billing::changes::{MachineChange, MachineChangeKind, change_machine};
+use quire_admin::billing::percent::ColorPercent;
 use quire_admin::billing::typed_meters::{latest_meters, metered_device};
 use quire_admin::clock;
 use quire_admin::model::ActionError;
@@ -22,19 +23,30 @@ pub(super) fn routes() -> RouteTable {
     RouteTable::default().get(PATH, RouteAccess::Operator, divide).post(PATH, RouteAccess::Operator, divide)
 }
 
-/// The colour meter's part of both, to the nearest percent.
-fn color_percent(input: &ChangeInput) -> Result<u8, ActionError> {
-    let meter = |name| {
-        let missing = || ActionError::Invalid("type in a number".to_owned()).in_field(name);
-        input.count(name)?.map(u128::from).ok_or_else(missing)
+/// The colour share, from two meters or from percentages.
+fn color_percent(input: &ChangeInput) -> Result<ColorPercent, ActionError> {
+    let invalid = |name: &str, why: &str| ActionError::Invalid(why.to_owned()).in_field(name);
+    let is_percent = |name: &str| {
+        let has_sign = input.text(name).is_some_and(|text| text.contains('%'));
+        has_sign || (input.count(name).is_err() && input.percent(name).is_ok())
     };
-    let mono = meter("mono")?;
-    let color = meter("color")?;
 
-    let total = mono + color;
-    let percent = (color * 100 + total / 2).checked_div(total).and_then(|percent| percent.try_into().ok());
-    percent
-        .ok_or_else(|| ActionError::Invalid("one of the meters must be above 0".to_owned()).in_field("mono"))
+    if !is_percent("mono") && !is_percent("color") {
+        let meter = |name| input.count(name)?.ok_or_else(|| invalid(name, "type in a number"));
+        let percent = ColorPercent::from_meters(meter("mono")?, meter("color")?);
+        return percent.ok_or_else(|| invalid("mono", "one of the meters must be above 0"));
+    }
+
+    // The other field may still hold the suggested meter.
+    let percent = |name: &str| match input.count(name) {
+        Ok(Some(101..)) => Ok(None),
+        _ => input.percent(name),
+    };
+    match (percent("mono")?.map(ColorPercent::rest), percent("color")?) {
+        (Some(percent), None) | (None, Some(percent)) => Ok(percent),
+        (Some(by_mono), Some(percent)) if by_mono == percent => Ok(percent),
+        _ => Err(invalid("color", "the two percentages must add up to 100: correct one, or leave it empty")),
+    }
 }
 
 async fn divide(
@@ -46,12 +58,12 @@ async fn divide(
     let device = metered_device(store, &site, &id).await?;
 
     let fields = vec![
+        ChangeField::text("mono", "Monochrome meter", "From the machine's counter page."),
         ChangeField::text(
-            "mono",
-            "Monochrome meter",
-            "From the machine's counter page, or an agreed share such as 80.",
+            "color",
+            "Colour meter",
+            "Or an agreed share, such as 21.5%. With 0, all these pages are billed as monochrome.",
         ),
-        ChangeField::text("color", "Colour meter", "With 0, all these pages are billed as monochrome."),
     ];
     let mut form = form_of(&device, "Divide the pages", ABOUT, fields);
 
@@ -69,7 +81,7 @@ async fn divide(
         Ok(percent) => percent,
         Err(error) => return form.respond(caller.frame(), input, Some(Err(error))),
     };
-    let ratio = format!("{} % monochrome and {percent} % colour", 100 - percent);
+    let ratio = format!("{} monochrome and {percent} colour", percent.rest());
     form.done = format!("Saved. The unclassified pages of {} are billed as {ratio}.", device.title);
     form.subjects = vec![("Unclassified pages".to_owned(), ratio)];
 

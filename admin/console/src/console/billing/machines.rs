@@ -260,9 +260,7 @@ async fn apply_change(
         new_color: input.count("new_color")?,
         large_twice: input.flag("large_twice"),
         unclassified_as_mono: input.flag("unclassified_as_mono"),
-        unclassified_color_percent: input
-            .count("color_percent")?
-            .map(|percent| u8::try_from(percent).unwrap_or(u8::MAX)),
+        unclassified_color_percent: input.percent("color_percent")?,
         confirm: input.flag("confirm") == Some(true),
         preview: input.is_preview,
     };

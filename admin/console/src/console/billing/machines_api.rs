@@ -8,6 +8,7 @@ use quire_admin::billing::contracts::{ContractEnd, end_contract};
 use quire_admin::billing::effect::BillEffect;
 use quire_admin::billing::machine::list::{MachineLine, machines};
 use quire_admin::billing::month_end::{MonthEndLine, month_end};
+use quire_admin::billing::split::correction::{CorrectionOutcome, SplitCorrection, correct_split};
 use quire_admin::billing::statement::{StatementLine, statement};
 use quire_admin::clock;
 use quire_admin::list::ListFilter;
@@ -26,6 +27,7 @@ pub(super) fn routes() -> RouteTable {
         .api(RouteAccess::Viewer, routes!(list_machines))
         .api(RouteAccess::Operator, routes!(record_machine_change))
         .api(RouteAccess::Operator, routes!(add_adjustment))
+        .api(RouteAccess::Operator, routes!(correct_pages))
         .api(RouteAccess::Admin, routes!(end_customer_contract))
         .api(RouteAccess::Viewer, routes!(list_month_end))
         .api(RouteAccess::Viewer, routes!(list_statement))
@@ -53,6 +55,18 @@ async fn record_machine_change(caller: AdminCaller, Json(change): Json<MachineCh
               (status = 404, description = "No such site or device", body = ApiErrorBody)))]
 async fn add_adjustment(caller: AdminCaller, Json(new): Json<NewAdjustment>) -> EffectResult {
     Ok(Json(adjust(&caller.store, &new, clock::now()).await?))
+}
+
+/// Correct the pages that a machine's former mono and colour meters counted.
+#[utoipa::path(post, path = "/api/v1/billing/corrections", tag = "billing", request_body = SplitCorrection,
+    responses((status = 200, description = "What changes", body = CorrectionOutcome),
+              (status = 404, description = "No such site or device", body = ApiErrorBody),
+              (status = 409, description = "A period has just become final: try again", body = ApiErrorBody)))]
+async fn correct_pages(
+    caller: AdminCaller,
+    Json(correction): Json<SplitCorrection>,
+) -> Result<Json<CorrectionOutcome>, AdminApiError> {
+    Ok(Json(Box::pin(correct_split(&caller.store, &correction, clock::now())).await?))
 }
 
 /// End a customer's contract with a last bill, or take that back.

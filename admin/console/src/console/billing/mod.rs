@@ -1,13 +1,14 @@
 //! The pages and the API of billing.
 //!
 //! `usage` shows a period's usage, `checks` what to settle before it is final, `meters` the typed meters and manual
-//! devices, and `periods` each customer's schedule. `machines`, `divide`, `contracts` and `identity` have the forms that change bills, and
+//! devices, and `periods` each customer's schedule. `machines`, `divide`, `correct`, `contracts` and `identity` have the forms that change bills, and
 //! `month_end` and `statement` summarise them. `api` and `machines_api` have the same in JSON. `prices` and `prices_api` have
 //! price plans, cost centres and amounts.
 
 mod api;
 mod checks;
 mod contracts;
+mod correct;
 mod customer_home;
 mod divide;
 mod identity;
@@ -57,6 +58,7 @@ pub(super) fn routes() -> RouteTable {
         .merge(meters::routes())
         .merge(periods::routes())
         .merge(contracts::routes())
+        .merge(correct::routes())
         .merge(divide::routes())
         .merge(identity::routes())
         .merge(machines::routes())

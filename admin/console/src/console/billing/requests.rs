@@ -5,7 +5,7 @@ use axum::Json;
 use axum::extract::{Form, Path, Query};
 use axum::http::StatusCode;
 use jiff::tz::TimeZone;
-use quire_admin::billing::checks::devices_without_meter;
+use quire_admin::billing::missing_meters::devices_without_meter;
 use quire_admin::billing::report::{UsagePeriod, UsageQuery, usage_report};
 use quire_admin::clock;
 use quire_admin::delivery::meter_requests::{

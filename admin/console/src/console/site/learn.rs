@@ -10,7 +10,7 @@ use quire_admin::jobs::JobKind;
 use quire_admin::model::JobState;
 use quire_admin::model::href::percent_encode;
 use quire_proto::job_type::JobType;
-use quire_web::learn::{LearnStep, LearnView, PanelForm};
+use quire_web::learn::{LearnStep, LearnView, PanelForm, PreviewChoice, REPLACEMENT_UNCONFIRMED};
 use quire_web::{JsonRow, Notice};
 use serde::Deserialize;
 
@@ -54,7 +54,7 @@ impl LearnPage {
             device_href: head.back.clone(),
             query: format!("?back={}", percent_encode(&checks_href)),
             job: followed.job,
-            typed: PanelForm::default(),
+            typed: PanelForm::first(&device),
             step: head
                 .why_not(JobType::Learn.word())
                 .map_or_else(|| LearnStep::first(&device), LearnStep::Unavailable),
@@ -75,7 +75,7 @@ impl LearnPage {
         let is_search = job.job_type() == Some(JobType::Learn) && job.argument == device;
 
         if let Some(learned) = job.learned.as_ref().filter(|learned| learned.device == device) {
-            self.learn.step = LearnStep::Preview(Box::new(learned.clone()));
+            self.learn.step = LearnStep::preview(learned.clone(), &self.device);
         } else if is_trial && job.state == JobState::Done {
             self.is_uploaded = true;
             self.head.followed = Some(view);
@@ -105,7 +105,9 @@ pub(super) async fn show(
     Query(typed): Query<PanelForm>,
 ) -> SiteResult {
     let mut page = LearnPage::load(&caller, path, &origin, followed).await?;
-    page.learn.typed = typed;
+    if !typed.mono.is_empty() {
+        page.learn.typed = typed;
+    }
     render(&page)
 }
 
@@ -119,7 +121,7 @@ pub(super) async fn submit(
 
     match typed.parse() {
         Ok((mono, color)) => {
-            let job = JobKind::Learn { device: page.device.text("id"), mono, color };
+            let job = JobKind::Learn { device: page.device.text("id"), mono, color, test_page: None };
             actions::start(&caller, &page.head.site, &job, &page.href_with(mono, color)).await
         }
         Err(problem) => {
@@ -134,14 +136,24 @@ pub(super) async fn submit_trial(
     caller: AdminCaller,
     Path(path): Path<(String, String)>,
     Query(origin): Query<LearnOrigin>,
-    Form(search): Form<FollowedJob>,
+    Form(choice): Form<PreviewChoice>,
 ) -> SiteResult {
+    let search = FollowedJob { job: choice.job.clone() };
     let page = LearnPage::load(&caller, path, &origin, search).await?;
     let LearnStep::Preview(learned) = &page.learn.step else {
         return Ok(Notice::error("That search has no result for this printer. Start it again.")
             .redirect(&page.href()));
     };
 
-    let job = JobKind::Trial { source: learned.source.clone(), device: learned.device.clone() };
+    let device = learned.device.clone();
+    let source = learned.source.clone();
+    let job = if choice.test_page {
+        JobKind::Learn { device, mono: learned.mono, color: learned.color, test_page: Some(source) }
+    } else if choice.may_use(learned) {
+        JobKind::Trial { source, device }
+    } else {
+        let preview = format!("{}&job={}", page.href(), percent_encode(&choice.job));
+        return Ok(Notice::error(REPLACEMENT_UNCONFIRMED).redirect(&preview));
+    };
     actions::start(&caller, &page.head.site, &job, &page.href_with(learned.mono, learned.color)).await
 }

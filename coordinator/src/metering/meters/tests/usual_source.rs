@@ -50,10 +50,10 @@ fn lower_counter_value_from_another_source_is_deferred_until_a_second_reading() 
         reading
     };
 
-    let lower = [("total", 90_100, "1.3.9"), ("mono", 1_205, "1.3.7.1"), ("color", 5, "1.3.9")];
+    let lower = [("total", 90_100, "1.3.9"), ("mono", 1_205, "1.3.7.1"), ("faxes", 5, "1.3.9")];
     let reading = read(&lower, HOUR);
-    assert_eq!(reading.counters, Counters { color: Some(5), ..Counters::default() });
-    assert_eq!(reading.sources.keys().collect::<Vec<_>>(), ["counters.color"]);
+    assert_eq!(reading.counters, Counters { faxes: Some(5), ..Counters::default() });
+    assert_eq!(reading.sources.keys().collect::<Vec<_>>(), ["counters.faxes"]);
     let others: Vec<_> = reading.others.iter().map(|o| (&*o.field, o.value, &*o.source)).collect();
     assert_eq!(others, [("counters.total", 90_100, "1.3.9"), ("counters.mono", 1_205, "1.3.7.1")]);
 

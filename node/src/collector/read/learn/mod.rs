@@ -95,20 +95,10 @@ async fn walk(context: &TaskContext, request: &LearnRequest) -> Result<LearnResu
     let credential = wake(&context.for_read(&device, false), &device, peer).await?;
 
     let panel = PanelMeters { mono: request.mono, color: request.color };
-    let learned = recorder::learn_profile(&context.snmp, peer, &credential, &context.scripts, panel).await;
-    let learned = learned.map_err(|error| error.to_string())?;
-
-    Ok(LearnResult {
-        device: device.id,
-        name: learned.name,
-        model: learned.model,
-        source: learned.source,
-        total: learned.total,
-        mono: learned.mono.value,
-        color: learned.color.value,
-        mono_objects: learned.mono.objects,
-        color_objects: learned.color.objects,
-    })
+    let test_page = request.test_page.clone();
+    let learned =
+        recorder::learn_profile(&context.snmp, peer, &credential, &context.scripts, panel, test_page).await;
+    learned.map(|learned| learned.into_result(device.id)).map_err(|error| error.to_string())
 }
 
 /// Wakes the device with its last credential, and returns that if it still works. A rejection is recorded as for a
