@@ -20,8 +20,6 @@ const QUICK_ROUND_MS: u64 = RENEW_EVERY_MS;
 const LATE_ROUND_MS: u64 = 5_000;
 /// A node that is behind and has received nothing for this long is stuck. A batch takes half of it on the slowest link.
 pub const PROGRESS_TIMEOUT_MS: u64 = 60_000;
-/// A node that is still behind after receiving entries for this long is too slow for the cluster.
-const MAX_REPLAY_MS: u64 = 15 * 60_000;
 
 /// One node's position in the log.
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,8 +40,6 @@ pub struct CatchUp {
     /// The index that ends the current round, and the round's start.
     round: Option<(u64, Millis)>,
     index: u64,
-    /// While it is behind: when it began to receive entries.
-    replay_began_at: Option<Millis>,
     /// While it is behind: when it last received something.
     progressed_at: Option<Millis>,
 }
@@ -69,13 +65,8 @@ impl CatchUp {
         let has_grown = index > self.index;
         self.index = index;
         if self.is_caught_up {
-            self.replay_began_at = None;
             self.progressed_at = None;
-        } else if is_receiving_snapshot {
-            self.replay_began_at = Some(now);
-            self.progressed_at = Some(now);
-        } else if has_grown {
-            self.replay_began_at.get_or_insert(now);
+        } else if is_receiving_snapshot || has_grown {
             self.progressed_at = Some(now);
         }
     }
@@ -86,8 +77,7 @@ impl CatchUp {
 
     /// Whether the node is behind, but on its way.
     pub fn is_progressing(&self, now: Millis) -> bool {
-        let is_within = |at: Option<Millis>, ms: u64| at.is_some_and(|at| now.0.saturating_sub(at.0) < ms);
-        is_within(self.progressed_at, PROGRESS_TIMEOUT_MS) && is_within(self.replay_began_at, MAX_REPLAY_MS)
+        self.progressed_at.is_some_and(|at| now.0.saturating_sub(at.0) < PROGRESS_TIMEOUT_MS)
     }
 }
 
@@ -160,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_counts_as_progress_for_any_time_but_an_endless_replay_does_not() {
+    fn snapshot_and_entries_count_as_progress_for_as_long_as_they_arrive() {
         let progresses_after_an_hour = |is_receiving_snapshot| {
             let mut catch_up = CatchUp::default();
             for second in 0..=3_600 {
@@ -176,6 +166,6 @@ mod tests {
         };
 
         assert_eq!(progresses_after_an_hour(true), [true, false]);
-        assert_eq!(progresses_after_an_hour(false), [false, false]);
+        assert_eq!(progresses_after_an_hour(false), [true, false]);
     }
 }
