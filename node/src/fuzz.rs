@@ -493,6 +493,7 @@ fn upstream(data: &[u8]) {
             | to_site::What::Refused(_)
             | to_site::What::HistoryStored(_)
             | to_site::What::ResendReport(_)
+            | to_site::What::CopyRefused(_)
             | to_site::What::Removals(_)
             | to_site::What::ReleaseChunk(_)
             | to_site::What::Resend(_) => {}

@@ -51,7 +51,9 @@ use std::sync::{Arc, OnceLock};
 use anyhow::{Context as _, anyhow};
 use futures::future::OptionFuture;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use quire_cluster::{Cluster, JoinRetry, OpenError, RaftStatus, is_data_dir_locked, net, refusal};
+use quire_cluster::{
+    Cluster, JoinRetry, OpenError, PeerVerdict, RaftStatus, is_data_dir_locked, net, refusal,
+};
 use quire_device::script::ProfileRegistry;
 use quire_device::web::browser::Browser;
 use quire_platform::process::{Heap, StopSignals};
@@ -79,6 +81,8 @@ pub(crate) enum AfterStop {
     Exit,
     /// The node starts again, as the only member of its cluster.
     Recover,
+    /// The same without an operator, because all other voters were restored to earlier states.
+    ContinueAlone,
     /// The node starts again, to announce its new address or to replace its data directory.
     Restart,
 }
@@ -124,6 +128,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     let stop = CancellationToken::new();
     let stop_collecting = stop.child_token();
     let recover = CancellationToken::new();
+    let continue_alone = CancellationToken::new();
     let (claim_sender, held_claim) = watch::channel(None);
     let (link_sender, link) = watch::channel(Link::default());
     let (reporter, proposer) = Reporter::new(Arc::new(cluster.clone()));
@@ -167,7 +172,13 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     tasks.spawn_beside_raft("health", cluster.clone().watch_health(held_claim.clone(), stop.clone()));
     tasks.spawn_beside_raft(
         IDENTITY_TASK,
-        exit_if_fenced(cluster.clone(), options.template.clone(), data_dir.clone(), stop.clone()),
+        exit_if_fenced(
+            cluster.clone(),
+            options.template.clone(),
+            data_dir.clone(),
+            continue_alone.clone(),
+            stop.clone(),
+        ),
     );
     tasks.spawn_beside_raft("watchdog", watch_work(cluster.clone(), work.handle.clone(), stop.clone()));
 
@@ -202,6 +213,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     let (first_exit, after_stop) = tokio::select! {
         exit = tasks.wait_for_stop(signals) => (exit, AfterStop::Exit),
         () = recover.cancelled() => (None, AfterStop::Recover),
+        () = continue_alone.cancelled() => (None, AfterStop::ContinueAlone),
         address = cluster.wait_for_new_address() => {
             tracing::warn!(was = %cluster.me().address, %address, "this host has a new address: starting again");
             (None, AfterStop::Restart)
@@ -324,12 +336,20 @@ async fn exit_if_fenced(
     cluster: Cluster,
     template: Option<quire_cluster::ClusterTemplate>,
     data_dir: PathBuf,
+    continue_alone: CancellationToken,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    let outdated = OptionFuture::from(template.as_ref().map(|template| template.watch_peers(&cluster)));
+    let verdict = OptionFuture::from(template.as_ref().map(|template| template.watch_peers(&cluster)));
     let why = tokio::select! {
         why = cluster.wait_fenced() => why,
-        Some(why) = outdated => why,
+        Some(verdict) = verdict => match verdict {
+            PeerVerdict::Outdated(why) => why.to_owned(),
+            PeerVerdict::ContinueAlone => {
+                continue_alone.cancel();
+                stop.cancelled().await;
+                return Ok(());
+            }
+        },
         why = wait_for_failure(cluster.watch_status()) => return Err(stopped_error(&why)),
         () = stop.cancelled() => return Ok(()),
     };
@@ -433,10 +453,16 @@ async fn start_cluster(
 async fn open_cluster(options: NodeOptions, console: SocketAddr) -> anyhow::Result<Cluster> {
     let data_dir = options.data_dir.clone();
     let start = options.start_options();
+    // With a template, a clone joins as a new member. At another start it could take its original's place.
+    let refused = if options.template.is_some() {
+        refusal::read(&data_dir)
+    } else {
+        refusal::permanent_reason(&data_dir)
+    };
     let opened = match (&options.init, &options.join) {
         (Some(name), _) => Cluster::init(start, name).await,
         (None, Some(join)) => Cluster::join(start, &join.seed, &join.token).await,
-        (None, None) => match refusal::permanent_reason(&data_dir) {
+        (None, None) => match refused {
             Some(why) => Err(OpenError::Fenced(why)),
             None => Cluster::open(start).await,
         },

@@ -1,5 +1,6 @@
 //! Admission of a stream by its epoch, and its check-ins.
 
+use quire_coordinator::raft::history::base_of;
 use quire_proto::id::Millis;
 use quire_proto::upstream::{CheckIn, Hello, Welcome};
 use sqlx::{Any, Transaction};
@@ -20,13 +21,14 @@ pub(crate) const MAX_CERT_REQUESTS: usize = 512;
 /// A site is stuck if its check-ins report pending readings for this long, and none arrives.
 const STUCK_AFTER_MS: u64 = 15 * 60_000;
 
-/// Marks the known nodes that are no longer among the cluster's members as removed.
+/// Marks the known nodes that are no longer among the cluster's members: as removed for good, or as dropped.
 async fn mark_removed_nodes(
     tx: &mut Transaction<'_, Any>,
-    site: SiteKey,
-    members: &[u64],
+    link: AdmittedLink,
+    check_in: &CheckIn,
     now: Millis,
 ) -> Result<(), LinkError> {
+    let members = &check_in.nodes;
     // Older releases send no member list.
     if members.is_empty() {
         return Ok(());
@@ -35,15 +37,25 @@ async fn mark_removed_nodes(
         return Err(malformed(format!("a cluster of {} members is too large", members.len())));
     }
 
-    let known: Vec<i64> =
-        sqlx::query_scalar("SELECT node FROM nodes WHERE site = $1 AND removed_at_ms IS NULL")
-            .bind(site)
-            .fetch_all(&mut **tx)
-            .await?;
-    for node in known.into_iter().filter(|node| !members.contains(&uint(*node))) {
-        sqlx::query("UPDATE nodes SET removed_at_ms = $1 WHERE site = $2 AND node = $3")
-            .bind(int(now.0)?)
-            .bind(site)
+    let query =
+        sqlx::query_as("SELECT node, dropped_at_ms FROM nodes WHERE site = $1 AND removed_at_ms IS NULL");
+    let known: Vec<(i64, Option<i64>)> = query.bind(link.site).fetch_all(&mut **tx).await?;
+    for (node, dropped_at_ms) in known {
+        let is_member = members.contains(&uint(node));
+        let is_banned = check_in.banned.as_ref().is_none_or(|banned| banned.ids.contains(&uint(node)));
+        // A cluster cannot judge the nodes of a copy that has recovered since.
+        let is_missing = !is_member && base_of(uint(node)) <= link.epoch;
+
+        let sql = if is_missing && is_banned {
+            "UPDATE nodes SET removed_at_ms = $1 WHERE site = $2 AND node = $3"
+        } else if is_missing != dropped_at_ms.is_some() {
+            "UPDATE nodes SET dropped_at_ms = $1 WHERE site = $2 AND node = $3"
+        } else {
+            continue;
+        };
+        sqlx::query(sql)
+            .bind(is_missing.then_some(int(now.0)?))
+            .bind(link.site)
             .bind(node)
             .execute(&mut **tx)
             .await?;
@@ -52,7 +64,7 @@ async fn mark_removed_nodes(
     Ok(())
 }
 
-/// Admits a stream if no higher epoch was ever accepted, and makes it the site's only one.
+/// Admits a stream unless a higher epoch still connects, and makes it the site's only one.
 pub(crate) async fn admit(
     store: &AdminStore,
     site: &AuthorizedSite,
@@ -66,11 +78,13 @@ pub(crate) async fn admit(
     record_hello(&mut tx, site.key, hello, now).await?;
 
     let fence = load_fence(&mut tx, site.key, site.enrolment).await?;
-    refuse_removed_node(&mut tx, site.key, hello.node).await?;
+    let is_dropped = check_node(&mut tx, site.key, hello.node).await?;
     let highest = uint(fence.epoch);
     let is_stale =
-        epoch < highest || (epoch == highest && uint(fence.epoch_node) != hello.node) || epoch == 0;
-    if is_stale && !copies::take_over(&mut tx, site.key, &fence, hello.node, epoch, now).await? {
+        is_dropped || epoch < highest || (epoch == highest && uint(fence.epoch_node) != hello.node);
+    if epoch == 0 || (is_stale && !copies::take_over(&mut tx, site.key, now).await?) {
+        tx.rollback().await?;
+        copies::record_refusal(store, site.key, epoch, now).await?;
         return Err(LinkRefusal::Epoch { highest }.into());
     }
 
@@ -101,6 +115,8 @@ pub(crate) async fn admit(
     tx.commit().await?;
     store.notify_changed();
 
+    // The mark of a copy that has recovered since says nothing about this cluster's outbox.
+    let through = through.filter(|through| base_of(*through + 1) <= hello.outbox_base.max(epoch));
     let welcome = Welcome {
         through: if may_skip { 0 } else { through.unwrap_or(0) },
         site: site.name.clone(),
@@ -143,22 +159,18 @@ async fn record_hello(
     Ok(())
 }
 
-async fn refuse_removed_node(
-    tx: &mut Transaction<'_, Any>,
-    site: SiteKey,
-    node: u64,
-) -> Result<(), LinkError> {
-    let removed_at_ms: Option<Option<i64>> =
-        sqlx::query_scalar("SELECT removed_at_ms FROM nodes WHERE site = $1 AND node = $2")
-            .bind(site)
-            .bind(int(node)?)
-            .fetch_optional(&mut **tx)
-            .await?;
+/// Refuses a node that was removed for good. Returns whether the cluster that had the link has dropped it.
+async fn check_node(tx: &mut Transaction<'_, Any>, site: SiteKey, node: u64) -> Result<bool, LinkError> {
+    let query =
+        sqlx::query_as("SELECT removed_at_ms, dropped_at_ms FROM nodes WHERE site = $1 AND node = $2");
+    let row: Option<(Option<i64>, Option<i64>)> =
+        query.bind(site).bind(int(node)?).fetch_optional(&mut **tx).await?;
+    let (removed_at_ms, dropped_at_ms) = row.unwrap_or_default();
 
-    if removed_at_ms.flatten().is_some() {
+    if removed_at_ms.is_some() {
         return Err(LinkRefusal::Removed.into());
     }
-    Ok(())
+    Ok(dropped_at_ms.is_some())
 }
 
 /// Makes `link` the site's row in `links`. The row is replaced and not updated, because a new row records by itself
@@ -186,19 +198,19 @@ async fn replace_link(
     Ok(())
 }
 
-/// Records that the site is alive, and the counts that it reports.
+/// Records that the site is alive, and the counts that it reports. Returns whether a copy of it is being refused.
 pub(crate) async fn check_in(
     store: &AdminStore,
     link: AdmittedLink,
     check_in: &CheckIn,
     now: Millis,
-) -> Result<(), LinkError> {
+) -> Result<bool, LinkError> {
     let (mut tx, fence) = store.begin_fenced(link, now).await?;
-    sqlx::query(
+    let (stale_epoch, copies_at_ms): (Option<i64>, Option<i64>) = sqlx::query_as(
         "UPDATE sites SET members = $1, alive = $2, devices = $3, units = $4, pending = $5, clock_off_ms = $6,
              stuck = CASE WHEN $5 > 0 AND waiting_since_ms < $8 THEN 1 ELSE 0 END,
              waiting_since_ms = CASE WHEN $5 > 0 THEN coalesce(waiting_since_ms, last_message_ms) END
-         WHERE key = $7",
+         WHERE key = $7 RETURNING stale_epoch, copies_at_ms",
     )
     .bind(i64::from(check_in.members))
     .bind(i64::from(check_in.alive))
@@ -208,14 +220,15 @@ pub(crate) async fn check_in(
     .bind(int(check_in.at_ms)?.saturating_sub(int(now.0)?))
     .bind(link.site)
     .bind(int(now.0.saturating_sub(STUCK_AFTER_MS))?)
-    .execute(&mut *tx)
+    .fetch_one(&mut *tx)
     .await?;
 
     if fence.is_behind == 1 {
         resume::record_pending(&mut tx, link.site, &fence, check_in.pending).await?;
     }
-    mark_removed_nodes(&mut tx, link.site, &check_in.nodes, now).await?;
+    mark_removed_nodes(&mut tx, link, check_in, now).await?;
 
     // No notification: live pages see the check-in at their next poll of the database.
-    Ok(tx.commit().await?)
+    tx.commit().await?;
+    Ok(stale_epoch.and(copies_at_ms).is_some_and(|at_ms| now.0 < uint(at_ms) + copies::COPY_TIMEOUT_MS))
 }

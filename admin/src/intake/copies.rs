@@ -1,23 +1,22 @@
-//! Copies of a node, such as a cloned machine: their detection, and the readmission of the copy with the lower epoch.
+//! Copies of a cluster, as in a recovery drill: their detection, and the readmission of the copy with the lower epoch.
 //!
 //! Two copies raise their claims above each other's until one stops (`quire_coordinator::state`). If the other one is
 //! then deleted, no running node has the highest accepted epoch.
 
-use quire_coordinator::state::recover::next_base;
 use quire_proto::id::Millis;
 use quire_proto::upstream::Hello;
 use sqlx::{Any, Transaction};
 
-use crate::database::{AdminStoreError, int, uint};
+use crate::database::{AdminStoreError, int};
 use crate::model::SiteKey;
 use crate::store::AdminStore;
-use crate::store::links::LinkFence;
 
 /// How long a lower epoch is refused after the higher one should have connected. A node that was only rolled back
 /// raises its claim within this time.
 const TAKEOVER_DELAY_MS: u64 = 10_000;
 
-const RECORD_COPIES_SQL: &str = "UPDATE sites SET copies_at_ms = $1 WHERE key = $2";
+/// A refused copy connects again within half of this time.
+pub(super) const COPY_TIMEOUT_MS: u64 = 60_000;
 
 /// Records that two copies run, if this process still connects after another process of the same node replaced it.
 pub(super) async fn detect(
@@ -35,7 +34,8 @@ pub(super) async fn detect(
     let was_replaced = query.fetch_optional(&store.streams).await?.is_some();
 
     if was_replaced {
-        store.execute(sqlx::query(RECORD_COPIES_SQL).bind(int(now.0)?).bind(site)).await?;
+        let update = sqlx::query("UPDATE sites SET copies_at_ms = $1 WHERE key = $2");
+        store.execute(update.bind(int(now.0)?).bind(site)).await?;
     }
     Ok(())
 }
@@ -56,24 +56,44 @@ pub(super) async fn record_instance(
     Ok(())
 }
 
-/// Whether a lower epoch is admitted after all: the site has only one node, and its copy with the higher epoch has
-/// stopped connecting. A cluster that a recovery has replaced stays refused.
+/// Records a refused epoch. One that keeps returning is a copy's, because a former leader gives up with its lease.
+pub(super) async fn record_refusal(
+    store: &AdminStore,
+    site: SiteKey,
+    epoch: u64,
+    now: Millis,
+) -> Result<(), AdminStoreError> {
+    let update = sqlx::query(
+        "UPDATE sites SET stale_epoch = $3,
+             stale_since_ms = CASE WHEN stale_epoch = $3 THEN stale_since_ms ELSE $1 END,
+             copies_at_ms = CASE WHEN stale_epoch = $3 AND stale_since_ms <= $4 THEN $1 ELSE copies_at_ms END
+         WHERE key = $2",
+    );
+    let update = update.bind(int(now.0)?).bind(site).bind(int(epoch)?);
+    store.execute(update.bind(int(now.0.saturating_sub(TAKEOVER_DELAY_MS))?)).await?;
+    Ok(())
+}
+
+/// Whether a refused node is admitted after all, because the copy that had the link has stopped connecting.
 pub(super) async fn take_over(
     tx: &mut Transaction<'_, Any>,
     site: SiteKey,
-    fence: &LinkFence,
-    node: u64,
-    epoch: u64,
     now: Millis,
 ) -> Result<bool, AdminStoreError> {
-    if epoch == 0 || uint(fence.epoch_node) != node || next_base(epoch) != next_base(uint(fence.epoch)) {
+    let update = sqlx::query(
+        "UPDATE sites SET copies_at_ms = $1, stale_epoch = NULL
+         WHERE key = $2 AND refusal = 'epoch' AND refused_since_ms <= $3
+             AND NOT EXISTS (SELECT 1 FROM live_links WHERE site = $2)",
+    );
+    let update = update.bind(int(now.0)?).bind(site).bind(int(now.0.saturating_sub(TAKEOVER_DELAY_MS))?);
+    if update.execute(&mut **tx).await?.rows_affected() == 0 {
         return Ok(false);
     }
 
-    let update = sqlx::query(sqlx::AssertSqlSafe(format!(
-        "{RECORD_COPIES_SQL} AND members = 1 AND refusal = 'epoch' AND refused_since_ms <= $3
-             AND NOT EXISTS (SELECT 1 FROM live_links WHERE site = $2)"
-    )));
-    let update = update.bind(int(now.0)?).bind(site).bind(int(now.0.saturating_sub(TAKEOVER_DELAY_MS))?);
-    Ok(update.execute(&mut **tx).await?.rows_affected() > 0)
+    // The next check-in says which nodes this copy lacks.
+    sqlx::query("UPDATE nodes SET dropped_at_ms = NULL WHERE site = $1")
+        .bind(site)
+        .execute(&mut **tx)
+        .await?;
+    Ok(true)
 }

@@ -456,7 +456,13 @@ impl LinkSession {
             from_site::What::Batch(batch) => self.receive_batch(link, &batch).await,
             from_site::What::DeltaBatch(batch) => self.receive_delta_batch(link, &batch).await,
             from_site::What::CheckIn(check_in) => {
-                Ok(intake::check_in(&self.registry.store, link, &check_in, clock::now()).await?)
+                let has_copy = intake::check_in(&self.registry.store, link, &check_in, clock::now()).await?;
+                // Only a cluster that names its banned nodes can store this problem.
+                if has_copy && check_in.banned.is_some() {
+                    self.reply(to_site::What::CopyRefused(true)).await
+                } else {
+                    Ok(())
+                }
             }
             from_site::What::Sign(request) => self.sign(link, &request).await,
             from_site::What::Bundle(part) => {

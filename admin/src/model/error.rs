@@ -135,7 +135,10 @@ pub enum RegisterError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkRefusal {
     /// A higher epoch was accepted before.
-    #[error("{}: lower than {highest}, which was accepted before", RefusalCode::Epoch)]
+    #[error(
+        "{}: another leader or a copy of this cluster has the link, with epoch {highest}",
+        RefusalCode::Epoch
+    )]
     Epoch {
         /// The highest epoch that was ever accepted for the cluster.
         highest: u64,

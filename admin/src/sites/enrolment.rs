@@ -131,7 +131,7 @@ async fn retire_former_cluster(
     let former: Option<Vec<u8>> = former.bind(site).fetch_optional(&mut **tx).await?;
     if former.as_deref() == Some(cluster_id) {
         let admit = sqlx::query(
-            "UPDATE nodes SET removed_at_ms = NULL, instance = NULL, former_instance = NULL WHERE site = $1",
+            "UPDATE nodes SET removed_at_ms = NULL, dropped_at_ms = NULL, instance = NULL, former_instance = NULL WHERE site = $1",
         );
         admit.bind(site).execute(&mut **tx).await?;
         return Ok(());

@@ -377,8 +377,16 @@ impl MockSiteLink {
 
     /// Sends a check-in that lists the cluster's members. Older versions send an empty list.
     pub async fn check_in_with_members(&self, epoch: u64, nodes: Vec<u64>) {
-        let check_in =
-            CheckIn { at_ms: now().0, members: 3, alive: 3, devices: 340, units: 12, pending: 7, nodes };
+        let check_in = CheckIn {
+            at_ms: now().0,
+            members: 3,
+            alive: 3,
+            devices: 340,
+            units: 12,
+            pending: 7,
+            nodes,
+            banned: None,
+        };
         self.send(epoch, from_site::What::CheckIn(check_in)).await;
     }
 }

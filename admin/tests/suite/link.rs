@@ -1,5 +1,6 @@
 //! Tests of enrolment and the link, over real TLS and gRPC on 127.0.0.1.
 
+mod copies;
 mod resume;
 
 use prost::Message as _;

@@ -4,11 +4,12 @@
 //! Offline times count only while the cluster has a quorum, so neither a clock jump nor a shutdown of the site adds to them.
 
 use quire_proto::cluster::GreetedMember;
-use quire_proto::store::{AdmissionRow, Member, Meta, OfflineMember};
+use quire_proto::store::{AdmissionRow, FormerMember, Member, Meta, OfflineMember};
 
+use super::cloning::DataOrigin;
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
-use crate::version::VERSION_13;
+use crate::version::{VERSION_13, VERSION_15};
 
 /// The key of the row in [`Table::Meta`].
 const KEY: &[u8] = b"admission";
@@ -17,6 +18,11 @@ const KEY: &[u8] = b"admission";
 const REPLACE_AFTER_MS: u64 = 3_000;
 /// The same for a node with only one of both. The member may merely be restarting.
 const REPLACE_ELSEWHERE_AFTER_MS: u64 = 20_000;
+
+/// Beyond this, the oldest former members are forgotten, and need an operator to return.
+const MAX_FORMER_MEMBERS: usize = 500;
+/// The same before cluster version 15.
+const MAX_FORMER_MEMBERS_14: usize = 100;
 
 /// The end of a refusal that the joining node should outwait.
 pub const RETRY_ADVICE: &str = "it is replaced if it stays offline";
@@ -41,6 +47,33 @@ pub(crate) fn update(
         tables.put(Table::Meta, KEY, &after);
     }
     Ok(())
+}
+
+/// Lets a member that no operator has removed join again by itself.
+pub(crate) fn allow_return(tables: &mut Overlay<'_>, member: &Member) -> Result<(), TableError> {
+    let is_current = rows::meta(tables)?.cluster_version >= VERSION_15;
+    let limit = if is_current { MAX_FORMER_MEMBERS } else { MAX_FORMER_MEMBERS_14 };
+
+    update(tables, |row| {
+        row.offline.retain(|offline| offline.id != member.id);
+        row.may_return.push(FormerMember { id: member.id, name: member.name.clone() });
+        if row.may_return.len() > limit {
+            row.may_return.remove(0);
+        }
+    })
+}
+
+/// Records former members that the Web Admin must never admit again, even if the cluster falls silent.
+pub(crate) fn ban(tables: &mut Overlay<'_>, ids: Vec<u64>) -> Result<(), TableError> {
+    if rows::meta(tables)?.cluster_version < VERSION_15 {
+        return Ok(());
+    }
+
+    update(tables, |row| {
+        row.banned.retain(|id| !ids.contains(id));
+        row.banned.extend(ids);
+        row.banned.drain(..row.banned.len().saturating_sub(MAX_FORMER_MEMBERS));
+    })
 }
 
 /// Follows the members that the leader's latest claim does not list.
@@ -135,6 +168,7 @@ pub struct JoinApplicant<'a> {
     pub name: &'a str,
     pub address: &'a str,
     pub former_id: Option<u64>,
+    pub origin: DataOrigin,
     /// The addresses of `--peers`.
     pub listed: &'a [String],
     /// A member of the same name that has been online while this node ran.
@@ -147,14 +181,17 @@ impl JoinApplicant<'_> {
     pub fn namesake<'m>(&self, members: &'m [GreetedMember]) -> Option<&'m GreetedMember> {
         let is_listed = |address: &str| self.listed.iter().any(|listed| listed == address);
         let is_other_machine = |member: &GreetedMember| {
+            let is_former_self = self.former_id == Some(member.id);
+            // An original takes its place back once its clone is off.
+            let is_own_clone = is_former_self && self.origin == DataOrigin::SameMachine;
+            let has_left = members.iter().any(|other| other.is_online && other.address == member.address);
             member.is_online
-                || self.seen_namesake == Some(member.id)
-                || (is_listed(&member.address) && is_listed(self.address))
+                || (self.seen_namesake == Some(member.id) && !is_own_clone)
+                || (is_listed(&member.address) && is_listed(self.address) && !is_former_self && !has_left)
         };
 
         members.iter().find(|member| {
-            let is_elsewhere = member.address != self.address && self.former_id != Some(member.id);
-            member.name == self.name && is_elsewhere && is_other_machine(member)
+            member.name == self.name && member.address != self.address && is_other_machine(member)
         })
     }
 }
@@ -171,6 +208,7 @@ mod tests {
             name: "vm",
             address: "c:1",
             former_id: None,
+            origin: DataOrigin::SameMachine,
             listed: &listed,
             seen_namesake: None,
         };
@@ -181,5 +219,9 @@ mod tests {
         assert!(has_namesake(JoinApplicant { seen_namesake: Some(7), ..rebuilt }));
         assert!(has_namesake(JoinApplicant { address: "b:1", ..rebuilt }));
         assert!(!has_namesake(JoinApplicant { address: "b:1", former_id: Some(7), ..rebuilt }));
+
+        let original = JoinApplicant { former_id: Some(7), seen_namesake: Some(7), ..rebuilt };
+        assert!(!has_namesake(original));
+        assert!(has_namesake(JoinApplicant { origin: DataOrigin::Moved, ..original }));
     }
 }

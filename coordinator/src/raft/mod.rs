@@ -13,6 +13,7 @@
 //! - `slow_disk`: detection of slow disks.
 //! - `introduction`, `divergence`: detection of a rolled-back or cloned node, and of a rolled-back majority.
 //! - `founding`, `admission`, `healing`: how nodes from one template found, join and repair their cluster.
+//! - `restore`, `cloning`: how they continue after most voters were restored, and tell a clone from its original.
 //! - `history`: the proof that a node needs to give up its data.
 //! - `rotation`, `upgrade`: rotation of the cluster key and the CA, and rolling upgrades.
 
@@ -20,6 +21,7 @@ pub mod admission;
 pub mod catch_up;
 pub mod claim;
 pub mod clock_skew;
+pub mod cloning;
 pub mod deadlines;
 pub mod divergence;
 pub mod fast_election;
@@ -31,6 +33,7 @@ pub mod liveness;
 pub mod log_retention;
 pub mod membership;
 pub mod readiness;
+pub mod restore;
 pub mod rotation;
 pub mod slow_disk;
 pub mod timing;

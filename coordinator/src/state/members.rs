@@ -5,8 +5,8 @@
 use quire_proto::id::NodeId;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
-    FormerMember, Join, JoinWithSecret, Member, ReachRow, RemoveMember, RemoveOffline, SetClusterSecret,
-    TokenRow, UpdateMember,
+    Join, JoinWithSecret, Member, ReachRow, RemoveMember, RemoveOffline, SetClusterSecret, TokenRow,
+    UpdateMember,
 };
 
 use crate::discovery::segments;
@@ -15,9 +15,6 @@ use crate::settings::format_duration_ms;
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
-
-/// Beyond this, the oldest former members need an operator to return.
-const MAX_RETURNING_MEMBERS: usize = 100;
 
 /// Admits a node that has a valid token. The log index of the join becomes the node's id.
 pub(super) fn apply_join(
@@ -117,7 +114,13 @@ pub(super) fn set_secret(
         return Ok(refuse("the cluster key changed meanwhile: repeat the command"));
     }
 
-    let what = match (admission::row(tables)?.secret, &set.secret) {
+    let row = admission::row(tables)?;
+    if set.secret.is_none() {
+        // A revocation follows the theft of a disk, whose node may have been replaced since.
+        admission::ban(tables, row.may_return.iter().map(|former| former.id).collect())?;
+    }
+
+    let what = match (row.secret, &set.secret) {
         (None, Some(new)) => format!("set cluster secret {}", new.id),
         (Some(old), Some(new)) if old.id != new.id => {
             format!("replaced cluster secret {} by {}", old.id, new.id)
@@ -187,6 +190,8 @@ pub(super) fn remove_member(
 
     delete(tables, index, &member)?;
     // A snapshot of that machine may have one of its earlier ids.
+    let earlier = admission::row(tables)?.may_return.into_iter().filter(|former| former.name == member.name);
+    admission::ban(tables, earlier.map(|former| former.id).chain([member.id]).collect())?;
     admission::update(tables, |row| row.may_return.retain(|former| former.name != member.name))?;
 
     audit(tables, index, at_ms, &remove.by, format!("removed node `{}`", member.name));
@@ -217,13 +222,7 @@ pub(super) fn remove_offline(
 /// Deletes a member that may join again by itself.
 fn delete_offline(tables: &mut Overlay<'_>, index: u64, member: &Member) -> Result<(), TableError> {
     delete(tables, index, member)?;
-    admission::update(tables, |row| {
-        row.offline.retain(|offline| offline.id != member.id);
-        row.may_return.push(FormerMember { id: member.id, name: member.name.clone() });
-        if row.may_return.len() > MAX_RETURNING_MEMBERS {
-            row.may_return.remove(0);
-        }
-    })
+    admission::allow_return(tables, member)
 }
 
 fn delete(tables: &mut Overlay<'_>, index: u64, member: &Member) -> Result<(), TableError> {

@@ -3,7 +3,7 @@
 //! This module dispatches commands and handles those for claims and enrolment. In this folder:
 //!
 //! - `plan` grants and drops units, and `blocks` moves ranges between blocks and rows of their own.
-//! - `record` applies observations, and `prefetch` batches their reads.
+//! - `record` applies observations, `record_dedup` skips repeated ones, and `prefetch` batches their reads.
 //! - `put_settings` applies new settings, and `recover` a recovery.
 //! - `reach` stores which networks each node can reach.
 //! - `retire` retires a device.
@@ -42,6 +42,7 @@ mod printer_reach;
 pub mod put_settings;
 mod reach;
 pub(crate) mod record;
+mod record_dedup;
 pub mod recover;
 mod retire;
 mod searches;
@@ -52,6 +53,7 @@ pub(crate) mod tokens;
 use bytes::Bytes;
 use quire_proto::id::NodeId;
 use quire_proto::message;
+use quire_proto::message::RefusalCode;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
@@ -253,7 +255,7 @@ fn apply_claim(
 
     let link = claim.link.clone().unwrap_or_default();
     let mut lost_through = link.ahead;
-    if raise_claim_if_outbid(&mut meta, index, at_ms, link.epoch) {
+    if raise_claim_if_outbid(&mut meta, index, at_ms, link.epoch) || has_lost_link_to_copy(&meta, &link) {
         // A number above the one of the previous rollback starts a resync of all devices below.
         lost_through = lost_through.max(meta.outbox_next).max(meta.lost_through.saturating_add(1));
     }
@@ -282,6 +284,14 @@ fn apply_claim(
     Ok(Answer::Epoch(meta.claim_epoch))
 }
 
+/// Whether the Web Admin has just begun to prefer a copy of this cluster, whose device updates must later be overwritten.
+fn has_lost_link_to_copy(meta: &Meta, link: &Link) -> bool {
+    let is_outbid = |link: &Link| RefusalCode::of(&link.detail) == Some(RefusalCode::Epoch);
+    meta.cluster_version >= crate::version::VERSION_15
+        && is_outbid(link)
+        && !meta.link.as_ref().is_some_and(is_outbid)
+}
+
 /// Raises the claim in force above `preferred_epoch`, the claim for which the Web Admin refuses it. Returns whether it
 /// did.
 ///
@@ -293,6 +303,7 @@ fn raise_claim_if_outbid(meta: &mut Meta, index: u64, at_ms: u64, preferred_epoc
     }
 
     // A cluster that is outbid again soon has a clone that raises its claim too. It gives up, or both would deliver.
+    // The Web Admin admits it again once that clone is silent.
     let last_outbid_ms = std::mem::replace(&mut meta.claim_outbid_at_ms, at_ms);
     if last_outbid_ms != 0 && at_ms.saturating_sub(last_outbid_ms) <= CLAIM_RAISE_COOLDOWN_MS {
         return false;

@@ -43,6 +43,7 @@ use crate::identity::observation::ParsedObservation;
 use crate::metering::{expiry, history, meters, monthly, replacements, supplies};
 use crate::network::printer_reach;
 use crate::raft::clock_skew::correct_clock_skew;
+use crate::state::record_dedup::RecordedNumbers;
 use crate::state::searches::{self, MarkOrigin};
 use crate::state::{blocks, prefetch};
 use crate::store::address_index;
@@ -83,7 +84,7 @@ struct ReadingOrder {
     has_doubtful_time: bool,
 }
 
-/// Applies a node's observations, and returns the highest observation number that is now stored for the node.
+/// Applies a node's observations, and returns the number through which they are now stored.
 ///
 /// The node sent the record at `sent_ms` by its own clock, and the leader received it at `led_at_ms`.
 pub(crate) fn apply(
@@ -94,8 +95,8 @@ pub(crate) fn apply(
     record: &Record,
 ) -> Result<u64, TableError> {
     let node = NodeId(record.node);
-    let mut through = rows::recorded_through(tables, node)?;
     let mut meta = rows::meta(tables)?;
+    let mut recorded = RecordedNumbers::load(tables, &meta, node)?;
     let mut ids = IdAllocator::new(index, led_at_ms);
 
     for chunk in record.observations.chunks(prefetch::BATCH_SIZE) {
@@ -103,10 +104,9 @@ pub(crate) fn apply(
         for encoded in chunk {
             // The spool refuses damaged observations, so one that does not decode is from a newer version.
             let Ok(observation) = Observation::decode(encoded.clone()) else { continue };
-            if observation.seq <= through {
+            if !recorded.insert(tables, &observation)? {
                 continue;
             }
-            through = observation.seq;
             batch.push(ParsedObservation::new(correct_clock_skew(
                 observation,
                 sent_ms,
@@ -120,7 +120,7 @@ pub(crate) fn apply(
             apply_observation(tables, &mut meta, &mut ids, node, parsed)?;
         }
     }
-    rows::put_recorded_through(tables, node, through);
+    let through = recorded.store(tables)?;
 
     history::compact(tables, &mut meta, led_at_ms, record.observations.len(), &history::LIMITS)?;
     outbox::compact(tables, &mut meta, record.observations.len(), outbox::UNCOMPACTED_ENTRIES)?;

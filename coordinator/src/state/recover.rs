@@ -54,6 +54,7 @@ pub(crate) fn apply(
         // Unlike a removal, this needs no check of the cluster version, because no other node applies this entry.
         if member.id != keep.id {
             rows::keep_former_name(tables, &mut meta, &member)?;
+            admission::allow_return(tables, &member)?;
         }
         tables.delete(Table::Members, &number_key(member.id));
     }
@@ -64,7 +65,6 @@ pub(crate) fn apply(
     forget_other_nodes_reach(tables, keep)?;
     tokens::revoke_unused_join_tokens(tables)?;
     logins::end_committed(tables)?;
-    admission::update(tables, |row| row.may_return.clear())?;
 
     meta.outbox_base = recover.base;
     // `claim_epoch` stays, so that the next claim gets a higher one.

@@ -75,6 +75,7 @@ use openraft::errors::{ClientWriteError, RaftError};
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::raft::{history, rotation};
 use quire_coordinator::store::rows;
+use quire_proto::cluster::GreetingNode;
 use quire_proto::id::NodeId;
 use quire_proto::store::{CreateToken, Member, Meta, Outcome, command};
 use tokio::sync::{mpsc, watch};
@@ -86,6 +87,7 @@ pub use held_claim::while_claim_held;
 pub use lifecycle::addresses::{default_name, detect_address};
 pub use lifecycle::join_retry::JoinRetry;
 pub use lifecycle::open_error::OpenError;
+pub use lifecycle::peer_watch::PeerVerdict;
 pub use lifecycle::peers::{DEFAULT_PORT, PeerList};
 pub use lifecycle::template::{ClusterTemplate, may_replace_directory};
 pub use pki::cluster_key::{ClusterKeys, KeyError};
@@ -155,6 +157,18 @@ pub struct LocalNode {
     pub cluster_name: String,
     /// 16 bytes that identify this data directory.
     pub incarnation: Bytes,
+}
+
+impl LocalNode {
+    /// What a running node's greetings say of it.
+    fn as_sender(&self) -> GreetingNode {
+        GreetingNode {
+            id: self.id.0,
+            name: self.name.clone(),
+            address: self.address.clone(),
+            is_withdrawn: false,
+        }
+    }
 }
 
 /// Why the membership or the leader did not change.
@@ -229,6 +243,13 @@ impl Cluster {
     /// When the directory is in use, holds no node or is damaged, or the other nodes are not lost.
     pub async fn recover(data_dir: &Path, is_checked: bool) -> Result<String, OpenError> {
         lifecycle::recover::recover(data_dir, &raft::RaftTuning::default(), is_checked).await
+    }
+
+    /// Like [`Cluster::recover`], after [`PeerVerdict::ContinueAlone`].
+    pub async fn continue_alone(data_dir: &Path) -> Result<String, OpenError> {
+        use lifecycle::recover::{BY_HEALING, recover_locked};
+
+        recover_locked(DataDir::lock(data_dir, false)?, &raft::RaftTuning::default(), true, BY_HEALING).await
     }
 
     /// Restores the cluster from the backup in `file`, with this node as its only member. Returns the cluster's name.

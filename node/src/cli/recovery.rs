@@ -5,8 +5,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::bail;
-use quire_cluster::{Cluster, StartOptions};
+use anyhow::{Context as _, bail};
+use quire_cluster::{Cluster, ProblemFile, StartOptions, is_data_dir_locked, refusal};
 
 use super::args::RestoreArgs;
 use super::file::AtomicFile;
@@ -25,12 +25,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a node. To recover or heal, or at a new address, it starts again in this process, so that the supervisor sees no exit.
 pub(super) fn run_node(mut options: NodeOptions) -> anyhow::Result<()> {
+    let mut reason = AfterStop::Restart;
     loop {
-        let mut restart = options.for_restart();
+        let restart = options.for_restart();
         let runtime = super::runtime()?;
-        match runtime.block_on(recover_and_run(options))? {
-            AfterStop::Exit => return Ok(()),
-            next => restart.recover = next == AfterStop::Recover,
+        reason = runtime.block_on(recover_and_run(options, reason))?;
+        if reason == AfterStop::Exit {
+            return Ok(());
         }
 
         // Ending all tasks closes the database and the ports, too.
@@ -39,25 +40,54 @@ pub(super) fn run_node(mut options: NodeOptions) -> anyhow::Result<()> {
     }
 }
 
-async fn recover_and_run(options: NodeOptions) -> anyhow::Result<AfterStop> {
-    if options.recover {
+async fn recover_and_run(options: NodeOptions, reason: AfterStop) -> anyhow::Result<AfterStop> {
+    if options.recover || reason == AfterStop::Recover {
         // The command that asked for this has checked the other members.
         let name = Cluster::recover(&options.data_dir, true).await?;
         tracing::warn!(node = %name, "recovered: this node is now the only member of its cluster");
+    } else if reason == AfterStop::ContinueAlone {
+        let name = Cluster::continue_alone(&options.data_dir).await?;
+        tracing::warn!(node = %name, "the other voters were restored to earlier states: the cluster continues from this node");
     }
     crate::run(options).await
 }
 
 /// Makes the node on `data_dir` its cluster's only member, whether it runs or not.
 pub(super) async fn recover(data_dir: &Path) -> anyhow::Result<()> {
+    if ProblemFile::Waiting.read(data_dir).is_some() && is_data_dir_locked(data_dir) == Some(true) {
+        return recover_waiting_node(data_dir).await;
+    }
+
     let Some((node, before)) = NodeClient::running(data_dir).await else {
         quire_cluster::net::dns::persist_in(data_dir);
         return print_recovered(&Cluster::recover(data_dir, false).await?);
     };
 
     node.post::<ChangesReply>("control/recover", &()).await?;
+    await_recovery(data_dir, quire_coordinator::state::recover::next_base(before.applied)).await
+}
 
-    let first_index = quire_coordinator::state::recover::next_base(before.applied);
+/// Recovers a node with a template that was refused, and waits for its cluster. It decides after its next greetings.
+async fn recover_waiting_node(data_dir: &Path) -> anyhow::Result<()> {
+    refusal::request_recovery(data_dir).with_context(|| format!("write to {}", data_dir.display()))?;
+    let deadline = tokio::time::Instant::now() + RECOVERY_TIMEOUT;
+    while refusal::is_recovery_requested(data_dir) && tokio::time::Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    if refusal::take_recovery_request(data_dir) {
+        bail!("the node has not taken the request to recover: see `quire status`");
+    }
+
+    if let Some(why) = ProblemFile::Waiting.read(data_dir) {
+        bail!(
+            "this node has no intact data, or other nodes have a quorum, so it is not recovered. It waits: {why}"
+        );
+    }
+    await_recovery(data_dir, 0).await
+}
+
+/// Waits until the node has a quorum and has applied the entry at `first_index`.
+async fn await_recovery(data_dir: &Path, first_index: u64) -> anyhow::Result<()> {
     let deadline = tokio::time::Instant::now() + RECOVERY_TIMEOUT;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -75,8 +105,8 @@ pub(super) async fn recover(data_dir: &Path) -> anyhow::Result<()> {
 
 fn print_recovered(name: &str) -> anyhow::Result<()> {
     Ok(output::line(&format!(
-        "{name} is now the only member of its cluster. Let others join it with new tokens and empty directories; the \
-         former members are refused."
+        "{name} is now the only member of its cluster. Nodes with the cluster secret join it by themselves; any other \
+         needs `quire rejoin` with a new token."
     ))?)
 }
 

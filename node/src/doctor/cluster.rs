@@ -2,7 +2,7 @@
 //!
 //! The only request to other members is a liveness probe over the cluster's own TLS.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use quire_cluster::net::fault::RouteFault;
@@ -13,6 +13,7 @@ use quire_cluster::{
 use quire_coordinator::health::{ProblemKind, describe_stall};
 use quire_coordinator::raft::catch_up::Backlog;
 use quire_coordinator::raft::clock_skew::SKEW_TOLERANCE_MS;
+use quire_coordinator::raft::restore::RESTORE_CAUSE;
 use quire_coordinator::raft::timing::{
     DEFAULT_BEAT_MS, MAX_VOTE_BEAT_MS, NodeLatency, RttPercentiles, beat_ms as beat_of, max_silence_ms,
 };
@@ -45,6 +46,12 @@ pub(super) fn is_catching_up(cluster: &Cluster, node: u64) -> bool {
     has_quorum
         && node != cluster.me().id.0
         && rows::node_liveness(&meta, node).is_some_and(|it| it.is_progressing)
+}
+
+/// What this node waits for, if it has no quorum because machines were restored.
+pub(super) fn restore_wait(cluster: &Cluster) -> Option<String> {
+    let problems = cluster.health().own_problems(clock::monotonic_millis());
+    problems.into_iter().map(|problem| problem.what).find(|what| what.starts_with(RESTORE_CAUSE))
 }
 
 /// Probes every member that is not catching up, including this node, at its advertised address.
@@ -197,7 +204,8 @@ fn check_tables(
     }
 
     found.push(check_quorum(status, &members, || {
-        quorum_advice(me, cluster.me().address.as_str(), &members, probes)
+        restore_wait(cluster)
+            .unwrap_or_else(|| quorum_advice(me, cluster.me().address.as_str(), &members, probes))
     }));
     found.push(check_timing(cluster.timing().heartbeat.beat_ms(), cluster.timing().own_measurements()));
     if status.quorum {
@@ -235,6 +243,7 @@ fn check_problem(problem: &NodeProblem, is_own: bool) -> Option<DoctorFinding> {
         ProblemKind::Peer => "peers",
         ProblemKind::Waiting => "waiting",
         ProblemKind::SlowSearch => "search",
+        ProblemKind::Copy => "upstream",
     };
     let fix = if is_own { "this node's log has more" } else { "run `quire doctor` on that node" };
     Some(DoctorFinding::problem(check, message::node_problem(&problem.what), fix))
@@ -293,9 +302,8 @@ fn quorum_advice(me: u64, address: &str, members: &[Member], probes: &[MemberPro
     }
     if let Some(own) = members.iter().find(|member| member.id == me && member.address != address) {
         return format!(
-            "this node was at {} before. If all nodes have new addresses, they cannot find each \
-             other: start one at its old address for some seconds, and the others tell it where they \
-             are",
+            "this node was at {} before. If all nodes have new addresses, let --peers name those, and start the \
+             others. Without --peers, give one voter its old address too until the others have told it theirs",
             own.address
         );
     }
@@ -399,11 +407,12 @@ fn check_liveness(members: &[Member], heard: &[Heard], me: u64) -> Vec<DoctorFin
 /// Checks whether the cluster survives the loss of a node or a zone.
 fn check_fault_tolerance(status: &RaftStatus, members: &[Member]) -> Vec<DoctorFinding> {
     const CHECK: &str = "size";
-    let zones: BTreeSet<&str> = members
-        .iter()
-        .filter(|member| status.voters.iter().any(|voter| voter.0 == member.id))
-        .map(|member| member.zone.as_str())
-        .collect();
+    let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
+    for member in members.iter().filter(|member| status.voters.iter().any(|voter| voter.0 == member.id)) {
+        *zones.entry(&member.zone).or_default() += 1;
+    }
+    let (zone, most) =
+        zones.iter().map(|(zone, count)| (*zone, *count)).max_by_key(|it| it.1).unwrap_or_default();
 
     match (status.voters.len(), members.len()) {
         (voters @ (1 | 2), all) => {
@@ -418,9 +427,11 @@ fn check_fault_tolerance(status: &RaftStatus, members: &[Member]) -> Vec<DoctorF
                 "three nodes survive the loss of any one; a `--witness` will do",
             )]
         }
-        (voters, _) if zones.len() == 1 => {
-            let zone = zones.first().copied().unwrap_or_default();
-            let what = message::voters_in_one_zone(voters, zone);
+        (voters, _) if 2 * most >= voters => {
+            let what = match zones.len() {
+                1 => message::voters_in_one_zone(voters, zone),
+                _ => message::majority_in_one_zone(most, voters, zone),
+            };
             vec![DoctorFinding::note(CHECK, what, "voters in three zones survive the loss of any one")]
         }
         (voters, _) => vec![DoctorFinding::ok(CHECK, format!("{voters} voters in {} zones", zones.len()))],
@@ -514,8 +525,8 @@ fn refusal_fix(detail: &str) -> &'static str {
         }
         Some(RefusalCode::Epoch | RefusalCode::Replaced) => {
             "this cluster was copied, recovered or restored on another machine, and the Web Admin takes that one: stop \
-             one of the two. A single node resumes by itself once its copy is off. Otherwise, if these nodes are to stay: \
-             stop them, too, `quire recover` on one, start it, and let the others join it anew"
+             one of the two. This one uploads again by itself once the other is off, and keeps its readings meanwhile. If \
+             that does not happen, `quire enroll` with a new connection string"
         }
         // A new enrolment clears the Web Admin's record of removed nodes.
         Some(RefusalCode::Removed) => {
@@ -710,6 +721,11 @@ mod tests {
         assert_eq!(check(&stopped, &members).state, FindingState::Problem);
 
         assert_eq!(check_fault_tolerance(&good, &members)[0].state, FindingState::Note, "one zone");
+        let two_zones = check_fault_tolerance(&good, &[member(1, "a"), member(2, "b"), member(3, "b")]);
+        assert!(
+            two_zones[0].state == FindingState::Note
+                && two_zones[0].what.starts_with("2 of 3 voters are in zone b")
+        );
         assert_eq!(
             check_fault_tolerance(&good, &[member(1, "a"), member(2, "b"), member(3, "c")])[0].state,
             FindingState::Ok
@@ -757,7 +773,7 @@ mod tests {
         assert!(check("refused", "service", "unknown: …").fix.contains("Recovery"));
         assert!(check("refused", "service", "expired: …").fix.contains("date"));
         for copied in ["epoch: lower than 9, …", "replaced: another stream …"] {
-            assert!(check("refused", "service", copied).fix.contains("quire recover"));
+            assert!(check("refused", "service", copied).fix.contains("uploads again by itself"));
         }
 
         let older =

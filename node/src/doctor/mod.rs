@@ -179,6 +179,11 @@ impl CheckContext {
         }
 
         found.extend(survey.findings());
+        // Restored nodes answer only greetings, which the probes would blame on certificates and firewalls.
+        if cluster::restore_wait(&self.cluster).is_some() {
+            found.retain(|finding| finding.state == FindingState::Ok || finding.check == "clock");
+        }
+
         found.extend(readings::check(&self.cluster));
         found.extend(dns_findings);
         found.extend(chromium.into_iter().flatten());

@@ -18,6 +18,7 @@
 mod address;
 mod alerts;
 mod bundle;
+mod copies;
 mod delta;
 mod enroll;
 mod jobs;

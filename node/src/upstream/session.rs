@@ -50,7 +50,7 @@ use super::delta::DeltaSender;
 use super::jobs::{self, JobProgress, JobRunner};
 use super::release::ReleaseRequests;
 use super::report::{REPORT_POLL_INTERVAL, SiteReporter};
-use super::{UpstreamContext, address, alerts, resume};
+use super::{UpstreamContext, address, alerts, copies, resume};
 use crate::privacy::{self, OutboundMask};
 
 /// Capacity for outgoing messages: the window of four batches, as many deferrable messages, and job results. While the
@@ -483,6 +483,7 @@ impl ActiveSession {
                 }
             }
             Some(Down::ResendReport(_)) => self.reporter.handle_resend(),
+            Some(Down::CopyRefused(_)) => copies::report(&self.session.cluster),
             Some(Down::Signed(signed)) => self.commit_certificates(signed).await,
             Some(Down::Job(job)) => return self.handle_job(job).await,
             Some(Down::Refused(refused)) => return Ok(Some(UpstreamSessionEnd::refused(refused.reason))),
@@ -602,6 +603,7 @@ impl ActiveSession {
             units: self.session.cluster.with_unit_totals(UnitTotals::count)?,
             pending: rows::outbox_pending(&meta).saturating_sub(uncommitted_acks),
             nodes,
+            banned: copies::banned_nodes(&tables)?,
         };
 
         let is_due = self.last_check_in.as_ref().is_none_or(|last| {

@@ -37,6 +37,12 @@ catalogue! {
             "A power or network failure there would stop all readings.",
             Optional("Spread the collectors over three places."),
         );
+    majority_in_one_zone(most, voters, zone): "{most} of {voters} voters are in zone {zone}: the cluster stops if that zone fails"
+        => Finding(
+            "Most collectors are in one place",
+            "A power or network failure there would stop all uploads.",
+            Optional("Spread the collectors over three places."),
+        );
     too_few_voters(voters, nodes): "{voters} of {nodes}: the cluster stops if one voting node fails"
         => Finding(
             "The site depends on one of its collectors",

@@ -4,7 +4,8 @@ use quire_coordinator::raft::readiness::{OwnState, QuorumView};
 
 use crate::log::{HistoryTree, ModelCommand, ModelHost, NO_ENTRY};
 use crate::site::{
-    CLONE, MACHINES, ModelDisk, ModelMachine, ModelProcess, ModelRules, ModelSite, SiteView, machines_in,
+    CLONE, LISTED, MACHINES, ModelDisk, ModelMachine, ModelProcess, ModelRules, ModelSite, SiteView,
+    machines_in,
 };
 use crate::steps::commit;
 
@@ -17,6 +18,12 @@ pub(crate) enum AccidentKind {
     Partition,
     RotateCa,
     Recover,
+    /// All machines return to backups that were taken one after the other.
+    Restore,
+    /// The listed machines exchange their addresses, and the other gets a new one.
+    Move,
+    /// A clone that boots under a host name of its own.
+    RenamedClone,
     /// Automation replaces a machine once `ok-to-stop` allows it.
     ReplaceWhenAllowed,
     /// Automation replaces a machine once the one that it replaced before is ready.
@@ -29,7 +36,13 @@ pub(crate) enum ModelEvent {
     Crash(usize),
     Wipe(usize),
     Revert(usize, ModelDisk),
-    Clone(usize),
+    Clone {
+        machine: usize,
+        is_renamed: bool,
+    },
+    /// The backups were taken in this order.
+    Restore([usize; CLONE]),
+    Move,
     /// The machines of the mask are cut from the others.
     Partition(u8),
     RotateCa(usize),
@@ -44,6 +57,11 @@ pub(crate) enum ModelEvent {
 
 /// Each machine alone, and the first with each other one.
 const PARTITIONS: [u8; 7] = [0b0001, 0b0010, 0b0100, 0b1000, 0b0011, 0b0101, 0b1001];
+
+/// Each machine is the last once.
+const BACKUP_ORDERS: [[usize; CLONE]; 4] = [[0, 1, 2, 3], [3, 2, 1, 0], [3, 0, 1, 2], [2, 3, 0, 1]];
+/// Where the unlisted machine moves to.
+const NEW_ADDRESS: u8 = 15;
 
 /// The accidents of a kind that can happen now. `earlier` has each machine's earlier disks.
 pub(crate) fn possible_accidents(
@@ -65,9 +83,18 @@ pub(crate) fn possible_accidents(
                 |machine: usize| earlier[machine].iter().map(move |disk| ModelEvent::Revert(machine, *disk));
             (0..CLONE).flat_map(reverts).collect()
         }
-        AccidentKind::Clone if machines[CLONE].disk.is_none() => with_disk().map(ModelEvent::Clone).collect(),
+        AccidentKind::Clone | AccidentKind::RenamedClone if machines[CLONE].disk.is_none() => {
+            let is_renamed = kind == AccidentKind::RenamedClone;
+            with_disk().map(|machine| ModelEvent::Clone { machine, is_renamed }).collect()
+        }
+        AccidentKind::Restore if is_settled => BACKUP_ORDERS.map(ModelEvent::Restore).to_vec(),
+        AccidentKind::Move if is_settled => vec![ModelEvent::Move],
         AccidentKind::Partition if view.site.cut_off == 0 => PARTITIONS.map(ModelEvent::Partition).to_vec(),
-        AccidentKind::Clone | AccidentKind::Partition => Vec::new(),
+        AccidentKind::Clone
+        | AccidentKind::RenamedClone
+        | AccidentKind::Restore
+        | AccidentKind::Move
+        | AccidentKind::Partition => Vec::new(),
         AccidentKind::RotateCa => {
             running().filter(|leader| can_rotate(view, *leader)).map(ModelEvent::RotateCa).collect()
         }
@@ -154,9 +181,27 @@ impl ModelEvent {
             ModelEvent::Crash(machine) => site.machines[machine].process = ModelProcess::Crashed,
             ModelEvent::Wipe(machine) => boot_from(&mut site.machines[machine], None),
             ModelEvent::Revert(machine, disk) => boot_from(&mut site.machines[machine], Some(disk)),
-            ModelEvent::Clone(machine) => {
+            ModelEvent::Restore(order) => {
+                let backups = order.map(|machine| {
+                    work(site, tree, groups);
+                    (machine, site.machines[machine].disk)
+                });
+                backups.into_iter().for_each(|(machine, disk)| boot_from(&mut site.machines[machine], disk));
+            }
+            ModelEvent::Move => {
+                for machine in &mut site.machines[..CLONE] {
+                    let position = LISTED.iter().position(|listed| *listed == machine.host.address);
+                    machine.host.address =
+                        position.map_or(NEW_ADDRESS, |position| LISTED[(position + 1) % LISTED.len()]);
+                    machine.boot();
+                }
+                site.has_moved = true;
+            }
+            ModelEvent::Clone { machine, is_renamed } => {
                 let original = site.machines[machine];
-                site.machines[CLONE].host = ModelHost { address: CLONE as u8, ..original.host };
+                let name = if is_renamed { CLONE as u8 } else { original.host.name };
+                site.machines[CLONE].host = ModelHost { name, address: CLONE as u8 };
+                site.is_clone_evident = is_renamed;
                 boot_from(&mut site.machines[CLONE], original.disk);
                 site.machines[machine].disk = site.machines[CLONE].disk;
             }

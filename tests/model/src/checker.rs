@@ -1,11 +1,15 @@
 //! Depth-first search of all states within a scenario's bounds, and the promises that it checks in each.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::mem::{Discriminant, discriminant};
+
+use quire_coordinator::raft::history::base_of;
 
 use crate::accidents::{AccidentKind, ModelEvent, possible_accidents, possible_repairs, work};
 use crate::log::{HistoryTree, NO_ENTRY};
+use crate::reasons::is_explained;
 use crate::site::{CLONE, LISTED, MACHINES, ModelDisk, ModelProcess, ModelRules, ModelSite, SiteView};
 use crate::steps::{ModelStep, possible_steps};
 
@@ -35,7 +39,7 @@ pub(crate) enum BrokenPromise {
     /// A node gave up a committed entry that the cluster which it joined lacks. Excepted are the entries that a reverted or
     /// cloned node has committed as the only member.
     EntryDiscarded,
-    /// A node with data exited as removed, although no operator had recovered the cluster.
+    /// A node with data exited as removed, although no operator had removed it.
     NodeEvicted,
     /// A cluster was founded while a listed machine had data, or a member was in reach.
     SecondCluster,
@@ -43,6 +47,12 @@ pub(crate) enum BrokenPromise {
     QuorumLost,
     /// One accident that spared a majority of the voters left a machine outside the cluster.
     NotHealed,
+    /// After two accidents, a machine has no quorum and states no true reason.
+    Unexplained,
+    /// A node continued alone although a voter had more, or the cluster had gone on elsewhere.
+    ContinuedWithoutProof,
+    /// A clone that could be recognised replaced its original.
+    OriginalReplaced,
     NeverSettles,
 }
 
@@ -74,6 +84,10 @@ pub(crate) struct ModelCoverage {
     pub(crate) states: usize,
     /// Joins for which a node gave up its data.
     pub(crate) healings: usize,
+    /// Recoveries without an operator.
+    pub(crate) continuations: usize,
+    /// Machines that automation has replaced.
+    pub(crate) replacements: usize,
 }
 
 struct Search {
@@ -86,14 +100,17 @@ struct Search {
     /// The current run, and the disks that each machine has had in it.
     actions: Vec<Action>,
     earlier: [Vec<ModelDisk>; MACHINES],
-    healings: usize,
+    coverage: ModelCoverage,
+    /// The shortest failed run for each sequence of kinds of accidents.
+    failures: HashMap<Vec<Discriminant<ModelEvent>>, Counterexample>,
 }
 
-/// Explores a scenario until a run breaks one of the `sought` promises, or any if none is named.
+/// Explores a scenario until a run breaks one of the `sought` promises. If none is named, it explores all runs, and
+/// returns the different ways in which they break any.
 pub(crate) fn check(
     scenario: ModelScenario,
     sought: &'static [BrokenPromise],
-) -> Result<ModelCoverage, Counterexample> {
+) -> Result<ModelCoverage, Vec<Counterexample>> {
     let mut search = Search {
         scenario,
         sought,
@@ -101,12 +118,18 @@ pub(crate) fn check(
         visited: HashSet::new(),
         actions: Vec::new(),
         earlier: Default::default(),
-        healings: 0,
+        coverage: ModelCoverage::default(),
+        failures: HashMap::new(),
     };
 
     match search.explore(ModelSite::from_template()) {
-        Ok(()) => Ok(ModelCoverage { states: search.visited.len(), healings: search.healings }),
-        Err(promise) => Err(Counterexample { promise, actions: search.actions }),
+        Ok(()) if !search.failures.is_empty() => {
+            let mut runs = Vec::from_iter(search.failures.into_values());
+            runs.sort_by_key(|run| run.actions.len());
+            Err(runs)
+        }
+        Ok(()) => Ok(ModelCoverage { states: search.visited.len(), ..search.coverage }),
+        Err(promise) => Err(vec![Counterexample { promise, actions: search.actions }]),
     }
 }
 
@@ -160,6 +183,10 @@ impl Search {
         if is_settled && events.is_empty() && site.accidents <= 1 && !site.may_need_operator {
             self.require(BrokenPromise::NotHealed, is_whole(&view))?;
         }
+        if is_settled && events.is_empty() && site.accidents <= 2 {
+            self.require(BrokenPromise::Unexplained, is_explained(&view))?;
+        }
+
         let would_interrupt = !is_settled && self.follows_step();
         let may_strike = !would_interrupt || site.interruptions < self.scenario.max_interruptions;
         if site.accidents < self.scenario.max_accidents && may_strike {
@@ -176,7 +203,7 @@ impl Search {
         events.into_iter().try_for_each(|event| self.take(&site, groups, Action::Event(event), is_settled))
     }
 
-    /// Explores what follows an action. In a settled state, time passes first.
+    /// Explores what follows an action, and returns to the state before it.
     fn take(
         &mut self,
         before: &ModelSite,
@@ -185,13 +212,32 @@ impl Search {
         is_settled: bool,
     ) -> Result<(), BrokenPromise> {
         self.actions.push(action);
+        let lengths = self.earlier.each_ref().map(Vec::len);
+
+        match self.advance(before, groups, action, is_settled) {
+            Err(promise) if self.sought.is_empty() => self.record_failure(promise),
+            result => result?,
+        }
+
+        self.earlier.iter_mut().zip(lengths).for_each(|(disks, length)| disks.truncate(length));
+        self.actions.pop();
+        Ok(())
+    }
+
+    /// In a settled state, time passes first.
+    fn advance(
+        &mut self,
+        before: &ModelSite,
+        groups: [u8; MACHINES],
+        action: Action,
+        is_settled: bool,
+    ) -> Result<(), BrokenPromise> {
         let mut site = *before;
         site.may_need_operator |= self.check_action(
             &SiteView { site: before, tree: &self.tree, rules: self.scenario.rules, groups },
             action,
         )?;
 
-        let lengths = self.earlier.each_ref().map(Vec::len);
         if is_settled {
             work(&mut site, &mut self.tree, groups);
             self.remember_disks(before, &site);
@@ -203,14 +249,28 @@ impl Search {
             Action::Event(event) => event.apply(&mut site, &mut self.tree, groups),
         }
         self.remember_disks(&worked, &site);
-        if let Action::Step(ModelStep::Join { machine, .. }) = action {
-            self.healings += usize::from(before.machines[machine].disk.is_some());
+        match action {
+            Action::Step(ModelStep::Join { machine, .. }) if before.machines[machine].disk.is_some() => {
+                self.coverage.healings += 1
+            }
+            Action::Step(ModelStep::ContinueAlone(_)) => self.coverage.continuations += 1,
+            Action::Event(ModelEvent::Replace { .. }) => self.coverage.replacements += 1,
+            _ => {}
         }
 
-        self.explore(site)?;
-        self.earlier.iter_mut().zip(lengths).for_each(|(disks, length)| disks.truncate(length));
-        self.actions.pop();
-        Ok(())
+        self.explore(site)
+    }
+
+    fn record_failure(&mut self, promise: BrokenPromise) {
+        let kinds = self.actions.iter().filter_map(|action| match action {
+            Action::Event(event) if !event.is_repair() => Some(discriminant(event)),
+            _ => None,
+        });
+        let kinds = Vec::from_iter(kinds);
+
+        if self.failures.get(&kinds).is_none_or(|known| known.actions.len() > self.actions.len()) {
+            self.failures.insert(kinds, Counterexample { promise, actions: self.actions.clone() });
+        }
     }
 
     fn remember_disks(&mut self, before: &ModelSite, after: &ModelSite) {
@@ -233,12 +293,19 @@ impl Search {
         };
 
         match action {
-            Action::Step(ModelStep::Join { machine, leader, .. }) => {
+            Action::Step(ModelStep::Join { machine, leader, replaced, .. }) => {
                 self.require(BrokenPromise::EntryDiscarded, !discards_entries(view, machine, leader))?;
+
+                let is_clone = machine == CLONE && view.site.is_clone_evident;
+                let originals = view.tables(leader).mask(|member| usize::from(member.host.address) != CLONE);
+                self.require(BrokenPromise::OriginalReplaced, !is_clone || replaced & originals == 0)?;
+            }
+            Action::Step(ModelStep::ContinueAlone(machine)) => {
+                self.require(BrokenPromise::ContinuedWithoutProof, may_continue(view, machine))?;
             }
             Action::Step(ModelStep::ExitAsRemoved(machine)) => {
                 let has_data = view.tables(machine).index() > 0;
-                self.require(BrokenPromise::NodeEvicted, view.site.has_recovered || !has_data)?;
+                self.require(BrokenPromise::NodeEvicted, !has_data)?;
             }
             Action::Step(ModelStep::Found(founder)) => {
                 let could_tell = |other: usize| {
@@ -256,7 +323,7 @@ impl Search {
                 let has_own_majority = tables.voters == [disk.join] && tables.members.len() > 1;
                 return Ok(!keeps_quorum_without(machine) || has_own_majority);
             }
-            Action::Event(ModelEvent::Clone(_) | ModelEvent::Recover(_)) => return Ok(true),
+            Action::Event(ModelEvent::Clone { .. } | ModelEvent::Recover(_)) => return Ok(true),
             Action::Step(_) | Action::Event(_) => {}
         }
         Ok(false)
@@ -272,6 +339,23 @@ fn discards_entries(view: &SiteView<'_>, machine: usize, leader: usize) -> bool 
         last = view.tree.entry(last).parent;
     }
     !view.tree.contains(kept, last)
+}
+
+/// Whether `machine` has all that its voters have, and no other has gone on from its state or recovered without an operator.
+///
+/// Excepted are the limits in `docs/raft.md`: a node that was reverted to when only it voted, and the original of a clone with a majority of its own.
+fn may_continue(view: &SiteView<'_>, machine: usize) -> bool {
+    let tables = view.tables(machine);
+    let objects = |other: usize| {
+        let has_more = tables.voters.contains(&view.join_of(other)) && discards_entries(view, other, machine);
+        let is_copy = view.site.machines[other].disk.is_some_and(|disk| disk.is_copy);
+        let is_own_majority = is_copy && view.tables(other).voters == [view.join_of(other)];
+        let has_gone_on = (view.groups[other] != 0 && !is_own_majority)
+            || base_of(view.tables(other).index()) > base_of(tables.index());
+        has_more || (has_gone_on && !view.site.has_recovered)
+    };
+    let is_own_original = |other: usize| machine == CLONE && view.join_of(other) == view.join_of(machine);
+    !(0..CLONE).filter(|other| !is_own_original(*other)).any(objects)
 }
 
 /// Whether all machines of the template follow one leader, and three of them vote.

@@ -6,8 +6,9 @@
 //! - `log`: the committed histories, as a tree.
 //! - `site`: one state of the machines, and who can talk to whom.
 //! - `steps`: what members do. `newcomer` has what nodes without usable data do.
+//! - `restore`: what nodes do when most voters have withdrawn.
 //! - `accidents`: what happens to the machines, and the operators' commands.
-//! - `checker`: the search, and the promises.
+//! - `checker`: the search, and the promises. `reasons` checks why nodes say that they wait.
 //!
 //! Raft itself is assumed: a commit or a change of voters is one step. So is a round of greetings, whose races have a seeded
 //! test in the coordinator. A reverted machine boots; it does not get its memory back.
@@ -20,6 +21,8 @@ mod accidents;
 mod checker;
 mod log;
 mod newcomer;
+mod reasons;
+mod restore;
 mod site;
 mod steps;
 mod tests;

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use quire_coordinator::raft::history::{base_of, next_base};
 use quire_proto::cluster::{HistoryMark, HistorySummary};
+use quire_proto::store::Member;
 
 /// A position in the tree. That of a join also stands for the node's key and data directory.
 pub(crate) type EntryId = u32;
@@ -28,6 +29,7 @@ pub(crate) enum ModelCommand {
     Join(ModelHost, u16),
     SetVoters(u16),
     RotateCa,
+    SetAddress(EntryId, u8),
     Recover(EntryId),
 }
 
@@ -37,6 +39,12 @@ pub(crate) struct ModelMember {
     pub(crate) id: u64,
     pub(crate) host: ModelHost,
     pub(crate) acked: u64,
+}
+
+impl ModelHost {
+    pub(crate) fn row(self, id: u64) -> Member {
+        Member { id, name: self.name.to_string(), address: self.address.to_string(), ..Member::default() }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -58,6 +66,10 @@ impl ModelEntry {
 
     pub(crate) fn member(&self, join: EntryId) -> Option<&ModelMember> {
         self.members.iter().find(|member| member.join == join)
+    }
+
+    pub(crate) fn rows(&self) -> Vec<Member> {
+        self.members.iter().map(|member| member.host.row(member.id)).collect()
     }
 
     /// The mask of the members for which `is_selected` holds.
@@ -109,12 +121,18 @@ impl ModelEntry {
                 self.ca = id;
                 self.summary.changes.push(mark);
             }
+            ModelCommand::SetAddress(join, address) => {
+                let moved = self.members.iter_mut().filter(|member| member.join == join);
+                moved.for_each(|member| member.host.address = address);
+            }
             ModelCommand::Recover(keep) => {
+                self.may_return.extend(self.members.iter().filter(|member| member.join != keep));
                 self.members.retain(|member| member.join == keep);
                 self.voters = vec![keep];
-                self.may_return.clear();
                 self.summary.changes.push(mark);
                 self.summary.applied = next_base(index);
+                // The nodes that join know its start count, so they refuse any disk from before this start.
+                self.members.iter_mut().for_each(|member| member.acked = next_base(index));
                 self.summary.alone_since = Some(base_of(self.index()));
             }
         }

@@ -11,7 +11,7 @@ use crate::log::{ModelHost, ModelMember};
 use crate::site::{LISTED, MACHINES, ModelProcess, ModelRefusal, ModelRules, SiteView};
 use crate::steps::{ModelStep, greeted_addresses};
 
-fn callers_of(view: &SiteView<'_>, machine: usize) -> Option<u16> {
+pub(crate) fn callers_of(view: &SiteView<'_>, machine: usize) -> Option<u16> {
     match view.site.machines[machine].process {
         ModelProcess::Waiting { callers } => Some(callers),
         _ => None,
@@ -27,7 +27,7 @@ fn is_empty(view: &SiteView<'_>, machine: usize) -> bool {
 pub(crate) fn hear_callers(view: &SiteView<'_>, machine: usize) -> Option<ModelStep> {
     let before = callers_of(view, machine)?;
     let own_address = view.site.machines[machine].host.address;
-    let is_current = view.rules == ModelRules::Current;
+    let is_current = view.rules != ModelRules::Release0_6;
 
     let mut callers = if is_current { before } else { 0 };
     for other in (0..MACHINES).filter(|other| view.site.reaches(machine, *other)) {
@@ -60,7 +60,7 @@ fn asked_addresses(view: &SiteView<'_>, machine: usize, mut known: u16) -> Vec<u
     }
 
     let is_asked = |address: &u8| {
-        LISTED.contains(address) || (view.rules == ModelRules::Current && known >> address & 1 == 1)
+        LISTED.contains(address) || (view.rules != ModelRules::Release0_6 && known >> address & 1 == 1)
     };
     (0..16).filter(is_asked).collect()
 }
@@ -89,7 +89,8 @@ fn ask(view: &SiteView<'_>, machine: usize, address: u8) -> AskedPeer {
     }
 }
 
-pub(crate) fn join_or_found(view: &SiteView<'_>, machine: usize) -> Option<ModelStep> {
+/// A waiting node's decision, and the addresses that it has asked.
+pub(crate) fn decide(view: &SiteView<'_>, machine: usize) -> Option<(FoundingStep, Vec<u8>)> {
     let addresses = asked_addresses(view, machine, callers_of(view, machine)?);
     let peers: Vec<AskedPeer> = addresses.iter().map(|address| ask(view, machine, *address)).collect();
     let former = former_data(view, machine);
@@ -102,7 +103,11 @@ pub(crate) fn join_or_found(view: &SiteView<'_>, machine: usize) -> Option<Model
             step = rounds.decide(&former, &peers);
         }
     }
+    Some((step, addresses))
+}
 
+pub(crate) fn join_or_found(view: &SiteView<'_>, machine: usize) -> Option<ModelStep> {
+    let (step, addresses) = decide(view, machine)?;
     match step {
         // The rounds take longer than a member's pause between two greetings.
         FoundingStep::Found if (0..MACHINES).any(|other| hear_callers(view, other).is_some()) => None,
@@ -115,17 +120,21 @@ pub(crate) fn join_or_found(view: &SiteView<'_>, machine: usize) -> Option<Model
     }
 }
 
-fn row_of(id: u64, host: ModelHost) -> Member {
-    Member { id, name: host.name.to_string(), address: host.address.to_string(), ..Member::default() }
-}
-
 /// The members that do not follow the leader have been offline for long.
 fn request_join(view: &SiteView<'_>, machine: usize, leader: usize) -> Option<ModelStep> {
     let tables = view.tables(leader);
     let is_online = |member: &ModelMember| view.runner_of(view.groups[leader], member.join).is_some();
-    let new = row_of(0, view.site.machines[machine].host);
+    let host = view.site.machines[machine].host;
+    let origin = view.origin(machine);
+    let former_name = view.former_self(machine).map(|member| member.host.name);
+    let name = former_name.filter(|_| view.rules != ModelRules::Current).unwrap_or(host.name);
+    if !origin.may_keep_name() && former_name == Some(name) {
+        return None;
+    }
+
+    let new = ModelHost { name, ..host }.row(0);
     let former_id = view.site.machines[machine].disk.map(|disk| view.id_of(disk.join).0);
-    let members: Vec<Member> = tables.members.iter().map(|member| row_of(member.id, member.host)).collect();
+    let members = tables.rows();
 
     let greeted = |(row, member): (&Member, &ModelMember)| GreetedMember {
         id: row.id,
@@ -139,10 +148,11 @@ fn request_join(view: &SiteView<'_>, machine: usize, leader: usize) -> Option<Mo
         name: &new.name,
         address: &new.address,
         former_id,
+        origin,
         listed: &listed,
         seen_namesake: None,
     };
-    if view.rules == ModelRules::Current && applicant.namesake(&greeted).is_some() {
+    if view.rules != ModelRules::Release0_6 && applicant.namesake(&greeted).is_some() {
         return None;
     }
 
@@ -160,5 +170,5 @@ fn request_join(view: &SiteView<'_>, machine: usize, leader: usize) -> Option<Mo
     let meta = Meta { served_ms: u64::MAX, cluster_version: quire_proto::CLUSTER_VERSION, ..Meta::default() };
     let replaced = replaced_members(&members, &row, &meta, &new, true).ok()?;
     let replaced = tables.mask(|member| replaced.iter().any(|row| row.id == member.id));
-    Some(ModelStep::Join { machine, leader, replaced })
+    Some(ModelStep::Join { machine, leader, replaced, name })
 }

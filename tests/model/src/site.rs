@@ -1,5 +1,6 @@
 //! One state of the machines, and what follows from it: who reaches, admits and follows whom.
 
+use quire_coordinator::raft::cloning::{DataOrigin, MachineFacts};
 use quire_coordinator::raft::healing::MemberAnswer;
 use quire_coordinator::raft::history;
 use quire_coordinator::raft::introduction::{StrangerVerdict, check_introduction, judge_stranger};
@@ -8,7 +9,7 @@ use quire_proto::cluster::{AttendRequest, Seen};
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::Member;
 
-use crate::log::{EntryId, HistoryTree, ModelEntry, ModelHost, NO_ENTRY};
+use crate::log::{EntryId, HistoryTree, ModelEntry, ModelHost, ModelMember, NO_ENTRY};
 
 /// The machines with these addresses are in `--peers`.
 pub(crate) const LISTED: [u8; 3] = [0, 1, 2];
@@ -20,6 +21,8 @@ pub(crate) const MACHINES: usize = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ModelRules {
     Current,
+    /// Only an operator recovers, a clone inherits its original's name, and greetings carry no address.
+    Release0_7,
     /// Greetings carry no history, only nodes without a quorum send them, and every node with a quorum is ready.
     Release0_6,
 }
@@ -29,6 +32,7 @@ pub(crate) enum ModelRules {
 pub(crate) enum ModelRefusal {
     Outdated,
     Diverged,
+    Duplicate,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -90,6 +94,9 @@ pub(crate) struct ModelSite {
     /// Counts the accidents and repairs.
     pub(crate) clock: u8,
     pub(crate) has_recovered: bool,
+    pub(crate) has_moved: bool,
+    /// The clone has its own host name, or has run beside its original.
+    pub(crate) is_clone_evident: bool,
     /// An accident has left no majority of the voters, or has made a second one.
     pub(crate) may_need_operator: bool,
     /// The machine that automation has replaced last.
@@ -179,6 +186,35 @@ impl<'a> SiteView<'a> {
         self.tree.entry(disk.log.max(disk.join)).ca
     }
 
+    pub(crate) fn origin(&self, machine: usize) -> DataOrigin {
+        let ModelMachine { host, disk, .. } = self.site.machines[machine];
+        let row =
+            self.former_self(machine).filter(|row| row.host != host && self.rules == ModelRules::Current);
+        let Some(row) = row else { return DataOrigin::SameMachine };
+
+        let facts = MachineFacts {
+            address: &host.address.to_string(),
+            is_renamed: host.name != row.host.name,
+            was_duplicate: disk.is_some_and(|disk| disk.refusal == Some(ModelRefusal::Duplicate)),
+            listed: &LISTED.map(|address| address.to_string()),
+        };
+        facts.origin(&row.host.row(row.id))
+    }
+
+    /// The member whose data a machine has, as that data describes it.
+    pub(crate) fn former_self(&self, machine: usize) -> Option<&'a ModelMember> {
+        let join = self.join_of(machine);
+        self.tables(machine).member(join).or_else(|| self.tree.entry(join).member(join))
+    }
+
+    /// Whether `machine` has the address of `other` from its tables or a greeting.
+    fn finds(&self, machine: usize, other: usize) -> bool {
+        let address = self.site.machines[other].host.address;
+        let row = self.tables(machine).member(self.join_of(other));
+        row.is_some_and(|row| row.host.address == address)
+            || (self.rules == ModelRules::Current && LISTED.contains(&address))
+    }
+
     /// The reply of `judge` to the introduction of `caller`.
     pub(crate) fn verdict(&self, judge: usize, caller: usize) -> ModelVerdict {
         let disks = self.site.machines[judge].running().zip(self.site.machines[caller].running());
@@ -186,6 +222,9 @@ impl<'a> SiteView<'a> {
             return ModelVerdict::NoAnswer;
         };
         if self.ca_of(own) != self.ca_of(calling) || own.join == calling.join {
+            return ModelVerdict::NoAnswer;
+        }
+        if self.site.has_moved && !self.finds(judge, caller) && !self.finds(caller, judge) {
             return ModelVerdict::NoAnswer;
         }
 
@@ -258,7 +297,7 @@ impl<'a> SiteView<'a> {
         self.site.machines[member].running().filter(|disk| disk.log != NO_ENTRY)?;
         let tables = self.tables(member);
         let is_known = |disk: ModelDisk| tables.member(disk.join).is_some() && self.ca_of(disk) == tables.ca;
-        let history = (self.rules == ModelRules::Current).then(|| tables.summary.clone());
+        let history = (self.rules != ModelRules::Release0_6).then(|| tables.summary.clone());
 
         Some(MemberAnswer {
             cluster_id: tables.cluster.to_be_bytes().to_vec().into(),

@@ -1,15 +1,16 @@
 //! What running members do. Each function returns the step that one machine can take, if there is one.
 
+use quire_coordinator::raft::cloning::DataOrigin;
 use quire_coordinator::raft::healing::{MemberAnswer, MemberStanding, judge_standing};
 use quire_coordinator::raft::membership::{MembershipChange, MembershipView, next_change};
 use quire_proto::id::Millis;
 
-use crate::log::{CommitStamp, HistoryTree, ModelCommand, NO_ENTRY};
-use crate::newcomer;
+use crate::log::{CommitStamp, HistoryTree, ModelCommand, ModelHost, NO_ENTRY};
 use crate::site::{
     CLONE, LISTED, MACHINES, ModelDisk, ModelProcess, ModelRefusal, ModelRules, ModelSite, ModelVerdict,
     SiteView, has_bit, machines_in,
 };
+use crate::{newcomer, restore};
 
 /// A step of the protocol. The first number is the machine that it changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +21,9 @@ pub(crate) enum ModelStep {
     Elected(usize, u8),
     CatchUp(usize, usize),
     SetVoters(usize, u16),
+    /// It reports its new address to this leader.
+    SetAddress(usize, usize),
+    ContinueAlone(usize),
     /// A waiting node now knows of these callers.
     Callers(usize, u16),
     Found(usize),
@@ -27,6 +31,7 @@ pub(crate) enum ModelStep {
         machine: usize,
         leader: usize,
         replaced: u16,
+        name: u8,
     },
     ExitAsRemoved(usize),
 }
@@ -34,16 +39,18 @@ pub(crate) enum ModelStep {
 type StepRule = fn(&SiteView<'_>, usize) -> Option<ModelStep>;
 
 /// The fastest reactions first.
-const RULES: [StepRule; 9] = [
+const RULES: [StepRule; 11] = [
     exit_as_duplicate,
     be_refused,
     catch_up,
     be_contradicted,
     be_elected,
+    report_address,
     newcomer::hear_callers,
     learn_of_newer_history,
     newcomer::join_or_found,
     change_voters,
+    restore::continue_or_withdraw,
 ];
 
 pub(crate) fn possible_steps<'v>(view: &'v SiteView<'_>) -> impl Iterator<Item = ModelStep> + 'v {
@@ -61,7 +68,29 @@ fn exit_as_duplicate(view: &SiteView<'_>, machine: usize) -> Option<ModelStep> {
     };
 
     let has_witness = view.tables(machine).members.len() > 1;
-    (has_witness && (0..MACHINES).any(is_preferred_twin)).then_some(ModelStep::ExitAsDuplicate(machine))
+    let is_duplicate = has_witness && (0..MACHINES).any(is_preferred_twin);
+    if view.rules != ModelRules::Current {
+        return is_duplicate.then_some(ModelStep::ExitAsDuplicate(machine));
+    }
+
+    let refuses_suspect = |leader: usize| {
+        view.is_majority(leader, view.groups[leader] & !(1 << machine))
+            && view.verdict(leader, machine) != ModelVerdict::NoAnswer
+    };
+    let is_needless_suspect =
+        view.origin(machine) == DataOrigin::SuspectedClone && (0..MACHINES).any(refuses_suspect);
+    (is_duplicate || is_needless_suspect).then_some(ModelStep::Refused(machine, ModelRefusal::Duplicate))
+}
+
+fn report_address(view: &SiteView<'_>, machine: usize) -> Option<ModelStep> {
+    let leader = view.leader_of(machine)?;
+    let row = view.tables(leader).member(view.join_of(machine))?;
+    let is_only_runner =
+        machines_in(view.groups[leader]).all(|other| other == machine || view.join_of(other) != row.join);
+
+    let has_moved = row.host.address != view.site.machines[machine].host.address;
+    (has_moved && is_only_runner && exit_as_duplicate(view, machine).is_none())
+        .then_some(ModelStep::SetAddress(machine, leader))
 }
 
 fn be_refused(view: &SiteView<'_>, machine: usize) -> Option<ModelStep> {
@@ -126,8 +155,8 @@ pub(crate) fn greeted_addresses(view: &SiteView<'_>, machine: usize) -> Vec<u8> 
     let mut addresses = LISTED.to_vec();
     match (view.leader_of(machine), view.rules) {
         (None, ModelRules::Release0_6) => {}
-        (None, ModelRules::Current) => addresses.extend(members.map(|member| member.host.address)),
-        (Some(leader), ModelRules::Current) if leader == machine => {
+        (None, _) => addresses.extend(members.map(|member| member.host.address)),
+        (Some(leader), ModelRules::Current | ModelRules::Release0_7) if leader == machine => {
             for online in members.filter(|member| view.runner_of(view.groups[leader], member.join).is_some())
             {
                 addresses.retain(|address| *address != online.host.address);
@@ -142,21 +171,26 @@ pub(crate) fn greeted_addresses(view: &SiteView<'_>, machine: usize) -> Vec<u8> 
     addresses
 }
 
-fn learn_of_newer_history(view: &SiteView<'_>, machine: usize) -> Option<ModelStep> {
-    let own = view.site.machines[machine].running()?;
-    let cluster = view.tree.entry(own.join).cluster;
+/// The answers of its cluster's members to a running member's greetings.
+pub(crate) fn member_answers(view: &SiteView<'_>, machine: usize) -> Vec<MemberAnswer> {
+    let cluster = view.tree.entry(view.join_of(machine)).cluster;
     let peers =
         greeted_addresses(view, machine).into_iter().filter_map(|to| view.site.machine_at(machine, to));
-    let answers: Vec<MemberAnswer> = peers
+    peers
         .filter(|peer| view.tables(*peer).cluster == cluster)
-        .filter_map(|peer| view.greeting(peer, machine))
-        .collect();
+        .filter_map(|peer| view.greeting(peer, machine).or_else(|| restore::withdrawn_answer(view, peer)))
+        .collect()
+}
+
+fn learn_of_newer_history(view: &SiteView<'_>, machine: usize) -> Option<ModelStep> {
+    view.site.machines[machine].running()?;
+    let answers = member_answers(view, machine);
     if answers.is_empty() {
         return None;
     }
 
     let is_outdated = match view.rules {
-        ModelRules::Current => {
+        ModelRules::Current | ModelRules::Release0_7 => {
             let standing =
                 judge_standing(&view.tables(machine).summary, view.leader_of(machine).is_some(), &answers);
             matches!(standing, MemberStanding::Outdated(_))
@@ -217,13 +251,34 @@ impl ModelStep {
     pub(crate) fn apply(self, site: &mut ModelSite, tree: &mut HistoryTree, groups: [u8; MACHINES]) {
         let log_of =
             |site: &ModelSite, machine: usize| site.machines[machine].disk.map_or(NO_ENTRY, |disk| disk.log);
+        let join_of =
+            |site: &ModelSite, machine: usize| site.machines[machine].disk.map_or(NO_ENTRY, |disk| disk.join);
         let new_disk = |join, log| Some(ModelDisk { join, log, refusal: None, is_copy: false });
 
         match self {
             ModelStep::ExitAsDuplicate(machine) | ModelStep::ExitAsRemoved(machine) => {
                 site.machines[machine].process = ModelProcess::Ended;
             }
-            ModelStep::Refused(machine, refusal) => site.machines[machine].refuse(refusal),
+            ModelStep::Refused(machine, refusal) => {
+                site.machines[machine].refuse(refusal);
+
+                // A clone that a quorum has admitted counts as its original, moved.
+                let row = tree.entry(log_of(site, machine)).member(join_of(site, machine));
+                let was_admitted = row.is_some_and(|row| usize::from(row.host.address) == CLONE);
+                site.is_clone_evident |=
+                    machine == CLONE && refusal == ModelRefusal::Duplicate && !was_admitted;
+            }
+            ModelStep::SetAddress(machine, leader) => {
+                let command =
+                    ModelCommand::SetAddress(join_of(site, machine), site.machines[machine].host.address);
+                commit(site, tree, leader, groups[leader], command);
+            }
+            ModelStep::ContinueAlone(machine) => {
+                commit(site, tree, machine, 1 << machine, ModelCommand::Recover(join_of(site, machine)));
+                site.machines[machine].disk =
+                    site.machines[machine].disk.map(|disk| ModelDisk { refusal: None, ..disk });
+                site.machines[machine].boot();
+            }
             ModelStep::Elected(leader, group) => {
                 site.machines[leader].process = ModelProcess::Leading;
                 commit(site, tree, leader, group, ModelCommand::Claim);
@@ -245,8 +300,8 @@ impl ModelStep {
                 site.machines[machine].disk = new_disk(first, first);
                 site.machines[machine].boot();
             }
-            ModelStep::Join { machine, leader, replaced } => {
-                let command = ModelCommand::Join(site.machines[machine].host, replaced);
+            ModelStep::Join { machine, leader, replaced, name } => {
+                let command = ModelCommand::Join(ModelHost { name, ..site.machines[machine].host }, replaced);
                 commit(site, tree, leader, groups[leader], command);
                 site.machines[machine].disk = new_disk(log_of(site, leader), NO_ENTRY);
                 site.machines[machine].boot();

@@ -78,6 +78,7 @@ fn former_member_returns_after_an_automatic_removal_but_not_after_an_operators()
         assert!(join(&mut state, "a:1", Some(former_id)).unwrap_err().contains("an operator removed"));
     }
     assert!(join(&mut state, "a:1", None).is_ok());
+    assert_eq!(admission::row(&state.tables).unwrap().banned, [first, second]);
 }
 
 #[test]
@@ -87,5 +88,54 @@ fn replaced_or_revoked_secret_admits_no_node() {
         set_secret(&mut state, Some("s"));
         set_secret(&mut state, next);
         assert!(join(&mut state, "a:1", None).unwrap_err().contains("revoked"));
+    }
+}
+
+#[test]
+fn member_that_a_recovery_dropped_returns_and_is_banned_only_with_the_secret() {
+    let (mut state, former) = with_second_node();
+    let keep = rows::member(&state.tables, NodeId(1)).unwrap();
+    state.apply_ok(Kind::Recover(quire_proto::store::Recover {
+        base: recover::next_base(0),
+        keep,
+        by: "operator".into(),
+    }));
+
+    join(&mut state, "a:1", Some(former)).unwrap();
+    assert!(admission::row(&state.tables).unwrap().banned.is_empty());
+
+    set_secret(&mut state, None);
+    assert_eq!(admission::row(&state.tables).unwrap().banned, [former]);
+}
+
+#[test]
+fn reverted_node_delivers_new_readings_under_used_numbers_and_old_ones_once() {
+    let reading = |run: u32, seq: u64| {
+        let at_ms = 10_000 + 100 * u64::from(run) + seq;
+        Observation { run, at_ms, ..observed(seq, "10.0.0.5", "A1234567", MAC_A, at_ms) }
+    };
+
+    for (cluster_version, through, stored) in [(14, 20, 3), (15, 11, 5)] {
+        let mut state = StateFixture::new();
+        let meta = Meta { cluster_version, ..rows::meta(&state.tables).unwrap() };
+        state.tables.change(|tables| rows::put_meta(tables, &meta));
+        state.record(1, &[reading(1, 1), reading(2, 10), reading(3, 20)]);
+
+        for _ in 0..2 {
+            assert_eq!(state.record(1, &[reading(1, 1), reading(4, 10), reading(4, 11)]), through);
+            assert_eq!(state.outbox().iter().filter(|entry| entry.row.is_some()).count(), stored);
+        }
+    }
+}
+
+#[test]
+fn cluster_that_loses_the_link_to_a_recovered_copy_queues_its_devices_again_once() {
+    let mut state = StateFixture::new();
+    let link = Link { detail: "epoch: lower".into(), epoch: recover::next_base(0), ..Link::default() };
+    let renewal = Claim { node: 1, renews: state.claim, link: Some(link), ..Claim::default() };
+
+    for _ in 0..2 {
+        state.apply_ok(Kind::Claim(renewal.clone()));
+        assert_eq!(rows::meta(&state.tables).unwrap().lost_through, 1);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! `refused` holds the reason for which the other members refused the node. `damaged` names the corruption
 //! that RocksDB found. The operator can read both after the process has ended. Both keep the node from
-//! starting again, unless it was refused only as a clone.
+//! starting again, unless it was refused only as a clone and has no template.
 //!
 //! `refused` also blocks a recovery. If the members that refused the node have been lost since, the operator
 //! must delete it.
@@ -21,6 +21,7 @@ const DUPLICATE_PREFIX: &str = "duplicate node id";
 const DIVERGED_PREFIX: &str = "most other nodes were put back";
 /// The operator deletes this file after repairing the database.
 const DAMAGED_FILE: &str = "damaged";
+const RECOVERY_REQUEST_FILE: &str = "recovery-requested";
 const REJOIN_REQUESTED: &str = "an operator has asked this node to join again, for which it needs --secret or a token. Paste the \
     line of `quire token create` with `rejoin` in place of `join`, or delete `refused` in the data directory to keep its data";
 
@@ -31,6 +32,20 @@ pub fn request_rejoin(data_dir: &Path) -> io::Result<()> {
 
 pub(crate) fn is_rejoin_requested(data_dir: &Path) -> bool {
     read(data_dir).is_some_and(|why| why == REJOIN_REQUESTED)
+}
+
+/// Asks the node that waits on this directory to recover its cluster. Such a node has no control socket.
+pub fn request_recovery(data_dir: &Path) -> io::Result<()> {
+    write_file_atomically(data_dir, RECOVERY_REQUEST_FILE, b"")
+}
+
+pub fn is_recovery_requested(data_dir: &Path) -> bool {
+    data_dir.join(RECOVERY_REQUEST_FILE).exists()
+}
+
+/// Deletes the request, and returns whether there was one.
+pub fn take_recovery_request(data_dir: &Path) -> bool {
+    fs::remove_file(data_dir.join(RECOVERY_REQUEST_FILE)).is_ok()
 }
 
 /// Records why this directory's node was refused.
@@ -60,7 +75,8 @@ fn remove(data_dir: &Path, marker: &str) -> io::Result<()> {
     }
 }
 
-fn read(data_dir: &Path) -> Option<String> {
+/// Why the node was refused, if it was.
+pub fn read(data_dir: &Path) -> Option<String> {
     fs::read_to_string(data_dir.join(REFUSED_FILE)).ok()
 }
 
@@ -71,15 +87,18 @@ pub fn permanent_reason(data_dir: &Path) -> Option<String> {
     read(data_dir).filter(|why| !why.starts_with(DUPLICATE_PREFIX))
 }
 
+pub(crate) fn was_duplicate(data_dir: &Path) -> bool {
+    read(data_dir).is_some_and(|why| why.starts_with(DUPLICATE_PREFIX))
+}
+
 /// Whether the node's log has contradicted a leader's. It may hold the newest state.
 pub(crate) fn has_diverged(data_dir: &Path) -> bool {
     read(data_dir).is_some_and(|why| why.starts_with(DIVERGED_PREFIX))
 }
 
-/// Whether a node with this refusal looks for a cluster to join, which must still prove a newer history. A clone does not,
-/// because its original runs.
+/// Whether a node with this refusal looks for a cluster to join, which must still prove a newer history.
 pub(crate) fn may_join_again(why: &str) -> bool {
-    ["this node was removed", "data directory is older", DIVERGED_PREFIX, REJOIN_REQUESTED]
+    ["this node was removed", "data directory is older", DIVERGED_PREFIX, DUPLICATE_PREFIX, REJOIN_REQUESTED]
         .iter()
         .any(|start| why.starts_with(start))
 }

@@ -42,6 +42,8 @@ const WRONG_PROOF_PAUSE: Duration = Duration::from_secs(1);
 /// While so many addresses are paused, all are.
 const MAX_PAUSED_ADDRESSES: usize = 256;
 
+pub(super) const WAITS_TO_JOIN: &str = "it waits to join: `quire status` there says why";
+
 /// A connection to a node that has proved the secret.
 pub(super) struct GreetedPeer {
     pub(super) reply: GreetReply,
@@ -100,6 +102,11 @@ pub(super) async fn greet_all(
 /// Why a greeting failed. The text may come from a server that has proved nothing.
 pub(super) fn failure_text(status: &Status) -> String {
     status.message().chars().filter(|c| !c.is_control()).take(200).collect()
+}
+
+/// Whether the reply is that of a former member that only shows its history.
+pub(super) fn is_withdrawn(reply: &GreetReply) -> bool {
+    reply.sender.as_ref().is_some_and(|sender| sender.is_withdrawn)
 }
 
 /// A member's reply, as the decisions see it. `own_certificate` is that of a caller that is a member itself.
@@ -188,11 +195,19 @@ impl ProofChecker {
     }
 }
 
-/// The members that have called a waiting node; clones share them.
+/// The members that have called a node without a quorum; clones share them.
 #[derive(Clone, Default)]
-pub(super) struct SharedCallers(Arc<Mutex<KnownCallers>>);
+pub(crate) struct SharedCallers(Arc<Mutex<KnownCallers>>);
 
 impl SharedCallers {
+    /// Remembers a caller with data, so that it is greeted in turn.
+    pub(super) fn note_sender(&self, request: &GreetRequest) {
+        if let Some(sender) = request.sender.as_ref().filter(|sender| check_address(&sender.address).is_ok())
+        {
+            self.lock().note_member(&sender.address, clock::monotonic_millis());
+        }
+    }
+
     pub(super) fn lock(&self) -> MutexGuard<'_, KnownCallers> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -202,7 +217,7 @@ impl SharedCallers {
 struct WaitingNode {
     secret: ClusterSecret,
     proofs: ProofChecker,
-    /// Without a proof. `None` for a former member. It is closed when the node stops waiting.
+    /// Without a proof. `None` for a former member that has not withdrawn. It is closed when the node stops waiting.
     reply: watch::Receiver<Option<GreetReply>>,
     callers: SharedCallers,
 }
@@ -246,11 +261,21 @@ impl Door for WaitingNode {
         let proof =
             self.proofs.check(&self.secret, request.extensions().get(), &request.get_ref().proof, now)?;
 
+        let reply = self.reply.borrow().clone();
+        let is_waiting = self.reply.has_changed().is_ok();
+        if let Some(reply) = reply.clone().filter(is_withdrawn)
+            && is_waiting
+            && request.get_ref().sender.is_some()
+        {
+            self.callers.note_sender(request.get_ref());
+            return Ok(Response::new(GreetReply { proof, ..reply }));
+        }
+
         let mut callers = self.callers.lock();
         let member_address = &request.get_ref().member_address;
         if check_address(member_address).is_ok() {
             callers.note_member(member_address, clock::monotonic_millis());
-            return Err(Status::unavailable("it waits to join: `quire status` there says why"));
+            return Err(Status::unavailable(WAITS_TO_JOIN));
         }
         if let Some(member) = callers.addresses(clock::monotonic_millis()).first() {
             return Err(Status::unavailable(format!(
@@ -260,8 +285,7 @@ impl Door for WaitingNode {
         }
 
         self.reply.has_changed().map_err(|_| Status::unavailable("it is joining a cluster"))?;
-        let reply = self.reply.borrow().clone();
-        let reply = reply.ok_or_else(|| {
+        let reply = reply.filter(|reply| !is_withdrawn(reply)).ok_or_else(|| {
             Status::unavailable(
                 "it was a member, and waits for its cluster; if no node has usable data, restore a backup",
             )

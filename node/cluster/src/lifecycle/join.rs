@@ -17,7 +17,8 @@ use quire_coordinator::version::VERSION_11;
 use quire_proto::cluster::door_client::DoorClient;
 use quire_proto::cluster::door_server::Door;
 use quire_proto::cluster::{
-    ClockReply, ClockRequest, GreetReply, GreetRequest, GreetedMember, JoinReply, JoinRequest, RaftNode,
+    ClockReply, ClockRequest, GreetReply, GreetRequest, GreetedMember, GreetingNode, JoinReply, JoinRequest,
+    RaftNode,
 };
 use quire_proto::id::NodeId;
 use quire_proto::store::{
@@ -26,7 +27,7 @@ use quire_proto::store::{
 use tokio::sync::{Semaphore, watch};
 use tonic::{Code, Request, Response, Status};
 
-use super::greeting::{ProofChecker, history_of};
+use super::greeting::{ProofChecker, SharedCallers, history_of};
 use super::join_retry::JoinRetry;
 use crate::pki::cluster_key::ClusterKeys;
 use crate::pki::cluster_secret::ClusterSecret;
@@ -85,6 +86,8 @@ pub(crate) struct JoinService {
     certificate_life: Duration,
     permits: Semaphore,
     proofs: ProofChecker,
+    sender: GreetingNode,
+    callers: SharedCallers,
     status: watch::Receiver<RaftStatus>,
 }
 
@@ -94,6 +97,8 @@ impl JoinService {
         keys: ClusterKeys,
         certificate_life: Duration,
         status: watch::Receiver<RaftStatus>,
+        sender: GreetingNode,
+        callers: SharedCallers,
     ) -> Self {
         JoinService {
             proposer,
@@ -101,6 +106,8 @@ impl JoinService {
             certificate_life,
             permits: Semaphore::new(MAX_CONCURRENT_JOINS),
             proofs: ProofChecker::default(),
+            sender,
+            callers,
             status,
         }
     }
@@ -290,6 +297,10 @@ impl Door for JoinService {
         }
 
         let has_quorum = self.status.borrow().quorum;
+        if !has_quorum {
+            self.callers.note_sender(request.get_ref());
+        }
+
         let view = self.proposer.store.view().map_err(|error| Status::internal(error.to_string()))?;
         let members = rows::members(&view).map_err(|error| Status::internal(error.to_string()))?;
         let history = run_blocking(move || history_of(&view)).await?;
@@ -308,6 +319,7 @@ impl Door for JoinService {
             certificates: members.iter().map(|member| member.certificate_der.clone()).collect(),
             history: Some(history),
             members: members.iter().map(greeted).collect(),
+            sender: Some(self.sender.clone()),
             ..GreetReply::default()
         }))
     }

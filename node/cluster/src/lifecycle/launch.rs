@@ -15,6 +15,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::addresses::{NodeAddresses, PeerHosts};
+use super::greeting::SharedCallers;
 use super::join::JoinService;
 use super::node_identity::{NodeIdentity, random_id};
 use crate::admission::AdmissionState;
@@ -31,7 +32,7 @@ use crate::raft::state_machine::StateMachine;
 use crate::raft::status::{self, RaftStatus};
 use crate::raft::timing::RaftTiming;
 use crate::raft::{LogStore, Raft, RaftPeer, RaftTuning, run_blocking};
-use crate::rpc::client::{Introduction, RpcClient};
+use crate::rpc::client::{CloneSigns, Introduction, RpcClient};
 use crate::rpc::collector_queue::{LearnQueue, RenderQueue};
 use crate::rpc::listener;
 use crate::rpc::liveness_client::{DownNodes, LivenessClient, StartupState};
@@ -58,6 +59,7 @@ pub(crate) struct RunningNode {
     /// No option has fixed `me.address`.
     pub(crate) is_address_detected: bool,
     pub(crate) peers: PeerHosts,
+    pub(crate) callers: SharedCallers,
     pub(crate) node_keys: Arc<NodeKeys>,
     pub(crate) upstream_key: TlsKeyPair,
     pub(crate) spool: Spool,
@@ -246,6 +248,7 @@ async fn complete_join(
 
 /// State shared by the RPC server and the liveness client.
 struct RpcContext {
+    callers: SharedCallers,
     spool: Spool,
     feed: ChangeFeed,
     leader_contact: LeaderContact,
@@ -276,6 +279,7 @@ impl RpcContext {
             incarnation: me.incarnation.clone(),
             store: proposer.store.clone(),
             spool: self.spool.clone(),
+            pulled_through: Arc::default(),
             member_table: MemberTable(proposer.store.clone()),
             raft: proposer.raft.clone(),
             net: proposer.net.clone(),
@@ -298,6 +302,8 @@ impl RpcContext {
             node_keys.keys().clone(),
             certificate_life,
             self.status.clone(),
+            me.as_sender(),
+            self.callers.clone(),
         );
 
         let (stop, stopped) = oneshot::channel();
@@ -367,6 +373,7 @@ pub(crate) async fn launch(
     store: NodeDb,
     tuning: &RaftTuning,
     admission: AdmissionState,
+    clone_signs: CloneSigns,
 ) -> Result<RunningNode, OpenError> {
     let me = identity.local_node(addresses.listen)?;
     let node_keys = Arc::new(NodeKeys::new(&identity, directory)?);
@@ -379,7 +386,7 @@ pub(crate) async fn launch(
     let may_elect = admission == AdmissionState::Open;
     let engine = RaftEngine::start(&me, &store, connector, introduction, tuning, may_elect).await?;
     let RaftEngine { mut proposer, feed, timing, log_size, outgoing_snapshot, joiner } = engine;
-    let startup = StartupState::new(&proposer.raft, &store, admission)
+    let startup = StartupState::new(&proposer.raft, &store, admission, clone_signs)
         .await
         .map_err(OpenError::during("open the log"))?;
     proposer.admission = Some(startup.admission.subscribe());
@@ -387,6 +394,7 @@ pub(crate) async fn launch(
     // Start the listener and the liveness streams.
     let (status_sender, status) = watch::channel(RaftStatus::default());
     let context = RpcContext {
+        callers: SharedCallers::default(),
         spool: spool.clone(),
         feed: feed.clone(),
         leader_contact: LeaderContact::default(),
@@ -449,6 +457,7 @@ pub(crate) async fn launch(
         me,
         is_address_detected: identity.metadata.detected,
         peers: addresses.peers,
+        callers: context.callers,
         node_keys,
         upstream_key: identity.upstream_key,
         spool,

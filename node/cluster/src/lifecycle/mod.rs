@@ -5,10 +5,12 @@
 //! - `join`: both sides of the join protocol.
 //! - `template`, `peers`: the options that are the same on every machine. With them, `newcomer` founds or joins, and
 //!   `peer_watch` finds out whether a running node is outdated. `greeting` has their proofs of the secret.
+//! - `former`, `origin`, `restore`: what those two know of unusable data, of a clone, and of restored machines.
 //! - `launch`: starts and stops Raft, the listener and the background tasks.
 //! - `recover`: forced recovery after a permanent loss of quorum.
 
 pub(super) mod addresses;
+mod former;
 pub(super) mod greeting;
 pub(super) mod join;
 pub(super) mod join_retry;
@@ -16,8 +18,10 @@ pub(super) mod launch;
 pub(super) mod newcomer;
 pub(super) mod node_identity;
 pub(super) mod open_error;
-mod peer_watch;
+mod origin;
+pub(super) mod peer_watch;
 pub(super) mod peers;
 pub(super) mod recover;
+mod restore;
 pub(super) mod start;
 pub(super) mod template;

@@ -1,33 +1,37 @@
 //! The start of a node with `--peers` and without a usable data directory. It greets its peers in rounds, and carries out
-//! what `quire_coordinator::raft::founding` decides.
+//! what `quire_coordinator::raft::founding` decides. After a restore, the cluster may instead continue from its data.
 //!
 //! Invariant: former data is set aside only after a cluster has proved a newer history and committed the join. A former
 //! member never counts as empty, and never founds.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quire_coordinator::raft::admission::{self, JoinApplicant, MAY_NOT_RETURN};
+use quire_coordinator::raft::cloning::DataOrigin;
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::raft::founding::{AskedPeer, FormerData, FoundingRounds, FoundingStep, PeerAnswer};
-use quire_coordinator::store::rows;
-use quire_proto::cluster::{GreetReply, GreetRequest, HistorySummary, JoinReply, JoinRequest};
+use quire_coordinator::raft::restore::RestoreStep;
+use quire_proto::cluster::{GreetReply, GreetRequest, GreetingNode, JoinReply, JoinRequest};
 use tokio::sync::watch;
 use tonic::{Code, Status};
 
-use super::addresses::{NodeAddresses, name_and_zone};
+use super::addresses::{NodeAddresses, default_name, name_and_zone};
+use super::former::FormerMembership;
 use super::greeting::{self, GreetedPeer, ProblemReport, ROUND_INTERVAL, SharedCallers};
 use super::launch::RunningNode;
 use super::node_identity::random_id;
+use super::origin::{data_origin, has_new_host_name};
 use super::peers::{PeerLookup, PeerTarget, add_known};
+use super::recover::{self, BY_HEALING, BY_OPERATOR};
+use super::restore::{RestoreRound, RestoreTimer};
 use super::start::{self, JoiningNode};
 use super::template::ClusterTemplate;
 use crate::admission::refusal;
 use crate::raft::{RaftTuning, run_blocking};
-use crate::storage::data_dir::{DB, SET_ASIDE, decode_hex16, read_metadata};
-use crate::storage::db::NodeDb;
-use crate::{DataDir, OpenError, ProblemFile, StartOptions, clock, holds_node, write_file_atomically};
+use crate::storage::data_dir::{SET_ASIDE, read_metadata};
+use crate::{DataDir, OpenError, ProblemFile, StartOptions, clock, write_file_atomically};
 
 /// The pause after the cluster has refused a join, which costs a log entry.
 const REFUSED_INTERVAL: Duration = Duration::from_secs(15);
@@ -41,50 +45,12 @@ const NAMESAKE_AFTER: Duration = Duration::from_secs(12);
 /// The file with the id of such a member.
 const NAMESAKE_FILE: &str = "namesake";
 
-/// What the data directory says of the member that it held.
-struct FormerMembership {
-    data: FormerData,
-    /// As in a `JoinRequest`.
-    id: Option<u64>,
-    cluster_id: Option<[u8; 16]>,
-    member_addresses: Vec<String>,
-}
-
-impl FormerMembership {
-    /// Blocks on the disk.
-    fn read(data_dir: &Path) -> FormerMembership {
-        let aside = data_dir.join(SET_ASIDE);
-        let has_node = holds_node(data_dir);
-        let (history, mut member_addresses) = read_database(data_dir).unzip();
-        // A node that never caught up knows no members.
-        if member_addresses.as_ref().is_none_or(Vec::is_empty) {
-            member_addresses = read_database(&aside).map(|(_, addresses)| addresses);
-        }
-        let member_addresses = member_addresses.unwrap_or_default();
-
-        if !has_node || refusal::is_rejoin_requested(data_dir) {
-            let data = if has_node || aside.exists() { FormerData::Released } else { FormerData::Nothing };
-            return FormerMembership { data, id: None, cluster_id: None, member_addresses };
-        }
-
-        let data = match history {
-            _ if refusal::has_diverged(data_dir) => FormerData::Contradicted,
-            Some(history) => FormerData::Readable(history),
-            None => FormerData::Unreadable,
-        };
-        let metadata = read_metadata(data_dir).ok();
-        let id = metadata.as_ref().map_or(0, |metadata| metadata.id);
-        let cluster_id = metadata.and_then(|metadata| decode_hex16(&metadata.cluster_id));
-        FormerMembership { data, id: Some(id), cluster_id, member_addresses }
-    }
-}
-
-/// The history and the members' addresses in the database of a directory, if it can be read.
-fn read_database(directory: &Path) -> Option<(HistorySummary, Vec<String>)> {
-    let path = Some(directory.join(DB)).filter(|path| path.exists())?;
-    let view = NodeDb::open_read_only(&path).ok()?.view().ok()?;
-    let addresses = rows::members(&view).ok()?.into_iter().map(|member| member.address).collect();
-    Some((greeting::history_of(&view).ok()?, addresses))
+/// How a wait ends.
+enum NewcomerStep {
+    Join(Box<GreetedPeer>),
+    Found,
+    /// The cluster continues from this node's former data. The audit log names this actor.
+    Recover(&'static str),
 }
 
 /// Joins or founds the cluster. It waits for as long as neither is safe.
@@ -94,6 +60,9 @@ pub(crate) async fn join_or_found(
 ) -> Result<RunningNode, OpenError> {
     let data_dir = start.data_dir.clone();
     let directory = DataDir::lock(&data_dir, true)?;
+    refusal::take_recovery_request(&data_dir);
+
+    let given_name = start.name.clone();
     if let Ok(former) = directory.read_metadata().or_else(|_| read_metadata(&data_dir.join(SET_ASIDE))) {
         start::inherit_options(&mut start, former);
     }
@@ -105,8 +74,11 @@ pub(crate) async fn join_or_found(
         start,
         template,
         name,
+        given_name,
+        origin: DataOrigin::default(),
         former: former.map_err(OpenError::during("read the former data"))?,
         callers: SharedCallers::default(),
+        answered: BTreeSet::new(),
         report: ProblemReport::default(),
         waiting_since: None,
         namesake_since: None,
@@ -122,8 +94,13 @@ struct Newcomer<'t> {
     start: StartOptions,
     template: &'t ClusterTemplate,
     name: String,
+    /// The value of `--name`.
+    given_name: Option<String>,
+    origin: DataOrigin,
     former: FormerMembership,
     callers: SharedCallers,
+    /// The addresses at which nodes have shown data of this cluster.
+    answered: BTreeSet<String>,
     report: ProblemReport,
     /// Since when a member with a quorum has answered without a break.
     waiting_since: Option<Instant>,
@@ -135,10 +112,18 @@ impl Newcomer<'_> {
     async fn run(&mut self, directory: DataDir) -> Result<RunningNode, OpenError> {
         let tuning = RaftTuning::default();
         loop {
-            let Some(member) = self.wait_for_cluster().await? else {
-                tracing::info!("all peers are empty: founding the cluster");
-                let ClusterTemplate { name, secret, .. } = self.template;
-                return start::found(self.start.clone(), directory, name, Some(secret), tuning).await;
+            let member = match self.wait_for_cluster().await? {
+                NewcomerStep::Join(member) => *member,
+                NewcomerStep::Found => {
+                    tracing::info!("all peers are empty: founding the cluster");
+                    let ClusterTemplate { name, secret, .. } = self.template;
+                    return start::found(self.start.clone(), directory, name, Some(secret), tuning).await;
+                }
+                NewcomerStep::Recover(by) => {
+                    tracing::warn!(by, "the cluster continues from this node's data");
+                    recover::recover_locked(directory, &tuning, true, by).await?;
+                    return start::open(self.start.clone(), tuning).await;
+                }
             };
 
             let joining = JoiningNode::new(&self.start).await?;
@@ -172,8 +157,8 @@ impl Newcomer<'_> {
         Ok(reply.map_err(|_| Status::deadline_exceeded("no answer to the join in time"))??.into_inner())
     }
 
-    /// Answers and asks the peers. Returns the member to join, or `None` if this node founds the cluster.
-    async fn wait_for_cluster(&mut self) -> Result<Option<GreetedPeer>, OpenError> {
+    /// Answers and asks the peers.
+    async fn wait_for_cluster(&mut self) -> Result<NewcomerStep, OpenError> {
         let addresses = loop {
             match NodeAddresses::bind_for(&self.start).await {
                 Err(error) if error.is_network_down() => {
@@ -184,6 +169,16 @@ impl Newcomer<'_> {
             pause(ROUND_INTERVAL).await;
         };
 
+        if let Some(row) = &self.former.row {
+            self.origin =
+                data_origin(&self.start.data_dir, self.given_name.as_deref(), row, &addresses).await;
+        }
+        // The clone of an only voter admits itself, so its tables may have its own address already.
+        if !self.origin.may_keep_name() || has_new_host_name(&self.start.data_dir) {
+            self.name = self.given_name.clone().unwrap_or_else(default_name);
+            self.start.name = Some(self.name.clone());
+        }
+
         let session = random_id()?;
         let empty = (self.former.data == FormerData::Nothing).then(|| GreetReply {
             cluster_name: self.template.name.clone(),
@@ -192,12 +187,12 @@ impl Newcomer<'_> {
             founder: Some(Default::default()),
             ..GreetReply::default()
         });
-        let (own_reply, reply) = watch::channel(empty);
+        let (own_reply, reply) = watch::channel(empty.or_else(|| self.withdrawn_reply(&addresses.advertise)));
         let secret = self.template.secret.clone();
         let serving = greeting::serve_while_waiting(addresses.listener, secret, reply, self.callers.clone());
 
         tokio::select! {
-            member = self.ask_peers(FoundingRounds::new(session), own_reply, &addresses.advertise) => Ok(member),
+            step = self.ask_peers(FoundingRounds::new(session), own_reply, &addresses.advertise) => Ok(step),
             ended = serving => {
                 let why = ended.map_or_else(|error| error.to_string(), |()| "the listener has ended".into());
                 Err(OpenError::Start("answer the peers", why))
@@ -205,42 +200,105 @@ impl Newcomer<'_> {
         }
     }
 
+    /// The answer of a node that has withdrawn. A clone does not speak for its original.
+    fn withdrawn_reply(&self, address: &str) -> Option<GreetReply> {
+        if self.origin == DataOrigin::Clone || self.former.data == FormerData::Contradicted {
+            return None;
+        }
+
+        let sender = GreetingNode {
+            id: self.former.id?,
+            name: self.name.clone(),
+            address: address.to_owned(),
+            is_withdrawn: true,
+        };
+        Some(GreetReply {
+            cluster_name: self.template.name.clone(),
+            cluster_id: self.former.cluster_id?.to_vec().into(),
+            history: Some(self.former.intact.as_ref()?.history.clone()),
+            sender: Some(sender),
+            ..GreetReply::default()
+        })
+    }
+
     async fn ask_peers(
         &mut self,
         mut rounds: FoundingRounds,
         own_reply: watch::Sender<Option<GreetReply>>,
         own_address: &str,
-    ) -> Option<GreetedPeer> {
+    ) -> NewcomerStep {
+        let sender = own_reply.borrow().as_ref().and_then(|reply| reply.sender.clone());
+        let mut timer = RestoreTimer::default();
+
         loop {
             let mut targets = self.template.peers.resolve(PeerLookup::Fresh).await;
             add_known(&mut targets, self.former.member_addresses.iter().cloned());
             add_known(&mut targets, self.callers.lock().addresses(clock::monotonic_millis()));
 
             let secret = &self.template.secret;
-            let mut greeted =
-                greeting::greet_all(&targets, secret, GreetRequest::default(), &mut self.report).await;
+            let request = GreetRequest { sender: sender.clone(), ..GreetRequest::default() };
+            let mut greeted = greeting::greet_all(&targets, secret, request, &mut self.report).await;
             let peers: Vec<AskedPeer> =
                 targets.iter().zip(&greeted).map(|(to, reply)| self.asked(to, reply)).collect();
             self.callers.lock().forget_empty(&peers);
+
+            let restore = sender.as_ref().and_then(|sender| self.restore_step(sender, &targets, &greeted));
+            if timer.is_due(restore.as_ref(), clock::monotonic()) {
+                return NewcomerStep::Recover(BY_HEALING);
+            }
+            if self.accepts_recovery_request(&peers) {
+                return NewcomerStep::Recover(BY_OPERATOR);
+            }
 
             let step = rounds.decide(&self.former.data, &peers);
             own_reply.send_modify(|reply| {
                 reply.iter_mut().for_each(|reply| reply.founder = Some(rounds.founder()))
             });
-            match step {
-                FoundingStep::Found => return None,
+            match restore.map_or(step, |restore| FoundingStep::Wait(restore.to_string())) {
+                FoundingStep::Found => return NewcomerStep::Found,
                 FoundingStep::Wait(why) => self.note_wait(&why, REPORT_WAIT_AFTER),
                 FoundingStep::AwaitChoice(why) => self.note_wait(&why, REPORT_REFUSAL_AFTER),
                 FoundingStep::Join(position) => {
                     if let Ok(member) = greeted.swap_remove(position)
+                        && !self.waits_as_clone(own_address)
                         && !self.waits_for_namesake(&member.reply, &targets, own_address)
                     {
-                        return Some(member);
+                        return NewcomerStep::Join(Box::new(member));
                     }
                 }
             }
             pause(ROUND_INTERVAL).await;
         }
+    }
+
+    /// Never [`RestoreStep::Withdraw`], because this node has withdrawn.
+    fn restore_step(
+        &mut self,
+        sender: &GreetingNode,
+        targets: &[PeerTarget],
+        greeted: &[Result<GreetedPeer, Status>],
+    ) -> Option<RestoreStep> {
+        let cluster_id = self.former.cluster_id.as_ref()?;
+        RestoreRound { sender, cluster_id, certificate: None, targets, greeted }
+            .decide(self.former.intact.as_ref()?, &mut self.answered)
+    }
+
+    /// Answers an operator's request to recover, if there is one. The command takes it as refused if this node still waits
+    /// once the request is gone.
+    fn accepts_recovery_request(&self, peers: &[AskedPeer]) -> bool {
+        let data_dir = &self.start.data_dir;
+        if !refusal::is_recovery_requested(data_dir) {
+            return false;
+        }
+
+        let has_quorum =
+            |peer: &AskedPeer| matches!(&peer.answer, PeerAnswer::Member(member) if member.has_quorum);
+        let may_recover =
+            self.former.intact.is_some() && self.former.row.is_some() && !peers.iter().any(has_quorum);
+        if may_recover {
+            ProblemFile::Waiting.set(data_dir, None);
+        }
+        refusal::take_recovery_request(data_dir) && may_recover
     }
 
     fn asked(&self, target: &PeerTarget, greeted: &Result<GreetedPeer, Status>) -> AskedPeer {
@@ -267,9 +325,33 @@ impl Newcomer<'_> {
             PeerAnswer::Unknown(
                 "this node's data belongs to another cluster: stop this node, and run `quire rejoin`".into(),
             )
+        } else if greeting::is_withdrawn(reply) {
+            PeerAnswer::Unknown(greeting::WAITS_TO_JOIN.into())
         } else {
             PeerAnswer::Member(greeting::member_answer(reply, None))
         }
+    }
+
+    /// Whether this node is a clone that would replace its original.
+    fn waits_as_clone(&mut self, own_address: &str) -> bool {
+        let Some(original) = self.former.row.as_ref().filter(|_| !self.origin.may_keep_name()) else {
+            return false;
+        };
+        let fix = if original.address == own_address {
+            "Give it an --advertise of its own, or delete it"
+        } else if original.name == self.name {
+            "Clones of a VM need host names of their own, or another --name"
+        } else {
+            return false;
+        };
+
+        let why = format!(
+            "the machine at {own_address} is a clone of `{}` at {} (duplicate node id). {fix}. If the original is gone for good, \
+             stop the clone, run `quire rejoin` there and start it",
+            original.name, original.address
+        );
+        self.note_wait(&why, Duration::ZERO);
+        true
     }
 
     /// Whether another machine is a member under this node's name. One that stays online is remembered across restarts.
@@ -282,6 +364,7 @@ impl Newcomer<'_> {
             name: &self.name,
             address: own_address,
             former_id: self.former.id,
+            origin: self.origin,
             listed: &listed,
             seen_namesake: stored,
         };
@@ -299,9 +382,14 @@ impl Newcomer<'_> {
             tracing::warn!(%error, "cannot write to the data directory: check this node's disk");
         }
 
-        if namesake.is_some() {
+        if let Some(other) = namesake {
             let why = admission::name_in_use(&self.name);
-            self.note_wait(&format!("{why}. Clones of a VM need host names of their own"), NAMESAKE_AFTER);
+            let places =
+                format!("The member is at {}, and the waiting machine at {own_address}", other.address);
+            self.note_wait(
+                &format!("{why}. {places}. Clones of a VM need host names of their own"),
+                NAMESAKE_AFTER,
+            );
         }
         namesake.is_some()
     }

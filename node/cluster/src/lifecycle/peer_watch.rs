@@ -1,7 +1,9 @@
 //! The greetings of a running member with `--peers`.
 //!
 //! A node without a quorum greets the listed peers and all members that it knows, and learns whether it is outdated
-//! (`quire_coordinator::raft::healing`). A leader greets the listed peers that are not online as members. So an empty
+//! (`quire_coordinator::raft::healing`), where the members are now, and whether the cluster continues from it (`restore`).
+//!
+//! A leader greets the listed peers that are not online as members. So an empty
 //! machine hears of the cluster before it founds another, and a founder that was reverted finds the later members.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,15 +11,17 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use quire_coordinator::health::ProblemKind;
-use quire_coordinator::raft::founding::CHOICE_OF_HISTORY;
+use quire_coordinator::raft::founding::{CHOICE_OF_HISTORY, KnownCallers};
 use quire_coordinator::raft::healing::{MemberAnswer, MemberStanding, judge_standing};
+use quire_coordinator::raft::restore::RestoreStep;
 use quire_coordinator::store::rows;
-use quire_proto::cluster::GreetRequest;
+use quire_proto::cluster::{GreetReply, GreetRequest};
 use quire_proto::store::Member;
 use tonic::{Code, Status};
 
 use super::greeting::{self, GreetedPeer, ProblemReport, ROUND_INTERVAL};
 use super::peers::{PeerLookup, PeerTarget, add_known, addresses_of};
+use super::restore::{OwnData, RestoreRound, RestoreTimer};
 use super::template::ClusterTemplate;
 use crate::admission::ROLLED_BACK_MESSAGE;
 use crate::raft::run_blocking;
@@ -30,6 +34,15 @@ const OUTDATED_AFTER: Duration = Duration::from_secs(10);
 const REPORT_AFTER: Duration = Duration::from_secs(20);
 /// A leader's pause before it greets a peer again that is a member at another address, or has another secret.
 const SETTLED_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Why a running node must start again.
+#[derive(Debug)]
+pub enum PeerVerdict {
+    /// Another node has newer data. The text is this node's refusal.
+    Outdated(&'static str),
+    /// All other voters have withdrawn, so the cluster continues from this node.
+    ContinueAlone,
+}
 
 /// What a leader knows of a listed address at which no member is online.
 struct AbsentPeer {
@@ -45,24 +58,26 @@ struct PeerWatch<'a> {
     standing: (MemberStanding, Instant),
     absent: BTreeMap<String, AbsentPeer>,
     report: ProblemReport,
+    restore_timer: RestoreTimer,
 }
 
 impl ClusterTemplate {
-    /// Greets the peers until they prove that the cluster has gone on without this node's data. Returns the refusal.
-    pub async fn watch_peers(&self, cluster: &Cluster) -> String {
+    /// Greets the peers until they prove that this node cannot go on as it is.
+    pub async fn watch_peers(&self, cluster: &Cluster) -> PeerVerdict {
         let mut watch = PeerWatch {
             template: self,
             cluster,
             standing: (MemberStanding::Sound, clock::monotonic()),
             absent: BTreeMap::new(),
             report: ProblemReport::default(),
+            restore_timer: RestoreTimer::default(),
         };
 
         loop {
             tokio::time::sleep(ROUND_INTERVAL).await;
-            match watch.is_outdated().await {
-                Ok(true) => return ROLLED_BACK_MESSAGE.to_owned(),
-                Ok(false) => {}
+            match watch.run_round().await {
+                Ok(Some(verdict)) => return verdict,
+                Ok(None) => {}
                 Err(error) => tracing::debug!(%error, "cannot greet the peers"),
             }
         }
@@ -70,17 +85,22 @@ impl ClusterTemplate {
 }
 
 impl PeerWatch<'_> {
-    /// Runs one round.
-    async fn is_outdated(&mut self) -> anyhow::Result<bool> {
+    async fn run_round(&mut self) -> anyhow::Result<Option<PeerVerdict>> {
         let status = self.cluster.watch_status().borrow().clone();
         let members = rows::members(&self.cluster.view())?;
         let targets = self.targets(&status, &members).await?;
 
-        let request =
-            GreetRequest { member_address: self.cluster.me().address.clone(), ..Default::default() };
+        let request = GreetRequest {
+            member_address: self.cluster.me().address.clone(),
+            sender: Some(self.cluster.me().as_sender()),
+            ..Default::default()
+        };
         let greeted = greeting::greet_all(&targets, &self.template.secret, request, &mut self.report).await;
         self.track_absent(&targets, &greeted);
         self.report_missing(&members).await;
+        if !status.quorum {
+            self.learn_addresses(&members, &greeted);
+        }
 
         let certificate = self.cluster.certificate();
         let (addresses, answers): (Vec<&str>, Vec<MemberAnswer>) = targets
@@ -98,22 +118,76 @@ impl PeerWatch<'_> {
         let lasted = self.standing.1.elapsed();
         let is_newcomer = !members.iter().any(|member| member.id == self.cluster.me().id.0);
         let problem = self.describe(standing, &addresses, is_newcomer).filter(|_| lasted >= REPORT_AFTER);
-        self.report_own(problem, status.quorum);
+        let restore = self.restore_step(&targets, &greeted).await?;
+        self.report_own(restore.as_ref().map(RestoreStep::to_string).or(problem), status.quorum);
 
         // A node that is outdated although it has a quorum is alone, and writes a branch that will be given up.
-        Ok(matches!(standing, MemberStanding::Outdated(_)) && (status.quorum || lasted >= OUTDATED_AFTER))
+        let is_outdated =
+            matches!(standing, MemberStanding::Outdated(_)) && (status.quorum || lasted >= OUTDATED_AFTER);
+        let is_due = self.restore_timer.is_due(restore.as_ref(), clock::monotonic());
+        if is_outdated || (is_due && restore == Some(RestoreStep::Withdraw)) {
+            return Ok(Some(PeerVerdict::Outdated(ROLLED_BACK_MESSAGE)));
+        }
+        Ok(is_due.then_some(PeerVerdict::ContinueAlone))
+    }
+
+    fn is_of_member(&self, reply: &GreetReply) -> bool {
+        reply.cluster_id == self.cluster.me().cluster_id && !greeting::is_withdrawn(reply)
+    }
+
+    /// Lets Raft call the members where they have answered. If a clone answers too, the stored address wins.
+    fn learn_addresses(&self, members: &[Member], greeted: &[Result<GreetedPeer, Status>]) {
+        for member in members.iter().filter(|member| member.id != self.cluster.me().id.0) {
+            let replies =
+                greeted.iter().flatten().map(|peer| &peer.reply).filter(|reply| self.is_of_member(reply));
+            let senders =
+                replies.filter_map(|reply| reply.sender.as_ref()).filter(|sender| sender.id == member.id);
+            if let Some(sender) = senders.max_by_key(|sender| sender.address == member.address) {
+                self.cluster.proposer().net.note_address(member.id, &sender.address, false);
+            }
+        }
+    }
+
+    async fn restore_step(
+        &self,
+        targets: &[PeerTarget],
+        greeted: &[Result<GreetedPeer, Status>],
+    ) -> anyhow::Result<Option<RestoreStep>> {
+        let has_quorum = self.cluster.watch_status().borrow().quorum;
+        if has_quorum || !greeted.iter().flatten().any(|peer| greeting::is_withdrawn(&peer.reply)) {
+            return Ok(None);
+        }
+
+        let view = self.cluster.view();
+        let own = run_blocking(move || OwnData::read(&view)).await?;
+        let me = self.cluster.me();
+        let certificate = self.cluster.certificate();
+        let round = RestoreRound {
+            sender: &me.as_sender(),
+            cluster_id: &me.cluster_id,
+            certificate: Some(&certificate),
+            targets,
+            greeted,
+        };
+        Ok(round.decide(&own, &mut BTreeSet::new()))
     }
 
     async fn targets(&mut self, status: &RaftStatus, members: &[Member]) -> anyhow::Result<Vec<PeerTarget>> {
         let me = self.cluster.me();
+        let callers = &self.cluster.inner.callers;
+        if status.quorum {
+            *callers.lock() = KnownCallers::default();
+        }
+
         if status.leading_term().is_none() {
             self.absent.clear();
             if status.quorum {
                 return Ok(Vec::new());
             }
 
-            let mut targets = self.template.peers.resolve(PeerLookup::Cached).await;
+            let mut targets = self.template.peers.resolve(PeerLookup::Fresh).await;
             add_known(&mut targets, members.iter().map(|member| member.address.clone()));
+            add_known(&mut targets, callers.lock().addresses(clock::monotonic_millis()));
             targets.retain(|target| target.address != me.address);
             return Ok(targets);
         }
@@ -153,6 +227,9 @@ impl PeerWatch<'_> {
         for (target, greeted) in targets.iter().zip(greeted) {
             let Some(peer) = self.absent.get_mut(&target.address) else { continue };
             let (why, is_settled) = match greeted.as_ref().map(|greeted| &greeted.reply) {
+                Ok(reply) if greeting::is_withdrawn(reply) => {
+                    (Some(greeting::WAITS_TO_JOIN.to_owned()), false)
+                }
                 Ok(reply) if reply.cluster_id == me.cluster_id => {
                     let knows_me =
                         reply.members.iter().any(|member| member.id == me.id.0 && member.is_online);

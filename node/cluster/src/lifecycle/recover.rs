@@ -1,7 +1,7 @@
 //! Forced recovery after a permanent loss of quorum: one node continues as the only member.
 //!
 //! The node's whole log counts as committed, and all other members are removed. If they come back, they learn
-//! that they were removed.
+//! that they were removed, and those with the cluster secret join again.
 //!
 //! Invariant: a recovery never reuses a number. Log indexes, and with them epochs and node ids, and outbox
 //! numbers continue 2^40 higher (`quire_coordinator::state::recover`), so they cannot collide with those of
@@ -45,6 +45,10 @@ use crate::{LocalNode, OpenError};
 
 const WHAT: &str = "recover the cluster";
 
+/// The actors of a recovery in the audit log.
+pub(crate) const BY_OPERATOR: &str = "operator";
+pub(crate) const BY_HEALING: &str = "healing";
+
 /// Advice for a stopped node if the others have a quorum; the second is for a node whose recovery was begun.
 const ADVICE_START: &str = "Start this node as usual";
 const ADVICE_REJOIN: &str = "`quire remove` this node there, and let it join anew with an empty directory";
@@ -56,7 +60,17 @@ pub(crate) async fn recover(
     tuning: &RaftTuning,
     is_checked: bool,
 ) -> Result<String, OpenError> {
-    let directory = DataDir::lock(data_dir, false)?;
+    recover_locked(DataDir::lock(data_dir, false)?, tuning, is_checked, BY_OPERATOR).await
+}
+
+/// Like [`recover`], in a directory that is locked already.
+pub(crate) async fn recover_locked(
+    directory: DataDir,
+    tuning: &RaftTuning,
+    is_checked: bool,
+    by: &str,
+) -> Result<String, OpenError> {
+    let data_dir = directory.path();
     let mut identity = NodeIdentity::load(&directory)?;
     let listen = identity.metadata.listen.parse().map_err(OpenError::during("read the node's address"))?;
     let me = identity.local_node(listen)?;
@@ -76,12 +90,13 @@ pub(crate) async fn recover(
     run_blocking(move || force_single_voter(&blocking_store, &node))
         .await
         .map_err(OpenError::during(WHAT))?;
+    refusal::clear_refusal(data_dir);
 
     // Remove the other members, and continue above every number that they may have used.
     let highest = highest_number(&store).map_err(OpenError::during(WHAT))?;
     let base = recover::next_base(highest);
     let keep = own_member_row(&store, &me).map_err(OpenError::during(WHAT))?;
-    let command = Recover { base, keep: Some(keep), by: "operator".into() };
+    let command = Recover { base, keep: Some(keep), by: by.into() };
     commit_alone(&me, &identity.trust_roots, &store, command::Kind::Recover(command), None, tuning).await?;
     run_blocking(move || skip_log_to(&store, base)).await.map_err(OpenError::during(WHAT))?;
     Ok(me.name)
@@ -122,7 +137,7 @@ async fn check_stopped_node(
 }
 
 /// The voter sets that each need a majority, as of the last applied membership.
-fn voter_sets(view: &DbView) -> io::Result<Vec<BTreeSet<u64>>> {
+pub(super) fn voter_sets(view: &DbView) -> io::Result<Vec<BTreeSet<u64>>> {
     let Some(stored) = view.meta(key::MEMBERSHIP)? else { return Ok(Vec::new()) };
     let stored = wire::to_stored_membership(wire::decode("the membership", &stored)?)?;
     Ok(stored.membership().get_joint_config().clone())

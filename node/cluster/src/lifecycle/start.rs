@@ -5,7 +5,7 @@
 //!
 //! `open` refuses tables of a cluster version that this program does not support.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
@@ -17,14 +17,16 @@ use quire_coordinator::store::rows;
 use quire_coordinator::version;
 use quire_platform::files::is_environment_error;
 use quire_proto::cluster::{JoinReply, JoinRequest, RaftNode};
+use quire_proto::id::NodeId;
 use quire_proto::store::{Bootstrap, Member, Meta, UpdateMember, command};
 use rocksdb::WriteBatch;
 
-use super::addresses::{NodeAddresses, PeerHosts, name_and_zone, replacement_address};
+use super::addresses::{NodeAddresses, PeerHosts, name_and_zone, replacement_address, unspecified_for};
 use super::join::{self, ca_key_purpose, certificate_names, check_name};
 use super::join_retry::JoinRetry;
 use super::launch::{RunningNode, commit_alone, launch};
 use super::node_identity::{NewNodeIdentity, NodeIdentity, random_id};
+use super::origin;
 use crate::admission::AdmissionState;
 use crate::admission::refusal;
 use crate::pki::cluster_key::{self, ClusterKeys};
@@ -34,6 +36,7 @@ use crate::pki::renewal::{certificate_expiry, renew_if_overdue};
 use crate::pki::trust_roots::TrustRoots;
 use crate::raft::propose::Proposer;
 use crate::raft::{RaftPeer, RaftTuning, run_blocking};
+use crate::rpc::client::CloneSigns;
 use crate::storage::data_dir::{DB, DataDir, NodeMetadata, SET_ASIDE};
 use crate::storage::db::{DbView, META, NodeDb, NodeDbError, key};
 use crate::storage::{disk_space, inherited};
@@ -42,6 +45,8 @@ use crate::{LocalNode, OpenError, StartOptions};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const OPEN_DATABASE: &str = "open the database";
+/// Lets the members form their quorum first, if they boot together with a clone.
+const SUSPECTED_CLONE_DELAY: Duration = Duration::from_secs(10);
 
 /// The text with which a database names the node that it belongs to.
 pub(crate) fn db_owner_tag(metadata: &NodeMetadata) -> String {
@@ -139,7 +144,8 @@ pub(super) async fn found(
     commit_alone(&me, &identity.trust_roots, &store, command, Some(founder), &tuning).await?;
 
     identity.save(&directory)?;
-    launch(identity, directory, addresses, store, &tuning, AdmissionState::Open).await
+    origin::store_host_name(directory.path());
+    launch(identity, directory, addresses, store, &tuning, AdmissionState::Open, CloneSigns::default()).await
 }
 
 /// Generates a new cluster's id, CA and key. Returns the identity of its first node, and its first command.
@@ -323,8 +329,18 @@ impl JoiningNode {
         }
         inherit_readings(&directory, &store, &identity.metadata).await;
         identity.save(&directory)?;
+        origin::store_host_name(directory.path());
 
-        let running = launch(identity, directory, addresses, store, tuning, AdmissionState::Open).await?;
+        let running = launch(
+            identity,
+            directory,
+            addresses,
+            store,
+            tuning,
+            AdmissionState::Open,
+            CloneSigns::default(),
+        )
+        .await?;
         if !running.me.vote.is_auto() {
             // A cluster at an earlier version has not stored the vote option with the join.
             running.spawn(update_member_row(
@@ -374,12 +390,29 @@ pub(crate) async fn open(start: StartOptions, tuning: RaftTuning) -> Result<Runn
     let view = store.view().map_err(OpenError::during("read the tables"))?;
     check_tables(&view, &identity.metadata, &stored_metadata.name, tuning.cluster_version)?;
     let is_renewed = renew_expired_certificate(&mut identity, &view, tuning.certificate_life);
+    let row =
+        rows::member(&view, NodeId(identity.metadata.id)).map_err(OpenError::during("read the tables"))?;
     drop(view);
     if is_renewed || identity.metadata != stored_metadata {
         identity.save(&directory)?;
     }
 
-    let running = launch(identity, directory, addresses, store, &tuning, AdmissionState::Waiting).await?;
+    let mut signs =
+        CloneSigns { was_duplicate: refusal::was_duplicate(&start.data_dir), may_be_clone: false };
+    // Only a node with --peers could join under its new name.
+    if let Some(row) = row.filter(|_| addresses.peers.count > 0) {
+        let origin = origin::data_origin(&start.data_dir, start.name.as_deref(), &row, &addresses).await;
+        signs.may_be_clone = !origin.may_keep_name();
+    }
+    if signs.may_be_clone {
+        tracing::warn!(
+            "this machine has another name and another address than its data says, so it may be a clone"
+        );
+        tokio::time::sleep(SUSPECTED_CLONE_DELAY).await;
+    }
+
+    let running =
+        launch(identity, directory, addresses, store, &tuning, AdmissionState::Waiting, signs).await?;
     if let Err(why) = running.startup.wait_admitted().await {
         running.stop().await;
         running.close().await;
@@ -399,12 +432,24 @@ async fn apply_start_options(
     let has_address_option =
         start.advertise.is_some() || start.listen.is_some_and(|listen| Some(listen) != stored_listen);
     let peers = PeerHosts::resolve(&start.peers).await;
+    if start.advertise.is_none() && start.listen.is_none() && peers.shows_outdated(&metadata.advertise) {
+        metadata.detected = true;
+    }
+
     let advertise = if has_address_option {
         start.advertise.clone()
     } else {
         Some(address_to_advertise(metadata, &peers))
     };
-    let addresses = NodeAddresses::bind(start.listen.or(stored_listen), advertise, peers).await?;
+    let listen = match (start.listen, stored_listen, &advertise) {
+        (None, Some(stored), Some(advertise))
+            if metadata.detected || stored.ip() == Ipv4Addr::UNSPECIFIED =>
+        {
+            Some(SocketAddr::new(unspecified_for(advertise).await, stored.port()))
+        }
+        _ => start.listen.or(stored_listen),
+    };
+    let addresses = NodeAddresses::bind(listen, advertise, peers).await?;
 
     metadata.name = start.name.clone().unwrap_or_else(|| metadata.name.clone());
     metadata.zone = start.zone.clone().unwrap_or_else(|| metadata.zone.clone());
@@ -448,6 +493,7 @@ fn spawn_update_after_admission(running: &RunningNode, cluster_version: u32) {
     running.spawn(async move {
         if admission.wait_for(|state| *state == AdmissionState::Open).await.is_ok() {
             refusal::clear_refusal(&data_dir);
+            origin::store_host_name_if_missing(&data_dir);
             update_member_row(proposer, me, cluster_version).await;
         }
     });

@@ -84,6 +84,13 @@ pub(crate) struct Introduction {
     pub(crate) incarnation: Bytes,
 }
 
+/// What a process adds to its introduction until it is admitted, as in an `AttendRequest`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct CloneSigns {
+    pub(crate) may_be_clone: bool,
+    pub(crate) was_duplicate: bool,
+}
+
 /// Connections to peers, one for each class besides the liveness stream. Clones share them.
 #[derive(Clone)]
 pub(crate) struct RpcClient(Arc<Inner>);
@@ -304,6 +311,7 @@ impl RpcClient {
         &self,
         target: u64,
         fallback: Option<RaftPeer>,
+        signs: CloneSigns,
     ) -> io::Result<Streaming<proto::AttendReply>> {
         let peer = self.peer(target, fallback).ok_or_else(|| io::Error::other("a node not known here"))?;
         let stream = self.connect(target, TrafficClass::Heartbeat, &peer.address).await?;
@@ -319,6 +327,8 @@ impl RpcClient {
             term: log_end.term,
             address: introduction.address.clone(),
             incarnation: introduction.incarnation.clone(),
+            may_be_clone: signs.may_be_clone,
+            was_duplicate: signs.was_duplicate,
         };
 
         let call = async move { RaftClient::new(channel).attend(request).await };

@@ -1,12 +1,15 @@
 //! Server side of the health RPCs, for callers that `server` has authorized.
 
+use std::sync::atomic::Ordering;
+
+use prost::Message as _;
 use quire_coordinator::store::rows;
 use quire_proto::cluster::{
     ProbeReply, ProbeRequest, PullResultsReply, TestNetworkReply, TestNetworkRequest,
 };
 use quire_proto::id::NodeId;
-use quire_proto::store::Record;
 use quire_proto::store::command::Kind;
+use quire_proto::store::{Observation, Record};
 use tonic::Status;
 
 use super::client::{RpcClient, padding};
@@ -37,7 +40,10 @@ impl RaftService {
     /// The command with this node's next spooled observations, for a leader that pulls them. This node may be
     /// proposing the same ones itself; their sequence numbers make them count once.
     pub(super) fn next_results(&self, recorded_through: u64) -> Result<PullResultsReply, Status> {
-        self.spool.trim(recorded_through).map_err(unavailable)?;
+        // A higher number may be that of a clone, or of this node before it was reverted.
+        self.spool
+            .trim(recorded_through.min(self.pulled_through.load(Ordering::Relaxed)))
+            .map_err(unavailable)?;
 
         let mut observations = self.spool.peek(MAX_PULLED_OBSERVATIONS).map_err(unavailable)?;
         let mut bytes = 0;
@@ -47,9 +53,10 @@ impl RaftService {
             has_room
         });
 
-        if observations.is_empty() {
-            return Ok(PullResultsReply::default());
-        }
+        let Some(last) = observations.last() else { return Ok(PullResultsReply::default()) };
+        let last_seq = Observation::decode(last.clone()).map_or(u64::MAX, |last| last.seq);
+        self.pulled_through.store(last_seq, Ordering::Relaxed);
+
         let record = Kind::Record(Record { node: self.me, observations });
         Ok(PullResultsReply { command: propose::encode(record, "", clock::now()).map_err(unavailable)? })
     }

@@ -27,7 +27,7 @@ use quire_proto::id::NodeId;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::client::{RpcClient, known_peer};
+use super::client::{CloneSigns, RpcClient, known_peer};
 use super::server::LeaderContact;
 use crate::admission::incarnations::IncarnationTable;
 use crate::admission::{AdmissionReplies, AdmissionState, REFUSAL_RETRY_INTERVAL};
@@ -95,11 +95,17 @@ pub(crate) struct StartupState {
     pub(crate) catch_up_target: Mutex<Option<LogId>>,
     /// The member that handled this node's join. `None` if the tables already had members at the start.
     pub(crate) host: Option<RaftNode>,
+    clone_signs: CloneSigns,
 }
 
 impl StartupState {
     /// Reads the membership that this process starts with. `admission` is its initial state.
-    pub(crate) async fn new(raft: &Raft, store: &NodeDb, admission: AdmissionState) -> Result<Self, String> {
+    pub(crate) async fn new(
+        raft: &Raft,
+        store: &NodeDb,
+        admission: AdmissionState,
+        clone_signs: CloneSigns,
+    ) -> Result<Self, String> {
         let voters = with_raft_state(raft, |state| state.membership_state.effective().voter_ids().collect());
         let voters: BTreeSet<u64> = voters.await.map_err(|fatal| fatal.to_string())?;
 
@@ -125,6 +131,7 @@ impl StartupState {
             admission: watch::Sender::new(admission),
             catch_up_target: Mutex::default(),
             host,
+            clone_signs,
         })
     }
 
@@ -323,7 +330,9 @@ impl LivenessClient {
         let mut has_logged_unknown_ca = false;
 
         loop {
-            match self.net.open_liveness_stream(node, self.fallback_peer(node)).await {
+            let signs =
+                if self.awaits_admission() { self.startup.clone_signs } else { CloneSigns::default() };
+            match self.net.open_liveness_stream(node, self.fallback_peer(node), signs).await {
                 Ok(mut stream) => {
                     let follow = async {
                         // Any reply, even a refusal, shows that the peer's process is alive.
@@ -502,6 +511,7 @@ mod tests {
             admission: watch::Sender::new(AdmissionState::Open),
             catch_up_target: Mutex::new(id(2, 7)),
             host: None,
+            clone_signs: CloneSigns::default(),
         };
         let must_wait =
             |applied, quorum, waited| startup.must_wait(applied, quorum, startup.started_at + waited);

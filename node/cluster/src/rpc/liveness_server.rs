@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use futures::future::OptionFuture;
+use quire_coordinator::health::ProblemKind;
 use quire_coordinator::raft::introduction::{check_introduction, should_remember};
 use quire_coordinator::store::rows;
 use quire_proto::cluster::attend_reply::Verdict;
@@ -52,6 +53,11 @@ impl RaftService {
             return Ok(stream);
         }
 
+        if request.get_ref().may_be_clone && self.status.borrow().quorum {
+            replies.send(verdict_reply(Verdict::Duplicate)).await.map_err(unavailable)?;
+            return Ok(stream);
+        }
+
         let certificates = request.peer_certs().unwrap_or_default();
         let request = request.into_inner();
         let member =
@@ -68,6 +74,7 @@ impl RaftService {
         let voters = self.status.borrow().voters.iter().map(|id| id.0).collect();
         let remember = should_remember(self.me, node, &voters);
         let address = request.address.clone();
+        let was_duplicate = request.was_duplicate;
         let incarnations = self.incarnations.clone();
         let store = self.store.clone();
         let checked = run_blocking(move || {
@@ -104,6 +111,10 @@ impl RaftService {
             }
             Err(refusal) => {
                 let verdict = refusal.verdict();
+                if verdict == Verdict::Duplicate && was_duplicate {
+                    self.report_clone(node, &address);
+                }
+
                 // An admitted process can get here too, if its log grew after it sent the introduction. It then
                 // retries.
                 tracing::info!(
@@ -115,6 +126,20 @@ impl RaftService {
             }
         }
         Ok(stream)
+    }
+
+    /// Raises the alert for a clone that keeps starting. Of the members that refuse it, only the first voter does.
+    fn report_clone(&self, node: u64, address: &str) {
+        let reporter = self.status.borrow().voters.iter().map(|voter| voter.0).find(|voter| *voter != node);
+        if reporter.is_some_and(|reporter| reporter != self.me) {
+            return;
+        }
+
+        let problem = format!(
+            "the machine at {address} runs a second copy of node `{}`: delete it, or `quire rejoin` it with another --name",
+            self.net.name_of(node)
+        );
+        self.net.health().note_problem(ProblemKind::Join, &problem, clock::monotonic_millis());
     }
 }
 

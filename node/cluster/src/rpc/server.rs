@@ -5,6 +5,7 @@
 //! still be a member. To propose, request a leadership transfer or fetch a cluster key, the sender must also
 //! present the public key in its member row, not just any certificate of the CA.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -101,6 +102,8 @@ pub(crate) struct RaftService {
     pub(crate) incarnation: Bytes,
     pub(crate) store: NodeDb,
     pub(crate) spool: Spool,
+    /// The number of the last observation that a leader has pulled.
+    pub(crate) pulled_through: Arc<AtomicU64>,
     pub(crate) member_table: MemberTable,
     pub(crate) raft: Raft,
     /// Learns the addresses that members report.

@@ -1,7 +1,7 @@
 //! The waiting readings that a node takes over from the data directory that it has set aside.
 //!
 //! They are copied into the new database before it holds a node, and are committed under the former node's id and their old
-//! numbers. The tables keep each node's highest number beyond its removal, so a reading that was committed before counts once.
+//! numbers. The tables keep a node's highest numbers beyond its removal, so a reading that was committed before counts once.
 //!
 //! Invariant: they are committed before the node's own spool, which keeps each device's readings in order.
 
@@ -110,11 +110,17 @@ pub(crate) async fn commit_all(proposer: &Proposer) -> io::Result<()> {
     let store = &proposer.store;
     let mut committed = 0;
 
-    while let Some((record, deletion)) = next_record(store)? {
-        // The former directory was a clone. Its numbers would make the original's readings look like repeats.
+    while let Some((mut record, deletion)) = next_record(store)? {
+        // The former directory was a clone. Without a run, its numbers would make the original's readings look like repeats.
         let is_in_use =
             rows::member(&store.view()?, NodeId(record.node)).map_err(io::Error::other)?.is_some();
-        if !is_in_use {
+        if is_in_use {
+            record
+                .observations
+                .retain(|encoded| Observation::decode(encoded.clone()).is_ok_and(|it| it.run != 0));
+        }
+
+        if !record.observations.is_empty() {
             let count = record.observations.len();
             if let Err(error) = proposer.propose(command::Kind::Record(record), COMMIT_TIMEOUT).await {
                 tracing::debug!(%error, "the former node's readings wait");

@@ -25,6 +25,11 @@ impl ClockSample {
         ClockSample { wall_ms: clock::now().0, monotonic_ms: clock::monotonic_millis().0 }
     }
 
+    /// Whether the wall clock was not set between this sample and `later`.
+    pub(super) fn has_same_clock(self, later: ClockSample) -> bool {
+        later.wall_ms.abs_diff(self.expected_wall_ms(later)) <= CLOCK_TOLERANCE_MS
+    }
+
     /// What the wall clock shows at `later`, unless it is set meanwhile.
     fn expected_wall_ms(self, later: ClockSample) -> u64 {
         self.wall_ms + later.monotonic_ms.saturating_sub(self.monotonic_ms)
@@ -40,7 +45,7 @@ pub(super) struct LateObservations {
 
 impl LateObservations {
     pub(super) fn has_same_clock(&self, now: ClockSample) -> bool {
-        now.wall_ms.abs_diff(self.found_at.expected_wall_ms(now)) <= CLOCK_TOLERANCE_MS
+        self.found_at.has_same_clock(now)
     }
 
     /// Moves those of `page` that are among these forward, by as much as the clock has jumped.

@@ -3,6 +3,9 @@
 //! Invariant: sequence numbers increase strictly and are never reused, even after a power cut, because they
 //! are reserved on disk before use. A gap is harmless, but a repeated number would be taken for a duplicate
 //! and its observation lost.
+//!
+//! A machine that is reverted to a snapshot does repeat numbers. It then boots, or its clock is set, and each begins a new *run*.
+//! The cluster compares numbers only within a run.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,6 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use prost::Message;
 use quire_coordinator::store::rows;
+use quire_coordinator::version::VERSION_15;
 use quire_proto::id::NodeId;
 use quire_proto::store::Observation;
 use rocksdb::WriteBatch;
@@ -54,6 +58,10 @@ pub trait SpoolStore: Send + Sync {
     fn remove(&self, keys: &[Vec<u8>]) -> Result<(), SpoolError>;
     /// A time that has passed for certain, or 0.
     fn cluster_time_ms(&self) -> u64;
+    /// The id of a new run of numbers, or 0 while the cluster knows no runs.
+    fn new_run(&self) -> u32 {
+        0
+    }
 }
 
 impl SpoolStore for NodeDb {
@@ -94,6 +102,17 @@ impl SpoolStore for NodeDb {
     fn cluster_time_ms(&self) -> u64 {
         let meta = self.view().ok().and_then(|view| rows::meta(&view).ok());
         meta.map_or(0, |meta| meta.claim_renewed_at_ms)
+    }
+
+    fn new_run(&self) -> u32 {
+        let meta = self.view().ok().and_then(|view| rows::meta(&view).ok());
+        if meta.is_none_or(|meta| meta.cluster_version < VERSION_15) {
+            return 0;
+        }
+
+        // A machine that is reverted with its memory repeats its random numbers.
+        let mixed = rand::random::<u64>() ^ clock::now().0;
+        u32::try_from(mixed % u64::from(u32::MAX)).unwrap_or(0) + 1
     }
 }
 
@@ -139,6 +158,8 @@ struct State {
     /// Until then, the stored observations wait for more.
     due_at: Instant,
     late: Option<LateObservations>,
+    run: u32,
+    run_began: ClockSample,
     /// Nothing is due until the readings of the node's former data are committed (`inherited`).
     is_held: bool,
 }
@@ -190,6 +211,8 @@ impl Spool {
             limit,
             due_at: clock::monotonic(),
             late: None,
+            run: 0,
+            run_began: ClockSample::now(),
             is_held,
         };
         Ok(Spool { store, state: Arc::new(Mutex::new(state)), changed: Arc::default() })
@@ -241,9 +264,15 @@ impl Spool {
             state.reserved = reserved;
         }
 
+        if state.run == 0 || !state.run_began.has_same_clock(now) {
+            state.run = self.store.new_run();
+            state.run_began = now;
+        }
+
+        let run = state.run;
         let first = state.next;
         let numbered =
-            (first..next).zip(observations).map(|(seq, observation)| Observation { seq, ..observation });
+            (first..next).zip(observations).map(|(seq, observation)| Observation { seq, run, ..observation });
         self.store.insert(&Vec::from_iter(numbered))?;
         state.track_clock(first..next, now, cluster_ms);
 

@@ -108,8 +108,14 @@ async fn lagging_member_does_not_refuse_a_repeated_join() {
     let admission = &two.inner.startup.admission;
     admission.send_replace(AdmissionState::Refused(String::new()));
     let proposer = Proposer { admission: None, ..two.inner.proposer.clone() };
-    let join_service =
-        JoinService::new(proposer, two.keys(), RaftTuning::default().certificate_life, two.watch_status());
+    let join_service = JoinService::new(
+        proposer,
+        two.keys(),
+        RaftTuning::default().certificate_life,
+        two.watch_status(),
+        two.me().as_sender(),
+        Default::default(),
+    );
     let send_join = async || {
         join_service.join(tonic::Request::new(request.clone())).await.map(|reply| reply.into_inner().node)
     };

@@ -83,7 +83,7 @@ fn cause_and_request(fault: Option<SiteFault>) -> (&'static str, Option<&'static
             Some(CONNECT_AGAIN),
         ),
         Some(SiteFault::Superseded) => (
-            "The collector is refused, because a newer copy of it has reported. A single machine resumes by itself once the \
+            "The collector is refused, because a newer copy of it has reported. It resumes by itself once the \
              copy is off. If this lasts, the site needs a new connection string.",
             Some("The collector's machine was copied or restored. Please make sure that only one copy runs."),
         ),

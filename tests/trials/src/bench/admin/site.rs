@@ -365,7 +365,16 @@ async fn next_reply(from_admin: &mut Streaming<ToSite>) -> Result<AdminMessage> 
 async fn check_in(to_admin: mpsc::Sender<FromSite>, devices: u64) {
     loop {
         let nodes = vec![NODE];
-        let status = CheckIn { at_ms: now_ms(), members: 1, alive: 1, devices, units: 1, pending: 0, nodes };
+        let status = CheckIn {
+            at_ms: now_ms(),
+            members: 1,
+            alive: 1,
+            devices,
+            units: 1,
+            pending: 0,
+            nodes,
+            banned: None,
+        };
         if to_admin.send(FromSite { epoch: EPOCH, what: Some(SiteMessage::CheckIn(status)) }).await.is_err() {
             return;
         }
