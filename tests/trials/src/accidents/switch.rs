@@ -438,13 +438,22 @@ fn response_source(frame: &[u8]) -> Option<Ipv4Addr> {
 /// Computes the TCP or UDP checksum (RFC 1071). veth offloads it to hardware that does not exist, so the
 /// switch must fill it in.
 fn fill_checksum(frame: &mut [u8]) {
-    let Some((payload, protocol)) = ip_payload(frame) else { return };
+    const IPV6_PAYLOAD: usize = ETHERNET_HEADER_BYTES + 40;
+
+    let length_at = |at: usize| usize::from(u16::from_be_bytes([frame[at], frame[at + 1]]));
+    let (payload, protocol, addresses, end) = match ip_payload(frame) {
+        Some((payload, protocol)) => (payload, protocol, 26..34, ETHERNET_HEADER_BYTES + length_at(16)),
+        None if frame.len() > IPV6_PAYLOAD && frame[12..14] == [0x86, 0xDD] => {
+            (IPV6_PAYLOAD, frame[20], 22..IPV6_PAYLOAD, IPV6_PAYLOAD + length_at(18))
+        }
+        None => return,
+    };
+
     let field = match protocol {
         TCP => payload + 16,
         UDP => payload + 6,
         _ => return,
     };
-    let end = ETHERNET_HEADER_BYTES + usize::from(u16::from_be_bytes([frame[16], frame[17]]));
     if end > frame.len() || field + 2 > end {
         return;
     }
@@ -458,7 +467,7 @@ fn fill_checksum(frame: &mut [u8]) {
         let word = |pair: &[u8]| u32::from(pair[0]) << 8 | u32::from(pair.get(1).copied().unwrap_or(0));
         bytes.chunks(2).map(word).sum::<u32>()
     };
-    let pseudo_header = sum_words(&frame[26..34]) + u32::from(protocol) + (end - payload) as u32;
+    let pseudo_header = sum_words(&frame[addresses]) + u32::from(protocol) + (end - payload) as u32;
     let mut total = pseudo_header + sum_words(&frame[payload..end]);
     while total > 0xFFFF {
         total = (total & 0xFFFF) + (total >> 16);

@@ -18,6 +18,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 
 pub use idle::{IdleCost, byte_counters, idle_costs};
+use template::hypervisor;
 
 /// A trial returns the time from its fault until the Web Admin had a new reading of every address range. One without a fault
 /// returns the time of its last step.
@@ -59,7 +60,7 @@ const OTHERS: [(&str, Trial); 21] = [
 ];
 
 /// The trials of machines from one template.
-const TEMPLATE: [(&str, Trial); 10] = [
+const TEMPLATE: [(&str, Trial); 18] = [
     ("replaced-when-ready", template::replaced_when_ready),
     ("one-name-for-all-peers", template::one_name_for_all_peers),
     ("founder-reverted", template::founder_reverted),
@@ -70,6 +71,14 @@ const TEMPLATE: [(&str, Trial); 10] = [
     ("nat-cards", template::nat_cards),
     ("listed-peers-gone", template::listed_peers_gone),
     ("namesake", template::namesake),
+    ("all-restored", hypervisor::all_restored),
+    ("restored-without-a-voter", hypervisor::restored_without_a_voter),
+    ("drill", || hypervisor::drill(false)),
+    ("drill-from-backups", || hypervisor::drill(true)),
+    ("clone", hypervisor::clone),
+    ("all-moved", hypervisor::all_moved),
+    ("branch-reverted", hypervisor::branch_reverted),
+    ("restored-with-ipv6", hypervisor::restored_with_ipv6),
 ];
 
 fn all() -> impl Iterator<Item = (&'static str, Trial)> {

@@ -2,6 +2,8 @@
 //!
 //! No node has its address configured, and none has a default route unless the trial adds one.
 
+pub(super) mod hypervisor;
+
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -61,6 +63,19 @@ impl TemplateTrial {
         let secret = format!("@{}", self.site.cluster.scratch("secret").display());
         let template = ["--cluster", "Acme", "--peers", &self.peers, "--secret", &secret];
         self.site.cluster.spawn_with(machine, &[&template, options].concat())
+    }
+
+    /// Replaces the listed addresses by one name for them. The calling thread gets its own mounts, which its programs inherit.
+    fn list_by_name(&mut self) -> Result<()> {
+        let hosts = self.site.cluster.scratch("hosts").display().to_string();
+        fs::write(&hosts, self.peers.replace(',', " quire.corp.test\n") + " quire.corp.test\n")?;
+        "quire.corp.test".clone_into(&mut self.peers);
+
+        unshare(CloneFlags::CLONE_NEWNS).context("get mounts of its own")?;
+        for arguments in [&["--make-rprivate", "/"][..], &["--bind", &hosts, "/etc/hosts"]] {
+            run(Path::new("mount"), arguments, COMMAND_TIMEOUT)?.ok()?;
+        }
+        Ok(())
     }
 
     fn data(&self, machine: &str) -> Result<PathBuf> {
@@ -154,20 +169,17 @@ pub(super) fn replaced_when_ready() -> Result<Duration> {
 
 /// `--peers` is one name with three addresses.
 pub(super) fn one_name_for_all_peers() -> Result<Duration> {
-    // The thread gets its own mounts, which its programs inherit.
-    std::thread::spawn(found_by_one_name).join().map_err(|_| anyhow!("the trial panicked"))?
+    on_own_thread(found_by_one_name)
+}
+
+/// Runs a trial that changes its thread's namespaces.
+fn on_own_thread(trial: super::Trial) -> Result<Duration> {
+    std::thread::spawn(trial).join().map_err(|_| anyhow!("the trial panicked"))?
 }
 
 fn found_by_one_name() -> Result<Duration> {
     let mut trial = TemplateTrial::wire(3)?;
-    let hosts = trial.site.cluster.scratch("hosts").display().to_string();
-    fs::write(&hosts, trial.peers.replace(',', " quire.corp.test\n") + " quire.corp.test\n")?;
-    trial.peers = "quire.corp.test".to_owned();
-
-    unshare(CloneFlags::CLONE_NEWNS).context("get mounts of its own")?;
-    for arguments in [&["--make-rprivate", "/"][..], &["--bind", &hosts, "/etc/hosts"]] {
-        run(Path::new("mount"), arguments, COMMAND_TIMEOUT)?.ok()?;
-    }
+    trial.list_by_name()?;
 
     let began = Instant::now();
     LISTED.iter().try_for_each(|machine| trial.boot(machine))?;
@@ -310,17 +322,9 @@ pub(super) fn branch_removed() -> Result<Duration> {
 
     LISTED.iter().try_for_each(|other| trial.site.cut("n4", other, false))?;
     let took = trial.site.await_readings()?;
-    let mut readings = Vec::new();
-    for row in trial.site.cluster.list(&["readings"])?.iter().filter(|row| row["node"] == "n4") {
-        let at: Timestamp = text(row, "at").parse()?;
-        readings.extend(while_cut.contains(&at).then(|| (text(row, "device").to_owned(), at)));
-    }
-
     // The branch has eight printers, and reads each every 10 s.
-    let count = readings.len();
-    readings.sort();
-    readings.dedup();
-    ensure!(count >= 16 && readings.len() == count, "{count} readings of that time: {readings:?}");
+    let count = trial.count_readings("n4", &while_cut)?;
+    ensure!(count >= 16, "{count} readings of that time");
     ensure!(trial.has_set_aside("n4")?);
     trial.site.finish("n1").map(|()| took)
 }
