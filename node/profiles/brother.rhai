@@ -1,5 +1,5 @@
 //! name: brother
-//! version: 5
+//! version: 6
 //! match: family brother
 //! about: The counter and maintenance blocks are octet strings of records: a code, a flag, a length, and a big-endian
 //! about: number of that length. The counter block is what the device's own page prints;
@@ -130,14 +130,16 @@ let noun = if inkjet { "Ink" } else { "Toner" };
 
 // A laser that lists black toner and no other prints only in black. Some inkjets list only their black ink.
 let black = false;
-let colored = known.color != () || counters["4:2"] != ();
+let colored = false;
 for key in ["4:49", "1:49", "4:111", "4:129"] { black = black || levels[key] != (); }
 for code in [0x32, 0x33, 0x34, 0x70, 0x71, 0x72, 0x82, 0x83, 0x84, 0xa2, 0xa3, 0xa4] {
     colored = colored || levels[`4:${code}`] != () || levels[`1:${code}`] != ();
 }
 for row in rows { colored = colored || (row.color ?? "black") != "black"; }
-if black && !colored && !inkjet && total != () && known.mono == () && counters["4:1"] == () {
-    meter("mono", total, COUNTERS);
+if black && !colored && !inkjet {
+    // Colour pages overrule this block, unless the standard tables show only black as well.
+    if (counters["4:2"] ?? 0) > 0 && reading.sources.black_only != () { forget("counters.color"); }
+    black_only(SUPPLIES);
 }
 
 // The codes of each part: its life in hundredths of a percent, in whole percent, and its status.

@@ -1,5 +1,5 @@
 //! name: dell
-//! version: 4
+//! version: 5
 //! match: family dell
 //! about: Dell's laser printers, built by Lexmark, Samsung, Xerox and others: their ids stand where the maker puts them.
 //! printers: E.674.10898
@@ -10,9 +10,10 @@
 //! types total: 2 3 + 4?
 //! types mono: 3
 //! types color: 4
-//! types prints: 16
-//! types copies: 32
-//! types faxes: 48
+//! about: A function's total may be in sheets. Its sides are then in the next two types, black and colour.
+//! types prints: 16 17 + 18?
+//! types copies: 32 33 + 34?
+//! types faxes: 48 49 + 50?
 //! about: The colour tiers are highlight, business and graphics colour.
 //! types color_tier_1: 90
 //! types color_tier_2: 91

@@ -1,5 +1,5 @@
 //! name: ricoh
-//! version: 4
+//! version: 5
 //! match: family ricoh
 //! about: Ricoh and its brands (Gestetner, Lanier, NRG, Savin, Infotec, Rex-Rotary), which share one sysObjectID.
 //! printers: E.367.1.1
@@ -18,13 +18,16 @@
 //! rows prints: Counter:Print:Total
 //! rows copies: Counter:Copy:Total
 //! rows faxes: Counter:FAX:Total
-//! rows scans: Counter:Transmission:Total
 //! rows duplex: No. of Printed Sides in Duplex
 //! types mono: 609 401? + 201? + 301?
 //! rows mono: "Counter:Print:Black & White"? + "Counter:Copy:Black & White"? + "Counter:FAX:Black & White"?
 //! types color: 608 403? + 402? + 203? + 202? + 303? + 302?
 //! rows color: "Counter:Print:Full Color"? + "Counter:Print:Single/Two-col."? + "Counter:Copy:Full Color"? + "Counter:Copy:Single/Two-color"? + "Counter:FAX:Full Color"? + "Counter:FAX:Single/Two-color"?
-//! types scans: 870
+//! about: 873 and 874 are scans in colour and black. 870 and 871 add the faxes sent; 870 is called Total, but is only colour.
+//! types scans: 873 + 874
+//! rows scans: "Counter:Transmission:Color Scan" + "Counter:Transmission:B&W Scan"
+//! types scans: 870 + 871 874 870 871
+//! rows scans: "Counter:Transmission:Total"? + "Counter:Transmission:B&W"?
 //! types duplex: 701 841
 //! types large: 840 700
 //! rows large: Large Paper Prints: >= A3, DLT

@@ -1,5 +1,5 @@
 //! name: samsung-engine
-//! version: 1
+//! version: 2
 //! priority: -1
 //! match: family samsung
 //! match: family hp
@@ -22,7 +22,8 @@
 //! sum prints: type 1 and unit? 7
 //! sum copies: type 2 and unit? 7
 //! sum faxes: type 3 and unit? 7
-//! sum scans: type 5, 11 and unit? 7
+//! about: Type 5 appears to include type 11 and the originals of copies, so the two are not added.
+//! sum scans: type 5 and unit? 7 | type 11 and unit? 7
 //! sum duplex: type 1, 2, 3, 6 and unit? 7 and sides 2
 //! sum large: type 1, 2, 3, 6 and unit? 7 and size 2, 19, 20, 31
 //! sum large_mono: type 1, 2, 3, 6 and unit? 7 and size 2, 19, 20, 31 and color 3

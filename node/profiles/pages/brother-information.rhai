@@ -1,5 +1,5 @@
 //! name: brother-information
-//! version: 3
+//! version: 4
 //! pages: brother | xerox | dell
 //! about: Brother's maintenance information, for models that do not serve it as CSV.
 
@@ -88,9 +88,11 @@ for at in 1..list.len() {
 
 // Every model prints. Without that row, these labels mean something else.
 let functions = [["prints", number(first.Print)], ["copies", number(first.Copy)], ["faxes", number(first.Fax)]];
+let prints = "Print" in first;
+functions.retain(|pair| pair[1] != () && pair[1] <= (total ?? pair[1]));
 let printed = 0;
-for pair in functions { printed += pair[1] ?? 0; }
-if functions[0][1] != () && printed <= (total ?? printed) {
+for pair in functions { printed += pair[1]; }
+if prints && printed <= (total ?? printed) {
     for pair in functions { set_meter(pair[0], pair[1], source); }
 }
 
@@ -124,3 +126,7 @@ for pair in list {
     listed.push(part);
     supply(#{ name: part, kind: kind, color: color_of(part), percent: level, source: source });
 }
+
+// A colour model names the colour of each toner.
+let toners = first.keys().filter(|label| supply_kind(label) == "toner");
+if toners.len() == 1 && supply_color(toners[0]) == () && color_of(toners[0]) == "black" { black_only(source); }

@@ -1,5 +1,5 @@
 //! name: fujifilm-home-api
-//! version: 1
+//! version: 2
 //! pages: xerox
 //! about: The JSON documents of Fujifilm's Apeos models. The total is the sum of prints, copies and printed faxes.
 
@@ -10,7 +10,12 @@ const SUPPLIES = "/home/api/supplies-info";
 // The document at a path if it has this key, else an empty one.
 fn document(path, key) {
     let answer = http_get(path);
-    if answer.status == 200 && answer.body.contains(`"${key}"`) { json(answer.body) } else { #{} }
+    if answer.status != 200 || !answer.body.contains(`"${key}"`) { return #{}; }
+    if key != "Supplies" { return json(answer.body); }
+
+    // Damaged supplies must not cost the counters.
+    try { return json(answer.body); } catch (error) { log(`${error}`); }
+    #{}
 }
 
 fn sum(values) {
@@ -33,9 +38,19 @@ if !name.to_lower().contains("xerox") && !name.contains("Link") { fact("vendor",
 set_fact("serial", about.SerialNumber, ABOUT);
 
 let counts = #{};
-for row in document(COUNTERS, "UsageCounters").UsageCounters ?? [] { counts[`${row.DomesticName}`] = count(`${row.Count}`); }
+let unreadable = [];
+for row in document(COUNTERS, "UsageCounters").UsageCounters ?? [] {
+    if type_of(row) != "map" { continue; }
+    let text = `${row.Count}`;
+    counts[`${row.DomesticName}`] = count(text);
+    // A negative count stands for a function that is not fitted.
+    if count(text) == () && !text.starts_with("-") { unreadable.push(row.DomesticName); }
+}
 let faxes = counts.FAX_TOTAL_IMPRESSION;
 let total = sum([counts.PRINT_TOTAL_IMPRESSION, counts.COPY_TOTAL_IMPRESSION, faxes]);
+for name in ["PRINT_TOTAL_IMPRESSION", "COPY_TOTAL_IMPRESSION"] {
+    if name in unreadable { total = (); }
+}
 set_meter("total", total, COUNTERS);
 set_meter("prints", counts.PRINT_TOTAL_IMPRESSION, COUNTERS);
 set_meter("copies", counts.COPY_TOTAL_IMPRESSION, COUNTERS);
@@ -50,7 +65,11 @@ if sum([black, color]) == total {
 
 let kinds = #{ TONER: "toner", DRUM: "drum" };
 let colors = #{ K: "black", C: "cyan", M: "magenta", Y: "yellow" };
+let toners = [];
 for row in document(SUPPLIES, "Supplies").Supplies ?? [] {
+    if type_of(row) != "map" { continue; }
+    if `${row.Name}`.starts_with("TONER") { toners.push(row.Name); }
+
     // `TONER_K`
     let words = `${row.Name}`.split("_");
     if words.len() != 2 || !(words[0] in kinds) { continue; }
@@ -58,3 +77,4 @@ for row in document(SUPPLIES, "Supplies").Supplies ?? [] {
     if percent != () && percent > 100 { percent = (); }
     supply(#{ name: row.Name, kind: kinds[words[0]], color: colors[words[1].sub_string(0, 1)], percent: percent, source: SUPPLIES });
 }
+if toners == ["TONER_K"] && (color ?? 0) == 0 { black_only(SUPPLIES); }

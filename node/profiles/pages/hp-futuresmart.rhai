@@ -1,5 +1,5 @@
 //! name: hp-futuresmart
-//! version: 3
+//! version: 4
 //! pages: hp
 //! about: The usage and supplies pages of HP's Enterprise and Managed models, whose values have element ids.
 //! about: Impressions are added up from the tables by paper size, because the table of equivalents counts a large sheet twice.
@@ -17,18 +17,24 @@ fn in_english(name, names) {
     name
 }
 
+// A sum with one more value. Once a value is unreadable, the sum is `()`: it would be only a part.
+fn plus(sums, key, value) {
+    if !(key in sums) { return value; }
+    if sums[key] == () || value == () { () } else { sums[key] + value }
+}
+
 // One column of the tables by size, whose ids end in FUNCTION.SIZE.COLUMN: its sum by function, and that of large sizes.
 fn column(doc, name, names) {
-    let sums = #{ functions: #{}, large: () };
+    let sums = #{ functions: #{} };
     for cell in doc.select(`[id^='UsagePage.ImpressionsByMediaSizeTable.'][id$='.${name}']`) {
         let parts = cell.attributes.id.split(".");
         let value = count(cell.text);
-        if value == () || parts.len() < 5 || parts[2] == "Total" || parts[-2] == "Total" { continue; }
+        if cell.text in ["", "-", "--", "N/A"] || parts.len() < 5 || parts[2] == "Total" || parts[-2] == "Total" { continue; }
         let key = in_english(parts[2], names);
-        sums.functions[key] = (sums.functions[key] ?? 0) + value;
+        sums.functions[key] = plus(sums.functions, key, value);
         let size = parts[-2].to_lower();
         if ["a3", "ra3", "sra3", "11x17", "12x18", "ledger", "tabloid"].contains(size) {
-            sums.large = (sums.large ?? 0) + value;
+            sums.large = plus(sums, "large", value);
         }
     }
     sums
@@ -43,7 +49,7 @@ fn whole(text) {
 // All impressions of a column; `faxes` are added where the tables by size leave them out.
 fn impressions(sums, faxes) {
     let functions = sums.functions;
-    if functions.is_empty() { return (); }
+    if functions.is_empty() || () in functions.values() { return (); }
 
     // In an unknown language, a third function is taken to be the fax.
     let has_faxes = "Fax" in functions || (functions.len() > 2 && !("Print" in functions));
@@ -88,7 +94,12 @@ set_meter("large_mono", black.large, USAGE);
 set_meter("large_color", color.large, USAGE);
 set_meter("prints", all.functions.Print, USAGE);
 set_meter("copies", all.functions.Copy, USAGE);
-set_meter("faxes", all.functions.Fax ?? whole(cells.Total), USAGE);
+set_meter("faxes", if "Fax" in all.functions { all.functions.Fax } else { whole(cells.Total) }, USAGE);
+
+// A colour LaserJet says so in its name, and has columns for colour.
+let model = (cells.ProductName ?? "").to_lower();
+let color_cells = doc.select("[id^='UsagePage.'][id*='Impressions'][id*='Color']");
+if total != () && model.contains("laserjet") && !means(model, "color") && color_cells.is_empty() { black_only(USAGE); }
 
 let status = http_get(SUPPLIES);
 if status.status != 200 { return; }
@@ -106,7 +117,4 @@ for cell in html(status.body).select("[id$='-Header_Level']") {
     supply(#{ name: name, kind: kind ?? "other", color: colorant, percent: percentage(cell.text), source: SUPPLIES });
 }
 // The supplies page lists every cartridge: a printer with a black one alone prints no colour.
-if cartridges == ["black"] && black.functions.is_empty() && color.functions.is_empty() {
-    set_meter("mono", total, USAGE);
-    set_meter("large_mono", all.large, USAGE);
-}
+if cartridges == ["black"] { black_only(SUPPLIES); }

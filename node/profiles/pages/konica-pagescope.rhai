@@ -1,5 +1,5 @@
 //! name: konica-pagescope
-//! version: 3
+//! version: 4
 //! pages: konica
 //! about: The counter document of PageScope Web Connection before the i-series, where it is public.
 
@@ -10,21 +10,27 @@ fn counts_of(doc, list) {
     let types = doc.find(`${list}/Type`);
     let counts = doc.find(`${list}/Count`);
     let found = #{};
-    if types.len() != counts.len() { return found; }
+    let rows = doc.find(list);
+    if !(types.len() in [counts.len(), rows.len()]) { return found; }
 
-    for at in 0..types.len() {
-        let kind = types[at].text.to_lower();
-        if !(kind in found) { found[kind] = count(counts[at].text); }
+    for (kind, at) in types {
+        // If a row lacks its count, each count is the rest of its row's text.
+        let text = if counts.len() == types.len() { counts[at].text } else { rows[at].text };
+        text.replace(kind.text, "");
+        let key = kind.text.to_lower();
+        // A negative count stands for a mode that the model lacks.
+        if !(key in found) && !text.contains("-") { found[key] = count(text); }
     }
     found
 }
 
-// The sum of the types that exist. A type is a colour mode and a size, as in `BwLarge`.
+// The sum of the types that exist, unless one has no count. A type is a colour mode and a size, as in `BwLarge`.
 fn sum(lists, modes, size) {
     let found = ();
     for list in lists {
         for mode in modes {
             let value = list[mode + size];
+            if value == () && (mode + size) in list { return (); }
             if value != () { found = (found ?? 0) + value; }
         }
     }
@@ -54,7 +60,11 @@ let colors = ["fullcolor", "bicolor", "monocolor"];
 set_meter("prints", prints.total ?? sum([prints], colors + ["bw"], "total"), COUNTERS);
 set_meter("copies", copies.total ?? sum([copies], colors + ["bw"], "total"), COUNTERS);
 
-// The totals also have printed faxes and scans, which are in a third list. They stay unclassified.
+let types = prints.keys() + copies.keys();
+let is_black_only = "bwtotal" in types && !types.some(|kind| kind.contains("color"));
+if is_black_only { black_only(COUNTERS); }
+
+// The totals also have printed faxes and scans, which are in a third list. On a colour model, they stay unclassified.
 let has_third_list = answer.body.contains("<ScanFaxCounter>");
 for group in [[totals.total, "total", "mono", "color"], [totals.totallarge, "large", "large_mono", "large_color"]] {
     let black = sum([prints, copies], ["bw"], group[1]);
@@ -62,7 +72,7 @@ for group in [[totals.total, "total", "mono", "color"], [totals.totallarge, "lar
     if group[0] == () || black == () { continue; }
 
     let rest = group[0] - black - (color ?? 0);
-    if rest == 0 || (has_third_list && rest > 0 && rest <= group[0] / 10) {
+    if rest == 0 || is_black_only || (has_third_list && rest > 0 && rest <= group[0] / 10) {
         meter(group[2], black, COUNTERS);
         set_meter(group[3], color, COUNTERS);
     }

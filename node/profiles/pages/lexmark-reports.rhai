@@ -1,5 +1,5 @@
 //! name: lexmark-reports
-//! version: 3
+//! version: 4
 //! pages: lexmark | dell | toshiba
 //! about: The device information and status pages of Lexmark's models up to about 2015.
 
@@ -70,14 +70,20 @@ let doc = html(status.body);
 
 // `Black Cartridge ~60%`, followed by its bar.
 let cells = doc.select("b, td[bgcolor]");
+let toners = [];
 for (cell, at) in cells {
     let percent = if cell.name == "b" { percentage(cell.text) } else { () };
     let name = without_level(cell.text);
     if percent == () || name == "" || !(supply_kind(name) in ["toner", "other"]) { continue; }
 
     let color = supply_color(name) ?? bar_color(cells.get(at + 1));
+    toners.push(color);
     if color != () { supply(#{ name: name, kind: "toner", color: color, percent: percent, source: STATUS }); }
 }
+
+// A toner without a level still has its name or its bar.
+let colors = cells.map(|cell| if cell.name == "b" { supply_color(cell.text) } else { bar_color(cell) });
+if toners == ["black"] && values.color == () && colors.all(|color| color in [(), "black"]) { black_only(STATUS); }
 
 // `Imaging Unit Life Remaining:`, `84%`
 for cells in doc.rows("tr") {

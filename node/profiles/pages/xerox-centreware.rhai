@@ -1,5 +1,5 @@
 //! name: xerox-centreware
-//! version: 4
+//! version: 5
 //! pages: xerox
 //! about: CentreWare Internet Services, on the WorkCentre, PrimeLink, DocuCentre, ApeosPort and DocuPrint models that Fuji Xerox built.
 //! about: Scripts write every table of these pages, from arrays whose layout differs by model, so serial number and supplies need Chromium.
@@ -72,6 +72,7 @@ fn translated(counts) {
     let english = #{};
     for label in counts.keys() {
         if means_any(label, ["scan", "send", "email", "duplex", "sheets"]) { continue; }
+        if means(label, "paper-size") && !means(label, "large") { continue; }
         let mode = if means(label, "mono") { "black" } else if means(label, "color") { "color" } else { "total" };
         let kind = "";
         for pair in [["print", "printed "], ["copy", "copied "], ["fax", "fax "], ["large", "large "]] {
@@ -147,6 +148,22 @@ if found.total == () {
         english = labels;
     }
 }
+
+// A sum that lacks an unreadable row is only a part.
+let labels = list.map(|item| key_of(item)) + counts.keys();
+for pair in [["prints", "printed impressions"], ["copies", "copied impressions"]] {
+    if `total ${pair[1]}` in counts { continue; }
+    for mode in ["total", "black", "color"] {
+        let label = `${mode} ${pair[1]}`;
+        if !(label in labels) || label in counts || (mode == "total" && found[pair[0]] != ()) { continue; }
+        found[pair[0]] = ();
+        if !("total impressions" in counts) { found += #{ total: (), mono: (), color: () }; }
+    }
+}
+
+// A black-only model may scan in colour.
+let printed = labels.filter(|label| label.ends_with("impressions"));
+if printed.some(|label| label.starts_with("black")) && !printed.some(|label| label.contains("color")) { black_only(COUNTERS); }
 
 found.scans = counts["total scanned images"] ?? count_of(counts, "scan", ["duplex"]);
 found.duplex = count_of(counts, "duplex", ["scan"]);

@@ -2,13 +2,13 @@
 //!
 //! There are two rules. On a black-only device, mono is the total. Where a total and one of its two parts count
 //! the same thing, the other part is their difference. Large pages follow the same rules. Nothing else is
-//! derived, and a count that the device reports is never replaced.
+//! derived. Only the first rule replaces a count that the device reports, which then stays in `others`.
 //!
 //! Invariant: the source of a derived count contains the sources of its operands. Meters recognise a switch to another
 //! counter by the source alone, so it must change exactly when an operand's source does.
 
 use quire_proto::oid::Oid;
-use quire_proto::reading::{Counters, Reading};
+use quire_proto::reading::{AlternativeValue, Counters, Reading};
 
 use super::colorants::has_color_supply;
 use super::oids;
@@ -56,6 +56,32 @@ impl CounterSlot {
         reading.sources.insert(self.key.to_owned(), count.source);
     }
 
+    /// Moves a black-only device's count to `others`, from which its meter takes its last pages.
+    fn omit(self, reading: &mut Reading) {
+        let Some(SourcedCount { value, source }) = self.get(reading) else { return };
+        *(self.value)(&mut reading.counters) = None;
+        reading.sources.remove(self.key);
+
+        let why = "the printer has only black, so all of its pages are mono".to_owned();
+        reading.others.push(AlternativeValue { field: self.key.to_owned(), value, source, why });
+    }
+
+    /// Replaces a count that differs from `whole`, unless that is 0, as it may be while a device starts.
+    fn replace_by(self, whole: CounterSlot, reading: &mut Reading) {
+        let own = *(self.value)(&mut reading.counters);
+        if own.is_none() || own == *(whole.value)(&mut reading.counters) {
+            return;
+        }
+        let Some(mut whole) = whole.get(reading).filter(|whole| whole.value > 0) else { return };
+
+        // One page or object may hold both counts. Under its old source, the meter would count their difference.
+        if reading.sources.get(self.key) == Some(&whole.source) {
+            whole.source.push_str(" all pages");
+        }
+        self.omit(reading);
+        self.set(reading, whole);
+    }
+
     fn fill_from(self, other: CounterSlot, reading: &mut Reading) {
         if !self.is_known(reading)
             && let Some(count) = other.get(reading)
@@ -81,6 +107,13 @@ pub(crate) fn complete(reading: &mut Reading) {
     }
 
     if is_black_only {
+        // A count of sides is better than a total in sheets, unless it is lower, and so only a part.
+        let Counters { total, mono, unit, .. } = &reading.counters;
+        if unit.as_deref().is_none_or(|unit| unit == "sheets" && mono < total) {
+            MONO.replace_by(TOTAL, reading);
+        }
+        LARGE_MONO.replace_by(LARGE, reading);
+
         copy_total(reading);
         LARGE_MONO.fill_from(LARGE, reading);
         LARGE.fill_from(LARGE_MONO, reading);
@@ -113,6 +146,39 @@ pub(crate) fn copy_life_count(reading: &mut Reading) {
 /// prtMarkerLifeCount if a profile says that it is the sum of the two.
 pub(crate) fn subtract_from(total: u64, source: String, reading: &mut Reading, prints_color: bool) {
     subtract(reading, &SourcedCount { value: total, source }, [MONO, COLOR], prints_color);
+}
+
+/// Whether the counters have colour pages, and the total has room for them. If mono alone is nearer to the total than
+/// both are, the colour counter counts something else, such as scans.
+pub(crate) fn counts_color(counters: &Counters, life_count: Option<u64>) -> bool {
+    let Some(color) = counters.color.or(counters.large_color).filter(|pages| *pages > 0) else {
+        return false;
+    };
+    let Some(total) = counters.total.or(life_count).filter(|total| *total > 0) else { return true };
+
+    match counters.mono {
+        Some(mono) => mono.saturating_add(color).abs_diff(total) < mono.abs_diff(total),
+        None => color <= total,
+    }
+}
+
+/// Moves the colour pages that a black-only device reports to `others`.
+pub(crate) fn omit_color(reading: &mut Reading) {
+    for slot in [COLOR, LARGE_COLOR] {
+        if (slot.value)(&mut reading.counters).is_some_and(|pages| pages > 0) {
+            slot.omit(reading);
+        }
+    }
+}
+
+/// Omits the colour pages of a reading from web pages, if the device is black-only and its total has no room for them.
+pub(crate) fn omit_impossible_color(reading: &mut Reading) {
+    if reading.sources.contains_key(BLACK_ONLY)
+        && !has_color_supply(&reading.supplies)
+        && !counts_color(&reading.counters, None)
+    {
+        omit_color(reading);
+    }
 }
 
 pub(crate) fn is_black_only(reading: &Reading) -> bool {

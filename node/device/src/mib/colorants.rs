@@ -80,6 +80,13 @@ pub(crate) fn color_ability(answers: &SnmpAnswers, reading: &Reading) -> ColorAb
     if is_doubtful { ColorAbility::Unknown } else { ability }
 }
 
+/// True if the marker and the toners each show that the device is black-only.
+pub(crate) fn is_confirmed_black(answers: &SnmpAnswers, reading: &Reading) -> bool {
+    let supplies = &reading.supplies;
+    let unnamed = supplies.iter().filter(|supply| is_colorant(supply) && supply.color.is_none()).count();
+    matches!(by_marker(answers), ColorAbility::BlackOnly(_)) && has_only_black(supplies, unnamed)
+}
+
 /// True if a reading's supplies, model or counters point to a device that prints colour.
 pub(crate) fn may_print_color(reading: &Reading) -> bool {
     let colorants = reading.supplies.iter().filter(|supply| is_colorant(supply));

@@ -272,9 +272,12 @@ fn split_by_color(
     reading: &mut Reading,
 ) {
     let ability = colorants::color_ability(answers, reading);
+    let impressions = life_count.filter(|total| total.unit.is_none()).map(|total| total.value);
     if let ColorAbility::BlackOnly(evidence) = &ability
-        && reading.counters.color.is_none_or(|pages| pages == 0)
+        && (!color_split::counts_color(&reading.counters, impressions)
+            || colorants::is_confirmed_black(answers, reading))
     {
+        color_split::omit_color(reading);
         reading.sources.insert(color_split::BLACK_ONLY.to_owned(), evidence.to_string());
         return;
     }

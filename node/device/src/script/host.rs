@@ -19,6 +19,7 @@ use super::pages::{self, Html, Xml};
 use super::sandbox::{ScriptBudget, ScriptCost, ScriptLimits};
 use super::supply_map::{integer_field, string_field, supply_from_map};
 use super::{PriorAnswers, RenderedScriptPage, ScriptDevice, ScriptPage, ScriptPageError, WebPath};
+use crate::mib::color_split::BLACK_ONLY;
 use crate::mib::oids;
 use crate::mib::text;
 use crate::read::answers::{SnmpAnswers, number, octets};
@@ -309,6 +310,14 @@ impl ScriptHost {
             self.draft.counters.unit = None;
         }
         self.draft.sources.insert(format!("counters.{name}"), source);
+        Ok(())
+    }
+
+    fn set_black_only(&mut self, source: &str) -> RhaiResult<()> {
+        let source = self.resolve_source(source)?;
+        if !self.draft.sources.contains_key(BLACK_ONLY) {
+            self.draft.sources.insert(BLACK_ONLY.to_owned(), source);
+        }
         Ok(())
     }
 
@@ -661,6 +670,9 @@ fn register_setters(engine: &mut Engine, host: &Shared) {
 
     let h = Arc::clone(host);
     engine.register_fn("condition", move |word: &str, source: &str| lock(&h).add_condition(word, source));
+
+    let h = Arc::clone(host);
+    engine.register_fn("black_only", move |source: &str| lock(&h).set_black_only(source));
 
     let h = Arc::clone(host);
     engine.register_fn("forget", move |field: &str| lock(&h).forget(field));

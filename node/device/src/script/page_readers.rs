@@ -14,6 +14,7 @@ use quire_proto::reading::Reading;
 
 use super::live::{report_failure, run_live};
 use super::{MatchSubject, Profile, ProfileRegistry, ScriptFailure, ScriptPageError};
+use crate::mib::color_split;
 use crate::mib::vendor::VENDORS;
 use crate::web::{DevicePages, WebFindings, WebReadOptions, ews};
 
@@ -52,6 +53,8 @@ pub(super) fn accept(reader: &Profile, mut reading: Reading) -> Option<Reading> 
     if !ews::has_data(&reading) {
         return None;
     }
+
+    color_split::omit_impossible_color(&mut reading);
 
     let default = reader.pages.first().and_then(|family| VENDORS.default_brand(family));
     ews::name_vendor(&mut reading, default.map(|brand| brand.name.as_str()));

@@ -77,8 +77,9 @@ pub(super) struct Xml(Arc<str>);
 
 impl Xml {
     pub(super) fn parse(text: &str) -> Result<Xml, String> {
-        let document = markup::xml(text.trim_start_matches('\u{feff}').trim_start());
-        document.map(|_| Xml(text.into())).map_err(|error| format!("this is not valid XML: {error}"))
+        let text = markup::repair_xml(text);
+        markup::xml(&text).map_err(|error| format!("this is not valid XML: {error}"))?;
+        Ok(Xml(text.into()))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -87,8 +88,7 @@ impl Xml {
 
     /// Finds elements by local name, or by the last names of their path (`Usage/Total`), in document order.
     pub(super) fn find(&self, path: &str) -> Array {
-        let text = self.0.trim_start_matches('\u{feff}').trim_start();
-        let Ok(document) = markup::xml(text) else { return Array::new() };
+        let Ok(document) = markup::xml(&self.0) else { return Array::new() };
 
         let steps: Vec<&str> = path.split('/').filter(|step| !step.is_empty()).collect();
         let matches_path = |node: &roxmltree::Node<'_, '_>| {

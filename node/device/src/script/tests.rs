@@ -54,7 +54,9 @@ fn brother_binary_blocks_give_counters_and_supplies() {
 
     let counters = &reading.counters;
     // The record with code 2 does not have the length of a number, so there is no colour count.
-    assert_eq!((counters.total, counters.mono, counters.color), (Some(300), Some(100), None));
+    assert_eq!((counters.total, counters.mono, counters.color), (Some(300), Some(300), None));
+    // The only toner is black, so the total outranks the block's mono count.
+    assert!(reading.others.iter().any(|other| other.field == "counters.mono" && other.value == 100));
     assert_eq!(reading.sources["counters.total"], "1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.10.0");
 
     let supplies: Vec<_> = reading.supplies.iter().map(|s| (s.index, &*s.name, s.percent, s.kind)).collect();

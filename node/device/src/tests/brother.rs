@@ -82,3 +82,21 @@ fn brother_laser_with_only_black_toner_counts_all_pages_as_mono() {
     assert_eq!(mono("DCP-9020CDW", &[(0x6f, 7500), (0x32, 1)]), None);
     assert_eq!(mono("DCP-J132W", &[(0x6f, 7500)]), None);
 }
+
+#[test]
+fn brother_laser_with_only_black_toner_has_only_mono_pages_whatever_its_counter_block_says() {
+    let toner = "1.3.6.1.2.1.43.12.1.1.4.1.1|4|black\n";
+    for (standard, color, expected) in
+        [("", 0, (1000, Some(0))), (toner, 300, (1000, None)), ("", 300, (700, Some(300)))]
+    {
+        let levels = records(&[(0x6f, 800)]);
+        let counts = records(&[(0, 1000), (1, 700), (2, color)]);
+        let objects = format!(
+            "1.3.6.1.2.1.43.10.2.1.4.1.1|65|1000\n{standard}{BLOCK}|4x|{levels}ff\n\
+             1.3.6.1.4.1.2435.2.3.9.4.2.1.5.5.10.0|4x|{counts}ff\n"
+        );
+
+        let counters = read("2435.2.3.9.1", &objects).counters;
+        assert_eq!((counters.mono.unwrap(), counters.color), expected);
+    }
+}

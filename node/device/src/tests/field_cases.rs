@@ -46,7 +46,7 @@ fn cases(folder: &Path) -> Vec<(PathBuf, Json)> {
     };
 
     let case: Json = serde_json::from_slice(&text).unwrap();
-    if case["steps"].is_null() { vec![(folder.to_owned(), case)] } else { Vec::new() }
+    if case["steps"][0].is_null() { vec![(folder.to_owned(), case)] } else { Vec::new() }
 }
 
 /// Describes every value of a reading that is not as its case expects.

@@ -58,7 +58,9 @@ fn is_on_pages(profile: &Profile, counter: &str) -> bool {
 
 /// Whether a profile's script sets the counter.
 fn script_sets(profile: &Profile, counter: &str) -> bool {
-    let code: String = profile.source.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+    // Some terms of `means` are also names of counters.
+    let may_set = |line: &&str| !line.trim_start().starts_with("//") && !line.contains("means(");
+    let code: String = profile.source.lines().filter(may_set).collect();
     code.contains("meter(") && code.contains(&format!("\"{counter}\""))
 }
 

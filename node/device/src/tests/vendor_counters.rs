@@ -149,7 +149,7 @@ fn samsung_counter_table_is_read_on_samsung_hp_xerox_and_dell() {
         let counters = read(make, &objects).counters;
         assert_eq!((counters.total, &counters.unit), (Some(1000), &None), "{make}");
         assert_eq!((colors(&counters), large(&counters)), ([760, 240].map(Some), [70, 30, 40].map(Some)));
-        assert_eq!(functions(&counters), [740, 230, 20, 66, 200].map(Some), "{make}");
+        assert_eq!(functions(&counters), [740, 230, 20, 60, 200].map(Some), "{make}");
     }
 }
 
@@ -490,4 +490,39 @@ fn scans_and_duplex_add_up_the_parts_that_a_model_has() {
     ];
     let xerox = read("253.8.62.1.1", &named("253.8.53.13.2.1.8", "253.8.53.13.2.1.6", &rows)).counters;
     assert_eq!((xerox.scans, xerox.duplex), (Some(23), Some(60)));
+}
+
+#[test]
+fn lexmark_functions_are_added_from_sides_where_their_totals_are_sheets() {
+    let rows =
+        [[16, 5, 400], [17, 4, 500], [18, 4, 200], [32, 5, 90], [33, 4, 150], [48, 4, 50], [49, 4, 45]];
+    for (make, entry) in [("641.2.1", "641.6.4.2.1.1"), ("674.10898.1", "674.10898.100.6.4.2.1.1")] {
+        let counters = read(make, &table(entry, [2, 3, 4], &rows)).counters;
+        assert_eq!(functions(&counters)[..3], [700, 150, 50].map(Some), "{make}");
+    }
+}
+
+#[test]
+fn ricoh_scans_have_colour_and_black_and_their_new_source_adds_no_usage() {
+    use quire_coordinator::metering::meters;
+    let ricoh = |rows: &[[i64; 2]]| read("367.1.1", &table("367.3.2.1.2.19.5.1", [2, 9], rows));
+    let whole = ricoh(&[[870, 30], [871, 75], [872, 5], [873, 30], [874, 70]]);
+    assert_eq!(whole.counters.scans, Some(100));
+    assert_eq!(ricoh(&[[870, 30], [871, 70]]).counters.scans, Some(100));
+    assert_eq!(ricoh(&[[871, 75], [872, 5], [874, 70]]).counters.scans, Some(70));
+
+    let rows = [("1", "Counter:Transmission:Total", 30), ("2", "Counter:Transmission:B&W", 70)];
+    let by_name = named("367.3.2.1.2.19.5.1.5", "367.3.2.1.2.19.5.1.9", &rows);
+    assert_eq!(read("367.1.1", &by_name).counters.scans, Some(100));
+
+    let mut counted = Vec::new();
+    meters::advance(&mut counted, &ricoh(&[[870, 30]]), 1_000);
+    meters::advance(&mut counted, &whole, 3_600_000);
+    assert_eq!(counted.iter().map(meters::usage).collect::<Vec<_>>(), [0, 0]);
+}
+
+#[test]
+fn table_row_without_a_count_does_not_hide_a_later_one_of_its_type() {
+    let rows = table("367.3.2.1.2.19.5.1", [2, 9], &[[400, -1], [400, 700]]);
+    assert_eq!(read("367.1.1", &rows).counters.prints, Some(700));
 }

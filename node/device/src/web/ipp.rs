@@ -142,6 +142,9 @@ const KEYWORD: u8 = 0x44;
 const URI: u8 = 0x45;
 const MEMBER_NAME: u8 = 0x4a;
 
+/// The value of marker-levels for an unknown level.
+const UNKNOWN_LEVEL: i32 = -2;
+
 const HEADER_BYTES: usize = 8;
 /// Maximum length of a text or URI value (RFC 8011 section 5.1).
 const MAX_TEXT_BYTES: usize = 1023;
@@ -155,6 +158,7 @@ fn only_wanted(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut kept = header.to_vec();
     let mut in_printer_group = false;
     let mut is_wanted = false;
+    let mut is_level = false;
 
     while let Some((&tag, after)) = rest.split_first() {
         if tag == END {
@@ -181,6 +185,7 @@ fn only_wanted(bytes: &[u8]) -> Option<Vec<u8>> {
         // An empty name adds a value to the previous attribute. If such a value is left out, the others are still kept.
         if !name.is_empty() {
             is_wanted = std::str::from_utf8(name).is_ok_and(|name| WANTED.contains(&name));
+            is_level = name == b"marker-levels";
         }
         if in_printer_group
             && is_wanted
@@ -188,6 +193,9 @@ fn only_wanted(bytes: &[u8]) -> Option<Vec<u8>> {
             && is_well_formed(tag, value)
         {
             push_attribute(&mut kept, tag, name, value)?;
+        } else if in_printer_group && is_wanted && is_level {
+            // The other levels must keep their places in the list.
+            push_attribute(&mut kept, INTEGER, name, &UNKNOWN_LEVEL.to_be_bytes())?;
         } else if !name.is_empty() {
             is_wanted = false;
         }

@@ -47,6 +47,29 @@ pub(crate) fn html(page: &str) -> Html {
     parser.finish()
 }
 
+/// Replaces the control characters and bare ampersands that devices copy from names and locations. Either would make
+/// the whole document invalid.
+pub(crate) fn repair_xml(text: &str) -> String {
+    const REFERENCES: [&str; 6] = ["&amp;", "&lt;", "&gt;", "&quot;", "&apos;", "&#"];
+
+    let text = text.trim_start_matches('\u{feff}').trim_start();
+    if xml(text).is_ok() || text.len() > MAX_PAGE_BYTES {
+        return text.to_owned();
+    }
+
+    let mut repaired = String::with_capacity(text.len());
+    for (at, character) in text.char_indices() {
+        match character {
+            '&' if !REFERENCES.iter().any(|known| text[at..].starts_with(known)) => {
+                repaired.push_str("&amp;")
+            }
+            '\0'..' ' if character != '\n' => repaired.push(' '),
+            other => repaired.push(other),
+        }
+    }
+    repaired
+}
+
 /// Parses XML. It fails if the text is too long or declares too many namespaces. DTDs are refused, which rules out
 /// entity expansion.
 pub(crate) fn xml(text: &str) -> Result<Document<'_>, Error> {

@@ -203,7 +203,10 @@ impl Filler<'_> {
             }
         }
 
-        self.fill_source(color_split::BLACK_ONLY);
+        if !colorants::may_print_color(self.into) {
+            self.fill_source(color_split::BLACK_ONLY);
+        }
+
         // The weight of a large page describes the other reading's totals.
         let has_their_totals = takes_split || is_same_count(ours.total, from.counters.total);
         if ours.large.is_none() && self.into.counters.large.is_some() && has_their_totals {

@@ -112,6 +112,7 @@ fn compare(name: &str, meta: &Value, reading: &Reading, score: &mut Score) {
         // These pages have counts that their meta.json does not list, or lists only in parts.
         let unlisted = match (name, key) {
             ("hp-laserjet-100-colormfp-m175nw", "copies") => Some("107".to_owned()),
+            ("brother-hl-1210w", "mono") => number(&expected["counters"]["total"]),
             ("xerox-versalink-b415", "duplex") => Some("210".to_owned()),
             ("xerox-versalink-b415", "scans") => Some("0".to_owned()),
             _ => None,

@@ -142,8 +142,11 @@ fn read_interrupted_before_the_colorant_table_does_not_infer_a_black_only_printe
 }
 
 #[test]
-fn reported_mono_or_colour_count_is_never_replaced_by_a_derived_one() {
-    assert_eq!(mono_and_color(printer(&BLACK, &format!("{HP}{HP_MONO}|2|990\n"))), (Some(990), None));
+fn reported_mono_count_is_replaced_only_on_a_black_only_printer() {
+    assert_eq!(mono_and_color(printer(&BLACK, &format!("{HP}{HP_MONO}|2|990\n"))), (Some(1000), None));
+    let in_sheets = format!("{HP}{UNIT}|2|8\n{HP_MONO}|2|1700\n");
+    assert_eq!(mono_and_color(printer(&BLACK, &in_sheets)), (Some(1700), None));
+    assert_eq!(mono_and_color(printer(&BLACK, &in_sheets.replace("1700", "0"))), (Some(1000), None));
     assert_eq!(mono_and_color(printer(&BLACK, &format!("{HP}{HP_COLOR}|2|0\n"))), (Some(1000), Some(0)));
     let both = format!("{HP}{HP_TOTAL}|2|1000\n{HP_MONO}|2|600\n{HP_COLOR}|2|390\n");
     assert_eq!(mono_and_color(printer(&COLORS, &both)), (Some(600), Some(390)));
@@ -244,7 +247,7 @@ fn derived_mono_count_follows_a_total_that_a_profile_script_changes() {
     let own = SourcedCount { value: 986, source: "1.3.6.1.4.1.9.1.0".to_owned() };
 
     assert_eq!(after(&|reading| TOTAL.set(reading, own.clone())), Some(own.clone()));
-    assert_eq!(after(&|reading| MONO.set(reading, own.clone())), Some(own.clone()));
+    assert_eq!(after(&|reading| MONO.set(reading, own.clone())), after(&|_| ()));
     assert_eq!(after(&|reading| COLOR.set(reading, own.clone())), None);
 
     let remove_total = |reading: &mut Reading| {
@@ -328,4 +331,43 @@ fn recorded_printers_are_black_only_exactly_where_their_marker_table_says_so() {
     }
 
     assert!(black_only > 0);
+}
+
+#[test]
+fn colour_count_of_a_black_only_printer_stands_only_if_it_fits_and_the_evidence_is_single() {
+    let split = |mono: u64, more: &str| {
+        mono_and_color(printer(&BLACK, &format!("{HP}{HP_MONO}|2|{mono}\n{HP_COLOR}|2|300\n{more}")))
+    };
+
+    assert_eq!(split(990, ""), (Some(1000), None));
+    assert_eq!(split(700, &format!("{PROCESS}|2|1\n")), (Some(1000), None));
+    assert_eq!(split(700, ""), (Some(700), Some(300)));
+}
+
+#[test]
+fn mono_count_that_changes_to_the_total_and_back_counts_each_page_once() {
+    use quire_coordinator::metering::meters;
+
+    // The first reading lacks the evidence, and so has the device's own count.
+    for (sources, gaps) in [
+        ([LIFE_COUNT, HP_MONO], [400; 5]),
+        (["/usage"; 2], [400; 5]),
+        ([LIFE_COUNT, HP_MONO], [0, 1, 0, 1, 0]),
+    ] {
+        let mut counted = Vec::new();
+        for (hour, gap) in (1_u64..).zip(gaps) {
+            let total = 1000 + 10 * hour;
+            let mut reading = reading_of(&[(TOTAL, total, sources[0]), (MONO, total - gap, sources[1])]);
+            reading.supplies.clear();
+            if hour > 1 {
+                reading.sources.insert(BLACK_ONLY.to_owned(), PROCESS.to_owned());
+            }
+
+            complete(&mut reading);
+            meters::advance(&mut counted, &reading, hour * 3_600_000);
+        }
+
+        let mono = counted.iter().find(|meter| meter.field == "mono").unwrap();
+        assert_eq!((mono.value, meters::usage(mono)), (1050, 40), "{sources:?}, {gaps:?}");
+    }
 }

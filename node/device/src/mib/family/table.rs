@@ -214,14 +214,14 @@ impl<'a> AnsweredTable<'a> {
 
     /// The value cell of the first row with this name.
     pub(super) fn named(&self, key: &str) -> Option<Oid> {
-        let (row, _) = self.labels.iter().find(|(row, label)| label == key && self.has_unit(row))?;
+        let (row, _) = self.labels.iter().find(|(row, label)| label == key && self.has_count(row))?;
         Some(self.value_cell(row))
     }
 
     /// The value cell of the first row of this type.
     pub(super) fn typed(&self, kind: i64) -> Option<Oid> {
         let mut rows = self.answers.rows(self.table.types.as_ref()?.arcs());
-        let (row, _) = rows.find(|(row, value)| number(*value) == Some(kind) && self.has_unit(row))?;
+        let (row, _) = rows.find(|(row, value)| number(*value) == Some(kind) && self.has_count(row))?;
         Some(self.value_cell(&row))
     }
 
@@ -266,6 +266,11 @@ impl<'a> AnsweredTable<'a> {
             }
         };
         is_listed != condition.negated
+    }
+
+    /// Names and types repeat, so a row without a count must not hide a later one.
+    fn has_count(&self, row: &Oid) -> bool {
+        self.has_unit(row) && self.answers.get(&self.value_cell(row)).and_then(total).is_some()
     }
 
     fn has_unit(&self, row: &Oid) -> bool {

@@ -1,5 +1,7 @@
 //! Tests of the built-in page readers and of profiles without SNMP, on made-up pages from a real server.
 
+mod odd_pages;
+
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -131,7 +133,7 @@ async fn brother_information_page_yields_serial_counters_and_supplies_by_label()
         <dl><dt>ADF<dd>20<span>pages</span><dt>Flatbed<dd>101<span>pages</span></dl><dl><dt>Toner<dd>8</dl></div>";
     assert_eq!(
         summary_of(&[("/general/information.html?kind=item", page)]).await,
-        json!(["Fuji Xerox", "FX DocuPrint M1", "AB1-234567", {"total": 900, "prints": 800, "copies": 94, "scans": 121},
+        json!(["Fuji Xerox", "FX DocuPrint M1", "AB1-234567", {"total": 900, "mono": 900, "prints": 800, "copies": 94, "scans": 121},
             [["drum", null, 63], ["toner", "black", 40]]])
     );
 }
@@ -192,7 +194,7 @@ async fn hp_futuresmart_functions_are_named_by_the_table_of_equivalents() {
     ]);
     assert_eq!(
         summary_of(&[(HP_USAGE, &usage)]).await[3],
-        json!({"total": 1205, "prints": 1200, "faxes": 5})
+        json!({"total": 1205, "mono": 1205, "prints": 1200, "faxes": 5})
     );
 }
 
@@ -251,7 +253,8 @@ async fn old_and_new_lexmark_web_pages_both_yield_a_reading() {
         ("/cgi-bin/dynamic/printer/config/reports/deviceinfo.html", info),
         ("/cgi-bin/dynamic/printer/PrinterStatus.html", "<b>Toner Status</b><b>Black Cartridge ~60%</b>"),
     ];
-    let expected = json!(["Lexmark", "Lexmark T1", "7901ABC", {"total": 4711}, [["toner", "black", 60]]]);
+    let expected =
+        json!(["Lexmark", "Lexmark T1", "7901ABC", {"total": 4711, "mono": 4711}, [["toner", "black", 60]]]);
     assert_eq!(summary_of(&old).await, expected);
 
     let status = json!({"nodes": {

@@ -65,7 +65,7 @@ fn read_csv(text: &str, builder: &mut ReadingBuilder) {
     }
 
     for (counter, header) in [(PRINTS, "Print"), (COPIES, "Copy"), (FAXES, "Fax")] {
-        builder.count(counter, number(value(header)).filter(|part| Some(*part) <= total));
+        builder.count(counter, number(value(header)).filter(|part| total.is_none_or(|total| *part <= total)));
     }
     let scanned =
         columns.iter().filter(|(header, _)| ["ADF", "ADF(SX)", "ADF(DX)", "Flatbed"].contains(header));
@@ -93,6 +93,10 @@ fn read_supply_column(header: &str, value: &str, builder: &mut ReadingBuilder) {
 
     // A device's only toner is black.
     let is_only_toner = kind == SupplyKind::Toner && name.chars().count() <= "Toner".len();
+    if is_only_toner {
+        builder.black_only();
+    }
+
     let color = color_word(name).or(is_only_toner.then_some("black"));
     builder.supply(PageSupply { name, kind, color, percent: Some(percent), state: None });
 }
@@ -129,6 +133,7 @@ fn read_bars(text: &str, builder: &mut ReadingBuilder) {
         let tallest = color_bars.iter().map(|(_, height)| *height).max().unwrap_or(0);
         (color_bars, if tallest <= 11 { 11 } else { 56 })
     } else {
+        builder.black_only();
         (mono_bars, 100)
     };
 

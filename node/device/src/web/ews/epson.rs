@@ -61,6 +61,9 @@ fn read(pages: &[EwsPage], builder: &mut ReadingBuilder) {
             for tank in html::select_all(&document, "li.tank") {
                 read_tank(tank, builder);
             }
+            if builder.has_only_black(SupplyKind::Ink) {
+                builder.black_only();
+            }
         }
         if page.spec_index == MAINTENANCE_PAGE {
             usage::read(&document, builder);

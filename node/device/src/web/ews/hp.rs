@@ -44,7 +44,8 @@ fn child_text<'a, 'd: 'a>(node: Node<'a, 'd>, path: &[&'a str]) -> Option<&'a st
 
 fn read_ledm(pages: &[EwsPage], builder: &mut ReadingBuilder) {
     for page in pages {
-        let Ok(document) = markup::xml(&page.text) else { continue };
+        let text = markup::repair_xml(&page.text);
+        let Ok(document) = markup::xml(&text) else { continue };
         let root = document.root_element();
         builder.set_source(&page.path);
         match root.tag_name().name() {
@@ -53,6 +54,9 @@ fn read_ledm(pages: &[EwsPage], builder: &mut ReadingBuilder) {
             "ConsumableConfigDyn" => {
                 for info in children(root, "ConsumableInfo") {
                     read_consumable(info, builder);
+                }
+                if builder.has_only_black(SupplyKind::Toner) {
+                    builder.black_only();
                 }
             }
             _ => {}
@@ -138,7 +142,8 @@ fn capitalize(word: &str) -> String {
 
 fn read_product_information(pages: &[EwsPage], builder: &mut ReadingBuilder) {
     for page in pages {
-        let Ok(document) = markup::xml(&page.text) else { continue };
+        let text = markup::repair_xml(&page.text);
+        let Ok(document) = markup::xml(&text) else { continue };
         let root = document.root_element();
         if root.tag_name().name() != "ProductInformation" {
             continue;

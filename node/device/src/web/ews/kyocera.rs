@@ -83,16 +83,24 @@ fn array_element(text: &str, name: &str, index: usize) -> Option<u64> {
 }
 
 fn read(pages: &[EwsPage], builder: &mut ReadingBuilder) {
+    // The toners come first: they show whether the pages that are not counted as black can be colour.
+    for page in pages {
+        builder.set_source(&page.path);
+        read_toners(&page.text, &assignments(page), builder);
+    }
+
     for page in pages {
         builder.set_source(&page.path);
         read_counter_arrays(page, builder);
 
-        let assignments: Vec<Assignment<'_>> =
-            page.text.split("_pp.").skip(1).filter_map(parse_assignment).collect();
+        let assignments = assignments(page);
         read_identity(&assignments, builder);
         read_counters(&assignments, builder);
-        read_toners(&page.text, &assignments, builder);
     }
+}
+
+fn assignments(page: &EwsPage) -> Vec<Assignment<'_>> {
+    page.text.split("_pp.").skip(1).filter_map(parse_assignment).collect()
 }
 
 /// The older counter pages have an array for each colour mode, with an element for each function.
@@ -112,6 +120,9 @@ fn read_counter_arrays(page: &EwsPage, builder: &mut ReadingBuilder) {
         builder.count(TOTAL, sum(&MODES, all_functions));
         builder.count(MONO, sum(&MODES[..1], all_functions));
         builder.count(COLOR, sum(&MODES[1..], all_functions));
+        if builder.has_only_black(SupplyKind::Toner) {
+            builder.black_only();
+        }
         for (function, counter) in [COPIES, PRINTS, FAXES].into_iter().enumerate() {
             builder.count(counter, sum(&MODES, &[function]));
         }
@@ -139,14 +150,26 @@ fn read_counters(assignments: &[Assignment<'_>], builder: &mut ReadingBuilder) {
     let scanned = ["scanCopy", "scanBlackWhite", "scanOther"].into_iter().filter_map(count);
     builder.count(SCANS, scanned.reduce(u64::saturating_add));
 
-    let Some(prints) = count("printertotal") else { return };
     let copies = count("copytotal");
     let faxes = count("faxtotal").or(count("faxBlackWhite"));
-    let total = prints + copies.unwrap_or(0) + faxes.unwrap_or(0);
-    builder.count(PRINTS, Some(prints));
     builder.count(COPIES, copies);
     builder.count(FAXES, faxes);
+
+    let Some(prints) = count("printertotal") else { return };
+    builder.count(PRINTS, Some(prints));
+    // Without the copies of a model that has made some, the sum is only a part.
+    if copies.is_none() && count("copyBlackWhite").max(count("copyFullColor")) > Some(0) {
+        return;
+    }
+
+    let total = prints + copies.unwrap_or(0) + faxes.unwrap_or(0);
     builder.count(TOTAL, Some(total));
+
+    let full_color = count("printerFullColor").max(count("copyFullColor"));
+    let is_black_only = builder.has_only_black(SupplyKind::Toner) && full_color.unwrap_or(0) == 0;
+    if is_black_only {
+        builder.black_only();
+    }
 
     let Some(mono_prints) = count("printerBlackWhite") else { return };
     let mono_copies = match count("copyBlackWhite") {
@@ -160,17 +183,19 @@ fn read_counters(assignments: &[Assignment<'_>], builder: &mut ReadingBuilder) {
         builder.count(MONO, Some(mono));
         // A colour model has the counter before its first colour page.
         let has_color = mono < total || count("printerFullColor").is_some();
-        builder.count(COLOR, has_color.then_some(total - mono));
+        let rest = Some(total - mono).filter(|rest| has_color && (!is_black_only || *rest == 0));
+        builder.count(COLOR, rest);
     }
 }
 
 fn read_toners(text: &str, assignments: &[Assignment<'_>], builder: &mut ReadingBuilder) {
     let array_level = |at| ["tonerRemain", "TLevel"].iter().find_map(|name| array_element(text, name, at));
+    let array_length = (0..4_usize).rfind(|at| array_level(*at).is_some()).map_or(0, |last| last + 1);
     let levels: Vec<Option<u8>> = assignments
         .iter()
         .filter(|assignment| assignment.name == "Renaming")
         .map(|assignment| assignment.value.parse().ok())
-        .chain((0..4).map_while(array_level).map(|percent| percent.try_into().ok()))
+        .chain((0..array_length).map(|at| array_level(at)?.try_into().ok()))
         .collect();
 
     // The order of four toners is unknown, so only a single one gets a colour.

@@ -22,7 +22,7 @@ pub(super) const COLOURED: &str = "color|colour|couleur|farb| cor | cores |kleur
 
 pub(super) const COPY: &str = "copy|copi|cópi|kopi|kopí|másol|копи|コピー|复印|影印|복사";
 
-const PRINT: &str = "print|imprim| impresión | impresas | impresos | impressão | impressas | impression |druck\
+pub(super) const PRINT: &str = "print|imprim| impresión | impresas | impresos | impressão | impressas | impression |druck\
     |stampa|druk|utskrift|udskr|tulost|tisk|nyomtat|yazdır|печат|プリント|印刷|打印|列印|인쇄";
 
 pub(super) const PRINTER: &str = "printer|impresora|impressora|imprimante|drucker|stampante|skrivare|skriver|tulostin\
@@ -41,7 +41,10 @@ pub(super) const SEND: &str = "send|/tx|transmi|trasmi|envío|envio|envia|envoi|
 pub(super) const LARGE_SIZE: &str =
     "large|grand|groß|groot|grote|duż|velk|больш|大判|大サイズ|大尺寸|大幅面|대형";
 
-const SHEETS: &str = "sheet|blatt|blätter|feuille|hoja|fogli|folha|vellen|arkusz|лист";
+/// Paper sizes have the same names in every language.
+pub(super) const PAPER_SIZE: &str = "a3|a4|a5|b4|b5|dlt|ledger|tabloid|letter|legal|11x17";
+
+pub(super) const SHEETS: &str = "sheet|blatt|blätter|feuille|hoja|fogli|folha|vellen|arkusz|лист";
 
 pub(super) const TWO_SIDED: &str = "duplex|dúplex|dupleks|2 sided|2-sided|two-sided|dos caras|2 caras|doble cara\
     |recto verso|recto-verso|recto/verso|2-seitig|beidseitig|zweiseitig|doppelseitig|retro|frente e verso\
@@ -64,7 +67,7 @@ pub(super) const FIRMWARE: &str =
     "firmware|micrologiciel|microprogramme|прошивк|ファームウェア|固件|韌體|펌웨어";
 
 /// The lists that profiles can name, besides `mono` and `color`.
-const TERMS: [(&str, &str); 14] = [
+const TERMS: [(&str, &str); 15] = [
     ("total", TOTAL_WORDS),
     ("page-count", PAGE_COUNT),
     ("print", PRINT),
@@ -75,6 +78,7 @@ const TERMS: [(&str, &str); 14] = [
     ("email", EMAIL),
     ("duplex", TWO_SIDED),
     ("large", LARGE_SIZE),
+    ("paper-size", PAPER_SIZE),
     ("sheets", SHEETS),
     ("serial", SERIAL),
     ("model", MODEL),

@@ -26,7 +26,7 @@ use quire_proto::reading::{Counters, LARGE_ONCE, LARGE_TWICE, Reading, Supply, S
 use quire_proto::shared::SharedStr;
 
 use crate::mib::vendor::VENDORS;
-use crate::mib::{supply, text};
+use crate::mib::{color_split, supply, text};
 
 /// The parser for one family of web servers.
 pub(crate) struct EwsParser {
@@ -44,6 +44,8 @@ impl EwsParser {
     /// Returns the parsed reading. If the pages name no model, the vendor is the family's first brand.
     pub(crate) fn finish(&self, builder: ReadingBuilder) -> Reading {
         let mut reading = builder.reading;
+        color_split::omit_impossible_color(&mut reading);
+
         if has_data(&reading) {
             let assumes_brand = self.brands.len() == 1 || reading.facts.model.is_none();
             let default_brand = if assumes_brand { self.brands.first().copied() } else { None };
@@ -228,6 +230,30 @@ impl ReadingBuilder {
             *slot = value;
             self.reading.sources.insert(field.to_owned(), self.path.clone());
         }
+    }
+
+    /// Like [`Self::count`], with the source `PATH#mark`. Other rows of a page are another counter: under the same
+    /// source, a meter would count the difference as usage.
+    fn count_marked(&mut self, counter: Counter, value: Option<u64>, mark: Option<&str>) {
+        let path = self.path.clone();
+        if let Some(mark) = mark {
+            self.path = format!("{path}#{mark}");
+        }
+
+        self.count(counter, value);
+        self.path = path;
+    }
+
+    /// Records the page as evidence that the device cannot print colour.
+    fn black_only(&mut self) {
+        self.reading.sources.insert(color_split::BLACK_ONLY.to_owned(), self.path.clone());
+    }
+
+    /// Whether there is one toner or ink, which is of this kind and black.
+    fn has_only_black(&self, kind: SupplyKind) -> bool {
+        let is_colorant = |supply: &&Supply| matches!(supply.kind, SupplyKind::Toner | SupplyKind::Ink);
+        let colorants: Vec<&Supply> = self.reading.supplies.iter().filter(is_colorant).collect();
+        matches!(colorants[..], [only] if only.kind == kind && only.color.as_deref() == Some("black"))
     }
 
     /// Records whether the page's totals count a large page twice.

@@ -1,7 +1,8 @@
 //! Parser for Ricoh's Web Image Monitor (also Savin, Lanier, Gestetner, NRG and Nashuatec).
 //!
 //! Without cookies, every page is an error page with status 200. That error page was captured. The layout of
-//! the counter rows (blank, label, colon, value) is known from public software.
+//! the counter rows (blank, label, colon, value) is known from public software. Newer models continue each row with
+//! its sheets by paper size, which are not read.
 
 use scraper::{ElementRef, Html, Node};
 
@@ -11,6 +12,7 @@ use super::{
     SCANS, TOTAL, html, number,
 };
 use crate::mib::vendor::VENDORS;
+use crate::web::merge::is_split_of;
 
 const COOKIES: &[(&str, &str)] = &[("cookieOnOffChecker", "on")];
 
@@ -78,20 +80,45 @@ struct RowGroup {
 }
 
 impl RowGroup {
+    fn prints(&self) -> bool {
+        matches!(self.section, Some(Section::Copier | Section::Printer | Section::Fax))
+    }
+
+    /// The rows by colour mode, without a subtotal and the rows by paper size, which repeat their pages.
+    fn modes(&self) -> Vec<&(String, String)> {
+        let is_size = |label: &str| contains_any(label, labels::PAPER_SIZE);
+        let is_mode =
+            |label: &str| contains_any(label, labels::COLOURED) || labels::color_mode(label).is_some();
+        let has_sizes = self.rows.iter().any(|(label, _)| is_size(label));
+        let has_modes = self.rows.iter().any(|(label, _)| is_mode(label));
+
+        let repeats = |label: &str| {
+            has_modes && !is_mode(label) && (has_sizes || contains_any(label, labels::TOTAL_WORDS))
+        };
+        self.rows.iter().filter(|(label, _)| !repeats(label)).collect()
+    }
+
     fn sum(&self) -> Option<u64> {
-        self.rows.iter().map(|(_, value)| number(value)).sum()
+        self.modes().iter().map(|(_, value)| number(value)).sum()
     }
 
     /// `None` if the group has pages, and not exactly one row is labelled black.
     fn black_pages(&self) -> Option<u64> {
-        let is_black =
-            |label: &str| contains_any(label, labels::BLACK) && !contains_any(label, labels::COLOURED);
         let mut black = self.rows.iter().filter(|(label, _)| is_black(label));
         match (black.next(), black.next()) {
             (Some((_, value)), None) => number(value),
             (_, _) => self.sum().filter(|pages| *pages == 0),
         }
     }
+}
+
+fn is_black(label: &str) -> bool {
+    contains_any(label, labels::BLACK) && !contains_any(label, labels::COLOURED)
+}
+
+/// Paper sizes have the same names in every language.
+fn is_large(label: &str) -> bool {
+    contains_any(label, "a3|dlt")
 }
 
 /// Splits the rows of the page into groups. Any text between two rows counts as a heading.
@@ -127,12 +154,16 @@ fn row_groups(document: &Html) -> Vec<RowGroup> {
     groups
 }
 
-/// The texts of the cells before and after the cell with the colon.
+/// The texts of the cells before and after the first colon. A row with a further label before them has only counts
+/// by paper size.
 fn label_and_value(row: ElementRef<'_>) -> Option<(String, String)> {
     let cells: Vec<String> = html::select_below(row, "td").into_iter().map(html::text).collect();
-    let colon = cells.iter().position(|cell| cell == ":").filter(|at| *at > 0)?;
+    let colon = cells.iter().position(|cell| cell == ":")?;
+    let (label, before) = cells[..colon].split_last()?;
     let value = cells.get(colon + 1)?;
-    Some((cells[colon - 1].clone(), value.clone()))
+
+    let is_by_size = contains_any(label, labels::PAPER_SIZE) && before.iter().any(|cell| !cell.is_empty());
+    (!is_by_size).then(|| (label.clone(), value.clone()))
 }
 
 fn read(pages: &[EwsPage], builder: &mut ReadingBuilder) {
@@ -149,7 +180,10 @@ fn read(pages: &[EwsPage], builder: &mut ReadingBuilder) {
 
         let groups = row_groups(&document);
         match page.spec_index {
-            0 => read_counters(&groups, builder),
+            0 => {
+                let has_sizes = document.root_element().text().filter(|text| text.contains("A3")).count() > 1;
+                read_counters(&groups, has_sizes, builder);
+            }
             _ => read_identity(&groups, builder),
         }
     }
@@ -166,26 +200,28 @@ fn read_identity(groups: &[RowGroup], builder: &mut ReadingBuilder) {
 }
 
 /// The page has the total, the functions that print, those that send, and last the large and two-sided pages.
-fn read_counters(groups: &[RowGroup], builder: &mut ReadingBuilder) {
+fn read_counters(groups: &[RowGroup], has_sizes: bool, builder: &mut ReadingBuilder) {
     let Some((first, rest)) = groups.split_first() else { return };
     let Some((label, value)) = first.rows.first() else { return };
-    let Some(total) = number(value) else { return };
-    let printing = printing_groups(rest, total);
-    if printing.is_empty() && !contains_any(label, labels::TOTAL_WORDS) {
+    let total = number(value);
+
+    let (printing, later) = split_at_functions(rest, total);
+    if (printing.is_empty() || total.is_none()) && !contains_any(label, labels::TOTAL_WORDS) {
         return;
     }
 
-    builder.count(TOTAL, Some(total));
-    read_printing_groups(printing, total, builder);
-
-    let later = &rest[printing.len()..];
+    builder.count(TOTAL, total);
+    read_printing_groups(printing, builder);
     builder.count(SCANS, scans(later));
 
-    // Paper sizes have the same names in every language, and two-sided pages are the only other row beside them.
-    let is_large = |label: &str| contains_any(label, "a3|dlt");
-    let rows = || later.iter().flat_map(|group| &group.rows);
-    builder.count(LARGE, rows().find(|(label, _)| is_large(label)).and_then(|(_, value)| number(value)));
+    // A size among rows by colour mode has only the pages of one mode.
+    let other_functions =
+        later.iter().filter(|group| !group.rows.iter().any(|(label, _)| is_black(label)) || !has_sizes);
+    let rows = || other_functions.clone().flat_map(|group| &group.rows);
+    let large = rows().find(|(label, _)| is_large(label)).and_then(|(_, value)| number(value));
+    builder.count_marked(LARGE, large, has_sizes.then_some("other-functions"));
 
+    // Two-sided pages are the only other row beside the large ones.
     let beside_large = later.iter().find_map(|group| match &group.rows[..] {
         [(size, _), other] if is_large(size) => Some(other),
         _ => None,
@@ -194,14 +230,35 @@ fn read_counters(groups: &[RowGroup], builder: &mut ReadingBuilder) {
     builder.count(DUPLEX, two_sided.and_then(|(_, value)| number(value)));
 }
 
+/// The groups of the functions that print, and those after them. The total's own breakdown may come before both.
+fn split_at_functions(groups: &[RowGroup], total: Option<u64>) -> (&[RowGroup], &[RowGroup]) {
+    let first_known =
+        groups.iter().position(|group| group.section.is_some()).filter(|at| groups[*at].prints());
+    let headed = &groups[first_known.unwrap_or(0)..];
+    for candidates in [headed, groups] {
+        let length = total.map_or(0, |total| printing_groups(candidates, total).len());
+        if length > 0 {
+            return candidates.split_at(length);
+        }
+    }
+
+    // Without an exact sum, the headings decide. They repeat further down, for coverage.
+    let is_new = |at: &usize| {
+        headed[*at].prints() && headed[..*at].iter().all(|group| group.section != headed[*at].section)
+    };
+    let (printing, later) = headed.split_at((0..headed.len()).take_while(is_new).count());
+    let sum: Option<u64> = printing.iter().map(RowGroup::sum).sum();
+    let fits = sum.zip(total).is_none_or(|(sum, total)| is_split_of(sum, total));
+    if fits { (printing, later) } else { (&[], groups) }
+}
+
 /// The leading groups that add up to the total, or none. They include a function that has printed nothing.
 fn printing_groups(groups: &[RowGroup], total: u64) -> &[RowGroup] {
     let mut sum = 0;
     let mut length = 0;
     for group in groups {
-        let prints = matches!(group.section, Some(Section::Copier | Section::Printer | Section::Fax));
         match group.sum() {
-            Some(pages) if sum < total || (prints && pages == 0) => {
+            Some(pages) if sum < total || (group.prints() && pages == 0) => {
                 sum += pages;
                 length += 1;
             }
@@ -212,7 +269,7 @@ fn printing_groups(groups: &[RowGroup], total: u64) -> &[RowGroup] {
     if sum == total { &groups[..length] } else { &[] }
 }
 
-fn read_printing_groups(groups: &[RowGroup], total: u64, builder: &mut ReadingBuilder) {
+fn read_printing_groups(groups: &[RowGroup], builder: &mut ReadingBuilder) {
     for (counter, section) in [(COPIES, Section::Copier), (PRINTS, Section::Printer), (FAXES, Section::Fax)] {
         let of_section = groups.iter().filter(|group| group.section == Some(section));
         builder.count(counter, of_section.filter_map(RowGroup::sum).reduce(u64::saturating_add));
@@ -221,9 +278,16 @@ fn read_printing_groups(groups: &[RowGroup], total: u64, builder: &mut ReadingBu
     // Colour is the rest, so the black row of every function must be known.
     let mono: Option<u64> = groups.iter().map(RowGroup::black_pages).sum();
     if let Some(mono) = mono.filter(|_| !groups.is_empty()) {
-        let has_color = groups.iter().any(|group| group.rows.len() > 1);
+        let has_color = groups.iter().any(|group| group.modes().len() > 1);
+        let all: Option<u64> = groups.iter().map(RowGroup::sum).sum();
         builder.count(MONO, Some(mono));
-        builder.count(COLOR, has_color.then_some(total - mono));
+        builder.count(COLOR, all.filter(|_| has_color).and_then(|all| all.checked_sub(mono)));
+
+        // The fax of a colour model is black, too.
+        let has_printer = groups.iter().any(|group| group.section == Some(Section::Printer));
+        if has_printer && groups.iter().flat_map(RowGroup::modes).all(|(label, _)| is_black(label)) {
+            builder.black_only();
+        }
     }
 }
 

@@ -47,7 +47,7 @@ fn leaves(text: &str) -> Vec<(String, String)> {
     let mut chars = text.chars();
     while let Some(character) = chars.next() {
         match character {
-            '"' | '\'' => word.extend(chars.by_ref().take_while(|c| *c != character)),
+            '"' | '\'' => read_string(&mut chars, character, &mut word),
             ':' => key = Some(std::mem::take(&mut word).trim().chars().take(MAX_KEY_CHARS).collect()),
             '{' | '[' if path.len() < MAX_DEPTH => {
                 path.push(key.take().unwrap_or_default());
@@ -73,6 +73,17 @@ fn leaves(text: &str) -> Vec<(String, String)> {
     }
 
     found
+}
+
+/// Appends the rest of a string, in which a backslash may escape the `quote`.
+fn read_string(chars: &mut std::str::Chars<'_>, quote: char, word: &mut String) {
+    while let Some(character) = chars.next().filter(|character| *character != quote) {
+        if character == '\\' && chars.as_str().starts_with([quote, '\\']) {
+            word.extend(chars.next());
+        } else {
+            word.push(character);
+        }
+    }
 }
 
 /// The first leaf with this key; empty if there is none.
@@ -110,6 +121,10 @@ fn read_identity_and_display(leaves: &[(String, String)], builder: &mut ReadingB
 }
 
 fn read_supplies(leaves: &[(String, String)], builder: &mut ReadingBuilder) {
+    if COLORS.map(|color| value_of(leaves, &format!("toner_{color}.opt"))) == ["1", "0", "0", "0"] {
+        builder.black_only();
+    }
+
     for (part, kind) in [("toner", SupplyKind::Toner), ("drum", SupplyKind::Drum)] {
         // `drum_color` is one imaging unit for all colours.
         for color in COLORS.into_iter().chain(["color"]) {
@@ -139,12 +154,20 @@ fn read_counters(leaves: &[(String, String)], builder: &mut ReadingBuilder) {
     let sum = |kinds: [&str; 2]| kinds.into_iter().filter_map(part).reduce(|one, other| one + other);
     let Some(mono) = sum(["SIMPLEX_BW", "DUPLEX_BW"]) else { return };
     let color = sum(["SIMPLEX_COLOR", "DUPLEX_COLOR"]);
+    if !leaves.iter().any(|(key, _)| key.contains("PLEX_COLOR")) {
+        builder.black_only();
+    }
 
-    // Parts that do not add up to the total count something else.
-    if Some(mono + color.unwrap_or(0)) == total {
-        builder.count(MONO, Some(mono));
-        builder.count(COLOR, color);
-        builder.count(DUPLEX, sum(["DUPLEX_BW", "DUPLEX_COLOR"]));
+    // The two-sided parts count sides or sheets. Parts that do not add up to the total either way count something else.
+    let backs = ["DUPLEX_BW", "DUPLEX_COLOR"].map(|kind| part(kind).unwrap_or(0));
+    for [mono_backs, color_backs] in [[0, 0], backs] {
+        let mono = mono + mono_backs;
+        let color = color.map(|color| color + color_backs);
+        if Some(mono + color.unwrap_or(0)) == total {
+            builder.count(MONO, Some(mono));
+            builder.count(COLOR, color);
+            builder.count(DUPLEX, sum(["DUPLEX_BW", "DUPLEX_COLOR"]));
+        }
     }
 }
 

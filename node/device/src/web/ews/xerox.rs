@@ -9,6 +9,7 @@ use super::{
     COLOR, COPIES, DUPLEX, EwsPage, EwsPageSpec, EwsParser, FAXES, LARGE, LARGE_COLOR, LARGE_MONO, MONO,
     PRINTS, ReadingBuilder, SCANS, TOTAL, html, number,
 };
+use crate::web::merge::is_split_of;
 
 pub(super) static USAGE: EwsParser = EwsParser {
     id: "xerox",
@@ -24,29 +25,28 @@ struct Row {
     /// The level of indentation.
     depth: usize,
     label: String,
-    value: u64,
+    /// `None` if the cell has no number.
+    value: Option<u64>,
 }
 
-/// The first block of the table, which counts impressions: blocks of sheets and images follow after a blank row.
-fn impressions(document: &Html) -> Vec<Row> {
-    let mut rows = Vec::new();
-    for row in html::select_all(document, "table.tableDiv tbody tr") {
+fn table_rows(document: &Html) -> Vec<Row> {
+    let parse = |row| {
         let cells = html::select_below(row, "td");
-        let [label, value] = cells.as_slice() else { break };
-        let raw: String = label.text().collect();
-        let Some(value) = number(&html::text(*value)) else { break };
-        let depth = raw.chars().take_while(|c| c.is_whitespace()).count() / INDENT;
-        rows.push(Row { depth, label: raw.trim().to_lowercase(), value });
-    }
-    rows
+        let raw: String = cells.first()?.text().collect();
+        let label = raw.trim().to_lowercase();
+        let indent = if label.is_empty() { 0 } else { raw.chars().take_while(|c| c.is_whitespace()).count() };
+        let value = if let [_, value] = cells[..] { number(&html::text(value)) } else { None };
+        Some(Row { depth: indent / INDENT, label, value })
+    };
+    html::select_all(document, "table.tableDiv tbody tr").into_iter().filter_map(parse).collect()
 }
 
 fn read(pages: &[EwsPage], builder: &mut ReadingBuilder) {
     for page in pages {
         let document = html::document(&page.text);
-        let rows = impressions(&document);
+        let rows = table_rows(&document);
         // A shop's page names a product, too, so the name is read only from a page with counters.
-        if rows.is_empty() {
+        if rows.iter().all(|row| row.value.is_none()) {
             continue;
         }
 
@@ -57,28 +57,16 @@ fn read(pages: &[EwsPage], builder: &mut ReadingBuilder) {
             builder.vendor("Xerox");
         }
 
-        read_counters(&rows, builder);
-        if builder.reading.counters.total.is_some() {
-            read_sheets_and_images(&document, rows.len(), builder);
-        }
+        read_counters(rows, builder);
     }
 }
 
 /// Adds up the two-sided sheets and the scanned images that follow the impressions, as SNMP counts them. An indented
 /// row is a part of the one above it.
-fn read_sheets_and_images(document: &Html, impression_rows: usize, builder: &mut ReadingBuilder) {
-    let parse = |row| {
-        let cells = html::select_below(row, "td");
-        let [label, value] = cells.as_slice() else { return None };
-        let label: String = label.text().collect();
-        let is_part = label.chars().take_while(|c| c.is_whitespace()).count() >= INDENT;
-        number(&html::text(*value)).filter(|_| !is_part).map(|value| (label, value))
-    };
-    let later = html::select_all(document, "table.tableDiv tbody tr").into_iter().skip(impression_rows);
-    let rows: Vec<(String, u64)> = later.filter_map(parse).collect();
-
+fn read_sheets_and_images(rows: &[Row], builder: &mut ReadingBuilder) {
     let sum = |is_wanted: fn(&str) -> bool| {
-        rows.iter().filter(|(label, _)| is_wanted(label)).map(|(_, value)| *value).reduce(u64::saturating_add)
+        let wanted = rows.iter().filter(|row| row.depth == 0 && is_wanted(&row.label));
+        wanted.filter_map(|row| row.value).reduce(u64::saturating_add)
     };
     builder.count(DUPLEX, sum(counts_two_sided_sheets));
     builder.count(SCANS, sum(counts_scanned_images));
@@ -95,72 +83,114 @@ fn counts_scanned_images(label: &str) -> bool {
 
 /// A row of the first level, and the rows indented below it.
 struct Group<'a> {
-    value: u64,
-    below: Vec<&'a Row>,
+    head: &'a Row,
+    below: &'a [Row],
 }
 
-impl<'a> Group<'a> {
-    /// The first group whose label `is_wanted`.
-    fn find(rows: &'a [Row], is_wanted: impl Fn(&str) -> bool) -> Option<Group<'a>> {
-        let at = rows.iter().position(|row| row.depth == 1 && is_wanted(&row.label))?;
-        let below = rows[at + 1..].iter().take_while(|row| row.depth > 1).collect();
-        Some(Group { value: rows[at].value, below })
-    }
-
-    /// Returns `None` unless the group has exactly two rows, one of which counts copies.
-    fn copies_and_prints(&self) -> Option<(u64, u64)> {
-        let [one, other] = self.below.as_slice() else { return None };
-        match (labels::is_copy(&one.label), labels::is_copy(&other.label)) {
-            (true, false) => Some((one.value, other.value)),
-            (false, true) => Some((other.value, one.value)),
-            _ => None,
+impl Group<'_> {
+    /// The rows for copies and for prints, each if there is exactly one. Rows by size, side or level repeat their pages.
+    fn copies_and_prints(&self) -> [Option<u64>; 2] {
+        let is_function =
+            |row: &&Row| row.depth == 2 && !is_subset(&row.label) && !contains_any(&row.label, labels::FAX);
+        let (copies, mut prints): (Vec<&Row>, Vec<&Row>) =
+            self.below.iter().filter(is_function).partition(|row| labels::is_copy(&row.label));
+        // The only row beside the copies counts prints, whatever its label.
+        if copies.len() != 1 || prints.len() != 1 {
+            prints.retain(|row| contains_any(&row.label, labels::PRINT));
         }
+
+        [copies, prints].map(|rows| if let [only] = rows[..] { only.value } else { None })
     }
 }
 
-fn read_counters(rows: &[Row], builder: &mut ReadingBuilder) {
-    let Some((total, parts)) = rows.split_first().filter(|(total, _)| total.depth == 0) else { return };
-    // A row that is larger than the total, or on the same level, shows that this is another kind of table.
-    if parts.iter().any(|row| row.depth == 0 || row.value > total.value) {
+/// Whether a label counts only some of a group's pages. A number is a paper size or a level of colour.
+fn is_subset(label: &str) -> bool {
+    let lists = [labels::LARGE_SIZE, labels::PAPER_SIZE, labels::TWO_SIDED, labels::SHEETS];
+    label.contains(char::is_numeric) || lists.iter().any(|words| contains_any(label, words))
+}
+
+/// The table has the total, its parts indented below it, and then blocks of sheets and images.
+fn read_counters(mut rows: Vec<Row>, builder: &mut ReadingBuilder) {
+    let Some((total, rest)) = rows.split_first_mut().filter(|(total, _)| total.depth == 0) else { return };
+    let part_count = rest.iter().take_while(|row| row.depth > 0).count();
+    let (parts, later) = rest.split_at_mut(part_count);
+
+    // Without a known label, only the layout tells the total from the first row of another kind of table.
+    let has_layout = parts.first().is_none_or(|first| first.value <= total.value)
+        && later.first().is_none_or(|next| next.value.is_none());
+    if !has_layout && !contains_any(&total.label, labels::TOTAL_WORDS) {
         return;
     }
 
-    builder.count(TOTAL, Some(total.value));
+    // A larger count, such as that of A4 equivalents, is no part of the total.
+    for row in parts.iter_mut() {
+        row.value = row.value.filter(|value| total.value.is_none_or(|total| *value <= total));
+    }
+    let groups: Vec<Group<'_>> = parts
+        .chunk_by(|_, next| next.depth > 1)
+        .filter_map(|rows| rows.split_first())
+        .filter(|(head, _)| head.depth == 1)
+        .map(|(head, below)| Group { head, below })
+        .collect();
 
-    // Black and colour are the first two groups. Later ones have the same words, but count only some of those pages,
-    // and so does a numbered level of colour.
-    let third_group = parts.iter().enumerate().filter(|(_, row)| row.depth == 1).nth(2);
-    let leading = &parts[..third_group.map_or(parts.len(), |(at, _)| at)];
-    let mut by_color = Vec::new();
-    for (counter, mode) in [(MONO, ColorMode::Mono), (COLOR, ColorMode::Color)] {
-        let is_wanted = |label: &str| {
-            labels::color_mode(label) == Some(mode)
-                && !contains_any(label, labels::LARGE_SIZE)
-                && !label.contains(char::is_numeric)
-        };
-        if let Some(group) = Group::find(leading, is_wanted) {
-            builder.count(counter, Some(group.value));
-            by_color.push(group);
+    builder.count(TOTAL, total.value);
+    read_faxes(&groups, builder);
+    read_colors(&groups, parts, builder);
+    read_large(&groups, builder);
+    read_sheets_and_images(later, builder);
+}
+
+/// Embedded, server and internet faxes each have a group.
+fn read_faxes(groups: &[Group<'_>], builder: &mut ReadingBuilder) {
+    let is_fax = |row: &&Row| contains_any(&row.label, labels::FAX) && !is_subset(&row.label);
+    let faxes: Vec<&Row> = groups.iter().map(|group| group.head).filter(is_fax).collect();
+
+    // A label that all the others contain, such as `Fax Impressions`, is that of their sum.
+    let whole = faxes.iter().find(|row| faxes.iter().all(|other| other.label.contains(&row.label)));
+    let sum = faxes.iter().filter_map(|row| row.value).reduce(u64::saturating_add);
+    builder.count_marked(FAXES, whole.map_or(sum, |row| row.value), (faxes.len() > 1).then_some("sum"));
+}
+
+/// Black and colour are the first two groups. Later ones have the same words, but count only some of those pages.
+fn read_colors(groups: &[Group<'_>], parts: &[Row], builder: &mut ReadingBuilder) {
+    let [mono, color] = [ColorMode::Mono, ColorMode::Color].map(|mode| {
+        let is_wanted = |label: &str| labels::color_mode(label) == Some(mode) && !is_subset(label);
+        groups.iter().take(2).find(|group| is_wanted(&group.head.label))
+    });
+    builder.count(MONO, mono.and_then(|group| group.head.value));
+    builder.count(COLOR, color.and_then(|group| group.head.value));
+    let Some(mono) = mono else { return };
+
+    if color.is_none() {
+        let counters = &builder.reading.counters;
+        let is_nearly_all =
+            |(mono, total): (u64, u64)| is_split_of(total.min(mono + counters.faxes.unwrap_or(0)), total);
+        let names_color = parts.iter().any(|row| contains_any(&row.label, labels::COLOURED));
+        // On a colour model, the black copies and prints are only a part.
+        if names_color || !counters.mono.zip(counters.total).is_some_and(is_nearly_all) {
+            return;
         }
+        builder.black_only();
     }
 
-    if let Some(faxes) = Group::find(parts, |label| contains_any(label, labels::FAX)) {
-        builder.count(FAXES, Some(faxes.value));
+    for (at, counter) in [COPIES, PRINTS].into_iter().enumerate() {
+        let by_color = [mono].into_iter().chain(color);
+        builder.count(counter, by_color.map(|group| group.copies_and_prints()[at]).sum());
     }
+}
 
-    if let Some(large) = Group::find(parts, |label| contains_any(label, labels::LARGE_SIZE)) {
-        builder.count(LARGE, Some(large.value));
-        for (counter, mode) in [(LARGE_MONO, ColorMode::Mono), (LARGE_COLOR, ColorMode::Color)] {
-            let row =
-                large.below.iter().find(|row| row.depth == 2 && labels::color_mode(&row.label) == Some(mode));
-            builder.count(counter, row.map(|row| row.value));
-        }
-    }
+/// Large pages have one group with a row for each colour mode, or a group for each.
+fn read_large(groups: &[Group<'_>], builder: &mut ReadingBuilder) {
+    let large = groups.iter().filter(|group| contains_any(&group.head.label, labels::LARGE_SIZE));
+    let heads: Vec<&Row> = large.clone().map(|group| group.head).collect();
+    let below: Vec<&Row> = large.flat_map(|group| group.below).filter(|row| row.depth == 2).collect();
+    let find = |rows: &[&Row], mode| rows.iter().find(|row| labels::color_mode(&row.label) == mode)?.value;
 
-    // Copies and prints are summed only if the group of every colour splits into exactly those two.
-    let split: Option<Vec<(u64, u64)>> = by_color.iter().map(Group::copies_and_prints).collect();
-    if let Some(split) = split.filter(|split| !split.is_empty()) {
-        builder.count(COPIES, Some(split.iter().map(|(copies, _)| copies).sum()));
-        builder.count(PRINTS, Some(split.iter().map(|(_, prints)| prints).sum()));
-    }
+    let [mono, color] = [ColorMode::Mono, ColorMode::Color]
+        .map(|mode| find(&heads, Some(mode)).or_else(|| find(&below, Some(mode))));
+    builder.count(LARGE_MONO, mono);
+    builder.count(LARGE_COLOR, color);
+
+    let sum = mono.zip(color).map(|(mono, color)| mono + color);
+    builder.count_marked(LARGE, find(&heads, None).or(sum), (heads.len() > 1).then_some("sum"));
 }

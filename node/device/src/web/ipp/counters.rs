@@ -54,12 +54,16 @@ impl PrinterAttrs<'_> {
         self.integers(name).first().and_then(|count| u64::try_from(*count).ok())
     }
 
-    /// The sum of the members that exist, for each of `kinds` with each of `suffixes`.
+    /// The sum of the members that exist, for each of `kinds` with each of `suffixes`. `None` if one of them exceeds
+    /// the total.
     fn sum_members(&self, kinds: &[&str], suffixes: &[&str]) -> Option<u64> {
         let names = kinds.iter().flat_map(|kind| {
             suffixes.iter().map(move |suffix| format!("{IMPRESSIONS_BY_COLOR}.{kind}{suffix}"))
         });
-        names.filter_map(|name| self.count(&name)).reduce(|one, other| one + other)
+        let counts: Vec<u64> = names.filter_map(|name| self.count(&name)).collect();
+
+        let largest = *counts.iter().max()?;
+        self.count(IMPRESSIONS).is_none_or(|total| largest <= total).then(|| counts.iter().sum())
     }
 
     pub(super) fn read_counters(&self, reading: &mut Reading) {
@@ -73,9 +77,14 @@ impl PrinterAttrs<'_> {
         let suffixes: &[&str] = if includes_two_sided { &[""] } else { &["", "-two-sided"] };
         let sum = self.sum_members(&KINDS, suffixes);
 
+        // Only the sum of all members shows whether the two-sided ones are to be added.
+        let is_ambiguous = sum.is_none()
+            && (total == Some(0)
+                || KINDS.iter().any(|kind| self.sum_members(&[kind], &["-two-sided"]) > Some(0)));
+
         let counters = &mut reading.counters;
         counters.total = total.or(sum);
-        if total.is_none() || sum <= total {
+        if sum.zip(total).is_none_or(|(sum, total)| sum <= total) && !is_ambiguous {
             counters.mono = self.sum_members(&["monochrome"], suffixes);
             counters.color = self.sum_members(&["full-color", "highlight-color"], suffixes);
             counters.duplex = self.sum_members(&KINDS, &["-two-sided"]);

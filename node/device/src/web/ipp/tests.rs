@@ -295,3 +295,20 @@ fn ipp_state_message_none_is_not_used_as_display_text() {
 
     assert_eq!(["none", "None", "Ready"].map(display), [None, None, Some("Ready".to_owned())]);
 }
+
+#[test]
+fn ipp_value_that_is_no_count_leaves_the_others() {
+    const UNKNOWN: u8 = 0x12;
+    let attributes = [
+        MODEL,
+        (NAME, "marker-names", b"Cyan"),
+        (NAME, "", b"Black"),
+        (UNKNOWN, "marker-levels", b""),
+        (INTEGER, "", &[0, 0, 0, 40]),
+    ];
+    let supplies = read(&response(0, &attributes), "").unwrap().supplies;
+    assert_eq!(supplies.iter().map(|supply| supply.percent).collect::<Vec<_>>(), [None, Some(40)]);
+
+    let members = [("monochrome", 70), ("full-color", 30), ("blank", i32::MAX)];
+    assert_eq!(counters_of(Some(100), &members), [Some(100), Some(70), Some(30), None]);
+}

@@ -12,7 +12,11 @@ use super::super::{
 };
 
 /// The labels and values of a list of numbers.
-type Rows = Vec<(String, u64)>;
+struct List {
+    rows: Vec<(String, u64)>,
+    /// False if a row has no number, so that the others are not in their places.
+    is_complete: bool,
+}
 
 /// Pages in the first and second of each pair of rows or columns: black and colour, on a colour model.
 type Halves = [u64; 2];
@@ -22,8 +26,8 @@ pub(super) fn read(document: &Html, builder: &mut ReadingBuilder) {
     read_english(&pairs, builder);
     read_two_sided(&pairs, builder);
 
-    let lists: Vec<Rows> = html::select_all(document, "dl").into_iter().filter_map(number_rows).collect();
-    let Some((totals, later)) = lists.split_first() else { return };
+    let lists: Vec<List> = html::select_all(document, "dl").into_iter().filter_map(number_rows).collect();
+    let Some((List { rows: totals, .. }, later)) = lists.split_first() else { return };
     let Some((_, total)) = totals.first().filter(|(_, total)| *total > 0) else { return };
     let total = *total;
 
@@ -42,7 +46,7 @@ pub(super) fn read(document: &Html, builder: &mut ReadingBuilder) {
     let is_confirmed = sizes.is_some()
         || functions.is_some()
         || totals[1..].chunks_exact(2).any(has_parts)
-        || later.iter().any(|list| has_parts(list));
+        || later.iter().any(|list| has_parts(&list.rows));
     if !is_confirmed {
         return;
     }
@@ -121,8 +125,10 @@ struct Functions {
 }
 
 impl Functions {
-    fn read(list: &[(String, u64)], printed: u64) -> Option<Functions> {
-        Functions::by_label(list, printed).or_else(|| Functions::by_place(list, printed))
+    fn read(list: &List, printed: u64) -> Option<Functions> {
+        let by_place = Functions::by_place(&list.rows, printed).filter(|_| list.is_complete);
+        let Some(by_label) = Functions::by_label(&list.rows, printed) else { return by_place };
+        Some(Functions { printed: by_place.and_then(|functions| functions.printed), ..by_label })
     }
 
     fn by_label(list: &[(String, u64)], printed: u64) -> Option<Functions> {
@@ -136,7 +142,7 @@ impl Functions {
             copies: sum_of(labels::is_copy),
             faxes: sum_of(|label| contains_any(label, labels::FAX)),
             scans: Some(scans),
-            printed: Functions::by_place(list, printed).and_then(|functions| functions.printed),
+            printed: None,
         })
     }
 
@@ -181,8 +187,12 @@ impl SizeTable {
         let parse = |row| {
             let cells = html::select_below(row, "td");
             let (size, values) = cells.split_first()?;
-            let values: Option<Vec<u64>> = values.iter().map(|value| number(&html::text(*value))).collect();
-            Some((html::text(*size), values.filter(|values| matches!(values.len(), 2 | 4))?))
+            let values: Vec<Option<u64>> = values.iter().map(|value| number(&html::text(*value))).collect();
+            let is_counts = matches!(values.len(), 2 | 4) && values.iter().any(Option::is_some);
+            // A cell without a number adds nothing. The table is used only if it still gives the total.
+            is_counts.then(|| {
+                (html::text(*size), values.into_iter().map(Option::unwrap_or_default).collect::<Vec<u64>>())
+            })
         };
         let rows: Vec<(String, Vec<u64>)> =
             html::select_all(document, "table.values tr").into_iter().filter_map(parse).collect();
@@ -226,11 +236,15 @@ fn sum(rows: &[(String, u64)]) -> u64 {
     rows.iter().map(|(_, value)| value).sum()
 }
 
-/// The rows of a list, if all of its values are numbers.
-fn number_rows(list: ElementRef<'_>) -> Option<Rows> {
-    let rows = html::select_below(list, "dt").into_iter().zip(html::select_below(list, "dd"));
-    let rows = rows.map(|(label, value)| Some((html::text(label), number(&html::text(value))?)));
-    rows.collect::<Option<Rows>>().filter(|rows| !rows.is_empty())
+/// The rows of a list that have a number, if most do.
+fn number_rows(list: ElementRef<'_>) -> Option<List> {
+    let values = html::select_below(list, "dd");
+    let rows = html::select_below(list, "dt").into_iter().zip(&values);
+    let rows: Vec<(String, u64)> =
+        rows.filter_map(|(label, value)| Some((html::text(label), number(&html::text(*value))?))).collect();
+
+    let is_complete = rows.len() == values.len();
+    (rows.len() * 2 > values.len()).then_some(List { rows, is_complete })
 }
 
 #[cfg(test)]
