@@ -5,6 +5,7 @@
 //! so that retention removes nothing. A listing may gain keys, but must keep every row and value.
 
 mod dealer;
+mod search;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -69,11 +70,18 @@ const V13: Release = Release {
     portal_time: "2027-02-07T00:52:19Z",
     period: ["2026-12-31", "2027-01-02"],
 };
+const V14: Release = Release {
+    folder: "v14",
+    time: "2027-01-01T21:07:30Z",
+    postgres_time: "2027-01-01T21:08:30Z",
+    portal_time: "2027-02-07T21:08:23Z",
+    period: ["2026-12-31", "2027-01-02"],
+};
 /// Shortly after the last entry in the folder `history` of [`V13`].
 const HISTORY_TIME: &str = "2027-01-09T14:02:00Z";
-const RELEASES: [Release; 6] = [V8, V9, V10, V11, V12, V13];
+const RELEASES: [Release; 7] = [V8, V9, V10, V11, V12, V13, V14];
 /// The releases whose Web Admin makes backups.
-const RELEASES_WITH_BACKUPS: [Release; 4] = [V10, V11, V12, V13];
+const RELEASES_WITH_BACKUPS: [Release; 5] = [V10, V11, V12, V13, V14];
 
 const ADMIN_CONSOLE: &str = "127.0.0.1:8480";
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -98,10 +106,12 @@ const BUILTIN_RULES: [&str; 8] = [
     "billing on hold",
 ];
 
+const DEVICES: Listing = Listing { command: &["devices"], id: &["id"], live: &["node", "status", "hops"] };
+const USAGE: Listing = Listing { command: &["usage"], id: &["id"], live: &[] };
 const READINGS: Listing = Listing { command: &["readings"], id: &["id"], live: &[] };
 
 const NODE_LISTINGS: &[Listing] = &[
-    Listing { command: &["devices"], id: &["id"], live: &["node", "status", "hops"] },
+    DEVICES,
     READINGS,
     Listing { command: &["alerts"], id: &["id"], live: &[] },
     Listing { command: &["events"], id: &["at", "device", "kind", "what"], live: &[] },
@@ -113,7 +123,7 @@ const ADMIN_LISTINGS: &[Listing] = &[
     READINGS,
     Listing { command: &["alerts"], id: &["id"], live: &[] },
     Listing { command: &["jobs"], id: &["id"], live: &[] },
-    Listing { command: &["usage"], id: &["id"], live: &[] },
+    USAGE,
 ];
 
 #[test]
