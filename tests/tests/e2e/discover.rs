@@ -112,8 +112,10 @@ fn discover_above_a_slash_16_probes_each_address_once_and_sends_the_pings_that_i
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("summary.json").display().to_string();
     let search = "discover 127.8.0.0/16 127.9.0.0/20 --v2c --retries 0 --rate 20000 --format json";
-    let run =
-        |extra: &[&str]| Programs::find()?.quire(&[&search.split(' ').collect::<Vec<_>>(), extra].concat());
+    let run = |extra: &[&str]| {
+        let args = [&search.split(' ').collect::<Vec<_>>(), extra].concat();
+        quire_tests::process::run(&Programs::find()?.path("quire"), &args, 2 * TIMEOUT)
+    };
     let explained_pings = |extra: &[&str]| -> Result<Option<u64>> {
         Ok(run(&[&["--explain"], extra].concat())?.json()?[0]["pings_at_most"].as_u64())
     };
