@@ -16,7 +16,11 @@ use std::time::{Duration, Instant};
 
 fn check_limits(seen: &ResponderStats, nodes: u64) -> Result<()> {
     ensure!(seen.sets == 0, "a device was sent a SET: {seen:?}");
-    ensure!(seen.in_flight_max == 1 && seen.crowded == 0, "a device was asked twice at once: {seen:?}");
+
+    // Each other node probes a new printer once, without knowing when it is being read.
+    let reach_probes = (nodes - 1) * seen.devices;
+    ensure!((1..=nodes).contains(&seen.in_flight_max), "more requests at once than nodes: {seen:?}");
+    ensure!(seen.crowded <= reach_probes, "more than {reach_probes} requests met another: {seen:?}");
 
     // The total over the whole run cannot be distorted by a busy machine.
     let budget = CEILING * seen.millis / 1000 + nodes * BURST;
