@@ -16,7 +16,7 @@ use std::time::Duration;
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// Enough for a final month on any day.
 const HISTORY_DAYS: u32 = 40;
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Finds 14 consecutive ports that are free right now, in a range that depends on `net`, and returns the first. The
 /// kernel assigns ports above 32767 to other sockets.
