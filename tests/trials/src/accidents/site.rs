@@ -47,7 +47,7 @@ pub const RATE: u32 = 1_000;
 /// Size of the small disk. A twentieth of it is less than the minimum free space that a node requires.
 const DISK_MB: u64 = 600;
 /// Timeout for the cluster to converge once all faults are repaired, on a busy machine and in a debug build.
-const CONVERGE_TIMEOUT: Duration = Duration::from_secs(120);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(240);
 /// Databases kept for comparison. Each takes some MB, and the log reaches no further back anyway.
 const MAX_KEPT_DATABASES: usize = 16;
 
