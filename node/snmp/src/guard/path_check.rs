@@ -95,6 +95,10 @@ struct CheckRound {
     /// Misses after another group has answered.
     local_misses: u32,
     open_answers: u32,
+    /// The value of `sent` at the last check in the open session.
+    sent_at_open_check: u32,
+    /// A check in the open session waits for the end of its host's request.
+    is_open_check_deferred: bool,
     /// A router has answered a check with an error.
     is_refused: bool,
 }
@@ -121,7 +125,7 @@ pub(super) struct Stall {
 pub(super) struct PathMonitor {
     pub(super) canaries: CanaryTable,
     rounds: BTreeMap<RangeKey, CheckRound>,
-    /// Checks that wait for the rate limit, each with whether it uses the open session. At most two for a round.
+    /// Checks that wait for the rate limit, each with whether it uses the open session. At most three for a round.
     queued: VecDeque<(RangeKey, bool)>,
     /// By port number; at most [`MAX_CHECK_PORTS`].
     sent: BTreeMap<u64, SentCheck>,
@@ -226,6 +230,12 @@ impl PathMonitor {
             let is_needed = is_stalled || now < round.needed_at + ROUND_IDLE_TIMEOUT;
             is_needed && self.canaries.usable(*key).next().is_some()
         });
+
+        for (key, round) in &mut self.rounds {
+            if std::mem::take(&mut round.is_open_check_deferred) {
+                self.queued.push_front((*key, true));
+            }
+        }
 
         let due = self.rounds.iter().filter(|(_, round)| round.due_at <= now);
         let mut due: Vec<_> = due.map(|(key, round)| (round.due_at, *key)).collect();
@@ -417,7 +427,9 @@ impl PathMonitor {
     ) -> Option<(CheckPacket, CanaryKind)> {
         while let Some((key, is_in_open_session)) = self.queued.pop_front() {
             let check = if is_in_open_session {
-                self.check_in_open_session(key)
+                self.check_in_open_session(key).filter(|(packet, kind)| {
+                    self.admit_open_check(key, kind.is_agent() && is_busy(packet.peer))
+                })
             } else {
                 self.new_check(key, &is_busy, now)
             };
@@ -436,6 +448,19 @@ impl PathMonitor {
         let host = self.canaries.usable(key).find(|host| host.peer == peer)?;
         let is_open = port + MAX_CHECK_PORTS > self.last_port;
         (is_open && self.is_down(key)).then(|| (CheckPacket { port, peer }, host.kind.clone()))
+    }
+
+    /// Whether a check in the open session is sent now. At most one follows each check in a new session, so that the two
+    /// take turns at a lone host.
+    fn admit_open_check(&mut self, key: RangeKey, is_host_busy: bool) -> bool {
+        let round = self.rounds.get_mut(&key).filter(|round| round.sent_at_open_check < round.sent);
+        let Some(round) = round else { return false };
+
+        round.is_open_check_deferred = is_host_busy;
+        if !is_host_busy {
+            round.sent_at_open_check = round.sent;
+        }
+        !is_host_busy
     }
 
     fn new_check(

@@ -339,3 +339,22 @@ fn path_checks_and_reads_never_ask_a_printer_at_the_same_time() {
     let packets = Vec::from_iter(site.sent.iter().filter(|packet| packet.to == printer));
     assert!(packets.len() > 605 && packets.windows(2).all(|pair| pair[1].at >= pair[0].at + lab::ROUND_TRIP));
 }
+
+#[test]
+fn path_checks_ask_a_printer_one_at_a_time_during_an_outage() {
+    let mut site = RoutedSite::new(500);
+    let printer = IpAddr::from([10, 1, 0, 9]);
+    let public = Arc::new(Credential::v2c("public").unwrap());
+    let request = SnmpRequest::Get(Vec::new()).into();
+    site.add_printer(printer);
+    site.core.request(0, (printer, 161).into(), public, &request, RetryPolicy::Normal);
+
+    site.outages.push((net("10.0.0.0/8"), secs(3)..secs(60)));
+    site.begin("10.2.0.0/24", SweepPass::Both);
+    site.run(15);
+
+    let checks =
+        Vec::from_iter(site.sent.iter().filter(|packet| packet.to == printer && packet.at > secs(3)));
+    assert!(checks.windows(2).any(|pair| pair[1].port < pair[0].port), "none used the open session");
+    assert!(checks.windows(2).all(|pair| pair[1].at >= pair[0].at + secs(1) / 5));
+}
