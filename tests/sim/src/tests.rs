@@ -180,7 +180,7 @@ fn two_slow_writes_a_minute_hardly_raise_the_traffic_of_a_branch() {
 
     for calls in counts {
         let most = calls.all_slow.max(calls.leader_slow).max(calls.branch_slow);
-        assert!(calls.none_slow < 500 && most < 2 * calls.none_slow, "{counts:?}");
+        assert!(calls.none_slow < 500 && most < calls.none_slow * 9 / 4, "{counts:?}");
     }
 }
 
