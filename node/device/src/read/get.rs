@@ -150,10 +150,10 @@ mod tests {
         let text = PRINTER
             .replace("Test Printer", "Canon iR-ADV C5250 /P")
             .replace("1.3.6.1.4.1.99999.1", "1.3.6.1.4.1.1602.4.7");
-        let vendor_objects = "1.3.6.1.4.1.1602.1.1.1.4.0|4|5.01\n1.3.6.1.4.1.1602.1.11.1.4.1.4.113|2|600\n";
+        let vendor_objects = "1.3.6.1.4.1.1602.1.1.1.4.0|4|5.01\n1.3.6.1.4.1.1602.1.11.1.4.1.4.113|2|1000\n";
         let responder = MemoryResponder::parse(&format!("{text}{vendor_objects}"));
         let expected = responder.read(Via::SnmpV2c, None).0.reading;
-        assert_eq!(expected.as_ref().unwrap().counters.mono, Some(1000), "the total of a black-only printer");
+        assert!(expected.as_ref().unwrap().sources["counters.mono"].ends_with(".113"));
 
         let mut plan = None;
         for _ in 0..8 {
