@@ -6,8 +6,8 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quire_proto::id::Millis;
 
 use crate::database::fold_case;
@@ -73,7 +73,7 @@ impl LoginThrottle {
     /// Counts an attempt as failed, or refuses it with the seconds to wait.
     pub fn attempt(&self, email: &str, source: AttemptSource, now: Millis) -> Result<(), u64> {
         let keys = counter_keys(email, source);
-        let mut counters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counters = self.0.lock();
         let current = |key: &CounterKey| counters.get(key).copied().filter(|count| count.until_ms > now.0);
         let fresh = FailureCount { failures: 0, until_ms: now.0 + WINDOW_MS };
         let counts: Vec<FailureCount> = keys.iter().map(|key| current(key).unwrap_or(fresh)).collect();
@@ -99,7 +99,7 @@ impl LoginThrottle {
 
     /// Takes back an attempt that succeeded, and clears the failures of its account from its source.
     pub fn forgive(&self, email: &str, source: AttemptSource) {
-        let mut counters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counters = self.0.lock();
         for (index, key) in counter_keys(email, source).iter().enumerate() {
             if let Some(count) = counters.get_mut(key) {
                 count.failures = if index == 0 { 0 } else { count.failures.saturating_sub(1) };
@@ -150,7 +150,7 @@ mod tests {
             assert_eq!(throttle.attempt(&name.to_string(), from(1), Millis(0)), Ok(()));
         }
 
-        assert!(throttle.0.lock().unwrap().len() <= MAX_COUNTERS);
+        assert!(throttle.0.lock().len() <= MAX_COUNTERS);
         assert_eq!(["ann@x", "bob@x"].map(|email| count_admitted(&throttle, email, from(1))), [0, 1]);
     }
 }

@@ -9,11 +9,12 @@ use std::convert::Infallible;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::serve::Listener;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot::{self, Receiver, Sender};
@@ -47,14 +48,14 @@ impl ConnLimit {
 
     /// Aborts every connection that has a slot.
     pub fn evict_all(&self) {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.taken.lock().clear();
     }
 
     /// Takes a slot, and evicts the oldest connection if none is free.
     fn acquire(&self) -> ConnSlot {
         let (sender, evicted) = oneshot::channel();
 
-        let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut taken = self.taken.lock();
         taken.retain(|sender| !sender.is_closed());
         if taken.len() >= self.capacity {
             taken.pop_front();

@@ -21,10 +21,12 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// How often the thread checks whether to stop.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -290,7 +292,7 @@ impl Fleet {
     /// Each device's traffic so far, in the order of [`Fleet::truth`].
     #[must_use]
     pub fn counts(&self) -> Vec<DeviceTraffic> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.counts.lock().clone()
     }
 }
 
@@ -349,7 +351,7 @@ impl Worker {
 
             let now = self.started.elapsed();
             let counts = Arc::clone(&self.counts);
-            let mut counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut counts = counts.lock();
             // With few ready sockets a burst saves calls to epoll; with many, every one gets its turn.
             let burst = if ready > 32 { 1 } else { BURST };
             for event in &events[..ready] {

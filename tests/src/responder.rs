@@ -37,9 +37,11 @@ use std::hash::{Hash, Hasher};
 use std::io::{IoSlice, IoSliceMut};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::{AsFd, AsRawFd};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Datagrams received per system call.
 const BATCH: usize = 128;
@@ -389,7 +391,7 @@ impl NetworkResponder {
         };
 
         let stats = Arc::clone(&self.stats);
-        let mut stats = stats.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stats = stats.lock();
         let now = self.started.elapsed();
         let mut count = 0;
         for message in messages {
@@ -501,7 +503,7 @@ impl NetworkResponder {
     fn send_due(&mut self) {
         let now = self.started.elapsed();
         let stats = Arc::clone(&self.stats);
-        let mut stats = stats.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stats = stats.lock();
 
         while self.queue.peek().is_some_and(|next| next.0.due <= now) {
             let Some(Reverse(response)) = self.queue.pop() else { return };

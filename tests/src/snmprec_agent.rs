@@ -7,10 +7,12 @@ use anyhow::{Context, Result, bail};
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// How often the thread checks whether to stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -54,7 +56,7 @@ impl SnmprecAgent {
     /// The OIDs that requests have named so far.
     #[must_use]
     pub fn requested(&self) -> Vec<String> {
-        self.requested.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.requested.lock().clone()
     }
 }
 
@@ -84,7 +86,7 @@ fn serve(
         }
 
         let dotted = |n| request.name(n).iter().map(u32::to_string).collect::<Vec<_>>().join(".");
-        requested.lock().unwrap_or_else(PoisonError::into_inner).extend((0..request.len()).map(dotted));
+        requested.lock().extend((0..request.len()).map(dotted));
         drop(socket.send_to(&answer(objects, &request), from));
     }
 }

@@ -1,8 +1,9 @@
 //! Bounded in-memory store for values that are needed again a few requests later, under random keys.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Values that expire. When the store is full, the oldest value is dropped.
 pub struct ExpiringStore<T> {
@@ -58,7 +59,7 @@ impl<T> ExpiringStore<T> {
 
     /// Locks the entries and drops the expired ones.
     fn unexpired(&self) -> MutexGuard<'_, VecDeque<Entry<T>>> {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         entries.retain(|entry| entry.stored_at.elapsed() < self.lifetime);
         entries
     }

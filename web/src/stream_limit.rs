@@ -1,8 +1,9 @@
 //! Limits on the event streams of live pages. Each stream holds a connection.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use axum::http::StatusCode;
+use parking_lot::Mutex;
 
 /// Limit on the streams of one console. A page that is refused does not update, and retries every few seconds.
 pub const MAX_EVENT_STREAMS: usize = 128;
@@ -22,7 +23,7 @@ pub struct EventStreamPermit {
 impl EventStreamLimit {
     /// Admits one more stream of `viewer`. If that exceeds a limit, the error is the response to send.
     pub fn admit(&self, viewer: &str) -> Result<EventStreamPermit, (StatusCode, &'static str)> {
-        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.0.lock();
         open.retain(|stream| stream.strong_count() > 0);
 
         let viewer_streams = open.iter().filter_map(Weak::upgrade).filter(|other| **other == *viewer).count();

@@ -8,13 +8,14 @@
 
 use std::io::{self, ErrorKind};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt as _, StreamExt as _};
+use parking_lot::{Mutex, MutexGuard};
 use sqlx::{Connection as _, Error, PgConnection};
 use sqlx_core::Url;
 use tokio_util::sync::CancellationToken;
@@ -39,7 +40,7 @@ fn known_hosts() -> MutexGuard<'static, KnownHosts> {
     static KNOWN: Mutex<KnownHosts> =
         Mutex::new(KnownHosts { watches: Vec::new(), silent_since: Vec::new() });
 
-    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = KNOWN.lock();
     known.watches.retain(|watch| watch.upgrade().is_some_and(|watch| !watch.lost.is_cancelled()));
     known.silent_since.retain(|(_, since)| since.elapsed() < SILENT_PERIOD);
     known

@@ -3,9 +3,10 @@
 //! Checks compute every open bill. A large fleet's are therefore counted in the background, and only while someone asks.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quire_proto::id::Millis;
 use tokio_util::sync::CancellationToken;
 
@@ -124,6 +125,6 @@ impl OpenCheckCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<CustomerScope, ScopeCounts>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

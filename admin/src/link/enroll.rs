@@ -5,8 +5,9 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prost::Message as _;
 use quire_proto::id::Millis;
 use quire_proto::upstream::enrollment_server::Enrollment;
@@ -190,7 +191,7 @@ struct WrongCodeCount {
 
 impl WrongCodeLimiter {
     fn is_blocked(&self, peer: Option<IpAddr>, now: Millis) -> bool {
-        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.peers.lock();
         peer.and_then(|peer| peers.get(&network(peer)))
             .is_some_and(|wrong| wrong.count >= MAX_WRONG_CODES_PER_MINUTE && wrong.minute == now.0 / 60_000)
     }
@@ -199,7 +200,7 @@ impl WrongCodeLimiter {
         let Some(peer) = peer else { return };
         let minute = now.0 / 60_000;
 
-        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.peers.lock();
         if peers.len() >= MAX_TRACKED_PEERS {
             peers.retain(|_, wrong| wrong.minute == minute);
         }
@@ -252,6 +253,6 @@ mod tests {
             limiter.record_failure(Some(IpAddr::from((n as u32).to_be_bytes())), Millis(0));
         }
 
-        assert!(limiter.peers.lock().unwrap().len() <= MAX_TRACKED_PEERS);
+        assert!(limiter.peers.lock().len() <= MAX_TRACKED_PEERS);
     }
 }

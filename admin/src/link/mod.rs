@@ -24,9 +24,10 @@ mod restore_signs;
 mod resume;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use prost::bytes::Bytes;
 use quire_proto::WIRE_VERSION;
 use quire_proto::upstream::{
@@ -149,7 +150,7 @@ impl LinkRegistry {
     }
 
     fn live(&self) -> MutexGuard<'_, HashMap<SiteKey, LiveLink>> {
-        self.live.lock().unwrap_or_else(PoisonError::into_inner)
+        self.live.lock()
     }
 
     /// Registers a stream and ends the one that it replaces. False if a newer one was registered first.

@@ -3,12 +3,13 @@
 //! It follows no redirect, has the timeouts of webhooks, and uses TLS except for a provider on this machine.
 
 use std::io;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use openidconnect::core::CoreProviderMetadata;
 use openidconnect::{AsyncHttpClient, HttpRequest, HttpResponse, IssuerUrl};
+use parking_lot::Mutex;
 use quire_web::outgoing::{root_cause, webhook};
 use reqwest::{Client, Url};
 use serde_json::Value;
@@ -121,7 +122,7 @@ impl TokenRequestHttp {
 
 /// Fetches the discovery document and the keys of an issuer.
 pub(super) async fn discover(issuer: &str) -> Result<DiscoveredProvider, ActionError> {
-    let cached = DISCOVERED.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let cached = DISCOVERED.lock().clone();
     if let Some((at, provider)) = cached
         && at.elapsed() < DISCOVERY_TTL
         && provider.metadata.issuer().as_str() == issuer
@@ -142,6 +143,6 @@ pub(super) async fn discover(issuer: &str) -> Result<DiscoveredProvider, ActionE
     http.check_scheme(metadata.authorization_endpoint().url()).map_err(|error| unusable(&error))?;
 
     let provider = DiscoveredProvider { metadata, http };
-    *DISCOVERED.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), provider.clone()));
+    *DISCOVERED.lock() = Some((Instant::now(), provider.clone()));
     Ok(provider)
 }

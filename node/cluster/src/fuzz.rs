@@ -1,8 +1,9 @@
 //! Fuzz targets of the cluster module: join tokens, messages from other members, and the rows and spooled
 //! observations on disk.
 
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 
+use parking_lot::Mutex;
 use prost::Message as _;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
@@ -28,7 +29,7 @@ static STORE: LazyLock<Option<Mutex<NodeDb>>> = LazyLock::new(|| {
 
 fn with_store(work: impl FnOnce(&NodeDb)) {
     let Some(store) = &*STORE else { panic!("no room for a database among the temporary files") };
-    work(&store.lock().unwrap_or_else(PoisonError::into_inner));
+    work(&store.lock());
 }
 
 /// Parses a join token. A valid one must print as the same text.

@@ -7,9 +7,10 @@
 mod change;
 mod unread;
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use data_encoding::BASE64_NOPAD;
+use parking_lot::RwLock;
 use quire_coordinator::settings::{self, BadSettings, Provenance, RevisionError, Settings, history};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
@@ -103,7 +104,7 @@ impl Cluster {
         if meta.settings_index == 0 {
             return Ok(None);
         }
-        if let Ok(Some((index, settings))) = self.settings.0.try_read().as_deref()
+        if let Some(Some((index, settings))) = self.settings.0.try_read().as_deref()
             && *index == meta.settings_index
         {
             return Ok(Some(Arc::clone(settings)));
@@ -125,13 +126,13 @@ impl Cluster {
         meta: &Meta,
     ) -> Result<Option<Arc<Settings>>, SettingsError> {
         // Threads wait for the parser as readers. As writers, they would keep all later callers off the fast path.
-        if let Ok(Some((index, settings))) = self.settings.0.read().as_deref()
+        if let Some((index, settings)) = self.settings.0.read().as_ref()
             && *index == meta.settings_index
         {
             return Ok(Some(Arc::clone(settings)));
         }
 
-        let mut cached = self.settings.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.settings.0.write();
         if let Some((index, settings)) = &*cached
             && *index == meta.settings_index
         {

@@ -13,9 +13,10 @@ mod fixed_name;
 mod trust;
 
 use std::fmt;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use quire_proto::id::Millis;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
@@ -237,12 +238,12 @@ impl TlsIdentity {
     /// Presents another certificate from the next connection on. After an error, the old one stays.
     pub fn replace(&self, chain: &[&[u8]], key: &TlsKeyPair) -> Result<(), TlsError> {
         let next = certified_key(chain, key)?;
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = next;
+        *self.current.write() = next;
         Ok(())
     }
 
     fn current(&self) -> Arc<CertifiedKey> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().clone()
     }
 }
 

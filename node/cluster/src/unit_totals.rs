@@ -1,7 +1,8 @@
 //! This node's [`UnitTotals`], which catch up with the change feed whenever they are used.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
@@ -70,7 +71,7 @@ impl Cluster {
 
     fn with_current_totals<T>(&self, reader: impl FnOnce(&CurrentTotals) -> T) -> Result<T, TableError> {
         let settings = self.settings().ok().flatten();
-        let mut cached = self.unit_totals.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.unit_totals.0.lock();
         let (mut subscriber, mut current) =
             cached.take().unwrap_or_else(|| (self.changes(), CurrentTotals::empty()));
 

@@ -1,7 +1,8 @@
 //! The engine's packet and error counters, readable from any thread at any time.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::Slowdown;
 
@@ -69,11 +70,11 @@ counters! {
 
 impl SharedStats {
     pub(crate) fn slowdown(&self) -> Option<Slowdown> {
-        *self.slowdown.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.slowdown.lock()
     }
 
     pub(crate) fn set_slowdown(&self, slowdown: Option<Slowdown>) {
-        *self.slowdown.lock().unwrap_or_else(PoisonError::into_inner) = slowdown;
+        *self.slowdown.lock() = slowdown;
     }
 }
 

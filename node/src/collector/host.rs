@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use ipnet::IpNet;
+use parking_lot::MutexGuard;
 use quire_cluster::{ChangeSubscriber, Cluster, DiskSpace, LocalNode, ProposeError, SettingsError, Spool};
 use quire_coordinator::health::NodeHealth;
 use quire_coordinator::settings::Settings;

@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quire_cluster::{ChangeSet, ChangeSubscriber, Cluster};
 use quire_coordinator::exposure::ExposureInputs;
 use quire_coordinator::metering::meters;
@@ -270,7 +271,7 @@ impl DeviceIndex {
     }
 
     fn current(&self, cluster: &Cluster) -> Result<Vec<Arc<DeviceSummary>>, TableError> {
-        let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.0.lock();
         let was_empty = slot.is_none();
         // After an error the slot stays empty, so that no change is missed.
         let mut cached = slot.take().unwrap_or_else(|| CachedSummaries {
@@ -295,7 +296,7 @@ impl DeviceIndex {
     async fn free_when_idle(self) {
         loop {
             tokio::time::sleep(IDLE_AFTER / 3).await;
-            let Ok(mut slot) = self.0.try_lock() else { continue };
+            let Some(mut slot) = self.0.try_lock() else { continue };
 
             slot.take_if(|cached| cached.used_at.elapsed() >= IDLE_AFTER);
             if slot.is_none() {

@@ -1,7 +1,6 @@
 //! The hints of one node, which its listeners, its collector and the other nodes share.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::{Mutex, MutexGuard};
 use quire_cluster::{Cluster, PeerService, clock};
 use quire_coordinator::hints::lost::SoughtMacs;
 use quire_coordinator::hints::neighbours::PAIRS_PER_MESSAGE;
@@ -28,17 +27,17 @@ pub struct HintBoard {
 impl HintBoard {
     /// The hints for this node's own addresses.
     pub(crate) fn queue(&self) -> MutexGuard<'_, HintQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     /// The hints that this node has learned.
     pub(crate) fn outbox(&self) -> MutexGuard<'_, HintOutbox> {
-        self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outbox.lock()
     }
 
     /// The MAC addresses of lost printers.
     pub(crate) fn sought(&self) -> MutexGuard<'_, SoughtMacs> {
-        self.sought.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sought.lock()
     }
 
     /// Queues a hint for the owner of its address. Returns false if the outbox is full.

@@ -17,9 +17,10 @@ pub(crate) mod wsd;
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quire_cluster::{Cluster, LocalNode, clock};
 use quire_coordinator::hints::neighbours::SeenPairs;
 use quire_coordinator::hints::{Hint, HintDestination};
@@ -132,7 +133,7 @@ async fn watch_links(cluster: &Cluster, snmp: &Snmp, protocol: &'static NearbyPr
     let learn = |announcement: Announcement| {
         // Every device answers every query, so a repeated answer is no hint.
         let is_new = |ip: &IpAddr| {
-            let mut answered = answered.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut answered = answered.lock();
             !announcement.is_answer || answered.insert(*ip, None, clock::monotonic_millis())
         };
         // A printer may also name an address that no one reaches, such as that of its Wi-Fi Direct.
@@ -152,7 +153,7 @@ async fn watch_links(cluster: &Cluster, snmp: &Snmp, protocol: &'static NearbyPr
     };
     let listen = async |(interfaces, _networks, is_paused): (Vec<_>, _, bool)| {
         // A device that answered before may be in a network that is searched only now.
-        *answered.lock().unwrap_or_else(PoisonError::into_inner) = SeenPairs::default();
+        *answered.lock() = SeenPairs::default();
         let links = nearby::Links::open(protocol, &interfaces)?;
 
         let query = async {

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use quire_coordinator::hints::is_unicast;
 use quire_proto::store::FoundBy;
 use socket2::{Domain, Socket, Type};
@@ -210,7 +210,7 @@ fn into_tokio_socket(socket: Socket) -> io::Result<UdpSocket> {
 pub(crate) async fn find_nearby() -> io::Result<BTreeSet<IpAddr>> {
     let found = Mutex::new(BTreeSet::new());
     let on_announcement = |announcement: Announcement| {
-        let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut found = found.lock();
         if found.len() < MAX_NEARBY {
             found.extend(announcement.addresses);
         }
@@ -228,5 +228,5 @@ pub(crate) async fn find_nearby() -> io::Result<BTreeSet<IpAddr>> {
     let (by_mdns, by_wsd) = tokio::join!(search(&mdns::PROTOCOL), search(&wsd::PROTOCOL));
 
     by_mdns.or(by_wsd)?;
-    Ok(found.into_inner().unwrap_or_else(PoisonError::into_inner))
+    Ok(found.into_inner())
 }

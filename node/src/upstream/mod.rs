@@ -71,7 +71,7 @@ pub(crate) struct UpstreamContext {
     pub(crate) bundler: BundleBuilder,
     pub(crate) checks: FindingsCache,
     /// The last encoded site report of any stream, from which the next one is sent as a difference.
-    pub(crate) sent_report: std::sync::Arc<std::sync::Mutex<Vec<u8>>>,
+    pub(crate) sent_report: std::sync::Arc<parking_lot::Mutex<Vec<u8>>>,
     pub(crate) chunks: ChunkQueue,
 }
 

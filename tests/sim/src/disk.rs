@@ -7,15 +7,16 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quire_coordinator::store::tables::{MemoryTables, RawRow, Table, TableError, TableRead};
 use quire_proto::cluster::Seen;
 use tokio::sync::Notify;
 
 use super::node::raft::{SimEntry, SimLogId, SimMembership, SimVote, digest};
-use super::runtime::{lock, pick, sleep_ms};
+use super::runtime::{pick, sleep_ms};
 
 /// The contents of a node's disk.
 #[derive(Clone, Debug, Default)]
@@ -236,17 +237,17 @@ impl SimDisk {
 
     /// Reads the contents, unsynced writes included.
     pub fn inspect<T>(&self, read: impl FnOnce(&DiskImage) -> T) -> T {
-        read(&lock(&self.inner).image)
+        read(&self.inner.lock().image)
     }
 
     #[must_use]
     pub fn is_full(&self) -> bool {
-        lock(&self.inner).full
+        self.inner.lock().full
     }
 
     /// Writes a batch without syncing it, and returns its number. Fails if the disk is full.
     pub fn write(&self, fill: impl FnOnce(&mut SimBatch<'_>)) -> io::Result<u64> {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         if inner.full {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "no space left on the simulated disk"));
         }
@@ -269,12 +270,12 @@ impl SimDisk {
 
     /// Calls `callback` once the batch with this number is durable.
     pub fn when_synced(&self, number: u64, callback: SyncCallback) {
-        lock(&self.inner).waiting.push((number, callback));
+        self.inner.lock().waiting.push((number, callback));
         self.sync_requested.notify_one();
     }
 
     fn mark_synced(&self, through: u64) {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         while inner.synced < through && inner.pending.pop_front().is_some() {
             inner.synced += 1;
         }
@@ -284,7 +285,7 @@ impl SimDisk {
     pub async fn sync_loop(self) {
         loop {
             let (waiting, through, sync_ms) = {
-                let mut inner = lock(&self.inner);
+                let mut inner = self.inner.lock();
                 (std::mem::take(&mut inner.waiting), inner.written, inner.sync_ms.clone())
             };
             if waiting.is_empty() {
@@ -300,7 +301,7 @@ impl SimDisk {
 
     /// Makes all writes durable when the process ends, because the kernel still has them.
     pub fn sync_after_process_exit(&self) {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         let written = inner.written;
         inner.pending.clear();
         inner.synced = written;
@@ -310,7 +311,7 @@ impl SimDisk {
     /// Simulates a power loss, and returns the number of batches lost. Given the number of unsynced batches, `keep`
     /// says how many of the oldest survive.
     pub fn lose_power(&self, keep: impl FnOnce(usize) -> usize) -> usize {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         let kept = keep(inner.pending.len());
 
         let mut lost = 0;
@@ -329,12 +330,12 @@ impl SimDisk {
 
     /// Makes all writes fail, or succeed again.
     pub fn set_full(&self, full: bool) {
-        lock(&self.inner).full = full;
+        self.inner.lock().full = full;
     }
 
     /// Sets the latency of syncs from now on. `None` restores that of a healthy disk.
     pub fn set_slow(&self, sync_ms: Option<Range<u64>>) {
-        lock(&self.inner).sync_ms = sync_ms.unwrap_or(HEALTHY_SYNC_MS);
+        self.inner.lock().sync_ms = sync_ms.unwrap_or(HEALTHY_SYNC_MS);
     }
 }
 

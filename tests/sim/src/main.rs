@@ -41,9 +41,9 @@ pub mod watch;
 pub mod world;
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use checks::Checks;
+use parking_lot::Mutex;
 use plan::RunParams;
 use world::SimWorld;
 
@@ -123,18 +123,18 @@ pub fn run_all(
             scope.spawn(|| {
                 loop {
                     // A `while let` would hold the lock during the whole run.
-                    let next = runtime::lock(&seeds).next();
+                    let next = seeds.lock().next();
                     let Some((seed, minutes)) = next else { return };
 
                     let report = run(seed, minutes * 60, keep_log);
                     on_report(&report);
-                    runtime::lock(&reports).push(report);
+                    reports.lock().push(report);
                 }
             });
         }
     });
 
-    reports.into_inner().unwrap_or_default()
+    reports.into_inner()
 }
 
 /// The event counts of all these runs, added up.

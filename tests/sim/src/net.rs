@@ -11,18 +11,19 @@
 //!   outcome is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use quire_proto::cluster::{AttendReply, AttendRequest, HealthReport};
 use quire_proto::store::Outcome;
 
 use super::checks::Checks;
 use super::node::raft::{SimEntry, SimSnapshotMeta, SimVote, Types};
 use super::node::state_machine::SnapshotTables;
-use super::runtime::{SimProcess, chance, lock, pick, sleep_ms, spawn_in};
+use super::runtime::{SimProcess, chance, pick, sleep_ms, spawn_in};
 use super::watch;
 
 /// The timing fields of a leader's message, as in `AppendRequest`.
@@ -178,7 +179,7 @@ impl SimNetwork {
     }
 
     fn change(&self, apply: impl FnOnce(&mut State)) {
-        apply(&mut lock(&self.state));
+        apply(&mut self.state.lock());
         self.changed.modify(|count| {
             *count += 1;
             true
@@ -237,7 +238,7 @@ impl SimNetwork {
 
     /// Whether a call of this size passes one hop.
     fn accepts(&self, from: usize, to: usize, bytes: usize) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let fits = |machine| state.max_bytes.get(machine).is_none_or(|max| bytes <= *max);
         fits(&from) && fits(&to) && !state.closed.contains(&to) && !state.cut.contains(&(from, to))
     }
@@ -263,18 +264,18 @@ impl SimNetwork {
 
     /// Sets how many of a thousand calls are lost or late.
     pub fn set_loss(&self, per_mille: u64) {
-        lock(&self.state).loss_per_mille = per_mille;
+        self.state.lock().loss_per_mille = per_mille;
     }
 
     /// Sets the delay that is added to every message.
     pub fn set_extra_delay(&self, extra_delay_ms: u64) {
-        lock(&self.state).extra_delay_ms = extra_delay_ms;
+        self.state.lock().extra_delay_ms = extra_delay_ms;
     }
 
     /// Whether messages get through in this direction.
     #[must_use]
     pub fn is_reachable(&self, from: usize, to: usize) -> bool {
-        !lock(&self.state).cut.contains(&(from, to))
+        !self.state.lock().cut.contains(&(from, to))
     }
 
     /// Whether messages get through in both directions.
@@ -286,13 +287,13 @@ impl SimNetwork {
     /// Whether the network has no cuts, loss or delay.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
-        self.is_lossless() && lock(&self.state).cut.is_empty()
+        self.is_lossless() && self.state.lock().cut.is_empty()
     }
 
     /// Whether the links that are up neither lose nor delay messages.
     #[must_use]
     pub fn is_lossless(&self) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.loss_per_mille == 0
             && state.extra_delay_ms == 0
             && state.max_bytes.is_empty()
@@ -301,13 +302,13 @@ impl SimNetwork {
 
     #[must_use]
     pub fn is_powered_off(&self, machine: usize) -> bool {
-        lock(&self.state).powered_off.contains(&machine)
+        self.state.lock().powered_off.contains(&machine)
     }
 
     /// How many calls a machine has made or got.
     #[must_use]
     pub fn calls_of(&self, machine: usize) -> u64 {
-        lock(&self.state).calls.get(&machine).copied().unwrap_or(0)
+        self.state.lock().calls.get(&machine).copied().unwrap_or(0)
     }
 
     /// Subscribes to changes of the network.
@@ -317,13 +318,13 @@ impl SimNetwork {
     }
 
     fn host(&self, machine: usize) -> Option<(Arc<SimProcess>, Handler)> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.hosts.get(&machine).map(|host| (Arc::clone(&host.process), Arc::clone(&host.handler)))
     }
 
     /// Sleeps for the latency of one message.
     pub async fn one_way_delay(&self) {
-        let extra_delay_ms = lock(&self.state).extra_delay_ms;
+        let extra_delay_ms = self.state.lock().extra_delay_ms;
         // On a LAN the latency is mostly below a millisecond, which counts as none here, and sometimes a few.
         let lan_delay_ms = if chance(300) { pick(1..4) } else { 0 };
         if lan_delay_ms + extra_delay_ms > 0 {
@@ -340,7 +341,7 @@ impl SimNetwork {
         request: SimRequest,
     ) -> Result<SimReply, NoReply> {
         for machine in [from, to] {
-            *lock(&self.state).calls.entry(machine).or_default() += 1;
+            *self.state.lock().calls.entry(machine).or_default() += 1;
         }
 
         let (reply_sender, reply) = tokio::sync::oneshot::channel();
@@ -362,7 +363,7 @@ impl SimNetwork {
     ) -> Result<SimReply, NoReply> {
         self.one_way_delay().await;
 
-        let loss_per_mille = lock(&self.state).loss_per_mille;
+        let loss_per_mille = self.state.lock().loss_per_mille;
         if chance(loss_per_mille) {
             self.checks.count("messages lost");
             if chance(500) {

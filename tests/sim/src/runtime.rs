@@ -14,12 +14,13 @@ use std::fmt;
 use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use openraft::Instant;
+use parking_lot::Mutex;
 use quire_cluster::clock::{self, VirtualRuntime};
 use quire_coordinator::raft::timing::{DEFAULT_BEAT_MS, clamp_beat_ms};
 use quire_proto::id::Millis;
@@ -83,13 +84,13 @@ pub fn block_on<T: Send + 'static>(seed: u64, future: impl Future<Output = T> + 
     let result_slot = Arc::clone(&result);
     drop(spawn_in(None, async move {
         let value = future.await;
-        *lock(&result_slot) = Some(value);
+        *result_slot.lock() = Some(value);
     }));
 
     loop {
         if let Some(task) = with_executor(|executor| executor.ready.pop_front()).flatten() {
             task.run();
-        } else if let Some(value) = lock(&result).take() {
+        } else if let Some(value) = result.lock().take() {
             // Dropping a task can wake others. The executor is removed first, so that those wakes do nothing.
             drop(EXECUTOR.with(|executor| executor.borrow_mut().take()));
             return value;
@@ -120,11 +121,6 @@ pub fn pick(range: std::ops::Range<u64>) -> u64 {
 /// Returns true in `per_mille` of a thousand cases.
 pub fn chance(per_mille: u64) -> bool {
     per_mille > 0 && pick(0..1000) < per_mille
-}
-
-/// Locks a mutex and ignores poisoning, because a panic ends the whole run anyway.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A process of a simulated machine.
@@ -174,13 +170,13 @@ impl SimProcess {
 
     /// Stops polling its tasks until [`SimProcess::resume`].
     pub fn pause(&self, stops_clocks: bool) {
-        lock(&self.state).pause.get_or_insert(Pause { since: elapsed(), stops_clocks });
+        self.state.lock().pause.get_or_insert(Pause { since: elapsed(), stops_clocks });
     }
 
     /// Ends a pause, and queues the tasks that were woken during it.
     pub fn resume(&self) {
         let waiting = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             if let Some(pause) = state.pause.take()
                 && pause.stops_clocks
             {
@@ -197,7 +193,7 @@ impl SimProcess {
 
     /// Sets how far its wall clock is ahead of the world's.
     pub fn set_clock_offset(&self, ahead_ms: i64) {
-        lock(&self.state).ahead_ms = ahead_ms;
+        self.state.lock().ahead_ms = ahead_ms;
     }
 
     /// The heartbeat interval of its Raft.
@@ -213,7 +209,7 @@ impl SimProcess {
     /// Aborts all its tasks.
     pub fn kill(&self) {
         let (tasks, waiting) = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.dead = true;
             (std::mem::take(&mut state.tasks), std::mem::take(&mut state.waiting))
         };
@@ -225,11 +221,11 @@ impl SimProcess {
 
     /// Whether it was killed, or ended itself.
     pub fn is_dead(&self) -> bool {
-        lock(&self.state).dead
+        self.state.lock().dead
     }
 
     pub fn is_paused(&self) -> bool {
-        lock(&self.state).pause.is_some()
+        self.state.lock().pause.is_some()
     }
 
     /// Returns once it is dead.
@@ -240,7 +236,7 @@ impl SimProcess {
 
     /// Its monotonic clock.
     fn now(&self) -> Duration {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let world_time = match state.pause {
             Some(pause) if pause.stops_clocks => pause.since,
             _ => elapsed(),
@@ -250,7 +246,7 @@ impl SimProcess {
 
     /// Registers a task, so that it ends with the process.
     fn adopt(&self, task: &Arc<Task>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.dead {
             drop(state);
             return task.abort();
@@ -258,7 +254,7 @@ impl SimProcess {
 
         // Prunes the finished tasks now and then.
         if state.tasks.len() % 256 == 255 {
-            state.tasks.retain(|task| lock(&task.future).is_some() || task.running.load(Ordering::Relaxed));
+            state.tasks.retain(|task| task.future.lock().is_some() || task.running.load(Ordering::Relaxed));
         }
         state.tasks.push(Arc::clone(task));
     }
@@ -273,7 +269,7 @@ pub fn current() -> Option<Arc<SimProcess>> {
 /// The calling process's wall clock, in milliseconds since 1970.
 #[must_use]
 pub fn wall_clock_ms() -> u64 {
-    let ahead_ms = current().map_or(0, |process| lock(&process.state).ahead_ms);
+    let ahead_ms = current().map_or(0, |process| process.state.lock().ahead_ms);
     (EPOCH_MS + u64::try_from(elapsed().as_millis()).unwrap_or(0)).saturating_add_signed(ahead_ms)
 }
 
@@ -336,7 +332,7 @@ impl Task {
     fn run(self: Arc<Self>) {
         self.queued.store(false, Ordering::Relaxed);
         if let Some(process) = &self.process {
-            let mut state = lock(&process.state);
+            let mut state = process.state.lock();
             if state.pause.is_some() && !state.dead {
                 // The task counts as queued while it waits, so further wakes do not add it again.
                 self.queued.store(true, Ordering::Relaxed);
@@ -345,7 +341,7 @@ impl Task {
             }
         }
 
-        let Some(mut future) = lock(&self.future).take() else { return };
+        let Some(mut future) = self.future.lock().take() else { return };
         let waker = Waker::from(Arc::clone(&self));
         let previous_process = CURRENT.with(|current| current.replace(self.process.clone()));
         self.running.store(true, Ordering::Relaxed);
@@ -353,7 +349,7 @@ impl Task {
         self.running.store(false, Ordering::Relaxed);
 
         if polled.is_pending() && !self.aborted.load(Ordering::Relaxed) {
-            *lock(&self.future) = Some(future);
+            *self.future.lock() = Some(future);
         } else {
             drop(future);
         }
@@ -362,7 +358,7 @@ impl Task {
 
     fn abort(&self) {
         self.aborted.store(true, Ordering::Relaxed);
-        let future = lock(&self.future).take();
+        let future = self.future.lock().take();
         drop(future);
     }
 }
@@ -391,7 +387,7 @@ impl<T> JoinHandle<T> {
 
     /// Whether the task has ended. A task that asks about itself always gets true.
     pub fn is_finished(&self) -> bool {
-        lock(&self.task.future).is_none()
+        self.task.future.lock().is_none()
     }
 }
 

@@ -5,13 +5,12 @@
 
 use std::future::poll_fn;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use openraft::OptionalSend;
 use openraft::async_runtime::watch::{self, RecvError, SendError};
-
-use super::runtime::lock;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// The watch channel implementation for openraft.
 #[derive(Debug)]
@@ -30,16 +29,16 @@ struct State {
 
 impl<T> Shared<T> {
     fn read(&self) -> Ref<'_, T> {
-        Ref(self.value.read().unwrap_or_else(PoisonError::into_inner))
+        Ref(self.value.read())
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, T> {
-        self.value.write().unwrap_or_else(PoisonError::into_inner)
+        self.value.write()
     }
 
     fn update_and_wake(&self, update: impl FnOnce(&mut State)) {
         let waiting = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             update(&mut state);
             std::mem::take(&mut state.waiting)
         };
@@ -62,7 +61,7 @@ pub struct Sender<T>(Arc<Shared<T>>);
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        lock(&self.0.state).senders += 1;
+        self.0.state.lock().senders += 1;
         Sender(Arc::clone(&self.0))
     }
 }
@@ -70,7 +69,7 @@ impl<T> Clone for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         let is_last = {
-            let mut state = lock(&self.0.state);
+            let mut state = self.0.state.lock();
             state.senders -= 1;
             state.senders == 0
         };
@@ -111,7 +110,7 @@ impl<T> Sender<T> {
 
     /// Creates a receiver that sees the changes from now on.
     pub fn follow(&self) -> Receiver<T> {
-        Receiver { shared: Arc::clone(&self.0), seen: lock(&self.0.state).version }
+        Receiver { shared: Arc::clone(&self.0), seen: self.0.state.lock().version }
     }
 }
 
@@ -120,7 +119,7 @@ impl<T> Receiver<T> {
     pub async fn next(&mut self) -> bool {
         let Receiver { shared, seen } = self;
         poll_fn(|context| {
-            let mut state = lock(&shared.state);
+            let mut state = shared.state.lock();
             if state.version != *seen {
                 *seen = state.version;
                 return Poll::Ready(true);
@@ -157,7 +156,7 @@ impl watch::Watch for SimWatch {
 impl<T: OptionalSend + openraft::OptionalSync> watch::WatchSender<SimWatch, T> for Sender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
         // Fails if only senders refer to the channel.
-        if Arc::strong_count(&self.0) <= lock(&self.0.state).senders {
+        if Arc::strong_count(&self.0) <= self.0.state.lock().senders {
             return Err(SendError(value));
         }
 
@@ -194,7 +193,7 @@ impl<T: OptionalSend + openraft::OptionalSync> watch::WatchReceiver<SimWatch, T>
     }
 
     fn borrow_and_update(&mut self) -> Ref<'_, T> {
-        self.seen = lock(&self.shared.state).version;
+        self.seen = self.shared.state.lock().version;
         self.current()
     }
 }

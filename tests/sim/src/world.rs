@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::RngExt as _;
 use tokio_util::sync::CancellationToken;
 
@@ -15,7 +16,7 @@ use super::node::liveness;
 use super::node::upstream::SimAdmin;
 use super::node::{NodeSetup, SimNode};
 use super::plan::RunParams;
-use super::runtime::{SimProcess, elapsed, fork_rng, lock, pick, sleep_ms, spawn_in};
+use super::runtime::{SimProcess, elapsed, fork_rng, pick, sleep_ms, spawn_in};
 use super::site::SimSite;
 
 /// The whole environment; clones share it.
@@ -69,13 +70,13 @@ impl SimWorld {
 
     /// Records that a fault began or was healed just now.
     pub fn mark_disturbed(&self) {
-        lock(&self.inner).disturbed_at = elapsed();
+        self.inner.lock().disturbed_at = elapsed();
     }
 
     /// Time since a fault last began or was healed.
     #[must_use]
     pub fn time_undisturbed(&self) -> Duration {
-        elapsed().saturating_sub(lock(&self.inner).disturbed_at)
+        elapsed().saturating_sub(self.inner.lock().disturbed_at)
     }
 
     /// Adds a machine with a data directory, but does not start it.
@@ -89,13 +90,13 @@ impl SimWorld {
             has_disk_fault: false,
             was_cloned: false,
         };
-        lock(&self.inner).machines.insert(setup.machine, host);
+        self.inner.lock().machines.insert(setup.machine, host);
     }
 
     /// An unused machine number.
     #[must_use]
     pub fn next_machine(&self) -> usize {
-        lock(&self.inner).machines.keys().next_back().map_or(1, |last| last + 1)
+        self.inner.lock().machines.keys().next_back().map_or(1, |last| last + 1)
     }
 
     /// Starts the process of a machine, unless one runs or it is out of use.
@@ -109,7 +110,7 @@ impl SimWorld {
     }
 
     fn create_process(&self, machine: usize) -> Option<(NodeSetup, Arc<SimProcess>)> {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         inner.serial += 1;
         let serial = inner.serial;
 
@@ -136,7 +137,7 @@ impl SimWorld {
             }
         };
 
-        if let Some(host) = lock(&self.inner).machines.get_mut(&machine) {
+        if let Some(host) = self.inner.lock().machines.get_mut(&machine) {
             host.node = Some(Arc::clone(&node));
             host.setup.bootstraps = false;
             host.setup.just_joined = false;
@@ -174,7 +175,7 @@ impl SimWorld {
         self.checks.count("processes shut out");
 
         let was_removed = reason.contains("was removed");
-        let was_cloned = lock(&self.inner).machines.get(&machine).is_some_and(|host| host.was_cloned);
+        let was_cloned = self.inner.lock().machines.get(&machine).is_some_and(|host| host.was_cloned);
         if node.setup.genuine && !was_removed && !was_cloned {
             self.checks.report_violation(format!(
                 "machine {machine} has the newest directory and is shut out: {reason}"
@@ -188,7 +189,7 @@ impl SimWorld {
     pub fn stop(&self, machine: usize, loses_power: bool) {
         self.mark_disturbed();
         let (process, node, disk) = {
-            let mut inner = lock(&self.inner);
+            let mut inner = self.inner.lock();
             let Some(host) = inner.machines.get_mut(&machine) else { return };
             (host.process.take(), host.node.take(), host.setup.disk.clone())
         };
@@ -208,7 +209,7 @@ impl SimWorld {
 
     /// Takes a machine out of use for good.
     pub fn retire(&self, machine: usize) {
-        if let Some(host) = lock(&self.inner).machines.get_mut(&machine) {
+        if let Some(host) = self.inner.lock().machines.get_mut(&machine) {
             host.retired = true;
         }
         self.stop(machine, false);
@@ -235,7 +236,7 @@ impl SimWorld {
     /// Makes a machine's wall clock jump.
     pub fn set_clock_offset(&self, machine: usize, ahead_ms: i64) {
         self.mark_disturbed();
-        if let Some(host) = lock(&self.inner).machines.get_mut(&machine) {
+        if let Some(host) = self.inner.lock().machines.get_mut(&machine) {
             host.clock_offset_ms = ahead_ms;
             host.process.iter().for_each(|process| process.set_clock_offset(ahead_ms));
         }
@@ -244,7 +245,7 @@ impl SimWorld {
     /// Makes a machine's disk full, slow, or healthy again. `sync_ms` is the latency of a slow disk.
     pub fn set_disk(&self, machine: usize, full: bool, sync_ms: Option<Range<u64>>) {
         self.mark_disturbed();
-        if let Some(host) = lock(&self.inner).machines.get_mut(&machine) {
+        if let Some(host) = self.inner.lock().machines.get_mut(&machine) {
             host.has_disk_fault = full || sync_ms.is_some();
             host.setup.disk.set_full(full);
             host.setup.disk.set_slow(sync_ms);
@@ -261,12 +262,12 @@ impl SimWorld {
     /// A copy of what a machine's disk holds.
     #[must_use]
     pub fn image(&self, machine: usize) -> Option<DiskImage> {
-        lock(&self.inner).machines.get(&machine).map(|host| host.setup.disk.inspect(DiskImage::clone))
+        self.inner.lock().machines.get(&machine).map(|host| host.setup.disk.inspect(DiskImage::clone))
     }
 
     /// Replaces a machine's disk with an older copy. The machine's process must be stopped.
     pub fn roll_back(&self, machine: usize, image: DiskImage) {
-        if let Some(host) = lock(&self.inner).machines.get_mut(&machine) {
+        if let Some(host) = self.inner.lock().machines.get_mut(&machine) {
             host.setup.disk = SimDisk::new(image);
             host.setup.genuine = false;
         }
@@ -274,7 +275,7 @@ impl SimWorld {
 
     /// Records that a machine has a clone, so that its own process may be refused in the clone's place.
     pub fn mark_cloned(&self, machine: usize) {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         if let Some(host) = inner.machines.get_mut(&machine) {
             host.was_cloned = true;
         }
@@ -283,26 +284,26 @@ impl SimWorld {
     /// The setup with which a machine's next process would start.
     #[must_use]
     pub fn setup_of(&self, machine: usize) -> Option<NodeSetup> {
-        lock(&self.inner).machines.get(&machine).map(|host| host.setup.clone())
+        self.inner.lock().machines.get(&machine).map(|host| host.setup.clone())
     }
 
     /// Machines in use, running or not.
     #[must_use]
     pub fn in_use(&self) -> Vec<usize> {
-        let inner = lock(&self.inner);
+        let inner = self.inner.lock();
         inner.machines.iter().filter(|(_, host)| !host.retired).map(|(machine, _)| *machine).collect()
     }
 
     /// The nodes of all running processes, including paused ones.
     #[must_use]
     pub fn nodes(&self) -> Vec<Arc<SimNode>> {
-        lock(&self.inner).machines.values().filter_map(|host| host.node.clone()).collect()
+        self.inner.lock().machines.values().filter_map(|host| host.node.clone()).collect()
     }
 
     /// Like [`SimWorld::nodes`], but only the processes without any fault.
     #[must_use]
     pub fn healthy(&self) -> Vec<Arc<SimNode>> {
-        let inner = lock(&self.inner);
+        let inner = self.inner.lock();
         let hosts = inner.machines.values().filter(|host| !host.has_disk_fault && host.clock_offset_ms == 0);
         let nodes = hosts.filter_map(|host| host.node.clone());
         nodes.filter(|node| !node.process.is_paused() && !node.process.is_dead()).collect()
@@ -311,7 +312,8 @@ impl SimWorld {
     /// Whether any machine in use has a faulty disk or a wrong wall clock.
     #[must_use]
     pub fn has_degraded_machine(&self) -> bool {
-        lock(&self.inner)
+        self.inner
+            .lock()
             .machines
             .values()
             .any(|host| !host.retired && (host.has_disk_fault || host.clock_offset_ms != 0))
@@ -320,20 +322,20 @@ impl SimWorld {
     /// The machine that a process runs on.
     #[must_use]
     pub fn machine_of(&self, process: &Arc<SimProcess>) -> usize {
-        let inner = lock(&self.inner);
+        let inner = self.inner.lock();
         let runs = |host: &Host| host.process.as_ref().is_some_and(|other| Arc::ptr_eq(other, process));
         inner.machines.iter().find(|(_, host)| runs(host)).map_or(0, |(machine, _)| *machine)
     }
 
     #[must_use]
     pub fn process_on(&self, machine: usize) -> Option<Arc<SimProcess>> {
-        lock(&self.inner).machines.get(&machine).and_then(|host| host.process.clone())
+        self.inner.lock().machines.get(&machine).and_then(|host| host.process.clone())
     }
 
     /// Stops all processes and drops the machines, which breaks the reference cycles.
     pub fn close(&self) {
-        let machines: BTreeSet<usize> = lock(&self.inner).machines.keys().copied().collect();
+        let machines: BTreeSet<usize> = self.inner.lock().machines.keys().copied().collect();
         machines.iter().for_each(|machine| self.stop(*machine, false));
-        lock(&self.inner).machines.clear();
+        self.inner.lock().machines.clear();
     }
 }

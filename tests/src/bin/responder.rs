@@ -10,9 +10,11 @@ use quire_tests::responder::{NetworkResponder, ResponderSpec, ResponderStats};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use tokio::signal::unix::{SignalKind, signal};
+
+use parking_lot::Mutex;
 
 /// A network of simulated devices behind one socket.
 #[derive(Debug, Parser)]
@@ -57,7 +59,7 @@ async fn run(options: Options) -> Result<()> {
 
 /// Replaces `file` atomically, so that a reader never sees half of it.
 fn write_stats(stats: &Mutex<ResponderStats>, file: &Path) -> Result<()> {
-    let stats = stats.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let stats = stats.lock().clone();
     let temporary = file.with_extension("new");
     let text = serde_json::to_vec(&stats).context("write down what was seen")?;
     std::fs::write(&temporary, text).with_context(|| format!("write {}", temporary.display()))?;

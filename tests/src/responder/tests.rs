@@ -42,7 +42,7 @@ fn with_responder(
 
     stop.store(true, Ordering::Relaxed);
     thread.join().unwrap().unwrap();
-    stats.lock().unwrap().clone()
+    stats.lock().clone()
 }
 
 fn get_request(id: i64) -> Vec<u8> {
@@ -148,7 +148,7 @@ fn simulated_packet_loss_drops_half_each_way_and_repeats_with_the_same_seed() {
                     socket.send_to(&get_request(n.into()), (spec.address(n), spec.port)).unwrap();
                 }
                 wait("all to be heard or lost", Duration::from_secs(20), || {
-                    let stats = stats.lock().unwrap().clone();
+                    let stats = stats.lock().clone();
                     anyhow::ensure!(stats.packets_out + stats.lost == 400, "{stats:?}");
                     Ok(())
                 })

@@ -8,7 +8,8 @@ use std::hash::BuildHasher as _;
 use std::io::{self, BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::{Need, skip};
 
@@ -69,7 +70,7 @@ impl Postgres {
     /// When the database cannot be created.
     pub fn url_of_copy(&self, database: &str, template: &str) -> String {
         let dir = self.dir.display().to_string();
-        let mut databases = self.databases.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut databases = self.databases.lock();
 
         // Each `HashMap` has its own random hash keys, so no other test gets this name.
         let name = format!("test_{:x}", databases.hasher().hash_one(database));

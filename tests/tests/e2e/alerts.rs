@@ -11,8 +11,10 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// Timeout for a sweep of 16 addresses with its retries, on a busy machine.
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -30,7 +32,7 @@ fn start_webhook_receiver() -> Result<(SocketAddr, WebhookCalls)> {
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             if let Ok(request) = read_request(&stream) {
-                recorded.lock().unwrap_or_else(PoisonError::into_inner).push(request);
+                recorded.lock().push(request);
                 let _ = (&stream).write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n");
             }
         }
@@ -63,7 +65,7 @@ fn read_request(stream: &TcpStream) -> Result<(String, Value)> {
 }
 
 fn calls_in_state(calls: &WebhookCalls, state: &str) -> Vec<(String, Value)> {
-    let calls = calls.lock().unwrap_or_else(PoisonError::into_inner);
+    let calls = calls.lock();
     calls.iter().filter(|(_, body)| body["state"] == state).cloned().collect()
 }
 

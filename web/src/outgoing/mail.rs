@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use lettre::Message;
@@ -14,6 +14,7 @@ use lettre::transport::smtp::Error as SmtpError;
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS, Mechanism};
 use lettre::transport::smtp::client::{AsyncSmtpConnection, TlsParameters};
 use lettre::transport::smtp::extension::ClientId;
+use parking_lot::Mutex;
 use quire_proto::text::strip_bidi;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -139,7 +140,7 @@ impl SmtpRelay<'_> {
     /// The semaphore that limits connections to this relay. Drops the semaphores that are no longer in use.
     fn permits(&self) -> Arc<Semaphore> {
         let relay = format!("{}:{}", self.host, self.addresses.first().map_or(0, SocketAddr::port));
-        let mut all = RELAY_PERMITS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = RELAY_PERMITS.lock();
         all.retain(|_, permits| Arc::strong_count(permits) > 1);
         Arc::clone(all.entry(relay).or_insert_with(|| Arc::new(Semaphore::new(MAX_RELAY_CONNECTIONS))))
     }

@@ -6,11 +6,12 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use axum::serve::Listener;
+use parking_lot::RwLock;
 use quire_web::{LimitedListener, LimitedStream};
 use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -102,7 +103,7 @@ impl ReloadingCertificate {
     }
 
     fn replace(&self, pair: CertifiedKey) {
-        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.write();
         if current.cert != pair.cert {
             tracing::info!(file = %self.files.certificate.display(), "the console uses its new certificate");
             *current = Arc::new(pair);
@@ -112,7 +113,7 @@ impl ReloadingCertificate {
 
 impl ResolvesServerCert for ReloadingCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner)))
+        Some(Arc::clone(&self.current.read()))
     }
 }
 

@@ -4,9 +4,10 @@
 //! only a few reports of each owner, however many that owner requests.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::database::{AdminStoreError, MAX_SNAPSHOT_CONNECTIONS};
@@ -93,7 +94,7 @@ impl ReportCapacity {
     }
 
     fn limit_of(&self, owner: &ReportOwner) -> Arc<Semaphore> {
-        let mut owners = self.owners.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut owners = self.owners.lock();
         if let Some(limit) = owners.get(owner).and_then(Weak::upgrade) {
             return limit;
         }

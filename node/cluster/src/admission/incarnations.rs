@@ -11,8 +11,9 @@
 //! Invariant: a stored number never decreases, and the records are not part of the replicated tables.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prost::Message;
 use quire_coordinator::raft::introduction::check_introduction;
 use quire_proto::cluster::attend_reply::Verdict;
@@ -57,7 +58,7 @@ impl AdmittedStreamGuard {
 
 impl Drop for AdmittedStreamGuard {
     fn drop(&mut self) {
-        let mut connected = self.table.connected.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connected = self.table.connected.lock();
         if let Some(process) = connected.get_mut(&self.node) {
             process.streams = process.streams.saturating_sub(1);
             if process.streams == 0 {
@@ -86,7 +87,7 @@ impl IncarnationTable {
 
     /// Whether a process of that node has a stream open.
     pub(crate) fn is_connected(&self, node: u64) -> bool {
-        self.connected.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&node)
+        self.connected.lock().contains_key(&node)
     }
 
     /// The nodes with an open stream, at the addresses that they reported.
@@ -95,7 +96,7 @@ impl IncarnationTable {
             address: introduction.address.clone(),
             incarnation: introduction.incarnation.clone(),
         };
-        let connected = self.connected.lock().unwrap_or_else(PoisonError::into_inner);
+        let connected = self.connected.lock();
         connected.iter().map(|(node, process)| (*node, peer(&process.introduction))).collect()
     }
 
@@ -117,7 +118,7 @@ impl IncarnationTable {
         request: &AttendRequest,
         remember: bool,
     ) -> std::io::Result<Result<AdmittedStreamGuard, Box<AttendReply>>> {
-        let mut connected = self.connected.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connected = self.connected.lock();
         let connected_session = connected.get(&node).map(|process| &process.introduction.session);
 
         match check_introduction(connected_session, &self.last_seen(node)?, request) {
@@ -144,7 +145,7 @@ impl IncarnationTable {
 
     /// Records the committed index that each node has acknowledged.
     pub(crate) fn record_acked(&self, acked: impl IntoIterator<Item = (u64, u64)>) -> std::io::Result<()> {
-        let _one_writer = self.connected.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_writer = self.connected.lock();
 
         let mut batch = WriteBatch::default();
         for (node, acked) in acked {

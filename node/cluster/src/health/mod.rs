@@ -6,10 +6,10 @@ mod only_vote;
 mod readiness;
 pub(crate) mod task;
 
-use std::sync::MutexGuard;
 use std::time::Duration;
 
 use futures::future::join3;
+use parking_lot::MutexGuard;
 use quire_coordinator::health::{
     HandoverReason, HealthView, NodeHealth, PathChange, ProbeRoute, RouteVerdict,
 };

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::MutexGuard;
 
 use futures::future::{Either, join, select};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
+use parking_lot::MutexGuard;
 use quire_coordinator::health::{
     HandoverPlan, HandoverReason, HealthView, NodeHealth, PathChange, ProbeRoute, RouteVerdict,
     probe_timeout_ms,

@@ -4,11 +4,12 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use quire_coordinator::raft::founding::KnownCallers;
 use quire_coordinator::raft::healing::MemberAnswer;
 use quire_coordinator::raft::history;
@@ -174,7 +175,7 @@ impl ProofChecker {
             return Err(Status::internal("no TLS session"));
         };
 
-        let mut paused = self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut paused = self.paused_until.lock();
         paused.retain(|_, until| *until > now);
         if paused.contains_key(ip) || paused.len() >= MAX_PAUSED_ADDRESSES {
             return Err(Status::resource_exhausted("too many attempts with a wrong cluster secret"));
@@ -209,7 +210,7 @@ impl SharedCallers {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, KnownCallers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use quire_platform::conn_limit::LimitedListener;
 use quire_proto::store::{Outcome, command, outcome};
 use tokio::sync::{oneshot, watch};
@@ -480,7 +481,7 @@ impl RunningNode {
     /// Runs a task until the node stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let task = spawn_critical(&self.feed, task);
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).others.push(task);
+        self.tasks.lock().others.push(task);
     }
 
     /// Stops the listener, every task and Raft, and waits for them. Open connections get one second.
@@ -490,7 +491,7 @@ impl RunningNode {
         let failure = self.feed.fatal_error().map(str::to_owned).or(raft_failure);
         refusal::record_damage(self.node_keys.path(), &failure.unwrap_or_default());
 
-        let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let tasks = std::mem::take(&mut *self.tasks.lock());
         if let Some(leaving) = &tasks.leaving {
             leaving.send_replace(true);
         }

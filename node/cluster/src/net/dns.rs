@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 /// The cache's file in the data directory: a JSON object of names and their addresses.
@@ -81,7 +81,7 @@ pub struct FinishedLookup {
 }
 
 fn cache() -> MutexGuard<'static, Cache> {
-    CACHE.lock().unwrap_or_else(PoisonError::into_inner)
+    CACHE.lock()
 }
 
 impl Cache {
@@ -107,7 +107,7 @@ pub fn persist_in(data_dir: &Path) {
         cache().entry(&name).send_modify(|state| state.addresses = addresses);
     }
 
-    *FILE.lock().unwrap_or_else(PoisonError::into_inner) = Some(path);
+    *FILE.lock() = Some(path);
 }
 
 /// The addresses of `host`. Waits only for a name that was never resolved.
@@ -225,7 +225,7 @@ fn finish_lookup(name: &str, state: &watch::Sender<NameState>, found: io::Result
 
 /// Writes the file if it is out of date. After a failure, the next lookup tries again.
 fn save() {
-    let file = FILE.lock().unwrap_or_else(PoisonError::into_inner);
+    let file = FILE.lock();
     let Some(path) = file.as_ref() else { return };
 
     let known: BTreeMap<String, Vec<IpAddr>> = {

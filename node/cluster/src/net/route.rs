@@ -5,11 +5,11 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
@@ -140,7 +140,7 @@ async fn open_tcp(target: &str, proxy: Option<&HttpProxy>) -> Result<TcpStream, 
 
 fn warn_once(why: &str) {
     static LAST: Mutex<String> = Mutex::new(String::new());
-    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = LAST.lock();
     if *last != why {
         tracing::warn!(why, "HTTPS_PROXY is unusable: connected to the Web Admin directly");
         why.clone_into(&mut last);

@@ -8,10 +8,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
 use chacha20poly1305::aead::{Aead, KeyInit, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
+use parking_lot::{RwLock, RwLockReadGuard};
 use quire_coordinator::raft::rotation;
 use quire_proto::store::RotationRow;
 use zeroize::Zeroizing;
@@ -138,7 +139,7 @@ impl ClusterKeys {
     }
 
     fn read_lock(&self) -> RwLockReadGuard<'_, BTreeMap<u64, KeyBytes>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     /// A copy that shares nothing with the original.
@@ -160,7 +161,7 @@ impl ClusterKeys {
     /// Replaces these keys with those of `other`.
     pub(crate) fn replace_with(&self, other: &ClusterKeys) {
         let other = other.read_lock().clone();
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = other;
+        *self.0.write() = other;
     }
 
     /// The generations that this node has.
@@ -174,12 +175,12 @@ impl ClusterKeys {
     }
 
     pub(crate) fn add(&self, generation: u64, key: KeyBytes) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(generation, key);
+        self.0.write().insert(generation, key);
     }
 
     /// Drops all generations before `generation`, provided that this node has that one.
     pub fn forget_before(&self, generation: u64) {
-        let mut keys = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.0.write();
         if keys.contains_key(&generation) {
             keys.retain(|number, _| *number >= generation);
         }

@@ -4,8 +4,9 @@
 //! acceptor and connector.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use zeroize::Zeroizing;
 
 use super::cluster_key::{ClusterKeys, KeyBytes};
@@ -51,7 +52,7 @@ impl NodeKeys {
     }
 
     fn files(&self) -> MutexGuard<'_, KeyFiles> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock()
     }
 
     /// The TLS acceptor and connector for connections between nodes. Both follow later changes of certificate and CAs.

@@ -6,9 +6,10 @@
 //! into the log's budget. It is measured in the database's files, so it also covers the entries from before a restart.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quire_coordinator::raft::log_retention::{
     LogRetention, RETAINED_BYTES, RETENTION_POLL_MS, log_budget_bytes,
 };
@@ -35,7 +36,7 @@ impl LogSize {
     }
 
     fn retention(&self) -> MutexGuard<'_, LogRetention> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records that the entry at `index`, of this size, was appended.

@@ -4,10 +4,11 @@
 //! sync share the next one. Both threads are joined before the database is dropped.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
+use parking_lot::Mutex;
 use rocksdb::WriteBatch;
 use tokio::sync::oneshot;
 
@@ -41,7 +42,7 @@ struct Threads(Mutex<Vec<JoinHandle<()>>>);
 
 impl Threads {
     fn join(&self) {
-        let threads = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let threads = std::mem::take(&mut *self.0.lock());
         for thread in threads {
             let _ = thread.join();
         }

@@ -18,9 +18,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use prost::Message;
 use quire_coordinator::raft::log_retention;
 use quire_coordinator::store::tables::{RawRow, key_after};
@@ -91,7 +92,7 @@ impl OutgoingSnapshot {
         &self,
         act: impl FnOnce(&mut log_retention::SnapshotTransfers<RetainedView>) -> T,
     ) -> T {
-        let mut transfers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut transfers = self.0.lock();
         transfers.handle_timeout(clock::monotonic_millis());
         act(&mut transfers)
     }

@@ -12,9 +12,10 @@
 //! node sets or corrects a clock.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use quire_coordinator::raft::clock_skew::PeerClocks;
 use quire_coordinator::raft::timing::{self, HeartbeatTuner, LatencyTracker, MAX_BEAT_MS, NodeLatency};
 use quire_proto::cluster::{AppendReply, VoteReply};
@@ -102,11 +103,11 @@ impl RaftTiming {
     }
 
     fn latencies(&self) -> MutexGuard<'_, LatencyTracker> {
-        self.latencies.lock().unwrap_or_else(PoisonError::into_inner)
+        self.latencies.lock()
     }
 
     fn clocks(&self) -> MutexGuard<'_, PeerClocks> {
-        self.clocks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.clocks.lock()
     }
 
     /// Records that a synced write begins. Each must end with [`RaftTiming::record_fsync`].

@@ -15,11 +15,12 @@ mod release;
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::RaftNetworkFactory;
+use parking_lot::Mutex;
 use quire_coordinator::health::NodeHealth;
 use quire_coordinator::store::rows;
 use quire_proto::cluster as proto;
@@ -184,7 +185,7 @@ impl RpcClient {
     }
 
     fn channel(&self, node: u64, class: TrafficClass, fallback_address: &str) -> Channel {
-        let mut channels = self.0.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.0.channels.lock();
         let channel = channels.entry((node, class)).or_insert_with(|| {
             let _runtime = self.0.runtime.enter();
             // Weak, because the channel lives in `self`: a cycle would keep the database open forever.
@@ -236,7 +237,7 @@ impl RpcClient {
     /// Makes all later calls use new connections, after certificates or CAs have changed. Calls in progress finish on
     /// the old ones.
     pub(crate) fn reconnect(&self) {
-        self.0.channels.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.0.channels.lock().clear();
     }
 
     /// Asks `target`, a member, for a generation of the cluster key.

@@ -4,9 +4,10 @@
 //! This runs beside Raft and writes nothing to the log. The module only carries request and reply. The node decides
 //! which member is asked, and which devices may be contacted.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quire_proto::cluster as proto;
 use quire_proto::id::NodeId;
 use tokio::sync::mpsc::error::TrySendError;
@@ -58,7 +59,7 @@ impl<Message, Reply> CollectorQueue<Message, Reply> {
 
     /// Hands the receiving end to the collector. `None` after the first call.
     pub(crate) fn take_receiver(&self) -> Option<Receiver<Message, Reply>> {
-        self.receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.receiver.lock().take()
     }
 
     /// Queues the request and waits for the reply. Dropping the future cancels the work.

@@ -6,12 +6,13 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::serve::Listener as _;
 use futures::future::try_join;
 use futures::{FutureExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 use quire_platform::conn_limit::{ConnLimit, LimitedListener, LimitedStream};
 use quire_proto::cluster::door_server::{Door, DoorServer};
 use quire_proto::cluster::raft_server::RaftServer;
@@ -118,7 +119,7 @@ impl RefusalLog {
             return false;
         }
 
-        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.0.lock();
         logged.retain(|_, at| now < *at + REFUSAL_LOG_INTERVAL);
         let is_new = logged.len() < MAX_LOGGED_ADDRESSES && !logged.contains_key(&peer);
         if is_new {

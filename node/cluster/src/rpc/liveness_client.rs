@@ -13,11 +13,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
+use parking_lot::{Mutex, MutexGuard};
 use quire_coordinator::raft::fast_election::{Campaign, CampaignAction};
 use quire_coordinator::raft::introduction::reply_counts;
 use quire_coordinator::store::rows;
@@ -151,7 +152,7 @@ impl StartupState {
                 };
             }
 
-            if !self.replies.lock().unwrap_or_else(PoisonError::into_inner).has_duplicate_report() {
+            if !self.replies.lock().has_duplicate_report() {
                 break;
             }
         }
@@ -180,7 +181,7 @@ impl StartupState {
     /// leader lacks nothing: the rest of the earlier leader's entries was never committed, and never will be.
     fn must_wait(&self, applied: Option<LogId>, quorum: bool, now: Instant) -> bool {
         let timeout = if quorum { CATCH_UP_WITH_LEADER_TIMEOUT } else { CATCH_UP_TIMEOUT };
-        let catch_up_target = *self.catch_up_target.lock().unwrap_or_else(PoisonError::into_inner);
+        let catch_up_target = *self.catch_up_target.lock();
         now.saturating_duration_since(self.started_at) < timeout && applied < catch_up_target
     }
 
@@ -234,7 +235,7 @@ impl LivenessClient {
     }
 
     fn replies(&self) -> MutexGuard<'_, AdmissionReplies> {
-        self.startup.replies.lock().unwrap_or_else(PoisonError::into_inner)
+        self.startup.replies.lock()
     }
 
     fn awaits_admission(&self) -> bool {
@@ -382,7 +383,7 @@ impl LivenessClient {
         if verdict == Verdict::Welcome {
             // The target is raised before admission, so that the work which starts then waits for these entries.
             let theirs = reply.last.filter(|last| last.index > 0).map(|last| wire::to_log_id(&last));
-            let mut target = self.startup.catch_up_target.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut target = self.startup.catch_up_target.lock();
             *target = (*target).max(theirs);
             drop(target);
             self.replies().handle_voters(&reply.voters);

@@ -4,8 +4,8 @@
 //! Until then its address is kept in memory.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quire_coordinator::store::tables::{Table, TableRead};
 use quire_proto::store::Member;
 use tonic::Status;
@@ -57,7 +57,7 @@ impl AddressOverrides {
     /// Records a member's address, as reported by the member itself (`is_self_reported`) or by another. `row` is its row
     /// in the tables.
     pub(crate) fn record(&self, row: &Member, address: &str, is_self_reported: bool) {
-        let mut overrides = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut overrides = self.0.lock();
         if !is_self_reported && overrides.get(&row.id).is_some_and(|existing| existing.is_self_reported) {
             return;
         }
@@ -76,7 +76,7 @@ impl AddressOverrides {
 
     /// The member's row with its last reported address.
     pub(crate) fn resolve(&self, row: Member) -> Member {
-        let overrides = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let overrides = self.0.lock();
         match overrides.get(&row.id) {
             Some(entry) if entry.stored_address == row.address => {
                 Member { address: entry.address.clone(), ..row }
@@ -87,7 +87,7 @@ impl AddressOverrides {
 
     /// The members that themselves reported another address, with that address.
     pub(crate) fn self_reported(&self) -> HashMap<u64, String> {
-        let overrides = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let overrides = self.0.lock();
         overrides
             .iter()
             .filter(|(_, entry)| entry.is_self_reported)

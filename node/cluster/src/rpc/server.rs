@@ -5,8 +5,8 @@
 //! still be a member. To propose, request a leadership transfer or fetch a cluster key, the sender must also
 //! present the public key in its member row, not just any certificate of the CA.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use futures::StreamExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest};
+use parking_lot::Mutex;
 use quire_coordinator::raft::rotation;
 use quire_coordinator::store::rows;
 use quire_proto::cluster as proto;
@@ -66,11 +67,11 @@ impl LeaderContact {
     fn record(&self, from: u64, pause_ms: u64, lacks_quorum: bool) {
         let pause = Duration::from_millis(pause_ms);
         let message = LeaderMessage { from, at: clock::monotonic(), pause, lacks_quorum };
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(message);
+        *self.0.lock() = Some(message);
     }
 
     fn last(&self) -> Option<LeaderMessage> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 
     /// Whether the last message said that the leader has lost its majority.

@@ -9,10 +9,11 @@
 //! the disk.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use parking_lot::Mutex;
 use quire_coordinator::metering::history;
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
@@ -140,7 +141,7 @@ impl SnapshotSpaceCheck {
             needed.div_ceil(1 << 20)
         );
 
-        let mut logged_at = self.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged_at = self.logged_at.lock();
         let now = clock::monotonic();
         if logged_at.is_none_or(|at| now.saturating_duration_since(at) >= REFUSAL_LOG_INTERVAL) {
             *logged_at = Some(now);

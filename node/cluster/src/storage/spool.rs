@@ -8,10 +8,11 @@
 //! The cluster compares numbers only within a run.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use quire_coordinator::store::rows;
 use quire_coordinator::version::VERSION_15;
@@ -219,7 +220,7 @@ impl Spool {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Stores an observation under the next sequence number, and returns that number.

@@ -2,9 +2,10 @@
 //! again.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, RwLock};
 use quire_proto::id::Millis;
 use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
@@ -62,12 +63,12 @@ impl TrustStore {
     /// Trusts only these CAs from now on. After an error, the previous CAs stay trusted.
     pub fn replace(&self, authorities: &[&[u8]]) -> Result<(), TlsError> {
         let next = CertVerifiers::new(authorities)?;
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = next;
+        *self.current.write() = next;
         Ok(())
     }
 
     pub(super) fn current(&self) -> Arc<CertVerifiers> {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().clone()
     }
 
     /// Whether the chain that a client presented on connecting is acceptable at `now`. A positive result is
@@ -75,7 +76,7 @@ impl TrustStore {
     pub fn verifies(&self, chain: &[CertificateDer<'_>], now: Millis) -> bool {
         let Some((leaf, intermediates)) = chain.split_first() else { return false };
         let trusted = self.current();
-        let mut cache = trusted.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = trusted.verified.lock();
         let hash = pin(leaf);
         if cache.get(&hash).is_some_and(|until| now <= *until) {
             return true;

@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use quire_proto::oid::Oid;
 use quire_snmp::SnmpRequest;
 
@@ -71,7 +72,7 @@ pub(crate) struct ModelHints(Arc<Mutex<HashMap<ModelKey, ModelEntry>>>);
 
 impl ModelHints {
     fn lock(&self) -> MutexGuard<'_, HashMap<ModelKey, ModelEntry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The model's hint, and a lease if the caller is to make the next one.

@@ -10,9 +10,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quire_proto::id::Millis;
 use quire_proto::store::EngineRefusal;
 use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpAnswer, SnmpError, SnmpRequest};
@@ -138,7 +139,7 @@ impl LockoutGuard {
     /// Waits for exclusive access to an engine's state. If the holder is cancelled, the next waiter gets it.
     async fn lock_engine(&self, round: UsmRound, engine_id: &Bytes) -> OwnedMutexGuard<EngineState> {
         let engine = {
-            let mut engines = self.engines.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut engines = self.engines.lock();
             if engines.len() >= MAX_ENGINES {
                 engines.retain(|_, engine| Arc::strong_count(engine) > 1);
             }

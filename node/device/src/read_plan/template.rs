@@ -6,8 +6,9 @@
 use std::collections::HashMap;
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
-use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, OnceLock, Weak};
 
+use parking_lot::Mutex;
 use quire_proto::convert;
 use quire_proto::oid::Oid;
 use quire_proto::reading::{AlternativeValue, CounterField, Counters, Facts, Reading, Supply, Via};
@@ -303,7 +304,7 @@ pub(crate) fn intern<T: Eq + Hash>(pool: &Pool<T>, value: Arc<T>) -> Arc<T> {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
 
-    let mut entries = pool.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut entries = pool.lock();
     if let Some(same) = entries.get(&hasher.finish()).and_then(Weak::upgrade).filter(|same| *same == value) {
         return same;
     }

@@ -7,8 +7,9 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quire_proto::oid::Oid;
 use quire_proto::reading::{Condition, CounterField, Reading, Status, Via};
 use quire_snmp::{OtherValue, SnmpRequest, SnmpResponse, ValueRef};
@@ -569,7 +570,7 @@ fn parse_oids(list: &Array, limit: usize) -> RhaiResult<Vec<Oid>> {
 type Shared = Arc<Mutex<ScriptHost>>;
 
 fn lock(host: &Shared) -> MutexGuard<'_, ScriptHost> {
-    host.lock().unwrap_or_else(PoisonError::into_inner)
+    host.lock()
 }
 
 /// Registers the script API with an engine. Rhai treats `ImmutableString` and `&str` parameters alike.

@@ -6,9 +6,10 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quire_proto::reading::{Reading, Via};
 use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpRequest, SnmpResponse};
 use tokio::runtime::Handle;
@@ -218,7 +219,7 @@ pub(super) async fn run_live(
     let run = with_deadline(task, deadline, &stop).await;
 
     let browser_busy = *browser_wait.borrow() == BrowserWait::GaveUp;
-    let web = log.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let web = log.lock().clone();
     LiveRun { run, web, browser_busy }
 }
 
@@ -329,7 +330,7 @@ impl LiveDevice {
     }
 
     fn save_findings(&self, miss: Option<&ScriptPageError>) {
-        let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut log = self.log.lock();
         log.findings.add(&self.pages.findings());
         log.miss = miss.cloned().or(log.miss.take());
     }

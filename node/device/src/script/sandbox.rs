@@ -9,8 +9,9 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 
+use parking_lot::Mutex;
 use quire_proto::oid::Oid;
 use quire_proto::reading::Reading;
 use rhai::packages::{
@@ -202,7 +203,7 @@ pub(crate) fn run(
     drop(scope);
     drop(engine);
 
-    let mut host = host.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut host = host.lock();
     let result = match (host.unanswered(), outcome) {
         (Some(miss), _) => Err(ScriptFailure::Unanswered(miss)),
         // An exceeded budget fails the run even if the script caught the error and went on.

@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, LazyLock};
 
+use parking_lot::{Mutex, RwLock};
 use quire_proto::text::sanitize;
 use quire_snmp::VarBind;
 use tokio::sync::Semaphore;
@@ -192,15 +193,15 @@ impl ProfileRegistry {
     /// Activates `profiles` in addition to the built-in ones, replacing those of the same names.
     pub fn set_overrides(&self, profiles: Vec<Profile>) {
         let active = ProfileSet::of(override_built_in(profiles));
-        *self.0.active.write().unwrap_or_else(PoisonError::into_inner) = active;
-        *self.0.model_hints.write().unwrap_or_else(PoisonError::into_inner) = ModelHints::default();
+        *self.0.active.write() = active;
+        *self.0.model_hints.write() = ModelHints::default();
     }
 
     /// Plans the first read of a device that has just answered a probe. The read uses what earlier reads have learnt
     /// about the same model.
     pub fn first_read_plan(&self, probe: &[VarBind]) -> ReadPlan {
         let mut plan = ReadPlan::from_probe(probe);
-        plan.model_hints = Some(self.0.model_hints.read().unwrap_or_else(PoisonError::into_inner).clone());
+        plan.model_hints = Some(self.0.model_hints.read().clone());
         plan
     }
 
@@ -211,7 +212,7 @@ impl ProfileRegistry {
 
     /// All active profiles, as the shared set that reads use.
     pub fn profiles(&self) -> ProfileSet {
-        self.0.active.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.active.read().clone()
     }
 
     /// The profiles that match this device, in the order in which they run. The last one takes precedence.
@@ -221,7 +222,7 @@ impl ProfileRegistry {
 
     /// Counts one run, and stores its error if it failed.
     pub(super) fn count_run(&self, profile: &Profile, failure: Option<&ScriptFailure>) {
-        let mut runs = self.0.runs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut runs = self.0.runs.lock();
         let counts = runs.entry((profile.name.clone(), profile.sha256)).or_default();
         counts.runs += 1;
         if let Some(failure) = failure {
@@ -232,7 +233,7 @@ impl ProfileRegistry {
 
     /// Returns the statistics of each version since the last call, and resets them.
     pub fn take_runs(&self) -> Vec<ProfileRunStats> {
-        let runs = std::mem::take(&mut *self.0.runs.lock().unwrap_or_else(PoisonError::into_inner));
+        let runs = std::mem::take(&mut *self.0.runs.lock());
         runs.into_iter()
             .map(|((name, sha256), counts)| ProfileRunStats {
                 name,
@@ -250,7 +251,7 @@ impl ProfileRegistry {
 
     /// Counts a failure. Returns true if it is the first of this version in this family.
     pub(super) fn count_failure(&self, profile: &Profile, family: &str) -> bool {
-        let mut failures = self.0.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.0.failures.lock();
         let active = self.active();
         failures.retain(|(_, sha256, _), _| active.iter().any(|profile| profile.sha256 == *sha256));
 
@@ -261,7 +262,7 @@ impl ProfileRegistry {
 
     /// How often this profile version has failed on this node.
     pub fn failures(&self, profile: &Profile) -> u64 {
-        let failures = self.0.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let failures = self.0.failures.lock();
         failures.iter().filter(|((_, sha256, _), _)| *sha256 == profile.sha256).map(|(_, n)| n).sum()
     }
 

@@ -8,8 +8,8 @@
 //! also used if both attempts got responses, ran out of time, and found the same values.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use reqwest::Url;
 
 /// What follows an attempt.
@@ -51,7 +51,7 @@ fn server_of(url: &Url) -> (String, Option<u16>) {
 
 impl RequestLog {
     fn lock(&self) -> MutexGuard<'_, LogState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(super) fn record_response(&self, url: &Url) {

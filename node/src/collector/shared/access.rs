@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
+use parking_lot::{Mutex, MutexGuard};
 use quire_cluster::clock;
 use quire_coordinator::backoff::doubled_ms;
 use quire_device::{InterruptionHistory, ReadOutcome, ReadPlan, RequestMiss};
@@ -74,7 +75,7 @@ struct AccessState {
 
 impl AccessCache {
     fn lock(&self) -> MutexGuard<'_, AccessState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The read plan of the device that last answered at `peer`, even if its credential is no longer cached.

@@ -14,9 +14,10 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quire_cluster::clock;
 use quire_coordinator::settings::Settings;
 use quire_device::script::ProfileRegistry;
@@ -367,7 +368,7 @@ impl WebVisits {
     }
 
     fn lock_devices(&self) -> MutexGuard<'_, HashMap<IpAddr, DeviceWebState>> {
-        self.devices.lock().unwrap_or_else(PoisonError::into_inner)
+        self.devices.lock()
     }
 
     /// Fills the gaps of an SNMP reading from the device's pages and IPP. During a backoff, at an excluded address
@@ -871,7 +872,7 @@ mod tests {
         let counted = Arc::clone(&requests);
         let router = axum::Router::new().fallback(move || {
             counted.fetch_add(1, Ordering::SeqCst);
-            let usage = served.lock().unwrap();
+            let usage = served.lock();
             std::future::ready(format!(
                 "<ProductUsageDyn><PrinterSubunit>{usage}</PrinterSubunit></ProductUsageDyn>"
             ))
@@ -900,7 +901,7 @@ mod tests {
         let mut counting = Vec::new();
         meters::advance(&mut counting, &first, 1_000);
         for (total, color) in [(5_100, 1_098), (5_130, 1_128)] {
-            *usage.lock().unwrap() = format!(
+            *usage.lock() = format!(
                 "<MonochromeImpressions>4000</MonochromeImpressions><ColorImpressions>{color}</ColorImpressions>"
             );
             let events = meters::advance(&mut counting, &read(colour_printer(total)).await.0, total);

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use quire_cluster::tls;
 use quire_coordinator::store::rows;
 use quire_coordinator::version::{VERSION_11, VERSION_12};
@@ -22,7 +22,7 @@ pub(crate) struct WebPortLog(Mutex<HashMap<IpAddr, Vec<WebPort>>>);
 
 impl WebPortLog {
     fn lock(&self) -> MutexGuard<'_, HashMap<IpAddr, Vec<WebPort>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Removes and returns the ports of an address.

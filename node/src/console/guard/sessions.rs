@@ -6,10 +6,10 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
+use parking_lot::{Mutex, MutexGuard};
 use quire_cluster::{Cluster, ProposeError};
 use quire_coordinator::state::logins;
 use quire_coordinator::store::rows;
@@ -230,7 +230,7 @@ impl ConsoleSessions {
     }
 
     fn lock(&self) -> MutexGuard<'_, ConsoleLogins> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 }
 

@@ -1,8 +1,8 @@
 //! The cluster page's cache of the nodes that alone reach some printers. The page is live, and a count reads all units.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use quire_cluster::{Cluster, clock};
 use quire_coordinator::planner::{NodeView, OnlyReader, OnlyReaders};
 use quire_coordinator::schedule::pacing;
@@ -31,7 +31,7 @@ impl OnlyReaderCache {
         let nodes: Vec<NodeView> = rows::members(&tables)?.iter().map(node).collect();
 
         let now = clock::monotonic();
-        let mut cached = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.0.lock();
         if let Some(counted) =
             cached.as_ref().filter(|counted| counted.nodes == nodes && now < counted.valid_until)
         {

@@ -10,11 +10,12 @@ mod content;
 mod hidden;
 mod settings;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use quire_cluster::{ChangeSubscriber, Cluster, SettingsError, clock, tls};
 use quire_coordinator::raft::catch_up::Backlog;
@@ -125,7 +126,7 @@ impl FindingsCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, CachedFindings> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// The latest findings, and whether the checks are running. Starts them if the findings are stale.
@@ -326,7 +327,7 @@ impl SiteReporter {
 
     /// Counts an encoded report as sent. Returns its difference from the Web Admin's copy, if this node has that too.
     fn replace_sent(&mut self, report: Vec<u8>) -> Option<ReportDelta> {
-        let mut sent = self.sent_report.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sent = self.sent_report.lock();
         let has_base = self.sends_deltas && tls::pin(&sent)[..] == self.report_sha256;
         let delta = has_base.then(|| report_delta::encode(&sent, &report));
 

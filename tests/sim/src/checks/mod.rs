@@ -16,11 +16,12 @@ pub mod slow_storage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::EntryPayload;
+use parking_lot::Mutex;
 use prost::Message as _;
 use quire_node::sim::Handover;
 use quire_proto::id::{NodeId, UnitId, reading_id};
@@ -30,7 +31,7 @@ use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Command, Grant, Observation, Plan, Record, Trial};
 
 use super::node::raft::{SimEntry, SimOutcome, digest, entry_digest};
-use super::runtime::{elapsed, lock};
+use super::runtime::elapsed;
 
 /// The cluster's id in every run.
 pub const CLUSTER_ID: &[u8; 16] = b"simulated-quire!";
@@ -153,13 +154,13 @@ impl Checks {
     #[must_use]
     pub fn with_log() -> Checks {
         let checks = Checks::default();
-        lock(&checks.0).lines = Some(Vec::new());
+        checks.0.lock().lines = Some(Vec::new());
         checks
     }
 
     /// Records that an invariant is violated.
     pub fn report_violation(&self, message: String) {
-        let mut ledger = lock(&self.0);
+        let mut ledger = self.0.lock();
         let line = format!("{:.3} s: {message}", elapsed().as_secs_f64());
         ledger.violations.push(line);
     }
@@ -167,7 +168,7 @@ impl Checks {
     /// The first violation, if any.
     #[must_use]
     pub fn violation(&self) -> Option<String> {
-        lock(&self.0).violations.first().cloned()
+        self.0.lock().violations.first().cloned()
     }
 
     pub fn count(&self, event: &'static str) {
@@ -175,24 +176,24 @@ impl Checks {
     }
 
     pub fn count_many(&self, event: &'static str, times: u64) {
-        *lock(&self.0).counts.entry(event).or_default() += times;
+        *self.0.lock().counts.entry(event).or_default() += times;
     }
 
     #[must_use]
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
-        lock(&self.0).counts.clone()
+        self.0.lock().counts.clone()
     }
 
     /// Adds a value and the current time to the trace hash, which distinguishes runs.
     pub fn trace(&self, value: &impl Hash) {
-        let mut ledger = lock(&self.0);
+        let mut ledger = self.0.lock();
         elapsed().hash(&mut ledger.trace);
         value.hash(&mut ledger.trace);
     }
 
     /// Appends a line to the readable log, if one is kept.
     pub fn log(&self, line: impl FnOnce() -> String) {
-        let mut ledger = lock(&self.0);
+        let mut ledger = self.0.lock();
         if let Some(lines) = &mut ledger.lines {
             lines.push(format!("{:9.3} {}", elapsed().as_secs_f64(), line()));
         }
@@ -201,18 +202,18 @@ impl Checks {
     /// The readable log so far.
     #[must_use]
     pub fn lines(&self) -> Vec<String> {
-        lock(&self.0).lines.clone().unwrap_or_default()
+        self.0.lock().lines.clone().unwrap_or_default()
     }
 
     #[must_use]
     pub fn trace_hash(&self) -> u64 {
-        lock(&self.0).trace.finish()
+        self.0.lock().trace.finish()
     }
 
     /// The highest index that any node has applied.
     #[must_use]
     pub fn highest_applied(&self) -> u64 {
-        lock(&self.0).entries.keys().next_back().copied().unwrap_or(0)
+        self.0.lock().entries.keys().next_back().copied().unwrap_or(0)
     }
 
     fn require(&self, holds: bool, message: impl FnOnce() -> String) {
@@ -233,7 +234,7 @@ impl Checks {
             if index > highest_before
                 && let EntryPayload::Normal(proposal) = &entry.payload
             {
-                lock(&self.0).commands.insert(index, proposal.0.clone());
+                self.0.lock().commands.insert(index, proposal.0.clone());
                 self.on_committed(index, &proposal.0, outcome);
             }
         }
@@ -257,7 +258,7 @@ impl Checks {
     fn check_entry_unchanged(&self, node: u64, entry: &SimEntry) {
         let index = entry.log_id.index;
         let applied = entry_digest(entry);
-        let before = *lock(&self.0).entries.entry(index).or_insert(applied);
+        let before = *self.0.lock().entries.entry(index).or_insert(applied);
 
         self.require(before == applied, || {
             format!("node {node} applies another entry at {index} than was applied there")
@@ -267,7 +268,7 @@ impl Checks {
     /// The tables depend on the log alone: nodes that have applied the same entries have the same rows. This holds
     /// however the entries were batched, whether they came as entries or as a snapshot, and across crashes.
     fn check_same_tables(&self, node: u64, index: u64, table_digest: u64) {
-        let before = *lock(&self.0).table_digests.entry(index).or_insert(table_digest);
+        let before = *self.0.lock().table_digests.entry(index).or_insert(table_digest);
 
         self.count("states compared");
         self.require(before == table_digest, || {
@@ -303,7 +304,7 @@ impl Checks {
 
     /// The epochs of claims only rise, and each belongs to one node.
     fn check_claim(&self, epoch: u64, node: u64) {
-        let before = lock(&self.0).claims.last_key_value().map(|(epoch, node)| (*epoch, *node));
+        let before = self.0.lock().claims.last_key_value().map(|(epoch, node)| (*epoch, *node));
         if before == Some((epoch, node)) {
             return;
         }
@@ -312,7 +313,7 @@ impl Checks {
         self.require(before.is_none_or(|(last, _)| last < epoch), || {
             format!("node {node} claims {epoch} after {before:?}")
         });
-        lock(&self.0).claims.insert(epoch, node);
+        self.0.lock().claims.insert(epoch, node);
     }
 
     fn on_plan(&self, index: u64, plan: &Plan) {
@@ -330,7 +331,7 @@ impl Checks {
         let unit = &grant.unit;
         let node = grant.node;
         let granted = GrantRecord { node, hand_over: grant.hand_over, at: elapsed(), is_taken_over: false };
-        let before = lock(&self.0).grants.entry((unit.clone(), epoch)).or_insert(granted).node;
+        let before = self.0.lock().grants.entry((unit.clone(), epoch)).or_insert(granted).node;
 
         self.require(before == node, || {
             format!("unit {unit} has two owners under {epoch}: {before} and {node}")
@@ -357,7 +358,7 @@ impl Checks {
     /// A node that gets a unit from a live owner starts only after that owner's sweep has ended, or after the handover
     /// timeout. So once the new owner has made progress in time, the former one makes none.
     fn check_sweeps_do_not_overlap(&self, unit: &str, epoch: u64, node: u64) {
-        let mut ledger = lock(&self.0);
+        let mut ledger = self.0.lock();
         let key = |epoch| (unit.to_owned(), epoch);
         let mut grants = ledger.grants.range_mut(key(epoch)..key(u64::MAX)).map(|(_, grant)| grant);
         let Some(own) = grants.next().filter(|grant| grant.node == node) else { return };
@@ -388,7 +389,7 @@ impl Checks {
                 settings_index: trial.settings_index,
                 user: tried.users.saturating_sub(1),
             };
-            lock(&self.0).user_attempts.entry(attempt).or_default();
+            self.0.lock().user_attempts.entry(attempt).or_default();
         }
     }
 
@@ -396,7 +397,7 @@ impl Checks {
     fn on_record(&self, record: &Record) {
         for stored in &record.observations {
             let Ok(observation) = Observation::decode(stored.clone()) else { continue };
-            let mut ledger = lock(&self.0);
+            let mut ledger = self.0.lock();
             let through = ledger.recorded_through.entry(record.node).or_default();
             if observation.seq <= *through {
                 continue;
@@ -427,7 +428,7 @@ impl Checks {
     pub fn check_trimmed_is_committed(&self, node: u64, seq: u64, stored: &Bytes) {
         self.log(|| format!("node {node} forgets {seq}"));
 
-        let committed = lock(&self.0).observations.get(&(node, seq)).copied();
+        let committed = self.0.lock().observations.get(&(node, seq)).copied();
 
         self.require(committed == Some(content_digest(stored)), || match committed {
             None => format!("node {node} forgets observation {seq}, which is not committed"),
@@ -442,7 +443,7 @@ impl Checks {
         self.count("proposals acknowledged");
 
         // The leader appends its timestamp to the command.
-        let is_logged = lock(&self.0).commands.get(&index).is_some_and(|logged| logged.starts_with(command));
+        let is_logged = self.0.lock().commands.get(&index).is_some_and(|logged| logged.starts_with(command));
         self.require(is_logged, || {
             format!("a command was acknowledged as entry {index}, which holds another, or none")
         });
@@ -455,7 +456,7 @@ impl Checks {
     /// There is one writer upstream: a node that connects to the Web Admin presents its own committed claim. The Web
     /// Admin refuses every claim below the highest, so it accepts data from one node at a time.
     pub fn check_writer_has_claim(&self, epoch: u64, node: u64) {
-        let holder = lock(&self.0).claims.get(&epoch).copied();
+        let holder = self.0.lock().claims.get(&epoch).copied();
         self.require(holder == Some(node), || {
             format!("node {node} comes with claim {epoch}, which is {holder:?}'s")
         });
@@ -472,7 +473,7 @@ impl Checks {
 
     /// A reading that the Web Admin stores is committed in the cluster, and is stored only once.
     pub fn check_stored_once(&self, id: &str, seq: u64) {
-        let stored_as = lock(&self.0).readings.get_mut(id).map(|number| number.replace(seq));
+        let stored_as = self.0.lock().readings.get_mut(id).map(|number| number.replace(seq));
         self.count("readings upstream");
 
         match stored_as {
@@ -488,7 +489,9 @@ impl Checks {
 
     /// Every committed reading has reached the Web Admin. Checked at the end of a run, when the outbox is empty.
     pub fn check_no_reading_lost(&self) {
-        let lost: Vec<String> = lock(&self.0)
+        let lost: Vec<String> = self
+            .0
+            .lock()
             .readings
             .iter()
             .filter(|(_, seq)| seq.is_none())
@@ -506,7 +509,9 @@ impl Checks {
         self.count("failed logins");
         self.log(|| format!("{address} refuses user {user} of node {node}"));
 
-        let is_allowed = lock(&self.0)
+        let is_allowed = self
+            .0
+            .lock()
             .user_attempts
             .iter_mut()
             .filter(|(attempt, _)| attempt.address == address && attempt.user == user)
@@ -525,7 +530,7 @@ impl Checks {
     /// more than 1, which [`Checks::check_rate_shares`] allows for a few seconds, the limit grows in proportion.
     pub fn check_packet_rate(&self, zone_name: &str, node: u64, share: f64, rate: u32) {
         let number = elapsed().as_secs();
-        let mut ledger = lock(&self.0);
+        let mut ledger = self.0.lock();
         *ledger.counts.entry("packets").or_default() += 1;
 
         let zone = ledger.zones.entry(zone_name.to_owned()).or_default();
@@ -555,7 +560,7 @@ impl Checks {
     /// The shares of a zone's nodes add up to at most 1, under any partition. They may exceed it for a few seconds,
     /// because a node that was paused must first learn that its share was reassigned.
     pub fn check_rate_shares(&self, zone_name: &str, node: u64, share: f64) {
-        let mut ledger = lock(&self.0);
+        let mut ledger = self.0.lock();
         let zone = ledger.zones.entry(zone_name.to_owned()).or_default();
         let sum = zone.report_share(node, share);
         let overshared_for =

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use futures::future::{BoxFuture, ready};
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use ipnet::IpNet;
+use parking_lot::MutexGuard;
 use quire_cluster::{ChangeSubscriber, KeyError, LocalNode, ProposeError, SettingsError, Spool, VoteOption};
 use quire_coordinator::health::NodeHealth;
 use quire_coordinator::settings::Settings;
@@ -25,7 +26,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::{SimNode, member, snmp};
 use crate::checks::CLUSTER_ID;
-use crate::runtime::lock;
 use crate::site::PathFilter;
 
 /// Runs the collector until the world is quiet, and commits its spool until the process ends.
@@ -96,7 +96,7 @@ impl CollectorHost for SimCollectorHost {
     }
 
     fn health(&self) -> MutexGuard<'_, NodeHealth> {
-        lock(&self.node.health)
+        self.node.health.lock()
     }
 
     /// A node without usable settings starts no work either, like one that never had any.

@@ -4,8 +4,9 @@
 //! It keeps the log small, but retains the entries that follow a snapshot that is being sent.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quire_coordinator::raft::log_retention::{LogRetention, RETENTION_POLL_MS, SnapshotTransfers};
 use quire_proto::id::Millis;
 
@@ -13,7 +14,7 @@ use super::raft::{SimRaft, SimVote};
 use super::state_machine::Snapshot;
 use crate::checks::Checks;
 use crate::plan::RunParams;
-use crate::runtime::{lock, monotonic, sleep_ms};
+use crate::runtime::{monotonic, sleep_ms};
 
 /// The compaction state of one process; clones share it.
 #[derive(Clone)]
@@ -47,7 +48,7 @@ impl SimCompaction {
 
     /// Expires the transfers that have timed out, then calls `act` with the state and the time.
     fn with_state<T>(&self, act: impl FnOnce(&mut CompactionState, Millis) -> T) -> T {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let now = Millis(monotonic().as_millis() as u64);
         state.transfers.handle_timeout(now);
         act(&mut state, now)

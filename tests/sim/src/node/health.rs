@@ -1,8 +1,8 @@
 //! Simulated I/O for the node's own health task; mirrors `cluster::health` and `cluster::rpc::health_server`.
 
-use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
 
+use parking_lot::MutexGuard;
 use quire_coordinator::health::{
     HandoverReason, HealthView, NodeHealth, PathChange, ProbeRoute, RouteVerdict,
 };
@@ -16,7 +16,7 @@ use quire_proto::store::command::Kind;
 use super::timing::successor_max_silence;
 use super::{SimNode, members, propose};
 use crate::net::{ADMIN_MACHINE, SimReply, SimRequest};
-use crate::runtime::{beat_ms, lock, monotonic, monotonic_ms, sleep_ms, wall_clock_ms};
+use crate::runtime::{beat_ms, monotonic, monotonic_ms, sleep_ms, wall_clock_ms};
 
 const CONNECT_TIMEOUT_MS: u64 = 5_000;
 const MAX_PULLED_OBSERVATIONS: usize = 64;
@@ -85,7 +85,7 @@ impl HealthHost for SimNode {
     }
 
     fn health(&self) -> MutexGuard<'_, NodeHealth> {
-        lock(&self.health)
+        self.health.lock()
     }
 
     fn view(&self) -> HealthView {

@@ -21,7 +21,7 @@ use super::raft::SimVote;
 use super::timing::turn_ms;
 use super::{SimNode, instant, members};
 use crate::net::{NoReply, SimReply, SimRequest, call_with_timeout};
-use crate::runtime::{JoinHandle, lock, monotonic, pick, sleep_ms, spawn};
+use crate::runtime::{JoinHandle, monotonic, pick, sleep_ms, spawn};
 
 const MIN_RETRY_MS: u64 = 5;
 const MAX_RETRY_MS: u64 = 500;
@@ -61,7 +61,7 @@ pub async fn await_admission(node: &Arc<SimNode>) -> bool {
             AdmissionState::Waiting => {}
         }
 
-        let may_be_duplicate = lock(&node.admission_replies).has_duplicate_report();
+        let may_be_duplicate = node.admission_replies.lock().has_duplicate_report();
         if monotonic() >= duplicate_deadline || (monotonic() >= deadline && !may_be_duplicate) {
             return true;
         }
@@ -75,7 +75,7 @@ fn update_admission(node: &Arc<SimNode>) {
     }
 
     let now = instant(monotonic());
-    let decision = lock(&node.admission_replies).decide(
+    let decision = node.admission_replies.lock().decide(
         node.setup.me,
         &node.voters_at_start,
         &node.peers_at_start,
@@ -143,7 +143,7 @@ fn wanted_peers(node: &SimNode) -> BTreeSet<u64> {
     }
     if *node.admission.borrow() == AdmissionState::Waiting {
         wanted.extend(&node.peers_at_start);
-        wanted.extend(lock(&node.connected_peers).keys());
+        wanted.extend(node.connected_peers.lock().keys());
     }
 
     wanted.remove(&node.setup.me);
@@ -183,7 +183,7 @@ async fn attend(node: Arc<SimNode>, other: u64) {
     let mut retry_ms = MIN_RETRY_MS;
     loop {
         let client = node.rpc_client();
-        let connected = lock(&node.connected_peers).get(&other).map(|connected| connected.peer.clone());
+        let connected = node.connected_peers.lock().get(&other).map(|connected| connected.peer.clone());
         let known = node.known_peer(other).or(connected);
         let peer = client.peer(other, known.clone());
 
@@ -211,7 +211,7 @@ async fn attend(node: Arc<SimNode>, other: u64) {
             }
             Err(NoReply::Refused) => mark_gone(&node, other),
             Ok(_) | Err(NoReply::Lost) => {
-                lock(&node.admission_replies).handle_silence(other, instant(monotonic()));
+                node.admission_replies.lock().handle_silence(other, instant(monotonic()));
             }
         }
 
@@ -232,15 +232,15 @@ fn handle_attend_reply(node: &Arc<SimNode>, other: u64, reply: &AttendReply) -> 
     node.checks.log(|| {
         format!("machine {}, node {}: node {other} says {verdict:?}", node.setup.machine, node.setup.me)
     });
-    lock(&node.admission_replies).handle_voters(&reply.voters);
-    lock(&node.admission_replies).handle(other, verdict, instant(monotonic()));
+    node.admission_replies.lock().handle_voters(&reply.voters);
+    node.admission_replies.lock().handle(other, verdict, instant(monotonic()));
     update_admission(node);
 
     verdict == Verdict::Welcome
 }
 
 fn mark_gone(node: &Arc<SimNode>, other: u64) {
-    lock(&node.admission_replies).handle_unreachable(other);
+    node.admission_replies.lock().handle_unreachable(other);
     update_admission(node);
     node.insert_gone(other);
 }

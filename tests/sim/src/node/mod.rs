@@ -25,13 +25,14 @@ pub mod upstream;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendError};
+use parking_lot::Mutex;
 use quire_cluster::Spool;
 use quire_coordinator::health::NodeHealth;
 use quire_coordinator::raft::divergence;
@@ -56,7 +57,7 @@ use super::node::raft::{SimPeer, SimRaft, Types};
 use super::node::state_machine::{SimLogStore, SimStateMachine};
 use super::node::timing::SimTiming;
 use super::node::transport::SimRpcClient;
-use super::runtime::{SimProcess, lock, monotonic, monotonic_ms, spawn, spawn_in};
+use super::runtime::{SimProcess, monotonic, monotonic_ms, spawn, spawn_in};
 use super::world::SimWorld;
 
 /// An `Instant` cannot be built from a number, so all of them are offsets from this one.
@@ -334,10 +335,10 @@ impl SimNode {
 
         let mut is_settled = false;
         if !matches!(reply, Err(AppendError::HigherVote(_))) {
-            *lock(&self.leader_contact) = Some(SimLeaderContact { leader, at: monotonic() });
+            *self.leader_contact.lock() = Some(SimLeaderContact { leader, at: monotonic() });
             self.process.set_beat(followed_beat_ms(timing.beat_ms, beat_before_ms, self.process.beat_ms()));
             self.timing.record_commit_delay(timing.commit_delay_ms);
-            is_settled = lock(&self.health).handle_leader_message(timing.pause_ms, monotonic_ms());
+            is_settled = self.health.lock().handle_leader_message(timing.pause_ms, monotonic_ms());
         }
 
         SimReply::Append(reply, FollowerTiming { is_settled, ..self.timing.own() })
@@ -380,7 +381,7 @@ impl SimNode {
             return AttendReply { verdict: Verdict::Removed.into(), ..AttendReply::default() };
         }
 
-        let mut connected_peers = lock(&self.connected_peers);
+        let mut connected_peers = self.connected_peers.lock();
         let seen = self.setup.disk.inspect(|image| image.seen.get(&node).cloned()).unwrap_or_default();
         let connected_session = connected_peers.get(&node).map(|connected| &connected.session);
         match check_introduction(connected_session, &seen, introduction) {
@@ -427,7 +428,7 @@ impl SimNode {
             }
             let _ = stream.send(());
 
-            let mut connected_peers = lock(&this.connected_peers);
+            let mut connected_peers = this.connected_peers.lock();
             if let Some(ConnectedPeer { streams, .. }) = connected_peers.get_mut(&node) {
                 *streams = streams.saturating_sub(1);
                 if *streams == 0 {
@@ -450,13 +451,13 @@ impl SimNode {
     }
 
     pub fn last_leader_contact(&self) -> Option<SimLeaderContact> {
-        *lock(&self.leader_contact)
+        *self.leader_contact.lock()
     }
 
     /// The last leader that was heard, and its silence beyond the pause that it announced.
     pub fn silence_of_leader(&self) -> Option<(u64, Duration)> {
         let contact = self.last_leader_contact()?;
-        let pause = Duration::from_millis(lock(&self.health).announced_pause_ms());
+        let pause = Duration::from_millis(self.health.lock().announced_pause_ms());
         Some((contact.leader, monotonic().saturating_sub(contact.at + pause)))
     }
 
@@ -464,7 +465,7 @@ impl SimNode {
     pub fn settings(&self) -> (u64, Arc<Settings>) {
         let index = self.meta().settings_index;
 
-        let mut cached = lock(&self.settings);
+        let mut cached = self.settings.lock();
         if cached.index != index {
             match Settings::parse(&settings_text::toml(&self.setup.disk).unwrap_or_default()) {
                 Ok(settings) => {

@@ -2,7 +2,7 @@
 //! `cluster::rpc::client`.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -14,6 +14,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 use quire_coordinator::health::{HeartbeatContent, NodeHealth};
 use quire_coordinator::store::rows;
 use quire_proto::id::NodeId;
@@ -26,7 +27,7 @@ use super::timing::SimTiming;
 use crate::disk::SimDisk;
 use crate::net::{LeaderTiming, NoReply, SimEnvelope, SimNetwork, SimReply, SimRequest};
 use crate::runtime::{
-    beat_ms, chance, lock, monotonic, monotonic_ms, pick, scale_to_heartbeat, sleep_ms, spawn, timeout,
+    beat_ms, chance, monotonic, monotonic_ms, pick, scale_to_heartbeat, sleep_ms, spawn, timeout,
 };
 
 /// Timeout for a batch of entries, which waits for the peer's disk. The same as in the node.
@@ -74,7 +75,7 @@ impl SimRpcClient {
         let via = if matches!(request, SimRequest::Attend(..)) {
             None
         } else {
-            lock(&self.health).paths.relay_to(NodeId(node))
+            self.health.lock().paths.relay_to(NodeId(node))
         };
         self.call_via(node, via, known, request).await
     }
@@ -136,7 +137,7 @@ impl SimConnection {
         request: SimRequest,
         measured: bool,
     ) -> RpcResult<SimReply> {
-        if lock(&self.client.health).has_resigned(monotonic_ms()) {
+        if self.client.health.lock().has_resigned(monotonic_ms()) {
             return Err(RPCError::Unreachable(Unreachable::from_string("resigned")));
         }
 
@@ -198,10 +199,10 @@ impl RaftNetworkV2<Types> for SimConnection {
 
         let peer = NodeId(self.target);
         let sent_at = monotonic_ms();
-        let pause_ms = lock(&self.client.health).heartbeat_pause_ms(peer);
+        let pause_ms = self.client.health.lock().heartbeat_pause_ms(peer);
         let content =
             HeartbeatContent { term: rpc.vote.leader_id.term, committed: committed.min(last), pause_ms };
-        if self.is_for_heartbeats && lock(&self.client.health).may_skip_heartbeat(peer, content, sent_at) {
+        if self.is_for_heartbeats && self.client.health.lock().may_skip_heartbeat(peer, content, sent_at) {
             return Ok(Ok(rpc.prev_log_id));
         }
 
@@ -219,7 +220,7 @@ impl RaftNetworkV2<Types> for SimConnection {
             SimReply::Append(reply, reported) => {
                 if reply.is_ok() {
                     self.client.compaction.record_ack(self.target, last, committed);
-                    lock(&self.client.health).handle_accepted(peer, content, sent_at, reported.is_settled);
+                    self.client.health.lock().handle_accepted(peer, content, sent_at, reported.is_settled);
                 }
                 Ok(reply)
             }

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message as _;
 use quire_coordinator::backoff::Backoff;
 use quire_coordinator::upstream::window::SendWindow;
@@ -24,7 +25,7 @@ use super::raft::digest;
 use super::{SimNode, members};
 use crate::checks::Checks;
 use crate::net::{ADMIN_MACHINE, SimNetwork};
-use crate::runtime::{lock, monotonic, monotonic_ms, sleep, sleep_ms, spawn_in, timeout};
+use crate::runtime::{monotonic, monotonic_ms, sleep, sleep_ms, spawn_in, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -95,26 +96,26 @@ impl SimAdmin {
     /// The node that made the last reading of a printer, unless that was before `since_ms`.
     #[must_use]
     pub fn reader_since(&self, ip: Ipv4Addr, since_ms: u64) -> Option<u64> {
-        let (at_ms, node) = *lock(&self.state).last_readings.get(&ip.into())?;
+        let (at_ms, node) = *self.state.lock().last_readings.get(&ip.into())?;
         (at_ms >= since_ms).then_some(node)
     }
 
     /// Queues a job for the site.
     pub fn add_job(&self, job: String) {
-        lock(&self.state).jobs.insert(job, None);
+        self.state.lock().jobs.insert(job, None);
     }
 
     /// All jobs, with their success once the site has reported it.
     #[must_use]
     pub fn jobs(&self) -> BTreeMap<String, Option<bool>> {
-        lock(&self.state).jobs.clone()
+        self.state.lock().jobs.clone()
     }
 
     /// Mirrors `intake::admission::admit`. Returns the new connection's number and the high-water mark, or `None` if
     /// the claim is outdated.
     fn admit(&self, node: u64, base: u64, epoch: u64) -> Option<(u64, u64)> {
         self.checks.check_writer_has_claim(epoch, node);
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if epoch < state.epoch || (epoch == state.epoch && state.node != node) || epoch == 0 {
             self.checks.count("links refused");
             return None;
@@ -131,7 +132,7 @@ impl SimAdmin {
     /// Mirrors `intake::batch::store_batch`: stores the readings whose id is new, and advances the high-water mark
     /// with them. Returns the outbox number to acknowledge.
     fn store_batch(&self, connection: u64, epoch: u64, first: u64, batch: &[Bytes]) -> Option<u64> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.connection != connection || state.epoch != epoch {
             self.checks.count("batches of replaced links refused");
             return None;
@@ -181,7 +182,7 @@ impl SimAdmin {
                 .store_batch(*connection, epoch, first, &entries)
                 .map_or(AdminMessage::Refused, AdminMessage::Received),
             SiteMessage::CheckIn => {
-                let state = lock(&self.state);
+                let state = self.state.lock();
                 if state.connection != *connection {
                     return AdminMessage::Refused;
                 }
@@ -190,7 +191,7 @@ impl SimAdmin {
                 open.map_or(AdminMessage::Nothing, |(job, _)| AdminMessage::Job(job.clone()))
             }
             SiteMessage::Done { job, ok } => {
-                let mut state = lock(&self.state);
+                let mut state = self.state.lock();
                 if state.connection != *connection {
                     return AdminMessage::Refused;
                 }

@@ -14,10 +14,12 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Interval between two polls of a node.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
@@ -160,7 +162,7 @@ impl Recorder {
     /// All events so far.
     #[must_use]
     pub fn events(&self) -> Vec<HistoryEvent> {
-        self.shared.events.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.events.lock().clone()
     }
 
     fn stop(&mut self) {
@@ -186,7 +188,7 @@ impl Drop for Recorder {
 
 impl Shared {
     fn add(&self, event: HistoryEvent) {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner).push(event);
+        self.events.lock().push(event);
     }
 }
 

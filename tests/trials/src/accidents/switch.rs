@@ -27,10 +27,12 @@ use std::collections::{BinaryHeap, HashMap};
 use std::io::IoSliceMut;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use parking_lot::Mutex;
 
 /// Frames received from one port before the next port gets its turn.
 const BURST: usize = 64;
@@ -106,10 +108,6 @@ pub struct Switch {
     thread: Option<JoinHandle<Result<()>>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Switch {
     /// Connects these interfaces of a namespace. Their indexes are the port numbers.
     pub fn start(namespace: &str, interfaces: &[String], seed: u64) -> Result<Switch> {
@@ -149,7 +147,7 @@ impl Switch {
 
     /// Changes the impairment of the direction from one port to another.
     pub fn set(&self, from: usize, to: usize, change: impl FnOnce(&mut Impairment)) {
-        if let Some(impairment) = lock(&self.shared.impairments).get_mut(from).and_then(|row| row.get_mut(to))
+        if let Some(impairment) = self.shared.impairments.lock().get_mut(from).and_then(|row| row.get_mut(to))
         {
             change(impairment);
         }
@@ -163,19 +161,19 @@ impl Switch {
 
     #[must_use]
     pub fn counts(&self) -> FrameCounts {
-        *lock(&self.shared.counts)
+        *self.shared.counts.lock()
     }
 
     /// The requests to devices so far, in the order of each sender.
     #[must_use]
     pub fn requests(&self) -> Vec<CapturedPacket> {
-        lock(&self.shared.requests).clone()
+        self.shared.requests.lock().clone()
     }
 
     /// The responses of devices so far.
     #[must_use]
     pub fn responses(&self) -> Vec<CapturedPacket> {
-        lock(&self.shared.responses).clone()
+        self.shared.responses.lock().clone()
     }
 
     /// Fails with the cause if the switch's thread has ended.
@@ -317,11 +315,11 @@ impl Relay {
 
         let at = at.duration_since(self.wall_start).unwrap_or_default();
         if let Some(device) = request_target(frame) {
-            lock(&self.shared.requests).push(CapturedPacket { at, port: from, to: device });
+            self.shared.requests.lock().push(CapturedPacket { at, port: from, to: device });
         } else if let Some(device) = response_source(frame)
             && let Some(port) = destination_port
         {
-            lock(&self.shared.responses).push(CapturedPacket { at, port, to: device });
+            self.shared.responses.lock().push(CapturedPacket { at, port, to: device });
         }
 
         let mut frame = frame.to_vec();
@@ -338,8 +336,8 @@ impl Relay {
     }
 
     fn forward(&mut self, from: usize, to: usize, frame: Vec<u8>) {
-        let impairment = lock(&self.shared.impairments)[from][to];
-        let mut counts = lock(&self.shared.counts);
+        let impairment = self.shared.impairments.lock()[from][to];
+        let mut counts = self.shared.counts.lock();
         let is_too_large =
             impairment.max_packet_bytes.is_some_and(|max| frame.len() - ETHERNET_HEADER_BYTES > max);
         if impairment.cut || is_too_large {
@@ -376,7 +374,7 @@ impl Relay {
         let now = Instant::now();
         while self.queue.peek().is_some_and(|next| next.0.due <= now) {
             let Some(Reverse(next)) = self.queue.pop() else { return };
-            count_send(send_to(&self.ports[next.to], &next.frame), &mut lock(&self.shared.counts));
+            count_send(send_to(&self.ports[next.to], &next.frame), &mut self.shared.counts.lock());
         }
     }
 }

@@ -4,7 +4,7 @@
 //! own slot and its share of memory, and never the slot that an import or a change of settings needs.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::{Request, State};
@@ -12,6 +12,7 @@ use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use futures::StreamExt as _;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::console::access::{AdminCaller, AdminConsoleState};
@@ -65,7 +66,7 @@ impl Default for BodyBudget {
 
 impl BodyBudget {
     fn slots_of(&self, caller: &str) -> Arc<CallerSlots> {
-        let mut callers = self.callers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut callers = self.callers.lock();
         if let Some(slots) = callers.get(caller).and_then(Weak::upgrade) {
             return slots;
         }

@@ -1,10 +1,10 @@
 //! Client side of the health RPCs: probes, network tests, and the fetching of another node's results.
 
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
+use parking_lot::MutexGuard;
 use quire_coordinator::health::{NodeHealth, ProbeRoute};
 use quire_proto::cluster::link_test::Verdict;
 use quire_proto::cluster::raft_client::RaftClient;
@@ -34,12 +34,12 @@ pub(crate) fn padding(bytes: u32) -> Bytes {
 
 impl RpcClient {
     pub(crate) fn health(&self) -> MutexGuard<'_, NodeHealth> {
-        self.0.health.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.health.lock()
     }
 
     /// Makes later calls of these classes to `node` use new connections. Calls in progress finish on the old ones.
     pub(crate) fn disconnect(&self, node: u64, classes: impl Fn(TrafficClass) -> bool) {
-        let mut channels = self.0.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.0.channels.lock();
         channels.retain(|(peer, class), _| *peer != node || !classes(*class));
     }
 

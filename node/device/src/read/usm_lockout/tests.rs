@@ -36,7 +36,7 @@ async fn serve(engine: &Arc<Mutex<V3TestAgent>>, count: u8) -> (Vec<SocketAddr>,
             let mut datagram = [0; 2048];
             loop {
                 let (length, from) = socket.recv_from(&mut datagram).await.unwrap();
-                let answer = engine.lock().unwrap().answer(&datagram[..length]);
+                let answer = engine.lock().answer(&datagram[..length]);
                 if let Some(answer) = answer {
                     socket.send_to(&answer, from).await.unwrap();
                 }
@@ -74,7 +74,7 @@ async fn wrong_snmpv3_password_reaches_an_engine_once_per_round_across_all_its_a
 
     let again = guard.try_users(&snmp, round, addresses[tried], &id, &users[..1]).await;
     assert_eq!(again.refused, [("meter".to_owned(), denied.clone())], "the address's own refusal is cached");
-    assert_eq!(engine.lock().unwrap().refused(), 1);
+    assert_eq!(engine.lock().refused(), 1);
 
     let next_round = UsmRound { began: Millis(1), ..round };
     let elsewhere = rejection_elsewhere(addresses[0]);
@@ -84,7 +84,7 @@ async fn wrong_snmpv3_password_reaches_an_engine_once_per_round_across_all_its_a
         assert!(Arc::ptr_eq(&accepted, &users[1]), "a user accepted at one address is offered at all");
         assert_eq!(outcome.refused, [("meter".to_owned(), why.clone())]);
     }
-    assert_eq!(engine.lock().unwrap().refused(), 2, "a new round tries once more");
+    assert_eq!(engine.lock().refused(), 2, "a new round tries once more");
 }
 
 /// This covers devices that ship with the same engine ID, and an address at which the only datagram is lost.
@@ -139,7 +139,7 @@ impl RefusalExchange for FakeExchange {
     }
 
     fn publish(&self, refusal: EngineRefusal) {
-        self.0.lock().unwrap().push(refusal);
+        self.0.lock().push(refusal);
     }
 }
 
@@ -161,7 +161,7 @@ async fn snmpv3_refusal_from_another_node_is_honoured_and_a_new_one_is_published
     let already = format!("not tried: this engine ID has refused the user already: {WRONG_PASSWORD}");
     let refusals = [UsmRejection::AtOtherAddress(already), UsmRejection::Denied(WRONG_PASSWORD.to_owned())];
     assert_eq!(outcome.refused, refusals.map(|why| ("meter".to_owned(), why)), "it is reported here, too");
-    assert_eq!(engine.lock().unwrap().refused(), 1);
+    assert_eq!(engine.lock().refused(), 1);
 
     let published = EngineRefusal {
         zone: String::new(),
@@ -171,5 +171,5 @@ async fn snmpv3_refusal_from_another_node_is_honoured_and_a_new_one_is_published
         settings_index: 7,
         reason: WRONG_PASSWORD.to_owned(),
     };
-    assert_eq!(*exchange.0.lock().unwrap(), [published], "only the new refusal is published");
+    assert_eq!(*exchange.0.lock(), [published], "only the new refusal is published");
 }

@@ -6,10 +6,11 @@
 use std::collections::HashMap;
 use std::io::{self, BufRead as _, BufReader, PipeReader, Read as _, Write as _};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use chromiumoxide::cdp::browser_protocol::target::{AttachToTargetParams, TargetId};
 use chromiumoxide::{Command, MethodType};
+use parking_lot::{Mutex, MutexGuard};
 use quire_platform::DevToolsPipes;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -173,7 +174,7 @@ struct Routes {
 
 impl Dispatcher {
     fn routes(&self) -> MutexGuard<'_, Routes> {
-        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.routes.lock()
     }
 
     fn expect_reply(&self) -> (u64, oneshot::Receiver<DevToolsMessage>) {

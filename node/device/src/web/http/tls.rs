@@ -15,9 +15,10 @@
 //! which TLS 1.3 requires. A handshake that fails for that reason is repeated with TLS 1.2 and PKCS #1 alone.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use ring::signature::{self, RsaParameters, UnparsedPublicKey};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -69,12 +70,12 @@ impl NewCertSlot {
     }
 
     pub(super) fn get(&self) -> Option<Fingerprint> {
-        *self.new.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.new.lock()
     }
 
     fn record(&self, fingerprint: Fingerprint) {
         if self.pin != Some(fingerprint) {
-            self.new.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(fingerprint);
+            self.new.lock().get_or_insert(fingerprint);
         }
     }
 }

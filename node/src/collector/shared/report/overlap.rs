@@ -5,7 +5,9 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// The addresses that are being read. An entry ends with its last read, so the limits on concurrent reads bound the map.
 #[derive(Clone, Default)]
@@ -25,7 +27,7 @@ impl RunningReads {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<SocketAddr, ReadsOfAddress>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,12 +1,13 @@
 //! The load of a working day: every site checks in and reads its devices hourly, one at a time, and staff have pages open.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, TryStreamExt as _};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use super::copy::{ORIGINAL, cluster_id, rename_for_site, site_name};
@@ -114,7 +115,7 @@ async fn send_readings(
 
         let began = Instant::now();
         stream.deliver(vec![batch]).await?;
-        delays.lock().unwrap_or_else(PoisonError::into_inner).push(began.elapsed().as_secs_f64());
+        delays.lock().push(began.elapsed().as_secs_f64());
     }
 }
 
@@ -130,7 +131,7 @@ async fn keep_open(admin: &AdminProcess, path: &str) -> Result<Infallible> {
 
 /// Measures the load by itself, before the pages are timed.
 async fn load_rows(admin: &AdminProcess, delays: &Delays) -> Result<Vec<BenchRow>> {
-    let take_delays = || std::mem::take(&mut *delays.lock().unwrap_or_else(PoisonError::into_inner));
+    let take_delays = || std::mem::take(&mut *delays.lock());
     let programs = [vec![admin.id()], admin.database_processes().await?, vec![std::process::id()]];
 
     take_delays();
