@@ -71,6 +71,11 @@ impl HostRouting {
         let routes = routes::gateway_routes().into_iter().map(|route| (route.to, route.next));
         HostRouting { links: links(), routes: routes.collect() }
     }
+
+    /// The destinations of the routes that lead into a segment.
+    pub(crate) fn routes_into(&self, segment: IpNet) -> impl Iterator<Item = IpNet> {
+        self.routes.iter().map(|(to, _)| *to).filter(move |to| segment.contains(to))
+    }
 }
 
 /// Addresses that answered ARP or ND. Empty if the kernel's table cannot be read.

@@ -18,6 +18,8 @@ pub struct SegmentReach {
     pub hops: Option<u32>,
     /// False only if it is known that there is no route.
     pub reachable: bool,
+    /// The segment is not reachable as a whole, but a route leads to a part of it.
+    pub partly_routed: bool,
 }
 
 /// What each node reported for each configured segment. Nodes that reported nothing are left out.
@@ -108,7 +110,7 @@ pub(crate) fn with_found_distances(mut map: ReachMap, found: &[store::SegmentRow
         let Ok(segment) = row.prefix.parse() else { continue };
         for path in &row.ways {
             let Some(found) = path.found.as_ref().filter(|found| !found.at_least) else { continue };
-            let reach = SegmentReach { hops: Some(found.hops), reachable: true };
+            let reach = SegmentReach { hops: Some(found.hops), reachable: true, partly_routed: false };
             map.entry(segment).or_default().entry(NodeId(path.node)).or_insert(reach);
         }
     }

@@ -16,8 +16,8 @@
 //!
 //! A printer that does not answer its unit's owner, or is nearer to another node, gets a reader of its own (`readers`).
 //!
-//! One exception: a node with a link inside a segment is the segment's last resort even if it has no route
-//! beyond its own links, because the one address that was checked says little about the others.
+//! One exception: a node with a link or a route to a part of a segment is the segment's last resort, because the one
+//! address at which its route was checked says little about the others.
 //!
 //! A node's death is handled at once and moves only that node's units. Moves for fewer hops or better balance wait for
 //! [`REBALANCE_AFTER_MS`]; a start time in the distant future counts as long ago (`Millis::has_lasted`). The grant of

@@ -25,8 +25,7 @@ pub(super) enum Rank {
     },
     /// No printer of the range answers the node, nor is one known to answer another working node.
     Unanswered,
-    /// The node is stalled, or is inside the segment and has no route to the first address beyond its own links. It may
-    /// have routes to other parts.
+    /// The node is stalled, or has only links or routes to parts of the segment.
     LastResort,
 }
 
@@ -76,7 +75,9 @@ impl<'v> Ranking<'v> {
 
     /// Whether the node has a rank.
     pub(super) fn may_own(&self, node: &NodeView) -> bool {
-        let may_have_route = self.has_route(node.id) || !self.view.links_of(node.id, self.spec).is_empty();
+        let may_have_route = self.has_route(node.id)
+            || self.route(node.id).is_some_and(|route| route.partly_routed)
+            || !self.view.links_of(node.id, self.spec).is_empty();
         let is_blocked = self.is_silent(node.id) && self.most_answers() > 0;
         may_contact(self.view, node, self.spec) && may_have_route && !is_blocked
     }

@@ -108,7 +108,7 @@ fn set_alive(view: &mut PlanView, index: usize, alive: bool) {
 fn nodes_inside_a_wide_segment_own_their_attached_subnets_and_share_the_rest() {
     let mut view = view(12, 3);
     let wide = net("10.0.0.0/8");
-    let route = |hops, reachable| SegmentReach { hops, reachable };
+    let route = |hops, reachable| SegmentReach { hops, reachable, partly_routed: false };
     view.reach
         .insert(wide, [(N1, route(None, true)), (N2, route(None, true)), (N3, route(Some(5), true))].into());
     let links = [(N1, vec![net("10.0.10.0/23"), net("10.0.5.248/29")]), (N2, vec![net("10.0.0.0/24")])];
@@ -140,7 +140,7 @@ fn nodes_inside_a_wide_segment_own_their_attached_subnets_and_share_the_rest() {
 fn last_resort_node_gets_a_range_only_if_pinned_or_no_other_node_works() {
     let mut view = view(1, 2);
     let wide = net("10.0.0.0/8");
-    let outside = SegmentReach { hops: Some(2), reachable: true };
+    let outside = SegmentReach { hops: Some(2), reachable: true, partly_routed: false };
     view.reach.insert(wide, [(N1, SegmentReach::default()), (N2, outside)].into());
     view.links.insert(wide, [(N1, vec![net("10.0.0.0/25")])].into());
     let owners = |mut view: PlanView| {
@@ -159,6 +159,22 @@ fn last_resort_node_gets_a_range_only_if_pinned_or_no_other_node_works() {
 
     view.nodes[1].alive = false;
     assert_eq!(owners(view), [1, 0]);
+}
+
+#[test]
+fn node_with_a_route_to_a_part_of_a_segment_is_its_last_resort() {
+    let mut view = view(4, 3);
+    let none = SegmentReach::default();
+    let part = SegmentReach { partly_routed: true, ..none };
+    let whole = SegmentReach { reachable: true, ..none };
+    view.reach.insert(net("10.0.0.0/8"), [(N1, none), (N2, part), (N3, whole)].into());
+
+    settle(&mut view);
+    assert_eq!(owned(&view), [0, 0, 4]);
+
+    view.nodes[2].alive = false;
+    settle(&mut view);
+    assert_eq!(owned(&view), [0, 4, 0]);
 }
 
 #[test]
@@ -332,7 +348,7 @@ fn address_ranges_are_assigned_only_to_nodes_of_their_zone() {
 #[test]
 fn ranges_go_to_the_node_with_the_fewest_hops_and_never_to_one_without_a_route() {
     let mut view = view(6, 3);
-    let route = |hops, reachable| SegmentReach { hops, reachable };
+    let route = |hops, reachable| SegmentReach { hops, reachable, partly_routed: false };
 
     view.reach.insert(net("10.0.0.0/8"), [(N1, route(Some(2), true)), (N2, route(Some(1), true))].into());
     settle(&mut view);
@@ -371,7 +387,9 @@ fn range_ownership_explanation_says_why_each_node_was_or_was_not_chosen() {
     let mut view = view(2, 3);
     view.reach.insert(
         net("10.0.0.0/8"),
-        [N1, N2].map(|id| (id, SegmentReach { hops: Some(id.0 as u32), reachable: true })).into(),
+        [N1, N2]
+            .map(|id| (id, SegmentReach { hops: Some(id.0 as u32), reachable: true, partly_routed: false }))
+            .into(),
     );
     view.nodes[2].witness = true;
     settle(&mut view);
@@ -484,7 +502,7 @@ prop_compose! {
             view.current.insert(UnitId::new(zones[zone], prefix(n)), row);
         }
         for (n, id, hops, reachable) in routes {
-            view.reach.entry(segment(n)).or_default().insert(NodeId(id), SegmentReach { hops, reachable });
+            view.reach.entry(segment(n)).or_default().insert(NodeId(id), SegmentReach { hops, reachable, partly_routed: false });
         }
         for (n, len, zone, pin, forbid) in placements {
             let segment = net(&format!("10.0.{n}.0/{len}")).trunc();
@@ -573,7 +591,8 @@ fn planner_spreads_thousands_of_ranges_evenly_and_a_node_death_moves_few() {
             UnitSpec { zone: ANY_ZONE.into(), prefix, segment: prefix },
         );
         // Every node measured every segment: the worst case for the planner.
-        let routes = (1..=nodes).map(|id| (NodeId(id), SegmentReach { hops: Some(1), reachable: true }));
+        let routes = (1..=nodes)
+            .map(|id| (NodeId(id), SegmentReach { hops: Some(1), reachable: true, partly_routed: false }));
         view.reach.insert(prefix, routes.collect());
     }
 

@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn planner_prefers_measured_hop_counts_to_those_from_router_discovery() {
         let found = [found("10.2.0.0/24", 1, 2), found("10.3.0.0/24", 2, 3)];
-        let route = SegmentReach { hops: Some(4), reachable: true };
+        let route = SegmentReach { hops: Some(4), reachable: true, partly_routed: false };
         let measured = ReachMap::from([("10.2.0.0/24".parse().unwrap(), [(NodeId(1), route)].into())]);
 
         let map = with_found_distances(measured, &found);

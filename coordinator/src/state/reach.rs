@@ -49,7 +49,7 @@ pub(crate) fn apply_report(
         tables.put(Table::Reach, &key, &ReachRow { node: report.node, reach: Some(reach.clone()) });
 
         // Units depend only on the path. Round-trip times and losses change most often, and affect nothing.
-        let path = |reach: &Reach| (reach.hops, reach.reachable, reach.links.clone());
+        let path = |reach: &Reach| (reach.hops, reach.reachable, reach.partly_routed, reach.links.clone());
         let before = before.and_then(|row| row.reach);
         let has_new_path = before.as_ref().map(path) != Some(path(reach));
         if has_new_path {

@@ -384,7 +384,8 @@ pub fn reach_map(tables: &(impl TableRead + ?Sized)) -> Result<(ReachMap, Segmen
             links.entry(segment).or_default().entry(node).or_default().push(link);
         }
 
-        let path = SegmentReach { hops: reach.hops, reachable: reach.reachable };
+        let path =
+            SegmentReach { hops: reach.hops, reachable: reach.reachable, partly_routed: reach.partly_routed };
         map.entry(segment).or_default().insert(node, path);
     }
     Ok((map, links))

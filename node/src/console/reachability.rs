@@ -88,9 +88,10 @@ impl ReachMatrix {
 
 /// The hop count, or: `yes` if it is unknown, `no` without a route, `silent` if there is a route but known
 /// devices do not answer. In a segment wider than the node's links: `inside`, or `own links` if it reaches
-/// only those.
+/// only those. `part` if routes lead only to parts of the segment.
 fn reach_label(reach: &Reach) -> String {
     match reach.hops {
+        _ if reach.partly_routed => "part".to_owned(),
         _ if !reach.reachable && !reach.links.is_empty() => "own links".to_owned(),
         _ if !reach.reachable => "no".to_owned(),
         _ if reach.silent => "silent".to_owned(),

@@ -38,7 +38,8 @@ fn check_assignment(
     let segments: BTreeSet<(&str, &str)> =
         units.iter().map(|unit| (unit.segment.as_str(), unit.zone.as_str())).collect();
     let wholly_reached = reached(reaches, members, |reach| reach.reachable);
-    let reached_at_all = reached(reaches, members, |reach| reach.reachable || !reach.links.is_empty());
+    let reached_at_all =
+        reached(reaches, members, |reach| reach.reachable || reach.partly_routed || !reach.links.is_empty());
 
     let named: BTreeSet<(String, &str)> =
         discovery.segments.iter().map(|named| (named.prefix.to_string(), named.zone.as_str())).collect();

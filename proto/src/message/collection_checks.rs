@@ -46,7 +46,7 @@ catalogue! {
         => NETWORK_UNREACHABLE;
     network_unreachable_in_zone(zone): "no node of zone {zone} reaches it"
         => NETWORK_UNREACHABLE;
-    network_partly_reachable(): "nodes reach their own links in it, and may have no route to the rest"
+    network_partly_reachable(): "nodes reach their own links or other parts of it, and may have no route to the rest"
         => Finding(
             "The collectors may reach only a part of {about}",
             "Printers in the rest may be missing.",

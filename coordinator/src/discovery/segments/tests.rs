@@ -277,7 +277,7 @@ fn segment_behind_a_silent_router_is_searched_once_its_own_zone_has_measured_it(
     assert_eq!((unknown.hops, unknown.at_least), (None, Some(1)), "a lower bound is not a distance");
 
     let measured_by = |node, hops| {
-        let path = SegmentReach { hops: Some(hops), reachable: true };
+        let path = SegmentReach { hops: Some(hops), reachable: true, partly_routed: false };
         ReachMap::from([("10.3.0.0/24".parse().unwrap(), [(NodeId(node), path)].into())])
     };
     let measured = |hops| measured_by(2, hops);

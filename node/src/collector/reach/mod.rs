@@ -2,7 +2,7 @@
 //!
 //! - A segment on one of the node's own links is 0 hops away.
 //! - A segment without a route, or with a route only over a link without a carrier, is unreachable, whatever
-//!   its distance was.
+//!   its distance was. The report says whether a route leads to a part of it.
 //! - A segment that contains own links has no single distance, so the node reports those links instead.
 //! - All other segments are measured once an hour, one after another. If no router gave the distance, a few
 //!   datagrams measure it (IPv4 only). If they yield nothing, the answers of two known devices do. All nodes
@@ -293,6 +293,20 @@ impl ReachMonitor {
         Ok(Arc::clone(&self.targets))
     }
 
+    /// Marks the unreachable segments into which a working route leads, as on a host without a default route.
+    fn mark_partial_routes(&self, paths: &mut [Reach]) {
+        if paths.iter().all(|path| path.reachable) {
+            return;
+        }
+
+        let routing = self.host.routing();
+        let is_routed = self.host.route_lookup();
+        for path in paths.iter_mut().filter(|path| !path.reachable) {
+            let Ok(segment) = path.segment.parse() else { continue };
+            path.partly_routed = routing.routes_into(segment).any(&is_routed);
+        }
+    }
+
     /// Commits this node's paths where they differ from the tables.
     async fn report(&mut self) -> anyhow::Result<()> {
         // With settings that this version cannot read, the paths stay as last reported.
@@ -309,7 +323,7 @@ impl ReachMonitor {
         let is_routed = self.host.route_lookup();
 
         let has_route = |segment| self.routes.has_route(segment, &is_routed);
-        let paths = current_paths(
+        let mut paths = current_paths(
             &targets,
             &self.host.links(),
             &self.host.lans(),
@@ -317,6 +331,10 @@ impl ReachMonitor {
             &reported,
             has_route,
         );
+        if rows::meta(&self.host.view())?.cluster_version >= VERSION_15 {
+            self.mark_partial_routes(&mut paths);
+        }
+
         let add_silence = |path: Reach| {
             let before = reported.get(&path.segment);
             with_silence(path, before, self.silent.as_ref())

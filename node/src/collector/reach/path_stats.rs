@@ -122,7 +122,11 @@ pub(super) async fn changed_paths(
 }
 
 fn is_same_route(a: &Reach, b: &Reach) -> bool {
-    a.hops == b.hops && a.reachable == b.reachable && a.silent == b.silent && a.links == b.links
+    a.hops == b.hops
+        && a.reachable == b.reachable
+        && a.partly_routed == b.partly_routed
+        && a.silent == b.silent
+        && a.links == b.links
 }
 
 fn has_same_stats(a: &Reach, b: &Reach) -> bool {

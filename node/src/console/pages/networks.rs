@@ -269,6 +269,7 @@ fn route_in_words(label: &str) -> String {
         "silent" => "Has a route, but devices are silent",
         "inside" => "Connected to part of it",
         "own links" => "Reaches only its own part",
+        "part" => "Has a route to part of it",
         "down" => "Node offline",
         _ => "",
     };

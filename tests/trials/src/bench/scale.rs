@@ -80,7 +80,8 @@ fn unplanned_view(size: ScaleSize) -> PlanView {
 
     let paths = |segment: &Segment| {
         let near = (1..=size.nodes).filter(|id| zone(*id) == segment.zone);
-        near.map(|id| (NodeId(id), SegmentReach { hops: Some(1), reachable: true })).collect()
+        near.map(|id| (NodeId(id), SegmentReach { hops: Some(1), reachable: true, partly_routed: false }))
+            .collect()
     };
 
     let wanted = planner::units_of(&segments, &[]);

@@ -15,10 +15,11 @@ use super::Trial;
 use super::site::poll;
 use site::{BRANCH, OFFICE, Refusal, RoutedSite};
 
-pub(super) const TRIALS: [(&str, Trial); 7] = [
+pub(super) const TRIALS: [(&str, Trial); 8] = [
     ("firewalls-and-killed-owners", firewalls_and_killed_owners),
     ("lone-printers-in-blocks", || lone_printers(NETWORK)),
     ("lone-printers-in-ranges", || lone_printers("10.76.0.0/16")),
+    ("routes-to-parts", routes_to_parts),
     ("node-for-closed-network", node_for_closed_network),
     ("node-in-branch", node_in_branch),
     ("restart-keeps-balance", restart_keeps_balance),
@@ -69,6 +70,21 @@ fn lone_printers(network: &str) -> Result<Duration> {
             site.admit_only(node, &address.to_string(), Refusal::Drop)?;
         }
     }
+    sweep_in_turns(site, network)
+}
+
+/// No node has a default route, or one to the network's first address. Each has a route to one range with a lone printer.
+fn routes_to_parts() -> Result<Duration> {
+    let mut site = RoutedSite::wire(&[OFFICE; 3])?;
+    for (number, node) in (1..).zip(NODES) {
+        site.add_printer(Ipv4Addr::new(10, 76, number, 77), FleetFaults::default())?;
+        site.route_only(node, &format!("10.76.{number}.0/24"))?;
+    }
+    sweep_in_turns(site, NETWORK)
+}
+
+/// Starts the nodes. After one sweep for each of them, all printers must be read.
+fn sweep_in_turns(mut site: RoutedSite, network: &str) -> Result<Duration> {
     site.cluster.form(&NODES)?;
 
     let start = Instant::now();

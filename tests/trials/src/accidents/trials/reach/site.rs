@@ -142,6 +142,15 @@ impl RoutedSite {
         ROUTERS.iter().try_for_each(|(router, _)| self.exec(router, &rule))
     }
 
+    /// Replaces a node's default route with routes to the other nodes and to one prefix.
+    pub(super) fn route_only(&self, node: &str, prefix: &str) -> Result<()> {
+        let link = self.addresses.get(node).context("no such node")?.octets()[2];
+        for target in ["10.79.0.0/16", prefix] {
+            self.namespaces.ip(node, &format!("route add {target} via 10.79.{link}.1"))?;
+        }
+        self.namespaces.ip(node, "route delete default").map(drop)
+    }
+
     /// Connects a node of the office, or disconnects it. It keeps its carrier, so its kernel reports no error.
     pub(super) fn connect(&self, node: &str, is_connected: bool) -> Result<()> {
         if is_connected {
