@@ -1,5 +1,6 @@
 //! Tests of printers that another node reads than the owner of their unit.
 
+use quire_coordinator::planner::prober::ProbeResult;
 use quire_proto::store::Reader as GrantedReader;
 
 use super::*;
@@ -34,6 +35,32 @@ async fn printer_is_scheduled_by_the_reader_in_the_grant_and_not_by_the_owner() 
             assert_eq!(collector.work.scheduler.devices(), scheduled, "owner {owner}, reader {reader:?}");
         }
     }
+
+    drop(collector);
+    fixture.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
+async fn reach_probe_of_a_printer_without_snmp_connects_to_its_web_port() {
+    const RANGE: &str = "127.77.194.0/28";
+    let net = SilentNetwork::new([127, 77, 194]);
+    let listener = std::net::TcpListener::bind("127.77.194.1:0").unwrap();
+    let web_port = listener.local_addr().unwrap().port();
+
+    let more = format!("without_snmp = true\n[http]\nports = [{web_port}]");
+    let mut fixture = Fixture::new(RANGE, &settings(RANGE, net.port, &more)).await;
+    let reporter = fixture.start_reporter();
+    let mut collector = fixture.new_collector(reporter).await;
+    collector.sync().unwrap();
+
+    let reading = Reading { via: vec![Via::Http], ..Reading::default() };
+    let device = DeviceRow { reading: convert::encode(&reading), ..DeviceRow::default() };
+    for (host, expected) in [(1, ProbeResult::Answered { hops: None }), (2, ProbeResult::Silent)] {
+        let peer = SocketAddr::from(([127, 77, 194, host], net.port));
+        assert_eq!(reach::printers::probe(&collector.work.context, &device, peer).await, Some(expected));
+    }
+    assert!(net.contacted_hosts().is_empty(), "it gets no SNMP request");
 
     drop(collector);
     fixture.shutdown().await;

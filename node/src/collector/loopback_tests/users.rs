@@ -1,5 +1,6 @@
 //! Tests of which SNMPv3 users are sent to a known device, which locks a user after a few wrong passwords.
 
+use quire_coordinator::planner::prober::ProbeResult;
 use quire_proto::store::{AddressOutcome, Ask, Tried, ask};
 
 use super::*;
@@ -317,6 +318,31 @@ async fn snmpv3_user_of_a_lost_device_is_sent_only_where_its_engine_id_answers()
         );
         assert_eq!(agent.lock().unwrap().attempts() > 0, is_offered, "{id}");
     }
+
+    drop(collector);
+    fixture.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
+async fn reach_probe_of_an_snmpv3_printer_checks_its_engine_id_without_a_login() {
+    let V3Setup { mut fixture, agent, _answering, .. } =
+        known_v3_device([127, 77, 193], &["right password"], "right password").await;
+    let reporter = fixture.start_reporter();
+    fixture.wait_until("known and swept", is_swept).await;
+    let mut collector = fixture.new_collector(reporter).await;
+    collector.sync().unwrap();
+
+    let mut device = fixture.device();
+    let peer = device.address.parse().unwrap();
+    for (id, expected) in [("another", ProbeResult::Silent), ("sim", ProbeResult::Answered { hops: None })] {
+        let mut reading = convert::decode(&device.reading).unwrap();
+        reading.facts.engine_id = Some([&b"\x80\0\x1f\x88"[..], id.as_bytes()].concat());
+        device.reading = convert::encode(&reading);
+
+        assert_eq!(reach::printers::probe(&collector.work.context, &device, peer).await, Some(expected));
+    }
+    assert_eq!(attempts_and_refusals(&agent), (0, 0));
 
     drop(collector);
     fixture.shutdown().await;

@@ -15,8 +15,8 @@ use quire_cluster::clock;
 use quire_coordinator::planner::prober::{ProbeContext, ProbeResult, ProbeRound, ProbeTarget, ReachProber};
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_proto::id::Millis;
-use quire_proto::store::ReportPrinterReach;
 use quire_proto::store::command::Kind;
+use quire_proto::store::{DeviceRow, ReportPrinterReach};
 use quire_snmp::{Credential, RetryPolicy, SnmpError, SnmpRequest};
 use tokio_util::sync::CancellationToken;
 
@@ -161,7 +161,7 @@ async fn probe_all(context: &TaskContext, targets: &[ProbeTarget]) -> ProbeResul
         let spacing = context.snmp.interval() * RATE_DIVISOR;
         let target = target.clone();
 
-        probes.spawn(async move { Some((target.peer, probe(&context, &target).await?)) });
+        probes.spawn(async move { Some((target.peer, probe(&context, &target.device, target.peer).await?)) });
         clock::sleep(spacing.min(ROUND_TIME)).await;
     }
 
@@ -176,8 +176,11 @@ async fn probe_all(context: &TaskContext, targets: &[ProbeTarget]) -> ProbeResul
 }
 
 /// `None` if no probe could be sent.
-async fn probe(context: &TaskContext, target: &ProbeTarget) -> Option<ProbeResult> {
-    let ProbeTarget { peer, device, .. } = target;
+pub(crate) async fn probe(
+    context: &TaskContext,
+    device: &DeviceRow,
+    peer: SocketAddr,
+) -> Option<ProbeResult> {
     let without_hops =
         |answers| Some(if answers { ProbeResult::Answered { hops: None } } else { ProbeResult::Silent });
 
@@ -188,11 +191,11 @@ async fn probe(context: &TaskContext, target: &ProbeTarget) -> Option<ProbeResul
 
     let credential = context.credential(device.credential)?;
     if matches!(**credential, Credential::V3(_)) {
-        return without_hops(usm_attempts::engine_matches(context, device, *peer).await);
+        return without_hops(usm_attempts::engine_matches(context, device, peer).await);
     }
 
     let request = SnmpRequest::Get(quire_device::probe_oids());
-    match context.snmp.request(*peer, credential, request, RetryPolicy::WakeSleeping).await {
+    match context.snmp.request(peer, credential, request, RetryPolicy::WakeSleeping).await {
         Ok(answer) => Some(ProbeResult::Answered { hops: answer.hops.map(u32::from) }),
         Err(SnmpError::Malformed) => without_hops(true),
         Err(SnmpError::Timeout | SnmpError::Unreachable) => Some(ProbeResult::Silent),
