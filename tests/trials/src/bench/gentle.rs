@@ -1,7 +1,7 @@
 //! Benchmark of the load on devices under default settings: packets a second in a zone, and concurrent
 //! requests per device.
 //!
-//! The simulated devices do the counting. `tests/tests/e2e/politeness.rs` asserts the same limits.
+//! The simulated devices do the counting. `tests/trials/tests/e2e/politeness.rs` asserts the same limits.
 
 use super::{BenchRow, discover, met_or_missed};
 use anyhow::{Context, Result, ensure};
@@ -78,10 +78,19 @@ fn format_stats(stats: &ResponderStats) -> String {
     )
 }
 
+/// Whether no device had more requests in flight than there are nodes, and requests met no more often than reach probes
+/// explain. Each further node probes a new printer once, without knowing when it is being read.
+#[must_use]
+pub fn keeps_request_limit(stats: &ResponderStats, nodes: u64) -> bool {
+    let reach_probes = (nodes - 1) * stats.devices;
+    (1..=nodes).contains(&stats.in_flight_max) && stats.crowded <= reach_probes
+}
+
 fn verdict(stats: &ResponderStats, nodes: u64) -> String {
-    let is_met = stats.second_max <= CEILING + nodes * BURST && stats.in_flight_max <= 1 && stats.sets == 0;
+    let is_met =
+        stats.second_max <= CEILING + nodes * BURST && keeps_request_limit(stats, nodes) && stats.sets == 0;
     format!(
-        "goal at most {CEILING} a second (and {BURST} ahead of the pace a node), 1 in flight: {}",
+        "goal at most {CEILING} a second (and {BURST} ahead of the pace a node), 1 in flight a node: {}",
         met_or_missed(is_met)
     )
 }

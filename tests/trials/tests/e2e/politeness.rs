@@ -1,7 +1,7 @@
 //! Tests of the default limits on traffic to devices.
 //!
-//! A zone gets at most 500 packets a second, from three nodes together, and a device never has more than one
-//! request in flight. The evidence is the devices' own counts and the kernel's arrival times.
+//! A zone gets at most 500 packets a second, from three nodes together, and a node sends a device one
+//! request at a time. The evidence is the devices' own counts and the kernel's arrival times.
 
 use anyhow::{Context as _, Result, ensure};
 use quire_tests::cluster::{COMMAND_TIMEOUT, Programs, TRANSITION_TIMEOUT, TestCluster, settings};
@@ -16,11 +16,7 @@ use std::time::{Duration, Instant};
 
 fn check_limits(seen: &ResponderStats, nodes: u64) -> Result<()> {
     ensure!(seen.sets == 0, "a device was sent a SET: {seen:?}");
-
-    // Each other node probes a new printer once, without knowing when it is being read.
-    let reach_probes = (nodes - 1) * seen.devices;
-    ensure!((1..=nodes).contains(&seen.in_flight_max), "more requests at once than nodes: {seen:?}");
-    ensure!(seen.crowded <= reach_probes, "more than {reach_probes} requests met another: {seen:?}");
+    ensure!(gentle::keeps_request_limit(seen, nodes), "too many requests met at a device: {seen:?}");
 
     // The total over the whole run cannot be distorted by a busy machine.
     let budget = CEILING * seen.millis / 1000 + nodes * BURST;
