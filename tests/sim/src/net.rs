@@ -79,6 +79,17 @@ pub enum SimRequest {
 }
 
 impl SimRequest {
+    /// Its name in [`CallCounts`].
+    fn kind(&self) -> &'static str {
+        match self {
+            SimRequest::Append(rpc, _) if !rpc.entries.is_empty() => "entries",
+            SimRequest::Append(_, timing) if timing.pause_ms > 0 => "steady heartbeats",
+            SimRequest::Append(..) => "other heartbeats",
+            SimRequest::Probe(_) => "probes",
+            _ => "other calls",
+        }
+    }
+
     /// The payload size of the request or its reply, whichever is larger.
     fn payload_bytes(&self) -> usize {
         let entry_bytes = |entry: &SimEntry| match &entry.payload {
@@ -136,6 +147,9 @@ pub struct SimEnvelope {
     pub via: Option<usize>,
 }
 
+/// The number of calls of each kind.
+pub type CallCounts = BTreeMap<&'static str, u64>;
+
 /// Answers calls.
 pub type Handler = Arc<dyn Fn(SimEnvelope, SimRequest) -> BoxFuture<'static, SimReply> + Send + Sync>;
 
@@ -160,7 +174,7 @@ struct State {
     /// The delay that is added to every message.
     extra_delay_ms: u64,
     /// How many calls each machine has made or got.
-    calls: BTreeMap<usize, u64>,
+    calls: BTreeMap<usize, CallCounts>,
 }
 
 /// The network; clones share it.
@@ -305,10 +319,9 @@ impl SimNetwork {
         self.state.lock().powered_off.contains(&machine)
     }
 
-    /// How many calls a machine has made or got.
-    #[must_use]
-    pub fn calls_of(&self, machine: usize) -> u64 {
-        self.state.lock().calls.get(&machine).copied().unwrap_or(0)
+    /// The calls that a machine has made or got since they were last taken.
+    pub fn take_calls(&self, machine: usize) -> CallCounts {
+        self.state.lock().calls.remove(&machine).unwrap_or_default()
     }
 
     /// Subscribes to changes of the network.
@@ -341,7 +354,7 @@ impl SimNetwork {
         request: SimRequest,
     ) -> Result<SimReply, NoReply> {
         for machine in [from, to] {
-            *self.state.lock().calls.entry(machine).or_default() += 1;
+            *self.state.lock().calls.entry(machine).or_default().entry(request.kind()).or_default() += 1;
         }
 
         let (reply_sender, reply) = tokio::sync::oneshot::channel();

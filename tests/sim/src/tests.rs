@@ -173,14 +173,17 @@ fn simulated_slow_storage_only_delays_readings_and_elections() {
 
 #[test]
 #[ignore = "full tier"]
+#[allow(clippy::print_stdout)]
 fn two_slow_writes_a_minute_hardly_raise_the_traffic_of_a_branch() {
-    let counts = [(1, 700), (3, 5_000)].map(|(seed, sync_ms)| {
-        run_scenario(seed, |world| slow_storage::count_branch_calls(world, sync_ms)).unwrap()
-    });
+    for (seed, sync_ms) in [(1, 700), (3, 5_000)] {
+        let calls = run_scenario(seed, |world| slow_storage::count_branch_calls(world, sync_ms)).unwrap();
+        println!("{sync_ms} ms a write: {calls:?}");
 
-    for calls in counts {
-        let most = calls.all_slow.max(calls.leader_slow).max(calls.branch_slow);
-        assert!(calls.none_slow < 500 && most < calls.none_slow * 9 / 4, "{counts:?}");
+        let usual: u64 = calls.none_slow.values().sum();
+        assert!(usual < 500);
+        for slow in [calls.all_slow, calls.leader_slow, calls.branch_slow] {
+            assert!(slow.values().sum::<u64>() < usual * 9 / 4, "{slow:?}");
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use quire_proto::store::command::Kind;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
+use crate::net::CallCounts;
 use crate::plan;
 use crate::runtime::sleep_ms;
 use crate::scenario::{apply_settings, bootstrap_cluster, command, eventually, join, leader};
@@ -50,13 +51,13 @@ pub async fn run(world: SimWorld, nodes: usize, sync_ms: u64) -> Result<(), Stri
 }
 
 /// The calls of a node without a vote in five minutes with two slow writes each.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BranchCalls {
     /// With the same writes on quick disks.
-    pub none_slow: u64,
-    pub all_slow: u64,
-    pub leader_slow: u64,
-    pub branch_slow: u64,
+    pub none_slow: CallCounts,
+    pub all_slow: CallCounts,
+    pub leader_slow: CallCounts,
+    pub branch_slow: CallCounts,
 }
 
 /// Counts the calls of the fourth node of a site without networks. A slow write takes `sync_ms`.
@@ -79,11 +80,16 @@ pub async fn count_branch_calls(world: SimWorld, sync_ms: u64) -> Option<BranchC
     })
 }
 
-async fn count_calls(world: &SimWorld, branch: usize, slow_machines: &[usize], sync_ms: u64) -> Option<u64> {
+async fn count_calls(
+    world: &SimWorld,
+    branch: usize,
+    slow_machines: &[usize],
+    sync_ms: u64,
+) -> Option<CallCounts> {
     // The nodes forget the earlier slow writes meanwhile.
     sleep_ms(330_000).await;
 
-    let before = world.net.calls_of(branch);
+    world.net.take_calls(branch);
     for _ in 0..10 {
         let leader = leader(world)?;
         slow_machines.iter().for_each(|slow| world.set_disk(*slow, false, Some(sync_ms..sync_ms + 50)));
@@ -96,7 +102,7 @@ async fn count_calls(world: &SimWorld, branch: usize, slow_machines: &[usize], s
         };
         futures::future::join(write, recover).await;
     }
-    Some(world.net.calls_of(branch) - before)
+    Some(world.net.take_calls(branch))
 }
 
 /// Lets three minutes pass, in the last two of which readings must reach the Web Admin.
