@@ -307,7 +307,16 @@ impl BlockSearch {
 
     /// Begins the steps in the silent ranges whose time has come.
     pub fn silent_steps(&mut self) -> Vec<BlockStep> {
+        // Sweeps and surveys take the rate only for a while.
+        if self.is_searching() {
+            self.silent.congested_since = None;
+        }
         self.silent.next_steps(self.leader_time)
+    }
+
+    /// Whether the silent ranges have long been due faster than their probes end.
+    pub fn is_behind(&self) -> bool {
+        self.silent.is_behind(self.leader_time)
     }
 
     /// Gives back a step that was not carried out in full, or whose silence is in doubt.

@@ -25,6 +25,8 @@ const LATE_AFTER_MS: u64 = MAX_RENEWAL_GAP_MS + 5_000;
 const CATCH_UP_PERCENT: u64 = 125;
 /// The most ranges under way. Further ones wait, and count as missed.
 const MAX_RUNNING: usize = 32;
+/// The search is behind if ranges have waited for that reason for this long.
+const BEHIND_AFTER_MS: u64 = 3_600_000;
 
 #[derive(Clone, Debug)]
 struct PacedBlock {
@@ -94,6 +96,8 @@ pub(super) struct SilentRanges {
     ready: Vec<BlockStep>,
     /// The earliest time for a missed slot.
     catch_up_at_ms: u64,
+    /// Since when ranges wait for [`MAX_RUNNING`].
+    pub(super) congested_since: Option<Millis>,
 }
 
 impl SilentRanges {
@@ -152,6 +156,14 @@ impl SilentRanges {
         self.blocks.insert(paced.prefix, paced);
     }
 
+    fn running_ranges(&self) -> usize {
+        self.blocks.values().map(|paced| paced.running.len()).sum()
+    }
+
+    pub(super) fn is_behind(&self, now: Millis) -> bool {
+        self.congested_since.is_some_and(|since| now.0 >= since.0 + BEHIND_AFTER_MS)
+    }
+
     pub(super) fn next_steps(&mut self, now: Millis) -> Vec<BlockStep> {
         let mut steps = std::mem::take(&mut self.ready);
         let late_ms = now.0.saturating_sub(LATE_AFTER_MS);
@@ -161,7 +173,8 @@ impl SilentRanges {
             let from_ms = if self.catch_up_at_ms <= now.0 { 0 } else { late_ms };
             let mut due = self.queue.range((from_ms, Ipv4Net::default())..(now.0 + 1, Ipv4Net::default()));
             let Some((&(_, prefix), _)) = due.find(|((_, prefix), _)| !busy.contains(prefix)) else { break };
-            if self.blocks.values().map(|paced| paced.running.len()).sum::<usize>() >= MAX_RUNNING {
+            if self.running_ranges() >= MAX_RUNNING {
+                self.congested_since.get_or_insert(now);
                 break;
             }
 
@@ -175,6 +188,10 @@ impl SilentRanges {
                 busy.insert(prefix);
             }
             self.insert(paced);
+        }
+
+        if self.congested_since.is_some() && self.running_ranges() <= MAX_RUNNING / 8 {
+            self.congested_since = None;
         }
         steps
     }

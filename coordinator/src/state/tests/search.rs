@@ -352,13 +352,24 @@ fn paced_search_makes_up_for_a_pause_without_a_burst() {
     assert!((1..=3).contains(&(site.paced_packets / (3 * 256))), "{}", site.paced_packets);
 }
 
+#[test]
+#[ignore = "full tier"]
+fn paced_search_is_behind_only_while_its_probes_do_not_end() {
+    let mut site = SearchSite::swept("segments = ['10.0.0.0/15']\nsilent_every = '8h'");
+    for has_outage in [false, true, false] {
+        site.has_outage = has_outage;
+        site.run_until(site.now + 4 * HOUR);
+        assert_eq!(site.is_behind(), has_outage);
+    }
+}
+
 /// A /8 with about 250 live ranges: two runs, 60 branches with the same two third octets, and 50 anywhere.
-fn sparse_slash_8(cluster_version: u32, has_firewalls: bool) -> SearchSite {
+fn sparse_slash_8(has_firewalls: bool) -> SearchSite {
     let runs = (10..60).map(|third| (1, third)).chain((141..171).map(|third| (29, third)));
     let branches = (100..160).flat_map(|second| [(second, 10), (second, 37)]);
     let scattered = (0..50).map(|number| fnv1a([number; 9]).to_be_bytes()).map(|bytes| (bytes[2], bytes[4]));
 
-    let mut site = SearchSite::new(SLASH_8, cluster_version);
+    let mut site = SearchSite::new(SLASH_8, VERSION_15);
     for (number, (second, third)) in (0..).zip(runs.chain(branches).chain(scattered)) {
         site.add_range(second, third, (has_firewalls && number % 3 == 0).then_some(1 + number / 3 % 3));
     }
@@ -380,7 +391,7 @@ fn minutes_to_95_percent(site: &mut SearchSite) -> u64 {
 #[ignore = "full tier"]
 #[allow(clippy::print_stdout)]
 fn sparse_slash_8_behind_firewalls_is_mostly_found_in_30_minutes_and_wholly_in_one_sweep() {
-    let mut site = sparse_slash_8(VERSION_15, true);
+    let mut site = sparse_slash_8(true);
     let minutes = minutes_to_95_percent(&mut site);
     site.settle();
 
@@ -392,15 +403,11 @@ fn sparse_slash_8_behind_firewalls_is_mostly_found_in_30_minutes_and_wholly_in_o
 #[ignore = "full tier"]
 #[allow(clippy::print_stdout)]
 fn sparse_slash_8_gets_about_15_million_packets_a_week_and_no_address_is_left_out_in_eight_weeks() {
-    let mut owners_only = sparse_slash_8(VERSION_14, false);
-    owners_only.tick_ms = 2 * HOUR;
-    owners_only.settle();
-
-    let mut site = sparse_slash_8(VERSION_15, false);
+    let mut site = sparse_slash_8(false);
     let minutes = minutes_to_95_percent(&mut site);
     site.settle();
     let first_sweep = site.packets;
-    println!("95 % in {minutes} min; {first_sweep} packets, and {} by owners only", owners_only.packets);
+    println!("95 % in {minutes} min; {first_sweep} packets");
 
     site.tick_ms = 5 * MINUTE;
     let longest_gap_hours = run_eight_weeks(&mut site, WEEK) / HOUR;
@@ -410,7 +417,7 @@ fn sparse_slash_8_gets_about_15_million_packets_a_week_and_no_address_is_left_ou
         "a week: {weekly} packets, {full_rate_minutes} min at the full rate; longest gap: {longest_gap_hours} h"
     );
 
-    assert!(minutes <= 20 && first_sweep <= owners_only.packets * 105 / 100);
+    assert!(minutes <= 20 && first_sweep <= (3 << 24) * 105 / 100);
     assert!(weekly <= 15_500_000 && full_rate_minutes <= 120);
     assert!(site.traffic.len() == 1 << 16 && longest_gap_hours <= 30 * 24);
 }

@@ -137,6 +137,10 @@ impl SearchSite {
         !self.rows().iter().any(|row| progress::is_due(row, &self.rules.schedule, Millis(self.now)))
     }
 
+    pub(super) fn is_behind(&self) -> bool {
+        self.searches.values().any(BlockSearch::is_behind)
+    }
+
     /// Commits a plan, and lets the nodes read all rows.
     pub(super) fn plan(&mut self) {
         let heard = self.searches.keys().map(|node| Heard { node: *node, ..Heard::default() }).collect();
