@@ -64,7 +64,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use collector::{Collector, LocalPrinters, ProfileSync, ReachMonitor, Reporter};
+use collector::{Collector, LocalPrinters, ProfileSync, ReachMonitor, Reporter, SearchLimitFile};
 use config::NodeOptions;
 use console::ConsoleState;
 use console::bundle::BundleOptions;
@@ -205,6 +205,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     tasks.spawn("console", console::serve(Arc::clone(&console_state), console_address, console_socket));
     tasks.spawn("control", console::serve_control(console_state, data_dir.clone()));
     if !witness {
+        tasks.spawn("search limit", SearchLimitFile::restore(snmp.clone(), &data_dir).run(stop.clone()));
         let handles =
             CollectionHandles { cluster: cluster.clone(), snmp, reporter, scripts, browser: browser.clone() };
         spawn_collection_tasks(&mut tasks, handles, &stop, &stop_collecting);

@@ -30,8 +30,8 @@ use crate::send_thread::SendThread;
 use crate::socket::{SendBatch, Sockets, UnsentPacket};
 use crate::stats::SharedStats;
 use crate::{
-    AnyRequest, Credential, RetryPolicy, SearchPolicy, Slowdown, SnmpAnswer, SnmpError, SnmpOptions, Stats,
-    StepSource, Sweep, SweepEvent, SweepPasses,
+    AnyRequest, Credential, KnownAgent, LearnedLimit, RetryPolicy, SearchPolicy, Slowdown, SnmpAnswer,
+    SnmpError, SnmpOptions, Stats, StepSource, Sweep, SweepEvent, SweepPasses,
 };
 
 /// Lower bound on the capacity of the command queue, which is otherwise `SnmpOptions::window`. The driver
@@ -78,6 +78,8 @@ enum Command {
     PathStats(oneshot::Sender<Vec<(IpNet, PathStats)>>),
     Exclude(Vec<IpNet>),
     Policy(Box<SearchPolicy>),
+    KnownAgents(Vec<KnownAgent>),
+    Limit(Box<LearnedLimit>),
 }
 
 /// A sweep to start, and the channel for its events.
@@ -180,6 +182,20 @@ impl Snmp {
 
     pub fn set_policy(&self, policy: SearchPolicy) {
         self.command(Command::Policy(Box::new(policy)));
+    }
+
+    /// Lets the path checks ask these agents, as far as the policy allows.
+    pub fn add_known_agents(&self, agents: Vec<KnownAgent>) {
+        self.command(Command::KnownAgents(agents));
+    }
+
+    pub fn learned_limit(&self) -> Option<LearnedLimit> {
+        self.0.counters.learned_limit()
+    }
+
+    /// Continues with the limit of an earlier engine.
+    pub fn restore_limit(&self, limit: LearnedLimit) {
+        self.command(Command::Limit(Box::new(limit)));
     }
 
     /// Why the running sweeps are slower than the rate limit allows, if they are.
@@ -296,6 +312,8 @@ impl Callers {
             }
             Command::Exclude(prefixes) => core.exclude(prefixes),
             Command::Policy(policy) => core.set_policy(*policy),
+            Command::KnownAgents(agents) => core.add_known_agents(agents, now),
+            Command::Limit(limit) => core.restore_limit(*limit, now),
             Command::Interval(interval) => core.set_interval(interval, now),
             Command::ExternalPacket => core.count_external_packets(1, now),
             Command::PathStats(reply) => drop(reply.send(core.path_stats(now))),

@@ -84,7 +84,7 @@ pub use credential::{
 pub use driver::Snmp;
 #[doc(hidden)]
 pub use driver::simulated;
-pub use guard::{CanaryFilter, LINK_SHARE, SearchPolicy, Slowdown, SlowdownCause};
+pub use guard::{CanaryFilter, KnownAgent, LINK_SHARE, LearnedLimit, SearchPolicy, Slowdown, SlowdownCause};
 pub use rate::path_stats::PathStats;
 pub use stats::Stats;
 pub use sweep::{StepAnswers, StepSource, SubnetStep};

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 
-use crate::Slowdown;
+use crate::{LearnedLimit, Slowdown};
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -19,6 +19,7 @@ macro_rules! counters {
         pub(crate) struct SharedStats {
             $(pub(crate) $name: StatCounter,)*
             slowdown: Mutex<Option<Slowdown>>,
+            learned_limit: Mutex<Option<LearnedLimit>>,
         }
 
         impl SharedStats {
@@ -75,6 +76,14 @@ impl SharedStats {
 
     pub(crate) fn set_slowdown(&self, slowdown: Option<Slowdown>) {
         *self.slowdown.lock() = slowdown;
+    }
+
+    pub(crate) fn learned_limit(&self) -> Option<LearnedLimit> {
+        *self.learned_limit.lock()
+    }
+
+    pub(crate) fn set_learned_limit(&self, limit: Option<LearnedLimit>) {
+        *self.learned_limit.lock() = limit;
     }
 }
 

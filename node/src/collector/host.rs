@@ -2,6 +2,8 @@
 //!
 //! The other ways out are the SNMP engine, `quire_cluster::clock` and `tasks`.
 
+pub(super) mod search_limit;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};

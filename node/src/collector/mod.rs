@@ -45,6 +45,7 @@ use self::shared::safeguards::SearchSafeguards;
 use self::shared::web::WebVisits;
 use self::shared::workload::Workload;
 
+pub(crate) use host::search_limit::SearchLimitFile;
 pub use host::{CollectorHost, HostTables};
 pub(crate) use reach::ReachMonitor;
 pub(crate) use read::capability::publish_capabilities;
@@ -194,7 +195,8 @@ impl Collector {
         for device in self.reader.schedule_displaced(&mut self.work)? {
             self.searcher.follow_device(&self.work, &self.work.host.view(), &device)?;
         }
-        self.safeguards.update(&self.work, self.scope_read_at);
+        self.safeguards.update(&self.work, self.scope_read_at)?;
+        self.safeguards.report_problem(&self.work, self.searcher.is_behind());
         self.reader.advance(&self.work)?;
         self.probes.advance(&self.work)?;
         self.searcher.advance(&mut self.work)?;

@@ -18,7 +18,8 @@ mod start_queue;
 mod throttle;
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -41,7 +42,8 @@ pub type CanaryFilter = Box<dyn Fn(IpAddr, Option<&Credential>) -> bool + Send>;
 /// What the safeguards of a search need to know from the engine's owner.
 #[derive(Default)]
 pub struct SearchPolicy {
-    /// The configured packets a second, if the engine's rate limit is only a share of them.
+    /// The configured packets a second, if the engine's rate limit is only a share of them. Raising it ends a
+    /// [`LearnedLimit`].
     pub rate: Option<u32>,
     /// This machine's LANs, where each probe of an absent host causes ARP broadcasts.
     pub own_links: Vec<IpNet>,
@@ -53,6 +55,22 @@ pub struct SearchPolicy {
     pub needs_proof: bool,
     /// The DSCP of all packets (RFC 2474), up to 63.
     pub dscp: u8,
+}
+
+/// An agent that answered before the engine started.
+pub struct KnownAgent {
+    pub peer: SocketAddr,
+    pub credential: Arc<Credential>,
+}
+
+/// The rate that works after a failure of the path, in a form that outlasts the engine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LearnedLimit {
+    pub addresses_per_second: u32,
+    pub cause: SlowdownCause,
+    pub near: IpNet,
+    /// How long it must work before it rises.
+    pub trial_seconds: u32,
 }
 
 /// Why a search is slower than its rate limit allows.

@@ -7,7 +7,7 @@ use super::canaries::{Canary, CanaryKind, RangeKey};
 use super::links::{LinkTable, PacketTimes};
 use super::path_check::{CheckPacket, PathMonitor, SilenceVerdict};
 use super::throttle::SearchThrottle;
-use super::{MILLISECOND, SECOND, SearchPolicy, Slowdown, SlowdownCause, range_of};
+use super::{KnownAgent, LearnedLimit, MILLISECOND, SECOND, SearchPolicy, Slowdown, SlowdownCause, range_of};
 use crate::codec::ber::{EncodedPdu, MIN_REQUEST_ID};
 use crate::codec::message;
 use crate::engine::EngineCore;
@@ -144,7 +144,7 @@ impl SearchGuard {
         let local = self.paths.local_failure(now);
         let waiting =
             local.map(|key| Slowdown { cause: SlowdownCause::LocalOutage, near: key.prefix(), limit: None });
-        self.throttle.slowdown(rate, now).or(waiting)
+        self.throttle.noticeable_slowdown(rate, now).or(waiting)
     }
 
     pub(crate) fn has_check(&self) -> bool {
@@ -186,10 +186,36 @@ impl SearchGuard {
 
 impl EngineCore {
     pub(crate) fn set_policy(&mut self, mut policy: SearchPolicy) {
+        if self.guard.policy.rate.zip(policy.rate).is_some_and(|(before, rate)| rate > before) {
+            self.guard.throttle.forget_limit();
+            self.publish_limit();
+        }
+
         self.guard.links.own = std::mem::take(&mut policy.own_links);
         self.guard.paths.canaries.spares_agents = policy.spares_agents;
         self.guard.policy = policy;
         self.remove_forbidden_canaries();
+    }
+
+    pub(crate) fn restore_limit(&mut self, limit: LearnedLimit, now: Instant) {
+        let now = self.micros(now);
+        self.guard.throttle.restore_limit(limit, now);
+        self.publish_limit();
+    }
+
+    fn publish_limit(&self) {
+        self.counters.set_learned_limit(self.guard.throttle.learned_limit());
+    }
+
+    pub(crate) fn add_known_agents(&mut self, agents: Vec<KnownAgent>, now: Instant) {
+        let now = self.micros(now);
+        for KnownAgent { peer, credential } in agents {
+            let is_v3 = matches!(*credential, Credential::V3(_));
+            let kind = if is_v3 { CanaryKind::Engine } else { CanaryKind::Community(credential) };
+            if !peer.ip().is_loopback() {
+                self.add_live_host(Canary { peer, kind, rtt: 0, heard_at: now, unanswered: 0 });
+            }
+        }
     }
 
     pub(crate) fn remove_forbidden_canaries(&mut self) {
@@ -224,12 +250,16 @@ impl EngineCore {
         if matches!(slot.work, SlotWork::Probe { .. }) {
             self.guard.throttle.on_answer();
         }
-        self.guard.links.on_host(peer.ip());
 
         let rtt = now.saturating_sub(slot.last_sent);
-        let canary = Canary { peer, kind: kind(), rtt, heard_at: now, unanswered: 0 };
-        if self.may_ask(peer.ip(), &canary.kind) {
-            self.guard.paths.add_canary(self.guard.key_of(peer.ip()), canary);
+        self.add_live_host(Canary { peer, kind: kind(), rtt, heard_at: now, unanswered: 0 });
+    }
+
+    fn add_live_host(&mut self, canary: Canary) {
+        let ip = canary.peer.ip();
+        self.guard.links.on_host(ip);
+        if self.may_ask(ip, &canary.kind) {
+            self.guard.paths.add_canary(self.guard.key_of(ip), canary);
         }
     }
 
@@ -404,6 +434,7 @@ impl EngineCore {
             std::mem::take(&mut self.guard.pending).into_iter().for_each(|probe| self.settle(probe, now));
         }
         self.counters.set_slowdown(self.guard.slowdown(rate, now));
+        self.publish_limit();
     }
 
     fn stop_guard_if_idle(&mut self, now: u64) {

@@ -3,7 +3,6 @@
 mod lab;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use self::lab::{ROUTER, RoutedSite, SessionTable, TokenBucket, net, secs};
 use super::*;
@@ -70,6 +69,65 @@ fn search_leaves_sessions_for_reads_and_the_next_sweep_keeps_its_rate() {
         assert_eq!(site.denied, 0, "{size} sessions");
         assert!(site.sent.len() > bearable * 2 / 5, "{} of {bearable}", site.sent.len());
         assert_eq!(site.core.counters.slowdown().unwrap().cause, SlowdownCause::SessionLimit);
+    }
+}
+
+/// A node whose search has run into a firewall with 1,500 sessions, and has ended.
+fn node_behind_session_limit() -> RoutedSite {
+    let mut site = node();
+    site.sessions = Some(SessionTable::new(1_500, 40));
+    let sweep = site.search("10.16.0.0/14", 60);
+    site.core.end_sweep(sweep);
+    site.run(60);
+    site
+}
+
+#[test]
+#[ignore = "full tier"]
+fn paced_search_neither_raises_a_session_limit_nor_reports_it() {
+    let mut site = node_behind_session_limit();
+    let learned = site.core.counters.learned_limit().unwrap();
+
+    for third in 0..80 {
+        site.causes.clear();
+        site.begin(&format!("10.32.{third}.0/24"), SweepPass::First);
+        site.run(20);
+    }
+    assert_eq!((site.core.counters.learned_limit(), &site.causes[..]), (Some(learned), &[][..]));
+
+    site.search("10.48.0.0/14", 800);
+    assert!(site.core.counters.slowdown().unwrap().limit > Some(learned.addresses_per_second));
+}
+
+#[test]
+#[ignore = "full tier"]
+fn restored_limit_spares_the_firewall_until_the_rate_is_raised() {
+    let learned = node_behind_session_limit().core.counters.learned_limit().unwrap();
+    let mut site = RoutedSite::new(500);
+    site.sessions = Some(SessionTable::new(1_500, 40));
+    site.core.restore_limit(learned, site.began);
+    site.search("10.16.0.0/14", 60);
+    assert_eq!((site.denied, &site.causes[..]), (0, &[SlowdownCause::SessionLimit][..]));
+
+    for (rate, expected) in [(500, Some(learned)), (400, Some(learned)), (500, None)] {
+        site.core.set_policy(SearchPolicy { rate: Some(rate), ..SearchPolicy::default() });
+        assert_eq!(site.core.counters.learned_limit(), expected);
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn engine_that_starts_during_an_outage_notices_it_by_its_known_agents() {
+    for (known, expected) in [(0, 0), (3, 4)] {
+        let mut site = RoutedSite::new(500);
+        site.populate("10.1.0.0/23", 4);
+        site.outages.push((net("10.0.0.0/8"), secs(0)..secs(100)));
+
+        let public = Arc::new(Credential::v2c("public").unwrap());
+        let agent = |ip: &IpAddr| KnownAgent { peer: (*ip, 161).into(), credential: public.clone() };
+        site.core.add_known_agents(site.printers.keys().take(known).map(agent).collect(), site.began);
+        site.search("10.1.1.0/24", 240);
+        assert_eq!((site.found.len(), site.finished), (expected, 256));
     }
 }
 

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::{HOUR, MILLISECOND, MINUTE, SECOND, Slowdown, SlowdownCause};
+use super::{HOUR, LearnedLimit, MILLISECOND, MINUTE, SECOND, Slowdown, SlowdownCause};
 
 /// Begun addresses are counted in buckets of the first time, and kept for the second.
 const BUCKET: u64 = 100 * MILLISECOND;
@@ -32,6 +32,10 @@ const BRIEF_FAILURE_WINDOW: u64 = 2 * MINUTE;
 const MIN_TRIAL_TIME: u64 = 20 * SECOND;
 const MAX_TRIAL_TIME: u64 = 6 * HOUR;
 
+/// A limit is *in use* while the search has reached this share of it over this time.
+const IN_USE_PERCENT: u64 = 75;
+const IN_USE_WINDOW: u64 = 2 * MINUTE;
+
 /// After so many prohibited ranges without an answer in between, the search yields, until the reports have ended for
 /// this long.
 const MAX_PROHIBITED_RANGES: u32 = 16;
@@ -52,6 +56,7 @@ struct AddressLimit {
     rate: u32,
     failure: PathFailure,
     lowered_at: u64,
+    changed_at: u64,
     /// How long it must work before its first rise. Each further rise comes sooner.
     trial_time: u64,
     rises: u64,
@@ -81,7 +86,49 @@ pub(super) struct SearchThrottle {
 impl SearchThrottle {
     /// The limit in force, if it is below the configured `rate`.
     pub(super) fn slowdown(&self, rate: u32, now: u64) -> Option<Slowdown> {
-        let after_failure = self.limit.filter(|limit| limit.rate < rate).map(|limit| Slowdown {
+        self.slowdown_with(self.limit, rate, now)
+    }
+
+    /// The same without an old limit that delays nothing, as in the paced search between two sweeps.
+    pub(super) fn noticeable_slowdown(&self, rate: u32, now: u64) -> Option<Slowdown> {
+        let is_noticeable =
+            |limit: &AddressLimit| now < limit.changed_at + IN_USE_WINDOW || self.is_in_use(limit, now);
+        self.slowdown_with(self.limit.filter(is_noticeable), rate, now)
+    }
+
+    fn is_in_use(&self, limit: &AddressLimit, now: u64) -> bool {
+        let recent = self.history.iter().rev().take_while(|(start, _)| start + IN_USE_WINDOW >= now);
+        let begun: u64 = recent.map(|(_, count)| count).sum();
+        100 * begun >= IN_USE_PERCENT * u64::from(limit.rate) * (IN_USE_WINDOW / SECOND)
+    }
+
+    pub(super) fn learned_limit(&self) -> Option<LearnedLimit> {
+        self.limit.map(|limit| LearnedLimit {
+            addresses_per_second: limit.rate,
+            cause: limit.failure.cause,
+            near: limit.failure.near,
+            trial_seconds: (limit.trial_time / SECOND) as u32,
+        })
+    }
+
+    pub(super) fn restore_limit(&mut self, learned: LearnedLimit, now: u64) {
+        self.limit = Some(AddressLimit {
+            rate: learned.addresses_per_second.max(MIN_LIMIT),
+            failure: PathFailure { cause: learned.cause, near: learned.near, began_at: now, is_local: false },
+            lowered_at: now,
+            changed_at: now,
+            trial_time: (u64::from(learned.trial_seconds) * SECOND).min(MAX_TRIAL_TIME),
+            rises: 0,
+            begun: 0,
+        });
+    }
+
+    pub(super) fn forget_limit(&mut self) {
+        self.limit = None;
+    }
+
+    fn slowdown_with(&self, limit: Option<AddressLimit>, rate: u32, now: u64) -> Option<Slowdown> {
+        let after_failure = limit.filter(|limit| limit.rate < rate).map(|limit| Slowdown {
             cause: limit.failure.cause,
             near: limit.failure.near,
             limit: Some(limit.rate),
@@ -127,14 +174,23 @@ impl SearchThrottle {
             self.history.pop_front();
         }
 
+        // A search that stays well below a session limit does not show that the firewall would bear more.
+        let is_untested = |limit: AddressLimit| {
+            limit.failure.cause == SlowdownCause::SessionLimit && !self.is_in_use(&limit, now)
+        };
+        if self.limit.is_some_and(is_untested) {
+            return;
+        }
+
         let Some(limit) = &mut self.limit else { return };
         limit.begun += 1;
         let trial_time = (2 * limit.trial_time / (2 + limit.rises)).max(MIN_TRIAL_TIME);
-        if limit.begun * SECOND < trial_time * u64::from(limit.rate) {
+        if limit.begun * SECOND < trial_time.saturating_mul(limit.rate.into()) {
             return;
         }
 
         limit.rate = limit.rate.saturating_add(limit.rate.div_ceil(5));
+        limit.changed_at = now;
         limit.rises += 1;
         limit.begun = 0;
         if limit.rate >= rate {
@@ -180,6 +236,7 @@ impl SearchThrottle {
             rate: lowered.min(current).max(MIN_LIMIT),
             failure,
             lowered_at: now,
+            changed_at: now,
             trial_time: trial_time.max(earlier_time).min(max_time),
             rises: 0,
             begun: 0,

@@ -81,6 +81,11 @@ impl Searcher {
         !self.sweeps.is_empty() || self.blocks.is_busy() || !self.surveys.tasks.is_empty()
     }
 
+    /// Whether the paced search of silent ranges cannot keep its pace.
+    pub(super) fn is_behind(&self) -> bool {
+        self.blocks.is_behind()
+    }
+
     /// The units in which a sweep runs.
     pub(super) fn busy_units(&self) -> impl Iterator<Item = &UnitId> {
         self.sweeps.keys()

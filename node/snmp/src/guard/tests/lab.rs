@@ -90,7 +90,7 @@ type LabReply = Result<Vec<u8>, IcmpError>;
 pub(super) struct RoutedSite {
     pub(super) core: EngineCore,
     pub(super) now: Duration,
-    began: Instant,
+    pub(super) began: Instant,
     rng: SplitMix64,
     replies: BTreeMap<(Duration, usize), (LabPacket, LabReply)>,
 

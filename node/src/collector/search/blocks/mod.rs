@@ -93,6 +93,10 @@ impl BlockWork {
         self.search.is_searching()
     }
 
+    pub(super) fn is_behind(&self) -> bool {
+        self.search.is_behind()
+    }
+
     pub(super) fn owned(&self) -> impl Iterator<Item = &UnitId> {
         self.owned.keys()
     }
