@@ -10,6 +10,8 @@ use std::str::FromStr;
 use ipnet::{IpNet, Ipv4Net, Ipv4Subnets, Ipv6Net};
 use serde::{Serialize, Serializer};
 
+use crate::input::HostPort;
+
 /// An EUI-48 hardware address that can tell devices apart.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mac([u8; 6]);
@@ -231,9 +233,12 @@ impl FromStr for ScanTarget {
             return prefix_target(net, None, text);
         }
 
-        let (body, port) = match text.rsplit_once(':') {
-            Some((body, port)) => (body, Some(check_port(port.parse().map_err(|_| bad_form())?)?)),
-            None => (text, None),
+        let HostPort { host: body, port } = HostPort::split(text);
+        let port = match port {
+            Some(port) => Some(check_port(port.parse().map_err(|_| bad_form())?)?),
+            // Nodes of earlier releases cannot read an IPv6 prefix that has brackets but no port.
+            None if body.contains(':') => return Err(bad_form()),
+            None => None,
         };
         if let Ok(net) = body.trim_start_matches('[').trim_end_matches(']').parse::<IpNet>() {
             return prefix_target(net, port, text);

@@ -3,6 +3,8 @@
 
 use std::net::IpAddr;
 
+use quire_proto::input::HostPort;
+
 /// Headers of every response. A page may load only what the program itself serves, no inline code runs,
 /// and other sites can neither frame a page nor learn its URL.
 pub const SECURITY_HEADERS: [(&str, &str); 4] = [
@@ -31,10 +33,7 @@ pub fn is_proxied<'h>(http_1_0: bool, headers: impl IntoIterator<Item = &'h str>
 /// Whether a request's `Host` is `localhost` or a loopback address. Any other name that resolves to this
 /// machine means that a foreign page is trying to read the console (DNS rebinding).
 pub fn is_loopback_host(host: &str) -> bool {
-    let name = match host.strip_prefix('[') {
-        Some(rest) => rest.split(']').next().unwrap_or_default(),
-        None => host.rsplit_once(':').map_or(host, |(name, _)| name),
-    };
+    let name = HostPort::split(host).bare_host();
     name.eq_ignore_ascii_case("localhost")
         || name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }

@@ -9,6 +9,7 @@ use std::{fmt, fs};
 
 use anyhow::Context as _;
 use quire_proto::enrollment::EnrollmentString;
+use quire_proto::input::HostPort;
 use tonic::transport::Uri;
 
 use crate::authority::{self, AdminCa};
@@ -68,7 +69,8 @@ impl PublicAddress {
     }
 
     pub fn host_and_port(&self) -> (&str, &str) {
-        self.0.rsplit_once(':').unwrap_or_default()
+        let HostPort { host, port } = HostPort::split(&self.0);
+        (host, port.unwrap_or_default())
     }
 
     /// The listen address, or the host's name if that is the wildcard address.

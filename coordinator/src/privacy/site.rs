@@ -8,8 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_proto::input::UrlRanges;
-use quire_proto::input::clean_label;
+use quire_proto::input::{HostPort, UrlRanges, clean_label};
 use quire_proto::store::{DeviceRow, FaceRow, Meta, ReviewRow};
 
 use super::addresses::find_ip_addresses;
@@ -174,7 +173,7 @@ pub(super) fn configured_values(tables: &impl TableRead, meta: &Meta) -> Result<
     }
 
     for member in rows::members(tables)? {
-        let host = member.address.rsplit_once(':').map_or("", |(host, _)| host);
+        let host = HostPort::split(&member.address).host;
         // Node names are always sent.
         if host != member.name {
             values.add_field("address", host);

@@ -2,7 +2,7 @@
 //!
 //! The part of a webhook URL after the host is a secret: it is sealed, redacted, and never quoted.
 
-use quire_proto::input::UrlRanges;
+use quire_proto::input::{HostPort, UrlRanges};
 
 use super::form::{TomlField, TomlTable};
 use super::secrets::{REDACTED, Secret};
@@ -386,8 +386,8 @@ fn parse_relay(text: &str) -> Result<Relay, String> {
     };
     let is_insecure = tls == MailTls::Plain;
 
-    let (host, port) = match rest.rsplit_once(':') {
-        Some((host, port)) if !host.ends_with(':') && !port.contains(']') => {
+    let (host, port) = match HostPort::split(rest) {
+        HostPort { host, port: Some(port) } if !host.ends_with(':') => {
             (host, port.parse().map_err(|_| bad())?)
         }
         _ => (rest, default_port),

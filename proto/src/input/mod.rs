@@ -8,6 +8,7 @@
 mod count;
 mod date;
 mod duration;
+mod host_port;
 mod network_list;
 mod snmp_names;
 mod targets;
@@ -19,6 +20,7 @@ mod week;
 pub use count::parse_count;
 pub use date::{DateInput, parse_date};
 pub use duration::{format_duration_ms, is_compact_duration, parse_duration, parse_duration_ms};
+pub use host_port::HostPort;
 pub use network_list::{
     ListedNetwork, MAX_LABEL_CHARS, NetworkList, SkippedRow, clean_label, parse_network_list,
 };

@@ -21,6 +21,7 @@ use quire_proto::cluster::{
     RaftNode,
 };
 use quire_proto::id::NodeId;
+use quire_proto::input::HostPort;
 use quire_proto::store::{
     Join, JoinWithSecret, Member, Meta, Outcome, RotationRow, TokenRow, command, outcome,
 };
@@ -73,8 +74,9 @@ pub(crate) fn check_name(what: &str, name: &str) -> Result<(), String> {
 
 /// Validates an address that other nodes will dial.
 pub(crate) fn check_address(address: &str) -> Result<(), String> {
-    match address.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0) => Ok(()),
+    let parts = HostPort::split(address);
+    match parts.port_number() {
+        Some(1..) if !parts.host.is_empty() => Ok(()),
         _ => Err(format!("`{address}` is not HOST:PORT")),
     }
 }

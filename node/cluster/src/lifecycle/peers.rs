@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quire_coordinator::raft::founding::PeerSource;
+use quire_proto::input::HostPort;
 
 use crate::net::{dns, host_of};
 
@@ -123,9 +124,9 @@ fn parse_peer(word: &str) -> Result<String, String> {
         return Ok(format!("[{word}]:{DEFAULT_PORT}"));
     }
 
-    let has_port = word.contains(':') && !word.ends_with(']');
+    let has_port = HostPort::split(word).port.is_some();
     let peer = if has_port { word.to_owned() } else { format!("{word}:{DEFAULT_PORT}") };
-    let (host, port) = peer.rsplit_once(':').unwrap_or_default();
+    let parts = HostPort::split(&peer);
 
     let fix = if word.contains(';') {
         "separate the peers with commas"
@@ -135,9 +136,9 @@ fn parse_peer(word: &str) -> Result<String, String> {
         "leave out the URL's scheme"
     } else if word.contains('/') {
         "leave out the `/` and what follows it"
-    } else if !port.parse::<u16>().is_ok_and(|port| port != 0) {
+    } else if parts.port_number().is_none_or(|port| port == 0) {
         "the port must be a number from 1 to 65535"
-    } else if peer.parse::<SocketAddr>().is_ok() || is_host_name(host) {
+    } else if peer.parse::<SocketAddr>().is_ok() || is_host_name(parts.host) {
         return Ok(peer);
     } else {
         "write it as vm1.example.com, 10.0.0.11:7440 or [fd00::11]:7440"

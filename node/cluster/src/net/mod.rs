@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use quire_coordinator::store::tables::TableError;
 use quire_proto::enrollment::EnrollmentString;
+use quire_proto::input::HostPort;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -78,7 +79,7 @@ pub enum EnrollError {
 
 /// The host of `HOST:PORT`.
 pub fn host_of(address: &str) -> &str {
-    address.rsplit_once(':').map_or(address, |(host, _)| host)
+    HostPort::split(address).host
 }
 
 /// TCP payload that keeps a packet within 1,280 bytes, IPv6's minimum MTU. Tunnels that drop larger packets without an ICMP
@@ -109,9 +110,9 @@ pub(crate) async fn socket_addresses(address: &str) -> io::Result<Vec<SocketAddr
     }
 
     let invalid = || io::Error::new(io::ErrorKind::InvalidInput, format!("`{address}` is not HOST:PORT"));
-    let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
-    let port = port.parse::<u16>().map_err(|_| invalid())?;
-    Ok(dns::resolve(host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+    let parts = HostPort::split(address);
+    let port = parts.port_number().ok_or_else(invalid)?;
+    Ok(dns::resolve(parts.host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
 }
 
 /// Connects to the first address that answers. Each gets an equal share of the remaining time, because the

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hyper_util::client::proxy::matcher::Matcher;
 use percent_encoding::percent_decode_str;
+use quire_proto::input::HostPort;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::transport::Uri;
@@ -176,9 +177,10 @@ impl HttpProxy {
 
 /// Validates `HOST[:PORT]`, and returns it as `HOST:PORT`. The default port is 80.
 fn parse_authority(text: &str) -> Option<String> {
-    let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
-        Some((host, port)) => (host, port.parse::<u16>().ok().filter(|port| *port != 0)?),
-        None => (text, 80),
+    let HostPort { host, port } = HostPort::split(text);
+    let port = match port {
+        Some(port) => port.parse::<u16>().ok().filter(|port| *port != 0)?,
+        None => 80,
     };
 
     let is_name = host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_'));

@@ -17,6 +17,7 @@ use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadEx
 use quire_device::local::{self, LocalPrinter, LocalSources};
 use quire_proto::convert;
 use quire_proto::id::{Epoch, UnitId};
+use quire_proto::input::HostPort;
 use quire_proto::reading::Via;
 use quire_proto::store::observation::What;
 use quire_proto::store::{DeviceRow, FaceRow, KeyRow, Observation};
@@ -156,8 +157,7 @@ fn observation(reporter: &Reporter, me: &LocalNode, found: &LocalPrinter) -> Obs
 /// The unit of a node's local printers, which holds only the node's address, and the address given to the printer with
 /// this key.
 fn synthetic_address(me: &LocalNode, key: &str) -> (UnitId, SocketAddr) {
-    let host = me.address.rsplit_once(':').map_or(me.address.as_str(), |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let host = HostPort::split(&me.address).bare_host();
 
     // All nodes that are known by a host name use the loopback address. So unless the key is a serial number, the
     // node's id is added to tell their printers apart.

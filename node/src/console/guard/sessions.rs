@@ -15,6 +15,7 @@ use quire_coordinator::state::logins;
 use quire_coordinator::store::rows;
 use quire_coordinator::version::VERSION_14;
 use quire_proto::id::Millis;
+use quire_proto::input::HostPort;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{ConsoleLogin, ConsoleLogins};
 
@@ -263,7 +264,8 @@ pub(crate) fn console_url(console: SocketAddr, advertised: &str) -> String {
         return format!("http://{console}");
     }
 
-    let host = advertised.rsplit_once(':').map_or("localhost", |(host, _)| host);
+    let parts = HostPort::split(advertised);
+    let host = if parts.port.is_some() { parts.host } else { "localhost" };
     format!("http://{host}:{}", console.port())
 }
 

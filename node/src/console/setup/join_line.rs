@@ -1,6 +1,7 @@
 //! The line that "Add a node" and `quire token create` show: a member's address and a join token. A shell can run it, and
 //! the set-up page can read it.
 
+use quire_proto::input::HostPort;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -64,7 +65,8 @@ impl JoinLine {
 const JOIN_TOKEN_CHARS: usize = 98;
 
 fn is_address(word: &str) -> bool {
-    word.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
+    let parts = HostPort::split(word);
+    !parts.host.is_empty() && parts.port_number().is_some()
 }
 
 #[cfg(test)]

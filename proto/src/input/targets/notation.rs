@@ -8,6 +8,7 @@ use ipnet::{Ipv4Net, ipv4_mask_to_prefix};
 
 use super::TargetKind;
 use crate::address::{BadTarget, ScanTarget, looks_like_v6};
+use crate::input::HostPort;
 
 /// Parses one word of a list. `10.1.1-3.*` gives several targets.
 pub(super) fn read_word(word: &str) -> Result<Vec<TargetKind>, BadTarget> {
@@ -59,11 +60,12 @@ fn without_url(word: &str) -> Result<&str, BadTarget> {
         return Err(BadTarget::Form(format!("{scheme}://{host}/{path}")));
     }
 
-    let without_port = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
-    if without_port.is_some() && ["snmp", "udp"].iter().any(|known| scheme.eq_ignore_ascii_case(known)) {
+    let parts = HostPort::split(host);
+    let has_port = parts.port_number().is_some();
+    if has_port && ["snmp", "udp"].iter().any(|known| scheme.eq_ignore_ascii_case(known)) {
         return Ok(host);
     }
-    let host = without_port.map_or(host, |(host, _)| host);
+    let host = if has_port { parts.host } else { host };
     Ok(if looks_like_v6(host) { host.trim_matches(['[', ']']) } else { host })
 }
 
