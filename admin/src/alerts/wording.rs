@@ -1,7 +1,9 @@
 //! The wording of alerts on pages and in messages.
 
 use jiff::tz::TimeZone;
+use quire_proto::id::ANY_ZONE;
 use quire_proto::input::parse_duration_ms;
+use quire_proto::message::alert_phrase as phrase;
 use quire_proto::reading::{Condition, SupplyKind};
 use quire_web::JsonRow;
 
@@ -10,19 +12,15 @@ use crate::model::href::percent_encode;
 use crate::model::period::local_time;
 
 /// How a site's text begins when its subject is not a device, and the words that a dealer sees instead.
-const SUBJECT_WORDS: [(&str, &str); 4] = [
-    ("node ", "Collector "),
-    ("unit any:", "Address range "),
-    ("unit ", "Address range "),
-    ("cluster ", "Site "),
-];
+const SUBJECT_WORDS: [(&str, &str); 3] =
+    [(phrase::NODE, "Collector "), (phrase::UNIT, "Address range "), (phrase::CLUSTER, "Site ")];
 
 /// How a value in a site's text begins, and the words that a dealer sees instead.
 const VALUE_WORDS: [(&str, &str); 4] = [
-    ("a node reads", "a collector reads"),
-    ("no node reads", "no collector reads"),
-    ("log entries that it lacks", "changes not yet received"),
-    ("entries that wait for the Web Admin", "readings not yet uploaded"),
+    (phrase::OWNED, "a collector reads it"),
+    (phrase::UNOWNED, "no collector reads it"),
+    (phrase::LAG, "changes not yet received"),
+    (phrase::PENDING, "readings not yet uploaded"),
 ];
 
 fn replace_prefix(text: &str, words: &[(&str, &str)]) -> String {
@@ -33,7 +31,7 @@ fn replace_prefix(text: &str, words: &[(&str, &str)]) -> String {
 
 /// Rewrites one value of an alert's text from the notation of rules into plain words.
 fn value_in_words(value: &str) -> String {
-    if let Some(ms) = value.strip_prefix("silent for ").and_then(|time| parse_duration_ms(time).ok()) {
+    if let Some(ms) = value.strip_prefix(phrase::SILENT_FOR).and_then(|time| parse_duration_ms(time).ok()) {
         let units = [(86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute")];
         let (length, unit) = units.into_iter().find(|(length, _)| ms >= *length).unwrap_or((1000, "second"));
         return format!("no answer for {} or more", quire_web::counted(&(ms / length), unit));
@@ -78,12 +76,13 @@ impl AlertLine {
     }
 
     fn in_words(&self, text: &str) -> String {
-        if text.starts_with("what it was about is gone") {
+        if text.starts_with(phrase::SUBJECT_GONE) {
             return "the rule no longer applies".to_owned();
         }
 
         let text = if self.device.is_empty() {
-            replace_prefix(text, &SUBJECT_WORDS)
+            let in_any_zone = format!("{}{ANY_ZONE}:", phrase::UNIT);
+            replace_prefix(&text.replacen(&in_any_zone, phrase::UNIT, 1), &SUBJECT_WORDS)
         } else {
             self.without_device(text)
         };

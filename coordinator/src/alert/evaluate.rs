@@ -8,6 +8,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use quire_proto::convert;
 use quire_proto::id::{Millis, NodeId};
+use quire_proto::message::alert_phrase::SUBJECT_GONE;
 use quire_proto::reading::{Reading, Supply};
 use quire_proto::store::{AlertChange, AlertRow, AuditRow, DeviceRow, Member, Meta, UnitRow};
 
@@ -388,10 +389,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
             if !self.rules.iter().any(|rule| rule.name == alert.rule) {
                 results.push(forced_clear(alert, "the rule is gone"));
             } else if !stays_open(alert) {
-                results.push(forced_clear(
-                    alert,
-                    "what it was about is gone, or the rule is about something else now",
-                ));
+                results.push(forced_clear(alert, SUBJECT_GONE));
             }
         }
     }

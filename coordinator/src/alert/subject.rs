@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use quire_proto::address;
+use quire_proto::message::alert_phrase;
 use quire_proto::reading::{Reading, Status, Supply, SupplyState};
 use quire_proto::store::{DeviceRow, Member, Meta, UnitRow};
 
@@ -93,10 +94,10 @@ impl<'a> AlertSubject<'a> {
         match self {
             AlertSubject::Device(device) => device.label(),
             AlertSubject::Supply(device, supply) => format!("{} of {}", supply.name, device.label()),
-            AlertSubject::Unit(unit) => format!("unit {}", unit.unit),
+            AlertSubject::Unit(unit) => format!("{}{}", alert_phrase::UNIT, unit.unit),
             AlertSubject::Network(subject) => format!("network {}", subject.network.label()),
-            AlertSubject::Node { member, .. } => format!("node {}", member.name),
-            AlertSubject::Cluster { meta, .. } => format!("cluster {}", meta.cluster_name),
+            AlertSubject::Node { member, .. } => format!("{}{}", alert_phrase::NODE, member.name),
+            AlertSubject::Cluster { meta, .. } => format!("{}{}", alert_phrase::CLUSTER, meta.cluster_name),
         }
     }
 

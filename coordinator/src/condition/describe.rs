@@ -4,12 +4,13 @@ use crate::condition::field::{
     ClusterField, DeviceField, Field, FieldValue, NetworkField, NodeField, SupplyField, UnitField,
 };
 use quire_proto::input::format_duration_ms;
+use quire_proto::message::alert_phrase::{LAG, OWNED, PENDING, SILENT_FOR, UNOWNED};
 
 /// A field's value, worded for the reader of an alert.
 pub(crate) fn describe_field(field: Field, value: &FieldValue<'_>) -> String {
     match (field, value) {
         (Field::Device(DeviceField::SilentFor), FieldValue::Number(ms)) => {
-            format!("silent for {}", format_duration_ms(ms / 1_000 * 1_000))
+            format!("{SILENT_FOR}{}", format_duration_ms(ms / 1_000 * 1_000))
         }
         (Field::Device(DeviceField::Conditions), FieldValue::Words(words)) if words.is_empty() => {
             "no problem reported".to_owned()
@@ -17,7 +18,7 @@ pub(crate) fn describe_field(field: Field, value: &FieldValue<'_>) -> String {
         (Field::Device(DeviceField::Conditions), FieldValue::Words(words)) => words.join(", "),
         (Field::Supply(SupplyField::Percent), FieldValue::Number(percent)) => format!("{percent} % left"),
         (Field::Unit(UnitField::Owned), FieldValue::Truth(owned)) => {
-            if *owned { "a node reads it" } else { "no node reads it" }.to_owned()
+            if *owned { OWNED } else { UNOWNED }.to_owned()
         }
         (Field::Node(NodeField::Alive), FieldValue::Truth(alive)) => {
             if *alive { "answers" } else { "does not answer" }.to_owned()
@@ -26,10 +27,10 @@ pub(crate) fn describe_field(field: Field, value: &FieldValue<'_>) -> String {
             if *draining { "draining" } else { "not draining" }.to_owned()
         }
         (Field::Node(NodeField::Lag), FieldValue::Number(entries)) => {
-            format!("log entries that it lacks: {entries}")
+            format!("{LAG}: {entries}")
         }
         (Field::Cluster(ClusterField::Pending), FieldValue::Number(entries)) => {
-            format!("entries that wait for the Web Admin: {entries}")
+            format!("{PENDING}: {entries}")
         }
         (Field::Cluster(ClusterField::LeaderChanges), FieldValue::Number(changes)) => {
             format!("changes of the leader in the last hour: {changes}")

@@ -13,6 +13,9 @@ use crate::settings::DiscoverySettings;
 
 /// The time between two reads of a router's table.
 pub const ROUTER_INTERVAL_MS: u64 = 300_000;
+
+/// Marks the problem of a router that answers, but not with its whole table. Nodes exchange such problems as text.
+pub const READ_IN_PART: &str = "was read only in part";
 /// Rows in one request. A response with this many fits into one packet.
 pub const ROWS_PER_REQUEST: u8 = 40;
 

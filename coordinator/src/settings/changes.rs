@@ -15,7 +15,8 @@ use std::fmt::Display;
 use ipnet::IpNet;
 use quire_proto::id::ANY_ZONE;
 use quire_proto::message::settings_note::{
-    ALLOWS_PRIVATE_TARGETS, BY_SEGMENTS_COMMAND, JOB_OVERRIDES_MODE, MAIL_IS_SET, OF_THE_NODES, SEGMENTS_ON,
+    self as phrase, ADDED, ALLOWS_PRIVATE_TARGETS, BY_SEGMENTS_COMMAND, CHANGED, JOB_OVERRIDES_MODE,
+    MAIL_IS_SET, OF_THE_NODES, REMOVED, SEGMENTS_ON,
 };
 
 use super::{
@@ -207,14 +208,14 @@ fn diff_discovery(old: &DiscoverySettings, new: &DiscoverySettings, changes: &mu
         hints,
     } = new;
 
-    diff_sets("segment", &segment_labels(&old.segments), &segment_labels(segments), changes);
+    diff_sets(phrase::SEGMENT, &segment_labels(&old.segments), &segment_labels(segments), changes);
     changes.extend(old.labels.changes(labels));
 
     let limit = |hops: Option<u32>| hops.map_or_else(|| "unset".to_owned(), |hops| hops.to_string());
     diff_value("discovery.hops", limit(old.hops), limit(*hops), changes);
     diff_value("discovery.accept", old.accept.as_str(), accept.as_str(), changes);
-    diff_sets("exclusion", &texts(&old.exclude), &texts(exclude), changes);
-    diff_sets("hidden prefix", &texts(&old.hide), &texts(hide), changes);
+    diff_sets(phrase::EXCLUSION, &texts(&old.exclude), &texts(exclude), changes);
+    diff_sets(phrase::HIDDEN_PREFIX, &texts(&old.hide), &texts(hide), changes);
 
     diff_value("discovery.paused", old.paused, paused, changes);
     diff_value("discovery.schedule", &old.schedule, schedule, changes);
@@ -324,8 +325,8 @@ fn segment_labels(segments: &[Segment]) -> BTreeSet<String> {
 }
 
 fn diff_sets(what: &str, old: &BTreeSet<String>, new: &BTreeSet<String>, changes: &mut Vec<String>) {
-    changes.extend(new.difference(old).map(|item| format!("{what} added: {item}")));
-    changes.extend(old.difference(new).map(|item| format!("{what} removed: {item}")));
+    changes.extend(new.difference(old).map(|item| format!("{what} {ADDED}: {item}")));
+    changes.extend(old.difference(new).map(|item| format!("{what} {REMOVED}: {item}")));
 }
 
 /// Describes a credential without its secrets.
@@ -355,8 +356,8 @@ fn diff_credentials(old: &[SnmpCredential], new: &[SnmpCredential], changes: &mu
     for n in 0..old.len().max(new.len()) {
         let number = n + 1;
         match (old.get(n), new.get(n)) {
-            (Some(old), None) => changes.push(format!("snmp[{number}] removed: {}", describe(old))),
-            (None, Some(new)) => changes.push(format!("snmp[{number}] added: {}", describe(new))),
+            (Some(old), None) => changes.push(format!("snmp[{number}] {REMOVED}: {}", describe(old))),
+            (None, Some(new)) => changes.push(format!("snmp[{number}] {ADDED}: {}", describe(new))),
             (Some(old), Some(new)) if describe(old) != describe(new) => {
                 changes.push(format!("snmp[{number}]: {} -> {}", describe(old), describe(new)));
             }
@@ -373,7 +374,7 @@ fn diff_logins(old: &[HttpLogin], new: &[HttpLogin], changes: &mut Vec<String>) 
     let before = old.iter().map(HttpLogin::label).collect();
     let after = new.iter().map(HttpLogin::label).collect();
 
-    diff_sets("login", &before, &after, changes);
+    diff_sets(phrase::LOGIN, &before, &after, changes);
     if before == after && old != new {
         changes.push("http_login: a password or the order changed".to_owned());
     }
@@ -383,7 +384,7 @@ fn diff_placements(old: &[Placement], new: &[Placement], changes: &mut Vec<Strin
     let before = old.iter().map(Placement::label).collect();
     let after = new.iter().map(Placement::label).collect();
 
-    diff_sets("placement", &before, &after, changes);
+    diff_sets(phrase::PLACEMENT, &before, &after, changes);
     if before == after && old != new {
         changes.push("placement: the order changed".to_owned());
     }
@@ -393,10 +394,10 @@ fn diff_alerts(old: &[AlertRule], new: &[AlertRule], changes: &mut Vec<String>) 
     let names = |rules: &[AlertRule]| texts(rules.iter().map(|rule| &rule.name));
     let count_before = changes.len();
 
-    diff_sets("alert", &names(old), &names(new), changes);
+    diff_sets(phrase::ALERT, &names(old), &names(new), changes);
     for rule in new {
         if old.iter().any(|before| before.name == rule.name && before != rule) {
-            changes.push(format!("alert changed: {}", rule.name));
+            changes.push(format!("{} {CHANGED}: {}", phrase::ALERT, rule.name));
         }
     }
 

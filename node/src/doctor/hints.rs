@@ -1,6 +1,7 @@
 //! The check that the sources of hints work on all nodes.
 
 use quire_cluster::Cluster;
+use quire_coordinator::hints::neighbours::READ_IN_PART;
 use quire_coordinator::store::rows;
 
 use super::DoctorFinding;
@@ -34,7 +35,7 @@ fn source_finding(problem: &str, leaves_site: bool) -> DoctorFinding {
     let what = if leaves_site { format!("{source}: this source does not work") } else { problem.to_owned() };
 
     match source {
-        "routers" if problem.contains("only in part") => DoctorFinding::note(
+        "routers" if problem.contains(READ_IN_PART) => DoctorFinding::note(
             CHECK,
             what,
             "check its SNMP rate limit and firmware; sweeps still find its other printers",

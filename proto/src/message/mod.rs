@@ -37,6 +37,8 @@ macro_rules! catalogue {
     };
 }
 
+pub mod actor;
+pub mod alert_phrase;
 mod cluster_checks;
 mod collection_checks;
 mod identity;

@@ -4,7 +4,7 @@
 //! The history and the results of jobs store that summary, also from earlier releases. A part that is not
 //! recognised is shown as it is.
 
-use quire_proto::message::settings_note as phrase;
+use quire_proto::message::settings_note::{self as phrase, ADDED, CHANGED, REMOVED};
 
 use super::EditorMode;
 use super::changes::value_in_words;
@@ -45,26 +45,26 @@ fn as_sentence(text: &str) -> String {
 }
 
 fn translate(part: &str, mode: EditorMode) -> Option<String> {
-    if part == "adopt" {
+    if part == phrase::ADOPT {
         return Some("Allowed the site's credentials in the Web Admin's networks".to_owned());
     }
-    if let Some(version) = part.strip_prefix("rollback to ") {
+    if let Some(version) = part.strip_prefix(phrase::ROLLBACK_TO) {
         return Some(format!("Restored {version}"));
     }
 
     let (subject, rest) = part.split_once(": ")?;
     let (noun, verb) = subject.rsplit_once(' ').unwrap_or((subject, ""));
-    let preposition = if verb == "added" { "to" } else { "from" };
+    let preposition = if verb == ADDED { "to" } else { "from" };
 
     Some(match (noun, verb) {
         ("note" | "warning", "") => note_in_words(rest, mode),
         ("http_login", "") => format!("Web logins: {rest}"),
-        ("segment", "added" | "removed") => format!("{verb} the network {rest}"),
-        ("exclusion", "added" | "removed") => format!("{verb} {rest} {preposition} “Never contact”"),
-        ("hidden prefix", "added" | "removed") => format!("{verb} {rest} {preposition} “Keep on site”"),
-        ("login", "added" | "removed") => format!("{verb} the web login of {rest}"),
-        ("placement", "added" | "removed") => format!("{verb} the placement for {rest}"),
-        ("alert", "added" | "removed" | "changed") => format!("{verb} the alert rule “{rest}”"),
+        (phrase::SEGMENT, ADDED | REMOVED) => format!("{verb} the network {rest}"),
+        (phrase::EXCLUSION, ADDED | REMOVED) => format!("{verb} {rest} {preposition} “Never contact”"),
+        (phrase::HIDDEN_PREFIX, ADDED | REMOVED) => format!("{verb} {rest} {preposition} “Keep on site”"),
+        (phrase::LOGIN, ADDED | REMOVED) => format!("{verb} the web login of {rest}"),
+        (phrase::PLACEMENT, ADDED | REMOVED) => format!("{verb} the placement for {rest}"),
+        (phrase::ALERT, ADDED | REMOVED | CHANGED) => format!("{verb} the alert rule “{rest}”"),
         _ => match noun.strip_prefix("snmp[").and_then(|number| number.strip_suffix(']')) {
             Some(number) => {
                 format!("{verb} SNMP credential {number}: {}", rest.replace(" -> ", " → ")).trim().to_owned()

@@ -7,11 +7,11 @@ use super::spec::FieldKind::{
 };
 use super::spec::{CardGroup, FieldSpec, Options, RowsSpec, SectionSpec, field};
 
-const ZONE: FieldSpec =
-    field("zone", "Zone", Text, "Only for the nodes that were started in this zone. Empty means all nodes.")
-        .if_empty("Any")
-        .doc("Only for the nodes of this [zone](cluster.md#zones).")
-        .advanced();
+const ZONE: FieldSpec = field("zone", "Zone", Text, "Only for the nodes that were started in this zone.")
+    .empty_means("all nodes")
+    .if_empty("Any")
+    .doc("Only for the nodes of this [zone](cluster.md#zones).")
+    .advanced();
 
 /// The path of the one list whose rows may be plain texts, which then stand for their first field.
 pub(super) const SEGMENTS: &str = "discovery.segments";
@@ -162,8 +162,10 @@ const SEARCH: SectionSpec = SectionSpec {
             "hops",
             "Router hops to search",
             Number,
-            "Also searches networks this many routers away, 0 to 32. 0 means the nodes' own networks; empty means none.",
-        ).doc("Also search networks up to this many routers away, 0 (the nodes' own) to 32. Unset, only \
+            "Also searches networks this many routers away, 0 to 32. 0 means the nodes' own networks.",
+        )
+        .empty_means("none")
+        .doc("Also search networks up to this many routers away, 0 (the nodes' own) to 32. Unset, only \
              `segments` are searched.")
         .advanced(),
         field("accept", "Found networks", Choice(ACCEPT), "The others wait until you accept them.")
@@ -250,8 +252,9 @@ const READINGS: SectionSpec = SectionSpec {
             "hours",
             "Working hours",
             Text,
-            "Read only then, so that printers can sleep: “Mon-Fri 07:00-19:00”. Empty means always.",
+            "Read only then, so that printers can sleep: “Mon-Fri 07:00-19:00”.",
         )
+        .empty_means("always")
         .if_empty("Always")
         .doc(
             "When devices are read: `\"always\"` (the default), or periods such as `\"Mon-Fri \
@@ -302,14 +305,10 @@ const ALERTS: SectionSpec = SectionSpec {
     fields: &[
         field("name", "Rule name", Text, "")
             .doc("Required and unique, at most 100 bytes. A built-in rule's name replaces that rule."),
-        field(
-            "for",
-            "Only after",
-            Duration,
-            "How long the condition must hold, such as 10m. Empty means at once.",
-        )
-        .if_empty("At once")
-        .doc("How long the condition must hold, from `\"0s\"` (the default) to 7 days."),
+        field("for", "Only after", Duration, "How long the condition must hold, such as 10m.")
+            .empty_means("at once")
+            .if_empty("At once")
+            .doc("How long the condition must hold, from `\"0s\"` (the default) to 7 days."),
         field(
             "when",
             "Condition",
@@ -435,7 +434,8 @@ const WEB_PAGES: SectionSpec = SectionSpec {
     path: "http",
     rows: None,
     fields: &[
-        field("ports", "Web ports", Numbers, "Tried in this order. Empty means that no pages are read.")
+        field("ports", "Web ports", Numbers, "Tried in this order.")
+            .empty_means("that no pages are read")
             .doc(
                 "The devices' web ports; `[]` reads no pages. 515 and 9100 to 9102 print what they receive, \
              and are refused.",
@@ -539,7 +539,8 @@ const UPDATE: SectionSpec = SectionSpec {
     path: "update",
     rows: None,
     fields: &[
-        field("window", "Install only on", Text, "Such as “Mon-Thu 18:00-22:00”. Empty means always.")
+        field("window", "Install only on", Text, "Such as “Mon-Thu 18:00-22:00”.")
+            .empty_means("always")
             .if_empty("Any day")
             .doc(
                 "When a node may begin to install, written like `hours`; by default `\"always\"`. Choose a \

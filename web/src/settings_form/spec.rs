@@ -63,6 +63,8 @@ pub(super) struct FieldSpec {
     pub(super) name: &'static str,
     pub(super) label: &'static str,
     pub(super) hint: &'static str,
+    /// Ends the hint's sentence “Empty means …”. A form in which an empty field changes nothing leaves it out.
+    pub(super) empty_means: &'static str,
     pub(super) kind: FieldKind,
     /// The value that applies if the key is left out.
     pub(super) default: &'static str,
@@ -143,6 +145,7 @@ pub(super) const fn field(
         name: key,
         label,
         hint,
+        empty_means: "",
         kind,
         default: "",
         if_empty: "None",
@@ -162,6 +165,10 @@ impl FieldSpec {
 
     pub(super) const fn if_empty(self, if_empty: &'static str) -> Self {
         FieldSpec { if_empty, ..self }
+    }
+
+    pub(super) const fn empty_means(self, empty_means: &'static str) -> Self {
+        FieldSpec { empty_means, ..self }
     }
 
     pub(super) const fn doc(self, doc: &'static str) -> Self {

@@ -280,7 +280,8 @@ impl CardSource<'_> {
         let mut placeholder = "";
         if is_optional && !matches!(control, FieldControl::Lines) {
             placeholder = "No change";
-            hint = hint.split(" Empty means").next().unwrap_or_default().replace("; empty means none", "");
+        } else if !field.empty_means.is_empty() {
+            hint = format!("{hint} Empty means {}.", self.mode.wording(field.empty_means));
         }
         if field.kind == FieldKind::Secret && !value.is_empty() {
             placeholder = if secrets::is_typed(&value) { "Entered, not saved yet" } else { "Stored" };

@@ -16,7 +16,7 @@ use quire_coordinator::state::put_settings;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_coordinator::store::{rows, settings_text};
 use quire_coordinator::version::{VERSION_9, VERSION_10, VERSION_15};
-use quire_proto::message::settings_note::SWEPT_AGAIN;
+use quire_proto::message::settings_note::{ADOPT, ROLLBACK_TO, SWEPT_AGAIN};
 use quire_proto::store::{JobRow, Meta, PutSettings, SettingsVersion, command};
 use zeroize::Zeroizing;
 
@@ -168,7 +168,7 @@ impl Cluster {
             let settings = self.parse_version(&base.meta, wanted)?;
             let mut warnings = settings::removal_warnings(&base.settings, &settings);
             warnings.extend(unread::warnings(&base.tables, &base.settings, &settings, SettingsOrigin::Site)?);
-            let action = format!("rollback to version {version}");
+            let action = format!("{ROLLBACK_TO}version {version}");
             self.build_command(base, SettingsRevision { text, settings, warnings }, by, Some(action))
         })
         .await
@@ -198,7 +198,7 @@ impl Cluster {
                 ));
             }
 
-            self.build_command(base, base.in_force().adopt(), by, Some("adopt".to_owned()))
+            self.build_command(base, base.in_force().adopt(), by, Some(ADOPT.to_owned()))
         })
         .await
     }

@@ -576,10 +576,7 @@ fn checked_name(name: &str) -> Result<&str, JobFailure> {
 
 /// The actor in the site's audit log, for the Web Admin's user or token.
 fn audit_actor(user: &str) -> String {
-    match sanitize(&user[..user.floor_char_boundary(MAX_NAME_BYTES)]).as_str() {
-        "" => "web admin".to_owned(),
-        user => format!("web admin ({user})"),
-    }
+    message::actor::of_web_admin_user(&sanitize(&user[..user.floor_char_boundary(MAX_NAME_BYTES)]))
 }
 
 #[cfg(test)]

@@ -87,11 +87,7 @@ fn fill(template: &str, coded: &CodedMessage) -> Option<String> {
         Some(match form {
             "time" if value.parse::<Millis>().is_ok() => quire_web::exact(value),
             "sentence" => without_commands(value),
-            "actor" => value
-                .strip_prefix("web admin (")
-                .and_then(|user| user.strip_suffix(')'))
-                .unwrap_or(value)
-                .to_owned(),
+            "actor" => message::actor::web_admin_user(value).unwrap_or(value).to_owned(),
             _ => value.to_owned(),
         })
     })

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt as _;
 use quire_cluster::{Cluster, clock};
 use quire_coordinator::hints::Hint;
-use quire_coordinator::hints::neighbours::{ROUTER_INTERVAL_MS, RouterChoice};
+use quire_coordinator::hints::neighbours::{READ_IN_PART, ROUTER_INTERVAL_MS, RouterChoice};
 use quire_coordinator::planner::NodeView;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
@@ -242,7 +242,7 @@ impl NeighbourWatcher {
             };
             state.read_at = Some(clock::monotonic());
             state.problem = match &table {
-                Ok(table) => table.gap.map(|why| format!("was read only in part, because {why}")),
+                Ok(table) => table.gap.map(|why| format!("{READ_IN_PART}, because {why}")),
                 Err(why) => Some(why.clone()),
             };
             NeighbourRead { router, state, table: Vec::from_iter(table.unwrap_or_default().pairs) }
