@@ -105,4 +105,22 @@ mod tests {
         }
         assert!(related_keys(Some("hp"), "serial:VZRP326264").is_empty());
     }
+
+    #[test]
+    fn misdecoded_serial_is_corrected_only_by_an_epson_that_shows_its_right_form() {
+        let face = |vendor: &str, serial: &str| Face {
+            vendor: Some(vendor.to_owned()),
+            serial: Some(format!("{PREFIX}{serial}")),
+            ..Face::default()
+        };
+        let corrected_by = |other: Face| {
+            let mut faces = [face(VENDOR, "VZRP3262D"), other];
+            correct_serials(&mut faces);
+            faces[0].corrected_serial.take()
+        };
+
+        assert_eq!(corrected_by(face(VENDOR, "VZRP326264")).as_deref(), Some("serial:VZRP326264"));
+        assert_eq!(corrected_by(face("hp", "VZRP326264")), None);
+        assert_eq!(corrected_by(face(VENDOR, "VZRP326265")), None);
+    }
 }

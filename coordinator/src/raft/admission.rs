@@ -224,4 +224,31 @@ mod tests {
         assert!(!has_namesake(original));
         assert!(has_namesake(JoinApplicant { origin: DataOrigin::Moved, ..original }));
     }
+
+    #[test]
+    fn restarting_member_is_replaced_early_only_by_a_node_with_both_its_name_and_its_address() {
+        let member = |name: &str, address: &str| Member {
+            id: 7,
+            name: name.into(),
+            address: address.into(),
+            ..Member::default()
+        };
+        let members = [member("vm", "a:1")];
+        let row =
+            AdmissionRow { offline: vec![OfflineMember { id: 7, since_ms: 0 }], ..AdmissionRow::default() };
+
+        for (new, after_ms) in [
+            (member("vm", "a:1"), REPLACE_AFTER_MS),
+            (member("vm", "b:1"), REPLACE_ELSEWHERE_AFTER_MS),
+            (member("other", "a:1"), REPLACE_ELSEWHERE_AFTER_MS),
+        ] {
+            let replaced_at = |served_ms: u64| {
+                let meta = Meta { served_ms, cluster_version: VERSION_13, ..Meta::default() };
+                replaced_members(&members, &row, &meta, &new, true).map(|replaced| replaced.len())
+            };
+
+            assert!(replaced_at(after_ms - 1).unwrap_err().ends_with(RETRY_ADVICE), "{new:?}");
+            assert_eq!(replaced_at(after_ms), Ok(1), "{new:?}");
+        }
+    }
 }

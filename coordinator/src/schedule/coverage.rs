@@ -116,13 +116,6 @@ impl Coverage {
         self.unreported = 0;
         self.covered.clone()
     }
-
-    /// Adds the addresses that `other` has covered in the same sweep.
-    pub fn merge(&mut self, other: &Coverage) {
-        if self.prefix == other.prefix {
-            self.covered.iter_mut().zip(&other.covered).for_each(|(own, other)| *own |= other);
-        }
-    }
 }
 
 /// The state from which the sweep that began at `started_at_ms` runs its next pass, given the unit's latest mark.

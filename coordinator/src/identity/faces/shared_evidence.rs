@@ -134,3 +134,44 @@ fn only_models_differ(one: &FaceRow, other: &FaceRow) -> bool {
 fn serial_source(face: &FaceRow) -> Option<&str> {
     face.provenance.iter().find(|source| source.field == "serial").map(|source| source.from.as_str())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::tables::MemoryTables;
+
+    #[test]
+    fn shared_mac_means_two_machines_only_for_another_model_at_another_host_at_the_same_time() {
+        const NOW_MS: u64 = 10 * CONCURRENT_WINDOW_MS;
+        let face = FaceRow {
+            key: "one".into(),
+            model: "dcp9020cdw".into(),
+            mac: Some("mac:00:80:77:00:00:01".into()),
+            address: "10.0.0.1:161".into(),
+            last_ms: NOW_MS,
+            ..FaceRow::default()
+        };
+        let key = KeyRow { faces: vec!["one".into(), "other".into()], ..KeyRow::default() };
+        let stay = Stay { host: host(&face.zone, &face.address), period: (NOW_MS, NOW_MS) };
+
+        let is_other_machine = |model: &str, address: &str, last_ms: u64| {
+            let other = FaceRow {
+                key: "other".into(),
+                model: model.into(),
+                address: address.into(),
+                last_ms,
+                ..face.clone()
+            };
+            let shown = MemoryTables::default().change(|tables| {
+                tables.put(Table::Faces, other.key.as_bytes(), &other);
+                is_shown_by_another_machine(tables, &key, &face, &stay)
+            });
+            shown.unwrap()
+        };
+
+        assert!(is_other_machine("hl2270dw", "10.0.0.2:161", NOW_MS));
+        assert!(!is_other_machine("hl2270dw", "10.0.0.1:631", NOW_MS), "another port of one host");
+        assert!(!is_other_machine("hl2270dw", "10.0.0.2:161", 1), "renamed and moved");
+        assert!(!is_other_machine("dcp9020cdw", "10.0.0.2:161", NOW_MS), "a second address");
+    }
+}

@@ -388,6 +388,27 @@ fn audit_log_records_who_drained_or_resumed_a_node_or_asked_it_to_lead() {
 }
 
 #[test]
+fn move_of_the_web_admin_is_audited_and_its_tickets_are_not() {
+    use quire_proto::store::update_upstream::What as Update;
+    use quire_proto::store::{AuditRow, UpdateUpstream};
+
+    let mut state = StateFixture::new();
+    state.apply_ok(Kind::Enroll(Enroll { url: "https://old".into(), ..Enroll::default() }));
+    let mut audited = |what: Update| {
+        state.apply_ok(Kind::UpdateUpstream(UpdateUpstream { by: "op".into(), what: Some(what) }));
+        let row: Option<AuditRow> = state.tables.row(Table::Audit, &rows::number_key(state.index)).unwrap();
+        row.map(|row| format!("{}: {}", row.by, row.what))
+    };
+
+    assert_eq!(audited(Update::Ticket(Bytes::from_static(b"ticket"))), None);
+    assert!(audited(Update::NextUrl("https://new".into())).unwrap().contains("moves to https://new"));
+    assert_eq!(
+        audited(Update::MovedTo("https://new".into())).unwrap(),
+        "op: the Web Admin moved from https://old to https://new"
+    );
+}
+
+#[test]
 fn enrolling_again_drops_the_certificates_of_the_previous_site() {
     let mut state = StateFixture::new();
     let certificate =

@@ -82,3 +82,29 @@ fn counter_from_a_source_preferred_to_the_usual_one_is_kept_when_a_profile_fails
     omit_substitute_counters(&mut reading, &meters, 2 * HOUR);
     assert_eq!(reading, whole);
 }
+
+#[test]
+fn last_pages_of_a_replaced_source_count_only_if_its_meter_was_counting() {
+    let mut meters = Vec::new();
+    advance(&mut meters, &reading_of(&[("faxes", 300, "1.3.6")], None), HOUR);
+    let counting = meters.remove(0);
+
+    let reading = reading_of(&[("faxes", 900, "1.3.9")], None);
+    let last_pages = |meter: Meter| {
+        let mut meters = [meter];
+        let replaced = OutrankedValue { path: "counters.faxes", source: "1.3.6", value: 310 };
+        finish_replaced_sources(&mut meters, &samples_of(&reading), std::iter::once(replaced), 2 * HOUR);
+        usage(&meters[0])
+    };
+
+    assert_eq!(last_pages(counting.clone()), 10);
+
+    let before = Some(Box::new(counting.clone()));
+    assert_eq!(
+        last_pages(Meter { start: 5, value: 5, before, ..counting.clone() }),
+        0,
+        "an unconfirmed reset"
+    );
+    assert_eq!(last_pages(Meter { ended: true, ..counting.clone() }), 0, "the total was reset meanwhile");
+    assert_eq!(last_pages(Meter { start: 0, value: 0, ..counting }), 0, "read while the device booted");
+}
