@@ -57,7 +57,7 @@ pub(crate) struct DiscoverArgs {
     /// Send no ICMP echo requests. Above a /16 they find the networks in use sooner
     #[arg(long)]
     pub(crate) no_ping: bool,
-    /// End after this time, such as 20m, and print what was found
+    /// End after this time, such as 20m, and print what was found. A number alone means seconds
     #[arg(long, value_parser = parse_duration, value_name = "TIME")]
     pub(crate) max_time: Option<Duration>,
     /// Print the progress and the number of printers on stderr, a line a second, instead of a bar
