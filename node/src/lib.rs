@@ -289,6 +289,8 @@ fn spawn_collection_tasks(
     let collecting = collector.run(stop_collecting.clone());
     tasks.spawn("collector", after_catch_up(cluster.clone(), stop_collecting.clone(), collecting));
 
+    let diagnoses = collector::serve_diagnoses(cluster.clone(), snmp.clone(), stop.clone());
+    tasks.spawn("diagnoses", after_catch_up(cluster.clone(), stop.clone(), diagnoses));
     let capabilities = collector::publish_capabilities(cluster.clone(), stop.clone());
     tasks.spawn("capabilities", after_catch_up(cluster.clone(), stop.clone(), capabilities));
     tasks.spawn("local", LocalPrinters::new(cluster.clone(), reporter).run(stop.clone()));

@@ -14,7 +14,7 @@
 //! readiness   readiness  failure_tolerance  check_stop
 //! display     role_of  links  activity  backlog_of  condition_of  reported_node
 //! peers       probe_members  check_quorum_lost  render_on_peer  take_render_requests  fetch_release_part  fetch_log
-//!             learn_on  take_learn_requests
+//!             learn_on  take_learn_requests  diagnose_on  take_diagnose_requests
 //! service     service  call_service
 //! ```
 //!
@@ -97,7 +97,7 @@ pub use quire_coordinator::settings::SettingsOrigin;
 pub use raft::propose::{MAX_PROPOSAL_BYTES, ProposeError};
 pub use raft::status::{RaftRole, RaftStatus};
 pub use rpc::client::{MemberProbe, MemberProbeResult, ProbeFailure};
-pub use rpc::collector_queue::{PeerLearnRequest, PeerRenderRequest};
+pub use rpc::collector_queue::{PeerDiagnoseRequest, PeerLearnRequest, PeerRenderRequest};
 pub use rpc::peer_service::PeerService;
 pub use settings::{
     PutSettingsError, SettingsChange, SettingsError, SettingsOutcome, open_settings, settings_secrets,

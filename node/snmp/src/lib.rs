@@ -16,7 +16,7 @@
 //! tokio task that connects them. All other modules take time and datagrams as arguments, so a test can
 //! replay a bad network from a seed (`sim`). A sweep's packet to one address is called a *probe*. The rate
 //! limit (`SnmpOptions::rate`) covers all traffic of the engine together, and `guard` keeps a search within
-//! what its links and firewalls bear.
+//! what its links and firewalls bear. `diagnosis` runs beside the engine, and finds out why a few addresses are silent.
 //!
 //! Invariant: the engine can only read. No type or encoder can express SET; `ber` has no SetRequest-PDU tag.
 //!
@@ -39,6 +39,7 @@
 mod bounded_map;
 mod codec;
 mod credential;
+mod diagnosis;
 mod driver;
 mod engine;
 mod exchange;
@@ -81,6 +82,7 @@ pub use credential::{
     AuthProtocol, BadCredential, Community, Credential, JETDIRECT, KeyExtension, PrivProtocol, UsmConfig,
     UsmUser,
 };
+pub use diagnosis::AddressDiagnosis;
 pub use driver::Snmp;
 #[doc(hidden)]
 pub use driver::simulated;

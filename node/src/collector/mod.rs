@@ -51,6 +51,7 @@ pub(crate) use reach::ReachMonitor;
 pub(crate) use read::capability::publish_capabilities;
 pub(crate) use read::local::LocalPrinters;
 pub(crate) use read::scripts::ProfileSync;
+pub(crate) use search::diagnose::serve_diagnoses;
 pub use shared::handover::Handover;
 pub(crate) use shared::report::Reporter;
 

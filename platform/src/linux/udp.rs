@@ -37,6 +37,9 @@ fn headers<S: SockaddrLike + Copy>() -> MultiHeaders<S> {
     MultiHeaders::preallocate(RECEIVE_BATCH, Some(nix::cmsg_space!(libc::c_int)))
 }
 
+/// Whether [`take_error`] ever returns an ICMP error.
+pub const REPORTS_ICMP_ERRORS: bool = true;
+
 /// Sets the options of a new socket.
 pub fn configure(socket: &Socket, is_ipv6: bool, receive_buffer: usize) -> io::Result<()> {
     if is_ipv6 {

@@ -62,6 +62,9 @@ pub(super) unsafe fn ioctl<I, O>(socket: &Socket, code: u32, input: &I, output: 
     })
 }
 
+/// Whether [`take_error`] ever returns an ICMP error.
+pub const REPORTS_ICMP_ERRORS: bool = false;
+
 /// Sets the options of a new socket.
 pub fn configure(socket: &Socket, is_ipv6: bool, receive_buffer: usize) -> io::Result<()> {
     let mut receive_message: LPFN_WSARECVMSG = None;

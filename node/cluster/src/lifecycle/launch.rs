@@ -34,7 +34,7 @@ use crate::raft::status::{self, RaftStatus};
 use crate::raft::timing::RaftTiming;
 use crate::raft::{LogStore, Raft, RaftPeer, RaftTuning, run_blocking};
 use crate::rpc::client::{CloneSigns, Introduction, RpcClient};
-use crate::rpc::collector_queue::{LearnQueue, RenderQueue};
+use crate::rpc::collector_queue::{DiagnoseQueue, LearnQueue, RenderQueue};
 use crate::rpc::listener;
 use crate::rpc::liveness_client::{DownNodes, LivenessClient, StartupState};
 use crate::rpc::members::MemberTable;
@@ -73,6 +73,7 @@ pub(crate) struct RunningNode {
     pub(crate) startup: Arc<StartupState>,
     pub(crate) render_queue: RenderQueue,
     pub(crate) learn_queue: LearnQueue,
+    pub(crate) diagnose_queue: DiagnoseQueue,
     pub(crate) timing: RaftTiming,
     tasks: Mutex<Tasks>,
     joiner: LogWriterJoiner,
@@ -259,6 +260,7 @@ struct RpcContext {
     startup: Arc<StartupState>,
     render_queue: RenderQueue,
     learn_queue: LearnQueue,
+    diagnose_queue: DiagnoseQueue,
     timing: RaftTiming,
     incoming_snapshot: IncomingSnapshot,
 }
@@ -293,6 +295,7 @@ impl RpcContext {
             incarnations: self.incarnations.clone(),
             render_queue: self.render_queue.clone(),
             learn_queue: self.learn_queue.clone(),
+            diagnose_queue: self.diagnose_queue.clone(),
             timing: self.timing.clone(),
             keys: node_keys.keys().clone(),
             trust: node_keys.trust(),
@@ -405,6 +408,7 @@ pub(crate) async fn launch(
         startup: Arc::new(startup),
         render_queue: RenderQueue::new(),
         learn_queue: LearnQueue::new(),
+        diagnose_queue: DiagnoseQueue::new(),
         timing: timing.clone(),
         incoming_snapshot: IncomingSnapshot::default(),
     };
@@ -471,6 +475,7 @@ pub(crate) async fn launch(
         startup: context.startup,
         render_queue: context.render_queue,
         learn_queue: context.learn_queue,
+        diagnose_queue: context.diagnose_queue,
         timing,
         tasks: Mutex::new(tasks),
         joiner,

@@ -306,6 +306,17 @@ impl RpcClient {
         Ok(peer.client().learn(request).await?.into_inner())
     }
 
+    /// Asks the member `target` to diagnose addresses.
+    pub(crate) async fn diagnose(
+        &self,
+        target: u64,
+        request: proto::DiagnoseRequest,
+    ) -> Result<proto::DiagnoseReply, Status> {
+        let peer = self.client_for(target, None, TrafficClass::Render)?;
+        let request = proto::DiagnoseRequest { envelope: peer.envelope(), ..request };
+        Ok(peer.client().diagnose(request).await?.into_inner())
+    }
+
     /// Introduces this process to `target` over a dedicated connection, whose end signals that the peer is
     /// down. A refused connection keeps its [`io::ErrorKind`].
     pub(crate) async fn open_liveness_stream(

@@ -1,5 +1,5 @@
-//! Transport for the requests that make this node's collector contact a device: `Show` renders a web page, and
-//! `Learn` looks for meters.
+//! Transport for the requests that make this node's collector contact a device: `Show` renders a web page,
+//! `Learn` looks for meters, and `Diagnose` finds out why an address does not answer.
 //!
 //! This runs beside Raft and writes nothing to the log. The module only carries request and reply. The node decides
 //! which member is asked, and which devices may be contacted.
@@ -25,6 +25,9 @@ pub(crate) const RENDER_TIMEOUT: Duration = Duration::from_secs(180);
 /// Timeout for learning a device's meters. It is above the time limit of the walk.
 const LEARN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
+/// Timeout for a diagnosis. It takes half a minute, or minutes at a very low packet rate.
+const DIAGNOSE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+
 /// A member's request to this node's collector.
 #[derive(Debug)]
 pub struct CollectorRequest<Message, Reply> {
@@ -38,9 +41,12 @@ pub struct CollectorRequest<Message, Reply> {
 pub type PeerRenderRequest = CollectorRequest<proto::ShowRequest, proto::ShowReply>;
 /// A request to learn a device's meters.
 pub type PeerLearnRequest = CollectorRequest<proto::LearnRequest, proto::LearnReply>;
+/// A request to diagnose addresses.
+pub type PeerDiagnoseRequest = CollectorRequest<proto::DiagnoseRequest, proto::DiagnoseReply>;
 
 pub(crate) type RenderQueue = CollectorQueue<proto::ShowRequest, proto::ShowReply>;
 pub(crate) type LearnQueue = CollectorQueue<proto::LearnRequest, proto::LearnReply>;
+pub(crate) type DiagnoseQueue = CollectorQueue<proto::DiagnoseRequest, proto::DiagnoseReply>;
 
 type Receiver<Message, Reply> = mpsc::Receiver<CollectorRequest<Message, Reply>>;
 
@@ -96,6 +102,29 @@ impl Cluster {
         };
 
         let reply = tokio::time::timeout(LEARN_TIMEOUT, call).await;
+        reply.map_err(|_| Status::deadline_exceeded("it took too long"))?
+    }
+
+    /// The receiver of the requests to diagnose addresses. `None` after the first call.
+    pub fn take_diagnose_requests(&self) -> Option<mpsc::Receiver<PeerDiagnoseRequest>> {
+        self.inner.diagnose_queue.take_receiver()
+    }
+
+    /// Asks a member, which may be this node, to diagnose addresses.
+    pub async fn diagnose_on(
+        &self,
+        node: NodeId,
+        request: proto::DiagnoseRequest,
+    ) -> Result<proto::DiagnoseReply, Status> {
+        let call = async {
+            if node == self.me().id {
+                self.inner.diagnose_queue.call(request).await
+            } else {
+                self.proposer().net.diagnose(node.0, request).await
+            }
+        };
+
+        let reply = tokio::time::timeout(DIAGNOSE_TIMEOUT, call).await;
         reply.map_err(|_| Status::deadline_exceeded("it took too long"))?
     }
 }

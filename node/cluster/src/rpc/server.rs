@@ -28,7 +28,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::client::{OTHER_INCARNATION, RpcClient, node_uri};
-use super::collector_queue::{LearnQueue, RenderQueue};
+use super::collector_queue::{DiagnoseQueue, LearnQueue, RenderQueue};
 use super::members::{MemberTable, unavailable};
 use super::{health_server, relay};
 use crate::admission::AdmissionState;
@@ -122,6 +122,7 @@ pub(crate) struct RaftService {
     /// Takes the peers' render requests.
     pub(crate) render_queue: RenderQueue,
     pub(crate) learn_queue: LearnQueue,
+    pub(crate) diagnose_queue: DiagnoseQueue,
     /// The heartbeat interval that the leader sets, and this node's measurements.
     pub(crate) timing: RaftTiming,
     /// The cluster keys, for members that lack one.
@@ -561,6 +562,14 @@ impl Service for RaftService {
     ) -> Result<Response<proto::LearnReply>, Status> {
         self.authorize(&request, request.get_ref().envelope.as_ref())?;
         self.learn_queue.call(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn diagnose(
+        &self,
+        request: Request<proto::DiagnoseRequest>,
+    ) -> Result<Response<proto::DiagnoseReply>, Status> {
+        self.authorize(&request, request.get_ref().envelope.as_ref())?;
+        self.diagnose_queue.call(request.into_inner()).await.map(Response::new)
     }
 
     async fn show(&self, request: Request<proto::ShowRequest>) -> Result<Response<proto::ShowReply>, Status> {

@@ -1,6 +1,7 @@
 //! The part that finds printers: it sweeps ranges, searches blocks, and follows hints. `explore` asks routers for networks.
 
 mod blocks;
+pub(super) mod diagnose;
 pub(super) mod explore;
 pub(super) mod hinted;
 mod surveys;

@@ -1,0 +1,82 @@
+//! This node's part of *Ask it now*: diagnoses addresses for the member that asks.
+//!
+//! That member chooses the nodes by zones and placements. Exclusions, the pause and the scope of credentials are checked
+//! here.
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::Context as _;
+use quire_cluster::{Cluster, PeerDiagnoseRequest};
+use quire_device::DeviceClass;
+use quire_proto::cluster::{AddressEvidence, DiagnoseReply, DiagnoseRequest};
+use quire_snmp::{AddressDiagnosis, Snmp};
+use tokio_util::sync::CancellationToken;
+
+use crate::collector::shared::credentials::CredentialCache;
+use crate::collector::shared::devices::is_excluded;
+
+/// Serves one request at a time, because they would share a router's limit on ICMP errors.
+pub(crate) async fn serve_diagnoses(
+    cluster: Cluster,
+    snmp: Snmp,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
+    let mut requests = cluster.take_diagnose_requests().context("diagnoses are served already")?;
+    let serving = async {
+        while let Some(request) = requests.recv().await {
+            serve(&cluster, &snmp, request).await;
+        }
+    };
+
+    stop.run_until_cancelled(serving).await;
+    Ok(())
+}
+
+async fn serve(cluster: &Cluster, snmp: &Snmp, request: PeerDiagnoseRequest) {
+    let PeerDiagnoseRequest { message, mut reply } = request;
+    let diagnosed = tokio::select! {
+        biased;
+        () = reply.closed() => return,
+        diagnosed = diagnose(cluster, snmp, &message) => diagnosed,
+    };
+
+    drop(reply.send(DiagnoseReply {
+        error: diagnosed.as_ref().err().map(|error| format!("{error:#}")),
+        evidence: diagnosed.unwrap_or_default(),
+        hears_icmp: quire_platform::udp::REPORTS_ICMP_ERRORS,
+    }));
+}
+
+async fn diagnose(
+    cluster: &Cluster,
+    snmp: &Snmp,
+    request: &DiagnoseRequest,
+) -> anyhow::Result<Vec<AddressEvidence>> {
+    let settings = cluster.settings()?.context("it has no settings")?;
+    let credentials = CredentialCache::default().get(cluster, &settings)?;
+
+    let mut peers = Vec::new();
+    for address in &request.addresses {
+        let peer = SocketAddr::new(address.parse()?, settings.discovery.port);
+        for (group, allowed) in credentials.clone().partition([peer]) {
+            peers.extend(group.first().map(|peer| (*peer, allowed)));
+        }
+    }
+
+    let cluster = cluster.clone();
+    let diagnosis = AddressDiagnosis {
+        peers,
+        oids: quire_device::probe_oids(),
+        is_printer: |varbinds| quire_device::classify_probe(varbinds) == DeviceClass::Printer,
+        ping: settings.discovery.ping,
+        dscp: settings.discovery.dscp,
+        may_send: Box::new(move |ip| may_send(&cluster, ip)),
+    };
+    Ok(diagnosis.run(snmp).await?)
+}
+
+fn may_send(cluster: &Cluster, ip: IpAddr) -> bool {
+    let settings = cluster.settings().ok().flatten();
+    settings
+        .is_some_and(|settings| !settings.discovery.paused && !is_excluded(ip, &settings.discovery.exclude))
+}
