@@ -24,6 +24,7 @@
 //! - `server`: the HTTP server, with its timeouts for slow clients.
 //! - `escape`: the escaping of text in pages.
 //! - `input_file`: the reader for text files that users pass to a command.
+//! - `sheet`: the reader of CSV and xlsx files.
 //! - `outgoing`: sending of one mail or one webhook request.
 //! - `usage_tip`: what to type instead of a command or option that users often guess.
 //! - `options`: environment variables that stand in for command-line options.
@@ -56,6 +57,7 @@ mod row;
 pub mod search;
 mod server;
 pub mod settings_form;
+pub mod sheet;
 pub mod sidebar;
 pub mod stream_limit;
 pub mod sweep;

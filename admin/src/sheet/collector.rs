@@ -3,28 +3,25 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quire_proto::input::normalize_name;
+use quire_web::sheet::cells::{
+    MAX_COLUMNS, MAX_NOTES_BYTES, RowCells, check_width, excerpt, mark, too_many_columns,
+};
+use quire_web::sheet::headings::{is_misleading, is_second_choice};
+use quire_web::sheet::values::unformatted;
+use quire_web::sheet::{HiddenCells, RowSink, of_sheet, place};
 use quire_web::{counted, grouped};
 
 use crate::sheet::filler::is_filler;
-use crate::sheet::headings::{is_misleading, is_second_choice};
-use crate::sheet::hidden::HiddenCells;
-use crate::sheet::values::unformatted;
 use crate::sheet::{
     MAX_SHEET_BYTES, SheetColumn, SheetHeading, SheetRefusal, SheetRow, SheetRules, SheetTable, Spreadsheet,
-    mark, of_sheet, place,
 };
 
 /// Limit on the rows that have a value.
 const MAX_ROWS: u64 = 200_000;
-/// Limit on the cells of a row that have a value, and on the different headings of a file.
-const MAX_COLUMNS: usize = 1_000;
 /// Limit on the notes about unused columns, titles and sheets. A file that needs more is refused.
 const MAX_NOTES: usize = 5_000;
 /// Limit on the non-empty rows above a sheet's first header.
 const MAX_TITLE_ROWS: usize = 50;
-/// Length limit of a cell in the Notes column.
-const MAX_NOTES_BYTES: usize = 8_000;
 /// Length limit of any other cell. No valid value is longer.
 const MAX_CELL_BYTES: usize = 800;
 /// A note lists at most this many hidden or skipped rows.
@@ -35,10 +32,6 @@ const TOO_WIDE: &str =
 const UNKNOWN_TABLE: &str =
     "the row is in a further table, whose header is not understood: correct its headings";
 
-/// A row's non-empty cells by column index. Each is a "marked cell": its text with a [`mark`] in front. If a number
-/// format changes what the cell shows, a NUL and the marked shown text follow.
-pub(super) type RowCells = BTreeMap<usize, String>;
-
 /// Picks the plain or the shown part of a marked cell. A number format is part of a name or an identifier, but not of
 /// a meter or a heading.
 fn cell_for(column: SheetColumn, cell: &str) -> &str {
@@ -48,36 +41,6 @@ fn cell_for(column: SheetColumn, cell: &str) -> &str {
         Some((_, shown)) => shown,
         None => cell,
     }
-}
-
-/// A text as a marked cell; `None` if it is empty.
-pub(super) fn text_cell(text: &str) -> Option<String> {
-    let text = text.trim();
-    let text = &text[..text.floor_char_boundary(MAX_NOTES_BYTES + 4)];
-    let mut cell = if text.is_ascii() { text.to_owned() } else { normalize_name(text) };
-    cell.retain(|c| c != '\0');
-    (!cell.is_empty()).then(|| format!("{}{cell}", mark::TEXT))
-}
-
-/// The start of a marked cell's text on one line, for a heading or a message.
-pub(super) fn excerpt(cell: &str) -> String {
-    let line: String = cell
-        .chars()
-        .skip(1)
-        .take_while(|c| *c != '\0')
-        .take(100)
-        .map(|c| if c.is_control() { ' ' } else { c })
-        .collect();
-    line.trim().to_owned()
-}
-
-/// Refuses a row of too many cells.
-pub(super) fn check_width(cells: &RowCells) -> Result<(), String> {
-    if cells.len() > MAX_COLUMNS { Err(too_many_columns()) } else { Ok(()) }
-}
-
-fn too_many_columns() -> String {
-    format!("the file has more than {MAX_COLUMNS} columns: remove those that are not needed")
 }
 
 /// A column's letters, as a spreadsheet shows them.
@@ -103,6 +66,8 @@ struct OpenTable {
 #[derive(Default)]
 struct OpenSheet {
     name: String,
+    /// The index of its first row in [`Spreadsheet::rows`].
+    first_row: usize,
     table: Option<OpenTable>,
     /// The number of non-empty rows before the first header.
     titles: usize,
@@ -160,35 +125,11 @@ impl<'a> RowCollector<'a> {
         }
     }
 
-    pub(super) fn begin_sheet(&mut self, name: String) {
-        self.sheet = OpenSheet { name, ..OpenSheet::default() };
-    }
-
-    /// Whether the sheet has had too many rows without a header.
-    pub(super) fn gave_up(&self) -> bool {
-        self.sheet.titles > MAX_TITLE_ROWS
-    }
-
-    /// Adds a note for the user, unless the file has it already.
-    pub(super) fn note(&mut self, note: String) -> Result<(), String> {
-        if self.file.notes.len() >= MAX_NOTES {
-            return Err(format!(
-                "the file has more than {MAX_NOTES} columns and sheets that are not used: remove them"
-            ));
-        }
-
-        if !self.file.notes.contains(&note) {
-            self.file.notes.push(note);
-        }
-        Ok(())
-    }
-
-    /// Adds notes on the hidden rows and columns that were read from the open sheet. Its rows begin at the index
-    /// `first_row`.
-    pub(super) fn note_hidden(&mut self, hidden: &HiddenCells, first_row: usize) -> Result<(), String> {
+    /// Adds notes on the hidden rows and columns that were read from the open sheet.
+    fn note_hidden(&mut self, hidden: &HiddenCells) -> Result<(), String> {
         let sheet = of_sheet(&self.sheet.name);
 
-        let read = self.file.rows[first_row..].iter().map(|row| row.number);
+        let read = self.file.rows[self.sheet.first_row..].iter().map(|row| row.number);
         let rows: Vec<u32> = read.filter(|number| hidden.rows.binary_search(number).is_ok()).collect();
         if !rows.is_empty() {
             let named: Vec<String> = rows.iter().take(MAX_NAMED_ROWS).map(u32::to_string).collect();
@@ -210,34 +151,6 @@ impl<'a> RowCollector<'a> {
             }
         }
         Ok(())
-    }
-
-    /// Closes the open sheet. If it had no header, adds a note, and offers the cells of its widest row as headings for
-    /// the user to assign.
-    pub(super) fn end_sheet(&mut self) -> Result<(), String> {
-        let sheet = std::mem::take(&mut self.sheet);
-        if sheet.table.is_some() {
-            return Ok(());
-        }
-
-        let OpenSheet { name, widest_cells: cells, widest_row, .. } = sheet;
-        for cell in cells.values() {
-            let column = self.column(cell);
-            self.add_heading(excerpt(cell), column)?;
-            if column == SheetColumn::Serial {
-                let place = place(&name, widest_row);
-                let heading = excerpt(cell);
-                self.incomplete_header =
-                    Some(format!("{place} has the heading `{heading}`, but nothing to import"));
-            }
-        }
-
-        let why = if cells.is_empty() {
-            "it is empty".to_owned()
-        } else {
-            format!("it lacks {}", self.rules.needs)
-        };
-        self.note(format!("the sheet `{name}` is not used: {why}"))
     }
 
     /// Returns the file, or the reason why it cannot be used. `outcome` is the result of reading its cells.
@@ -304,56 +217,6 @@ impl<'a> RowCollector<'a> {
         }
         headings.push(SheetHeading { heading, column, example: String::new() });
         Ok(headings.len() - 1)
-    }
-
-    /// Adds the next row, as a title, a header or data. `width` counts its empty cells too.
-    pub(super) fn push(&mut self, number: u32, cells: &RowCells, width: usize) -> Result<(), String> {
-        if cells.is_empty() {
-            return Ok(());
-        }
-        check_width(cells)?;
-
-        let previous = std::mem::replace(&mut self.sheet.last_row, number);
-        let after_gap = self.sheet.after_gap || number.saturating_sub(previous) > 1;
-        self.sheet.after_gap = after_gap && cells.len() == 1;
-
-        let named: Vec<SheetColumn> = cells
-            .values()
-            .map(|cell| self.column(cell))
-            .filter(|column| *column != SheetColumn::Unused)
-            .collect();
-        let is_header = (self.rules.is_header)(&named);
-        let Some(open) = &self.sheet.table else {
-            if is_header {
-                return self.open_first_table(number, cells, width);
-            }
-            self.add_title(number, cells);
-            return Ok(());
-        };
-
-        // Below a header, `Managed` and `Company` may be values, so a further header needs more evidence.
-        let names_serial = named.contains(&SheetColumn::Serial);
-        let has_no_digits = || !cells.values().any(|cell| cell.bytes().any(|byte| byte.is_ascii_digit()));
-        if is_header && (names_serial || after_gap || has_no_digits()) {
-            return self.open_table(number, cells, width, None);
-        }
-
-        let is_unknown_header = if names_serial {
-            after_gap || has_no_digits()
-        } else {
-            after_gap && open.looks_like_other_header(cells, &named) && has_no_digits()
-        };
-        if !is_unknown_header {
-            return self.add_row(number, cells);
-        }
-
-        self.note(format!(
-            "{} seems to begin a further table, whose header is not understood",
-            place(&self.sheet.name, number)
-        ))?;
-        self.open_table(number, cells, width, Some(UNKNOWN_TABLE))?;
-        // Without a serial number heading it may be an unusual row of the table above, so it also counts as a row.
-        if names_serial { Ok(()) } else { self.add_row(number, cells) }
     }
 
     /// Counts a row above the sheet's first header.
@@ -490,6 +353,121 @@ impl<'a> RowCollector<'a> {
             ))?;
         }
         Ok(())
+    }
+}
+
+impl RowSink for RowCollector<'_> {
+    fn counts_lines(&self) -> bool {
+        false
+    }
+
+    fn has_table(&self) -> bool {
+        self.has_header
+    }
+
+    fn begin_sheet(&mut self, name: String) {
+        self.sheet = OpenSheet { name, first_row: self.file.rows.len(), ..OpenSheet::default() };
+    }
+
+    /// Whether the sheet has had too many rows without a header.
+    fn gave_up(&self) -> bool {
+        self.sheet.titles > MAX_TITLE_ROWS
+    }
+
+    /// Adds a note for the user, unless the file has it already.
+    fn note(&mut self, note: String) -> Result<(), String> {
+        if self.file.notes.len() >= MAX_NOTES {
+            return Err(format!(
+                "the file has more than {MAX_NOTES} columns and sheets that are not used: remove them"
+            ));
+        }
+
+        if !self.file.notes.contains(&note) {
+            self.file.notes.push(note);
+        }
+        Ok(())
+    }
+
+    /// Adds the next row, as a title, a header or data. `width` counts its empty cells too.
+    fn push(&mut self, number: u32, cells: &RowCells, width: usize) -> Result<(), String> {
+        if cells.is_empty() {
+            return Ok(());
+        }
+        check_width(cells)?;
+
+        let previous = std::mem::replace(&mut self.sheet.last_row, number);
+        let after_gap = self.sheet.after_gap || number.saturating_sub(previous) > 1;
+        self.sheet.after_gap = after_gap && cells.len() == 1;
+
+        let named: Vec<SheetColumn> = cells
+            .values()
+            .map(|cell| self.column(cell))
+            .filter(|column| *column != SheetColumn::Unused)
+            .collect();
+        let is_header = (self.rules.is_header)(&named);
+        let Some(open) = &self.sheet.table else {
+            if is_header {
+                return self.open_first_table(number, cells, width);
+            }
+            self.add_title(number, cells);
+            return Ok(());
+        };
+
+        // Below a header, `Managed` and `Company` may be values, so a further header needs more evidence.
+        let names_serial = named.contains(&SheetColumn::Serial);
+        let has_no_digits = || !cells.values().any(|cell| cell.bytes().any(|byte| byte.is_ascii_digit()));
+        if is_header && (names_serial || after_gap || has_no_digits()) {
+            return self.open_table(number, cells, width, None);
+        }
+
+        let is_unknown_header = if names_serial {
+            after_gap || has_no_digits()
+        } else {
+            after_gap && open.looks_like_other_header(cells, &named) && has_no_digits()
+        };
+        if !is_unknown_header {
+            return self.add_row(number, cells);
+        }
+
+        self.note(format!(
+            "{} seems to begin a further table, whose header is not understood",
+            place(&self.sheet.name, number)
+        ))?;
+        self.open_table(number, cells, width, Some(UNKNOWN_TABLE))?;
+        // Without a serial number heading it may be an unusual row of the table above, so it also counts as a row.
+        if names_serial { Ok(()) } else { self.add_row(number, cells) }
+    }
+
+    /// Closes the open sheet. If it had no header, adds a note, and offers the cells of its widest row as headings for
+    /// the user to assign.
+    fn end_sheet(&mut self, hidden: Option<&HiddenCells>) -> Result<(), String> {
+        if let Some(hidden) = hidden {
+            self.note_hidden(hidden)?;
+        }
+
+        let sheet = std::mem::take(&mut self.sheet);
+        if sheet.table.is_some() {
+            return Ok(());
+        }
+
+        let OpenSheet { name, widest_cells: cells, widest_row, .. } = sheet;
+        for cell in cells.values() {
+            let column = self.column(cell);
+            self.add_heading(excerpt(cell), column)?;
+            if column == SheetColumn::Serial {
+                let place = place(&name, widest_row);
+                let heading = excerpt(cell);
+                self.incomplete_header =
+                    Some(format!("{place} has the heading `{heading}`, but nothing to import"));
+            }
+        }
+
+        let why = if cells.is_empty() {
+            "it is empty".to_owned()
+        } else {
+            format!("it lacks {}", self.rules.needs)
+        };
+        self.note(format!("the sheet `{name}` is not used: {why}"))
     }
 }
 

@@ -1,81 +1,28 @@
-//! Reads the cells of a CSV file. It tries each delimiter and uses the first that yields a header.
+//! The choice of a CSV file's delimiter: the first that yields a header.
 
-use std::io::Read as _;
+use quire_web::sheet::DelimitedText;
 
-use quire_proto::input::{BadText, csv_unguarded, decode_text};
-
-use crate::sheet::collector::{RowCollector, text_cell};
-
-/// Limit on lines, including empty ones: the decoder allocates for each.
-const MAX_LINES: usize = 500_000;
-/// Limit on the non-ASCII bytes of a file that is not UTF-8. Each may become three bytes in UTF-8.
-const MAX_RECODED_BYTES: usize = 4 << 20;
-/// Size limit of a row: the parser allocates for each of its cells.
-const MAX_ROW_BYTES: u64 = 256 << 10;
-
-/// Removes the `'` or `="…"` that keeps a spreadsheet from reading a CSV cell as a formula or a number.
-fn unguarded(cell: &str) -> String {
-    let cell = cell.trim();
-    let number = cell.strip_prefix('\'').filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
-    // The reader keeps the quotes of a cell that has a space before them.
-    let quoted = cell.strip_prefix("=\"").or(cell.strip_prefix('"')).and_then(|rest| rest.strip_suffix('"'));
-    csv_unguarded(number.or(quoted).unwrap_or(cell))
-}
+use crate::sheet::collector::RowCollector;
 
 pub(super) fn read(file: &[u8], collector: &mut RowCollector<'_>) -> Result<(), String> {
-    check_decoding_limits(file)?;
+    let text = DelimitedText::decode(file)?;
+    let outcome = read_text(&text, collector);
 
-    let error = match decode_text(file) {
-        Ok(text) => return read_text(&text, collector),
-        Err(error) => error,
-    };
-
-    // Fixed-width exports pad their texts with NUL, so retry without those bytes.
-    let text = decode_text(&file.iter().copied().filter(|byte| *byte != 0).collect::<Vec<u8>>());
-    if matches!(error, BadText::Binary(_))
-        && text.is_ok_and(|text| read_text(&text, collector).is_ok())
-        && collector.has_header
-    {
-        return Ok(());
+    match text.binary_error {
+        Some(error) if outcome.is_err() || !collector.has_header => {
+            collector.file.headings.clear();
+            Err(error)
+        }
+        _ => outcome,
     }
-
-    collector.file.headings.clear();
-    Err(format!("{error}, as CSV, or as .xlsx"))
-}
-
-/// Refuses a file that would take too much memory to decode.
-fn check_decoding_limits(file: &[u8]) -> Result<(), String> {
-    let mut byte_counts = [0_usize; 256];
-    file.iter().for_each(|byte| byte_counts[usize::from(*byte)] += 1);
-
-    let lines = byte_counts[usize::from(b'\n')].max(byte_counts[usize::from(b'\r')]);
-    if lines > MAX_LINES {
-        return Err("the file has too many lines: remove the empty ones, or split it".to_owned());
-    }
-
-    let non_ascii: usize = byte_counts[128..].iter().sum();
-    if non_ascii > MAX_RECODED_BYTES && str::from_utf8(file).is_err() {
-        return Err("this is not text in UTF-8: save the file as CSV in UTF-8, or as .xlsx".to_owned());
-    }
-    Ok(())
 }
 
 /// Tries each delimiter. `best` receives the first attempt that finds a header, or else the one with the most headings.
-fn read_text(text: &str, best: &mut RowCollector<'_>) -> Result<(), String> {
-    let (first_line, rest) = text.split_once('\n').unwrap_or((text, ""));
-    let declared = match first_line.trim_matches('"').as_bytes().split_at_checked(4) {
-        Some((key, [delimiter, ..])) if key.eq_ignore_ascii_case(b"sep=") && delimiter.is_ascii() => {
-            Some(*delimiter)
-        }
-        _ => None,
-    };
-    // A spreadsheet does not show the `sep=` line, so it has no row number.
-    let text = if declared.is_some() { rest } else { text };
-
+fn read_text(text: &DelimitedText, best: &mut RowCollector<'_>) -> Result<(), String> {
     let mut first_error = Ok(());
-    for delimiter in declared.into_iter().chain(*b",;\t|") {
+    for delimiter in text.delimiters() {
         let mut collector = RowCollector::new(best.rules);
-        let outcome = read_rows(text, delimiter, &mut collector);
+        let outcome = text.read(delimiter, &mut collector);
         if collector.has_header || collector.file.headings.len() > best.file.headings.len() {
             *best = collector;
         }
@@ -85,49 +32,4 @@ fn read_text(text: &str, best: &mut RowCollector<'_>) -> Result<(), String> {
         first_error = first_error.and(outcome);
     }
     first_error
-}
-
-fn read_rows(text: &str, delimiter: u8, collector: &mut RowCollector<'_>) -> Result<(), String> {
-    let mut reader = csv::ReaderBuilder::new()
-        .delimiter(delimiter)
-        .has_headers(false)
-        .flexible(true)
-        .from_reader(text.as_bytes().take(0));
-
-    let mut record = csv::ByteRecord::new();
-    let mut number = 0_u32;
-    while !collector.gave_up() {
-        let start = reader.position().byte() as usize;
-        // The reader skips empty lines, which a spreadsheet counts as rows.
-        let skipped = text.bytes().skip(start).take_while(|byte| *byte == b'\n').count() as u32;
-        number += 1 + skipped;
-
-        reader.get_mut().set_limit(MAX_ROW_BYTES + u64::from(skipped));
-        let has_record = reader
-            .read_byte_record(&mut record)
-            .map_err(|error| format!("this is not a CSV file: {error}"))?;
-        if !has_record {
-            break;
-        }
-
-        let raw = text.get(start..reader.position().byte() as usize).unwrap_or_default();
-        if collector.has_header && raw.trim().contains('\n') && raw.matches('"').count() % 2 == 1 {
-            return Err(format!(
-                "row {number}: a quote is not closed, and hides the rows below: close or remove it"
-            ));
-        }
-        if reader.get_ref().limit() == 0 {
-            return Err(format!(
-                "row {number} is longer than {} KB: is this the right file?",
-                MAX_ROW_BYTES >> 10
-            ));
-        }
-
-        let cell = |(index, bytes): (usize, &[u8])| {
-            Some((index, text_cell(&unguarded(&String::from_utf8_lossy(bytes)))?))
-        };
-        collector.push(number, &record.iter().enumerate().filter_map(cell).collect(), record.len())?;
-    }
-
-    collector.end_sheet()
 }

@@ -1,18 +1,8 @@
 //! Recognises the rows of a table that hold no record: totals, units and ruled lines.
 
-use quire_proto::input::fold_word;
+use quire_web::sheet::values::{is_blank, is_total_word};
 
 use crate::sheet::SheetColumn::{self, Color, Customer, Device, MeterDate, Mono, Serial, Site, Total};
-use crate::sheet::values::is_blank;
-
-/// Folded labels of a totals row, in the languages of the headings.
-const TOTAL_WORDS: &str = "total totals subtotal grandtotal sum summe gesamt gesamtsumme zwischensumme ergebnis \
-                           gesamtergebnis somme soustotal totalgeneral suma totale subtotale totaal subtotaal eindtotaal";
-
-fn is_total_word(text: &str) -> bool {
-    let word = fold_word(text);
-    TOTAL_WORDS.split(' ').any(|known| known == word)
-}
 
 /// Whether a row holds no record. `cells` are its texts with their columns, and `columns` are those of its table.
 pub(super) fn is_filler<'a>(

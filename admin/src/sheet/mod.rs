@@ -1,36 +1,30 @@
-//! The reader of CSV and xlsx files for the import.
+//! The tables of CSV and xlsx files for the import. `quire_web::sheet` reads their cells.
 //!
-//! - `delimited` and `workbook` read the cells of the two formats.
-//! - `archive` checks a workbook's size before it is opened, and `hidden` finds its hidden rows and columns.
-//! - `number_format` gives the text that a cell shows.
+//! - `delimited` chooses the delimiter of a CSV file.
 //! - `collector` finds the tables in a sheet, and `filler` recognises their rows of totals and units.
-//! - `headings` maps the headings that people write to columns.
-//! - `values` recognises values that a spreadsheet has reformatted or damaged.
 //!
 //! Invariant: every cell with a value is in a row of the result, or a note names its column, rows or sheet.
 //!
 //! Invariant: memory is bounded by the limits in these files, whatever the file states about itself.
 
-mod archive;
 mod collector;
 mod delimited;
 mod filler;
-mod headings;
-mod hidden;
-mod number_format;
 #[cfg(test)]
 mod tests;
 pub(crate) mod values;
-mod workbook;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quire_web::sheet::cells::mark;
+pub use quire_web::sheet::headings::SheetColumn;
+pub(crate) use quire_web::sheet::headings::column_of;
+use quire_web::sheet::values::{AS_TEXT, is_blank, is_error, is_grouped};
+use quire_web::sheet::{is_workbook, place, read_workbook};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-pub use self::headings::SheetColumn;
-pub(crate) use self::headings::column_of;
 use crate::sheet::collector::RowCollector;
 
 /// Size limit of a file. Quire's own export of 100,000 devices fits.
@@ -77,17 +71,6 @@ pub struct SheetRefusal {
     pub why: String,
     /// The headings that were found. Assigning columns to them may make the file usable.
     pub headings: Vec<SheetHeading>,
-}
-
-/// The first character of a stored cell, which gives the type of the rest.
-mod mark {
-    pub(super) const TEXT: char = 't';
-    /// A date of a workbook, in ISO 8601.
-    pub(super) const DATE: char = 'd';
-    /// A number of a workbook that has decimals.
-    pub(super) const FRACTION: char = 'f';
-    /// The value is lost, and the rest describes what the cell holds instead.
-    pub(super) const DAMAGED: char = 'x';
 }
 
 /// The rows below one header.
@@ -155,20 +138,12 @@ impl SheetRow {
         let is_count = matches!(column, SheetColumn::Total | SheetColumn::Mono | SheetColumn::Color);
         match kind {
             mark::DAMAGED => unusable(text, "enter the value again as text"),
-            mark::DATE if column != SheetColumn::MeterDate => unusable("a date", values::AS_TEXT),
+            mark::DATE if column != SheetColumn::MeterDate => unusable("a date", AS_TEXT),
             mark::FRACTION if is_count => unusable(text, "enter a whole number"),
-            _ if values::is_error(text) => unusable(&format!("the error {text}"), "correct it"),
-            _ => Ok(Some(text).filter(|text| !values::is_blank(text))),
+            _ if is_error(text) => unusable(&format!("the error {text}"), "correct it"),
+            _ => Ok(Some(text).filter(|text| !is_blank(text))),
         }
     }
-}
-
-fn place(sheet: &str, row: u32) -> String {
-    format!("row {row}{}", of_sheet(sheet))
-}
-
-fn of_sheet(sheet: &str) -> String {
-    if sheet.is_empty() { String::new() } else { format!(" of sheet `{sheet}`") }
 }
 
 pub fn too_large() -> String {
@@ -178,25 +153,31 @@ pub fn too_large() -> String {
 /// Reads a CSV or xlsx file.
 pub(crate) fn read(file: &[u8], rules: &SheetRules<'_>) -> Result<Spreadsheet, SheetRefusal> {
     let mut collector = RowCollector::new(rules);
-    let outcome = match file {
-        _ if file.len() > MAX_SHEET_BYTES => Err(too_large()),
-        [b'P', b'K', 3, 4, ..] => workbook::read(file, &mut collector),
-        [0xd0, 0xcf, 0x11, 0xe0, ..] => {
-            Err("this is an .xls file or has a password: save it as .xlsx or CSV, without one".to_owned())
-        }
-        _ => delimited::read(file, &mut collector),
-    };
+    let outcome = read_cells(file, &mut collector);
     let mut sheet = collector.finish(outcome)?;
 
     note_grouped_numbers(&mut sheet);
     Ok(sheet)
 }
 
+fn read_cells(file: &[u8], collector: &mut RowCollector<'_>) -> Result<(), String> {
+    if file.len() > MAX_SHEET_BYTES {
+        return Err(too_large());
+    }
+    if !is_workbook(file)? {
+        return delimited::read(file, collector);
+    }
+
+    let workbook = read_workbook(file, collector)?;
+    collector.file.has_1904_epoch = workbook.has_1904_epoch;
+    Ok(())
+}
+
 /// Adds a note for each column of ids that has thousands separators. Some dealers do write their numbers in groups, so
 /// the rows are still used.
 fn note_grouped_numbers(sheet: &mut Spreadsheet) {
     for column in [SheetColumn::AccountNumber, SheetColumn::SiteAccountNumber, SheetColumn::EquipmentId] {
-        if let Some(row) = sheet.rows.iter().find(|row| values::is_grouped(row.shown(column))) {
+        if let Some(row) = sheet.rows.iter().find(|row| is_grouped(row.shown(column))) {
             let what = column.noun();
             let value = row.shown(column);
             let place = row.place();

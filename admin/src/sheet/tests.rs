@@ -6,6 +6,7 @@ use rust_xlsxwriter::{ExcelDateTime, Format, Workbook};
 
 use crate::import::equipment::read_equipment;
 use crate::import::read_fleet;
+use crate::model::choice::parse_managed;
 use crate::sheet::SheetColumn::{EquipmentId, Managed, Serial, Total};
 use crate::sheet::SheetRow;
 
@@ -170,4 +171,23 @@ fn imported_hidden_rows_and_columns_get_a_note() {
     assert_eq!((file.rows.len(), file.notes.len()), (6, 2), "{:?}", file.notes);
     assert!(file.notes[0].contains("2 hidden rows of sheet `South & East` (2, 4)"), "{:?}", file.notes);
     assert!(file.notes[1].contains("hidden column B of sheet `South & East`"), "{:?}", file.notes);
+}
+
+#[test]
+fn parse_managed_accepts_only_a_clear_yes_or_no() {
+    for (text, managed) in [
+        ("YES", true),
+        ("1,00", true),
+        ("Sí", true),
+        ("VERO", true),
+        ("Nee", false),
+        ("Not managed", false),
+        ("0", false),
+    ] {
+        assert_eq!(parse_managed(text), Ok(managed), "{text}");
+    }
+
+    for text in ["maybe", "-1", ".1", "10", "?", "y/n"] {
+        assert!(parse_managed(text).is_err(), "{text}");
+    }
 }

@@ -361,17 +361,17 @@ fn exact_meaning_of(heading: &str) -> Option<HeadingMeaning> {
 }
 
 /// The column that a heading names.
-pub(crate) fn column_of(heading: &str) -> Option<SheetColumn> {
+pub fn column_of(heading: &str) -> Option<SheetColumn> {
     meaning_of(heading).map(|meaning| meaning.column)
 }
 
 /// Whether any better heading for the same column takes precedence over this one.
-pub(super) fn is_second_choice(heading: &str) -> bool {
+pub fn is_second_choice(heading: &str) -> bool {
     meaning_of(heading).is_some_and(|meaning| meaning.is_second_choice)
 }
 
 /// Whether a known heading probably means something else in this header.
-pub(super) fn is_misleading(heading: &str, header: &[(&str, SheetColumn)]) -> bool {
+pub fn is_misleading(heading: &str, header: &[(&str, SheetColumn)]) -> bool {
     let Some(meaning) = meaning_of(heading).filter(|meaning| meaning.is_second_choice) else { return false };
     let has_plain = |wanted: SheetColumn| {
         header.iter().any(|(other, column)| *column == wanted && is_second_choice(other))
@@ -390,7 +390,6 @@ pub(super) fn is_misleading(heading: &str, header: &[(&str, SheetColumn)]) -> bo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::choice::parse_managed;
 
     #[test]
     fn usual_spellings_of_import_column_headings_are_recognised() {
@@ -414,25 +413,6 @@ mod tests {
     fn no_heading_spelling_maps_to_two_import_columns() {
         for (word, meaning) in spellings() {
             assert_eq!(MEANINGS[&word].column, meaning.column, "{word}");
-        }
-    }
-
-    #[test]
-    fn parse_managed_accepts_only_a_clear_yes_or_no() {
-        for (text, managed) in [
-            ("YES", true),
-            ("1,00", true),
-            ("Sí", true),
-            ("VERO", true),
-            ("Nee", false),
-            ("Not managed", false),
-            ("0", false),
-        ] {
-            assert_eq!(parse_managed(text), Ok(managed), "{text}");
-        }
-
-        for text in ["maybe", "-1", ".1", "10", "?", "y/n"] {
-            assert!(parse_managed(text).is_err(), "{text}");
         }
     }
 }

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use calamine::{DataRef, Reader as _, SheetType, SheetVisible, Style, Xlsx};
 
+use crate::sheet::RowSink;
 use crate::sheet::archive::{WorkbookScan, not_a_workbook};
-use crate::sheet::collector::{RowCells, RowCollector, check_width, excerpt, text_cell};
-use crate::sheet::mark;
+use crate::sheet::cells::{RowCells, check_width, excerpt, mark, text_cell};
 use crate::sheet::number_format::{ShownNumber, shown_number, shown_text};
 use crate::sheet::values::is_blank;
 
@@ -18,38 +18,39 @@ const READ_TIMEOUT: Duration = Duration::from_secs(600);
 /// Spreadsheets keep 15 digits of a number.
 const FIRST_ROUNDED_NUMBER: f64 = 1e15;
 
-pub(super) fn read(file: &[u8], collector: &mut RowCollector<'_>) -> Result<(), String> {
+/// What a workbook says about all its cells.
+pub struct WorkbookFacts {
+    /// It counts its days from 1904, as old Excel for Mac did.
+    pub has_1904_epoch: bool,
+}
+
+pub fn read_workbook(file: &[u8], sink: &mut dyn RowSink) -> Result<WorkbookFacts, String> {
     let scan = WorkbookScan::of(file)?;
     let started = Instant::now();
     if scan.unsaved_formulas > 0 {
-        let formulas = quire_web::counted(&scan.unsaved_formulas, "formula");
-        collector.note(format!("the workbook has {formulas} without a saved result, read as empty: open it in a spreadsheet and save it"))?;
+        let formulas = crate::counted(&scan.unsaved_formulas, "formula");
+        sink.note(format!("the workbook has {formulas} without a saved result, read as empty: open it in a spreadsheet and save it"))?;
     }
 
     let mut workbook = Xlsx::new(Cursor::new(file)).map_err(not_a_workbook)?;
     if workbook.sheets_metadata().len() > MAX_SHEETS {
         return Err(format!("the workbook has more than {MAX_SHEETS} sheets: save the devices as one sheet"));
     }
-    collector.file.has_1904_epoch = workbook.has_1904_epoch();
 
     let sheets = workbook.sheets_metadata().to_vec();
     for sheet in sheets {
         let name = excerpt(&text_cell(&sheet.name).unwrap_or_default());
         if sheet.typ != SheetType::WorkSheet {
-            collector.note(format!("the sheet `{name}` is not used: it has no cells"))?;
+            sink.note(format!("the sheet `{name}` is not used: it has no cells"))?;
         } else if sheet.visible != SheetVisible::Visible {
-            collector.note(format!("the sheet `{name}` is not used: it is hidden"))?;
+            sink.note(format!("the sheet `{name}` is not used: it is hidden"))?;
         } else {
-            collector.begin_sheet(name);
-            let first_row = collector.file.rows.len();
-            read_sheet(&mut workbook, &sheet.name, collector, started)?;
-            if let Some(hidden) = scan.hidden.of_sheet(&sheet.name) {
-                collector.note_hidden(hidden, first_row)?;
-            }
-            collector.end_sheet()?;
+            sink.begin_sheet(name);
+            read_sheet(&mut workbook, &sheet.name, sink, started)?;
+            sink.end_sheet(scan.hidden.of_sheet(&sheet.name))?;
         }
     }
-    Ok(())
+    Ok(WorkbookFacts { has_1904_epoch: workbook.has_1904_epoch() })
 }
 
 /// The merged cells of a sheet that span several rows.
@@ -82,7 +83,7 @@ impl MergedCells {
 fn read_sheet(
     workbook: &mut Xlsx<Cursor<&[u8]>>,
     name: &str,
-    collector: &mut RowCollector<'_>,
+    sink: &mut dyn RowSink,
     started: Instant,
 ) -> Result<(), String> {
     let ranges = workbook.merge_cells_by_sheet_name(name).map_err(not_a_workbook)?;
@@ -97,7 +98,7 @@ fn read_sheet(
     let mut reader = workbook.worksheet_cells_reader(name).map_err(not_a_workbook)?;
     let mut row = 0;
     let mut cells = RowCells::new();
-    while !collector.gave_up() {
+    while !sink.gave_up() {
         if started.elapsed() > READ_TIMEOUT {
             return Err("the workbook takes too long to read: save the sheet as CSV".to_owned());
         }
@@ -106,7 +107,7 @@ fn read_sheet(
         let is_row_complete = next.as_ref().is_none_or(|(cell, _)| cell.get_position().0 != row);
         if is_row_complete {
             merged.fill(row, &mut cells);
-            collector.push(row.saturating_add(1), &std::mem::take(&mut cells), usize::MAX)?;
+            sink.push(row.saturating_add(1), &std::mem::take(&mut cells), usize::MAX)?;
         }
 
         let Some((cell, style)) = next else { break };

@@ -11,10 +11,10 @@ const ENTRY_BYTES: u64 = 12;
 
 /// What one sheet hides. Rows and columns count from 1.
 #[derive(Default)]
-pub(super) struct HiddenCells {
+pub struct HiddenCells {
     /// In ascending order, as a valid sheet has them.
-    pub(super) rows: Vec<u32>,
-    pub(super) columns: Vec<RangeInclusive<u32>>,
+    pub rows: Vec<u32>,
+    pub columns: Vec<RangeInclusive<u32>>,
     last_row: u32,
 }
 
