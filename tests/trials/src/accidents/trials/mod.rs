@@ -60,7 +60,7 @@ const OTHERS: [(&str, Trial); 21] = [
 ];
 
 /// The trials of machines from one template.
-const TEMPLATE: [(&str, Trial); 18] = [
+const TEMPLATE: [(&str, Trial); 21] = [
     ("replaced-when-ready", template::replaced_when_ready),
     ("one-name-for-all-peers", template::one_name_for_all_peers),
     ("founder-reverted", template::founder_reverted),
@@ -73,10 +73,13 @@ const TEMPLATE: [(&str, Trial); 18] = [
     ("namesake", template::namesake),
     ("all-restored", hypervisor::all_restored),
     ("restored-without-a-voter", hypervisor::restored_without_a_voter),
+    ("two-restored", hypervisor::two_restored),
+    ("majority-returns-after-recover", hypervisor::majority_returns_after_recover),
     ("drill", || hypervisor::drill(false)),
     ("drill-from-backups", || hypervisor::drill(true)),
     ("clone", hypervisor::clone),
     ("all-moved", hypervisor::all_moved),
+    ("addresses-exchanged", hypervisor::addresses_exchanged),
     ("branch-reverted", hypervisor::branch_reverted),
     ("restored-with-ipv6", hypervisor::restored_with_ipv6),
 ];

@@ -120,6 +120,42 @@ pub(crate) fn restored_without_a_voter() -> Result<Duration> {
     trial.site.finish("n1").map(|()| longest)
 }
 
+/// Two machines return to backups of different times, while the third keeps running.
+pub(crate) fn two_restored() -> Result<Duration> {
+    let mut trial = TemplateTrial::start(3, 3)?;
+    trial.site.start_work(false)?;
+    trial.back_up_in_turn(LISTED)?;
+
+    ["n1", "n2"].iter().try_for_each(|machine| trial.revert(machine))?;
+    ["n1", "n2"].iter().try_for_each(|machine| trial.boot(machine))?;
+    let took = trial.site.await_readings()?;
+    LISTED.iter().try_for_each(|machine| trial.await_whole(machine, 3))?;
+
+    ensure!(!trial.has_set_aside("n3")?, "the newest data was given up");
+    trial.site.finish("n3").map(|()| took)
+}
+
+/// The host of two machines fails, and the operator recovers the third. The two then boot together, and are a former majority.
+pub(crate) fn majority_returns_after_recover() -> Result<Duration> {
+    let mut trial = TemplateTrial::start(3, 3)?;
+    trial.site.start_work(false)?;
+
+    ["n1", "n2"].iter().try_for_each(|machine| trial.site.cluster.kill(machine))?;
+    poll("n3 to be without a quorum", || {
+        ensure!(!trial.site.cluster.status_of("n3")?.quorum, "it has one");
+        Ok(())
+    })?;
+    trial.site.cluster.quire("n3", RECOVER)?.ok()?;
+    let took = trial.site.await_readings()?;
+
+    ["n1", "n2"].iter().try_for_each(|machine| trial.boot(machine))?;
+    LISTED.iter().try_for_each(|machine| trial.await_whole(machine, 3))?;
+    trial.site.await_readings()?;
+
+    ensure!(!trial.has_set_aside("n3")?, "the recovered data was given up");
+    trial.site.finish("n3").map(|()| took)
+}
+
 /// Copies of all machines reach the Web Admin, but neither the site nor a printer, and are then deleted. From backups of
 /// different times, the copy recovers first.
 pub(crate) fn drill(is_from_backups: bool) -> Result<Duration> {
@@ -224,6 +260,36 @@ pub(crate) fn all_moved() -> Result<Duration> {
         ensure!(trial.joins("n1")? == 3, "a node has given up its data");
         trial.site.cluster.finish().map(|()| longest)
     })
+}
+
+/// After a power cut, DHCP gives each machine the address of another.
+pub(crate) fn addresses_exchanged() -> Result<Duration> {
+    const ADDRESSES: [(&str, &str); 3] = [("n1", "10.79.0.2"), ("n2", "10.79.0.3"), ("n3", "10.79.0.1")];
+    let mut trial = TemplateTrial::start(3, 3)?;
+    LISTED.iter().try_for_each(|machine| trial.await_whole(machine, 3))?;
+
+    LISTED.iter().try_for_each(|machine| trial.site.cluster.kill(machine))?;
+    for (machine, address) in ADDRESSES {
+        trial.ip(machine, "addr flush dev lan0")?;
+        trial.ip(machine, "neigh flush dev lan0 nud all")?;
+        trial.ip(machine, &format!("addr add {address}/24 dev lan0"))?;
+    }
+
+    let began = Instant::now();
+    LISTED.iter().try_for_each(|machine| trial.boot(machine))?;
+    poll("the new addresses", || {
+        let members = trial.site.cluster.list_of("n1", &["members"])?;
+        for (name, address) in ADDRESSES {
+            let member = members.iter().find(|member| member["name"] == name);
+            ensure!(member.is_some_and(|member| text(member, "address").starts_with(address)), "{members:?}");
+        }
+        Ok(())
+    })?;
+    LISTED.iter().try_for_each(|machine| trial.await_whole(machine, 3))?;
+    let took = began.elapsed();
+
+    ensure!(trial.joins("n1")? == 2, "a node has given up its data");
+    trial.site.cluster.finish().map(|()| took)
 }
 
 /// A branch is reverted to before two reboots, and reads while its line is down. Those readings arrive, each once.
