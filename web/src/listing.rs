@@ -6,7 +6,7 @@
 use std::io::{self, Write};
 
 use clap::ValueEnum;
-use comfy_table::{ColumnConstraint, ContentArrangement, Table, Width, presets};
+use comfy_table::{ColumnConstraint, Table, Width, presets};
 use quire_proto::input::csv_text;
 use serde::Serialize;
 use serde_json::Value;
@@ -42,8 +42,43 @@ pub struct ListingStyle {
     pub table_cell: fn(&Value, &str) -> String,
     /// A table is written in blocks of this many rows. With `None`, it is buffered until the end.
     pub block_rows: Option<usize>,
-    /// Whether a table is arranged to fit the terminal's width.
-    pub fit_terminal: bool,
+}
+
+/// How a table is narrowed for a terminal. It leaves out its empty columns, and then optional ones until it fits.
+#[derive(Clone, Copy)]
+pub struct TerminalFit {
+    width: usize,
+    /// The paths of the optional columns, the least important first.
+    optional: &'static [&'static str],
+}
+
+impl TerminalFit {
+    /// `None` if stdout is not a terminal.
+    pub fn of_stdout(optional: &'static [&'static str]) -> Option<TerminalFit> {
+        let (width, _) = terminal_size::terminal_size_of(io::stdout())?;
+        Some(TerminalFit { width: usize::from(width.0), optional })
+    }
+
+    fn hide_columns(self, table: &mut Table, paths: &[&str]) {
+        let widths = table.column_max_content_widths();
+        let is_filled = |column: &usize| {
+            table.is_empty()
+                || table.column_cells_iter(*column).flatten().any(|cell| !cell.content().is_empty())
+        };
+        let mut shown: Vec<usize> = (0..paths.len()).filter(is_filled).collect();
+
+        for optional in self.optional {
+            let width: usize =
+                shown.iter().map(|column| usize::from(widths[*column].saturating_add(CELL_PADDING))).sum();
+            if width > self.width {
+                shown.retain(|column| paths[*column] != *optional);
+            }
+        }
+
+        for column in table.column_iter_mut().filter(|column| !shown.contains(&column.index)) {
+            column.set_constraint(ColumnConstraint::Hidden);
+        }
+    }
 }
 
 /// Writes one listing, a row at a time. Call [`ListingSink::finish`] after the last row.
@@ -78,6 +113,14 @@ impl<W: Write> ListingSink<W> {
 
         let paths = columns.iter().map(|(_, path)| *path).collect();
         Ok(ListingSink { paths, style, output })
+    }
+
+    /// Narrows a table, which is then buffered until the end. Call it before the first row.
+    pub fn fit_to(&mut self, fit: TerminalFit) {
+        if let FormatWriter::Table(table) = &mut self.output {
+            table.style.block_rows = None;
+            table.fit = Some(fit);
+        }
     }
 
     /// Writes a row that is a JSON value.
@@ -120,7 +163,7 @@ impl<W: Write> ListingSink<W> {
     /// Writes the buffered rows and flushes the output.
     pub fn finish(self) -> io::Result<()> {
         match self.output {
-            FormatWriter::Table(mut table) => table.finish(),
+            FormatWriter::Table(mut table) => table.finish(&self.paths),
             FormatWriter::Json(mut out) => out.flush(),
             FormatWriter::Csv(mut writer) => writer.flush(),
         }
@@ -147,6 +190,7 @@ struct BlockTable<W> {
     block: Table,
     /// The width of each column so far, with padding.
     widths: Vec<u16>,
+    fit: Option<TerminalFit>,
     out: W,
 }
 
@@ -154,7 +198,7 @@ impl<W: Write> BlockTable<W> {
     fn new(columns: &[Column], style: ListingStyle, out: W) -> Self {
         let mut block = Table::new();
         block.set_header(table_headings(columns));
-        BlockTable { style, block, widths: Vec::new(), out }
+        BlockTable { style, block, widths: Vec::new(), fit: None, out }
     }
 
     fn push(&mut self, cells: Vec<String>) -> io::Result<()> {
@@ -165,9 +209,13 @@ impl<W: Write> BlockTable<W> {
         Ok(())
     }
 
-    fn finish(&mut self) -> io::Result<()> {
+    fn finish(&mut self, paths: &[&str]) -> io::Result<()> {
         if self.block.is_empty() && self.block.header().is_none() {
             return Ok(());
+        }
+
+        if let Some(fit) = self.fit {
+            fit.hide_columns(&mut self.block, paths);
         }
         self.write_block()
     }
@@ -175,9 +223,6 @@ impl<W: Write> BlockTable<W> {
     fn write_block(&mut self) -> io::Result<()> {
         let mut block = std::mem::take(&mut self.block);
         block.load_style(presets::NOTHING);
-        if self.style.fit_terminal {
-            block.set_content_arrangement(ContentArrangement::Dynamic);
-        }
 
         let minimums = self.widths.iter().map(|width| ColumnConstraint::LowerBoundary(Width::Fixed(*width)));
         block.set_constraints(minimums);
@@ -211,8 +256,7 @@ mod tests {
     #[test]
     fn streamed_terminal_table_keeps_its_column_widths_and_prints_one_header() {
         const COLUMNS: &[Column] = &[("NAME", "name"), ("TOTAL", "total")];
-        let style =
-            ListingStyle { csv_cell: cell_at, table_cell: cell_at, block_rows: Some(1), fit_terminal: false };
+        let style = ListingStyle { csv_cell: cell_at, table_cell: cell_at, block_rows: Some(1) };
         let mut out = Vec::new();
 
         let mut sink = ListingSink::new(ListingFormat::Table, COLUMNS, style, &mut out).unwrap();
@@ -225,5 +269,22 @@ mod tests {
         assert_eq!(lines.len(), 3, "{text}");
         assert!(lines[0].contains("NAME"), "{text}");
         assert_eq!(lines[1].find('1').unwrap(), lines[2].find('2').unwrap(), "{text}");
+    }
+
+    #[test]
+    fn terminal_table_leaves_out_empty_columns_and_optional_ones_that_do_not_fit() {
+        const COLUMNS: &[Column] = &[("NAME", "name"), ("NODE", "node"), ("MAC", "mac"), ("ID", "id")];
+        let style = ListingStyle { csv_cell: cell_at, table_cell: cell_at, block_rows: Some(1) };
+
+        for (width, wanted) in [(15, " NAME  MAC  ID"), (14, " NAME  MAC"), (3, " NAME")] {
+            let mut out = Vec::new();
+            let mut sink = ListingSink::new(ListingFormat::Table, COLUMNS, style, &mut out).unwrap();
+            sink.fit_to(TerminalFit { width, optional: &["id", "mac"] });
+            sink.write_value(&json!({"name": "a", "id": "1"})).unwrap();
+            sink.write_value(&json!({"name": "b", "id": "2", "mac": "m"})).unwrap();
+            sink.finish().unwrap();
+
+            assert_eq!(String::from_utf8(out).unwrap().lines().next(), Some(wanted));
+        }
     }
 }

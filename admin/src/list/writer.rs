@@ -11,8 +11,7 @@ use quire_web::listing::{ListingSink, ListingStyle};
 use serde::Serialize;
 use serde_json::Value;
 
-const STYLE: ListingStyle =
-    ListingStyle { csv_cell: cell_at, table_cell, block_rows: None, fit_terminal: false };
+const STYLE: ListingStyle = ListingStyle { csv_cell: cell_at, table_cell, block_rows: None };
 
 /// Writes a line and ignores errors, because the reader may have closed the stream.
 pub fn print_line(mut stream: impl io::Write, text: &str) {

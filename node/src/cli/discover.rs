@@ -36,6 +36,9 @@ const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(1);
 /// The ports of devices' web servers, unless `--http-port` is given.
 const DEFAULT_HTTP_PORTS: [u16; 3] = [80, 443, 8080];
 
+/// The columns that a narrow terminal does not show, the least important first.
+const OPTIONAL_COLUMNS: &[&str] = &["id", "mac", "conditions", "status", "vendor"];
+
 pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow::Result<()> {
     let explain = discover.explain;
     let summary_path = discover.summary.clone();
@@ -67,6 +70,7 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
     let pass = tokio::spawn(discovery::run(options, findings_sender, end.clone()));
 
     let mut listing = ListingPrinter::new(format, output::columns(DEVICES, format))?;
+    listing.fit_terminal(OPTIONAL_COLUMNS);
     let printed = print_findings(findings, display, &mut listing).await;
     let summary = pass.await.context("the search failed")?;
 
@@ -95,10 +99,13 @@ pub(super) async fn run(discover: DiscoverArgs, format: OutputFormat) -> anyhow:
     }
     if !summary.has_ended {
         let asked = summary.addresses;
-        let cause = if end.is_cancelled() { "--max-time" } else { "a lasting outage" };
-        output::print_note(&format!(
-            "{cause} ended the search, so printers may be missing; addresses asked: {asked}"
-        ));
+        let cause = match max_time.filter(|_| end.is_cancelled()) {
+            Some(time) => {
+                format!("--max-time ended the search after {}", output::format_duration(time.as_secs()))
+            }
+            None => "a lasting outage ended the search".to_owned(),
+        };
+        output::print_note(&format!("{cause}, so printers may be missing; addresses asked: {asked}"));
     }
     Ok(())
 }

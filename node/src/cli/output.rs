@@ -2,13 +2,13 @@
 //!
 //! `quire_web::listing` writes the listings. This file supplies the text of their cells.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, Write as _};
 
 pub(crate) use quire_web::columns::Column;
 pub(crate) use quire_web::format_duration;
 use quire_web::list::cell_at;
 pub(crate) use quire_web::listing::{ListingFormat as OutputFormat, columns_for as columns};
-use quire_web::listing::{ListingSink, ListingStyle};
+use quire_web::listing::{ListingSink, ListingStyle, TerminalFit};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -35,6 +35,13 @@ impl ListingPrinter {
         ListingSink::new(format, columns, listing_style(), out).map(ListingPrinter)
     }
 
+    /// On a terminal, leaves out a table's empty columns, and the `optional` ones that do not fit.
+    pub(crate) fn fit_terminal(&mut self, optional: &'static [&'static str]) {
+        if let Some(fit) = TerminalFit::of_stdout(optional) {
+            self.0.fit_to(fit);
+        }
+    }
+
     /// Adds a row as the node sent it: one JSON object without a line break.
     pub(crate) fn line(&mut self, line: &[u8]) -> io::Result<()> {
         self.0.write_encoded(line)
@@ -51,12 +58,7 @@ impl ListingPrinter {
 }
 
 fn listing_style() -> ListingStyle {
-    ListingStyle {
-        csv_cell: cell,
-        table_cell: cell,
-        block_rows: Some(BLOCK_ROWS),
-        fit_terminal: io::stdout().is_terminal(),
-    }
+    ListingStyle { csv_cell: cell, table_cell: cell, block_rows: Some(BLOCK_ROWS) }
 }
 
 /// The text of the value at a dotted `path`, or an empty text if there is none.
