@@ -9,6 +9,7 @@ pub mod backoff;
 pub mod calendar;
 pub mod condition;
 pub mod discovery;
+pub mod doubts;
 pub mod exposure;
 pub mod health;
 pub mod hints;

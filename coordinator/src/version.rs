@@ -40,5 +40,6 @@ pub const VERSION_14: u32 = 14;
 /// Release 0.8.0.
 /// Adds routers' reports, the problem of a slow search, and `discovery.dscp`.
 /// Adds `discovery.paused`, with its author.
+/// Adds unconfirmed ranges, and `MarkNoPrinters`.
 /// Mono and colour change their source together, and continue their epochs (`Meter::unsplit`).
 pub const VERSION_15: u32 = 15;

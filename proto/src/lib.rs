@@ -10,6 +10,7 @@
 pub mod address;
 pub mod convert;
 pub mod delta;
+pub mod doubt;
 pub mod enrollment;
 pub mod exposure;
 #[doc(hidden)]

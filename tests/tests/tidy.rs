@@ -106,6 +106,7 @@ const COORDINATOR_LAYERS: &[&[&str]] = &[
     &["metering"],
     &["exposure", "health", "identity"],
     &["alert", "hints", "privacy", "schedule"],
+    &["doubts"],
     &["state", "lib"],
 ];
 

@@ -1,10 +1,13 @@
 //! Routers' reports in the row of a unit or block: one entry for each router and reason, with a bit for each range.
 //!
+//! The row also has a bit for each range whose probes failed the path check.
+//!
 //! The latest search of a range decides. They explain silence, and nothing is planned by them.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use bytes::Bytes;
 use ipnet::IpNet;
 use quire_proto::id::UnitId;
 use quire_proto::router_report::RouterReport;
@@ -49,7 +52,38 @@ pub fn changes(row: &UnitRow, searched: &BTreeMap<IpNet, Option<RouterReport>>) 
         reason: report.reason.into(),
         ranges: ranges.encode(),
     });
-    (!changed.is_empty()).then(|| RouterReports { changed: changed.encode(), entries: entries.collect() })
+    (!changed.is_empty()).then(|| RouterReports {
+        changed: changed.encode(),
+        entries: entries.collect(),
+        ..RouterReports::default()
+    })
+}
+
+/// Whether the latest probes to the range of an address of this row failed the path check.
+pub fn is_unconfirmed_at(row: &UnitRow, ip: IpAddr) -> bool {
+    OctetSet::decode(&row.unconfirmed).contains(octet_of(ip))
+}
+
+/// Like [`changes`], for whether each of the ranges is unconfirmed.
+pub fn unconfirmed_changes(row: &UnitRow, searched: &BTreeMap<IpNet, bool>) -> Option<RouterReports> {
+    let [unconfirmed, confirmed] = [true, false].map(|state| {
+        let ranges = searched.iter().filter(|(_, found)| **found == state).map(|(range, _)| range.addr());
+        OctetSet::from_iter(ranges.filter(|ip| is_unconfirmed_at(row, *ip) != state).map(octet_of))
+    });
+
+    (!unconfirmed.is_empty() || !confirmed.is_empty()).then(|| RouterReports {
+        unconfirmed: unconfirmed.encode(),
+        confirmed: confirmed.encode(),
+        ..RouterReports::default()
+    })
+}
+
+/// Gives a block what the row of one of its ranges says, before that row is dropped.
+pub(crate) fn copy_range(row: &UnitRow, block: &mut UnitRow, range: IpNet) {
+    let reported = changes(block, &[(range, report_at(row, range.addr()))].into());
+    let unconfirmed = unconfirmed_changes(block, &[(range, is_unconfirmed_at(row, range.addr()))].into());
+
+    reported.iter().chain(&unconfirmed).for_each(|reports| merge(block, reports));
 }
 
 pub(crate) fn apply(
@@ -64,7 +98,11 @@ pub(crate) fn apply(
     Ok(())
 }
 
-fn merge(row: &mut UnitRow, reports: &RouterReports) {
+pub(crate) fn merge(row: &mut UnitRow, reports: &RouterReports) {
+    let mut unconfirmed = OctetSet::decode(&row.unconfirmed).without(OctetSet::decode(&reports.confirmed));
+    OctetSet::decode(&reports.unconfirmed).iter().for_each(|octet| unconfirmed.insert(octet));
+    row.unconfirmed = if unconfirmed.is_empty() { Bytes::new() } else { unconfirmed.encode() };
+
     let changed = OctetSet::decode(&reports.changed);
     let kept =
         row.router_reports.iter().map(|entry| (entry, OctetSet::decode(&entry.ranges).without(changed)));

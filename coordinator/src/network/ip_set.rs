@@ -135,14 +135,14 @@ impl IpSet {
     }
 
     /// Whether the set contains every address of the prefix.
-    pub(crate) fn covers(&self, prefix: IpNet) -> bool {
+    pub fn covers(&self, prefix: IpNet) -> bool {
         let (family, first) = family_and_bits(prefix.network());
         let (_, last) = family_and_bits(prefix.broadcast());
         self.ranges[family].range(..=first).next_back().is_some_and(|(_, end)| *end >= last)
     }
 
     /// Whether some address of `prefix` is in this set.
-    pub(crate) fn touches(&self, prefix: IpNet) -> bool {
+    pub fn touches(&self, prefix: IpNet) -> bool {
         let (family, first) = family_and_bits(prefix.network());
         let (_, last) = family_and_bits(prefix.broadcast());
         self.ranges[family].range(..=last).next_back().is_some_and(|(_, end)| *end >= first)

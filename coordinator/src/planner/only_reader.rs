@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 use quire_proto::address;
@@ -124,6 +125,48 @@ impl OnlyReaders {
 
         counts.retain(|_, count| *count > 0);
         Ok(counts)
+    }
+
+    /// By unit id, the number of printers that each node alone reaches. Reads about one device for each group of printers,
+    /// which then counts as a whole.
+    pub(crate) fn by_range(
+        &self,
+        tables: &impl TableRead,
+    ) -> Result<BTreeMap<&str, BTreeMap<NodeId, u64>>, TableError> {
+        let mut ranges: BTreeMap<&str, BTreeMap<NodeId, u64>> = BTreeMap::new();
+        for (spec, unit) in &self.ranges {
+            for group in unit.printers.iter().filter(|group| !self.needed(spec, &group.nodes).is_empty()) {
+                let hosts = printer_reach::hosts(spec.prefix, &group.hosts);
+                let printers = hosts.len() as u64;
+                for node in self.needed_by_any(tables, spec, unit, hosts)? {
+                    *ranges.entry(&unit.unit).or_default().entry(node.id).or_default() += printers;
+                }
+            }
+        }
+        Ok(ranges)
+    }
+
+    /// The needed nodes of the first of these printers that has any.
+    fn needed_by_any(
+        &self,
+        tables: &impl TableRead,
+        spec: &UnitSpec,
+        unit: &UnitRow,
+        hosts: impl Iterator<Item = IpAddr>,
+    ) -> Result<Vec<&NodeView>, TableError> {
+        let mut nodes = Vec::new();
+        for host in hosts {
+            rows::devices_in(tables, &unit.zone, host.into(), |device| {
+                if device.unit == unit.unit && device.expired_at_ms == 0 {
+                    nodes = self.needed_by(spec, unit, &device);
+                }
+                nodes.is_empty()
+            })?;
+            if !nodes.is_empty() {
+                break;
+            }
+        }
+        Ok(nodes)
     }
 
     /// The ids of the printers that a node alone reaches.

@@ -85,17 +85,24 @@ impl Sum for SearchTally {
 pub struct SearchCounts {
     /// As in [`SearchTally`].
     pub searched_live: u64,
+    /// The other live ranges, if they have an owner.
+    pub pending_live: u64,
     /// The ranges of blocks that have had no probe. Without an owner they get none, and do not count.
     pub unsampled: u64,
 }
 
 impl SearchCounts {
     pub fn of_row(row: &UnitRow) -> SearchCounts {
-        let tally = SearchTally::of_row(row);
+        SearchCounts::of_tally(row, SearchTally::of_row(row))
+    }
+
+    /// The same, if the row's tally is known.
+    pub(crate) fn of_tally(row: &UnitRow, tally: SearchTally) -> SearchCounts {
         let is_sampled_first = row.block.is_some() && row.node > 0;
 
         SearchCounts {
             searched_live: tally.searched_live,
+            pending_live: if row.node > 0 { tally.live - tally.searched_live } else { 0 },
             unsampled: if is_sampled_first { tally.ranges - tally.sampled } else { 0 },
         }
     }
@@ -104,6 +111,7 @@ impl SearchCounts {
     pub fn plus(self, other: SearchCounts) -> SearchCounts {
         SearchCounts {
             searched_live: self.searched_live + other.searched_live,
+            pending_live: self.pending_live + other.pending_live,
             unsampled: self.unsampled + other.unsampled,
         }
     }
@@ -111,6 +119,7 @@ impl SearchCounts {
     pub(super) fn minus(self, other: SearchCounts) -> SearchCounts {
         SearchCounts {
             searched_live: self.searched_live - other.searched_live,
+            pending_live: self.pending_live - other.pending_live,
             unsampled: self.unsampled - other.unsampled,
         }
     }

@@ -20,6 +20,7 @@ use quire_proto::store::{
 
 use super::plan;
 use super::searches::{self, MarkOrigin};
+use crate::discovery::router_reports;
 use crate::network::block::{self, Block, OctetSet, RangeState, RangeStates};
 use crate::network::search_progress::{SubnetLife, SubnetProgress};
 use crate::store::projection::UnitGrantView;
@@ -202,6 +203,9 @@ pub(super) fn absorb_row(tables: &mut Overlay<'_>, row: &UnitRow) -> Result<Drop
     for (mut block_row, mut block) in blocks {
         block.with_row.remove(octet);
         block.states.set(octet, state_of_row(row, block_row.sweep.as_ref()));
+        if search_log::current_sweep(row).is_some_and(|sweep| sweep.finished) {
+            router_reports::copy_range(row, &mut block_row, range.into());
+        }
         block.write_to(&mut block_row);
         tables.put(Table::Units, block_row.unit.as_bytes(), &block_row);
     }

@@ -166,6 +166,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::RevokeToken(revoke)) => tokens::revoke(tables, index, at_ms, revoke)?,
         Some(Kind::MergeLogins(changes)) => logins::apply(tables, changes)?,
         Some(Kind::DismissConnectPrompt(dismiss)) => dismiss_connect_prompt(tables, index, at_ms, dismiss)?,
+        Some(Kind::MarkNoPrinters(mark)) => crate::doubts::marks::apply(tables, index, led_at_ms, mark)?,
         Some(Kind::Trial(trial)) => {
             plan::ensure_row(tables, &trial.unit, led_at_ms)?;
             coverage::apply_trial(tables, trial)?

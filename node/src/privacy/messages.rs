@@ -63,6 +63,7 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
         cluster_version: _,
         sweep: _,
         pause: _,
+        coverage: _,
         failure_tolerance: _,
         truncated: _,
         nodes,
@@ -76,6 +77,7 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
         exposure,
         activity,
         timeline,
+        doubts,
     } = report;
 
     for label in networks.iter_mut().flat_map(|network| [&mut network.name, &mut network.location]) {
@@ -89,6 +91,13 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
             outcome.addresses = Vec::new();
             outcome.unlisted = outcome.count;
         }
+    }
+
+    for doubt in doubts {
+        doubt.network = masker.text(&doubt.network);
+        doubt.name = masker.label(&doubt.name);
+        doubt.what = masker.text(&doubt.what);
+        doubt.addresses.retain(|address| masker.text(address) == *address);
     }
 
     // Messages that have both a text and a code with arguments.
@@ -192,7 +201,7 @@ fn resolve_faces(tables: &impl TableRead, split: &mut SplitDevice) -> Result<(),
 mod tests {
     use quire_coordinator::store::tables::MemoryTables;
     use quire_proto::upstream::{
-        ReportedChecks, ReportedDecision, ReportedDuplicate, ReportedFinding, ReportedNetwork,
+        ReportedChecks, ReportedDecision, ReportedDoubt, ReportedDuplicate, ReportedFinding, ReportedNetwork,
         ReportedProfile, ReportedUpdate,
     };
 
@@ -213,6 +222,11 @@ mod tests {
                 why_coded: coded(),
                 ..Default::default()
             }],
+            doubts: vec![ReportedDoubt {
+                network: format!("{address}/32"),
+                what: text(),
+                ..Default::default()
+            }],
             decisions: vec![ReportedDecision { what: text(), coded: coded(), ..Default::default() }],
             profiles: vec![ReportedProfile { why: text(), coded: coded(), ..Default::default() }],
             update: Some(ReportedUpdate { detail: text(), coded: coded(), ..Default::default() }),
@@ -226,6 +240,7 @@ mod tests {
         let meta = Meta { mask: u32::MAX, ..Meta::default() };
         tables.change(|tables| tables.put(Table::Meta, b"meta", &meta));
         let mut report = report_about("10.1.0.7");
+        report.doubts[0].addresses.push("10.1.0.7".to_owned());
 
         mask_report(&tables, &mut report).unwrap();
 

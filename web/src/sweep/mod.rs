@@ -1,5 +1,6 @@
 //! The wording of the results of a network's last sweep. `templates/sweep.html` shows it.
 
+pub mod coverage;
 pub mod progress;
 pub mod why;
 
@@ -28,9 +29,15 @@ fn describe(outcome: &str, count: u64) -> String {
     }
 }
 
-/// All outcomes in one line, without their reasons.
-pub fn summary(outcomes: &[ReportedOutcome]) -> String {
+/// Whether an outcome has fewer printers than its network, because only the ranges with a finished sweep count.
+pub fn is_outdated(outcome: &ReportedOutcome, devices: &u64) -> bool {
+    outcome.is(AddressOutcome::Printer) && outcome.count < *devices
+}
+
+/// All outcomes of a network with so many `devices` in one line, without their reasons.
+pub fn summary(outcomes: &[ReportedOutcome], devices: &u64) -> String {
     let groups = outcomes.chunk_by(|one, other| one.outcome == other.outcome);
+    let groups = groups.filter(|group| !is_outdated(&group[0], devices));
     let parts = groups.map(|group| describe(&group[0].outcome, group.iter().map(|entry| entry.count).sum()));
     parts.collect::<Vec<_>>().join(", ")
 }
@@ -97,9 +104,10 @@ mod tests {
         ];
 
         assert_eq!(
-            summary(&all),
+            summary(&all, &1),
             "3 rejected logins, 1 device without credentials, 1 printer, 9 without an answer"
         );
+        assert_eq!(summary(&all[3..], &64), "9 without an answer");
 
         let states = [&all[..], &all[2..], &all[2..3]].map(|some| state(some).map(|(words, _)| words));
         assert_eq!(states, [Some("Login rejected"), None, Some("Needs credentials")]);

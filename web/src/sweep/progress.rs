@@ -1,6 +1,12 @@
 //! The words for the progress of a large network's search, in `quire discover` and on the consoles.
 
-use crate::counted;
+use quire_proto::upstream::{ReportedCoverage, ReportedSweep};
+
+use crate::{counted, format_duration, grouped};
+
+/// Above this many addresses, a search takes the likely ones first. Its share of finished addresses then says little, and
+/// its duration depends on which nodes share the silent rest.
+const MAX_COUNTED_ADDRESSES: u64 = 1 << 16;
 
 /// What a search that takes likely addresses first is doing.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -11,12 +17,53 @@ pub enum SearchPhase {
     FirstPass { seconds: f64 },
     /// The search will end in this time.
     SecondPass { seconds: f64 },
-    /// Both passes will end in this time, if it is known.
-    Remaining { seconds: Option<f64> },
+    /// This many live networks have addresses without a probe.
+    Live { networks: u64 },
+    /// Only addresses that are unlikely to have printers are left.
+    Background,
     /// The cluster has no quorum.
     NoQuorum,
     /// The settings pause the search.
     Paused,
+}
+
+impl SearchPhase {
+    /// The phase of a cluster's running search.
+    pub fn of(totals: &ReportedCoverage) -> SearchPhase {
+        match (totals.unsampled_networks, totals.pending_live_networks) {
+            (0, 0) => SearchPhase::Background,
+            (0, networks) => SearchPhase::Live { networks },
+            (networks, _) => SearchPhase::Sampling { networks },
+        }
+    }
+}
+
+/// Whether a sweep is described by what it has found, without a share or a time.
+pub fn is_large(addresses: u64) -> bool {
+    addresses > MAX_COUNTED_ADDRESSES
+}
+
+/// A site's progress in the words of its own console. Releases up to 0.7.0 report no `totals`.
+pub fn describe_reported(
+    sweep: &ReportedSweep,
+    totals: Option<&ReportedCoverage>,
+    is_paused: bool,
+) -> String {
+    if !is_large(sweep.addresses) {
+        let left = sweep.seconds_left.map(|left| format!(", about {} left", format_duration(left)));
+        return format!(
+            "{} of {} addresses{}",
+            grouped(&sweep.done),
+            grouped(&sweep.addresses),
+            left.unwrap_or_default()
+        );
+    }
+    let Some(totals) = totals else {
+        return format!("{} of {} addresses", grouped(&sweep.done), grouped(&sweep.addresses));
+    };
+
+    let phase = if is_paused { SearchPhase::Paused } else { SearchPhase::of(totals) };
+    describe_search(totals.searched_live_networks, totals.printers, phase)
 }
 
 /// Says what a search has found, and what it does next.
@@ -30,10 +77,8 @@ pub fn describe_search(live_networks: u64, printers: u64, phase: SearchPhase) ->
         SearchPhase::SecondPass { seconds } => {
             format!("Retrying the silent addresses: about {}.", about(seconds))
         }
-        SearchPhase::Remaining { seconds: Some(seconds) } => {
-            format!("Checking the remaining addresses: about {}.", about(seconds))
-        }
-        SearchPhase::Remaining { seconds: None } => "Checking the remaining addresses.".to_owned(),
+        SearchPhase::Live { networks } => format!("Searching {}.", counted(&networks, "more live network")),
+        SearchPhase::Background => "The rest continues in the background.".to_owned(),
         SearchPhase::Paused => "The search is paused.".to_owned(),
         SearchPhase::NoQuorum => "The search is paused: the cluster has no quorum.".to_owned(),
     };
@@ -52,6 +97,25 @@ pub fn format_span(seconds: f64, round: fn(f64) -> f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn large_search_says_what_is_searched_and_gives_no_time() {
+        let small = ReportedSweep { addresses: 254, done: 100, seconds_left: Some(20) };
+        let large = ReportedSweep { addresses: 1 << 24, ..small };
+        let totals =
+            ReportedCoverage { printers: 96, searched_live_networks: 30, ..ReportedCoverage::default() };
+        let text = |sweep, totals: ReportedCoverage| describe_reported(sweep, Some(&totals), false);
+
+        assert_eq!(text(&small, totals), "100 of 254 addresses, about 20 s left");
+        assert_eq!(
+            text(&large, totals),
+            "30 live networks searched, 96 printers. The rest continues in the background."
+        );
+
+        let pending = ReportedCoverage { pending_live_networks: 2, ..totals };
+        assert!(text(&large, pending).ends_with("Searching 2 more live networks."));
+        assert!(describe_reported(&large, None, false).ends_with("addresses"));
+    }
 
     #[test]
     fn time_span_is_written_in_seconds_minutes_or_hours() {

@@ -6,6 +6,7 @@ use quire_proto::upstream::ReportedActivity;
 use super::TopologyFacts;
 use super::links::NodePair;
 use crate::counted;
+use crate::sweep::progress::is_large;
 
 const MAX_LISTED_NETWORKS: usize = 3;
 
@@ -27,6 +28,8 @@ pub(super) struct NodeCard {
     pub(super) networks: Vec<String>,
     /// The line below the networks. `None` if the site does not report them.
     pub(super) share: Option<String>,
+    pub(super) is_searching: bool,
+    /// `None` for a large search, and below one percent.
     pub(super) sweep_percent: Option<u64>,
     /// The link to the leader, for a node that has no lines.
     pub(super) to_leader: Option<NodePair>,
@@ -73,8 +76,11 @@ impl NodeCard {
             class,
             share: activity.map(|activity| describe_share(activity, networks.len())),
             networks,
+            is_searching: sweep.is_some(),
             sweep_percent: sweep
-                .map(|sweep| sweep.done.min(sweep.addresses).saturating_mul(100) / sweep.addresses.max(1)),
+                .filter(|sweep| !is_large(sweep.addresses))
+                .map(|sweep| sweep.done.min(sweep.addresses).saturating_mul(100) / sweep.addresses.max(1))
+                .filter(|percent| *percent > 0),
             to_leader,
         }
     }

@@ -198,7 +198,7 @@ fn cluster_diagram_truncates_and_escapes_an_inconsistent_site_report() {
     site.activity[0].sweep = Some(ReportedSweep { addresses: 0, done: u64::MAX, seconds_left: None });
 
     let html = site.diagram().to_string();
-    assert!(html.contains("The table has 20 more") && html.contains("Sweep: 0 %"));
+    assert!(html.contains("The table has 20 more") && html.contains("Sweep in progress"));
     assert!(!html.contains("<b>") && !html.contains('\u{202e}') && !html.contains("style="));
 
     site.nodes[0].leader = false;

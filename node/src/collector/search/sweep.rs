@@ -48,7 +48,7 @@ use crate::collector::shared::context::TaskContext;
 use crate::collector::shared::devices::is_excluded;
 use crate::collector::shared::multi_device::{self, AgentLocation};
 use crate::collector::shared::report::RunningRead;
-use crate::collector::shared::safeguards::report_routers;
+use crate::collector::shared::safeguards::{report_routers, report_unconfirmed};
 use crate::collector::shared::sweep_hints::sweep_hints;
 use crate::collector::shared::usm_attempts::{UserAttempt, UsmAttempts};
 use crate::collector::shared::web::{CertPin, ReadOrigin};
@@ -293,8 +293,15 @@ impl UnitSweep {
         let sweep =
             Sweep { peers: Box::new(peers.into_iter()), credentials, oids: quire_device::probe_oids() };
         let mut events = context.snmp.sweep_in_passes(sweep, self.engine_passes());
-        let counts =
-            self.drain(context, &mut events, hosts).await.filter(|counts| counts.unconfirmed == 0)?;
+        let counts = self.drain(context, &mut events, hosts).await?;
+
+        let is_unconfirmed = counts.unconfirmed > 0;
+        if let Some(prefix) = self.unit.prefix().filter(|_| self.hinted.is_none()) {
+            report_unconfirmed(context, &self.unit, &[(prefix, is_unconfirmed)].into());
+        }
+        if is_unconfirmed {
+            return None;
+        }
 
         // A later pass leaves out the addresses that a router has prohibited, so only the first can end a report.
         let is_whole_range =

@@ -151,6 +151,16 @@ fn has_version_15(context: &TaskContext) -> bool {
     rows::meta(&context.host.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_15)
 }
 
+/// Reports which of the searched ranges of a unit or block have failed the path check, where its row says something else.
+pub(crate) fn report_unconfirmed(context: &TaskContext, unit: &UnitId, searched: &BTreeMap<IpNet, bool>) {
+    let Ok(Some(row)) = rows::unit(&context.host.view(), unit) else { return };
+    let changes = router_reports::unconfirmed_changes(&row, searched);
+    let Some(reports) = changes.filter(|_| has_version_15(context)) else { return };
+
+    let reporter = &context.reporter;
+    reporter.report(reporter.unit_observation(unit.as_str(), Epoch(row.epoch), What::Routers(reports)));
+}
+
 /// Reports what routers have said about searched ranges of a unit or block, where its row says something else.
 pub(crate) fn report_routers(
     context: &TaskContext,

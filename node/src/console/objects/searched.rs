@@ -60,6 +60,7 @@ impl NetworkObject {
         discovery: &DiscoverySettings,
     ) -> Self {
         let last_sweep = network.outcomes(&discovery.exclude, AddressScope::All);
+        let devices: u64 = network.units.iter().map(|unit| u64::from(rows::active_devices_in(unit))).sum();
         let state = if network.units.iter().any(|unit| unit.node == 0) {
             "unassigned"
         } else if network.units.iter().all(|unit| progress::is_done(unit)) {
@@ -74,9 +75,9 @@ impl NetworkObject {
             name: label.and_then(|label| non_empty(&label.name)),
             location: label.and_then(|label| non_empty(&label.location)),
             state,
-            devices: network.units.iter().map(|unit| u64::from(rows::active_devices_in(unit))).sum(),
+            devices,
             swept_at: ApiTime::known(network.swept_at_ms()),
-            summary: quire_web::sweep::summary(&last_sweep),
+            summary: quire_web::sweep::summary(&last_sweep, &devices),
             last_sweep,
         }
     }

@@ -4,7 +4,7 @@
 //! that it hears and the state of the upstream link, so every node knows both a second later.
 
 use quire_cluster::{Cluster, DbView, DiskSpace, RaftRole, RaftStatus, clock};
-use quire_coordinator::discovery::order::MAX_UNORDERED_ADDRESSES;
+use quire_coordinator::doubts::search_totals;
 use quire_coordinator::health;
 use quire_coordinator::raft::readiness::NotReady;
 use quire_coordinator::raft::timing::{ELECTION_BEATS, NodeLatency, max_silence_ms};
@@ -19,7 +19,7 @@ use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_proto::id::NodeId;
 use quire_proto::store::{Member, Meta, UnitRow};
 use quire_web::api::{ApiTime, non_empty, non_empty_list};
-use quire_web::sweep::progress::{SearchPhase, describe_search};
+use quire_web::sweep::progress::{SearchPhase, describe_search, is_large};
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
@@ -283,15 +283,14 @@ impl SweepsObject {
     /// Adds what the search has found, if it is a large one. Its share of finished addresses says little, because it
     /// takes the likely ones first.
     pub(crate) fn with_summary(self, counts: SearchCounts, printers: u64, quorum: bool) -> Self {
-        if self.addresses <= MAX_UNORDERED_ADDRESSES {
+        if !is_large(self.addresses) {
             return self;
         }
 
-        let phase = match counts.unsampled {
-            _ if self.paused.is_some() => SearchPhase::Paused,
-            _ if !quorum => SearchPhase::NoQuorum,
-            0 => SearchPhase::Remaining { seconds: self.seconds_left.map(|seconds| seconds as f64) },
-            networks => SearchPhase::Sampling { networks },
+        let phase = match self.paused {
+            Some(_) => SearchPhase::Paused,
+            None if !quorum => SearchPhase::NoQuorum,
+            None => SearchPhase::of(&search_totals(counts, printers)),
         };
         let summary = describe_search(counts.searched_live, printers, phase);
         SweepsObject { live_networks: Some(counts.searched_live), summary: Some(summary), ..self }
@@ -446,12 +445,14 @@ mod tests {
     fn only_a_sweep_of_more_than_a_slash_16_is_summarized_by_what_it_has_found() {
         let summary = |addresses, unsampled, quorum| {
             let sweeps = SweepsObject { addresses, seconds_left: Some(33_000), ..SweepsObject::default() };
-            sweeps.with_summary(SearchCounts { searched_live: 212, unsampled }, 640, quorum).summary
+            sweeps
+                .with_summary(SearchCounts { searched_live: 212, pending_live: 0, unsampled }, 640, quorum)
+                .summary
         };
         let found = |next| Some(format!("212 live networks searched, 640 printers. {next}"));
 
         assert_eq!(summary(1 << 16, 0, true), None);
-        assert_eq!(summary(1 << 24, 0, true), found("Checking the remaining addresses: about 9 hours."));
+        assert_eq!(summary(1 << 24, 0, true), found("The rest continues in the background."));
         assert_eq!(summary(1 << 24, 70, true), found("Sampling 70 more networks."));
         assert_eq!(summary(1 << 24, 70, false), found("The search is paused: the cluster has no quorum."));
     }

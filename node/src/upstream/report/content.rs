@@ -6,6 +6,7 @@ use quire_cluster::{Cluster, DbView, SettingsError, clock};
 use quire_coordinator::discovery::networks::{self, AddressScope};
 use quire_coordinator::discovery::routers::SegmentVerdict;
 use quire_coordinator::discovery::segments::{self, SegmentState};
+use quire_coordinator::doubts::{Doubt, SiteCoverage};
 use quire_coordinator::exposure;
 use quire_coordinator::privacy::anonymous_actor;
 use quire_coordinator::privacy::hidden::HiddenNetworks;
@@ -21,9 +22,9 @@ use quire_proto::id::{Millis, NodeId};
 use quire_proto::message::{self, SiteMessage};
 use quire_proto::store::{AddressOutcome, DecisionRow, Member, Meta, ReviewRow, SearchPause, UnitRow};
 use quire_proto::upstream::{
-    ReportedChecks, ReportedDecision, ReportedDuplicate, ReportedExposure, ReportedExposureGroup,
-    ReportedFinding, ReportedNetwork, ReportedNode, ReportedPause, ReportedProfile, ReportedSettings,
-    ReportedSweep, SiteReport,
+    ReportedChecks, ReportedDecision, ReportedDoubt, ReportedDuplicate, ReportedExposure,
+    ReportedExposureGroup, ReportedFinding, ReportedNetwork, ReportedNode, ReportedPause, ReportedProfile,
+    ReportedSettings, ReportedSweep, SiteReport,
 };
 use ring::hmac;
 
@@ -96,6 +97,9 @@ pub(super) fn build(
         takeover.why = hidden.redact(&takeover.why);
     }
 
+    let coverage = SiteCoverage::assess(&tables, &settings_in_force, &units, hidden.prefixes())?;
+    let doubts = coverage.doubts.iter().map(|doubt| reported_doubt(doubt, discovery, &hidden)).collect();
+
     let mut report = SiteReport {
         cluster: meta.cluster_name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -110,6 +114,8 @@ pub(super) fn build(
             seconds_left: sweep.seconds_left.filter(|_| !discovery.paused),
         }),
         pause: settings_in_force.pause().map(reported_pause),
+        coverage: Some(coverage.totals),
+        doubts: bounded("doubts", doubts, &mut truncated),
         doctor: findings.map(|cached| checks(&tables, discovery, &hidden, cached, &mut truncated)),
         duplicates: bounded("duplicates", duplicates(&tables, &meta, &hidden, &secret)?, &mut truncated),
         decisions: bounded("decisions", decisions(&tables, &meta, &hidden)?, &mut truncated),
@@ -124,6 +130,11 @@ pub(super) fn build(
     // A new view, because a mask may have been set meanwhile.
     privacy::mask_report(&cluster.view(), &mut report)?;
     Ok(report)
+}
+
+fn reported_doubt(doubt: &Doubt, discovery: &DiscoverySettings, hidden: &HiddenNetworks) -> ReportedDoubt {
+    let doubt = doubt.reported(discovery);
+    ReportedDoubt { name: hidden.redact(&doubt.name), what: hidden.redact(&doubt.what), ..doubt }
 }
 
 /// The names of the site's users stay on site.

@@ -12,9 +12,10 @@ use quire_admin::store::device_query::{DeviceOrder, DeviceQuery};
 use quire_coordinator::network::MIN_V4_PREFIX_LEN;
 use quire_coordinator::version::VERSION_15;
 use quire_proto::upstream::{
-    ReportedNetwork, ReportedNode, ReportedPause, ReportedSweep, ReportedTakeover, SiteReport,
+    ReportedDoubt, ReportedNetwork, ReportedNode, ReportedPause, ReportedSweep, ReportedTakeover, SiteReport,
 };
 use quire_web::columns::Column;
+use quire_web::sweep::{coverage, progress};
 use quire_web::topology::{TopologyDiagram, TopologyFacts, UplinkCondition};
 use serde::Serialize;
 
@@ -29,6 +30,7 @@ use crate::console::{AdminCaller, PageFrame};
 /// How many rows the site's own page shows of the lists that have a tab of their own.
 const NETWORKS_SHOWN: usize = 10;
 const DEVICES_SHOWN: u32 = 10;
+const DOUBTS_SHOWN: usize = 3;
 
 /// The columns of `device_row` in `look.html`.
 const DEVICE_COLUMNS: [TableColumn; 8] = [
@@ -48,6 +50,8 @@ const NETWORK_COLUMNS: &[TableColumn] = &[
     ("swept_at", "Last sweep", "extra"),
     ("", "Actions", "buttons"),
 ];
+const DOUBT_COLUMNS: &[TableColumn] =
+    &[("network", "Network", ""), ("reason", "Doubt", ""), ("", "Remedy", "")];
 const NETWORK_CSV: &[Column] = &[
     ("NETWORK", "network"),
     ("ZONE", "zone"),
@@ -91,7 +95,7 @@ impl NetworkOnPage {
         // A problem in the last sweep takes precedence.
         let (label, tone) = quire_web::sweep::state(&line.last_sweep).unwrap_or(by_state);
 
-        let summary = quire_web::sweep::summary(&line.last_sweep);
+        let summary = quire_web::sweep::summary(&line.last_sweep, &line.devices);
         NetworkOnPage { line: line.clone(), label, tone, summary, shows_zone }
     }
 
@@ -162,12 +166,22 @@ impl SiteHeader {
     fn sweep_text(&self) -> String {
         let Some(sweep) = self.sweep() else { return String::new() };
 
-        let done = quire_web::grouped(&sweep.done);
-        let all = quire_web::grouped(&sweep.addresses);
-        let left =
-            sweep.seconds_left.map(|left| format!(", about {} left", quire_web::format_duration(left)));
-        let state = if self.pause().is_some() { "Paused" } else { "Sweeping" };
-        format!("{state}: {done} of {all} addresses{}", left.unwrap_or_default())
+        let totals = self.report().and_then(|report| report.coverage.as_ref());
+        progress::describe_reported(sweep, totals, self.pause().is_some())
+    }
+
+    /// `None` if the site has no networks, or its release reports no coverage.
+    fn coverage_headline(&self) -> Option<String> {
+        let report = self.report().filter(|report| !report.networks.is_empty())?;
+        Some(coverage::headline(report.coverage.as_ref()?, report.sweep.is_some()))
+    }
+
+    fn doubts(&self) -> &[ReportedDoubt] {
+        self.report().map_or(&[][..], |report| &report.doubts)
+    }
+
+    fn first_doubts(&self) -> &[ReportedDoubt] {
+        self.doubts().get(..DOUBTS_SHOWN).unwrap_or(self.doubts())
     }
 
     /// The labels of the kinds of jobs that the site denies.
@@ -300,4 +314,27 @@ pub(super) async fn show_networks(
 
     head.back = table.address.current_href();
     render(&SiteNetworksPage { frame: caller.frame(), head, table })
+}
+
+#[derive(Template)]
+#[template(path = "site/coverage.html")]
+struct SiteCoveragePage {
+    frame: PageFrame,
+    head: SiteHeader,
+    table: TableView<ReportedDoubt>,
+}
+
+pub(super) async fn show_coverage(
+    caller: AdminCaller,
+    Path(site): Path<String>,
+    Query(followed): Query<FollowedJob>,
+    list: ListRequest,
+) -> SiteResult {
+    let head = SiteHeader::load(&caller, &site, "/networks", &followed).await?;
+    let table = TableView::new(head.doubts().to_vec(), &list, DOUBT_COLUMNS).await?;
+    if let Some(file) = table.export("coverage", coverage::DOUBTS)? {
+        return Ok(file);
+    }
+
+    render(&SiteCoveragePage { frame: caller.frame(), head, table })
 }

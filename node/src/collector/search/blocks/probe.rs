@@ -17,7 +17,7 @@ use quire_snmp::{SubnetStep, Sweep, SweepEvent, SweepPass, SweepPasses};
 
 use crate::collector::shared::context::{PreviousRead, TaskContext};
 use crate::collector::shared::devices::is_excluded;
-use crate::collector::shared::safeguards::report_routers;
+use crate::collector::shared::safeguards::{report_routers, report_unconfirmed};
 use crate::collector::shared::sweep_hints::sweep_hints;
 use crate::collector::shared::web::CertPin;
 use crate::collector::shared::without_snmp;
@@ -132,8 +132,19 @@ async fn first_probes(
     }
 
     findings.results.retain(|subnet, _| !findings.unconfirmed.contains(&block::range_around(*subnet).into()));
+    report_path_checks(context, steps, &findings.unconfirmed);
     use_router_reports(context, steps, &mut findings);
     Some(findings.results)
+}
+
+fn report_path_checks(context: &TaskContext, steps: &[BlockStep], unconfirmed: &BTreeSet<IpNet>) {
+    let mut by_block: BTreeMap<&UnitId, BTreeMap<IpNet, bool>> = BTreeMap::new();
+    for step in steps {
+        let range = IpNet::from(block::range_around(step.order.subnet));
+        by_block.entry(&step.block).or_default().insert(range, unconfirmed.contains(&range));
+    }
+
+    by_block.iter().for_each(|(block, searched)| report_unconfirmed(context, block, searched));
 }
 
 /// Stores the routers' reports, and spares prohibited ranges their second pass.
@@ -209,11 +220,15 @@ async fn second_pass(context: &TaskContext, step: &BlockStep, peers: Vec<SocketA
                     return Some(answer_from(peer));
                 }
                 SweepEvent::Progress { .. } => {}
-                SweepEvent::Done(counts) if counts.unconfirmed > 0 => return None,
+                SweepEvent::Done(counts) if counts.unconfirmed > 0 => {
+                    report_unconfirmed(context, &step.block, &[(range, true)].into());
+                    return None;
+                }
                 SweepEvent::Done(_) => break,
             }
         }
     }
+    report_unconfirmed(context, &step.block, &[(range, false)].into());
 
     let printer =
         if context.settings.discovery.without_snmp { first_web_printer(context, peers).await } else { None };

@@ -1,0 +1,104 @@
+//! The causes of doubts, each with its evidence in words and its remedy.
+
+use quire_proto::doubt::DoubtReason;
+use quire_proto::router_report::{RouterReason, RouterReport};
+use quire_proto::store::AddressOutcome;
+use quire_proto::text::counted;
+
+use crate::discovery::networks::outcome_remedy;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DoubtCause {
+    Unassigned,
+    Router(RouterReport),
+    FailedPathCheck,
+    /// The range has printers, but nothing in it answers any more.
+    SilentPrinters,
+    /// No range of a searched network is live.
+    SilentNetwork,
+    /// With the reason for the rejection.
+    RejectedLogin(String),
+    NoCredentials,
+    IncompleteRead,
+    NoSnmp,
+    /// With the node's name.
+    OneNode(String),
+}
+
+impl DoubtCause {
+    pub(super) fn of_outcome(outcome: AddressOutcome, reason: &str) -> Option<DoubtCause> {
+        match outcome {
+            AddressOutcome::Rejected => Some(Self::RejectedLogin(reason.to_owned())),
+            AddressOutcome::NeedsCredentials => Some(Self::NoCredentials),
+            AddressOutcome::Incomplete => Some(Self::IncompleteRead),
+            AddressOutcome::Silent | AddressOutcome::OtherDevice | AddressOutcome::Printer => None,
+        }
+    }
+
+    pub(super) fn reason(&self) -> DoubtReason {
+        match self {
+            Self::Unassigned => DoubtReason::Unassigned,
+            Self::Router(_) => DoubtReason::Refused,
+            Self::FailedPathCheck | Self::SilentPrinters | Self::SilentNetwork => DoubtReason::Unconfirmed,
+            Self::RejectedLogin(_) | Self::NoCredentials => DoubtReason::NeedsCredentials,
+            Self::IncompleteRead => DoubtReason::Incomplete,
+            Self::NoSnmp => DoubtReason::NoSnmp,
+            Self::OneNode(_) => DoubtReason::OneNode,
+        }
+    }
+
+    /// Whether a firewall rule may be the remedy.
+    pub(super) fn suggests_firewall(&self) -> bool {
+        match self {
+            Self::Router(report) => report.reason == RouterReason::Prohibited,
+            _ => {
+                matches!(self.reason(), DoubtReason::Unconfirmed | DoubtReason::NoSnmp | DoubtReason::OneNode)
+            }
+        }
+    }
+
+    /// `devices` is the number of devices that it concerns.
+    pub(super) fn evidence(&self, devices: u64) -> String {
+        let printers = || counted(&devices, "printer");
+        let agents = || counted(&devices, "device");
+
+        match self {
+            Self::Unassigned => "No working node has a route there, or is allowed to search it.".to_owned(),
+            Self::Router(report) => format!("Probes were stopped: {report}."),
+            Self::FailedPathCheck => {
+                "Hosts nearby stopped answering during the search, so probes may be lost.".to_owned()
+            }
+            Self::SilentPrinters => {
+                format!("Nothing answered the last sweep, although it has {}.", printers())
+            }
+            Self::SilentNetwork => "Nothing answered, so nothing shows that the probes arrive.".to_owned(),
+            Self::RejectedLogin(reason) => format!("{} rejected the login ({reason}).", agents()),
+            Self::NoCredentials => format!("{} with SNMP accepted none of the credentials.", agents()),
+            Self::IncompleteRead => format!("{} could not be read to the end.", agents()),
+            Self::NoSnmp => "Hosts are there, but none answers SNMP.".to_owned(),
+            Self::OneNode(node) => format!("Only {node} reaches {} here.", printers()),
+        }
+    }
+
+    pub(super) fn remedy(&self) -> &'static str {
+        match self {
+            Self::Unassigned => "Check the nodes' routes, zones and placements, or add a node there.",
+            Self::Router(report) => report.remedy(),
+            Self::FailedPathCheck | Self::SilentPrinters => {
+                "Check the line and the firewalls on the way there, then search it again."
+            }
+            Self::SilentNetwork => {
+                "Check the network's address, the community, and that firewalls allow SNMP from the nodes."
+            }
+            Self::RejectedLogin(reason) => outcome_remedy(AddressOutcome::Rejected, reason, false),
+            Self::NoCredentials => outcome_remedy(AddressOutcome::NeedsCredentials, "", false),
+            Self::IncompleteRead => "If this stays, check for packet loss, or lower the packet rate.",
+            Self::NoSnmp => {
+                "If it has printers, add their community, turn their SNMP on, or have the firewall allow SNMP."
+            }
+            Self::OneNode(_) => {
+                "Reads stop while that node is away. Allow SNMP from a second working node, or add one there."
+            }
+        }
+    }
+}

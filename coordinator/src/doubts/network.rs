@@ -1,0 +1,163 @@
+//! The doubts about one searched network.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnet::IpNet;
+use quire_proto::id::NodeId;
+use quire_proto::store::{Member, UnitRow};
+
+use super::Doubt;
+use super::cause::DoubtCause;
+use super::marks::ZoneMarks;
+use super::ranges::{RangeEvidence, failed_addresses};
+use crate::discovery::networks::SearchedNetwork;
+use crate::network::ip_set::IpSet;
+use crate::planner::Searchers;
+use crate::schedule::progress;
+
+/// Routers limit their ICMP errors, so a firewall that refuses all unused space does so for scattered ranges. Above this
+/// many prefixes with one cause, they are joined across the silent ranges between them.
+const MAX_SEPARATE_PREFIXES: usize = 32;
+
+/// What the doubts depend on, besides the rows.
+pub(super) struct DoubtInputs<'a> {
+    pub(super) members: &'a [Member],
+    pub(super) searchers: &'a Searchers,
+    pub(super) only_readers: &'a BTreeMap<&'a str, BTreeMap<NodeId, u64>>,
+    pub(super) marks: &'a ZoneMarks,
+    pub(super) exclude: &'a IpSet,
+    pub(super) hide: &'a IpSet,
+}
+
+impl DoubtInputs<'_> {
+    pub(super) fn doubts_in(&self, network: &SearchedNetwork<'_>) -> Vec<Doubt> {
+        let units = Vec::from_iter(network.units.iter().map(|row| (*row, self.visible_ranges(row))));
+        let live = units.iter().flat_map(|(_, ranges)| ranges).filter(|range| range.is_live);
+        let live = Vec::from_iter(live.map(|range| range.prefix));
+
+        let mut doubts = Vec::new();
+        let mut lifeless: BTreeMap<(DoubtCause, Vec<u64>), Vec<IpNet>> = BTreeMap::new();
+        for (row, ranges) in &units {
+            let mut by_cause: BTreeMap<DoubtCause, Vec<IpNet>> = BTreeMap::new();
+            for range in
+                ranges.iter().filter(|range| range.printers > 0 || !self.marks.all.covers(range.prefix))
+            {
+                match range.cause(!live.is_empty()) {
+                    Some(cause) if range.is_live => doubts.push(self.about_range(row, range, cause)),
+                    Some(cause) => by_cause.entry(cause).or_default().push(range.prefix),
+                    None => {}
+                }
+                if row.block.is_none() {
+                    doubts.extend(self.about_devices(row, range));
+                    doubts.extend(self.about_readers(row, range));
+                }
+            }
+
+            for (cause, prefixes) in by_cause {
+                lifeless.entry((cause, self.sources(row))).or_default().extend(prefixes);
+            }
+        }
+
+        if live.is_empty() && lifeless.is_empty() {
+            doubts.extend(self.about_silence(network));
+        }
+        let live = IpSet::of(&live);
+        for ((cause, sources), ranges) in lifeless {
+            let prefixes = IpNet::aggregate(&ranges);
+            let is_scattered = prefixes.len() > MAX_SEPARATE_PREFIXES;
+            let prefixes = if is_scattered { self.joined(prefixes, &live) } else { prefixes };
+
+            doubts.extend(prefixes.into_iter().map(|prefix| Doubt {
+                sources: sources.clone(),
+                is_scattered,
+                ..Doubt::new(network.zone, prefix, cause.clone())
+            }));
+        }
+        doubts
+    }
+
+    fn visible_ranges(&self, row: &UnitRow) -> Vec<RangeEvidence> {
+        let mut ranges = RangeEvidence::of_row(row);
+        ranges.retain(|range| !self.hide.touches(range.prefix));
+        ranges
+    }
+
+    /// The nodes that search a row.
+    fn sources(&self, row: &UnitRow) -> Vec<u64> {
+        let nodes = Vec::from_iter(self.searchers.of(row).iter().map(|node| node.id));
+        if nodes.is_empty() { vec![row.node] } else { nodes }
+    }
+
+    fn about_range(&self, row: &UnitRow, range: &RangeEvidence, cause: DoubtCause) -> Doubt {
+        Doubt {
+            devices: range.printers,
+            is_live: true,
+            sources: self.sources(row),
+            ..Doubt::new(&row.zone, range.prefix, cause)
+        }
+    }
+
+    fn about_devices(&self, row: &UnitRow, range: &RangeEvidence) -> Vec<Doubt> {
+        let marked = if range.printers > 0 { &self.marks.hosts } else { &self.marks.all };
+
+        let doubts = failed_addresses(row, range.prefix).into_iter().filter_map(|(cause, mut addresses)| {
+            addresses.retain(|ip| !marked.contains(*ip) && !self.exclude.contains(*ip));
+            let devices = addresses.len() as u64;
+            (devices > 0).then(|| Doubt { devices, addresses, ..Doubt::new(&row.zone, range.prefix, cause) })
+        });
+        doubts.collect()
+    }
+
+    fn about_readers(&self, row: &UnitRow, range: &RangeEvidence) -> Vec<Doubt> {
+        let readers = self.only_readers.get(row.unit.as_str()).into_iter().flatten();
+
+        let doubts = readers.filter_map(|(node, printers)| {
+            let member = self.members.iter().find(|member| member.id == node.0)?;
+            let mut doubt = self.about_range(row, range, DoubtCause::OneNode(member.name.clone()));
+            doubt.sources.retain(|source| *source != node.0);
+            Some(Doubt { devices: *printers, ..doubt })
+        });
+        doubts.collect()
+    }
+
+    /// The doubt about a network without any sign of life, once it is swept.
+    fn about_silence(&self, network: &SearchedNetwork<'_>) -> Option<Doubt> {
+        let segments: BTreeSet<IpNet> =
+            network.units.iter().filter_map(|row| row.segment.parse().ok()).collect();
+        if !network.units.iter().all(|row| progress::is_done(row))
+            || segments.iter().any(|segment| self.hide.touches(*segment))
+            || segments.iter().all(|segment| self.marks.all.covers(*segment))
+        {
+            return None;
+        }
+
+        let doubt = Doubt::new(network.zone, *segments.first()?, DoubtCause::SilentNetwork);
+        Some(Doubt {
+            network: network.name.clone(),
+            prefixes: segments.into_iter().collect(),
+            sources: self.sources(network.units.first()?),
+            ..doubt
+        })
+    }
+
+    /// Joins sorted prefixes into wider ones that have no live, marked, excluded or hidden address.
+    fn joined(&self, prefixes: Vec<IpNet>, live: &IpSet) -> Vec<IpNet> {
+        let barriers = [live, &self.marks.all, self.exclude, self.hide];
+
+        let mut joined: Vec<IpNet> = Vec::new();
+        for mut prefix in prefixes {
+            while let Some(common) = joined.last().and_then(|last| common_supernet(*last, prefix))
+                && !barriers.iter().any(|barrier| barrier.touches(common))
+            {
+                joined.pop();
+                prefix = common;
+            }
+            joined.push(prefix);
+        }
+        joined
+    }
+}
+
+fn common_supernet(one: IpNet, other: IpNet) -> Option<IpNet> {
+    std::iter::successors(Some(one), IpNet::supernet).find(|wider| wider.contains(&other))
+}
