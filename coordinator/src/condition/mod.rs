@@ -21,7 +21,8 @@ use crate::version::{VERSION_9, VERSION_11, VERSION_13, VERSION_14, VERSION_15};
 
 pub use lexer::ConditionError;
 pub(crate) use literals::map_literals;
-pub(crate) use spelling::{normalize_condition, parse_networks};
+pub(crate) use spelling::normalize_condition;
+pub use spelling::parse_networks;
 
 /// Length limit of a condition. Typical ones have about 60 characters.
 const MAX_CONDITION_CHARS: usize = 1_000;

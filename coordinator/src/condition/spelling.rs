@@ -132,7 +132,7 @@ fn is_address(field: Field) -> bool {
 }
 
 /// Parses a list of addresses, prefixes and ranges. A port is ignored, because listings show addresses with one.
-pub(crate) fn parse_networks(text: &str) -> Option<Vec<IpNet>> {
+pub fn parse_networks(text: &str) -> Option<Vec<IpNet>> {
     let mut networks = Vec::new();
     for target in input::parse_targets(text).ok()? {
         let TargetKind::Addresses(word) = target.kind else { return None };

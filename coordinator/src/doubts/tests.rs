@@ -2,13 +2,18 @@
 
 use quire_proto::router_report::{RouterReason, RouterReport};
 use quire_proto::store::outcome::Result as Answer;
-use quire_proto::store::{AddressOutcome, MarkNoPrinters, OutcomeGroup, SweepMark, SweepResult};
+use quire_proto::store::{
+    AddressOutcome, DeviceRow, Heard, MarkNoPrinters, Member, Meta, NodeReach, OutcomeGroup, PrinterGroup,
+    SweepMark, SweepResult,
+};
 
 use super::*;
 use crate::discovery::router_reports;
 use crate::network::block::RangeState;
 use crate::network::search_progress::{SubnetLife, SubnetProgress};
-use crate::store::tables::MemoryTables;
+use crate::store::address_index;
+use crate::store::tables::{MemoryTables, Table};
+use crate::version::VERSION_15;
 
 /// A swept part of 10.0.0.0/8 in which nothing answered.
 fn swept(prefix: &str) -> UnitRow {
@@ -166,6 +171,69 @@ fn mark_of_a_network_ends_its_doubts_in_its_zone_except_beside_printers() {
         assert!(mark(&mut tables, &prefix.to_string(), "any", false));
     }
     assert!(assess(&tables, &site(), &[]).doubts.is_empty());
+}
+
+/// A range with ten printers that answer only node 1.
+fn closed_range(prefix: &str) -> UnitRow {
+    let nodes = [1, 2].map(|node| NodeReach { node, answers: node == 1, ..NodeReach::default() }).to_vec();
+    let printers = vec![PrinterGroup { hosts: (5..15).collect(), nodes }];
+    UnitRow { devices: 10, printers, ..swept(prefix) }
+}
+
+/// Assesses a site with two nodes. Only the first printer of each range has a row, with so many `misses`.
+fn assess_two_nodes(units: &[UnitRow], misses: u32) -> SiteCoverage {
+    let mut tables = MemoryTables::default();
+    tables.change(|tables| {
+        let heard = [1, 2].map(|node| Heard { node, ..Heard::default() }).to_vec();
+        rows::put_meta(tables, &Meta { cluster_version: VERSION_15, heard, ..Meta::default() });
+        for id in [1, 2] {
+            let member = Member { id, name: format!("n{id}"), ..Member::default() };
+            tables.put(Table::Members, &rows::number_key(id), &member);
+        }
+
+        for row in units.iter().filter(|row| row.devices > 0) {
+            let device = DeviceRow {
+                id: row.unit.clone(),
+                unit: row.unit.clone(),
+                zone: "any".into(),
+                address: row.prefix.replace("0/24", "5:161"),
+                misses,
+                ..DeviceRow::default()
+            };
+            tables.put(Table::Units, row.unit.as_bytes(), row);
+            tables.put(Table::Devices, device.id.as_bytes(), &device);
+        }
+        address_index::update(tables).unwrap();
+    });
+    assess(&tables, units, &[])
+}
+
+#[test]
+#[ignore = "full tier"]
+fn slash_8_with_30000_printers_and_16000_refused_ranges_has_few_refusals() {
+    let mut units = Vec::new();
+    for second in 0..250 {
+        units.push(stopped(block(second, &[]), RouterReason::Prohibited, (128..=255).step_by(2)));
+        units.extend((0..12).map(|third| closed_range(&format!("10.{second}.{third}.0/24"))));
+    }
+
+    let totals = assess_two_nodes(&units, 0).totals;
+    assert_eq!(
+        [totals.printers, totals.live_networks, totals.doubtful_networks],
+        [30_000, 3_000, 3_000 + 250]
+    );
+}
+
+#[test]
+fn printers_behind_a_router_that_admits_one_node_need_a_rule_for_the_other() {
+    let units = [stopped(closed_range("10.0.1.0/24"), RouterReason::Prohibited, [1])];
+
+    let coverage = assess_two_nodes(&units, 0);
+    assert_eq!(lines(&coverage), ["10.0.1.0/24 one-node"]);
+    assert!(coverage.doubts[0].blocked_paths().map(|(node, _)| node).eq([NodeId(2)]));
+    assert!(coverage.doubts[0].markable().is_empty());
+
+    assert!(assess_two_nodes(&units, 1).doubts.is_empty(), "the printer may be switched off");
 }
 
 #[test]

@@ -119,6 +119,8 @@ pub(crate) enum CliCommand {
     Members,
     /// List the latest fail-overs: which node took over, why, and how long it took
     Timeline,
+    /// List the networks in which printers may be missing, each with its reason and remedy
+    Coverage(super::coverage::CoverageArgs),
     /// Explain why a printer at an address is listed or not, and what to do
     Why {
         /// The printer's IP address

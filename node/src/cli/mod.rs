@@ -7,6 +7,7 @@
 //! handlers serve the HTTP API, so a listing means the same in both.
 
 pub(crate) mod args;
+mod coverage;
 mod devices;
 mod discover;
 mod doctor;

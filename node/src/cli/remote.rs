@@ -40,6 +40,7 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         CliCommand::Plan { explain: None } => node.list("plan", PLAN, format).await,
         CliCommand::Timeline => node.list("timeline", TIMELINE, format).await,
         CliCommand::Why { address } => devices::why(&node, address, format).await,
+        CliCommand::Coverage(args) => super::coverage::run(&node, args, format).await,
         CliCommand::Networks => node.list("networks", NETWORKS, format).await,
         CliCommand::Units => node.list("units", UNITS, format).await,
         CliCommand::Reachability => node.list("reachability", REACHABILITY, format).await,

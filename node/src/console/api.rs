@@ -89,6 +89,7 @@ fn documented_listings() -> DocumentedRoutes {
         .routes(routes!(audit))
         .routes(routes!(list_timeline))
         .merge(why::listing_routes())
+        .merge(super::coverage::listing_routes())
         .merge(devices::listing_routes())
         .merge(super::pages::exposure::listing_routes())
         .merge(super::pages::privacy::listing_routes())

@@ -10,6 +10,7 @@ pub(crate) mod bundle;
 mod certificates;
 mod control;
 mod control_socket;
+pub(crate) mod coverage;
 mod device_index;
 mod device_metrics;
 mod devices;
@@ -127,6 +128,7 @@ pub(crate) async fn serve(
 fn control_router(state: Arc<ConsoleState>) -> Router {
     api::listing_routes()
         .merge(control::routes())
+        .merge(coverage::marks::control_routes())
         .layer(middleware::from_fn(control::identify_user))
         .with_state(state)
 }

@@ -167,6 +167,7 @@ pub(super) const PROBES: &[RouteProbe] = &[
     probe(Operator, "POST /sites/{site}/devices/{device}/learn").body("mono=700&color=300"),
     probe(Operator, "POST /sites/{site}/devices/{device}/learn/trial").body("job=unknown"),
     probe(Viewer, "GET /sites/{site}/networks"),
+    probe(Viewer, "GET /sites/{site}/coverage"),
     probe(Viewer, "GET /sites/{site}/devices?q=127.0.9.1&location=Berlin"),
     probe(Operator, "GET /sites/{site}/networks/import"),
     probe(Operator, "POST /sites/{site}/networks/import").body("networks=127.0.9.0/24"),

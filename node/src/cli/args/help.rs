@@ -9,7 +9,7 @@ use super::Arguments;
 /// The sections of `--help`.
 pub(crate) const COMMAND_GROUPS: &[CommandGroup] = &[
     ("Set up", "init join secret enroll settings login-link api-token proxy node"),
-    ("Find printers", "discover networks segments sweep why units reachability plan"),
+    ("Find printers", "discover networks segments sweep coverage why units reachability plan"),
     ("Printers and their readings", "devices device read readings alerts events exposure"),
     ("Duplicates", "review merge split decisions undo"),
     (

@@ -50,7 +50,7 @@ async fn check_login(Extension(caller): Extension<Caller>) -> StatusCode {
 
 /// Whether the page at `path` is updated live.
 pub(super) fn is_live(path: &str) -> bool {
-    const LISTS: [&str; 10] = [
+    const LISTS: [&str; 11] = [
         "/",
         "/start",
         "/devices",
@@ -58,6 +58,7 @@ pub(super) fn is_live(path: &str) -> bool {
         "/alerts",
         "/segments",
         "/map",
+        "/coverage",
         "/units",
         "/reachability",
         "/web-admin",
@@ -85,7 +86,7 @@ fn affects_page(path: &str, changes: &ChangeSet, reach_changed: bool) -> bool {
 
     match path {
         "/units" => touched(Table::Units),
-        "/map" => [Table::Units, Table::Members, Table::Audit].into_iter().any(touched),
+        "/map" | "/coverage" => [Table::Units, Table::Members, Table::Audit].into_iter().any(touched),
         "/duplicates" => touched(Table::Devices) || touched(Table::Audit),
         // The explanation for a searched address changes as the sweep goes on.
         "/devices" => [Table::Devices, Table::Units, Table::Audit].into_iter().any(touched),

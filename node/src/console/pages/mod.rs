@@ -7,6 +7,7 @@ mod access;
 mod alerts;
 mod audit;
 mod cluster;
+mod coverage;
 mod credentials;
 mod device_list;
 mod devices;
@@ -76,6 +77,7 @@ pub(super) fn routes(state: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
         .merge(alerts::routes())
         .merge(audit::routes())
         .merge(cluster::routes())
+        .merge(coverage::routes())
         .merge(credentials::routes())
         .merge(device_list::routes())
         .merge(devices::routes())
@@ -168,7 +170,7 @@ fn tab_of(path: &str) -> &'static str {
     match path.split('/').nth(1).unwrap_or_default() {
         "" | "nodes" | "start" => "/",
         "duplicates" | "exposure" | "supplies" | "usage" => "/devices",
-        "map" | "units" | "reachability" | "credential-test" => "/segments",
+        "map" | "coverage" | "units" | "reachability" | "credential-test" => "/segments",
         "audit" => "/access",
         "privacy" => "/web-admin",
         first => TABS.iter().map(|(tab, ..)| *tab).find(|tab| tab[1..] == *first).unwrap_or_default(),

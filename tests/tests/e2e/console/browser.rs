@@ -127,7 +127,8 @@ fn test_a_credential(browser: &TestBrowser) {
     browser.wait_for_text(&format!("The sweep of {} has started", NETWORKS[0]));
     browser.inspect("networks");
 
-    for (page, name) in [("Sweep details", "units"), ("Reachability", "reachability")] {
+    for (page, name) in [("Address ranges", "units"), ("Routes of the nodes", "reachability")] {
+        browser.click("Coverage");
         browser.click(page);
         browser.wait_for_text(NETWORKS[1]);
         assert_in_order(&browser.text(), &NETWORKS);

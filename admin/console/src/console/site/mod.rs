@@ -62,6 +62,7 @@ pub(super) fn routes() -> RouteTable {
     RouteTable::default()
         .get("/sites/{site}", Viewer, overview::show)
         .get("/sites/{site}/networks", Viewer, overview::show_networks)
+        .get("/sites/{site}/coverage", Viewer, overview::show_coverage)
         .get("/sites/{site}/devices", Viewer, devices::show)
         .get("/sites/{site}/devices/{device}", Viewer, device::show)
         .get("/sites/{site}/devices/{device}/edit", Operator, device::show_edit)

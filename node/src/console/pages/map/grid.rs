@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 use quire_coordinator::discovery::sweep_result;
+use quire_coordinator::doubts::refused_ranges;
 use quire_coordinator::network::block::{self, Block};
 use quire_coordinator::network::ip_set::{self, IpSet};
 use quire_coordinator::schedule::coverage::Coverage;
@@ -15,6 +16,7 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::address;
 use quire_proto::id::NodeId;
+use quire_proto::router_report::RouterReport;
 use quire_proto::store::{AddressOutcome, UnitRow};
 
 /// The prefix length of the smallest grid, whose cells are addresses.
@@ -98,6 +100,21 @@ impl MapArea<'_> {
     /// Which octet of an address names its cell.
     fn cell_octet(&self) -> usize {
         usize::from(self.prefix.prefix_len() / 8)
+    }
+
+    /// The cells with addresses that a router refuses, each with one such report.
+    pub(super) fn refusals(&self) -> BTreeMap<u8, RouterReport> {
+        let octet = |ip: Ipv4Addr| ip.octets()[self.cell_octet()];
+
+        let mut cells = BTreeMap::new();
+        for (range, report) in self.units.iter().flat_map(|(_, row)| refused_ranges(row)) {
+            if let IpNet::V4(range) = range
+                && self.prefix.contains(&range)
+            {
+                cells.extend((octet(range.network())..=octet(range.broadcast())).map(|cell| (cell, report)));
+            }
+        }
+        cells
     }
 
     pub(super) fn cells(&self, tables: &impl TableRead, exclude: &IpSet) -> Result<GridCells, TableError> {

@@ -1,12 +1,12 @@
 //! The map of the address space: grids of 16 by 16 cells that zoom from a /8 to the addresses of a /24.
 //!
-//! `grid` sums up the rows of the units, and `view` says how each cell looks.
+//! `grid` sums up the rows of the units, `view` says how each cell looks, and `actions` searches or excludes one.
 
+mod actions;
 mod grid;
 mod view;
 
 use std::cmp::Reverse;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use askama::Template;
@@ -22,8 +22,9 @@ use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::id::NodeId;
 use quire_web::JsonRow;
 use quire_web::list::ListAddress;
-use quire_web::routing::get;
+use quire_web::routing::{get, post};
 
+use self::actions::SelectedSquare;
 use self::grid::{MapArea, OwnerTallies, RANGE_LENGTH};
 use self::view::{CellView, GridView, MapNode, MapStyle};
 use super::{ListQuery, MessagePage, PageHeader, PageResult, networks, render_page};
@@ -38,7 +39,10 @@ const MAX_GRIDS: usize = 8;
 const MAX_LISTED: usize = 8;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
-    Router::new().route("/map", get(show))
+    Router::new()
+        .route("/map", get(show))
+        .route("/map/search", post(actions::search))
+        .route("/map/exclude", post(actions::exclude))
 }
 
 /// A link's text and target.
@@ -58,6 +62,8 @@ struct AddressMap {
     /// Every cell is one address.
     shows_addresses: bool,
     has_ipv6: bool,
+    /// The addresses of the networks that have units.
+    searched: IpSet,
 }
 
 impl AddressMap {
@@ -81,6 +87,7 @@ impl AddressMap {
             further: further.iter().map(link).collect(),
             shows_addresses: drawn.iter().all(|area| area.prefix.prefix_len() == RANGE_LENGTH),
             has_ipv6: zoom.is_none() && units.iter().any(|unit| unit.prefix.contains(':')),
+            searched: IpSet::of(&Vec::from_iter(units.iter().filter_map(|unit| unit.segment.parse().ok()))),
             ..AddressMap::default()
         };
         for area in drawn {
@@ -92,7 +99,7 @@ impl AddressMap {
             for (node, tally) in cells.values().flat_map(|owners| &owners.0) {
                 map.owners.add(*node, *tally);
             }
-            map.grids.push(style.grid(area, &cells));
+            map.grids.push(style.grid(area, &cells, exclude));
         }
 
         map.fullest = fullest_cells(&map.grids);
@@ -137,12 +144,6 @@ fn nodes(cluster: &Cluster, tables: &impl TableRead) -> Result<Vec<MapNode>, Tab
     Ok(nodes.collect())
 }
 
-/// The grid that shows an IPv4 prefix or address; `None` for any other text.
-fn parse_zoom(text: &str) -> Option<Ipv4Net> {
-    let prefix = text.parse().or_else(|_| text.parse::<Ipv4Addr>().map(Ipv4Net::from)).ok()?;
-    (prefix.prefix_len() >= 8).then(|| grid::grid_around(prefix))
-}
-
 #[derive(Template)]
 #[template(path = "map.html")]
 struct MapPage {
@@ -150,6 +151,7 @@ struct MapPage {
     status: JsonRow,
     address: ListAddress,
     map: AddressMap,
+    selection: Option<SelectedSquare>,
     nodes: Vec<MapNode>,
     shows_nodes: bool,
     has_networks: bool,
@@ -161,7 +163,8 @@ async fn show(
     ListQuery(address): ListQuery,
 ) -> PageResult {
     let network = address.value("network").trim();
-    let zoom = parse_zoom(network);
+    let selected = actions::selected(&address);
+    let zoom = selected.map(grid::grid_around);
     if zoom.is_none() && !network.is_empty() {
         let text = format!(
             "The map cannot show “{network}”. It shows IPv4 networks up to a /8, such as 10.1.0.0/16."
@@ -184,10 +187,12 @@ async fn show(
         let nodes = nodes(&state.cluster, &tables)?;
         let shows_nodes = address.value("show") == "nodes";
         let style = MapStyle { address: &address, nodes: &nodes, shows_nodes };
-        let map = AddressMap::read(&tables, zoom, &IpSet::of(&settings.discovery.exclude), &style)?;
+        let exclude = IpSet::of(&settings.discovery.exclude);
+        let map = AddressMap::read(&tables, zoom, &exclude, &style)?;
+        let selection = selected.map(|prefix| SelectedSquare::new(prefix, &map.searched, &exclude));
 
         let has_networks = networks::has_networks(&state);
-        Ok(render_page(&MapPage { head, status, address, map, nodes, shows_nodes, has_networks }))
+        Ok(render_page(&MapPage { head, status, address, map, selection, nodes, shows_nodes, has_networks }))
     };
     tokio::task::spawn_blocking(draw).await.map_err(ApiError::internal)?
 }

@@ -1,10 +1,14 @@
 //! Tests of the map, from stored rows to its cells.
 
+use std::net::Ipv4Addr;
+
 use quire_coordinator::network::block::{Block, OctetSet, RangeState, RangeStates};
 use quire_coordinator::network::search_progress::{SubnetLife, SubnetProgress};
 use quire_coordinator::schedule::search_tally::SearchCounts;
 use quire_coordinator::store::tables::{MemoryTables, Table};
-use quire_proto::store::{AddressOutcome, Member, OutcomeGroup, SweepMark, SweepResult, UnitRow};
+use quire_proto::store::{
+    AddressOutcome, Member, OutcomeGroup, ReportedRanges, SweepMark, SweepResult, UnitRow,
+};
 
 use super::*;
 
@@ -68,7 +72,7 @@ fn map_of(units: &[UnitRow], query: &str) -> AddressMap {
         [MapNode::new(0, NodeId(1), "n1".into(), true), MapNode::new(1, NodeId(2), "n2".into(), false)];
     let style = MapStyle { address: &address, nodes: &nodes, shows_nodes: address.value("show") == "nodes" };
     let exclude = IpSet::of(&["10.1.1.9/32".parse().unwrap()]);
-    AddressMap::read(&tables, parse_zoom(address.value("network")), &exclude, &style).unwrap()
+    AddressMap::read(&tables, actions::selected(&address).map(grid::grid_around), &exclude, &style).unwrap()
 }
 
 fn cells(map: &AddressMap) -> impl Iterator<Item = &CellView> {
@@ -111,8 +115,25 @@ fn map_zooms_from_a_slash_8_to_addresses_and_counts_blocks_and_rows_together() {
         Vec::from_iter(range.path.iter().map(|link| &link.0)),
         ["All networks", "10.0.0.0/8", "10.1.0.0/16"]
     );
-    assert_eq!(cells(&range).count(), 255, "one address is excluded");
-    assert_eq!(look(&range, "10.1.1.77"), "s8 p8||silent. Node: n1");
+    assert_eq!(cells(&range).count(), 256);
+    assert_eq!(look(&range, "10.1.1.9"), "excluded||excluded");
+    assert_eq!(look(&range, "10.1.1.77"), "s8 p8 selected||silent. Node: n1");
+}
+
+#[test]
+fn map_marks_a_prohibited_range_at_every_zoom() {
+    let ranges = OctetSet::from_iter([7]).encode();
+    let report = ReportedRanges { router: "10.0.0.1".into(), ranges, ..ReportedRanges::default() };
+    let units = [UnitRow { router_reports: vec![report], ..block(2, 1, 128) }];
+    let look_in = |network: &str, name| look(&map_of(&units, &format!("network={network}")), name);
+
+    for (network, name) in
+        [("10.0.0.0/8", "10.2.0.0/16"), ("10.2.0.0/16", "10.2.7.0/24"), ("10.2.7.0/24", "10.2.7.5")]
+    {
+        let look = look_in(network, name);
+        assert!(look.contains(" refused|×|") && look.contains("prohibited by 10.0.0.1"), "{look}");
+    }
+    assert_eq!(look_in("10.2.8.0/24", "10.2.8.7"), "s8 p8||silent. Node: n1");
 }
 
 #[test]

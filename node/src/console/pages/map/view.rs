@@ -5,11 +5,14 @@
 use std::cmp::Reverse;
 
 use ipnet::Ipv4Net;
+use quire_coordinator::network::ip_set::IpSet;
 use quire_coordinator::schedule::search_tally::{PROBED_RANGE, SearchTally};
 use quire_proto::id::{ANY_ZONE, NodeId};
+use quire_proto::router_report::RouterReport;
 use quire_web::list::ListAddress;
 use quire_web::{counted, grouped};
 
+use super::actions;
 use super::grid::{GridCells, MapArea, OwnerTallies, RANGE_LENGTH};
 
 /// The cells in a row of a grid.
@@ -42,7 +45,7 @@ impl MapNode {
     }
 }
 
-/// One cell that has something to search.
+/// One cell that has something to search, or is excluded.
 #[derive(Clone)]
 pub(super) struct CellView {
     pub(super) name: String,
@@ -64,7 +67,7 @@ pub(super) struct GridView {
     pub(super) title: String,
     pub(super) summary: String,
     pub(super) caption: &'static str,
-    /// Only those with something to search.
+    /// Only those with a cell.
     pub(super) rows: Vec<RowView>,
 }
 
@@ -91,12 +94,18 @@ impl MapStyle<'_> {
         self.address.href(&[("network", &prefix.to_string()), ("zone", zone)])
     }
 
-    pub(super) fn grid(&self, area: &MapArea<'_>, cells: &GridCells) -> GridView {
+    pub(super) fn grid(&self, area: &MapArea<'_>, cells: &GridCells, exclude: &IpSet) -> GridView {
         let shared_octets = &area.prefix.addr().octets()[..usize::from(area.prefix.prefix_len() / 8)];
         let stem = Vec::from_iter(shared_octets.iter().map(u8::to_string)).join(".") + ".";
 
+        let refusals = area.refusals();
+        let cell = |octet: u8| {
+            if exclude.covers(area.cell_prefix(octet).into()) {
+                return Some(self.linked_cell(area, octet, "excluded".to_owned(), "excluded"));
+            }
+            cells.get(&octet).map(|owners| self.cell(area, octet, owners, refusals.get(&octet)))
+        };
         let row = |first_octet: u8| {
-            let cell = |octet| cells.get(&octet).map(|owners| self.cell(area, octet, owners));
             let cells = Vec::from_iter((0..COLUMNS).map(|column| cell(first_octet + column)));
             cells.iter().any(Option::is_some).then(|| RowView { stem: stem.clone(), first_octet, cells })
         };
@@ -106,29 +115,58 @@ impl MapStyle<'_> {
         let printers = counted(&total.printers, "printer");
         let in_networks = || format!("{printers}, {}", counted(&total.live, "live network"));
         let (summary, caption) = match area.prefix.prefix_len() {
-            RANGE_LENGTH => (printers.clone(), "Each square is one address. Select it to see what is there."),
-            16 => (in_networks(), "Each square is a /24. Select it to see its addresses."),
-            _ => (in_networks(), "Each square is a /16. Select it to see its /24s."),
+            RANGE_LENGTH => (
+                printers.clone(),
+                "Each square is one address. Select it to look it up, search it or exclude it.",
+            ),
+            16 => (in_networks(), "Each square is a /24. Select it to zoom in, search it or exclude it."),
+            _ => (in_networks(), "Each square is a /16. Select it to zoom in, search it or exclude it."),
         };
         GridView { title: area.title(), summary, caption, rows }
     }
 
-    fn cell(&self, area: &MapArea<'_>, octet: u8, owners: &OwnerTallies) -> CellView {
-        let prefix = area.cell_prefix(octet);
+    fn cell(
+        &self,
+        area: &MapArea<'_>,
+        octet: u8,
+        owners: &OwnerTallies,
+        refusal: Option<&RouterReport>,
+    ) -> CellView {
         let tally = owners.total();
         let is_address = area.prefix.prefix_len() == RANGE_LENGTH;
+        let refusal = refusal.filter(|_| !is_address || tally.live == 0);
 
-        let (name, href) = if is_address {
-            (prefix.addr().to_string(), format!("/devices?q={}", prefix.addr()))
-        } else {
-            (prefix.to_string(), self.href(area.zone, prefix))
+        let (class, mark) = match (search_look(&tally, is_address), refusal) {
+            _ if self.shows_nodes => self.owner_look(owners),
+            (look, None) => look,
+            ((class, mark), Some(_)) => {
+                (class + " refused", if mark.is_empty() { "×".to_owned() } else { mark })
+            }
         };
-        let (class, mark) =
-            if self.shows_nodes { self.owner_look(owners) } else { search_look(&tally, is_address) };
-        let found = if is_address { describe_address(&tally).to_owned() } else { describe_ranges(&tally) };
 
-        let description = format!("{name}: {found}. {}", self.describe_owners(owners));
-        CellView { name, class, mark, description, href, printers: tally.printers }
+        let found = if is_address { describe_address(&tally).to_owned() } else { describe_ranges(&tally) };
+        let stopped = refusal.map(|report| format!(" Probes were stopped: {report}.")).unwrap_or_default();
+        let text = format!("{found}.{stopped} {}", self.describe_owners(owners));
+        CellView { mark, printers: tally.printers, ..self.linked_cell(area, octet, class, &text) }
+    }
+
+    /// A cell without a mark, whose link selects it.
+    fn linked_cell(&self, area: &MapArea<'_>, octet: u8, mut class: String, text: &str) -> CellView {
+        let prefix = area.cell_prefix(octet);
+        let name = actions::name_of(prefix);
+        if actions::selected(self.address) == Some(prefix) {
+            class.push_str(" selected");
+        }
+
+        let description = format!("{name}: {text}");
+        CellView {
+            name,
+            class,
+            mark: String::new(),
+            description,
+            href: self.href(area.zone, prefix),
+            printers: 0,
+        }
     }
 
     fn node(&self, id: NodeId) -> Option<&MapNode> {
