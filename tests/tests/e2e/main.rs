@@ -17,6 +17,7 @@ mod commands;
 mod compliance;
 mod console;
 mod containers;
+mod coverage;
 mod demo;
 mod devices;
 mod discover;

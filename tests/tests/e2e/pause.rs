@@ -63,7 +63,7 @@ fn both_consoles_pause_the_search_and_only_the_site_lifts_its_own_pause() -> Res
 }
 
 /// Logs in to both consoles.
-fn log_in(browser: &TestBrowser, cluster: &TestCluster, admin: &str) -> Result<()> {
+pub(crate) fn log_in(browser: &TestBrowser, cluster: &TestCluster, admin: &str) -> Result<()> {
     let file = cluster.scratch("password");
     std::fs::write(&file, PASSWORD)?;
     let password = format!("--password=@{}", file.display());
