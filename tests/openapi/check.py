@@ -139,6 +139,16 @@ def wait_for(what, look):
     return found
 
 
+def compare_list(node):
+    """Asks a printer's address, and compares a list that has it."""
+    node.names = {"address": node.call("GET /devices")[0]["address"]}
+    node.call("POST /why/{address}/ask", 202)
+    wait_for("what the node got", lambda: node.call("GET /why/{address}").get("nodes"))
+    listed = base64.b64encode(f"{node.names['address']}\n127.79.9.9\n".encode()).decode()
+    compared = node.call("POST /coverage/compare", 200, {"file": listed})["rows"]
+    assert [row.get("row") for row in compared[:3]] == [1, 2, None], compared
+
+
 def run_jobs(admin, node):
     """Runs every kind of job, and returns a device's id."""
     def end(job, state="done"):
@@ -383,6 +393,7 @@ def main():
     servers = json.loads(Path(sys.argv[1]).read_text())
     node, admin = Api(**servers["node"]), Api(**servers["admin"])
 
+    compare_list(node)
     admin.names = {"site": servers["site"], "sites": [servers["site"]]}
     admin.names["device"] = device = run_jobs(admin, node)
     work_on_alerts(admin)

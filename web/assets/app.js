@@ -222,6 +222,15 @@
   // A filter applies as soon as it is chosen.
   document.addEventListener("change", ({ target }) => target.hasAttribute("data-submit") && target.form.requestSubmit());
 
+  // An oversized file is refused before it is sent.
+  document.addEventListener("change", ({ target }) => {
+    const limit = Number(target.dataset.maxBytes);
+    if (!limit) return;
+    const message = `The file is larger than ${limit >> 20} MB: remove other columns, or split it.`;
+    target.setCustomValidity(target.files[0]?.size > limit ? message : "");
+    target.reportValidity();
+  });
+
   document.addEventListener("keydown", ({ key: pressed, target }) => {
     const question = pressed === "Escape" && target.closest?.("details:is(.confirm, .drawer)[open]");
     if (!question) return;
@@ -231,6 +240,8 @@
 
   updateAges();
   setInterval(updateAges, 1000);
+  // `data-pending` marks work whose end causes no event.
+  setInterval(() => !busy && !document.hidden && document.querySelector("[data-pending]") && refresh(), 2000);
   setInterval(checkAccess, ACCESS_CHECK_MS);
   document.addEventListener("visibilitychange", checkAccess);
   if (!live || document.querySelector("[data-static]")) return;

@@ -126,6 +126,12 @@ pub(crate) enum CliCommand {
         /// The printer's IP address
         #[arg(value_parser = parse_one::<std::net::IpAddr>)]
         address: std::net::IpAddr,
+        /// Have every node probe it now; by default, they do if it is silent without a known cause
+        #[arg(long, conflicts_with = "no_ask")]
+        ask: bool,
+        /// Send nothing to the address
+        #[arg(long)]
+        no_ask: bool,
     },
     /// List which node reads which address range
     Plan {

@@ -2,11 +2,12 @@
 //!
 //! Also defines the columns of the review list, of operators' identity decisions and of device events.
 
+pub(super) mod why;
+
 use std::collections::BTreeMap;
 
 use quire_web::columns::DEVICES;
 use quire_web::list::percent_encode;
-use quire_web::sweep::why::AddressAnswer;
 use serde_json::{Map, Value};
 
 use super::args::{DeviceCommand, UsageError};
@@ -194,34 +195,6 @@ fn parse_assignment(text: &str) -> anyhow::Result<(String, String)> {
         Some((field, value)) => Ok((field.trim().to_owned(), value.trim().to_owned())),
         None => Err(UsageError(format!("`{text}` is not FIELD=VALUE: write location=\"Room 7\"")).into()),
     }
-}
-
-/// Prints why a printer at an address is listed or not.
-pub(super) async fn why(
-    node: &NodeClient,
-    address: std::net::IpAddr,
-    format: OutputFormat,
-) -> anyhow::Result<()> {
-    let answer: AddressAnswer = node.get(&format!("api/v1/why/{address}")).await?;
-    let paragraphs = Vec::from_iter(std::iter::once(&answer).chain(&answer.others).map(describe_answer));
-
-    Ok(output::object(format, &answer, &paragraphs.join("\n\n"))?)
-}
-
-fn describe_answer(answer: &AddressAnswer) -> String {
-    let mut lines = vec![answer.whereabouts(), answer.what.clone()];
-    lines.extend(answer.reason.as_ref().map(|reason| format!("Reason: {reason}")));
-    lines.extend(answer.device.as_ref().map(|device| format!("Device: {device}")));
-    lines.extend(answer.swept_at.map(|at| format!("Last sweep: {at}")));
-    lines.push(answer.remedy.clone());
-
-    if answer.sweeping {
-        lines.push("A sweep is running there.".to_owned());
-    } else if answer.searched && answer.outcome != "printer" {
-        lines.push(format!("To ask it now, run `quire sweep {}`.", answer.address));
-    }
-
-    Vec::from_iter(lines.iter().map(|line| output::strip_control_chars(line))).join("\n")
 }
 
 #[cfg(test)]

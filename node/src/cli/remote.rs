@@ -39,7 +39,9 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         CliCommand::Plan { explain: Some(address) } => explain(&node, address, format).await,
         CliCommand::Plan { explain: None } => node.list("plan", PLAN, format).await,
         CliCommand::Timeline => node.list("timeline", TIMELINE, format).await,
-        CliCommand::Why { address } => devices::why(&node, address, format).await,
+        CliCommand::Why { address, ask, no_ask } => {
+            devices::why::run(&node, address, (ask || no_ask).then_some(ask), format).await
+        }
         CliCommand::Coverage(args) => super::coverage::run(&node, args, format).await,
         CliCommand::Networks => node.list("networks", NETWORKS, format).await,
         CliCommand::Units => node.list("units", UNITS, format).await,

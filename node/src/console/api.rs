@@ -89,6 +89,7 @@ fn documented_listings() -> DocumentedRoutes {
         .routes(routes!(audit))
         .routes(routes!(list_timeline))
         .merge(why::listing_routes())
+        .merge(super::compare::api_routes())
         .merge(super::coverage::listing_routes())
         .merge(devices::listing_routes())
         .merge(super::pages::exposure::listing_routes())
@@ -112,9 +113,12 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for StrictQuery<T>
     }
 }
 
-async fn require_token(State(state): State<Arc<ConsoleState>>, request: Request, next: Next) -> Response {
+async fn require_token(State(state): State<Arc<ConsoleState>>, mut request: Request, next: Next) -> Response {
     match state.authenticate(request.headers()) {
-        Some(_) => next.run(request).await,
+        Some(caller) => {
+            request.extensions_mut().insert(caller);
+            next.run(request).await
+        }
         None => {
             let why = "a token is needed: `quire api-token create --role viewer`, then `Authorization: Bearer TOKEN`";
             ([(header::WWW_AUTHENTICATE, "Bearer")], error_response(StatusCode::UNAUTHORIZED, why))
@@ -334,7 +338,10 @@ async fn get_openapi() -> Response {
 pub(super) fn openapi() -> Value {
     let public = public_routes().into_openapi();
     let declared = documented_listings().merge(public_routes()).into_openapi();
-    let role = |_: &str, path: &str| (!public.paths.paths.contains_key(path)).then(|| "viewer".to_owned());
+    let role = |_: &str, path: &str| {
+        let role = if path.ends_with("/ask") { "operator" } else { "viewer" };
+        (!public.paths.paths.contains_key(path)).then(|| role.to_owned())
+    };
     let mut document = DESCRIPTION.document(&declared, role);
 
     // Every array is also served as NDJSON, one object per line.

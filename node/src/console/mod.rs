@@ -3,11 +3,12 @@
 //! The control socket speaks HTTP and shares the API's handlers, so a listing means the same in both.
 //!
 //! Invariant: the console never writes tables. It proposes commands. It contacts a device only when an operator
-//! tests a credential.
+//! tests a credential, or asks an address.
 
 mod api;
 pub(crate) mod bundle;
 mod certificates;
+pub(crate) mod compare;
 mod control;
 mod control_socket;
 pub(crate) mod coverage;

@@ -1,6 +1,7 @@
 //! End-to-end tests of a node's console over HTTP: the set-up page, logins, and the credential test.
 
 mod browser;
+mod compare;
 mod large_site;
 mod sessions;
 

@@ -84,7 +84,7 @@ fn node_and_web_admin_openapi_documents_are_valid_and_responses_conform() -> Res
         Ok(())
     })?;
 
-    let node_token = cluster.quire_any(&["api-token", "create", "--role", "viewer"])?.ok()?;
+    let node_token = cluster.quire_any(&["api-token", "create", "--role", "operator"])?.ok()?;
     let admin_token = cluster.quire_admin(&["api-token", "create", "--role", "admin"])?.ok()?;
     let node = cluster.node("n1")?.console;
     let admin = cluster.admin().context("no Web Admin")?.console;

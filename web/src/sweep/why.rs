@@ -23,6 +23,11 @@ pub struct AddressAnswer {
     /// Or why there is no result: `not-searched`, `excluded`, `refused`, `proposed`, `unassigned`, `not-swept` or
     /// `not-asked`. `moved` and `expired` are about a known printer.
     pub outcome: String,
+    /// Why nothing answered, where that is known: `other-community`, `snmp-off`, `switched-off`, `firewall-rejects`,
+    /// `firewall-drops`, `firewall-or-community`, `off-or-firewall`, `no-route`, `retired` or `unknown`.
+    /// `answers` if it does now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
     /// What to do.
     pub remedy: String,
     /// The outcome as a sentence.
@@ -44,6 +49,14 @@ pub struct AddressAnswer {
     pub swept_at: Option<ApiTime>,
     /// Whether a sweep there is requested or running.
     pub sweeping: bool,
+    /// Whether the nodes are probing the address now.
+    pub asking: bool,
+    /// When they last did, if that was within an hour and through this node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub asked_at: Option<ApiTime>,
+    /// What each node got then.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub nodes: Vec<NodeProbeAnswer>,
     /// The id of the device that is or was at the address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub device: Option<String>,
@@ -51,6 +64,15 @@ pub struct AddressAnswer {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(no_recursion)]
     pub others: Vec<AddressAnswer>,
+}
+
+/// What came back to one node.
+#[derive(Clone, Debug, Deserialize, Serialize, utoipa::ToSchema)]
+pub struct NodeProbeAnswer {
+    /// The node's name.
+    pub node: String,
+    /// The replies, in words.
+    pub got: String,
 }
 
 /// The fixed part of the answer for one outcome. The fields are those of [`AddressAnswer`].
@@ -112,7 +134,7 @@ const OUTCOMES: [OutcomeText; 18] = [
         outcome: "expired",
         searched: true,
         what: "The printer at this address was retired, or was not read for so long that it has left the list.",
-        remedy: "Switch it on, and check its network cable and its SNMP credentials. It returns when it answers.",
+        remedy: "If it is still in use, check its power, its network cable and its SNMP credentials. It returns when it answers.",
     },
     OutcomeText {
         outcome: "not-swept",
@@ -245,7 +267,17 @@ impl AddressAnswer {
 
     /// Whether the remedy is a change of the credentials.
     pub fn needs_credentials(&self) -> bool {
-        matches!(self.outcome.as_str(), "silent" | "rejected" | "needs-credentials" | "no-printer")
+        let cause = self.cause.as_deref().unwrap_or(&self.outcome);
+        matches!(
+            cause,
+            "silent"
+                | "rejected"
+                | "needs-credentials"
+                | "no-printer"
+                | "other-community"
+                | "firewall-or-community"
+                | "unknown"
+        )
     }
 
     /// The network to propose for an address that is not searched: the /24 of a private one, or else the address alone.

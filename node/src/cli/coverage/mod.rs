@@ -1,5 +1,9 @@
 //! `quire coverage`: the doubts of the search, the firewall rules that may end them, and the marks that hide them.
 
+mod compare;
+
+use std::path::PathBuf;
+
 use clap::Args;
 use quire_web::sweep::coverage::{DOUBTS, title};
 
@@ -11,6 +15,12 @@ use crate::console::coverage::{CoverageSummary, FIREWALL_RULES};
 
 #[derive(Args, Debug)]
 pub(crate) struct CoverageArgs {
+    /// Compare with your list of printers: CSV or xlsx with serial numbers, addresses, host names or MAC addresses
+    #[arg(long, value_name = "FILE", group = "task")]
+    compare: Option<PathBuf>,
+    /// With --compare: ask the missing addresses now, to learn why they do not answer
+    #[arg(long, requires = "compare")]
+    ask: bool,
     /// List the firewall rules that may be missing
     #[arg(long, group = "task")]
     firewall_rules: bool,
@@ -28,7 +38,9 @@ pub(crate) struct CoverageArgs {
 pub(super) async fn run(node: &NodeClient, args: CoverageArgs, format: OutputFormat) -> anyhow::Result<()> {
     let remove = args.unmark.is_some();
 
-    if let Some(networks) = args.no_printers.or(args.unmark) {
+    if let Some(file) = &args.compare {
+        compare::run(node, file, args.ask, format).await
+    } else if let Some(networks) = args.no_printers.or(args.unmark) {
         let request = NetworkMarkRequest { networks, zone: String::new(), remove };
         node.change("control/coverage/marks", &request).await
     } else if args.marked {

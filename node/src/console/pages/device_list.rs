@@ -7,7 +7,7 @@ use std::sync::Arc;
 use askama::Template;
 use axum::Router;
 use axum::extract::{Form, State};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Redirect, Response};
 use quire_cluster::{Cluster, clock};
 use quire_coordinator::store::tables::Table;
 use quire_proto::id::Millis;
@@ -22,6 +22,7 @@ use serde::Deserialize;
 use super::{ListQuery, Operator, PageHeader, PageResult, render_page, show_result};
 use crate::console::device_index::DeviceSummary;
 use crate::console::listing::order;
+use crate::console::why::ask::SweepAfter;
 use crate::console::{ConsoleState, control, members, objects, why};
 
 const COLUMNS: &[TableColumn] = &[
@@ -207,16 +208,18 @@ struct AskForm {
     address: IpAddr,
 }
 
-/// Sweeps the address range around an address, and redirects to the search for it, which updates as the sweep goes on.
+/// Has the nodes probe an address and then sweep its range, and redirects to the search for it, which shows the results.
 async fn ask(
     State(state): State<Arc<ConsoleState>>,
     Operator(caller): Operator,
     Form(AskForm { address }): Form<AskForm>,
 ) -> Response {
-    let asked = control::request_sweep(&state, &address.to_string(), &caller.by).await;
+    let path = format!("/devices?q={address}");
+    if matches!(why::ask::start(&state, vec![address], &caller.by, SweepAfter::Always).await, Ok(1..)) {
+        return Redirect::to(&path).into_response();
+    }
 
-    show_result(
-        &format!("/devices?q={address}"),
-        asked.map(|_| format!("The sweep around {address} has started.")),
-    )
+    // Nodes of an earlier release can only sweep. During a pause, this is refused too.
+    let asked = control::request_sweep(&state, &address.to_string(), &caller.by).await;
+    show_result(&path, asked.map(|_| format!("The sweep around {address} has started.")))
 }

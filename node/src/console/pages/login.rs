@@ -22,7 +22,7 @@ use crate::console::guard::{self, Caller, TokenRole};
 /// Size limit of the forms that need no login.
 const MAX_LOGIN_BYTES: usize = 4096;
 
-/// The one form that a local user may send without a login: the decision on a found network.
+/// The one change that a local user may make without a login: the decision on a found network.
 const LOCAL_FORM: &str = "/segments";
 
 pub(super) const END_AWAITS_QUORUM: &str =
@@ -72,8 +72,12 @@ pub(super) async fn require_login(
     };
 
     let path = request.uri().path();
-    let may_send =
-        if path == LOCAL_FORM { caller.may_decide_segments() } else { caller.role >= TokenRole::Operator };
+    let may_send = match path {
+        LOCAL_FORM => caller.may_decide_segments(),
+        // A comparison changes nothing.
+        super::compare::PATH => true,
+        _ => caller.role >= TokenRole::Operator,
+    };
     if !request.method().is_safe() && !may_send {
         return operator_needed(PageHeader::new(&state, Some(&caller), path));
     }

@@ -7,6 +7,7 @@ mod access;
 mod alerts;
 mod audit;
 mod cluster;
+mod compare;
 mod coverage;
 mod credentials;
 mod device_list;
@@ -77,6 +78,7 @@ pub(super) fn routes(state: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
         .merge(alerts::routes())
         .merge(audit::routes())
         .merge(cluster::routes())
+        .merge(compare::routes())
         .merge(coverage::routes())
         .merge(credentials::routes())
         .merge(device_list::routes())

@@ -127,6 +127,8 @@ async fn retired_printer_is_grey_is_found_by_a_search_and_leaves_its_networks_co
         let page = console.get(path).await;
         assert!(page.contains(r#"state off">retired or expired"#), "{path}: {page}");
     }
+    let why = console.get("/api/v1/why/127.0.0.5").await;
+    assert!(why.contains(r#""cause":"retired","remedy":"Nothing needs to be done."#), "{why}");
     for path in ["/devices", "/devices?q=idle"] {
         assert!(!console.get(path).await.contains(device), "{path}");
     }
@@ -166,4 +168,28 @@ async fn refused_forms_keep_their_input_but_no_secret_and_mark_the_wrong_field()
         assert!(fields.any(|tag| tag.contains("kept")) && !page.contains("hush"), "{form}: {page}");
     }
     console.state.cluster.clone().shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn viewer_can_compare_a_list_but_cannot_have_addresses_asked() {
+    let dir = TempDir::new().unwrap();
+    let state = console_state(&dir, false).await;
+    let bearer = format!("Bearer {}", create_token(&state, "viewer").await);
+    let json = "application/json";
+    let form = "--b\r\nContent-Disposition: form-data; name=\"pasted\"\r\n\r\n127.0.0.9\r\n--b--\r\n";
+
+    for (path, content_type, body, status) in [
+        ("/coverage/compare", "multipart/form-data; boundary=b", form, 303),
+        ("/coverage/compare/ask", "application/x-www-form-urlencoded", "list=a", 403),
+        ("/api/v1/coverage/compare", json, r#"{"file": "MTI3LjAuMC45"}"#, 200),
+        ("/api/v1/coverage/compare", json, r#"{"file": "MTI3LjAuMC45", "ask": true}"#, 403),
+        ("/api/v1/why/127.0.0.9/ask", json, "", 403),
+    ] {
+        let request =
+            Request::post(path).header("authorization", &bearer).header("content-type", content_type);
+        let response =
+            router(Arc::clone(&state)).oneshot(request.body(Body::from(body)).unwrap()).await.unwrap();
+        assert_eq!(response.status().as_u16(), status, "{path} {body}");
+    }
+    state.cluster.clone().shutdown().await;
 }

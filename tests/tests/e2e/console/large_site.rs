@@ -99,7 +99,7 @@ fn find_the_missing_printer(browser: &TestBrowser, cluster: &TestCluster) -> Res
     browser.wait_for_text("127.91.0.9 is searched by n1");
     browser.wait_for_text("Nothing answered.");
     browser.click("Ask it now");
-    browser.wait_for_text("The sweep around 127.91.0.9 has started.");
+    browser.wait_for_text("n1: port unreachable, from the device");
     browser.inspect("why-silent");
 
     let answer = cluster.list(&["why", "127.91.0.9"])?.pop().context("no answer")?;

@@ -1,0 +1,260 @@
+//! The page *Compare with my list*. A list stays in memory for a while, so that its result can be searched, paged and renewed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use askama::Template;
+use axum::Router;
+use axum::extract::multipart::MultipartError;
+use axum::extract::{DefaultBodyLimit, Form, Multipart, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use quire_web::list::{ListAddress, ListTable, SortKey, TableColumn, csv_response, filter_options};
+use quire_web::routing::{get, post};
+use quire_web::{ExpiringStore, JsonRow, search};
+use serde::Deserialize;
+
+use super::{
+    ListQuery, MAX_FORM_BYTES, Operator, PageHeader, PageResult, render_page, sentence, show_result,
+};
+use crate::console::ConsoleState;
+use crate::console::compare::{
+    self, COMPARED_COLUMNS, ComparedResult, ComparedRow, MAX_LIST_BYTES, PrinterList, list_too_large,
+};
+use crate::console::control::{ApiError, bad_request};
+
+pub(super) const PATH: &str = "/coverage/compare";
+
+const LIST_LIFETIME: Duration = Duration::from_secs(3_600);
+static LISTS: ExpiringStore<Arc<PrinterList>> = ExpiringStore::new(4, LIST_LIFETIME);
+
+const COLUMNS: &[TableColumn] = &[
+    ("row", "Row", "extra"),
+    ("listed", "Printer", ""),
+    ("address", "Address", "extra"),
+    ("result", "Result", ""),
+];
+
+pub(super) fn routes() -> Router<Arc<ConsoleState>> {
+    Router::new()
+        .route(PATH, get(show).merge(post(upload)))
+        .layer(DefaultBodyLimit::max(MAX_LIST_BYTES + MAX_FORM_BYTES))
+        .route("/coverage/compare/ask", post(ask))
+}
+
+#[derive(Template)]
+#[template(path = "compare_form.html")]
+struct FormPage {
+    head: PageHeader,
+    pasted: String,
+    error: String,
+}
+
+#[derive(Template)]
+#[template(path = "compare.html")]
+struct ResultPage {
+    head: PageHeader,
+    summary: String,
+    notes: Vec<String>,
+    asking: usize,
+    can_ask: bool,
+    /// Whether any row has been asked.
+    was_asked: bool,
+    results: Vec<(String, String)>,
+    causes: Vec<(String, String)>,
+    table: ListTable<ComparedRow>,
+}
+
+impl ComparedRow {
+    fn result_title(&self) -> &'static str {
+        match self.result {
+            ComparedResult::Missing => "Missing",
+            ComparedResult::Elsewhere => "Found elsewhere",
+            ComparedResult::Found => "Found",
+            ComparedResult::Unlisted => "Not on the list",
+        }
+    }
+
+    /// Empty unless it is missing.
+    fn cause_title(&self) -> &str {
+        match self.cause.as_deref().unwrap_or_default() {
+            "answers" | "printer" => "answers now",
+            "other-community" | "needs-credentials" => "another community",
+            "firewall-or-community" => "a firewall or another community",
+            "firewall-rejects" => "a firewall rejects it",
+            "firewall-drops" => "a firewall drops it",
+            "snmp-off" => "SNMP is off",
+            "switched-off" => "switched off",
+            "off-or-firewall" => "switched off, or a firewall",
+            "no-route" => "no route",
+            "silent" | "unknown" | "expired" => "no answer",
+            "not-searched" | "proposed" | "refused" => "outside the networks",
+            "not-swept" | "not-asked" => "not asked yet",
+            "unassigned" => "no node searches it",
+            "other-device" => "not a printer",
+            "rejected" => "login rejected",
+            "incomplete" => "incomplete read",
+            "no-address" => "no address to ask",
+            "unreadable" => "unreadable row",
+            plain_word => plain_word,
+        }
+    }
+
+    fn tone(&self) -> &'static str {
+        match self.result {
+            ComparedResult::Missing => "bad",
+            ComparedResult::Elsewhere => "warn",
+            ComparedResult::Found => "good",
+            ComparedResult::Unlisted => "",
+        }
+    }
+
+    fn title(&self) -> String {
+        let of_device =
+            || Vec::from_iter(self.model.iter().chain(&self.serial).map(String::as_str)).join(" · ");
+        self.listed.clone().unwrap_or_else(of_device)
+    }
+
+    fn search_text(&self) -> String {
+        let address = self.address.map(|ip| ip.to_string()).unwrap_or_default();
+        let serial = self.serial.as_deref().unwrap_or_default();
+        format!("{} {address} {serial} {} {}", self.title(), self.cause_title(), self.reason).to_lowercase()
+    }
+
+    fn sort_key(&self, column: &str) -> SortKey {
+        match column {
+            "row" => SortKey::Number(self.row.unwrap_or(u32::MAX).into()),
+            "address" => SortKey::address(self.address),
+            "listed" => SortKey::text(&self.title()),
+            _ => SortKey::text(&format!("{} {}", self.result as u8, self.cause_title())),
+        }
+    }
+}
+
+fn list_gone() -> Response {
+    show_result(
+        PATH,
+        Err(bad_request("lists are not stored, and this one is gone: paste or upload it again")),
+    )
+}
+
+async fn show(
+    State(state): State<Arc<ConsoleState>>,
+    head: PageHeader,
+    ListQuery(address): ListQuery,
+) -> PageResult {
+    if !address.has_any(["list"]) {
+        return Ok(render_page(&FormPage { head, pasted: String::new(), error: String::new() }));
+    }
+    let Some(list) = LISTS.get(address.value("list")) else { return Ok(list_gone()) };
+
+    let comparison = compare::compare(&state, &list).await?;
+    let page = ResultPage {
+        head,
+        can_ask: comparison.can_ask(),
+        was_asked: comparison.rows.iter().any(|row| row.asked_at.is_some()),
+        asking: comparison.asking.len(),
+        summary: comparison.summary,
+        notes: comparison.notes.iter().map(|note| sentence(note)).collect(),
+        results: filter_options(
+            comparison.rows.iter().map(|row| -> &str { row.result_title() }),
+            address.value("result"),
+        ),
+        causes: filter_options(comparison.rows.iter().map(ComparedRow::cause_title), address.value("cause")),
+        table: filtered(comparison.rows, address),
+    };
+
+    if page.table.address.is_csv() {
+        let rows = page.table.into_rows().into_iter().map(|row| Ok(JsonRow::of(&row).0));
+        return Ok(csv_response("comparison", COMPARED_COLUMNS, rows));
+    }
+    Ok(render_page(&page))
+}
+
+fn filtered(mut rows: Vec<ComparedRow>, address: ListAddress) -> ListTable<ComparedRow> {
+    let terms = search::terms(address.value("q"));
+    rows.retain(|row| {
+        ["", row.result_title()].contains(&address.value("result"))
+            && ["", row.cause_title()].contains(&address.value("cause"))
+            && (terms.is_empty() || search::matches(&row.search_text(), &terms))
+    });
+
+    rows.sort_by_key(|row| row.result);
+    ListTable::sorted(rows, address, COLUMNS, ComparedRow::sort_key)
+}
+
+#[derive(Default)]
+struct Upload {
+    file: Vec<u8>,
+    pasted: String,
+}
+
+impl Upload {
+    async fn receive(&mut self, mut form: Multipart) -> Result<(), MultipartError> {
+        while let Some(field) = form.next_field().await? {
+            if field.name() == Some("file") {
+                self.file = field.bytes().await?.into();
+            } else if field.name() == Some("pasted") {
+                self.pasted = field.text().await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn read(&mut self, form: Multipart) -> Result<Arc<PrinterList>, ApiError> {
+        self.receive(form).await.map_err(|error| match error.status() {
+            StatusCode::PAYLOAD_TOO_LARGE => bad_request(list_too_large()),
+            _ => bad_request("the list did not arrive completely: send it again"),
+        })?;
+
+        match (self.file.is_empty(), self.pasted.trim().is_empty()) {
+            (false, false) => Err(bad_request("choose a file or paste the list, but not both")),
+            (false, true) => compare::read(std::mem::take(&mut self.file)).await,
+            (true, _) => compare::read(self.pasted.clone().into_bytes()).await,
+        }
+    }
+}
+
+async fn upload(head: PageHeader, form: Multipart) -> PageResult {
+    let mut upload = Upload::default();
+    let list = match upload.read(form).await {
+        Ok(list) => list,
+        Err(error) => {
+            let page = FormPage { head, pasted: upload.pasted, error: sentence(error.message()) };
+            return Ok((error.status(), render_page(&page)).into_response());
+        }
+    };
+
+    let key = LISTS.insert(list).ok_or_else(|| ApiError::internal("the system has no randomness"))?;
+    let response = Redirect::to(&format!("{PATH}?list={key}")).into_response();
+
+    // The store drops expired values only when it is used.
+    tokio::spawn(async move {
+        tokio::time::sleep(LIST_LIFETIME).await;
+        drop(LISTS.get(&key));
+    });
+    Ok(response)
+}
+
+#[derive(Deserialize)]
+struct AskForm {
+    list: String,
+}
+
+async fn ask(
+    State(state): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    Form(form): Form<AskForm>,
+) -> Response {
+    let Some(list) = LISTS.get(&form.list) else { return list_gone() };
+    let path = format!("{PATH}?list={}", form.list);
+
+    match compare::ask_missing(&state, &list, &caller.by).await {
+        Ok(0) => show_result(
+            &path,
+            Ok("Nothing was asked: no missing row has an address that a node searches.".to_owned()),
+        ),
+        Ok(_) => Redirect::to(&path).into_response(),
+        Err(error) => show_result(&path, Err(error)),
+    }
+}
