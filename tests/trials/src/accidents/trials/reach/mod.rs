@@ -44,7 +44,7 @@ fn firewalls_and_killed_owners() -> Result<Duration> {
 
     site.cluster.form(&NODES)?;
     site.search(&[NETWORK], 256, RATE)?;
-    await_first_printer(&site)?;
+    await_printers(&site, 1)?;
 
     let start = Instant::now();
     for node in NODES {
@@ -187,7 +187,7 @@ fn disconnected_during_search() -> Result<Duration> {
     }
     site.cluster.form(&NODES)?;
     site.search(&[NETWORK], 16, RATE / 3)?;
-    await_first_printer(&site)?;
+    await_printers(&site, 1)?;
 
     let start = Instant::now();
     for node in NODES {
@@ -196,14 +196,20 @@ fn disconnected_during_search() -> Result<Duration> {
         site.connect(node, true)?;
         site.cluster.await_all_alive()?;
     }
+
+    // A node searches more slowly after an outage, so the rest may take several timeouts.
+    for count in [16, 24, 32] {
+        await_printers(&site, count)?;
+    }
     site.await_all_read()?;
     let took = start.elapsed();
     site.cluster.finish().map(|()| took)
 }
 
-fn await_first_printer(site: &RoutedSite) -> Result<()> {
-    poll("the first printer", || {
-        ensure!(!site.readers()?.is_empty(), "none is listed");
+fn await_printers(site: &RoutedSite, count: usize) -> Result<()> {
+    poll(&format!("printer number {count}"), || {
+        let listed = site.readers()?.len();
+        ensure!(listed >= count, "{listed} are listed");
         Ok(())
     })
 }
