@@ -105,7 +105,7 @@ fn recover_lets_the_survivor_of_three_nodes_continue_alone() -> Result<()> {
     let upstream = cluster.await_upstream()?.upstream;
     ensure!(upstream.epoch > epoch, "{upstream:?} after {epoch:?}");
 
-    // A former member learns that it was removed, and a new node can join.
+    // A former member without the cluster secret learns that it was removed, and a new node can join.
     let reason = "this node was removed from the cluster";
     cluster.expect_error(reason);
     cluster.restart("n2")?;

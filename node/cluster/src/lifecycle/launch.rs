@@ -19,6 +19,7 @@ use super::addresses::{NodeAddresses, PeerHosts};
 use super::greeting::SharedCallers;
 use super::join::JoinService;
 use super::node_identity::{NodeIdentity, random_id};
+use super::start::close_database;
 use crate::admission::AdmissionState;
 use crate::admission::incarnations::IncarnationTable;
 use crate::admission::refusal;
@@ -531,17 +532,8 @@ impl RunningNode {
 
         let _ = run_blocking(move || {
             joiner.join();
-            // A compaction that frees disk space would keep the database open for minutes.
-            store.db().cancel_all_background_work(false);
-
             // The listener's connection tasks drop their handles as they end.
-            for _ in 0..500 {
-                if store.handle_count() == 1 {
-                    break;
-                }
-                std::thread::sleep(Duration::from_millis(10));
-            }
-            drop(store);
+            close_database(store, Duration::from_secs(5));
             Ok(())
         })
         .await;

@@ -28,7 +28,7 @@ use rocksdb::WriteBatch;
 
 use super::launch::commit_alone;
 use super::node_identity::NodeIdentity;
-use super::start::{open_database, renew_expired_certificate};
+use super::start::{close_database, open_database, renew_expired_certificate};
 use crate::admission::refusal;
 use crate::raft::snapshot::OutgoingSnapshot;
 use crate::raft::timing::RaftTiming;
@@ -44,6 +44,9 @@ use crate::tls::Connector;
 use crate::{LocalNode, OpenError};
 
 const WHAT: &str = "recover the cluster";
+
+/// How long Raft's tasks get to release the database. They end only after Raft has reported its shutdown.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The actors of a recovery in the audit log.
 pub(crate) const BY_OPERATOR: &str = "operator";
@@ -98,7 +101,14 @@ pub(crate) async fn recover_locked(
     let keep = own_member_row(&store, &me).map_err(OpenError::during(WHAT))?;
     let command = Recover { base, keep: Some(keep), by: by.into() };
     commit_alone(&me, &identity.trust_roots, &store, command::Kind::Recover(command), None, tuning).await?;
-    run_blocking(move || skip_log_to(&store, base)).await.map_err(OpenError::during(WHAT))?;
+
+    // A running node opens the database again at once.
+    let finished = run_blocking(move || {
+        skip_log_to(&store, base)?;
+        close_database(store, CLOSE_TIMEOUT);
+        Ok(())
+    });
+    finished.await.map_err(OpenError::during(WHAT))?;
     Ok(me.name)
 }
 

@@ -101,6 +101,21 @@ fn store_owner_tag(store: &NodeDb, owner: &str) -> Result<(), NodeDbError> {
     store.write_synced(batch)
 }
 
+/// Closes the database, so that this process can open it again. Blocks for up to `timeout`, while tasks that are ending
+/// still have handles.
+pub(super) fn close_database(store: NodeDb, timeout: Duration) {
+    const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+    // A compaction that frees disk space would keep the database open for minutes.
+    store.db().cancel_all_background_work(false);
+
+    let mut waited = Duration::ZERO;
+    while store.handle_count() > 1 && waited < timeout {
+        std::thread::sleep(POLL_INTERVAL);
+        waited += POLL_INTERVAL;
+    }
+}
+
 /// Creates a cluster with this node as its only member, and launches the node.
 pub(crate) async fn init(
     start: StartOptions,
@@ -578,6 +593,21 @@ async fn update_member_row(proposer: Proposer, me: LocalNode, cluster_version: u
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn closed_database_opens_again_although_an_ending_task_had_a_view() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let store = NodeDb::open(dir.path()).unwrap();
+        let view = store.view().unwrap();
+        std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_millis(100));
+            drop(view);
+        });
+
+        close_database(store, Duration::from_secs(60));
+
+        NodeDb::open(dir.path()).unwrap();
+    }
 
     #[test]
     fn full_or_read_only_disk_is_not_reported_as_database_damage() {
