@@ -136,7 +136,8 @@ pub enum RegisterError {
 pub enum LinkRefusal {
     /// A higher epoch was accepted before.
     #[error(
-        "{}: another leader or a copy of this cluster has the link, with epoch {highest}",
+        "{}: another leader or a copy of this cluster has the link, with epoch {highest}. If this lasts, stop one copy: \
+         the other uploads again by itself",
         RefusalCode::Epoch
     )]
     Epoch {
