@@ -111,13 +111,16 @@ impl TemplateTrial {
         Ok(in_netns(Some(&self.site.wires.namespace(machine)), || http_get(CONSOLE, path))??.0)
     }
 
-    /// Waits until `machine` has a quorum, and sees `count` live members and no other, of which three vote.
+    /// Waits until `machine` has a quorum, and sees `count` live members and no other, with all their voters.
     fn await_whole(&self, machine: &str, count: usize) -> Result<()> {
+        let wanted_voters = if count >= 5 { 5 } else { 3 };
         poll(&format!("{machine} to see {count} live members"), || {
             let status = self.site.cluster.status_of(machine)?;
             let members = &status.members;
             let voters = members.iter().filter(|member| member.role == "voter").count();
-            let is_whole = members.len() == count && voters == 3 && members.iter().all(|member| member.alive);
+            let is_whole = members.len() == count
+                && voters == wanted_voters
+                && members.iter().all(|member| member.alive);
             ensure!(status.quorum && is_whole, "{status:?}");
             Ok(())
         })
