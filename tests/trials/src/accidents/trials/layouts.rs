@@ -123,8 +123,15 @@ pub(super) fn idle_nodes() -> Result<Duration> {
 
 fn sweep_at_full_rate(site: TrialSite) -> Result<Duration> {
     const RATE: u32 = 150;
+    // One link gets only a fifth of the rate, so the node needs several.
+    const NETWORKS: [&str; 6] =
+        [RANGES[0], "10.76.4.0/24", "10.76.8.0/24", "10.76.12.0/24", "10.76.16.0/24", "10.76.20.0/24"];
+
+    let others = &site.nodes[1..];
+    let placement =
+        format!("\n[[placement]]\nsegment = \"10.76.0.0/16\"\npin = \"n1\"\nforbid = {others:?}\n");
     let start = Instant::now();
-    site.cluster.apply(&settings(&RANGES[..1], 161, RATE))?;
+    site.cluster.apply(&(settings(&NETWORKS, 161, RATE) + placement.as_str()))?;
     poll("the end of the sweep", || {
         let status = site.cluster.list(&["status"])?.remove(0);
         ensure!(status["devices"] == 8 && status["sweeps"]["units"] == 0, "{status}");
