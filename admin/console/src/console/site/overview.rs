@@ -11,6 +11,7 @@ use quire_admin::store::ListScope;
 use quire_admin::store::device_query::{DeviceOrder, DeviceQuery};
 use quire_coordinator::network::MIN_V4_PREFIX_LEN;
 use quire_coordinator::version::VERSION_15;
+use quire_proto::doubt::DoubtReason;
 use quire_proto::upstream::{
     ReportedDoubt, ReportedNetwork, ReportedNode, ReportedPause, ReportedSweep, ReportedTakeover, SiteReport,
 };
@@ -51,7 +52,7 @@ const NETWORK_COLUMNS: &[TableColumn] = &[
     ("", "Actions", "buttons"),
 ];
 const DOUBT_COLUMNS: &[TableColumn] =
-    &[("network", "Network", ""), ("reason", "Doubt", ""), ("", "Remedy", "")];
+    &[("network", "Network", ""), ("title", "Doubt", ""), ("", "Remedy", "")];
 const NETWORK_CSV: &[Column] = &[
     ("NETWORK", "network"),
     ("ZONE", "zone"),
@@ -107,6 +108,27 @@ impl NetworkOnPage {
     fn is_large(&self) -> bool {
         let length = self.line.network.rsplit_once('/').and_then(|(_, length)| length.parse::<u8>().ok());
         length.is_some_and(|length| length < MIN_V4_PREFIX_LEN)
+    }
+}
+
+/// A doubt in the dealer's words, in which a node is a collector.
+#[derive(Serialize)]
+struct DoubtOnPage {
+    #[serde(flatten)]
+    doubt: ReportedDoubt,
+    title: String,
+}
+
+impl DoubtOnPage {
+    fn new(reported: &ReportedDoubt) -> DoubtOnPage {
+        let reword = |text: &str| text.replace(" node", " collector");
+
+        let mut doubt = ReportedDoubt { fix: reword(&reported.fix), ..reported.clone() };
+        // The evidence for other reasons may quote the name of a node or a user.
+        if doubt.reason == DoubtReason::Unassigned.as_str() {
+            doubt.what = reword(&doubt.what);
+        }
+        DoubtOnPage { doubt, title: reword(coverage::title(&reported.reason)) }
     }
 }
 
@@ -180,8 +202,8 @@ impl SiteHeader {
         self.report().map_or(&[][..], |report| &report.doubts)
     }
 
-    fn first_doubts(&self) -> &[ReportedDoubt] {
-        self.doubts().get(..DOUBTS_SHOWN).unwrap_or(self.doubts())
+    fn first_doubts(&self) -> Vec<DoubtOnPage> {
+        self.doubts().iter().take(DOUBTS_SHOWN).map(DoubtOnPage::new).collect()
     }
 
     /// The labels of the kinds of jobs that the site denies.
@@ -321,7 +343,7 @@ pub(super) async fn show_networks(
 struct SiteCoveragePage {
     frame: PageFrame,
     head: SiteHeader,
-    table: TableView<ReportedDoubt>,
+    table: TableView<DoubtOnPage>,
 }
 
 pub(super) async fn show_coverage(
@@ -331,7 +353,8 @@ pub(super) async fn show_coverage(
     list: ListRequest,
 ) -> SiteResult {
     let head = SiteHeader::load(&caller, &site, "/networks", &followed).await?;
-    let table = TableView::new(head.doubts().to_vec(), &list, DOUBT_COLUMNS).await?;
+    let doubts = head.doubts().iter().map(DoubtOnPage::new).collect();
+    let table = TableView::new(doubts, &list, DOUBT_COLUMNS).await?;
     if let Some(file) = table.export("coverage", coverage::DOUBTS)? {
         return Ok(file);
     }
