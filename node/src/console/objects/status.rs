@@ -200,6 +200,8 @@ impl StatusObject {
         let backups = members.iter().filter_map(|member| Some((member.backup_at?, member.name.clone())));
         let (backup_at, backup_node) = backups.max_by_key(|(at, _)| at.0).unzip();
         let devices = rows::active_device_count(&meta);
+        let searched_devices = members.iter().map(|member| member.devices).sum::<u64>()
+            + totals.of_node(NodeId::UNASSIGNED).devices;
         let sweeps = SweepsObject::of(totals.progress(clock::now()), &settings, raft.quorum);
         let stale_reason = stale_link_reason(raft.quorum, cluster.health().is_claim_stale());
 
@@ -226,7 +228,7 @@ impl StatusObject {
             alerts: meta.alerts_open,
             plan_epoch: meta.plan_epoch,
             cluster_version: meta.cluster_version,
-            sweeps: sweeps.with_summary(totals.search_counts(), devices, raft.quorum),
+            sweeps: sweeps.with_summary(totals.search_counts(), searched_devices, raft.quorum),
             ping_problem,
             upstream: upstream_object(&meta, &names, stale_reason),
             update: crate::update::status(cluster)?
@@ -408,9 +410,13 @@ mod tests {
 
     use bytes::Bytes;
     use quire_cluster::test_support::{init, start_options};
+    use quire_proto::reading::Reading;
     use quire_proto::store::command::Kind;
+    use quire_proto::store::observation::What;
     use quire_proto::store::outcome::Result as Answer;
-    use quire_proto::store::{Claim, CreateToken, Heard, Join, Record, RemoveMember};
+    use quire_proto::store::{
+        Claim, CreateToken, Grant, Heard, Join, Observation, Plan, Record, RemoveMember,
+    };
 
     use super::*;
     use crate::console::objects::node_names;
@@ -455,6 +461,44 @@ mod tests {
         assert_eq!(summary(1 << 24, 0, true), found("The rest continues in the background."));
         assert_eq!(summary(1 << 24, 70, true), found("Sampling 70 more networks."));
         assert_eq!(summary(1 << 24, 70, false), found("The search is paused: the cluster has no quorum."));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn search_summary_counts_no_printer_outside_the_searched_networks() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let cluster = init(&dir, "n1").await;
+        let claimed = propose(&cluster, Kind::Claim(Claim { node: 1, ..Claim::default() })).await;
+        let Some(Answer::Epoch(claim)) = claimed else { panic!("{claimed:?}") };
+
+        let grant = |range: u32| {
+            let prefix = format!("127.{}.{}.0/24", range / 256, range % 256);
+            let unit = format!("any:{prefix}");
+            Grant { unit, node: 1, zone: "any".into(), segment: prefix.clone(), prefix, ..Grant::default() }
+        };
+        propose(
+            &cluster,
+            Kind::Plan(Plan { claim, grants: (0..300).map(grant).collect(), ..Plan::default() }),
+        )
+        .await;
+
+        let mut reading = Reading::default();
+        reading.facts.serial = Some("CNB1234567".to_owned());
+        let observation = Observation {
+            seq: 1,
+            unit: "any:127.9.0.0/24".to_owned(),
+            address: "127.9.0.5:161".to_owned(),
+            at_ms: clock::now().0,
+            what: Some(What::Reading(quire_proto::convert::encode(&reading))),
+            ..Observation::default()
+        };
+        let observations = vec![prost::Message::encode_to_vec(&observation).into()];
+        propose(&cluster, Kind::Record(Record { node: 1, observations })).await;
+
+        let status = StatusObject::of(&cluster).unwrap();
+        assert_eq!(status.devices, 1);
+        assert!(status.sweeps.summary.unwrap().contains(", 0 printers."));
+
+        cluster.shutdown().await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
