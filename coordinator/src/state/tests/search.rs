@@ -402,7 +402,7 @@ fn sparse_slash_8_behind_firewalls_is_mostly_found_in_30_minutes_and_wholly_in_o
 #[test]
 #[ignore = "full tier"]
 #[allow(clippy::print_stdout)]
-fn sparse_slash_8_gets_about_15_million_packets_a_week_and_no_address_is_left_out_in_eight_weeks() {
+fn sparse_slash_8_gets_at_most_15_million_packets_a_week_and_no_address_is_left_out_in_eight_weeks() {
     let mut site = sparse_slash_8(false);
     let minutes = minutes_to_95_percent(&mut site);
     site.settle();
@@ -418,6 +418,6 @@ fn sparse_slash_8_gets_about_15_million_packets_a_week_and_no_address_is_left_ou
     );
 
     assert!(minutes <= 20 && first_sweep <= (3 << 24) * 105 / 100);
-    assert!(weekly <= 15_500_000 && full_rate_minutes <= 120);
+    assert!(weekly <= 15_000_000 && full_rate_minutes <= 120);
     assert!(site.traffic.len() == 1 << 16 && longest_gap_hours <= 30 * 24);
 }
