@@ -242,6 +242,14 @@ pub struct Fleet {
 impl Fleet {
     /// Binds every address and starts to answer. If an address is in use, it fails and releases the others.
     pub fn start(spec: &FleetSpec) -> Result<Fleet> {
+        Fleet::start_filtered(spec, |_| true)
+    }
+
+    /// Like [`Fleet::start`], but drops the packets of senders that `admits` refuses, as a firewall does.
+    pub fn start_filtered(
+        spec: &FleetSpec,
+        admits: impl Fn(SocketAddr) -> bool + Send + 'static,
+    ) -> Result<Fleet> {
         let devices = spec.devices()?;
         raise_file_limit(devices.len() as u64 + 1024);
         let truth: Vec<GroundTruth> = devices.iter().map(|device| device.truth().clone()).collect();
@@ -257,7 +265,7 @@ impl Fleet {
 
         let counts = Arc::new(Mutex::new(vec![DeviceTraffic::default(); endpoints.len()]));
         let stop = Arc::new(AtomicBool::new(false));
-        let mut worker = Worker::new(endpoints, Arc::clone(&counts))?;
+        let mut worker = Worker::new(endpoints, Arc::clone(&counts), Box::new(admits))?;
         let started = worker.started;
         let worker_stop = Arc::clone(&stop);
         let thread = std::thread::Builder::new().name("fleet".to_owned());
@@ -320,7 +328,10 @@ struct DelayedResponse {
     packet: Vec<u8>,
 }
 
+type SenderFilter = Box<dyn Fn(SocketAddr) -> bool + Send>;
+
 struct Worker {
+    admits: SenderFilter,
     endpoints: Vec<Endpoint>,
     counts: Arc<Mutex<Vec<DeviceTraffic>>>,
     epoll: Epoll,
@@ -329,14 +340,18 @@ struct Worker {
 }
 
 impl Worker {
-    fn new(endpoints: Vec<Endpoint>, counts: Arc<Mutex<Vec<DeviceTraffic>>>) -> Result<Worker> {
+    fn new(
+        endpoints: Vec<Endpoint>,
+        counts: Arc<Mutex<Vec<DeviceTraffic>>>,
+        admits: SenderFilter,
+    ) -> Result<Worker> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).context("make an epoll")?;
         for (n, endpoint) in endpoints.iter().enumerate() {
             epoll
                 .add(&endpoint.socket, EpollEvent::new(EpollFlags::EPOLLIN, n as u64))
                 .context("watch a socket")?;
         }
-        Ok(Worker { endpoints, counts, epoll, started: Instant::now(), delayed: BinaryHeap::new() })
+        Ok(Worker { admits, endpoints, counts, epoll, started: Instant::now(), delayed: BinaryHeap::new() })
     }
 
     fn serve(&mut self, stop: &AtomicBool) {
@@ -384,6 +399,10 @@ impl Worker {
         let endpoint = &mut self.endpoints[n];
         for _ in 0..burst {
             let Ok((length, peer)) = endpoint.socket.recv_from(&mut scratch.input) else { return };
+            if !(self.admits)(peer) {
+                continue;
+            }
+
             let packet = &scratch.input[..length];
             let (class, reply) =
                 endpoint.device.answer(packet, now, &mut scratch.request, &mut scratch.output);

@@ -11,6 +11,7 @@ mod branches;
 mod history;
 mod keys;
 mod panel;
+mod warehouse;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Parser;
@@ -29,6 +30,7 @@ use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
+use warehouse::{ADMITTED_NODE, Warehouse};
 
 /// Interval between two polls of the cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -169,8 +171,12 @@ fn run(
     let branches = has_branches.then(|| Fleet::start(&branches::fleet_spec(spec))).transpose();
     let branches = branches.context("start the simulated devices of the branches")?;
 
-    let expected = branches.iter().chain([fleet]).flat_map(Fleet::printers).count() as u64;
-    watch(cluster, fleet, history, expected, branches.is_some(), options.seconds, started)
+    let warehouse = has_branches.then(|| Warehouse::start(spec)).transpose();
+    let warehouse = warehouse.context("start the simulated devices of the warehouse")?;
+
+    let fleets = branches.iter().chain(warehouse.iter().map(|warehouse| &warehouse.fleet)).chain([fleet]);
+    let expected = fleets.flat_map(Fleet::printers).count() as u64;
+    watch(cluster, fleet, history, expected, warehouse.as_ref(), options.seconds, started)
 }
 
 /// Keeps the logs of a failed start, and returns one sentence that names the one to read.
@@ -315,11 +321,14 @@ fn enroll(cluster: &TestCluster) -> Result<()> {
     })
 }
 
-/// Adds the large network, and returns the line that says where to watch its search. It comes last, so that the search
-/// does not delay the start.
-fn search_branches(cluster: &TestCluster) -> Result<String> {
+/// Adds the large network and the warehouse, and returns the lines that say where to watch their search. It comes last,
+/// so that the search does not delay the start.
+fn search_branches(cluster: &TestCluster, head_office: &Fleet, warehouse: &Warehouse) -> Result<String> {
+    let list = cluster.scratch("printers.csv");
+    warehouse.write_sample_list(head_office, &list)?;
+
     let file = cluster.scratch("branches.toml");
-    let text = format!("[discovery]\nsegments = [{}]\n", branches::SEGMENT);
+    let text = format!("[discovery]\nsegments = [{}, {}]\n", branches::SEGMENT, warehouse.segment());
     std::fs::write(&file, text).context("write the settings")?;
 
     let _supervision = Supervision::begin();
@@ -329,7 +338,12 @@ fn search_branches(cluster: &TestCluster) -> Result<String> {
     let leader = cluster.leader()?;
     let follower = cluster.nodes().iter().find(|node| node.name != leader && node.process_id().is_some());
     let console = follower.context("no other node")?.console;
-    Ok(format!("search     all of 127.0.0.0/8 for the branches' printers: open http://{console}/map"))
+    let lines = [
+        format!("search     all of 127.0.0.0/8 for the branches' printers: open http://{console}/map"),
+        format!("coverage   only {ADMITTED_NODE} reaches the warehouse: open http://{console}/coverage"),
+        format!("compare    this list there, to see which printer is missing: {}", list.display()),
+    ];
+    Ok(lines.join("\n"))
 }
 
 /// Waits until the cluster has found these printers, and gives them the cluster's ids.
@@ -392,7 +406,7 @@ fn watch(
     fleet: &Fleet,
     mut history: HistoryLoader,
     expected: u64,
-    has_branches: bool,
+    warehouse: Option<&Warehouse>,
     seconds: Option<u64>,
     started: Instant,
 ) -> Result<()> {
@@ -411,6 +425,10 @@ fn watch(
     }
 
     while !interrupted() && ready_at.zip(seconds).is_none_or(|(at, limit)| at.elapsed().as_secs() < limit) {
+        if let Some(warehouse) = warehouse {
+            warehouse.admit_node(cluster)?;
+        }
+
         if ready_at.is_none()
             && complete(cluster, &mut history, &faults, &bar)
                 .map_err(|error| summarize_failure(cluster, error))?
@@ -420,9 +438,10 @@ fn watch(
             bar.suspend(|| print_panels(cluster, fleet))?;
             ready_at = Some(Instant::now());
 
-            if has_branches {
-                let line = search_branches(cluster).map_err(|error| summarize_failure(cluster, error))?;
-                bar.suspend(|| print_line(&line))?;
+            if let Some(warehouse) = warehouse {
+                let lines = search_branches(cluster, fleet, warehouse)
+                    .map_err(|error| summarize_failure(cluster, error))?;
+                bar.suspend(|| print_line(&lines))?;
             }
         }
 
