@@ -204,7 +204,9 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         let now = Millis(self.meta.claim_renewed_at_ms);
         let entries = rows::timeline(self.tables)?.entries;
 
-        let changes = entries.iter().filter(|entry| entry.units == 0 && !entry.former.is_empty());
+        let changes = entries
+            .iter()
+            .filter(|entry| entry.units == 0 && !entry.is_replacement && !entry.former.is_empty());
         let recent = changes.filter(|entry| !Millis(entry.at_ms).has_lasted(LEADER_CHANGE_WINDOW_MS, now));
         Ok(recent.count() as u64)
     }

@@ -9,6 +9,7 @@ use quire_proto::store::{
     UpdateMember,
 };
 
+use super::timeline;
 use crate::discovery::segments;
 use crate::raft::{admission, rotation, upgrade};
 use crate::settings::format_duration_ms;
@@ -67,7 +68,7 @@ pub(super) fn join_with_secret(
         return Ok(refuse(admission::MAY_NOT_RETURN));
     }
 
-    admit(tables, index, at_ms, member, Some(&join.secret_id))
+    admit(tables, index, at_ms, member, Some(join))
 }
 
 /// Adds a member in place of the offline ones that it replaces.
@@ -76,7 +77,7 @@ fn admit(
     index: u64,
     at_ms: u64,
     member: &Member,
-    secret_id: Option<&str>,
+    with_secret: Option<&JoinWithSecret>,
 ) -> Result<Answer, TableError> {
     let meta = rows::meta(tables)?;
     if let Err(why) = upgrade::check(&meta, member.cluster_version) {
@@ -85,16 +86,19 @@ fn admit(
 
     let members = rows::members(tables)?;
     let row = admission::row(tables)?;
-    let replaced = match admission::replaced_members(&members, &row, &meta, member, secret_id.is_some()) {
+    let replaced = match admission::replaced_members(&members, &row, &meta, member, with_secret.is_some()) {
         Ok(replaced) => replaced,
         Err(why) => return Ok(refuse(why)),
     };
 
     let mut what = rows::join_audit_text(&member.name);
-    if let Some(id) = secret_id {
-        what += &format!(" from {} with cluster secret {id}", member.address);
+    if let Some(join) = with_secret {
+        what += &format!(" from {} with cluster secret {}", member.address, join.secret_id);
     }
+
+    let had_data = with_secret.is_some_and(|join| join.former_id.is_some());
     for other in replaced {
+        timeline::record_replacement(tables, &meta, at_ms, other, member, had_data)?;
         delete_offline(tables, index, other)?;
         what += &format!(", and replaced the offline node `{}` (id {})", other.name, other.id);
     }

@@ -1,17 +1,20 @@
-//! The timeline of fail-overs: who led, which units moved, why, and how long that took.
+//! The timeline of fail-overs: who led, which units moved, which members were replaced, why, and how long that took.
 //!
-//! It is derived from claims and plans as they are applied, so every node has the same one.
+//! It is derived from claims, plans and joins as they are applied, so every node has the same one.
 
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
 use quire_proto::id::{Millis, NodeId};
-use quire_proto::store::{Claim, Grant, Heard, Meta, NodeAbsence, Plan, Timeline, TimelineEntry, UnitRow};
+use quire_proto::message::takeover::REBALANCING;
+use quire_proto::store::{
+    Claim, Grant, Heard, Member, Meta, NodeAbsence, Plan, Timeline, TimelineEntry, UnitRow,
+};
 use quire_proto::upstream::ReportedTakeover;
 
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
-use crate::version::{VERSION_12, VERSION_14};
+use crate::version::{VERSION_12, VERSION_14, VERSION_15};
 
 /// Older entries are dropped. Each takes about 120 bytes.
 const MAX_ENTRIES: usize = 100;
@@ -103,6 +106,42 @@ fn leader_entry(
     })
 }
 
+/// Records that `new` joins in place of the offline member `old`.
+pub(super) fn record_replacement(
+    tables: &mut Overlay<'_>,
+    meta: &Meta,
+    at_ms: u64,
+    old: &Member,
+    new: &Member,
+    had_data: bool,
+) -> Result<(), TableError> {
+    if meta.cluster_version < VERSION_15 {
+        return Ok(());
+    }
+
+    let why = if old.name != new.name {
+        format!("it has the address of {}, which was offline", old.name)
+    } else if had_data {
+        "the data on its disk was outdated or damaged".to_owned()
+    } else {
+        "it lost its disk, and started without data".to_owned()
+    };
+
+    let mut timeline = rows::timeline(tables)?;
+    let absence = timeline.absences.iter().find(|absence| absence.node == old.id);
+    timeline.entries.push(TimelineEntry {
+        at_ms,
+        node: new.name.clone(),
+        former: old.name.clone(),
+        why,
+        took_ms: absence.map(|absence| at_ms.saturating_sub(absence.since_ms)),
+        is_replacement: true,
+        ..TimelineEntry::default()
+    });
+    store(tables, timeline);
+    Ok(())
+}
+
 /// Records the units that a plan gives to another owner. Call it before the plan's grants are stored.
 pub(super) fn record_plan(
     tables: &mut Overlay<'_>,
@@ -144,6 +183,7 @@ pub(super) fn record_plan(
             why: move_reason(tables, meta, from, &former, is_handed_over)?,
             took_ms: absence.map(|absence| at_ms.saturating_sub(absence.since_ms)),
             former,
+            is_replacement: false,
         };
         add_move(&mut timeline.entries, entry);
     }
@@ -168,7 +208,7 @@ fn move_reason(
         Some(member) if !member.trouble.is_empty() => format!("{name} cannot collect: {}", member.trouble),
         Some(_) if heard.is_some_and(|heard| heard.stall != 0) => format!("{name} answered, but did no work"),
         Some(_) if !is_handed_over => format!("{name} was offline"),
-        Some(_) => "to even out the work, or for a better route".to_owned(),
+        Some(_) => REBALANCING.to_owned(),
     })
 }
 
@@ -193,6 +233,14 @@ fn add_move(entries: &mut Vec<TimelineEntry>, new: TimelineEntry) {
     same.prefixes.truncate(MAX_PREFIXES);
 }
 
+fn kind(entry: &TimelineEntry) -> &'static str {
+    match entry.units {
+        0 if entry.is_replacement => "replacement",
+        0 => "leader",
+        _ => "ranges",
+    }
+}
+
 /// The timeline, newest first. Prefixes that overlap `hide` are only counted.
 pub fn takeovers(tables: &impl TableRead, hide: &[IpNet]) -> Result<Vec<ReportedTakeover>, TableError> {
     let is_shown = |prefix: &String| {
@@ -202,7 +250,7 @@ pub fn takeovers(tables: &impl TableRead, hide: &[IpNet]) -> Result<Vec<Reported
     };
     let takeover = |entry: TimelineEntry| ReportedTakeover {
         at: Millis(entry.at_ms).rfc3339(),
-        kind: if entry.units == 0 { "leader" } else { "ranges" }.to_owned(),
+        kind: kind(&entry).to_owned(),
         node: entry.node,
         former: entry.former,
         range_count: entry.units,
@@ -216,8 +264,8 @@ pub fn takeovers(tables: &impl TableRead, hide: &[IpNet]) -> Result<Vec<Reported
 
 #[cfg(test)]
 mod tests {
+    use quire_proto::store::Command;
     use quire_proto::store::command::Kind;
-    use quire_proto::store::{Command, Member};
 
     use super::*;
     use crate::store::tables::MemoryTables;
@@ -278,6 +326,23 @@ mod tests {
                 "leader >n1 0 [] None: the cluster was created",
             ]
         );
+    }
+
+    #[test]
+    fn timeline_names_a_lost_disk_from_cluster_version_15_on() {
+        let newest_after_replacement = |cluster_version| {
+            let mut tables = fail_over(cluster_version);
+            let meta = rows::meta(&tables).unwrap();
+            let n1 = rows::member(&tables, NodeId(1)).unwrap().unwrap();
+            tables.change(|tables| record_replacement(tables, &meta, 14_300, &n1, &n1, false)).unwrap();
+            takeovers(&tables, &[]).unwrap().remove(0)
+        };
+
+        let entry = newest_after_replacement(VERSION_15);
+        assert_eq!(entry.kind, "replacement");
+        assert_eq!(entry.why, "it lost its disk, and started without data");
+        assert_eq!(entry.took_ms, Some(6_000));
+        assert_eq!(newest_after_replacement(VERSION_14).kind, "ranges");
     }
 
     #[test]

@@ -3,6 +3,9 @@
 use crate::text::{counted, format_duration};
 use crate::upstream::ReportedTakeover;
 
+/// The reason of a move that no failure caused.
+pub const REBALANCING: &str = "to even out the work, or for a better route";
+
 /// What happened: `n2 took the lead from n1`.
 pub fn what(takeover: &ReportedTakeover) -> String {
     let ReportedTakeover { node, former, .. } = takeover;
@@ -12,6 +15,11 @@ pub fn what(takeover: &ReportedTakeover) -> String {
         ("leader", "", _) => format!("{node} took the lead"),
         ("leader", ..) if node == former => format!("{node} took the lead again"),
         ("leader", ..) => format!("{node} took the lead from {former}"),
+        ("replacement", ..) if node == former => {
+            format!("{node} rejoined, and gets the cluster's data again")
+        }
+        ("replacement", ..) => format!("{node} joined in place of {former}"),
+        (_, "", "") => format!("{ranges} changed their owner"),
         (_, "", _) => format!("{node} took {ranges}"),
         (_, _, "") => format!("{ranges} of {former} lost their owner"),
         _ => format!("{ranges} moved from {former} to {node}"),
