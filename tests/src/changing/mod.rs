@@ -27,6 +27,8 @@ const TOOLS: [&str; 4] = ["/usr/bin/snmptrap", "/usr/sbin/avahi-daemon", "/usr/s
 /// The serial number of the printer in `h2` that the first sweep finds.
 const KNOWN: &str = "KNOWN0001";
 const EXCLUDED: &str = "10.77.1.66";
+/// Longer than any pause between the probes of a survey, and between two surveys of a range.
+const SURVEY_PAUSE: Duration = Duration::from_secs(10);
 
 /// How a printer's agent is set up.
 #[derive(Clone, Copy, Debug)]
@@ -75,6 +77,7 @@ impl ChangingSite {
         site.apply(r#"["traps", "mdns", "wsd"]"#)?;
         site.await_device(KNOWN, "sweep")?;
         site.await_sweep()?;
+        site.await_surveys()?;
         Ok(Some(site))
     }
 
@@ -99,6 +102,21 @@ impl ChangingSite {
             let units = self.cluster.list(&["units"])?;
             let unswept = units.iter().filter(|unit| unit["state"] != "swept").count();
             ensure!(unswept == 0, "{units:?}");
+            Ok(())
+        })
+    }
+
+    /// After its owner's sweep, the other nodes search a live range without printers. Waits until their probes have ended.
+    fn await_surveys(&self) -> Result<()> {
+        let nft = |command: &str| self.lab.exec("n", &["/usr/sbin/nft", command])?.ok();
+        nft("add table ip surveys")?;
+        nft("add chain ip surveys sent { type filter hook output priority 0 ; }")?;
+        nft("add rule ip surveys sent ip daddr != 10.77.2.10 udp dport 161 counter")?;
+
+        wait("the end of the surveys", LAB_TIMEOUT, || {
+            let before = nft("list table ip surveys")?;
+            std::thread::sleep(SURVEY_PAUSE);
+            ensure!(nft("list table ip surveys")? == before, "the nodes still probe");
             Ok(())
         })
     }
