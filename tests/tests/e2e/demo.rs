@@ -206,8 +206,22 @@ fn demo_finds_branches_in_a_slash_8_and_heals_a_destroyed_disk() -> Result<()> {
     };
     await_page("/map?network=127.10.0.0/16", r#"class="square printers" href"#)?;
 
+    let compare = await_line("compare ")?;
+    let list = compare.split_once(": ").context("no sample list")?.1;
+    let node = await_line("node n1 ")?;
+    let data = node.split_once(" data ").context("no data directory")?.1;
+    wait("all listed printers but one", TIMEOUT, || {
+        let command = ["coverage", "--compare", list, "--format", "json", "--data-dir", data];
+        let rows = Programs::find()?.quire(&command)?.json()?;
+        let count = |result: &str| rows.iter().filter(|row| row["result"] == result).count();
+        ensure!(count("found") == 24 && count("missing") == 1, "{rows:?}");
+        Ok(())
+    })?;
+    await_page("/coverage", "Only n3 reaches")?;
+
     keyboard.write_all(b"d")?;
     await_line("healed ")?;
+    await_page("/cluster", "it lost its disk")?;
     await_page("/segments", "live networks searched")?;
 
     keyboard.write_all(b"q")?;
