@@ -125,17 +125,6 @@ impl SearchGuard {
         }
     }
 
-    /// Whether an address of a large search gets its first probe twice. Where packets are lost, many printers would
-    /// otherwise wait for a second pass that comes much later.
-    fn doubles_first_probe(&mut self, probe: &UnansweredProbe, sweep: &ActiveSweep) -> bool {
-        self.retried_requests.count_ones() >= MIN_RETRIED_REQUESTS
-            && sweep.has_steps()
-            && sweep.stages.get(probe.stage).role == StageRole::First
-            && probe.repeats == 0
-            && !probe.is_rejected
-            && self.links.is_live(probe.peer.ip())
-    }
-
     fn slowdown(&self, rate: u32, now: u64) -> Option<Slowdown> {
         if let Some(stall) = self.paths.stall.filter(|stall| stall.is_lasting) {
             return Some(Slowdown { cause: stall.failure.cause, near: stall.failure.near, limit: None });
@@ -380,11 +369,25 @@ impl EngineCore {
         true
     }
 
+    /// Whether an address gets its first probe twice. Where packets are lost, many printers would otherwise wait for a
+    /// second pass that a large search delays. A node sweeps a range with printers by itself, beside that search's steps.
+    fn doubles_first_probe(&mut self, probe: &UnansweredProbe) -> bool {
+        let is_first = |sweep: &ActiveSweep| sweep.stages.get(probe.stage).role == StageRole::First;
+        self.options.retries > 0
+            && self.guard.retried_requests.count_ones() >= MIN_RETRIED_REQUESTS
+            && probe.repeats == 0
+            && !probe.is_rejected
+            && self.sweeps.get(&probe.sweep).is_some_and(is_first)
+            && self.guard.links.is_live(probe.peer.ip())
+            && self.sweeps.values().any(ActiveSweep::has_steps)
+    }
+
     fn settle(&mut self, probe: UnansweredProbe, now: u64) {
+        let is_doubled = self.doubles_first_probe(&probe);
         let Some(sweep) = self.sweeps.get_mut(&probe.sweep) else { return };
         let UnansweredProbe { peer, stage, .. } = probe;
 
-        let verdict = match self.options.retries > 0 && self.guard.doubles_first_probe(&probe, sweep) {
+        let verdict = match is_doubled {
             true => SilenceVerdict::Repeat,
             false => self.guard.judge(&probe, sweep.stages.get(stage).role, now),
         };

@@ -347,7 +347,7 @@ fn search_without_a_rate_limit_has_no_link_limits_and_no_checks() {
 
 #[test]
 fn live_range_of_a_large_search_gets_its_first_probes_twice_if_reads_lose_packets() {
-    for (lost, expected) in [(0, [1, 1]), (200, [2, 1])] {
+    for (lost, expected) in [(0, [1, 1, 1]), (200, [2, 2, 1])] {
         let mut site = RoutedSite::new(500);
         let printer = IpAddr::from([10, 1, 0, 9]);
         let public = Arc::new(Credential::v2c("public").unwrap());
@@ -370,11 +370,13 @@ fn live_range_of_a_large_search_gets_its_first_probes_twice_if_reads_lose_packet
             Sweep { peers: Box::new(std::iter::empty()), credentials: vec![public], oids: Vec::new() };
         let passes = SweepPasses { pass: SweepPass::First, ..SweepPasses::default() };
         site.core.start_sweep(sweep, Some(Box::new(steps.into_iter())), &passes);
+        site.begin("10.1.0.8/32", SweepPass::First);
         site.run(20);
 
-        let packets =
-            |third| site.sent.iter().filter(|packet| packet.to == IpAddr::from([10, 1, third, 7])).count();
-        assert_eq!([0, 1].map(packets), expected);
+        let packets = |(third, host)| {
+            site.sent.iter().filter(|packet| packet.to == IpAddr::from([10, 1, third, host])).count()
+        };
+        assert_eq!([(0, 7), (0, 8), (1, 7)].map(packets), expected);
     }
 }
 
