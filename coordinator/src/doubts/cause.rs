@@ -71,7 +71,7 @@ impl DoubtCause {
             Self::SilentPrinters => {
                 format!("Nothing answered the last sweep, although it has {}.", printers())
             }
-            Self::SilentNetwork => "Nothing answered, so nothing shows that the probes arrive.".to_owned(),
+            Self::SilentNetwork => "Nothing answered SNMP, so the probes may not arrive.".to_owned(),
             Self::RejectedLogin(reason) => format!("{} rejected the login ({reason}).", agents()),
             Self::NoCredentials => format!("{} with SNMP accepted none of the credentials.", agents()),
             Self::IncompleteRead => format!("{} could not be read to the end.", agents()),

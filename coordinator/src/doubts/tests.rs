@@ -3,8 +3,8 @@
 use quire_proto::router_report::{RouterReason, RouterReport};
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
-    AddressOutcome, DeviceRow, Heard, MarkNoPrinters, Member, Meta, NodeReach, OutcomeGroup, PrinterGroup,
-    SweepMark, SweepResult,
+    AddressOutcome, DeviceRow, Heard, MarkNoPrinters, Member, Meta, NodeReach, OutcomeGroup, PassMark,
+    PrinterGroup, SweepMark, SweepResult,
 };
 
 use super::*;
@@ -132,6 +132,20 @@ fn typed_network_without_a_sign_of_life_is_a_doubt_once_it_is_swept() {
         lines_of(&units),
         ["10.0.3.0/24 unassigned", "10.0.2.0/24 refused", "10.0.1.0/24 unconfirmed"]
     );
+}
+
+#[test]
+fn small_range_is_not_live_because_it_gets_all_retries() {
+    let populated = |prefix, total| {
+        let passes = Some(PassMark { populated: true, ..PassMark::default() });
+        UnitRow {
+            sweep: Some(SweepMark { finished: true, total, passes, ..SweepMark::default() }),
+            ..typed(prefix)
+        }
+    };
+
+    let units = [populated("10.0.1.0/29", 6), populated("10.0.2.0/24", 254)];
+    assert_eq!(lines_of(&units), ["10.0.1.0/29 unconfirmed", "10.0.2.0/24 no-snmp"]);
 }
 
 #[test]

@@ -13,6 +13,9 @@ use crate::store::rows;
 /// A range's part of [`SearchTally::probed`] once all its addresses have had their first probe.
 pub const PROBED_RANGE: u64 = 256;
 
+/// The SNMP engine calls a range of up to this many addresses populated without a sign of life, to give it all retries.
+const MAX_SMALL_RANGE: u32 = 128;
+
 /// The counts of some address ranges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SearchTally {
@@ -146,8 +149,10 @@ fn sampled_addresses(sweep: &SweepMark) -> u64 {
 }
 
 fn is_live(row: &UnitRow) -> bool {
-    let has_signs =
-        |sweep: &SweepMark| sweep.responders > 0 || sweep.passes.is_some_and(|passes| passes.populated);
+    let has_signs = |sweep: &SweepMark| {
+        let is_small = (1..=MAX_SMALL_RANGE).contains(&sweep.total);
+        sweep.responders > 0 || (!is_small && sweep.passes.is_some_and(|passes| passes.populated))
+    };
     let mut last_outcomes = row.last_sweep.iter().flat_map(|result| &result.groups);
 
     row.devices > 0
