@@ -1,4 +1,4 @@
-//! The printers that only one node reaches, and that nobody reads while it is away.
+//! The printers that only one node reaches, and that are not read while it is away.
 //!
 //! A printer counts once every other working node has probed it in vain, or is kept from it by a zone or a placement.
 //! A site with one collecting node has none, because that goes without saying.

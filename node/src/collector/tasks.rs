@@ -12,7 +12,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use quire_cluster::clock;
 
-/// Starts a task that nobody waits for.
+/// Starts a detached task.
 pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     match clock::virtual_runtime() {
         None => drop(tokio::spawn(task.boxed())),

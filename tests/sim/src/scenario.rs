@@ -249,7 +249,7 @@ async fn monitor_ownership(world: SimWorld) {
     }
 }
 
-/// Whether nobody leads, and a node may still be waiting for a timeout that slow disks have stretched.
+/// Whether there is no leader, and a node may still be waiting for a timeout that slow disks have stretched.
 fn has_slow_election_timeout(world: &SimWorld) -> bool {
     let beat_ms = world.nodes().iter().map(|node| node.process.beat_ms()).max().unwrap_or(0);
     let timeout = Duration::from_millis(max_silence_ms(beat_ms));

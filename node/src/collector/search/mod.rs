@@ -287,7 +287,7 @@ impl Searcher {
         });
     }
 
-    /// Whether a second pass would have to wait for searches that nobody has named.
+    /// Whether a second pass would have to wait for searches that no operator has requested by name.
     fn has_routine_search(&self, work: &Workload) -> bool {
         self.blocks.is_busy()
             || self.sweeps.values().any(|running| !running.is_urgent)

@@ -10,7 +10,7 @@ use quire_proto::store::{DeviceRow, Reader, UnitRow};
 
 use super::stand_in::StandIn;
 
-/// The grants that name readers, whoever owns their units.
+/// The grants that name readers, also in the units of other nodes.
 #[derive(Default)]
 pub(crate) struct OtherReaders(BTreeMap<UnitId, ReaderGrant>);
 

@@ -63,7 +63,7 @@ pub(super) struct FinishedSteps {
 pub(super) struct BlockWork {
     search: BlockSearch,
     pub(super) tasks: TaskSet<FinishedSteps>,
-    /// The blocks that this node owns, whoever searches them.
+    /// The blocks that this node owns, even if another node searches them.
     owned: BTreeMap<UnitId, Block>,
     /// The steps of `tasks`, by their kind and the first address of their ranges.
     running: BTreeMap<(StepKind, Ipv4Addr), BlockStep>,
