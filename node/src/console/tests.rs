@@ -443,6 +443,11 @@ async fn every_console_form_refuses_cross_site_requests_and_needs_the_operator_r
             continue;
         }
         assert_eq!(headers[header::LOCATION], "/login", "{path}");
+
+        // A comparison changes nothing and contacts no device, so a viewer may make one.
+        if path == "/coverage/compare" {
+            continue;
+        }
         assert_eq!(
             post(&[local_host, proxied, ("cookie", &viewer)]).await.0,
             StatusCode::FORBIDDEN,
