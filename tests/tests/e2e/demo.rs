@@ -221,7 +221,7 @@ fn demo_finds_branches_in_a_slash_8_and_heals_a_destroyed_disk() -> Result<()> {
 
     keyboard.write_all(b"d")?;
     await_line("healed ")?;
-    await_page("/cluster", "it lost its disk")?;
+    await_page("/", "it lost its disk")?;
     await_page("/segments", "live networks searched")?;
 
     keyboard.write_all(b"q")?;

@@ -52,9 +52,13 @@ impl Warehouse {
         Ok(())
     }
 
+    pub(crate) fn prefix(&self) -> String {
+        format!("{}/24", self.network)
+    }
+
     /// The warehouse's item of `segments`.
     pub(crate) fn segment(&self) -> String {
-        format!(r#"{{ prefix = "{}/24", name = "Warehouse" }}"#, self.network)
+        format!(r#"{{ prefix = "{}", name = "Warehouse" }}"#, self.prefix())
     }
 
     /// Writes the printers of the head office and the warehouse as CSV, with one more that Quire cannot find.
