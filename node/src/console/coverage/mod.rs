@@ -14,6 +14,7 @@ use quire_coordinator::doubts::SiteCoverage;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
+use quire_proto::input::HostPort;
 use quire_proto::store::Member;
 use quire_proto::upstream::ReportedDoubt;
 use quire_web::columns::Column;
@@ -129,9 +130,8 @@ impl CoverageView {
 
         let rules = paths.into_iter().filter_map(|((destination, node), reason)| {
             let member = self.members.iter().find(|member| member.id == node.0)?;
-            let host = member.address.rsplit_once(':').map_or(member.address.as_str(), |(host, _)| host);
             Some(MissingFirewallRule {
-                source: host.trim_matches(['[', ']']).to_owned(),
+                source: HostPort::split(&member.address).bare_host().to_owned(),
                 destination: destination.to_string(),
                 protocol: "udp",
                 port: self.settings.discovery.port,
