@@ -25,8 +25,8 @@ full+=(tinyproxy-bin nginx-light pebble glewlwyd dbconfig-sqlite3 sqlite3)
 lint=(shellcheck python3-venv)
 # Network namespaces, and clocks that jump.
 accidents=(iproute2 nftables libfaketime)
-# Network namespaces, and who is measured beside Quire. A peer that this release lacks is left out: its row says so.
-bench=(iproute2 nftables snmp libsnmp-dev zmap onesixtyone masscan prometheus-snmp-exporter postgresql)
+# Network namespaces, who is measured beside Quire, and the plot. A peer that this release lacks is left out: its row says so.
+bench=(iproute2 nftables snmp libsnmp-dev zmap onesixtyone masscan prometheus-snmp-exporter etcd-server postgresql gnuplot-nox)
 # The cross compiler, and what makes and signs the installer.
 windows=(g++-mingw-w64-x86-64-posix wixl msitools osslsigncode python3)
 windows_test=(wine wine64 iproute2 openssl zstd python3-venv)
@@ -177,6 +177,7 @@ install_packages() {
     not_at_boot pgbouncer pgbouncer pgbouncer.service
     not_at_boot nginx-light nginx nginx.service
     not_at_boot glewlwyd glewlwyd glewlwyd.service
+    not_at_boot etcd-server etcd etcd.service
 }
 
 # The packages come first: the Cargo tools need a C compiler.

@@ -1,9 +1,10 @@
 //! Fail-over benchmark. Runs `quire-failover`, which polls every 10 ms, and compares the time of each step
 //! with its goal.
 
-use super::{BenchRow, met_or_missed};
+use super::{BenchRow, etcd, met_or_missed};
 use crate::accidents::trials;
 use anyhow::{Context, Result};
+use nix::sys::signal::Signal;
 use quire_tests::cluster::Programs;
 use quire_tests::netns::NamespaceSet;
 use quire_tests::process::run;
@@ -69,29 +70,35 @@ pub struct FailoverCounts {
     pub election_minutes: u64,
 }
 
-/// The rows for kills, silent leaders, upgrades, partial faults and elections under load.
-pub fn rows(counts: &FailoverCounts) -> Result<Vec<BenchRow>> {
-    let FailoverCounts { kills, faults, election_minutes } = *counts;
+/// The rows for a killed and a frozen leader, of Quire and of etcd.
+pub fn leader_rows(counts: &FailoverCounts) -> Result<Vec<BenchRow>> {
+    let mut rows = Vec::new();
+    for (how, what, signal, runs, goal) in [
+        ("kill", "killed", Signal::SIGKILL, counts.kills, KILLED),
+        ("silence", "silent (SIGSTOP)", Signal::SIGSTOP, counts.faults, SILENT),
+    ] {
+        let conditions = format!("{runs} times, 3 nodes on this machine, polled every 10 ms");
+        rows.extend(step_rows(&run_failover(how, runs, 0, &[])?, what, &conditions, goal)?);
+        rows.extend(etcd::rows(what, signal, runs, &conditions)?);
+    }
+    Ok(rows)
+}
+
+/// The rows for a killed follower, a partition, upgrades, partial faults and elections under load.
+pub fn other_fault_rows(counts: &FailoverCounts) -> Result<Vec<BenchRow>> {
+    let FailoverCounts { faults, election_minutes, .. } = *counts;
     let has_namespaces = NamespaceSet::create("probe", "probe").is_ok();
 
-    let conditions = format!("{kills} kills of the leader of 3 nodes on this machine, looked at every 10 ms");
-    let mut rows = step_rows(&run_failover("kill", kills, 0, &[])?, "killed", &conditions, KILLED)?;
-
-    let mut silences = vec![("silence", "silent (SIGSTOP)")];
+    let mut rows = vec![killed_follower_row(faults)?];
     if has_namespaces {
-        silences.push(("partition", "silent (cut off)"));
+        let output = run_failover("partition", faults, 0, &[])?;
+        let conditions = format!("{faults} times, 3 nodes on this machine");
+        rows.extend(step_rows(&output, "silent (cut off)", &conditions, SILENT)?);
+        rows.extend(upgrade_rows(faults)?);
     } else {
         rows.push(BenchRow::absent("leader silent (cut off), rolling upgrade", "quire", "needs root"));
     }
-    let conditions = format!("{faults} times, 3 nodes on this machine");
-    for (fault, name) in silences {
-        rows.extend(step_rows(&run_failover(fault, faults, 0, &[])?, name, &conditions, SILENT)?);
-    }
 
-    rows.push(killed_follower_row(faults)?);
-    if has_namespaces {
-        rows.extend(upgrade_rows(faults)?);
-    }
     for (name, _) in trials::TIMED {
         rows.push(partial_fault_row(name, faults)?);
     }

@@ -7,6 +7,7 @@
 pub mod admin;
 pub mod breadth;
 pub mod bytes;
+mod etcd;
 pub mod failover;
 pub mod first_read;
 pub mod forecast;
@@ -27,7 +28,7 @@ pub mod sweep;
 use anyhow::{Context, Result};
 use comfy_table::{Table, presets};
 use measure::{ProcessCost, measure};
-use quire_tests::cluster::Programs;
+use quire_tests::cluster::{COMMAND_TIMEOUT, Programs};
 use quire_tests::lab::{DirectLab, ResponderProcess};
 use serde_json::Value;
 use std::io::Write;
@@ -109,6 +110,13 @@ pub fn discover(
     let cost = measure(&command, RUN_TIMEOUT)?;
     let summary = std::fs::read(&summary_file).context("read the summary")?;
     Ok((cost, serde_json::from_slice(&summary).context("read the summary")?))
+}
+
+/// A client that uses no proxy and follows no redirects.
+fn http_client() -> Result<reqwest::Client> {
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let builder = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
+    Ok(builder.tls_certs_only([]).read_timeout(COMMAND_TIMEOUT).build()?)
 }
 
 /// The number under `key` in a JSON object.

@@ -25,8 +25,10 @@ enum Part {
     Slash14,
     /// A /8 at ten sites of three nodes, under virtual time.
     Slash8,
-    /// `discover` lists the printers of a sparse /8, likely addresses first; needs root, and takes about ten minutes.
+    /// `discover` lists the printers of a sparse /8, likely addresses first; needs root, and draws the plot.
     Sparse,
+    /// Clusters of 1, 3 and 6 nodes search that /8, also behind firewalls; needs root, and takes about ten minutes.
+    Nodes,
     /// Real nodes on a /8 and on 5,000 named networks, with up to 30,000 printers; takes half an hour.
     Huge,
     /// Reads, beside net-snmp's library, snmp2 and the Prometheus exporter.
@@ -43,8 +45,10 @@ enum Part {
     Gentleness,
     /// 1, 10 and 100 thousand.
     Growth,
-    /// Nodes are killed, silent, cut off, upgraded; elections under load.
+    /// The leader is killed or frozen, beside etcd's.
     Failover,
+    /// Nodes are cut off, partly reachable or upgraded; elections under load.
+    Faults,
     /// How soon traps, announcements, routers and missed reads show a change; takes seven minutes.
     Hints,
     /// Traffic and disk writes of idle nodes.
@@ -74,6 +78,8 @@ struct Options {
     /// Devices that a node gets to know.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1_000..=130_000))]
     devices: u32,
+    #[command(flatten)]
+    search: sparse::SparseSearchOptions,
     #[command(flatten)]
     huge: huge_site::HugeSiteSizes,
     #[command(flatten)]
@@ -127,7 +133,8 @@ fn measure(part: Part, options: &Options, lab: &DirectLab) -> Result<Vec<BenchRo
         Part::Breadth => breadth::rows(lab),
         Part::Slash14 => admin::large_network::rows(),
         Part::Slash8 => breadth::simulated_slash_8().map(|row| vec![row]),
-        Part::Sparse => sparse::rows(),
+        Part::Sparse => sparse::discover_rows(&options.search),
+        Part::Nodes => sparse::cluster_rows(&options.search),
         Part::Huge => huge_site::rows(&options.huge),
         Part::Reads => reads::rows(lab),
         Part::FirstRead => first_read::rows(lab),
@@ -136,7 +143,8 @@ fn measure(part: Part, options: &Options, lab: &DirectLab) -> Result<Vec<BenchRo
         Part::Known => memory::node_memory(options.devices),
         Part::Gentleness => gentle::rows(lab),
         Part::Growth => growth::rows(lab),
-        Part::Failover => failover::rows(&options.failover),
+        Part::Failover => failover::leader_rows(&options.failover),
+        Part::Faults => failover::other_fault_rows(&options.failover),
         Part::Hints => quire_trials::bench::hints::rows(),
         Part::Idle => quire_trials::bench::idle::rows(&options.idle),
         Part::Dealer => admin::dealer::rows(options.dealer),

@@ -13,18 +13,12 @@ use serde_json::{Value, json};
 use sqlx::{Connection as _, PgConnection, SqliteConnection};
 use tempfile::TempDir;
 
+use crate::bench::http_client;
 use quire_tests::cluster::{COMMAND_TIMEOUT, Programs, TRANSITION_TIMEOUT, TestCluster};
 use quire_tests::process::{ChildProcess, free_tcp_port, http_get, run, wait};
 
 const USER: &str = "bench@example.com";
 const PASSWORD: &str = "correct-horse-battery";
-
-/// A client that uses no proxy and follows no redirects.
-fn http_client() -> Result<reqwest::Client> {
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let builder = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
-    Ok(builder.tls_certs_only([]).read_timeout(COMMAND_TIMEOUT).build()?)
-}
 
 /// A running Web Admin.
 pub(super) struct AdminProcess {
