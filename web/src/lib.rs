@@ -70,6 +70,7 @@ pub use escape::PageEscaper;
 pub use expiring::ExpiringStore;
 pub use http_security::{SECURITY_HEADERS, is_loopback_host, is_proxied, login_cookie};
 pub use notice::Notice;
+pub use notice::form_error::{FormError, render_marked};
 pub use options::with_environment;
 pub use quire_platform::conn_limit::{ConnLimit, LimitedListener, LimitedStream};
 pub use quire_proto::text::{counted, format_duration, grouped};

@@ -2,7 +2,7 @@
 //!
 //! The text stays on the server and a cookie carries a random key to it, so a crafted link cannot inject a text.
 
-mod field_error;
+pub(crate) mod form_error;
 
 use std::time::Duration;
 
@@ -67,11 +67,9 @@ impl Notice {
 
 /// Middleware that puts a pending notice into the next page.
 ///
-/// It also marks a page that answers a POST as static, because a live refresh would fetch another page. If the
-/// form was refused, it marks and focuses the field that the error is about.
+/// It also marks a page that answers a POST as static, because a live refresh would fetch another page.
 pub async fn show(request: Request, next: Next) -> Response {
     let is_static = !request.method().is_safe();
-    let path = request.uri().path().to_owned();
     let is_refresh = request.headers().contains_key(REFRESH_HEADER);
     let key = if is_refresh { None } else { notice_key(request.headers()) };
 
@@ -102,10 +100,7 @@ pub async fn show(request: Request, next: Next) -> Response {
     );
     parts.headers.remove(header::CONTENT_LENGTH);
 
-    let mut page = String::from_utf8_lossy(&page).into_owned();
-    if is_static {
-        field_error::mark(&mut page, &path);
-    }
+    let page = String::from_utf8_lossy(&page);
     Response::from_parts(parts, Body::from(page.replacen(SLOT, &filled_slot, 1)))
 }
 

@@ -3,6 +3,7 @@
 use quire_coordinator::settings::{AlertRule, Settings, SettingsProblem};
 use quire_proto::input::{format_duration_ms, parse_duration_ms};
 use quire_proto::reading::{Condition, SupplyKind};
+use quire_web::FormError;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
@@ -92,59 +93,70 @@ fn non_blank(text: &Option<String>) -> Option<&str> {
 
 impl AlertRuleDraft {
     /// The start of a condition that limits it to the chosen kind of supply, with a trailing `&&`.
-    fn supply_prefix(&self) -> Result<String, String> {
+    fn supply_prefix(&self) -> Result<String, FormError> {
         match non_blank(&self.supply).unwrap_or("toner-or-ink") {
             "any" => Ok(String::new()),
             "toner-or-ink" => Ok(format!("{TONER_OR_INK} && ")),
             kind if SupplyKind::from_word(kind).is_some() => Ok(format!("supply.kind == \"{kind}\" && ")),
-            kind => Err(format!(
-                "`{kind}` is not a kind of supply: write one of {}",
-                SUPPLY_CHOICES.map(|(value, _)| value).join(", ")
+            kind => Err(FormError::new(
+                "supply",
+                format!(
+                    "`{kind}` is not a kind of supply: write one of {}",
+                    SUPPLY_CHOICES.map(|(value, _)| value).join(", ")
+                ),
             )),
         }
     }
 
     /// Builds the rule's `when` expression.
-    pub(super) fn condition(&self) -> Result<String, String> {
+    pub(super) fn condition(&self) -> Result<String, FormError> {
         let mut when = match self.kind {
             AlertRuleKind::SupplyBelow => {
                 let percent = self.percent.filter(|percent| (1..=100).contains(percent));
-                let percent =
-                    percent.ok_or("the percent is missing or wrong: write a number from 1 to 100")?;
+                let percent = percent.ok_or_else(|| {
+                    FormError::new("percent", "the percent is missing or wrong: write a number from 1 to 100")
+                })?;
                 format!("{}supply.percent < {percent}", self.supply_prefix()?)
             }
             AlertRuleKind::SupplyEmpty => format!("{}{SUPPLY_EMPTY}", self.supply_prefix()?),
             AlertRuleKind::Problem => {
                 let problem = non_blank(&self.problem).and_then(Condition::from_word).ok_or_else(|| {
                     let words: Vec<&str> = Condition::ALL.iter().map(|problem| problem.word()).collect();
-                    format!("the problem is missing or unknown: write one of {}", words.join(", "))
+                    let why = format!("the problem is missing or unknown: write one of {}", words.join(", "));
+                    FormError::new("problem", why)
                 })?;
                 format!("conditions contains \"{}\"", problem.word())
             }
             AlertRuleKind::Silent => {
-                let time = non_blank(&self.silent_for)
-                    .ok_or("the time without an answer is missing: write one such as 2d")?;
-                let ms =
-                    parse_duration_ms(time).map_err(|why| format!("the time without an answer: {why}"))?;
+                let time = non_blank(&self.silent_for).ok_or_else(|| {
+                    let why = "the time without an answer is missing: write one such as 2d";
+                    FormError::new("silent_for", why)
+                })?;
+                let ms = parse_duration_ms(time).map_err(|why| {
+                    FormError::new("silent_for", format!("the time without an answer: {why}"))
+                })?;
                 format!("device.silent_for > {}", format_duration_ms(ms))
             }
             AlertRuleKind::Pages => {
-                let pages =
-                    self.pages.ok_or("the number of pages is missing or wrong: write one such as 200000")?;
+                let pages = self.pages.ok_or_else(|| {
+                    let why = "the number of pages is missing or wrong: write one such as 200000";
+                    FormError::new("pages", why)
+                })?;
                 format!("counters.total >= {pages}")
             }
             AlertRuleKind::NodeDown => return Ok(NODE_DOWN.to_owned()),
             AlertRuleKind::Expression => {
                 let missing =
                     "the condition is missing: write one such as supply.percent < 15, or choose another kind";
-                return Ok(non_blank(&self.when).ok_or(missing)?.to_owned());
+                return Ok(non_blank(&self.when).ok_or_else(|| FormError::new("when", missing))?.to_owned());
             }
         };
 
         for (field, text) in [("model", &self.model), ("location", &self.location)] {
             let Some(text) = non_blank(text) else { continue };
             if text.contains('"') {
-                return Err(format!("the {field} has a quotation mark: write the part before or after it"));
+                let why = format!("the {field} has a quotation mark: write the part before or after it");
+                return Err(FormError::new(field, why));
             }
             when += &format!(" && device.{field} contains \"{text}\"");
         }
@@ -211,7 +223,7 @@ impl AlertRuleDraft {
     }
 
     /// The `[[alert]]` entry with these targets.
-    pub(super) fn to_toml(&self, notify: &[String]) -> Result<String, String> {
+    pub(super) fn to_toml(&self, notify: &[String]) -> Result<String, FormError> {
         let quoted = |text: &str| toml::Value::from(text).to_string();
         let name = quoted(self.name.trim());
         let when = quoted(&self.condition()?);
@@ -223,20 +235,30 @@ impl AlertRuleDraft {
     }
 
     /// The rule as a site would parse it.
-    pub(super) fn parse(&self) -> Result<AlertRule, String> {
+    pub(super) fn parse(&self) -> Result<AlertRule, FormError> {
         let mut settings = Settings::parse_new(&self.to_toml(&[])?).map_err(|error| {
-            error.problems.into_iter().map(describe_problem).collect::<Vec<_>>().join("; ")
+            let field = error.problems.first().map(|problem| field_of(problem).to_owned());
+            let text = error.problems.into_iter().map(describe_problem).collect::<Vec<_>>().join("; ");
+            FormError { text, field }
         })?;
-        settings.alerts.pop().ok_or_else(|| "the rule is incomplete".to_owned())
+        settings.alerts.pop().ok_or_else(|| "the rule is incomplete".into())
     }
 }
 
 /// Describes a problem of the generated TOML by the field of the form that caused it.
 fn describe_problem(problem: SettingsProblem) -> String {
-    match problem.key.rsplit('.').next() {
-        Some("name") => format!("the name {}", problem.reason),
-        Some("for") => format!("the delay: {}", problem.reason),
+    match field_of(&problem) {
+        "name" => format!("the name {}", problem.reason),
+        "for" => format!("the delay: {}", problem.reason),
         _ => format!("the condition: {}", problem.reason),
+    }
+}
+
+/// The field of the draft that a problem of its settings text is about.
+fn field_of(problem: &SettingsProblem) -> &str {
+    match problem.key.rsplit('.').next() {
+        Some(key @ ("name" | "for")) => key,
+        _ => "when",
     }
 }
 
@@ -281,7 +303,7 @@ mod tests {
             (AlertRuleDraft { delay: some("9d"), ..draft.clone() }, "the delay: `9d` is too long"),
             (AlertRuleDraft::from_condition("low", "supply.precent < 5", None), "the condition: rule `low`"),
         ] {
-            let error = invalid.parse().unwrap_err();
+            let error = invalid.parse().unwrap_err().text;
             assert!(error.starts_with(expected), "{error}");
         }
     }

@@ -237,7 +237,7 @@ async fn chosen_sites(
             || choice.customers.iter().any(|name| belongs_to(site, name))
     });
     if sites.is_empty() {
-        return Err(ActionError::Invalid("choose at least one site".to_owned()));
+        return Err(ActionError::invalid("choose at least one site"));
     }
 
     Ok(sites)
@@ -276,7 +276,7 @@ pub async fn send_alert_rule(
     choice: &AlertRuleSites,
     now: Millis,
 ) -> Result<Vec<AlertRuleDispatch>, ActionError> {
-    draft.parse().map_err(ActionError::Invalid)?;
+    draft.parse().map_err(ActionError::invalid)?;
 
     let mut results = Vec::new();
     for site in chosen_sites(store, choice, now).await? {
@@ -289,7 +289,7 @@ pub async fn send_alert_rule(
 
         let text = match refusal_reason(&status) {
             Some(reason) => Err(reason),
-            None => draft.to_toml(&notify),
+            None => draft.to_toml(&notify).map_err(|why| why.text),
         };
         let update = text.map(|text| SettingsUpdate { text, merge: true, ..SettingsUpdate::default() });
         let result = dispatch(store, site, update, &results, now).await?;

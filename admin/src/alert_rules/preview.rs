@@ -122,8 +122,8 @@ pub async fn preview_alert_rule(
     choice: &AlertRuleSites,
     now: Millis,
 ) -> Result<AlertRulePreview, ActionError> {
-    let rule = draft.parse().map_err(ActionError::Invalid)?;
-    let when = draft.condition().map_err(ActionError::Invalid)?;
+    let rule = draft.parse().map_err(ActionError::invalid)?;
+    let when = draft.condition().map_err(ActionError::invalid)?;
     let mut preview = AlertRulePreview { when, ..AlertRulePreview::default() };
     let scope = rule.condition.scope();
 

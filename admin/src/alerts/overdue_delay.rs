@@ -21,7 +21,9 @@ impl FromStr for OverdueDelay {
 
     /// An empty text gives the default delay.
     fn from_str(text: &str) -> Result<Self, ActionError> {
-        let invalid = |why: String| ActionError::Invalid(format!("the delay of `site overdue`: {why}"));
+        let invalid = |why: String| {
+            ActionError::invalid_field("overdue_after", format!("the delay of `site overdue`: {why}"))
+        };
         match text.trim() {
             "" => Ok(OverdueDelay(OVERDUE_GRACE_MS)),
             text => match parse_duration_ms(text).map_err(invalid)? {

@@ -82,27 +82,33 @@ pub struct AlertAction {
 
 impl AlertAction {
     /// Checks the action. Returns the end of its snooze, or 0 if it is not a snooze.
-    fn validate(&self, now: Millis) -> Result<u64, String> {
+    fn validate(&self, now: Millis) -> Result<u64, ActionError> {
         if !(1..=MAX_SELECTED).contains(&self.ids.len()) {
-            return Err(format!("select at least one alert, and at most {MAX_SELECTED}"));
+            return Err(ActionError::invalid(format!(
+                "select at least one alert, and at most {MAX_SELECTED}"
+            )));
         }
         if self.note.chars().count() > MAX_NOTE_CHARS {
-            return Err(format!("the note is too long: write at most {MAX_NOTE_CHARS} characters"));
+            let why = format!("the note is too long: write at most {MAX_NOTE_CHARS} characters");
+            return Err(ActionError::invalid_field("note", why));
         }
 
         match (self.action, self.duration.trim()) {
             (AlertVerb::Note, _) if self.note.trim().is_empty() => {
-                Err("the note is empty: write a text".to_owned())
+                Err(ActionError::invalid_field("note", "the note is empty: write a text"))
             }
-            (AlertVerb::Snooze, "") => {
-                Err("`for` is missing: write how long to snooze, such as 3d".to_owned())
+            (AlertVerb::Snooze, "") => Err(ActionError::invalid_field(
+                "for",
+                "`for` is missing: write how long to snooze, such as 3d",
+            )),
+            (AlertVerb::Snooze, duration) => {
+                match parse_duration_ms(duration).map_err(|why| ActionError::invalid_field("for", why))? {
+                    ms @ 1..=MAX_SNOOZE_MS => Ok(now.0 + ms),
+                    _ => Err(ActionError::invalid_field("for", "a snooze lasts from a second to a year")),
+                }
             }
-            (AlertVerb::Snooze, duration) => match parse_duration_ms(duration)? {
-                ms @ 1..=MAX_SNOOZE_MS => Ok(now.0 + ms),
-                _ => Err("a snooze lasts from a second to a year".to_owned()),
-            },
             (_, "") => Ok(0),
-            _ => Err("only a snooze has a duration: leave `for` out".to_owned()),
+            _ => Err(ActionError::invalid("only a snooze has a duration: leave `for` out")),
         }
     }
 }
@@ -133,7 +139,7 @@ pub async fn act_on_alerts(
     action: &AlertAction,
     now: Millis,
 ) -> Result<AlertActionResult, ActionError> {
-    let snoozed_until_ms = action.validate(now).map_err(ActionError::Invalid)?;
+    let snoozed_until_ms = action.validate(now)?;
     let alerts = find_alerts(store, &action.ids).await?;
 
     let (audit_action, acknowledged_at_ms, handled_by) = match action.action {
@@ -215,7 +221,7 @@ async fn append_note(
     let append = append.bind(site).bind(id).bind(line).bind(MAX_NOTES_CHARS);
     if append.execute(&mut **tx).await?.rows_affected() == 0 {
         let why = format!("the alert `{id}` has no room for another note: leave the note out");
-        return Err(ActionError::Conflict(why));
+        return Err(ActionError::conflict(why).in_field("note"));
     }
     Ok(())
 }

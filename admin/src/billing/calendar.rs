@@ -405,11 +405,12 @@ impl SiteBilling {
 
         let day = period::whole_day(day, self.zone());
         if day.to <= earliest {
-            return Err(ActionError::Invalid(format!(
+            let why = format!(
                 "the bills of `{}` are closed before {}: choose a later day, and correct a final bill with an adjustment",
                 self.name,
                 period::long_day(earliest, self.zone())
-            )));
+            );
+            return Err(ActionError::invalid_field("date", why));
         }
 
         Ok(day.from.max(earliest))

@@ -114,10 +114,6 @@ struct ChangeWriter<'a> {
     now: Millis,
 }
 
-fn invalid<T>(why: &str) -> Result<T, ActionError> {
-    Err(ActionError::Invalid(why.to_owned()))
-}
-
 /// Records a change of a machine.
 ///
 /// # Errors
@@ -134,7 +130,7 @@ pub async fn change_machine(
         None => billed_site(store, &change.site).await?,
     };
     let day = period::parse_day(change.date.as_deref().unwrap_or("today"), device.site.zone(), now)
-        .map_err(ActionError::Invalid)?;
+        .map_err(|why| ActionError::invalid_field("date", why))?;
 
     let sources = machine_sources(store, device.site.key, &device.id).await?;
     let is_affected = |site: &SiteBilling| {
@@ -260,15 +256,15 @@ impl ChangeWriter<'_> {
 
     async fn move_to(&mut self, device: &MeteredDevice, site: &SiteBilling) -> Result<String, ActionError> {
         let Some(serial) = &device.serial else {
-            return invalid(
-                "another site cannot recognise a machine without a serial number: record it as removed",
-            );
+            let why = "another site cannot recognise a machine without a serial number: record it as removed";
+            return Err(ActionError::invalid_field("to_site", why));
         };
         if site.folded == device.site.folded {
-            return invalid("choose the site that the machine moved to");
+            return Err(ActionError::invalid_field("to_site", "choose the site that the machine moved to"));
         }
         if self.change.total.is_none() {
-            return invalid("type in the total meter with which the machine left");
+            let why = "type in the total meter with which the machine left";
+            return Err(ActionError::invalid_field("total", why));
         }
 
         let moved = self.move_times(device).await?;
@@ -309,7 +305,8 @@ impl ChangeWriter<'_> {
         {
             moved = RecordedMove::before(uint(taken_over_ms));
             if moved.departure_ms <= period::midnight(self.day, device.site.zone()).0 {
-                return invalid("the machine was not billed at this site on that day: choose an earlier day");
+                let why = "the machine was not billed at this site on that day: choose an earlier day";
+                return Err(ActionError::invalid_field("date", why));
             }
         }
         Ok(moved)
@@ -318,13 +315,16 @@ impl ChangeWriter<'_> {
     async fn replace(&mut self, device: &MeteredDevice, site: &SiteBilling) -> Result<String, ActionError> {
         let change = self.change;
         let serial = change.new_serial.as_deref().unwrap_or_default();
-        let new = self.find_or_add_device(site, serial, change.new_model.clone()).await?;
+        let new = self.find_or_add_device(site, serial, change.new_model.clone()).await;
+        let new = new
+            .map_err(|error| error.rename_field("serial", "new_serial").rename_field("model", "new_model"))?;
         if new.id == device.id {
-            return invalid("that is this machine's own serial number: type in that of the new one");
+            let why = "that is this machine's own serial number: type in that of the new one";
+            return Err(ActionError::invalid_field("new_serial", why));
         }
 
         let equipment_id = equipment::checked_id(change.new_equipment_id.as_deref().unwrap_or_default())
-            .map_err(ActionError::Invalid)?;
+            .map_err(|why| ActionError::invalid_field("new_equipment_id", why))?;
         if !equipment_id.is_empty() {
             equipment::put_ids(self.tx, &[(site.key, new.id.as_str(), equipment_id.as_str())]).await?;
         }
@@ -333,7 +333,7 @@ impl ChangeWriter<'_> {
         let from_ms = self.change_time(&new, self.change.new_total, false).await?;
         self.type_meter(&new, [self.change.new_total, None, self.change.new_color], from_ms)
             .await
-            .map_err(|error| error.in_field("new_total"))?;
+            .map_err(|error| error.naming_field("new_total"))?;
         let note = &format!("Replaces {}", name(device));
         put_site_term(self.tx, site.key, &new.id, NewTerm { from_ms, state: ContractState::Managed, note })
             .await?;
@@ -359,7 +359,8 @@ impl ChangeWriter<'_> {
         let unclassified_as_mono = self.change.unclassified_as_mono;
         let percent = self.change.unclassified_color_percent;
         if percent.is_some() && unclassified_as_mono == Some(true) {
-            return invalid("leave the colour percentage out, or do not count everything as monochrome");
+            let why = "leave the colour percentage out, or do not count everything as monochrome";
+            return Err(ActionError::invalid_field("color_percent", why));
         }
 
         let own = own_meters::take(self.tx, site.customer_key, site.key, &device.id).await?;
@@ -399,7 +400,8 @@ pub async fn change_equipment(
 ) -> Result<(Vec<EquipmentLine>, Vec<BillEffect>), ActionError> {
     let (lines, mut edit) = equipment::checked_edit(store, devices, edit).await?;
     if date.from.is_some() && edit.managed.is_none() {
-        return invalid("a first day applies only to the managed flag: also set that, or omit the day");
+        let why = "a first day applies only to the managed flag: also set that, or omit the day";
+        return Err(ActionError::invalid_field("date", why));
     }
 
     let mut site_names: Vec<String> = lines.iter().map(|line| fold_case(&line.site)).collect();
@@ -420,7 +422,8 @@ pub async fn change_equipment(
         for line in &lines {
             let site = bills.sites.iter().find(|site| site.key == line.site_key);
             let site = site.ok_or_else(|| ActionError::no_site(&line.site))?;
-            let day = period::parse_day(from, site.zone(), date.now).map_err(ActionError::Invalid)?;
+            let day = period::parse_day(from, site.zone(), date.now)
+                .map_err(|why| ActionError::invalid_field("date", why))?;
 
             let term = NewTerm {
                 from_ms: site.open_midnight(day)?.0,

@@ -46,10 +46,9 @@ async fn refuse_sent_bill(
     let sent = sqlx::query("SELECT 1 FROM bill_periods WHERE customer = $1 AND until_ms = $2 LIMIT 1");
     match sent.bind(site.customer_key).bind(int(until.0)?).fetch_optional(db).await? {
         Some(_) if site.ended_ms.is_some_and(|ended| ended.cast_unsigned() < until.0) => {
-            Err(ActionError::Invalid(format!(
-                "`{}` has a final bill that ends at that time: choose a later day",
-                site.customer
-            )))
+            let why =
+                format!("`{}` has a final bill that ends at that time: choose a later day", site.customer);
+            Err(ActionError::invalid_field("date", why))
         }
         _ => Ok(()),
     }
@@ -63,9 +62,10 @@ pub(crate) async fn require_contract(
     let ended =
         sqlx::query_scalar::<_, String>("SELECT name FROM customers WHERE key = $1 AND ends_ms IS NOT NULL");
     match ended.bind(customer).fetch_optional(db).await? {
-        Some(name) => Err(ActionError::Conflict(format!(
+        Some(name) => Err(ActionError::conflict(format!(
             "the contract of `{name}` is ended: resume it on the customer's page first"
-        ))),
+        ))
+        .in_field("customer")),
         None => Ok(()),
     }
 }
@@ -84,8 +84,10 @@ pub(crate) async fn record_move(
 ) -> Result<(), ActionError> {
     require_contract(tx, to).await?;
 
-    let day =
-        from.map(|day| period::parse_day(day, site.zone(), now)).transpose().map_err(ActionError::Invalid)?;
+    let day = from
+        .map(|day| period::parse_day(day, site.zone(), now))
+        .transpose()
+        .map_err(|why| ActionError::invalid_field("date", why))?;
     let until = day.map(|day| site.own_midnight(day)).transpose()?;
     let began = site.own_since();
 
@@ -93,10 +95,9 @@ pub(crate) async fn record_move(
     if let Some(until) = until.filter(|until| *until > began && site.ended_ms.is_some()) {
         // The seller gets a closing bill up to the day of the move.
         if site.payer.until.is_some_and(|ends| ends < until) {
-            return Err(ActionError::Invalid(format!(
-                "the contract of `{}` ends before that day: choose an earlier one",
-                site.customer
-            )));
+            let why =
+                format!("the contract of `{}` ends before that day: choose an earlier one", site.customer);
+            return Err(ActionError::invalid_field("date", why));
         }
         refuse_sent_bill(tx, site, until).await?;
 
@@ -241,7 +242,7 @@ pub async fn end_contract(
     } else {
         let zone = load_payer(store, &mut bills.tx, customer.key).await?.zone;
         let last_day = period::parse_day(end.last_day.as_deref().unwrap_or("today"), &zone, now)
-            .map_err(ActionError::Invalid)?;
+            .map_err(|why| ActionError::invalid_field("date", why))?;
         let next_day = last_day.saturating_add(1.days());
         for site in &bills.sites {
             refuse_sent_bill(&mut bills.tx, site, site.own_midnight(next_day)?).await?;

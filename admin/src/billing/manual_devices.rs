@@ -51,12 +51,11 @@ pub struct ManualDeviceLine {
 }
 
 /// One trimmed line of text; `None` if it is empty.
-fn checked_text(what: &str, text: Option<&str>) -> Result<Option<String>, ActionError> {
+fn checked_text(field: &str, what: &str, text: Option<&str>) -> Result<Option<String>, ActionError> {
     let text = normalize_name(text.unwrap_or_default());
     if text.chars().count() > MAX_TEXT_CHARS || text.contains(char::is_control) {
-        return Err(ActionError::Invalid(format!(
-            "{what} is one line of at most {MAX_TEXT_CHARS} characters"
-        )));
+        let why = format!("{what} is one line of at most {MAX_TEXT_CHARS} characters");
+        return Err(ActionError::invalid_field(field, why));
     }
     Ok(Some(text).filter(|text| !text.is_empty()))
 }
@@ -106,11 +105,11 @@ pub(super) async fn put_manual_device(
     new: &NewManualDevice,
     now: Millis,
 ) -> Result<String, ActionError> {
-    let serial = checked_text("a serial number", Some(&new.serial))?;
+    let serial = checked_text("serial", "a serial number", Some(&new.serial))?;
     let serial =
-        serial.ok_or_else(|| ActionError::Invalid("type in the device's serial number".to_owned()))?;
-    let model = checked_text("a model", new.model.as_deref())?;
-    let equipment_id = checked_text("an equipment ID", new.equipment_id.as_deref())?;
+        serial.ok_or_else(|| ActionError::invalid_field("serial", "type in the device's serial number"))?;
+    let model = checked_text("model", "a model", new.model.as_deref())?;
+    let equipment_id = checked_text("equipment_id", "an equipment ID", new.equipment_id.as_deref())?;
 
     lock_billed_site(tx, site).await?;
     let known = sqlx::query_scalar(
@@ -121,7 +120,7 @@ pub(super) async fn put_manual_device(
     if !known.iter().all(|id| is_manual(id)) {
         let why =
             format!("`{}` already reports a device `{serial}`: type in the meters of that one", site.name);
-        return Err(ActionError::Conflict(why));
+        return Err(ActionError::conflict(why).in_field("serial"));
     }
 
     let fresh = format!("{MANUAL_ID_PREFIX}{}", secret::random_word(10).map_err(AdminStoreError::Random)?);
@@ -160,7 +159,7 @@ pub async fn remove_manual_device(
     let device = metered_device(store, site, device).await?;
     if !is_manual(&device.id) {
         let why = "its site reports this device: mark it as not managed instead";
-        return Err(ActionError::Invalid(why.to_owned()));
+        return Err(ActionError::invalid(why));
     }
 
     let mut tx = store.begin().await?;

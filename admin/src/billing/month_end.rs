@@ -325,7 +325,7 @@ async fn done_customers(
 
 /// Marks the final bills of a month as done, or undoes that.
 pub async fn mark_done(store: &AdminStore, mark: &DoneMark, now: Millis) -> Result<(), ActionError> {
-    let month: Month = mark.month.parse().map_err(ActionError::Invalid)?;
+    let month: Month = mark.month.parse().map_err(ActionError::invalid)?;
     let query = UsageQuery { customer: mark.customer.clone(), ..UsageQuery::new(UsagePeriod::Month(month)) };
     let report = usage_report(store, &query, now).await?;
 
@@ -333,7 +333,7 @@ pub async fn mark_done(store: &AdminStore, mark: &DoneMark, now: Millis) -> Resu
     periods.retain(|_, all| all.iter().all(|site_period| site_period.is_final));
     if periods.is_empty() && !mark.undo {
         let why = format!("only a final bill can be marked as done: wait until {} is final", month.long());
-        return Err(ActionError::Conflict(why));
+        return Err(ActionError::conflict(why));
     }
 
     let (action, sql) = if mark.undo {

@@ -220,7 +220,7 @@ pub async fn usage_report(
         && periods.is_empty()
         && !month.period(&store.zone()).has_begun(now)
     {
-        return Err(ActionError::Invalid(format!("the period of {} has not begun", month.long())));
+        return Err(ActionError::invalid(format!("the period of {} has not begun", month.long())));
     }
 
     let terms = quire_web::search::terms(&query.text);

@@ -90,16 +90,17 @@ pub struct ScheduleLine {
 
 impl BillingSchedule {
     fn changed(self, change: &ScheduleChange) -> Result<Self, ActionError> {
-        let within = |value: Option<u32>, max: u32, what: &str| match value {
-            Some(value) if !(1..=max).contains(&value) => {
-                Err(ActionError::Invalid(format!("{what} is a number from 1 to {max}, not {value}")))
-            }
+        let within = |field: &str, value: Option<u32>, max: u32, what: &str| match value {
+            Some(value) if !(1..=max).contains(&value) => Err(ActionError::invalid_field(
+                field,
+                format!("{what} is a number from 1 to {max}, not {value}"),
+            )),
             value => Ok(value.map(i64::from)),
         };
 
-        let billing_day = within(change.day, 31, "the billing day")?.unwrap_or(self.billing_day);
-        let first_month =
-            within(change.first_month, 12, "the first month")?.unwrap_or(self.billing_first_month);
+        let billing_day = within("day", change.day, 31, "the billing day")?.unwrap_or(self.billing_day);
+        let first_month = within("first_month", change.first_month, 12, "the first month")?
+            .unwrap_or(self.billing_first_month);
         let billing_months = match change.period {
             Some(PeriodLength::Monthly) => 1,
             Some(PeriodLength::Quarterly) => 3,
@@ -207,9 +208,10 @@ pub async fn change_schedule(
     let zone = match change.own_time_zone.as_deref().map(str::trim) {
         None => before.own_zone.clone(),
         Some("") => None,
-        Some(name) => {
-            period::parse_time_zone(name).map_err(ActionError::Invalid)?.iana_name().map(str::to_owned)
-        }
+        Some(name) => period::parse_time_zone(name)
+            .map_err(|why| ActionError::invalid_field("own_time_zone", why))?
+            .iana_name()
+            .map(str::to_owned),
     };
 
     let update = sqlx::query(

@@ -2,7 +2,7 @@
 
 pub use quire_proto::input::parse_count;
 use quire_proto::reading::Counters;
-use quire_web::grouped;
+use quire_web::{FormError, grouped};
 
 use crate::billing::pages;
 use crate::model::{ActionError, units};
@@ -14,6 +14,7 @@ const MAX_COUNT: u64 = 999_999_999_999;
 /// How far mono and colour may be off the total, because the device printed while it was read.
 const SUM_TOLERANCE: u64 = 20;
 const NAMES: [&str; 3] = ["total", "monochrome", "colour"];
+const FIELDS: [&str; 3] = ["total", "mono", "color"];
 
 /// Total, mono and colour.
 pub(super) type TypedCounts = [Option<u64>; 3];
@@ -35,9 +36,8 @@ pub(super) fn is_unusual(pages: u64, expected: u64) -> bool {
 /// enough values to tell them apart: its next reading would otherwise classify pages again that were billed as
 /// unclassified.
 pub(super) fn complete(typed: TypedCounts, previous: TypedCounts) -> Result<TypedCounts, ActionError> {
-    let invalid = |why: &str| ActionError::Invalid(why.to_owned());
-    if typed.iter().flatten().any(|count| *count > MAX_COUNT) {
-        return Err(invalid("a meter has at most 12 digits"));
+    if let Some(n) = typed.iter().position(|count| *count > Some(MAX_COUNT)) {
+        return Err(ActionError::invalid_field(FIELDS[n], "a meter has at most 12 digits"));
     }
 
     let [had_total, had_mono, had_color] = previous.map(|count| count.is_some());
@@ -45,14 +45,20 @@ pub(super) fn complete(typed: TypedCounts, previous: TypedCounts) -> Result<Type
     let rest = if had_total && (had_mono || had_color) { unclassified(previous).unwrap_or(0) } else { 0 };
     let other_part = |total: u64, part: u64| {
         let left = total.checked_sub(part).and_then(|left| left.checked_add_signed(rest.saturating_neg()));
-        left.ok_or_else(|| invalid("monochrome and colour cannot be more than the total: check the numbers"))
+        left.ok_or_else(|| {
+            let why = "monochrome and colour cannot be more than the total: check the numbers";
+            ActionError::invalid_field("total", why)
+        })
     };
     let sum = |mono: u64, color: u64| (mono + color).saturating_add_signed(rest);
 
     let counts = match typed {
         [None, Some(mono), Some(color)] => [Some(sum(mono, color)), Some(mono), Some(color)],
         [None, Some(mono), None] if !had_color => [Some(sum(mono, 0)), Some(mono), None],
-        [None, ..] => return Err(invalid("type in the total, or both monochrome and colour")),
+        [None, ..] => {
+            let why = "type in the total, or both monochrome and colour";
+            return Err(ActionError::invalid_field("total", why));
+        }
         [Some(total), None, None] if had_mono && !had_color && rest == 0 => [Some(total), Some(total), None],
         [Some(total), None, Some(color)] if had_mono == had_color => {
             [Some(total), Some(other_part(total, color)?), Some(color)]
@@ -64,9 +70,10 @@ pub(super) fn complete(typed: TypedCounts, previous: TypedCounts) -> Result<Type
     };
 
     match (1..3).rfind(|n| previous[*n].is_some() && counts[*n].is_none()) {
-        Some(n) => {
-            Err(invalid(&format!("this device counts {0} pages: type in its {0} meter too", NAMES[n])))
-        }
+        Some(n) => Err(ActionError::invalid_field(
+            FIELDS[n],
+            format!("this device counts {0} pages: type in its {0} meter too", NAMES[n]),
+        )),
         None => Ok(counts),
     }
 }
@@ -82,21 +89,18 @@ pub(super) struct TypedNeighbours {
 
 impl TypedNeighbours {
     /// Describes what looks like a typo in complete counts, if anything does.
-    pub(super) fn find_typo(&self, counts: TypedCounts) -> Option<String> {
+    pub(super) fn find_typo(&self, counts: TypedCounts) -> Option<FormError> {
         for (n, name) in NAMES.iter().enumerate() {
             let Some(count) = counts[n] else { continue };
             let shown = grouped(&count);
             if let Some(previous) = self.previous[n].filter(|previous| count < *previous) {
-                return Some(format!(
-                    "the {name} meter {shown} is lower than the one before, {}",
-                    grouped(&previous)
-                ));
+                let why =
+                    format!("the {name} meter {shown} is lower than the one before, {}", grouped(&previous));
+                return Some(FormError::new(FIELDS[n], why));
             }
             if let Some(next) = self.next[n].filter(|next| count > *next) {
-                return Some(format!(
-                    "the {name} meter {shown} is higher than a later one, {}",
-                    grouped(&next)
-                ));
+                let why = format!("the {name} meter {shown} is higher than a later one, {}", grouped(&next));
+                return Some(FormError::new(FIELDS[n], why));
             }
         }
 
@@ -105,14 +109,18 @@ impl TypedNeighbours {
         };
         let off = rest(counts).map_or(0, |now| now.abs_diff(rest(self.previous).unwrap_or(0)));
         if off > SUM_TOLERANCE {
-            return Some(format!("monochrome and colour differ from the total by {} pages", grouped(&off)));
+            let why = format!("monochrome and colour differ from the total by {} pages", grouped(&off));
+            return Some(FormError::new("total", why));
         }
 
         let pages = counts[0]?.saturating_sub(self.previous[0]?);
         is_unusual(pages, self.expected).then(|| {
             let pages = grouped(&pages);
             let usual = grouped(&self.expected);
-            format!("that makes {pages} pages since the meter before, where about {usual} would be usual")
+            let why = format!(
+                "that makes {pages} pages since the meter before, where about {usual} would be usual"
+            );
+            FormError::new("total", why)
         })
     }
 }
@@ -164,7 +172,7 @@ mod tests {
             ([49_600, 40_500, 8_100], "differ"),
             ([413_100, 405_000, 8_100], "usual"),
         ] {
-            let typo = around.find_typo(counts.map(Some)).unwrap_or_default();
+            let typo = around.find_typo(counts.map(Some)).unwrap_or_default().text;
             assert!(typo.contains(wanted) && typo.is_empty() == wanted.is_empty(), "{counts:?}: {typo}");
         }
     }

@@ -25,7 +25,7 @@ pub(super) fn default_time(day: Date, zone: &TimeZone, now: Millis) -> Result<u6
     match day.cmp(&period::local(now, zone).date()) {
         Ordering::Less => Ok(period::midnight(day, zone).0 + DAY_MS / 2),
         Ordering::Equal => Ok(now.0),
-        Ordering::Greater => Err(ActionError::Invalid(format!("{day} is in the future"))),
+        Ordering::Greater => Err(ActionError::invalid_field("date", format!("{day} is in the future"))),
     }
 }
 

@@ -107,16 +107,14 @@ pub(super) async fn settle(
         (device.site.key, withheld.pages)
     } else {
         let why = "the device has no unread pages to decide: an adjustment corrects an earlier decision";
-        return Err(ActionError::Invalid(why.to_owned()));
+        return Err(ActionError::invalid(why));
     };
 
     let sites = site_billing(store, &mut tx, None).await?;
     if payer != GapPayer::Neither
         && !sites.iter().any(|candidate| candidate.key == site && candidate.open_period().is_some())
     {
-        return Err(ActionError::Invalid(
-            "that site gets no further bill, because its contract has ended".to_owned(),
-        ));
+        return Err(ActionError::invalid("that site gets no further bill, because its contract has ended"));
     }
 
     let what = if payer == GapPayer::Neither { "not billed" } else { "billed" };

@@ -252,10 +252,6 @@ impl DestinationRow {
     }
 }
 
-fn invalid<T>(reason: &str) -> Result<T, ActionError> {
-    Err(ActionError::Invalid(reason.to_owned()))
-}
-
 fn stored_choice<T: ValueEnum>(word: &str) -> Option<T> {
     parse_choice("", word).ok().flatten()
 }
@@ -264,11 +260,13 @@ fn stored_choice<T: ValueEnum>(word: &str) -> Option<T> {
 fn checked_recipients(texts: &[String]) -> Result<String, ActionError> {
     let parts =
         texts.iter().flat_map(|text| text.split([',', ';', '\n'])).filter(|part| !part.trim().is_empty());
-    let addresses = parts.map(|part| Ok(checked_mailbox(part)?.email.to_string()));
+    let addresses = parts
+        .map(|part| Ok(checked_mailbox(part).map_err(|error| error.in_field("mail"))?.email.to_string()));
     let addresses = addresses.collect::<Result<Vec<String>, ActionError>>()?;
 
     if !(1..=MAX_RECIPIENTS).contains(&addresses.len()) {
-        return invalid(&format!("enter 1 to {MAX_RECIPIENTS} mail addresses"));
+        let why = format!("enter 1 to {MAX_RECIPIENTS} mail addresses");
+        return Err(ActionError::invalid_field("mail", why));
     }
 
     Ok(addresses.join(", "))
@@ -375,7 +373,7 @@ async fn check_limit_and_name(
     others.retain(|other| other.id != line.id);
 
     if is_new && others.iter().filter(|other| other.sends == line.sends).count() >= MAX_DESTINATIONS {
-        return Err(ActionError::Conflict(format!(
+        return Err(ActionError::conflict(format!(
             "there are {MAX_DESTINATIONS} destinations: remove one first"
         )));
     }
@@ -385,7 +383,7 @@ async fn check_limit_and_name(
     };
     if others.iter().any(is_duplicate) {
         let reason = format!("a destination named `{}` exists already: choose another name", line.name);
-        return Err(ActionError::Conflict(reason));
+        return Err(ActionError::conflict(reason).in_field("name"));
     }
     Ok(())
 }
@@ -398,7 +396,9 @@ async fn apply_customers(
     let named = change.customers.as_deref().filter(|names| !names.is_empty());
     // `None` stands for all customers.
     let names = match (change.all_customers, named) {
-        (Some(true), Some(_)) => return invalid("choose either all customers or single ones"),
+        (Some(true), Some(_)) => {
+            return Err(ActionError::invalid("choose either all customers or single ones"));
+        }
         (Some(true), None) => None,
         (_, Some(names)) => Some(names),
         (None, None) if line.granted.all_customers => return Ok(()),
@@ -420,7 +420,8 @@ async fn apply_address(
     if line.kind == DestinationKind::Folder || change.folder.is_some() {
         store.require_all_customers("send files into a folder of the server")?;
         if line.kind != DestinationKind::Folder || has_webhook_fields || change.mail.is_some() {
-            return invalid("a destination has mail addresses, a URL or a folder, and only one of them");
+            let why = "a destination has mail addresses, a URL or a folder, and only one of them";
+            return Err(ActionError::invalid_field("kind", why));
         }
         line.address = checked_folder(change.folder.as_ref().unwrap_or(&line.address))?;
         return Ok(());
@@ -429,7 +430,8 @@ async fn apply_address(
     let is_mail = line.kind == DestinationKind::Mail;
     let has_fields_of_other_kind = if is_mail { has_webhook_fields } else { change.mail.is_some() };
     if has_fields_of_other_kind {
-        return invalid("a destination has either mail addresses, or a URL and a secret");
+        let why = "a destination has either mail addresses, or a URL and a secret";
+        return Err(ActionError::invalid_field("kind", why));
     }
 
     if is_mail {
@@ -460,13 +462,14 @@ async fn apply_webhook(
     line.payload = Some(payload);
     let is_chat = payload != WebhookPayload::Json;
     if is_chat && line.sends != DeliveryTopic::Alerts {
-        return invalid("the webhooks of Slack and Teams take no files: send them alerts, or choose mail");
+        let why = "the webhooks of Slack and Teams take no files: send them alerts, or choose mail";
+        return Err(ActionError::invalid_field("payload", why));
     }
 
     let lacks_secret = line.webhook.secret.is_none() && !is_chat;
     if change.secret.is_some() || lacks_secret {
         let secret = change.secret.as_deref().unwrap_or_default().trim();
-        webhook_url::signing_key(secret)?;
+        webhook_url::signing_key(secret).map_err(|error| error.in_field("secret"))?;
         line.webhook.secret =
             Some(encrypt_to_server(store, &line.encryption_context("secret"), secret).await?);
     }
@@ -479,14 +482,19 @@ async fn apply_content(
     change: &DestinationChange,
 ) -> Result<(), ActionError> {
     if change.sends.is_some_and(|sends| sends != line.sends) {
-        return invalid("what a destination receives cannot be changed: add another destination");
+        return Err(ActionError::invalid(
+            "what a destination receives cannot be changed: add another destination",
+        ));
     }
 
     line.cleared = change.cleared.unwrap_or(line.cleared);
     line.digest_hour = match (change.digest, change.digest_hour) {
-        (_, Some(24..)) => return invalid("the hour of the digest is a number from 0 to 23"),
+        (_, Some(24..)) => {
+            let why = "the hour of the digest is a number from 0 to 23";
+            return Err(ActionError::invalid_field("digest_hour", why));
+        }
         (Some(false), Some(_)) => {
-            return invalid("choose either messages at once or an hour for the digest");
+            return Err(ActionError::invalid("choose either messages at once or an hour for the digest"));
         }
         (_, Some(hour)) => Some(hour),
         (Some(true), None) => line.digest_hour.or(Some(DEFAULT_DIGEST_HOUR)),
@@ -497,21 +505,25 @@ async fn apply_content(
     let has_file_options = change.format.is_some() || change.layout.is_some() || change.delimiter.is_some();
     match line.sends {
         DeliveryTopic::Alerts if has_file_options => {
-            return invalid("format, layout and delimiter are for bills, meters and statements");
+            return Err(ActionError::invalid(
+                "format, layout and delimiter are for bills, meters and statements",
+            ));
         }
         sends if sends != DeliveryTopic::Alerts && line.digest_hour.is_some() => {
-            return invalid("a digest is for alerts only: leave out its hour");
+            return Err(ActionError::invalid("a digest is for alerts only: leave out its hour"));
         }
         DeliveryTopic::Meters => line.feed = Some(line.feed.take().unwrap_or_default().with(&change.feed)?),
-        _ if line.kind == DestinationKind::Folder => return invalid("a folder receives only meters"),
+        _ if line.kind == DestinationKind::Folder => {
+            return Err(ActionError::invalid_field("sends", "a folder receives only meters"));
+        }
         _ if change.feed != FeedChange::default() => {
-            return invalid("a schedule and an age limit are for meters");
+            return Err(ActionError::invalid("a schedule and an age limit are for meters"));
         }
         DeliveryTopic::Statements if line.kind != DestinationKind::Mail => {
-            return invalid("statements are sent by mail");
+            return Err(ActionError::invalid_field("kind", "statements are sent by mail"));
         }
         DeliveryTopic::Statements if line.granted.all_customers => {
-            return invalid("choose the customer whose statements these addresses get");
+            return Err(ActionError::invalid("choose the customer whose statements these addresses get"));
         }
         DeliveryTopic::Alerts | DeliveryTopic::Bills | DeliveryTopic::Statements => {}
     }
@@ -538,7 +550,8 @@ async fn apply_file_options(
         // Otherwise one customer's operator could change the files of other customers.
         if layout.scope() != CustomerScope::All && layout.scope() != line.granted.scope() {
             let name = layout.label();
-            return invalid(&format!("the layout `{name}` is only for a destination of that one customer"));
+            let why = format!("the layout `{name}` is only for a destination of that one customer");
+            return Err(ActionError::invalid_field("layout", why));
         }
         line.layout = Some(layout.id);
     }

@@ -36,9 +36,9 @@ fn open_existing_ca(store: &AdminStore) -> Option<AdminCa> {
 pub async fn mail_now(store: &AdminStore, to: &str, subject: &str, text: &str) -> Result<(), ActionError> {
     // Drops the display name, which would be free text.
     let to = checked_mailbox(to)?.email.to_string();
-    let relay = stored_relay(store).await?.ok_or_else(|| ActionError::Conflict(NO_RELAY.to_owned()))?;
+    let relay = stored_relay(store).await?.ok_or_else(|| ActionError::conflict(NO_RELAY))?;
     let authority = open_existing_ca(store).ok_or_else(|| {
-        ActionError::Conflict("mail needs the server's ca.pem: give its directory as --data-dir".to_owned())
+        ActionError::conflict("mail needs the server's ca.pem: give its directory as --data-dir")
     })?;
 
     if !store.is_unrestricted() {
@@ -56,5 +56,5 @@ pub async fn mail_now(store: &AdminStore, to: &str, subject: &str, text: &str) -
     let sent =
         send_through_relay(store, &ServerJobKey::of(&authority), &relay, &dealer, mail, None, DIRECT_TIMEOUT)
             .await;
-    sent.map_err(|failure| ActionError::Conflict(failure.reason().to_owned()))
+    sent.map_err(|failure| ActionError::conflict(failure.reason().to_owned()))
 }

@@ -72,7 +72,7 @@ pub(crate) async fn schedule_feeds(store: &AdminStore, now_ms: i64) -> Result<()
 pub async fn send_feed_now(store: &AdminStore, wanted: &str) -> Result<String, ActionError> {
     let line = destination(store, wanted).await?;
     if line.feed.is_none() {
-        return Err(ActionError::Conflict(format!(
+        return Err(ActionError::conflict(format!(
             "`{}` does not receive meters: choose a meter feed",
             line.name
         )));

@@ -73,14 +73,15 @@ impl FeedSettings {
             max_age_days: parse_max_age(&change.max_age_days.unwrap_or(self.max_age_days).to_string())?,
         };
 
-        let reason = match (changed.day_label(), changed.hour) {
-            (None, _) => {
-                "the day of a feed is `daily`, a weekday such as `monday`, a number from 1 to 28, or `last`"
-            }
-            (_, 24..) => "the hour of a feed is a number from 0 to 23",
+        let (field, reason) = match (changed.day_label(), changed.hour) {
+            (None, _) => (
+                "day",
+                "the day of a feed is `daily`, a weekday such as `monday`, a number from 1 to 28, or `last`",
+            ),
+            (_, 24..) => ("hour", "the hour of a feed is a number from 0 to 23"),
             _ => return Ok(changed),
         };
-        Err(ActionError::Invalid(reason.to_owned()))
+        Err(ActionError::invalid_field(field, reason))
     }
 
     fn is_due_on(&self, date: Date) -> bool {

@@ -28,9 +28,10 @@ pub(super) fn checked_folder(name: &str) -> Result<String, ActionError> {
         return Ok(name.to_owned());
     }
 
-    Err(ActionError::Invalid(format!(
+    let why = format!(
         "the folder must be directly in the server's feed directory: use 1 to {MAX_NAME_BYTES} letters, digits, `-` and `_`"
-    )))
+    );
+    Err(ActionError::invalid_field("folder", why))
 }
 
 /// Writes the message's file into `folder`. A test message has no file, and only proves that one can be created.

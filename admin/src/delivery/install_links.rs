@@ -82,7 +82,7 @@ pub async fn mail_install_links(
     }
 
     if !has_relay(store).await? {
-        return Err(ActionError::Conflict(NO_RELAY.to_owned()));
+        return Err(ActionError::conflict(NO_RELAY));
     }
 
     for (site, email) in recipients {

@@ -175,7 +175,7 @@ fn delivery_line(store: &AdminStore, row: LogRow) -> DeliveryLine {
 pub async fn test_destination(store: &AdminStore, wanted: &str) -> Result<DeliveryLine, ActionError> {
     let destination = destinations::destination(store, wanted).await?;
     if destination.kind == DestinationKind::Mail && stored_relay(store).await?.is_none() {
-        return Err(ActionError::Conflict(NO_RELAY.to_owned()));
+        return Err(ActionError::conflict(NO_RELAY));
     }
 
     let key = queue_test(store, &destination).await?;

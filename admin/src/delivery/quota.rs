@@ -81,7 +81,7 @@ pub(super) async fn take_manual(
         sqlx::query_scalar(store.scoped("SELECT key FROM customers")).fetch_all(&mut *db).await?;
     match MANUAL.take(db, &customers, mails).await? {
         Some(_) => Ok(()),
-        None => Err(ActionError::Conflict(format!(
+        None => Err(ActionError::conflict(format!(
             "a customer's users can send {} mails a day, and these are used up: try again tomorrow, or ask a user of all customers",
             MANUAL.per_day
         ))),

@@ -52,8 +52,6 @@ pub struct RelayOAuth {
 
 impl RelayOAuth {
     fn checked(&self) -> Result<RelayOAuth, ActionError> {
-        let invalid = |reason: &str| ActionError::Invalid(reason.to_owned());
-
         let typed = self.token_url.trim();
         let is_tenant =
             !typed.is_empty() && typed.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-'));
@@ -64,16 +62,17 @@ impl RelayOAuth {
         };
         let url = webhook_url::checked(url, true).ok().filter(|url| url.password().is_none());
         let url = url.ok_or_else(|| {
-            invalid("enter a Microsoft 365 tenant ID, or a token URL that begins with https://")
+            let why = "enter a Microsoft 365 tenant ID, or a token URL that begins with https://";
+            ActionError::invalid_field("token_url", why)
         })?;
 
         let client_id = self.client_id.trim();
         let scope = self.scope.as_deref().unwrap_or_default().trim();
         let is_line = |text: &str| text.len() <= MAX_FIELD_BYTES && !text.contains(char::is_control);
         if client_id.is_empty() || !is_line(client_id) || !is_line(scope) {
-            return Err(invalid(
-                "enter the client ID; it and the scope are each one line of at most 254 characters",
-            ));
+            let field = if is_line(scope) { "client_id" } else { "scope" };
+            let why = "enter the client ID; it and the scope are each one line of at most 254 characters";
+            return Err(ActionError::invalid_field(field, why));
         }
 
         let scope = (!scope.is_empty()).then(|| scope.to_owned());
@@ -112,7 +111,9 @@ pub struct RelayChange {
 /// Checks a mail address, which may have a display name.
 pub fn checked_mailbox(text: &str) -> Result<Mailbox, ActionError> {
     let text = text.trim();
-    let invalid = || ActionError::Invalid(format!("`{text}` is not a mail address: write name@example.com"));
+    let invalid = || {
+        ActionError::invalid_field("email", format!("`{text}` is not a mail address: write name@example.com"))
+    };
     if text.len() > MAX_FIELD_BYTES || text.contains(char::is_control) {
         return Err(invalid());
     }
@@ -122,19 +123,18 @@ pub fn checked_mailbox(text: &str) -> Result<Mailbox, ActionError> {
 
 impl RelayChange {
     fn checked(&self) -> Result<RelayLine, ActionError> {
-        let invalid = |reason: &str| Err(ActionError::Invalid(reason.to_owned()));
-
         let host = self.host.trim().trim_matches(['[', ']']).to_ascii_lowercase();
         let address = host.parse::<IpAddr>().ok();
         let is_name = host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_'));
         if !(1..=MAX_FIELD_BYTES).contains(&host.len()) || !(is_name || address.is_some()) {
-            return invalid(
-                "the server is a host name or an address without a port, such as smtp.example.com",
-            );
+            let why = "the server is a host name or an address without a port, such as smtp.example.com";
+            return Err(ActionError::invalid_field("host", why));
         }
 
         let port = match (self.port, self.security) {
-            (Some(0), _) => return invalid("the port is a number from 1 to 65535"),
+            (Some(0), _) => {
+                return Err(ActionError::invalid_field("port", "the port is a number from 1 to 65535"));
+            }
             (Some(port), _) => port,
             (None, RelaySecurity::Starttls) => 587,
             (None, RelaySecurity::Tls) => 465,
@@ -143,18 +143,18 @@ impl RelayChange {
 
         let user = self.user.as_deref().map(str::trim).filter(|user| !user.is_empty());
         let oauth = self.oauth.as_ref().map(RelayOAuth::checked).transpose()?;
-        let sender = checked_mailbox(&self.from)?.email.to_string();
+        let sender = checked_mailbox(&self.from).map_err(|error| error.in_field("from"))?.email.to_string();
         // With OAuth, the user name defaults to the sender.
         let user = user.or(oauth.is_some().then_some(sender.as_str()));
         if user.is_some_and(|user| user.len() > MAX_FIELD_BYTES || user.contains(char::is_control)) {
-            return invalid("the user name is one line of at most 254 characters");
+            let why = "the user name is one line of at most 254 characters";
+            return Err(ActionError::invalid_field("user", why));
         }
 
         let is_local = host == "localhost" || address.is_some_and(|address| address.is_loopback());
         if user.is_some() && self.security == RelaySecurity::None && !is_local {
-            return invalid(
-                "a password is never sent unencrypted: choose STARTTLS or TLS, or remove the user name",
-            );
+            let why = "a password is never sent unencrypted: choose STARTTLS or TLS, or remove the user name";
+            return Err(ActionError::invalid_field("security", why));
         }
 
         Ok(RelayLine {
@@ -176,9 +176,7 @@ impl RelayChange {
         match (&self.oauth, password, client_secret) {
             (None, secret, None) => Ok(secret),
             (Some(_), None, secret) => Ok(secret.map(str::trim).filter(|secret| !secret.is_empty())),
-            _ => Err(ActionError::Invalid(
-                "enter either a password, or a client ID with its client secret".to_owned(),
-            )),
+            _ => Err(ActionError::invalid("enter either a password, or a client ID with its client secret")),
         }
     }
 }
@@ -217,6 +215,7 @@ async fn kept_password(store: &AdminStore, new: &RelayLine) -> Result<Vec<u8>, A
     };
     let kept = stored_relay(store).await?.filter(has_same_login);
 
+    let field = if new.oauth.is_some() { "client_secret" } else { "password" };
     let reason = match new.oauth {
         Some(_) => {
             "enter the client secret: a stored one is kept only for the same server, user and application"
@@ -225,7 +224,7 @@ async fn kept_password(store: &AdminStore, new: &RelayLine) -> Result<Vec<u8>, A
             "enter the password: a stored one is kept only for the same server, port, encryption and user"
         }
     };
-    kept.and_then(|old| old.password).ok_or_else(|| ActionError::Invalid(reason.to_owned()))
+    kept.and_then(|old| old.password).ok_or_else(|| ActionError::invalid_field(field, reason))
 }
 
 /// Replaces the relay. Mail that waits after a failure is tried at once.
@@ -234,7 +233,7 @@ pub async fn set_mail_relay(store: &AdminStore, change: &RelayChange) -> Result<
     let line = change.checked()?;
     let password = match (&line.user, change.secret()?) {
         (None, None) => None,
-        (None, Some(_)) => return Err(ActionError::Invalid("a password needs a user name".to_owned())),
+        (None, Some(_)) => return Err(ActionError::invalid_field("user", "a password needs a user name")),
         (Some(_), Some(password)) => Some(encrypt_to_server(store, PASSWORD_CONTEXT, password).await?),
         (Some(_), None) => Some(kept_password(store, &line).await?),
     };

@@ -110,13 +110,13 @@ pub async fn set_subscribed(store: &AdminStore, wanted: bool) -> Result<(), Acti
         return Ok(());
     }
     if wanted && store.is_unrestricted() {
-        return Err(ActionError::Invalid(
-            "this is for a customer's users: add a destination under Notifications".to_owned(),
+        return Err(ActionError::invalid(
+            "this is for a customer's users: add a destination under Notifications",
         ));
     }
     if wanted && !has_relay(store).await? {
-        return Err(ActionError::Conflict(
-            "this server cannot send mail yet: ask your dealer to set that up".to_owned(),
+        return Err(ActionError::conflict(
+            "this server cannot send mail yet: ask your dealer to set that up",
         ));
     }
 

@@ -28,12 +28,12 @@ pub(super) fn checked(text: &str, allow_internal: bool) -> Result<Url, ActionErr
     let is_allowed = |url: &Url| url.scheme() == "https" || (url.scheme() == "http" && is_loopback(url));
     let Some(url) = url.filter(is_allowed) else {
         let reason = "a webhook's URL begins with https://, or with http:// for the Web Admin's own machine";
-        return Err(ActionError::Invalid(reason.to_owned()));
+        return Err(ActionError::invalid_field("url", reason));
     };
 
     if !allow_internal && (is_loopback(&url) || literal_address(&url).is_some_and(|ip| !is_public(ip))) {
         let reason = "this URL leads to an internal address, which only an admin of all customers can enter";
-        return Err(ActionError::Invalid(reason.to_owned()));
+        return Err(ActionError::invalid_field("url", reason));
     }
     Ok(url)
 }
@@ -62,7 +62,7 @@ pub(super) fn signing_key(secret: &str) -> Result<Vec<u8>, ActionError> {
 
     let reason =
         "a webhook needs a signing secret of 16 to 256 characters; after whsec_ it is read as Base64";
-    key.filter(|key| SECRET_BYTES.contains(&key.len())).ok_or_else(|| ActionError::Invalid(reason.to_owned()))
+    key.filter(|key| SECRET_BYTES.contains(&key.len())).ok_or_else(|| ActionError::invalid(reason))
 }
 
 #[cfg(test)]

@@ -208,9 +208,14 @@ pub(crate) async fn checked_edit(
     }
     let lines: Vec<EquipmentLine> = found.into_values().collect();
 
-    let id = edit.equipment_id.as_deref().map(checked_id).transpose().map_err(ActionError::Invalid)?;
+    let id = edit
+        .equipment_id
+        .as_deref()
+        .map(checked_id)
+        .transpose()
+        .map_err(|why| ActionError::invalid_field("equipment_id", why))?;
     if lines.len() > 1 && id.as_ref().is_some_and(|id| !id.is_empty()) {
-        return Err(ActionError::Invalid("an equipment ID is for one device: name only one".to_owned()));
+        return Err(ActionError::invalid("an equipment ID is for one device: name only one"));
     }
     Ok((lines, EquipmentEdit { managed: edit.managed, equipment_id: id }))
 }

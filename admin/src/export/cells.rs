@@ -82,9 +82,8 @@ pub(super) struct DatePattern {
 impl DatePattern {
     pub(super) fn parse(text: &str) -> Result<Self, ActionError> {
         let invalid = |why: &str| {
-            ActionError::Invalid(format!(
-                "the date pattern {why}: write it like DD.MM.YYYY or M/D/YY HH:mm:ss"
-            ))
+            let why = format!("the date pattern {why}: write it like DD.MM.YYYY or M/D/YY HH:mm:ss");
+            ActionError::invalid_field("date_pattern", why)
         };
 
         let letters: Vec<char> = text.chars().collect();
@@ -132,43 +131,42 @@ impl DatePattern {
 impl CellOptions {
     /// Trims the texts and drops empty ones, then checks the options against each other and the columns.
     pub(super) fn validate(mut self, columns: &[LayoutColumn]) -> Result<Self, ActionError> {
-        let invalid = |why: &str| Err(ActionError::Invalid(why.to_owned()));
-
         self.date_pattern =
             self.date_pattern.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
         if let Some(pattern) = &self.date_pattern {
             DatePattern::parse(pattern)?;
         }
         if self.decimals > MAX_DECIMALS {
-            return invalid(&format!("a number has 0 to {MAX_DECIMALS} decimals"));
+            let why = format!("a number has 0 to {MAX_DECIMALS} decimals");
+            return Err(ActionError::invalid_field("decimals", why));
         }
 
         self.meter_codes.values_mut().for_each(|code| *code = code.trim().to_owned());
         self.meter_codes.retain(|_, code| !code.is_empty());
         for (meter, code) in &self.meter_codes {
             if !METERS.iter().any(|known| known.0 == meter) {
-                return invalid(&format!(
+                return Err(ActionError::invalid(format!(
                     "the meter `{meter}` is not one of {}",
                     METERS.map(|known| known.0).join(", ")
-                ));
+                )));
             }
             if code.chars().count() > MAX_TEXT_CHARS || code.contains(char::is_control) {
-                return invalid(&format!(
-                    "the code of `{meter}` is one line of at most {MAX_TEXT_CHARS} characters"
-                ))
-                .map_err(|error: ActionError| error.quoting(code));
+                let why = format!("the code of `{meter}` is one line of at most {MAX_TEXT_CHARS} characters");
+                return Err(ActionError::invalid_field(meter, why).quoting(code));
             }
             if self.meter_codes.values().filter(|other| *other == code).count() > 1 {
-                return invalid(&format!("two meters have the code `{code}`: give each its own"));
+                let why = format!("two meters have the code `{code}`: give each its own");
+                return Err(ActionError::invalid_field(meter, why));
             }
         }
 
         let has_column = |name: &str| columns.iter().any(|column| column.column == name);
         match (self.meter_codes.is_empty(), has_column("meter code"), has_column("meter value")) {
             (true, false, false) | (false, true, true) => Ok(self),
-            _ => invalid(
+            _ => Err(ActionError::invalid_field(
+                "column-1",
                 "one row for each meter needs the columns `meter code` and `meter value`, and a code for at least one meter",
-            ),
+            )),
         }
     }
 

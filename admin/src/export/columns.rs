@@ -126,7 +126,7 @@ pub(super) fn find(name: &str) -> Option<(String, CellSource)> {
 /// Checks the columns of a layout, and fills in missing headers.
 pub(super) fn validate(columns: &[LayoutColumn]) -> Result<Vec<LayoutColumn>, ActionError> {
     if !(1..=MAX_COLUMNS).contains(&columns.len()) {
-        return Err(ActionError::Invalid(format!("choose 1 to {MAX_COLUMNS} columns")));
+        return Err(ActionError::invalid_field("column-1", format!("choose 1 to {MAX_COLUMNS} columns")));
     }
 
     (1..).zip(columns).map(|(position, column)| validate_column(position, column)).collect()
@@ -134,14 +134,19 @@ pub(super) fn validate(columns: &[LayoutColumn]) -> Result<Vec<LayoutColumn>, Ac
 
 /// Checks one column. Errors name its `position`, which counts from 1.
 fn validate_column(position: usize, given: &LayoutColumn) -> Result<LayoutColumn, ActionError> {
-    let invalid = |why: String| ActionError::Invalid(format!("column {position}: {why}"));
-    let unknown = || invalid(format!("`{}` is not one of {}", given.column, names().join(", ")));
+    let invalid = |field: &str, why: String| {
+        ActionError::invalid_field(&format!("{field}-{position}"), format!("column {position}: {why}"))
+    };
+    let unknown = || invalid("column", format!("`{}` is not one of {}", given.column, names().join(", ")));
     let (column, source) = find(&given.column).ok_or_else(unknown)?;
 
     let header = given.header.trim();
     if header.chars().count() > MAX_HEADER_CHARS || header.contains(char::is_control) {
-        return Err(invalid(format!("a header is one line of at most {MAX_HEADER_CHARS} characters"))
-            .quoting(&given.header));
+        return Err(invalid(
+            "header",
+            format!("a header is one line of at most {MAX_HEADER_CHARS} characters"),
+        )
+        .quoting(&given.header));
     }
     let header = if header.is_empty() { column.clone() } else { header.to_owned() };
 
@@ -150,12 +155,16 @@ fn validate_column(position: usize, given: &LayoutColumn) -> Result<LayoutColumn
     let has_value = !value.is_empty();
     if has_value != needs_value {
         return Err(invalid(
+            "value",
             "the column `constant` needs a text, and no other column can have one".to_owned(),
         ));
     }
     if value.chars().count() > MAX_HEADER_CHARS || value.contains(char::is_control) {
-        return Err(invalid(format!("a constant is one line of at most {MAX_HEADER_CHARS} characters"))
-            .quoting(&given.value));
+        return Err(invalid(
+            "value",
+            format!("a constant is one line of at most {MAX_HEADER_CHARS} characters"),
+        )
+        .quoting(&given.value));
     }
 
     Ok(LayoutColumn { column, header, value })

@@ -55,7 +55,8 @@ pub fn parse_max_age(days: &str) -> Result<u16, ActionError> {
     let days = days.trim();
     let days = if days.is_empty() { Some(DEFAULT_MAX_AGE_DAYS) } else { days.parse().ok() };
     days.filter(|days| (1..=LONGEST_MAX_AGE_DAYS).contains(days)).ok_or_else(|| {
-        ActionError::Invalid(format!("the age limit of readings is 1 to {LONGEST_MAX_AGE_DAYS} days"))
+        let why = format!("the age limit of readings is 1 to {LONGEST_MAX_AGE_DAYS} days");
+        ActionError::invalid_field("max_age_days", why)
     })
 }
 

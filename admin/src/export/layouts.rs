@@ -100,7 +100,7 @@ pub(crate) fn pick_by_id_or_name<T>(
     match (by_id.into_iter().next(), by_name.next(), by_name.next()) {
         (Some(found), ..) | (None, Some(found), None) => Ok(found),
         (None, None, _) => Err(ActionError::NotFound(format!("no {what} named `{wanted}`"))),
-        _ => Err(ActionError::Invalid(format!("several {what}s are named `{wanted}`: give the id instead"))),
+        _ => Err(ActionError::invalid(format!("several {what}s are named `{wanted}`: give the id instead"))),
     }
 }
 
@@ -176,7 +176,7 @@ pub async fn save_layout(
     if let Some(name) = change.customer.as_deref().filter(|name| !name.is_empty()) {
         let customer = store.customer(name).await?;
         if existing.is_some() && line.customer_key != Some(customer.key) {
-            return Err(ActionError::Invalid("a layout keeps its customer: add another layout".to_owned()));
+            return Err(ActionError::invalid("a layout keeps its customer: add another layout"));
         }
         line.customer_key = Some(customer.key);
         line.customer = Some(customer.name);
@@ -234,7 +234,7 @@ async fn check_conflicts(store: &AdminStore, line: &LayoutLine, is_new: bool) ->
     let mut others = layouts(store).await?;
     others.retain(|other| other.id != line.id);
     if is_new && others.len() >= MAX_LAYOUTS {
-        return Err(ActionError::Conflict(format!("there are {MAX_LAYOUTS} layouts: remove one first")));
+        return Err(ActionError::conflict(format!("there are {MAX_LAYOUTS} layouts: remove one first")));
     }
 
     let folded = fold_case(&line.name);
@@ -243,7 +243,7 @@ async fn check_conflicts(store: &AdminStore, line: &LayoutLine, is_new: bool) ->
         .any(|other| other.customer_key == line.customer_key && fold_case(&other.name) == folded);
     if is_taken {
         let why = format!("a layout named `{}` exists already: choose another name", line.name);
-        return Err(ActionError::Conflict(why));
+        return Err(ActionError::conflict(why).in_field("name"));
     }
     Ok(())
 }
@@ -259,7 +259,7 @@ pub async fn remove_layout(store: &AdminStore, wanted: &str) -> Result<String, A
     );
     if delete.bind(&line.id).execute(&mut *tx).await?.rows_affected() == 0 {
         let why = format!("files are sent in the layout `{}`: change their destination first", line.name);
-        return Err(ActionError::Conflict(why));
+        return Err(ActionError::conflict(why));
     }
 
     let action = "layout.remove";

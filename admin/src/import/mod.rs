@@ -205,9 +205,7 @@ async fn plan_import(
     let known = KnownMachines::load(store).await?;
 
     let planning = tokio::task::spawn_blocking(move || plan::plan(sheet, places, &known, mode, now));
-    planning
-        .await
-        .map_err(|_| ActionError::Conflict("the import was interrupted, and nothing is saved".to_owned()))
+    planning.await.map_err(|_| ActionError::conflict("the import was interrupted, and nothing is saved"))
 }
 
 /// Compares a file with the customers in scope. With `apply`, it makes all changes in one transaction.

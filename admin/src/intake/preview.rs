@@ -83,7 +83,7 @@ async fn preview_move(
     match Box::pin(reassign_faces(&mut bills.tx, from.site.key, &news, &sources)).await {
         Ok(_) => Ok(DecisionEffect::Known(bills.finish(true).await?)),
         Err(LinkError::Store(error)) => Err(error.into()),
-        Err(LinkError::Refused(why)) => Err(ActionError::Invalid(why.to_string())),
+        Err(LinkError::Refused(why)) => Err(ActionError::invalid(why.to_string())),
     }
 }
 
@@ -99,7 +99,7 @@ pub async fn preview_merge(
     both.sort_by_key(|device| device.first_seen_ms);
     let [kept, merged] = both;
     if kept.id == merged.id || kept.first_seen_ms.is_none() || kept.site.key != merged.site.key {
-        return Err(ActionError::Invalid("choose two devices that the site reports".to_owned()));
+        return Err(ActionError::invalid("choose two devices that the site reports"));
     }
 
     let faces = faces_of(store, &merged).await?;
@@ -123,8 +123,8 @@ pub async fn preview_split(
     faces.retain(|stored| is_chosen(stored) != oldest_is_chosen);
 
     let Some(oldest) = faces.first() else {
-        return Err(ActionError::Invalid(
-            "these readings cannot be split off any more: open the device and choose again".to_owned(),
+        return Err(ActionError::invalid(
+            "these readings cannot be split off any more: open the device and choose again",
         ));
     };
 

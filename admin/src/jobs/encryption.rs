@@ -67,9 +67,8 @@ pub async fn encrypt_to_server(
         None => public_key_from_data_dir(store).await?,
     };
 
-    job_cipher::encrypt(&key, context, text).ok_or_else(|| {
-        ActionError::Conflict("the key for jobs is damaged: restart `quire-admin serve`".to_owned())
-    })
+    job_cipher::encrypt(&key, context, text)
+        .ok_or_else(|| ActionError::conflict("the key for jobs is damaged: restart `quire-admin serve`"))
 }
 
 /// Derives the server's public key from `ca.pem`. This is needed until a server of this release has stored the key.
@@ -79,7 +78,7 @@ async fn public_key_from_data_dir(store: &AdminStore) -> Result<Vec<u8>, ActionE
     let authority = if exists { AdminCa::open(&store.dir, clock::now()).ok() } else { None };
     let Some(authority) = authority else {
         let reason = "there is no key to encrypt the settings with: start `quire-admin serve` once";
-        return Err(ActionError::Conflict(reason.to_owned()));
+        return Err(ActionError::conflict(reason));
     };
 
     store.check_authority(&authority.pin()).await?;

@@ -251,10 +251,10 @@ pub async fn add_job(
     kind: &JobKind,
     now: Millis,
 ) -> Result<String, ActionError> {
-    kind.validate().map_err(ActionError::Invalid)?;
+    kind.validate().map_err(ActionError::invalid)?;
     let available = job_availability(&store.read, site).await?;
     if let Some(reason) = available.why_unknown(kind) {
-        return Err(ActionError::Conflict(reason));
+        return Err(ActionError::conflict(reason));
     }
 
     let id = secret::random_word(16).map_err(AdminStoreError::Random)?;
@@ -272,7 +272,7 @@ pub async fn add_job(
     // Locks the site's row, so that a revocation either sees this job or prevents it.
     let active = sqlx::query("UPDATE sites SET name = name WHERE key = $1 AND revoked_at_ms IS NULL");
     if active.bind(site).execute(&mut *tx).await?.rows_affected() == 0 {
-        return Err(ActionError::Conflict("the site is revoked, and takes no jobs".to_owned()));
+        return Err(ActionError::conflict("the site is revoked, and takes no jobs"));
     }
 
     sqlx::query(
@@ -324,7 +324,7 @@ pub async fn cancel_job(store: &AdminStore, id: &str, now: Millis) -> Result<Job
     .await?;
     let Some(site) = site else {
         let why = if job.is_open() { "the site already has it" } else { "it has already ended" };
-        return Err(ActionError::Conflict(format!("job {id} cannot be cancelled: {why}")));
+        return Err(ActionError::conflict(format!("job {id} cannot be cancelled: {why}")));
     };
 
     jobs::forget_closed(&mut tx, &job.id).await?;

@@ -18,7 +18,7 @@ pub fn parse_choice<T: ValueEnum>(field: &str, word: &str) -> Result<Option<T>, 
 
     let invalid = |_| {
         let known: Vec<String> = T::value_variants().iter().map(word_of).collect();
-        ActionError::Invalid(format!("`{field}` is one of {}", known.join(", ")))
+        ActionError::invalid_field(field, format!("`{field}` is one of {}", known.join(", ")))
     };
     T::from_str(word, true).map(Some).map_err(invalid)
 }
@@ -36,7 +36,7 @@ pub fn choose<T>(
     }
 
     let words: Vec<&str> = choices.map(|(known, _)| known).collect();
-    Err(ActionError::Invalid(format!("`{name}` is one of {}", words.join(", "))))
+    Err(ActionError::invalid(format!("`{name}` is one of {}", words.join(", "))))
 }
 
 const YES_WORDS: [&str; 17] = [

@@ -1,6 +1,7 @@
 //! Reasons for refusing a user, an enrolment or a link.
 
 use quire_proto::message::RefusalCode;
+use quire_web::FormError;
 use quire_web::list::BadListQuery;
 
 use crate::database::AdminStoreError;
@@ -28,7 +29,7 @@ pub enum UnknownName {
 pub enum ActionError {
     /// The request itself is wrong.
     #[error("{0}")]
-    Invalid(String),
+    Invalid(FormError),
     /// The caller's role or scope does not allow it.
     #[error("{0}")]
     Forbidden(String),
@@ -40,42 +41,74 @@ pub enum ActionError {
     Unknown(UnknownName, String),
     /// The current state does not allow it.
     #[error("{0}")]
-    Conflict(String),
+    Conflict(FormError),
     #[error(transparent)]
     Store(#[from] AdminStoreError),
 }
 
 impl ActionError {
+    pub fn invalid(why: impl Into<FormError>) -> Self {
+        ActionError::Invalid(why.into())
+    }
+
+    pub fn invalid_field(field: &str, why: impl Into<String>) -> Self {
+        ActionError::Invalid(FormError::new(field, why))
+    }
+
+    pub fn conflict(why: impl Into<FormError>) -> Self {
+        ActionError::Conflict(why.into())
+    }
+
     pub fn no_site(name: &str) -> Self {
         ActionError::NotFound(format!("no site named `{name}`"))
     }
 
-    /// Begins a refusal of input with the name of the field that it is about.
-    pub fn in_field(self, name: &str) -> Self {
-        self.reword(|why| field_prefix(name) + &why)
+    /// The field that a form marks.
+    pub fn field(&self) -> Option<&str> {
+        match self {
+            ActionError::Invalid(why) | ActionError::Conflict(why) => why.field.as_deref(),
+            _ => None,
+        }
     }
 
-    /// Replaces the name from [`Self::in_field`] with the field's label. A form marks the field whose label begins its error.
+    /// Sets the field that a form marks. The text stays.
+    pub fn in_field(mut self, name: &str) -> Self {
+        if let ActionError::Invalid(why) | ActionError::Conflict(why) = &mut self {
+            why.field = Some(name.to_owned());
+        }
+        self
+    }
+
+    /// Changes the field, for a form that has another name for it.
+    pub fn rename_field(self, from: &str, to: &str) -> Self {
+        if self.field() == Some(from) { self.in_field(to) } else { self }
+    }
+
+    /// Like [`Self::in_field`], and begins the text with the name, for a text that fits several fields.
+    pub fn naming_field(self, name: &str) -> Self {
+        self.in_field(name).reword(|why| field_prefix(name) + why)
+    }
+
+    /// Replaces the name that [`Self::naming_field`] put into the text with the field's label.
     pub fn with_label(self, name: &str, label: &str) -> Self {
         self.reword(|why| match why.strip_prefix(&field_prefix(name)) {
             Some(rest) => format!("{label}: {rest}"),
-            None => why,
+            None => why.to_owned(),
         })
     }
 
-    /// Adds the refused text, by which a user and a form find its field among several of one kind.
+    /// Adds the refused text, by which a user finds it among several of one kind.
     pub(crate) fn quoting(self, text: &str) -> Self {
         let shown: String =
             text.chars().filter(|letter| !letter.is_control()).take(MAX_QUOTED_CHARS).collect();
         self.reword(|why| format!("{why}: change `{shown}`"))
     }
 
-    fn reword(self, change: impl FnOnce(String) -> String) -> Self {
-        match self {
-            ActionError::Invalid(why) => ActionError::Invalid(change(why)),
-            ActionError::Conflict(why) => ActionError::Conflict(change(why)),
-            other => other,
+    fn reword(mut self, change: impl FnOnce(&str) -> String) -> Self {
+        if let ActionError::Invalid(why) | ActionError::Conflict(why) = &mut self {
+            why.text = change(&why.text);
         }
+        self
     }
 
     /// The text for a failed step of a request whose earlier steps took effect, and must still be reported.
@@ -91,9 +124,9 @@ impl ActionError {
     }
 
     /// Converts the violation of a unique index into a conflict with this message.
-    pub(crate) fn if_duplicate(message: String) -> impl FnOnce(sqlx::Error) -> Self {
+    pub(crate) fn if_duplicate(message: impl Into<FormError>) -> impl FnOnce(sqlx::Error) -> Self {
         move |error| match error {
-            sqlx::Error::Database(error) if error.is_unique_violation() => ActionError::Conflict(message),
+            sqlx::Error::Database(error) if error.is_unique_violation() => ActionError::conflict(message),
             error => error.into(),
         }
     }
@@ -101,7 +134,7 @@ impl ActionError {
 
 impl From<BadListQuery> for ActionError {
     fn from(BadListQuery(why): BadListQuery) -> Self {
-        ActionError::Invalid(why)
+        ActionError::invalid(why)
     }
 }
 

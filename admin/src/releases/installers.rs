@@ -62,9 +62,8 @@ pub async fn offered_installers(
 ) -> Result<Vec<OfferedInstaller>, ActionError> {
     // The URL can come from a request's Host header.
     if !downloads.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":/.-_[]".contains(&byte)) {
-        return Err(ActionError::Invalid(
-            "the Web Admin's address is not a plain URL: the server's admin must set the console's URL"
-                .to_owned(),
+        return Err(ActionError::invalid(
+            "the Web Admin's address is not a plain URL: the server's admin must set the console's URL",
         ));
     }
 

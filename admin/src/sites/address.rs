@@ -33,7 +33,7 @@ pub async fn announce(
     for site in store.sites(now).await?.into_iter().filter(|site| site.state == SiteState::Enrolled) {
         let (job, error) = match add_job(store, site.key, &kind, now).await {
             Ok(id) => (Some(id), None),
-            Err(ActionError::Conflict(reason)) => (None, Some(reason)),
+            Err(ActionError::Conflict(reason)) => (None, Some(reason.text)),
             Err(error) => return Err(error),
         };
         lines.push(AddressJobLine { site: site.name, job, error });

@@ -67,7 +67,8 @@ pub async fn create(
     let mut site = store.site(name, now).await?;
     let days = new.days.unwrap_or(DEFAULT_DAYS);
     if !(1..=MAX_DAYS).contains(&days) {
-        return Err(ActionError::Invalid(format!("an install link is valid for 1 to {MAX_DAYS} days")));
+        let why = format!("an install link is valid for 1 to {MAX_DAYS} days");
+        return Err(ActionError::invalid_field("days", why));
     }
     if site.state == SiteState::Revoked {
         add_site_to(store, &site.name, Some(&site.customer), now).await?;
@@ -83,7 +84,7 @@ pub async fn create(
     );
     let renew = renew.bind(code_hash(&code)).bind(int(expires_at.0)?).bind(site.key);
     if renew.execute(&mut *tx).await?.rows_affected() == 0 {
-        return Err(ActionError::Conflict(format!(
+        return Err(ActionError::conflict(format!(
             "`{}` is connected already: to replace its installation, make a new connection string",
             site.name
         )));
@@ -115,7 +116,7 @@ pub async fn revoke(store: &AdminStore, name: &str, now: Millis) -> Result<(), A
     );
     let end = end.bind(code_hash(&random_word(CODE_CHARS)?)).bind(int(now.0)?).bind(site.key);
     if end.execute(&mut *tx).await?.rows_affected() == 0 {
-        return Err(ActionError::Conflict(format!("`{}` has no unused install link", site.name)));
+        return Err(ActionError::conflict(format!("`{}` has no unused install link", site.name)));
     }
 
     store.audit_site_in(&mut tx, site.key, "install-link.revoke", "").await?;

@@ -194,7 +194,7 @@ async fn implied_customer(store: &AdminStore, site: &str, now: Millis) -> Result
     let customers = store.customers().await?;
     let is_only = customers.len() == 1;
     let implied = customers.into_iter().find(|customer| customer.default || is_only);
-    implied.ok_or_else(|| ActionError::Invalid("name the site's customer".to_owned()))
+    implied.ok_or_else(|| ActionError::invalid_field("customer", "name the site's customer"))
 }
 
 /// Creates a new one-time code for a site, which replaces any earlier one. An enrolled cluster keeps reporting until
@@ -259,10 +259,8 @@ pub async fn change_site_on(
     let to = store.customer(new_customer.unwrap_or(&site.customer)).await?;
     let is_move = to.key != from.key;
     if !is_move && date.from.is_some() {
-        return Err(ActionError::Invalid(format!(
-            "`{}` belongs to `{}` already: choose another customer",
-            site.name, to.name
-        )));
+        let why = format!("`{}` belongs to `{}` already: choose another customer", site.name, to.name);
+        return Err(ActionError::invalid_field("customer", why));
     }
 
     let mut bills = BillChange::begin(store, &|other| is_move && other.key == site.key, now).await?;

@@ -73,7 +73,7 @@ pub(super) async fn choose_name(
     if let Some(namesake) = namesake {
         // A rename is refused even if the namesake is revoked, because listings would join the two sites.
         if namesake.revoked_at_ms.is_none() || !own.is_empty() {
-            return Err(ActionError::Conflict(name_taken(&namesake.name)));
+            return Err(ActionError::conflict(name_taken(&namesake.name)).in_field("name"));
         }
         if namesake.short_name.is_some() {
             candidate = SiteName { full: namesake.name, short: namesake.short_name };
@@ -99,5 +99,5 @@ pub(super) async fn choose_name(
             return Ok(candidate);
         }
     }
-    Err(ActionError::Conflict(name_taken(name)))
+    Err(ActionError::conflict(name_taken(name)).in_field("name"))
 }

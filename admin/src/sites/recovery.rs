@@ -171,7 +171,7 @@ pub async fn decide(
 ) -> Result<String, ActionError> {
     store.require_all_customers("decide on a recovery")?;
     let id = filled(decision.id.as_deref());
-    let id = id.ok_or_else(|| ActionError::Invalid("this action needs an `id`".to_owned()));
+    let id = id.ok_or_else(|| ActionError::invalid("this action needs an `id`"));
 
     Ok(match decision.action {
         RecoveryAction::Accept => {
@@ -224,7 +224,7 @@ async fn find_returned(store: &AdminStore, id: &str, now: Millis) -> Result<Retu
     lines
         .into_iter()
         .find(|line| line.id == id)
-        .ok_or_else(|| ActionError::Conflict("this entry is no longer listed under Recovery".to_owned()))
+        .ok_or_else(|| ActionError::conflict("this entry is no longer listed under Recovery"))
 }
 
 /// Runs a statement, and audits it if it changed anything.

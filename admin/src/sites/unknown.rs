@@ -124,7 +124,7 @@ async fn find(store: &AdminStore, id: &str) -> Result<UnknownRow, ActionError> {
     let row = sqlx::query_as("SELECT * FROM unknown_sites WHERE id = $1").bind(strip_nul(id));
     row.fetch_optional(&store.read)
         .await?
-        .ok_or_else(|| ActionError::Conflict("no such site waits to be accepted".to_owned()))
+        .ok_or_else(|| ActionError::conflict("no such site waits to be accepted"))
 }
 
 /// Repeats a site's lost enrolment, and returns its name. Name and customer default to the ticket's. A customer that
@@ -140,14 +140,14 @@ pub(super) async fn accept(
     let name = checked_name("site", name.unwrap_or(&ticket.name))?;
     let customer = customer
         .or(ticket.customer.as_deref())
-        .ok_or_else(|| ActionError::Invalid("name the site's customer".to_owned()))?;
+        .ok_or_else(|| ActionError::invalid("name the site's customer"))?;
 
     let earlier = sqlx::query_scalar(
         "SELECT name FROM sites WHERE (id = $1 OR cluster_id = $2) AND revoked_at_ms IS NULL",
     );
     let earlier: Vec<String> = earlier.bind(&id).bind(&cluster_id).fetch_all(&store.read).await?;
     if let Some(other) = earlier.iter().find(|other| fold_case(other) != fold_case(&name)) {
-        return Err(ActionError::Conflict(format!(
+        return Err(ActionError::conflict(format!(
             "the backup has this site as `{other}`: accept it under that name, and rename it afterwards"
         )));
     }
@@ -175,7 +175,7 @@ pub(super) async fn accept(
     match register_as(store, &registration, Some(&id), enrolled_at).await {
         Ok((_, name)) => Ok(name),
         Err(RegisterError::Store(error)) => Err(error.into()),
-        Err(error) => Err(ActionError::Conflict(error.to_string())),
+        Err(error) => Err(ActionError::conflict(error.to_string())),
     }
 }
 
@@ -193,11 +193,11 @@ fn check_existing_site(
         && ticket.name == name
         && site.enrolled_at < Some(format_time(ticket.enrolled_at_ms));
     if !is_in_backup && site.state != SiteState::Waiting && !is_successor {
-        return Err(ActionError::Conflict(name_taken(name)));
+        return Err(ActionError::conflict(name_taken(name)));
     }
 
     if fold_case(&site.customer) != fold_case(customer) {
-        return Err(ActionError::Conflict(format!(
+        return Err(ActionError::conflict(format!(
             "the site `{name}` belongs to {}: accept it for that customer, and move it afterwards",
             site.customer
         )));

@@ -63,9 +63,8 @@ impl SsoProvider {
         console_url: &str,
     ) -> Result<(ProviderClient, DiscoveredProvider), ActionError> {
         let provider = discover(&self.settings.issuer).await?;
-        let redirect = RedirectUrl::new(format!("{console_url}{CALLBACK_PATH}")).map_err(|_| {
-            ActionError::Invalid("the Web Admin's address is not a URL: set --console-url".to_owned())
-        })?;
+        let redirect = RedirectUrl::new(format!("{console_url}{CALLBACK_PATH}"))
+            .map_err(|_| ActionError::invalid("the Web Admin's address is not a URL: set --console-url"))?;
 
         // Providers disagree on the encoding of a secret in a Basic header.
         let methods = provider.metadata.token_endpoint_auth_methods_supported();

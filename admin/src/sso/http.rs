@@ -132,9 +132,10 @@ pub(super) async fn discover(issuer: &str) -> Result<DiscoveredProvider, ActionE
 
     let unusable = |error: &dyn std::error::Error| {
         let why = root_cause(error);
-        ActionError::Conflict(format!(
+        let why = format!(
             "the provider `{issuer}` cannot be used: {why}. Check the issuer URL, and that this server can reach it"
-        ))
+        );
+        ActionError::conflict(why).in_field("issuer")
     };
     let url = IssuerUrl::new(issuer.to_owned()).map_err(|error| unusable(&error))?;
     let http = ProviderHttp::new(url.url()).map_err(|error| unusable(&error))?;

@@ -60,15 +60,12 @@ impl std::fmt::Debug for SsoSettings {
     }
 }
 
-fn invalid(why: &str) -> ActionError {
-    ActionError::Invalid(why.to_owned())
-}
-
 /// Checks a text field, and returns it trimmed. `None` if it is blank.
-fn checked_field(label: &str, text: Option<&str>) -> Result<Option<String>, ActionError> {
+fn checked_field(field: &str, label: &str, text: Option<&str>) -> Result<Option<String>, ActionError> {
     let text = text.unwrap_or_default().trim();
     if text.len() > MAX_FIELD_BYTES || text.contains(char::is_control) {
-        return Err(invalid(&format!("the {label} is one line of at most {MAX_FIELD_BYTES} characters")));
+        let why = format!("the {label} is one line of at most {MAX_FIELD_BYTES} characters");
+        return Err(ActionError::invalid_field(field, why));
     }
     Ok((!text.is_empty()).then(|| text.to_owned()))
 }
@@ -94,37 +91,41 @@ impl SsoSettings {
 
     /// Validates the settings, and returns a normalised copy.
     fn checked(&self) -> Result<SsoSettings, ActionError> {
-        let issuer = checked_field("issuer URL", Some(&self.issuer))?.unwrap_or_default();
+        let issuer = checked_field("issuer", "issuer URL", Some(&self.issuer))?.unwrap_or_default();
         let settings = SsoSettings {
             // Providers show the address of the discovery document more often than the issuer.
             issuer: issuer.trim_end_matches("/.well-known/openid-configuration").to_owned(),
-            client_id: checked_field("client ID", Some(&self.client_id))?
-                .ok_or_else(|| invalid("enter the client ID"))?,
-            client_secret: checked_field("client secret", self.client_secret.as_deref())?,
-            role_claim: checked_field("role claim", self.role_claim.as_deref())?,
-            admin_value: checked_field("value for admins", self.admin_value.as_deref())?,
-            operator_value: checked_field("value for operators", self.operator_value.as_deref())?,
-            viewer_value: checked_field("value for viewers", self.viewer_value.as_deref())?,
+            client_id: checked_field("client_id", "client ID", Some(&self.client_id))?
+                .ok_or_else(|| ActionError::invalid_field("client_id", "enter the client ID"))?,
+            client_secret: checked_field("client_secret", "client secret", self.client_secret.as_deref())?,
+            role_claim: checked_field("role_claim", "role claim", self.role_claim.as_deref())?,
+            admin_value: checked_field("admin_value", "value for admins", self.admin_value.as_deref())?,
+            operator_value: checked_field(
+                "operator_value",
+                "value for operators",
+                self.operator_value.as_deref(),
+            )?,
+            viewer_value: checked_field("viewer_value", "value for viewers", self.viewer_value.as_deref())?,
             add_users: self.add_users,
         };
 
         if !Url::parse(&issuer).is_ok_and(|url| url.has_host()) || issuer.contains(['@', '?', '#']) {
-            return Err(invalid(&format!("the issuer URL is written like {GOOGLE_ISSUER}")));
+            let why = format!("the issuer URL is written like {GOOGLE_ISSUER}");
+            return Err(ActionError::invalid_field("issuer", why));
         }
         let tenant = issuer.strip_prefix(ENTRA_PREFIX).and_then(|path| path.split('/').next());
         if matches!(tenant, Some("common" | "organizations" | "consumers")) {
-            return Err(invalid(&format!(
-                "the issuer URL must name your own tenant: {ENTRA_PREFIX}TENANT-ID/v2.0"
-            )));
+            let why = format!("the issuer URL must name your own tenant: {ENTRA_PREFIX}TENANT-ID/v2.0");
+            return Err(ActionError::invalid_field("issuer", why));
         }
 
         if settings.is_google() && settings.role_claim.as_deref().is_some_and(|claim| claim != "hd") {
-            return Err(invalid("Google sends no roles: leave the role claim empty, and invite the users"));
+            let why = "Google sends no roles: leave the role claim empty, and invite the users";
+            return Err(ActionError::invalid_field("role_claim", why));
         }
         if settings.add_users && settings.role_claim.is_none() {
-            return Err(invalid(
-                "adding users at their first login needs a role claim: enter one, or invite the users",
-            ));
+            let why = "adding users at their first login needs a role claim: enter one, or invite the users";
+            return Err(ActionError::invalid_field("role_claim", why));
         }
 
         Ok(settings)
@@ -149,9 +150,8 @@ impl SsoProvider {
     pub(super) fn client_secret(&self, store: &AdminStore) -> Result<String, ActionError> {
         let secret = AccountCipher::of(store)?.decrypt(SECRET_CONTEXT, &self.encrypted_secret);
         secret.and_then(|secret| String::from_utf8(secret).ok()).ok_or_else(|| {
-            ActionError::Conflict(
-                "the client secret was encrypted with another ca.pem: an admin must enter it again"
-                    .to_owned(),
+            ActionError::conflict(
+                "the client secret was encrypted with another ca.pem: an admin must enter it again",
             )
         })
     }
@@ -180,7 +180,7 @@ pub async fn set_provider(store: &AdminStore, settings: &SsoSettings) -> Result<
     if !store.has_admin().await? {
         let why =
             "first add an admin of all customers with a password, who can log in when the provider fails";
-        return Err(ActionError::Conflict(why.to_owned()));
+        return Err(ActionError::conflict(why));
     }
 
     // The stored secret is never sent to another provider.
@@ -191,7 +191,7 @@ pub async fn set_provider(store: &AdminStore, settings: &SsoSettings) -> Result<
     let secret = match (settings.client_secret.take(), &same_provider) {
         (Some(secret), _) => AccountCipher::of(store)?.encrypt(SECRET_CONTEXT, secret.as_bytes())?,
         (None, Some(stored)) => stored.encrypted_secret.clone(),
-        (None, None) => return Err(invalid("enter the client secret")),
+        (None, None) => return Err(ActionError::invalid_field("client_secret", "enter the client secret")),
     };
     discover(&settings.issuer).await?;
 

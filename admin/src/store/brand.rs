@@ -66,7 +66,7 @@ impl AdminStore {
                 (sqlx::query(put).bind(image), "logo.set")
             }
             Some(_) => {
-                return Err(ActionError::Invalid(format!(
+                return Err(ActionError::invalid(format!(
                     "choose a PNG, JPEG or WebP image of at most {} KB",
                     MAX_LOGO_BYTES >> 10
                 )));

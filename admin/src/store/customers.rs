@@ -3,6 +3,7 @@
 use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
 use quire_proto::input::normalize_name;
+use quire_web::FormError;
 use serde::Serialize;
 use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
@@ -66,9 +67,8 @@ pub fn checked_name(what: &str, name: &str) -> Result<String, ActionError> {
         return Ok(name);
     }
 
-    Err(ActionError::Invalid(format!(
-        "a {what}'s name is one line of 1 to {MAX_NAME_CHARS} characters, other than . and .."
-    )))
+    let why = format!("a {what}'s name is one line of 1 to {MAX_NAME_CHARS} characters, other than . and ..");
+    Err(ActionError::invalid_field("name", why))
 }
 
 /// Looks a customer up by its name in any letter case.
@@ -79,7 +79,8 @@ pub(crate) fn find<'c>(customers: &'c [CustomerLine], name: &str) -> Result<&'c 
 }
 
 fn name_taken(name: &str) -> impl FnOnce(sqlx::Error) -> ActionError {
-    ActionError::if_duplicate(format!("a customer named `{name}` exists already: choose another name"))
+    let why = format!("a customer named `{name}` exists already: choose another name");
+    ActionError::if_duplicate(FormError::new("name", why))
 }
 
 impl AdminStore {
@@ -182,7 +183,7 @@ impl AdminStore {
         self.require_all_customers("remove a customer")?;
         let name = &customer.name;
         if customer.default {
-            return Err(ActionError::Conflict(format!(
+            return Err(ActionError::conflict(format!(
                 "`{name}` is the default customer: rename it instead"
             )));
         }
@@ -206,7 +207,7 @@ impl AdminStore {
         ] {
             let count: i64 = sqlx::query_scalar(query).bind(customer.key).fetch_one(&mut *tx).await?;
             if count > 0 {
-                return Err(ActionError::Conflict(format!("`{name}` still has {remedy}")));
+                return Err(ActionError::conflict(format!("`{name}` still has {remedy}")));
             }
         }
 

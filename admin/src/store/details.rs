@@ -44,6 +44,7 @@ pub struct AccountDetails {
 
 /// Trims a text and checks its size; `None` if it is empty.
 fn checked_text(
+    field: &str,
     what: &str,
     text: Option<String>,
     max_lines: usize,
@@ -62,51 +63,51 @@ fn checked_text(
         || lines.iter().any(|line| line.contains(char::is_control))
     {
         let lines = if max_lines == 1 { "one line".to_owned() } else { format!("{max_lines} lines") };
-        return Err(ActionError::Invalid(format!(
-            "{what} can have at most {lines} and {max_chars} printable characters"
-        )));
+        let why = format!("{what} can have at most {lines} and {max_chars} printable characters");
+        return Err(ActionError::invalid_field(field, why));
     }
 
     Ok(Some(text).filter(|text| !text.is_empty()))
 }
 
 impl ContactPerson {
-    fn checked(self) -> Result<Self, ActionError> {
+    /// `number` is the place of the contact in its list, from 1.
+    fn checked(self, number: usize) -> Result<Self, ActionError> {
+        let field = |name: &str| format!("{name}-{number}");
         // The error quotes the text, because there may be several contacts.
-        let one_line = |what, text: Option<String>, max_chars| {
-            checked_text(what, text.clone(), 1, max_chars)
+        let one_line = |name: &str, what, text: Option<String>, max_chars| {
+            checked_text(&field(name), what, text.clone(), 1, max_chars)
                 .map_err(|error| error.quoting(&text.unwrap_or_default()))
         };
 
-        let email = one_line("an email address", self.email, 254)?;
+        let email = one_line("email", "an email address", self.email, 254)?;
         if let Some(email) = email.as_ref().filter(|email| email.parse::<lettre::Address>().is_err()) {
-            return Err(ActionError::Invalid(format!(
-                "`{email}` is not an email address: write one address, such as name@example.com"
-            )));
+            let why =
+                format!("`{email}` is not an email address: write one address, such as name@example.com");
+            return Err(ActionError::invalid_field(&field("email"), why));
         }
 
-        let name = one_line("a contact's name", self.name, 100)?;
-        Ok(ContactPerson { name, email, phone: one_line("a phone number", self.phone, 64)? })
+        let name = one_line("contact", "a contact's name", self.name, 100)?;
+        Ok(ContactPerson { name, email, phone: one_line("phone", "a phone number", self.phone, 64)? })
     }
 }
 
 impl AccountDetails {
     /// Normalises the texts, drops empty contacts, and checks the limits.
     pub(crate) fn checked(self) -> Result<Self, ActionError> {
-        let mut contacts =
-            self.contacts.into_iter().map(ContactPerson::checked).collect::<Result<Vec<_>, _>>()?;
+        let contacts = self.contacts.into_iter().zip(1..).map(|(contact, number)| contact.checked(number));
+        let mut contacts = contacts.collect::<Result<Vec<_>, _>>()?;
         contacts.retain(|contact| *contact != ContactPerson::default());
         if contacts.len() > MAX_CONTACTS {
-            return Err(ActionError::Invalid(format!(
-                "a customer or a site can have at most {MAX_CONTACTS} contacts"
-            )));
+            let why = format!("a customer or a site can have at most {MAX_CONTACTS} contacts");
+            return Err(ActionError::invalid_field(&format!("contact-{}", MAX_CONTACTS + 1), why));
         }
 
         Ok(AccountDetails {
-            account_number: checked_text("an account number", self.account_number, 1, 64)?,
-            address: checked_text("an address", self.address, 8, 400)?,
+            account_number: checked_text("account_number", "an account number", self.account_number, 1, 64)?,
+            address: checked_text("address", "an address", self.address, 8, 400)?,
             contacts,
-            notes: checked_text("notes", self.notes, 100, 4000)?,
+            notes: checked_text("notes", "notes", self.notes, 100, 4000)?,
         })
     }
 }

@@ -143,7 +143,7 @@ impl ReadingFilter {
         page: ListPage,
     ) -> Result<(String, SqlConditions), ActionError> {
         let since = self.since.as_deref().map(parse_date).transpose();
-        let since = since.map_err(|why| ActionError::Invalid(format!("`since`: {why}")))?;
+        let since = since.map_err(|why| ActionError::invalid(format!("`since`: {why}")))?;
         let since = since.map(|since| int(since.start(&scope.store.zone(), clock::now()).0)).transpose()?;
 
         let mut conditions = SqlConditions::new(scope.store.kind);

@@ -56,7 +56,7 @@ impl SupplyFilter {
             text: self.q.clone().unwrap_or_default(),
             kind: given(&self.kind),
             view: self.show.unwrap_or_default(),
-            within_ms: within.map_err(|why| ActionError::Invalid(format!("`within`: {why}")))?,
+            within_ms: within.map_err(|why| ActionError::invalid(format!("`within`: {why}")))?,
             early: self.early,
             sort: self.sort.unwrap_or_default(),
             descending: self.desc,

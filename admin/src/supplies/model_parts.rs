@@ -82,9 +82,8 @@ pub async fn set_model_part(store: &AdminStore, change: &ModelPartChange) -> Res
     }
     let part = change.part_number.trim();
     if part.chars().count() > MAX_PART_CHARS || part.contains(char::is_control) {
-        return Err(ActionError::Invalid(format!(
-            "a part number is one line of at most {MAX_PART_CHARS} characters"
-        )));
+        let why = format!("a part number is one line of at most {MAX_PART_CHARS} characters");
+        return Err(ActionError::invalid_field("part_number", why));
     }
 
     let supply_query = |sql: &'static str| {

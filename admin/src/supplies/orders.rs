@@ -93,7 +93,7 @@ async fn find_supply(store: &AdminStore, named: &SupplyName) -> Result<FoundSupp
 
         if found.len() > 1 {
             let reason = format!("several devices have the serial number `{device}`: name one by its id");
-            return Err(ActionError::Conflict(reason));
+            return Err(ActionError::conflict(reason));
         }
         if let Some(found) = found.pop() {
             return Ok(found);
@@ -114,7 +114,7 @@ pub(super) async fn find_supplies(
     supplies: &[SupplyName],
 ) -> Result<BTreeMap<SupplyKey, FoundSupply>, ActionError> {
     if !(1..=MAX_SUPPLIES).contains(&supplies.len()) {
-        return Err(ActionError::Invalid(format!("select between 1 and {MAX_SUPPLIES} supplies")));
+        return Err(ActionError::invalid(format!("select between 1 and {MAX_SUPPLIES} supplies")));
     }
 
     let mut found = BTreeMap::new();
@@ -162,7 +162,7 @@ pub async fn change_orders(
                 (OrderAction::Order, None) => "was already ordered".to_owned(),
                 (OrderAction::Undo, _) => "has no open order".to_owned(),
             };
-            return Err(ActionError::Conflict(format!("nothing was changed: {} {why}", supply.describe())));
+            return Err(ActionError::conflict(format!("nothing was changed: {} {why}", supply.describe())));
         }
         store.audit_site_in(&mut tx, *site, audit_action, &supply.describe().replace('`', "")).await?;
     }

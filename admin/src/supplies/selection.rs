@@ -323,7 +323,7 @@ impl SupplySelection<'_> {
         if let Some(word) = &self.query.kind {
             let kind = SupplyKind::from_word(word).ok_or_else(|| {
                 let kinds: Vec<&str> = SupplyKind::ALL.iter().map(|kind| kind.word()).collect();
-                ActionError::Invalid(format!("`kind` is one of {}", kinds.join(", ")))
+                ActionError::invalid(format!("`kind` is one of {}", kinds.join(", ")))
             })?;
             self.row_conditions.push(format!("p.kind = '{}'", kind.word()));
         }

@@ -106,7 +106,7 @@ async fn site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
         let job = quire_admin::jobs::job(&admin.store, id).await.unwrap().unwrap();
         assert!(job.state == JobState::Failed && job.detail.unwrap().contains("earlier release"), "{kind:?}");
         let refused = add_job(&admin.store, first_site_key(), kind, now()).await;
-        assert!(matches!(&refused, Err(ActionError::Conflict(why)) if why.contains("earlier release")));
+        assert!(matches!(&refused, Err(ActionError::Conflict(why)) if why.text.contains("earlier release")));
     }
 
     let status = site_status(&admin.store, first_site_key()).await.unwrap().unwrap();

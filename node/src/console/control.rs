@@ -26,6 +26,7 @@ use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Ask, UnitRow};
+use quire_web::FormError;
 use quire_web::routing::{get, post};
 
 pub(super) use self::actor::{audit_actor, identify_user};
@@ -72,11 +73,17 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
 }
 
 /// A handler's failure: the HTTP status and the message.
-pub(super) struct ApiError(StatusCode, String);
+pub(super) struct ApiError(StatusCode, FormError);
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        error_response(self.0, self.1)
+        error_response(self.0, self.1.text)
+    }
+}
+
+impl From<FormError> for ApiError {
+    fn from(error: FormError) -> Self {
+        ApiError(StatusCode::BAD_REQUEST, error)
     }
 }
 
@@ -86,7 +93,7 @@ impl From<ProposeError> for ApiError {
             ProposeError::Rejected(_) => StatusCode::CONFLICT,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
-        ApiError(status, error.to_string())
+        ApiError(status, error.to_string().into())
     }
 }
 
@@ -136,17 +143,26 @@ impl ApiError {
 
     /// Returns the message for the user.
     pub(super) fn message(&self) -> &str {
-        &self.1
+        &self.1.text
+    }
+
+    /// Returns the field that a form marks.
+    pub(super) fn field(&self) -> Option<&str> {
+        self.1.field.as_deref()
+    }
+
+    pub(super) fn in_field(self, field: &str) -> ApiError {
+        ApiError(self.0, FormError::new(field, self.1.text))
     }
 
     /// Creates a 500 error, for a failure of the node itself.
     pub(super) fn internal(error: impl std::fmt::Display) -> ApiError {
-        ApiError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
+        ApiError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string().into())
     }
 
     /// Creates a 503 error, for a valid request that may succeed later.
     pub(super) fn unavailable(error: impl std::fmt::Display) -> ApiError {
-        ApiError(StatusCode::SERVICE_UNAVAILABLE, error.to_string())
+        ApiError(StatusCode::SERVICE_UNAVAILABLE, error.to_string().into())
     }
 
     /// Changes the status to 404, for an object that the request's URL names.
@@ -157,12 +173,12 @@ impl ApiError {
 
 impl From<quire_coordinator::store::tables::TableError> for ApiError {
     fn from(error: quire_coordinator::store::tables::TableError) -> Self {
-        ApiError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
+        ApiError(StatusCode::INTERNAL_SERVER_ERROR, error.to_string().into())
     }
 }
 
 pub(super) fn bad_request(why: impl Into<String>) -> ApiError {
-    ApiError(StatusCode::BAD_REQUEST, why.into())
+    ApiError(StatusCode::BAD_REQUEST, FormError { text: why.into(), field: None })
 }
 
 /// Refuses a feature until all members can apply it.
@@ -208,7 +224,7 @@ async fn sweep(State(state): State<Arc<ConsoleState>>, Json(options): Json<Sweep
 /// Asks for a sweep of a segment, or of all if `segment` is empty. Returns a message that gives its size.
 pub(super) async fn request_sweep(state: &ConsoleState, segment: &str, by: &str) -> Result<String, ApiError> {
     if state.cluster.is_search_paused() {
-        return Err(ApiError(StatusCode::CONFLICT, message::search_paused().text));
+        return Err(ApiError(StatusCode::CONFLICT, message::search_paused().text.into()));
     }
 
     let units = lookup::units_for(&state.cluster.view(), segment)?;

@@ -26,7 +26,7 @@ use quire_cluster::{
     write_file_atomically,
 };
 use quire_web::routing::{get, post};
-use quire_web::{LimitedListener, MAX_CONSOLE_CONNECTIONS};
+use quire_web::{FormError, LimitedListener, MAX_CONSOLE_CONNECTIONS};
 use serde::Deserialize;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
@@ -37,7 +37,7 @@ use self::socket::{ClusterChoice, SETUP_SOCKET};
 use super::control_socket::ControlListener;
 use super::guard::sessions::{self, ConsoleSessions};
 use super::guard::{self, TokenRole};
-use super::pages::{self, render_page, sentence};
+use super::pages::{self, render_form, render_page, sentence};
 
 /// The file in the data directory that holds the link while the node waits.
 pub(crate) const SETUP_LINK_FILE: &str = "setup-link";
@@ -265,24 +265,33 @@ async fn submit(
     let proto = guard::header_text(&headers, "x-forwarded-proto").map(str::to_owned);
     // This runs in its own task, so that a browser that disconnects cannot leave the data directory half written.
     let attempted = tokio::spawn(attempt(state, fields.clone(), proto)).await;
-    match attempted.unwrap_or_else(|error| Err(error.to_string())) {
+    match attempted.unwrap_or_else(|error| Err(error.to_string().into())) {
         Ok(cookie) => {
             let next = Redirect::to(if fields.joins() { "/" } else { "/start" });
             ([(header::SET_COOKIE, cookie), (header::CONNECTION, "close".to_owned())], next).into_response()
         }
-        Err(error) => (StatusCode::BAD_REQUEST, render_page(&SetupPage { fields, error })).into_response(),
+        Err(error) => {
+            let page = SetupPage { fields, error: error.text };
+            (StatusCode::BAD_REQUEST, render_form(&page, error.field.as_deref())).into_response()
+        }
     }
 }
 
 /// Creates or joins the cluster, and returns the cookie of the admin's session.
-async fn attempt(state: Arc<SetupState>, fields: SetupForm, proto: Option<String>) -> Result<String, String> {
+async fn attempt(
+    state: Arc<SetupState>,
+    fields: SetupForm,
+    proto: Option<String>,
+) -> Result<String, FormError> {
     let mut progress = state.progress.lock().await;
     if state.finished.is_cancelled() {
-        return progress.cookie.clone().ok_or_else(|| "The set-up has ended. See the node's log.".to_owned());
+        return progress.cookie.clone().ok_or_else(|| "The set-up has ended. See the node's log.".into());
     }
 
     let cluster = match fields.joins() {
-        true => ClusterChoice::Existing(JoinLine::parse(&fields.line)?),
+        true => {
+            ClusterChoice::Existing(JoinLine::parse(&fields.line).map_err(|why| FormError::new("line", why))?)
+        }
         false => ClusterChoice::New(fields.cluster.clone()),
     };
     let non_blank = |text: &str| Some(text.trim().to_owned()).filter(|text| !text.is_empty());
@@ -299,14 +308,33 @@ async fn attempt(state: Arc<SetupState>, fields: SetupForm, proto: Option<String
         Ok(cluster) => {
             let logins = ConsoleSessions::open(data_dir, cluster);
             let secret = logins.start(&fields.person, TokenRole::Admin, clock::now());
-            secret.map(|secret| logins.cookie(&secret, proto.as_deref())).map_err(|error| error.to_string())
+            secret
+                .map(|secret| logins.cookie(&secret, proto.as_deref()))
+                .map_err(|error| FormError::from(error.to_string()))
         }
-        Err(error) => Err(describe_open_error(error)),
+        Err(error) => {
+            Err(FormError { text: describe_open_error(error), field: wrong_field(error).map(str::to_owned) })
+        }
     };
 
-    progress.cookie = result.clone().ok();
+    progress.cookie = result.as_ref().ok().cloned();
     state.conclude(&mut progress, started);
     result
+}
+
+/// The field that an error is about. Some errors name only the option that the field stands for.
+fn wrong_field(error: &OpenError) -> Option<&'static str> {
+    let options =
+        [("--init", "cluster"), ("--name", "name"), ("--zone", "zone"), ("--advertise", "advertise")];
+    match error {
+        OpenError::Address(why) | OpenError::Refused(why) => {
+            let named = options.into_iter().find(|(option, _)| why.contains(option));
+            Some(named.map_or("line", |(_, field)| field))
+        }
+        OpenError::Token(_) | OpenError::WrongAuthority(_) | OpenError::NoMember(..) => Some("line"),
+        OpenError::NoRoute => Some("advertise"),
+        _ => None,
+    }
 }
 
 /// Rewords an error for the page, which has fields where the command line has options.

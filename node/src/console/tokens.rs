@@ -78,12 +78,15 @@ pub(super) async fn create_api_token(
     // The audit log puts the name in backticks.
     let name = clean_label(&options.name).replace('`', "'");
     if !name.is_empty() || options.ttl_ms.is_some() {
-        require_version_13(state, "a token with a name or an expiry")?;
+        let field = if name.is_empty() { "days" } else { "name" };
+        require_version_13(state, "a token with a name or an expiry")
+            .map_err(|error| error.in_field(field))?;
     }
     if options.ttl_ms.is_some_and(|ttl_ms| ttl_ms > MAX_API_TOKEN_DAYS * DAY_MS) {
         return Err(bad_request(format!(
             "a token expires within {MAX_API_TOKEN_DAYS} days, or never: give a shorter lifetime, or none"
-        )));
+        ))
+        .in_field("days"));
     }
 
     let mut random = [0u8; 38];

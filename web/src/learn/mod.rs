@@ -7,7 +7,7 @@ use quire_proto::learn::UNPROVEN;
 use quire_proto::upstream::LearnResult;
 use serde::Deserialize;
 
-use crate::{JsonRow, grouped};
+use crate::{FormError, JsonRow, grouped};
 
 /// The meters as the user typed them.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -29,12 +29,13 @@ impl PanelForm {
     /// The monochrome and the colour meter.
     ///
     /// # Errors
-    /// A sentence that begins with the label of the wrong field, which marks that field.
-    pub fn parse(&self) -> Result<(u64, u64), String> {
-        let parse = |label: &str, text: &str| {
-            parse_count(text).map_err(|_| format!("{label}: type a whole number, as in 48210."))
+    /// A sentence that begins with the label of the wrong field.
+    pub fn parse(&self) -> Result<(u64, u64), FormError> {
+        let parse = |field: &str, label: &str, text: &str| {
+            parse_count(text)
+                .map_err(|_| FormError::new(field, format!("{label}: type a whole number, as in 48210.")))
         };
-        Ok((parse("Monochrome meter", &self.mono)?, parse("Colour meter", &self.color)?))
+        Ok((parse("mono", "Monochrome meter", &self.mono)?, parse("color", "Colour meter", &self.color)?))
     }
 }
 

@@ -222,6 +222,13 @@ impl CardSource<'_> {
         for spec in shown {
             by_group.entry(spec.group).or_default().push(card(spec));
         }
+
+        let groups = by_group.values_mut().flatten().flat_map(|card| &mut card.groups);
+        let mut fields = groups.flat_map(|group| group.fields.iter_mut().chain(&mut group.advanced));
+        if let Some(first_wrong) = fields.find(|field| !field.error.is_empty()) {
+            first_wrong.has_focus = true;
+        }
+
         by_group.into_values().collect()
     }
 

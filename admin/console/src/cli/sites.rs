@@ -191,7 +191,7 @@ async fn add_site(location: StoreLocation<'_>, name: &str, customer: Option<&str
     let added = match add_site_to(&store, &name, customer, clock::now()).await {
         Err(ActionError::Conflict(why)) => {
             // The error quotes the existing site's name in backticks.
-            let existing = why.split('`').nth(1).unwrap_or(&name);
+            let existing = why.text.split('`').nth(1).unwrap_or(&name);
             bail!("{why}, or get a new code for it with `site code \"{existing}\"`")
         }
         added => added.map_err(with_hint("site list"))?,

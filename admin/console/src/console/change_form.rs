@@ -47,12 +47,15 @@ impl ChangeInput {
     }
 
     pub(super) fn count(&self, name: &str) -> Result<Option<u64>, ActionError> {
-        self.text(name).map(parse_count).transpose().map_err(|why| ActionError::Invalid(why).in_field(name))
+        self.text(name)
+            .map(parse_count)
+            .transpose()
+            .map_err(|why| ActionError::invalid(why).naming_field(name))
     }
 
     pub(super) fn percent(&self, name: &str) -> Result<Option<ColorPercent>, ActionError> {
         let percent = self.text(name).map(str::parse::<ColorPercent>).transpose();
-        percent.map_err(|why| ActionError::Invalid(why.to_owned()).in_field(name))
+        percent.map_err(|why| ActionError::invalid(why).naming_field(name))
     }
 
     pub(super) fn flag(&self, name: &str) -> Option<bool> {

@@ -42,12 +42,12 @@ impl From<AdminStoreError> for AdminApiError {
 impl From<ActionError> for AdminApiError {
     fn from(error: ActionError) -> Self {
         match error {
-            ActionError::Invalid(message) => AdminApiError(StatusCode::BAD_REQUEST, message),
+            ActionError::Invalid(why) => AdminApiError(StatusCode::BAD_REQUEST, why.text),
             ActionError::Forbidden(message) => AdminApiError(StatusCode::FORBIDDEN, message),
             ActionError::NotFound(message) | ActionError::Unknown(_, message) => {
                 AdminApiError(StatusCode::NOT_FOUND, message)
             }
-            ActionError::Conflict(message) => AdminApiError(StatusCode::CONFLICT, message),
+            ActionError::Conflict(why) => AdminApiError(StatusCode::CONFLICT, why.text),
             ActionError::Store(error) => error.into(),
         }
     }

@@ -257,7 +257,7 @@ async fn site_key(caller: &AdminCaller, site: &str) -> Result<SiteKey, AdminApiE
 ))]
 async fn create_job(caller: AdminCaller, Json(request): Json<JobRequest>) -> Result<Response, AdminApiError> {
     let site = site_key(&caller, &request.site).await?;
-    let kind = request.into_kind().map_err(ActionError::Invalid)?;
+    let kind = request.into_kind().map_err(ActionError::invalid)?;
     let id = add_job(&caller.store, site, &kind, clock::now()).await?;
 
     let job = jobs::job(&caller.store, &id).await?.ok_or_else(|| not_found("job", &id))?;

@@ -9,7 +9,7 @@ use quire_admin::clock;
 use quire_admin::model::href::device_href;
 use quire_admin::model::{ActionError, DeviceLine, SiteLine};
 use quire_admin::store::device_query::DeviceQuery;
-use quire_web::{JsonRow, Notice};
+use quire_web::{JsonRow, Notice, render_marked};
 
 use crate::console::{AdminCaller, PageError, sentence};
 
@@ -19,22 +19,24 @@ pub(super) fn render(page: &impl Template) -> FormResult {
     Ok(Html(page.render()?).into_response())
 }
 
-/// Shows a form again with what was typed, if the user can correct the error there. `page` builds it from the error
-/// message.
+/// Shows a form again with what was typed and the wrong field marked, if the user can correct the error there. `page`
+/// builds it from the error message.
 pub(super) fn render_again<T: Template>(error: ActionError, page: impl FnOnce(String) -> T) -> FormResult {
     let (status, reason) = match error {
         ActionError::Invalid(reason) => (StatusCode::BAD_REQUEST, reason),
         ActionError::Conflict(reason) => (StatusCode::CONFLICT, reason),
         error => return Err(error.into()),
     };
-    Ok((status, render(&page(sentence(&reason)))?).into_response())
+
+    let html = render_marked(&page(sentence(&reason.text)), reason.field.as_deref())?;
+    Ok((status, Html(html)).into_response())
 }
 
 /// Redirects to the page of a button, with a notice that says why the action was refused.
 pub(super) fn refuse_at(href: &str, error: ActionError) -> FormResult {
     match error {
         ActionError::Invalid(reason) | ActionError::Conflict(reason) => {
-            Ok(Notice::error(sentence(&reason)).redirect(href))
+            Ok(Notice::error(sentence(&reason.text)).redirect(href))
         }
         error => Err(error.into()),
     }

@@ -48,7 +48,7 @@ impl<S: Sync> FromRequestParts<S> for ImportPermit {
             Ok(Ok(permit)) => Ok(ImportPermit { _permit: Arc::new(permit) }),
             _ => Err(refusal(
                 &parts.uri,
-                ActionError::Conflict("another import is running: try again in a minute".to_owned()),
+                ActionError::conflict("another import is running: try again in a minute"),
             )),
         }
     }
@@ -83,7 +83,7 @@ impl ImportPermit {
             drop(encoded);
             read(&file)
         });
-        reading.await.map_err(ActionError::Invalid)
+        reading.await.map_err(ActionError::invalid)
     }
 }
 

@@ -62,29 +62,32 @@ pub async fn adjust(
     let reason = normalize_name(&new.reason);
 
     let pages = mono.unsigned_abs().max(color.unsigned_abs());
-    let is_too_large = pages > MAX_PAGES || amount.max(amount.negated()) >= PRICE_LIMIT;
+    let too_large = [
+        ("mono", mono.unsigned_abs() > MAX_PAGES),
+        ("color", color.unsigned_abs() > MAX_PAGES),
+        ("amount", amount.max(amount.negated()) >= PRICE_LIMIT),
+    ];
+    let too_large = too_large.into_iter().find_map(|(field, is_too_large)| is_too_large.then_some(field));
     let is_empty = pages == 0 && amount.0 == 0;
-    if is_too_large || is_empty {
-        return Err(ActionError::Invalid(
-            "give the monochrome or colour pages, or an amount, with at most 9 digits".to_owned(),
-        ));
+    if let Some(field) = too_large.or(is_empty.then_some("mono")) {
+        let why = "give the monochrome or colour pages, or an amount, with at most 9 digits";
+        return Err(ActionError::invalid_field(field, why));
     }
     if !(1..=MAX_REASON_CHARS).contains(&reason.chars().count()) || reason.contains(char::is_control) {
-        return Err(ActionError::Invalid(format!(
-            "give a reason: one line of at most {MAX_REASON_CHARS} characters"
-        )));
+        let why = format!("give a reason: one line of at most {MAX_REASON_CHARS} characters");
+        return Err(ActionError::invalid_field("reason", why));
     }
 
     let mut change = BillChange::begin(store, &|site| site.key == device.site.key, now).await?;
     let Some(first_meter) = surrounding_meters(&mut change.tx, &device, 0).await?.next else {
-        return Err(ActionError::Invalid("the device is on no bill yet: type in a meter first".to_owned()));
+        return Err(ActionError::invalid("the device is on no bill yet: type in a meter first"));
     };
 
     let first_meter_ms = first_meter.tally.at_ms;
     let open = change.sites.iter().find_map(|site| {
         site.upcoming().find(|open| open.customer.is_some() && first_meter_ms <= open.period.to.0)
     });
-    let ended = || ActionError::Invalid(format!("the site `{}` gets no further bill", device.site.name));
+    let ended = || ActionError::invalid(format!("the site `{}` gets no further bill", device.site.name));
     let open = open.ok_or_else(ended)?;
     let period_ms = int(open.period.from.0)?;
 
@@ -113,10 +116,11 @@ fn describe_amount(amount: Money, currency: &str) -> Result<String, ActionError>
     }
     if currency.is_empty() {
         let why = "the customer's bills have no amounts: add a price plan first, or adjust pages";
-        return Err(ActionError::Invalid(why.to_owned()));
+        return Err(ActionError::invalid_field("amount", why));
     }
     if i128::from(amount.0) % minor_unit(currency) != 0 {
-        return Err(ActionError::Invalid(format!("{amount} has more decimals than {currency}: round it")));
+        let why = format!("{amount} has more decimals than {currency}: round it");
+        return Err(ActionError::invalid_field("amount", why));
     }
 
     Ok(format!("{} {currency}, ", amount.in_currency(currency)))

@@ -100,19 +100,19 @@ pub async fn add_note(
     let today = period::local(now, site.zone()).date();
     let day = match new.date.trim() {
         "" => today,
-        date => period::parse_day(date, site.zone(), now).map_err(ActionError::Invalid)?,
+        date => period::parse_day(date, site.zone(), now)
+            .map_err(|why| ActionError::invalid_field("date", why))?,
     };
     if day > today {
-        return Err(ActionError::Invalid(
-            "the day is in the future: choose today or an earlier day".to_owned(),
-        ));
+        let why = "the day is in the future: choose today or an earlier day";
+        return Err(ActionError::invalid_field("date", why));
     }
 
     let note = ServiceNoteLine {
         id: secret::random_word(12).map_err(AdminStoreError::Random)?,
         date: day.to_string(),
         by: store.actor().to_owned(),
-        text: checked_text(&new.text).map_err(ActionError::Invalid)?,
+        text: checked_text(&new.text).map_err(|why| ActionError::invalid_field("text", why))?,
         site: site.name.clone(),
     };
 
@@ -121,7 +121,7 @@ pub async fn add_note(
     let count =
         sqlx::query_scalar::<_, i64>("SELECT count(*) FROM service_notes WHERE site = $1 AND device = $2");
     if count.bind(site.key).bind(&device.id).fetch_one(&mut *tx).await? >= MAX_NOTES {
-        return Err(ActionError::Invalid(format!(
+        return Err(ActionError::invalid(format!(
             "this machine has {MAX_NOTES} notes: remove an old one first"
         )));
     }

@@ -63,9 +63,12 @@ pub async fn set_cost_centres(store: &AdminStore, changes: &[CostCentreChange]) 
 
         for change in of_customer {
             let machine = find_machine(&machines, &customer.name, &change.machine)?;
+            let field = format!("cost_centre-{}-{}", customer.name, machine.id);
             let name = match change.cost_centre.trim() {
                 "" => String::new(),
-                name => checked_name("cost centre", name).map_err(|error| error.quoting(name))?,
+                name => {
+                    checked_name("cost centre", name).map_err(|error| error.quoting(name).in_field(&field))?
+                }
             };
             checked.push((customer.clone(), machine, name));
         }

@@ -16,7 +16,7 @@ use crate::billing::calendar::{every_site, lock_billing};
 use crate::billing::effect::{BillChange, BillEffect};
 use crate::billing::machine::list::{MachineLine, machines};
 use crate::billing::prices::lookup::{CustomerPlans, decode_terms};
-use crate::billing::prices::terms::{PlanTerms, checked, invalid};
+use crate::billing::prices::terms::{PlanTerms, checked};
 use crate::database::{AdminStoreError, fold_case};
 use crate::list::ListFilter;
 use crate::model::{ActionError, CustomerKey, period};
@@ -101,12 +101,14 @@ pub(super) fn find_machine(
 
     match found.pop() {
         Some(last) if found.iter().all(|other| other.id == last.id) => Ok(last),
-        Some(_) => invalid(&format!(
-            "several machines are called `{wanted}`: give an equipment ID that only one has"
+        Some(_) => Err(ActionError::invalid_field(
+            "machine",
+            format!("several machines are called `{wanted}`: give an equipment ID that only one has"),
         )),
-        None => {
-            invalid(&format!("{customer} has no machine with the serial number or equipment ID `{wanted}`"))
-        }
+        None => Err(ActionError::invalid_field(
+            "machine",
+            format!("{customer} has no machine with the serial number or equipment ID `{wanted}`"),
+        )),
     }
 }
 
@@ -233,10 +235,11 @@ async fn require_currency_of_adjustments(
     let has_amounts = open.bind(customer.key).fetch_optional(&mut *db).await?.is_some();
 
     if has_amounts && CustomerPlans::load(db, customer.key).await?.currency != currency {
-        return Err(ActionError::Conflict(format!(
+        let why = format!(
             "an open bill of {} has a credit or a charge in {currency}: keep a plan in that currency until the bill is final",
             customer.name
-        )));
+        );
+        return Err(ActionError::conflict(why).in_field("currency"));
     }
     Ok(())
 }
@@ -258,10 +261,11 @@ async fn require_one_currency(
     if let Some(other) = other.as_deref().map(decode_terms).transpose()?
         && other.currency != currency
     {
-        return Err(ActionError::Conflict(format!(
+        let why = format!(
             "the plans of {} are in {}: use that currency, or remove them first",
             customer.name, other.currency
-        )));
+        );
+        return Err(ActionError::conflict(why).in_field("currency"));
     }
     Ok(())
 }
@@ -274,13 +278,16 @@ fn checked_last_day(
     now: Millis,
 ) -> Result<Option<String>, ActionError> {
     let Some(text) = &new.last_day else { return Ok(None) };
-    let last_day = period::parse_day(text, &customer.zone, now).map_err(ActionError::Invalid)?;
+    let last_day = period::parse_day(text, &customer.zone, now)
+        .map_err(|why| ActionError::invalid_field("last_day", why))?;
 
     if new.machine.is_none() {
-        return invalid("only the plan of one machine has a last day: name it, or add the next plan");
+        let why = "only the plan of one machine has a last day: name it, or add the next plan";
+        return Err(ActionError::invalid_field("last_day", why));
     }
     if last_day < first_day {
-        return invalid("the last day is before the first: choose a later one");
+        let why = "the last day is before the first: choose a later one";
+        return Err(ActionError::invalid_field("last_day", why));
     }
     Ok(Some(last_day.to_string()))
 }
@@ -300,7 +307,8 @@ pub async fn save_plan(
         None => None,
     };
     let first_day = match &new.first_day {
-        Some(text) => period::parse_day(text, &customer.zone, now).map_err(ActionError::Invalid)?,
+        Some(text) => period::parse_day(text, &customer.zone, now)
+            .map_err(|why| ActionError::invalid_field("first_day", why))?,
         None => default_first_day(store, &customer, now).await?,
     };
     let last_day = checked_last_day(new, &customer, first_day, now)?;

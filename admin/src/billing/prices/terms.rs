@@ -50,17 +50,13 @@ pub struct PriceStep {
     pub price: Money,
 }
 
-pub(super) fn invalid<T>(why: &str) -> Result<T, ActionError> {
-    Err(ActionError::Invalid(why.to_owned()))
-}
-
 impl PagePrices {
     /// Parses the fields of a form. `steps` is a price, or a list such as `500 at 0.05; 0.02`.
     pub fn parse(included: &str, steps: &str) -> Result<Self, ActionError> {
         let count = |text: &str| {
             let pages = parse_count(text).ok().and_then(|pages| u32::try_from(pages).ok());
             pages.ok_or_else(|| {
-                ActionError::Invalid(format!(
+                ActionError::invalid(format!(
                     "`{}` is not a number of pages: type it as in 1000",
                     text.trim()
                 ))
@@ -76,7 +72,7 @@ impl PagePrices {
                 Some((pages, price)) => (Some(count(pages)?), price),
                 None => (None, step),
             };
-            let price = Money::parse_typed(price).map_err(ActionError::Invalid)?;
+            let price = Money::parse_typed(price).map_err(ActionError::invalid)?;
             prices.steps.push(PriceStep { pages, price });
         }
         Ok(prices)
@@ -102,7 +98,9 @@ impl PagePrices {
 
 fn check_price(price: Money) -> Result<(), ActionError> {
     if price.0 < 0 || price >= PRICE_LIMIT {
-        return invalid("a price must be 0 or more, with at most nine digits before its decimals");
+        return Err(ActionError::invalid(
+            "a price must be 0 or more, with at most nine digits before its decimals",
+        ));
     }
     Ok(())
 }
@@ -112,9 +110,9 @@ fn check_steps(steps: &[PriceStep]) -> Result<(), ActionError> {
         step.pages == Some(0) || step.pages.is_none() != (n + 1 == steps.len())
     };
     if steps.len() > MAX_STEPS || steps.iter().enumerate().any(is_misplaced) {
-        return invalid(&format!(
+        return Err(ActionError::invalid(format!(
             "give up to {MAX_STEPS} steps, each but the last with its number of pages, as in 500 at 0.05; 0.02"
-        ));
+        )));
     }
 
     steps.iter().try_for_each(|step| check_price(step.price))
@@ -124,17 +122,17 @@ fn check_steps(steps: &[PriceStep]) -> Result<(), ActionError> {
 pub(super) fn checked(terms: &PlanTerms, has_machine: bool) -> Result<PlanTerms, ActionError> {
     let currency = terms.currency.trim().to_ascii_uppercase();
     if currency.len() != 3 || !currency.bytes().all(|byte| byte.is_ascii_uppercase()) {
-        return invalid("give the currency as three letters, such as EUR or USD");
+        let why = "give the currency as three letters, such as EUR or USD";
+        return Err(ActionError::invalid_field("currency", why));
     }
     if terms.shared && has_machine {
-        return invalid(
-            "the plan of one machine cannot be shared: leave the machine out, or do not share it",
-        );
+        let why = "the plan of one machine cannot be shared: leave the machine out, or do not share it";
+        return Err(ActionError::invalid_field("machine", why));
     }
 
-    check_price(terms.base_fee).map_err(|error| error.in_field("base_fee"))?;
-    check_steps(&terms.mono.steps).map_err(|error| error.in_field("mono.steps"))?;
-    check_steps(&terms.color.steps).map_err(|error| error.in_field("color.steps"))?;
+    check_price(terms.base_fee).map_err(|error| error.naming_field("base_fee"))?;
+    check_steps(&terms.mono.steps).map_err(|error| error.naming_field("mono.steps"))?;
+    check_steps(&terms.color.steps).map_err(|error| error.naming_field("color.steps"))?;
 
     Ok(PlanTerms { currency, ..terms.clone() })
 }

@@ -89,7 +89,7 @@ pub async fn correct_split(
     let mut change = BillChange::begin(store, &|site| site.key == chosen.site.key, now).await?;
     let Some(site) = change.sites.first().filter(|site| site.ended_ms == chosen.site.ended_ms).cloned()
     else {
-        return Err(ActionError::Conflict("a bill of this site has just become final: try again".to_owned()));
+        return Err(ActionError::conflict("a bill of this site has just become final: try again"));
     };
 
     let mut outcome = CorrectionOutcome::default();

@@ -9,6 +9,7 @@ pub(crate) mod opening;
 
 use jiff::civil::Date;
 use quire_proto::id::Millis;
+use quire_web::FormError;
 use serde::{Deserialize, Serialize};
 use sqlx::{Any, AnyConnection, Transaction};
 use utoipa::ToSchema;
@@ -198,7 +199,7 @@ pub(super) async fn find_metered_device(
     if rows.len() > 1 {
         let why =
             format!("several devices of `{name}` have the serial number `{device}`: name one by its id");
-        return Err(ActionError::Invalid(why));
+        return Err(ActionError::invalid_field("serial", why));
     }
 
     let Some(DeviceMatchRow { id, vendor, model, serial, first_seen_ms, expired_at_ms, .. }) = rows.pop()
@@ -257,14 +258,15 @@ pub async fn type_first_meter(
     let device = metered_device(store, &new.site, &new.device).await?;
     let zone = device.site.zone();
     let day = match new.date.as_deref().map(str::trim).filter(|date| !date.is_empty()) {
-        Some(date) => period::parse_day(date, zone, now).map_err(ActionError::Invalid)?,
+        Some(date) => {
+            period::parse_day(date, zone, now).map_err(|why| ActionError::invalid_field("date", why))?
+        }
         None => default_meter_day(&device.site, now),
     };
 
     if device.removed_at.is_some_and(|at| period::local(at, zone).date() < day) {
-        return Err(ActionError::Invalid(format!(
-            "the device was removed before {day}: add it again, or choose an earlier day"
-        )));
+        let why = format!("the device was removed before {day}: add it again, or choose an earlier day");
+        return Err(ActionError::invalid_field("date", why));
     }
 
     let at_ms = typed_time::default_time(day, zone, now)?;
@@ -275,7 +277,7 @@ pub async fn type_first_meter(
             sqlx::query("SELECT day FROM typed_meters WHERE site = $1 AND device = $2 AND typed_at_ms > $3");
         let newer = newer.bind(device.site.key).bind(&device.id).bind(asked_at_ms);
         if newer.fetch_optional(&mut *tx).await?.is_some() {
-            return Err(ActionError::Invalid("the meters of that machine were entered meanwhile".to_owned()));
+            return Err(ActionError::invalid("the meters of that machine were entered meanwhile"));
         }
     }
 
@@ -303,10 +305,9 @@ pub(super) async fn put_meter(
     let billed: i64 = billed.bind(device.site.key).bind(&device.id).fetch_one(&mut **tx).await?;
     if billed > 0 && int(at_ms)? <= ended_ms {
         let first = period::long_day(Millis(uint(ended_ms)), device.site.zone());
-        return Err(ActionError::Invalid(format!(
-            "the period of {} is final: choose {first} or a later day",
-            quire_web::date::civil(day)
-        )));
+        let why =
+            format!("the period of {} is final: choose {first} or a later day", quire_web::date::civil(day));
+        return Err(ActionError::invalid_field("date", why));
     }
 
     if new.restarted {
@@ -385,7 +386,7 @@ pub async fn remove_typed_meter(
     now: Millis,
 ) -> Result<(), ActionError> {
     let device = metered_device(store, site, device).await?;
-    let day = period::parse_day(date, device.site.zone(), now).map_err(ActionError::Invalid)?;
+    let day = period::parse_day(date, device.site.zone(), now).map_err(ActionError::invalid)?;
 
     let mut tx = store.begin().await?;
     lock_billed_site(&mut tx, &device.site).await?;
@@ -449,7 +450,7 @@ pub(super) async fn lock_billed_site(
     let lock = sqlx::query_scalar(
         "UPDATE sites SET revision = revision + 1 WHERE key = $1 AND revoked_at_ms IS NULL RETURNING coalesce(ended_ms, 0)",
     );
-    let revoked = || ActionError::Invalid(format!("the site `{}` is revoked: add it again first", site.name));
+    let revoked = || ActionError::invalid(format!("the site `{}` is revoked: add it again first", site.name));
     lock.bind(site.key).fetch_optional(&mut **tx).await?.ok_or_else(revoked)
 }
 
@@ -471,9 +472,12 @@ async fn delete_meter(
     );
     let delete = delete.bind(device.site.key).bind(&device.id).bind(day.to_string());
     match delete.fetch_optional(&mut **tx).await? {
-        Some((_, 1_i64)) => Err(ActionError::Invalid(format!(
-            "the meter of {day} is in a final period: type in a later one, and the next bill makes up the difference"
-        ))),
+        Some((_, 1_i64)) => Err(ActionError::invalid_field(
+            "date",
+            format!(
+                "the meter of {day} is in a final period: type in a later one, and the next bill makes up the difference"
+            ),
+        )),
         deleted => Ok(deleted.map(|(total, _)| total)),
     }
 }
@@ -525,7 +529,8 @@ async fn checked_counts(
     if !new.confirm
         && let Some(typo) = around.find_typo(counts)
     {
-        return Err(ActionError::Conflict(format!("{typo}: correct it, or confirm that it is right")));
+        let text = format!("{typo}: correct it, or confirm that it is right");
+        return Err(ActionError::Conflict(FormError { text, ..typo }));
     }
     Ok(counts)
 }

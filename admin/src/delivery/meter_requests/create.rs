@@ -92,12 +92,12 @@ pub async fn set_request_schedule(
     store.require_all_customers("change when meters are requested")?;
     let days = schedule.days_before_end;
     if days > MAX_DAYS_BEFORE_END {
-        return Err(ActionError::Invalid(format!(
+        return Err(ActionError::invalid(format!(
             "choose 1 to {MAX_DAYS_BEFORE_END} days before the end of a period, or 0 for never"
         )));
     }
     if days > 0 && !has_relay(store).await? {
-        return Err(ActionError::Conflict(NO_RELAY.to_owned()));
+        return Err(ActionError::conflict(NO_RELAY));
     }
 
     let mut tx = store.begin().await?;
@@ -121,9 +121,8 @@ pub async fn request_meters(
     new: NewMeterRequests,
 ) -> Result<RequestedMeters, ActionError> {
     if new.email.is_some() && new.site.is_none() {
-        return Err(ActionError::Invalid(
-            "choose the site whose meters this address is asked for".to_owned(),
-        ));
+        let why = "choose the site whose meters this address is asked for";
+        return Err(ActionError::invalid_field("site", why));
     }
     let email =
         new.email.as_deref().map(checked_mailbox).transpose()?.map(|mailbox| mailbox.email.to_string());
@@ -131,7 +130,7 @@ pub async fn request_meters(
     let query = UsageQuery { site: new.site, customer: new.customer, ..UsageQuery::new(UsagePeriod::Open) };
     let sites = usage_report(store, &query, clock::now()).await?.sites;
     if !has_relay(store).await? {
-        return Err(ActionError::Conflict(NO_RELAY.to_owned()));
+        return Err(ActionError::conflict(NO_RELAY));
     }
 
     let cause = if new.preview { RequestCause::Preview } else { RequestCause::User };

@@ -109,7 +109,7 @@ pub async fn withdraw_requests(store: &AdminStore, site: &str, id: Option<&str>)
     let open: Vec<(String, SiteKey)> =
         open.bind(fold_case(site)).bind(id.map(strip_nul)).bind(now_ms()).fetch_all(&store.read).await?;
     if open.is_empty() {
-        return Err(ActionError::Conflict(format!("`{site}` has no such request, or it has expired")));
+        return Err(ActionError::conflict(format!("`{site}` has no such request, or it has expired")));
     }
 
     let mut tx = store.begin().await?;

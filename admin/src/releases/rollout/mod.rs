@@ -73,16 +73,16 @@ pub enum RolloutAction {
     Cancel,
 }
 
-fn duration_ms(name: &str, text: &str) -> Result<i64, ActionError> {
+fn duration_ms(field: &str, text: &str) -> Result<i64, ActionError> {
     match parse_duration_ms(text) {
         Ok(ms) if ms <= MAX_DAYS * DAY_MS => Ok(int(ms)?),
-        Ok(_) => Err(ActionError::Invalid(format!("{name}: at most {MAX_DAYS}d"))),
-        Err(why) => Err(ActionError::Invalid(format!("{name}: {why}"))),
+        Ok(_) => Err(ActionError::invalid_field(field, format!("time to {field}: at most {MAX_DAYS}d"))),
+        Err(why) => Err(ActionError::invalid_field(field, format!("time to {field}: {why}"))),
     }
 }
 
 fn changed_meanwhile() -> ActionError {
-    ActionError::Conflict("the roll-out has just changed: look at it, and try again".to_owned())
+    ActionError::conflict("the roll-out has just changed: look at it, and try again")
 }
 
 /// Checks a request, and returns the new roll-out with its canaries begun. Nothing is stored yet.
@@ -90,23 +90,23 @@ async fn plan(store: &AdminStore, new: &NewRollout, now: Millis) -> Result<Rollo
     let version = new.version.trim();
     let wave_size = new.wave_size.unwrap_or(DEFAULT_WAVE_SIZE);
     if !(1..=MAX_WAVE_SIZE).contains(&wave_size) {
-        return Err(ActionError::Invalid(format!("a wave has 1 to {MAX_WAVE_SIZE} sites")));
+        let why = format!("a wave has 1 to {MAX_WAVE_SIZE} sites");
+        return Err(ActionError::invalid_field("wave_size", why));
     }
 
     let builds = stored_releases(store, Some(version), now).await?;
     if !builds.iter().any(StoredRelease::is_ready) {
         let why = if builds.is_empty() { "is not known" } else { "has expired or lacks its files" };
-        return Err(ActionError::Invalid(format!(
-            "release `{version}` {why}: add it with `quire-admin release add`"
-        )));
+        let why = format!("release `{version}` {why}: add it with `quire-admin release add`");
+        return Err(ActionError::invalid_field("version", why));
     }
 
     let mut record = RolloutRecord {
         version: version.to_owned(),
         state: RolloutState::Running,
         wave_size: wave_size.into(),
-        observe_ms: duration_ms("time to observe", new.observe.as_deref().unwrap_or(DEFAULT_OBSERVE))?,
-        wait_ms: duration_ms("time to wait", new.wait.as_deref().unwrap_or(DEFAULT_WAIT))?,
+        observe_ms: duration_ms("observe", new.observe.as_deref().unwrap_or(DEFAULT_OBSERVE))?,
+        wait_ms: duration_ms("wait", new.wait.as_deref().unwrap_or(DEFAULT_WAIT))?,
         started_at_ms: int(now.0)?,
         ..RolloutRecord::default()
     };
@@ -122,7 +122,7 @@ async fn plan(store: &AdminStore, new: &NewRollout, now: Millis) -> Result<Rollo
                 }
                 Some(site) => &site.detail,
             };
-            return Err(ActionError::Conflict(format!("`{name}` cannot be a canary, because {why}")));
+            return Err(ActionError::conflict(format!("`{name}` cannot be a canary, because {why}")));
         }
         waves::begin_site(store, &mut record, site, 0, now).await?;
     }
@@ -142,7 +142,7 @@ pub async fn start_rollout(store: &AdminStore, new: &NewRollout, now: Millis) ->
     let mut tx = store.begin().await?;
     if let Some(before) = earlier {
         if !before.state.is_replaceable() {
-            return Err(ActionError::Conflict(format!(
+            return Err(ActionError::conflict(format!(
                 "the roll-out of {} is {}: cancel it first",
                 before.version,
                 word_of(&before.state)
@@ -175,7 +175,7 @@ pub async fn act_on_rollout(
     for _ in 0..MAX_ATTEMPTS {
         let before = RolloutRecord::load(store)
             .await?
-            .ok_or_else(|| ActionError::Conflict("there is no roll-out: start one".to_owned()))?;
+            .ok_or_else(|| ActionError::conflict("there is no roll-out: start one"))?;
         let (verb, is_allowed, state, stopped_by) = match action {
             RolloutAction::Pause => ("pause", before.state.is_active(), RolloutState::Paused, SiteKey::NONE),
             RolloutAction::Resume => ("resume", before.state.is_held(), RolloutState::Running, SiteKey::NONE),
@@ -188,7 +188,7 @@ pub async fn act_on_rollout(
         };
 
         if !is_allowed {
-            return Err(ActionError::Conflict(format!(
+            return Err(ActionError::conflict(format!(
                 "cannot {verb} the roll-out: it is {}",
                 word_of(&before.state)
             )));

@@ -15,7 +15,7 @@ use crate::store::AdminStore;
 pub struct AccountCipher(LessSafeKey);
 
 fn no_key() -> ActionError {
-    ActionError::Conflict(format!("this needs the server's {CA_FILE}: give its directory as --data-dir"))
+    ActionError::conflict(format!("this needs the server's {CA_FILE}: give its directory as --data-dir"))
 }
 
 impl AccountCipher {
@@ -39,7 +39,7 @@ impl AccountCipher {
         let mut content = clear.to_vec();
         self.0
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(context), &mut content)
-            .map_err(|_| ActionError::Invalid("the secret is too long".to_owned()))?;
+            .map_err(|_| ActionError::invalid("the secret is too long"))?;
         Ok([&nonce[..], &content].concat())
     }
 

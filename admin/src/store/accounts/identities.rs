@@ -103,7 +103,7 @@ impl AdminStore {
         identity: &ProviderIdentity,
         now: Millis,
     ) -> Result<UserLine, ActionError> {
-        let first_admin = || ActionError::Conflict("the first admin needs a password".to_owned());
+        let first_admin = || ActionError::conflict("the first admin needs a password");
         let user = self.link_owner(code, now).await?.ok_or_else(first_admin)?;
 
         let mut tx = self.begin_account_change().await?;
@@ -172,7 +172,7 @@ impl AdminStore {
         let provider = self.acting_as(PROVIDER_ACTOR);
         let why = "your company account lacks the admin role, and you are the last admin with a password: log in with it";
         let explain_conflict = |error: ActionError| match error {
-            ActionError::Conflict(_) => ActionError::Conflict(why.to_owned()),
+            ActionError::Conflict(_) => ActionError::conflict(why),
             error => error,
         };
         let user = provider

@@ -104,7 +104,7 @@ impl AdminStore {
     ) -> Result<PasswordLink, ActionError> {
         self.refuse_own_credentials(user)?;
         if user.is_disabled() {
-            return Err(ActionError::Conflict(format!(
+            return Err(ActionError::conflict(format!(
                 "the user {} is disabled: enable the user first",
                 user.email
             )));

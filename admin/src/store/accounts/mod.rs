@@ -131,7 +131,7 @@ impl AdminStore {
             return Ok(GrantedCustomers { all_customers: true, ..GrantedCustomers::default() });
         };
         if names.is_empty() {
-            return Err(ActionError::Invalid("choose at least one customer, or all customers".to_owned()));
+            return Err(ActionError::invalid("choose at least one customer, or all customers"));
         }
 
         let known = self.customers().await?;

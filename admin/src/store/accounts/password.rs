@@ -35,7 +35,7 @@ impl HashedPassword {
     pub async fn new(password: &str) -> Result<Self, ActionError> {
         if !(MIN_CHARS..=MAX_CHARS).contains(&password.chars().count()) || password.contains(['\r', '\n']) {
             let why = format!("a password is one line of {MIN_CHARS} to {MAX_CHARS} characters");
-            return Err(ActionError::Invalid(why));
+            return Err(ActionError::invalid_field("password", why));
         }
 
         let password = normalize(password);

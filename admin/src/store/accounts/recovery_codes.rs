@@ -41,7 +41,7 @@ impl AdminStore {
     /// Replaces a user's recovery codes, and returns the new ones.
     pub async fn renew_recovery_codes(&self, user: &UserLine) -> Result<Vec<String>, ActionError> {
         if !user.totp {
-            return Err(ActionError::Conflict("set up two-step login first".to_owned()));
+            return Err(ActionError::conflict("set up two-step login first"));
         }
 
         let mut tx = self.begin_account_change().await?;

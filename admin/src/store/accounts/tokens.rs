@@ -96,7 +96,7 @@ pub fn parse_ttl(text: &str) -> Result<Option<Duration>, ActionError> {
         return Ok(None);
     }
 
-    let invalid = |why: String| ActionError::Invalid(format!("the token's lifetime: {why}"));
+    let invalid = |why: String| ActionError::invalid_field("ttl", format!("the token's lifetime: {why}"));
     let ttl = quire_proto::input::parse_duration(text).map_err(invalid)?;
     if ttl.is_zero() || ttl > MAX_TTL {
         return Err(invalid("it must be above 0 and at most 100 years, or `never`".to_owned()));
@@ -132,7 +132,7 @@ impl AdminStore {
         let name = new.name.as_deref().map_or(role.word(), str::trim);
         if !(1..=MAX_NAME_CHARS).contains(&name.chars().count()) || name.contains(char::is_control) {
             let why = format!("a token's name is one line of 1 to {MAX_NAME_CHARS} characters");
-            return Err(ActionError::Invalid(why));
+            return Err(ActionError::invalid_field("name", why));
         }
 
         let granted = self.resolve_grant(&new.rights).await?;

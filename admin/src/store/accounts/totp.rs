@@ -125,8 +125,8 @@ impl AdminStore {
     ) -> Result<Vec<String>, ActionError> {
         let wrong_code = "this code is not right: enter the current one, and check the clock of your phone";
         let secret = self.pending_secret(user, session).await?.unwrap_or_default();
-        let step = matching_step(secret.clone(), code, now)
-            .ok_or_else(|| ActionError::Invalid(wrong_code.to_owned()))?;
+        let step =
+            matching_step(secret.clone(), code, now).ok_or_else(|| ActionError::invalid(wrong_code))?;
 
         let encrypted = AccountCipher::of(self)?.encrypt(&active_context(user.key), &secret)?;
         let mut tx = self.begin().await?;

@@ -3,6 +3,7 @@
 //! Invariant: no change removes the last admin of all customers who can log in with a password, unless it is forced.
 
 use quire_proto::id::Millis;
+use quire_web::FormError;
 use serde::Serialize;
 use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
@@ -101,7 +102,7 @@ pub(super) fn check_email(email: &str) -> Result<(), ActionError> {
     if has_name_and_host && email.len() <= MAX_EMAIL_BYTES && email.chars().all(is_plain) {
         Ok(())
     } else {
-        Err(ActionError::Invalid("an email address is written like ann@example.com".to_owned()))
+        Err(ActionError::invalid_field("email", "an email address is written like ann@example.com"))
     }
 }
 
@@ -116,9 +117,10 @@ pub(super) async fn count_admins(tx: &mut Transaction<'_, Any>) -> Result<i64, s
 
 fn last_admin_error(user: &UserLine) -> ActionError {
     let email = &user.email;
-    ActionError::Conflict(format!(
+    let why = format!(
         "the last admin of all customers is {email}: make another user admin first, one who has a password"
-    ))
+    );
+    ActionError::conflict(why).in_field("role")
 }
 
 async fn put_customers(
@@ -230,7 +232,10 @@ impl AdminStore {
         .bind(int(now.0)?)
         .fetch_one(&mut **tx)
         .await
-        .map_err(ActionError::if_duplicate(format!("a user `{target}` exists already")))?;
+        .map_err(ActionError::if_duplicate(FormError::new(
+            "email",
+            format!("a user `{target}` exists already"),
+        )))?;
         put_customers(tx, key, concerns).await?;
 
         if count_admins(tx).await? > 0 {

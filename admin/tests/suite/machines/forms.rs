@@ -59,6 +59,63 @@ async fn refused_form_marks_the_wrong_field_and_keeps_its_text() {
 }
 
 #[apply(test_on_both)]
+async fn refused_form_shows_its_error_and_focuses_only_the_wrong_field() {
+    let mut world = BillingFixture::with_machine().await;
+    let admin = world.serve().await;
+    let root = client(&admin, &[]).await;
+    let long = "x".repeat(300);
+
+    let contacts = "contact=bob&email=&phone=&contact=&email=bob&phone=";
+    let columns = "name=L&position=1&column=serial&header=&position=2&column=model&header=LONG";
+    let company = "company=C&public_address=127.0.0.1:443&time_zone=UTC&reply_to=bob";
+    let swap = "kind=replaced&date=2023-12-11&new_serial=N&new_model=LONG";
+    // The last column is the id or the label of the marked field.
+    for (path, form, field) in [
+        ("/customers", "name=Default", Some("name")),
+        ("/customers/Default/rename", "name=..", Some("name")),
+        ("/customers/Default/details", contacts, Some("email-2")),
+        ("/sites/acme/details", "account_number=LONG", Some("account_number")),
+        ("/add-site", "name=acme&customer=Default", Some("name")),
+        ("/sites/acme/manage", "name=acme&customer=Default&overdue_after=soon", Some("overdue_after")),
+        ("/sites/acme/networks/import", "networks=", Some("networks")),
+        ("/sites/acme/devices/d/equipment", "only_id=true&equipment_id=LONG", Some("equipment_id")),
+        ("/sites/acme/devices/d/edit", "location=LONG", Some("location")),
+        ("/sites/acme/devices/d/notes", "text=&date=2023-12-11", Some("text")),
+        ("/sites/acme/devices/d/notes", "text=Fuser&date=2023-02-30", Some("date")),
+        ("/sites/acme/devices/d/meters", "total=5&mono=x", Some("mono")),
+        ("/sites/acme/devices/d/meters", "total=5&date=2023-12-11", Some("total")),
+        ("/sites/acme/devices/d/adjust", "mono=5", Some("reason")),
+        ("/sites/acme/devices/d/change", swap, Some("new_model")),
+        ("/usage/devices", "site=acme&serial=S&model=LONG", Some("model")),
+        ("/usage/prices/plan", "customer=Default&currency=euro", Some("currency")),
+        ("/usage/prices/plan", "customer=Default&currency=EUR&machine=none", Some("machine")),
+        ("/exports/new-layout", columns, Some("Header 2")),
+        ("/notifications/relay", "host=127.0.0.1&from=bob", Some("from")),
+        ("/notifications/relay", "host=127.0.0.1&port=x", Some("port")),
+        ("/notifications/new", "customer=Default&name=D&kind=webhook&url=x", Some("url")),
+        ("/company", company, Some("reply_to")),
+        ("/users", "email=bob&role=viewer&customer=Default", Some("email")),
+        ("/tokens", "name=T&role=viewer&customer=Default&ttl=soon", Some("ttl")),
+        ("/login", "token=wrong", Some("token")),
+        // The first error is about no field, and the second about one that the page hides.
+        ("/tokens", "name=T&role=viewer", None),
+        ("/alerts/rules/edit", "site=acme&kind=node-down&change=1&name=", None),
+    ] {
+        let page = root.send(&format!("POST {path}"), &form.replace("LONG", &long)).await.text;
+        let tags_with = |text: &str| page.split('<').filter(|tag| tag.contains(text)).collect::<Vec<_>>();
+        let marked = tags_with("aria-invalid");
+
+        assert_eq!(tags_with(r#"id="form-error""#).len(), 1, "{path} {form}: {page}");
+        assert_eq!(marked.len(), usize::from(field.is_some()), "{path} {form}: {page}");
+        assert_eq!(tags_with("autofocus"), marked, "{path} {form}");
+        if let Some(field) = field {
+            assert!(marked[0].contains(&format!(r#"="{field}""#)), "{path} {form} marks {marked:?}");
+        }
+    }
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
 async fn duplicate_equipment_id_gets_a_warning_that_names_no_other_customers_machine() {
     let mut world = BillingFixture::with_machine().await;
     let paris = world.enrol("paris", "Bolt", "2023-12-06").await;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use askama::Template;
 use axum::Router;
 use axum::extract::{Form, State};
-use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use quire_cluster::clock;
 use quire_coordinator::store::rows::DAY_MS;
@@ -17,7 +16,7 @@ use quire_web::{JsonRow, Notice};
 use serde::Deserialize;
 
 use super::login::END_AWAITS_QUORUM;
-use super::{Operator, PageHeader, PageResult, render_page, sentence, show_result};
+use super::{Operator, PageHeader, PageResult, render_form, render_page, sentence, show_result};
 use crate::console::control::{ApiError, bad_request, commit};
 use crate::console::guard::sessions::{LoginReach, id_of};
 use crate::console::guard::{Caller, LoginKind};
@@ -115,15 +114,17 @@ async fn create_token(
         let options = ApiTokenOptions { role: fields.role.clone(), name: fields.name.clone(), ttl_ms };
         tokens::create_api_token(&state, options, &caller.by).await
     } else {
-        Err(bad_request("choose the role operator or viewer"))
+        Err(bad_request("choose the role operator or viewer").in_field("role"))
     };
 
     let page = page(&state, head, &caller)?;
-    let (status, page) = match created {
-        Ok(new_token) => (StatusCode::OK, AccessPage { new_token, ..page }),
-        Err(error) => (error.status(), AccessPage { fields, error: sentence(error.message()), ..page }),
-    };
-    Ok((status, render_page(&page)).into_response())
+    Ok(match created {
+        Ok(new_token) => render_page(&AccessPage { new_token, ..page }),
+        Err(error) => {
+            let page = AccessPage { fields, error: sentence(error.message()), ..page };
+            (error.status(), render_form(&page, error.field())).into_response()
+        }
+    })
 }
 
 #[derive(Deserialize)]

@@ -15,7 +15,8 @@ use quire_web::{ExpiringStore, JsonRow, search};
 use serde::Deserialize;
 
 use super::{
-    ListQuery, MAX_FORM_BYTES, Operator, PageHeader, PageResult, render_page, sentence, show_result,
+    ListQuery, MAX_FORM_BYTES, Operator, PageHeader, PageResult, render_form, render_page, sentence,
+    show_result,
 };
 use crate::console::ConsoleState;
 use crate::console::compare::{
@@ -220,8 +221,9 @@ async fn upload(head: PageHeader, form: Multipart) -> PageResult {
     let list = match upload.read(form).await {
         Ok(list) => list,
         Err(error) => {
+            let field = if upload.pasted.trim().is_empty() { "file" } else { "pasted" };
             let page = FormPage { head, pasted: upload.pasted, error: sentence(error.message()) };
-            return Ok((error.status(), render_page(&page)).into_response());
+            return Ok((error.status(), render_form(&page, Some(field))).into_response());
         }
     };
 

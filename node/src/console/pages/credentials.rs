@@ -14,10 +14,11 @@ use quire_coordinator::planner::unit_index;
 use quire_coordinator::settings::{Settings, SnmpCredential};
 use quire_proto::input::{parse_auth_protocol, parse_key_extension, parse_priv_protocol};
 use quire_snmp::{BadCredential, Credential, KeyExtension, UsmConfig};
+use quire_web::FormError;
 use quire_web::routing::{get, post};
 use serde::Deserialize;
 
-use super::{Operator, PageHeader, render_page, sentence};
+use super::{Operator, PageHeader, render_form, sentence};
 use crate::console::ConsoleState;
 
 const AUTH_PROTOCOLS: [(&str, &str); 7] = [
@@ -69,7 +70,7 @@ fn render(
     state: &ConsoleState,
     head: PageHeader,
     fields: TestForm,
-    result: Option<Result<String, String>>,
+    result: Option<Result<String, FormError>>,
 ) -> Response {
     let manual = [("2c", "A community, SNMPv2c"), ("1", "A community, SNMPv1"), ("3", "An SNMPv3 user")];
     let mut choices: Vec<_> = manual.map(|(value, label)| (value.to_owned(), label.to_owned())).into();
@@ -84,7 +85,9 @@ fn render(
         choices.push((format!("saved-{number}"), format!("Saved credential {number}: {what}")));
     }
 
-    render_page(&TestPage { head, fields, choices, result })
+    let field = result.as_ref().and_then(|result| result.as_ref().err()?.field.clone());
+    let result = result.map(|result| result.map_err(|error| error.text));
+    render_form(&TestPage { head, fields, choices, result }, field.as_deref())
 }
 
 async fn show(State(state): State<Arc<ConsoleState>>, _: Operator, head: PageHeader) -> Response {
@@ -101,19 +104,28 @@ async fn test(
     render(&state, head, fields, Some(result))
 }
 
-async fn run_test(state: &ConsoleState, fields: &TestForm, by: &str) -> Result<String, String> {
+async fn run_test(state: &ConsoleState, fields: &TestForm, by: &str) -> Result<String, FormError> {
     let settings = probe::current_settings(state).await?;
-    let peer = parse_peer(&fields.address, settings.discovery.port)?;
-    let credential = match fields.credential.strip_prefix("saved-") {
-        Some(number) => saved_credential(state, &settings, number, peer)?,
-        None => typed_credential(fields).map_err(|error| sentence(&error))?,
+    let peer =
+        parse_peer(&fields.address, settings.discovery.port).map_err(|why| FormError::new("address", why))?;
+    let saved = fields.credential.strip_prefix("saved-");
+    let credential = match saved {
+        Some(number) => saved_credential(state, &settings, number, peer)
+            .map_err(|why| FormError::new("credential", why))?,
+        None => {
+            typed_credential(fields).map_err(|error| FormError { text: sentence(&error.text), ..error })?
+        }
     };
 
     tracing::info!(
         by, %peer, version = credential.version(),
         "a console user tests an SNMP credential at a device"
     );
-    probe::run(state, &settings, peer, credential).await
+    probe::run(state, &settings, peer, credential).await.map_err(|error| match error.field.as_deref() {
+        // The form does not show the parts of a saved credential.
+        Some(field) if saved.is_some() && field != "address" => FormError::new("credential", error.text),
+        _ => error,
+    })
 }
 
 fn parse_peer(text: &str, default_port: u16) -> Result<SocketAddr, String> {
@@ -160,35 +172,39 @@ fn saved_credential(
 }
 
 /// Builds the credential that the operator entered in the form.
-fn typed_credential(fields: &TestForm) -> Result<Credential, String> {
+fn typed_credential(fields: &TestForm) -> Result<Credential, FormError> {
     let community = fields.community.trim();
     let credential = match fields.credential.as_str() {
-        "1" | "2c" if community.is_empty() => return Err("enter the community".to_owned()),
+        "1" | "2c" if community.is_empty() => return Err(FormError::new("community", "enter the community")),
         "1" => Credential::v1(community),
         "2c" => Credential::v2c(community),
         "3" => return typed_v3_credential(fields),
-        _ => return Err("choose a credential".to_owned()),
+        _ => return Err(FormError::new("credential", "choose a credential")),
     };
     credential.map_err(with_field_label)
 }
 
-fn typed_v3_credential(fields: &TestForm) -> Result<Credential, String> {
+fn typed_v3_credential(fields: &TestForm) -> Result<Credential, FormError> {
     let user = fields.user.trim();
     if user.is_empty() {
-        return Err("enter the SNMPv3 user".to_owned());
+        return Err(FormError::new("user", "enter the SNMPv3 user"));
     }
 
-    let auth = (!fields.auth.is_empty()).then(|| parse_auth_protocol(&fields.auth)).transpose()?;
-    let privacy = (!fields.privacy.is_empty()).then(|| parse_priv_protocol(&fields.privacy)).transpose()?;
+    let auth = (!fields.auth.is_empty()).then(|| parse_auth_protocol(&fields.auth)).transpose();
+    let auth = auth.map_err(|why| FormError::new("auth", why))?;
+    let privacy = (!fields.privacy.is_empty()).then(|| parse_priv_protocol(&fields.privacy)).transpose();
+    let privacy = privacy.map_err(|why| FormError::new("privacy", why))?;
     // Without its protocol a password would be left out, and the device would count a failed login.
     if auth.is_none() && !fields.auth_password.is_empty() {
-        return Err("Authentication protocol: Choose the protocol for each password.".to_owned());
+        let why = "Authentication protocol: Choose the protocol for each password.";
+        return Err(FormError::new("auth", why));
     }
     if privacy.is_none() && !fields.priv_password.is_empty() {
-        return Err("Encryption protocol: Choose the protocol for each password.".to_owned());
+        return Err(FormError::new("privacy", "Encryption protocol: Choose the protocol for each password."));
     }
     let extension =
-        (!fields.extension.is_empty()).then(|| parse_key_extension(&fields.extension)).transpose()?;
+        (!fields.extension.is_empty()).then(|| parse_key_extension(&fields.extension)).transpose();
+    let extension = extension.map_err(|why| FormError::new("extension", why))?;
 
     let config = UsmConfig {
         user,
@@ -200,15 +216,15 @@ fn typed_v3_credential(fields: &TestForm) -> Result<Credential, String> {
     Credential::v3(config).map_err(with_field_label)
 }
 
-/// Begins the error with the label of its field, which the page then marks.
-fn with_field_label(error: BadCredential) -> String {
-    let label = match error {
-        BadCredential::Community => "Community",
-        BadCredential::UserName => "User name",
-        BadCredential::AuthPassword => "Authentication password",
-        BadCredential::PrivPassword => "Encryption password",
-        BadCredential::PrivWithoutAuth => "Authentication protocol",
-        BadCredential::Context => "Context",
+/// Begins the error with the label of its field.
+fn with_field_label(error: BadCredential) -> FormError {
+    let (field, label) = match error {
+        BadCredential::Community => ("community", "Community"),
+        BadCredential::UserName => ("user", "User name"),
+        BadCredential::AuthPassword => ("auth_password", "Authentication password"),
+        BadCredential::PrivPassword => ("priv_password", "Encryption password"),
+        BadCredential::PrivWithoutAuth => ("auth", "Authentication protocol"),
+        BadCredential::Context => ("context", "Context"),
     };
-    format!("{label}: {}", sentence(&error.to_string()))
+    FormError::new(field, format!("{label}: {}", sentence(&error.to_string())))
 }

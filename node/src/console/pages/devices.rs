@@ -16,14 +16,17 @@ use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::store::DeviceRow;
 use quire_web::routing::{get, post};
-use quire_web::{Chart, JsonRow, ReadingPager};
+use quire_web::{Chart, FormError, JsonRow, ReadingPager};
 use serde::Deserialize;
 
-use super::{MessagePage, Operator, PageHeader, PageResult, render_page, sentence, show_result};
+use super::{MessagePage, Operator, PageHeader, PageResult, render_form, render_page, sentence, show_result};
 use crate::console::control::{ApiError, bad_request};
 use crate::console::objects::{self, DeviceObject, ReadingObject};
 use crate::console::{ConsoleState, devices};
 use crate::read_now::{self, READ_TIMEOUT};
+
+/// The size limit that the cluster sets for a name, a location and an asset number.
+const MAX_VALUE_BYTES: usize = 255;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
@@ -168,7 +171,7 @@ fn render_edit_page(
     head: PageHeader,
     row: &DeviceRow,
     fields: EditForm,
-    error: String,
+    error: FormError,
 ) -> PageResult {
     let facts = convert::decode(&row.reading).unwrap_or_default().facts;
     let hints = [&facts.name, &facts.location, &facts.asset].map(|reported| match reported {
@@ -179,9 +182,9 @@ fn render_edit_page(
     let device = as_json(state, &row.id)?;
     let has_certificate = !row.certificate.is_empty();
 
-    let status = if error.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
-    Ok((status, render_page(&EditPage { head, device, fields, hints, has_certificate, error }))
-        .into_response())
+    let status = if error.text.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
+    let page = EditPage { head, device, fields, hints, has_certificate, error: error.text };
+    Ok((status, render_form(&page, error.field.as_deref())).into_response())
 }
 
 async fn edit(
@@ -197,7 +200,7 @@ async fn edit(
         head,
         &row,
         EditForm { name, location, asset, ..EditForm::default() },
-        String::new(),
+        FormError::default(),
     )
 }
 
@@ -223,9 +226,14 @@ async fn save(
         return Ok(show_result(&path, Ok("Nothing was changed.".to_owned())));
     }
 
+    // The cluster checks the values, but its refusal is only a text.
+    let is_wrong = |value: &str| value.len() > MAX_VALUE_BYTES || value.contains(char::is_control);
+    let field = values.iter().find(|(_, value)| is_wrong(value)).map(|(field, _)| field.clone());
     match devices::set_values(&state, &row.id, values, &caller.by).await {
         Ok(_) => Ok(show_result(&path, Ok("The changes are saved.".to_owned()))),
-        Err(error) => render_edit_page(&state, head, &row, fields, sentence(error.message())),
+        Err(error) => {
+            render_edit_page(&state, head, &row, fields, FormError { text: sentence(error.message()), field })
+        }
     }
 }
 

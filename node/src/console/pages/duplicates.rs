@@ -19,7 +19,9 @@ use quire_web::routing::{get, post};
 use serde::Deserialize;
 
 use super::devices::{as_json, find, not_found};
-use super::{Operator, PageHeader, PageResult, field_values, render_page, sentence, show_result};
+use super::{
+    Operator, PageHeader, PageResult, field_values, render_form, render_page, sentence, show_result,
+};
 use crate::console::control::{ApiError, bad_request};
 use crate::console::{ConsoleState, devices};
 
@@ -227,8 +229,8 @@ impl IdentityPage {
     }
 
     fn refuse(self, error: &ApiError) -> Response {
-        (error.status(), render_page(&IdentityPage { error: sentence(error.message()), ..self }))
-            .into_response()
+        let page = IdentityPage { error: sentence(error.message()), ..self };
+        (error.status(), render_form(&page, error.field())).into_response()
     }
 }
 
@@ -293,7 +295,9 @@ async fn merge(
             let kept = find(&state, &row.id)?.map_or(row.id, |kept| kept.id);
             show_result(&format!("/devices/{kept}"), Ok(MERGED_NOTICE.to_owned()))
         }
-        Err(error) => IdentityPage { other, ..IdentityPage::new(&state, head, &row)? }.refuse(&error),
+        Err(error) => {
+            IdentityPage { other, ..IdentityPage::new(&state, head, &row)? }.refuse(&error.in_field("other"))
+        }
     })
 }
 

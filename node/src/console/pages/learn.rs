@@ -26,7 +26,7 @@ use quire_web::{ExpiringStore, JsonRow, Notice};
 use serde::Deserialize;
 
 use super::devices::{as_json, find, not_found};
-use super::{Operator, PageHeader, PageResult, render_page, sentence, show_result};
+use super::{Operator, PageHeader, PageResult, render_form, render_page, sentence, show_result};
 use crate::console::ConsoleState;
 use crate::console::control::{ApiError, bad_request};
 use crate::learn::{LearnTarget, prefer_owner};
@@ -124,7 +124,7 @@ async fn submit(
             let mut page = LearnPage::new(&state, head, &row.id)?;
             page.learn.typed = typed;
             page.learn.step = LearnStep::Form(Some(sentence(error.message())));
-            Ok((StatusCode::BAD_REQUEST, render_page(&page)).into_response())
+            Ok((StatusCode::BAD_REQUEST, render_form(&page, error.field())).into_response())
         }
     }
 }
@@ -137,7 +137,7 @@ async fn start(
     test_page: Option<String>,
     by: &str,
 ) -> Result<String, ApiError> {
-    let (mono, color) = typed.parse().map_err(bad_request)?;
+    let (mono, color) = typed.parse()?;
     let target = LearnTarget::find(&state.cluster, id)?.map_err(bad_request)?;
     state.cluster.propose(target.audit_command(by), LONG_COMMIT_TIMEOUT).await?;
 

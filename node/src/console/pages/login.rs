@@ -14,7 +14,7 @@ use quire_web::Notice;
 use quire_web::routing::{get, post};
 use serde::Deserialize;
 
-use super::{MessagePage, PageHeader, render_page};
+use super::{MessagePage, PageHeader, render_form, render_page};
 use crate::console::ConsoleState;
 use crate::console::guard::sessions::{self, LoginReach};
 use crate::console::guard::{self, Caller, TokenRole};
@@ -116,7 +116,7 @@ struct LoginPage {
     error: &'static str,
 }
 
-fn login_form(state: &ConsoleState, error: &'static str) -> Response {
+fn login_form(state: &ConsoleState, error: &'static str, field: Option<&str>) -> Response {
     // The path helps a local user to type the command. Remote clients must not learn it.
     let data_dir = if state.doctor.console.ip().is_loopback() {
         state.doctor.data_dir.display().to_string()
@@ -125,15 +125,15 @@ fn login_form(state: &ConsoleState, error: &'static str) -> Response {
     };
 
     let status = if error.is_empty() { StatusCode::OK } else { StatusCode::FORBIDDEN };
-    (status, render_page(&LoginPage { data_dir, error })).into_response()
+    (status, render_form(&LoginPage { data_dir, error }, field)).into_response()
 }
 
 async fn login_page(State(state): State<Arc<ConsoleState>>) -> Response {
-    login_form(&state, "")
+    login_form(&state, "", None)
 }
 
 async fn used_setup_link(State(state): State<Arc<ConsoleState>>) -> Response {
-    login_form(&state, "This node is set up already, so its set-up link no longer works.")
+    login_form(&state, "This node is set up already, so its set-up link no longer works.", None)
 }
 
 /// Sets the cookies for `token` and `session`, ends the browser's previous session, and redirects to the start page.
@@ -190,7 +190,11 @@ async fn log_in_by_token(
     let caller = guard::token_caller(&state.cluster.view(), token, clock::now());
     match caller {
         Some(_) => replace_login(&state, &headers, token, "").await,
-        None => login_form(&state, "This token is not valid. It may be cut off, expired or revoked."),
+        None => login_form(
+            &state,
+            "This token is not valid. It may be cut off, expired or revoked.",
+            Some("token"),
+        ),
     }
 }
 
@@ -219,7 +223,7 @@ async fn link_page(
         Some(link) => {
             render_page(&LinkPage { cluster: state.cluster.me().cluster_name.clone(), name: link.name, code })
         }
-        None => login_form(&state, LINK_REFUSED),
+        None => login_form(&state, LINK_REFUSED, None),
     }
 }
 
@@ -230,7 +234,7 @@ async fn log_in_by_link(
 ) -> Response {
     match state.sessions.redeem_link(&code, clock::now()) {
         Ok(Some(secret)) => replace_login(&state, &headers, "", &secret).await,
-        Ok(None) => login_form(&state, LINK_REFUSED),
+        Ok(None) => login_form(&state, LINK_REFUSED, None),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
 }

@@ -201,7 +201,12 @@ impl<S: Send + Sync> FromRequestParts<S> for ListQuery {
 }
 
 pub(super) fn render_page(template: &impl Template) -> Response {
-    match template.render() {
+    render_form(template, None)
+}
+
+/// Like [`render_page`], and marks the field for which a form was refused.
+pub(super) fn render_form(template: &impl Template, wrong_field: Option<&str>) -> Response {
+    match quire_web::render_marked(template, wrong_field) {
         Ok(html) => Html(html).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }

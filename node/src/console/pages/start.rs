@@ -19,10 +19,10 @@ use quire_coordinator::store::{rows, settings_text};
 use quire_proto::id::Millis;
 use quire_proto::store::AddressOutcome;
 use quire_web::routing::get;
-use quire_web::{JsonRow, Notice, settings_form};
+use quire_web::{FormError, JsonRow, Notice, settings_form};
 use zeroize::Zeroizing;
 
-use super::{ListQuery, Operator, PageHeader, PageResult, field_values, networks, render_page, sentence};
+use super::{ListQuery, Operator, PageHeader, PageResult, field_values, networks, render_form, sentence};
 use crate::console::objects::{NetworkObject, StatusObject};
 use crate::console::{ConsoleState, devices};
 use crate::routes;
@@ -145,11 +145,11 @@ fn render(
     head: PageHeader,
     uri: &Uri,
     fields: NetworkForm,
-    error: String,
+    error: FormError,
 ) -> PageResult {
     let devices = devices::first_devices(&state.cluster.view(), MAX_DEVICES)?;
     let settings = state.cluster.settings().ok().flatten();
-    let status = if error.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
+    let status = if error.text.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
     let (mut rejecting, _) = NetworkObject::list(&state.cluster, MAX_NETWORKS)?;
     rejecting
         .retain(|network| network.last_sweep.iter().any(|reported| reported.is(AddressOutcome::Rejected)));
@@ -166,14 +166,14 @@ fn render(
         guided: uri.path() == "/start",
         own: own_networks(routes::lans(), &fields.selected),
         fields,
-        error,
+        error: error.text,
         has_networks: networks::has_networks(state),
         has_credentials: settings.is_some(),
         status: JsonRow::of(&StatusObject::of(&state.cluster)?),
         devices: devices.iter().map(JsonRow::of).collect(),
         rejecting,
     };
-    Ok((status, render_page(&page)).into_response())
+    Ok((status, render_form(&page, error.field.as_deref())).into_response())
 }
 
 async fn show(
@@ -184,7 +184,7 @@ async fn show(
     ListQuery(query): ListQuery,
 ) -> PageResult {
     let fields = NetworkForm { typed: query.value("networks").to_owned(), ..NetworkForm::default() };
-    render(&state, head, &uri, fields, String::new())
+    render(&state, head, &uri, fields, FormError::default())
 }
 
 async fn add(
@@ -211,7 +211,10 @@ async fn add(
     let stored = settings_text::toml(&state.cluster.view())?;
     let import = match NetworkImport::of_text(&fields.typed, &stored, meta.cluster_version) {
         Ok(import) => import,
-        Err(why) => return render(&state, head, &uri, fields, format!("Other networks: {why}.")),
+        Err(why) => {
+            let error = FormError::new("networks", format!("Other networks: {why}."));
+            return render(&state, head, &uri, fields, error);
+        }
     };
     if import.needs_preview() && first_value("previewed") != import.fingerprint() {
         let saved = save_options(&state, &mut fields, &caller.by).await;
@@ -223,7 +226,8 @@ async fn add(
     let segments = fields.segment_items(&import);
     // Options may be saved without a network only if the settings already have one.
     if segments.is_empty() && !(fields.has_options() && networks::has_networks(&state)) {
-        return render(&state, head, &uri, fields, "Select or enter at least one network.".to_owned());
+        let error = FormError::new("networks", "Select or enter at least one network.");
+        return render(&state, head, &uri, fields, error);
     }
 
     match apply(&state, &mut fields, &segments, &caller.by).await {
@@ -234,7 +238,7 @@ async fn add(
 
 /// Saves the options, and returns whether there were any. The preview's form cannot pass them on, because no page may
 /// contain a secret.
-async fn save_options(state: &ConsoleState, fields: &mut NetworkForm, by: &str) -> Result<bool, String> {
+async fn save_options(state: &ConsoleState, fields: &mut NetworkForm, by: &str) -> Result<bool, FormError> {
     if !fields.has_options() {
         return Ok(false);
     }
@@ -247,7 +251,7 @@ async fn apply(
     fields: &mut NetworkForm,
     segments: &[String],
     by: &str,
-) -> Result<Notice, String> {
+) -> Result<Notice, FormError> {
     let current = state.cluster.settings().map_err(|error| sentence(&error.to_string()))?;
     let text = settings_to_merge(fields, segments, current.as_deref(), networks::has_networks(state))?;
     let change = SettingsChange { merge: true, ..SettingsChange::new(&text, by, SettingsOrigin::Site) };
@@ -268,9 +272,10 @@ async fn apply(
 
             let reasons: Vec<String> =
                 bad.problems.iter().map(|problem| in_page_words(&problem.reason)).collect();
-            Err(reasons.join(" "))
+            let is_community = bad.problems.iter().all(|problem| problem.key.starts_with("snmp"));
+            Err(FormError::new(if is_community { "community" } else { "networks" }, reasons.join(" ")))
         }
-        Err(error) => Err(sentence(&error.to_string())),
+        Err(error) => Err(sentence(&error.to_string()).into()),
     }
 }
 
@@ -304,14 +309,15 @@ fn settings_to_merge(
     segments: &[String],
     current: Option<&Settings>,
     has_networks: bool,
-) -> Result<Zeroizing<String>, String> {
+) -> Result<Zeroizing<String>, FormError> {
     let mut text = Zeroizing::new("[discovery]\n".to_owned());
     if !segments.is_empty() {
         text.push_str(&quire_coordinator::settings::segments_key(segments));
     }
     if !fields.port.is_empty() {
         let port = fields.port.parse::<std::num::NonZeroU16>();
-        text.push_str(&format!("port = {}\n", port.map_err(|_| "The SNMP port must be from 1 to 65535.")?));
+        let port = port.map_err(|_| FormError::new("port", "The SNMP port must be from 1 to 65535."))?;
+        text.push_str(&format!("port = {port}\n"));
     }
     if !fields.hints.is_empty() {
         let sources: Vec<String> = fields.hints.iter().map(|source| quoted(source)).collect();

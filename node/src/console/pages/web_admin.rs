@@ -7,8 +7,8 @@ use axum::Router;
 use axum::extract::{Form, State};
 use axum::http::StatusCode;
 use axum::response::IntoResponse as _;
-use quire_cluster::net::EnrollRequest;
 use quire_cluster::net::proxy::HttpProxy;
+use quire_cluster::net::{EnrollError, EnrollRequest};
 use quire_coordinator::store::rows;
 use quire_coordinator::version::VERSION_14;
 use quire_proto::store::command::Kind;
@@ -17,7 +17,7 @@ use quire_web::JsonRow;
 use quire_web::routing::{get, post};
 use serde::Deserialize;
 
-use super::{Operator, PageHeader, PageResult, render_page, sentence, show_result};
+use super::{Operator, PageHeader, PageResult, render_form, sentence, show_result};
 use crate::console::ConsoleState;
 use crate::console::control::{ApiError, bad_request, commit};
 use crate::console::objects::StatusObject;
@@ -88,10 +88,11 @@ fn render(
     let upstream = rows::meta(&state.cluster.view())?.upstream.unwrap_or_default();
 
     let code = error.map_or(StatusCode::OK, ApiError::status);
+    let field = error.and_then(ApiError::field);
     let error = error.map(|error| sentence(&in_page_words(error.message()))).unwrap_or_default();
     let status = JsonRow::of(&StatusObject::of(&state.cluster)?);
     let page = WebAdminPage { head, status, url: upstream.url, site: upstream.site, fields, error };
-    Ok((code, render_page(&page)).into_response())
+    Ok((code, render_form(&page, field)).into_response())
 }
 
 async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageResult {
@@ -117,17 +118,23 @@ async fn connect(
 }
 
 async fn enroll(state: &ConsoleState, fields: &ConnectForm, by: String) -> Result<String, ApiError> {
-    let pasted = EnrollRequest::from_connect_string(&fields.connect).map_err(bad_request)?;
+    let pasted = EnrollRequest::from_connect_string(&fields.connect)
+        .map_err(|why| bad_request(why).in_field("connect"))?;
     let proxy = Some(fields.proxy.trim().to_owned()).filter(|proxy| !proxy.is_empty());
     if let Some(Err(why)) = proxy.as_deref().map(HttpProxy::parse) {
-        return Err(bad_request(format!("Proxy: {}", sentence(why))));
+        return Err(bad_request(format!("Proxy: {}", sentence(why))).in_field("proxy"));
     }
+    let has_proxy = proxy.is_some();
     let request = EnrollRequest { proxy, replace: !fields.replace.is_empty(), by, ..pasted };
 
     // This runs in its own task. The code works only once, so a browser that disconnects must not interrupt the
     // enrolment.
     let enrolled = tokio::spawn((state.enroll)(request)).await.map_err(ApiError::internal)?;
-    enrolled.map_err(ApiError::from)
+    enrolled.map_err(|error| match error {
+        EnrollError::WebAdminFailed(_) if has_proxy => ApiError::from(error).in_field("proxy"),
+        EnrollError::WebAdminFailed(_) | EnrollError::Refused(_) => ApiError::from(error).in_field("connect"),
+        _ => error.into(),
+    })
 }
 
 /// Replaces the options of `quire enroll` in a message by the fields of the form.

@@ -152,6 +152,7 @@ async fn refused_forms_keep_their_input_but_no_secret_and_mark_the_wrong_field()
         (merge.as_str(), "other=kept", "other"),
         (edit.as_str(), "name=kept&asset=a%07b", "asset"),
         ("/segments/add", "networks=kept/99&community=hush", "networks"),
+        ("/segments/add", "networks=127.0.0.5&community=hush&port=kept", "port"),
         ("/web-admin", "connect=hush&proxy=http://ann:hush@kept", "connect"),
         ("/credential-test", "address=kept&credential=2c&community=hush", "address"),
         ("/credential-test", &user("auth_password=hush-hush"), "auth"),

@@ -15,7 +15,7 @@ use quire_admin::store::accounts::users::UserLine;
 use quire_admin::store::audit::AuditActor;
 use quire_admin::store::scope::CustomerScope;
 use quire_admin::{clock, secret};
-use quire_web::Notice;
+use quire_web::{FormError, Notice, render_marked};
 use serde::Deserialize;
 
 use crate::console::access::client::{self, HttpClient, SESSION_COOKIE};
@@ -113,9 +113,9 @@ impl LoginAttempt {
         LoginAttempt { store: console.store.restricted(CustomerScope::All, actor), console, client, form }
     }
 
-    pub(super) async fn page(&self, status: StatusCode, problem: &str) -> LoginResult {
+    pub(super) async fn page(&self, status: StatusCode, problem: FormError) -> LoginResult {
         let page = LoginPage {
-            problem,
+            problem: &problem.text,
             email: &self.form.email,
             ticket: &self.form.ticket,
             with_token: !self.form.token.is_empty(),
@@ -123,18 +123,19 @@ impl LoginAttempt {
             has_sso: sso_status(&self.store).await?.configured,
             to: safe_redirect_target(&self.form.to),
         };
-        Ok((status, Html(page.render()?)).into_response())
+        Ok((status, Html(render_marked(&page, problem.field.as_deref())?)).into_response())
     }
 
     async fn throttled_page(&self, seconds: u64) -> LoginResult {
-        let page = self.page(StatusCode::TOO_MANY_REQUESTS, &sentence(&wait_message(seconds))).await?;
+        let page = self.page(StatusCode::TOO_MANY_REQUESTS, sentence(&wait_message(seconds)).into()).await?;
         Ok(([(header::RETRY_AFTER, seconds.to_string())], page).into_response())
     }
 
     async fn with_token(&self) -> LoginResult {
         let token = self.form.token.trim();
         let Some(principal) = self.store.token_principal(token, clock::now()).await? else {
-            return self.page(StatusCode::FORBIDDEN, "This token is not valid.").await;
+            let problem = FormError::new("token", "This token is not valid.");
+            return self.page(StatusCode::FORBIDDEN, problem).await;
         };
 
         self.store.audit_token_login(&principal).await?;
@@ -159,7 +160,7 @@ impl LoginAttempt {
         let permit = self.console.waiting_logins.clone().try_acquire_owned();
         if permit.is_err() && source != AttemptSource::KnownBrowser {
             let page = self
-                .page(StatusCode::TOO_MANY_REQUESTS, "Too many logins at once. Try again in a moment.")
+                .page(StatusCode::TOO_MANY_REQUESTS, "Too many logins at once. Try again in a moment.".into())
                 .await?;
             return Ok(([(header::RETRY_AFTER, "5")], page).into_response());
         }
@@ -176,7 +177,8 @@ impl LoginAttempt {
             if let Some(user) = &user {
                 self.store.audit_failed_login(user, "wrong password").await?;
             }
-            return self.page(StatusCode::FORBIDDEN, "The email address or the password is wrong.").await;
+            let problem = FormError::new("email", "The email address or the password is wrong.");
+            return self.page(StatusCode::FORBIDDEN, problem).await;
         };
 
         self.console.throttle.forgive(&self.form.email, source);
@@ -187,7 +189,9 @@ impl LoginAttempt {
     pub(super) async fn after_first_factor(&mut self, user: &UserLine) -> LoginResult {
         if user.is_disabled() {
             self.store.audit_failed_login(user, "the user is disabled").await?;
-            return self.page(StatusCode::FORBIDDEN, "Your account is disabled. Ask your admin.").await;
+            return self
+                .page(StatusCode::FORBIDDEN, "Your account is disabled. Ask your admin.".into())
+                .await;
         }
 
         if !user.totp {
@@ -197,7 +201,11 @@ impl LoginAttempt {
 
         self.form.ticket =
             self.store.open_session(user, LoginStage::AwaitsCode, &self.client.browser, clock::now()).await?;
-        if self.form.code.is_empty() { self.page(StatusCode::OK, "").await } else { self.with_code().await }
+        if self.form.code.is_empty() {
+            self.page(StatusCode::OK, FormError::default()).await
+        } else {
+            self.with_code().await
+        }
     }
 
     async fn with_code(&mut self) -> LoginResult {
@@ -205,7 +213,7 @@ impl LoginAttempt {
         let Some(session) = self.store.find_session(&self.form.ticket, LoginStage::AwaitsCode, now).await?
         else {
             self.form.ticket.clear();
-            return self.page(StatusCode::FORBIDDEN, "The login took too long. Start again.").await;
+            return self.page(StatusCode::FORBIDDEN, "The login took too long. Start again.".into()).await;
         };
 
         let user = &session.user;
@@ -224,9 +232,9 @@ impl LoginAttempt {
             .redirect(to)
         } else {
             self.store.audit_failed_login(user, "wrong TOTP code").await?;
-            return self
-                .page(StatusCode::FORBIDDEN, "This code is wrong or was used already. Enter the next one.")
-                .await;
+            let problem =
+                FormError::new("code", "This code is wrong or was used already. Enter the next one.");
+            return self.page(StatusCode::FORBIDDEN, problem).await;
         };
 
         self.console.throttle.forgive(&user.email, AttemptSource::CodePrompt);
@@ -257,7 +265,7 @@ async fn show_login(
     Query(query): Query<LoginForm>,
 ) -> LoginResult {
     let form = LoginForm { to: query.to, ..LoginForm::default() };
-    LoginAttempt::new(console, client, form).page(StatusCode::OK, "").await
+    LoginAttempt::new(console, client, form).page(StatusCode::OK, FormError::default()).await
 }
 
 async fn log_in(
@@ -301,10 +309,10 @@ impl AdminConsoleState {
         let user = caller.store.user(caller.name()).await?;
         self.throttle
             .attempt(&user.email, AttemptSource::KnownBrowser, clock::now())
-            .map_err(|seconds| ActionError::Invalid(wait_message(seconds)))?;
+            .map_err(|seconds| ActionError::invalid(wait_message(seconds)))?;
 
         if !HashedPassword::verify(user.password.as_ref(), password).await? {
-            return Err(ActionError::Invalid("your current password is not right".to_owned()));
+            return Err(ActionError::invalid("your current password is not right"));
         }
 
         self.throttle.forgive(&user.email, AttemptSource::KnownBrowser);
@@ -353,7 +361,7 @@ async fn use_link(
     let owner = attempt.store.link_owner(&code, clock::now()).await?;
     let outcome = match form.password == form.repeated {
         true => attempt.store.use_password_link(&code, &form.email, &form.password, clock::now()).await,
-        false => Err(ActionError::Invalid("the two passwords differ".to_owned())),
+        false => Err(ActionError::invalid_field("password", "the two passwords differ")),
     };
 
     match outcome {
@@ -368,10 +376,11 @@ async fn use_link(
         Err(ActionError::Invalid(reason) | ActionError::Conflict(reason)) => {
             let page = WelcomePage {
                 email: form.email,
-                problem: sentence(&reason),
+                problem: sentence(&reason.text),
                 ..WelcomePage::new(&attempt.store, code).await?
             };
-            Ok((StatusCode::BAD_REQUEST, Html(page.render()?)).into_response())
+            Ok((StatusCode::BAD_REQUEST, Html(render_marked(&page, reason.field.as_deref())?))
+                .into_response())
         }
         Err(error) => Err(error.into()),
     }

@@ -77,7 +77,7 @@ struct LogoFile {
 async fn set_logo(caller: AdminCaller, Json(mut body): Json<LogoFile>) -> ManageResult<StatusCode> {
     body.file.retain(|c| !c.is_ascii_whitespace());
     let image = data_encoding::BASE64.decode(body.file.as_bytes());
-    let image = image.map_err(|error| ActionError::Invalid(format!("`file` is not in base64: {error}")))?;
+    let image = image.map_err(|error| ActionError::invalid(format!("`file` is not in base64: {error}")))?;
 
     caller.store.set_logo(Some(image)).await?;
     Ok(StatusCode::NO_CONTENT)

@@ -40,19 +40,19 @@ struct AnswerForm {
 
 impl AnswerForm {
     fn to_meter(&self, site: &str) -> Result<NewTypedMeter, ActionError> {
-        let count = |text: &str| {
+        let count = |field: &str, text: &str| {
             if text.trim().is_empty() {
                 return Ok(None);
             }
-            parse_count(text).map(Some).map_err(ActionError::Invalid)
+            parse_count(text).map(Some).map_err(|why| ActionError::invalid_field(field, why))
         };
 
         Ok(NewTypedMeter {
             site: site.to_owned(),
             device: self.device.clone(),
-            total: count(&self.total)?,
-            mono: count(&self.mono)?,
-            color: count(&self.color)?,
+            total: count("total", &self.total)?,
+            mono: count("mono", &self.mono)?,
+            color: count("color", &self.color)?,
             confirm: self.confirm,
             ..NewTypedMeter::default()
         })

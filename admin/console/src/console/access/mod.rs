@@ -273,7 +273,7 @@ async fn guard(
     };
 
     let Ok(params) = request.extract_parts::<RawPathParams>().await else {
-        return refuse(ActionError::Invalid("the path is not valid UTF-8".to_owned()));
+        return refuse(ActionError::invalid("the path is not valid UTF-8"));
     };
     caller.site = params.iter().find(|(name, _)| *name == "site").map(|(_, site)| site.to_owned());
     if let Err(error) = caller.authorize(access).await {

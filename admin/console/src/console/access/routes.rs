@@ -297,12 +297,12 @@ async fn refuse_other_parameters(
     let given = Query::<Vec<(String, String)>>::try_from_uri(request.uri()).unwrap_or_default();
     for (name, value) in given.0 {
         let error = match known.iter().find(|known| known.name == name) {
-            None => ActionError::Invalid(format!("{} does not know `{name}`", request.uri().path())),
+            None => ActionError::invalid(format!("{} does not know `{name}`", request.uri().path())),
             Some(known) if known.may_be_blank || !value.trim().is_empty() => continue,
             Some(_) if name == "site" || name == "customer" => {
                 ActionError::NotFound(format!("`{name}` is empty: give a name, or leave it out"))
             }
-            Some(_) => ActionError::Invalid(format!("`{name}` needs a value")),
+            Some(_) => ActionError::invalid(format!("`{name}` needs a value")),
         };
         return refusal(request.uri(), error);
     }

@@ -69,8 +69,7 @@ struct ForwardPage<'a> {
 }
 
 async fn require_provider(store: &AdminStore) -> Result<SsoProvider, ActionError> {
-    let not_set_up =
-        || ActionError::Conflict("single sign-on is not set up: log in with your password".to_owned());
+    let not_set_up = || ActionError::conflict("single sign-on is not set up: log in with your password");
     SsoProvider::load(store).await?.ok_or_else(not_set_up)
 }
 
@@ -193,7 +192,7 @@ async fn finish_login(
                 %error,
                 "single sign-on refused: the user is not logged in, and was shown the reason"
             );
-            attempt.page(StatusCode::FORBIDDEN, &sentence(&error.to_string())).await
+            attempt.page(StatusCode::FORBIDDEN, sentence(&error.to_string()).into()).await
         }
     }
 }

@@ -19,7 +19,7 @@ use quire_admin::model::href::{device_href, percent_encode, site_href};
 use quire_admin::model::period::local_time;
 use quire_admin::store::{AdminStore, ListScope};
 use quire_proto::id::Millis;
-use quire_web::Notice;
+use quire_web::{FormError, Notice, render_marked};
 
 use crate::console::list::{CsvDownload, ListAddress, ListPager, ListRequest, TableColumn, TableHead};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
@@ -171,7 +171,7 @@ async fn render(
     caller: &AdminCaller,
     list: &ListRequest,
     typed: &AlertFields,
-    problem: String,
+    problem: FormError,
 ) -> Result<Html<String>, PageError> {
     let store = &caller.store;
     let now = clock::now();
@@ -195,9 +195,9 @@ async fn render(
         alerts,
         pager,
         typed,
-        problem,
+        problem: problem.text,
     };
-    Ok(Html(page.render()?))
+    Ok(Html(render_marked(&page, problem.field.as_deref())?))
 }
 
 async fn show(caller: AdminCaller, mut list: ListRequest) -> Result<Response, PageError> {
@@ -207,7 +207,7 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> Result<Response, Pa
     }
 
     narrow_to_managed(&mut list);
-    Ok(render(&caller, &list, &AlertFields::default(), String::new()).await?.into_response())
+    Ok(render(&caller, &list, &AlertFields::default(), FormError::default()).await?.into_response())
 }
 
 async fn act(
@@ -243,8 +243,9 @@ async fn act(
             Ok(result_notice(verb, &result, &caller.store.zone()).redirect(&list.address.href(&[])))
         }
         Err(ActionError::Invalid(reason) | ActionError::Conflict(reason)) => {
-            let reason = if action.ids.is_empty() { "select at least one alert" } else { &reason };
-            let page = render(&caller, &list, &fields, sentence(reason)).await?;
+            let text = if action.ids.is_empty() { "select at least one alert" } else { &reason.text };
+            let problem = FormError { text: sentence(text), field: reason.field };
+            let page = render(&caller, &list, &fields, problem).await?;
             Ok((StatusCode::UNPROCESSABLE_ENTITY, page).into_response())
         }
         Err(error) => Err(error.into()),

@@ -21,7 +21,7 @@ use quire_admin::model::{ActionError, JobState, SiteLine, SiteState};
 use quire_admin::store::AdminStore;
 use quire_proto::id::Millis;
 use quire_proto::reading::Condition;
-use quire_web::Notice;
+use quire_web::{FormError, Notice, render_marked};
 use tokio::time::Instant;
 
 use crate::console::alerts::list::AlertFields;
@@ -119,12 +119,14 @@ async fn render(
     caller: &AdminCaller,
     fields: &AlertFields,
     preview: Option<AlertRulePreview>,
-    problem: String,
+    problem: FormError,
 ) -> Result<Html<String>, PageError> {
     let mut sites = caller.store.sites(clock::now()).await?;
     sites.retain(|site| site.state != SiteState::Revoked);
     sites.sort_by_cached_key(|site| site.customer.to_lowercase());
-    Ok(Html(RuleFormPage { frame: caller.frame(), fields, sites, preview, problem }.render()?))
+
+    let page = RuleFormPage { frame: caller.frame(), fields, sites, preview, problem: problem.text };
+    Ok(Html(render_marked(&page, problem.field.as_deref())?))
 }
 
 /// The form's fields for a draft, with defaults for what the draft leaves out.
@@ -194,7 +196,7 @@ async fn edit(
     };
 
     let fields = AlertFields(fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect());
-    render(&caller, &fields, None, String::new()).await
+    render(&caller, &fields, None, FormError::default()).await
 }
 
 async fn submit(
@@ -214,21 +216,23 @@ async fn submit(
         "remove" => remove_rule(store, &draft.name, &choice, now).await,
         _ => match preview_alert_rule(store, &draft, &choice, now).await {
             Ok(preview) => {
-                return Ok(render(&caller, &fields, Some(preview), String::new()).await?.into_response());
+                return Ok(render(&caller, &fields, Some(preview), FormError::default())
+                    .await?
+                    .into_response());
             }
             Err(error) => Err(error),
         },
     };
 
-    let (status, reason) = match outcome {
+    let (status, error) = match outcome {
         Ok(notice) => return Ok(notice.redirect(LIST_PATH)),
         Err(ActionError::Store(error)) => return Err(error.into()),
-        Err(ActionError::NotFound(reason) | ActionError::Unknown(_, reason)) => {
-            (StatusCode::NOT_FOUND, reason)
-        }
-        Err(error) => (StatusCode::UNPROCESSABLE_ENTITY, error.to_string()),
+        Err(error @ (ActionError::NotFound(_) | ActionError::Unknown(..))) => (StatusCode::NOT_FOUND, error),
+        Err(error) => (StatusCode::UNPROCESSABLE_ENTITY, error),
     };
-    Ok((status, render(&caller, &fields, None, sentence(&reason)).await?).into_response())
+
+    let problem = FormError { text: sentence(&error.to_string()), field: error.field().map(str::to_owned) };
+    Ok((status, render(&caller, &fields, None, problem).await?).into_response())
 }
 
 async fn save_rule(
@@ -284,7 +288,7 @@ async fn await_answers(
     }
 
     if applied + waiting == 0 {
-        return Err(ActionError::Conflict(format!("nothing was changed.\n{}", refusals.join("\n"))));
+        return Err(ActionError::conflict(format!("nothing was changed.\n{}", refusals.join("\n"))));
     }
 
     let sites = |count: u64| quire_web::counted(&count, "site");

@@ -161,7 +161,7 @@ fn acceptances(fields: &PostedFields) -> Result<Vec<CheckAcceptance>, ActionErro
         findings.push(["kind", "device", "site"].map(|name| field(fields, name)).into());
     }
 
-    let none_selected = || ActionError::Invalid("select at least one finding".to_owned());
+    let none_selected = || ActionError::invalid("select at least one finding");
     let parse = |parts: Vec<&str>| {
         let [kind, device, site] = parts[..] else { return Err(none_selected()) };
         let kind = parse_choice("kind", kind)?.ok_or_else(none_selected)?;
@@ -177,11 +177,11 @@ async fn accept(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormRe
     for (accepted, acceptance) in (0..).zip(&acceptances) {
         match accept_check(&caller.store, acceptance).await {
             Ok(()) => {}
-            Err(ActionError::NotFound(why) | ActionError::Unknown(_, why) | ActionError::Conflict(why))
+            Err(why @ (ActionError::NotFound(_) | ActionError::Unknown(..) | ActionError::Conflict(_)))
                 if accepted > 0 =>
             {
                 let message = format!("accepted only {}: {why}", counted(&accepted, "finding"));
-                return refuse_at(back, ActionError::Conflict(message));
+                return refuse_at(back, ActionError::conflict(message));
             }
             Err(error) => return refuse_at(back, error),
         }

@@ -41,7 +41,7 @@ async fn correct(
     let effects =
         Box::pin(correct_split(&caller.store, &correction, clock::now())).await.and_then(|outcome| {
             if outcome.machines.is_empty() {
-                return Err(ActionError::Invalid(NOTHING_LEFT.to_owned()));
+                return Err(ActionError::invalid(NOTHING_LEFT));
             }
 
             form.done = format!(

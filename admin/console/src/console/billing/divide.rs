@@ -25,7 +25,7 @@ pub(super) fn routes() -> RouteTable {
 
 /// The colour share, from two meters or from percentages.
 fn color_percent(input: &ChangeInput) -> Result<ColorPercent, ActionError> {
-    let invalid = |name: &str, why: &str| ActionError::Invalid(why.to_owned()).in_field(name);
+    let invalid = |name: &str, why: &str| ActionError::invalid(why).naming_field(name);
     let is_percent = |name: &str| {
         let has_sign = input.text(name).is_some_and(|text| text.contains('%'));
         has_sign || (input.count(name).is_err() && input.percent(name).is_ok())

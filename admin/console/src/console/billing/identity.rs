@@ -109,7 +109,7 @@ async fn merge(caller: AdminCaller, Path(name): Path<String>, input: ChangeInput
     let devices: Vec<&str> = input.all("target").collect();
     let effect = match devices[..] {
         [one, other] => Box::pin(preview_merge(&caller.store, &name, [one, other], clock::now())).await,
-        _ => Err(ActionError::Invalid("choose exactly two devices to merge".to_owned())),
+        _ => Err(ActionError::invalid("choose exactly two devices to merge")),
     };
 
     let rows = device_rows(&caller, &name, &devices).await?;
@@ -125,7 +125,7 @@ async fn split(caller: AdminCaller, Path(name): Path<String>, input: ChangeInput
     let faces: Vec<&str> = input.all("detail").collect();
     let effect = match input.text("target") {
         Some(device) => Box::pin(preview_split(&caller.store, &name, device, &faces, clock::now())).await,
-        None => Err(ActionError::Invalid("choose the device to split".to_owned())),
+        None => Err(ActionError::invalid("choose the device to split")),
     };
 
     let device = input.text("target").unwrap_or_default();
@@ -152,7 +152,7 @@ async fn undo(caller: AdminCaller, Path(name): Path<String>, input: ChangeInput)
     let decisions = report.map(|report| report.decisions).unwrap_or_default();
     let id = input.text("target").and_then(|id| id.parse::<u64>().ok());
     let Some(decision) = decisions.iter().find(|decision| Some(decision.id) == id) else {
-        let error = ActionError::Conflict("this decision is no longer in force".to_owned());
+        let error = ActionError::conflict("this decision is no longer in force");
         return refuse_at(&format!("{}/duplicates", site_href(&site.name)), error);
     };
 

@@ -302,9 +302,10 @@ async fn apply_adjustment(
     let color = input.count("color")?.map(|pages| sign * units::signed(pages));
 
     let amount = input.text("amount").map(Money::parse_typed).transpose();
-    let amount = amount.map_err(|why| ActionError::Invalid(why).in_field("amount"))?;
+    let amount = amount.map_err(|why| ActionError::invalid(why).naming_field("amount"))?;
     if amount.is_some_and(|amount| amount < Money::default()) {
-        return Err(ActionError::Invalid("type the amount without a sign, and choose Credit".to_owned()));
+        let why = "type the amount without a sign, and choose Credit";
+        return Err(ActionError::invalid_field("amount", why));
     }
     let amount = amount.map(|amount| if sign < 0 { amount.negated() } else { amount });
 

@@ -144,17 +144,20 @@ struct MeterForm {
 
 impl MeterForm {
     fn to_meter(&self, site: &str, device: &str) -> Result<NewTypedMeter, ActionError> {
-        let count = |text: &str| {
-            non_empty(text.trim()).map(|text| parse_count(&text)).transpose().map_err(ActionError::Invalid)
+        let count = |field: &str, text: &str| {
+            non_empty(text.trim())
+                .map(|text| parse_count(&text))
+                .transpose()
+                .map_err(|why| ActionError::invalid_field(field, why))
         };
 
         Ok(NewTypedMeter {
             site: site.to_owned(),
             device: device.to_owned(),
             date: non_empty(&self.date),
-            total: count(&self.total)?,
-            mono: count(&self.mono)?,
-            color: count(&self.color)?,
+            total: count("total", &self.total)?,
+            mono: count("mono", &self.mono)?,
+            color: count("color", &self.color)?,
             restarted: self.restarted,
             confirm: self.confirm,
         })

@@ -97,21 +97,21 @@ impl UsageParams {
     pub(crate) fn month(&self, store: &AdminStore) -> Result<Month, ActionError> {
         match self.month.as_str() {
             "" => Ok(Month::last_complete(&store.zone(), clock::now())),
-            month => month.parse().map_err(ActionError::Invalid),
+            month => month.parse().map_err(ActionError::invalid),
         }
     }
 
     pub(crate) fn query(&self, store: &AdminStore, filter: &ListFilter) -> Result<UsageQuery, ActionError> {
-        let invalid = |message: &str| Err(ActionError::Invalid(message.to_owned()));
+        let invalid = |message: &str| Err(ActionError::invalid(message));
         let bound = |text: &str| non_empty(text).map(|text| text.parse::<PeriodBound>()).transpose();
 
-        let from = bound(&self.from).map_err(ActionError::Invalid)?;
-        let to = bound(&self.to).map_err(ActionError::Invalid)?;
+        let from = bound(&self.from).map_err(ActionError::invalid)?;
+        let to = bound(&self.to).map_err(ActionError::invalid)?;
         let period = match from.or(to) {
             None => UsagePeriod::Month(self.month(store)?),
             Some(_) if !self.month.is_empty() => return invalid("give either `month`, or `from` and `to`"),
             Some(_) => UsagePeriod::Exact(
-                Period::between(from, to, &store.zone(), clock::now()).map_err(ActionError::Invalid)?,
+                Period::between(from, to, &store.zone(), clock::now()).map_err(ActionError::invalid)?,
             ),
         };
 
@@ -180,8 +180,7 @@ async fn pinned_report(store: &AdminStore, list: &mut ListRequest) -> Result<Usa
     }
 
     if let Some(device) = non_empty(list.address.value("device")) {
-        let site =
-            query.site.take().ok_or_else(|| ActionError::Invalid("`device` needs `site`".to_owned()))?;
+        let site = query.site.take().ok_or_else(|| ActionError::invalid("`device` needs `site`"))?;
         let device = metered_device(store, &site, &device).await?;
         let sources = machine_sources(store, device.site.key, &device.id).await?;
         query.devices = Some(sources.into_iter().map(|source| (source.site, source.device)).collect());

@@ -205,13 +205,13 @@ fn parse_plan(input: &ChangeInput) -> Result<NewPricePlan, ActionError> {
     let page_prices = |included, steps| {
         Ok::<_, ActionError>(PagePrices {
             included: PagePrices::parse(text(included), "")
-                .map_err(|error| error.in_field(included))?
+                .map_err(|error| error.naming_field(included))?
                 .included,
-            steps: PagePrices::parse("", text(steps)).map_err(|error| error.in_field(steps))?.steps,
+            steps: PagePrices::parse("", text(steps)).map_err(|error| error.naming_field(steps))?.steps,
         })
     };
     let customer =
-        input.text("customer").ok_or_else(|| ActionError::Invalid("choose a customer".to_owned()))?;
+        input.text("customer").ok_or_else(|| ActionError::invalid_field("customer", "choose a customer"))?;
 
     Ok(NewPricePlan {
         customer: customer.to_owned(),
@@ -221,7 +221,7 @@ fn parse_plan(input: &ChangeInput) -> Result<NewPricePlan, ActionError> {
         terms: PlanTerms {
             currency: text("currency").to_owned(),
             base_fee: Money::parse_typed(input.text("base_fee").unwrap_or("0"))
-                .map_err(|why| ActionError::Invalid(why).in_field("base_fee"))?,
+                .map_err(|why| ActionError::invalid(why).naming_field("base_fee"))?,
             shared: input.flag("shared") == Some(true),
             mono: page_prices("mono_included", "mono_steps")?,
             color: page_prices("color_included", "color_steps")?,
@@ -252,7 +252,11 @@ async fn edit_plan(caller: AdminCaller, mut input: ChangeInput) -> FormResult {
         Err(error) => Err(error),
     };
     let saved = saved.map_err(|error| {
-        error.with_label("mono.steps", MONO_PRICE_LABEL).with_label("color.steps", COLOR_PRICE_LABEL)
+        error
+            .with_label("mono.steps", MONO_PRICE_LABEL)
+            .with_label("color.steps", COLOR_PRICE_LABEL)
+            .rename_field("mono.steps", "mono_steps")
+            .rename_field("color.steps", "color_steps")
     });
     if let Ok(saved) = &saved {
         form.subjects = vec![(saved.plan.subject().to_owned(), format!("From {}", saved.plan.days()))];

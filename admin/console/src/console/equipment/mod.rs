@@ -6,7 +6,7 @@ mod api;
 use askama::Template;
 use axum::extract::multipart::MultipartRejection;
 use axum::extract::{Form, Multipart, Path};
-use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::http::{HeaderMap, Uri, header};
 use axum::response::{Html, IntoResponse as _, Response};
 use quire_admin::billing::changes::change_equipment;
 use quire_admin::clock;
@@ -23,6 +23,7 @@ use serde::Deserialize;
 use crate::console::change_form::{ChangeField, ChangeForm, ChangeInput};
 use crate::console::job_view::return_href;
 use crate::console::list::CsvDownload;
+use crate::console::pages::render_again;
 use crate::console::upload::{ImportPermit, LISTED_ROWS, MAX_IMPORT_BYTES, UploadForm};
 use crate::console::{AdminCaller, PageError, PageFrame, RouteAccess, RouteTable, sentence};
 
@@ -103,12 +104,10 @@ async fn save(
             Ok(Notice::success(format!("Saved. The device is {state} and has {id}."))
                 .redirect(&format!("{href}/machine")))
         }
-        Err(ActionError::Invalid(reason)) => {
+        Err(error) => {
             let card = EquipmentForm { href, managed, equipment_id, can_edit: true };
-            let page = RefusedPage { frame: caller.frame(), card, problem: sentence(&reason) };
-            Ok((StatusCode::BAD_REQUEST, Html(page.render()?)).into_response())
+            render_again(error, |problem| RefusedPage { frame: caller.frame(), card, problem })
         }
-        Err(error) => Err(error.into()),
     }
 }
 

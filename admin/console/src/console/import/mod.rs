@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use askama::Template;
 use axum::extract::Multipart;
 use axum::extract::multipart::MultipartRejection;
+use axum::response::{Html, IntoResponse as _};
 use clap::ValueEnum as _;
 use quire_admin::clock;
 use quire_admin::import::report::{ImportComparison, ImportFinding, REPORT_COLUMNS, compare_import};
@@ -15,7 +16,7 @@ use quire_admin::model::ActionError;
 use quire_admin::model::choice::{parse_choice, word_of};
 use quire_admin::model::href::{device_href, site_href};
 use quire_admin::sheet::{SheetColumn, SheetHeading};
-use quire_web::Notice;
+use quire_web::{Notice, render_marked};
 
 use crate::console::list::{CsvDownload, ListRequest, TableColumn, TableView};
 use crate::console::pages::{FormResult, refuse_at, render};
@@ -110,7 +111,7 @@ async fn submit(
 ) -> FormResult {
     let mut form = match UploadForm::receive(form.ok()).await {
         Ok(form) => form,
-        Err(reason) => return refuse_at(IMPORT_PATH, ActionError::Invalid(reason)),
+        Err(reason) => return refuse_at(IMPORT_PATH, ActionError::invalid(reason)),
     };
 
     let mut page = ImportPage {
@@ -131,14 +132,11 @@ async fn submit(
             return Ok(Notice::error(sentence(&refusal.why)).redirect(IMPORT_PATH));
         }
         Ok((Err(refusal), rows)) => {
-            return render(&ImportPage {
-                rows,
-                headings: refusal.headings,
-                problem: sentence(&refusal.why),
-                ..page
-            });
+            let page =
+                ImportPage { rows, headings: refusal.headings, problem: sentence(&refusal.why), ..page };
+            return Ok(Html(render_marked(&page, Some("column-1"))?).into_response());
         }
-        Err(reason) => return refuse_at(IMPORT_PATH, ActionError::Invalid(reason)),
+        Err(reason) => return refuse_at(IMPORT_PATH, ActionError::invalid(reason)),
     };
 
     let mut apply = form.one("action") == "import";

@@ -90,9 +90,8 @@ impl ListRequest {
 
     /// The parameter `after`, decoded by `parse`. `None` is the beginning of the listing.
     pub(crate) fn cursor<T>(&self, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, ActionError> {
-        let invalid = || {
-            ActionError::Invalid("`after` is not from the Link header of a page of this listing".to_owned())
-        };
+        let invalid =
+            || ActionError::invalid("`after` is not from the Link header of a page of this listing");
         self.address.parse::<PageParams>()?.after.map(|after| parse(&after).ok_or_else(invalid)).transpose()
     }
 

@@ -78,7 +78,7 @@ async fn change_password(
     let changed = async {
         let user = console.confirm_password(&caller, &form.current).await?;
         if form.password != form.repeated {
-            return Err(ActionError::Invalid("the two new passwords differ".to_owned()));
+            return Err(ActionError::invalid("the two new passwords differ"));
         }
 
         let password = HashedPassword::new(&form.password).await?;

@@ -42,7 +42,7 @@ fn requested_rights(
     customers: Vec<String>,
 ) -> Result<AccountRights, ActionError> {
     if all_customers != customers.is_empty() {
-        return Err(ActionError::Invalid("give either `customers` or `\"all_customers\": true`".to_owned()));
+        return Err(ActionError::invalid("give either `customers` or `\"all_customers\": true`"));
     }
 
     Ok(AccountRights { role, customers: (!all_customers).then_some(customers) })

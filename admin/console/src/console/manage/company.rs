@@ -96,27 +96,30 @@ async fn save(store: &AdminStore, new: &CompanySettings) -> Result<PublicAddress
 
     let company = new.company.trim();
     if !(1..=MAX_NAME_CHARS).contains(&company.chars().count()) || company.contains(char::is_control) {
-        return Err(ActionError::Invalid(format!(
-            "company: enter a name of up to {MAX_NAME_CHARS} characters, on one line"
-        )));
+        let why = format!("company: enter a name of up to {MAX_NAME_CHARS} characters, on one line");
+        return Err(ActionError::invalid_field("company", why));
     }
-    let address: PublicAddress =
-        new.public_address.parse().map_err(|why| ActionError::Invalid(format!("public address: {why}")))?;
-    let zone = period::parse_time_zone(new.time_zone.trim()).map_err(ActionError::Invalid)?;
+    let address: PublicAddress = new
+        .public_address
+        .parse()
+        .map_err(|why| ActionError::invalid_field("public_address", format!("public address: {why}")))?;
+    let zone = period::parse_time_zone(new.time_zone.trim())
+        .map_err(|why| ActionError::invalid_field("time_zone", why))?;
     let reply_to = match new.reply_to.as_deref().map(str::trim) {
         None => store.dealer().await?.reply_to,
         Some("") => None,
-        Some(typed) => Some(checked_mailbox(typed)?.email.to_string()),
+        Some(typed) => {
+            Some(checked_mailbox(typed).map_err(|error| error.in_field("reply_to"))?.email.to_string())
+        }
     };
 
-    for (what, option, differs) in [
-        ("public address", "QUIRE_PUBLIC_ADDRESS", address != recorded_address(&store.dir)),
-        ("time zone", "QUIRE_TIME_ZONE", zone.iana_name() != store.zone().iana_name()),
+    for (field, what, option, differs) in [
+        ("public_address", "public address", "QUIRE_PUBLIC_ADDRESS", address != recorded_address(&store.dir)),
+        ("time_zone", "time zone", "QUIRE_TIME_ZONE", zone.iana_name() != store.zone().iana_name()),
     ] {
         if differs && is_set_by_option(store, option) {
-            return Err(ActionError::Invalid(format!(
-                "the {what} is set by the server's option {option}: change or remove it there"
-            )));
+            let why = format!("the {what} is set by the server's option {option}: change or remove it there");
+            return Err(ActionError::invalid_field(field, why));
         }
     }
 

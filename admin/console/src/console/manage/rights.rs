@@ -68,9 +68,9 @@ impl RightsFields {
 
     pub(crate) fn rights(&self) -> Result<AccountRights, ActionError> {
         let role = AdminRole::from_str(&self.role, true)
-            .map_err(|_| ActionError::Invalid("choose a role".to_owned()))?;
+            .map_err(|_| ActionError::invalid_field("role", "choose a role"))?;
         if self.all_customers && !self.chosen.is_empty() {
-            return Err(ActionError::Invalid("choose either all customers or single ones".to_owned()));
+            return Err(ActionError::invalid("choose either all customers or single ones"));
         }
 
         Ok(AccountRights { role, customers: (!self.all_customers).then(|| self.chosen.clone()) })

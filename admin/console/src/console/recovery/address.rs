@@ -77,8 +77,10 @@ async fn show(caller: AdminCaller, list: ListRequest) -> FormResult {
 }
 
 async fn announce(caller: &AdminCaller, new: &NewAddress) -> Result<Vec<AddressJobLine>, ActionError> {
-    let url =
-        new.address.parse::<PublicAddress>().map_err(|reason| ActionError::Invalid(reason.to_owned()))?;
+    let url = new
+        .address
+        .parse::<PublicAddress>()
+        .map_err(|reason| ActionError::invalid_field("address", reason))?;
     address::announce(&caller.store, url.to_string(), clock::now()).await
 }
 

@@ -110,14 +110,14 @@ struct SiteSettingsResults {
 }
 
 fn invalid(bad: BadSettings) -> ActionError {
-    ActionError::Invalid(bad.to_string())
+    ActionError::invalid(bad.to_string())
 }
 
 /// The sites with these names, without repeats. If several share a name, the one that is not revoked wins, or else the
 /// newest.
 async fn find_sites(store: &AdminStore, names: &[String]) -> Result<Vec<SiteLine>, ActionError> {
     if !(1..=MAX_SITES).contains(&names.len()) {
-        return Err(ActionError::Invalid(format!("`sites` must name 1 to {MAX_SITES} sites")));
+        return Err(ActionError::invalid(format!("`sites` must name 1 to {MAX_SITES} sites")));
     }
 
     let mut found: Vec<SiteLine> = Vec::new();
@@ -151,7 +151,7 @@ async fn get_site_settings(
     Path(site): Path<String>,
 ) -> Result<Json<SiteSettingsBody>, AdminApiError> {
     let target = find_target(&caller.store, site).await?;
-    let reported = target.reported().ok_or_else(|| ActionError::Conflict(target.why_unknown().to_owned()))?;
+    let reported = target.reported().ok_or_else(|| ActionError::conflict(target.why_unknown().to_owned()))?;
 
     Ok(Json(SiteSettingsBody {
         site: target.site.name.clone(),
@@ -185,12 +185,12 @@ async fn change_site_settings(
         let why = format!(
             "the settings were changed meanwhile, from version {base} to {current}: get them and edit them again"
         );
-        return Err(ActionError::Conflict(why).into());
+        return Err(ActionError::conflict(why).into());
     }
     if (merge || base_version.is_some())
         && let Some(why) = target.status.jobs.why_no_merge()
     {
-        return Err(ActionError::Conflict(why).into());
+        return Err(ActionError::conflict(why).into());
     }
 
     target.check(&text, merge).map_err(invalid)?;
@@ -216,7 +216,7 @@ async fn merge_settings(
 ) -> Result<(StatusCode, Json<SiteSettingsResults>), AdminApiError> {
     let sites = find_sites(&caller.store, &body.sites).await?;
     if settings::is_blank(&body.toml) {
-        return Err(ActionError::Invalid("`toml` is empty, so there is nothing to merge".to_owned()).into());
+        return Err(ActionError::invalid("`toml` is empty, so there is nothing to merge").into());
     }
     check_for_sites(&body.toml, true, sites.len()).map_err(invalid)?;
 

@@ -305,7 +305,7 @@ async fn send_and_wait(
             }
             _ => Ok(Notice::success("The site applied the change.")),
         },
-        Some(job) if !job.is_open() => Err(ActionError::Conflict(format!(
+        Some(job) if !job.is_open() => Err(ActionError::conflict(format!(
             "The site refused the change: {}",
             job.detail.unwrap_or_default()
         ))),

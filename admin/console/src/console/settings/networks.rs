@@ -7,6 +7,7 @@ use axum::response::{Html, IntoResponse as _, Redirect};
 use quire_admin::model::SiteLine;
 use quire_admin::model::href::site_href;
 use quire_coordinator::settings::NetworkImport;
+use quire_web::render_marked;
 use serde::Deserialize;
 
 use crate::console::frame::PageFrame;
@@ -44,7 +45,8 @@ struct ImportPage {
 impl ImportPage {
     fn respond(self) -> FormResult {
         let status = if self.error.is_empty() { StatusCode::OK } else { StatusCode::BAD_REQUEST };
-        Ok((status, Html(self.render()?)).into_response())
+        let field = (!self.error.is_empty()).then_some("networks");
+        Ok((status, Html(render_marked(&self, field)?)).into_response())
     }
 
     fn refuse(self, error: String) -> FormResult {

@@ -103,7 +103,7 @@ pub(super) async fn start(caller: &AdminCaller, site: &SiteLine, job: &JobKind, 
     let id = match add_job(&caller.store, site.key, job, clock::now()).await {
         Ok(id) => id,
         Err(ActionError::Invalid(why) | ActionError::Conflict(why)) => {
-            return Ok(Notice::error(sentence(&why)).redirect(back));
+            return Ok(Notice::error(sentence(&why.text)).redirect(back));
         }
         Err(error) => return Err(error.into()),
     };

@@ -3,15 +3,14 @@
 
 use askama::Template;
 use axum::extract::{Form, Path, Query};
-use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect};
 use quire_admin::billing::manual_devices::is_manual;
 use quire_admin::database::fold_case;
 use quire_admin::fleet::history::{device_history, period_days};
 use quire_admin::jobs::{DeviceEdit, JobFilter, JobKind, recent_jobs};
 use quire_admin::list::{ListPage, SUMMARY_ROWS};
-use quire_admin::model::DeviceLine;
 use quire_admin::model::href::{device_href, percent_encode};
+use quire_admin::model::{ActionError, DeviceLine};
 use quire_admin::store::ListScope;
 use quire_proto::id::Millis;
 use quire_web::{Chart, JsonRow, Notice, ReadingPager};
@@ -21,7 +20,7 @@ use crate::console::alerts::list::device_alerts;
 use crate::console::fleet::charts::DeviceCharts;
 use crate::console::job_view::{self, FollowedJob, JobView, with_job};
 use crate::console::machine::{MachineHeader, MachineTab};
-use crate::console::pages::find_device;
+use crate::console::pages::{find_device, render_again};
 use crate::console::site::{SiteHeader, SiteResult, actions, render};
 use crate::console::supplies::cells::supplies_panel;
 use crate::console::{AdminCaller, PageError, PageFrame};
@@ -183,8 +182,8 @@ pub(super) struct DeviceEditForm {
 }
 
 impl DeviceEditForm {
-    fn edit(&self, device: &str) -> Result<DeviceEdit, String> {
-        let changed = |label: &str, typed: &str, shown: &str| {
+    fn edit(&self, device: &str) -> Result<DeviceEdit, ActionError> {
+        let changed = |field: &str, label: &str, typed: &str, shown: &str| {
             let typed = typed.trim().replace(char::is_control, " ");
             if typed == shown.trim().replace(char::is_control, " ") {
                 return Ok(None);
@@ -192,16 +191,17 @@ impl DeviceEditForm {
 
             if typed.len() > MAX_VALUE_BYTES {
                 let fitting = typed[..typed.floor_char_boundary(MAX_VALUE_BYTES)].chars().count();
-                return Err(format!("The {label} is too long. Shorten it to {fitting} characters."));
+                let why = format!("The {label} is too long. Shorten it to {fitting} characters.");
+                return Err(ActionError::invalid_field(field, why));
             }
             Ok(Some(typed))
         };
 
         Ok(DeviceEdit {
             device: device.to_owned(),
-            name: changed("name", &self.name, &self.shown_name)?,
-            location: changed("location", &self.location, &self.shown_location)?,
-            asset: changed("asset number", &self.asset, &self.shown_asset)?,
+            name: changed("name", "name", &self.name, &self.shown_name)?,
+            location: changed("location", "location", &self.location, &self.shown_location)?,
+            asset: changed("asset", "asset number", &self.asset, &self.shown_asset)?,
         })
     }
 }
@@ -252,10 +252,12 @@ pub(super) async fn edit(
             Ok(Notice::warning("Nothing was changed.").redirect(&head.back))
         }
         Ok(edit) => actions::start(&caller, &head.site, &JobKind::Device(edit), &head.back).await,
-        Err(problem) => {
-            let page =
-                DeviceEditPage { frame: caller.frame(), head, device: JsonRow::of(&device), typed, problem };
-            Ok((StatusCode::BAD_REQUEST, render(&page)?).into_response())
-        }
+        Err(error) => render_again(error, |problem| DeviceEditPage {
+            frame: caller.frame(),
+            head,
+            device: JsonRow::of(&device),
+            typed,
+            problem,
+        }),
     }
 }

@@ -4,17 +4,16 @@
 
 use askama::Template;
 use axum::extract::{Form, Path, Query};
-use axum::http::StatusCode;
-use axum::response::IntoResponse as _;
 use quire_admin::jobs::JobKind;
-use quire_admin::model::JobState;
 use quire_admin::model::href::percent_encode;
+use quire_admin::model::{ActionError, JobState};
 use quire_proto::job_type::JobType;
 use quire_web::learn::{LearnStep, LearnView, PanelForm, PreviewChoice, REPLACEMENT_UNCONFIRMED};
 use quire_web::{JsonRow, Notice};
 use serde::Deserialize;
 
 use crate::console::job_view::{FollowedJob, JobView, return_href};
+use crate::console::pages::render_again;
 use crate::console::site::{SiteHeader, SiteResult, actions, device, render};
 use crate::console::{AdminCaller, PageError, PageFrame};
 
@@ -124,11 +123,11 @@ pub(super) async fn submit(
             let job = JobKind::Learn { device: page.device.text("id"), mono, color, test_page: None };
             actions::start(&caller, &page.head.site, &job, &page.href_with(mono, color)).await
         }
-        Err(problem) => {
+        Err(why) => render_again(ActionError::Invalid(why), |problem| {
             page.learn.typed = typed;
             page.learn.step = LearnStep::Form(Some(problem));
-            Ok((StatusCode::BAD_REQUEST, render(&page)?).into_response())
-        }
+            page
+        }),
     }
 }
 

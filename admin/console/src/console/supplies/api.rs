@@ -35,7 +35,7 @@ pub(super) fn routes() -> RouteTable {
 async fn list_supplies(list: ListRequest) -> ListResult {
     let query = list.address.parse::<SupplyFilter>()?.query(list.page()?)?;
     if query.early {
-        return Err(ActionError::Invalid("this listing does not know `early`".to_owned()).into());
+        return Err(ActionError::invalid("this listing does not know `early`").into());
     }
 
     let (supplies, _) = quire_admin::supplies::supplies(&list.scope, &query, clock::now()).await?;

@@ -323,7 +323,7 @@ async fn change(
     let notice = match change_orders(&caller.store, action, &named, clock::now()).await {
         Ok(count) => Notice::success(action.report(count)),
         Err(_) if named.is_empty() => Notice::error(NOTHING_SELECTED),
-        Err(ActionError::Invalid(why) | ActionError::Conflict(why)) => Notice::error(sentence(&why)),
+        Err(ActionError::Invalid(why) | ActionError::Conflict(why)) => Notice::error(sentence(&why.text)),
         Err(error) => return Err(error.into()),
     };
     Ok(notice.redirect(&back))

@@ -108,7 +108,9 @@ async fn send(store: &AdminStore, shipments: &[SupplyShipment], to: &str) -> Res
     let dealer = store.brand().await?.name;
     let subject = format!("[{dealer}] Packing list of {}", period::long_day(clock::now(), &store.zone()));
     let text = shipments.iter().map(SupplyShipment::text).collect::<Vec<_>>().join("\n\n");
-    mail_now(store, to, &subject, &format!("{text}\n-- \n{dealer}\n")).await?;
+    mail_now(store, to, &subject, &format!("{text}\n-- \n{dealer}\n"))
+        .await
+        .map_err(|error| error.in_field("mail_to"))?;
 
     audit_packing_list(store, shipments, to).await
 }
@@ -137,7 +139,7 @@ async fn show(caller: AdminCaller, list: ListRequest, Form(fields): PostedSuppli
             .await
             .map(|()| format!("Sent the packing list to {}.", page.mail_to)),
         "order" if page.unordered().is_empty() => {
-            Err(ActionError::Conflict("all these supplies were already ordered".to_owned()))
+            Err(ActionError::conflict("all these supplies were already ordered"))
         }
         "order" => {
             let ordered = change_orders(store, OrderAction::Order, &page.unordered(), now).await;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use quire_coordinator::settings::{Settings, SnmpCredential};
 use quire_device::DeviceClass;
 use quire_snmp::{BadCredential, Credential, RetryPolicy, SnmpAnswer, SnmpError, SnmpRequest, UsmConfig};
+use quire_web::FormError;
 
 use crate::console::ConsoleState;
 
@@ -51,22 +52,27 @@ pub(super) async fn run(
     settings: &Settings,
     peer: SocketAddr,
     credential: Credential,
-) -> Result<String, String> {
+) -> Result<String, FormError> {
     let ip = peer.ip();
     if let Some(prefix) = settings.discovery.exclude.iter().find(|prefix| prefix.contains(&ip)) {
-        return Err(format!(
-            "Nothing was sent: the settings exclude {prefix}. Enter another device address."
-        ));
+        let why = format!("Nothing was sent: the settings exclude {prefix}. Enter another device address.");
+        return Err(FormError::new("address", why));
     }
     if ip.is_multicast() || ip.is_unspecified() || ip == std::net::Ipv4Addr::BROADCAST {
-        return Err(format!("Nothing was sent: {ip} is not the address of one device."));
+        let why = format!("Nothing was sent: {ip} is not the address of one device.");
+        return Err(FormError::new("address", why));
     }
 
     let credential = Arc::new(credential);
     let request = SnmpRequest::Get(quire_device::probe_oids());
     match state.snmp.request(peer, &credential, request, RetryPolicy::Normal).await {
-        Ok(answer) => describe_answer(peer, &credential, &answer),
-        Err(error) => Err(describe_error(peer, &credential, &error)),
+        Ok(answer) => {
+            describe_answer(peer, &credential, &answer).map_err(|why| FormError::new("credential", why))
+        }
+        Err(error) => Err(FormError::new(
+            suspected_field(&credential, &error),
+            describe_error(peer, &credential, &error),
+        )),
     }
 }
 
@@ -127,5 +133,19 @@ fn describe_error(peer: SocketAddr, credential: &Credential, error: &SnmpError) 
         SnmpError::NotInTimeWindow | SnmpError::Busy | SnmpError::Malformed | SnmpError::Closed => {
             format!("The test of {ip} failed: {error}.")
         }
+    }
+}
+
+/// The field of the test's form that most likely caused the error.
+fn suspected_field(credential: &Credential, error: &SnmpError) -> &'static str {
+    match error {
+        SnmpError::Timeout if credential.user().is_none() => "community",
+        SnmpError::Ignored | SnmpError::UnknownUser => "user",
+        SnmpError::UnknownContext => "context",
+        SnmpError::NeedsCredentials { .. } | SnmpError::UnsupportedLevel => "auth",
+        SnmpError::WrongDigest => "auth_password",
+        SnmpError::Decryption => "priv_password",
+        SnmpError::Extension(_) => "extension",
+        _ => "address",
     }
 }
