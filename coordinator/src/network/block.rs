@@ -360,4 +360,34 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn only_an_ipv4_prefix_above_a_slash_24_is_a_block() {
+        let blocks =
+            ["10.0.0.0/23", "10.0.0.0/24", "fd00::/16"].map(|prefix| is_block(prefix.parse().unwrap()));
+        assert_eq!(blocks, [true, false, false]);
+    }
+
+    #[test]
+    fn range_keeps_its_last_result_until_the_next_sweep_has_finished_it() {
+        let restarted = RangeState { was_live: true, has_result: true, ..RangeState::default() };
+        let probed = restarted.advanced_to(SubnetProgress::PROBED);
+
+        assert!(probed.is_live() && probed.has_result);
+        assert!(!probed.advanced_to(SubnetProgress::FINISHED).is_live());
+    }
+
+    #[test]
+    fn block_loses_only_its_own_ranges_that_are_wholly_hidden() {
+        let block = Some(store::Block { ranges: OctetSet::from_iter(0..5).encode(), ..Default::default() });
+        let row = UnitRow {
+            prefix: "10.0.0.0/16".into(),
+            segment: "10.0.0.0/8".into(),
+            block,
+            ..UnitRow::default()
+        };
+        let shown = |hidden: &str| without_hidden(&row, &[hidden.parse().unwrap()]).as_ref().map(range_count);
+
+        assert_eq!(["10.0.2.0/23", "10.0.2.0/25", "10.1.2.0/23"].map(shown), [Some(3), None, None]);
+    }
 }

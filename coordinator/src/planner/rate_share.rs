@@ -557,4 +557,13 @@ mod tests {
         assert_eq!(shares(true), [0.5, 0.5, 0.5, 0.75]);
         assert_eq!(shares(false), [0.5; 4]);
     }
+
+    #[test]
+    fn starting_node_assumes_that_an_unheard_member_has_only_just_been_lost() {
+        for (heard, lost_until) in [(2, 0), (1, 5 + GROW_DELAY_MS)] {
+            let mut share = RateShare::default();
+            share_at(&mut share, &renewed(5, 1..=heard), 5);
+            assert_eq!(share.lost_until, Millis(lost_until));
+        }
+    }
 }

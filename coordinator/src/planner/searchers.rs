@@ -64,3 +64,30 @@ impl Searchers {
         admitted.filter(|node| node.has_route || spec.segment != spec.prefix).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::network::topology::SegmentReach;
+
+    #[test]
+    fn node_without_a_route_searches_only_as_the_owner_or_in_a_part_of_a_wider_network() {
+        let searchers = |segment: &str| {
+            let nodes = [1, 2].map(|id| NodeView::of(&Member { id, ..Member::default() }, true, Millis(0)));
+            let routes = nodes.iter().map(|node| (node.id, SegmentReach::default())).collect();
+            let reach = [(segment.parse().unwrap(), routes)].into();
+            let view = PlanView { nodes: nodes.into(), reach, ..PlanView::default() };
+
+            let row = UnitRow {
+                node: 1,
+                prefix: "10.0.0.0/24".into(),
+                segment: segment.into(),
+                ..UnitRow::default()
+            };
+            Vec::from_iter(Searchers(view).of(&row).iter().map(|node| (node.id, node.has_route)))
+        };
+
+        assert_eq!(searchers("10.0.0.0/24"), [(1, true)]);
+        assert_eq!(searchers("10.0.0.0/16"), [(1, true), (2, false)]);
+    }
+}

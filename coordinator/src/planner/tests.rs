@@ -1,5 +1,7 @@
 //! Scenario and property tests of the planner's rules.
 
+mod one_range;
+
 use std::collections::BTreeSet;
 
 use quire_proto::store::{NodeReach, PrinterGroup};
@@ -639,4 +641,18 @@ fn node_trying_out_an_update_is_given_an_address_range_that_it_may_own() {
             vec![ResolvedPlacement { segment: net("10.0.0.0/8"), zone: ANY_ZONE.into(), pin, forbid }];
         assert!(view.trial_units(idle).is_empty());
     }
+}
+
+#[test]
+fn ten_ranges_too_many_are_rebalanced_unless_a_node_has_just_died() {
+    let moves = |alive, since| {
+        let mut view = view(20, 2);
+        settle_and_wait(&mut view);
+        view.current.values_mut().filter(|row| row.owner == N2).take(5).for_each(|row| row.owner = N1);
+        view.nodes.push(NodeView { alive, since, ..node(3, "hq") });
+        plan(&view).len()
+    };
+    let just_now = Millis(NOW.0 + REBALANCE_AFTER_MS);
+
+    assert_eq!([moves(true, just_now), moves(false, NOW), moves(false, just_now)], [5, 5, 0]);
 }

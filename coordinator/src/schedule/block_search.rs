@@ -359,3 +359,6 @@ impl BlockSearch {
         reports
     }
 }
+
+#[cfg(test)]
+mod tests;

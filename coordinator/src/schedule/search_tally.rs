@@ -159,3 +159,51 @@ fn is_live(row: &UnitRow) -> bool {
         || row.sweep.as_ref().is_some_and(has_signs)
         || last_outcomes.any(|group| group.outcome() != AddressOutcome::Silent)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quire_proto::store::{PassMark, SweepResult};
+
+    #[test]
+    fn range_counts_as_probed_after_a_first_pass_since_the_last_request() {
+        let probed = |sweep: Option<&SweepMark>, asked_at_ms| {
+            let row = UnitRow { sweep: sweep.cloned(), asked_at_ms, swept_at_ms: 5, ..UnitRow::default() };
+            SearchTally::of_row(&row).probed
+        };
+        let half = SweepMark { started_at_ms: 5, done: 127, total: 254, ..SweepMark::default() };
+        let finished = SweepMark { finished: true, ..half.clone() };
+        let waiting =
+            SweepMark { passes: Some(PassMark { first_done: true, ..PassMark::default() }), ..half.clone() };
+
+        assert_eq!(probed(Some(&half), 0), PROBED_RANGE / 2);
+        for sweep in [None, Some(&finished), Some(&waiting)] {
+            assert_eq!((probed(sweep, 4), probed(sweep, 6)), (PROBED_RANGE, 0), "{sweep:?}");
+        }
+    }
+
+    #[test]
+    fn range_with_an_answer_in_this_sweep_or_the_last_is_live_and_pending_only_with_an_owner() {
+        let mut result = SweepResult { groups: vec![Default::default()] };
+        result.groups[0].set_outcome(AddressOutcome::Printer);
+        let before = UnitRow { last_sweep: Some(result), ..UnitRow::default() };
+        let now = UnitRow {
+            sweep: Some(SweepMark { responders: 1, ..SweepMark::default() }),
+            ..UnitRow::default()
+        };
+
+        assert_eq!(SearchCounts::of_row(&UnitRow { swept_at_ms: 5, ..before.clone() }).searched_live, 1);
+        for row in [before, now] {
+            assert_eq!(SearchCounts::of_row(&row), SearchCounts::default());
+            assert_eq!(SearchCounts::of_row(&UnitRow { node: 1, ..row }).pending_live, 1);
+        }
+    }
+
+    #[test]
+    fn ranges_wait_for_a_sample_only_in_a_block_with_an_owner() {
+        for (is_block, node, unsampled) in [(true, 1, 1), (true, 0, 0), (false, 1, 0)] {
+            let row = UnitRow { node, block: is_block.then(Default::default), ..UnitRow::default() };
+            assert_eq!(SearchCounts::of_tally(&row, SearchTally::new(0, false, 0)).unsampled, unsampled);
+        }
+    }
+}

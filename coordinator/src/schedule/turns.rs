@@ -225,3 +225,6 @@ impl UnitTurns<'_> {
         is_next.then_some(Millis(latest_ms.saturating_add(searches * FIRST_SEARCH_PAUSE_MS)))
     }
 }
+
+#[cfg(test)]
+mod tests;

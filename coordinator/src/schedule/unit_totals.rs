@@ -275,4 +275,18 @@ mod tests {
         let rows = [Some(unit(1)), Some(moved), Some(failing), Some(unit(1)), Some(unit(1)), None];
         assert_eq!(rows.map(|row| totals.set(b"key", row.as_ref())), [true, false, true, true, false, true]);
     }
+
+    #[test]
+    fn totals_name_an_address_range_as_it_was_typed_and_hold_until_the_ranges_change() {
+        let discovery = Settings::parse("discovery.segments = ['10.0.1.0-90']").unwrap().discovery;
+        let mut totals = UnitTotals::new(&discovery, &[]).with_units(&[unit(1)]);
+        let row = UnitRow { segment: "10.0.1.0/26".into(), ..unit(1) };
+
+        assert!(totals.set(row.unit.as_bytes(), Some(&row)));
+        assert_eq!(
+            Vec::from_iter(totals.of_node(NodeId::UNASSIGNED).network_names()),
+            ["10.0.1.0-10.0.1.90"]
+        );
+        assert!(totals.is_valid_for(&discovery) && !totals.is_valid_for(&Settings::default().discovery));
+    }
 }

@@ -1,5 +1,7 @@
 //! Tests of who reads a printer, behind firewalls and routers.
 
+mod one_printer;
+mod rounds;
 mod site;
 
 use std::collections::BTreeSet;
@@ -227,4 +229,49 @@ fn only_readers_printers_are_counted_and_listed_before_and_after_its_failure() {
         RuleEvaluator::new(&[], &site.tables).unwrap().with_settings(Arc::new(site.settings.clone()));
     evaluator.add_unread_printers(&mut alert).unwrap();
     assert!(alert.what.contains("Only n3 reaches 8 printers"), "{}", alert.what);
+}
+
+#[test]
+fn node_that_placements_leave_alone_is_the_only_reader_without_a_probe_but_a_single_node_is_not() {
+    let mut site = ProbedSite::new(2, OPEN, "[[placement]]\nsegment = '10.0.0.0/20'\nforbid = ['n2']");
+    site.probe_and_plan();
+    assert_eq!(only_readers(&site), [("Only n1 reaches 24 printers".to_owned(), true)]);
+    assert_eq!(site.probed, []);
+
+    site.edit_unit(0, |unit| unit.printers[0].hosts.truncate(1));
+    let only = OnlyReaders::read(&site.tables, &site.settings).unwrap();
+    assert_eq!(
+        only.printers_of(&site.tables, NodeId(1)).unwrap().len(),
+        PRINTERS,
+        "also those without a result"
+    );
+
+    site.tables.change(|tables| tables.delete(Table::Members, &rows::number_key(2)));
+    assert_eq!(only_readers(&site), []);
+}
+
+#[test]
+fn last_member_takes_back_the_printers_of_a_removed_reader_even_if_they_have_expired() {
+    let mut site = ProbedSite::new(2, |node, _, host| ((host == 4) == (node == 2)).then_some(1), "");
+    site.probe_and_plan();
+    assert_eq!(site.readers(0), [1, 1, 1, 2]);
+
+    site.edit_unit(1, |unit| unit.expired = unit.devices);
+    site.tables.change(|tables| tables.delete(Table::Members, &rows::number_key(2)));
+    site.set_dead(Some(2));
+    assert_eq!([site.readers(0), site.readers(1)], [[1; 4]; 2]);
+}
+
+#[test]
+fn unprobed_range_goes_to_its_last_reader_unless_its_printers_are_no_longer_read() {
+    let mut site = ProbedSite::new(3, |node, _, _| (node == 3).then_some(1), "");
+    for host in 1..=HOSTS {
+        let device = DeviceRow { unasked: true, ..site.device(address(0, host)) };
+        site.tables.change(|tables| tables.put(Table::Devices, device.id.as_bytes(), &device));
+    }
+    site.now.0 += crate::planner::REBALANCE_AFTER_MS;
+    site.set_dead(None);
+
+    assert_eq!(site.owners()[1..], [3; 5]);
+    assert_eq!(site.view(None).printers.get(&UnitSpec::of_row(&site.unit(0)).unwrap()), None);
 }

@@ -1,5 +1,7 @@
 //! Tests of the scheduler: order and limits of sweeps, spreading of reads, take-overs, and wrong clocks.
 
+mod precedence;
+
 use super::device_entry::next_turn;
 use super::*;
 use crate::metering::levels::CONFIRM_AFTER_MS;

@@ -121,6 +121,17 @@ impl ProbedSite {
         self.tables.row(Table::Units, format!("any:10.0.{range}.0/24").as_bytes()).unwrap().unwrap()
     }
 
+    /// Changes a row without telling the probers.
+    pub(super) fn edit_unit(&mut self, range: u8, edit: impl FnOnce(&mut UnitRow)) {
+        let mut unit = self.unit(range);
+        edit(&mut unit);
+        self.tables.change(|tables| tables.put(Table::Units, unit.unit.as_bytes(), &unit));
+    }
+
+    pub(super) fn device(&self, at: SocketAddr) -> DeviceRow {
+        self.tables.row(Table::Devices, at.to_string().as_bytes()).unwrap().unwrap()
+    }
+
     /// The owners of the ranges with printers.
     pub(super) fn owners(&self) -> Vec<u64> {
         (0..RANGES).map(|range| self.unit(range).node).collect()
@@ -176,7 +187,7 @@ impl ProbedSite {
     }
 
     fn read(&mut self, node: u64, at: SocketAddr) {
-        let row: DeviceRow = self.tables.row(Table::Devices, at.to_string().as_bytes()).unwrap().unwrap();
+        let row = self.device(at);
         let row = if self.hops(node, at).is_some() && ![self.refused, self.dead].contains(&Some(node)) {
             DeviceRow { node, misses: 0, metered_at_ms: self.now.0, ..row }
         } else {

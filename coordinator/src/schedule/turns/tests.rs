@@ -1,0 +1,179 @@
+//! Tests of who sweeps and surveys one unit.
+
+use quire_proto::store::{NodeSearch, PassMark, SearchLog};
+
+use super::SurveyDepth::{Sample, Search};
+use super::*;
+
+const START: u64 = 1_000_000;
+const SILENT_EVERY_MS: u64 = 1_000;
+const SMALL: &str = "10.0.0.0/20";
+const LARGE: &str = "10.0.0.0/8";
+
+struct TestUnit {
+    row: UnitRow,
+    nodes: Vec<SearchNode>,
+}
+
+impl TestUnit {
+    /// A silent range that its owner, node 1, has swept from [`START`] on.
+    fn range(segment: &str, nodes: u64) -> TestUnit {
+        let row = UnitRow {
+            prefix: "10.0.0.0/24".into(),
+            segment: segment.into(),
+            node: 1,
+            sweep: Some(SweepMark { started_at_ms: START, finished: true, ..SweepMark::default() }),
+            ..UnitRow::default()
+        };
+        let node = |id| SearchNode { id, has_route: true, is_pinned: false, hops: Some(2) };
+
+        let mut unit = TestUnit { row, nodes: (1..=nodes).map(node).collect() };
+        unit.set_searched(1, START);
+        unit
+    }
+
+    fn block(nodes: u64) -> TestUnit {
+        let mut unit = TestUnit::range(LARGE, nodes);
+        unit.row.block = Some(Default::default());
+        unit
+    }
+
+    fn turns(&self) -> UnitTurns<'_> {
+        UnitTurns { row: &self.row, nodes: &self.nodes }
+    }
+
+    fn log(&mut self) -> &mut SearchLog {
+        self.row.search.get_or_insert_default()
+    }
+
+    fn entry(&mut self, node: u64) -> &mut NodeSearch {
+        search_log::entry_mut(self.log(), node)
+    }
+
+    fn set_searched(&mut self, node: u64, at_ms: u64) {
+        self.entry(node).searched_at_ms = at_ms;
+        self.entry(node).round_ms = at_ms;
+    }
+
+    /// The nodes that owe a survey, if the schedule's latest slot is at `slot_ms`.
+    fn surveys(&self, slot_ms: u64) -> Vec<(u64, SurveyDepth)> {
+        let network = SurveyedNetwork { has_printers: false, silent_every_ms: Some(SILENT_EVERY_MS) };
+        let survey = |node| match self.row.block {
+            Some(_) => self.turns().block_survey(node, Millis(slot_ms)),
+            None => self.turns().range_survey(node, network),
+        };
+        self.nodes.iter().filter_map(|node| Some((node.id, survey(node.id)?.depth))).collect()
+    }
+}
+
+#[test]
+fn owner_keeps_the_sweeps_of_a_pinned_local_live_named_or_unsweepable_range() {
+    let sweeper = |edit: fn(&mut TestUnit)| {
+        let mut unit = TestUnit::range(SMALL, 2);
+        edit(&mut unit);
+        unit.turns().sweeper()
+    };
+
+    assert_eq!(sweeper(|_| ()), 2);
+    assert_eq!(sweeper(|unit| unit.nodes[0].is_pinned = true), 1);
+    assert_eq!(sweeper(|unit| unit.nodes[0].hops = Some(0)), 1);
+    assert_eq!(sweeper(|unit| unit.row.devices = 1), 1);
+    assert_eq!(sweeper(|unit| unit.log().set_request(Request::Single)), 1);
+    assert_eq!(sweeper(|unit| unit.row.prefix = "fd00::/64".into()), 1);
+}
+
+#[test]
+fn owner_keeps_the_sweeps_of_a_block_only_if_pinned() {
+    let mut unit = TestUnit::block(2);
+    unit.nodes[0].hops = Some(0);
+    assert_eq!(unit.turns().sweeper(), 2);
+
+    unit.nodes[0].is_pinned = true;
+    assert_eq!(unit.turns().sweeper(), 1);
+}
+
+#[test]
+fn nearer_owner_searches_again_but_in_a_large_network_only_on_its_own_link() {
+    for (segment, hops, is_better) in
+        [(SMALL, 1, true), (SMALL, 2, false), (LARGE, 1, false), (LARGE, 0, true)]
+    {
+        let mut unit = TestUnit::range(segment, 2);
+        unit.row.node = 2;
+        unit.nodes[1].hops = Some(hops);
+
+        assert_eq!(unit.turns().has_better_owner(), is_better, "{segment}, {hops} hops");
+    }
+}
+
+#[test]
+fn all_nodes_sample_the_first_sweep_but_only_the_owner_and_three_more_a_later_one() {
+    for mut unit in [TestUnit::range(LARGE, 9), TestUnit::block(9)] {
+        assert_eq!(unit.surveys(0), Vec::from_iter((2..=9).map(|node| (node, Sample))));
+
+        (1..=9).for_each(|node| unit.set_searched(node, START - 1));
+        for owner in 1..=9 {
+            unit.row.node = owner;
+            let surveys = unit.surveys(0);
+            assert!(surveys.contains(&(owner, Sample)) && (3..=4).contains(&surveys.len()), "{surveys:?}");
+        }
+    }
+}
+
+#[test]
+fn scheduled_survey_of_a_block_is_owed_by_its_owner_and_one_other_node_until_they_finish() {
+    let slot_ms = START + 5;
+    let mut unit = TestUnit::block(3);
+    unit.entry(2).round_ms = START;
+    unit.entry(3).round_ms = START - 1;
+    assert_eq!(unit.surveys(slot_ms), [(1, Search), (3, Search)]);
+
+    unit.log().round_ms = slot_ms;
+    unit.entry(3).round_ms = slot_ms;
+    assert_eq!(unit.surveys(slot_ms), []);
+
+    unit.entry(2).sampled = vec![1].into();
+    unit.entry(3).sampled = vec![1].into();
+    assert_eq!(unit.surveys(slot_ms), [(2, Sample), (3, Search)], "both were interrupted");
+}
+
+#[test]
+fn only_a_live_range_of_a_large_network_is_sampled_between_its_passes() {
+    let surveys = |segment, first_done, populated| {
+        let mut unit = TestUnit::range(segment, 2);
+        let passes = Some(PassMark { first_done, populated, ..PassMark::default() });
+        unit.row.sweep = Some(SweepMark { started_at_ms: START, passes, ..SweepMark::default() });
+        unit.surveys(0)
+    };
+
+    assert_eq!(surveys(LARGE, true, true), [(2, Sample)]);
+    assert_eq!(surveys(LARGE, true, false), []);
+    assert_eq!(surveys(LARGE, false, true), []);
+    assert_eq!(surveys(SMALL, true, true), []);
+}
+
+#[test]
+fn silent_range_of_a_large_network_gets_no_survey_after_its_sample_or_without_a_log() {
+    let mut unit = TestUnit::range(LARGE, 2);
+    unit.entry(2).round_ms = START;
+    assert_eq!(unit.surveys(0), []);
+
+    unit.row.search = None;
+    assert_eq!(unit.surveys(0), []);
+}
+
+#[test]
+fn other_node_searches_a_live_range_of_a_large_network_once_a_period_or_on_request() {
+    let surveys = |segment, ago_ms: u64, asked_at_ms| {
+        let mut unit = TestUnit::range(segment, 2);
+        unit.row.devices = 1;
+        unit.row.asked_at_ms = asked_at_ms;
+        unit.log().turns_due = 1;
+        unit.set_searched(2, START - ago_ms);
+        unit.surveys(0)
+    };
+
+    assert_eq!(surveys(LARGE, SILENT_EVERY_MS - 1, 0), []);
+    assert_eq!(surveys(LARGE, SILENT_EVERY_MS, 0), [(2, Search)]);
+    assert_eq!(surveys(LARGE, 1, START), [(2, Search)]);
+    assert_eq!(surveys(SMALL, 1, 0), [(2, Search)]);
+}
