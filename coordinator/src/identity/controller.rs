@@ -232,4 +232,37 @@ mod tests {
             assert_eq!(press(model, descr), None, "{model} / {descr}");
         }
     }
+
+    #[test]
+    fn controller_drives_a_press_of_its_series_or_maker_but_no_other_controller() {
+        let engine =
+            Face { vendor: Some("xerox".into()), model: "versant180press".into(), ..Face::default() };
+        let controller = |press: &str| Face { controller_of: Some(press.into()), ..engine.clone() };
+
+        for (press, drives) in [("", true), ("versant", true), ("xerox180", true), ("xerox280", false)] {
+            assert_eq!(can_drive(&controller(press), &engine), drives, "{press}");
+        }
+        assert!(!can_drive(&controller(""), &controller("")));
+    }
+
+    #[test]
+    fn reading_without_the_controllers_name_is_the_controllers_if_it_has_its_mac() {
+        let facts = |model: &str, mac: &str| Facts {
+            model: Some(model.into()),
+            mac: mac.parse().ok(),
+            ..Facts::default()
+        };
+        let fiery = facts("Fiery X3", "00:20:6b:00:00:01");
+        assert!(is_engine_beside(&facts("C450", "00:20:6b:00:00:02"), &fiery));
+        assert!(!is_engine_beside(&facts("C450", "00:20:6b:00:00:01"), &fiery));
+
+        for (mac, engines) in [(Some("mac:A"), vec![2]), (None, vec![1, 2])] {
+            let unnamed = Face { key: "unnamed".into(), mac: mac.map(str::to_owned), ..Face::default() };
+            let named = Face { key: "named".into(), controller_of: Some(String::new()), ..unnamed.clone() };
+            let mut members = vec![0, 1, 2];
+
+            take_controllers(&[named, unnamed, Face::default()], &mut members);
+            assert_eq!(members, engines);
+        }
+    }
 }

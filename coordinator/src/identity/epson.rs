@@ -123,4 +123,18 @@ mod tests {
         assert_eq!(corrected_by(face("hp", "VZRP326264")), None);
         assert_eq!(corrected_by(face(VENDOR, "VZRP326265")), None);
     }
+
+    #[test]
+    fn mac_address_decides_between_two_right_forms() {
+        let mut faces =
+            [("VZRP3262D", "A"), ("VZRP326244", "A"), ("VZRP326264", "B")].map(|(serial, mac)| Face {
+                vendor: Some(VENDOR.to_owned()),
+                serial: Some(format!("{PREFIX}{serial}")),
+                mac: Some(mac.to_owned()),
+                ..Face::default()
+            });
+
+        correct_serials(&mut faces);
+        assert_eq!(faces[0].corrected_serial, faces[1].serial);
+    }
 }

@@ -395,4 +395,11 @@ mod tests {
         assert!(agree("HP LaserJet M605", "LaserJet-M605") && agree("", "X"));
         assert!(!agree("LaserJet M605", "LaserJet M606"));
     }
+
+    #[test]
+    fn short_serial_and_overlong_engine_id_are_no_evidence_and_hp_has_two_names() {
+        assert_eq!(normalize_serial("K-7Q", None), None);
+        assert_eq!(unique_engine_id(&Vec::from_iter(0..33)), None);
+        assert_eq!(normalize_serial("00CNB1K52907", Some("hewlett-packard")).as_deref(), Some("CNB1K52907"));
+    }
 }

@@ -369,3 +369,6 @@ fn drop_unconfirmed_fall(samples: &mut Vec<CleanSample>) {
         samples.pop();
     }
 }
+
+#[cfg(test)]
+mod tests;

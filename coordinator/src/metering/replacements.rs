@@ -158,4 +158,23 @@ mod tests {
             assert_eq!(parts[0].replaced_at_ms > 0, is_replaced, "back at {back_s} s");
         }
     }
+
+    #[test]
+    fn supply_keeps_a_bounded_number_of_samples_and_few_of_an_unchanged_level() {
+        let stored = |levels: Vec<u32>| {
+            let mut part = Part::default();
+            for (at_ms, percent) in (1..).zip(levels) {
+                advance_part(
+                    &mut part,
+                    &SupplyView { percent: Some(percent), ..SupplyView::default() },
+                    at_ms,
+                    2,
+                );
+            }
+            part.samples.len()
+        };
+
+        assert_eq!(stored((0..100).rev().collect()), MAX_SAMPLES);
+        assert!(stored(vec![50; 100]) <= 3);
+    }
 }

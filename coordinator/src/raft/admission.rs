@@ -199,6 +199,8 @@ impl JoinApplicant<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::tables::MemoryTables;
+    use crate::version::VERSION_14;
 
     #[test]
     fn offline_member_of_the_same_name_is_another_machine_if_it_was_seen_online_or_both_are_listed() {
@@ -249,6 +251,59 @@ mod tests {
 
             assert!(replaced_at(after_ms - 1).unwrap_err().ends_with(RETRY_ADVICE), "{new:?}");
             assert_eq!(replaced_at(after_ms), Ok(1), "{new:?}");
+        }
+    }
+
+    #[test]
+    fn namesake_is_another_machine_while_online_but_not_once_another_member_has_its_address() {
+        let offline = GreetedMember { id: 7, name: "vm".into(), address: "a:1".into(), is_online: false };
+        let online = GreetedMember { is_online: true, ..offline.clone() };
+        let successor = GreetedMember { id: 8, name: "other".into(), ..online.clone() };
+        let listed = ["a:1", "b:1"].map(str::to_owned);
+        let applicant = JoinApplicant {
+            name: "vm",
+            address: "b:1",
+            former_id: None,
+            origin: DataOrigin::SameMachine,
+            listed: &listed,
+            seen_namesake: None,
+        };
+
+        assert!(applicant.namesake(&[online]).is_some());
+        assert!(applicant.namesake(&[offline, successor]).is_none());
+    }
+
+    #[test]
+    fn member_returns_by_its_id_or_without_one_by_its_name() {
+        let members = [Member { id: 7, name: "vm".into(), ..Member::default() }];
+        for (id, name, may) in [(7, "new", true), (0, "vm", true), (8, "vm", false), (0, "new", false)] {
+            assert_eq!(may_return(&members, &AdmissionRow::default(), id, name), may, "{id} {name}");
+        }
+    }
+
+    #[test]
+    fn node_without_the_secret_replaces_no_member_of_another_name() {
+        let members = [Member { id: 7, name: "vm".into(), address: "a:1".into(), ..Member::default() }];
+        let new = Member { name: "other".into(), ..members[0].clone() };
+        let row =
+            AdmissionRow { offline: vec![OfflineMember { id: 7, since_ms: 0 }], ..AdmissionRow::default() };
+        let meta = Meta { served_ms: REPLACE_ELSEWHERE_AFTER_MS, ..Meta::default() };
+
+        assert_eq!(replaced_members(&members, &row, &meta, &new, false), Err(address_in_use(&members[0])));
+    }
+
+    #[test]
+    fn cluster_version_15_remembers_bans_and_more_former_members() {
+        for (cluster_version, former, banned) in [(VERSION_14, 100, 0), (VERSION_15, 101, 1)] {
+            let mut tables = MemoryTables::default();
+            tables.change(|tables| {
+                rows::put_meta(tables, &Meta { cluster_version, ..Meta::default() });
+                (1..=101).for_each(|id| allow_return(tables, &Member { id, ..Member::default() }).unwrap());
+                ban(tables, vec![200]).unwrap();
+            });
+
+            let row = row(&tables).unwrap();
+            assert_eq!((row.may_return.len(), row.banned.len()), (former, banned));
         }
     }
 }

@@ -168,4 +168,25 @@ mod tests {
         assert_eq!(progresses_after_an_hour(true), [true, false]);
         assert_eq!(progresses_after_an_hour(false), [true, false]);
     }
+
+    #[test]
+    fn snapshot_is_progress_while_the_index_stands_still() {
+        let mut catch_up = CatchUp::default();
+        catch_up.observe(
+            ReplicaProgress { committed: 9, is_receiving_snapshot: true, ..Default::default() },
+            Millis(0),
+        );
+        assert!(catch_up.is_progressing(Millis(1)));
+    }
+
+    #[test]
+    fn backlog_follows_from_lag_and_stall_before_cluster_version_14() {
+        let backlog = |acked, lag, stall: Stall| {
+            Backlog::of(&Heard { acked, lag, stall: stall.into(), ..Heard::default() }, VERSION_14 - 1)
+        };
+
+        assert_eq!(backlog(7, 100, Stall::None), None);
+        assert_eq!(backlog(7, 101, Stall::None), Some(Backlog::Entries(101)));
+        assert_eq!(backlog(0, 5, Stall::NoPath), Some(Backlog::Everything));
+    }
 }

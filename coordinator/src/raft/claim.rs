@@ -416,4 +416,45 @@ mod tests {
         lease.skip_renewal(Millis(MAX_SKIPPED_MS + 1_000));
         assert_eq!(lease.held(Millis(MAX_SKIPPED_MS + 2_000)), None, "that renewal was not committed");
     }
+
+    #[test]
+    fn renewal_may_be_skipped_only_if_it_has_no_news_and_no_work_waits_for_it() {
+        let repeats = |edit: fn(&mut Claim, &mut Meta)| {
+            let mut claim = Claim { heard: vec![Heard::default()], ..Claim::default() };
+            let mut meta = Meta { heard: claim.heard.clone(), ..Meta::default() };
+            edit(&mut claim, &mut meta);
+            repeats_last_claim(&claim, &meta)
+        };
+
+        assert!(repeats(|claim, _| claim.heard[0].acked = 7));
+        assert!(!repeats(|claim, _| claim.heard.clear()));
+        assert!(!repeats(|claim, _| claim.heard[0].is_behind = true));
+        assert!(!repeats(|claim, _| claim.link = Some(Link::default())));
+        assert!(!repeats(|_, meta| meta.heard[0].is_behind = true));
+        assert!(!repeats(|_, meta| meta.trials = 1));
+        assert!(!repeats(|_, meta| meta.news_cursor = Some(Default::default())));
+    }
+
+    #[test]
+    fn renewal_within_one_term_is_due_after_its_interval_or_on_request() {
+        let mut lease = holder();
+        lease.handle_leadership(Some(1), Millis(1));
+        assert_eq!([1, RENEW_EVERY_MS].map(|now| lease.is_due(Millis(now))), [false, true]);
+
+        lease.renew_early();
+        assert!(lease.is_due(Millis(1)));
+    }
+
+    #[test]
+    fn late_answer_neither_lowers_the_epoch_nor_shortens_the_lease() {
+        for epoch in [7, 8].map(Epoch) {
+            let mut lease = holder();
+            let late = lease.poll(Millis(RENEW_EVERY_MS)).unwrap();
+            let newer = lease.poll(Millis(RENEW_EVERY_MS + PROPOSAL_TIMEOUT_MS)).unwrap();
+
+            lease.handle_committed(newer, epoch);
+            lease.handle_committed(late, Epoch(7));
+            assert_eq!(lease.held(Millis(newer.sent_at.0 + LEASE_MS - 1)), Some(epoch));
+        }
+    }
 }

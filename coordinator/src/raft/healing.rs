@@ -88,6 +88,7 @@ mod tests {
         let standing = |answer: MemberAnswer| judge_standing(&own, false, &[answer]);
 
         assert_eq!(standing(newer.clone()), MemberStanding::Outdated(0));
+        assert_eq!(judge_standing(&own, true, std::slice::from_ref(&newer)), MemberStanding::Sound);
         assert_eq!(standing(MemberAnswer { has_quorum: false, ..newer.clone() }), MemberStanding::Sound);
         assert_eq!(standing(MemberAnswer { knows_caller: true, ..newer }), MemberStanding::Unreached(0));
         assert_eq!(standing(quorum(Some(history(900, &[3, 30], &[5, 6])))), MemberStanding::Diverged(0));

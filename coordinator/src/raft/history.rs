@@ -124,7 +124,10 @@ fn marks_agree(one: &[HistoryMark], other: &[HistoryMark], limit: usize, last: u
 
 #[cfg(test)]
 pub(super) mod tests {
+    use quire_proto::store::Member;
+
     use super::*;
+    use crate::store::tables::MemoryTables;
 
     /// A history with claims and audit rows at these indexes, all of one time.
     pub(in crate::raft) fn history(applied: u64, claims: &[u64], changes: &[u64]) -> HistorySummary {
@@ -170,5 +173,21 @@ pub(super) mod tests {
 
         assert_eq!(compare(&history(102, &[3], &[5, 101, 102]), &peer), HistoryOrder::Continues);
         assert_eq!(compare(&history(102, &[3], &[5, 101]), &peer), HistoryOrder::Diverged);
+    }
+
+    #[test]
+    fn summary_has_the_newest_audit_rows_and_is_alone_only_without_a_join_since_the_last_recovery() {
+        let mut tables = MemoryTables::default();
+        tables.change(|tables| tables.put(Table::Members, &rows::number_key(1), &Member::default()));
+        assert!(is_of_lone_founder(&summarize(&tables, 300).unwrap()));
+
+        let join = AuditRow { by: "n2".into(), what: rows::join_audit_text("n2"), ..AuditRow::default() };
+        tables.change(|tables| {
+            (1..=201).for_each(|index| tables.put(Table::Audit, &rows::number_key(index), &join))
+        });
+
+        let summary = summarize(&tables, 300).unwrap();
+        assert_eq!((summary.alone_since, summary.changes[0].index), (None, 2));
+        assert_eq!(summarize(&tables, next_base(0)).unwrap().alone_since, Some(next_base(0)));
     }
 }

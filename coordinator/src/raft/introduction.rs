@@ -121,4 +121,29 @@ mod tests {
         assert_eq!(judge_stranger(base + 7, true, base + 90), StrangerVerdict::Removed);
         assert_eq!(judge_stranger(base + 91, false, base + 90), StrangerVerdict::OwnRollback);
     }
+
+    #[test]
+    fn process_is_refused_beside_its_twin_or_with_an_older_directory() {
+        let seen = Seen { boot: 3, session: "old".into(), term: 5, acked: 90 };
+        let verdict = |connected: Option<&Bytes>, boot, term, last| {
+            let request =
+                AttendRequest { session: "new".into(), boot, term, last, ..AttendRequest::default() };
+            check_introduction(connected, &seen, &request)
+                .map_or_else(|reply| reply.verdict(), |_| Verdict::Welcome)
+        };
+
+        assert_eq!(verdict(None, 4, 5, 90), Verdict::Welcome);
+        assert_eq!(verdict(None, 4, 0, 90), Verdict::Welcome, "its term is unknown");
+        assert_eq!(verdict(Some(&seen.session), 4, 5, 90), Verdict::Duplicate);
+        assert_eq!(verdict(None, 3, 5, 90), Verdict::Older);
+        assert_eq!(verdict(None, 4, 5, 89), Verdict::Older);
+        assert_eq!(verdict(None, 4, 4, 99), Verdict::Older, "a tail that was never committed");
+    }
+
+    #[test]
+    fn voter_remembers_every_introduction_and_a_learner_only_a_sole_voters() {
+        assert!(should_remember(1, 4, &[1, 2, 3].into()));
+        assert!(should_remember(4, 1, &[1].into()));
+        assert!(!should_remember(4, 1, &[1, 2, 3].into()));
+    }
 }

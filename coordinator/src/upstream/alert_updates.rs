@@ -97,3 +97,35 @@ fn announce_by_prefix(tables: &mut Overlay<'_>, meta: &mut Meta, prefix: &[u8]) 
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::tables::MemoryTables;
+
+    #[test]
+    fn alert_about_a_range_stays_at_the_site_if_any_of_it_is_hidden() {
+        let mut tables = MemoryTables::default();
+        let unit = UnitRow { prefix: "10.0.0.0/24".into(), ..UnitRow::default() };
+        tables.change(|tables| tables.put(Table::Units, b"range", &unit));
+        let alert = AlertRow { subject: "unit/range".into(), ..AlertRow::default() };
+
+        for (hide, is_hidden) in [("10.0.0.0/8", true), ("10.0.0.7/32", true), ("10.0.1.0/24", false)] {
+            let meta = Meta { hide: vec![hide.into()], ..Meta::default() };
+            assert_eq!(is_in_hidden_segment(&tables, &meta, &alert).unwrap(), is_hidden, "{hide}");
+        }
+    }
+
+    #[test]
+    fn open_alert_of_a_device_is_sent_only_if_it_is_for_the_web_admin_and_not_hidden() {
+        for (upstream, hidden, sent) in [(true, false, 1), (true, true, 0), (false, false, 0)] {
+            let mut tables = MemoryTables::default();
+            let alert = AlertRow { upstream, hidden, ..AlertRow::default() };
+            tables.change(|tables| {
+                tables.put(Table::Alerts, &key(true, &device_subject_name("d"), "rule"), &alert)
+            });
+
+            assert_eq!(open_news_of_device(&tables, "d").unwrap().len(), sent);
+        }
+    }
+}

@@ -101,6 +101,10 @@ mod tests {
             let pages: Vec<_> = (0..5).map(|_| replay.next_page(&tables).unwrap()).collect();
             let last = pages.iter().position(|page| page.last).unwrap();
 
+            for page in &pages {
+                assert!(page.entries.iter().rev().skip(1).map(Bytes::len).sum::<usize>() < MAX_BATCH_BYTES);
+            }
+
             let entries = pages[..=last].iter().flat_map(|page| page.entries.clone());
             let sent: Vec<u64> = entries.map(|entry| OutboxEntry::decode(entry).unwrap().seq).collect();
             assert_eq!(sent, (first..=2_400).filter(|seq| ![20, 21].contains(seq)).collect::<Vec<_>>());

@@ -213,3 +213,18 @@ fn last_reading_until(tables: &Overlay<'_>, id: &str, at_ms: u64) -> Result<Opti
     let row = reading_index::reading_before(tables, id, at_ms.saturating_add(1))?;
     Ok(row.and_then(|row| convert::decode(&row.reading).ok()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn face_with_a_controllers_mac_does_not_count_for_the_engine() {
+        let face = |mac: &str| FaceRow { mac: Some(mac.into()), ..FaceRow::default() };
+        let controller = |face| FaceRow { controller_of: Some(String::new()), ..face };
+        let group =
+            [controller(face("A")), controller(FaceRow::default()), face("A"), face("B"), FaceRow::default()];
+
+        assert!(faces_of(&group, Agent::Engine).eq(&group[3..]));
+    }
+}

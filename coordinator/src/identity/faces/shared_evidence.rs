@@ -174,4 +174,30 @@ mod tests {
         assert!(!is_other_machine("hl2270dw", "10.0.0.2:161", 1), "renamed and moved");
         assert!(!is_other_machine("dcp9020cdw", "10.0.0.2:161", NOW_MS), "a second address");
     }
+
+    #[test]
+    fn two_models_make_evidence_common_only_if_nothing_else_tells_them_apart() {
+        let face = |model: &str| FaceRow {
+            model: model.into(),
+            vendor: Some("brother".into()),
+            serial: Some("serial:A".into()),
+            mac: Some("mac:A".into()),
+            ..FaceRow::default()
+        };
+        let is_common = |edit: fn(&mut FaceRow)| {
+            let one = FaceRow { low: Some(5), high: Some(5), ..face("dcp9020cdw") };
+            let mut other = face("hl2270dw");
+            edit(&mut other);
+
+            assert_eq!(only_models_differ(&one, &other), only_models_differ(&other, &one));
+            only_models_differ(&one, &other)
+        };
+
+        assert!(is_common(|face| face.vendor = Some("hp".into())), "the MAC address links them");
+        assert!(is_common(|face| (face.serial, face.low, face.high) = (None, Some(5), Some(5))));
+        assert!(!is_common(|face| face.serial = Some("serial:B".into())));
+        assert!(!is_common(|face| face.mac = Some("mac:B".into())));
+        assert!(!is_common(|face| face.controller_of = Some(String::new())));
+        assert!(!is_common(|face| (face.serial, face.mac) = (None, None)));
+    }
 }

@@ -191,3 +191,22 @@ fn calling_member_is_remembered_until_it_is_empty_and_a_stray_handshake_is_not()
     callers.forget_empty(&listed(&[empty("a"), PeerAnswer::Unknown(String::new())]));
     assert_eq!(callers.addresses(next_day), ["vm1"]);
 }
+
+#[test]
+fn empty_node_joins_neither_a_reverted_founder_nor_one_of_two_clusters() {
+    let quorum = MemberAnswer { has_quorum: true, ..MemberAnswer::default() };
+    let grown = MemberAnswer { history: Some(history(50, &[3], &[5, 6])), ..quorum.clone() };
+    let step =
+        |first| settled_step(&FormerData::Nothing, &listed(&[first, grown.clone()].map(PeerAnswer::Member)));
+
+    assert_eq!(step(quorum.clone()), FoundingStep::Join(0));
+    assert_eq!(step(MemberAnswer { is_lone_founder: true, ..quorum.clone() }), FoundingStep::Join(1));
+    assert_eq!(
+        step(MemberAnswer { history: Some(lone_founder(900, &[3, 6])), ..quorum.clone() }),
+        FoundingStep::Join(1)
+    );
+    assert!(matches!(
+        step(MemberAnswer { cluster_id: "other".into(), ..quorum }),
+        FoundingStep::AwaitChoice(_)
+    ));
+}

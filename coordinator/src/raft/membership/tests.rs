@@ -364,3 +364,49 @@ fn two_voters_keep_their_votes_while_the_replacement_of_the_third_catches_up() {
     view.members[2].caught_up = true;
     assert_eq!(next_change(&view), set_voters(&[1, 2, 4]));
 }
+
+#[test]
+fn member_that_the_previous_leader_had_lost_stays_absent_for_the_next() {
+    let led = Duration::from_secs(1);
+    let meta =
+        Meta { heard: vec![quire_proto::store::Heard { node: 1, ..Default::default() }], ..Meta::default() };
+
+    assert_eq!([1, 2].map(|id| initial_silence(&meta, NodeId(id), led)), [led, Duration::MAX]);
+    assert_eq!(initial_silence(&Meta::default(), NodeId(2), led), led);
+}
+
+#[test]
+fn voters_do_not_grow_for_a_leader_that_is_to_give_up_its_vote() {
+    for leader in
+        [MemberView { draining: true, ..member(1) }, MemberView { vote: VotePreference::Never, ..member(1) }]
+    {
+        let mut view = view(5, &[1, 2, 3]);
+        view.next_leader = Some(leader.id);
+        view.members[0] = leader;
+        assert_eq!(next_change(&view), None);
+    }
+}
+
+#[test]
+fn two_voters_keep_their_votes_while_the_replacement_of_the_third_restarts() {
+    let mut view = view(4, &[1, 2, 3]);
+    mark_dead(&mut view, 4, 1);
+    view.members.remove(2);
+    assert_eq!(next_change(&view), None);
+}
+
+#[test]
+fn leader_without_direct_links_is_among_three_voters_all_the_same() {
+    let mut view = view(4, &[1]);
+    view.next_leader = Some(view.leader);
+    view.links.cut = (2..=4).map(|id| (view.leader, NodeId(id))).collect();
+    assert_eq!(next_change(&view), set_voters(&[1, 2, 3]));
+}
+
+#[test]
+fn preferred_learner_gets_no_vote_before_its_links_work() {
+    let mut view = view(4, &[1, 2, 3]);
+    view.members[3].vote = VotePreference::Prefer;
+    view.links.probing = ids(&[2, 3, 4]);
+    assert_eq!(next_change(&view), None);
+}

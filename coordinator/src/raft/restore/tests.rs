@@ -11,8 +11,8 @@ fn site(applied: &[u64], running: &[u64]) -> Vec<DataHolder> {
         node: GreetingNode {
             id,
             name: format!("vm{id}"),
+            address: format!("vm{id}:1"),
             is_withdrawn: !running.contains(&id),
-            ..Default::default()
         },
         history: history(*applied, &[3], &[5]),
         has_quorum: false,
@@ -22,17 +22,16 @@ fn site(applied: &[u64], running: &[u64]) -> Vec<DataHolder> {
 }
 
 fn decide(id: usize, answers: &[DataHolder]) -> Option<RestoreStep> {
-    let members =
-        Vec::from_iter((1..=6).map(|id| Member { id, name: format!("vm{id}"), ..Member::default() }));
+    decide_without(&[], id, answers)
+}
+
+fn decide_without(silent_peers: &[String], id: usize, answers: &[DataHolder]) -> Option<RestoreStep> {
+    let member =
+        |id| Member { id, name: format!("vm{id}"), address: format!("vm{id}:1"), ..Member::default() };
+    let members = Vec::from_iter((1..=6).map(member));
     let voter_sets = [(1..=5).collect()];
-    RestoreView {
-        own: &answers[id - 1],
-        members: &members,
-        voter_sets: &voter_sets,
-        answers,
-        silent_peers: &[],
-    }
-    .decide()
+    RestoreView { own: &answers[id - 1], members: &members, voter_sets: &voter_sets, answers, silent_peers }
+        .decide()
 }
 
 fn wait(obstacle: RestoreObstacle, newest: &str) -> Option<RestoreStep> {
@@ -66,4 +65,38 @@ fn only_a_running_voter_continues_while_a_learner_is_silent() {
 
     assert_eq!(decide(5, &site(&[10, 20, 30, 40, 50, 45], &[])), CONTINUE);
     assert_eq!(decide(6, &site(&[10, 20, 30, 40, 50, 60], &[6])), CONTINUE);
+}
+
+#[test]
+fn nothing_is_decided_without_a_restore_beside_a_quorum_or_by_a_stranger() {
+    assert_eq!(decide(2, &site(&[10, 20], &[1, 2])), None);
+    assert_eq!(decide(7, &site(&[10, 20, 30, 40, 50, 60, 70], &[7])), None);
+
+    let mut answers = site(&[10, 20, 30, 40, 50, 45], &[5, 6]);
+    answers[5].has_quorum = true;
+    assert_eq!(decide(5, &answers), None);
+}
+
+#[test]
+fn node_that_the_newest_does_not_know_withdraws_despite_a_majority_and_then_waits() {
+    let applied = [10, 20, 30, 40, 50, 45];
+    let mut answers = site(&applied, &[3, 4, 5]);
+    assert_eq!(decide(3, &answers), None);
+
+    answers[4].knows_caller = false;
+    assert_eq!(decide(3, &answers), Some(RestoreStep::Withdraw));
+    assert_eq!(decide(3, &site(&applied, &[])), wait(RestoreObstacle::OtherNode, "vm5"));
+}
+
+#[test]
+fn silent_listed_peer_stops_a_withdrawn_node_and_at_a_voters_address_any_node() {
+    let step = |peer: &str, running: &[u64]| {
+        decide_without(&[peer.into()], 5, &site(&[10, 20, 30, 40, 50, 45], running))
+    };
+    let waits_for = |name: &str| wait(RestoreObstacle::Silent(vec![name.into()]), "vm5");
+
+    assert_eq!(step("new:1", &[5]), CONTINUE);
+    assert_eq!(step("new:1", &[]), waits_for("new:1"));
+    assert_eq!(step("vm2:1", &[5]), waits_for("vm2"), "its answer may be a clone's");
+    assert_eq!(step("vm5:1", &[5]), CONTINUE);
 }

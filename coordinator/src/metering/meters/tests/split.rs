@@ -122,3 +122,111 @@ proptest! {
         prop_assert!(meters.iter().all(|meter| meter.epoch == 1));
     }
 }
+
+/// The total, mono and colour, with the sources of the last two.
+fn split_of([total, mono, color]: [u64; 3], sources: [&str; 2]) -> Reading {
+    reading_of(&[("total", total, "9"), ("mono", mono, sources[0]), ("color", color, sources[1])], None)
+}
+
+fn first_split() -> Reading {
+    split_of([1_000, 600, 400], ["a", "b"])
+}
+
+fn with_replaced(mut reading: Reading, field: &str, value: u64, source: &str) -> Reading {
+    let field = format!("counters.{field}");
+    reading.others.push(AlternativeValue { field, value, source: source.into(), why: String::new() });
+    reading
+}
+
+fn in_sheets(mut reading: Reading) -> Reading {
+    reading.counters.unit = Some("sheets".into());
+    reading
+}
+
+fn meters_after(readings: &[Reading]) -> Vec<Meter> {
+    let mut meters = Vec::new();
+    for (hour, reading) in (1..).zip(readings) {
+        advance(&mut meters, reading, hour * HOUR);
+    }
+    meters
+}
+
+#[test]
+fn change_of_split_has_an_event_for_each_part_that_is_swapped_or_does_not_continue() {
+    for (values, sources, kinds) in [
+        ([1_100, 670, 430], ["c", "d"], &[][..]),
+        ([1_100, 670, 100], ["a", "d"], &[SOURCE_EVENT]),
+        ([1_100, 470, 630], ["c", "d"], &[SWAP_EVENT; 2]),
+        ([1_500, 470, 630], ["b", "a"], &[SWAP_EVENT; 2]),
+    ] {
+        let mut meters = meters_after(&[first_split()]);
+        let events = advance(&mut meters, &split_of(values, sources), 2 * HOUR);
+
+        assert_eq!(used(&meters)[1..], [70, 30], "{values:?}");
+        assert_eq!(Vec::from_iter(events.iter().map(|event| event.kind.as_str())), kinds);
+    }
+}
+
+#[test]
+fn replaced_source_gives_the_last_mono_pages_unless_the_printer_is_black_only() {
+    for (values, pages) in [([1_100, 880, 220], [100, 90, 10]), ([1_100, 1_100, 0], [100, 100, 0])] {
+        let reading = with_replaced(split_of(values, ["c", "d"]), "mono", 690, "a");
+        assert_eq!(used(&meters_after(&[first_split(), reading])), pages);
+    }
+}
+
+#[test]
+fn change_of_split_counts_up_to_two_impressions_for_each_sheet() {
+    for (values, pages) in [([1_100, 740, 460], [100, 140, 60]), ([1_100, 1_600, 400], [100, 80, 20])] {
+        let readings = [first_split(), split_of(values, ["c", "d"])].map(in_sheets);
+        assert_eq!(used(&meters_after(&readings)), pages);
+    }
+}
+
+#[test]
+fn pages_of_a_reading_whose_parts_were_0_count_at_the_next_change_of_split() {
+    let readings =
+        [first_split(), split_of([1_100, 0, 0], ["a", "b"]), split_of([1_200, 960, 240], ["c", "d"])];
+    assert_eq!(used(&meters_after(&readings)), [200, 160, 40]);
+}
+
+#[test]
+fn split_that_changes_at_or_after_a_reset_of_the_total_begins_an_epoch() {
+    let total = |value| reading_of(&[("total", value, "9")], None);
+    let reset = split_of([100, 60, 40], ["c", "d"]);
+
+    for readings in [&[first_split(), reset.clone()][..], &[first_split(), total(80), total(90), reset]] {
+        let mut meters = meters_after(&readings[..readings.len() - 1]);
+        let events = advance(&mut meters, &readings[readings.len() - 1], 5 * HOUR);
+
+        assert!(meters.iter().all(|meter| meter.epoch == 2), "{meters:?}");
+        assert_eq!(used(&meters)[1..], [0, 0]);
+        assert!(events.iter().all(|event| !event.what.contains("in between count")), "{events:?}");
+    }
+}
+
+#[test]
+fn mono_that_copies_the_total_follows_it_to_another_source_and_no_page_changes_its_unit() {
+    let copy = |value, source| reading_of(&[("total", value, source), ("mono", value, source)], None);
+    let moved = with_replaced(copy(500, "8"), "total", 1_010, "9");
+
+    let meters = meters_after(&[copy(1_000, "9"), moved.clone()]);
+    assert_eq!(used(&meters), [10, 10]);
+    assert_eq!(meters[0].epoch, meters[1].epoch);
+    assert_eq!(used(&meters_after(&[copy(1_000, "9"), in_sheets(moved)])), [0, 0]);
+}
+
+#[test]
+fn learned_split_is_kept_when_the_usual_source_fails() {
+    let mut reading = reading_of(&[("total", 1_100, "8"), ("mono", 880, "c"), ("color", 220, "d")], None);
+    reading.sources.insert(quire_proto::learn::LEARNED_SPLIT.into(), String::new());
+    omit_substitute_counters(&mut reading, &meters_after(&[first_split()]), 2 * HOUR);
+
+    assert_eq!(reading.counters, Counters { mono: Some(880), color: Some(220), ..Counters::default() });
+}
+
+#[test]
+fn colour_that_steps_back_during_a_read_is_no_board_swap() {
+    let meters = meters_after(&[first_split(), split_of([1_100, 705, 395], ["a", "b"])]);
+    assert_eq!(used(&meters)[..2], [100, 105]);
+}
