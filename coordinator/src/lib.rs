@@ -22,6 +22,8 @@ pub mod profile;
 pub mod raft;
 pub mod schedule;
 pub mod settings;
+#[cfg(test)]
+mod slow_tests;
 pub mod state;
 pub mod store;
 pub mod update;

@@ -107,7 +107,7 @@ const COORDINATOR_LAYERS: &[&[&str]] = &[
     &["exposure", "health", "identity"],
     &["alert", "hints", "privacy", "schedule"],
     &["doubts"],
-    &["state", "lib"],
+    &["state", "lib", "slow_tests"],
 ];
 
 /// Imports from axum that any module of the Web Admin may have: the URI parser, and the trait with `LimitedListener::accept`.

@@ -15,6 +15,7 @@ use quire_proto::store::{
 use super::tests::{StateFixture, UNIT};
 use super::*;
 
+mod addresses;
 mod controllers;
 mod displaced;
 mod epson;
@@ -22,6 +23,7 @@ mod events;
 mod exposure;
 mod merged_meters;
 mod merged_months;
+mod requests;
 mod serial_suffix;
 mod shared_evidence;
 mod two_readers;
@@ -172,8 +174,8 @@ fn history() -> impl Strategy<Value = Vec<TestSighting>> {
     })
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(400))]
+crate::slow_tests::slow_proptest! {
+    cases = 400;
 
     #[test]
     fn any_order_of_readings_gives_the_same_devices_at_the_same_addresses(

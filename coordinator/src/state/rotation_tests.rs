@@ -381,3 +381,30 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn key_rotation_leaves_no_secret_behind_that_changes_meanwhile() {
+    let mut state = three_members();
+    state.apply_ok(rotate(What::ClusterKey));
+    state.apply_ok(begin_key(&state, 2));
+
+    let current = resealed(&state, 2);
+    let job_keys = quire_proto::store::PutJobKeys { key_generation: 1, sealed: "key".into() };
+    for (command, reason) in [
+        (
+            Kind::Reseal(Reseal { upstream_proxy: Some(Default::default()), ..current.clone() }),
+            "proxy changed",
+        ),
+        (Kind::Reseal(Reseal { cluster_secret: Some(Default::default()), ..current }), "secret changed"),
+        (Kind::PutJobKeys(job_keys), "being changed"),
+    ] {
+        assert!(state.apply_rejected(command).contains(reason), "{reason}");
+    }
+}
+
+#[test]
+fn second_request_for_another_ca_is_refused() {
+    let mut state = three_members();
+    state.apply_ok(rotate(What::Authority));
+    assert!(state.apply_rejected(rotate(What::Authority)).contains("quire certificates"));
+}

@@ -18,8 +18,11 @@ mod blocks;
 mod clock_jump;
 mod healing;
 mod hide;
+mod reach_reports;
+mod repeats;
 mod search;
 mod settings_size;
+mod takeovers;
 mod upkeep;
 
 /// A one-node cluster with one granted unit, to which a test applies commands.
@@ -47,6 +50,29 @@ impl StateFixture {
         };
         state.grant(1);
         state
+    }
+
+    /// The same with three members, at a cluster version.
+    fn of_three(cluster_version: u32) -> Self {
+        let mut state = StateFixture::new();
+        state.edit_meta(|meta| meta.cluster_version = cluster_version);
+
+        let first = rows::members(&state.tables).unwrap().remove(0);
+        for id in [2, 3] {
+            let member = Member { id, name: format!("n{id}"), ..first.clone() };
+            state.tables.change(|tables| tables.put(Table::Members, &number_key(id), &member));
+        }
+        state
+    }
+
+    pub(super) fn edit_meta(&mut self, edit: impl FnOnce(&mut Meta)) {
+        let mut meta = rows::meta(&self.tables).unwrap();
+        edit(&mut meta);
+        self.tables.change(|tables| rows::put_meta(tables, &meta));
+    }
+
+    fn put_unit(&mut self, unit: &UnitRow) {
+        self.tables.change(|tables| tables.put(Table::Units, unit.unit.as_bytes(), unit));
     }
 
     pub(super) fn apply_at(&mut self, at_ms: u64, kind: Kind) -> Answer {
@@ -430,6 +456,22 @@ fn range_assignments_and_outbox_acks_need_the_current_leader_epoch() {
 }
 
 #[test]
+fn full_outbox_drops_its_oldest_entry_only_if_the_site_was_never_enrolled() {
+    for (was_enrolled, kept) in [(false, vec![50_000, 50_001]), (true, vec![1, 50_000, 50_001])] {
+        let mut state = StateFixture::new();
+        state.record(1, &[observed(1, "10.0.0.5", "CNB1", MAC_A, 1)]);
+        state.edit_meta(|meta| {
+            meta.outbox_next = 50_000;
+            meta.was_enrolled = was_enrolled;
+        });
+
+        state.record(1, &[2, 3].map(|seq| observed(seq, "10.0.0.5", "CNB1", MAC_A, seq)));
+        assert_eq!(Vec::from_iter(state.outbox().iter().map(|entry| entry.seq)), kept);
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
 fn outbox_before_enrolment_is_bounded_and_contiguous() {
     let mut state = StateFixture::new();
     let mut seq = 0;
@@ -625,7 +667,9 @@ fn step() -> impl Strategy<Value = (u64, u8, u8, bool)> {
     (1u64..3, 0u8..4, 0u8..4, any::<bool>())
 }
 
-proptest! {
+crate::slow_tests::slow_proptest! {
+    cases = 256;
+
     /// After any readings: outbox numbers are contiguous, no two devices have one address, every evidence key points
     /// to a device that lists it, and the address index matches the devices.
     #[test]

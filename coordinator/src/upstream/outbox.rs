@@ -494,7 +494,9 @@ mod tests {
         assert_eq!(ids, ["r-2"]);
     }
 
-    proptest! {
+    crate::slow_tests::slow_proptest! {
+        cases = 256;
+
         /// For any acknowledgements and however late readings come, the last reading of each device and day is either
         /// delivered or still pending.
         #[test]

@@ -209,6 +209,16 @@ fn router_discovery_accepts_no_ipv6_prefix_for_sweeps_but_records_neighbours() {
 
 #[test]
 fn router_discovery_stays_within_its_limits_when_a_router_reports_6000_networks() {
+    assert_limits_hold(2);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn router_discovery_stays_within_its_limits_when_every_router_reports_6000_networks() {
+    assert_limits_hold(MAX_ROUTERS);
+}
+
+fn assert_limits_hold(answering_routers: usize) {
     let own = router(&["10.0.0.2/24"], &[("0.0.0.0/0", "10.0.0.1")]);
     let nth_network = |n: u32| Ipv4Addr::from(0x0a40_0000 + (n << 8));
     let liar = RouterView {
@@ -223,7 +233,7 @@ fn router_discovery_stays_within_its_limits_when_a_router_reports_6000_networks(
     let mut asked = 0;
     while let Some(next) = exploration.poll_router() {
         asked += 1;
-        exploration.handle_view(next, Some(&liar));
+        exploration.handle_view(next, (asked <= answering_routers).then_some(&liar));
     }
     let map = exploration.finish();
 

@@ -383,7 +383,9 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-proptest! {
+crate::slow_tests::slow_proptest! {
+    cases = 256;
+
     /// Through outages of every kind, the device is expired exactly when it could have been read for longer than the
     /// limit and was not.
     #[test]

@@ -82,9 +82,19 @@ fn history_compaction_keeps_a_page_total_of_0_only_if_the_day_has_no_other() {
 
 #[test]
 fn history_compaction_keeps_a_days_page_total_among_many_readings_without_one() {
+    assert_total_is_kept_among(200);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn history_compaction_keeps_a_days_page_total_among_thousands_of_readings_without_one() {
+    assert_total_is_kept_among(2_000);
+}
+
+fn assert_total_is_kept_among(readings: u64) {
     let mut tables = MemoryTables::default();
     let mut meta = Meta::default();
-    for n in 0..2_000 {
+    for n in 0..readings {
         let reading = if n == 0 { reading_with_a_total() } else { Bytes::new() };
         let row = ReadingRow { reading, ..row(n, 1, n * 10_000) };
         store(&mut tables, &mut meta, &row, n * 10_000, &LIMITS);
@@ -197,7 +207,9 @@ fn full_disk_drops_detailed_then_daily_readings_but_no_latest_or_pending_one() {
     assert_eq!(free_all(&mut tables, &mut meta, 0), [0, 29], "acknowledged");
 }
 
-proptest! {
+crate::slow_tests::slow_proptest! {
+    cases = 256;
+
     /// In whatever order and however late readings arrive: the last one of each device and day is kept, the index
     /// agrees with the table, and a compacted day has one reading per device.
     #[test]
@@ -287,5 +299,23 @@ proptest! {
                 prop_assert!(old.len() == 1 || old.contains(&false), "{day}: {readings:?}");
             }
         }
+    }
+}
+
+#[test]
+fn reading_with_a_total_supersedes_the_days_best_only_on_a_device_with_one_face() {
+    let superseded = |faces, at_ms| {
+        let mut device = DeviceRow { faces: vec![String::new(); faces], ..DeviceRow::default() };
+        link_superseded(&mut device, &mut row(1, 1, HOUR), false);
+        link_superseded(&mut device, &mut row(2, 1, 2 * HOUR), true);
+
+        let mut last = row(3, 1, at_ms);
+        link_superseded(&mut device, &mut last, false);
+        last.replaces
+    };
+
+    assert_eq!(superseded(1, 3 * HOUR), reading_key(HOUR, "r-1"));
+    for (faces, at_ms) in [(2, 3 * HOUR), (1, HOUR), (1, 25 * HOUR)] {
+        assert!(superseded(faces, at_ms).is_empty(), "{faces} faces at {at_ms}");
     }
 }

@@ -69,8 +69,8 @@ fn leases() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
     })
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+crate::slow_tests::slow_proptest! {
+    cases = 200;
 
     /// In one period each device is polled once, and lost devices are polled at each new candidate address.
     #[test]

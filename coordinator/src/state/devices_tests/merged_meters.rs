@@ -110,8 +110,8 @@ fn undoing_a_merge_restores_the_usage_of_a_device_with_several_cards() {
     assert_eq!((used_at(&state, 5), used_at(&state, 7)), (30, 5));
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+crate::slow_tests::slow_proptest! {
+    cases = 200;
 
     /// A reading between a merge and its undo counts for the device that it came from.
     #[test]

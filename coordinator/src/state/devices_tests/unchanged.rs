@@ -56,8 +56,8 @@ fn command_for(state: &StateFixture, seq: u64, step: RandomStep, at_ms: u64, las
     Kind::Record(Record { node, observations: vec![prost::Message::encode_to_vec(&observation).into()] })
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+crate::slow_tests::slow_proptest! {
+    cases = 200;
 
     /// Three optimisations must be invisible: a face's row is not written with each reading, a reading names the one
     /// that it supersedes, and outbox entries refer to the history. `reference` has the first two undone after each
@@ -116,4 +116,13 @@ proptest! {
         // The history may keep more than one reading of a day on which faces were joined.
         prop_assert!(has_joined_faces || reading_ids(&state) == reading_ids(&reference));
     }
+}
+
+#[test]
+fn routine_reading_does_not_write_its_face() {
+    let sightings = [1, 2, 3].map(|hour| at(hour, Some(1), Some(1), 5, 100 * hour));
+    let stored_faces =
+        |count| state_after(&sightings[..count]).tables.all::<FaceRow>(Table::Faces, &[]).unwrap();
+
+    assert_eq!(stored_faces(3), stored_faces(1));
 }

@@ -70,3 +70,21 @@ fn two_printers_with_one_uuid_each_count_their_own_pages() {
 fn two_addresses_with_one_uuid_and_one_total_are_one_printer() {
     assert_eq!(usage_while_both_answer(&[(1, 1_000), (2, 1_000), (2, 1_010)]), [10]);
 }
+
+#[test]
+fn uuid_stays_unique_after_a_move_seen_by_snmp_and_a_late_reading_from_the_old_address() {
+    const UUID: &str = "cfe92100-67c4-11d4-a45f-020000002630";
+    let mut state = StateFixture::new();
+    let readings = [(1, 1, Via::Ipp, 1), (3, 2, Via::SnmpV2c, 1), (2, 1, Via::Ipp, 1), (4, 3, Via::Ipp, 2)];
+
+    for (seq, (hour, host, via, devices)) in (1..).zip(readings) {
+        let sighting = at(hour, None, None, host, 100 * hour);
+        let mut seen = Reading { via: vec![via], ..reading(&sighting) };
+        seen.facts.uuid = Some(UUID.to_owned());
+        let what = Some(What::Reading(convert::encode(&seen)));
+        submit(&mut state, &[Observation { what, ..observation(seq, &sighting) }]);
+
+        let known = crate::identity::device_of_uuid(&state.tables, UUID).unwrap();
+        assert_eq!((state.devices().len(), known.is_some()), (devices, devices == 1), "hour {hour}");
+    }
+}

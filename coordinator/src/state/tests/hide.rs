@@ -1,6 +1,6 @@
 //! Tests of what the Web Admin is sent when `hide` starts or stops covering a known device.
 
-use quire_proto::store::{Alert, AlertChange};
+use quire_proto::store::{Alert, AlertChange, DecideIdentity, Merge, decide_identity};
 
 use super::*;
 
@@ -86,4 +86,42 @@ fn pending_readings_of_a_newly_hidden_device_are_not_sent() {
     let addresses: Vec<String> =
         state.outbox().into_iter().filter_map(|entry| Some(entry.row?.address)).collect();
     assert_eq!(addresses, ["10.0.0.6:161"; 2], "the pending reading, and its copy for a new Web Admin");
+}
+
+#[test]
+fn late_reading_is_not_sent_if_its_address_or_the_devices_present_one_is_hidden() {
+    for (hidden, sent) in [("10.0.0.5/32", 1), ("10.0.0.6/32", 0), ("10.0.0.7/32", 2)] {
+        let mut state = StateFixture::new();
+        hide(&mut state, &[hidden]);
+        state.record(1, &[Observation { at_ms: 900, ..observed(1, "10.0.0.6", "CNB1", MAC_A, 9) }]);
+        state.record(2, &[Observation { at_ms: 100, ..observed(1, "10.0.0.5", "CNB1", MAC_A, 7) }]);
+
+        assert_eq!(state.tables.range(Table::Outbox, &[], 9).unwrap().len(), sent, "{hidden}");
+    }
+}
+
+#[test]
+fn replay_leaves_out_a_device_that_has_moved_to_a_hidden_address() {
+    let mut state = StateFixture::new();
+    state.record(1, &[observed(1, "10.0.0.5", "CNB1", MAC_A, 7), observed(2, "10.0.0.6", "CNB1", MAC_A, 9)]);
+    state.edit_meta(|meta| meta.outbox_acked = 2);
+
+    for (hidden, sent) in [("10.0.0.5/32", 1), ("10.0.0.6/32", 0)] {
+        hide(&mut state, &[hidden]);
+        let mut replay = crate::upstream::replay::HistoryReplay::new(&Default::default());
+        assert_eq!(replay.next_page(&state.tables).unwrap().entries.len(), sent, "{hidden}");
+    }
+}
+
+#[test]
+fn merge_of_hidden_devices_sends_nothing() {
+    let mut state = StateFixture::new();
+    state.apply_ok(Kind::Enroll(Enroll::default()));
+    hide(&mut state, &["10.0.0.0/24"]);
+    state.record(1, &[observed(1, "10.0.0.5", "CNB1", MAC_A, 7), observed(2, "10.0.0.6", "CNB2", MAC_B, 7)]);
+
+    let [into, from] = [0, 1].map(|n| state.devices().remove(n).id);
+    let what = Some(decide_identity::What::Merge(Merge { into, from }));
+    state.apply_ok(Kind::DecideIdentity(DecideIdentity { by: "operator".into(), what }));
+    assert_eq!(state.outbox(), []);
 }

@@ -1,5 +1,6 @@
 //! Tests of what is searched, when and by whom, under virtual time.
 
+mod marks;
 mod site;
 
 use std::collections::BTreeSet;
