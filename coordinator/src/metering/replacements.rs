@@ -177,4 +177,13 @@ mod tests {
         assert_eq!(stored((0..100).rev().collect()), MAX_SAMPLES);
         assert!(stored(vec![50; 100]) <= 3);
     }
+
+    #[test]
+    fn cartridge_that_is_replaced_during_an_upgrade_is_noticed_from_the_stored_level() {
+        let mut part = Part { level: Some(4), ..Part::default() };
+        let full = SupplyView { percent: Some(100), ..SupplyView::default() };
+
+        assert_eq!(advance_part(&mut part, &full, 10, 2), None);
+        assert_eq!(advance_part(&mut part, &full, 20, 2).unwrap().before, Some(4));
+    }
 }

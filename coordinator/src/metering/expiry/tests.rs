@@ -563,3 +563,26 @@ fn status_of_a_device_in_no_assigned_range_becomes_unknown_after_a_grace_period(
     world.renew(world.claim, 1_000, true);
     assert_eq!((idle(&world), world.queued_statuses()), (true, vec![status_entry("", 5)]), "as last read");
 }
+
+#[test]
+fn each_device_of_a_site_with_several_pages_expires_once() {
+    let mut world = ready();
+    let device = world.device();
+    for id in (0..SCAN_BATCH).map(|n| n.to_string()) {
+        let row = DeviceRow { id, ..device.clone() };
+        world.tables.change(|tables| tables.put(Table::Devices, row.id.as_bytes(), &row));
+    }
+
+    for _ in 0..LIMIT / MAX_RENEWAL_GAP_MS + 6 {
+        world.renew(world.claim, MAX_RENEWAL_GAP_MS, true);
+    }
+    assert_eq!(rows::meta(&world.tables).unwrap().expired, SCAN_BATCH as u64 + 1);
+}
+
+#[test]
+fn device_does_not_expire_early_in_a_cluster_without_a_stored_limit() {
+    let mut world = ready();
+    world.apply(Kind::PutSettings(PutSettings::default()));
+    world.renew(world.claim, MAX_RENEWAL_GAP_MS, true);
+    assert!(!world.is_expired());
+}

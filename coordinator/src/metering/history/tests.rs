@@ -319,3 +319,13 @@ fn reading_with_a_total_supersedes_the_days_best_only_on_a_device_with_one_face(
         assert!(superseded(faces, at_ms).is_empty(), "{faces} faces at {at_ms}");
     }
 }
+
+#[test]
+fn history_drops_no_reading_that_compaction_has_not_reached() {
+    let mut tables = MemoryTables::default();
+    let mut meta = Meta::default();
+    store(&mut tables, &mut meta, &row(1, 1, HOUR), HOUR, &LIMITS);
+
+    tables.change(|overlay| drop_oldest(overlay, &mut meta, 2 * HOUR, 10, &LIMITS)).unwrap();
+    assert_eq!(kept(&tables).len(), 1);
+}

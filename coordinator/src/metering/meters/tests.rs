@@ -634,3 +634,18 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn jump_awaits_its_proof_for_five_weeks() {
+    let mut meters = Vec::new();
+    let mut awaits_proof = |total, at_ms| {
+        advance(&mut meters, &reading_of(&[("total", total, "9")], None), at_ms);
+        meters[0].unsure > 0
+    };
+
+    awaits_proof(990, HOUR);
+    assert!(!awaits_proof(1_000, WEEK_MS));
+    awaits_proof(900_000, 2 * WEEK_MS);
+    assert!(awaits_proof(900_010, 3 * WEEK_MS));
+    assert!(!awaits_proof(900_020, 7 * WEEK_MS));
+}

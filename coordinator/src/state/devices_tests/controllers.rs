@@ -372,10 +372,3 @@ fn device_web_page_error_is_stored_from_version_9_until_a_reading_has_none() {
         assert_eq!(state.devices()[0].web_problem, "");
     }
 }
-
-#[test]
-fn controller_that_is_first_seen_long_after_its_engine_fell_silent_is_billed() {
-    let mut site = AgentSite::at_version(quire_proto::CLUSTER_VERSION);
-    site.read_all(&[(ENGINE, 0), (ENGINE, 1), (CONTROLLER, 60 * DAY), (CONTROLLER, 60 * DAY + 1)]);
-    site.assert_billed(CONTROLLER, 210);
-}

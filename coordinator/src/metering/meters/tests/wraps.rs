@@ -36,3 +36,12 @@ fn board_swap_is_a_counter_reset_even_near_a_wraparound_limit() {
 fn counter_wraparound_below_2_to_the_32_is_a_reset_before_cluster_version_12() {
     assert_eq!(usage_after(&[[999_900, 7], [150, 7], [160, 7]], 11), [10, 0]);
 }
+
+#[test]
+fn decrease_from_a_single_wrong_reading_is_no_wrap() {
+    let mut meters = Vec::new();
+    for (hour, total) in (1..).zip([5, 999_998, 7, 8]) {
+        advance(&mut meters, &reading_of(&[("total", total, "9")], None), hour * HOUR);
+    }
+    assert_eq!((meters[0].epoch, meters[0].wraps, usage(&meters[0])), (1, 0, 3));
+}

@@ -1,6 +1,6 @@
 //! Tests of which ranges one node's round takes.
 
-use quire_proto::store::Member;
+use quire_proto::store::{Member, SegmentRow};
 
 use super::*;
 
@@ -89,4 +89,36 @@ fn printer_is_probed_again_as_soon_as_its_answer_turns_into_silence() {
     prober.handle_unit(&site.unit(0), ME, site.now);
     assert_eq!(next_round(&mut prober, &site, 1).targets.len(), usize::from(HOSTS));
     assert_eq!(prober.ranges.len(), usize::from(RANGES), "empty ranges take no memory");
+}
+
+#[test]
+fn printer_in_a_refused_part_of_an_ipv6_network_is_not_probed() {
+    let mut site = probed_site();
+    let prefix = "fd00::/48".to_owned();
+    let unit = UnitRow {
+        unit: format!("any:{prefix}"),
+        segment: prefix.clone(),
+        prefix,
+        printers: Vec::new(),
+        ..site.unit(0)
+    };
+    let refused = SegmentRow { decision: segments::REFUSED.into(), ..SegmentRow::default() };
+
+    site.tables.change(|tables| {
+        tables.put(Table::Units, unit.unit.as_bytes(), &unit);
+        tables.put(Table::Segments, &rows::segment_key("hq", "fd00:0:0:1::/64"), &refused);
+        for at in ["[fd00::5]:161", "[fd00:0:0:1::5]:161"] {
+            let row = DeviceRow {
+                id: at.into(),
+                address: at.into(),
+                unit: unit.unit.clone(),
+                ..DeviceRow::default()
+            };
+            tables.put_bytes(Table::Places, &rows::address_index_key("any", at, at), at.into());
+            tables.put(Table::Devices, at.as_bytes(), &row);
+        }
+    });
+
+    let targets = next_round(&mut ReachProber::default(), &site, 9).targets;
+    assert_eq!(Vec::from_iter(targets.iter().map(|target| target.peer.to_string())), ["[fd00::5]:161"]);
 }
