@@ -8,7 +8,7 @@ endif
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help demo check test test-full storage-test upgrade-test build dist dist-test update-test windows windows-test image tools bench sim accidents fuzz setup lint fmt clean containers deny
+.PHONY: help demo check test test-full storage-test upgrade-test build dist dist-test update-test windows windows-test image tools bench sim accidents fuzz setup lint doc fmt clean containers deny
 
 # Cargo, with the settings of a release where --release is given.
 CARGO := deploy/cargo.sh
@@ -31,7 +31,7 @@ test: ## for every change: the unit tests, and the main job with real processes;
 
 check: lint test ## lint, then `make test`
 
-test-full: ## everything that CI runs: also lint, PostgreSQL, the simulation and all end-to-end tests
+test-full: ## every test that CI runs: also lint, PostgreSQL, the simulation and all end-to-end tests
 	@deploy/setup.sh test-full
 	@QUIRE_FULL_BUILD=1 tests/run.sh --quick
 	@tests/run.sh --rest
@@ -118,6 +118,10 @@ lint: ## formatting, shellcheck, ruff, mypy, dependency policy and clippy
 	@deploy/setup.sh lint
 	tests/lint.sh
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
+
+doc: ## the crates' documentation in target/doc; fails on a broken link in a comment
+	@deploy/setup.sh build
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --workspace --lib --no-deps --document-private-items --locked
 
 fmt: ## format the sources
 	cargo fmt --all

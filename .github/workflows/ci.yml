@@ -31,3 +31,11 @@ jobs:
           path: |
             target/nextest/default/junit.xml
             target/cargo-timings/
+
+  doc:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    container: rust:1.95.0-bookworm
+    steps:
+      - uses: actions/checkout@v7
+      - run: make doc
