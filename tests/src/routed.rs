@@ -43,7 +43,7 @@ const STATS_COMMUNITY: &str = "counts";
 pub enum RouterAgent<'r> {
     /// net-snmp, which serves the kernel's tables.
     Snmpd,
-    /// net-snmp for the SNMPv3 user [`Snmpd::USER`] alone. [`STATS_COMMUNITY`] reads its USM statistics.
+    /// net-snmp for the SNMPv3 user [`Snmpd::USER`] alone. `STATS_COMMUNITY` reads its USM statistics.
     Guarded,
     /// snmpsim, which serves these lines of a recording.
     Recorded(&'r str),

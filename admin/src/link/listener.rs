@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 /// Limit on connections with a certificate, one per site, and a second while a site replaces a broken one. At
-/// the limit, a new connection evicts the oldest. docs/benchmarks.md has what each costs.
+/// the limit, a new connection evicts the oldest.
 const MAX_SITE_CONNECTIONS: usize = 16_384;
 /// Limit on connections without a certificate: enrolments, and sites that are still in the handshake. A
 /// hostile one costs two enrolment messages, so 256 MiB in all.

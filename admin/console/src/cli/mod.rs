@@ -244,6 +244,7 @@ struct Serve {
     #[arg(long, value_name = "ADDRESS[/BITS]", value_delimiter = ',', value_parser = accounts::parse_proxy)]
     trusted_proxy: Vec<ipnet::IpNet>,
     /// Where browsers reach the console, for invitation and reset links: https://quire.example.com
+    #[allow(rustdoc::bare_urls, reason = "the comment is the help text")]
     #[arg(long, value_name = "URL", value_parser = accounts::parse_console_url)]
     console_url: Option<String>,
     /// Serve the console by HTTPS with this PEM certificate chain; it is reloaded when it changes

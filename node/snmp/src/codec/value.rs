@@ -60,7 +60,7 @@ pub enum AnyRequest {
     /// Not encoded yet.
     Plain(SnmpRequest),
     /// Already encoded. SNMPv1 has no GETBULK, so there it fails with
-    /// [`SnmpError::Malformed`](super::SnmpError).
+    /// [`crate::SnmpError::Malformed`].
     Prepared(Arc<PreparedRequest>),
 }
 
