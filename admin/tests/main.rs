@@ -36,6 +36,10 @@ macro_rules! test_on_sqlite {
     ($($function:tt)*) => { test_on!([on_sqlite] $($function)*); };
 }
 
+macro_rules! slow_test_on_sqlite {
+    ($($function:tt)*) => { test_on!([#[ignore = "full tier"] on_sqlite] $($function)*); };
+}
+
 macro_rules! test_on_postgres {
     ($($function:tt)*) => { test_on!([#[ignore = "full tier"] on_postgres] $($function)*); };
 }

@@ -42,7 +42,7 @@ fn inflated_workbook(before: &str, text: &str) -> Vec<u8> {
     to.finish().unwrap().into_inner()
 }
 
-#[apply(test_on_sqlite)]
+#[apply(slow_test_on_sqlite)]
 async fn imports_of_hostile_or_large_files_stay_within_the_memory_cap() {
     let dir = tempfile::tempdir().unwrap();
     let admin = AdminFixture::start_on(dir.path(), None).await;

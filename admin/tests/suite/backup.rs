@@ -327,7 +327,7 @@ async fn daily_backup_includes_the_settings_and_prunes_only_its_own_oldest_file(
     new.expect("site list", 0, "Berlin").await;
 }
 
-#[apply(test_on_sqlite)]
+#[apply(slow_test_on_sqlite)]
 async fn setting_a_passphrase_encrypts_the_existing_daily_backups() {
     let scratch = scratch();
     let old = Installation::new(scratch.path(), "old").await;

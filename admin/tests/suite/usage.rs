@@ -516,7 +516,7 @@ async fn reports_over_time(is_old: bool) -> Vec<Vec<String>> {
     all
 }
 
-#[apply(test_on_both)]
+#[apply(slow_test_on_both)]
 async fn bills_are_unchanged_when_old_readings_are_compacted() {
     let whole = reports_over_time(false).await;
     let thinned = reports_over_time(true).await;

@@ -445,6 +445,7 @@ impl UpgradeRun {
 }
 
 #[tokio::test]
+#[ignore = "full tier"]
 async fn mid_month_upgrade_bills_no_page_twice_and_never_a_lifetime_count() {
     let (first_seed, rounds) = crate::seeds();
     for (seed, fails_over) in (first_seed..first_seed + rounds).flat_map(|seed| [(seed, false), (seed, true)])

@@ -130,6 +130,7 @@ fn snmp_recording_has_the_counters_and_supplies_and_nothing_private() -> Result<
 }
 
 #[test]
+#[ignore = "full tier"]
 fn record_command_stops_at_its_limit_and_reports_it() -> Result<()> {
     let row = |n: u32| format!("\n1.3.6.1.4.1.99998.{}.1.1.2.{n}|2|7", n % 8);
     let device = agent(

@@ -273,6 +273,7 @@ fn oid_in_a_router_table() -> impl Strategy<Value = Oid> {
 
 proptest! {
     #[test]
+    #[ignore = "full tier"]
     fn router_read_of_arbitrary_snmp_responses_ends_without_a_panic(
         answers in prop::collection::vec(
             (prop::collection::vec((oid_in_a_router_table(), value()), 0..12), 0u32..6, 0u32..20), 1..40),

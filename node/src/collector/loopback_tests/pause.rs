@@ -8,6 +8,7 @@ use super::*;
 const NETWORK: &str = "127.77.60.0/28";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier"]
 async fn paused_collector_contacts_only_known_printers_and_searches_after_the_pause() {
     let net = SilentNetwork::new([127, 77, 60]);
     let with_pause = |is_paused: bool| {
