@@ -20,7 +20,7 @@ pub(super) fn address_in(text: &str) -> Option<IpAddr> {
     }
 
     text.split(|c: char| !c.is_ascii_alphanumeric() && c != '.').find_map(|word| {
-        let octets: Vec<u8> = word.split('.').map(|octet| octet.parse().ok()).collect::<Option<_>>()?;
+        let octets = word.split('.').map(|octet| octet.parse::<u8>().ok()).collect::<Option<Vec<_>>>()?;
         let octets: [u8; 4] = octets.try_into().ok()?;
         (1..224).contains(&octets[0]).then(|| IpAddr::from(octets))
     })
