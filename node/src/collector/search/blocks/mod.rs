@@ -3,6 +3,7 @@
 //! The engine sends every first probe before any second pass, and a large network's first probes take hours. So once the
 //! likely addresses are probed, the search leaves most of the packet rate to the second passes of the ranges with devices.
 
+mod backlog;
 mod probe;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,13 +27,14 @@ use quire_proto::store::observation::What;
 use quire_proto::store::{Meta, UnitRow};
 use quire_snmp::{SnmpOptions, Sweep};
 
+use self::backlog::ProbeBacklog;
 use super::RunningSweeps;
 use crate::collector::shared::sweep_hints::sweep_hints;
 use crate::collector::shared::workload::{MAX_CONCURRENT_SWEEPS, Workload};
 use crate::collector::tasks::{TaskSet, catch_panic};
 
 /// A batch of first probes holds the packets of this time, or half of them if its pings are left out. It ends a timeout
-/// after its last packet, so several are under way at once. More would delay the read of a printer that one has found.
+/// after its last packet, so several are under way at once.
 const BATCH_TIME: Duration = Duration::from_secs(1);
 const MAX_BATCHES: usize = 12;
 /// Without a rate limit, the batches together take at most the engine's window.
@@ -68,6 +70,7 @@ pub(super) struct BlockWork {
     /// The steps of `tasks`, by their kind and the first address of their ranges.
     running: BTreeMap<(StepKind, Ipv4Addr), BlockStep>,
     batches: usize,
+    backlog: ProbeBacklog,
     second_passes: usize,
     /// The progress that was taken at `reported_at`, until [`REPORT_DELAY`] has passed.
     delayed: Vec<BlockReport>,
@@ -122,6 +125,7 @@ impl BlockWork {
     pub(super) fn interrupt(&mut self) {
         self.tasks = TaskSet::new();
         self.batches = 0;
+        self.backlog = ProbeBacklog::default();
         self.second_passes = 0;
         self.is_waiting = false;
         std::mem::take(&mut self.running).values().for_each(|step| self.search.abandon(step));
@@ -206,8 +210,9 @@ impl BlockWork {
             return work.scheduler.set_second_pass_limit(MAX_CONCURRENT_SWEEPS);
         }
 
-        if !self.is_waiting {
-            let steps = self.choose_steps(work, sweeps);
+        let packets = batch_packets(work);
+        if !self.is_waiting && self.batches < MAX_BATCHES && self.backlog.has_room(packets) {
+            let steps = self.choose_steps(packets, sweeps);
             self.is_waiting = steps.is_empty();
             self.start_steps(work, steps);
         }
@@ -262,14 +267,7 @@ impl BlockWork {
         self.is_waiting = false;
     }
 
-    fn choose_steps(&mut self, work: &Workload, sweeps: &RunningSweeps) -> Vec<BlockStep> {
-        if self.batches >= MAX_BATCHES {
-            return Vec::new();
-        }
-        let packets = BATCH_TIME
-            .div_duration_f64(work.context.snmp.interval())
-            .clamp(4.0, MAX_BATCH_PACKETS.into()) as u32;
-
+    fn choose_steps(&mut self, packets: u32, sweeps: &RunningSweeps) -> Vec<BlockStep> {
         let free = MAX_CONCURRENT_SWEEPS.saturating_sub(self.second_passes);
         let likely = self.search.likely_steps(packets, free);
         self.has_likely_steps = !likely.is_empty();
@@ -302,8 +300,14 @@ impl BlockWork {
 
         let context = work.context.clone();
         let routers = self.routers.clone();
+        let backlog = match steps[0].kind {
+            StepKind::Sweep | StepKind::Survey => self.backlog.clone(),
+            // These have their own bound. While they are behind, they would leave a survey no room.
+            StepKind::Silent => ProbeBacklog::default(),
+        };
         self.tasks.spawn(async move {
-            let results = catch_panic(&steps[0].block, probe::run(&context, &steps, &routers)).await;
+            let results =
+                catch_panic(&steps[0].block, probe::run(&context, &steps, &routers, &backlog)).await;
             FinishedSteps { results: results.unwrap_or_default(), steps }
         });
     }
@@ -333,6 +337,10 @@ impl BlockWork {
             [self.search.take_urgent(), std::mem::take(&mut self.delayed), self.search.take_progress()];
         report_marks(work, reports.concat(), false);
     }
+}
+
+fn batch_packets(work: &Workload) -> u32 {
+    BATCH_TIME.div_duration_f64(work.context.snmp.interval()).clamp(4.0, MAX_BATCH_PACKETS.into()) as u32
 }
 
 /// Whether `interval` has passed since `last`, which is then set to now.

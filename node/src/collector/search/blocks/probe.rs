@@ -15,6 +15,7 @@ use quire_proto::reading::Facts;
 use quire_proto::router_report::{RouterReason, RouterReport};
 use quire_snmp::{SubnetStep, Sweep, SweepEvent, SweepPass, SweepPasses};
 
+use super::backlog::ProbeBacklog;
 use crate::collector::shared::context::{PreviousRead, TaskContext};
 use crate::collector::shared::devices::is_excluded;
 use crate::collector::shared::safeguards::{report_routers, report_unconfirmed};
@@ -44,13 +45,14 @@ pub(super) async fn run(
     context: &TaskContext,
     steps: &[BlockStep],
     routers: &BTreeSet<IpAddr>,
+    backlog: &ProbeBacklog,
 ) -> StepResults {
     let results = match steps {
         [step] if step.order.action() == StepAction::SecondPass => {
             let result = second_pass(context, step, peers_of(context, step, routers)).await;
             result.map(|result| StepResults::from([(step.order.subnet, result)]))
         }
-        _ => first_probes(context, steps, routers).await,
+        _ => first_probes(context, steps, routers, backlog).await,
     };
     results.unwrap_or_default()
 }
@@ -99,6 +101,7 @@ async fn first_probes(
     context: &TaskContext,
     steps: &[BlockStep],
     routers: &BTreeSet<IpAddr>,
+    backlog: &ProbeBacklog,
 ) -> Option<StepResults> {
     let discovery = &context.settings.discovery;
 
@@ -127,7 +130,7 @@ async fn first_probes(
     for ((is_allowed, alternate), group) in groups {
         let sweep = sweep_of(&context.restricted_unless(is_allowed), Vec::new());
         let passes = SweepPasses { pass: SweepPass::First, alternate, ..SweepPasses::default() };
-        let mut events = context.snmp.sweep_in_steps(sweep, group.into_iter(), passes);
+        let mut events = context.snmp.sweep_in_steps(sweep, backlog.add(group), passes);
         while record_event(&mut findings, events.recv().await?) {}
     }
 
