@@ -58,7 +58,13 @@ fn compare_node(site: &FixtureSite, data: &str) -> Result<()> {
 
     let old: Value = serde_json::from_str(&fs::read_to_string(site.fixture("search/status.json"))?)?;
     let new = site.rows("quire", data, &["status"])?.remove(0);
-    let progress = |status: &Value| status["sweeps"]["done"].as_u64().context("no search is under way");
-    ensure!(new["units"] == old["units"] && progress(&new)? >= progress(&old)?, "was {old}\nis {new}");
+    ensure!(new["units"] == old["units"] && new["sweeps"]["units"] != 0, "was {old}\nis {new}");
+    ensure!(addresses_left(&new)? <= addresses_left(&old)?, "was {old}\nis {new}");
     Ok(())
+}
+
+/// A range that finishes leaves both sums, so `done` alone can fall while the search advances.
+fn addresses_left(status: &Value) -> Result<u64> {
+    let sum = |key: &str| status["sweeps"][key].as_u64().context("no search is under way");
+    Ok(sum("addresses")? - sum("done")?)
 }
