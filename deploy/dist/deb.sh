@@ -8,10 +8,10 @@ set -euo pipefail
 umask 022
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
-compression=(--compress-type xz) version=
+compression=xz version=
 while [[ ${1:-} == --* ]]; do
     case $1 in
-        --fast) compression=(--fast --compress-type gz) ;;
+        --fast) compression=gz ;;
         --version) version=$2 && shift ;;
         *) break ;;
     esac
@@ -26,7 +26,7 @@ cd "$root"
 
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
-mkdir "$stage/release"
+mkdir "$stage"/{release,packages}
 
 # stage_files NAME CRATE SETTINGS: the program, and everything below /usr/share.
 stage_files() {
@@ -55,6 +55,12 @@ stage_files() {
     gzip -9n "$share"/man/man1/* "$doc"/{changelog,NEWS.md,THIRD-PARTY-LICENSES.txt}
 }
 
+# recompress PACKAGE: with xz's filter for x86 code, for which cargo-deb has no option.
+recompress() {
+    dpkg-deb --fsys-tarfile "$1" | xz --threads=1 --x86 --lzma2=preset=6 >"$stage/data.tar.xz"
+    ar rD "$1" "$stage/data.tar.xz"
+}
+
 [ -n "$version" ] || version=$("$programs/quire" --version | cut -d' ' -f2)
 # In Debian's order, 1.0.0~rc1 comes before 1.0.0.
 version=${version/-/\~}
@@ -63,8 +69,12 @@ stage_files quire-admin quire-admin-console admin.env
 strip -o "$stage/release/quire-updater" "$programs/quire-updater"
 
 for crate in quire-node quire-admin-console; do
-    CARGO_TARGET_DIR=$stage cargo deb --quiet --locked --no-build --no-strip --compress-system "${compression[@]}" \
-        --package "$crate" --deb-version "$version" --output "$out/"
+    CARGO_TARGET_DIR=$stage cargo deb --quiet --locked --no-build --no-strip --compress-system --fast --compress-type "$compression" \
+        --package "$crate" --deb-version "$version" --output "$stage/packages/"
+done
+for package in "$stage"/packages/*.deb; do
+    [ "$compression" != xz ] || recompress "$package"
+    cp "$package" "$out"
 done
 if [ -n "$tree" ]; then
     install -D -t "$tree/bin" "$stage"/release/{quire,quire-admin,quire-updater}
