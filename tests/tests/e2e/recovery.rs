@@ -19,7 +19,7 @@ const PRINTERS: usize = 12;
 
 /// The number of reads of each printer to wait for without a quorum. The last may still be running when the quorum
 /// returns.
-const READS: usize = 3;
+const READS: usize = 4;
 
 /// Packets to a device that are this many milliseconds apart belong to different reads. Reads are 10 s apart.
 const READ_GAP_MS: u64 = 5_000;
@@ -241,10 +241,15 @@ fn now() -> String {
 #[test]
 #[ignore = "full tier"]
 fn node_without_a_quorum_keeps_reading_starts_no_sweep_and_commits_its_readings_later() -> Result<()> {
-    // The printer that never answers keeps a sweep busy for 10 s.
     let faults = FleetFaults { silent: 1, ..FleetFaults::default() };
-    let (fleet, settings) =
+    let (fleet, mut settings) =
         start_fleet_of(3, FleetSpec { printers: PRINTERS + 1, others: 1, faults, ..FleetSpec::default() })?;
+    // With three communities, the silent printer keeps a sweep busy for about 20 s. The owner must notice the lost quorum
+    // before that sweep ends, and the reads must go on for longer.
+    for community in ["second", "third"] {
+        settings.push_str(&format!("[[snmp]]\nversion = \"2c\"\ncommunity = \"{community}\"\n"));
+    }
+
     let mut cluster = TestCluster::start(&["n1", "n2", "n3"])?;
     cluster.start_admin()?;
     cluster.enroll("site")?;
