@@ -77,11 +77,18 @@ const V14: Release = Release {
     portal_time: "2027-02-07T21:08:23Z",
     period: ["2026-12-31", "2027-01-02"],
 };
+const V15: Release = Release {
+    folder: "v15",
+    time: "2027-01-02T19:40:30Z",
+    postgres_time: "2027-01-02T19:41:30Z",
+    portal_time: "2027-02-07T19:41:49Z",
+    period: ["2027-01-01", "2027-01-03"],
+};
 /// Shortly after the last entry in the folder `history` of [`V13`].
 const HISTORY_TIME: &str = "2027-01-09T14:02:00Z";
-const RELEASES: [Release; 7] = [V8, V9, V10, V11, V12, V13, V14];
+const RELEASES: [Release; 8] = [V8, V9, V10, V11, V12, V13, V14, V15];
 /// The releases whose Web Admin makes backups.
-const RELEASES_WITH_BACKUPS: [Release; 5] = [V10, V11, V12, V13, V14];
+const RELEASES_WITH_BACKUPS: [Release; 6] = [V10, V11, V12, V13, V14, V15];
 
 const ADMIN_CONSOLE: &str = "127.0.0.1:8480";
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
