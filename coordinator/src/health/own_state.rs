@@ -52,7 +52,7 @@ impl NodeHealth {
             let position = ReplicaProgress {
                 index: applied,
                 committed: own.committed,
-                is_receiving_snapshot: own.snapshot_percent(now).is_some(),
+                snapshot_percent: own.snapshot_percent(now),
                 commit_delay_ms: self.commit_delay_ms,
             };
             own.catch_up.observe(position, now);

@@ -20,6 +20,10 @@ const QUICK_ROUND_MS: u64 = RENEW_EVERY_MS;
 const LATE_ROUND_MS: u64 = 5_000;
 /// A node that is behind and has received nothing for this long is stuck. A batch takes half of it on the slowest link.
 pub const PROGRESS_TIMEOUT_MS: u64 = 60_000;
+/// A node that receives data, but whose backlog has not shrunk for this long, is too slow for the cluster.
+const SHRINK_TIMEOUT_MS: u64 = 15 * 60_000;
+/// A backlog rises and falls with each batch of 512 entries. Only a larger fall shows that it drains.
+const MIN_DRAINED_ENTRIES: u64 = 1_024;
 
 /// One node's position in the log.
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,9 +32,45 @@ pub struct ReplicaProgress {
     pub index: u64,
     /// The leader's commit index.
     pub committed: u64,
-    pub is_receiving_snapshot: bool,
+    /// How much of a snapshot has arrived, while the node receives one.
+    pub snapshot_percent: Option<u32>,
     /// The time that slow disks add to a commit.
     pub commit_delay_ms: u64,
+}
+
+/// The course of a backlog since the node fell behind.
+#[derive(Clone, Copy, Debug)]
+struct BacklogTrend {
+    shrunk_at: Millis,
+    /// The missing entries at that time, and the most since.
+    lag: u64,
+    peak_lag: u64,
+    /// The most that has arrived of any snapshot. A transfer that keeps starting over does not exceed it.
+    snapshot_percent: Option<u32>,
+}
+
+impl BacklogTrend {
+    fn new(lag: u64, now: Millis) -> Self {
+        BacklogTrend { shrunk_at: now, lag, peak_lag: lag, snapshot_percent: None }
+    }
+
+    fn observe(&mut self, lag: u64, snapshot_percent: Option<u32>, now: Millis) {
+        self.peak_lag = self.peak_lag.max(lag);
+
+        // After a burst of entries, a backlog may drain for a long time before it is as small as it was.
+        let is_draining = self.peak_lag - lag >= (self.peak_lag / 10).max(MIN_DRAINED_ENTRIES);
+        if lag < self.lag || is_draining {
+            self.shrunk_at = now;
+            self.lag = lag;
+            self.peak_lag = lag;
+        }
+
+        // The log grows during a snapshot's transfer, so only the percentage shows progress.
+        if snapshot_percent > self.snapshot_percent {
+            self.shrunk_at = now;
+            self.snapshot_percent = snapshot_percent;
+        }
+    }
 }
 
 /// The rounds of one node.
@@ -42,6 +82,7 @@ pub struct CatchUp {
     index: u64,
     /// While it is behind: when it last received something.
     progressed_at: Option<Millis>,
+    trend: Option<BacklogTrend>,
 }
 
 impl CatchUp {
@@ -51,7 +92,7 @@ impl CatchUp {
     }
 
     pub fn observe(&mut self, position: ReplicaProgress, now: Millis) {
-        let ReplicaProgress { index, committed, is_receiving_snapshot, commit_delay_ms } = position;
+        let ReplicaProgress { index, committed, snapshot_percent, commit_delay_ms } = position;
         let (target, began_at) = *self.round.get_or_insert((committed, now));
         let took_ms = now.0.saturating_sub(began_at.0).saturating_sub(3 * commit_delay_ms);
 
@@ -66,18 +107,28 @@ impl CatchUp {
         self.index = index;
         if self.is_caught_up {
             self.progressed_at = None;
-        } else if is_receiving_snapshot || has_grown {
+            self.trend = None;
+            return;
+        }
+
+        if snapshot_percent.is_some() || has_grown {
             self.progressed_at = Some(now);
         }
+
+        let lag = committed.saturating_sub(index);
+        self.trend.get_or_insert(BacklogTrend::new(lag, now)).observe(lag, snapshot_percent, now);
     }
 
     pub fn is_caught_up(&self) -> bool {
         self.is_caught_up
     }
 
-    /// Whether the node is behind, but on its way.
+    /// Whether the node is behind, but on its way: it receives data, and its backlog shrinks.
     pub fn is_progressing(&self, now: Millis) -> bool {
-        self.progressed_at.is_some_and(|at| now.0.saturating_sub(at.0) < PROGRESS_TIMEOUT_MS)
+        let is_within = |at: Millis, timeout_ms: u64| now.0.saturating_sub(at.0) < timeout_ms;
+        let is_receiving = self.progressed_at.is_some_and(|at| is_within(at, PROGRESS_TIMEOUT_MS));
+        let is_shrinking = self.trend.is_some_and(|trend| is_within(trend.shrunk_at, SHRINK_TIMEOUT_MS));
+        is_receiving && is_shrinking
     }
 }
 
@@ -149,34 +200,77 @@ mod tests {
         assert!(!catch_up.is_progressing(Millis(LATE_ROUND_MS + 1)), "it has received nothing since");
     }
 
-    #[test]
-    fn snapshot_and_entries_count_as_progress_for_as_long_as_they_arrive() {
-        let progresses_after_an_hour = |is_receiving_snapshot| {
-            let mut catch_up = CatchUp::default();
-            for second in 0..=3_600 {
-                let position = ReplicaProgress {
-                    index: second,
-                    committed: 10_000,
-                    is_receiving_snapshot,
-                    commit_delay_ms: 0,
-                };
-                catch_up.observe(position, Millis(second * 1_000));
-            }
-            [0, PROGRESS_TIMEOUT_MS].map(|ms| catch_up.is_progressing(Millis(3_600_000 + ms)))
-        };
+    /// Observes a position every second for an hour. Returns the first second in which the node does not progress.
+    fn first_stall(position_at: impl Fn(u64) -> ReplicaProgress) -> Option<u64> {
+        let mut catch_up = CatchUp::default();
+        (0..=3_600).find(|second| {
+            let now = Millis(second * 1_000);
+            catch_up.observe(position_at(*second), now);
+            !catch_up.is_progressing(now)
+        })
+    }
 
-        assert_eq!(progresses_after_an_hour(true), [true, false]);
-        assert_eq!(progresses_after_an_hour(false), [true, false]);
+    fn replay(index: u64, committed: u64) -> ReplicaProgress {
+        ReplicaProgress { index: index + 1, committed, ..ReplicaProgress::default() }
     }
 
     #[test]
-    fn snapshot_is_progress_while_the_index_stands_still() {
+    fn replay_stalls_once_its_backlog_has_not_shrunk_for_15_minutes() {
+        assert_eq!(first_stall(|second| replay(second, 10_000)), None);
+        assert_eq!(first_stall(|second| replay(second, 100 + second)), Some(900));
+        assert_eq!(first_stall(|second| replay(second, 100 + 2 * second)), Some(900));
+
+        let shrinks_for_ten_minutes = |second: u64| replay(second, 10_000 + 2 * second.saturating_sub(600));
+        assert_eq!(first_stall(shrinks_for_ten_minutes), Some(1_500));
+    }
+
+    #[test]
+    fn batches_do_not_hide_that_a_backlog_stays() {
+        assert_eq!(first_stall(|second| replay(second / 32 * 512, 600 + 16 * second)), Some(900));
+    }
+
+    #[test]
+    fn large_swings_do_not_hide_that_a_backlog_grows() {
+        assert_eq!(first_stall(|second| replay(second / 30 * 3_000, 50_000 + 110 * second)), Some(900));
+    }
+
+    #[test]
+    fn backlog_that_drains_after_a_burst_is_progress() {
+        assert_eq!(first_stall(|second| replay(20 * second, 1_000 + 300 * second.min(300))), None);
+    }
+
+    #[test]
+    fn replay_stalls_a_minute_after_its_last_entry() {
+        assert_eq!(first_stall(|second| replay(second.min(100), 10_000)), Some(160));
+    }
+
+    #[test]
+    fn snapshot_is_progress_while_the_log_grows_unless_it_keeps_starting_over() {
+        let snapshot = |second: u64, percent: u64| ReplicaProgress {
+            committed: 10_000 + 5 * second,
+            snapshot_percent: Some(percent as u32),
+            ..ReplicaProgress::default()
+        };
+
+        assert_eq!(first_stall(|second| snapshot(second, second / 40)), None);
+        assert_eq!(first_stall(|second| snapshot(second, second % 50)), Some(949));
+
+        let replays_afterwards = |second: u64| match second {
+            ..2_000 => snapshot(second, second / 20),
+            _ => replay(10_000 + 6 * (second - 2_000), 10_000 + 5 * second),
+        };
+        assert_eq!(first_stall(replays_afterwards), None);
+    }
+
+    #[test]
+    fn node_that_falls_behind_again_has_another_15_minutes() {
         let mut catch_up = CatchUp::default();
-        catch_up.observe(
-            ReplicaProgress { committed: 9, is_receiving_snapshot: true, ..Default::default() },
-            Millis(0),
-        );
-        assert!(catch_up.is_progressing(Millis(1)));
+        assert!(!observe(&mut catch_up, 1, 2, 0));
+        assert!(observe(&mut catch_up, 2, 2, 1_000));
+
+        observe(&mut catch_up, 2, 100, SHRINK_TIMEOUT_MS);
+        assert!(!observe(&mut catch_up, 3, 200, 2 * SHRINK_TIMEOUT_MS));
+        assert!(catch_up.is_progressing(Millis(2 * SHRINK_TIMEOUT_MS)));
     }
 
     #[test]

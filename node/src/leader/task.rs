@@ -309,12 +309,10 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
 
             // No node has acknowledged anything to a leader that was just elected.
             if committed > 0 {
-                let is_receiving_snapshot = self.host.health().snapshot_percent_of(*id, now).is_some();
+                let snapshot_percent = self.host.health().snapshot_percent_of(*id, now);
                 let index = contact.acked;
-                catch_up.observe(
-                    ReplicaProgress { index, committed, is_receiving_snapshot, commit_delay_ms },
-                    now,
-                );
+                catch_up
+                    .observe(ReplicaProgress { index, committed, snapshot_percent, commit_delay_ms }, now);
             }
         }
     }
