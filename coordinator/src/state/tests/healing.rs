@@ -131,11 +131,24 @@ fn reverted_node_delivers_new_readings_under_used_numbers_and_old_ones_once() {
 #[test]
 fn cluster_that_loses_the_link_to_a_recovered_copy_queues_its_devices_again_once() {
     let mut state = StateFixture::new();
+    state.apply_ok(Kind::Enroll(Enroll::default()));
+    state.record(1, &[observed(1, "10.0.0.5", "A1234567", MAC_A, 100)]);
+    let device = state.devices().remove(0).id;
+
+    // The Web Admin has acknowledged everything, so whatever is queued later is a repeat.
+    let through = rows::meta(&state.tables).unwrap().outbox_next - 1;
+    state.apply_ok(Kind::Ack(Ack { claim: state.claim, through, sent_bytes: 0 }));
+    assert!(state.outbox().is_empty());
+
     let link = Link { detail: "epoch: lower".into(), epoch: recover::next_base(0), ..Link::default() };
     let renewal = Claim { node: 1, renews: state.claim, link: Some(link), ..Claim::default() };
+    state.apply_ok(Kind::Claim(renewal.clone()));
 
-    for _ in 0..2 {
-        state.apply_ok(Kind::Claim(renewal.clone()));
-        assert_eq!(rows::meta(&state.tables).unwrap().lost_through, 1);
-    }
+    let queued = state.outbox();
+    let readings = queued.iter().filter(|entry| entry.row.is_some()).count();
+    let updated = Vec::from_iter(queued.iter().filter_map(|entry| Some(&entry.news.as_ref()?.device)));
+    assert_eq!((readings, updated), (1, vec![&device]));
+
+    state.apply_ok(Kind::Claim(renewal));
+    assert_eq!(state.outbox(), queued);
 }
