@@ -129,11 +129,15 @@ pub struct ResponderStats {
     pub sets: u64,
     /// Devices that received a request.
     pub devices: u64,
-    /// The most distinct requests that were unanswered at one device at once. Requests that differ only in their
-    /// request-id count as one.
+    /// The most distinct requests that were unanswered at one device at once. Requests of one sender that differ
+    /// only in their request-id count as one.
     pub in_flight_max: u64,
+    /// The same for the requests of one sender. A node sends from one socket, so the source port tells nodes apart.
+    pub sender_in_flight_max: u64,
     /// Requests that arrived while the device had a different one unanswered.
     pub crowded: u64,
+    /// Of those, the ones where neither request was a probe: two reads of one device at once.
+    pub crowded_reads: u64,
     /// Retransmissions that arrived while the original request was still unanswered.
     pub repeated: u64,
     /// The most datagrams in any second (with [`ResponderSpec::record`]).
@@ -219,10 +223,19 @@ struct Devices {
 
 struct Slot {
     device: FleetDevice,
-    /// The digests of the unanswered requests, one for each arrival.
-    unanswered: Vec<u64>,
+    /// The unanswered requests, one for each arrival.
+    unanswered: Vec<OpenRequest>,
     /// When the rate limit allows the next response.
     free_at: Duration,
+}
+
+/// A request without its request-id, so that a retransmission is equal to its original.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct OpenRequest {
+    sender: SocketAddrV4,
+    digest: u64,
+    /// It is the GET with which a node looks for a printer, or checks that it reaches one.
+    is_probe: bool,
 }
 
 impl Devices {
@@ -255,8 +268,7 @@ struct QueuedResponse {
     /// Keeps responses with the same due time in order.
     sequence: u64,
     device: u32,
-    request_digest: u64,
-    to: SocketAddrV4,
+    request: OpenRequest,
     packet: Vec<u8>,
     is_lost: bool,
 }
@@ -294,6 +306,8 @@ pub struct NetworkResponder {
     last_sequence: u64,
     request: BerRequest,
     request_counts: RequestCounts,
+    /// The OIDs of a node's probe.
+    probe_names: Vec<Vec<u32>>,
     started: Instant,
 }
 
@@ -332,6 +346,7 @@ impl NetworkResponder {
             last_sequence: 0,
             request: BerRequest::default(),
             request_counts: RequestCounts::default(),
+            probe_names: quire_device::probe_oids().iter().map(|oid| oid.arcs().to_vec()).collect(),
             started: Instant::now(),
         })
     }
@@ -456,7 +471,7 @@ impl NetworkResponder {
         &mut self,
         device: u32,
         packet: &[u8],
-        to: SocketAddrV4,
+        sender: SocketAddrV4,
         now: Duration,
         stats: &mut ResponderStats,
     ) {
@@ -475,8 +490,9 @@ impl NetworkResponder {
             return;
         }
 
-        let request_digest = digest(&self.request);
-        self.request_counts.record(request_digest, &self.request, &response, stats);
+        let is_probe = is_get_of(&self.request, &self.probe_names);
+        let request = OpenRequest { sender, digest: digest(&self.request), is_probe };
+        self.request_counts.record(request.digest, &self.request, &response, stats);
 
         let start = now.max(slot.free_at);
         let due = start + Duration::from_millis(self.spec.delay);
@@ -484,14 +500,13 @@ impl NetworkResponder {
             slot.free_at = start + gap;
         }
         if due > now {
-            count_unanswered(slot, request_digest, stats);
+            count_unanswered(slot, request, stats);
         }
 
         if self.queue.len() < MAX_QUEUED_RESPONSES {
             self.last_sequence += 1;
             let sequence = self.last_sequence;
-            let queued =
-                QueuedResponse { due, sequence, device, request_digest, to, packet: response, is_lost };
+            let queued = QueuedResponse { due, sequence, device, request, packet: response, is_lost };
             self.queue.push(Reverse(queued));
         }
     }
@@ -508,7 +523,7 @@ impl NetworkResponder {
         while self.queue.peek().is_some_and(|next| next.0.due <= now) {
             let Some(Reverse(response)) = self.queue.pop() else { return };
             let slot = self.devices.get(response.device);
-            if let Some(index) = slot.unanswered.iter().position(|other| *other == response.request_digest) {
+            if let Some(index) = slot.unanswered.iter().position(|other| *other == response.request) {
                 slot.unanswered.swap_remove(index);
             }
 
@@ -529,7 +544,7 @@ impl NetworkResponder {
             ipi_spec_dst: libc::in_addr { s_addr: from },
             ipi_addr: libc::in_addr { s_addr: 0 },
         };
-        let to = SockaddrIn::from(response.to);
+        let to = SockaddrIn::from(response.request.sender);
         let control = [ControlMessage::Ipv4PacketInfo(&info)];
         let slices = [IoSlice::new(&response.packet)];
 
@@ -546,16 +561,26 @@ impl NetworkResponder {
 }
 
 /// Adds a request to the device's unanswered ones, and counts whether it repeats or overlaps them.
-fn count_unanswered(slot: &mut Slot, digest: u64, stats: &mut ResponderStats) {
-    if slot.unanswered.contains(&digest) {
+fn count_unanswered(slot: &mut Slot, request: OpenRequest, stats: &mut ResponderStats) {
+    if slot.unanswered.contains(&request) {
         stats.repeated += 1;
     } else {
+        let has_open_read = slot.unanswered.iter().any(|other| !other.is_probe);
         stats.crowded += u64::from(!slot.unanswered.is_empty());
+        stats.crowded_reads += u64::from(has_open_read && !request.is_probe);
     }
 
-    slot.unanswered.push(digest);
-    let distinct: BTreeSet<&u64> = slot.unanswered.iter().collect();
+    slot.unanswered.push(request);
+    let distinct: BTreeSet<&OpenRequest> = slot.unanswered.iter().collect();
+    let of_sender = distinct.iter().filter(|other| other.sender == request.sender).count();
     stats.in_flight_max = stats.in_flight_max.max(distinct.len() as u64);
+    stats.sender_in_flight_max = stats.sender_in_flight_max.max(of_sender as u64);
+}
+
+/// Whether a request is a GET of exactly these OIDs.
+fn is_get_of(request: &BerRequest, names: &[Vec<u32>]) -> bool {
+    request.kind == pdu::GET
+        && (0..request.len()).map(|n| request.name(n)).eq(names.iter().map(Vec::as_slice))
 }
 
 /// A hash of a request without its request-id.

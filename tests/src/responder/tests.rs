@@ -85,15 +85,32 @@ fn simulated_network_answers_from_each_devices_address_and_is_silent_elsewhere()
     }
 }
 
-#[test]
-fn simulated_network_counts_overlapping_requests_and_retransmissions_separately() {
+/// The statistics after these unanswered requests, each with its device, source port, digest and whether it is a probe.
+fn count_all(requests: &[(u32, u16, u64, bool)]) -> ResponderStats {
     let mut devices = Devices::new(&spec());
     let mut stats = ResponderStats::default();
-    for (device, request_digest) in [(0, 1), (0, 1), (0, 2), (1, 3)] {
-        count_unanswered(devices.get(device), request_digest, &mut stats);
+    for &(device, port, digest, is_probe) in requests {
+        let sender = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
+        count_unanswered(devices.get(device), OpenRequest { sender, digest, is_probe }, &mut stats);
     }
+    stats
+}
+
+#[test]
+fn simulated_network_counts_overlapping_requests_and_retransmissions_separately() {
+    let stats = count_all(&[(0, 1, 1, false), (0, 1, 1, false), (0, 1, 2, false), (1, 1, 3, false)]);
 
     assert_eq!((stats.in_flight_max, stats.crowded, stats.repeated), (2, 1, 1), "{stats:?}");
+    assert_eq!(stats.sender_in_flight_max, 2);
+}
+
+#[test]
+fn simulated_network_tells_another_nodes_probe_from_a_second_read() {
+    let probed = count_all(&[(0, 1, 1, true), (0, 2, 2, false), (0, 3, 1, true)]);
+    assert_eq!((probed.sender_in_flight_max, probed.crowded, probed.crowded_reads), (1, 2, 0));
+
+    let read_twice = count_all(&[(0, 1, 2, false), (0, 2, 2, false)]);
+    assert_eq!((read_twice.sender_in_flight_max, read_twice.crowded_reads, read_twice.repeated), (1, 1, 0));
 }
 
 fn decoded_request(kind: u8, id: i64, names: &[&[u32]]) -> BerRequest {

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use quire_tests::cluster::{COMMAND_TIMEOUT, Programs, TRANSITION_TIMEOUT, TestCluster, settings};
 use quire_tests::fleet::{Fleet, FleetSpec};
 use quire_tests::lab::DirectLab;
-use quire_tests::process::{free_udp_port, run, wait};
+use quire_tests::process::{free_udp_port, print_stderr, run, wait};
 use quire_tests::responder::ResponderStats;
 use quire_trials::bench::gentle::{self, BURST, CEILING};
 use quire_trials::bench::{discover, number};
@@ -15,6 +15,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 fn check_limits(seen: &ResponderStats, nodes: u64) -> Result<()> {
+    print_stderr(&format!("{} packets in the busiest second, {} overlaps", seen.second_max, seen.crowded));
     ensure!(seen.sets == 0, "a device was sent a SET: {seen:?}");
     ensure!(gentle::keeps_request_limit(seen, nodes), "too many requests met at a device: {seen:?}");
 
@@ -25,15 +26,16 @@ fn check_limits(seen: &ResponderStats, nodes: u64) -> Result<()> {
     // In the worst second, the kernel may also deliver packets that it queued before. Allow 2 % for that.
     let per_second = CEILING + CEILING / 50 + nodes * BURST;
     ensure!(seen.second_max <= per_second, "{} packets in one second: {seen:?}", seen.second_max);
+
+    // If a lower limit, such as that of a link, held the senders back, the checks above prove nothing.
+    ensure!(seen.second_max > CEILING * 4 / 5, "the limit was not tried: {seen:?}");
     Ok(())
 }
 
 #[test]
 #[ignore = "full tier"]
 fn discover_keeps_to_its_rate_and_asks_a_device_one_thing_at_a_time() -> Result<()> {
-    let (seen, found) = gentle::run_discover(&DirectLab::start()?)?;
-    ensure!(found == 128 && seen.devices == 128, "{found} found: {seen:?}");
-    check_limits(&seen, 1)
+    check_limits(&gentle::run_discover(&DirectLab::start()?)?, 1)
 }
 
 /// The real search at the end shows that the responder counts packets, and no more than `discover` reports as sent.
@@ -64,9 +66,7 @@ fn discover_explain_sends_no_packet() -> Result<()> {
 #[test]
 #[ignore = "full tier"]
 fn three_nodes_of_a_zone_share_one_rate() -> Result<()> {
-    let (seen, devices) = gentle::run_cluster(2)?;
-    ensure!(seen.devices == u64::from(devices), "{seen:?}");
-    check_limits(&seen, 3)
+    check_limits(&gentle::run_cluster(2)?, 3)
 }
 
 /// The node must learn of the exclusion before it reads its former devices.
