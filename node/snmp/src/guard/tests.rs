@@ -172,6 +172,32 @@ fn silence_during_an_outage_is_repeated() {
     }
 }
 
+/// The seconds for a /19 with a printer in each /24, if the path fails for 12 s at each of these times.
+fn seconds_with_outages(starts: &[u64]) -> u64 {
+    let mut site = RoutedSite::new(500);
+    site.populate("10.2.0.0/19", 1);
+    site.outages = starts.iter().map(|start| (net("10.0.0.0/8"), secs(*start)..secs(start + 12))).collect();
+    site.search("10.2.0.0/19", 1_000);
+
+    assert_eq!((site.found.len(), site.finished), (32, 8_192), "outages at {starts:?}");
+    site.now.as_secs()
+}
+
+#[test]
+#[ignore = "full tier"]
+fn outages_of_12_seconds_delay_a_search_by_a_bounded_time() {
+    let undisturbed = seconds_with_outages(&[]);
+
+    // The first outage may be a firewall's scan detection, so the rate falls to a sixth, and each further one halves it.
+    // That costs most during the first pass, which would use the whole rate.
+    let cases: [(&[u64], u64); 5] =
+        [(&[20], 30), (&[65], 30), (&[3], 100), (&[65, 85, 105], 240), (&[3, 25, 47], 420)];
+    for (starts, max_delay) in cases {
+        let delay = seconds_with_outages(starts).saturating_sub(undisturbed);
+        assert!(delay <= max_delay, "outages at {starts:?} delay the search by {delay} s");
+    }
+}
+
 #[test]
 #[ignore = "full tier"]
 fn first_passes_wait_for_the_end_of_an_outage_and_the_rate_returns() {

@@ -47,7 +47,9 @@ pub const RATE: u32 = 1_000;
 /// Size of the small disk. A twentieth of it is less than the minimum free space that a node requires.
 const DISK_MB: u64 = 600;
 /// Timeout for the cluster to converge once all faults are repaired, on a busy machine and in a debug build.
-const CONVERGE_TIMEOUT: Duration = Duration::from_secs(240);
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeout for the first search, in which each link gets a fifth of [`RATE`].
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(240);
 /// Databases kept for comparison. Each takes some MB, and the log reaches no further back anyway.
 const MAX_KEPT_DATABASES: usize = 16;
 
@@ -126,7 +128,7 @@ impl AccidentSite {
         self.cluster.expect_error("MB are left on the disk");
 
         self.cluster.apply(&settings(&[SEGMENT], SPEC.port, RATE))?;
-        wait("every device to be known", CONVERGE_TIMEOUT, || {
+        wait("every device to be known", SEARCH_TIMEOUT, || {
             let known = self.cluster.status()?.devices;
             ensure!(known == u64::from(SPEC.devices), "{known} are known");
             Ok(())

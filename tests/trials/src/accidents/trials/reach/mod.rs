@@ -197,7 +197,8 @@ fn disconnected_during_search() -> Result<Duration> {
         site.cluster.await_all_alive()?;
     }
 
-    // A node searches more slowly after an outage, so the rest may take several timeouts.
+    // A node searches more slowly after an outage, so the rest may take several timeouts. The tests of
+    // `node/snmp/src/guard` bound that delay under virtual time.
     for count in [16, 24, 32] {
         await_printers(&site, count)?;
     }
