@@ -1,6 +1,7 @@
 //! The simulation as part of `make test-full`.
 //!
-//! `make sim` runs seeds by the thousand. These tests run a few fixed seeds, and those that once failed.
+//! `make sim` runs seeds by the thousand, and these tests a few. A seed takes another course with every change of the code, so
+//! it is no regression test: a fault that it finds gets a directed test.
 
 use std::collections::BTreeMap;
 
@@ -12,33 +13,11 @@ use crate::checks::{heartbeat, readers, slow_storage};
 use crate::partial::PartialFault;
 use crate::{SimReport, faults, plan, run, run_all, run_scenario, runtime, scenario, total_counts};
 
-/// Seeds and their minutes of faults. With the regression seeds they must cover [`REQUIRED_EVENTS`]; `make sim` prints the
-/// events of any other seed.
-const SEEDS: [(u64, u64); 6] = [(2, 5), (5, 5), (6, 5), (14, 3), (23, 3), (85, 0)];
+/// Seeds and their minutes of faults, which CI runs.
+const FEW_SEEDS: [(u64, u64); 6] = [(7, 1), (14, 3), (23, 3), (85, 0), (653, 1), (2069, 1)];
 
-/// Seeds that once failed, with their minutes of faults and the bug that they found. A seed is kept even if a later
-/// change gives it another course, but may then be shortened.
-const REGRESSION_SEEDS: &[(u64, u64, &str)] = &[
-    (
-        101,
-        4,
-        "a leader's rolled-back directory was not recognised: no peer remembered what the leader had acknowledged",
-    ),
-    (214, 4, "the same"),
-    (
-        653,
-        1,
-        "entries that had waited for a slow disk set a follower's heartbeat back, and it began an election",
-    ),
-    (7, 1, "a leader that was asked to hand over to itself took no more writes"),
-    (2069, 1, "a genuine node was refused because of a reply about its predecessor from before a partition"),
-    (
-        7043,
-        1,
-        "in the simulation: a process that had been paused never saw that its peers had closed its streams",
-    ),
-    (10027, 4, "in the simulation: a node that had no tables yet counted as a sender"),
-];
+/// Further seeds. Both lists together must cover [`REQUIRED_EVENTS`]; `make sim` prints the events of any other seed.
+const MORE_SEEDS: [(u64, u64); 7] = [(2, 5), (5, 5), (6, 5), (101, 4), (214, 4), (7043, 1), (10027, 4)];
 
 /// Events that must occur at least once over all seeds.
 const REQUIRED_EVENTS: &[&str] = &[
@@ -189,10 +168,15 @@ fn two_slow_writes_a_minute_hardly_raise_the_traffic_of_a_branch() {
 
 #[test]
 #[ignore = "full tier"]
+fn cluster_simulation_keeps_its_invariants_for_a_few_seeds() {
+    assert_eq!(run_and_check(FEW_SEEDS.into_iter()).len(), FEW_SEEDS.len());
+}
+
+#[test]
+#[ignore = "full tier"]
 fn cluster_simulation_keeps_its_invariants_under_all_faults_for_fixed_seeds() {
-    let regressions = REGRESSION_SEEDS.iter().map(|(seed, minutes, _)| (*seed, *minutes));
-    let reports = run_and_check(regressions.chain(SEEDS));
-    assert_eq!(reports.len(), SEEDS.len() + REGRESSION_SEEDS.len());
+    let reports = run_and_check(FEW_SEEDS.into_iter().chain(MORE_SEEDS));
+    assert_eq!(reports.len(), FEW_SEEDS.len() + MORE_SEEDS.len());
 
     let counts = total_counts(&reports);
     let missing: Vec<&str> = REQUIRED_EVENTS

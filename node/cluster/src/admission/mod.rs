@@ -314,6 +314,27 @@ mod tests {
     }
 
     #[test]
+    fn restarted_node_is_not_refused_for_a_report_of_its_predecessor_from_before_a_partition() {
+        let start = Instant::now();
+        let healed_at = start + 10 * DUPLICATE_GRACE;
+        let mut replies = AdmissionReplies::default();
+        let state = |replies: &AdmissionReplies| {
+            replies.decide(1, &three_voters(), &BTreeSet::from([2, 3]), start, healed_at)
+        };
+
+        replies.handle(2, Verdict::Duplicate, start);
+        replies.handle(3, Verdict::Welcome, start);
+        assert_eq!(state(&replies), AdmissionState::Waiting);
+
+        // Node 2 has yet to notice that the predecessor's stream is dead.
+        replies.handle(2, Verdict::Duplicate, healed_at);
+        assert_eq!(state(&replies), AdmissionState::Waiting);
+
+        replies.handle(2, Verdict::Welcome, healed_at);
+        assert_eq!(state(&replies), AdmissionState::Open);
+    }
+
+    #[test]
     fn duplicate_node_report_expires_when_the_reporting_member_stops_answering() {
         let start = Instant::now();
         let others = BTreeSet::from([2, 3]);

@@ -342,6 +342,14 @@ mod tests {
         assert!(!is_worth_logging(103, 100) && !is_worth_logging(100, 103));
     }
 
+    #[test]
+    fn entries_that_waited_for_a_slow_disk_do_not_shorten_a_followers_interval() {
+        // The entries were sent at 100 ms. While they waited, a heartbeat raised the interval to 400.
+        assert_eq!(followed_beat_ms(100, 100, 400), 400);
+        assert_eq!(followed_beat_ms(800, 100, 400), 800);
+        assert_eq!(followed_beat_ms(100, 400, 400), 100, "nothing overtook the leader's shorter interval");
+    }
+
     #[tokio::test]
     async fn commit_outlasts_its_timeout_while_entries_are_slow_to_apply() {
         let timing = RaftTiming {

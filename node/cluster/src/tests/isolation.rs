@@ -4,13 +4,12 @@
 use quire_proto::cluster::append_reply::Result as Kind;
 use quire_proto::cluster::{AppendRequest, LogId, RaftVote};
 use quire_proto::id::Millis;
-use quire_proto::store::{Claim, UpdateMember};
+use quire_proto::store::{Claim, Heard, UpdateMember};
 
-use super::members::{
-    join, member, moved_options, raft_client_for, start_three, start_three_without_timers, wait_applied,
-};
+use super::members::{join, member, moved_options, raft_client_for, start_three, wait_applied};
 use super::rotation::{envelope, forged_identity, stolen_ca};
 use super::*;
+use crate::admission::incarnations::IncarnationTable;
 use crate::tls::{Connector, TlsIdentity, TlsKeyPair};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -54,7 +53,7 @@ async fn forced_recovery_is_refused_while_other_members_run_and_later_undrains_t
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_only_a_learner_follows_may_be_recovered() {
     let dir = TempDir::new().unwrap();
-    let [one, two, three] = start_three_without_timers(&dir).await;
+    let [one, two, three] = start_three(&dir).await;
     let learner = join(&dir, "n4", &one).await;
     one.add_learner(&member(&one, &learner)).await.unwrap();
     wait_applied(&learner, learner.me().id.0).await;
@@ -135,6 +134,52 @@ async fn rolled_back_first_node_does_not_tell_a_later_member_it_was_removed() {
     one.shutdown().await;
 }
 
+/// No replication to the leader shows how far its own log was, so the others learn that from its claim. The copy is of
+/// the running node, so its start count does not reveal it.
+#[tokio::test(flavor = "multi_thread")]
+async fn rolled_back_leader_is_refused_for_what_it_had_acknowledged_itself() {
+    let dir = TempDir::new().unwrap();
+    let first = dir.path().join("n1");
+    let old = dir.path().join("old");
+    let [one, two, three] = start_three(&dir).await;
+    wait_members_synced(&[&one, &two, &three]).await;
+    copy_data_dir(&first, &old);
+
+    let mut index = 0;
+    for _ in 0..20 {
+        index = one.propose(set_mode("service"), TIMEOUT).await.unwrap().index;
+    }
+    wait_until("the leader's own position", || one.acked().get(&one.me().id) >= Some(&index)).await;
+
+    let heard =
+        one.acked().into_iter().map(|(node, acked)| Heard { node: node.0, acked, ..Heard::default() });
+    let claim = Claim { node: 1, heard: heard.collect(), ..Claim::default() };
+    one.propose(command::Kind::Claim(claim), TIMEOUT).await.unwrap();
+    for node in [&two, &three] {
+        let incarnations = IncarnationTable::new(node.proposer().store.clone());
+        wait_until("a record of that position", || incarnations.last_seen(1).unwrap().acked >= index).await;
+    }
+
+    one.shutdown().await;
+    std::fs::remove_dir_all(&first).unwrap();
+    std::fs::rename(&old, &first).unwrap();
+
+    // On a busy machine, the refusal may arrive after the start has returned.
+    let why = match Cluster::open(restart_options(dir.path(), "n1")).await {
+        Err(error) => error.to_string(),
+        Ok(one) => {
+            let why = tokio::time::timeout(TIMEOUT, one.wait_fenced()).await.unwrap();
+            one.shutdown().await;
+            why
+        }
+    };
+    assert!(why.contains("older than acknowledged"), "{why}");
+
+    for node in [two, three] {
+        node.shutdown().await;
+    }
+}
+
 /// Raft by itself would assume that the leader's log equals this node's, up to the last applied entry.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_a_divergent_history_fences_the_node_unless_its_term_is_stale() {
@@ -142,7 +187,7 @@ async fn leader_with_a_divergent_history_fences_the_node_unless_its_term_is_stal
     let one = init(&dir, "n1").await;
     let two = join(&dir, "n2", &one).await;
     let node = two.me().id.0;
-    let incarnations = crate::admission::incarnations::IncarnationTable::new(one.proposer().store.clone());
+    let incarnations = IncarnationTable::new(one.proposer().store.clone());
     wait_until("n2 to be in touch", || incarnations.was_ever_admitted(node).unwrap()).await;
 
     let identity = forged_identity(&stolen_ca(&one), &one, node);

@@ -20,12 +20,17 @@ fn ids(nodes: &[&Cluster]) -> BTreeSet<NodeId> {
     nodes.iter().map(|node| node.me().id).collect()
 }
 
-pub(super) async fn start_three(dir: &TempDir) -> [Cluster; 3] {
-    start_three_tuned(dir, RaftTuning::default()).await
+/// Timing with which Raft's own timers take longer than `wait_for_status` waits.
+fn slow_timers() -> RaftTuning {
+    RaftTuning { election_min_ms: 120_000, election_max_ms: 240_000, ..RaftTuning::default() }
 }
 
 /// Starts three voters. The second and third join as learners, and vote once they have the log.
-async fn start_three_tuned(dir: &TempDir, tuning: RaftTuning) -> [Cluster; 3] {
+///
+/// Their election timers never fire, so n1 leads until it stops or hands over, even if the machine pauses. A node that
+/// restarts with `Cluster::open` has the default timers.
+pub(super) async fn start_three(dir: &TempDir) -> [Cluster; 3] {
+    let tuning = slow_timers();
     let one = init_tuned(dir, "n1", tuning.clone()).await;
     let two = join_tuned(dir, "n2", &one, tuning.clone()).await;
     let three = join_tuned(dir, "n3", &one, tuning).await;
@@ -108,6 +113,21 @@ async fn leadership_transfers_on_request_and_a_removed_node_cannot_propose() {
     let refused = three.propose(set_mode("service"), Duration::from_secs(1)).await;
     assert!(refused.is_err(), "{refused:?}");
     assert_ne!(meta(&two).upstream_mode, "service");
+
+    for node in [one, two, three] {
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_that_is_asked_to_hand_over_to_itself_keeps_taking_writes() {
+    let dir = TempDir::new().unwrap();
+    let [one, two, three] = start_three(&dir).await;
+
+    for asked in [&one, &two] {
+        asked.request_leader_transfer(one.me().id).await.unwrap();
+        one.propose_as_leader(set_mode("service"), TIMEOUT).await.unwrap();
+    }
 
     for node in [one, two, three] {
         node.shutdown().await;
@@ -362,20 +382,10 @@ async fn new_learner_gets_a_snapshot_when_the_log_is_purged() {
     }
 }
 
-/// Timing with which Raft's own timers take longer than `wait_for_status` waits.
-fn slow_timers() -> RaftTuning {
-    RaftTuning { election_min_ms: 120_000, election_max_ms: 240_000, ..RaftTuning::default() }
-}
-
-/// Three voters whose timers never fire.
-pub(super) async fn start_three_without_timers(dir: &TempDir) -> [Cluster; 3] {
-    start_three_tuned(dir, slow_timers()).await
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_whose_process_is_gone_is_replaced_before_the_election_timeout() {
     let dir = TempDir::new().unwrap();
-    let [one, two, three] = start_three_without_timers(&dir).await;
+    let [one, two, three] = start_three(&dir).await;
 
     one.shutdown().await;
     let status = wait_for_status(&two, "miss the leader", |now| now.down_nodes.contains(&NodeId(1))).await;
@@ -402,7 +412,7 @@ async fn leader_whose_process_is_gone_is_replaced_before_the_election_timeout() 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_electable_node_keeps_asking_for_votes_until_a_survivor_returns() {
     let dir = TempDir::new().unwrap();
-    let [one, two, three] = start_three_without_timers(&dir).await;
+    let [one, two, three] = start_three(&dir).await;
     three.shutdown().await;
     let index = one.propose(set_mode("service"), TIMEOUT).await.unwrap().index;
     wait_applied(&two, index).await;
@@ -424,7 +434,7 @@ async fn only_electable_node_keeps_asking_for_votes_until_a_survivor_returns() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_handover_picks_an_undrained_voter_and_fails_if_none_is_left() {
     let dir = TempDir::new().unwrap();
-    let [one, two, three] = start_three_without_timers(&dir).await;
+    let [one, two, three] = start_three(&dir).await;
     wait_for_status(&one, "lead", |now| now.role == RaftRole::Leader && now.quorum).await;
 
     assert!(two.hand_over(TIMEOUT).await, "a follower has nothing to hand over");
