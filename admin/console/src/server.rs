@@ -1,6 +1,7 @@
 //! The running server: its listeners and its background tasks.
 
 use std::fs::File;
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use quire_admin::intake::compact;
 use quire_admin::jobs::{self, prepare_job_encryption, signal};
 use quire_admin::link::enroll::{self, EnrollmentService};
 use quire_admin::link::{LinkRegistry, LinkService, MAX_LINK_MESSAGE_BYTES, connect_string, listener};
+use quire_admin::list::writer::print_line;
 use quire_admin::store::AdminStore;
 use quire_admin::{alerts, clock, privacy, supplies};
 use quire_proto::upstream::enrollment_server::EnrollmentServer;
@@ -96,11 +98,20 @@ pub struct Server {
 }
 
 impl Server {
-    /// Opens the database, binds the listeners, starts all long-lived tasks, and returns.
+    /// Opens the database, binds the listeners, starts all long-lived tasks, and returns. It prints nothing.
     ///
     /// # Errors
     /// When the data directory is in use or damaged, or an address cannot be bound.
     pub async fn start(options: &ServerOptions, stop: CancellationToken) -> anyhow::Result<Self> {
+        Self::start_with_output(options, stop, io::sink()).await
+    }
+
+    /// The same, but the link that creates the first admin goes to `output` before the console is ready.
+    async fn start_with_output(
+        options: &ServerOptions,
+        stop: CancellationToken,
+        output: impl io::Write,
+    ) -> anyhow::Result<Self> {
         let dir = &options.data_dir;
         let authority = Arc::new(AdminCa::open(dir, clock::now())?);
         let lock = lock(dir).await?;
@@ -135,6 +146,7 @@ impl Server {
         let pages =
             console::start(console_listener, store.clone(), &web, options.login, link_port, stop.clone())
                 .await?;
+        offer_first_admin(&store, output).await?;
 
         let bound = ServerOptions { listen, console, ..options.clone() };
         let public_host = store.dealer().await?.public_host;
@@ -197,6 +209,17 @@ impl Server {
         self.store.close().await;
         outcome
     }
+}
+
+/// Prints the link that creates the first admin, if there is no admin. The link is a secret, so it is not logged.
+async fn offer_first_admin(store: &AdminStore, output: impl io::Write) -> anyhow::Result<()> {
+    let Some(setup) = store.create_setup_link(clock::now()).await? else { return Ok(()) };
+    let url = store.console_url().await?;
+
+    let intro = "there is no admin yet; this link creates one, once and within a day";
+    print_line(output, &format!("{intro}: {url}{}", setup.path));
+    tracing::warn!("there is no admin: open the link on standard output, or run `quire-admin user add`");
+    Ok(())
 }
 
 /// Opens and migrates the database, and cleans up what an earlier run left. The caller has locked the data directory.
@@ -296,13 +319,13 @@ fn spawn_background_tasks(
     tasks.spawn(privacy::run_forgetting(store.clone(), stop.clone()));
 }
 
-/// Serves until `stop`.
+/// Serves until `stop`, and prints the first admin's link if there is no admin.
 ///
 /// # Errors
 /// As [`Server::start`] and [`Server::wait`].
 pub async fn run(options: &ServerOptions, stop: CancellationToken) -> anyhow::Result<()> {
     raise_file_limit();
-    let server = Server::start(options, stop).await?;
+    let server = Server::start_with_output(options, stop, io::stdout()).await?;
     tracing::info!(listen = %server.listen(), console = %server.console(), pin = server.pin(), "serving");
     server.wait().await
 }

@@ -314,7 +314,12 @@ async fn daily_backup_includes_the_settings_and_prunes_only_its_own_oldest_file(
 
     let mut serve =
         old.command(&format!("{SERVE} --backup-dir backups --backup-keep 2 --backup-passphrase @secret"));
-    let mut server = serve.env("QUIRE_TIME_ZONE", "Europe/Berlin").stderr(Stdio::null()).spawn().unwrap();
+    let mut server = serve
+        .env("QUIRE_TIME_ZONE", "Europe/Berlin")
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
     eventually("the oldest backup to go", async || (!files[0].exists()).then_some(())).await;
     server.kill().await.unwrap();
     assert!(files[1..].iter().all(|file| file.exists()));

@@ -9,8 +9,6 @@ use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
-use quire_admin::clock;
-use quire_admin::list::writer;
 use quire_admin::store::AdminStore;
 use quire_web::{LimitedListener, MAX_CONSOLE_CONNECTIONS};
 use serde_json::Value;
@@ -27,7 +25,7 @@ use crate::console::{
     metrics, recovery, settings, site, supplies,
 };
 
-/// Loads the certificate, and prints the first admin's link if there is no admin. The returned future serves until `stop`.
+/// Loads the certificate, and stores the console's URL. The returned future serves until `stop`.
 ///
 /// With `login`, a loopback address needs a login too. `link_port` is the port that sites connect to, and is set only if
 /// the host name that they use is not known.
@@ -43,13 +41,6 @@ pub(crate) async fn start(
     let certificate = options.tls.as_ref().map(ReloadingCertificate::load).transpose()?;
     let url = options.url.clone().unwrap_or_else(|| default_url(address, certificate.is_some()));
     store.set_console_url(&url).await?;
-
-    if let Some(setup) = store.create_setup_link(clock::now()).await? {
-        // The link is a secret, so it is not logged.
-        let intro = "there is no admin yet; this link creates one, once and within a day";
-        writer::print_line(std::io::stdout(), &format!("{intro}: {url}{}", setup.path));
-        tracing::warn!("there is no admin: open the link on standard output, or run `quire-admin user add`");
-    }
 
     let open = !login && options.trusted_proxies.is_empty() && address.ip().is_loopback();
     if open {
