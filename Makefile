@@ -31,14 +31,18 @@ test: ## for every change: the unit tests, and the main job with real processes;
 
 check: lint test ## lint, then `make test`
 
-test-full: ## every test that CI runs: also lint, PostgreSQL, the simulation and all end-to-end tests
+test-full: export QUIRE_FULL_BUILD = 1
+test-full: export QUIRE_JEMALLOC = 1
+test-full: ## before a release: lint and every test, with PostgreSQL, the simulation and all end-to-end tests
 	@deploy/setup.sh test-full
-	@QUIRE_FULL_BUILD=1 tests/run.sh --quick
+	@tests/lint.sh
+	@tests/run.sh --build
+	@tests/run.sh --quick
 	@tests/run.sh --rest
 
-storage-test: ## the storage and crash tests, on the RocksDB that releases ship
+storage-test: ## the storage and crash tests, on the RocksDB and the heap that releases ship
 	@deploy/setup.sh test-full
-	QUIRE_STATIC_ROCKSDB=1 NEXTEST_PROFILE=storage tests/run.sh
+	QUIRE_STATIC_ROCKSDB=1 QUIRE_JEMALLOC=1 NEXTEST_PROFILE=storage tests/run.sh
 
 upgrade-test: ## upgrade a cluster of each release node by node, with its real programs; the first run builds them
 	@deploy/setup.sh build
@@ -56,7 +60,7 @@ dist: build ## packages, tarball, SBOM, licences and SHA256SUMS in target/dist; 
 dist-test: dist storage-test ## install the packages in clean containers with systemd: cluster, fail-over, upgrade, old data
 	@deploy/setup.sh dist-test
 	deploy/dist/check.sh --release target/dist
-	QUIRE_STATIC_ROCKSDB=1 QUIRE_REQUIRE_ALL=1 tests/run.sh --test e2e --ignore-default-filter -E 'test(/^containers::/)'
+	QUIRE_STATIC_ROCKSDB=1 QUIRE_JEMALLOC=1 QUIRE_REQUIRE_ALL=1 tests/run.sh --test e2e --ignore-default-filter -E 'test(/^containers::/)'
 	QUIRE_STATIC_ROCKSDB= $(CARGO) build --locked $(PRODUCTS) --bin quire-fleet
 	deploy/dist/test.sh target/dist target/debug
 	deploy/ansible/test.sh target/dist

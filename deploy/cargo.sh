@@ -3,7 +3,8 @@
 #
 #     --release                 RocksDB is static, the heap is jemalloc, and the programs contain no path of this machine. Every
 #                               release build can thus be packaged, and is reproducible.
-#     QUIRE_FULL_BUILD=1        The build of the full tier of tests: .cargo/full.toml, and jemalloc.
+#     QUIRE_FULL_BUILD=1        The build of CI and of the full tier of tests: .cargo/full.toml.
+#     QUIRE_JEMALLOC=1          With it, also the heap of the releases. `make test-full` sets it.
 #     QUIRE_STATIC_ROCKSDB=1    A debug build with the RocksDB of the releases.
 #
 # ROCKSDB_LIB_DIR names another RocksDB. Every build runs only as many compilers as the memory allows (jobs.sh).
@@ -45,7 +46,8 @@ elif [[ $arguments == *" --profile "* ]]; then
     # Even if empty, it replaces the flags of .cargo/config.toml.
     export RUSTFLAGS=${RUSTFLAGS:-}
 elif [ -n "${QUIRE_FULL_BUILD:-}" ]; then
-    options=("${jemalloc[@]}" --config "$root/.cargo/full.toml")
+    options=(--config "$root/.cargo/full.toml")
+    [ -z "${QUIRE_JEMALLOC:-}" ] || options+=("${jemalloc[@]}")
 fi
 # On ARM a page has up to 64 KB, and jemalloc must be built for the largest.
 if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi

@@ -1,7 +1,7 @@
 #!/bin/bash
 # The checks that compile nothing: dependency policy, formatting, shellcheck, ruff and mypy.
 #
-# A check whose tool is missing is skipped, and noted in the file that QUIRE_SKIP_LOG names. With QUIRE_REQUIRE_ALL=1 it fails.
+# A check whose tool is missing is skipped, and named. With QUIRE_REQUIRE_ALL=1 it fails.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -11,7 +11,7 @@ if_installed() {
         "$@"
         return
     fi
-    printf 'lint %s\ttool: %s is not installed\n' "${1##*/}" "${1##*/}" | tee -a "${QUIRE_SKIP_LOG:-/dev/null}"
+    echo "skipped: lint with ${1##*/}, which is not installed"
     [ "${QUIRE_REQUIRE_ALL:-}" != 1 ]
 }
 

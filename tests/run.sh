@@ -2,10 +2,12 @@
 # Runs tests, and ends with their times, skips and counts.
 #
 #     run.sh --quick [ARGUMENT...]    the quick tier, with `cargo test`
-#     run.sh --rest                   what the full tier adds: lint, clippy, and the tests that are marked `#[ignore]`
-#     run.sh [ARGUMENT...]            tests of both tiers; the arguments go to `cargo nextest run`
+#     run.sh --build                  compiles all tests, and fails on a warning of clippy
+#     run.sh --ci                     what CI adds to the quick tier: the tests that .ci/tests.txt names
+#     run.sh --rest                   what the full tier adds to it: all tests that are marked `#[ignore]`
+#     run.sh [ARGUMENT...]            tests of any tier; the arguments go to `cargo nextest run`
 #
-# The last two use the full build (deploy/cargo.sh), and one PostgreSQL server for all tests.
+# All but the first use the full build (deploy/cargo.sh). The last three start one PostgreSQL server for all tests.
 # QUIRE_TEST_CORES replaces the number of cores, by which more tests run at once.
 # QUIRE_TEST_TIME, such as "2027-01-01 00:10 UTC", starts the clock of the tests and of their programs at that time.
 #
@@ -19,15 +21,14 @@ PATH=$PATH:/usr/sbin:/sbin
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 export QUIRE_SKIP_LOG=$scratch/skipped-tests QUIRE_TEST_TIMES=$scratch/times
-touch "$QUIRE_SKIP_LOG" "$QUIRE_TEST_TIMES" "$scratch/skipped-lints"
+touch "$QUIRE_SKIP_LOG" "$QUIRE_TEST_TIMES"
 
 # A core counts if there is memory for its tests. Beyond eight, PostgreSQL's connections are the bound.
 cores=${QUIRE_TEST_CORES:-$(deploy/jobs.sh 1500)}
 cores=$((cores < 2 ? 2 : cores > 8 ? 8 : cores))
 
 # The full build compiles with clippy's driver. Cargo repeats the warnings of a crate that is already compiled.
-lint_and_compile() {
-    QUIRE_SKIP_LOG=$scratch/skipped-lints tests/lint.sh
+compile_with_clippy() {
     deploy/cargo.sh test --no-run --workspace --locked --timings --color never 2>&1 | tee "$scratch/clippy"
     if grep -qE '^warning: .* generated [0-9]+ warning' "$scratch/clippy"; then
         echo "run.sh: mend clippy's warnings above" >&2
@@ -57,7 +58,7 @@ clock_environment() {
 
 # Prints how many tests lacked each thing, and how to get it.
 print_skips() {
-    sort -u "$QUIRE_SKIP_LOG" "$scratch/skipped-lints" >"$scratch/skips"
+    sort -u "$QUIRE_SKIP_LOG" >"$scratch/skips"
     sed 's/^/skipped: /' "$scratch/skips"
     awk -F '\t' '
         BEGIN {
@@ -119,6 +120,19 @@ run_nextest() {
         tee "$scratch/output"
 }
 
+run_ci_list() {
+    local names ran
+    mapfile -t names < <(grep -vE '^(#|$)' .ci/tests.txt)
+    run_nextest --run-ignored only -- --exact "${names[@]}" || return
+
+    # The runner accepts a name that matches nothing, so a renamed test would leave CI unnoticed.
+    ran=$(count passed)
+    [ "$ran" != "${#names[@]}" ] || return 0
+    echo "run.sh: .ci/tests.txt names ${#names[@]} tests, but $ran ran. These are no tests of the full tier:" >&2
+    printf '%s\n' "${names[@]}" | grep -vxFf <(awk '$1 == "PASS" { print $NF }' "$scratch/output") >&2
+    return 1
+}
+
 # Only the tests get the clock: Cargo would take the sources for changed.
 export QUIRE_TEST_CLOCK=
 if [ -n "${QUIRE_TEST_TIME:-}" ]; then QUIRE_TEST_CLOCK=$(clock_environment); fi
@@ -132,13 +146,12 @@ status=0
 [ "$mode" = --quick ] || export QUIRE_FULL_BUILD=1
 case $mode in
     --quick) run_quick_tier "${@:2}" || status=$? ;;
-    --rest)
-        lint_and_compile
-        run_nextest --run-ignored only || status=$?
-        ;;
+    --build) compile_with_clippy ;;
+    --ci) run_ci_list || status=$? ;;
+    --rest) run_nextest --run-ignored only || status=$? ;;
     *) run_nextest --run-ignored all "$@" || status=$? ;;
 esac
-# After a failed build, no test has run.
+# After a build alone or a failed one, no test has run.
 [ -s "$QUIRE_TEST_TIMES" ] || exit "$status"
 
 print_times
@@ -155,10 +168,9 @@ first_start=$(awk '$2 ~ /^[0-9]+$/ && (!first || $2 < first) { first = $2 } END 
 test_seconds=$((EPOCHSECONDS - first_start))
 echo "compiling: $(minutes $((SECONDS - test_seconds))); tests: $(minutes "$test_seconds")"
 
-skipped_tests=$(cut -f1 "$QUIRE_SKIP_LOG" | sort -u | wc -l)
-skipped=$((skipped_tests + $(wc -l <"$scratch/skipped-lints")))
+skipped=$(cut -f1 "$QUIRE_SKIP_LOG" | sort -u | wc -l)
 failed=$(count 'failed|exec failed|timed out')
 # A test program that crashed has no summary.
 if [[ $status != 0 && $failed == 0 ]]; then failed=1; fi
-echo "$(($(count passed) - skipped_tests)) passed, $failed failed, $skipped skipped"
+echo "$(($(count passed) - skipped)) passed, $failed failed, $skipped skipped"
 exit "$status"

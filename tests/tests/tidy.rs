@@ -1,5 +1,6 @@
 //! Source rules that a test can check: import layers, file and folder sizes, unique type names, no I/O in the
-//! coordinator, and the links of the docs. A rule that gets in the way is changed here, with its reason.
+//! coordinator, the length of CI's list, and the links of the docs.
+//! A rule that gets in the way is changed here, with its reason.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic on an unexpected result")]
 
@@ -120,6 +121,9 @@ const MAX_LINES: usize = 600;
 
 /// The most source files directly in one folder, without tests.
 const MAX_FILES: usize = 24;
+
+/// The most tests in `.ci/tests.txt`. CI must end within 50 minutes on two cores, so a new test replaces another.
+const MAX_CI_TESTS: usize = 110;
 
 /// What `coordinator/src` must not name: it does no I/O.
 const IO_NAMES: &[&str] = &[
@@ -503,6 +507,23 @@ fn every_test_outside_the_default_members_is_in_the_full_tier() {
         tests != text.matches("#[ignore = \"full tier\"]").count()
     });
     assert!(files.is_empty(), "mark each test `#[ignore = \"full tier\"]`: {files:#?}");
+}
+
+/// `tests/run.sh --ci` checks that each name is that of a test.
+#[test]
+fn ci_list_is_short_and_names_each_test_once() {
+    let list = fs::read_to_string(workspace().join(".ci/tests.txt")).unwrap();
+    let mut names: Vec<&str> =
+        list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    names.sort_unstable();
+
+    let repeated: Vec<_> = names.windows(2).filter(|pair| pair[0] == pair[1]).collect();
+    assert!(repeated.is_empty(), "named twice: {repeated:?}");
+    assert!(
+        (1..=MAX_CI_TESTS).contains(&names.len()),
+        ".ci/tests.txt names {} tests, and may name {MAX_CI_TESTS}: leave another to `make test-full`",
+        names.len()
+    );
 }
 
 /// That crate's manifest has `test = false`, so a unit test there would never run.

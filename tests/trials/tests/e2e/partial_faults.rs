@@ -1,4 +1,4 @@
-//! Trials of the fail-over rule with real processes, one for each mechanism. `make accidents` runs all trials.
+//! Trials of fail-over, reach and restores with real processes, one for each mechanism. `make accidents` runs all trials.
 
 use anyhow::Result;
 use quire_trials::accidents::trials;
@@ -73,4 +73,16 @@ fn the_survivor_of_a_lost_quorum_reads_all_printers() -> Result<()> {
 #[ignore = "full tier"]
 fn readings_of_a_branch_survive_its_automatic_removal() -> Result<()> {
     trials::run("branch-removed").map(drop)
+}
+
+#[test]
+#[ignore = "full tier"]
+fn printers_behind_firewalls_are_found_although_every_node_is_killed() -> Result<()> {
+    trials::run("firewalls-and-killed-owners").map(drop)
+}
+
+#[test]
+#[ignore = "full tier"]
+fn cluster_heals_after_all_its_machines_are_restored() -> Result<()> {
+    trials::run("all-restored").map(drop)
 }
