@@ -43,3 +43,10 @@ pub const VERSION_14: u32 = 14;
 /// Adds unconfirmed ranges, and `MarkNoPrinters`.
 /// Mono and colour change their source together, and continue their epochs (`Meter::unsplit`).
 pub const VERSION_15: u32 = 15;
+
+/// Release 0.9.0.
+/// Adds a device's lost meters, and the nodes that do not get all of a printer's meters.
+/// Adds twins: other printers that some nodes find at a known printer's address.
+/// Keeps each node's answers in a range, and who has continued a sweep. Any node may begin or replace a sweep.
+/// Adds `discovery.between_sweeps`, and moves the slots of silent ranges from one period to the next.
+pub const VERSION_16: u32 = 16;

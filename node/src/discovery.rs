@@ -60,7 +60,7 @@ pub(crate) struct DiscoverOptions {
     pub(crate) retries: u8,
     /// Silent and unreachable /24s get all retries too.
     pub(crate) thorough: bool,
-    /// A search of more than a /16 also pings its first samples.
+    /// A search that takes likely addresses first also pings its first samples.
     pub(crate) ping: bool,
     /// Also sends SNMPv3's engine discovery to silent addresses when no user is given, and reports those that need
     /// one.
@@ -136,6 +136,8 @@ pub(crate) enum DiscoverEvent {
     Device(Value),
     /// A printer has just been found: its address, model and serial number, as the device wrote them.
     Found(String),
+    /// What the scan still waits for, in a sentence for a terminal.
+    Waiting(String),
     /// A message for the operator, sent once.
     Remark(String),
     /// A segment that was found, and whether it is scanned.
@@ -230,6 +232,11 @@ const MAX_CONCURRENT_READS: usize = 1_000;
 /// worst.
 const MAX_CONCURRENT_VISITS: usize = 64;
 
+/// After the sweep, when no read has ended for this long, the scan names the devices that it waits for.
+const SLOW_READS_AFTER: Duration = Duration::from_secs(5);
+/// After this long, it ends their SNMP requests, because they hold back the list of the others. A profile may take half a minute.
+const GIVE_UP_READS_AFTER: Duration = Duration::from_secs(45);
+
 /// Runs the scan and sends its output to `events`. If `stop` is cancelled, it ends early with the devices found so
 /// far. Fails if the SNMP sockets cannot be opened.
 pub(crate) async fn run(
@@ -305,6 +312,10 @@ struct Scan {
     /// The SNMPv3 users among the credentials.
     users: Vec<Arc<Credential>>,
     lockout_guard: LockoutGuard,
+    /// The addresses that are being read.
+    reading: BTreeSet<SocketAddr>,
+    /// Ends the SNMP requests of the reads under way.
+    give_up: CancellationToken,
 }
 
 type ReadTasks = JoinSet<TaskOutcome>;
@@ -345,6 +356,8 @@ impl Scan {
             scripts: ProfileRegistry::built_in(),
             users: users.cloned().collect(),
             lockout_guard: LockoutGuard::default(),
+            reading: BTreeSet::new(),
+            give_up: CancellationToken::new(),
         }
     }
 
@@ -427,7 +440,10 @@ impl Scan {
     ) -> anyhow::Result<bool> {
         let mut reads = ReadTasks::new();
         let mut seconds = tokio::time::interval(Duration::from_secs(1));
+        let mut read_checks = tokio::time::interval(Duration::from_secs(1));
         let mut is_sweeping = true;
+        let mut last_read_at = clock::monotonic();
+        let mut has_named_slow_reads = false;
 
         loop {
             tokio::select! {
@@ -438,6 +454,16 @@ impl Scan {
                 Some(joined) = reads.join_next(), if !reads.is_empty() => {
                     let outcome = joined.context("read a device")?;
                     self.handle_outcome(snmp, outcome, &mut reads).await;
+                    last_read_at = clock::monotonic();
+                }
+                _ = read_checks.tick(), if !is_sweeping && !self.reading.is_empty() && !self.sightings.is_empty() => {
+                    let waited = clock::monotonic().duration_since(last_read_at);
+                    if waited >= SLOW_READS_AFTER && !std::mem::replace(&mut has_named_slow_reads, true) {
+                        self.emit(DiscoverEvent::Waiting(self.describe_slow_reads())).await;
+                    }
+                    if waited >= GIVE_UP_READS_AFTER {
+                        self.give_up.cancel();
+                    }
                 }
                 _ = seconds.tick(), if is_sweeping => {
                     if let Some(remark) = self.doubts.follow(snmp.slowdown(), clock::monotonic()) {
@@ -452,9 +478,16 @@ impl Scan {
         }
     }
 
+    fn describe_slow_reads(&self) -> String {
+        let named = Vec::from_iter(self.reading.iter().take(3).map(|peer| peer.ip().to_string()));
+        let more = if self.reading.len() > named.len() { " and others" } else { "" };
+        format!("Still reading {}{more}. Ctrl-C is safe: it lists the other printers now.", named.join(", "))
+    }
+
     async fn handle_outcome(&mut self, snmp: &Snmp, outcome: TaskOutcome, reads: &mut ReadTasks) {
         match outcome {
             TaskOutcome::Read { peer, printers, findings } => {
+                self.reading.remove(&peer);
                 self.add_web_problem(peer.ip(), findings).await;
                 for printer in printers {
                     self.add_sighting(peer, printer);
@@ -560,7 +593,9 @@ impl Scan {
             scripts: self.scripts.clone(),
             web_options,
             visits: self.visits.clone(),
+            give_up: self.give_up.clone(),
         };
+        self.reading.insert(peer);
         reads.spawn(async move {
             let (printers, findings) = read.run(&answer.response.varbinds).await;
             TaskOutcome::Read { peer, printers, findings }

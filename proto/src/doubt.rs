@@ -4,6 +4,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DoubtReason {
     Unassigned,
+    TwoPlaces,
     Refused,
     Unconfirmed,
     NeedsCredentials,
@@ -13,8 +14,9 @@ pub enum DoubtReason {
 }
 
 impl DoubtReason {
-    pub const ALL: [DoubtReason; 7] = [
+    pub const ALL: [DoubtReason; 8] = [
         Self::Unassigned,
+        Self::TwoPlaces,
         Self::Refused,
         Self::Unconfirmed,
         Self::NeedsCredentials,
@@ -26,6 +28,7 @@ impl DoubtReason {
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Unassigned => "unassigned",
+            Self::TwoPlaces => "two-places",
             Self::Refused => "refused",
             Self::Unconfirmed => "unconfirmed",
             Self::NeedsCredentials => "needs-credentials",

@@ -490,7 +490,7 @@ impl NetworkResponder {
             return;
         }
 
-        let is_probe = is_get_of(&self.request, &self.probe_names);
+        let is_probe = is_get_of(&self.request, &self.probe_names) || asks_for_identity(&self.request);
         let request = OpenRequest { sender, digest: digest(&self.request), is_probe };
         self.request_counts.record(request.digest, &self.request, &response, stats);
 
@@ -581,6 +581,15 @@ fn count_unanswered(slot: &mut Slot, request: OpenRequest, stats: &mut Responder
 fn is_get_of(request: &BerRequest, names: &[Vec<u32>]) -> bool {
     request.kind == pdu::GET
         && (0..request.len()).map(|n| request.name(n)).eq(names.iter().map(Vec::as_slice))
+}
+
+/// Whether it is the GET with which a reach probe compares a printer: of its serial number, its MAC address, or both.
+fn asks_for_identity(request: &BerRequest) -> bool {
+    const SERIAL: &[u32] = &[1, 3, 6, 1, 2, 1, 43, 5, 1, 1, 17];
+    const MAC: &[u32] = &[1, 3, 6, 1, 2, 1, 2, 2, 1, 6];
+
+    let is_identity = |n| request.name(n).starts_with(SERIAL) || request.name(n).starts_with(MAC);
+    request.kind == pdu::GET && request.len() <= 2 && (0..request.len()).any(is_identity)
 }
 
 /// A hash of a request without its request-id.

@@ -20,6 +20,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct Website {
     address: SocketAddr,
+    listener: TcpListener,
     shared: Arc<Shared>,
     acceptor: Option<JoinHandle<()>>,
 }
@@ -50,17 +51,19 @@ impl Website {
         });
 
         let acceptor_shared = Arc::clone(&shared);
+        let accepting = listener.try_clone()?;
         let acceptor = std::thread::spawn(move || {
-            for stream in listener.incoming().filter_map(Result::ok) {
+            for stream in accepting.incoming() {
                 if acceptor_shared.stop.load(Ordering::SeqCst) {
                     return;
                 }
+                let Ok(stream) = stream else { continue };
                 let shared = Arc::clone(&acceptor_shared);
                 // The thread ends when the client closes the connection, or after [`IDLE_TIMEOUT`].
                 drop(std::thread::spawn(move || drop(shared.serve_connection(stream))));
             }
         });
-        Ok(Website { address: (host, port).into(), shared, acceptor: Some(acceptor) })
+        Ok(Website { address: (host, port).into(), listener, shared, acceptor: Some(acceptor) })
     }
 
     #[must_use]
@@ -131,8 +134,8 @@ impl Shared {
 impl Drop for Website {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::SeqCst);
-        // Wakes the accepting thread.
-        drop(TcpStream::connect(self.address));
+        // Wakes the accepting thread. A connection would not, if the server is in another network namespace.
+        drop(socket2::SockRef::from(&self.listener).shutdown(std::net::Shutdown::Both));
         if let Some(acceptor) = self.acceptor.take() {
             drop(acceptor.join());
         }

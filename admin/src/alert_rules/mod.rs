@@ -30,12 +30,13 @@ pub use self::preview::preview_alert_rule;
 const UPSTREAM: &str = "upstream";
 
 /// Name and description of each built-in rule, in the order in which they are listed.
-const BUILTIN_DESCRIPTIONS: [(&str, &str); 19] = [
+const BUILTIN_DESCRIPTIONS: [(&str, &str); 20] = [
     ("low toner", "Toner or ink is low, by its level or as the printer reports"),
     ("toner empty", "Toner or ink is empty, by its level or as the printer reports"),
     ("waste box full", "The waste box is full, by its level or as the printer reports"),
     ("service needed", "The printer asks for service, or its maintenance is overdue"),
     ("printer silent", "No answer for three days"),
+    ("meters lost", "No working collector gets all of the meters that the printer had"),
     ("cannot print", "With status checks on, it cannot print for 15 minutes; shown only at the site"),
     ("login rejected", "A device rejects the SNMPv3 user; one alert for each network"),
     ("node down", "A collector has been offline for a minute"),

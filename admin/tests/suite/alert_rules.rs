@@ -60,11 +60,11 @@ async fn alert_rule_is_previewed_sent_listed_and_removed() {
     let counts: Vec<_> = rules.as_array().unwrap().iter().map(|rule| rule["site_count"].clone()).collect();
     assert_eq!(
         counts,
-        [1, 1, 1, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 1],
+        [1, 1, 1, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 1],
         "the site's rule replaces a built-in one: {rules}"
     );
     assert_eq!(
-        (&rules[19]["description"], &rules[19]["upstream"]),
+        (&rules[20]["description"], &rules[20]["upstream"]),
         (&json!("A collector is offline"), &json!(false))
     );
 

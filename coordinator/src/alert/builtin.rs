@@ -12,8 +12,8 @@ use crate::calendar::hours::WorkingHours;
 use crate::condition::AlertCondition;
 use crate::settings::rule_names::{
     BACKUP_FAILED, BUILTIN_SUFFIX, CANNOT_PRINT, FREQUENT_TAKEOVERS, JOIN_FAILED, LOGIN_REJECTED, LOW_TONER,
-    NODE_DOWN, NODE_STALLED, NODE_WAITING, PEER_MISSING, PRINTER_SILENT, READINGS_OVERDUE, SEARCH_SLOWED,
-    SERVICE_NEEDED, TEMPLATE_FAILED, TONER_EMPTY, UPLOAD_OVERDUE, WASTE_FULL,
+    METERS_LOST, NODE_DOWN, NODE_STALLED, NODE_WAITING, PEER_MISSING, PRINTER_SILENT, READINGS_OVERDUE,
+    SEARCH_SLOWED, SERVICE_NEEDED, TEMPLATE_FAILED, TONER_EMPTY, UPLOAD_OVERDUE, WASTE_FULL,
 };
 use crate::settings::{AlertRule, BuiltinRule, NotifyTarget, Settings};
 use crate::store::rows::DAY_MS;
@@ -92,6 +92,7 @@ fn builtin_rules(read_every_ms: u64, hours: &WorkingHours) -> Vec<AlertRule> {
         (WASTE_FULL, has("waste-full"), Some(waste)),
         (SERVICE_NEEDED, format!("{} || {}", has("service-requested"), has("overdue-maintenance")), None),
         (PRINTER_SILENT, format!("device.silent_for > {silent_s}s"), None),
+        (METERS_LOST, r#"device.lost_meters != """#.to_owned(), None),
         (
             CANNOT_PRINT,
             format!(
@@ -149,7 +150,7 @@ mod tests {
     use super::*;
     use crate::alert::BUILTIN_RULE_NAMES;
     use crate::condition::field::FieldValue;
-    use crate::version::{VERSION_12, VERSION_13, VERSION_14, VERSION_15};
+    use crate::version::{VERSION_12, VERSION_13, VERSION_14, VERSION_15, VERSION_16};
 
     fn names(text: &str, cluster_version: u32) -> Vec<String> {
         let rules = rules_in_force(&Settings::parse(text).unwrap(), cluster_version);
@@ -164,9 +165,10 @@ mod tests {
 
         assert_eq!(names("", VERSION_13).last().unwrap(), FREQUENT_TAKEOVERS);
         assert_eq!(names("", VERSION_14).last().unwrap(), NODE_WAITING);
+        assert!(!names("", VERSION_15).contains(&METERS_LOST.to_owned()));
 
-        let mut all = names("[metering]\nstatus_every = '2m'", VERSION_15);
-        assert_eq!(all.len(), 21, "every condition parses");
+        let mut all = names("[metering]\nstatus_every = '2m'", VERSION_16);
+        assert_eq!(all.len(), 22, "every condition parses");
         all.dedup();
         assert_eq!(all, BUILTIN_RULE_NAMES);
 

@@ -95,7 +95,9 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         let silent_ms =
             self.settings.metering.hours.working_ms(idle_ms, Millis(self.meta.claim_renewed_at_ms));
         let node = self.node_names.get(&row.node).map(String::as_str);
-        let device = DeviceSubject { row: &row, reading: &reading, node, silent_ms };
+        let lost_meters = super::lost_meters::describe(self.tables, &self.meta, &row)?;
+        let device =
+            DeviceSubject { row: &row, reading: &reading, node, silent_ms, lost_meters: &lost_meters };
 
         let mut results = Vec::new();
         for rule in self.rules {
@@ -419,7 +421,8 @@ fn describe(rule: &AlertRule, subject: AlertSubject<'_>) -> String {
 /// The texts of the alerts that a rule about devices or supplies would raise for a device, whatever its `for`.
 pub fn preview_device(rule: &AlertRule, row: &DeviceRow, node: Option<&str>, silent_ms: u64) -> Vec<String> {
     let reading = convert::decode(&row.reading).unwrap_or_default();
-    let device = DeviceSubject { row, reading: &reading, node, silent_ms };
+    let lost_meters = row.lost_meters.join(", ");
+    let device = DeviceSubject { row, reading: &reading, node, silent_ms, lost_meters: &lost_meters };
     let subjects = match rule.condition.scope() {
         RuleScope::Device => vec![AlertSubject::Device(&device)],
         RuleScope::Supply => {

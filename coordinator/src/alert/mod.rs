@@ -20,6 +20,7 @@
 mod apply;
 mod builtin;
 mod evaluate;
+mod lost_meters;
 mod pending;
 mod subject;
 

@@ -25,6 +25,8 @@ pub(super) struct DeviceSubject<'a> {
     pub(super) node: Option<&'a str>,
     /// The time since its latest reading during which it could have been read.
     pub(super) silent_ms: u64,
+    /// A description of the meters that no working node gets; empty if there are none.
+    pub(super) lost_meters: &'a str,
 }
 
 /// Whether a subject is the cluster or one of its nodes.
@@ -171,6 +173,7 @@ impl<'a> DeviceSubject<'a> {
             DeviceField::Firmware => FieldValue::text(facts.firmware.as_deref()),
             DeviceField::Asset => self.override_or_reported("asset", &facts.asset),
             DeviceField::SilentFor => FieldValue::Number(self.silent_ms),
+            DeviceField::LostMeters => FieldValue::text(Some(self.lost_meters)),
             DeviceField::Status => self.status(),
             // Some devices never report their conditions, which is not the same as having none.
             DeviceField::Conditions

@@ -130,6 +130,8 @@ fields! {
         Asset = "device.asset", Text;
         /// The time during which it could have been read but was not.
         SilentFor = "device.silent_for", Span;
+        /// The meters that it had, and that no working node gets any more. Empty if there are none.
+        LostMeters = "device.lost_meters", Text;
         /// What it is doing; `offline` after two reads in a row without an answer.
         Status = "status", Word;
         /// The problems that it reports, such as a paper jam.
@@ -277,6 +279,7 @@ impl Field {
                 | DeviceField::Firmware
                 | DeviceField::Asset
                 | DeviceField::SilentFor
+                | DeviceField::LostMeters
                 | DeviceField::Status
                 | DeviceField::Conditions
                 | DeviceField::Total

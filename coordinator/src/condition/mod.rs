@@ -17,7 +17,7 @@ use self::describe::describe_field;
 use self::field::{ClusterField, DeviceField, Field, FieldType, FieldValue, NodeField, RuleScope};
 use self::lexer::{ConditionToken, tokenize};
 use self::spelling::{TextPattern, never_matches};
-use crate::version::{VERSION_9, VERSION_11, VERSION_13, VERSION_14, VERSION_15};
+use crate::version::{VERSION_9, VERSION_11, VERSION_13, VERSION_14, VERSION_15, VERSION_16};
 
 pub use lexer::ConditionError;
 pub(crate) use literals::map_literals;
@@ -196,6 +196,7 @@ impl AlertCondition {
                 cluster_version < VERSION_11
             }
             Field::Cluster(ClusterField::LeaderChanges) => cluster_version < VERSION_13,
+            Field::Device(DeviceField::LostMeters) => cluster_version < VERSION_16,
             Field::Node(NodeField::SlowSearch) => cluster_version < VERSION_15,
             _ => field.is_node_problem() && cluster_version < VERSION_14,
         })

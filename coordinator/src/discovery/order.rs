@@ -64,8 +64,14 @@ impl OrderStep {
         OrderStep { subnet, before, is_live: true, score: 0 }
     }
 
-    pub(crate) fn divide_score(&mut self, divisor: usize) {
-        self.score = (f32::from_bits(self.score) / divisor as f32).to_bits();
+    /// Whether it finds more for each packet than the second pass of a live subnet.
+    pub fn is_likely(&self) -> bool {
+        f32::from_bits(self.score) > SECOND_PASS_SCORE
+    }
+
+    /// How much less it finds than the steps beside live subnets, as in `HealthReport::rate_discount`.
+    pub(crate) fn discount(&self) -> u32 {
+        likelihood::discount_of(f32::from_bits(self.score))
     }
 
     /// The subnet's progress after this step.
@@ -113,15 +119,30 @@ pub struct OrderTotals {
     pub unfinished_subnets: u32,
 }
 
+/// What a subnet's steps are worth, if another node makes the same ones.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct RepeatValue {
+    /// The chance that they find what the other node does not, up to 1.
+    pub(crate) weight: f32,
+    /// The subnet has been silent for the other node, so a sign of life in it is news.
+    pub(crate) was_silent: bool,
+}
+
 /// A block that is searched here.
 #[derive(Clone, Debug)]
 struct OwnedBlock {
     progress: BlockProgress,
     /// The subnets with a step under way.
     is_busy: [bool; SUBNETS],
+    /// By subnet. Empty if no other node searches the block.
+    repeats: Vec<Option<RepeatValue>>,
 }
 
 impl OwnedBlock {
+    fn new(progress: BlockProgress) -> OwnedBlock {
+        OwnedBlock { progress, is_busy: [false; SUBNETS], repeats: Vec::new() }
+    }
+
     fn awaits_second_pass(&self, octet: u8) -> bool {
         let progress = self.progress.get(octet);
         progress.is_probed() && !progress.is_finished && !self.is_busy[usize::from(octet)]
@@ -139,7 +160,7 @@ impl SearchOrder {
     /// Starts or resumes the search of the /16 that contains `block`. Steps from an earlier search of it must be
     /// dropped.
     pub fn add_block(&mut self, block: Ipv4Addr, progress: BlockProgress) {
-        self.blocks.insert(split(block).0, OwnedBlock { progress, is_busy: [false; SUBNETS] });
+        self.blocks.insert(split(block).0, OwnedBlock::new(progress));
     }
 
     /// Starts, resumes or ends the search of one subnet. The result of a step under way there is then ignored.
@@ -148,11 +169,20 @@ impl SearchOrder {
         let block = self.blocks.entry(key).or_insert_with(|| {
             let mut progress = BlockProgress::default();
             (0..=u8::MAX).for_each(|octet| progress.skip(octet));
-            OwnedBlock { progress, is_busy: [false; SUBNETS] }
+            OwnedBlock::new(progress)
         });
 
         *block.progress.get_mut(octet) = progress;
         block.is_busy[usize::from(octet)] = false;
+    }
+
+    /// Says that another node searches a subnet of this search too, or with `None` that none does.
+    pub(crate) fn set_repeat(&mut self, subnet: Ipv4Addr, value: Option<RepeatValue>) {
+        let (key, octet) = split(subnet);
+        if let Some(block) = self.blocks.get_mut(&key) {
+            block.repeats.resize(SUBNETS, None);
+            block.repeats[usize::from(octet)] = value;
+        }
     }
 
     /// The finished steps of a subnet. One that is not searched here counts as finished.
@@ -177,20 +207,27 @@ impl SearchOrder {
     /// Begins the most promising steps, best first, until they add up to `packets`. It reads every subnet, so ask for
     /// about a second's packets at a time. Empty if only steps under way and [`Self::last_steps`] are left.
     pub fn next_steps(&mut self, packets: u32) -> Vec<OrderStep> {
-        self.steps_above(|_| 0.0, packets)
+        self.steps_above(|_| 0.0, 0.0, packets)
     }
 
     /// Like [`Self::next_steps`], but only those that come before the second passes of live subnets.
     pub fn likely_steps(&mut self, packets: u32) -> Vec<OrderStep> {
-        self.steps_above(|_| SECOND_PASS_SCORE, packets)
+        self.steps_above(|_| 0.0, SECOND_PASS_SCORE, packets)
     }
 
     /// Like [`Self::next_steps`], but only the gateways, and the subnets that are live or very likely.
-    pub(crate) fn survey_steps(&mut self, packets: u32) -> Vec<OrderStep> {
-        self.steps_above(likelihood::min_survey_score, packets)
+    pub(crate) fn survey_steps(&mut self, only_likely: bool, packets: u32) -> Vec<OrderStep> {
+        let min_value = if only_likely { SECOND_PASS_SCORE } else { 0.0 };
+        self.steps_above(likelihood::min_survey_score, min_value, packets)
     }
 
-    fn steps_above(&mut self, min_score: impl Fn(SubnetProgress) -> f32, packets: u32) -> Vec<OrderStep> {
+    /// A step's own score must exceed `min_score`. What is left of it if the step is a repeat must exceed `min_value`.
+    fn steps_above(
+        &mut self,
+        min_score: impl Fn(SubnetProgress) -> f32,
+        min_value: f32,
+        packets: u32,
+    ) -> Vec<OrderStep> {
         let blocks = self.blocks.iter().map(|(key, block)| (*key, &block.progress));
         let likelihood = Likelihood::new(&self.known, blocks);
 
@@ -205,6 +242,12 @@ impl SearchOrder {
                 else {
                     continue;
                 };
+
+                let repeat = block.repeats.get(usize::from(octet)).copied().flatten();
+                let score = repeat.map_or(score, |repeat| likelihood::score_of_repeat(score, repeat));
+                if score <= min_value {
+                    continue;
+                }
 
                 // Positive floats have the order of their bits.
                 let candidate = (Reverse(score.to_bits()), *key, octet, rating.is_live(octet));

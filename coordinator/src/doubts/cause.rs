@@ -10,8 +10,12 @@ use crate::discovery::networks::outcome_remedy;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DoubtCause {
     Unassigned,
+    /// With the names of the nodes that hear twins.
+    TwoPlaces(String),
     Router(RouterReport),
     FailedPathCheck,
+    /// Only nodes that hear no printer nearby have searched it.
+    NoWitness,
     /// The range has printers, but nothing in it answers any more.
     SilentPrinters,
     /// No range of a searched network is live.
@@ -38,8 +42,11 @@ impl DoubtCause {
     pub(super) fn reason(&self) -> DoubtReason {
         match self {
             Self::Unassigned => DoubtReason::Unassigned,
+            Self::TwoPlaces(_) => DoubtReason::TwoPlaces,
             Self::Router(_) => DoubtReason::Refused,
-            Self::FailedPathCheck | Self::SilentPrinters | Self::SilentNetwork => DoubtReason::Unconfirmed,
+            Self::FailedPathCheck | Self::NoWitness | Self::SilentPrinters | Self::SilentNetwork => {
+                DoubtReason::Unconfirmed
+            }
             Self::RejectedLogin(_) | Self::NoCredentials => DoubtReason::NeedsCredentials,
             Self::IncompleteRead => DoubtReason::Incomplete,
             Self::NoSnmp => DoubtReason::NoSnmp,
@@ -64,6 +71,16 @@ impl DoubtCause {
 
         match self {
             Self::Unassigned => "No working node has a route there, or is allowed to search it.".to_owned(),
+            Self::TwoPlaces(nodes) => {
+                let addresses =
+                    if devices == 1 { "1 address".to_owned() } else { format!("{devices} addresses") };
+                format!(
+                    "Two places use this network: at {addresses}, another printer answers {nodes} than the other nodes."
+                )
+            }
+            Self::NoWitness => {
+                "Only nodes that get no answer from the printers nearby have searched it so far.".to_owned()
+            }
             Self::Router(report) => format!("Probes were stopped: {report}."),
             Self::FailedPathCheck => {
                 "Hosts nearby stopped answering during the search, so probes may be lost.".to_owned()
@@ -83,6 +100,12 @@ impl DoubtCause {
     pub(super) fn remedy(&self) -> &'static str {
         match self {
             Self::Unassigned => "Check the nodes' routes, zones and placements, or add a node there.",
+            Self::TwoPlaces(_) => {
+                "Give the nodes of each place a zone of their own, and list the network once for each zone."
+            }
+            Self::NoWitness => {
+                "A node that gets answers there repeats the search. If it is away, start it, or allow SNMP from the others."
+            }
             Self::Router(report) => report.remedy(),
             Self::FailedPathCheck | Self::SilentPrinters => {
                 "Check the line and the firewalls on the way there, then search it again."

@@ -29,6 +29,7 @@ use crate::discovery::networks;
 use crate::network::block::Block;
 use crate::network::ip_set::IpSet;
 use crate::planner::{OnlyReaders, Searchers};
+use crate::schedule::evidence::ReachEvidence;
 use crate::schedule::search_tally::{SearchCounts, SearchTally};
 use crate::settings::{DiscoverySettings, Settings};
 use crate::store::rows;
@@ -128,6 +129,7 @@ impl SiteCoverage {
     ) -> Result<SiteCoverage, TableError> {
         let members = rows::members(tables)?;
         let searchers = Searchers::read(tables, settings)?;
+        let evidence = ReachEvidence::of_rows(units, rows::meta(tables)?.cluster_version);
         let readers = OnlyReaders::read(tables, settings)?;
         let only_readers = readers.by_range(tables)?;
         let all_marks = marks::list(tables)?;
@@ -140,6 +142,7 @@ impl SiteCoverage {
             let inputs = DoubtInputs {
                 members: &members,
                 searchers: &searchers,
+                evidence: &evidence,
                 only_readers: &only_readers,
                 marks: marks_by_zone
                     .entry(network.zone)

@@ -12,8 +12,12 @@ use super::marks::ZoneMarks;
 use super::ranges::{RangeEvidence, failed_addresses};
 use crate::discovery::networks::SearchedNetwork;
 use crate::network::ip_set::IpSet;
+use crate::network::printer_reach;
 use crate::planner::Searchers;
+use crate::schedule::evidence::ReachEvidence;
 use crate::schedule::progress;
+use crate::schedule::turns::UnitTurns;
+use crate::store::search_log;
 
 /// Routers limit their ICMP errors, so a firewall that refuses all unused space does so for scattered ranges. Above this
 /// many prefixes with one cause, they are joined across the silent ranges between them.
@@ -23,6 +27,7 @@ const MAX_SEPARATE_PREFIXES: usize = 32;
 pub(super) struct DoubtInputs<'a> {
     pub(super) members: &'a [Member],
     pub(super) searchers: &'a Searchers,
+    pub(super) evidence: &'a ReachEvidence,
     pub(super) only_readers: &'a BTreeMap<&'a str, BTreeMap<NodeId, u64>>,
     pub(super) marks: &'a ZoneMarks,
     pub(super) exclude: &'a IpSet,
@@ -49,8 +54,14 @@ impl DoubtInputs<'_> {
                 }
                 if row.block.is_none() {
                     doubts.extend(self.about_devices(row, range));
-                    doubts.extend(self.about_readers(row, range));
+                    doubts.extend(
+                        self.about_twins(row, range)
+                            .map_or_else(|| self.about_readers(row, range), |doubt| vec![doubt]),
+                    );
                 }
+            }
+            if by_cause.is_empty() {
+                by_cause.extend(self.unwitnessed(row).map(|prefix| (DoubtCause::NoWitness, vec![prefix])));
             }
 
             for (cause, prefixes) in by_cause {
@@ -106,6 +117,35 @@ impl DoubtInputs<'_> {
             (devices > 0).then(|| Doubt { devices, addresses, ..Doubt::new(&row.zone, range.prefix, cause) })
         });
         doubts.collect()
+    }
+
+    /// The prefix of a silent unit that awaits a search by a node that gets answers nearby.
+    fn unwitnessed(&self, row: &UnitRow) -> Option<IpNet> {
+        let evidence = self.evidence.around(row);
+        if !evidence.has_difference()
+            || !progress::is_done(row)
+            || search_log::is_live(row) && row.block.is_none()
+        {
+            return None;
+        }
+
+        let is_shown = |prefix: &IpNet| !self.hide.touches(*prefix) && !self.marks.all.covers(*prefix);
+        let turns = UnitTurns { row, nodes: &self.searchers.of(row), evidence: &evidence };
+        row.prefix.parse().ok().filter(|prefix| is_shown(prefix) && turns.lacks_witness())
+    }
+
+    /// No firewall rule would let the nodes of one place reach the other's printers, so this replaces the doubts about readers.
+    fn about_twins(&self, row: &UnitRow, range: &RangeEvidence) -> Option<Doubt> {
+        let hosts = row.twins.iter().flat_map(|twins| printer_reach::hosts(range.prefix, &twins.hosts));
+        let devices = BTreeSet::from_iter(hosts).len() as u64;
+        if devices == 0 {
+            return None;
+        }
+
+        let hears_twins = |member: &&Member| row.twins.iter().any(|twins| twins.node == member.id);
+        let names =
+            Vec::from_iter(self.members.iter().filter(hears_twins).map(|member| member.name.as_str()));
+        Some(Doubt { devices, ..self.about_range(row, range, DoubtCause::TwoPlaces(names.join(", "))) })
     }
 
     fn about_readers(&self, row: &UnitRow, range: &RangeEvidence) -> Vec<Doubt> {

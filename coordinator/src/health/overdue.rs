@@ -4,7 +4,7 @@
 //! which its unit had an owner. Units without an owner and stalled owners are reported at once, because a read
 //! interval may be a day.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
 use quire_proto::id::{Millis, NodeId};
@@ -33,8 +33,8 @@ const MAX_NAMED_NODES: usize = 3;
 /// The nodes that determine how the packet rate is divided.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct RateUsers {
-    /// The nodes that want the whole rate.
-    saturated: BTreeSet<u64>,
+    /// The nodes that want the whole rate, each with its discount.
+    saturated: BTreeMap<u64, u32>,
     /// The nodes that own units.
     owners: BTreeSet<u64>,
 }
@@ -168,7 +168,7 @@ impl WorkWatch {
     /// Whether the set of nodes that own units, or that want the whole rate, has changed since the last call. The
     /// leader should then renew its claim early.
     pub fn has_demand_changed(&mut self, health: &NodeHealth) -> bool {
-        let saturated = health.saturated_nodes().iter().map(|node| node.0).collect();
+        let saturated = health.saturated_nodes();
         let current = RateUsers { saturated, owners: self.owners.clone() };
 
         let has_changed = current != self.rate_users;

@@ -36,6 +36,7 @@
 pub(crate) mod addresses;
 pub mod billed_agent;
 pub mod controller;
+pub(crate) mod credentials;
 pub mod displaced;
 pub(crate) mod epson;
 pub mod evidence;

@@ -3,14 +3,14 @@
 //! Printers with equal results form one group, so most ranges have a single one. An address is stored without the bytes
 //! that it shares with its range: in a /24, a printer takes one byte.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use bytes::Bytes;
 use ipnet::IpNet;
 use quire_proto::address;
 use quire_proto::id::NodeId;
-use quire_proto::store::{NodeReach, PrinterGroup, Reader, UnitRow};
+use quire_proto::store::{DeviceRow, Meter, NodeReach, PrinterGroup, Reader, UnitRow};
 
 /// The results of each printer, sorted by node.
 pub type ReachByPrinter = BTreeMap<IpAddr, Vec<NodeReach>>;
@@ -83,7 +83,10 @@ pub fn results_at(range: IpNet, groups: &[PrinterGroup], ip: IpAddr) -> &[NodeRe
 
 /// The median of the hops from a node to the printers that answer it.
 pub fn median_hops(groups: &[PrinterGroup], node: u64) -> Option<u32> {
-    let measured = |group: &PrinterGroup| Some((result_of(&group.nodes, node)?.hops?, group.hosts.len()));
+    let measured = |group: &PrinterGroup| {
+        let result = result_of(&group.nodes, node).filter(|result| result.answers)?;
+        Some((result.hops?, group.hosts.len()))
+    };
     let mut weighted: Vec<(u32, usize)> = groups.iter().filter_map(measured).collect();
     weighted.sort_unstable();
 
@@ -100,9 +103,44 @@ pub fn hops_in_wide_segment(unit: &UnitRow, node: u64) -> Option<u32> {
     median_hops(&unit.printers, node).filter(|_| unit.prefix != unit.segment)
 }
 
+/// Which nodes get into a range at all.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RangeReach {
+    /// Some printer answers them.
+    pub hearing: BTreeSet<u64>,
+    /// They have probed printers, and none has answered.
+    pub silent: BTreeSet<u64>,
+}
+
+impl RangeReach {
+    pub fn of(groups: &[PrinterGroup]) -> RangeReach {
+        let results = || groups.iter().flat_map(|group| &group.nodes);
+        let hearing: BTreeSet<u64> =
+            results().filter(|result| result.answers).map(|result| result.node).collect();
+        let silent = results().map(|result| result.node).filter(|node| !hearing.contains(node)).collect();
+        RangeReach { hearing, silent }
+    }
+}
+
 /// Whether some printer of a range does not answer some node.
 pub fn has_silence(groups: &[PrinterGroup]) -> bool {
     groups.iter().flat_map(|group| &group.nodes).any(|result| !result.answers)
+}
+
+/// Whether a node gets answers, and every source of the printer's meters.
+pub fn gets_all_meters(result: &NodeReach) -> bool {
+    result.answers && !result.lacks_meters
+}
+
+/// Whether a meter comes from a page or from IPP, and not from an OID.
+pub fn is_from_web(meter: &Meter) -> bool {
+    meter.source.starts_with(|first: char| !first.is_ascii_digit())
+}
+
+/// Whether the node of a device's latest reading keeps missing meters. One read may miss them because the printer's web
+/// server or the node was busy.
+pub fn keeps_missing_meters(device: &DeviceRow) -> bool {
+    device.lost_reads >= 2
 }
 
 /// The node that reads the printer at `ip` in place of the range's owner.

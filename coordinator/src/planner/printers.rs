@@ -34,12 +34,15 @@ pub(super) struct PrinterRange {
 }
 
 impl PrinterRange {
-    /// A number proportional to that of the printers that answer a node. An answer in doubt counts only for the owner.
+    /// A number proportional to that of the printers that answer a node. An answer in doubt counts only for the owner, and
+    /// one without all meters only if no node gets more.
     pub(super) fn answers(&self, node: NodeId) -> usize {
-        let counts = |result: NodeReach| result.answers && (!result.in_doubt || node == self.owner);
-        let answering =
-            self.groups.iter().filter(|group| result_of(&group.nodes, node.0).is_some_and(counts));
-        answering.map(|group| group.hosts.len()).sum()
+        let counts = |group: &&PrinterGroup| {
+            let Some(own) = result_of(&group.nodes, node.0) else { return false };
+            let is_lesser = own.lacks_meters && group.nodes.iter().any(printer_reach::gets_all_meters);
+            own.answers && !is_lesser && (!own.in_doubt || node == self.owner)
+        };
+        self.groups.iter().filter(counts).map(|group| group.hosts.len()).sum()
     }
 
     /// Whether a node has probed all printers, and none has answered.

@@ -1,7 +1,8 @@
 //! Reach probes: every node learns which known printers answer it, and over how many hops.
 //!
 //! A node probes a printer when it is found, and then daily. It probes sooner, with backoff, a printer that does not
-//! answer it or that has missed a read. More than three nodes take turns. Only changes are reported.
+//! answer it or that has missed a read. More than three nodes take turns, and begin with samples (`share`). Only
+//! changes are reported.
 //!
 //! Invariant: a printer that has answered a node counts as silent for it only if it has answered another node
 //! meanwhile. So printers that are switched off change nothing. Behind a new firewall rule, the steps are:
@@ -12,8 +13,10 @@
 //! 4. A node that has lost many printers puts its other answers in doubt, before it is given those printers instead.
 //!
 //! A printer may answer a node's probes, and yet refuse its reads. A new reader that finds this reports silence.
+//! Likewise, a reader that keeps missing meters reports that it lacks them, whatever its probes say.
 
 mod printer;
+mod share;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -30,9 +33,10 @@ use crate::network::printer_reach::{self, result_of};
 use crate::settings::{DiscoverySettings, Settings};
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
-use crate::version::VERSION_15;
-use printer::{NODES_PER_TURN, Retry, Turn};
+use crate::version::{VERSION_15, VERSION_16};
+use printer::{NODES_PER_TURN, ReachNews, Retry, Turn};
 pub use printer::{ProbeResult, ProbeTarget};
+use share::{ProbeDuty, ProbeShare};
 
 /// A round takes no further range once it has read this many devices. It becomes one log entry, and the other ranges
 /// follow in the next round.
@@ -41,7 +45,7 @@ const MAX_DEVICES_PER_ROUND: usize = 2_048;
 /// The pause between two rounds, with up to three nodes.
 const ROUND_INTERVAL_MS: u64 = 1_000;
 
-/// How long the answers of a printer do not count after it has refused this node's reads.
+/// How long the answers of a printer do not count after it has refused this node's reads, or withheld meters from them.
 const UNREADABLE_FOR_MS: u64 = 7 * rows::DAY_MS;
 
 /// The due time of a range in which a printer may be unread. It sorts before all others.
@@ -85,11 +89,31 @@ struct RangeState {
     /// When all of its printers are probed again.
     recheck_at: Option<Millis>,
     summary: RowSummary,
-    /// The sorted addresses of its printers, and whether each has missed a read. `None` if this node may not probe them.
-    printers: Option<Vec<(IpAddr, bool)>>,
+    /// Its printers, sorted. `None` if this node may not probe them.
+    printers: Option<Vec<PrinterSummary>>,
     retries: BTreeMap<IpAddr, Retry>,
     /// The printers that have refused this node's reads, and when.
     unreadable: BTreeMap<IpAddr, Millis>,
+    /// The printers of which this node's reads have lacked meters, and when they last did.
+    incomplete: BTreeMap<IpAddr, Millis>,
+}
+
+/// The parts of a device's row that can make a probe due.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct PrinterSummary {
+    ip: IpAddr,
+    is_missed: bool,
+    lacks_meters: bool,
+}
+
+impl PrinterSummary {
+    fn of(ip: IpAddr, device: &DeviceRow) -> PrinterSummary {
+        PrinterSummary {
+            ip,
+            is_missed: device.misses > 0,
+            lacks_meters: printer_reach::keeps_missing_meters(device),
+        }
+    }
 }
 
 /// The parts of a unit's row that can make a probe or a report due.
@@ -102,12 +126,18 @@ struct RowSummary {
     silent: usize,
     in_doubt: usize,
     unknown: usize,
+    share: ProbeShare,
 }
 
 impl RowSummary {
     fn of(unit: &UnitRow, me: NodeId) -> RowSummary {
         let devices = rows::active_devices_in(unit);
-        let mut summary = RowSummary { devices, asked_at_ms: unit.asked_at_ms, ..RowSummary::default() };
+        let mut summary = RowSummary {
+            devices,
+            asked_at_ms: unit.asked_at_ms,
+            share: ProbeShare::of(unit, me),
+            ..RowSummary::default()
+        };
         for group in &unit.printers {
             let count = match result_of(&group.nodes, me.0) {
                 Some(own) if own.in_doubt => &mut summary.in_doubt,
@@ -133,8 +163,7 @@ pub struct ProbeRound {
 struct ChangeKey {
     unit: String,
     range: IpNet,
-    finding: Finding,
-    hops: Option<u32>,
+    news: ReachNews,
     last_reader: u64,
 }
 
@@ -143,9 +172,9 @@ impl ProbeRound {
         self.targets.is_empty() && self.changes.is_empty()
     }
 
-    fn report(&mut self, target: &ProbeTarget, finding: Finding, hops: Option<u32>) {
+    fn report(&mut self, target: &ProbeTarget, news: ReachNews) {
         let unit = target.device.unit.clone();
-        let key = ChangeKey { unit, range: target.range, finding, hops, last_reader: target.device.node };
+        let key = ChangeKey { unit, range: target.range, news, last_reader: target.device.node };
         self.changes.entry(key).or_default().push(target.peer.ip());
     }
 }
@@ -181,6 +210,7 @@ impl ReachProber {
             // The operator may just have changed a firewall.
             range.retries.clear();
             range.unreadable.clear();
+            range.incomplete.clear();
             range.recheck_at = range.recheck_at.map(|_| now);
         }
 
@@ -195,10 +225,9 @@ impl ReachProber {
         let Some(range) = self.ranges.get_mut(&device.unit) else { return };
         let Some(peer) = probe_address(device, discovery) else { return };
 
-        let is_missed = device.misses > 0;
-        if range.printers.as_ref().is_some_and(|known| known.binary_search(&(peer.ip(), is_missed)).is_err())
-        {
-            range.due_at = if is_missed { URGENT } else { range.due_at.min(now) };
+        let printer = PrinterSummary::of(peer.ip(), device);
+        if range.printers.as_ref().is_some_and(|known| known.binary_search(&printer).is_err()) {
+            range.due_at = if printer.is_missed { URGENT } else { range.due_at.min(now) };
         }
     }
 
@@ -252,20 +281,19 @@ impl ReachProber {
     ) -> Option<ReportPrinterReach> {
         for target in std::mem::take(&mut round.targets) {
             let Some(range) = self.ranges.get_mut(&target.device.unit) else { continue };
-            if let Some((finding, hops)) =
-                range.handle_result(&target, results.get(&target.peer).copied(), now)
-            {
+            if let Some(news) = range.handle_result(&target, results.get(&target.peer).copied(), now) {
                 let was_read = target.is_reader && target.own.is_some_and(|own| own.answers);
-                self.lost_printers += u64::from(was_read && finding == Finding::Silent);
-                round.report(&target, finding, hops);
+                self.lost_printers += u64::from(was_read && news.finding == Finding::Silent);
+                round.report(&target, news);
             }
         }
 
         let changes = round.changes.into_iter().map(|(key, hosts)| PrinterChange {
             unit: key.unit,
             hosts: printer_reach::encode_hosts(key.range, hosts),
-            finding: key.finding.into(),
-            hops: key.hops,
+            finding: key.news.finding.into(),
+            hops: key.news.hops,
+            lacks_meters: key.news.lacks_meters,
             last_reader: key.last_reader,
         });
         let changes: Vec<PrinterChange> = changes.collect();
@@ -298,23 +326,42 @@ impl RangeState {
         target: &ProbeTarget,
         mut result: Option<ProbeResult>,
         now: Millis,
-    ) -> Option<(Finding, Option<u32>)> {
+    ) -> Option<ReachNews> {
         let ip = target.peer.ip();
         let retry = self.retries.entry(ip).or_insert_with(|| target.first_retry(now));
         if target.refuses_reads(result, retry) {
             self.unreadable.entry(ip).or_insert(now);
         }
 
-        let finding = if self.unreadable.contains_key(&ip) {
+        if let Some(ProbeResult::Answered { hops }) = result
+            && self.incomplete.contains_key(&ip)
+        {
+            result = Some(ProbeResult::LacksMeters { hops });
+        }
+
+        let news = if self.unreadable.contains_key(&ip) {
             result = Some(ProbeResult::Silent);
-            target.own.is_none_or(|own| own.answers).then_some((Finding::Silent, None))
+            target.own.is_none_or(|own| own.answers).then(|| Finding::Silent.into())
         } else {
-            target.finding(result, retry)
+            target.news(result, retry)
         };
 
         target.back_off(retry, result, now);
         self.due_at = self.due_at.min(retry.due_at);
-        finding
+        news
+    }
+
+    /// Notes what this node's own reads say about the meters that it gets.
+    fn follow_reads(&mut self, targets: &BTreeMap<IpAddr, ProbeTarget>, now: Millis) {
+        self.incomplete.retain(|ip, at| targets.contains_key(ip) && !at.has_lasted(UNREADABLE_FOR_MS, now));
+
+        for (ip, target) in targets.iter().filter(|(_, target)| target.is_last_reader) {
+            if target.reads_lack_meters() {
+                self.incomplete.insert(*ip, now);
+            } else if target.device.lost_meters.is_empty() && self.incomplete.remove(ip).is_some() {
+                self.retries.remove(ip);
+            }
+        }
     }
 
     /// Adds the range's due probes to a round, and sets when the next is due.
@@ -332,7 +379,9 @@ impl RangeState {
 
         let targets = context.printers(unit, spec.prefix, turn)?;
         round.devices_read += targets.len().max(1);
-        self.printers = Some(targets.iter().map(|(ip, target)| (*ip, target.is_missed())).collect());
+        self.printers =
+            Some(targets.iter().map(|(ip, target)| PrinterSummary::of(*ip, &target.device)).collect());
+        self.follow_reads(&targets, context.now);
         self.retries.retain(|ip, retry| targets.get(ip).is_some_and(|target| target.keeps(retry)));
         self.unreadable.retain(|ip, since| {
             let is_unread = targets.get(ip).is_some_and(|target| !target.is_last_reader);
@@ -343,19 +392,23 @@ impl RangeState {
         let gone: Vec<IpAddr> = stored.filter(|ip| !targets.contains_key(ip)).collect();
         if !gone.is_empty() {
             let unit = unit.unit.clone();
-            let key =
-                ChangeKey { unit, range: spec.prefix, finding: Finding::Gone, hops: None, last_reader: 0 };
+            let key = ChangeKey { unit, range: spec.prefix, news: Finding::Gone.into(), last_reader: 0 };
             round.changes.insert(key, gone);
         }
 
         let may_probe = basis.is_working_time && turn.nodes > 1;
         let is_recheck =
             may_probe && self.take_recheck(rendezvous_weight(&unit.unit, context.me), turn, context.now);
+        let share = ProbeShare::of(unit, context.me);
+        let sample = share.sample(targets.values());
         for target in targets.into_values() {
-            if may_probe && (is_recheck || self.is_due(&target, context.now)) {
+            let duty = if may_probe { share.duty(&target, sample) } else { ProbeDuty::Skip };
+            if is_recheck || (duty == ProbeDuty::Probe && self.is_due(&target, context.now)) {
                 round.targets.push(target);
+            } else if duty == ProbeDuty::AssumeSilent {
+                round.report(&target, Finding::Silent.into());
             } else if !target.is_stored {
-                round.report(&target, Finding::Known, None);
+                round.report(&target, Finding::Known.into());
             }
         }
         Ok(())
@@ -450,6 +503,7 @@ impl<T: TableRead> ProbeContext<'_, T> {
             let target = ProbeTarget {
                 peer,
                 range,
+                is_thorough: meta.cluster_version >= VERSION_16,
                 turn,
                 is_stored: stored.contains_key(&peer.ip()),
                 own: result_of(results, self.me.0),

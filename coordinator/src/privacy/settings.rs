@@ -33,7 +33,7 @@ pub(super) enum KeyClass {
 
 /// Every key, by table and class.
 pub(super) const KEYS: &[(&str, KeyClass, &[&str])] = &[
-    ("discovery", KeyClass::Text, &["paused", "silent_every"]),
+    ("discovery", KeyClass::Text, &["paused", "between_sweeps", "silent_every"]),
     ("discovery", KeyClass::Addresses, &["segments", "exclude", "hide", "routers"]),
     ("discovery", KeyClass::Text, &["hops", "accept", "schedule", "time_zone", "rate", "rate_per"]),
     ("discovery", KeyClass::Text, &["local", "port", "without_snmp", "ping", "dscp", "hints", "trap_port"]),

@@ -28,8 +28,9 @@ use self::silent::SilentRanges;
 pub use self::steps::{BlockStep, StepKind, StepResult};
 use self::surveys::BlockSurveys;
 use self::sweeps::BlockSweeps;
+use super::evidence::UnitEvidence;
 use super::scheduler::SWEEP_RETRY_AFTER_MS;
-use super::turns::UnitTurns;
+use super::turns::{SurveySettings, UnitTurns};
 use crate::calendar::Schedule;
 use crate::network::block::{self, Block};
 use crate::network::search_progress::SubnetLife;
@@ -49,8 +50,7 @@ pub struct BlockReport {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SearchRules {
     pub schedule: Schedule,
-    /// `None` if every sweep probes all addresses, as it does before cluster version 15.
-    pub silent_every_ms: Option<u64>,
+    pub surveys: SurveySettings,
     /// The settings under which sweeps run.
     pub settings_index: u64,
 }
@@ -62,11 +62,12 @@ struct KnownBlock {
     row: UnitRow,
     block: Block,
     nodes: Vec<SearchNode>,
+    evidence: UnitEvidence,
 }
 
 impl KnownBlock {
     fn turns(&self) -> UnitTurns<'_> {
-        UnitTurns { row: &self.row, nodes: &self.nodes }
+        UnitTurns { row: &self.row, nodes: &self.nodes, evidence: &self.evidence }
     }
 
     fn started_at_ms(&self) -> u64 {
@@ -93,11 +94,15 @@ pub struct BlockSearch {
     blocks: BTreeMap<UnitId, KnownBlock>,
     /// The blocks in which this node is to begin a sweep, and the monotonic time at which it has asked to.
     restarts: BTreeMap<UnitId, Option<Millis>>,
+    /// The blocks whose next survey is due at a later time.
+    later_surveys: BTreeMap<UnitId, Millis>,
     sweeps: BlockSweeps,
     surveys: BlockSurveys,
     silent: SilentRanges,
     /// The latest choice had steps of a survey.
     was_survey_chosen: bool,
+    /// Those of the latest choices. Each change of the rate's shares leaves some of it unused, so one poor choice changes nothing.
+    discounts: [u32; 3],
     /// Reports that should not wait: answers, and the progress of sweeps that another node continues.
     urgent: Vec<BlockReport>,
 }
@@ -111,6 +116,10 @@ impl BlockSearch {
     pub fn follow(&mut self, rules: &SearchRules, leader_time: Millis) {
         self.leader_time = leader_time;
         if self.rules == *rules && self.slots.contains(&leader_time) {
+            let due = self.later_surveys.extract_if(.., |_, at| *at <= leader_time);
+            for (id, _) in Vec::from_iter(due) {
+                self.assign(&id);
+            }
             return;
         }
 
@@ -121,9 +130,15 @@ impl BlockSearch {
     }
 
     /// Adds or updates a block. Returns true if steps under way may belong to a sweep that is replaced or another node's.
-    pub fn set_block(&mut self, id: &UnitId, row: &UnitRow, nodes: Vec<SearchNode>) -> bool {
-        let Some(block) = Block::of(row) else { return false };
-        let known = KnownBlock { id: id.clone(), row: row.clone(), block, nodes };
+    pub fn set_block(&mut self, id: &UnitId, turns: UnitTurns<'_>) -> bool {
+        let Some(block) = Block::of(turns.row) else { return false };
+        let known = KnownBlock {
+            id: id.clone(),
+            row: turns.row.clone(),
+            block,
+            nodes: turns.nodes.to_vec(),
+            evidence: turns.evidence.clone(),
+        };
 
         let version = |known: &KnownBlock| (known.started_at_ms(), known.row.epoch);
         if self.blocks.get(id).map(version) != Some(version(&known)) {
@@ -137,6 +152,7 @@ impl BlockSearch {
     pub fn remove_block(&mut self, id: &UnitId) -> bool {
         let Some(known) = self.blocks.remove(id) else { return false };
         self.restarts.remove(id);
+        self.later_surveys.remove(id);
         self.urgent.extend(self.sweeps.close(&known, self.rules.settings_index));
         self.surveys.close(&known);
         self.silent.close(&known);
@@ -158,8 +174,9 @@ impl BlockSearch {
         let Some(known) = self.blocks.get(id) else { return false };
         let turns = known.turns();
         let is_sweeper = turns.sweeper() == self.me;
-        let is_open = search_log::open_sweep(&known.row).is_some();
-        let needs_sweep = !is_open && self.needs_sweep(known);
+        let is_replaced = turns.block_repeat().is_some();
+        let is_open = search_log::open_sweep(&known.row).is_some() && !is_replaced;
+        let needs_sweep = is_replaced || (!is_open && self.needs_sweep(known));
 
         if needs_sweep && is_sweeper {
             self.restarts.entry(id.clone()).or_default();
@@ -167,13 +184,19 @@ impl BlockSearch {
             self.restarts.remove(id);
         }
 
+        let survey = turns.block_survey(self.me, self.slots.start, self.rules.surveys);
+        let later = survey.and_then(|due| due.not_before).filter(|at| *at > self.leader_time);
+        match later {
+            Some(at) => self.later_surveys.insert(id.clone(), at),
+            None => self.later_surveys.remove(id),
+        };
         if needs_sweep {
             self.surveys.close(known);
         } else {
-            self.surveys.follow(known, self.me, turns.block_survey(self.me, self.slots.start));
+            self.surveys.follow(known, self.me, survey.filter(|_| later.is_none()));
         }
 
-        match self.rules.silent_every_ms.filter(|_| !is_open && !needs_sweep) {
+        match self.rules.surveys.silent_every_ms.filter(|_| !is_open && !needs_sweep) {
             Some(period_ms) => self.silent.follow(known, self.me, period_ms, self.leader_time),
             None => self.silent.close(known),
         }
@@ -192,7 +215,7 @@ impl BlockSearch {
     /// Whether a block without an open sweep needs one.
     fn needs_sweep(&self, known: &KnownBlock) -> bool {
         let began_at_ms = search_log::began_at_ms(&known.row);
-        let is_scheduled = self.rules.silent_every_ms.is_none() && began_at_ms < self.slots.start.0;
+        let is_scheduled = self.rules.surveys.silent_every_ms.is_none() && began_at_ms < self.slots.start.0;
         // The leader's clock was ahead when the sweep began. The next slot would be too late.
         let is_from_future = known.started_at_ms() > self.leader_time.0 + DAY_MS;
 
@@ -212,9 +235,14 @@ impl BlockSearch {
         self.assign_all();
     }
 
-    /// Whether a sweep or a survey is open. These use the whole packet rate.
+    /// Whether a sweep or a survey is open.
     pub fn is_searching(&self) -> bool {
         self.sweeps.is_open() || self.surveys.is_open()
+    }
+
+    /// Whether one is open that should have the whole packet rate, which the probes between sweeps should not.
+    pub fn wants_whole_rate(&self) -> bool {
+        self.sweeps.is_open() || self.surveys.has_foreground()
     }
 
     /// Takes the signs of life in a unit of any node as evidence.
@@ -263,22 +291,42 @@ impl BlockSearch {
         reports
     }
 
-    /// Begins the best steps of surveys, and those of sweeps that find more for each packet than the second pass of a live
-    /// range does. At most `second_passes` of them are second passes.
+    /// Begins the best steps that find more for each packet than the second pass of a live range does.
     pub fn likely_steps(&mut self, packets: u32, second_passes: usize) -> Vec<BlockStep> {
         let mut steps = self.sweeps.likely_steps(packets);
+        if self.is_sweeps_turn() {
+            if steps.is_empty() {
+                steps = self.sweeps.other_steps(packets, second_passes / 2);
+            }
+            if !steps.is_empty() {
+                return self.choose(steps, packets, second_passes);
+            }
+        }
 
-        // A tight schedule would leave a sweep no time, so it gets every other choice.
-        let yields = std::mem::take(&mut self.was_survey_chosen)
-            && self.sweeps.is_open()
-            && self.surveys.is_scheduled();
-        if yields && steps.is_empty() {
-            steps = self.other_steps(packets, second_passes / 2);
-        }
-        if yields && !steps.is_empty() {
-            return steps;
-        }
-        steps.extend(self.surveys.next_steps(packets, &self.blocks));
+        steps.extend(self.surveys.likely_steps(packets));
+        self.choose(steps, packets, second_passes)
+    }
+
+    /// Begins the best steps that are left, of which at most `second_passes` are second passes. Those of silent ranges come last.
+    pub fn other_steps(&mut self, packets: u32, second_passes: usize) -> Vec<BlockStep> {
+        let mut steps = self.sweeps.other_steps(packets, second_passes);
+        steps.extend(self.surveys.next_steps(packets));
+        self.choose(steps, packets, second_passes)
+    }
+
+    /// A tight schedule would leave a sweep no time, so it gets every other choice.
+    fn is_sweeps_turn(&mut self) -> bool {
+        std::mem::take(&mut self.was_survey_chosen) && self.sweeps.is_open() && self.surveys.is_scheduled()
+    }
+
+    /// How much less than the likeliest steps this node's next ones find, as in `HealthReport::rate_discount`. The worst step
+    /// of a choice shows what a higher rate would add.
+    pub fn discount(&self) -> u32 {
+        self.discounts.into_iter().min().unwrap_or(0)
+    }
+
+    /// Keeps the best of these steps, and gives the others back.
+    fn choose(&mut self, mut steps: Vec<BlockStep>, packets: u32, second_passes: usize) -> Vec<BlockStep> {
         steps.sort_by_key(|step| Reverse(step.order.score));
 
         let mut chosen = Vec::new();
@@ -297,18 +345,18 @@ impl BlockSearch {
             self.was_survey_chosen |= step.kind == StepKind::Survey;
             chosen.push(step);
         }
-        chosen
-    }
 
-    /// Begins the best steps that are left of sweeps. The second passes of silent ranges come last, at most `second_passes`.
-    pub fn other_steps(&mut self, packets: u32, second_passes: usize) -> Vec<BlockStep> {
-        self.sweeps.other_steps(packets, second_passes)
+        if let Some(worst) = chosen.last() {
+            self.discounts.rotate_left(1);
+            self.discounts[0] = worst.order.discount();
+        }
+        chosen
     }
 
     /// Begins the steps in the silent ranges whose time has come.
     pub fn silent_steps(&mut self) -> Vec<BlockStep> {
         // Sweeps and surveys take the rate only for a while.
-        if self.is_searching() {
+        if self.wants_whole_rate() {
             self.silent.congested_since = None;
         }
         self.silent.next_steps(self.leader_time)

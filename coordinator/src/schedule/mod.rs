@@ -5,6 +5,7 @@
 //! - `scheduler`: one node's queues of due sweeps and reads.
 //! - `block_search`: one node's search of the ranges that have no row.
 //! - `turns`: the rules for which node searches a unit.
+//! - `evidence`: how the nodes differ in what they reach, on which `turns` repeats a search.
 //! - `sweep_state`: the rule for when a sweep is due.
 //! - `coverage`: the addresses that a sweep has finished, and the SNMPv3 users that it has tried.
 //! - `progress`: progress and remaining time of sweeps, for display.
@@ -13,6 +14,7 @@
 
 pub mod block_search;
 pub mod coverage;
+pub mod evidence;
 pub mod pacing;
 pub mod progress;
 pub mod scheduler;

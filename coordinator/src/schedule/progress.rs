@@ -15,7 +15,7 @@ use crate::network::search_progress::SubnetProgress;
 use crate::network::{self, block};
 use crate::schedule::sweep_state::SweepState;
 use crate::settings::{DiscoverySettings, Segment};
-use crate::store::search_log;
+use crate::store::{rows, search_log};
 
 /// Waiting time after the last packets were queued: for sleeping printers, and for the last answers.
 const FINAL_WAIT_MS: u64 = 8_000;
@@ -38,6 +38,10 @@ pub(super) struct SweepSums {
 }
 
 impl SweepSums {
+    pub(super) fn addresses(&self) -> u64 {
+        self.addresses
+    }
+
     /// `ranges` are the segments of the settings that are part of an address range.
     pub(super) fn of(row: &UnitRow, ranges: &[Segment]) -> SweepSums {
         let sweep = search_log::open_sweep(row).cloned().unwrap_or_default();
@@ -89,12 +93,19 @@ impl SweepSums {
 pub struct SweepProgress {
     /// Units to sweep.
     pub units: u64,
-    /// The addresses in these units.
+    /// The addresses in these units. The totals of a cluster add those of the units that the same search has finished.
     pub addresses: u64,
     /// The addresses that are finished.
     pub done: u64,
     /// Seconds until the rest is done; `None` until a unit has reported.
     pub seconds_left: Option<u64>,
+}
+
+impl SweepProgress {
+    /// Adds the addresses that the same search has finished in other units, so that its total stays the same.
+    pub(super) fn with_finished(self, addresses: u64) -> SweepProgress {
+        SweepProgress { addresses: self.addresses + addresses, done: self.done + addresses, ..self }
+    }
 }
 
 /// Whether a unit is being swept or should be.
@@ -114,6 +125,18 @@ pub fn summarize<'a>(
         *sums = sums.plus(&SweepSums::of(row, &ranges));
     }
     of_nodes(&Vec::from_iter(by_node.into_values()))
+}
+
+/// When the search began that a unit's open or requested sweep belongs to. A scheduled one that has not begun is left out.
+pub(super) fn search_began_at(row: &UnitRow, schedule: &Schedule) -> Option<Millis> {
+    let requested_at = Millis(row.asked_at_ms.max(rows::planned_at_ms(row)));
+    match search_log::current_sweep(row) {
+        None => Some(requested_at),
+        Some(sweep) if sweep.finished => None,
+        Some(sweep) => {
+            Some(schedule.last_slot(Millis(sweep.started_at_ms)).unwrap_or_default().max(requested_at))
+        }
+    }
 }
 
 /// Few segments are address ranges, and there may be very many units and segments, so callers collect these once.

@@ -68,6 +68,8 @@ pub struct OwnedUnit {
     pub asked_at: Millis,
     /// The unit has known devices, its latest sweep found a sign of life, or a person has named it.
     pub is_populated: bool,
+    /// As in `search_log::is_in_small_network`.
+    pub is_in_small_network: bool,
     /// The latest sweep has finished its first pass.
     pub has_first_pass: bool,
     /// Some node gets no answer from a printer here, so misses under a former owner delay no read.
@@ -84,6 +86,7 @@ impl OwnedUnit {
             sweep: row.sweep.as_ref().map(LatestSweep::of),
             asked_at: Millis(row.asked_at_ms),
             is_populated: search_log::is_live(row) || search_log::is_urgent(row),
+            is_in_small_network: search_log::is_in_small_network(row),
             has_first_pass: passes.first_done,
             is_answering: printer_reach::has_silence(&row.printers),
         }
@@ -240,7 +243,13 @@ impl Scheduler {
         self.is_sweeping_allowed = allowed;
     }
 
-    /// Starts no second pass while `limit` sweeps run. The rest of the capacity stays free for first passes.
+    /// Lets only the first passes of populated units start, while the caller finds out which others are, or sweeps those.
+    pub fn hold_unknown_units(&mut self, is_held: bool) {
+        self.sweeps.holds_unknown = is_held;
+    }
+
+    /// Starts no second pass while `limit` sweeps run, except in a small network. The rest of the capacity stays free for first
+    /// passes.
     pub fn set_second_pass_limit(&mut self, limit: usize) {
         self.second_pass_limit = limit;
     }
@@ -540,12 +549,8 @@ impl Scheduler {
                     self.device_slots.get(device).and_then(|slot| self.devices[*slot as usize].as_ref());
                 entry.is_some_and(|entry| !entry.is_read_urgent && entry.asked_at == entry.served_request)
             }
-            Task::Sweep { .. } => self.next_pass().is_some_and(|due| due <= now),
+            Task::Sweep { .. } => self.sweeps.next_start(true).is_some_and(|due| due <= now),
         }
-    }
-
-    fn next_pass(&self) -> Option<Millis> {
-        self.sweeps.first_due().into_iter().chain(self.sweeps.second_due()).min()
     }
 
     /// Records that a read has ended, or that a sweep is complete.
@@ -626,8 +631,7 @@ impl Scheduler {
 
     /// When `poll` may next return a task; a time in the past means now.
     pub fn poll_timeout(&self) -> Option<Millis> {
-        let next_pass = if self.may_start_second_pass() { self.next_pass() } else { self.sweeps.first_due() };
-        let next_sweep = next_pass.filter(|_| self.may_sweep());
+        let next_sweep = self.sweeps.next_start(self.may_start_second_pass()).filter(|_| self.may_sweep());
 
         let next_read = match self.reads.first() {
             Some((due, _)) if self.may_read() => Some(self.read_start(*due, self.last_poll)),

@@ -1,30 +1,68 @@
 //! The rules for which node searches a unit. A firewall may admit only one, so silence counts only for the node that heard it.
 //!
-//! - The owner makes the first sweep. The nodes take turns at the later ones of blocks and silent ranges, which adds no packet.
-//! - The owner keeps sweeping a live range. After each later sweep, one other node in turn probes its silent addresses.
-//!   In a large network, each does so once in `silent_every`, and after a request.
-//! - The other nodes *survey* the unit: they sample its gateways, and search the ranges that are live for them.
-//! - The schedule gives a block only surveys, by its owner and by one other node in turn.
+//! One node *sweeps* a unit. The others *survey* it: they probe again what was silent for that one. Where `evidence` shows that
+//! the nodes differ, they do so at once. Elsewhere they send a small sample, and take slow turns.
 //!
-//! All of this follows from the unit's row, so nothing is negotiated, and no grant changes.
+//! - This file chooses the node of each sweep.
+//! - `witness` finds the searches whose silence proves nothing, and the node that repeats them.
+//! - `ranges` and `blocks` have the surveys that a node owes, as a list of rules for each kind of unit.
+//! - `between_sweeps` adds slow probes at changing hours, for both kinds.
+//! - `reason` names each rule, for `quire plan --explain`.
+//!
+//! All of this follows from committed rows, so nothing is negotiated, and no grant changes.
 
+mod between_sweeps;
+mod blocks;
+mod ranges;
+mod reason;
+mod witness;
+
+use ipnet::IpNet;
 use quire_proto::id::{Millis, NodeId, rendezvous_weight};
+use quire_proto::store::UnitRow;
 use quire_proto::store::search_log::Request;
-use quire_proto::store::{SweepMark, UnitRow};
 
+pub use self::reason::SearchReason;
+use super::evidence::UnitEvidence;
 use crate::network::{self, block};
 use crate::planner::SearchNode;
+use crate::settings::DiscoverySettings;
+use crate::store::rows::DAY_MS;
 use crate::store::search_log;
+use crate::version::{VERSION_15, VERSION_16};
 
-/// The nodes that survey a later sweep, besides the owner. More would make the traffic grow with the cluster.
+/// The nodes that sample a later sweep, besides the owner. More would make the traffic grow with the cluster.
 const LATER_SAMPLERS: usize = 3;
 
-/// In a network without printers, the pause before the next node searches a range for the first time.
-const FIRST_SEARCH_PAUSE_MS: u64 = 6 * 3_600_000;
+/// How long a node's search of a unit counts. That bounds what the rules repeat at each sweep.
+const SEARCH_VALID_MS: u64 = 28 * DAY_MS;
+
+/// What surveys need from the settings, as far as the cluster's version has it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SurveySettings {
+    /// The period of the paced search; `None` if every sweep probes all addresses.
+    pub silent_every_ms: Option<u64>,
+    pub between_sweeps: bool,
+}
+
+impl SurveySettings {
+    pub fn of(discovery: &DiscoverySettings, cluster_version: u32) -> SurveySettings {
+        let silent_every_ms = discovery.silent_every_ms.filter(|_| cluster_version >= VERSION_15);
+        if cluster_version < VERSION_16 {
+            return SurveySettings { silent_every_ms, between_sweeps: false };
+        }
+        SurveySettings {
+            silent_every_ms: silent_every_ms.map(between_sweeps::drifting),
+            between_sweeps: discovery.between_sweeps,
+        }
+    }
+}
 
 /// How much a survey covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SurveyDepth {
+    /// The addresses that have answered this node.
+    Answers,
     /// The gateways, and then the ranges that are live.
     Sample,
     /// In a block, also the likely ranges. In a range, all silent addresses.
@@ -34,25 +72,27 @@ pub enum SurveyDepth {
 /// A survey that a node is to make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DueSurvey {
+    pub reason: SearchReason,
     pub depth: SurveyDepth,
     /// As in `NodeSearch`.
     pub round_ms: u64,
-    pub not_before: Millis,
+    /// `None` means at once.
+    pub not_before: Option<Millis>,
 }
 
-/// What the survey of a range depends on besides its row.
-#[derive(Clone, Copy)]
-pub struct SurveyedNetwork {
-    pub has_printers: bool,
-    /// As in the settings.
-    pub silent_every_ms: Option<u64>,
+/// The node of a unit's open or next sweep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SweepTurn {
+    pub node: u64,
+    pub reason: SearchReason,
 }
 
-/// A unit, and the nodes that may search it.
+/// A unit, the nodes that may search it, and what is known about their reach.
 #[derive(Clone, Copy)]
 pub struct UnitTurns<'a> {
     pub row: &'a UnitRow,
     pub nodes: &'a [SearchNode],
+    pub evidence: &'a UnitEvidence,
 }
 
 impl UnitTurns<'_> {
@@ -60,17 +100,65 @@ impl UnitTurns<'_> {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    /// The node that continues or restarts an unfinished sweep, or makes the next one.
     pub fn sweeper(&self) -> u64 {
-        let log = search_log::of(self.row);
-        if self.row.sweep.as_ref().is_some_and(|sweep| !sweep.finished) {
-            return self.node(log.guest).map_or(self.row.node, |guest| guest.id);
-        }
-        if log.nodes.is_empty() {
-            return self.row.node;
+        self.sweep_turn().node
+    }
+
+    /// The node that continues or restarts an unfinished sweep, or makes the next one.
+    pub fn sweep_turn(&self) -> SweepTurn {
+        // A block is too large for a survey of all its addresses, so the node that repeats it makes a new sweep.
+        if let Some(repeat) = self.block_repeat() {
+            return repeat;
         }
 
-        self.longest_waiting(self.rotation().into_iter()).unwrap_or(self.row.node)
+        let log = search_log::of(self.row);
+        let owner = SweepTurn { node: self.row.node, reason: SearchReason::Owner };
+        if self.row.sweep.as_ref().is_some_and(|sweep| !sweep.finished) {
+            let guest = self
+                .node(log.guest)
+                .map(|guest| SweepTurn { node: guest.id, reason: SearchReason::HasBegun });
+            let turn = guest.unwrap_or(owner);
+
+            // The first sweep of a block takes hours, and begins before anything is known about the nodes.
+            let is_first_of_block = self.row.block.is_some() && self.row.swept_at_ms == 0;
+            return if is_first_of_block { self.better_placed(turn) } else { turn };
+        }
+        if self.stays_with_owner() {
+            return owner;
+        }
+        if log.nodes.is_empty() {
+            return self.better_placed(owner);
+        }
+
+        // Turns add no packet, and find the lone printer that admits one node. A badly placed node gets few of the scheduled
+        // ones, because its sweep is slow or must be repeated. A person who asks for a sweep may miss just that printer.
+        let began_at_ms = search_log::began_at_ms(self.row);
+        let is_requested = self.row.asked_at_ms > began_at_ms;
+        let has_had_turn = |node: u64| {
+            let searched_at_ms = self.searched_at_ms(node);
+            searched_at_ms > 0 && searched_at_ms + SEARCH_VALID_MS > began_at_ms
+        };
+        let may_sweep = |node: &u64| is_requested || self.is_well_placed(*node) || !has_had_turn(*node);
+
+        let waiting = self.rotation().into_iter().filter(may_sweep);
+        self.longest_waiting(waiting).map_or(owner, |node| SweepTurn { node, reason: SearchReason::Turn })
+    }
+
+    /// Replaces a badly placed node, if there is a better one. For example, n3 is in a branch, and owns a part of the
+    /// empty space. It would search that through its line, so n1 or n2 does it.
+    fn better_placed(&self, turn: SweepTurn) -> SweepTurn {
+        if self.is_well_placed(turn.node) {
+            return turn;
+        }
+
+        let candidates = self.rotation().into_iter().filter(|node| self.is_well_placed(*node));
+        let better = candidates.min_by_key(|node| self.weight(*node));
+        better.map_or(turn, |node| SweepTurn { node, reason: SearchReason::BetterPlaced })
+    }
+
+    /// Whether nothing speaks against this node's search: it is neither behind a line, nor known to hear nothing here.
+    fn is_well_placed(&self, node: u64) -> bool {
+        !self.evidence.distant.contains(&node) && !self.is_blind(node)
     }
 
     /// The nodes that take turns at the sweeps.
@@ -81,6 +169,7 @@ impl UnitTurns<'_> {
         self.nodes.iter().filter(|node| node.has_route).map(|node| node.id).collect()
     }
 
+    /// Whether the owner makes all sweeps, because it is known to be the right node.
     fn stays_with_owner(&self) -> bool {
         let Some(owner) = self.node(self.row.node) else { return true };
         if self.row.block.is_some() {
@@ -95,7 +184,8 @@ impl UnitTurns<'_> {
     }
 
     fn searched_at_ms(&self, node: u64) -> u64 {
-        search_log::entry(self.row, node).searched_at_ms
+        let entries = &search_log::of(self.row).nodes;
+        entries.iter().find(|entry| entry.node == node).map_or(0, |entry| entry.searched_at_ms)
     }
 
     fn longest_waiting(&self, nodes: impl Iterator<Item = u64>) -> Option<u64> {
@@ -119,110 +209,25 @@ impl UnitTurns<'_> {
         is_nearer || (owner.is_pinned && !search_log::of(self.row).nodes.is_empty())
     }
 
+    fn segment(&self) -> Option<IpNet> {
+        self.row.segment.parse().ok()
+    }
+
     fn is_in_large_network(&self) -> bool {
-        self.row.segment.parse().ok().and_then(block::block_length).is_some()
+        self.segment().and_then(block::block_length).is_some()
     }
 
-    /// Whether a node that has surveyed the unit before does so again beside the sweep of this round.
+    /// Whether a node that has sampled the unit before does so again beside the sweep of this round.
     fn samples_again(&self, me: u64, round_ms: u64) -> bool {
-        let work = format!("{round_ms} {}", self.row.unit);
-        let weight = |node: u64| rendezvous_weight(&work, NodeId(node));
-        let ahead = self.nodes.iter().filter(|node| weight(node.id) > weight(me)).count();
-
-        search_log::entry(self.row, me).round_ms != round_ms
-            && (me == self.row.node || ahead < LATER_SAMPLERS)
-    }
-
-    /// The survey that node `me` owes a block. `slot` is the schedule's latest one.
-    pub fn block_survey(&self, me: u64, slot: Millis) -> Option<DueSurvey> {
-        self.node(me)?;
-        search_log::current_sweep(self.row)?;
-
-        let log = search_log::of(self.row);
-        let began_at_ms = search_log::began_at_ms(self.row);
-        let round_ms = began_at_ms.max(slot.0).max(log.queued_at_ms);
-        let due = |depth| DueSurvey { depth, round_ms, not_before: Millis(0) };
-        if round_ms > began_at_ms && self.owes_round(me, round_ms) {
-            return Some(due(SurveyDepth::Search));
-        }
-
-        let own = search_log::entry(self.row, me);
-        let is_unsampled = own.round_ms == 0 || !own.sampled.is_empty();
-        let is_due = is_unsampled || (round_ms == began_at_ms && self.samples_again(me, round_ms));
-        is_due.then(|| due(SurveyDepth::Sample))
-    }
-
-    /// Whether `me` is one of the two nodes that survey a block between its sweeps, and has not finished.
-    fn owes_round(&self, me: u64, round_ms: u64) -> bool {
-        if me == self.row.node {
-            return search_log::of(self.row).round_ms != round_ms;
-        }
-
-        let others = self.nodes.iter().map(|node| node.id).filter(|node| *node != self.row.node);
-        let chosen = others.min_by_key(|node| {
-            let last_ms = search_log::entry(self.row, *node).round_ms;
-            (last_ms != round_ms, last_ms, self.weight(*node))
-        });
-
-        let own = search_log::entry(self.row, me);
-        chosen == Some(me) && (own.round_ms != round_ms || !own.sampled.is_empty())
-    }
-
-    /// The survey that node `me` owes a range that has a row.
-    pub fn range_survey(&self, me: u64, network: SurveyedNetwork) -> Option<DueSurvey> {
-        self.node(me)?;
-        let sweep = search_log::current_sweep(self.row)?;
-        let due = |depth, not_before| DueSurvey { depth, round_ms: sweep.started_at_ms, not_before };
-
-        let search_at = self.search_time(me, sweep, network).filter(|_| sweep.finished);
-        if search_at != Some(Millis(0)) && self.owes_sample(me, sweep) {
-            return Some(due(SurveyDepth::Sample, Millis(0)));
-        }
-        search_at.map(|at| due(SurveyDepth::Search, at))
-    }
-
-    fn owes_sample(&self, me: u64, sweep: &SweepMark) -> bool {
-        // In a large network, the second pass may be far off.
-        let has_first_pass = sweep.passes.is_some_and(|passes| passes.first_done && passes.populated);
-        let is_ready =
-            sweep.finished || (has_first_pass && self.is_in_large_network() && me != self.sweeper());
-        if !is_ready || self.row.devices > self.row.expired || search_log::of(self.row).nodes.is_empty() {
+        if search_log::entry(self.row, me).round_ms == round_ms {
             return false;
         }
 
-        search_log::entry(self.row, me).round_ms == 0
-            || (!self.stays_with_owner() && self.samples_again(me, sweep.started_at_ms))
-    }
-
-    /// From when `me` is to probe all addresses that were silent in a range's finished sweep.
-    fn search_time(&self, me: u64, sweep: &SweepMark, network: SurveyedNetwork) -> Option<Millis> {
-        let log = search_log::of(self.row);
-        let ids = self.nodes.iter().map(|node| node.id);
-        let waiting = ids.filter(|node| self.searched_at_ms(*node) < sweep.started_at_ms);
-        let is_next = self.longest_waiting(waiting) == Some(me);
-
-        let searched_at_ms = self.searched_at_ms(me);
-        let pause_ms = network.silent_every_ms.filter(|_| self.is_in_large_network()).unwrap_or(0);
-        let is_recent = searched_at_ms > 0
-            && searched_at_ms >= self.row.asked_at_ms
-            && searched_at_ms + pause_ms > sweep.started_at_ms;
-
-        let has_turn = is_next && !is_recent && log.turns_due > 0 && self.stays_with_owner();
-        if has_turn || (me == self.row.node && self.has_better_owner()) {
-            return Some(Millis(0));
-        }
-
-        // A network without any printer may be closed to the nodes that have searched it.
-        if network.has_printers || searched_at_ms > 0 || self.is_in_large_network() {
-            return None;
-        }
-        if (1..me).contains(&log.newest_node) {
-            return Some(Millis(0));
-        }
-
-        let latest_ms = log.nodes.iter().map(|entry| entry.searched_at_ms).max()?;
-        let searches = log.nodes.iter().filter(|entry| entry.searched_at_ms == latest_ms).count() as u64;
-        is_next.then_some(Millis(latest_ms.saturating_add(searches * FIRST_SEARCH_PAUSE_MS)))
+        let work = format!("{round_ms} {}", self.row.unit);
+        let weight = |node: u64| rendezvous_weight(&work, NodeId(node));
+        let own_weight = weight(me);
+        me == self.row.node
+            || self.nodes.iter().filter(|node| weight(node.id) > own_weight).count() < LATER_SAMPLERS
     }
 }
 

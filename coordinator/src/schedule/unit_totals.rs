@@ -28,6 +28,18 @@ struct Network {
     name: String,
 }
 
+/// Where a unit is in its latest search.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum SearchStage {
+    /// The search began at this time, and has yet to finish the unit.
+    Open(Millis),
+    Finished {
+        at: Millis,
+        due_at: Millis,
+    },
+    Unassigned,
+}
+
 /// What one unit adds to the totals.
 struct UnitShare {
     node: NodeId,
@@ -39,6 +51,7 @@ struct UnitShare {
     network: Arc<Network>,
     due_at: Millis,
     sweep: SweepSums,
+    stage: SearchStage,
     search: SearchCounts,
 }
 
@@ -105,6 +118,8 @@ pub struct UnitTotals {
     /// By the key of the unit's row.
     units: BTreeMap<Box<[u8]>, UnitShare>,
     nodes: BTreeMap<NodeId, NodeTotals>,
+    /// The addresses in each stage, unless there are none.
+    stages: BTreeMap<SearchStage, u64>,
     search: SearchCounts,
 }
 
@@ -117,6 +132,7 @@ impl UnitTotals {
             hide: hide.to_vec(),
             units: BTreeMap::new(),
             nodes: BTreeMap::new(),
+            stages: BTreeMap::new(),
             search: SearchCounts::default(),
         }
     }
@@ -144,6 +160,9 @@ impl UnitTotals {
                 self.nodes.entry(*node).or_default().devices -= u64::from(*devices);
             }
             self.search = self.search.minus(before.search);
+
+            let left = self.stages.remove(&before.stage).unwrap_or(0) - before.sweep.addresses();
+            self.stages.extend((left > 0).then_some((before.stage, left)));
         }
 
         let shown_part = row.and_then(|row| block::without_hidden(row, &self.hide));
@@ -156,6 +175,9 @@ impl UnitTotals {
             self.nodes.entry(*node).or_default().devices += u64::from(*devices);
         }
         self.search = self.search.plus(unit.search);
+        if unit.sweep.addresses() > 0 {
+            *self.stages.entry(unit.stage).or_default() += unit.sweep.addresses();
+        }
 
         let affects_networks =
             before.is_none_or(|before| before.failures != unit.failures || before.network != unit.network);
@@ -180,10 +202,24 @@ impl UnitTotals {
         self.nodes.get(&node).unwrap_or(&EMPTY)
     }
 
-    /// The progress of the due sweeps in units that have an owner.
+    /// The progress of the search in the units that have an owner: those that are due, and those that it has finished.
     pub fn progress(&self, now: Millis) -> SweepProgress {
         let owners = self.nodes.iter().filter(|(node, _)| **node != NodeId::UNASSIGNED);
-        progress::of_nodes(&Vec::from_iter(owners.map(|(_, totals)| totals.due_sweeps(now))))
+        let due = progress::of_nodes(&Vec::from_iter(owners.map(|(_, totals)| totals.due_sweeps(now))));
+        if due.units == 0 { due } else { due.with_finished(self.finished_addresses(now)) }
+    }
+
+    /// The addresses that were finished after the oldest open search began.
+    fn finished_addresses(&self, now: Millis) -> u64 {
+        let began_at = self.stages.keys().filter_map(|stage| match *stage {
+            SearchStage::Open(began_at) => Some(began_at),
+            SearchStage::Finished { due_at, .. } => (due_at <= now).then_some(due_at),
+            SearchStage::Unassigned => None,
+        });
+        let Some(began_at) = began_at.min() else { return 0 };
+
+        let is_part = |stage: &SearchStage| matches!(*stage, SearchStage::Finished { at, due_at } if at >= began_at && due_at > now);
+        self.stages.iter().filter(|(stage, _)| is_part(stage)).map(|(_, addresses)| addresses).sum()
     }
 
     pub fn search_counts(&self) -> SearchCounts {
@@ -207,7 +243,15 @@ impl UnitTotals {
         let readers: Box<[_]> = printer_reach::reader_counts(row).collect();
         let read_by_others = readers.iter().map(|(_, devices)| devices).sum();
 
+        let due_at = SweepState::of(row).next_due(&self.schedule);
+        let stage = match progress::search_began_at(row, &self.schedule) {
+            _ if row.node == 0 => SearchStage::Unassigned,
+            Some(began_at) => SearchStage::Open(began_at),
+            None => SearchStage::Finished { at: Millis(row.swept_at_ms), due_at },
+        };
+
         UnitShare {
+            stage,
             node: NodeId(row.node),
             devices: rows::active_devices_in(row).saturating_sub(read_by_others),
             readers,
@@ -215,7 +259,7 @@ impl UnitTotals {
                 .last_sweep_has_failures
                 .then(|| fnv1a(row.last_sweep.iter().flat_map(prost::Message::encode_to_vec))),
             network: Arc::new(network),
-            due_at: SweepState::of(row).next_due(&self.schedule),
+            due_at,
             sweep: SweepSums::of(row, &self.ranges),
             search: SearchCounts::of_row(row),
         }
@@ -260,7 +304,10 @@ mod tests {
                 prop_assert_eq!(totals.of_node(node), fresh.of_node(node));
             }
             let due = rows.iter().filter(|row| row.node > 0 && progress::is_due(row, &discovery.schedule, NOW));
-            prop_assert_eq!(totals.progress(NOW), progress::summarize(due, &discovery));
+            let due = progress::summarize(due, &discovery);
+            let all = totals.progress(NOW);
+            prop_assert_eq!(all, due.with_finished(all.addresses - due.addresses));
+            prop_assert_eq!(all, fresh.progress(NOW));
             prop_assert_eq!(totals.count(), rows.len() as u64);
             prop_assert_eq!(totals.search_counts(), fresh.search_counts());
         }

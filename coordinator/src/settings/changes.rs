@@ -197,6 +197,7 @@ fn diff_discovery(old: &DiscoverySettings, new: &DiscoverySettings, changes: &mu
         hide,
         paused,
         schedule,
+        between_sweeps,
         silent_every_ms,
         rate,
         rate_per,
@@ -219,6 +220,7 @@ fn diff_discovery(old: &DiscoverySettings, new: &DiscoverySettings, changes: &mu
 
     diff_value("discovery.paused", old.paused, paused, changes);
     diff_value("discovery.schedule", &old.schedule, schedule, changes);
+    diff_value("discovery.between_sweeps", old.between_sweeps, between_sweeps, changes);
     diff_value("discovery.time_zone", old.schedule.time_zone().name(), schedule.time_zone().name(), changes);
     let period = |every_ms: Option<u64>| every_ms.map_or_else(|| "sweep".to_owned(), format_duration_ms);
     diff_value("discovery.silent_every", period(old.silent_every_ms), period(*silent_every_ms), changes);

@@ -53,7 +53,7 @@ mod targets;
 use crate::calendar::Schedule;
 use crate::calendar::hours::WorkingHours;
 use crate::calendar::local_time::SiteTimeZone;
-use crate::version::{VERSION_9, VERSION_10, VERSION_12, VERSION_13, VERSION_14, VERSION_15};
+use crate::version::{VERSION_9, VERSION_10, VERSION_12, VERSION_13, VERSION_14, VERSION_15, VERSION_16};
 pub use alerts::{AlertRule, BuiltinRule, MailOAuth, MailSettings, MailTls, NotifyTarget};
 pub(crate) use credentials::assign_credential_numbers;
 pub use credentials::{HttpLogin, SnmpCredential, V3User, credential_numbers, kept_credential_numbers};
@@ -140,6 +140,8 @@ pub struct DiscoverySettings {
     pub paused: bool,
     /// When sweeps begin.
     pub schedule: Schedule,
+    /// Whether live ranges and gateways also get slow probes at other times of the day.
+    pub between_sweeps: bool,
     /// The period in which the silent ranges of networks above a /16 are probed; `None` for every sweep.
     pub silent_every_ms: Option<u64>,
     /// Packets per second; 0 is unlimited.
@@ -310,6 +312,7 @@ impl Default for Settings {
                 exclude: Vec::new(),
                 hide: Vec::new(),
                 schedule: Schedule::default(),
+                between_sweeps: true,
                 rate: 500,
                 rate_per: RatePer::Zone,
                 local: true,
@@ -465,6 +468,9 @@ fn read_discovery(mut table: TomlTable<'_>, into: &mut DiscoverySettings, proble
     let schedule =
         table.take("schedule").and_then(|field| field.parsed("\"Mon,Thu 02:00\"", Schedule::parse));
     set_if_some(&mut into.schedule, schedule);
+    // A site that has chosen its times may have promised them to its security staff.
+    let between_sweeps = table.take_since(VERSION_16, "between_sweeps").and_then(|field| field.boolean());
+    into.between_sweeps = between_sweeps.unwrap_or(into.schedule == Schedule::default());
     let zone = table.take_since(VERSION_9, "time_zone");
     if let Some(zone) = zone.and_then(|field| field.parsed("\"Europe/Berlin\"", SiteTimeZone::parse)) {
         into.schedule.set_time_zone(zone);
@@ -496,6 +502,7 @@ fn read_discovery(mut table: TomlTable<'_>, into: &mut DiscoverySettings, proble
         "hide",
         "paused",
         "schedule",
+        "between_sweeps",
         "silent_every",
         "time_zone",
         "rate",

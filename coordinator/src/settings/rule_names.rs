@@ -1,11 +1,12 @@
 //! The names of the built-in alert rules. A rule in the settings replaces the one with its name.
 
-pub const BUILTIN_RULE_NAMES: [&str; 18] = [
+pub const BUILTIN_RULE_NAMES: [&str; 19] = [
     LOW_TONER,
     TONER_EMPTY,
     WASTE_FULL,
     SERVICE_NEEDED,
     PRINTER_SILENT,
+    METERS_LOST,
     CANNOT_PRINT,
     LOGIN_REJECTED,
     NODE_DOWN,
@@ -26,6 +27,7 @@ pub(crate) const TONER_EMPTY: &str = "toner empty";
 pub(crate) const WASTE_FULL: &str = "waste box full";
 pub(crate) const SERVICE_NEEDED: &str = "service needed";
 pub(crate) const PRINTER_SILENT: &str = "printer silent";
+pub(crate) const METERS_LOST: &str = "meters lost";
 pub(crate) const LOGIN_REJECTED: &str = "login rejected";
 pub(crate) const NODE_DOWN: &str = "node down";
 pub(crate) const NODE_STALLED: &str = "node stalled";

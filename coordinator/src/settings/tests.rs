@@ -618,3 +618,15 @@ fn silent_every_is_a_period_or_sweep_and_needs_cluster_version_15() {
     let every_sweep = Settings::parse(&text("'sweep'")).unwrap();
     assert_eq!(Settings::default().changes(&every_sweep), ["discovery.silent_every: 28d -> sweep"]);
 }
+
+#[test]
+fn between_sweeps_is_on_by_default_only_with_the_default_schedule_and_needs_cluster_version_16() {
+    let is_on =
+        |keys: &str| Settings::parse(&format!("[discovery]\n{keys}")).unwrap().discovery.between_sweeps;
+    assert!(is_on("") && is_on("time_zone = 'Asia/Tokyo'") && is_on("schedule = 'Thu,Mon 02:00'"));
+    assert!(!is_on("schedule = 'daily 02:00'") && !is_on("between_sweeps = false"));
+    assert!(is_on("schedule = 'daily 02:00'\nbetween_sweeps = true"));
+
+    assert!(Settings::parse("[discovery]\nbetween_sweeps = 'sometimes'").is_err());
+    assert!(Settings::parse_new_at("[discovery]\nbetween_sweeps = false", VERSION_15).is_err());
+}

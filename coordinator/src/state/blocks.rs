@@ -27,7 +27,7 @@ use crate::store::projection::UnitGrantView;
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 use crate::store::{ranges, search_log};
-use crate::version::{VERSION_14, VERSION_15};
+use crate::version::{VERSION_14, VERSION_15, VERSION_16};
 
 /// Sets the ranges of a block's `row` to those of its grant. Returns the ids of those that need a row for their devices.
 pub(super) fn set_ranges(
@@ -259,12 +259,22 @@ pub(super) fn apply_mark(
     for answered in &mark.answered {
         let Ok(octet) = u8::try_from(answered.octet) else { continue };
         let range = UnitId::new(id.zone(), block.range(octet).into());
-        let Some(row) = create_row(tables, meta, &range, origin.at_ms)? else { continue };
-
-        let mut row = awaiting_first_pass(row, answered);
-        if has_log {
-            hand_to_finder(meta, &mut row, answered, origin);
-        }
+        let row = match create_row(tables, meta, &range, origin.at_ms)? {
+            Some(row) => {
+                let mut row = awaiting_first_pass(row, answered);
+                if has_log {
+                    hand_to_finder(meta, &mut row, answered, origin);
+                }
+                row
+            }
+            // Another node was first. These devices may answer only this one.
+            None if meta.cluster_version >= VERSION_16 => {
+                let Some(mut row) = rows::unit(tables, &range)? else { continue };
+                searches::record_answers(&mut row, origin.node, &answered.hosts);
+                row
+            }
+            None => continue,
+        };
         tables.put(Table::Units, range.as_str().as_bytes(), &row);
     }
     Ok(())
@@ -282,13 +292,15 @@ fn advance_sweep(
         return false;
     }
 
-    let may_restart = origin.may_sweep(meta, row, None);
+    // The mark names the sweep that it replaces, so of two nodes that want to, only the first does.
+    let may_replace = meta.cluster_version >= VERSION_16 && origin.is_current;
+    let may_restart = may_replace || origin.may_sweep(meta, row, None);
     match (mark.restart, &mut row.sweep) {
         (true, _) if may_restart => restart(meta, row, block, mark.settings_index, origin),
         (false, Some(sweep)) => {
             sweep.settings_index = sweep.settings_index.max(mark.settings_index);
             if meta.cluster_version >= VERSION_15 {
-                searches::continue_sweep(row, origin.node, is_sampled(block));
+                searches::continue_sweep(meta, row, origin.node, is_sampled(block));
             }
             block.states.merge(&RangeStates::decode(&mark.states));
         }
@@ -350,7 +362,12 @@ fn restart(meta: &Meta, row: &mut UnitRow, block: &mut Block, settings_index: u6
     block.states.restart();
 
     if meta.cluster_version >= VERSION_15 {
-        let nodes = row.search.take().unwrap_or_default().nodes;
+        let mut nodes = row.search.take().unwrap_or_default().nodes;
+        if meta.cluster_version >= VERSION_16 && !previous.finished {
+            // The node of the replaced sweep has not had its turn.
+            let starters = nodes.iter_mut().filter(|entry| entry.searched_at_ms >= previous.started_at_ms);
+            starters.for_each(|entry| entry.searched_at_ms = 0);
+        }
         row.search = Some(SearchLog { nodes, ..SearchLog::default() });
         searches::begin_sweep(meta, row, origin, started_at_ms);
     }

@@ -49,6 +49,7 @@ mod searches;
 mod sweep_requests;
 pub mod timeline;
 pub(crate) mod tokens;
+mod twins;
 
 use bytes::Bytes;
 use quire_proto::id::NodeId;

@@ -7,9 +7,10 @@ use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::printer_change::Finding;
 use quire_proto::store::unit_probe::State;
 use quire_proto::store::{
-    NodeReach, PrinterChange, Reach, ReportPrinterReach, ReportProbes, UnitProbe, UnitRow,
+    NodeReach, PrinterChange, Reach, Reader, ReportPrinterReach, ReportProbes, UnitProbe, UnitRow,
 };
 
+use super::twins;
 use crate::network::printer_reach::{self, ReachByPrinter, result_of};
 use crate::network::topology::reach_of_unit;
 use crate::store::outcome::refuse;
@@ -33,10 +34,11 @@ pub(super) fn apply_report(
         doubt_answers(tables, report.node)?;
     }
     for changes in report.changes.chunk_by(|one, other| one.unit == other.unit) {
-        let Some(unit) = tables.row(Table::Units, changes[0].unit.as_bytes())? else { continue };
+        let Some(unit) = tables.row::<UnitRow>(Table::Units, changes[0].unit.as_bytes())? else { continue };
+        let twins = unit.twins.clone();
         edit_printers(tables, unit, |range, printers| {
             for change in changes {
-                apply_change(printers, range, report.node, change);
+                apply_change(printers, range, &twins, report.node, change);
             }
             for results in printers.values_mut() {
                 results.retain(|result| members.contains(&result.node));
@@ -65,6 +67,7 @@ fn edit_printers(tables: &mut Overlay<'_>, mut unit: UnitRow, edit: impl FnOnce(
     let mut printers = printer_reach::ungroup(range, &unit.printers);
     edit(range, &mut printers);
 
+    unit.twins = twins::derive(range, &printers, &unit.twins);
     let groups = printer_reach::group(range, printers);
     if groups != unit.printers {
         unit.printers = groups;
@@ -73,28 +76,60 @@ fn edit_printers(tables: &mut Overlay<'_>, mut unit: UnitRow, edit: impl FnOnce(
     }
 }
 
-fn apply_change(printers: &mut ReachByPrinter, range: IpNet, node: u64, change: &PrinterChange) {
-    let answer = NodeReach { node, answers: true, hops: change.hops, in_doubt: false };
-    let last_reader = NodeReach { node: change.last_reader, hops: None, ..answer };
+fn apply_change(
+    printers: &mut ReachByPrinter,
+    range: IpNet,
+    twins: &[Reader],
+    node: u64,
+    change: &PrinterChange,
+) {
+    let silence = NodeReach { node, ..NodeReach::default() };
+    let answer = NodeReach { answers: true, hops: change.hops, lacks_meters: change.lacks_meters, ..silence };
+    let last_reader = NodeReach { node: change.last_reader, answers: true, ..silence };
 
     for ip in printer_reach::hosts(range, &change.hosts) {
         let results = printers.entry(ip).or_insert_with(|| vec![last_reader]);
         match change.finding() {
             Finding::Known => {}
-            Finding::Answers => set_result(results, answer),
-            Finding::Silent => set_result(results, NodeReach { node, ..NodeReach::default() }),
+            Finding::Answers => {
+                // The printer's web server may be down for all nodes. Each finds that out before it is given the printer.
+                let has_lost_meters =
+                    result_of(results, node).is_some_and(|own| !own.lacks_meters) && answer.lacks_meters;
+                if has_lost_meters && node == change.last_reader {
+                    doubt_all(results);
+                }
+                set_result(results, answer);
+            }
+            Finding::Silent => set_result(results, silence),
             Finding::AnswersDespiteMiss => {
                 // If this node is in doubt, another one has reported the same a moment ago.
                 if !result_of(results, node).is_some_and(|own| own.in_doubt) {
-                    results.iter_mut().for_each(|result| result.in_doubt = result.answers);
+                    doubt_all(results);
                 }
                 set_result(results, answer);
+            }
+            // Its last reader finds another device too, so the printer was replaced. The next read records that.
+            Finding::OtherDevice if node == change.last_reader => {
+                for result in results.iter_mut().filter(|result| result.other_device) {
+                    result.other_device = twins::has_twin(range, twins, result.node, ip);
+                    result.answers = !result.other_device;
+                }
+                set_result(results, answer);
+            }
+            Finding::OtherDevice => {
+                doubt_all(results);
+                set_result(results, NodeReach { other_device: true, hops: change.hops, ..silence });
             }
             Finding::Gone => {
                 printers.remove(&ip);
             }
         }
     }
+}
+
+/// Makes every node that has had an answer probe again.
+fn doubt_all(results: &mut [NodeReach]) {
+    results.iter_mut().for_each(|result| result.in_doubt = result.answers);
 }
 
 fn set_result(results: &mut Vec<NodeReach>, result: NodeReach) {

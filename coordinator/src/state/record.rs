@@ -27,7 +27,6 @@
 //! and fail-over, follows the device to another address, needs no table or cleanup and costs 32 bytes.
 
 use bytes::Bytes;
-use ipnet::IpNet;
 use prost::Message;
 use quire_proto::address;
 use quire_proto::id::{NodeId, UnitId, reading_id};
@@ -38,21 +37,21 @@ use crate::discovery::{router_reports, sweep_result};
 use crate::exposure;
 use crate::identity::addresses::{self, ReadingLocation};
 use crate::identity::billed_agent::AgentChoice;
+use crate::identity::credentials;
 use crate::identity::faces::{self, DeviceMatch, agents, fast_path};
 use crate::identity::observation::ParsedObservation;
-use crate::metering::{expiry, history, meters, monthly, replacements, supplies};
+use crate::metering::{expiry, history, lost_meters, meters, monthly, replacements, supplies};
 use crate::network::printer_reach;
 use crate::raft::clock_skew::correct_clock_skew;
 use crate::state::record_dedup::RecordedNumbers;
 use crate::state::searches::{self, MarkOrigin};
-use crate::state::{blocks, prefetch};
-use crate::store::address_index;
+use crate::state::{blocks, prefetch, twins};
 use crate::store::events::{self, IdAllocator};
 use crate::store::projection::{ReadingView, UnitGrantView};
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS, is_hidden_address};
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
 use crate::upstream::{device_updates, outbox};
-use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_12};
+use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_16};
 
 /// An observation that holds a reading, with what is known of it before its device is looked up.
 struct IncomingReading<'a> {
@@ -144,6 +143,10 @@ fn apply_observation(
         None => None,
     };
     let grant = grant.as_ref();
+    if let Some(of_twin) = grant.and_then(|grant| twins::redirect(grant, node, parsed)) {
+        return apply_observation(tables, meta, ids, node, &of_twin);
+    }
+
     let is_granted = grant
         .is_some_and(|grant| responsible_node(grant, parsed) == node.0 && grant.epoch == observation.epoch);
     // A printer that is attached to the node itself needs no grant.
@@ -192,7 +195,7 @@ fn apply_observation(
             Ok(())
         }
         Some(What::Survey(mark)) => {
-            unit_id.map_or(Ok(()), |id| searches::apply_survey(tables, id, origin, mark))
+            unit_id.map_or(Ok(()), |id| searches::apply_survey(tables, meta, id, origin, mark))
         }
         Some(What::Block(mark)) => match unit_id {
             Some(id) => blocks::apply_mark(tables, meta, id, mark, origin),
@@ -202,7 +205,7 @@ fn apply_observation(
             unit_id.map_or(Ok(()), |id| router_reports::apply(tables, id, reports))
         }
         Some(What::Refusal(refusal)) => {
-            clear_refused_credential(tables, ids.at_ms, parsed)?;
+            credentials::clear_refused(tables, ids.at_ms, parsed)?;
             if is_granted && refusal.in_read && meta.cluster_version >= VERSION_11 {
                 sweep_result::record_rejection(tables, observation, &refusal.reason)?;
             }
@@ -249,6 +252,10 @@ fn record_reading(
     let is_agent_switch = choice != AgentChoice::Same;
     if is_agent_switch {
         switch_agent(tables, ids, reading, &mut device, &face, choice)?;
+        device.lost_meters.clear();
+    }
+    if is_new && meta.cluster_version >= VERSION_16 {
+        searches::record_new_printer(tables, &observation.unit)?;
     }
 
     let order = order_reading(meta, reading, &device, is_new, is_agent_switch);
@@ -356,6 +363,9 @@ fn advance_device(
     let exposure_pages_before = exposure::apply::pages_used(device);
     let monthly_pages_before = monthly::pages_used(device);
     let is_turning_point = update_meters_and_supplies(tables, meta, ids, reading, device);
+    if meta.cluster_version >= VERSION_16 {
+        lost_meters::advance(device, reading.node.0, || reading.view.counters(), observation.at_ms);
+    }
     expiry::mark_read(tables, meta, ids, device)?;
 
     // If the node had not measured the path yet, the device counts as being as far away as its unit.
@@ -560,39 +570,6 @@ fn describe_device(device: &DeviceRow, parsed: &ParsedObservation) -> String {
 
     let id = format!("({})", device.id);
     if known.is_empty() { format!("another device {id}") } else { format!("{} {id}", known.join("/")) }
-}
-
-/// Clears a credential that the responder at an address accepted before and now refuses. No read of any of
-/// its printers offers that credential again until a sweep has.
-fn clear_refused_credential(
-    tables: &mut Overlay<'_>,
-    led_at_ms: u64,
-    parsed: &ParsedObservation,
-) -> Result<(), TableError> {
-    let observation = &parsed.observation;
-    let Some(unit) = &parsed.unit else { return Ok(()) };
-    let Some(responder) = address::socket(&observation.address) else { return Ok(()) };
-    if observation.credential == 0 {
-        return Ok(());
-    }
-
-    // This log entry may have added some of the responder's printers, which the index lacks so far.
-    address_index::update(tables)?;
-    let mut cleared = Vec::new();
-    rows::devices_in(tables, unit.zone(), IpNet::from(responder.ip()), |device| {
-        let is_at_responder = address::socket(&device.address) == Some(responder);
-        let was_read_before =
-            addresses::clamp_to_leader_time(device.metered_at_ms, led_at_ms) <= observation.at_ms;
-        if is_at_responder && was_read_before && device.credential == observation.credential {
-            cleared.push(DeviceRow { credential: 0, ..device });
-        }
-        true
-    })?;
-
-    for device in &cleared {
-        tables.put(Table::Devices, device.id.as_bytes(), device);
-    }
-    Ok(())
 }
 
 /// Pins the first certificate until the operator clears it (`identity::overrides`). Ignores a value that is

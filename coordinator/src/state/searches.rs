@@ -6,12 +6,12 @@ use quire_proto::store::search_log::Request;
 use quire_proto::store::{Meta, NodeSearch, SearchLog, SurveyMark, SweepMark, UnitRow};
 
 use crate::discovery::sweep_result;
-use crate::network::block::Block;
+use crate::network::block::{Block, OctetSet};
 use crate::network::search_progress::SubnetLife;
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS};
 use crate::store::search_log;
-use crate::store::tables::{Overlay, Table, TableError};
-use crate::version::{VERSION_11, VERSION_15};
+use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
+use crate::version::{VERSION_11, VERSION_15, VERSION_16};
 
 /// The most nodes that owe a range a search at one time.
 const MAX_TURNS_DUE: usize = 2;
@@ -32,7 +32,9 @@ impl MarkOrigin {
     pub(super) fn may_sweep(self, meta: &Meta, row: &UnitRow, started_at_ms: Option<u64>) -> bool {
         let is_same_sweep =
             started_at_ms.is_some() && row.sweep.as_ref().map(|sweep| sweep.started_at_ms) == started_at_ms;
-        let is_free = !is_same_sweep && row.search.is_some() && search_log::open_sweep(row).is_none();
+        // The first sweep goes to a guest if the owner is known to hear nothing there.
+        let takes_turns = row.search.is_some() || meta.cluster_version >= VERSION_16;
+        let is_free = !is_same_sweep && takes_turns && search_log::open_sweep(row).is_none();
         let is_guest =
             meta.cluster_version >= VERSION_15 && (is_free || search_log::of(row).guest == self.node);
         self.is_current && (row.node == self.node || is_guest)
@@ -52,16 +54,29 @@ pub(super) fn begin_sweep(meta: &Meta, row: &mut UnitRow, origin: MarkOrigin, st
     }
 
     let node = origin.node;
-    *search_log::entry_mut(log, node) =
-        NodeSearch { node, searched_at_ms: started_at_ms, round_ms: started_at_ms, ..NodeSearch::default() };
+    let own = search_log::entry_mut(log, node);
+    let answered = std::mem::take(&mut own.answered);
+    *own = NodeSearch {
+        node,
+        searched_at_ms: started_at_ms,
+        round_ms: started_at_ms,
+        answered,
+        ..NodeSearch::default()
+    };
+
+    log.grown_at_ms = log.grown_at_ms.min(started_at_ms);
+    log.probed_at_ms = log.probed_at_ms.min(started_at_ms);
     log.starter = node;
     log.guest = if node == row.node { 0 } else { node };
     log.newest_node = meta.heard.iter().map(|heard| heard.node).max().unwrap_or(0);
 }
 
 /// Records progress by any node. If the sweep changes hands before it `is_sampled`, its starter owes a survey again.
-pub(super) fn continue_sweep(row: &mut UnitRow, node: u64, is_sampled: bool) {
+pub(super) fn continue_sweep(meta: &Meta, row: &mut UnitRow, node: u64, is_sampled: bool) {
     let log = row.search.get_or_insert_default();
+    if meta.cluster_version >= VERSION_16 {
+        record_helper(log, node);
+    }
     if node == row.node {
         log.guest = 0;
     }
@@ -72,6 +87,37 @@ pub(super) fn continue_sweep(row: &mut UnitRow, node: u64, is_sampled: bool) {
             search_log::entry_mut(log, starter).round_ms = 0;
         }
     }
+}
+
+/// Notes that the silence of a sweep is not all its starter's. `begin_sweep` has given that node the latest time.
+fn record_helper(log: &mut SearchLog, node: u64) {
+    let Some(starter) = log.nodes.iter_mut().min_by_key(|entry| std::cmp::Reverse(entry.searched_at_ms))
+    else {
+        return;
+    };
+    let is_known = starter.node == node || starter.continued_by.contains(&node);
+    if !is_known && log.starter != node && starter.searched_at_ms > 0 {
+        starter.continued_by.push(node);
+    }
+}
+
+/// Keeps answers that a node has had in a range with a row, until it has read their senders.
+pub(super) fn record_answers(row: &mut UnitRow, node: u64, hosts: &[u8]) {
+    let own = search_log::entry_mut(row.search.get_or_insert_default(), node);
+    let all = OctetSet::decode(&own.answered).iter().chain(OctetSet::decode(hosts).iter());
+    own.answered = all.collect::<OctetSet>().encode();
+}
+
+/// Notes that a range has a new printer. The nodes that have not searched it in this sweep then do so within a day.
+pub(super) fn record_new_printer(tables: &mut Overlay<'_>, unit: &str) -> Result<(), TableError> {
+    let Some(mut row) = tables.row::<UnitRow>(Table::Units, unit.as_bytes())? else { return Ok(()) };
+    let started_at_ms = row.sweep.as_ref().map_or(0, |sweep| sweep.started_at_ms);
+
+    if let Some(log) = row.search.as_mut().filter(|log| log.grown_at_ms != started_at_ms) {
+        log.grown_at_ms = started_at_ms;
+        tables.put(Table::Units, unit.as_bytes(), &row);
+    }
+    Ok(())
 }
 
 /// Stores the progress of a range's sweep.
@@ -116,7 +162,7 @@ fn record_range_mark(meta: &Meta, row: &mut UnitRow, origin: MarkOrigin, mark: &
     if is_new || !has_starter {
         begin_sweep(meta, row, origin, mark.started_at_ms);
     }
-    continue_sweep(row, origin.node, had_first_pass);
+    continue_sweep(meta, row, origin.node, had_first_pass);
 
     let log = row.search.get_or_insert_default();
     if is_new && !is_requested {
@@ -139,7 +185,7 @@ pub(super) fn log_of_range(block_row: &UnitRow, is_probed: bool) -> Option<Searc
     let searched =
         entries.filter(|entry| entry.searched_at_ms > 0 && (is_probed || entry.searched_at_ms < began_at_ms));
 
-    let nodes = searched.map(|entry| NodeSearch { sampled: bytes::Bytes::new(), ..*entry }).collect();
+    let nodes = searched.map(|entry| NodeSearch { sampled: bytes::Bytes::new(), ..entry.clone() }).collect();
     Some(SearchLog { nodes, ..SearchLog::default() })
 }
 
@@ -167,6 +213,7 @@ pub(super) fn settle_block(row: &mut UnitRow, at_ms: u64) {
 /// Stores the progress of a survey, or of the paced search. It counts under any grant.
 pub(super) fn apply_survey(
     tables: &mut Overlay<'_>,
+    meta: &Meta,
     id: &UnitId,
     origin: MarkOrigin,
     mark: &SurveyMark,
@@ -174,7 +221,13 @@ pub(super) fn apply_survey(
     let Some(mut row) = rows::unit(tables, id)? else { return Ok(()) };
     let log = row.search.get_or_insert_default();
 
-    if mark.silent_until_ms == 0 {
+    if mark.is_between_sweeps && meta.cluster_version >= VERSION_16 {
+        log.probed_at_ms = origin.at_ms.max(mark.round_ms);
+    } else if !mark.answered.is_empty() && meta.cluster_version >= VERSION_16 {
+        let own = search_log::entry_mut(log, origin.node);
+        let unread = OctetSet::decode(&own.answered).without(OctetSet::decode(&mark.answered));
+        own.answered = if unread.is_empty() { bytes::Bytes::new() } else { unread.encode() };
+    } else if mark.silent_until_ms == 0 {
         let own = search_log::entry_mut(log, origin.node);
         own.round_ms = mark.round_ms;
         own.sampled = mark.sampled.clone();
@@ -186,7 +239,9 @@ pub(super) fn apply_survey(
     }
 
     if mark.is_search && row.block.is_none() {
-        search_log::entry_mut(log, origin.node).searched_at_ms = mark.round_ms;
+        let own = search_log::entry_mut(log, origin.node);
+        own.searched_at_ms = mark.round_ms;
+        own.continued_by.clear();
         log.turns_due = log.turns_due.saturating_sub(1);
     } else if mark.is_search && origin.node == row.node {
         log.round_ms = mark.round_ms;

@@ -59,6 +59,8 @@ pub(crate) struct UnitGrantView {
     pub(crate) hops: Option<u32>,
     #[prost(message, repeated, tag = "75")]
     pub(crate) readers: Vec<quire_proto::store::Reader>,
+    #[prost(message, repeated, tag = "76")]
+    pub(crate) twins: Vec<quire_proto::store::Reader>,
     #[prost(bool, tag = "231")]
     pub(crate) last_sweep_has_failures: bool,
 }

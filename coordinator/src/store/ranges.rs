@@ -169,7 +169,8 @@ pub(crate) fn is_empty(row: &UnitRow, block_asked_at_ms: u64) -> bool {
         || (!row.refused.is_empty() && row.refused_at_ms >= sweep.started_at_ms);
 
     let log = search_log::of(row);
-    let awaits_other_nodes = log.request() == Request::Single && log.turns_due > 0;
+    let awaits_other_nodes = (log.request() == Request::Single && log.turns_due > 0)
+        || log.nodes.iter().any(|entry| !entry.answered.is_empty());
     let has_own_request = row.asked_at_ms > row.swept_at_ms.max(block_asked_at_ms) || awaits_other_nodes;
     let is_live_and_open = !sweep.finished && sweep.passes.is_some_and(|passes| passes.populated);
     !has_answers && !has_logins && !has_own_request && !is_live_and_open && row.probes.is_empty()

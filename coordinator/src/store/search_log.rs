@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use ipnet::IpNet;
 use quire_proto::store::search_log::Request;
 use quire_proto::store::{NodeSearch, SearchLog, SweepMark, UnitRow};
 
@@ -52,4 +53,9 @@ pub fn is_live(row: &UnitRow) -> bool {
     let has_life =
         |sweep: &SweepMark| sweep.responders > 0 || sweep.passes.is_some_and(|passes| passes.populated);
     row.devices > 0 || row.sweep.as_ref().is_some_and(has_life)
+}
+
+/// Whether a range is part of a network up to a /20. Somebody has typed it, so it goes before a large network's search.
+pub fn is_in_small_network(row: &UnitRow) -> bool {
+    row.segment.parse().is_ok_and(|segment: IpNet| segment.max_prefix_len() - segment.prefix_len() <= 12)
 }

@@ -30,8 +30,8 @@ use crate::send_thread::SendThread;
 use crate::socket::{SendBatch, Sockets, UnsentPacket};
 use crate::stats::SharedStats;
 use crate::{
-    AnyRequest, Credential, KnownAgent, LearnedLimit, RetryPolicy, SearchPolicy, Slowdown, SnmpAnswer,
-    SnmpError, SnmpOptions, Stats, StepSource, Sweep, SweepEvent, SweepPasses,
+    AnyRequest, Credential, KnownAgent, LearnedLimit, LinkSharing, RetryPolicy, SearchPolicy, Slowdown,
+    SnmpAnswer, SnmpError, SnmpOptions, Stats, StepSource, Sweep, SweepEvent, SweepPasses,
 };
 
 /// Lower bound on the capacity of the command queue, which is otherwise `SnmpOptions::window`. The driver
@@ -78,6 +78,7 @@ enum Command {
     PathStats(oneshot::Sender<Vec<(IpNet, PathStats)>>),
     Exclude(Vec<IpNet>),
     Policy(Box<SearchPolicy>),
+    Sharing(Box<LinkSharing>),
     KnownAgents(Vec<KnownAgent>),
     Limit(Box<LearnedLimit>),
 }
@@ -182,6 +183,11 @@ impl Snmp {
 
     pub fn set_policy(&self, policy: SearchPolicy) {
         self.command(Command::Policy(Box::new(policy)));
+    }
+
+    /// Says which links other machines search too, so that each link's limit holds for all of them together.
+    pub fn set_link_sharing(&self, sharing: LinkSharing) {
+        self.command(Command::Sharing(Box::new(sharing)));
     }
 
     /// Lets the path checks ask these agents, as far as the policy allows.
@@ -312,6 +318,7 @@ impl Callers {
             }
             Command::Exclude(prefixes) => core.exclude(prefixes),
             Command::Policy(policy) => core.set_policy(*policy),
+            Command::Sharing(sharing) => core.set_link_sharing(*sharing),
             Command::KnownAgents(agents) => core.add_known_agents(agents, now),
             Command::Limit(limit) => core.restore_limit(*limit, now),
             Command::Interval(interval) => core.set_interval(interval, now),

@@ -86,7 +86,9 @@ pub use diagnosis::AddressDiagnosis;
 pub use driver::Snmp;
 #[doc(hidden)]
 pub use driver::simulated;
-pub use guard::{CanaryFilter, KnownAgent, LINK_SHARE, LearnedLimit, SearchPolicy, Slowdown, SlowdownCause};
+pub use guard::{
+    CanaryFilter, KnownAgent, LINK_SHARE, LearnedLimit, LinkSharing, SearchPolicy, Slowdown, SlowdownCause,
+};
 pub use rate::path_stats::PathStats;
 pub use stats::Stats;
 pub use sweep::{StepAnswers, StepSource, SubnetStep};

@@ -148,7 +148,8 @@ async fn print_findings(
             DiscoverEvent::Found(text) if is_terminal => {
                 bar.suspend(|| output::print_note(&format!("found {}", output::strip_control_chars(&text))));
             }
-            DiscoverEvent::Found(_) => {}
+            DiscoverEvent::Waiting(text) if is_terminal => bar.suspend(|| output::print_note(&text)),
+            DiscoverEvent::Found(_) | DiscoverEvent::Waiting(_) => {}
             DiscoverEvent::Remark(text) => bar.suspend(|| output::warn(&text)),
             DiscoverEvent::Segment(text) => bar.suspend(|| output::print_note(&text)),
             DiscoverEvent::Device(device) => {
@@ -240,6 +241,9 @@ fn normalize_target(target: ScanTarget) -> Result<ScanTarget, UsageError> {
     })
 }
 
+const RETRIES_NOTE: &str = "Every address has had a probe, which finds most printers. Retries follow, for those that sleep or \
+                            need another SNMP version. Ctrl-C is safe: it lists what was found.";
+
 /// The progress on stderr: a bar on a terminal, or lines with `--progress`. Times count from the start.
 struct ProgressDisplay {
     bar: ProgressBar,
@@ -248,6 +252,7 @@ struct ProgressDisplay {
     rate: u32,
     final_wait: Duration,
     ends_at: Duration,
+    has_explained_retries: bool,
 }
 
 impl ProgressDisplay {
@@ -261,7 +266,14 @@ impl ProgressDisplay {
 
         let line_at = prints_lines.then_some(PROGRESS_LINE_INTERVAL);
         let final_wait = options.final_wait();
-        ProgressDisplay { bar, line_at, rate: options.expected_rate(), final_wait, ends_at: final_wait }
+        ProgressDisplay {
+            bar,
+            line_at,
+            rate: options.expected_rate(),
+            final_wait,
+            ends_at: final_wait,
+            has_explained_retries: false,
+        }
     }
 
     fn show(&mut self, progress: &DiscoverProgress) {
@@ -277,6 +289,13 @@ impl ProgressDisplay {
         }
 
         let left = self.ends_at.saturating_sub(now).max(Duration::from_secs(1));
+        if progress.has_only_retries()
+            && !self.bar.is_hidden()
+            && !std::mem::replace(&mut self.has_explained_retries, true)
+        {
+            self.bar.suspend(|| output::print_note(RETRIES_NOTE));
+        }
+
         let text = progress
             .describe_ordered(left)
             .unwrap_or_else(|| format!("{progress}, about {} left", output::format_duration(left.as_secs())));

@@ -248,8 +248,21 @@ async fn explain(node: &NodeClient, address: std::net::IpAddr, format: OutputFor
         let separator = if n > 0 { "\n" } else { "" };
         output::line(&format!("{separator}{}\n", describe_owner(unit)))?;
         output::list(format, CANDIDATES, &unit.candidates)?;
+        output::line(&describe_searches(unit))?;
     }
     Ok(())
+}
+
+/// Says what each node searches in a unit and why, each on a line after an empty one.
+fn describe_searches(unit: &ExplainedUnit) -> String {
+    let lines = unit.candidates.iter().flat_map(|candidate| {
+        let node = candidate.node.as_deref().unwrap_or("A node");
+        candidate.searches.iter().map(move |search| {
+            let time = search.not_before.map(|at| format!(" at {at}")).unwrap_or_default();
+            format!("\n{node} {}{time}, because {}.", search.work, search.because)
+        })
+    });
+    lines.collect()
 }
 
 /// Says which node owns the unit that contains an address, and since when.

@@ -61,6 +61,7 @@ impl Collector {
         self.synced_at = clock::monotonic();
         let tables = self.work.host.view();
         let meta = rows::meta(&tables)?;
+        self.work.cluster_version = meta.cluster_version;
 
         let has_new_settings =
             meta.settings_index != self.settings_index && self.sync_settings(&tables, &meta);
@@ -74,7 +75,7 @@ impl Collector {
             .map(|member| member.id)
             .collect();
         self.rate.follow(&self.work.context, &members, &meta);
-        self.rate.update(&self.work.context, self.searcher.is_sweeping() || self.probes.has_backlog());
+        self.update_rate();
 
         self.sync_units(&tables, &changes, &peers)?;
         self.searcher.follow_plan(&mut self.work, &tables, &meta)?;

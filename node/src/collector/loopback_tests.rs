@@ -119,6 +119,11 @@ struct Fixture {
 
 impl Fixture {
     async fn new(prefix: &str, settings: &str) -> Fixture {
+        Fixture::in_segment(prefix, prefix, settings).await
+    }
+
+    /// The unit is a part of a larger network.
+    async fn in_segment(prefix: &str, segment: &str, settings: &str) -> Fixture {
         let dir = TempDir::new().unwrap();
         let listen = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
         let data_dir = dir.path().join("n1");
@@ -143,7 +148,7 @@ impl Fixture {
             node: 1,
             zone: "any".into(),
             prefix: prefix.to_owned(),
-            segment: prefix.to_owned(),
+            segment: segment.to_owned(),
             ..Grant::default()
         };
         fixture.propose(Kind::Plan(Plan { claim, grants: vec![grant], drop_units: vec![] })).await;

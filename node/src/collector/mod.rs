@@ -61,6 +61,9 @@ const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest sleep of the collector's loop.
 const MAX_IDLE_SLEEP: Duration = Duration::from_millis(500);
 
+/// So many reads under way are a backlog.
+const READ_BACKLOG: usize = 16;
+
 /// Runs a collector without a browser or requests from peers, for the simulation. Its spool is still committed after
 /// `stop` is cancelled.
 pub async fn run_collector(
@@ -203,9 +206,18 @@ impl Collector {
         self.searcher.advance(&mut self.work)?;
         self.start_due();
 
-        self.rate.update(&self.work.context, self.searcher.is_sweeping() || self.probes.has_backlog());
+        self.update_rate();
         self.work.report_costs();
         Ok(())
+    }
+
+    fn update_rate(&mut self) {
+        // Reads that pile up lack the rate, and they matter more than any other node's search.
+        let has_backlog = self.probes.has_backlog() || self.reader.reads.len() >= READ_BACKLOG;
+        let discount = if has_backlog { 0 } else { self.searcher.rate_discount() };
+        self.work.host.health().set_rate_discount(discount);
+
+        self.rate.update(&self.work.context, self.searcher.is_sweeping() || self.probes.has_backlog());
     }
 
     fn sleep_duration(&self) -> Duration {

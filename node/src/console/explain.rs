@@ -1,4 +1,6 @@
-//! The handler of `quire plan --explain`: the planner's reasons for the assignment of an address's unit.
+//! The handler of `quire plan --explain`: the reasons for the assignment of an address's unit, and for who searches it.
+
+mod searches;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -54,12 +56,17 @@ fn explain_units(
     let view = PlanView::read(tables, settings, nodes, clock::now())?;
 
     let explain_unit = |unit: &UnitExplanation| {
+        let mut searches = searches::of_range(tables, settings, &unit.unit)?;
         let mut candidates = Vec::with_capacity(unit.candidates.len());
         for candidate in &unit.candidates {
             let key = rows::reach_key(candidate.node, &unit.spec.segment.to_string());
             let row: Option<ReachRow> = tables.row(Table::Reach, &key)?;
             let reported = row.and_then(|row| row.reach).unwrap_or_default();
-            candidates.push(explain_candidate(&view, unit, candidate, &reported, &names));
+            let searches = searches.remove(&candidate.node.0).unwrap_or_default();
+            candidates.push(ExplainedNode {
+                searches,
+                ..explain_candidate(&view, unit, candidate, &reported, &names)
+            });
         }
 
         Ok(ExplainedUnit {
@@ -120,6 +127,7 @@ fn explain_candidate(
         rtt_ms: objects::rtt_ms(reported),
         lost_percent: objects::lost_percent(reported),
         units: view.current.values().filter(|row| row.owner == candidate.node).count(),
+        searches: Vec::new(),
     }
 }
 

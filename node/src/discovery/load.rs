@@ -23,6 +23,8 @@ const BRANCH_ADDRESSES: u64 = 1_024;
 const SWEEPS_A_WEEK: u64 = 2;
 const WEEKS_FOR_SILENT_RANGES: u64 = 4;
 const SAMPLE_PACKETS_A_RANGE: u64 = 14;
+/// Eight times a week, two gateways get a probe and a ping.
+const BETWEEN_SWEEPS_PACKETS_A_RANGE: u64 = 32;
 
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize)]
@@ -51,6 +53,7 @@ impl NetworkLoad {
         } else {
             per_sweep * SWEEPS_A_WEEK
         };
+        let packets_per_week = packets_per_week + addresses.div_ceil(256) * BETWEEN_SWEEPS_PACKETS_A_RANGE;
 
         let communities: Vec<_> =
             options.credentials.iter().filter(|it| it.user().is_none()).cloned().collect();
@@ -96,6 +99,10 @@ impl fmt::Display for NetworkLoad {
         writeln!(
             f,
             "a cluster at its default schedule: about {packets_per_week} packets a week, and more where hosts are"
+        )?;
+        writeln!(
+            f,
+            "a cluster also probes gateways and live networks between its sweeps, at any hour; `between_sweeps = false` ends that"
         )
     }
 }

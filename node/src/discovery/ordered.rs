@@ -1,10 +1,11 @@
-//! The search of more than a /16, likely addresses first: feeds the steps of a `SearchOrder` to the SNMP engine.
+//! A search whose first pass may take over a minute, likely addresses first: feeds the steps of a `SearchOrder` to the SNMP engine.
 //!
 //! It is one sweep, so the engine keeps its estimates of loss and congestion throughout. The engine also makes the
 //! second passes of the silent subnets, when the steps have ended.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net, Ipv4Subnets};
 use quire_coordinator::discovery::order::{
@@ -13,13 +14,21 @@ use quire_coordinator::discovery::order::{
 };
 use quire_coordinator::network::ip_set::IpSet;
 use quire_proto::address::ScanTarget;
-use quire_snmp::{StepAnswers, StepSource, SubnetStep};
+use quire_snmp::{LINK_SHARE, StepAnswers, StepSource, SubnetStep};
 use tokio::sync::watch;
 
 use super::DiscoverOptions;
 
 /// Without a rate limit, a /12 takes seconds, and the waits between the steps would outweigh the gain.
 const MAX_UNORDERED_WITHOUT_LIMIT: u64 = 1 << 20;
+
+/// Up to a /22, the order has too few ranges to choose from.
+const MIN_ORDERED_ADDRESSES: u64 = 1 << 10;
+
+/// Up to this size, the targets may be a campus on one link. The engine would queue all steps for that link before the first
+/// answer, so it gets only those that it can finish in a timeout and this margin.
+const MAX_CAMPUS_ADDRESSES: u64 = 1 << 18;
+const BACKLOG_MARGIN: Duration = Duration::from_millis(1_500);
 
 /// Larger searches go in the order of the addresses. The engine keeps 100 bytes for each /24 that it has sampled.
 const MAX_ORDERED_ADDRESSES: u64 = 1 << 26;
@@ -58,8 +67,13 @@ impl OrderedTargets {
         let (port, (hosts, prefixes)) = by_port.into_iter().max_by_key(|(_, (hosts, _))| hosts.count())?;
         let count = hosts.count() - hosts.intersection_count(&exclude);
 
-        let max_unordered =
-            if options.rate == 0 { MAX_UNORDERED_WITHOUT_LIMIT } else { MAX_UNORDERED_ADDRESSES };
+        // All of them may lie behind one router. Loopback has no limit of a link.
+        let is_loopback = prefixes.iter().all(|net| net.addr().is_loopback());
+        let max_unordered = match options.rate {
+            0 => MAX_UNORDERED_WITHOUT_LIMIT,
+            _ if is_loopback => MAX_UNORDERED_ADDRESSES,
+            rate => u64::from(60 * rate / LINK_SHARE).clamp(MIN_ORDERED_ADDRESSES, MAX_UNORDERED_ADDRESSES),
+        };
         let is_ordered = count > max_unordered && count <= MAX_ORDERED_ADDRESSES;
         is_ordered.then_some(OrderedTargets { port, hosts, prefixes, exclude })
     }
@@ -110,6 +124,8 @@ pub(super) struct OrderedSearch {
     queue: VecDeque<OrderStep>,
     /// The first-pass steps that the engine has, by subnet.
     running: HashMap<Ipv4Addr, OrderStep>,
+    /// No further batch begins while the steps under way have this many addresses.
+    max_backlog: Option<usize>,
     totals: watch::Sender<OrderTotals>,
 }
 
@@ -136,7 +152,10 @@ impl OrderedSearch {
         singles.iter().filter(on_same_port).for_each(|single| left_out.insert_hosts(single));
 
         let rate = if options.rate == 0 { u32::MAX } else { options.rate };
+        let is_campus = options.rate > 0 && targets.hosts.count() <= MAX_CAMPUS_ADDRESSES;
+        let backlog = (options.timeout + BACKLOG_MARGIN).as_secs_f64() * f64::from(options.rate);
         OrderedSearch {
+            max_backlog: is_campus.then_some(backlog as usize),
             totals: watch::Sender::new(order.totals()),
             order,
             port: targets.port,
@@ -153,11 +172,20 @@ impl OrderedSearch {
     pub(super) fn watch_totals(&self) -> watch::Receiver<OrderTotals> {
         self.totals.subscribe()
     }
+
+    fn has_backlog(&self) -> bool {
+        let addresses = |step: &OrderStep| match step.action() {
+            StepAction::FirstPass { hosts, .. } => hosts.len(),
+            StepAction::SecondPass => 0,
+        };
+        self.max_backlog
+            .is_some_and(|most| self.running.values().map(addresses).sum::<usize>() >= most.max(1))
+    }
 }
 
 impl StepSource for OrderedSearch {
     fn next_step(&mut self) -> Option<SubnetStep> {
-        if self.queue.is_empty() {
+        if self.queue.is_empty() && !self.has_backlog() {
             self.queue = self.order.next_steps(self.batch_packets).into();
             self.totals.send_replace(self.order.totals());
         }

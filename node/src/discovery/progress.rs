@@ -62,6 +62,11 @@ impl DiscoverProgress {
         Some(Duration::from_millis(millis))
     }
 
+    /// Whether every address has had its first probe, and SNMP packets are left to send.
+    pub(crate) fn has_only_retries(&self) -> bool {
+        self.step == SearchStep::SecondPass && self.position < self.length
+    }
+
     /// Sets how many addresses are finished in the step that queries by IPP and HTTP.
     pub(super) fn set_without_snmp(&mut self, done: u64) {
         self.step = SearchStep::WithoutSnmp;

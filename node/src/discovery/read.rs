@@ -11,6 +11,7 @@ use quire_device::{InterruptionHistory, ReadOutcome, ReadPlan, RequestMiss};
 use quire_proto::reading::Reading;
 use quire_snmp::{Credential, RetryPolicy, Snmp, VarBind};
 use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 
 /// One printer at an address.
 pub(super) struct ScannedPrinter {
@@ -29,13 +30,25 @@ pub(super) struct ResponderRead {
     pub(super) web_options: Arc<WebReadOptions>,
     /// Permits for visits to web pages.
     pub(super) visits: Arc<Semaphore>,
+    /// Ends the SNMP read. The printer is then listed as incomplete, with what its probe said.
+    pub(super) give_up: CancellationToken,
 }
 
 impl ResponderRead {
     /// The printers at the address: none, one, or a print server's.
     pub(super) async fn run(self, probe: &[VarBind]) -> (Vec<ScannedPrinter>, WebFindings) {
         let mut findings = WebFindings::default();
-        let (outcome, omits_alerts) = self.read_with_retries(probe, &mut findings).await;
+        let read = self.give_up.run_until_cancelled(self.read_with_retries(probe, &mut findings)).await;
+        let Some((outcome, omits_alerts)) = read else {
+            let reading =
+                quire_device::reading_from_probe(quire_device::protocol_of(&self.credential), probe);
+            let printer = reading.map(|reading| ScannedPrinter {
+                index: 0,
+                reading: quire_device::identity_only(reading),
+                is_complete: false,
+            });
+            return (Vec::from_iter(printer), findings);
+        };
         let Some(reading) = outcome.reading else { return (Vec::new(), findings) };
 
         // Even an incomplete read may get its serial number from the pages.

@@ -119,7 +119,7 @@ async fn discover_retries_an_interrupted_read_once_and_then_marks_it_incomplete(
             }
             DiscoverEvent::Remark(remark) => remarks.push(remark),
             DiscoverEvent::Found(line) => found.push((line, devices.len())),
-            DiscoverEvent::Segment(_) | DiscoverEvent::Progress(_) => {}
+            DiscoverEvent::Segment(_) | DiscoverEvent::Progress(_) | DiscoverEvent::Waiting(_) => {}
         }
     }
 
@@ -171,12 +171,13 @@ fn search_with_likely_addresses_first_probes_the_same_addresses_as_one_in_addres
 }
 
 #[test]
-fn only_searches_above_a_slash_16_take_likely_addresses_first() {
+fn searches_whose_first_pass_may_take_a_minute_take_likely_addresses_first() {
     let is_ordered = |target: &str, rate| {
         explain(&DiscoverOptions { rate, ..options(vec![target.parse().unwrap()]) }).likely_first
     };
 
-    assert!(!is_ordered("10.0.0.0/16", 500) && is_ordered("10.0.0.0/15", 500));
+    assert!(!is_ordered("10.0.0.0/20", 500) && is_ordered("10.0.0.0/19", 500));
+    assert!(!is_ordered("127.1.0.0/16", 500), "loopback has no limit of a link");
     assert!(!is_ordered("10.0.0.0/12", 0) && is_ordered("10.0.0.0/11", 0));
 }
 

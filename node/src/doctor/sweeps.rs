@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use ipnet::IpNet;
 use quire_coordinator::discovery::networks::{self, AddressScope};
+use quire_coordinator::network::ip_set::IpSet;
 use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
@@ -50,6 +51,7 @@ fn evaluate(units: &[UnitRow], discovery: &DiscoverySettings, hide: &[IpNet]) ->
             !outcome.fix.is_empty() && (!outcome.is(AddressOutcome::Silent) || reports_silence())
         };
         found.extend(outcomes.iter().filter(matters).map(|outcome| finding(outcome).about(network.label())));
+        found.extend(twins_finding(&network.units, hide).map(|finding| finding.about(network.label())));
     }
 
     found.sort_by_key(|finding| finding.state);
@@ -62,6 +64,18 @@ fn evaluate(units: &[UnitRow], discovery: &DiscoverySettings, hide: &[IpNet]) ->
         found.push(DoctorFinding::ok(CHECK, "no login was rejected, and no read was incomplete"));
     }
     found
+}
+
+/// The advice for a network in which nodes hear different printers at one address.
+fn twins_finding(units: &[&UnitRow], hide: &[IpNet]) -> Option<DoctorFinding> {
+    let is_shown =
+        |unit: &&&UnitRow| unit.prefix.parse().is_ok_and(|prefix| !IpSet::of(hide).touches(prefix));
+    let unit = units.iter().filter(|unit| !unit.twins.is_empty()).find(is_shown)?;
+
+    let what = format!("two places use {}: nodes hear different printers at the same address", unit.prefix);
+    let fix = "Give the nodes of each place a zone of their own (`--zone`), and list the network once for each zone. \
+               Until then, Quire reads the printers of both";
+    Some(DoctorFinding::problem(CHECK, what, fix))
 }
 
 fn finding(outcome: &ReportedOutcome) -> DoctorFinding {

@@ -41,6 +41,8 @@ struct Executor {
     ready: VecDeque<Arc<Task>>,
     timers: BTreeMap<TimerKey, Waker>,
     timers_created: u64,
+    /// How far all wall clocks have been moved ahead together.
+    skipped_ms: u64,
 }
 
 /// Orders timers by their due time, then by their creation.
@@ -76,6 +78,7 @@ pub fn block_on<T: Send + 'static>(seed: u64, future: impl Future<Output = T> + 
         ready: VecDeque::new(),
         timers: BTreeMap::new(),
         timers_created: 0,
+        skipped_ms: 0,
     };
     EXECUTOR.with(|executor| *executor.borrow_mut() = Some(new_executor));
     clock::set_virtual_runtime(&CurrentProcess);
@@ -270,11 +273,19 @@ pub fn current() -> Option<Arc<SimProcess>> {
 #[must_use]
 pub fn wall_clock_ms() -> u64 {
     let ahead_ms = current().map_or(0, |process| process.state.lock().ahead_ms);
-    (EPOCH_MS + u64::try_from(elapsed().as_millis()).unwrap_or(0)).saturating_add_signed(ahead_ms)
+    let skipped_ms = with_executor(|executor| executor.skipped_ms).unwrap_or(0);
+    (EPOCH_MS + skipped_ms + u64::try_from(elapsed().as_millis()).unwrap_or(0))
+        .saturating_add_signed(ahead_ms)
 }
 
-/// When every run begins: Sunday, 22 November 2026, 12:00 UTC, so that no run sees the slot of Monday 02:00.
-pub const EPOCH_MS: u64 = 1_795_348_800_000;
+/// Moves all wall clocks ahead together, because hours of heartbeats would take too long to simulate.
+pub fn skip_wall_time(ms: u64) {
+    with_executor(|executor| executor.skipped_ms += ms);
+}
+
+/// When every run begins: Friday, 20 November 2026, 12:00 UTC, so that no run sees the slot of Monday 02:00, even if it
+/// skips a day.
+pub const EPOCH_MS: u64 = 1_795_176_000_000;
 
 /// The calling process's monotonic clock.
 #[must_use]

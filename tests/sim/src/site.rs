@@ -1,12 +1,16 @@
 //! The site's address ranges and printers, and the table of which node reaches them, over how many hops.
 //!
-//! All of it follows from the seed, and stays the same during a run.
+//! All of it follows from the seed. The only change during a run is that the hosts of some *late* ranges are switched on
+//! when the faults have ended, so that a healthy cluster has printers to find.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net};
+use parking_lot::Mutex;
 use quire_coordinator::network::ip_set::IpSet;
 use quire_proto::oid::Oid;
 use quire_snmp::simulated::{AgentReply, MibAgent, MibValue};
@@ -65,11 +69,16 @@ pub struct SimPrinter {
     pub user: Option<usize>,
     /// It has an access list, and ignores some nodes.
     is_selective: bool,
+    /// Its meter has a source of its own, which some nodes do not get.
+    has_second_source: bool,
 }
 
 pub struct SimSite {
     seed: u64,
     pub printers: BTreeMap<Ipv4Addr, SimPrinter>,
+    are_late_ranges_on: AtomicBool,
+    /// When each printer of a late range has first answered any node.
+    first_answers: Mutex<BTreeMap<Ipv4Addr, Duration>>,
 }
 
 #[must_use]
@@ -94,8 +103,13 @@ fn ranges() -> impl Iterator<Item = Ipv4Net> {
     (1..=SMALL_NETWORKS).map(small_network).chain(large)
 }
 
+fn is_late(seed: u64, ip: Ipv4Addr) -> bool {
+    digest(&(seed, host_beside(ip, 0), "late")).is_multiple_of(3)
+}
+
 /// The address with this last octet in the range of `ip`.
-fn host_beside(ip: Ipv4Addr, host: u8) -> Ipv4Addr {
+#[must_use]
+pub fn host_beside(ip: Ipv4Addr, host: u8) -> Ipv4Addr {
     let [first, second, third, _] = ip.octets();
     Ipv4Addr::new(first, second, third, host)
 }
@@ -117,12 +131,55 @@ impl SimSite {
                 let printer = SimPrinter {
                     serial: format!("SIM{:08X}", ip.to_bits()),
                     user: (host == PRINTER_HOSTS[2]).then(|| draw("user") as usize % USERS.len()),
-                    is_selective: draw("selective").is_multiple_of(8),
+                    is_selective: draw("selective").is_multiple_of(if is_late(seed, ip) { 3 } else { 8 }),
+                    has_second_source: is_late(seed, ip) && draw("second source").is_multiple_of(2),
                 };
                 printers.insert(ip, printer);
             }
         }
-        SimSite { seed, printers }
+        SimSite {
+            seed,
+            printers,
+            are_late_ranges_on: AtomicBool::new(false),
+            first_answers: Mutex::default(),
+        }
+    }
+
+    pub fn switch_on_late_ranges(&self) {
+        self.are_late_ranges_on.store(true, Ordering::Relaxed);
+    }
+
+    #[must_use]
+    pub fn is_late(&self, ip: Ipv4Addr) -> bool {
+        is_late(self.seed, ip)
+    }
+
+    fn is_on(&self, ip: Ipv4Addr) -> bool {
+        !self.is_late(ip) || self.are_late_ranges_on.load(Ordering::Relaxed)
+    }
+
+    /// The printer at an address, if it is switched on.
+    #[must_use]
+    pub fn printer(&self, ip: Ipv4Addr) -> Option<&SimPrinter> {
+        self.printers.get(&ip).filter(|_| self.is_on(ip))
+    }
+
+    /// Whether the node with this name gets a printer's meter.
+    #[must_use]
+    pub fn gets_meter(&self, node: &str, ip: Ipv4Addr) -> bool {
+        let has_second_source = self.printers.get(&ip).is_some_and(|printer| printer.has_second_source);
+        !has_second_source || digest(&(self.seed, node, ip, "source")).is_multiple_of(2)
+    }
+
+    pub fn record_answer(&self, ip: Ipv4Addr) {
+        if self.is_late(ip) {
+            self.first_answers.lock().entry(ip).or_insert_with(elapsed);
+        }
+    }
+
+    #[must_use]
+    pub fn first_answers(&self) -> BTreeMap<Ipv4Addr, Duration> {
+        self.first_answers.lock().clone()
     }
 
     /// The path from the node with this name to an address. Half of the ranges have a firewall, which stops half of the
@@ -164,14 +221,15 @@ impl SimSite {
     #[must_use]
     pub fn has_host(&self, ip: Ipv4Addr) -> bool {
         let is_gateway = ip == host_beside(ip, GATEWAY_HOST);
-        self.printers.contains_key(&ip) || is_gateway && !digest(&(self.seed, ip)).is_multiple_of(4)
+        let has_gateway = is_gateway && !digest(&(self.seed, ip)).is_multiple_of(4);
+        self.is_on(ip) && (self.printers.contains_key(&ip) || has_gateway)
     }
 }
 
 impl SimPrinter {
     /// The reply to an SNMP datagram at the current time.
     #[must_use]
-    pub fn answer(&self, datagram: &[u8]) -> Option<AgentReply> {
+    pub fn answer(&self, datagram: &[u8], with_meter: bool) -> Option<AgentReply> {
         let uptime_seconds = elapsed().as_secs() as u32;
         let mib_2 = Oid::new(&[1, 3, 6, 1, 2, 1]);
         // sysDescr, prtGeneralSerialNumber, prtMarkerCounterUnit (impressions) and prtMarkerLifeCount.
@@ -183,7 +241,7 @@ impl SimPrinter {
         ];
 
         let user = self.user.map(|index| &CREDENTIALS[index]);
-        MibAgent { objects: &objects, user, engine_id: self.serial.as_bytes(), uptime_seconds }
-            .answer(datagram)
+        let objects = if with_meter { &objects[..] } else { &objects[..3] };
+        MibAgent { objects, user, engine_id: self.serial.as_bytes(), uptime_seconds }.answer(datagram)
     }
 }

@@ -54,6 +54,8 @@ const REQUIRED_EVENTS: &[&str] = &[
     "marks of blocks",
     "readings of stand-ins",
     "printers in blocks with one reader",
+    "meters kept from a nearer node",
+    "days skipped for a printer",
     "sweeps of former owners",
     "units swept right after a planned move",
     "ownership checked without a node",
@@ -95,9 +97,9 @@ fn simulation_trace_is_equal_for_the_same_seed_and_differs_for_another() {
 
 #[test]
 #[ignore = "full tier"]
-fn printers_behind_firewalls_reach_their_nearest_node_only_from_cluster_version_15() {
+fn printers_reach_the_nearest_node_that_gets_their_meters_only_from_cluster_version_16() {
     let [before, after] = [false, true].map(|upgrades| {
-        run_scenario(1, |world| async move {
+        run_scenario(11, |world| async move {
             let mut rng = SmallRng::seed_from_u64(world.params.seed);
             scenario::bootstrap_cluster(&world).await;
             for _ in 0..2 {
@@ -109,6 +111,7 @@ fn printers_behind_firewalls_reach_their_nearest_node_only_from_cluster_version_
             }
 
             scenario::apply_settings(&world, plan::settings(&mut rng)).await;
+            runtime::sleep_ms(60_000).await;
             readers::check_rule(&world, &mut rng).await;
             world.checks.violation()
         })

@@ -220,6 +220,8 @@ fn write_field(table: &mut dyn TableLike, field: &FieldSpec, text: &str) {
         FieldKind::Flag => Some(Value::from(text == "true")),
         _ if text.is_empty() => None,
         FieldKind::Number => Some(number(text)),
+        // A flag whose default depends on other settings is a choice of three.
+        FieldKind::Choice(_) if text == "true" || text == "false" => Some(Value::from(text == "true")),
         FieldKind::Text
         | FieldKind::Duration
         | FieldKind::TimeZone

@@ -31,7 +31,9 @@ fn describe_key(field: &FieldSpec) -> String {
         "" => format!("`\"{value}\"` ({})", label[..1].to_lowercase() + &label[1..]),
         _ => format!("`\"{value}\"`"),
     };
-    let options: Vec<String> = options.iter().filter(|(value, _)| !value.is_empty()).map(option).collect();
+    // A flag's values have no quotes, so its own text names them.
+    let is_text = |(value, _): &&(&str, &str)| !["", "true", "false"].contains(value);
+    let options: Vec<String> = options.iter().filter(is_text).map(option).collect();
 
     let text = match (field.doc, options.join(", ").as_str()) {
         ("", "") => format!("{}. {}", field.label, field.hint),

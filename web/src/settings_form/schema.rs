@@ -145,6 +145,14 @@ const SEARCH: SectionSpec = SectionSpec {
             .or("Mon,Thu 02:00")
             .suggest(SCHEDULES),
         field(
+            "between_sweeps",
+            "Also probe between searches",
+            Choice(&[("", "Only with the default schedule"), ("true", "Yes"), ("false", "No")]),
+            "Slow probes at changing hours find the printers that are switched off at night.",
+        )
+        .doc("`true` sends [slow probes at changing hours](discovery.md#printers-that-are-off-at-night), and `false` none. Without the \
+             key, they are sent only while `schedule` is the default."),
+        field(
             "time_zone",
             "Time zone",
             TimeZone,
@@ -177,8 +185,8 @@ const SEARCH: SectionSpec = SectionSpec {
             "Packet limit applies to",
             Choice(&[("zone", "All nodes of a zone together"), ("node", "Each node")]),
             "",
-        ).doc("Who has the whole `rate`. One /24 never gets more, but a link to several can get it from \
-             each node.")
+        ).doc("Who has the whole `rate`. The [limit of a link](discovery.md#routers-and-firewalls) holds for all nodes together \
+             in both cases.")
         .or("zone")
         .advanced(),
         field(
@@ -192,7 +200,7 @@ const SEARCH: SectionSpec = SectionSpec {
         .or("28d")
         .advanced(),
         field("ping", "Ping samples of networks", Flag, "Finds the networks in use sooner.")
-            .doc("Ping up to seven addresses of each /24 in networks above a /16, and two from a cluster's other nodes in any network, to [find those in use](discovery.md#large-networks) sooner.")
+            .doc("Ping up to seven addresses of each /24 in large networks, and two in any other, to [find those in use](discovery.md#large-networks) sooner.")
             .or("true")
             .advanced(),
         field("dscp", "DSCP of SNMP and ping", Number, "0 to 63. Many networks give 8 the lowest priority.")

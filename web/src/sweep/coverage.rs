@@ -37,6 +37,7 @@ pub fn headline(totals: &ReportedCoverage, is_searching: bool) -> String {
 pub fn title(reason: &str) -> &str {
     match DoubtReason::parse(reason) {
         Some(DoubtReason::Unassigned) => "No node reaches it",
+        Some(DoubtReason::TwoPlaces) => "Used in two places",
         Some(DoubtReason::Refused) => "Refused by a router",
         Some(DoubtReason::Unconfirmed) => "Unconfirmed",
         Some(DoubtReason::NeedsCredentials) => "Credentials needed",

@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
-use super::{BlockKey, split};
+use super::{BlockKey, RepeatValue, split};
 use crate::network::search_progress::{BlockProgress, LAST_LEVEL, SUBNETS, SubnetLife, SubnetProgress};
 
 /// The shortest prefix of evidence whose subnets all count as live. Shorter ones are mostly summary routes.
@@ -41,6 +41,11 @@ const LIVE_SCORE: f32 = 4.0;
 const CONFIRMATION_SCORE: f32 = 2.0;
 /// The score of a live subnet's second pass: below all gateways, and above the samples of unlikely subnets.
 pub(super) const SECOND_PASS_SCORE: f32 = 2e-5;
+
+/// The score of probing a live subnet once more, for a node that may reach other printers there.
+const LIVE_REPEAT_SCORE: f32 = 1e-3;
+/// A step with this score or more has no discount.
+const TOP_SCORE: f32 = 256.0 * SECOND_PASS_SCORE;
 
 /// A survey goes beyond the gateways of a subnet with at least this chance.
 const SURVEYED_CHANCE: f32 = 0.25;
@@ -224,6 +229,25 @@ pub(super) fn min_survey_score(progress: SubnetProgress) -> f32 {
         0 | LAST_LEVEL => 0.0,
         level => SURVEYED_CHANCE * YIELD_AT_LEVEL[usize::from(level)],
     }
+}
+
+/// The score of a step that another node makes too. However low that is, the step follows the second passes of live subnets
+/// directly: a range that admits only this node would otherwise wait for hours.
+pub(super) fn score_of_repeat(score: f32, repeat: RepeatValue) -> f32 {
+    let has_life = score >= CONFIRMATION_SCORE;
+    let score = match has_life {
+        true if repeat.was_silent => return score,
+        true => LIVE_REPEAT_SCORE * repeat.weight,
+        false => score * repeat.weight,
+    };
+    score.max((3.0 * SECOND_PASS_SCORE + score) / 4.0)
+}
+
+/// The factors of √2 by which a score is below [`TOP_SCORE`]. All that are not likely have the same. Coarser steps would let
+/// one node sample empty blocks while another has likelier addresses left.
+pub(super) fn discount_of(score: f32) -> u32 {
+    let bounds = std::iter::successors(Some(TOP_SCORE), |bound| Some(bound / std::f32::consts::SQRT_2));
+    bounds.take_while(|bound| *bound >= score && *bound >= SECOND_PASS_SCORE).count() as u32
 }
 
 /// The chance of a third octet in a live block: by how common the number is, and by the blocks in which it is live.

@@ -9,6 +9,7 @@ use quire_proto::store::{DeviceRow, NodeReach};
 
 use super::{NEVER, URGENT};
 use crate::backoff::doubled_ms;
+use crate::network::printer_reach;
 use crate::store::rows::DAY_MS;
 
 /// The wait before a probe is first repeated, unless reads are more frequent. Each further wait is four times as long.
@@ -21,8 +22,48 @@ pub(super) const NODES_PER_TURN: u64 = 3;
 /// What came of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeResult {
-    Answered { hops: Option<u32> },
+    Answered {
+        hops: Option<u32>,
+    },
+    /// The printer answers, but a source of its meters does not.
+    LacksMeters {
+        hops: Option<u32>,
+    },
+    /// The answer is that of another device.
+    OtherDevice {
+        hops: Option<u32>,
+    },
     Silent,
+}
+
+impl ProbeResult {
+    fn is_answer(self) -> bool {
+        matches!(self, ProbeResult::Answered { .. } | ProbeResult::LacksMeters { .. })
+    }
+
+    /// The hops, unless nothing has answered.
+    pub fn hops_mut(&mut self) -> Option<&mut Option<u32>> {
+        match self {
+            ProbeResult::Answered { hops }
+            | ProbeResult::LacksMeters { hops }
+            | ProbeResult::OtherDevice { hops } => Some(hops),
+            ProbeResult::Silent => None,
+        }
+    }
+}
+
+/// What a node reports about a printer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ReachNews {
+    pub(super) finding: Finding,
+    pub(super) hops: Option<u32>,
+    pub(super) lacks_meters: bool,
+}
+
+impl From<Finding> for ReachNews {
+    fn from(finding: Finding) -> ReachNews {
+        ReachNews { finding, hops: None, lacks_meters: false }
+    }
 }
 
 /// A node's place among those that probe a range.
@@ -64,6 +105,8 @@ pub struct ProbeTarget {
     pub peer: SocketAddr,
     pub device: DeviceRow,
     pub range: IpNet,
+    /// The probe also checks the device's identity and the sources of its meters. Since cluster version 16.
+    pub is_thorough: bool,
     pub(super) turn: Turn,
     /// The range's row lists the printer.
     pub(super) is_stored: bool,
@@ -80,6 +123,16 @@ impl ProbeTarget {
         self.device.misses > 0
     }
 
+    /// Whether this node's own reads lack meters.
+    pub(super) fn reads_lack_meters(&self) -> bool {
+        self.is_last_reader && printer_reach::keeps_missing_meters(&self.device)
+    }
+
+    /// Whether the stored result says otherwise than this node's reads.
+    fn contradicts_reads(&self) -> bool {
+        self.reads_lack_meters() && self.own.is_some_and(|own| printer_reach::gets_all_meters(&own))
+    }
+
     /// Whether this node has yet to read a printer that it could give back.
     fn is_new_reader(&self) -> bool {
         self.is_reader && !self.is_last_reader && self.is_last_reader_alive
@@ -89,19 +142,21 @@ impl ProbeTarget {
     pub(super) fn refuses_reads(&self, result: Option<ProbeResult>, retry: &Retry) -> bool {
         let has_missed_again =
             retry.answered_at_misses.is_some_and(|misses| (1..self.device.misses).contains(&misses));
-        self.is_new_reader() && has_missed_again && matches!(result, Some(ProbeResult::Answered { .. }))
+        self.is_new_reader() && has_missed_again && result.is_some_and(ProbeResult::is_answer)
     }
 
     /// Whether the daily probe is enough. The reader need not probe after a miss, because it repeats its reads.
     pub(super) fn is_settled(&self) -> bool {
-        let Some(own) = self.own.filter(|own| own.answers && !own.in_doubt) else { return false };
+        let is_complete = |own: &NodeReach| printer_reach::gets_all_meters(own) && !self.contradicts_reads();
+        let Some(own) = self.own.filter(|own| is_complete(own) && !own.in_doubt) else { return false };
         if self.is_missed() { self.is_reader && !self.is_new_reader() } else { own.hops.is_some() }
     }
 
     /// Whether a backoff still applies. It ends when the printer stops or resumes answering its reads.
     pub(super) fn keeps(&self, retry: &Retry) -> bool {
         let awaits_confirmation = retry.silent_after_ms.is_some() && !self.is_reader;
-        let has_lost_answer = retry.due_at == NEVER && self.own.is_some_and(|own| !own.answers);
+        let has_lost_answer =
+            retry.due_at == NEVER && self.own.is_some_and(|own| !printer_reach::gets_all_meters(&own));
 
         retry.was_missed == self.is_missed()
             && !has_lost_answer
@@ -121,32 +176,34 @@ impl ProbeTarget {
     }
 
     pub(super) fn due_at(&self, retry: &Retry) -> Millis {
-        let is_awaited = self.own.is_none_or(|own| own.in_doubt);
+        let is_awaited = self.own.is_none_or(|own| own.in_doubt) || self.contradicts_reads();
         if is_awaited && !retry.was_skipped { URGENT } else { retry.due_at }
     }
 
-    /// What to report, with the hops.
-    pub(super) fn finding(
-        &self,
-        result: Option<ProbeResult>,
-        retry: &Retry,
-    ) -> Option<(Finding, Option<u32>)> {
+    /// What to report.
+    pub(super) fn news(&self, result: Option<ProbeResult>, retry: &Retry) -> Option<ReachNews> {
         match result {
-            Some(ProbeResult::Answered { hops }) => self.finding_of_answer(hops),
-            Some(ProbeResult::Silent) if self.is_silence_news(retry) => Some((Finding::Silent, None)),
-            Some(ProbeResult::Silent) | None => (!self.is_stored).then_some((Finding::Known, None)),
+            Some(ProbeResult::Answered { hops }) => self.news_of_answer(hops, false),
+            Some(ProbeResult::LacksMeters { hops }) => self.news_of_answer(hops, true),
+            Some(ProbeResult::OtherDevice { hops }) => {
+                let is_known = self.own.is_some_and(|own| own.other_device);
+                (!is_known).then(|| ReachNews { hops, ..Finding::OtherDevice.into() })
+            }
+            Some(ProbeResult::Silent) if self.is_silence_news(retry) => Some(Finding::Silent.into()),
+            Some(ProbeResult::Silent) | None => (!self.is_stored).then(|| Finding::Known.into()),
         }
     }
 
-    fn finding_of_answer(&self, hops: Option<u32>) -> Option<(Finding, Option<u32>)> {
+    fn news_of_answer(&self, hops: Option<u32>, lacks_meters: bool) -> Option<ReachNews> {
         let hops = hops.or(self.own.and_then(|own| own.hops));
         let is_in_doubt = self.own.is_some_and(|own| own.in_doubt);
         if self.is_missed() && self.is_reader_trusted && !self.is_reader && !is_in_doubt {
-            return Some((Finding::AnswersDespiteMiss, hops));
+            return Some(ReachNews { finding: Finding::AnswersDespiteMiss, hops, lacks_meters });
         }
 
-        let is_known = self.own.is_some_and(|own| own.answers && own.hops == hops);
-        (is_in_doubt || !is_known).then_some((Finding::Answers, hops))
+        let is_known =
+            self.own.is_some_and(|own| own.answers && own.hops == hops && own.lacks_meters == lacks_meters);
+        (is_in_doubt || !is_known).then_some(ReachNews { finding: Finding::Answers, hops, lacks_meters })
     }
 
     fn is_silence_news(&self, retry: &Retry) -> bool {
@@ -161,8 +218,8 @@ impl ProbeTarget {
     pub(super) fn back_off(&self, retry: &mut Retry, result: Option<ProbeResult>, now: Millis) {
         let longest_ms = if self.is_missed() { MAX_MISSED_RETRY_MS } else { DAY_MS };
         let wait_ms = doubled_ms(self.turn.first_retry_ms(), retry.probes.saturating_mul(2), longest_ms);
-        let is_answered = matches!(result, Some(ProbeResult::Answered { .. }));
-        let is_done = is_answered && !self.is_missed();
+        let is_answered = result.is_some_and(ProbeResult::is_answer);
+        let is_done = matches!(result, Some(ProbeResult::Answered { .. })) && !self.is_missed();
 
         retry.due_at = if is_done { NEVER } else { Millis(now.0 + self.turn.scaled(wait_ms)) };
         retry.probes = if is_done { 0 } else { retry.probes.saturating_add(1) };

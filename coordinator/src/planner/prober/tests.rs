@@ -1,5 +1,6 @@
 //! Tests of who reads a printer, behind firewalls and routers.
 
+mod differences;
 mod one_printer;
 mod rounds;
 mod site;
@@ -149,14 +150,18 @@ fn printer_that_answers_a_nodes_probes_but_refuses_its_reads_goes_back_to_anothe
 
 #[test]
 fn unchanged_printers_get_three_probes_a_day_from_any_number_of_nodes_and_cause_no_commit() {
-    for nodes in [3, 9] {
+    for (nodes, first_probes) in [(3, 3 * PRINTERS..=3 * PRINTERS), (9, 3 * PRINTERS..=5 * PRINTERS)] {
         let mut site = ProbedSite::new(nodes, OPEN, "");
         site.run(1);
-        assert_eq!((site.probed.len(), site.reports), (nodes as usize * PRINTERS, nodes as usize));
+        assert!(first_probes.contains(&site.probed.len()), "{nodes}: {}", site.probed.len());
+
+        // In a large cluster, the first daily probes add the results that the samples left out.
+        (0..nodes - 3).for_each(|_| site.next_day());
+        let reports = site.reports;
 
         site.probed.clear();
         (0..3).for_each(|_| site.next_day());
-        assert_eq!((site.probed.len(), site.reports), (3 * 3 * PRINTERS, nodes as usize));
+        assert_eq!((site.probed.len(), site.reports), (3 * 3 * PRINTERS, reports));
     }
 }
 

@@ -7,7 +7,7 @@ use super::Distance::Hops;
 use super::*;
 
 fn answer(node: u64, hops: u32) -> NodeReach {
-    NodeReach { node, answers: true, hops: Some(hops), in_doubt: false }
+    NodeReach { node, answers: true, hops: Some(hops), ..NodeReach::default() }
 }
 
 fn silence(node: u64) -> NodeReach {

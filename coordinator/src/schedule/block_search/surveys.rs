@@ -12,9 +12,10 @@ use quire_proto::store::observation::What;
 
 use super::steps::OpenRanges;
 use super::{BlockReport, BlockStep, KnownBlock, StepKind, StepResult};
+use crate::discovery::order::RepeatValue;
 use crate::network::block::OctetSet;
 use crate::network::search_progress::{SubnetLife, SubnetProgress};
-use crate::schedule::turns::{DueSurvey, SurveyDepth};
+use crate::schedule::turns::{DueSurvey, SearchReason, SurveyDepth};
 use crate::store::rows::DAY_MS;
 use crate::store::search_log;
 
@@ -40,6 +41,12 @@ struct OpenSurvey {
     live: OctetSet,
 }
 
+impl OpenSurvey {
+    fn is_between_sweeps(&self) -> bool {
+        self.due.reason == SearchReason::BetweenSweeps
+    }
+}
+
 /// The surveys that this node makes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BlockSurveys {
@@ -50,6 +57,10 @@ pub(super) struct BlockSurveys {
 impl BlockSurveys {
     pub(super) fn is_open(&self) -> bool {
         !self.open.is_empty()
+    }
+
+    pub(super) fn has_foreground(&self) -> bool {
+        !self.open.values().all(OpenSurvey::is_between_sweeps)
     }
 
     fn running(&self) -> impl Iterator<Item = &OpenSurvey> {
@@ -87,9 +98,22 @@ impl BlockSurveys {
         if let Some(survey) = self.open.get(&known.id).filter(|survey| survey.state == SurveyState::Running) {
             self.ranges.follow(known, false, |octet| match survey.due.depth {
                 _ if !survey.sampled.contains(octet) => SubnetProgress::default(),
-                SurveyDepth::Sample => SubnetProgress::FINISHED,
+                SurveyDepth::Answers | SurveyDepth::Sample => SubnetProgress::FINISHED,
                 SurveyDepth::Search => SubnetProgress::SAMPLED,
             });
+
+            let weight = (survey.due.reason == SearchReason::Sample).then(|| known.turns().sample_weight(me));
+            self.set_weights(known, weight);
+        }
+    }
+
+    /// A sample finds only what the sweep cannot reach. The other surveys have no `weight`, because no sweep does their work.
+    fn set_weights(&mut self, known: &KnownBlock, weight: Option<f32>) {
+        for octet in known.block.rowless().iter() {
+            let swept = known.block.states.get(octet).search;
+            let was_silent = swept.life == SubnetLife::Silent && !swept.probed_hosts().is_empty();
+            let value = weight.map(|weight| RepeatValue { weight, was_silent });
+            self.ranges.order.set_repeat(known.block.range(octet).network(), value);
         }
     }
 
@@ -99,33 +123,29 @@ impl BlockSurveys {
         }
     }
 
-    /// Begins the next steps, or ends the surveys if none is left.
-    pub(super) fn next_steps(
-        &mut self,
-        packets: u32,
-        blocks: &BTreeMap<UnitId, KnownBlock>,
-    ) -> Vec<BlockStep> {
+    pub(super) fn likely_steps(&mut self, packets: u32) -> Vec<BlockStep> {
         if self.running().next().is_none() {
             return Vec::new();
         }
 
-        let steps = self.ranges.order.survey_steps(packets);
+        let steps = self.ranges.order.survey_steps(true, packets);
+        self.ranges.describe(StepKind::Survey, steps)
+    }
+
+    /// Begins the next steps, or ends the surveys if none is left.
+    pub(super) fn next_steps(&mut self, packets: u32) -> Vec<BlockStep> {
+        if self.running().next().is_none() {
+            return Vec::new();
+        }
+
+        let steps = self.ranges.order.survey_steps(false, packets);
         if !self.running().any(|survey| self.ranges.order.is_busy_in(survey.prefix)) {
             for survey in self.open.values_mut().filter(|survey| survey.state == SurveyState::Running) {
                 survey.state = SurveyState::Ended;
                 self.ranges.close(survey.prefix);
             }
         }
-
-        // A sample finds only what the sweep cannot reach, which is less likely with each further node.
-        let mut steps = self.ranges.describe(StepKind::Survey, steps);
-        for step in &mut steps {
-            if self.open.get(&step.block).is_some_and(|survey| survey.due.depth == SurveyDepth::Sample) {
-                let nodes = blocks.get(&step.block).map_or(0, |known| known.nodes.len());
-                step.order.divide_score(nodes.max(3) - 1);
-            }
-        }
-        steps
+        self.ranges.describe(StepKind::Survey, steps)
     }
 
     pub(super) fn finish(&mut self, known: &KnownBlock, step: &BlockStep, result: &StepResult) {
@@ -143,8 +163,9 @@ impl BlockSurveys {
         }
 
         // The sweep gives a range that is live for it the second pass.
-        let is_left_to_sweep =
-            progress.is_probed() && known.block.states.get(octet).search.life != SubnetLife::Silent;
+        let is_left_to_sweep = !survey.is_between_sweeps()
+            && progress.is_probed()
+            && known.block.states.get(octet).search.life != SubnetLife::Silent;
         if survey.due.depth == SurveyDepth::Sample && (is_silent || is_left_to_sweep) {
             self.ranges.skip(step.order.subnet);
         }
@@ -155,13 +176,14 @@ impl BlockSurveys {
         let mut mark = SurveyMark { round_ms: survey.due.round_ms, ..SurveyMark::default() };
 
         match survey.state {
-            SurveyState::Running if survey.unreported >= RANGES_PER_MARK => {
+            SurveyState::Running if survey.unreported >= RANGES_PER_MARK && !survey.is_between_sweeps() => {
                 survey.unreported = 0;
                 mark.sampled = survey.sampled.encode();
             }
             SurveyState::Ended => {
                 survey.state = SurveyState::Reported;
                 mark.is_search = survey.due.depth == SurveyDepth::Search;
+                mark.is_between_sweeps = survey.is_between_sweeps();
                 mark.live = survey.live.iter().map(u32::from).collect();
             }
             SurveyState::Running | SurveyState::Reported => return None,
@@ -173,6 +195,6 @@ impl BlockSurveys {
 /// The ranges that an interrupted survey need not sample again.
 fn stored_samples(known: &KnownBlock, me: u64, due: DueSurvey) -> OctetSet {
     let own = search_log::entry(&known.row, me);
-    let is_same_survey = own.round_ms == due.round_ms || due.depth == SurveyDepth::Sample;
+    let is_same_survey = own.round_ms == due.round_ms || due.reason == SearchReason::Sample;
     if is_same_survey { OctetSet::decode(&own.sampled) } else { OctetSet::default() }
 }

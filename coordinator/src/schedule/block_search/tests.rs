@@ -17,7 +17,8 @@ const LIVE: SubnetProgress = SubnetProgress { life: SubnetLife::Hosts, ..SubnetP
 
 fn rules() -> SearchRules {
     let schedule = Schedule::parse("daily 12:00").unwrap();
-    SearchRules { schedule, silent_every_ms: Some(120 * MINUTE), settings_index: 0 }
+    let surveys = SurveySettings { silent_every_ms: Some(120 * MINUTE), between_sweeps: false };
+    SearchRules { schedule, surveys, settings_index: 0 }
 }
 
 /// The block 10.`second`.0.0/16, with the progress of the owner's sweep in each range.
@@ -65,7 +66,8 @@ impl BlockSearch {
     /// The owner is pinned, so that it has every turn.
     fn set_row(&mut self, row: &UnitRow) -> bool {
         let node = |id| SearchNode { id, has_route: true, is_pinned: id == row.node, hops: None };
-        self.set_block(&row.unit.parse().unwrap(), row, vec![node(OWNER), node(GUEST)])
+        let turns = UnitTurns { row, nodes: &[node(OWNER), node(GUEST)], evidence: &UnitEvidence::default() };
+        self.set_block(&row.unit.parse().unwrap(), turns)
     }
 
     /// Carries out steps until `next` has none, and returns them. `icmp_hosts` answer in each.
@@ -144,7 +146,8 @@ fn survey_stops_if_a_sweep_is_requested_or_the_node_is_forbidden() {
     assert!(requested.is_searching());
 
     requested.set_row(&UnitRow { asked_at_ms: NOW + 1, ..row.clone() });
-    forbidden.set_block(&row.unit.parse().unwrap(), &row, Vec::new());
+    let turns = UnitTurns { row: &row, nodes: &[], evidence: &UnitEvidence::default() };
+    forbidden.set_block(&row.unit.parse().unwrap(), turns);
     assert_eq!((requested.is_searching(), forbidden.is_searching()), (false, false));
 }
 
@@ -226,7 +229,7 @@ fn scheduled_survey_leaves_every_other_choice_to_an_open_sweep() {
 #[test]
 fn sample_ranks_below_the_same_step_of_a_sweep() {
     let row = block_row(0, NOW, &[UNPROBED]);
-    let score = |me| BlockSearch::with_block(me, &row).likely_steps(4, 0)[0].order.score;
+    let score = |me| BlockSearch::with_block(me, &row).other_steps(4, 0)[0].order.score;
 
     assert!(score(GUEST) < score(OWNER));
 }
@@ -238,7 +241,7 @@ fn interrupted_survey_skips_the_reported_gateways_unless_a_new_round_is_due() {
     {
         let mut row = block_row(0, started_at_ms, &[SubnetProgress::FINISHED; 70]);
         let mut search = BlockSearch::with_block(me, &row);
-        for step in search.likely_steps(64 * 4, 0) {
+        for step in search.other_steps(64 * 4, 0) {
             search.finish(&step, &StepResult::default());
         }
 
@@ -247,7 +250,7 @@ fn interrupted_survey_skips_the_reported_gateways_unless_a_new_round_is_due() {
         own.round_ms = mark.round_ms - u64::from(!is_same_round);
         own.sampled = mark.sampled;
 
-        let steps = BlockSearch::with_block(me, &row).likely_steps(1_000, 0);
+        let steps = BlockSearch::with_block(me, &row).other_steps(1_000, 0);
         assert_eq!(steps.iter().filter(|step| step.order.before == UNPROBED).count(), gateways_left);
     }
 }
@@ -256,9 +259,9 @@ fn interrupted_survey_skips_the_reported_gateways_unless_a_new_round_is_due() {
 fn sample_reports_a_live_range_and_gives_it_a_second_pass_only_if_the_sweep_found_it_silent() {
     for (swept, second_passes) in [(SubnetProgress::FINISHED, 1), (LIVE, 0)] {
         let mut search = BlockSearch::with_block(GUEST, &block_row(0, NOW, &[swept]));
-        search.run(1, |search| search.likely_steps(1_000, 0));
+        search.run(1, |search| search.other_steps(1_000, 0));
 
-        assert_eq!(search.run(1, |search| search.likely_steps(1_000, 1)).len(), second_passes);
+        assert_eq!(search.run(1, |search| search.other_steps(1_000, 1)).len(), second_passes);
         assert_eq!(search.take_survey_mark().live, [0]);
     }
 }
@@ -320,7 +323,7 @@ fn progress_counts_all_addresses_of_a_sweep_but_only_the_gateways_of_a_survey() 
 fn survey_is_over_once_the_row_shows_it() {
     let mut row = block_row(0, NOW, &[UNPROBED]);
     let mut search = BlockSearch::with_block(GUEST, &row);
-    search.run(0, |search| search.likely_steps(4, 0));
+    search.run(0, |search| search.other_steps(4, 0));
 
     search_log::entry_mut(row.search.get_or_insert_default(), GUEST).round_ms =
         search.take_survey_mark().round_ms;

@@ -26,12 +26,16 @@ pub(super) enum Lane {
     Unknown,
     /// Second passes. All of them are due; the time only orders them.
     Second,
+    /// Those of small networks. They go first, and do not wait for the likely ranges of a large one.
+    SmallSecond,
 }
 
 /// The units that wait for a pass.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SweepQueue {
-    lanes: [BTreeSet<(Millis, UnitId)>; 3],
+    lanes: [BTreeSet<(Millis, UnitId)>; 4],
+    /// Only the first passes of populated units start.
+    pub(super) holds_unknown: bool,
     /// Other nodes' units whose first pass is running, each with the time until which this node waits for it.
     foreign: BTreeMap<UnitId, Millis>,
 }
@@ -71,15 +75,14 @@ impl SweepQueue {
     /// Takes the next unit that is due: requested first passes, other first passes, then second passes.
     pub(super) fn pop_due(&mut self, now: Millis, may_start_second: bool) -> Option<UnitId> {
         // Among equals `min_by_key` returns the first, so the populated lane goes before the other.
-        let first_pass = [Lane::Populated, Lane::Unknown]
-            .into_iter()
+        let first_pass = self
+            .first_lanes()
             .filter_map(|lane| Some((self.front(lane).filter(|due| *due <= now)?, lane)))
             .min_by_key(|(due, _)| *due != SweepState::DUE_REQUESTED);
 
         let lane = match first_pass {
             Some((_, lane)) => lane,
-            None if may_start_second && self.second_due().is_some_and(|due| due <= now) => Lane::Second,
-            None => return None,
+            None => self.second_lane(may_start_second).filter(|_| self.foreign_until() <= now)?,
         };
         self.lanes[lane as usize].pop_first().map(|(_, unit)| unit)
     }
@@ -101,12 +104,19 @@ impl SweepQueue {
         self.front(Lane::Populated).into_iter().chain(self.front(Lane::Unknown)).min()
     }
 
-    /// When the next second pass may start: once this node no longer waits for another node's first pass.
-    pub(super) fn second_due(&self) -> Option<Millis> {
-        if self.lanes[Lane::Second as usize].is_empty() {
-            return None;
-        }
-        Some(self.foreign_until())
+    /// When the next pass may start. A second one does once this node no longer waits for another node's first pass.
+    pub(super) fn next_start(&self, may_start_second: bool) -> Option<Millis> {
+        let second = self.second_lane(may_start_second).map(|_| self.foreign_until());
+        self.first_lanes().filter_map(|lane| self.front(lane)).chain(second).min()
+    }
+
+    fn first_lanes(&self) -> impl Iterator<Item = Lane> {
+        std::iter::once(Lane::Populated).chain((!self.holds_unknown).then_some(Lane::Unknown))
+    }
+
+    fn second_lane(&self, may_start_second: bool) -> Option<Lane> {
+        let mut lanes = std::iter::once(Lane::SmallSecond).chain(may_start_second.then_some(Lane::Second));
+        lanes.find(|lane| !self.holds_unknown && self.front(*lane).is_some())
     }
 
     pub(super) fn foreign_until(&self) -> Millis {

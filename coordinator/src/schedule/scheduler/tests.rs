@@ -29,6 +29,7 @@ fn owned_unit(n: u8, swept_at: u64) -> OwnedUnit {
         is_populated: false,
         has_first_pass: false,
         is_answering: false,
+        is_in_small_network: false,
     }
 }
 

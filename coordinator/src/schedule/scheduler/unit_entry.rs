@@ -106,7 +106,8 @@ impl UnitEntry {
             let is_requested = self.row.asked_at > self.row.swept_at;
             let order_ms = if is_requested { 0 } else { started_at.0 };
             let penalty_ms = if is_populated { 0 } else { DAY_MS };
-            return (Lane::Second, Millis(order_ms.saturating_add(penalty_ms)));
+            let lane = if self.row.is_in_small_network { Lane::SmallSecond } else { Lane::Second };
+            return (lane, Millis(order_ms.saturating_add(penalty_ms)));
         }
 
         let scheduled = self.sweep_state().next_due(schedule);

@@ -1,9 +1,10 @@
 //! Tests of who sweeps and surveys one unit.
 
-use quire_proto::store::{NodeSearch, PassMark, SearchLog};
+use quire_proto::store::{NodeReach, NodeSearch, PassMark, PrinterGroup, SearchLog, SweepMark};
 
 use super::SurveyDepth::{Sample, Search};
 use super::*;
+use crate::schedule::evidence::ReachEvidence;
 
 const START: u64 = 1_000_000;
 const SILENT_EVERY_MS: u64 = 1_000;
@@ -13,6 +14,7 @@ const LARGE: &str = "10.0.0.0/8";
 struct TestUnit {
     row: UnitRow,
     nodes: Vec<SearchNode>,
+    evidence: UnitEvidence,
 }
 
 impl TestUnit {
@@ -27,7 +29,8 @@ impl TestUnit {
         };
         let node = |id| SearchNode { id, has_route: true, is_pinned: false, hops: Some(2) };
 
-        let mut unit = TestUnit { row, nodes: (1..=nodes).map(node).collect() };
+        let mut unit =
+            TestUnit { row, nodes: (1..=nodes).map(node).collect(), evidence: UnitEvidence::default() };
         unit.set_searched(1, START);
         unit
     }
@@ -38,8 +41,17 @@ impl TestUnit {
         unit
     }
 
+    /// Adds the evidence of a range nearby, whose printer answers only node 1.
+    fn close_neighbour(&mut self) {
+        let result = |node| NodeReach { node, answers: node == 1, ..NodeReach::default() };
+        let group = PrinterGroup { hosts: vec![5].into(), nodes: vec![result(1), result(2)] };
+        let neighbour =
+            UnitRow { prefix: "10.0.1.0/24".into(), devices: 1, printers: vec![group], ..self.row.clone() };
+        self.evidence = ReachEvidence::of_rows([&neighbour], VERSION_16).around(&self.row);
+    }
+
     fn turns(&self) -> UnitTurns<'_> {
-        UnitTurns { row: &self.row, nodes: &self.nodes }
+        UnitTurns { row: &self.row, nodes: &self.nodes, evidence: &self.evidence }
     }
 
     fn log(&mut self) -> &mut SearchLog {
@@ -57,10 +69,10 @@ impl TestUnit {
 
     /// The nodes that owe a survey, if the schedule's latest slot is at `slot_ms`.
     fn surveys(&self, slot_ms: u64) -> Vec<(u64, SurveyDepth)> {
-        let network = SurveyedNetwork { has_printers: false, silent_every_ms: Some(SILENT_EVERY_MS) };
+        let settings = SurveySettings { silent_every_ms: Some(SILENT_EVERY_MS), between_sweeps: false };
         let survey = |node| match self.row.block {
-            Some(_) => self.turns().block_survey(node, Millis(slot_ms)),
-            None => self.turns().range_survey(node, network),
+            Some(_) => self.turns().block_survey(node, Millis(slot_ms), settings),
+            None => self.turns().range_survey(node, settings),
         };
         self.nodes.iter().filter_map(|node| Some((node.id, survey(node.id)?.depth))).collect()
     }
@@ -137,18 +149,22 @@ fn scheduled_survey_of_a_block_is_owed_by_its_owner_and_one_other_node_until_the
 }
 
 #[test]
-fn only_a_live_range_of_a_large_network_is_sampled_between_its_passes() {
-    let surveys = |segment, first_done, populated| {
+fn only_a_live_range_of_a_large_network_is_sampled_between_its_passes_if_the_nodes_differ_nearby() {
+    let surveys = |segment, first_done, populated, nodes_differ| {
         let mut unit = TestUnit::range(segment, 2);
         let passes = Some(PassMark { first_done, populated, ..PassMark::default() });
         unit.row.sweep = Some(SweepMark { started_at_ms: START, passes, ..SweepMark::default() });
+        if nodes_differ {
+            unit.close_neighbour();
+        }
         unit.surveys(0)
     };
 
-    assert_eq!(surveys(LARGE, true, true), [(2, Sample)]);
-    assert_eq!(surveys(LARGE, true, false), []);
-    assert_eq!(surveys(LARGE, false, true), []);
-    assert_eq!(surveys(SMALL, true, true), []);
+    assert_eq!(surveys(LARGE, true, true, true), [(2, Sample)]);
+    assert_eq!(surveys(LARGE, true, true, false), []);
+    assert_eq!(surveys(LARGE, true, false, true), []);
+    assert_eq!(surveys(LARGE, false, true, true), []);
+    assert_eq!(surveys(SMALL, true, true, true), []);
 }
 
 #[test]

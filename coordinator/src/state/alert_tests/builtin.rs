@@ -88,3 +88,44 @@ fn local_alert_reaches_the_web_admin_when_a_builtin_rule_takes_it_over() {
 
     assert!(open_after_low(&mut state, &[], 4).is_empty(), "switched off");
 }
+
+#[test]
+fn meters_lost_opens_at_the_second_reading_without_them_unless_their_source_was_an_oid() {
+    let cases =
+        [("http://10.0.0.5/usage.xml", [false, false, true, true, false]), ("1.3.6.1.4.1.11.1", [false; 5])];
+    for (source, expected) in cases {
+        let mut state = StateFixture::new();
+        let rules = alert::rules_in_force(&Settings::default(), quire_proto::CLUSTER_VERSION);
+
+        let mut texts = Vec::new();
+        for (seq, has_split) in (1..).zip([true, false, false, false, true]) {
+            let mut observation = read(seq, 5, &[]);
+            let Some(What::Reading(stored)) = &mut observation.what else { panic!("no reading") };
+            let mut reading = convert::decode(stored).unwrap();
+            reading.counters.total = Some(1_000 + seq);
+            if has_split {
+                reading.counters.mono = Some(600 + seq);
+                reading.counters.color = Some(400);
+                reading.sources.insert("counters.mono".into(), source.into());
+                reading.sources.insert("counters.color".into(), source.into());
+            }
+            *stored = convert::encode(&reading);
+
+            state.record(1, &[observation]);
+            state.evaluate_and_apply(20_000 + seq, &rules);
+            texts.push(
+                state
+                    .alerts()
+                    .into_iter()
+                    .find(|row| row.open && row.rule == "meters lost")
+                    .map(|row| row.what),
+            );
+        }
+
+        assert_eq!(Vec::from_iter(texts.iter().map(Option::is_some)), expected, "{source}");
+        assert!(
+            texts.iter().flatten().all(|text| text.contains("no working node gets the meters mono, color")),
+            "{texts:?}"
+        );
+    }
+}

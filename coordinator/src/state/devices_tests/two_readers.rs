@@ -52,3 +52,23 @@ fn readings_of_two_nodes_within_a_minute_are_ordered_by_their_totals() {
     let clock_behind = [(1, 0, 9_000), (1, 600, 9_200), (3, 590, 9_210), (1, 1_200, 9_400)];
     assert_eq!(submit_from_nodes(&clock_behind), (400, vec![9_000, 9_200, 9_210, 9_400]));
 }
+
+#[test]
+fn twin_is_a_second_device_and_replaces_nothing() {
+    let mut state = StateFixture::new();
+    let twins = vec![quire_proto::store::Reader { node: 3, hosts: vec![1].into() }];
+    let unit = quire_proto::store::UnitRow { twins, ..state.unit() };
+    state.tables.change(|tables| tables.put(Table::Units, UNIT.as_bytes(), &unit));
+
+    for (seq, node) in (1..).zip([1, 3, 1, 3]) {
+        let sighting = at(seq, Some(node), None, 1, 1_000 * u64::from(node) + seq);
+        state.record(node.into(), &[observation(seq, &sighting)]);
+    }
+
+    assert_eq!(events(&state), []);
+    let mut devices = Vec::from_iter(
+        state.devices().into_iter().map(|row| (row.node, row.address, meters::usage(&row.meters[0]))),
+    );
+    devices.sort();
+    assert_eq!(devices, [(1, "10.0.0.1:161".to_owned(), 2), (3, "10.0.0.1:161".to_owned(), 2)]);
+}

@@ -13,6 +13,8 @@ use crate::discovery::order::StepAction;
 use crate::network::block::{self, Block, OctetSet};
 use crate::planner::{self, NodeView, PlanChange, PlanView};
 use crate::schedule::block_search::{BlockReport, BlockSearch, BlockStep, SearchRules, StepResult};
+use crate::schedule::evidence::UnitEvidence;
+use crate::schedule::turns::UnitTurns;
 use crate::schedule::unit_totals::UnitTotals;
 use crate::settings::Settings;
 use crate::store::ranges;
@@ -147,13 +149,14 @@ impl Site {
     fn follow_rows(&self, node: u64, search: &mut BlockSearch) {
         let schedule = self.settings.discovery.schedule.clone();
         let settings_index = rows::meta(&self.state.tables).unwrap().settings_index;
-        search.follow(&SearchRules { schedule, silent_every_ms: None, settings_index }, Millis(self.now));
+        search.follow(&SearchRules { schedule, settings_index, ..SearchRules::default() }, Millis(self.now));
 
         for row in self.rows() {
             let id: UnitId = row.unit.parse().unwrap();
             search.learn_from(&row);
             if row.node == node {
-                search.set_block(&id, &row, Vec::new());
+                search
+                    .set_block(&id, UnitTurns { row: &row, nodes: &[], evidence: &UnitEvidence::default() });
             } else {
                 search.remove_block(&id);
             }

@@ -1,5 +1,7 @@
 //! Tests of what is searched, when and by whom, under virtual time.
 
+mod by_day;
+mod differences;
 mod marks;
 mod site;
 
@@ -14,7 +16,7 @@ use super::*;
 use crate::network::block::{self, OctetSet};
 use crate::store::rows::DAY_MS;
 use crate::store::{ranges, search_log};
-use crate::version::{VERSION_14, VERSION_15};
+use crate::version::{VERSION_14, VERSION_15, VERSION_16};
 
 const WEEK: u64 = 7 * DAY_MS;
 const SLASH_8: &str = "segments = [{ prefix = '10.0.0.0/8', confirm_large = true }]";
@@ -26,7 +28,7 @@ const ONE_SWEEP: u64 = 16 * 3 * 256;
 
 impl SearchSite {
     fn swept(discovery: &str) -> SearchSite {
-        let mut site = SearchSite::new(discovery, VERSION_15);
+        let mut site = SearchSite::new(discovery, VERSION_16);
         site.settle();
         site
     }
@@ -66,7 +68,7 @@ impl SearchSite {
 #[test]
 fn first_sweep_finds_the_ranges_that_admit_one_node_even_if_each_node_is_killed() {
     for (discovery, kills) in [(IN_BLOCKS, 0), (IN_BLOCKS, 3), (IN_ROWS, 0), (IN_ROWS, 3)] {
-        let mut site = SearchSite::new(discovery, VERSION_15);
+        let mut site = SearchSite::new(discovery, VERSION_16);
         (0..12).for_each(|third| site.add_range(0, third, Some(1 + u64::from(third / 2 % 3))));
 
         for node in 1..=kills {
@@ -83,7 +85,7 @@ fn first_sweep_finds_the_ranges_that_admit_one_node_even_if_each_node_is_killed(
 #[test]
 fn three_sweeps_find_lone_printers_and_those_in_an_open_range_that_admit_one_node() {
     for discovery in [IN_BLOCKS, IN_ROWS] {
-        let mut site = SearchSite::new(discovery, VERSION_15);
+        let mut site = SearchSite::new(discovery, VERSION_16);
         site.add_range(0, 0, None);
         for node in 1..=3 {
             site.add_printer(0, 80 + node, Some(node.into()));
@@ -121,19 +123,28 @@ fn turns_and_samples_add_less_than_3_percent_to_the_sweeps_of_silent_ranges() {
 }
 
 #[test]
-fn new_node_searches_at_once_what_is_live_for_it_or_pinned_to_it() {
-    for discovery in [IN_BLOCKS, IN_ROWS] {
+fn new_node_searches_at_once_what_is_pinned_to_it_and_the_rest_only_if_it_reaches_more() {
+    for (discovery, reaches_more) in
+        [(IN_BLOCKS, false), (IN_BLOCKS, true), (IN_ROWS, false), (IN_ROWS, true)]
+    {
         let mut site = SearchSite::new(
             &format!("{discovery}\n[[placement]]\nsegment = '10.0.9.0/24'\npin = 'n4'"),
-            VERSION_15,
+            VERSION_16,
         );
         site.add_range(0, 0, None);
-        site.add_range(0, 5, Some(4));
-        site.add_printer(9, 77, Some(4));
+        if reaches_more {
+            site.add_range(0, 5, Some(4));
+            site.add_printer(9, 77, Some(4));
+        }
         site.settle();
 
         site.now += HOUR;
-        assert_eq!(site.searched_after(|site| site.start(4)), [5, 9], "{discovery}");
+        let searched = site.searched_after(|site| site.start(4));
+        if reaches_more {
+            assert!((1..16).all(|third| searched.contains(&third)), "{discovery}: {searched:?}");
+        } else {
+            assert_eq!(searched, [9], "{discovery}");
+        }
         assert_eq!(site.missing(), 0);
         assert!(site.searched_after(|site| site.start(4)).is_empty());
     }
@@ -141,14 +152,17 @@ fn new_node_searches_at_once_what_is_live_for_it_or_pinned_to_it() {
 
 #[test]
 fn network_without_printers_is_searched_by_a_new_node_at_once_and_by_all_within_a_day() {
-    let mut site = SearchSite::swept("segments = ['10.0.3.0/24']");
-    assert_eq!(site.searched_after(|site| site.start(4)), [3]);
+    let searches = |site: &SearchSite| site.traffic[&Ipv4Addr::new(10, 0, 3, 0)].completed.len();
+    assert_eq!(searches(&SearchSite::swept("segments = ['10.0.0.0/22']")), 3, "a tiny one by all at once");
+
+    let mut site = SearchSite::swept("segments = ['10.0.0.0/21']");
+    assert_eq!(site.searched_after(|site| site.start(4)), Vec::from_iter(0..8));
 
     for _ in 0..24 {
         site.now += HOUR;
         site.settle();
     }
-    assert_eq!(site.traffic[&Ipv4Addr::new(10, 0, 3, 0)].completed.len(), 3);
+    assert_eq!(searches(&site), 3);
 }
 
 #[test]
@@ -156,7 +170,7 @@ fn forbidden_node_takes_no_turn_and_sends_no_sample() {
     for discovery in [IN_BLOCKS, IN_ROWS] {
         let mut site = SearchSite::new(
             &format!("{discovery}\n[[placement]]\nsegment = '10.0.0.0/21'\nforbid = ['n2']"),
-            VERSION_15,
+            VERSION_16,
         );
         site.add_range(0, 3, Some(2));
         site.add_range(0, 12, Some(2));
@@ -170,7 +184,7 @@ fn forbidden_node_takes_no_turn_and_sends_no_sample() {
 
 #[test]
 fn finder_sweeps_the_new_row_and_knows_who_answered() {
-    let mut site = SearchSite::new(IN_BLOCKS, VERSION_15);
+    let mut site = SearchSite::new(IN_BLOCKS, VERSION_16);
     let owner = site.rows()[0].node;
     let finder = owner % 3 + 1;
     site.add_printer(0, 254, Some(finder));
@@ -225,7 +239,7 @@ fn schedule_covers_the_live_and_likely_ranges_and_finds_a_new_gateway() {
 #[test]
 #[ignore = "full tier"]
 fn live_range_follows_the_schedule_while_its_block_is_being_swept() {
-    let mut site = SearchSite::new("segments = ['10.0.0.0/15']", VERSION_15);
+    let mut site = SearchSite::new("segments = ['10.0.0.0/15']", VERSION_16);
     site.hosts.insert(Ipv4Addr::new(10, 0, 9, 1), TestHost { is_printer: false, admits: None });
     assert!((0..5).all(|_| site.tick()));
 
@@ -237,7 +251,7 @@ fn live_range_follows_the_schedule_while_its_block_is_being_swept() {
 
 #[test]
 fn frequent_requests_starve_no_range_and_the_last_one_covers_all() {
-    let mut site = SearchSite::new(IN_BLOCKS, VERSION_15);
+    let mut site = SearchSite::new(IN_BLOCKS, VERSION_16);
     site.tick_ms = 4_000;
     for _ in 0..12 {
         assert!((0..4).all(|_| site.tick()));
@@ -267,9 +281,11 @@ fn request_for_a_part_of_a_network_sweeps_only_that_and_goes_first() {
 #[test]
 fn request_for_one_range_is_served_by_three_nodes() {
     let mut site = SearchSite::swept(IN_BLOCKS);
-    (1..=3).for_each(|node| site.add_printer(7, 80 + node, Some(node.into())));
-
     assert_eq!(site.searched_after(|site| site.request("any:10.0.7.0/24")), [7]);
+    assert_eq!(site.traffic[&Ipv4Addr::new(10, 0, 7, 0)].completed.len(), 3);
+
+    (1..=3).for_each(|node| site.add_printer(7, 80 + node, Some(node.into())));
+    site.searched_after(|site| site.request("any:10.0.7.0/24"));
     assert_eq!(site.missing(), 0);
 }
 
@@ -301,6 +317,12 @@ fn upgrade_in_the_middle_of_a_sweep_continues_it_and_adds_the_samples() {
     site.settle();
     assert_eq!(site.missing(), 0);
     assert_eq!(site.traffic[&Ipv4Addr::new(10, 0, 12, 0)].packets, 3 * 256 + 7 + 2 * 4);
+
+    // The nodes differ, so from the next version on, the other two search the silent ranges too.
+    site.apply(Kind::Upgrade(Upgrade { version: VERSION_16 }));
+    site.settle();
+    let completed = &site.traffic[&Ipv4Addr::new(10, 0, 12, 0)].completed;
+    assert_eq!((completed.len(), BTreeSet::from_iter(completed.iter().map(|(_, node)| *node)).len()), (3, 3));
 }
 
 /// Runs eight periods of `week_ms` after the first sweep, each with an outage, a pause and a dead node. Returns the longest time
@@ -365,12 +387,12 @@ fn paced_search_is_behind_only_while_its_probes_do_not_end() {
 }
 
 /// A /8 with about 250 live ranges: two runs, 60 branches with the same two third octets, and 50 anywhere.
-fn sparse_slash_8(has_firewalls: bool) -> SearchSite {
+fn sparse_slash_8(has_firewalls: bool, nodes: u64) -> SearchSite {
     let runs = (10..60).map(|third| (1, third)).chain((141..171).map(|third| (29, third)));
     let branches = (100..160).flat_map(|second| [(second, 10), (second, 37)]);
     let scattered = (0..50).map(|number| fnv1a([number; 9]).to_be_bytes()).map(|bytes| (bytes[2], bytes[4]));
 
-    let mut site = SearchSite::new(SLASH_8, VERSION_15);
+    let mut site = SearchSite::with_nodes(SLASH_8, nodes);
     for (number, (second, third)) in (0..).zip(runs.chain(branches).chain(scattered)) {
         site.add_range(second, third, (has_firewalls && number % 3 == 0).then_some(1 + number / 3 % 3));
     }
@@ -392,7 +414,7 @@ fn minutes_to_95_percent(site: &mut SearchSite) -> u64 {
 #[ignore = "full tier"]
 #[allow(clippy::print_stdout)]
 fn sparse_slash_8_behind_firewalls_is_mostly_found_in_30_minutes_and_wholly_in_one_sweep() {
-    let mut site = sparse_slash_8(true);
+    let mut site = sparse_slash_8(true, 3);
     let minutes = minutes_to_95_percent(&mut site);
     site.settle();
 
@@ -403,8 +425,8 @@ fn sparse_slash_8_behind_firewalls_is_mostly_found_in_30_minutes_and_wholly_in_o
 #[test]
 #[ignore = "full tier"]
 #[allow(clippy::print_stdout)]
-fn sparse_slash_8_gets_at_most_15_million_packets_a_week_and_no_address_is_left_out_in_eight_weeks() {
-    let mut site = sparse_slash_8(false);
+fn sparse_slash_8_gets_at_most_16_million_packets_a_week_and_no_address_is_left_out_in_eight_weeks() {
+    let mut site = sparse_slash_8(false, 3);
     let minutes = minutes_to_95_percent(&mut site);
     site.settle();
     let first_sweep = site.packets;
@@ -419,6 +441,6 @@ fn sparse_slash_8_gets_at_most_15_million_packets_a_week_and_no_address_is_left_
     );
 
     assert!(minutes <= 20 && first_sweep <= (3 << 24) * 105 / 100);
-    assert!(weekly <= 15_000_000 && full_rate_minutes <= 120);
+    assert!(weekly <= 16_000_000 && full_rate_minutes <= 120);
     assert!(site.traffic.len() == 1 << 16 && longest_gap_hours <= 30 * 24);
 }

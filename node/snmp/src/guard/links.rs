@@ -6,11 +6,14 @@
 //! 2. every /18 in which one router reports that ARP found no host;
 //! 3. a /18 in which many devices answer only a retry, as behind a router that polices ARP;
 //! 4. a /22 with a host;
-//! 5. any other /24.
+//! 5. any other /24; but on a machine in a branch, all of them together, because the way there is the branch's line.
+//!
+//! The limit of a link holds for all nodes of a cluster together ([`LinkSharing`]).
 //!
 //! An address is charged for all its packets when it begins. Its retries therefore rarely wait, and its slot, which a
 //! read of that address would queue behind, is soon free.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -48,6 +51,48 @@ pub(super) enum LinkKey {
     Area(u128),
     Branch(u128),
     Range(u128),
+    Line,
+}
+
+/// The nodes that use a link beside this one. Each takes an equal part of its limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LinkSharing {
+    /// The number of nodes that search a /24 or a /22, where that is more than one.
+    senders: BTreeMap<IpNet, u32>,
+    /// Set if this machine is in a branch: the number of nodes behind its line.
+    pub line_users: Option<u32>,
+    /// Set if each node has the whole rate: their number. Otherwise their shares of it add up to the limit of a large link.
+    pub whole_rates: Option<u32>,
+}
+
+impl LinkSharing {
+    /// Counts the nodes on each link, from the nodes that search each /24 or part of one.
+    pub fn of<'n, Nodes: IntoIterator<Item = &'n u64>>(
+        ranges: impl IntoIterator<Item = (IpAddr, Nodes)>,
+    ) -> LinkSharing {
+        let mut nodes: BTreeMap<IpNet, std::collections::BTreeSet<u64>> = BTreeMap::new();
+        for (ip, senders) in ranges {
+            for node in senders {
+                nodes.entry(prefix_around(ip, RANGE_BITS)).or_default().insert(*node);
+                nodes.entry(prefix_around(ip, BRANCH_BITS)).or_default().insert(*node);
+            }
+        }
+
+        let shared = nodes.into_iter().filter(|(_, nodes)| nodes.len() > 1);
+        LinkSharing {
+            senders: shared.map(|(link, nodes)| (link, nodes.len() as u32)).collect(),
+            ..LinkSharing::default()
+        }
+    }
+
+    fn senders(&self, ip: IpAddr, host_bits: u32) -> u32 {
+        self.senders.get(&prefix_around(ip, host_bits)).copied().unwrap_or(1)
+    }
+}
+
+fn prefix_around(ip: IpAddr, host_bits: u32) -> IpNet {
+    let address_bits = if ip.is_ipv4() { 32 } else { 128 };
+    IpNet::new_assert(ip, (address_bits - host_bits) as u8).trunc()
 }
 
 /// The times up to which a link's rate is used: by the addresses that have begun, and by the packets that are sent.
@@ -70,7 +115,7 @@ struct AreaLoss {
 /// The time for one packet, in nanoseconds.
 #[derive(Clone, Copy, Default)]
 pub(super) struct PacketTimes {
-    /// At the configured rate. It applies to ranges, which one node searches at a time.
+    /// At the configured rate. It applies to the links whose nodes are counted.
     pub(super) configured: u64,
     /// At this engine's share of it. It applies to larger links, on which the shares of several nodes add up.
     pub(super) own: u64,
@@ -79,6 +124,7 @@ pub(super) struct PacketTimes {
 #[derive(Default)]
 pub(super) struct LinkTable {
     pub(super) own: Vec<IpNet>,
+    pub(super) sharing: LinkSharing,
     uses: BoundedMap<LinkKey, LinkUse, CAPACITY>,
     /// By /18: the router that reported an absent host, and when.
     routers: BoundedMap<u128, Option<(IpAddr, u64)>, CAPACITY>,
@@ -106,6 +152,8 @@ impl LinkTable {
             LinkKey::Area(address >> AREA_BITS)
         } else if self.live_branches.get(address >> BRANCH_BITS).is_some() {
             LinkKey::Branch(address >> BRANCH_BITS)
+        } else if self.sharing.line_users.is_some() {
+            LinkKey::Line
         } else {
             LinkKey::Range(address >> RANGE_BITS)
         }
@@ -141,14 +189,21 @@ impl LinkTable {
     /// An address's link, and its time for one packet.
     fn use_and_cost(&mut self, ip: IpAddr, times: PacketTimes, now: u64) -> (&mut LinkUse, u64) {
         let link = self.link_of(ip, now);
-        let nanos = match link {
-            LinkKey::Own(lan) if lan.prefix_len() >= 24 => times.configured,
-            LinkKey::Branch(_) | LinkKey::Range(_) => times.configured,
-            LinkKey::Own(_) | LinkKey::Router(_) | LinkKey::Area(_) => times.own,
+        let sharing = &self.sharing;
+        let (nanos, nodes) = match link {
+            LinkKey::Own(lan) if lan.prefix_len() >= 24 => {
+                (times.configured, sharing.senders(ip, RANGE_BITS))
+            }
+            LinkKey::Range(_) => (times.configured, sharing.senders(ip, RANGE_BITS)),
+            LinkKey::Branch(_) => (times.configured, sharing.senders(ip, BRANCH_BITS)),
+            LinkKey::Line => (times.configured, sharing.line_users.unwrap_or(1)),
+            LinkKey::Own(_) | LinkKey::Router(_) | LinkKey::Area(_) => {
+                (times.own, sharing.whole_rates.unwrap_or(1))
+            }
         };
 
         let halvings = self.loss(ip, now).level.saturating_sub(1);
-        let cost = nanos.saturating_mul(u64::from(LINK_SHARE) << halvings) / 1_000;
+        let cost = nanos.saturating_mul(u64::from(LINK_SHARE * nodes) << halvings) / 1_000;
         (self.uses.get_or_default(link), cost)
     }
 

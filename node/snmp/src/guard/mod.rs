@@ -26,7 +26,7 @@ use ipnet::IpNet;
 
 use crate::Credential;
 pub(crate) use canaries::CanaryKind;
-pub use links::LINK_SHARE;
+pub use links::{LINK_SHARE, LinkSharing};
 pub(crate) use path_check::{CheckPacket, MAX_CHECK_PORTS};
 pub(crate) use probes::SearchGuard;
 pub(crate) use start_queue::StartQueue;

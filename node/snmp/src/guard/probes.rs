@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
 use super::canaries::{Canary, CanaryKind, RangeKey};
-use super::links::{LinkTable, PacketTimes};
+use super::links::{LinkSharing, LinkTable, PacketTimes};
 use super::path_check::{CheckPacket, PathMonitor, SilenceVerdict};
 use super::throttle::SearchThrottle;
 use super::{KnownAgent, LearnedLimit, MILLISECOND, SECOND, SearchPolicy, Slowdown, SlowdownCause, range_of};
@@ -184,6 +184,10 @@ impl EngineCore {
         self.guard.paths.canaries.spares_agents = policy.spares_agents;
         self.guard.policy = policy;
         self.remove_forbidden_canaries();
+    }
+
+    pub(crate) fn set_link_sharing(&mut self, sharing: LinkSharing) {
+        self.guard.links.sharing = sharing;
     }
 
     pub(crate) fn restore_limit(&mut self, limit: LearnedLimit, now: Instant) {

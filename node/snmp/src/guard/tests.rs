@@ -312,6 +312,26 @@ fn link_behind_a_router_that_reports_absent_hosts_gets_a_fifth_of_the_rate() {
 }
 
 #[test]
+fn nodes_share_the_limit_of_a_link_and_a_branch_sends_a_fifth_to_all_empty_space() {
+    let peak = |prefix: &str, sharing: crate::LinkSharing| {
+        let mut site = RoutedSite::new(500);
+        site.core.set_link_sharing(sharing);
+        site.populate("10.2.0.0/22", 3);
+        site.search("10.2.0.0/19", 12);
+        site.peak_rate(prefix, 4)
+    };
+    let ranges = [("10.2.0.0", [1]), ("10.2.1.0", [2]), ("10.2.2.0", [3])];
+    let three_nodes = crate::LinkSharing::of(ranges.iter().map(|(ip, nodes)| (ip.parse().unwrap(), nodes)));
+    let mut in_branch = crate::LinkSharing::default();
+    in_branch.line_users = Some(1);
+
+    assert!((90..=125).contains(&peak("10.2.0.0/22", crate::LinkSharing::default())));
+    assert!((25..=45).contains(&peak("10.2.0.0/22", three_nodes)));
+    assert!(peak("10.2.0.0/19", crate::LinkSharing::default()) > 400);
+    assert!(peak("10.2.0.0/19", in_branch) <= 2 * 110, "the live /22, and the line");
+}
+
+#[test]
 fn routers_report_is_kept_and_saves_the_second_pass_of_its_range_only() {
     let reasons = [
         (IcmpError::Prohibited, "prohibited by"),

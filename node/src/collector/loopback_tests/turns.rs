@@ -80,8 +80,9 @@ async fn survey_finds_the_printer_that_the_owner_missed_and_tries_a_refused_user
 #[tokio::test(flavor = "multi_thread")]
 async fn survey_of_a_silent_range_probes_only_its_first_and_last_host() {
     let net = SilentNetwork::new([127, 77, 14]);
-    let mut fixture =
-        Fixture::new("127.77.14.0/28", &settings("127.77.14.0/28", net.port, "ping = false")).await;
+    // Every node searches all of a tiny network that has no printer.
+    let text = settings("127.77.14.0/28", net.port, "ping = false\nexclude = ['127.77.14.15']");
+    let mut fixture = Fixture::in_segment("127.77.14.0/28", "127.77.8.0/21", &text).await;
     start_beside_owner(&mut fixture).await;
 
     fixture.wait_until("surveyed", |row| search_log::entry(row, 1).round_ms > 0).await;

@@ -13,6 +13,7 @@
 //! The report also says where known devices do not answer this
 //! node (as `printers` finds), and gives round-trip time and loss (`path_stats`).
 
+mod identity;
 mod path_stats;
 pub(super) mod printers;
 mod route_cache;

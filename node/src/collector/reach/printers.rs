@@ -2,6 +2,7 @@
 //! and reported.
 //!
 //! A probe takes the way of the printer's reads: one request with its community, SNMPv3 engine discovery, or a TCP connection.
+//! It also compares who answers, and connects to the web server of a printer whose meters come from there.
 //!
 //! Invariant: a probe never logs in, so it cannot lock a user out.
 
@@ -12,14 +13,18 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures::StreamExt as _;
 use quire_cluster::clock;
+use quire_coordinator::network::printer_reach;
 use quire_coordinator::planner::prober::{ProbeContext, ProbeResult, ProbeRound, ProbeTarget, ReachProber};
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
+use quire_proto::convert;
 use quire_proto::id::Millis;
+use quire_proto::reading::{Reading, Via};
 use quire_proto::store::command::Kind;
-use quire_proto::store::{DeviceRow, ReportPrinterReach};
+use quire_proto::store::{DeviceRow, Meter, ReportPrinterReach};
 use quire_snmp::{Credential, RetryPolicy, SnmpError, SnmpRequest};
 use tokio_util::sync::CancellationToken;
 
+use super::identity::KnownIdentity;
 use super::path_stats::NetworkPathStats;
 use crate::collector::host::Host;
 use crate::collector::shared::context::TaskContext;
@@ -161,7 +166,9 @@ async fn probe_all(context: &TaskContext, targets: &[ProbeTarget]) -> ProbeResul
         let spacing = context.snmp.interval() * RATE_DIVISOR;
         let target = target.clone();
 
-        probes.spawn(async move { Some((target.peer, probe(&context, &target.device, target.peer).await?)) });
+        probes.spawn(async move {
+            Some((target.peer, probe(&context, &target.device, target.peer, target.is_thorough).await?))
+        });
         clock::sleep(spacing.min(ROUND_TIME)).await;
     }
 
@@ -175,11 +182,56 @@ async fn probe_all(context: &TaskContext, targets: &[ProbeTarget]) -> ProbeResul
     results
 }
 
-/// `None` if no probe could be sent.
+/// `None` if no probe could be sent. `is_thorough` is as in `ProbeTarget`.
 pub(crate) async fn probe(
     context: &TaskContext,
     device: &DeviceRow,
     peer: SocketAddr,
+    is_thorough: bool,
+) -> Option<ProbeResult> {
+    let reading =
+        if is_thorough { convert::decode(&device.reading).unwrap_or_default() } else { Reading::default() };
+    let result = probe_agent(context, device, peer, &KnownIdentity::of(&reading)).await?;
+
+    match result {
+        ProbeResult::Answered { hops }
+            if is_thorough && !reaches_web_meters(context, device, &reading, peer.ip()).await =>
+        {
+            Some(ProbeResult::LacksMeters { hops })
+        }
+        result => Some(result),
+    }
+}
+
+/// False if meters come from the printer's pages or IPP, and none of those ports accepts a connection.
+async fn reaches_web_meters(
+    context: &TaskContext,
+    device: &DeviceRow,
+    reading: &Reading,
+    ip: IpAddr,
+) -> bool {
+    let has_pages = reading.via.iter().any(|via| matches!(via, Via::Http | Via::Https));
+    let has_used_web = has_pages || reading.via.contains(&Via::Ipp) || !device.lost_meters.is_empty();
+
+    let is_wanted =
+        |meter: &&Meter| meter.at_ms >= device.metered_at_ms || device.lost_meters.contains(&meter.field);
+    let needs_web = has_used_web && device.meters.iter().filter(is_wanted).any(printer_reach::is_from_web);
+    if !needs_web || was_read_without_snmp(device) {
+        return true;
+    }
+
+    // A firewall may pass IPP for printing, and nothing else.
+    let mut options = context.web.read_options(&context.settings, ip, &CertPin::default());
+    options.ipp &= !has_pages;
+    context.web_probe.has_open_port(ip, &options).await
+}
+
+/// Asks the printer the way that its reads do.
+async fn probe_agent(
+    context: &TaskContext,
+    device: &DeviceRow,
+    peer: SocketAddr,
+    known: &KnownIdentity,
 ) -> Option<ProbeResult> {
     let without_hops =
         |answers| Some(if answers { ProbeResult::Answered { hops: None } } else { ProbeResult::Silent });
@@ -194,8 +246,15 @@ pub(crate) async fn probe(
         return without_hops(usm_attempts::engine_matches(context, device, peer).await);
     }
 
-    let request = SnmpRequest::Get(quire_device::probe_oids());
-    match context.snmp.request(peer, credential, request, RetryPolicy::WakeSleeping).await {
+    // Under SNMPv1, one object that the printer lacks would fail the request, and hide the others.
+    let mut oids = Vec::from_iter(known.oids().cloned());
+    if oids.is_empty() {
+        oids = quire_device::probe_oids();
+    }
+    match context.snmp.request(peer, credential, SnmpRequest::Get(oids), RetryPolicy::WakeSleeping).await {
+        Ok(answer) if known.is_contradicted_by(&answer.response.varbinds) => {
+            Some(ProbeResult::OtherDevice { hops: answer.hops.map(u32::from) })
+        }
         Ok(answer) => Some(ProbeResult::Answered { hops: answer.hops.map(u32::from) }),
         Err(SnmpError::Malformed) => without_hops(true),
         Err(SnmpError::Timeout | SnmpError::Unreachable) => Some(ProbeResult::Silent),
@@ -209,7 +268,7 @@ async fn complete_hops(context: &TaskContext, results: &mut ProbeResults) {
     let paths = NetworkPathStats::new(context.snmp.path_stats().await);
 
     for (peer, result) in results {
-        let ProbeResult::Answered { hops } = result else { continue };
+        let Some(hops) = result.hops_mut() else { continue };
         let is_on_link = peer.ip().is_loopback() || lans.iter().any(|lan| lan.contains(&peer.ip()));
         *hops = if is_on_link { Some(0) } else { hops.or_else(|| paths.hops_to(&[*peer])) };
     }

@@ -3,10 +3,13 @@
 mod blocks;
 pub(super) mod diagnose;
 pub(super) mod explore;
+mod gateways;
 pub(super) mod hinted;
+mod probes;
 mod surveys;
 pub(super) mod sweep;
 mod turns;
+mod twins;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -24,10 +27,12 @@ use quire_proto::store::{DeviceRow, Meta, UnitRow};
 use tokio_util::sync::CancellationToken;
 
 use self::blocks::BlockWork;
+use self::gateways::GatewaySamples;
 use self::hinted::HintedWork;
 use self::surveys::RangeSurveys;
 use self::sweep::UnitSweep;
 use self::turns::SweepTurns;
+use self::twins::TwinReads;
 use super::host::{Host, HostTables};
 use super::shared::workload::{MAX_CONCURRENT_SWEEPS, TaskOutcome, Workload};
 use super::tasks::{TaskSet, catch_panic};
@@ -45,6 +50,8 @@ struct RunningSweep {
     measures_cost: bool,
     /// A person has named its range.
     is_urgent: bool,
+    /// Its probes find as much as the likeliest steps of a block do.
+    is_likely: bool,
 }
 
 type RunningSweeps = BTreeMap<UnitId, RunningSweep>;
@@ -58,6 +65,8 @@ pub(super) struct Searcher {
     hinted: HintedWork,
     turns: SweepTurns,
     surveys: RangeSurveys,
+    twins: TwinReads,
+    gateways: GatewaySamples,
     had_quorum: bool,
     /// When the neighbour tables were last matched with the node's units.
     neighbours_read_at: Option<Instant>,
@@ -72,14 +81,27 @@ impl Searcher {
             hinted: HintedWork::default(),
             turns: SweepTurns::default(),
             surveys: RangeSurveys::default(),
+            twins: TwinReads::default(),
+            gateways: GatewaySamples::default(),
             had_quorum: false,
             neighbours_read_at: None,
         }
     }
 
-    /// Whether this node sweeps or surveys a range or a block.
+    /// Whether this node has a search that could use the whole rate. In a branch, the line is the limit.
     pub(super) fn is_sweeping(&self) -> bool {
-        !self.sweeps.is_empty() || self.blocks.is_busy() || !self.surveys.tasks.is_empty()
+        let is_busy = !self.sweeps.is_empty()
+            || self.blocks.is_busy()
+            || self.surveys.is_busy()
+            || self.gateways.holds_others();
+        is_busy && self.turns.line_users().is_none()
+    }
+
+    /// As in `HealthReport::rate_discount`.
+    pub(super) fn rate_discount(&self) -> u32 {
+        let has_likely_range =
+            self.sweeps.values().any(|running| running.is_likely) || self.surveys.has_likely();
+        if has_likely_range { 0 } else { self.blocks.discount() }
     }
 
     /// Whether the paced search of silent ranges cannot keep its pace.
@@ -104,8 +126,9 @@ impl Searcher {
     pub(super) fn advance(&mut self, work: &mut Workload) -> Result<(), TableError> {
         self.follow_quorum(work);
         self.hinted.start_hinted(work, &self.sweeps)?;
-        self.blocks.search_blocks(work, &self.sweeps);
-        self.surveys.start_due(work)
+        self.blocks.search_blocks(work, &self.sweeps, self.turns.line_users());
+        self.twins.start_due(work)?;
+        self.surveys.start_due(work, !self.sweeps.is_empty() || self.blocks.is_busy())
     }
 
     /// Discards recent silence when the quorum is lost, because this node may be cut off from the printers too. In its own
@@ -130,6 +153,8 @@ impl Searcher {
             () = self.blocks.tasks.wait() => {}
             () = self.hinted.tasks.wait() => {}
             () = self.surveys.tasks.wait() => {}
+            () = self.twins.tasks.wait() => {}
+            () = self.gateways.tasks.wait() => {}
             () = host.hints().queued.notified() => {}
         }
     }
@@ -139,6 +164,7 @@ impl Searcher {
         while let Some(joined) = self.tasks.try_join_next() {
             let (task, outcome) = joined.context("sweep an address range")?;
             if let Task::Sweep { unit, .. } = &task {
+                self.gateways.end_pass(unit);
                 self.finish_sweep(work, unit, outcome);
             }
             work.finish_task(&task, outcome);
@@ -154,6 +180,13 @@ impl Searcher {
             let (unit, was_stopped) = joined.context("survey an address range")?;
             self.surveys.finish(unit, was_stopped);
         }
+        while let Some(joined) = self.gateways.tasks.try_join_next() {
+            self.gateways.finish(&joined.context("sample gateways")?);
+            self.neighbours_read_at = None;
+        }
+        while let Some(joined) = self.twins.tasks.try_join_next() {
+            self.twins.finish(&joined.context("read the printers of a second place")?);
+        }
         Ok(())
     }
 
@@ -162,6 +195,8 @@ impl Searcher {
         self.blocks.report_blocks(work);
         self.tasks.shutdown().await;
         self.surveys.tasks.shutdown().await;
+        self.twins.tasks.shutdown().await;
+        self.gateways.tasks.shutdown().await;
         self.hinted.tasks.shutdown().await;
         hinted::pass_on_hints(&work.host).await
     }
@@ -170,6 +205,9 @@ impl Searcher {
     pub(super) fn interrupt(&mut self) {
         self.sweeps.values().for_each(|running| running.stop.cancel());
         self.surveys.interrupt();
+        self.twins.interrupt();
+        self.gateways.interrupt();
+        self.neighbours_read_at = None;
         self.hinted.interrupt();
         self.blocks.interrupt();
     }
@@ -185,9 +223,7 @@ impl Searcher {
     /// Takes the signs of life in a unit of any node as evidence.
     pub(super) fn learn_from(&mut self, work: &Workload, row: &UnitRow) {
         self.blocks.learn_from(&work.host.me().zone, row);
-        if self.surveys.learn_from(row) {
-            self.surveys.units().for_each(|id| self.turns.mark_changed(id));
-        }
+        self.twins.learn_from(work.host.me().id, row);
     }
 
     /// Follows a block's row; `None` if the block is not this node's.
@@ -253,7 +289,9 @@ impl Searcher {
         let Some(prefix) = unit.prefix() else { return work.scheduler.handle_failed(task, clock::now()) };
 
         let is_urgent = search_log::is_urgent(&row);
-        let is_rushed = is_urgent && self.has_routine_search(work);
+        // The engine sends all first probes before any second pass, and those of a large network take hours.
+        let is_beside_large_network = search_log::is_in_small_network(&row) && self.blocks.is_busy();
+        let is_rushed = is_beside_large_network || (is_urgent && self.has_routine_search(work));
         let defers_marks = work.units.len() > MAX_CONCURRENT_SWEEPS && !is_rushed;
 
         let mark = row.sweep.clone().unwrap_or_default();
@@ -271,9 +309,9 @@ impl Searcher {
         let running = RunningSweep {
             stop: stop.clone(),
             epoch,
-
             started_at: clock::monotonic(),
             is_urgent,
+            is_likely: is_rushed || sweep.has_unprobed_addresses(),
             measures_cost: is_from_start && !sweep.is_second_pass() && !self.blocks.is_busy(),
         };
         self.sweeps.insert(unit.clone(), running);
@@ -310,14 +348,28 @@ impl Searcher {
     }
 
     /// Before first passes start, tells the scheduler which units have an address in the neighbour table of this
-    /// machine or of a router.
+    /// machine or of a router, or a gateway that answers.
     pub(super) fn sync_live_units(&mut self, work: &mut Workload) {
+        let is_waiting = |id: &UnitId| {
+            let row = self.turns.row(work, id);
+            row.is_some_and(|row| row.sweep.is_none() || self.sweeps.contains_key(id) && row.swept_at_ms == 0)
+        };
+        if self.gateways.retain(is_waiting) {
+            self.neighbours_read_at = None;
+        }
+
+        self.read_live_units(work);
+        work.scheduler.hold_unknown_units(self.gateways.holds_others());
+    }
+
+    fn read_live_units(&mut self, work: &mut Workload) {
         let now = clock::monotonic();
         let is_fresh = self.neighbours_read_at.is_some_and(|at| now.duration_since(at) < NEIGHBOURS_INTERVAL);
         if is_fresh || !work.scheduler.is_first_pass_due(clock::now()) {
             return;
         }
         self.neighbours_read_at = Some(now);
+        self.gateways.start(work, self.turns.node_count());
 
         let tables = work.host.view();
         let mut live = work.host.neighbours();
@@ -327,7 +379,7 @@ impl Searcher {
         }
 
         let units = live.into_iter().filter_map(|ip| work.unit_index.unit_at(ip));
-        work.scheduler.set_live_units(units.collect());
+        work.scheduler.set_live_units(units.chain(self.gateways.likely().cloned()).collect());
     }
 
     /// Cancels the sweeps whose grant or turn has ended or was replaced.

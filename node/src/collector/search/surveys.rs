@@ -4,16 +4,37 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quire_cluster::clock;
 use quire_coordinator::schedule::scheduler::SWEEP_RETRY_AFTER_MS;
-use quire_coordinator::schedule::turns::{DueSurvey, SurveyedNetwork, UnitTurns};
-use quire_coordinator::store::rows;
+use quire_coordinator::schedule::turns::{DueSurvey, SearchReason, UnitTurns};
 use quire_coordinator::store::tables::TableError;
+use quire_coordinator::store::{rows, search_log};
 use quire_proto::id::{Millis, UnitId};
 use quire_proto::store::UnitRow;
 use tokio_util::sync::CancellationToken;
 
-use super::sweep::UnitSweep;
+use super::sweep::{RunPurpose, UnitSweep};
 use crate::collector::shared::workload::{MAX_CONCURRENT_SWEEPS, Workload};
 use crate::collector::tasks::{TaskSet, catch_panic};
+
+/// The background surveys that run at a time, if the node has no other search. One runs in any case.
+const MAX_BACKGROUND_SURVEYS: usize = 4;
+
+/// Each has a queue and a limit of its own, so that none waits for a less urgent one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    Answers,
+    Evidence,
+    Background,
+}
+
+impl Urgency {
+    fn of(reason: SearchReason) -> Urgency {
+        match reason {
+            SearchReason::Answered => Urgency::Answers,
+            _ if reason.is_background() => Urgency::Background,
+            _ => Urgency::Evidence,
+        }
+    }
+}
 
 /// A survey that the row of its range does not show as done.
 struct OwedSurvey {
@@ -24,15 +45,20 @@ struct OwedSurvey {
     start_at: Millis,
 }
 
+struct RunningSurvey {
+    due: DueSurvey,
+    stop: CancellationToken,
+    /// It reads answers, or is in a small network.
+    is_likely: bool,
+}
+
 #[derive(Default)]
 pub(super) struct RangeSurveys {
     /// Each returns its range, and whether it was stopped.
     pub(super) tasks: TaskSet<(UnitId, bool)>,
-    running: BTreeMap<UnitId, (DueSurvey, CancellationToken)>,
+    running: BTreeMap<UnitId, RunningSurvey>,
     owed: BTreeMap<UnitId, OwedSurvey>,
-    queue: BTreeSet<(Millis, UnitId)>,
-    /// The networks in which a printer is known.
-    with_printers: BTreeSet<String>,
+    queues: [BTreeSet<(Millis, UnitId)>; 3],
 }
 
 impl RangeSurveys {
@@ -40,9 +66,22 @@ impl RangeSurveys {
         self.owed.keys().chain(self.running.keys())
     }
 
-    /// Notes a row's printers. True if they are the first of a network with other ranges, whose surveys then change.
-    pub(super) fn learn_from(&mut self, row: &UnitRow) -> bool {
-        row.devices > 0 && self.with_printers.insert(row.segment.clone()) && row.segment != row.prefix
+    fn queue(&mut self, reason: SearchReason) -> &mut BTreeSet<(Millis, UnitId)> {
+        &mut self.queues[Urgency::of(reason) as usize]
+    }
+
+    fn running_count(&self, urgency: Urgency) -> usize {
+        self.running.values().filter(|survey| Urgency::of(survey.due.reason) == urgency).count()
+    }
+
+    /// Whether a survey runs that should have all of the rate that it can use.
+    pub(super) fn is_busy(&self) -> bool {
+        self.running.len() > self.running_count(Urgency::Background)
+    }
+
+    /// Whether a survey runs that should not wait for the likely ranges of a large network.
+    pub(super) fn has_likely(&self) -> bool {
+        self.running.values().any(|survey| survey.is_likely)
     }
 
     /// Queues the survey that a range is owed. One under way goes on while this node may search there.
@@ -50,46 +89,53 @@ impl RangeSurveys {
         let me = work.host.me().id.0;
         let node = turns.and_then(|turns| turns.node(me).copied());
         if node.is_none()
-            && let Some((_, stop)) = self.running.get(id)
+            && let Some(survey) = self.running.get(id)
         {
-            stop.cancel();
+            survey.stop.cancel();
         }
 
-        let network = SurveyedNetwork {
-            has_printers: turns.is_some_and(|turns| self.with_printers.contains(&turns.row.segment)),
-            silent_every_ms: work.context.settings.discovery.silent_every_ms,
-        };
-        let due = turns.and_then(|turns| turns.range_survey(me, network));
+        let due = turns.and_then(|turns| turns.range_survey(me, work.survey_settings()));
         if self.owed.get(id).map(|owed| owed.due) == due {
             return;
         }
 
         if let Some(former) = self.owed.remove(id) {
-            self.queue.remove(&(former.start_at, id.clone()));
+            self.queue(former.due.reason).remove(&(former.start_at, id.clone()));
         }
         if let Some(due) = due {
             let hops = node.and_then(|node| node.hops);
-            self.owed.insert(id.clone(), OwedSurvey { due, hops, start_at: due.not_before });
+            let start_at = due.not_before.unwrap_or_default();
+            self.owed.insert(id.clone(), OwedSurvey { due, hops, start_at });
             if !self.running.contains_key(id) {
-                self.queue.insert((due.not_before, id.clone()));
+                self.queue(due.reason).insert((start_at, id.clone()));
             }
         }
     }
 
-    pub(super) fn start_due(&mut self, work: &Workload) -> Result<(), TableError> {
-        while self.running.len() < MAX_CONCURRENT_SWEEPS
-            && self.queue.first().is_some_and(|(at, _)| *at <= clock::now())
+    pub(super) fn start_due(&mut self, work: &Workload, has_other_search: bool) -> Result<(), TableError> {
+        self.start_up_to(work, Urgency::Answers, MAX_CONCURRENT_SWEEPS)?;
+        self.start_up_to(work, Urgency::Evidence, MAX_CONCURRENT_SWEEPS)?;
+
+        let limit = if has_other_search || self.is_busy() { 1 } else { MAX_BACKGROUND_SURVEYS };
+        self.start_up_to(work, Urgency::Background, limit)
+    }
+
+    fn start_up_to(&mut self, work: &Workload, urgency: Urgency, limit: usize) -> Result<(), TableError> {
+        while self.queues[urgency as usize].first().is_some_and(|(at, _)| *at <= clock::now())
+            && self.running_count(urgency) < limit
             && work.may_start()
             && work.may_sweep()
-            && let Some((_, id)) = self.queue.pop_first()
+            && let Some((_, id)) = self.queues[urgency as usize].pop_first()
         {
             let Some(&OwedSurvey { due, hops, .. }) = self.owed.get(&id) else { continue };
             let Some(row) = rows::unit(&work.host.view(), &id)? else { continue };
-            let survey = UnitSweep::for_survey(&work.context, UnitRow { hops, ..row })?;
+            let is_likely = urgency == Urgency::Answers || search_log::is_in_small_network(&row);
+            let survey =
+                UnitSweep::beside_sweeps(&work.context, UnitRow { hops, ..row }, RunPurpose::Survey)?;
 
             let context = work.context.clone();
             let stop = CancellationToken::new();
-            self.running.insert(id.clone(), (due, stop.clone()));
+            self.running.insert(id.clone(), RunningSurvey { due, stop: stop.clone(), is_likely });
             self.tasks.spawn(async move {
                 let ended =
                     stop.run_until_cancelled(catch_panic(id.clone(), survey.run_survey(&context, due))).await;
@@ -101,16 +147,18 @@ impl RangeSurveys {
 
     /// Queues a survey again, for the case that its row will not show it.
     pub(super) fn finish(&mut self, id: UnitId, was_stopped: bool) {
-        let ended = self.running.remove(&id).map(|(due, _)| due);
+        let ended = self.running.remove(&id).map(|survey| survey.due);
         let Some(owed) = self.owed.get_mut(&id) else { return };
 
         if ended == Some(owed.due) && !was_stopped {
             owed.start_at = Millis(clock::now().0 + SWEEP_RETRY_AFTER_MS);
         }
-        self.queue.insert((owed.start_at, id));
+        let key = (owed.start_at, id);
+        let reason = owed.due.reason;
+        self.queue(reason).insert(key);
     }
 
     pub(super) fn interrupt(&self) {
-        self.running.values().for_each(|(_, stop)| stop.cancel());
+        self.running.values().for_each(|survey| survey.stop.cancel());
     }
 }

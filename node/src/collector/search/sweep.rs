@@ -16,6 +16,7 @@ mod hinted;
 mod logins;
 mod occupants;
 mod passes;
+mod purpose;
 mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,17 +39,17 @@ use quire_proto::convert;
 use quire_proto::id::{ANY_ZONE, Epoch, Millis, UnitId};
 use quire_proto::store::observation::What;
 use quire_proto::store::{AddressOutcome, Observation, SweepMark, UnitRow};
-use quire_snmp::{Credential, RetryPolicy, SnmpAnswer, Sweep, SweepCounts, SweepEvent, SweepPass};
+use quire_snmp::{Credential, RetryPolicy, SnmpAnswer, SweepCounts, SweepEvent, SweepPass};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use self::occupants::{KnownOccupant, known_occupants};
+use super::probes::{ScopedPeers, report_routers, report_unconfirmed};
 use crate::collector::shared::access::{DeviceAccess, MAX_READ_ATTEMPTS};
 use crate::collector::shared::context::TaskContext;
 use crate::collector::shared::devices::is_excluded;
 use crate::collector::shared::multi_device::{self, AgentLocation};
 use crate::collector::shared::report::RunningRead;
-use crate::collector::shared::safeguards::{report_routers, report_unconfirmed};
 use crate::collector::shared::sweep_hints::sweep_hints;
 use crate::collector::shared::usm_attempts::{UserAttempt, UsmAttempts};
 use crate::collector::shared::web::{CertPin, ReadOrigin};
@@ -56,7 +57,7 @@ use crate::collector::shared::without_snmp;
 use crate::collector::shared::workload::TaskOutcome;
 use crate::collector::tasks::{TaskSet, catch_panic};
 
-pub(super) use self::hinted::HintedProbe;
+pub(super) use self::purpose::RunPurpose;
 
 /// Concurrent reads of new devices in one unit. All sweeps together have `MAX_SWEEP_READS`.
 const MAX_READS_PER_UNIT: usize = 64;
@@ -85,8 +86,7 @@ pub(crate) struct UnitSweep {
     subtasks: TaskSet<SweepStep>,
     /// What the engine is to send, if that is not the next pass of the mark.
     pass: Option<SweepPass>,
-    /// Set if this run is a probe between two sweeps, and not a pass of one.
-    hinted: Option<HintedProbe>,
+    purpose: RunPurpose,
 }
 
 /// The prefixes inside a unit's own that have units of their own, or that the operator refused.
@@ -194,7 +194,7 @@ impl UnitSweep {
             attempts,
             subtasks: TaskSet::new(),
             pass: None,
-            hinted: None,
+            purpose: RunPurpose::Pass,
         })
     }
 
@@ -213,8 +213,7 @@ impl UnitSweep {
 
     async fn run_pass(&mut self, context: &TaskContext) -> TaskOutcome {
         let (hosts, has_live_hosts) = self.hosts(context);
-        let open: Vec<SocketAddr> =
-            hosts.iter().copied().filter(|host| !self.coverage.is_covered(host.ip())).collect();
+        let open: Vec<SocketAddr> = hosts.iter().copied().filter(|host| self.is_wanted(*host)).collect();
 
         self.mark.total = u32::try_from(hosts.len()).unwrap_or(u32::MAX);
         let is_resumed = open.len() < hosts.len();
@@ -255,48 +254,36 @@ impl UnitSweep {
         }
     }
 
-    /// Probes the `peers` inside the scope of the site's credentials, then those outside it. Returns the counts of
-    /// each group that is not empty, or `None` if a probe could not be completed.
-    async fn probe_by_scope(
+    /// Probes `peers`, and reads the printers among them. `hosts` are all of the unit's addresses, for the progress
+    /// marks. Returns the counts of each scope, or `None` if a probe could not be completed.
+    async fn probe(
         &mut self,
         context: &TaskContext,
         peers: Vec<SocketAddr>,
         hosts: &[SocketAddr],
     ) -> Option<Vec<SweepCounts>> {
-        let (inside, outside): (Vec<_>, Vec<_>) =
-            peers.into_iter().partition(|peer| context.scope.allows(*peer));
-
         let mut counts = Vec::new();
-        for (peers, is_allowed) in [(inside, true), (outside, false)] {
-            if peers.is_empty() {
-                continue;
-            }
-            let scoped = context.restricted_unless(is_allowed);
-            counts.push(self.probe(&scoped, peers, scoped.credentials.to_vec(), hosts).await?);
+        for group in ScopedPeers::split(context, peers) {
+            let events = group.probe(self.engine_passes());
+            counts.push(self.follow_probes(group.context(), events, hosts).await?);
         }
         Some(counts)
     }
 
-    /// Probes `peers` with some of the context's credentials, and reads the printers among them. `hosts` are all of
-    /// the unit's addresses, for the progress marks. `None` if the probe could not be completed.
-    async fn probe(
+    /// Reads the printers that answer one sweep of the engine, and reports what it says about the path.
+    async fn follow_probes(
         &mut self,
         context: &TaskContext,
-        peers: Vec<SocketAddr>,
-        credentials: Vec<Arc<Credential>>,
+        mut events: mpsc::Receiver<SweepEvent>,
         hosts: &[SocketAddr],
     ) -> Option<SweepCounts> {
         if context.is_restricted {
             self.attempts = UsmAttempts::new(context, &self.row, Millis(self.mark.started_at_ms));
         }
-
-        let sweep =
-            Sweep { peers: Box::new(peers.into_iter()), credentials, oids: quire_device::probe_oids() };
-        let mut events = context.snmp.sweep_in_passes(sweep, self.engine_passes());
         let counts = self.drain(context, &mut events, hosts).await?;
 
         let is_unconfirmed = counts.unconfirmed > 0;
-        if let Some(prefix) = self.unit.prefix().filter(|_| self.hinted.is_none()) {
+        if let Some(prefix) = self.unit.prefix().filter(|_| self.purpose.is_pass()) {
             report_unconfirmed(context, &self.unit, &[(prefix, is_unconfirmed)].into());
         }
         if is_unconfirmed {
@@ -305,7 +292,7 @@ impl UnitSweep {
 
         // A later pass leaves out the addresses that a router has prohibited, so only the first can end a report.
         let is_whole_range =
-            self.hinted.is_none() && !self.is_second_pass() && 2 * counts.addresses > hosts.len() as u64;
+            self.purpose.is_pass() && !self.is_second_pass() && 2 * counts.addresses > hosts.len() as u64;
         if let Some(prefix) = self.unit.prefix().filter(|_| is_whole_range || counts.router_report.is_some())
         {
             report_routers(context, &self.unit, &[(prefix, counts.router_report)].into());
@@ -390,7 +377,7 @@ impl UnitSweep {
         let addresses: Vec<IpAddr> = if network::is_neighbours_only(prefix) {
             let nested = nested_prefixes(&tables, discovery, &self.unit);
             let is_ours = |ip: &IpAddr| !nested.iter().any(|other| other.contains(ip));
-            hints.live.extend(self.hinted_addresses());
+            hints.live.extend(self.purpose.addresses().into_iter().filter(|ip| prefix.contains(ip)));
             hints.live.iter().copied().filter(is_ours).collect()
         } else {
             let all = match prefix {
@@ -673,7 +660,7 @@ impl UnitSweep {
     fn observation(&self, context: &TaskContext, peer: SocketAddr, what: What) -> Observation {
         let observation =
             context.reporter.observation(self.unit.as_str(), self.epoch, peer, self.row.hops, what);
-        Observation { found_by: self.found_by(peer.ip()).into(), ..observation }
+        Observation { found_by: self.purpose.found_by(peer.ip()).into(), ..observation }
     }
 
     fn report(&self, context: &TaskContext, peer: SocketAddr, what: What) {
@@ -686,7 +673,7 @@ impl UnitSweep {
         self.set_progress(context, u32::try_from(done).unwrap_or(u32::MAX));
         self.mark.covered = self.coverage.take_mark().into();
         let is_urgent = std::mem::take(&mut self.has_unreported_login) || !self.defers_marks;
-        if self.hinted.is_some() {
+        if !self.purpose.is_pass() {
             return;
         }
 

@@ -6,13 +6,16 @@ use std::time::Instant;
 use quire_cluster::clock;
 use quire_coordinator::network::block;
 use quire_coordinator::planner::{NodeView, Searchers};
+use quire_coordinator::schedule::evidence::ReachEvidence;
 use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::scheduler::OwnedUnit;
 use quire_coordinator::schedule::turns::UnitTurns;
+use quire_coordinator::settings::RatePer;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
-use quire_proto::id::UnitId;
+use quire_proto::id::{ANY_ZONE, UnitId};
 use quire_proto::store::{Meta, UnitRow};
+use quire_snmp::LinkSharing;
 
 use super::blocks::BlockWork;
 use super::surveys::RangeSurveys;
@@ -23,9 +26,10 @@ use crate::collector::shared::workload::Workload;
 #[derive(Default)]
 pub(super) struct SweepTurns {
     searchers: Searchers,
-    /// The working nodes and the index of the routes when `searchers` was read.
-    read_under: (Vec<NodeView>, u64),
-    /// The earliest time to read it again, and with it all units. `None` forces both.
+    /// The working nodes, the index of the routes and the cluster version when `searchers` was read.
+    read_under: (Vec<NodeView>, u64, u32),
+    evidence: ReachEvidence,
+    /// The earliest time to renew these two, and with them the turns of all units. `None` forces that.
     next_read_at: Option<Instant>,
     unit_count: u64,
     /// The units whose rows have changed.
@@ -34,6 +38,11 @@ pub(super) struct SweepTurns {
     borrowed: BTreeMap<UnitId, UnitRow>,
     /// This node's ranges that another node sweeps.
     lent: BTreeSet<UnitId>,
+    /// The nodes that send to each range in which any does.
+    senders: BTreeMap<UnitId, BTreeSet<u64>>,
+    has_new_senders: bool,
+    /// As last given to the SNMP engine.
+    sharing: LinkSharing,
 }
 
 impl SweepTurns {
@@ -59,27 +68,75 @@ impl SweepTurns {
         blocks: &mut BlockWork,
         surveys: &mut RangeSurveys,
     ) -> Result<(), TableError> {
-        if self.read_searchers(work, tables, meta)? {
-            let known = self.borrowed.keys().chain(&self.lent).chain(blocks.known()).chain(surveys.units());
-            self.changed.extend(known.cloned());
-            tables.each::<()>(Table::Units, &[], |key, ()| {
-                self.changed.extend(String::from_utf8_lossy(key).parse::<UnitId>());
-                true
-            })?;
-            self.unit_count = self.changed.len() as u64;
+        let is_due = self.next_read_at.is_none_or(|at| at <= clock::monotonic());
+        if is_due && self.read_searchers(work, tables, meta)? {
+            self.mark_every_unit(tables, blocks, surveys)?;
+        }
+        self.follow_changed(work, tables, blocks, surveys)?;
+
+        // The changed rows have added to the evidence.
+        if is_due && self.evidence.is_outdated() {
+            self.next_read_at = Some(clock::monotonic() + pacing::scan_interval(self.unit_count));
+            if self.evidence.summarize(meta.cluster_version) {
+                self.mark_every_unit(tables, blocks, surveys)?;
+                self.follow_changed(work, tables, blocks, surveys)?;
+            }
         }
 
+        self.share_links(work);
+        Ok(())
+    }
+
+    pub(super) fn node_count(&self) -> usize {
+        self.read_under.0.len().max(1)
+    }
+
+    /// The number of nodes behind this node's line; `None` if it is not in a branch.
+    pub(super) fn line_users(&self) -> Option<u32> {
+        self.sharing.line_users
+    }
+
+    fn mark_every_unit(
+        &mut self,
+        tables: &HostTables,
+        blocks: &BlockWork,
+        surveys: &RangeSurveys,
+    ) -> Result<(), TableError> {
+        let known = self.borrowed.keys().chain(&self.lent).chain(self.senders.keys());
+        self.changed.extend(known.chain(blocks.known()).chain(surveys.units()).cloned());
+        self.changed.extend(self.evidence.units().filter_map(|id| id.parse::<UnitId>().ok()));
+        tables.each::<()>(Table::Units, &[], |key, ()| {
+            self.changed.extend(String::from_utf8_lossy(key).parse::<UnitId>());
+            true
+        })?;
+
+        self.unit_count = self.changed.len() as u64;
+        self.has_new_senders = true;
+        Ok(())
+    }
+
+    fn follow_changed(
+        &mut self,
+        work: &mut Workload,
+        tables: &HostTables,
+        blocks: &mut BlockWork,
+        surveys: &mut RangeSurveys,
+    ) -> Result<(), TableError> {
         let mut returned = Vec::new();
         for id in std::mem::take(&mut self.changed) {
             let row = rows::unit(tables, &id)?;
             let nodes = row.as_ref().map(|row| self.searchers.of(row)).unwrap_or_default();
-            let turns = row.as_ref().map(|row| UnitTurns { row, nodes: &nodes });
+            let evidence = row.as_ref().map(|row| self.evidence.around(row)).unwrap_or_default();
+            self.evidence.follow(&id, row.as_ref());
+
+            let turns = row.as_ref().map(|row| UnitTurns { row, nodes: &nodes, evidence: &evidence });
             if id.prefix().is_some_and(block::is_block) {
                 blocks.follow_turns(work, &id, turns);
                 continue;
             }
 
             surveys.follow(work, &id, turns);
+            self.follow_senders(work, &id, turns);
             if self.follow_range(work, &id, turns) {
                 returned.push(id);
             }
@@ -98,21 +155,48 @@ impl SweepTurns {
         tables: &HostTables,
         meta: &Meta,
     ) -> Result<bool, TableError> {
-        let now = clock::monotonic();
-        let is_forced = self.next_read_at.is_none();
-        if self.next_read_at.is_some_and(|at| now < at) {
-            return Ok(false);
-        }
-
-        let inputs = (Searchers::working_nodes(&rows::members(tables)?, meta), meta.routes_index);
-        if !is_forced && inputs == self.read_under {
+        let nodes = Searchers::working_nodes(&rows::members(tables)?, meta);
+        let inputs = (nodes, meta.routes_index, meta.cluster_version);
+        if self.next_read_at.is_some() && inputs == self.read_under {
             return Ok(false);
         }
 
         self.searchers = Searchers::read(tables, &work.context.settings)?;
+        self.evidence.invalidate();
         self.read_under = inputs;
-        self.next_read_at = Some(now + pacing::scan_interval(self.unit_count));
+        self.next_read_at = Some(clock::monotonic() + pacing::scan_interval(self.unit_count));
         Ok(true)
+    }
+
+    fn follow_senders(&mut self, work: &Workload, id: &UnitId, turns: Option<UnitTurns<'_>>) {
+        let senders = turns.map(|turns| turns.senders(work.survey_settings())).unwrap_or_default();
+
+        self.has_new_senders |= self.senders.remove(id).unwrap_or_default() != senders;
+        if !senders.is_empty() {
+            self.senders.insert(id.clone(), senders);
+        }
+    }
+
+    /// Tells the engine with how many nodes it shares each link.
+    fn share_links(&mut self, work: &Workload) {
+        if !std::mem::take(&mut self.has_new_senders) {
+            return;
+        }
+
+        // Another zone's range with the same addresses is another link.
+        let me = work.host.me();
+        let in_zone = self.senders.iter().filter(|(id, _)| [me.zone.as_str(), ANY_ZONE].contains(&id.zone()));
+        let mut sharing =
+            LinkSharing::of(in_zone.filter_map(|(id, nodes)| Some((id.prefix()?.addr(), nodes))));
+
+        let zone_nodes = self.read_under.0.iter().filter(|node| node.zone == me.zone).count().max(1) as u32;
+        sharing.whole_rates =
+            (work.context.settings.discovery.rate_per == RatePer::Node).then_some(zone_nodes);
+        sharing.line_users = self.evidence.line_users(me.id.0);
+        if sharing != self.sharing {
+            self.sharing = sharing.clone();
+            work.context.snmp.set_link_sharing(sharing);
+        }
     }
 
     /// Lends or borrows the sweep of a range. True if the scheduler must forget the range.

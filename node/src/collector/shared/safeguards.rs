@@ -1,21 +1,17 @@
-//! The collector's side of the SNMP engine's safeguards: their policy, the problem of a slow search, and routers' reports.
+//! The collector's side of the SNMP engine's safeguards: their policy, and the problem of a slow search.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use ipnet::{IpNet, Ipv4Net};
 use quire_cluster::clock;
-use quire_coordinator::discovery::router_reports;
 use quire_coordinator::health::ProblemKind;
 use quire_coordinator::network::ip_set::IpSet;
 use quire_coordinator::planner;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::version::VERSION_15;
-use quire_proto::id::{ANY_ZONE, Epoch, UnitId};
-use quire_proto::router_report::RouterReport;
-use quire_proto::store::observation::What;
+use quire_proto::id::{ANY_ZONE, UnitId};
 use quire_snmp::{CanaryFilter, KnownAgent, SearchPolicy};
 
 use super::context::TaskContext;
@@ -147,32 +143,6 @@ fn canary_filter(work: &Workload) -> CanaryFilter {
     })
 }
 
-fn has_version_15(context: &TaskContext) -> bool {
+pub(crate) fn has_version_15(context: &TaskContext) -> bool {
     rows::meta(&context.host.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_15)
-}
-
-/// Reports which of the searched ranges of a unit or block have failed the path check, where its row says something else.
-pub(crate) fn report_unconfirmed(context: &TaskContext, unit: &UnitId, searched: &BTreeMap<IpNet, bool>) {
-    let Ok(Some(row)) = rows::unit(&context.host.view(), unit) else { return };
-    let changes = router_reports::unconfirmed_changes(&row, searched);
-    let Some(reports) = changes.filter(|_| has_version_15(context)) else { return };
-
-    let reporter = &context.reporter;
-    reporter.report(reporter.unit_observation(unit.as_str(), Epoch(row.epoch), What::Routers(reports)));
-}
-
-/// Reports what routers have said about searched ranges of a unit or block, where its row says something else.
-pub(crate) fn report_routers(
-    context: &TaskContext,
-    unit: &UnitId,
-    searched: &BTreeMap<IpNet, Option<RouterReport>>,
-) {
-    let Ok(Some(row)) = rows::unit(&context.host.view(), unit) else { return };
-    let Some(reports) = router_reports::changes(&row, searched).filter(|_| has_version_15(context)) else {
-        return;
-    };
-
-    // The progress that follows it through the spool commits it.
-    let reporter = context.reporter.deferred(context.settings.metering.every_ms);
-    reporter.report(reporter.unit_observation(unit.as_str(), Epoch(row.epoch), What::Routers(reports)));
 }

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use quire_cluster::clock;
+use quire_coordinator::network::printer_reach;
 use quire_coordinator::settings::Settings;
 use quire_device::script::ProfileRegistry;
 use quire_device::web::browser::Browser;
@@ -460,7 +461,7 @@ impl WebVisits {
 
 /// True if one of these meters comes from a page or from IPP, and not from an OID.
 pub(crate) fn needs_web(meters: &[Meter]) -> bool {
-    meters.iter().any(|meter| meter.source.starts_with(|first: char| !first.is_ascii_digit()))
+    meters.iter().any(printer_reach::is_from_web)
 }
 
 /// Adds to `reading` the identity that the device's pages gave earlier. Only an equal MAC address, not the IP

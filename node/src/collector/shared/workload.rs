@@ -10,6 +10,7 @@ use quire_coordinator::planner::cost::{CostTracker, WorkFrequency};
 use quire_coordinator::planner::unit_index::{self, UnitIndex};
 use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::scheduler::{Scheduler, Task, TaskLimits};
+use quire_coordinator::schedule::turns::SurveySettings;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::tables::{Table, TableError, TableRead as _};
 use quire_device::web::browser::Browser;
@@ -67,6 +68,8 @@ pub(crate) struct Workload {
     pub(crate) readers: OtherReaders,
     pub(crate) stand_in: StandIn,
     pub(crate) costs: CostTracker,
+    /// As of the last sync.
+    pub(crate) cluster_version: u32,
     costs_reported_at: Instant,
 }
 
@@ -87,6 +90,7 @@ impl Workload {
             readers: OtherReaders::default(),
             stand_in: StandIn::default(),
             costs: CostTracker::default(),
+            cluster_version: 0,
             costs_reported_at: clock::monotonic(),
         }
     }
@@ -100,6 +104,10 @@ impl Workload {
     /// While the search is paused, only known printers get packets.
     pub(crate) fn is_paused(&self) -> bool {
         self.context.settings.discovery.paused
+    }
+
+    pub(crate) fn survey_settings(&self) -> SurveySettings {
+        SurveySettings::of(&self.context.settings.discovery, self.cluster_version)
     }
 
     pub(crate) fn may_sweep(&self) -> bool {

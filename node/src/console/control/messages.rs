@@ -232,6 +232,19 @@ pub(crate) struct ExplainedNode {
     pub(crate) rtt_ms: Option<f64>,
     pub(crate) lost_percent: Option<f64>,
     pub(crate) units: usize,
+    /// Its parts in the search of the range. An earlier release sends none.
+    #[serde(default)]
+    pub(crate) searches: Vec<ExplainedSearch>,
+}
+
+#[derive(Deserialize, Serialize)]
+pub(crate) struct ExplainedSearch {
+    /// What the node does, as words that follow its name.
+    pub(crate) work: String,
+    pub(crate) reason: String,
+    pub(crate) because: String,
+    /// `None` means now, or with the next sweep.
+    pub(crate) not_before: Option<ApiTime>,
 }
 
 #[derive(Deserialize, Serialize)]

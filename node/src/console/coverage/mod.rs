@@ -110,13 +110,26 @@ impl CoverageView {
             summary: if self.status.units == 0 {
                 "No network is searched yet.".to_owned()
             } else {
-                headline(totals, searching)
+                format!("{}{}", headline(totals, searching), self.search_times())
             },
             printers: totals.printers,
             live_networks: totals.live_networks,
             doubtful_networks: totals.doubtful_networks,
             searching,
         }
+    }
+
+    /// Warns of the printers that a search at fixed times misses. Empty while it goes round the clock.
+    fn search_times(&self) -> String {
+        let discovery = &self.settings.discovery;
+        let schedule = &discovery.schedule;
+        if discovery.between_sweeps {
+            return String::new();
+        }
+        format!(
+            " Quire searches only at these times: {schedule} ({}). A printer that is off then is not found.",
+            schedule.time_zone().name()
+        )
     }
 
     /// One rule for each node and destination, in the order of the destinations.

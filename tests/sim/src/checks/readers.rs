@@ -1,21 +1,31 @@
 //! The rule of the search: a printer that some node can read is found, and is read by the nearest such node.
 //!
+//! The late ranges are switched on, and one sweep is requested. Then these must hold, in this order:
+//!
+//! 1. A printer that has answered any node is listed within a minute.
+//! 2. That sweep finds a printer that answers every node which hears a known printer of its /16.
+//! 3. A day later, every printer beside a known one is listed.
+//! 4. A sweep for each node finds the rest. A printer with a known meter is read by a node that gets it.
+//!
 //! The expected readers come from the site's own table, and the actual ones from what reaches the Web Admin.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
+use ipnet::Ipv4Net;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_coordinator::version::VERSION_16;
 use quire_proto::address;
-use quire_proto::store::DeviceRow;
+use quire_proto::store::{DeviceRow, UnitRow};
 use rand::rngs::SmallRng;
 
 use crate::faults;
-use crate::runtime::{sleep_ms, wall_clock_ms};
+use crate::node::SimNode;
+use crate::runtime::{elapsed, skip_wall_time, sleep_ms, wall_clock_ms};
 use crate::scenario::leader;
-use crate::site::{LARGE_NETWORK, PathFilter};
+use crate::site::{LARGE_NETWORK, PathFilter, host_beside};
 use crate::world::SimWorld;
 
 /// The event of a packet to an address without a printer.
@@ -26,6 +36,10 @@ const IDLE_SECONDS: u64 = 15;
 const MAX_SWEEP_SECONDS: u64 = 180;
 /// The time from finding a printer until the nearest node has it.
 const MOVE_SECONDS: u64 = 300;
+/// The time from a printer's first answer until it is listed. It includes the logins with SNMPv3.
+const LISTED_WITHIN: std::time::Duration = std::time::Duration::from_secs(60);
+/// Just under a day.
+const SKIPPED_MS: u64 = 23 * 3_600_000;
 
 /// The nodes that can and may read a printer, with their hops.
 pub type PossibleReaders = BTreeMap<u64, u8>;
@@ -49,22 +63,104 @@ pub fn readable_printers(world: &SimWorld, settings: &Settings) -> BTreeMap<Ipv4
     readable
 }
 
+/// The devices that a node has in its tables.
+fn listed(node: &SimNode) -> BTreeMap<Ipv4Addr, DeviceRow> {
+    let devices: Vec<DeviceRow> = node.setup.disk.all(Table::Devices, &[]).unwrap_or_default();
+    let with_address = |row: DeviceRow| match address::socket(&row.address)?.ip() {
+        IpAddr::V4(ip) => Some((ip, row)),
+        IpAddr::V6(_) => None,
+    };
+    devices.into_iter().filter_map(with_address).collect()
+}
+
+/// Whether a printer is shown as having rejected the login. If its range moves between a successful login and the read, the
+/// limit on logins leaves only the other user for that sweep.
+fn is_rejected(node: &SimNode, ip: Ipv4Addr) -> bool {
+    let is_around = |unit: &UnitRow| unit.prefix.parse().is_ok_and(|prefix: Ipv4Net| prefix.contains(&ip));
+    let units = rows::units(&node.setup.disk).unwrap_or_default();
+    units.iter().any(|unit| is_around(unit) && unit.refused.contains(&ip.octets()[3].into()))
+}
+
+/// Checks what one sweep must find, and then what a day must. Returns the first problem.
+async fn check_late_ranges(
+    world: &SimWorld,
+    first: &SimNode,
+    printers: &BTreeMap<Ipv4Addr, PossibleReaders>,
+    rng: &mut SmallRng,
+) -> Option<String> {
+    let is_missing = |known: &BTreeMap<Ipv4Addr, DeviceRow>, ip: &Ipv4Addr| {
+        !known.contains_key(ip) && !is_rejected(first, *ip)
+    };
+    let dropped_answer = || {
+        let known = listed(first);
+        let answers = world.site.first_answers();
+        let (ip, _) =
+            answers.iter().find(|(ip, at)| elapsed() > **at + LISTED_WITHIN && is_missing(&known, ip))?;
+        Some(format!("printer {ip} has answered, but is not listed"))
+    };
+    let unwitnessed = || {
+        let known = listed(first);
+        let is_due = |(ip, readers): &(&Ipv4Addr, &PossibleReaders)| {
+            let is_nearby = |other: &&Ipv4Addr| other.octets()[..2] == ip.octets()[..2];
+            let nearby = known.keys().filter(is_nearby).filter_map(|other| printers.get(other));
+            let hearing = Vec::from_iter(nearby.flatten());
+
+            // A node's own link does not show that its router lets it in.
+            let has_witness = hearing.iter().any(|(_, hops)| **hops > 0);
+            has_witness && hearing.iter().all(|(node, _)| readers.contains_key(node))
+        };
+        let (ip, readers) = printers.iter().filter(|(ip, _)| is_missing(&known, ip)).find(is_due)?;
+        Some(format!("printer {ip} is not found, although every witness reaches it: {readers:?}"))
+    };
+    let beside_known = || {
+        let known = listed(first);
+        let has_neighbour =
+            |ip: Ipv4Addr| known.keys().any(|other| host_beside(*other, 0) == host_beside(ip, 0));
+        let mut unfound =
+            printers.iter().filter(|(ip, _)| world.site.is_late(**ip) && is_missing(&known, ip));
+        let (ip, readers) = unfound.find(|(ip, _)| has_neighbour(**ip))?;
+        Some(format!("printer {ip} is beside a known one, and not listed after a day: {readers:?}"))
+    };
+
+    faults::sweep_all(world, rng).await;
+    await_sweep(world, || dropped_answer().is_some()).await;
+    if let Some(problem) = dropped_answer() {
+        return Some(problem);
+    }
+    if let Some(problem) = lasting_problem(MAX_SWEEP_SECONDS, unwitnessed).await {
+        return Some(problem);
+    }
+
+    if beside_known().is_some() {
+        world.checks.count("days skipped for a printer");
+        skip_wall_time(SKIPPED_MS);
+    }
+    lasting_problem(MOVE_SECONDS, beside_known).await.or_else(dropped_answer)
+}
+
 /// Checks the rule on a healthy cluster. Where nothing hints at a printer, each node may need a sweep of its own.
 pub async fn check_rule(world: &SimWorld, rng: &mut SmallRng) {
     let Some(first) = leader(world) else { return };
     let (_, settings) = first.settings();
     let printers = readable_printers(world, &settings);
+
+    world.site.switch_on_late_ranges();
+    if first.meta().cluster_version >= VERSION_16
+        && let Some(problem) = check_late_ranges(world, &first, &printers, rng).await
+    {
+        return report(world, &first, problem);
+    }
     let since_ms = wall_clock_ms() - settings.metering.every_ms;
 
     let unfound = || {
-        let devices: Vec<DeviceRow> = first.setup.disk.all(Table::Devices, &[]).unwrap_or_default();
-        let known: Vec<IpAddr> =
-            devices.iter().filter_map(|row| Some(address::socket(&row.address)?.ip())).collect();
-        let (ip, readers) = printers.iter().find(|(ip, _)| !known.contains(&IpAddr::V4(**ip)))?;
+        let known = listed(&first);
+        let (ip, readers) = printers.iter().find(|(ip, _)| !known.contains_key(ip))?;
         Some(format!("printer {ip} is not found; nodes and their hops: {readers:?}"))
     };
     let misplaced = || {
+        let known = listed(&first);
         printers.iter().find_map(|(ip, readers)| {
+            let readers = best_readers(world, *ip, readers, known.get(ip)?);
             let reader = world.admin.reader_since(*ip, since_ms);
             let is_nearest = reader.and_then(|node| readers.get(&node)) == readers.values().min();
             (!is_nearest)
@@ -81,20 +177,48 @@ pub async fn check_rule(world: &SimWorld, rng: &mut SmallRng) {
         }
     }
 
-    let seconds = MOVE_SECONDS + settings.metering.every_ms / 1_000;
+    // Each node may read a printer twice before it is known to lack its meter.
+    let reads = 1 + 2 * world.nodes().len() as u64;
+    let seconds = MOVE_SECONDS + reads * settings.metering.every_ms / 1_000;
     if let Some(problem) = lasting_problem(seconds, || unfound().or_else(misplaced)).await {
-        for unit in rows::units(&first.setup.disk).unwrap_or_default() {
-            world.checks.log(|| format!("{unit:?}"));
-        }
-        return world.checks.report_violation(problem);
+        return report(world, &first, problem);
     }
 
+    let known = listed(&first);
     for (ip, readers) in &printers {
         world.checks.count("printers read by the nearest");
         if readers.len() == 1 && LARGE_NETWORK.contains(ip) {
             world.checks.count("printers in blocks with one reader");
         }
+        if known.get(ip).is_some_and(|row| {
+            best_readers(world, *ip, readers, row).values().min() != readers.values().min()
+        }) {
+            world.checks.count("meters kept from a nearer node");
+        }
     }
+}
+
+/// Those of a printer's possible readers that get its meter, if that is known and any does.
+fn best_readers(
+    world: &SimWorld,
+    ip: Ipv4Addr,
+    readers: &PossibleReaders,
+    row: &DeviceRow,
+) -> PossibleReaders {
+    let nodes = world.nodes();
+    let gets_meter =
+        |id: u64| nodes.iter().any(|node| node.setup.me == id && world.site.gets_meter(&node.setup.name, ip));
+
+    let mut best = readers.clone();
+    best.retain(|node, _| gets_meter(*node));
+    if row.meters.is_empty() || best.is_empty() { readers.clone() } else { best }
+}
+
+fn report(world: &SimWorld, first: &SimNode, problem: String) {
+    for unit in rows::units(&first.setup.disk).unwrap_or_default() {
+        world.checks.log(|| format!("{unit:?}"));
+    }
+    world.checks.report_violation(problem);
 }
 
 /// Waits until the nodes have stopped searching, or have found everything.

@@ -152,11 +152,12 @@ impl Wire {
                 Some(IncomingPacket::Prohibited(*peer))
             }
             (OutgoingPacket::Datagram(peer, datagram), PathFilter::Open) => {
-                let Some(printer) = site.printers.get(&ip) else {
+                let Some(printer) = site.printer(ip) else {
                     return site.has_host(ip).then_some(IncomingPacket::PortClosed(*peer));
                 };
 
-                let reply = printer.answer(datagram)?;
+                let reply = printer.answer(datagram, site.gets_meter(&self.node.setup.name, ip))?;
+                site.record_answer(ip);
                 if reply.is_failed_login {
                     let other_user = u32::from(printer.user == Some(0));
                     self.node.checks.check_failed_login(self.node.setup.me, ip, other_user);

@@ -335,10 +335,6 @@ fn search_branches(cluster: &TestCluster, head_office: &Fleet, warehouse: &Wareh
     let command = ["settings", "apply", "--merge", &file.display().to_string()];
     repeat_command("the cluster to store the large network", || cluster.quire_any(&command)?.ok())?;
 
-    // On request, all nodes search it at once, and not only when their samples of the large network get there.
-    let command = ["sweep", &warehouse.prefix()];
-    wait("the warehouse's sweep to begin", TRANSITION_TIMEOUT, || cluster.quire_any(&command)?.ok())?;
-
     let leader = cluster.leader()?;
     let follower = cluster.nodes().iter().find(|node| node.name != leader && node.process_id().is_some());
     let console = follower.context("no other node")?.console;

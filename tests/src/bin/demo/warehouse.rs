@@ -52,13 +52,9 @@ impl Warehouse {
         Ok(())
     }
 
-    pub(crate) fn prefix(&self) -> String {
-        format!("{}/24", self.network)
-    }
-
     /// The warehouse's item of `segments`.
     pub(crate) fn segment(&self) -> String {
-        format!(r#"{{ prefix = "{}", name = "Warehouse" }}"#, self.prefix())
+        format!(r#"{{ prefix = "{}/24", name = "Warehouse" }}"#, self.network)
     }
 
     /// Writes the printers of the head office and the warehouse as CSV, with one more that Quire cannot find.

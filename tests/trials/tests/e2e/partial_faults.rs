@@ -86,3 +86,15 @@ fn printers_behind_firewalls_are_found_although_every_node_is_killed() -> Result
 fn cluster_heals_after_all_its_machines_are_restored() -> Result<()> {
     trials::run("all-restored").map(drop)
 }
+
+#[test]
+#[ignore = "full tier"]
+fn nearer_node_without_the_web_ports_loses_no_meter() -> Result<()> {
+    trials::run("node-without-web-ports").map(drop)
+}
+
+#[test]
+#[ignore = "full tier"]
+fn printers_of_two_places_with_one_prefix_are_all_read() -> Result<()> {
+    trials::run("two-places").map(drop)
+}

@@ -5,7 +5,14 @@ use quire_proto::store::NodeReach;
 use super::*;
 
 const MINUTE: u64 = 60_000;
-const ANSWERS: NodeReach = NodeReach { node: 1, answers: true, hops: Some(1), in_doubt: false };
+const ANSWERS: NodeReach = NodeReach {
+    node: 1,
+    answers: true,
+    hops: Some(1),
+    in_doubt: false,
+    lacks_meters: false,
+    other_device: false,
+};
 const SILENT: NodeReach = NodeReach { answers: false, hops: None, ..ANSWERS };
 const IN_DOUBT: NodeReach = NodeReach { in_doubt: true, ..ANSWERS };
 const ANSWER: Option<ProbeResult> = Some(ProbeResult::Answered { hops: None });
@@ -24,6 +31,7 @@ fn printer(own: NodeReach, misses: u32) -> ProbeTarget {
         is_last_reader: false,
         is_last_reader_alive: true,
         is_reader_trusted: true,
+        is_thorough: true,
     }
 }
 
@@ -87,12 +95,13 @@ fn printer_that_has_answered_is_silent_once_another_node_reads_it_between_two_pr
     assert_eq!(range.handle_result(&target, SILENCE, Millis(600 * MINUTE)), None, "it may be switched off");
 
     target.device.metered_at_ms = 601 * MINUTE;
-    assert_eq!(range.handle_result(&target, SILENCE, Millis(602 * MINUTE)), Some((Finding::Silent, None)));
+    assert_eq!(range.handle_result(&target, SILENCE, Millis(602 * MINUTE)), Some(Finding::Silent.into()));
 }
 
 #[test]
 fn first_result_is_reported_and_so_is_one_that_ends_a_doubt() {
-    let finding = |target, result| Some(RangeState::default().handle_result(&target, result, Millis(0))?.0);
+    let finding =
+        |target, result| Some(RangeState::default().handle_result(&target, result, Millis(0))?.finding);
     let unprobed = |is_stored, is_last_reader| ProbeTarget {
         own: None,
         is_stored,

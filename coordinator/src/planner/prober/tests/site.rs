@@ -1,6 +1,7 @@
 //! A site in virtual time, with the real probers, planner and state machine.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use quire_proto::id::{ANY_ZONE, Epoch};
 use quire_proto::store::command::Kind;
@@ -28,6 +29,10 @@ pub(super) struct ProbedSite {
     pub(super) paths: Paths,
     /// A node whose reads fail, although its probes are answered.
     pub(super) refused: Option<u64>,
+    /// What a node's probe in a range finds behind the hops, if that is not simply the printer.
+    pub(super) findings: fn(u64, u8, Option<u32>) -> Option<ProbeResult>,
+    /// A node whose reads lack meters.
+    pub(super) lesser: Option<u64>,
     dead: Option<u64>,
     pub(super) grants: usize,
     pub(super) reports: usize,
@@ -59,6 +64,8 @@ impl ProbedSite {
             now: Millis(1_000 * CYCLE_MS),
             paths,
             refused: None,
+            findings: |_, _, _| None,
+            lesser: None,
             dead: None,
             grants: 0,
             reports: 0,
@@ -66,13 +73,13 @@ impl ProbedSite {
             probed: Vec::new(),
         };
 
-        site.edit_meta(|meta| meta.cluster_version = VERSION_15);
+        site.edit_meta(|meta| meta.cluster_version = VERSION_16);
         for id in 1..=nodes {
             let member = Member { id, name: format!("n{id}"), zone: "hq".into(), ..Member::default() };
             site.tables.change(|tables| tables.put(Table::Members, &rows::number_key(id), &member));
         }
         site.set_dead(None);
-        (0..RANGES).for_each(|range| site.add_printers(range));
+        (0..RANGES).for_each(|range| site.add_printers(range, 1..=HOSTS));
         site
     }
 
@@ -82,9 +89,9 @@ impl ProbedSite {
         self.tables.change(|tables| rows::put_meta(tables, &meta));
     }
 
-    fn add_printers(&mut self, range: u8) {
-        let unit = UnitRow { devices: HOSTS.into(), ..self.unit(range) };
-        for at in (1..=HOSTS).map(|host| address(range, host)) {
+    pub(super) fn add_printers(&mut self, range: u8, hosts: RangeInclusive<u8>) {
+        let unit = UnitRow { devices: (*hosts.end()).into(), ..self.unit(range) };
+        for at in hosts.clone().map(|host| address(range, host)) {
             let row = DeviceRow {
                 id: at.to_string(),
                 address: at.to_string(),
@@ -100,7 +107,7 @@ impl ProbedSite {
         }
 
         self.tables.change(|tables| tables.put(Table::Units, unit.unit.as_bytes(), &unit));
-        self.edit_meta(|meta| meta.devices += u64::from(HOSTS));
+        self.edit_meta(|meta| meta.devices += hosts.len() as u64);
     }
 
     /// Kills a node or starts it again, and commits one plan.
@@ -189,7 +196,9 @@ impl ProbedSite {
     fn read(&mut self, node: u64, at: SocketAddr) {
         let row = self.device(at);
         let row = if self.hops(node, at).is_some() && ![self.refused, self.dead].contains(&Some(node)) {
-            DeviceRow { node, misses: 0, metered_at_ms: self.now.0, ..row }
+            let lost_reads = if self.lesser == Some(node) { row.lost_reads + 1 } else { 0 };
+            let lost_meters = Vec::from_iter((lost_reads > 0).then(|| "color".to_owned()));
+            DeviceRow { node, misses: 0, metered_at_ms: self.now.0, lost_reads, lost_meters, ..row }
         } else {
             self.misses += 1;
             DeviceRow { misses: row.misses + 1, ..row }
@@ -217,7 +226,10 @@ impl ProbedSite {
         let mut results = BTreeMap::new();
         for target in &round.targets {
             let hops = self.hops(node, target.peer);
-            results.insert(target.peer, hops.map_or(ProbeResult::Silent, |_| ProbeResult::Answered { hops }));
+            let SocketAddr::V4(at) = target.peer else { panic!("{}", target.peer) };
+            let answer =
+                (self.findings)(node, at.ip().octets()[2], hops).unwrap_or(ProbeResult::Answered { hops });
+            results.insert(target.peer, hops.map_or(ProbeResult::Silent, |_| answer));
             self.probed.push((node, target.peer));
         }
 

@@ -1,23 +1,27 @@
 //! A site under virtual time. The planner, the state machine, the turns and the search of blocks are the real ones. The
-//! network, and the passes in ranges that have a row, are a model without delay or loss.
+//! network, the reach probes, and the passes in ranges that have a row are a model without delay or loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 use quire_proto::id::{Epoch, Millis, UnitId};
-use quire_proto::store::{Heard, PassMark, SurveyMark};
+use quire_proto::store::printer_change::Finding;
+use quire_proto::store::{Heard, PassMark, PrinterChange, ReportPrinterReach, SurveyMark};
 
 use super::super::*;
 use crate::discovery::order::StepAction;
+use crate::health::rate::{ShareRequest, fair_shares};
 use crate::network::block::{self, OctetSet};
+use crate::network::printer_reach;
 use crate::planner::{self, NodeView, PlanView, Searchers};
 use crate::schedule::block_search::{BlockReport, BlockSearch, BlockStep, SearchRules, StepKind, StepResult};
+use crate::schedule::evidence::ReachEvidence;
 use crate::schedule::progress;
-use crate::schedule::turns::{DueSurvey, SurveyDepth, SurveyedNetwork, UnitTurns};
+use crate::schedule::turns::{DueSurvey, SearchReason, SurveyDepth, SurveySettings, UnitTurns};
 use crate::settings::Settings;
 use crate::store::search_log;
-use crate::version::VERSION_15;
+use crate::version::{VERSION_15, VERSION_16};
 
 pub(super) const RATE: u64 = 500;
 pub(super) const MINUTE: u64 = 60_000;
@@ -54,13 +58,24 @@ pub(super) struct SearchSite {
     pub(super) packets: u64,
     /// Those of `packets` that the paced search has sent.
     pub(super) paced_packets: u64,
+    /// If set, hosts are on only for ten hours from this hour of UTC, on five days of the week.
+    pub(super) opens_at_hour: Option<u64>,
     /// No silence is confirmed.
     pub(super) has_outage: bool,
-    settings: Settings,
+    /// The node whose reach probes no printer answers.
+    pub(super) ignored_node: Option<u64>,
+    /// The node that is one hop farther from all printers.
+    pub(super) branch_node: Option<u64>,
+    /// By node: the packets of its searches in blocks.
+    pub(super) block_packets: BTreeMap<u64, u64>,
+    pub(super) settings: Settings,
+    evidence: ReachEvidence,
     rules: SearchRules,
     searchers: Searchers,
     /// The nodes that are alive.
     searches: BTreeMap<u64, BlockSearch>,
+    /// Those that have sent nothing in the latest tick.
+    idle: BTreeSet<u64>,
     range_rows: BTreeMap<UnitId, UnitRow>,
     seq: u64,
 }
@@ -77,10 +92,16 @@ impl SearchSite {
             packets: 0,
             paced_packets: 0,
             has_outage: false,
+            opens_at_hour: None,
+            ignored_node: None,
+            branch_node: None,
+            block_packets: BTreeMap::new(),
             settings: Settings::default(),
+            evidence: ReachEvidence::default(),
             rules: SearchRules::default(),
             searchers: Searchers::default(),
             searches: BTreeMap::new(),
+            idle: BTreeSet::new(),
             range_rows: BTreeMap::new(),
             seq: 0,
         };
@@ -93,7 +114,9 @@ impl SearchSite {
     }
 
     pub(super) fn configure(&mut self, discovery: &str) {
-        let new = Settings::parse(&format!("[discovery]\ntime_zone = 'UTC'\n{discovery}")).unwrap();
+        // Most tests count the packets of one rule, so the probes between sweeps are off unless a test names them.
+        let between = if discovery.contains("between_sweeps") { "" } else { "between_sweeps = false\n" };
+        let new = Settings::parse(&format!("[discovery]\ntime_zone = 'UTC'\n{between}{discovery}")).unwrap();
         let sweep_prefixes = self.settings.added_addresses(&new).iter().map(ToString::to_string).collect();
         self.settings = new;
         self.apply(Kind::PutSettings(PutSettings { sweep_prefixes, ..PutSettings::default() }));
@@ -105,7 +128,7 @@ impl SearchSite {
             id,
             name: format!("n{id}"),
             zone: "hq".into(),
-            cluster_version: VERSION_15,
+            cluster_version: VERSION_16,
             ..Member::default()
         };
         self.state.tables.change(|tables| tables.put(Table::Members, &number_key(id), &member));
@@ -160,10 +183,19 @@ impl SearchSite {
 
         self.searchers = Searchers::read(&self.state.tables, &self.settings).unwrap();
         self.rules.schedule = self.settings.discovery.schedule.clone();
-        self.rules.silent_every_ms =
-            self.settings.discovery.silent_every_ms.filter(|_| meta.cluster_version >= VERSION_15);
+        self.rules.surveys = SurveySettings::of(&self.settings.discovery, meta.cluster_version);
         self.follow_time();
+        self.evidence.invalidate();
+        self.follow_evidence();
+        self.follow_all();
+    }
 
+    /// True if the evidence has changed.
+    fn follow_evidence(&mut self) -> bool {
+        self.evidence.summarize(rows::meta(&self.state.tables).unwrap().cluster_version)
+    }
+
+    fn follow_all(&mut self) {
         let known = self.searches.values().flat_map(BlockSearch::block_ids).chain(self.range_rows.keys());
         let mut ids: BTreeSet<UnitId> = known.cloned().collect();
         ids.extend(self.rows().iter().map(|row| row.unit.parse::<UnitId>().unwrap()));
@@ -177,10 +209,12 @@ impl SearchSite {
     fn follow(&mut self, id: &UnitId) {
         let row = rows::unit(&self.state.tables, id).unwrap();
         let nodes = row.as_ref().map(|row| self.searchers.of(row)).unwrap_or_default();
+        let evidence = row.as_ref().map(|row| self.evidence.around(row)).unwrap_or_default();
+        self.evidence.follow(id, row.as_ref());
         for search in self.searches.values_mut() {
             row.iter().for_each(|row| search.learn_from(row));
             match &row {
-                Some(row) => search.set_block(id, row, nodes.clone()),
+                Some(row) => search.set_block(id, UnitTurns { row, nodes: &nodes, evidence: &evidence }),
                 None => search.remove_block(id),
             };
         }
@@ -232,20 +266,86 @@ impl SearchSite {
         self.searches.keys().copied().collect()
     }
 
+    /// Lets every node report the known printers whose answer to it has changed.
+    fn probe_printers(&mut self) -> bool {
+        if rows::meta(&self.state.tables).unwrap().cluster_version < VERSION_15 {
+            return false;
+        }
+
+        let mut reports = Vec::new();
+        for row in self.range_rows.values().filter(|row| row.devices > 0) {
+            let range: Ipv4Net = row.prefix.parse().unwrap();
+            for (ip, node) in self
+                .found
+                .range(range.network()..=range.broadcast())
+                .flat_map(|ip| self.nodes().into_iter().map(|node| (*ip, node)))
+            {
+                let answers =
+                    self.hosts[&ip].admits.is_none_or(|only| only == node) && self.ignored_node != Some(node);
+                let results = printer_reach::results_at(range.into(), &row.printers, ip.into());
+                let is_allowed = self.searchers.of(row).iter().any(|searcher| searcher.id == node);
+                if !is_allowed
+                    || printer_reach::result_of(results, node).is_some_and(|own| own.answers == answers)
+                {
+                    continue;
+                }
+
+                let change = PrinterChange {
+                    unit: row.unit.clone(),
+                    hosts: printer_reach::encode_hosts(range.into(), [ip.into()]),
+                    finding: if answers { Finding::Answers } else { Finding::Silent }.into(),
+                    hops: Some(if self.branch_node == Some(node) { 2 } else { 1 }),
+                    last_reader: node,
+                    ..PrinterChange::default()
+                };
+                reports.push(ReportPrinterReach {
+                    node,
+                    changes: vec![change],
+                    ..ReportPrinterReach::default()
+                });
+            }
+        }
+
+        for report in &reports {
+            self.state.apply_at(self.now, Kind::ReportPrinterReach(report.clone()));
+            self.follow(&report.changes[0].unit.parse().unwrap());
+        }
+        let has_changed = self.follow_evidence();
+        if has_changed {
+            self.follow_all();
+        }
+        has_changed || !reports.is_empty()
+    }
+
+    /// The packets of each node in one tick. The leader divides the rate by the value of their steps.
+    fn shares(&self) -> Vec<(u64, u64)> {
+        let request = |(node, search): (&u64, &BlockSearch)| ShareRequest {
+            demand: if self.idle.contains(node) && !search.is_searching() { 0.0 } else { 1.0 },
+            owns_units: true,
+            discount: if search.is_searching() { search.discount() } else { 0 },
+        };
+        let shares = fair_shares(&Vec::from_iter(self.searches.iter().map(request)));
+
+        let packets = (self.tick_ms * RATE / 1_000) as f64;
+        self.nodes()
+            .into_iter()
+            .zip(shares.into_iter().map(|share| (share * packets).ceil() as u64))
+            .collect()
+    }
+
     /// Lets each node send its share of one tick's packets, which take their time. False if none had anything to do.
     pub(super) fn tick(&mut self) -> bool {
-        let share = self.tick_ms * RATE / 1_000 / self.searches.len() as u64;
         let before = self.packets;
         let now = Millis(self.now);
         self.follow_time();
 
-        let mut has_reported = false;
-        for node in self.nodes() {
+        let mut has_reported = self.probe_printers();
+        for (node, share) in self.shares() {
             has_reported |= self.report(node, |search| search.take_restarts(now));
             let limit = self.packets + share;
             self.work_in_rows(node, false, limit);
 
-            let passes = share as usize / 512;
+            let passes = (share as usize / 512).max(2);
             let mut steps = self.search(node).likely_steps(share as u32, passes);
             if steps.is_empty() {
                 self.work_in_rows(node, true, limit);
@@ -254,6 +354,12 @@ impl SearchSite {
             }
             self.send_all(node, &steps);
             has_reported |= self.report(node, BlockSearch::take_progress);
+
+            if self.packets + share == limit {
+                self.idle.insert(node);
+            } else {
+                self.idle.remove(&node);
+            }
         }
 
         self.now += 1 + (self.packets - before) * 1_000 / RATE;
@@ -273,6 +379,8 @@ impl SearchSite {
             }
 
             let idle_end = end.min(self.rules.schedule.next_slot(Millis(self.now)).0);
+            let idle_end =
+                if self.rules.surveys.between_sweeps { idle_end.min(self.now + HOUR / 2) } else { idle_end };
             while self.now < idle_end {
                 self.now += IDLE_TICK_MS;
                 self.send_paced();
@@ -305,6 +413,15 @@ impl SearchSite {
 
     /// The hosts of a range that answer a node, and whether each is a printer.
     fn visible(&self, node: u64, subnet: Ipv4Addr) -> Vec<(Ipv4Addr, bool)> {
+        let is_open = |hour: u64| {
+            // Day 4 of the epoch is a Monday.
+            let hour_of_week = (self.now / HOUR - 4 * 24 - hour) % 168;
+            hour_of_week < 120 && hour_of_week % 24 < 10
+        };
+        if !self.opens_at_hour.is_none_or(is_open) {
+            return Vec::new();
+        }
+
         let hosts = self.hosts.range(subnet..=block::range_around(subnet).broadcast());
         hosts
             .filter(|(_, host)| host.admits.is_none_or(|only| only == node))
@@ -332,6 +449,7 @@ impl SearchSite {
             self.second_pass(node, subnet);
         }
 
+        *self.block_packets.entry(node).or_default() += self.packets - before;
         if step.kind == StepKind::Silent {
             self.paced_packets += self.packets - before;
         }
@@ -366,15 +484,12 @@ impl SearchSite {
             }
 
             let nodes = self.searchers.of(row);
-            let turns = UnitTurns { row, nodes: &nodes };
-            let network = SurveyedNetwork {
-                has_printers: !self.found.is_empty(),
-                silent_every_ms: self.rules.silent_every_ms,
-            };
-            let survey = turns.range_survey(node, network);
+            let evidence = self.evidence.around(row);
+            let turns = UnitTurns { row, nodes: &nodes, evidence: &evidence };
+            let survey = turns.range_survey(node, self.rules.surveys);
             if turns.sweeper() == node && progress::is_due(row, &self.rules.schedule, Millis(self.now)) {
                 self.sweep_row(node, row, with_second_passes);
-            } else if let Some(due) = survey.filter(|due| due.not_before.0 <= self.now) {
+            } else if let Some(due) = survey.filter(|due| due.not_before.is_none_or(|at| at.0 <= self.now)) {
                 self.survey_row(node, row, due);
             }
         }
@@ -395,7 +510,7 @@ impl SearchSite {
             return;
         }
 
-        self.read_printers(node, row, subnet);
+        self.read_printers(node, row, (0..=u8::MAX).collect());
         let populated = !self.visible(node, subnet).is_empty();
         mark.passes = Some(PassMark { first_done: true, populated, ..PassMark::default() });
         self.mark(node, row, What::Sweep(mark));
@@ -403,26 +518,42 @@ impl SearchSite {
 
     fn survey_row(&mut self, node: u64, row: &UnitRow, due: DueSurvey) {
         let subnet = row.prefix.parse::<Ipv4Net>().unwrap().network();
-        let has_gateway = self.visible(node, subnet).iter().any(|(ip, _)| ip.octets()[3] == 1);
-        let is_search = due.depth == SurveyDepth::Search || has_gateway;
+        if due.depth == SurveyDepth::Answers {
+            let answered = search_log::entry(row, node).answered;
+            self.read_printers(node, row, OctetSet::decode(&answered));
+            return self.mark(node, row, What::Survey(SurveyMark { answered, ..SurveyMark::default() }));
+        }
 
-        if is_search {
+        let has_gateway = self.visible(node, subnet).iter().any(|(ip, _)| ip.octets()[3] == 1);
+        let is_between_sweeps = due.reason == SearchReason::BetweenSweeps;
+        let is_live = search_log::is_live(row);
+        let is_search = due.depth == SurveyDepth::Search || (has_gateway && !is_live);
+
+        if is_search || is_live {
             self.first_pass(subnet, 0..=u8::MAX, false);
-            self.second_pass(node, subnet);
-            self.read_printers(node, row, subnet);
+            if is_search {
+                self.second_pass(node, subnet);
+            }
+            self.read_printers(node, row, (0..=u8::MAX).collect());
         } else {
             self.first_pass(subnet, [1, 254].into_iter(), true);
         }
         self.mark(
             node,
             row,
-            What::Survey(SurveyMark { round_ms: due.round_ms, is_search, ..SurveyMark::default() }),
+            What::Survey(SurveyMark {
+                round_ms: due.round_ms,
+                is_search: is_search && !is_between_sweeps,
+                is_between_sweeps,
+                ..SurveyMark::default()
+            }),
         );
     }
 
-    fn read_printers(&mut self, node: u64, row: &UnitRow, subnet: Ipv4Addr) {
+    fn read_printers(&mut self, node: u64, row: &UnitRow, hosts: OctetSet) {
+        let subnet = row.prefix.parse::<Ipv4Net>().unwrap().network();
         for (ip, is_printer) in self.visible(node, subnet) {
-            if is_printer && self.found.insert(ip) {
+            if is_printer && hosts.contains(ip.octets()[3]) && self.found.insert(ip) {
                 let reading = observed(0, &ip.to_string(), &format!("S{}", ip.to_bits()), "", 100);
                 self.record(node, Observation { unit: row.unit.clone(), epoch: row.epoch, ..reading });
             }

@@ -21,11 +21,10 @@ use quire_coordinator::schedule::block_search::{
 use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::turns::UnitTurns;
 use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_15;
 use quire_proto::id::{ANY_ZONE, Millis, NodeId, UnitId};
 use quire_proto::store::observation::What;
 use quire_proto::store::{Meta, UnitRow};
-use quire_snmp::{SnmpOptions, Sweep};
+use quire_snmp::{LINK_SHARE, SnmpOptions, Sweep};
 
 use self::backlog::ProbeBacklog;
 use super::RunningSweeps;
@@ -93,7 +92,11 @@ impl BlockWork {
     }
 
     pub(super) fn is_busy(&self) -> bool {
-        self.search.is_searching()
+        self.search.wants_whole_rate()
+    }
+
+    pub(super) fn discount(&self) -> u32 {
+        if self.is_busy() { self.search.discount() } else { 0 }
     }
 
     pub(super) fn is_behind(&self) -> bool {
@@ -143,7 +146,7 @@ impl BlockWork {
         let discovery = &work.context.settings.discovery;
         let rules = SearchRules {
             schedule: discovery.schedule.clone(),
-            silent_every_ms: discovery.silent_every_ms.filter(|_| meta.cluster_version >= VERSION_15),
+            surveys: work.survey_settings(),
             settings_index: work.context.settings_index,
         };
         self.search.follow(&rules, Millis(meta.claim_renewed_at_ms));
@@ -166,7 +169,7 @@ impl BlockWork {
         let may_search =
             |turns: &UnitTurns<'_>| self.owns(id) || (turns.row.node != me && turns.node(me).is_some());
         let has_left = match turns.filter(may_search) {
-            Some(turns) => self.search.set_block(id, turns.row, turns.nodes.to_vec()),
+            Some(turns) => self.search.set_block(id, turns),
             None => self.search.remove_block(id),
         };
         self.is_waiting = false;
@@ -188,8 +191,13 @@ impl BlockWork {
         }
     }
 
-    /// Begins the sweeps that are due, starts their next steps, and reports their progress.
-    pub(super) fn search_blocks(&mut self, work: &mut Workload, sweeps: &RunningSweeps) {
+    /// Begins the sweeps that are due, starts their next steps, and reports their progress. `line_users` is as in `LinkSharing`.
+    pub(super) fn search_blocks(
+        &mut self,
+        work: &mut Workload,
+        sweeps: &RunningSweeps,
+        line_users: Option<u32>,
+    ) {
         self.report_periodically(work);
         if !work.may_start() || !work.may_sweep() || !is_time_for(&mut self.chosen_at, MIN_CHOICE_INTERVAL) {
             return;
@@ -198,19 +206,19 @@ impl BlockWork {
         report_marks(work, self.search.take_restarts(clock::monotonic_millis()), true);
 
         let silent_steps = self.search.silent_steps();
-        if (self.is_busy() || !silent_steps.is_empty())
+        if (self.search.is_searching() || !silent_steps.is_empty())
             && is_time_for(&mut self.evidence_read_at, EVIDENCE_INTERVAL)
         {
             self.read_evidence(work);
         }
         silent_steps.into_iter().for_each(|step| self.start_task(work, vec![step]));
 
-        if !self.is_busy() {
+        if !self.search.is_searching() {
             self.idle_since = None;
             return work.scheduler.set_second_pass_limit(MAX_CONCURRENT_SWEEPS);
         }
 
-        let packets = batch_packets(work);
+        let packets = batch_packets(work, line_users);
         if !self.is_waiting && self.batches < MAX_BATCHES && self.backlog.has_room(packets) {
             let steps = self.choose_steps(packets, sweeps);
             self.is_waiting = steps.is_empty();
@@ -339,8 +347,14 @@ impl BlockWork {
     }
 }
 
-fn batch_packets(work: &Workload) -> u32 {
-    BATCH_TIME.div_duration_f64(work.context.snmp.interval()).clamp(4.0, MAX_BATCH_PACKETS.into()) as u32
+fn batch_packets(work: &Workload, line_users: Option<u32>) -> u32 {
+    let own_rate = BATCH_TIME.div_duration_f64(work.context.snmp.interval());
+    let rate = work.context.settings.discovery.rate;
+    let line_rate =
+        line_users.filter(|_| rate > 0).map(|users| f64::from(rate) / f64::from(LINK_SHARE * users));
+
+    line_rate.map_or(own_rate, |line_rate| line_rate.min(own_rate)).clamp(4.0, MAX_BATCH_PACKETS.into())
+        as u32
 }
 
 /// Whether `interval` has passed since `last`, which is then set to now.

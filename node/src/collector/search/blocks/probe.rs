@@ -2,7 +2,7 @@
 //! no SNMPv3 user.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use futures::StreamExt as _;
 use ipnet::IpNet;
@@ -13,12 +13,12 @@ use quire_coordinator::schedule::block_search::{BlockStep, StepResult};
 use quire_proto::id::UnitId;
 use quire_proto::reading::Facts;
 use quire_proto::router_report::{RouterReason, RouterReport};
-use quire_snmp::{SubnetStep, Sweep, SweepEvent, SweepPass, SweepPasses};
+use quire_snmp::{SweepEvent, SweepPass, SweepPasses};
 
 use super::backlog::ProbeBacklog;
+use crate::collector::search::probes::{ScopedPeers, report_routers, report_unconfirmed, split_address};
 use crate::collector::shared::context::{PreviousRead, TaskContext};
 use crate::collector::shared::devices::is_excluded;
-use crate::collector::shared::safeguards::{report_routers, report_unconfirmed};
 use crate::collector::shared::sweep_hints::sweep_hints;
 use crate::collector::shared::web::CertPin;
 use crate::collector::shared::without_snmp;
@@ -81,57 +81,31 @@ fn peers_of(context: &TaskContext, step: &BlockStep, routers: &BTreeSet<IpAddr>)
         .collect()
 }
 
-/// The first address of a peer's range, and its last octet.
-fn split(peer: SocketAddr) -> (Ipv4Addr, u8) {
-    match peer.ip() {
-        IpAddr::V4(ip) => (block::range_around(ip).network(), ip.octets()[3]),
-        IpAddr::V6(_) => (Ipv4Addr::UNSPECIFIED, 0),
-    }
-}
-
-fn sweep_of(context: &TaskContext, peers: Vec<SocketAddr>) -> Sweep {
-    Sweep {
-        peers: Box::new(peers.into_iter()),
-        credentials: context.credentials.to_vec(),
-        oids: quire_device::probe_oids(),
-    }
-}
-
 async fn first_probes(
     context: &TaskContext,
     steps: &[BlockStep],
     routers: &BTreeSet<IpAddr>,
     backlog: &ProbeBacklog,
 ) -> Option<StepResults> {
-    let discovery = &context.settings.discovery;
-
-    // One sweep of the engine has one set of credentials, and one order of them.
-    let mut groups: BTreeMap<(bool, bool), Vec<SubnetStep>> = BTreeMap::new();
-    for step in steps {
-        let subnet = SocketAddrV4::new(step.order.subnet, discovery.port);
-        let ping = discovery.ping && matches!(step.order.action(), StepAction::FirstPass { ping: true, .. });
-        let (inside, outside): (Vec<_>, Vec<_>) =
-            peers_of(context, step, routers).into_iter().partition(|peer| context.scope.allows(*peer));
-
-        for (peers, is_allowed) in
-            [(inside, true), (outside, false)].into_iter().filter(|(peers, _)| !peers.is_empty())
-        {
-            let hosts = peers.into_iter().map(|peer| split(peer).1).collect();
-            groups.entry((is_allowed, step.alternate)).or_default().push(SubnetStep::FirstPass {
-                subnet,
-                hosts,
-                ping,
-            });
-        }
-    }
-
     let results = steps.iter().map(|step| (step.order.subnet, StepResult::default())).collect();
     let mut findings = BatchFindings { results, ..BatchFindings::default() };
-    for ((is_allowed, alternate), group) in groups {
-        let sweep = sweep_of(&context.restricted_unless(is_allowed), Vec::new());
-        let passes = SweepPasses { pass: SweepPass::First, alternate, ..SweepPasses::default() };
-        let mut events = context.snmp.sweep_in_steps(sweep, backlog.add(group), passes);
-        while record_event(&mut findings, events.recv().await?) {}
+
+    let pings = |step: &&BlockStep| matches!(step.order.action(), StepAction::FirstPass { ping: true, .. });
+    let pinged: BTreeSet<Ipv4Addr> = steps.iter().filter(pings).map(|step| step.order.subnet).collect();
+
+    // One sweep of the engine has one order of credentials.
+    for alternate in [false, true] {
+        let same_order = steps.iter().filter(|step| step.alternate == alternate);
+        let groups =
+            ScopedPeers::split(context, same_order.flat_map(|step| peers_of(context, step, routers)));
+        for group in groups {
+            let mut events = group.probe_in_steps(
+                alternate,
+                |subnet| pinged.contains(&subnet),
+                |steps| backlog.add(steps),
+            );
+            while record_event(&mut findings, events.recv().await?) {}
+        }
     }
 
     findings.results.retain(|subnet, _| !findings.unconfirmed.contains(&block::range_around(*subnet).into()));
@@ -177,13 +151,13 @@ fn record_event(findings: &mut BatchFindings, event: SweepEvent) -> bool {
     let results = &mut findings.results;
     match event {
         SweepEvent::Answered { peer, .. } | SweepEvent::NeedsCredentials { peer, .. } => {
-            let (subnet, host) = split(peer);
+            let (subnet, host) = split_address(peer);
             results.entry(subnet).or_default().answered.insert(host);
         }
         SweepEvent::Progress { finished, steps, unconfirmed, reports, .. } => {
             findings.unconfirmed.extend(unconfirmed);
             findings.reports.extend(reports);
-            for (subnet, host) in finished.into_iter().map(split) {
+            for (subnet, host) in finished.into_iter().map(split_address) {
                 results.entry(subnet).or_default().closed.insert(host);
             }
             for answers in steps {
@@ -210,13 +184,9 @@ async fn second_pass(context: &TaskContext, step: &BlockStep, peers: Vec<SocketA
         alternate: step.alternate,
     };
 
-    let open = peers.iter().copied().filter(|peer| !step.closed.contains(split(*peer).1));
-    let (inside, outside): (Vec<_>, Vec<_>) = open.partition(|peer| context.scope.allows(*peer));
-    for (open, is_allowed) in
-        [(inside, true), (outside, false)].into_iter().filter(|(open, _)| !open.is_empty())
-    {
-        let sweep = sweep_of(&context.restricted_unless(is_allowed), open);
-        let mut events = context.snmp.sweep_in_passes(sweep, passes.clone());
+    let open = peers.iter().copied().filter(|peer| !step.closed.contains(split_address(*peer).1));
+    for group in ScopedPeers::split(context, open) {
+        let mut events = group.probe(passes.clone());
         loop {
             match events.recv().await? {
                 SweepEvent::Answered { peer, .. } | SweepEvent::NeedsCredentials { peer, .. } => {
@@ -240,7 +210,7 @@ async fn second_pass(context: &TaskContext, step: &BlockStep, peers: Vec<SocketA
 
 fn answer_from(peer: SocketAddr) -> StepResult {
     let mut result = StepResult::default();
-    result.answered.insert(split(peer).1);
+    result.answered.insert(split_address(peer).1);
     result
 }
 

@@ -16,7 +16,7 @@ use quire_proto::store::{DeviceRow, FoundBy};
 use super::{HintedResult, HintedWork};
 use crate::collector::host::{Host, HostTables};
 use crate::collector::search::RunningSweeps;
-use crate::collector::search::sweep::HintedProbe;
+use crate::collector::search::sweep::RunPurpose;
 use crate::collector::shared::devices::{is_excluded, last_facts};
 use crate::collector::shared::workload::Workload;
 use crate::collector::tasks;
@@ -113,7 +113,8 @@ impl HintedWork {
             credentials.extend(work.context.credential_numbers.first());
         }
 
-        let pass = self.hinted_probe(work, &work.host.view(), &unit, HintedProbe::Range(credentials))?;
+        let pass =
+            self.hinted_probe(work, &work.host.view(), &unit, RunPurpose::LostPrinters(credentials))?;
 
         self.running_range_passes += 1;
         self.tasks.spawn(async move {

@@ -22,7 +22,7 @@ use quire_proto::store::{DeviceRow, FoundBy, UnitRow};
 use tokio_util::sync::CancellationToken;
 
 use super::RunningSweeps;
-use super::sweep::{HintedProbe, UnitSweep};
+use super::sweep::{RunPurpose, UnitSweep};
 use crate::collector::host::{Host, HostTables};
 use crate::collector::shared::devices::{candidate_devices, is_excluded, last_facts};
 use crate::collector::shared::workload::Workload;
@@ -123,7 +123,7 @@ impl HintedWork {
         hints: Vec<Hint>,
     ) -> Result<(), TableError> {
         let sources: BTreeMap<IpAddr, FoundBy> = hints.iter().map(|hint| (hint.ip, hint.source)).collect();
-        let probe = self.hinted_probe(work, tables, unit, HintedProbe::Addresses(sources))?;
+        let probe = self.hinted_probe(work, tables, unit, RunPurpose::Addresses(sources))?;
 
         self.tasks.spawn(async move {
             let outcomes = probe.await;
@@ -142,11 +142,11 @@ impl HintedWork {
         work: &Workload,
         tables: &HostTables,
         unit: &UnitId,
-        probe: HintedProbe,
+        purpose: RunPurpose,
     ) -> Result<impl Future<Output = Option<BTreeMap<IpAddr, HintOutcome>>> + use<>, TableError> {
         // The tables may have attempts with SNMPv3 users that the last sync has not seen.
         let row: UnitRow = ranges::unit(tables, unit)?.unwrap_or_default();
-        let sweep = UnitSweep::for_hints(&work.context, row, probe)?;
+        let sweep = UnitSweep::beside_sweeps(&work.context, row, purpose)?;
         let context = work.context.clone();
         let stop = self.stop.clone();
         let unit = unit.clone();

@@ -38,13 +38,19 @@ pub(super) fn initial_mark(
     Ok(Some(coverage::pass_to_run(&latest, started_at.0, context.settings_index)))
 }
 
-fn has_host(last_octets: OctetSet, peer: SocketAddr) -> bool {
+pub(super) fn has_host(last_octets: OctetSet, peer: SocketAddr) -> bool {
     matches!(peer, SocketAddr::V4(peer) if last_octets.contains(peer.ip().octets()[3]))
 }
 
 impl UnitSweep {
     pub(in crate::collector) fn is_second_pass(&self) -> bool {
         self.mark.passes.is_some_and(|passes| passes.first_done)
+    }
+
+    /// Whether most of the range has yet to get its first probe. A range that a block has found may have had nearly all.
+    pub(in crate::collector) fn has_unprobed_addresses(&self) -> bool {
+        let sampled = self.row.sweep.as_ref().map_or(0, |sweep| OctetSet::decode(&sweep.sampled).len());
+        !self.is_second_pass() && sampled < 128
     }
 
     /// If `is_rushed`, this run finishes the sweep, with the priority of a first pass.
@@ -63,11 +69,11 @@ impl UnitSweep {
         let answered = peers.extract_if(.., |peer| has_host(octets, *peer)).collect();
 
         let pass = self.pass.replace(SweepPass::Single);
-        let counts = self.probe_by_scope(context, answered, hosts).await;
+        let counts = self.probe(context, answered, hosts).await;
         self.pass = pass;
         counts?;
 
-        self.probe_by_scope(context, peers, hosts).await
+        self.probe(context, peers, hosts).await
     }
 
     /// Records the start of a pass in the mark.

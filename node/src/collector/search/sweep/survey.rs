@@ -2,32 +2,22 @@
 //!
 //! Like a hinted probe, it counts as part of the range's latest sweep for the limit on SNMPv3 users.
 
-use std::net::{SocketAddr, SocketAddrV4};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
-use quire_coordinator::discovery::sweep_result;
-use quire_coordinator::network::block;
-use quire_coordinator::schedule::turns::{DueSurvey, SurveyDepth};
+use quire_coordinator::network::block::OctetSet;
+use quire_coordinator::schedule::turns::{DueSurvey, SearchReason, SurveyDepth};
 use quire_coordinator::store::search_log;
-use quire_coordinator::store::tables::TableError;
+use quire_proto::store::SurveyMark;
 use quire_proto::store::observation::What;
-use quire_proto::store::{AddressOutcome, SurveyMark, UnitRow};
-use quire_snmp::{SubnetStep, Sweep, SweepEvent, SweepPass, SweepPasses};
+use quire_snmp::{SweepEvent, SweepPass};
 
-use super::{HintedProbe, UnitSweep};
+use super::UnitSweep;
+use super::passes::has_host;
+use crate::collector::search::probes::{ScopedPeers, split_address};
 use crate::collector::shared::context::TaskContext;
 
 impl UnitSweep {
-    pub(in crate::collector) fn for_survey(context: &TaskContext, row: UnitRow) -> Result<Self, TableError> {
-        Self::for_hints(context, row, HintedProbe::Silent)
-    }
-
-    /// Whether neither the latest sweep nor a read has had an answer from an address.
-    pub(super) fn was_silent(&self, peer: SocketAddr) -> bool {
-        let outcome = sweep_result::outcome_at(&self.row, peer.ip());
-        outcome.is_none_or(|(outcome, _)| outcome == AddressOutcome::Silent)
-            && !self.known.get(&peer).is_some_and(|occupant| occupant.is_answering)
-    }
-
     /// Probes, reads, and reports the survey's end. `None` if it could not be completed.
     pub(in crate::collector) async fn run_survey(
         mut self,
@@ -35,21 +25,36 @@ impl UnitSweep {
         due: DueSurvey,
     ) -> Option<()> {
         let (mut peers, has_neighbours) = self.hosts(context);
-        peers.retain(|peer| self.was_silent(*peer));
+        let answered = search_log::entry(&self.row, context.host.me().id.0).answered;
+        match due.depth {
+            SurveyDepth::Answers => peers.retain(|peer| has_host(OctetSet::decode(&answered), *peer)),
+            SurveyDepth::Sample | SurveyDepth::Search => peers.retain(|peer| self.is_wanted(*peer)),
+        }
 
         self.pass = match due.depth {
+            SurveyDepth::Answers => Some(SweepPass::Single),
             SurveyDepth::Search => Some(SweepPass::Both),
             // The sweep reaches this range, and later ones give this node its turn.
             SurveyDepth::Sample if search_log::is_live(&self.row) => Some(SweepPass::First),
             SurveyDepth::Sample if has_neighbours => Some(SweepPass::Both),
             SurveyDepth::Sample => sample_gateways(context, &peers).await?.next_pass(),
         };
+        let is_between_sweeps = due.reason == SearchReason::BetweenSweeps;
+        if is_between_sweeps {
+            // No sweep at this hour will give the range its retries and its other credentials.
+            self.pass = self.pass.and(Some(SweepPass::Both));
+        }
         if self.pass.is_some() {
-            self.probe_by_scope(context, peers, &[]).await?;
+            self.probe(context, peers, &[]).await?;
         }
 
-        let is_search = self.pass == Some(SweepPass::Both);
-        let what = What::Survey(SurveyMark { round_ms: due.round_ms, is_search, ..SurveyMark::default() });
+        let is_search = self.pass == Some(SweepPass::Both) && !is_between_sweeps;
+        let what = What::Survey(match due.depth {
+            SurveyDepth::Answers => SurveyMark { answered, ..SurveyMark::default() },
+            SurveyDepth::Sample | SurveyDepth::Search => {
+                SurveyMark { round_ms: due.round_ms, is_search, is_between_sweeps, ..SurveyMark::default() }
+            }
+        });
         let reporter = context.reporter.deferred(context.settings.metering.every_ms);
         reporter.report(reporter.unit_observation(self.unit.as_str(), self.epoch, what));
         Some(())
@@ -79,43 +84,38 @@ impl GatewayAnswer {
 
 /// Probes and pings the first and the last of these hosts. `None` if that could not be completed.
 async fn sample_gateways(context: &TaskContext, peers: &[SocketAddr]) -> Option<GatewayAnswer> {
-    let Some(SocketAddr::V4(first)) = peers.first() else { return Some(GatewayAnswer::Unknown) };
-    let last_octet = |peer: &SocketAddr| match peer {
-        SocketAddr::V4(peer) => Some(peer.ip().octets()[3]),
-        SocketAddr::V6(_) => None,
-    };
-    let octets = || peers.iter().filter_map(last_octet).filter(|octet| (1..u8::MAX).contains(octet));
-    let mut hosts = Vec::from_iter(octets().min().into_iter().chain(octets().max()));
-    hosts.dedup();
-    if hosts.is_empty() {
+    let is_host = |peer: &&SocketAddr| (1..u8::MAX).contains(&split_address(**peer).1);
+    let hosts = || peers.iter().filter(is_host).copied();
+    let gateways = BTreeSet::from_iter(hosts().min().into_iter().chain(hosts().max()));
+    if gateways.is_empty() {
         return Some(GatewayAnswer::Unknown);
     }
 
-    let subnet = SocketAddrV4::new(block::range_around(*first.ip()).network(), first.port());
-    let step = SubnetStep::FirstPass { subnet, hosts, ping: context.settings.discovery.ping };
-    let scoped = context.restricted_unless(peers.iter().all(|peer| context.scope.allows(*peer)));
-    let sweep = Sweep {
-        peers: Box::new(std::iter::empty()),
-        credentials: scoped.credentials.to_vec(),
-        oids: quire_device::probe_oids(),
-    };
-    let passes = SweepPasses { pass: SweepPass::First, ..SweepPasses::default() };
-
-    let mut events = context.snmp.sweep_in_steps(sweep, vec![step].into_iter(), passes);
-    let mut has_host = false;
+    let mut has_icmp = false;
     let mut has_udp_error = false;
-    loop {
-        match events.recv().await? {
-            SweepEvent::Answered { .. } | SweepEvent::NeedsCredentials { .. } => {
-                return Some(GatewayAnswer::Udp);
+    let mut is_confirmed = true;
+    for group in ScopedPeers::split(context, gateways) {
+        let mut events = group.probe_in_steps(false, |_| true, Vec::into_iter);
+        loop {
+            match events.recv().await? {
+                SweepEvent::Answered { .. } | SweepEvent::NeedsCredentials { .. } => {
+                    return Some(GatewayAnswer::Udp);
+                }
+                SweepEvent::Progress { finished, steps, .. } => {
+                    has_icmp |= steps.iter().any(|answers| answers.icmp_hosts > 0);
+                    has_udp_error |= !finished.is_empty();
+                }
+                SweepEvent::Done(counts) => {
+                    is_confirmed &= counts.unconfirmed == 0;
+                    break;
+                }
             }
-            SweepEvent::Progress { finished, steps, .. } => {
-                has_host |= steps.iter().any(|answers| answers.icmp_hosts > 0);
-                has_udp_error |= !finished.is_empty();
-            }
-            SweepEvent::Done(_) if has_host && has_udp_error => return Some(GatewayAnswer::Udp),
-            SweepEvent::Done(_) if has_host => return Some(GatewayAnswer::Ping),
-            SweepEvent::Done(counts) => return (counts.unconfirmed == 0).then_some(GatewayAnswer::Silent),
         }
+    }
+
+    match (has_icmp, has_udp_error) {
+        (true, true) => Some(GatewayAnswer::Udp),
+        (true, false) => Some(GatewayAnswer::Ping),
+        (false, _) => is_confirmed.then_some(GatewayAnswer::Silent),
     }
 }

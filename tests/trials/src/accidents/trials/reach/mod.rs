@@ -1,6 +1,7 @@
 //! Trials of the rule that a printer that any node can reach is found, and read by the nearest such node. They use no zone and
 //! no placement.
 
+mod differences;
 mod site;
 
 use std::net::Ipv4Addr;
@@ -15,7 +16,7 @@ use super::Trial;
 use super::site::poll;
 use site::{BRANCH, OFFICE, Refusal, RoutedSite};
 
-pub(super) const TRIALS: [(&str, Trial); 8] = [
+pub(super) const TRIALS: [(&str, Trial); 15] = [
     ("firewalls-and-killed-owners", firewalls_and_killed_owners),
     ("lone-printers-in-blocks", || lone_printers(NETWORK)),
     ("lone-printers-in-ranges", || lone_printers("10.76.0.0/16")),
@@ -24,6 +25,13 @@ pub(super) const TRIALS: [(&str, Trial); 8] = [
     ("node-in-branch", node_in_branch),
     ("restart-keeps-balance", restart_keeps_balance),
     ("disconnected-during-search", disconnected_during_search),
+    ("node-without-web-ports", differences::node_without_web_ports),
+    ("snmp-from-one-node", differences::snmp_from_one_node),
+    ("access-lists-in-blocks", || differences::access_lists(NETWORK)),
+    ("access-lists-in-ranges", || differences::access_lists("10.76.0.0/22")),
+    ("two-places", differences::two_places),
+    ("branch-line", differences::branch_line),
+    ("small-network-beside-a-large-one", differences::small_network_beside_a_large_one),
 ];
 
 const NETWORK: &str = "10.76.0.0/15";

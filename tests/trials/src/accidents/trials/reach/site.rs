@@ -103,19 +103,63 @@ impl RoutedSite {
     }
 
     pub(super) fn add_printer(&mut self, address: Ipv4Addr, faults: FleetFaults) -> Result<()> {
-        self.add_host(address)?;
+        self.add_printer_in(&hosts_of(address), address, faults)
+    }
 
+    /// Adds a printer in the branch, at an address that the office has too. The branch's nodes reach only this one.
+    pub(super) fn add_twin(&mut self, address: Ipv4Addr) -> Result<()> {
+        self.namespaces.ip(
+            BRANCH,
+            &format!("route replace {}/24 via 10.79.77.2", Ipv4Addr::from(address.to_bits() & !0xff)),
+        )?;
+        self.add_printer_in("hosts77", address, FleetFaults::default())
+    }
+
+    /// Adds a host, and starts its servers in its namespace.
+    pub(super) fn start_at<T: Send>(
+        &self,
+        address: Ipv4Addr,
+        start: impl FnOnce() -> Result<T> + Send,
+    ) -> Result<T> {
+        self.add_host(address)?;
+        in_netns(Some(&self.namespaces.full_name(&hosts_of(address))), start)?
+    }
+
+    /// Adds a rule for a node's packets to both routers.
+    pub(super) fn add_rule(&self, node: &str, rule: &str) -> Result<()> {
+        let source = self.addresses.get(node).context("no such node")?;
+        let rule = format!("nft add rule ip site acl ip saddr {source} {rule}");
+        ROUTERS.iter().try_for_each(|(router, _)| self.exec(router, &rule))
+    }
+
+    /// The packets that the branch's router has counted, by a rule with `counter`.
+    pub(super) fn counted_in_branch(&self) -> Result<u64> {
+        let rules =
+            ip(&format!("netns exec {} nft list chain ip site acl", self.namespaces.full_name(BRANCH)))?;
+        let mut words = rules.split_whitespace().skip_while(|word| *word != "packets");
+        Ok(words.nth(1).context("no counter")?.parse()?)
+    }
+
+    /// Lets the office drop all packets to a prefix.
+    pub(super) fn add_empty_space(&self, prefix: &str) -> Result<()> {
+        self.namespaces.ip(OFFICE, &format!("route add {prefix} via 10.79.76.2")).map(drop)
+    }
+
+    fn add_printer_in(&mut self, hosts: &str, address: Ipv4Addr, faults: FleetFaults) -> Result<()> {
+        self.namespaces.ip(hosts, &format!("route add local {address} dev lo"))?;
+
+        let is_twin = hosts != hosts_of(address);
         let spec = FleetSpec {
             base: address,
             port: 161,
             printers: 1,
             others: 0,
-            seed: address.to_bits().into(),
+            seed: u64::from(address.to_bits()) + (u64::from(is_twin) << 32),
             any_address: true,
             faults,
             ..FleetSpec::default()
         };
-        let namespace = self.namespaces.full_name(&hosts_of(address));
+        let namespace = self.namespaces.full_name(hosts);
         self.fleets.push(in_netns(Some(&namespace), || Fleet::start(&spec))??);
         Ok(())
     }

@@ -1,0 +1,124 @@
+//! The start of the engine's sweeps for every kind of search, and the reports about their paths.
+//!
+//! Invariant: a search gets to the engine only through [`ScopedPeers`], so it cannot offer a credential outside its scope.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use quire_coordinator::discovery::router_reports;
+use quire_coordinator::network::block;
+use quire_coordinator::store::rows;
+use quire_proto::id::{Epoch, UnitId};
+use quire_proto::router_report::RouterReport;
+use quire_proto::store::observation::What;
+use quire_snmp::{Credential, StepSource, SubnetStep, Sweep, SweepEvent, SweepPass, SweepPasses};
+use tokio::sync::mpsc;
+
+use crate::collector::shared::context::TaskContext;
+use crate::collector::shared::safeguards::has_version_15;
+
+/// Addresses that may be offered the same credentials.
+pub(super) struct ScopedPeers {
+    context: TaskContext,
+    peers: Vec<SocketAddr>,
+}
+
+impl ScopedPeers {
+    /// Splits peers into those inside the scope of the site's credentials and those outside. Leaves out an empty group.
+    pub(super) fn split(
+        context: &TaskContext,
+        peers: impl IntoIterator<Item = SocketAddr>,
+    ) -> Vec<ScopedPeers> {
+        let (inside, outside): (Vec<_>, Vec<_>) =
+            peers.into_iter().partition(|peer| context.scope.allows(*peer));
+
+        let groups = [(inside, true), (outside, false)].into_iter().filter(|(peers, _)| !peers.is_empty());
+        groups
+            .map(|(peers, is_allowed)| ScopedPeers { context: context.restricted_unless(is_allowed), peers })
+            .collect()
+    }
+
+    /// The context for whatever follows an answer of these peers.
+    pub(super) fn context(&self) -> &TaskContext {
+        &self.context
+    }
+
+    pub(super) fn retain(&mut self, keep: impl FnMut(&SocketAddr) -> bool) {
+        self.peers.retain(keep);
+    }
+
+    /// Probes the peers with all their credentials.
+    pub(super) fn probe(&self, passes: SweepPasses) -> mpsc::Receiver<SweepEvent> {
+        let sweep = sweep_of(self.peers.clone(), self.context.credentials.to_vec());
+        self.context.snmp.sweep_in_passes(sweep, passes)
+    }
+
+    /// Probes them with the credential of this number; `None` if they may not be offered it.
+    pub(super) fn probe_with(&self, number: u32, passes: SweepPasses) -> Option<mpsc::Receiver<SweepEvent>> {
+        let credential = self.context.credential(number)?.clone();
+        Some(self.context.snmp.sweep_in_passes(sweep_of(self.peers.clone(), vec![credential]), passes))
+    }
+
+    /// Sends the first probes of IPv4 peers, with one step for each /24. `pings` gets its first address. `queue` hands the
+    /// steps to the engine.
+    pub(super) fn probe_in_steps<Steps: StepSource + 'static>(
+        &self,
+        alternate: bool,
+        pings: impl Fn(Ipv4Addr) -> bool,
+        queue: impl FnOnce(Vec<SubnetStep>) -> Steps,
+    ) -> mpsc::Receiver<SweepEvent> {
+        let step = |peers: &[SocketAddr]| {
+            let (subnet, _) = split_address(peers[0]);
+            SubnetStep::FirstPass {
+                subnet: SocketAddrV4::new(subnet, peers[0].port()),
+                hosts: peers.iter().map(|peer| split_address(*peer).1).collect(),
+                ping: self.context.settings.discovery.ping && pings(subnet),
+            }
+        };
+        let ranges = self.peers.chunk_by(|one, next| split_address(*one).0 == split_address(*next).0);
+
+        let sweep = sweep_of(Vec::new(), self.context.credentials.to_vec());
+        let passes = SweepPasses { pass: SweepPass::First, alternate, ..SweepPasses::default() };
+        self.context.snmp.sweep_in_steps(sweep, queue(ranges.map(step).collect()), passes)
+    }
+}
+
+fn sweep_of(peers: Vec<SocketAddr>, credentials: Vec<Arc<Credential>>) -> Sweep {
+    Sweep { peers: Box::new(peers.into_iter()), credentials, oids: quire_device::probe_oids() }
+}
+
+/// The first address of a peer's /24, and its last octet.
+pub(super) fn split_address(peer: SocketAddr) -> (Ipv4Addr, u8) {
+    match peer.ip() {
+        IpAddr::V4(ip) => (block::range_around(ip).network(), ip.octets()[3]),
+        IpAddr::V6(_) => (Ipv4Addr::UNSPECIFIED, 0),
+    }
+}
+
+/// Reports which of the searched ranges of a unit or block have failed the path check, where its row says something else.
+pub(super) fn report_unconfirmed(context: &TaskContext, unit: &UnitId, searched: &BTreeMap<IpNet, bool>) {
+    let Ok(Some(row)) = rows::unit(&context.host.view(), unit) else { return };
+    let changes = router_reports::unconfirmed_changes(&row, searched);
+    let Some(reports) = changes.filter(|_| has_version_15(context)) else { return };
+
+    let reporter = &context.reporter;
+    reporter.report(reporter.unit_observation(unit.as_str(), Epoch(row.epoch), What::Routers(reports)));
+}
+
+/// Reports what routers have said about searched ranges of a unit or block, where its row says something else.
+pub(super) fn report_routers(
+    context: &TaskContext,
+    unit: &UnitId,
+    searched: &BTreeMap<IpNet, Option<RouterReport>>,
+) {
+    let Ok(Some(row)) = rows::unit(&context.host.view(), unit) else { return };
+    let Some(reports) = router_reports::changes(&row, searched).filter(|_| has_version_15(context)) else {
+        return;
+    };
+
+    // The progress that follows it through the spool commits it.
+    let reporter = context.reporter.deferred(context.settings.metering.every_ms);
+    reporter.report(reporter.unit_observation(unit.as_str(), Epoch(row.epoch), What::Routers(reports)));
+}

@@ -1,0 +1,101 @@
+//! The purposes of a run over a unit. Each says which addresses are probed, with which passes, and what is reported.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+use quire_coordinator::discovery::sweep_result;
+use quire_coordinator::schedule::coverage::Coverage;
+use quire_coordinator::store::tables::TableError;
+use quire_proto::id::{Epoch, Millis};
+use quire_proto::store::{AddressOutcome, FoundBy, UnitRow};
+use quire_snmp::SweepPass;
+
+use super::UnitSweep;
+use crate::collector::shared::context::TaskContext;
+
+pub(in crate::collector) enum RunPurpose {
+    /// A pass of the unit's sweep, over its open addresses. Only this one reports progress and routers' errors.
+    Pass,
+    /// A survey: the addresses that were silent for the sweep's node. Its depth decides the passes.
+    Survey,
+    /// Hints: these addresses, with all credentials and retries.
+    Addresses(BTreeMap<IpAddr, FoundBy>),
+    /// The search for lost printers: every address without an answering printer, with one packet for each of the
+    /// credentials of these numbers.
+    LostPrinters(BTreeSet<u32>),
+    /// A read of the twins at these addresses. The unit's known devices are other printers, and say nothing about them.
+    Twins(BTreeSet<IpAddr>),
+}
+
+impl RunPurpose {
+    pub(super) fn is_pass(&self) -> bool {
+        matches!(self, RunPurpose::Pass)
+    }
+
+    /// The passes, unless the mark or the survey decides them.
+    fn engine_pass(&self) -> Option<SweepPass> {
+        match self {
+            RunPurpose::Pass | RunPurpose::Survey => None,
+            RunPurpose::Addresses(_) | RunPurpose::Twins(_) => Some(SweepPass::Single),
+            RunPurpose::LostPrinters(_) => Some(SweepPass::First),
+        }
+    }
+
+    /// The addresses that it names.
+    pub(super) fn addresses(&self) -> Vec<IpAddr> {
+        match self {
+            RunPurpose::Addresses(sources) => sources.keys().copied().collect(),
+            RunPurpose::Twins(hosts) => hosts.iter().copied().collect(),
+            RunPurpose::Pass | RunPurpose::Survey | RunPurpose::LostPrinters(_) => Vec::new(),
+        }
+    }
+
+    pub(super) fn found_by(&self, ip: IpAddr) -> FoundBy {
+        match self {
+            RunPurpose::Pass | RunPurpose::Survey | RunPurpose::Twins(_) => FoundBy::Sweep,
+            RunPurpose::Addresses(sources) => sources.get(&ip).copied().unwrap_or_default(),
+            RunPurpose::LostPrinters(_) => FoundBy::RangeSearch,
+        }
+    }
+}
+
+impl UnitSweep {
+    /// A run beside the sweeps of `row`. For the limit on SNMPv3 users, it counts as part of the latest one.
+    pub(in crate::collector) fn beside_sweeps(
+        context: &TaskContext,
+        row: UnitRow,
+        purpose: RunPurpose,
+    ) -> Result<Self, TableError> {
+        let started_at =
+            Millis(row.sweep.as_ref().map_or(0, |sweep| sweep.started_at_ms).max(row.tried_at_ms));
+        let epoch = Epoch(row.epoch);
+        let coverage = Coverage::new(row.prefix.parse().unwrap_or_default());
+
+        let mut sweep = Self::prepare(context, row, epoch, started_at, coverage)?;
+        sweep.mark.passes = None;
+        sweep.pass = purpose.engine_pass();
+        if matches!(purpose, RunPurpose::Twins(_)) {
+            sweep.known.clear();
+        }
+        sweep.purpose = purpose;
+        for occupant in sweep.known.values_mut() {
+            occupant.is_fresh &= occupant.is_answering;
+        }
+        Ok(sweep)
+    }
+
+    /// Whether this run probes an address of its unit.
+    pub(super) fn is_wanted(&self, peer: SocketAddr) -> bool {
+        let is_answering = || self.known.get(&peer).is_some_and(|occupant| occupant.is_answering);
+        match &self.purpose {
+            RunPurpose::Pass => !self.coverage.is_covered(peer.ip()),
+            RunPurpose::Survey => {
+                let outcome = sweep_result::outcome_at(&self.row, peer.ip());
+                outcome.is_none_or(|(outcome, _)| outcome == AddressOutcome::Silent) && !is_answering()
+            }
+            RunPurpose::Addresses(sources) => sources.contains_key(&peer.ip()),
+            RunPurpose::LostPrinters(_) => !is_answering(),
+            RunPurpose::Twins(hosts) => hosts.contains(&peer.ip()),
+        }
+    }
+}

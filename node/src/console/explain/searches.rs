@@ -1,0 +1,67 @@
+//! Each node's part in the search of a range, with the reason.
+
+use std::collections::BTreeMap;
+
+use quire_cluster::clock;
+use quire_coordinator::planner::Searchers;
+use quire_coordinator::schedule::evidence::ReachEvidence;
+use quire_coordinator::schedule::turns::{SearchReason, SurveyDepth, SurveySettings, UnitTurns};
+use quire_coordinator::settings::Settings;
+use quire_coordinator::store::tables::{TableError, TableRead};
+use quire_coordinator::store::{ranges, rows, search_log};
+use quire_proto::id::{Millis, UnitId};
+use quire_proto::store::UnitRow;
+use quire_web::api::ApiTime;
+
+use crate::console::control::messages::ExplainedSearch;
+
+fn explained(work: &str, reason: SearchReason, not_before: Option<Millis>) -> ExplainedSearch {
+    ExplainedSearch {
+        work: work.to_owned(),
+        reason: reason.as_str().to_owned(),
+        because: reason.in_words().to_owned(),
+        not_before: not_before.filter(|at| *at > clock::now()).map(|at| ApiTime(at.0)),
+    }
+}
+
+/// By node: the sweep and the survey that it owes a range, or the block that stands for it.
+pub(super) fn of_range(
+    tables: &impl TableRead,
+    settings: &Settings,
+    id: &UnitId,
+) -> Result<BTreeMap<u64, Vec<ExplainedSearch>>, TableError> {
+    let units = rows::units(tables)?;
+    let stands_for_range = |row: &&UnitRow| {
+        let narrowed = id.prefix().and_then(|prefix| ranges::narrowed_to(row, prefix.addr()));
+        narrowed.is_some_and(|range| range.unit == id.as_str())
+    };
+    let Some(row) = units.iter().find(stands_for_range) else { return Ok(BTreeMap::new()) };
+
+    let nodes = Searchers::read(tables, settings)?.of(row);
+    let cluster_version = rows::meta(tables)?.cluster_version;
+    let evidence = ReachEvidence::of_rows(&units, cluster_version).around(row);
+    let turns = UnitTurns { row, nodes: &nodes, evidence: &evidence };
+
+    let sweep = turns.sweep_turn();
+    let work = if search_log::open_sweep(row).is_some() { "sweeps it now" } else { "makes its next sweep" };
+    let mut searches = BTreeMap::from([(sweep.node, vec![explained(work, sweep.reason, None)])]);
+
+    let surveys = SurveySettings::of(&settings.discovery, cluster_version);
+    let slot = settings.discovery.schedule.last_slot(clock::now()).unwrap_or_default();
+    for node in &nodes {
+        let due = match row.block {
+            Some(_) => turns.block_survey(node.id, slot, surveys),
+            None => turns.range_survey(node.id, surveys),
+        };
+        let Some(due) = due else { continue };
+
+        let work = match due.depth {
+            SurveyDepth::Answers => "reads some addresses",
+            SurveyDepth::Sample => "samples it",
+            SurveyDepth::Search if row.block.is_some() => "searches it if it looks live",
+            SurveyDepth::Search => "searches its silent addresses",
+        };
+        searches.entry(node.id).or_default().push(explained(work, due.reason, due.not_before));
+    }
+    Ok(searches)
+}
