@@ -22,6 +22,7 @@ pub mod profile;
 pub mod raft;
 pub mod schedule;
 pub mod settings;
+pub mod silence;
 #[cfg(test)]
 mod slow_tests;
 pub mod state;

@@ -49,4 +49,6 @@ pub const VERSION_15: u32 = 15;
 /// Adds twins: other printers that some nodes find at a known printer's address.
 /// Keeps each node's answers in a range, and who has continued a sweep. Any node may begin or replace a sweep.
 /// Adds `discovery.between_sweeps`, and moves the slots of silent ranges from one period to the next.
+/// Adds the counts of silent devices, the diagnoses of ranges, and the nodes that a range has stopped answering.
+/// Adds a device's successor, and the dates of credentials.
 pub const VERSION_16: u32 = 16;

@@ -4,8 +4,10 @@
 #
 # To open the console from your PC, run `ssh -L 7480:127.0.0.1:7480 10.0.0.11`, and in that shell `sudo quire login-link`.
 # Open the link in the PC's browser. The login holds on every VM.
+#
+# cloud-init runs this again on a clone or a restored VM. An installed node then keeps its release and its files.
 write_files:
-  - path: /etc/quire/node.env
+  - path: /run/quire-template/node.env
     permissions: "0600"
     content: |
       QUIRE_LOGIN=1
@@ -17,13 +19,13 @@ write_files:
       QUIRE_SETTINGS=/etc/quire/settings.toml
       # Without a dealer, leave this line out.
       QUIRE_CONNECT=@/etc/quire/connect.txt
-  - path: /etc/quire/secret
+  - path: /run/quire-template/secret
     permissions: "0640"
     content: THE OUTPUT OF quire secret create
-  - path: /etc/quire/connect.txt
+  - path: /run/quire-template/connect.txt
     permissions: "0640"
     content: THE CONNECTION STRING FROM YOUR DEALER
-  - path: /etc/quire/settings.toml
+  - path: /run/quire-template/settings.toml
     permissions: "0640"
     content: |
       [discovery]
@@ -33,6 +35,10 @@ write_files:
       version = "2c"
       community = "public"
 runcmd:
+  - if [ -e /etc/quire/secret ] && command -v quire >/dev/null; then rm -r /run/quire-template; exit 0; fi
+  - mkdir -p /etc/quire && mv /run/quire-template/* /etc/quire/
+  # The files came from /run, and have its SELinux label.
+  - if command -v restorecon >/dev/null; then restorecon -R /etc/quire; fi
   - useradd --system --user-group --home-dir /var/lib/quire --shell /usr/sbin/nologin quire
   - chgrp quire /etc/quire/secret /etc/quire/connect.txt /etc/quire/settings.toml
   # On RHEL 9, name the rpm here. The server may still be starting.

@@ -13,6 +13,7 @@ mod load;
 mod ordered;
 mod progress;
 mod read;
+mod refusals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -386,11 +387,27 @@ impl Scan {
             return Ok(());
         }
 
+        self.name_refused_ranges(snmp, &options).await?;
         if options.without_snmp {
             self.visit_silent(snmp, peers(&options, &singles, None)).await?;
         }
 
         self.summary.has_ended = true;
+        Ok(())
+    }
+
+    async fn name_refused_ranges(&mut self, snmp: &Snmp, options: &DiscoverOptions) -> anyhow::Result<()> {
+        let addresses = refusals::unexplained(options, &self.responders, &self.doubts.reports);
+        if addresses.is_empty() {
+            return Ok(());
+        }
+
+        let waiting = "a router has refused probes, so each silent range gets one more, slowly";
+        self.emit(DiscoverEvent::Waiting(waiting.to_owned())).await;
+        let reports = refusals::probe(snmp, options, &addresses).await.context("probe the silent ranges")?;
+
+        self.doubts.unconfirmed.retain(|range| !reports.contains_key(range));
+        self.doubts.reports.extend(reports);
         Ok(())
     }
 

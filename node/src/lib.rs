@@ -12,7 +12,7 @@
 //! import each other. `tests/tests/tidy.rs` enforces this.
 //!
 //! 1. `alert_targets read_now routes telemetry work_runtime`
-//! 2. `backups doctor hints learn privacy recorder update web_probe`
+//! 2. `backups diagnosis doctor hints learn privacy recorder update web_probe`
 //! 3. `collector leader upstream discovery console alerts`
 //! 4. `config cli first_run fuzz sim lib main`
 
@@ -23,6 +23,7 @@ pub mod cli;
 mod collector;
 mod config;
 mod console;
+mod diagnosis;
 mod discovery;
 mod doctor;
 mod first_run;
@@ -196,6 +197,8 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         None => _ = quire_cluster::ProblemFile::Backup.set(&data_dir, None),
     }
     tasks.spawn("alerts", alerts::run_evaluator(cluster.clone(), held_claim.clone(), stop.clone()));
+    let lost_printers = diagnosis::lost_printers::run(cluster.clone(), held_claim.clone(), stop.clone());
+    tasks.spawn("lost printers", lost_printers);
     tasks
         .spawn("notifications", alerts::run_notifier(cluster.clone(), console_url, held_claim, stop.clone()));
     tasks.spawn("outage alert", alerts::run_no_leader_alert(cluster.clone(), data_dir.clone(), stop.clone()));

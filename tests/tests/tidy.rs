@@ -14,7 +14,7 @@ const FOLDERS: &[&str] = &["proto", "platform", "release", "coordinator", "node"
 /// Layers of `node/src`, lowest first. A module imports only from lower layers; the top layer imports from all.
 const NODE_LAYERS: &[&[&str]] = &[
     &["alert_targets", "read_now", "routes", "telemetry", "work_runtime"],
-    &["backups", "doctor", "hints", "learn", "privacy", "recorder", "update", "web_probe"],
+    &["backups", "diagnosis", "doctor", "hints", "learn", "privacy", "recorder", "update", "web_probe"],
     &["collector", "leader", "upstream", "discovery", "console", "alerts"],
     &["config", "cli", "first_run", "fuzz", "scale_tests", "sim", "lib", "main"],
 ];
@@ -105,7 +105,7 @@ const COORDINATOR_LAYERS: &[&[&str]] = &[
     &["discovery", "raft"],
     &["planner", "update", "upstream"],
     &["metering"],
-    &["exposure", "health", "identity"],
+    &["exposure", "health", "identity", "silence"],
     &["alert", "hints", "privacy", "schedule"],
     &["doubts"],
     &["state", "lib", "slow_tests"],

@@ -173,6 +173,15 @@ impl JsonRow {
         name.unwrap_or_else(|| "Unknown model".to_owned())
     }
 
+    /// How the page of a replaced printer names this one. The site may not report it, or may have merged it.
+    pub fn successor_name(&self) -> String {
+        match self.text("serial") {
+            _ if !self.known("id") => "another printer".to_owned(),
+            serial if serial.is_empty() => self.heading(),
+            serial => format!("{} ({serial})", self.heading()),
+        }
+    }
+
     /// A device's counters that have a value.
     pub fn meters(&self) -> Vec<MeterView> {
         let mut meters = Vec::new();

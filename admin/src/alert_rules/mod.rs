@@ -30,7 +30,7 @@ pub use self::preview::preview_alert_rule;
 const UPSTREAM: &str = "upstream";
 
 /// Name and description of each built-in rule, in the order in which they are listed.
-const BUILTIN_DESCRIPTIONS: [(&str, &str); 20] = [
+const BUILTIN_DESCRIPTIONS: [(&str, &str); 21] = [
     ("low toner", "Toner or ink is low, by its level or as the printer reports"),
     ("toner empty", "Toner or ink is empty, by its level or as the printer reports"),
     ("waste box full", "The waste box is full, by its level or as the printer reports"),
@@ -39,6 +39,10 @@ const BUILTIN_DESCRIPTIONS: [(&str, &str); 20] = [
     ("meters lost", "No working collector gets all of the meters that the printer had"),
     ("cannot print", "With status checks on, it cannot print for 15 minutes; shown only at the site"),
     ("login rejected", "A device rejects the SNMPv3 user; one alert for each network"),
+    (
+        "printers lost",
+        "Several printers of a network are on but no longer answer, or a router stops the requests",
+    ),
     ("node down", "A collector has been offline for a minute"),
     ("node stalled", "A collector answers, but has done no work for a minute"),
     ("readings overdue", "Printers were not read for two read intervals, or have no collector"),

@@ -7,8 +7,12 @@ use quire_proto::reading::Status;
 use crate::model::period::local_time;
 use crate::model::{DeviceLine, SiteLine, SiteState};
 
-/// The cause and what to do about it; `None` for a device that reports.
+/// The cause and what to do about it; `None` for a device that reports, or was replaced.
 pub fn why_silent(device: &DeviceLine, site: &SiteLine, zone: &TimeZone) -> Option<String> {
+    if device.replaced_by.is_some() {
+        return None;
+    }
+
     let cause = site_cause(site, zone).or_else(|| device_cause(device, site))?;
     Some(format!("No reading since {}. {cause}", local_time(&device.metered_at, zone)))
 }

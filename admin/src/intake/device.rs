@@ -55,7 +55,7 @@ pub(crate) async fn put_devices(
              name = excluded.name, location = excluded.location, asset = excluded.asset, status = excluded.status,
              total = excluded.total, lowest = excluded.lowest, search = excluded.search,
              metered_at_ms = excluded.metered_at_ms, tally = excluded.tally, reading = excluded.reading,
-             meters = excluded.meters, expired_at_ms = 0, replaced_at_ms = 0",
+             meters = excluded.meters, expired_at_ms = 0, replaced_at_ms = 0, successor = NULL, succeeded_at_ms = NULL",
         value_rows(updates.len(), 1, 21)
     );
 

@@ -149,7 +149,7 @@ async fn put_typed_fields(
     Ok(())
 }
 
-/// Stores the device's expiry, status and address.
+/// Stores the device's expiry, status, address and successor.
 async fn put_state(tx: &mut Transaction<'_, Any>, site: SiteKey, news: &DeviceNews) -> Result<(), LinkError> {
     // An update without a status withdraws the earlier one, so the latest reading's status applies again.
     let status = match Status::from_word(&news.status) {
@@ -157,9 +157,12 @@ async fn put_state(tx: &mut Transaction<'_, Any>, site: SiteKey, news: &DeviceNe
         None => last_read_status(tx, site, &news.device).await?,
     };
     let (address, sort_key) = host_and_sort_key(&news.address);
+    let successor = Some(news.replaced_by.as_str()).filter(|id| !id.is_empty());
 
     sqlx::query(
-        "UPDATE devices SET expired_at_ms = $1, replaced_at_ms = 0, status = $2, address = $3, octets = $4 WHERE site = $5 AND id = $6",
+        "UPDATE devices SET expired_at_ms = $1, replaced_at_ms = 0, status = $2, address = $3, octets = $4,
+             successor = $7, succeeded_at_ms = $8
+         WHERE site = $5 AND id = $6",
     )
     .bind(int(news.expired_at_ms)?)
     .bind(status.map(Status::word))
@@ -167,6 +170,8 @@ async fn put_state(tx: &mut Transaction<'_, Any>, site: SiteKey, news: &DeviceNe
     .bind(sort_key)
     .bind(site)
     .bind(&news.device)
+    .bind(successor.map(|id| crate::database::strip_nul(id).to_string()))
+    .bind(successor.map(|_| int(news.replaced_at_ms)).transpose()?)
     .execute(&mut **tx)
     .await?;
     Ok(())

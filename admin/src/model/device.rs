@@ -66,11 +66,16 @@ pub struct DeviceLine {
     /// When it expired, after going unread for too long. Lists include expired devices only with `all`.
     #[schema(format = DateTime)]
     pub expired_at: Option<String>,
+    /// The id of the new printer that has taken its address.
+    pub replaced_by: Option<String>,
+    /// When that printer was first seen there.
+    #[schema(format = DateTime)]
+    pub replaced_at: Option<String>,
     pub site: String,
     pub customer: String,
     pub managed: bool,
     pub equipment_id: Option<String>,
-    /// Offline, or not read for three days, at a site that is not revoked.
+    /// Offline, or not read for three days, at a site that is not revoked. A replaced printer is not silent.
     pub silent: bool,
     /// First seen in the last seven days.
     pub new: bool,

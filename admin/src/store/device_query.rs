@@ -110,12 +110,16 @@ impl DeviceOrder {
     }
 }
 
+/// The condition that no new printer has taken the place of the `device_list` row `x`. A replaced printer is not silent.
+pub(super) const NOT_REPLACED_SQL: &str =
+    "(SELECT o.successor FROM devices o WHERE o.site = x.site AND o.id = x.id) IS NULL";
+
 const SITE_KEYS_SQL: &str = "SELECT s.key FROM sites s JOIN customers c ON c.key = s.customer";
 
 /// The columns of a device, including the values that an operator at the site has overridden.
 const DEVICES_SELECT: &str = "SELECT s.key, s.name AS site, c.name AS customer, d.id, d.zone, d.address,
     coalesce(n.name, CAST(d.node AS TEXT)) AS node, d.first_seen_ms, d.metered_at_ms, d.expired_at_ms, d.status,
-    d.reading, d.meters, t.name AS typed_name, t.location AS typed_location, t.asset AS typed_asset,
+    d.successor, d.succeeded_at_ms, d.reading, d.meters, t.name AS typed_name, t.location AS typed_location, t.asset AS typed_asset,
     coalesce(e.managed, 1) AS managed, e.equipment_id, s.revoked_at_ms";
 
 /// The joins from the chosen rows `x` to those columns. SQLite keeps the order of a `CROSS JOIN`.
@@ -176,7 +180,8 @@ impl<'q> DeviceSql<'q> {
             conditions.and(address_condition(spans));
         }
         query.managed.narrow(conditions, "x.managed");
-        conditions.and_if(&self.kind.heard_before_sql("x", "?"), query.silent.then(|| silent_before(now)));
+        let is_silent = format!("{} AND {NOT_REPLACED_SQL}", self.kind.heard_before_sql("x", "?"));
+        conditions.and_if(&is_silent, query.silent.then(|| silent_before(now)));
         conditions.and_if("x.first_seen_ms > ?", query.new.then(|| new_after(now)));
     }
 
@@ -223,7 +228,10 @@ impl<'q> DeviceSql<'q> {
         let statuses = Status::ALL.iter().map(|status| status.word()).filter(|word| word.contains(term));
         alternatives.extend(statuses.map(|word| format!("x.status = '{word}'")));
         match term {
-            "silent" => alternatives.push(format!("x.heard_ms < {}", conditions.bind(silent_before(now)))),
+            "silent" => alternatives.push(format!(
+                "(x.heard_ms < {} AND {NOT_REPLACED_SQL})",
+                conditions.bind(silent_before(now))
+            )),
             "new" => alternatives.push(format!("x.first_seen_ms > {}", conditions.bind(new_after(now)))),
             search::NOT_MANAGED => alternatives.push("x.managed = 0".to_owned()),
             search::NOT_REPORTED => alternatives.push("x.status IS NULL".to_owned()),

@@ -31,6 +31,8 @@ struct DeviceDbRow {
     expired_at_ms: i64,
     /// The status in the reading, unless the site has reported a newer one.
     status: Option<String>,
+    successor: Option<String>,
+    succeeded_at_ms: Option<i64>,
     reading: Vec<u8>,
     meters: Vec<u8>,
     typed_name: Option<String>,
@@ -57,7 +59,8 @@ fn device_line(row: DeviceDbRow, now: Millis) -> DeviceLine {
     let restarted = meters.iter().filter(|meter| meter.epoch > 1 || meter.wraps > 0);
 
     let is_offline = row.status.as_deref() == Some(Status::Offline.word());
-    let silent = row.revoked_at_ms.is_none() && (is_offline || row.metered_at_ms < silent_before(now));
+    let is_expected = row.revoked_at_ms.is_none() && row.successor.is_none();
+    let silent = is_expected && (is_offline || row.metered_at_ms < silent_before(now));
     let addresses = if row.address.is_empty() { Vec::new() } else { vec![row.address.clone()] };
 
     // Values that an operator typed in override those of the reading.
@@ -106,6 +109,8 @@ fn device_line(row: DeviceDbRow, now: Millis) -> DeviceLine {
         last_seen: format_time(row.metered_at_ms),
         metered_at: format_time(row.metered_at_ms),
         expired_at: (row.expired_at_ms > 0).then(|| format_time(row.expired_at_ms)),
+        replaced_by: row.successor,
+        replaced_at: row.succeeded_at_ms.map(format_time),
         customer: row.customer,
         managed: row.managed != 0,
         equipment_id: row.equipment_id,

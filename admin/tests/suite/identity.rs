@@ -114,6 +114,38 @@ async fn device_has_the_status_that_the_site_reports_until_its_next_reading() {
 }
 
 #[apply(test_on_both)]
+async fn replaced_device_has_its_successor_and_is_not_silent_until_its_next_reading() {
+    let (_dir, admin, cluster) = enrolled().await;
+    let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+    let offline = DeviceNews { status: "offline".to_owned(), ..news(2, "d1", &["f1"]) };
+    let replaced =
+        DeviceNews { replaced_by: "d2".to_owned(), replaced_at_ms: 1_800_000_000_000, ..offline.clone() };
+
+    let batches = [
+        (reading_entry(1), None, None),
+        (news_entry(2, offline), None, Some(true)),
+        (news_entry(3, replaced), Some("d2"), Some(false)),
+        (reading_entry(4), None, None),
+    ];
+    for (seq, (entry, successor, is_silent)) in (1..).zip(batches) {
+        assert_eq!(received(link.batch(5, seq, vec![entry]).await), seq);
+        let device = devices(&admin).await.into_iter().find(|device| device.id == "d1").unwrap();
+        assert_eq!(
+            (device.replaced_by.as_deref(), device.replaced_at.is_some()),
+            (successor, successor.is_some())
+        );
+
+        let query = DeviceQuery { silent: true, limit: 10, ..DeviceQuery::default() };
+        let listed = admin.store.count_devices(&query).await.unwrap();
+        assert!(
+            is_silent.is_none_or(|silent| device.silent == silent && listed == u64::from(silent)),
+            "after {seq}"
+        );
+    }
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
 async fn readings_follow_device_merges_and_splits_and_are_stored_once() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;

@@ -12,8 +12,9 @@ use crate::calendar::hours::WorkingHours;
 use crate::condition::AlertCondition;
 use crate::settings::rule_names::{
     BACKUP_FAILED, BUILTIN_SUFFIX, CANNOT_PRINT, FREQUENT_TAKEOVERS, JOIN_FAILED, LOGIN_REJECTED, LOW_TONER,
-    METERS_LOST, NODE_DOWN, NODE_STALLED, NODE_WAITING, PEER_MISSING, PRINTER_SILENT, READINGS_OVERDUE,
-    SEARCH_SLOWED, SERVICE_NEEDED, TEMPLATE_FAILED, TONER_EMPTY, UPLOAD_OVERDUE, WASTE_FULL,
+    METERS_LOST, NODE_DOWN, NODE_STALLED, NODE_WAITING, PEER_MISSING, PRINTER_SILENT, PRINTERS_LOST,
+    READINGS_OVERDUE, SEARCH_SLOWED, SERVICE_NEEDED, TEMPLATE_FAILED, TONER_EMPTY, UPLOAD_OVERDUE,
+    WASTE_FULL,
 };
 use crate::settings::{AlertRule, BuiltinRule, NotifyTarget, Settings};
 use crate::store::rows::DAY_MS;
@@ -102,6 +103,7 @@ fn builtin_rules(read_every_ms: u64, hours: &WorkingHours) -> Vec<AlertRule> {
             None,
         ),
         (LOGIN_REJECTED, r#"network.rejected != """#.to_owned(), None),
+        (PRINTERS_LOST, r#"network.lost != """#.to_owned(), None),
         (NODE_DOWN, "!node.alive".to_owned(), None),
         (NODE_STALLED, r#"node.stall != """#.to_owned(), None),
         (READINGS_OVERDUE, r#"cluster.overdue != """#.to_owned(), None),
@@ -168,7 +170,7 @@ mod tests {
         assert!(!names("", VERSION_15).contains(&METERS_LOST.to_owned()));
 
         let mut all = names("[metering]\nstatus_every = '2m'", VERSION_16);
-        assert_eq!(all.len(), 22, "every condition parses");
+        assert_eq!(all.len(), 23, "every condition parses");
         all.dedup();
         assert_eq!(all, BUILTIN_RULE_NAMES);
 

@@ -8,18 +8,21 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use quire_proto::convert;
 use quire_proto::id::{Millis, NodeId};
+use quire_proto::input::same_name;
 use quire_proto::message::alert_phrase::SUBJECT_GONE;
 use quire_proto::reading::{Reading, Supply};
 use quire_proto::store::{AlertChange, AlertRow, AuditRow, DeviceRow, Member, Meta, UnitRow};
 
-use super::pending;
 use super::subject::{AlertSubject, CLUSTER, DeviceSubject, NetworkSubject, is_about_cluster, supply_index};
+use super::{lost_printers, pending};
 use crate::condition::AlertCondition;
-use crate::condition::field::RuleScope;
-use crate::discovery::networks::{self, AddressScope};
+use crate::condition::field::{Field, NetworkField, RuleScope};
+use crate::discovery::networks::{self, AddressScope, SearchedNetwork};
 use crate::metering::{expiry, levels};
 use crate::planner::OnlyReaders;
+use crate::settings::rule_names::PRINTER_SILENT;
 use crate::settings::{AlertRule, NotifyTarget, Settings};
+use crate::silence::loss;
 use crate::store::alert_keys::{CLEARED, NETWORKS, OPEN, device_subject_name, key};
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _, key_after};
@@ -91,7 +94,9 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         };
 
         let reading = convert::decode(&row.reading).unwrap_or_default();
-        let idle_ms = expiry::idle_ms(self.tables, &self.meta, &row)?;
+        // No answer is expected from a printer that was replaced or excluded.
+        let is_unread = row.replaced_at_ms > 0 || (row.unasked && !row.address.is_empty());
+        let idle_ms = if is_unread { 0 } else { expiry::idle_ms(self.tables, &self.meta, &row)? };
         let silent_ms =
             self.settings.metering.hours.working_ms(idle_ms, Millis(self.meta.claim_renewed_at_ms));
         let node = self.node_names.get(&row.node).map(String::as_str);
@@ -116,6 +121,9 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         }
 
         for result in &mut results {
+            if result.holds == Some(true) && same_name(&result.change.rule, PRINTER_SILENT) {
+                self.defer_to_network(&row, result)?;
+            }
             result.change.device = id.to_owned();
             result.change.metered_at_ms = row.metered_at_ms;
             result.change.misses = row.misses;
@@ -123,6 +131,24 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
 
         self.clear_orphans(&mut results, &open, |alert| is_supply_unreported(alert, &reading));
         Ok(results)
+    }
+
+    /// Lets `printers lost` replace a printer's own `printer silent`, which also waits for the diagnosis of its range.
+    fn defer_to_network(&self, device: &DeviceRow, result: &mut RuleResult) -> Result<(), TableError> {
+        if device.misses == 0 || !self.rules.iter().any(is_about_loss) {
+            return Ok(());
+        }
+        let Some(unit) = self.tables.row::<UnitRow>(Table::Units, device.unit.as_bytes())? else {
+            return Ok(());
+        };
+
+        if loss::fault_of(&unit).is_some_and(|found| device.last_seen_ms >= found.answered_after_ms) {
+            result.holds = Some(false);
+            "the alert of its network replaces it".clone_into(&mut result.change.what);
+        } else if loss::awaits_diagnosis(&unit) && !self.settings.discovery.paused {
+            result.holds = None;
+        }
+        Ok(())
     }
 
     fn evaluate_unit(&self, id: &str) -> Result<Vec<RuleResult>, TableError> {
@@ -148,8 +174,11 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         let units = if rules.is_empty() { Vec::new() } else { rows::units(self.tables)? };
         let hide: Vec<IpNet> = self.meta.hide.iter().filter_map(|prefix| prefix.parse().ok()).collect();
 
-        let mut results = Vec::new();
-        for network in &networks::searched(&units, discovery, &hide) {
+        let networks = networks::searched(&units, discovery, &hide);
+        let (loss_rules, rules): (Vec<_>, Vec<_>) = rules.into_iter().partition(|rule| is_about_loss(rule));
+
+        let mut results = self.evaluate_losses(&loss_rules, &networks, &hide, &open);
+        for network in &networks {
             // The visible and the hidden addresses of a network are separate subjects. The hidden part of a partly
             // visible network is evaluated only if it has rejections.
             let is_all_hidden = network.is_inside(&hide);
@@ -167,6 +196,30 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
 
         self.clear_orphans(&mut results, &open, |_| false);
         Ok(results)
+    }
+
+    /// Evaluates the rules about lost printers. Their subjects exist only while printers are lost.
+    fn evaluate_losses(
+        &self,
+        rules: &[&AlertRule],
+        networks: &[SearchedNetwork<'_>],
+        hide: &[IpNet],
+        open: &[AlertRow],
+    ) -> Vec<RuleResult> {
+        let losses = lost_printers::subjects(networks, hide, open);
+
+        let mut results = Vec::new();
+        for rule in rules {
+            results
+                .extend(losses.iter().map(|loss| self.evaluate_rule(rule, AlertSubject::Loss(loss), open)));
+
+            let has_ended = |alert: &&AlertRow| losses.iter().all(|loss| loss.name != alert.subject);
+            let ended = open.iter().filter(|alert| alert.rule == rule.name).filter(has_ended);
+            results.extend(
+                ended.map(|alert| forced_clear(alert, "these printers are no longer silent for this reason")),
+            );
+        }
+        results
     }
 
     /// Evaluates all rules for the nodes and the cluster.
@@ -331,6 +384,14 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
             return forced_clear(alert, "the reason has changed");
         }
 
+        // An open alert must not hide a later outage with the same cause. The next evaluation raises it again.
+        if let Some(alert) = alert
+            && let AlertSubject::Loss(loss) = subject
+            && loss.answered_after_ms > alert.changed_at_ms
+        {
+            return forced_clear(alert, "more printers are lost");
+        }
+
         if !is_open && self.is_in_dip(subject) {
             holds = None;
         }
@@ -399,6 +460,10 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
     }
 }
 
+fn is_about_loss(rule: &AlertRule) -> bool {
+    rule.condition.uses(Field::Network(NetworkField::Lost))
+}
+
 fn holds_for_any_supply(condition: &AlertCondition, device: &DeviceSubject<'_>) -> bool {
     device.reading.supplies.iter().any(|supply| {
         let subject = AlertSubject::Supply(device, supply);
@@ -411,6 +476,7 @@ fn describe(rule: &AlertRule, subject: AlertSubject<'_>) -> String {
     let text =
         format!("{}: {}", subject.label(), rule.condition.describe_values(&|field| subject.value(field)));
     match subject {
+        AlertSubject::Loss(loss) => loss.text.clone(),
         AlertSubject::Supply(_, Supply { percent: Some(percent), .. }) if rule.builtin.is_some() => {
             format!("{text}, {percent} % left")
         }

@@ -21,6 +21,7 @@ mod apply;
 mod builtin;
 mod evaluate;
 mod lost_meters;
+mod lost_printers;
 mod pending;
 mod subject;
 

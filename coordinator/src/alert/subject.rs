@@ -7,6 +7,7 @@ use quire_proto::message::alert_phrase;
 use quire_proto::reading::{Reading, Status, Supply, SupplyState};
 use quire_proto::store::{DeviceRow, Member, Meta, UnitRow};
 
+use super::lost_printers::LossSubject;
 use crate::condition::field::{
     ClusterField, DeviceField, Field, FieldValue, NetworkField, NodeField, SupplyField, UnitField,
 };
@@ -50,6 +51,7 @@ pub(super) enum AlertSubject<'a> {
     Supply(&'a DeviceSubject<'a>, &'a Supply),
     Unit(&'a UnitRow),
     Network(&'a NetworkSubject<'a>),
+    Loss(&'a LossSubject),
     Node {
         member: &'a Member,
         /// Has the latest claim's list of the nodes that the leader hears.
@@ -86,6 +88,7 @@ impl<'a> AlertSubject<'a> {
                 let suffix = if *is_hidden { HIDDEN_SUFFIX } else { "" };
                 format!("{NETWORKS}{}:{}{suffix}", network.zone, network.name)
             }
+            AlertSubject::Loss(loss) => loss.name.clone(),
             AlertSubject::Node { member, .. } => format!("node/{}", member.id),
             AlertSubject::Cluster { .. } => CLUSTER.to_owned(),
         }
@@ -98,6 +101,7 @@ impl<'a> AlertSubject<'a> {
             AlertSubject::Supply(device, supply) => format!("{} of {}", supply.name, device.label()),
             AlertSubject::Unit(unit) => format!("{}{}", alert_phrase::UNIT, unit.unit),
             AlertSubject::Network(subject) => format!("network {}", subject.network.label()),
+            AlertSubject::Loss(loss) => format!("network {}", loss.network),
             AlertSubject::Node { member, .. } => format!("{}{}", alert_phrase::NODE, member.name),
             AlertSubject::Cluster { meta, .. } => format!("{}{}", alert_phrase::CLUSTER, meta.cluster_name),
         }
@@ -114,6 +118,12 @@ impl<'a> AlertSubject<'a> {
             (AlertSubject::Network(subject), Field::Network(field)) => FieldValue::text(Some(match field {
                 NetworkField::Name => &subject.network.name,
                 NetworkField::Rejected => &subject.rejected,
+                NetworkField::Lost => "",
+            })),
+            (AlertSubject::Loss(loss), Field::Network(field)) => FieldValue::text(Some(match field {
+                NetworkField::Name => &loss.network,
+                NetworkField::Rejected => "",
+                NetworkField::Lost => &loss.text,
             })),
             (AlertSubject::Node { member, meta, is_new }, Field::Node(field)) => {
                 node_value(member, meta, *is_new, field)

@@ -42,6 +42,9 @@ pub(crate) fn describe_field(field: Field, value: &FieldValue<'_>) -> String {
         (Field::Cluster(ClusterField::Overdue) | Field::Node(NodeField::Stall), FieldValue::Text(what)) => {
             if what.is_empty() { "nothing is stuck" } else { what }.to_owned()
         }
+        (Field::Network(NetworkField::Lost), FieldValue::Text(what)) => {
+            if what.is_empty() { "no printer is lost" } else { what }.to_owned()
+        }
         (Field::Network(NetworkField::Rejected), FieldValue::Text(what)) => {
             if what.is_empty() { "no login is rejected" } else { what }.to_owned()
         }

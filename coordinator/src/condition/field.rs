@@ -197,6 +197,8 @@ fields! {
         Name = "network.name", Text;
         /// Which devices reject the SNMPv3 login, and why; empty if none does.
         Rejected = "network.rejected", Text;
+        /// The printers that a fault has silenced, with the cause and the remedy; empty if there are none.
+        Lost = "network.lost", Text;
     }
     /// A field of a node.
     Node, NodeField {
@@ -259,7 +261,7 @@ impl Field {
             Field::Device(DeviceField::Location) => &["location"],
             Field::Device(DeviceField::Address)
             | Field::Unit(UnitField::Id | UnitField::Segment)
-            | Field::Network(NetworkField::Name | NetworkField::Rejected)
+            | Field::Network(NetworkField::Name | NetworkField::Rejected | NetworkField::Lost)
             | Field::Node(
                 NodeField::BackupError
                 | NodeField::TemplateError

@@ -187,11 +187,16 @@ impl AlertCondition {
         self.fields.contains(&Field::Device(DeviceField::SilentFor))
     }
 
+    pub(crate) fn uses(&self, field: Field) -> bool {
+        self.fields.contains(&field)
+    }
+
     /// The first of its fields that a cluster of this version may not use: a member of an earlier release
     /// could not parse the settings.
     pub fn field_unknown_at(&self, cluster_version: u32) -> Option<Field> {
         self.fields.iter().copied().find(|field| match field {
             Field::Device(DeviceField::LargeMono | DeviceField::LargeColor) => cluster_version < VERSION_9,
+            Field::Network(field::NetworkField::Lost) => cluster_version < VERSION_16,
             Field::Network(_) | Field::Cluster(ClusterField::Overdue) | Field::Node(NodeField::Stall) => {
                 cluster_version < VERSION_11
             }

@@ -18,7 +18,7 @@ use crate::discovery::sweep_result::{self, OutcomeRun, address_at};
 use crate::network;
 use crate::settings::{DiscoverySettings, Segment};
 
-pub use wording::{describe_addresses, remedy as outcome_remedy};
+pub use wording::remedy as outcome_remedy;
 
 /// Addresses and ranges that are listed for one outcome. The others are only counted.
 const MAX_LISTED_RANGES: usize = 20;
@@ -128,7 +128,7 @@ impl SearchedNetwork<'_> {
     }
 
     /// Whether the last sweep may have missed a printer here. Cheaper than [`Self::outcomes`], and ignores exclusions.
-    pub fn may_have_failures(&self) -> bool {
+    fn may_have_failures(&self) -> bool {
         self.units.iter().any(|unit| unit.last_sweep_has_failures)
     }
 

@@ -1,22 +1,28 @@
 //! The causes of doubts, each with its evidence in words and its remedy.
 
 use quire_proto::doubt::DoubtReason;
+use quire_proto::message::{self, SiteMessage};
 use quire_proto::router_report::{RouterReason, RouterReport};
 use quire_proto::store::AddressOutcome;
+use quire_proto::store::range_diagnosis::Cause;
 use quire_proto::text::counted;
 
 use crate::discovery::networks::outcome_remedy;
+use crate::silence::loss::PrinterLoss;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DoubtCause {
     Unassigned,
     /// With the names of the nodes that hear twins.
     TwoPlaces(String),
+    Lost(PrinterLoss),
     Router(RouterReport),
+    /// With the names of the nodes that the range's printers have stopped answering.
+    CutOff(Vec<String>),
     FailedPathCheck,
     /// Only nodes that hear no printer nearby have searched it.
     NoWitness,
-    /// The range has printers, but nothing in it answers any more.
+    /// The range has printers, but nothing in it answered the last sweep.
     SilentPrinters,
     /// No range of a searched network is live.
     SilentNetwork,
@@ -43,10 +49,17 @@ impl DoubtCause {
         match self {
             Self::Unassigned => DoubtReason::Unassigned,
             Self::TwoPlaces(_) => DoubtReason::TwoPlaces,
+            Self::Lost(loss) => match loss.cause {
+                Some(Cause::Refused | Cause::NoRoute) => DoubtReason::Refused,
+                Some(Cause::Credentials) => DoubtReason::NeedsCredentials,
+                _ => DoubtReason::Unconfirmed,
+            },
             Self::Router(_) => DoubtReason::Refused,
-            Self::FailedPathCheck | Self::NoWitness | Self::SilentPrinters | Self::SilentNetwork => {
-                DoubtReason::Unconfirmed
-            }
+            Self::CutOff(_)
+            | Self::FailedPathCheck
+            | Self::NoWitness
+            | Self::SilentPrinters
+            | Self::SilentNetwork => DoubtReason::Unconfirmed,
             Self::RejectedLogin(_) | Self::NoCredentials => DoubtReason::NeedsCredentials,
             Self::IncompleteRead => DoubtReason::Incomplete,
             Self::NoSnmp => DoubtReason::NoSnmp,
@@ -54,18 +67,58 @@ impl DoubtCause {
         }
     }
 
+    /// A heading that says more than the reason, or an empty string.
+    pub(super) fn title(&self) -> &'static str {
+        match self {
+            Self::Lost(loss) if loss.is_fault() => "Printers lost",
+            Self::Lost(_) => "Printers silent",
+            Self::CutOff(_) => "Not reached by every node",
+            Self::RejectedLogin(_) => "Login rejected",
+            _ => "",
+        }
+    }
+
+    /// Whether somebody has to act. `devices` is the number of devices that it concerns.
+    pub(super) fn is_problem(&self, devices: u64) -> bool {
+        match self {
+            Self::Unassigned | Self::TwoPlaces(_) | Self::RejectedLogin(_) => true,
+            Self::Lost(loss) => {
+                loss.is_offline && !matches!(loss.cause, Some(Cause::SwitchedOff | Cause::Answers))
+            }
+            Self::Router(_) => devices > 0,
+            _ => false,
+        }
+    }
+
+    /// The evidence as `doctor` reports it, with the code by which the Web Admin words it.
+    pub(super) fn message(&self, devices: u64, evidence: &str) -> SiteMessage {
+        let agents = counted(&devices, "device");
+        match self {
+            Self::Unassigned => message::network_unreachable(),
+            Self::RejectedLogin(reason) => message::login_rejected(agents, reason),
+            Self::NoCredentials => message::credentials_needed(agents),
+            Self::IncompleteRead => message::reads_incomplete(agents),
+            Self::Lost(_) | Self::SilentPrinters => message::printers_lost(evidence),
+            _ => message::network_doubt(evidence),
+        }
+    }
+
     /// Whether a firewall rule may be the remedy.
     pub(super) fn suggests_firewall(&self) -> bool {
         match self {
             Self::Router(report) => report.reason == RouterReason::Prohibited,
+            Self::Lost(loss) => matches!(
+                loss.cause,
+                None | Some(Cause::Unexplained | Cause::IgnoresSnmp | Cause::Refused | Cause::Dropped)
+            ),
             _ => {
                 matches!(self.reason(), DoubtReason::Unconfirmed | DoubtReason::NoSnmp | DoubtReason::OneNode)
             }
         }
     }
 
-    /// `devices` is the number of devices that it concerns.
-    pub(super) fn evidence(&self, devices: u64) -> String {
+    /// `devices` is the number of devices that it concerns in `network`.
+    pub(super) fn evidence(&self, devices: u64, network: &str) -> String {
         let printers = || counted(&devices, "printer");
         let agents = || counted(&devices, "device");
 
@@ -81,6 +134,11 @@ impl DoubtCause {
             Self::NoWitness => {
                 "Only nodes that get no answer from the printers nearby have searched it so far.".to_owned()
             }
+            Self::Lost(loss) => loss.evidence(network),
+            Self::CutOff(nodes) => {
+                let verb = if nodes.len() == 1 { "reaches" } else { "reach" };
+                format!("{} no longer {verb} {network}. Other nodes read its printers.", nodes.join(", "))
+            }
             Self::Router(report) => format!("Probes were stopped: {report}."),
             Self::FailedPathCheck => {
                 "Hosts nearby stopped answering during the search, so probes may be lost.".to_owned()
@@ -92,7 +150,9 @@ impl DoubtCause {
             Self::RejectedLogin(reason) => format!("{} rejected the login ({reason}).", agents()),
             Self::NoCredentials => format!("{} with SNMP accepted none of the credentials.", agents()),
             Self::IncompleteRead => format!("{} could not be read to the end.", agents()),
-            Self::NoSnmp => "Hosts are there, but none answers SNMP.".to_owned(),
+            Self::NoSnmp => {
+                "It has had a sign of life, if only from its gateway, but nothing answers SNMP.".to_owned()
+            }
             Self::OneNode(node) => format!("Only {node} reaches {} here.", printers()),
         }
     }
@@ -105,6 +165,10 @@ impl DoubtCause {
             }
             Self::NoWitness => {
                 "A node that gets answers there repeats the search. If it is away, start it, or allow SNMP from the others."
+            }
+            Self::Lost(loss) => loss.remedy(),
+            Self::CutOff(_) => {
+                "If a node has moved, have the firewalls and access lists admit its new address."
             }
             Self::Router(report) => report.remedy(),
             Self::FailedPathCheck | Self::SilentPrinters => {

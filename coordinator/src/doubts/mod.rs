@@ -3,6 +3,8 @@
 //! `ranges` collects the evidence, `network` turns it into doubts, and `cause` has their words. `marks` stores the networks
 //! that have no printers.
 //!
+//! Invariant: doubts are the one verdict on a network. *Networks*, *Coverage*, `doctor` and the Web Admin all show them.
+//!
 //! Invariant: doubts are derived, and nothing is planned by them. The work follows the units, not the devices.
 
 mod cause;
@@ -17,7 +19,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use quire_proto::address;
 use quire_proto::doubt::DoubtReason;
-use quire_proto::id::NodeId;
+use quire_proto::id::{Millis, NodeId};
+use quire_proto::message::SiteMessage;
 use quire_proto::store::UnitRow;
 use quire_proto::upstream::{ReportedCoverage, ReportedDoubt};
 
@@ -44,6 +47,8 @@ pub struct Doubt {
     /// A prefix, or a range of the settings as `FIRST-LAST`.
     network: String,
     zone: String,
+    /// The name of the searched network that it is in.
+    searched: String,
     /// The parts of `network`.
     prefixes: Vec<IpNet>,
     cause: DoubtCause,
@@ -63,6 +68,7 @@ impl Doubt {
         Doubt {
             network: prefix.to_string(),
             zone: zone.to_owned(),
+            searched: String::new(),
             prefixes: vec![prefix],
             cause,
             devices: 0,
@@ -75,6 +81,16 @@ impl Doubt {
 
     pub fn reason(&self) -> DoubtReason {
         self.cause.reason()
+    }
+
+    /// Whether somebody has to act.
+    pub fn is_problem(&self) -> bool {
+        self.cause.is_problem(self.devices)
+    }
+
+    /// The evidence as `doctor` reports it.
+    pub fn message(&self, discovery: &DiscoverySettings) -> SiteMessage {
+        self.cause.message(self.devices, &self.reported(discovery).what)
     }
 
     /// What to mark as having no printers, to end the doubt. Empty if it concerns known printers.
@@ -102,8 +118,10 @@ impl Doubt {
             network: self.network.clone(),
             zone: self.zone.clone(),
             name: label.map(|label| label.name.clone()).unwrap_or_default(),
+            title: self.cause.title().to_owned(),
+            is_problem: self.is_problem(),
             reason: self.reason().as_str().to_owned(),
-            what: self.cause.evidence(self.devices) + remark,
+            what: self.cause.evidence(self.devices, &self.network) + remark,
             fix: self.cause.remedy().to_owned(),
             addresses: self.addresses.iter().take(MAX_LISTED_ADDRESSES).map(IpAddr::to_string).collect(),
             node: if let DoubtCause::OneNode(name) = &self.cause { name.clone() } else { String::new() },
@@ -119,8 +137,8 @@ pub struct SiteCoverage {
 }
 
 impl SiteCoverage {
-    /// Assesses all `units` of the tables. A range with an address in `hide` has no doubts, and counts only by its other
-    /// printers.
+    /// Assesses all `units` of the tables. A range with an address in `hide` has only the doubts about its other devices,
+    /// and counts only by its other printers.
     pub fn assess(
         tables: &impl TableRead,
         settings: &Settings,
@@ -129,7 +147,8 @@ impl SiteCoverage {
     ) -> Result<SiteCoverage, TableError> {
         let members = rows::members(tables)?;
         let searchers = Searchers::read(tables, settings)?;
-        let evidence = ReachEvidence::of_rows(units, rows::meta(tables)?.cluster_version);
+        let meta = rows::meta(tables)?;
+        let evidence = ReachEvidence::of_rows(units, meta.cluster_version);
         let readers = OnlyReaders::read(tables, settings)?;
         let only_readers = readers.by_range(tables)?;
         let all_marks = marks::list(tables)?;
@@ -149,18 +168,29 @@ impl SiteCoverage {
                     .or_insert_with(|| ZoneMarks::new(&all_marks, network.zone)),
                 exclude: &exclude,
                 hide: &hidden,
+                now: Millis(meta.claim_renewed_at_ms),
             };
-            doubts.extend(inputs.doubts_in(&network));
+            let found = inputs.doubts_in(&network).into_iter();
+            doubts.extend(found.map(|doubt| Doubt { searched: network.name.clone(), ..doubt }));
         }
         doubts.sort_by_cached_key(|doubt| {
             let weight = Reverse((doubt.devices, doubt.is_live));
-            (doubt.is_scattered, doubt.reason(), weight, doubt.prefixes.first().copied())
+            (doubt.is_scattered, !doubt.is_problem(), doubt.reason(), weight, doubt.prefixes.first().copied())
         });
 
         let doubtful = BTreeSet::from_iter(doubts.iter().map(|doubt| (&doubt.zone, &doubt.network))).len();
         let totals =
             ReportedCoverage { doubtful_networks: doubtful as u64, ..count(tables, units, &hidden)? };
         Ok(SiteCoverage { totals, doubts })
+    }
+
+    /// The gravest doubt of each searched network that has one, by the network's name and zone.
+    pub fn verdicts(&self) -> BTreeMap<(&str, &str), &Doubt> {
+        self.doubts
+            .iter()
+            .rev()
+            .map(|doubt| ((doubt.searched.as_str(), doubt.zone.as_str()), doubt))
+            .collect()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
-use quire_proto::id::NodeId;
+use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::{Member, UnitRow};
 
 use super::Doubt;
@@ -17,11 +17,15 @@ use crate::planner::Searchers;
 use crate::schedule::evidence::ReachEvidence;
 use crate::schedule::progress;
 use crate::schedule::turns::UnitTurns;
-use crate::store::search_log;
+use crate::store::rows::{self, DAY_MS};
+use crate::store::{search_log, silent_count};
 
 /// Routers limit their ICMP errors, so a firewall that refuses all unused space does so for scattered ranges. Above this
 /// many prefixes with one cause, they are joined across the silent ranges between them.
 const MAX_SEPARATE_PREFIXES: usize = 32;
+
+/// A node that has lost a range for this long has probably been moved for good.
+const CUT_OFF_SHOWN_MS: u64 = 7 * DAY_MS;
 
 /// What the doubts depend on, besides the rows.
 pub(super) struct DoubtInputs<'a> {
@@ -32,6 +36,7 @@ pub(super) struct DoubtInputs<'a> {
     pub(super) marks: &'a ZoneMarks,
     pub(super) exclude: &'a IpSet,
     pub(super) hide: &'a IpSet,
+    pub(super) now: Millis,
 }
 
 impl DoubtInputs<'_> {
@@ -47,18 +52,24 @@ impl DoubtInputs<'_> {
             for range in
                 ranges.iter().filter(|range| range.printers > 0 || !self.marks.all.covers(range.prefix))
             {
+                let cut_off = self.about_cut_off(row, range);
                 match range.cause(!live.is_empty()) {
+                    // The node that is cut off has failed the check.
+                    Some(DoubtCause::FailedPathCheck) if cut_off.is_some() => {}
                     Some(cause) if range.is_live => doubts.push(self.about_range(row, range, cause)),
                     Some(cause) => by_cause.entry(cause).or_default().push(range.prefix),
                     None => {}
                 }
+                doubts.extend(cut_off);
                 if row.block.is_none() {
-                    doubts.extend(self.about_devices(row, range));
                     doubts.extend(
                         self.about_twins(row, range)
                             .map_or_else(|| self.about_readers(row, range), |doubt| vec![doubt]),
                     );
                 }
+            }
+            if row.block.is_none() {
+                doubts.extend(self.about_devices(row));
             }
             if by_cause.is_empty() {
                 by_cause.extend(self.unwitnessed(row).map(|prefix| (DoubtCause::NoWitness, vec![prefix])));
@@ -108,15 +119,35 @@ impl DoubtInputs<'_> {
         }
     }
 
-    fn about_devices(&self, row: &UnitRow, range: &RangeEvidence) -> Vec<Doubt> {
-        let marked = if range.printers > 0 { &self.marks.hosts } else { &self.marks.all };
+    /// These doubts are about single addresses, so a range that is partly hidden has them for its visible ones.
+    fn about_devices(&self, row: &UnitRow) -> Vec<Doubt> {
+        let Ok(prefix) = row.prefix.parse() else { return Vec::new() };
+        let marked = if rows::active_devices_in(row) > 0 { &self.marks.hosts } else { &self.marks.all };
 
-        let doubts = failed_addresses(row, range.prefix).into_iter().filter_map(|(cause, mut addresses)| {
-            addresses.retain(|ip| !marked.contains(*ip) && !self.exclude.contains(*ip));
+        let doubts = failed_addresses(row, prefix).into_iter().filter_map(|(cause, mut addresses)| {
+            addresses.retain(|ip| [marked, self.exclude, self.hide].iter().all(|set| !set.contains(*ip)));
             let devices = addresses.len() as u64;
-            (devices > 0).then(|| Doubt { devices, addresses, ..Doubt::new(&row.zone, range.prefix, cause) })
+            (devices > 0).then(|| Doubt { devices, addresses, ..Doubt::new(&row.zone, prefix, cause) })
         });
         doubts.collect()
+    }
+
+    fn about_cut_off(&self, row: &UnitRow, range: &RangeEvidence) -> Option<Doubt> {
+        let recent =
+            row.cut_off.iter().filter(|lost| !Millis(lost.since_ms).has_lasted(CUT_OFF_SHOWN_MS, self.now));
+        let mut sources = Vec::from_iter(recent.map(|lost| lost.node));
+        if sources.is_empty() {
+            return None;
+        }
+
+        let searchers = self.sources(row);
+        sources.retain(|node| searchers.contains(node));
+        let members = self.members.iter().filter(|member| sources.contains(&member.id));
+        let names = Vec::from_iter(members.map(|member| member.name.clone()));
+
+        let is_shown =
+            !names.is_empty() && silent_count::of_unit(row).missed < silent_count::expected_in(row);
+        is_shown.then(|| Doubt { sources, ..self.about_range(row, range, DoubtCause::CutOff(names)) })
     }
 
     /// The prefix of a silent unit that awaits a search by a node that gets answers nearby.

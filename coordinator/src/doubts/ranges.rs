@@ -12,6 +12,8 @@ use crate::discovery::{router_reports, sweep_result};
 use crate::network::block::Block;
 use crate::network::printer_reach;
 use crate::schedule::search_tally::SearchTally;
+use crate::silence::loss::PrinterLoss;
+use crate::store::silent_count;
 
 /// What the search knows about one range.
 pub(super) struct RangeEvidence {
@@ -20,8 +22,9 @@ pub(super) struct RangeEvidence {
     pub(super) printers: u64,
     is_unassigned: bool,
     is_unconfirmed: bool,
-    /// A sweep has ended, and neither it nor a later one got an answer by SNMP.
+    /// All its printers are offline, or a sweep has ended and nothing has answered by SNMP since it began.
     is_silent: bool,
+    loss: Option<PrinterLoss>,
     report: Option<RouterReport>,
 }
 
@@ -50,6 +53,7 @@ impl RangeEvidence {
             is_unassigned: row.node == 0,
             is_unconfirmed: router_reports::is_unconfirmed_at(row, prefix.addr()),
             is_silent: false,
+            loss: None,
             report: router_reports::report_at(row, prefix.addr()),
         }
     }
@@ -70,16 +74,20 @@ impl RangeEvidence {
         Some(RangeEvidence {
             is_live: tally.live > 0,
             printers: tally.printers,
-            is_silent: row.last_sweep.is_some() && !has_answers && !has_working_printers,
+            is_silent: silent_count::is_all_offline(row)
+                || (row.last_sweep.is_some() && !has_answers && !has_working_printers),
+            loss: PrinterLoss::doubtful(row),
             // A router that stops only some nodes hides no printer.
             report: path.report.filter(|_| !(is_reached && has_silence)),
             ..path
         })
     }
 
-    /// The router's report, if it is a reason for doubt. Unused parts of a live network are expected to have no route.
+    /// The router's report, if it is a reason for doubt. Unused parts of a live network are expected to have no route, and
+    /// so is the rest of a range that has only a small subnet.
     fn refusal(&self, is_network_live: bool) -> Option<RouterReport> {
-        let should_be_routed = if self.is_live { self.is_silent } else { !is_network_live };
+        let should_be_routed =
+            if self.is_live { self.is_silent && self.printers > 0 } else { !is_network_live };
         self.report.filter(|report| report.reason == RouterReason::Prohibited || should_be_routed)
     }
 
@@ -87,8 +95,12 @@ impl RangeEvidence {
     pub(super) fn cause(&self, is_network_live: bool) -> Option<DoubtCause> {
         if self.is_unassigned {
             Some(DoubtCause::Unassigned)
+        } else if let Some(loss) = self.loss.clone().filter(PrinterLoss::is_fault) {
+            Some(DoubtCause::Lost(loss))
         } else if let Some(report) = self.refusal(is_network_live) {
             Some(DoubtCause::Router(report))
+        } else if let Some(loss) = self.loss.clone() {
+            Some(DoubtCause::Lost(loss))
         } else if self.is_unconfirmed {
             Some(DoubtCause::FailedPathCheck)
         } else if self.is_silent && self.printers > 0 {

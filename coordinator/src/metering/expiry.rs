@@ -250,6 +250,10 @@ fn scan_devices(tables: &mut Overlay<'_>, meta: &mut Meta, ids: &mut IdAllocator
             continue;
         }
 
+        // The next scan continues with the changed row.
+        if super::successor::derive(tables, meta, &device)? {
+            continue;
+        }
         rebase_mark(tables, meta, &mut device)?;
 
         let unread_reason = unit_index::unread_reason_with_lengths(tables, &exclude, &unit_lengths, &device)?;

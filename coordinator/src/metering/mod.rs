@@ -20,6 +20,7 @@ pub(crate) mod lost_meters;
 pub mod meters;
 pub mod monthly;
 pub(crate) mod replacements;
+pub(crate) mod successor;
 pub(crate) mod supplies;
 
 pub use supplies::serial_in;

@@ -159,6 +159,12 @@ impl IpSet {
         }
     }
 
+    /// Its IPv4 addresses, in order.
+    pub fn v4_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let numbers = self.ranges[0].iter().flat_map(|(first, last)| *first..=*last);
+        numbers.filter_map(|bits| Some(Ipv4Addr::from(u32::try_from(bits).ok()?).into()))
+    }
+
     /// The number of addresses. It saturates at `u64::MAX`, which large IPv6 ranges exceed.
     pub fn count(&self) -> u64 {
         let sizes = self.ranges.iter().flatten().map(|(first, last)| range_size(*first, *last));

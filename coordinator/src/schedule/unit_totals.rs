@@ -10,6 +10,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use quire_proto::id::{Millis, NodeId, fnv1a};
 use quire_proto::store::UnitRow;
+use quire_proto::store::range_diagnosis::Cause;
 
 use super::progress::{self, SweepProgress, SweepSums};
 use super::search_tally::SearchCounts;
@@ -18,7 +19,8 @@ use crate::calendar::Schedule;
 use crate::discovery::networks::network_name;
 use crate::network::{block, printer_reach};
 use crate::settings::{DiscoverySettings, Segment};
-use crate::store::rows;
+use crate::silence::loss::{self, PrinterLoss};
+use crate::store::{rows, silent_count};
 
 /// A searched network. They sort by zone and address.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +50,11 @@ struct UnitShare {
     readers: Box<[(NodeId, u32)]>,
     /// A hash of the last sweep's result, if that has failures.
     failures: Option<u64>,
+    /// What the alerts about lost printers depend on, without the number of printers: the cause, whether they are offline,
+    /// and since when.
+    loss: Option<(Cause, bool, u64)>,
+    /// Whether several of its printers have missed a read.
+    has_silent_printers: bool,
     network: Arc<Network>,
     due_at: Millis,
     sweep: SweepSums,
@@ -179,8 +186,9 @@ impl UnitTotals {
             *self.stages.entry(unit.stage).or_default() += unit.sweep.addresses();
         }
 
-        let affects_networks =
-            before.is_none_or(|before| before.failures != unit.failures || before.network != unit.network);
+        let affects_networks = before.is_none_or(|before| {
+            before.failures != unit.failures || before.loss != unit.loss || before.network != unit.network
+        });
         self.units.insert(key.into(), unit);
         affects_networks
     }
@@ -222,6 +230,11 @@ impl UnitTotals {
         self.stages.iter().filter(|(stage, _)| is_part(stage)).map(|(_, addresses)| addresses).sum()
     }
 
+    /// Whether several printers of some range have missed a read.
+    pub fn has_silent_range(&self) -> bool {
+        self.units.values().any(|unit| unit.has_silent_printers)
+    }
+
     pub fn search_counts(&self) -> SearchCounts {
         self.search
     }
@@ -258,6 +271,10 @@ impl UnitTotals {
             failures: row
                 .last_sweep_has_failures
                 .then(|| fnv1a(row.last_sweep.iter().flat_map(prost::Message::encode_to_vec))),
+            loss: loss::fault_of(row)
+                .zip(PrinterLoss::by_fault(row))
+                .map(|(found, lost)| (found.cause(), lost.is_offline, found.answered_after_ms)),
+            has_silent_printers: silent_count::is_several(row, silent_count::of_unit(row).missed),
             network: Arc::new(network),
             due_at,
             sweep: SweepSums::of(row, &self.ranges),

@@ -115,6 +115,18 @@ pub(crate) fn assign_credential_numbers(meta: &mut Meta, kept: &[u32]) {
     meta.credentials_last = last;
 }
 
+/// Stores when the credentials that are not `kept` were added. Call after [`assign_credential_numbers`].
+pub(crate) fn date_credentials(meta: &mut Meta, kept: &[u32], at_ms: u64) {
+    if meta.cluster_version < crate::version::VERSION_16 {
+        return;
+    }
+
+    meta.credential_dates.retain(|date| kept.contains(&date.number));
+    let added = meta.credentials.iter().filter(|number| !kept.contains(number));
+    let date = |number: &u32| quire_proto::store::CredentialDate { number: *number, added_at_ms: at_ms };
+    meta.credential_dates.extend(added.map(date));
+}
+
 /// RFC 3414 section 11.2: pass phrases have at least eight characters.
 const MIN_PASS_PHRASE: usize = 8;
 /// usmUserName (RFC 3414 section 5) and vacmContextName (RFC 3415 section 4).

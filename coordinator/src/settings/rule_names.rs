@@ -1,6 +1,6 @@
 //! The names of the built-in alert rules. A rule in the settings replaces the one with its name.
 
-pub const BUILTIN_RULE_NAMES: [&str; 19] = [
+pub const BUILTIN_RULE_NAMES: [&str; 20] = [
     LOW_TONER,
     TONER_EMPTY,
     WASTE_FULL,
@@ -9,6 +9,7 @@ pub const BUILTIN_RULE_NAMES: [&str; 19] = [
     METERS_LOST,
     CANNOT_PRINT,
     LOGIN_REJECTED,
+    PRINTERS_LOST,
     NODE_DOWN,
     NODE_STALLED,
     READINGS_OVERDUE,
@@ -29,6 +30,7 @@ pub(crate) const SERVICE_NEEDED: &str = "service needed";
 pub(crate) const PRINTER_SILENT: &str = "printer silent";
 pub(crate) const METERS_LOST: &str = "meters lost";
 pub(crate) const LOGIN_REJECTED: &str = "login rejected";
+pub(crate) const PRINTERS_LOST: &str = "printers lost";
 pub(crate) const NODE_DOWN: &str = "node down";
 pub(crate) const NODE_STALLED: &str = "node stalled";
 pub(crate) const READINGS_OVERDUE: &str = "readings overdue";

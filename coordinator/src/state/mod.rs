@@ -6,7 +6,7 @@
 //! - `record` applies observations, `record_dedup` skips repeated ones, and `prefetch` batches their reads.
 //! - `put_settings` applies new settings, and `recover` a recovery.
 //! - `reach` stores which networks each node can reach.
-//! - `retire` retires a device.
+//! - `retire` retires a device, or all replaced ones.
 //! - `job_dedup` makes retried jobs idempotent.
 //! - `timeline` records changes of the leader and of units' owners.
 //! - `tokens` creates API tokens, and revokes tokens. `logins` has the console's links and sessions.
@@ -168,6 +168,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::MergeLogins(changes)) => logins::apply(tables, changes)?,
         Some(Kind::DismissConnectPrompt(dismiss)) => dismiss_connect_prompt(tables, index, at_ms, dismiss)?,
         Some(Kind::MarkNoPrinters(mark)) => crate::doubts::marks::apply(tables, index, led_at_ms, mark)?,
+        Some(Kind::RecordDiagnoses(found)) => crate::silence::range::record(tables, found)?,
         Some(Kind::Trial(trial)) => {
             plan::ensure_row(tables, &trial.unit, led_at_ms)?;
             coverage::apply_trial(tables, trial)?
@@ -231,6 +232,7 @@ fn apply_upgrade(
     // The count must come after the changes of the relinked devices, or it would include those twice.
     address_index::update(tables)?;
     expired_count::after_upgrade(tables, old_version)?;
+    crate::store::silent_count::after_upgrade(tables, old_version)?;
     searches::after_upgrade(tables, old_version, at_ms)?;
     Ok(answer)
 }

@@ -11,9 +11,9 @@ use crate::metering::expiry;
 use crate::network::{V4_UNIT_PREFIX_LEN, printer_reach};
 use crate::planner::unit_index;
 use crate::store::outcome::refuse;
-use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt as _};
-use crate::version::VERSION_14;
+use crate::store::{rows, silent_count};
+use crate::version::{VERSION_14, VERSION_16};
 
 /// Grants and drops units. The plan's log index becomes the epoch of its grants.
 pub(super) fn apply_plan(
@@ -171,17 +171,19 @@ pub(super) fn release_units(tables: &mut Overlay<'_>, releases: &Releases) -> Re
 /// Counts the devices that new units already have: a network that was removed from the settings and added again keeps
 /// its devices.
 fn count_devices(tables: &mut Overlay<'_>, new_units: &[UnitId]) -> Result<(), TableError> {
-    let counts_expired = rows::meta(tables)?.cluster_version >= VERSION_14;
+    let version = rows::meta(tables)?.cluster_version;
 
     for id in new_units {
         let Some(prefix) = id.prefix() else { continue };
 
         let mut devices = 0;
         let mut expired = 0;
+        let mut silent = None;
         rows::devices_in(tables, id.zone(), prefix, |device| {
             if device.unit == id.as_str() {
                 devices += 1;
-                expired += u32::from(counts_expired && device.expired_at_ms > 0);
+                expired += u32::from(version >= VERSION_14 && device.expired_at_ms > 0);
+                silent = silent_count::with_device(silent, &device).filter(|_| version >= VERSION_16);
             }
             true
         })?;
@@ -189,7 +191,7 @@ fn count_devices(tables: &mut Overlay<'_>, new_units: &[UnitId]) -> Result<(), T
         if devices > 0
             && let Some(row) = rows::unit(tables, id)?
         {
-            tables.put(Table::Units, id.as_str().as_bytes(), &UnitRow { devices, expired, ..row });
+            tables.put(Table::Units, id.as_str().as_bytes(), &UnitRow { devices, expired, silent, ..row });
         }
     }
     Ok(())

@@ -7,22 +7,24 @@ use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::printer_change::Finding;
 use quire_proto::store::unit_probe::State;
 use quire_proto::store::{
-    NodeReach, PrinterChange, Reach, Reader, ReportPrinterReach, ReportProbes, UnitProbe, UnitRow,
+    NodeAbsence, NodeReach, PrinterChange, Reach, Reader, ReportPrinterReach, ReportProbes, UnitProbe,
+    UnitRow,
 };
 
 use super::twins;
-use crate::network::printer_reach::{self, ReachByPrinter, result_of};
+use crate::network::printer_reach::{self, RangeReach, ReachByPrinter, result_of};
 use crate::network::topology::reach_of_unit;
 use crate::store::outcome::refuse;
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
-use crate::version::VERSION_15;
+use crate::version::{VERSION_15, VERSION_16};
 
 pub(super) fn apply_report(
     tables: &mut Overlay<'_>,
     report: &ReportPrinterReach,
 ) -> Result<Answer, TableError> {
-    if rows::meta(tables)?.cluster_version < VERSION_15 {
+    let meta = rows::meta(tables)?;
+    if meta.cluster_version < VERSION_15 {
         return Ok(refuse("this version does not know the command"));
     }
     let members: BTreeSet<u64> = rows::members(tables)?.iter().map(|member| member.id).collect();
@@ -36,6 +38,7 @@ pub(super) fn apply_report(
     for changes in report.changes.chunk_by(|one, other| one.unit == other.unit) {
         let Some(unit) = tables.row::<UnitRow>(Table::Units, changes[0].unit.as_bytes())? else { continue };
         let twins = unit.twins.clone();
+        let before = RangeReach::of(&unit.printers);
         edit_printers(tables, unit, |range, printers| {
             for change in changes {
                 apply_change(printers, range, &twins, report.node, change);
@@ -44,8 +47,32 @@ pub(super) fn apply_report(
                 results.retain(|result| members.contains(&result.node));
             }
         });
+
+        if meta.cluster_version >= VERSION_16 {
+            update_cut_off(tables, &changes[0].unit, &before, meta.claim_renewed_at_ms)?;
+        }
     }
     Ok(Answer::Done(true))
+}
+
+/// Remembers the nodes that have lost a range which others still reach. If all lose it, as at night, none is cut off.
+fn update_cut_off(
+    tables: &mut Overlay<'_>,
+    unit: &str,
+    before: &RangeReach,
+    now_ms: u64,
+) -> Result<(), TableError> {
+    let Some(row) = tables.row::<UnitRow>(Table::Units, unit.as_bytes())? else { return Ok(()) };
+    let after = RangeReach::of(&row.printers);
+
+    let mut cut_off = row.cut_off.clone();
+    cut_off.extend(before.hearing.iter().map(|node| NodeAbsence { node: *node, since_ms: now_ms }));
+    cut_off.retain(|absence| after.silent.contains(&absence.node) && !after.hearing.is_empty());
+
+    if cut_off != row.cut_off {
+        tables.put(Table::Units, unit.as_bytes(), &UnitRow { cut_off, ..row });
+    }
+    Ok(())
 }
 
 /// Puts a node's answers in doubt in the units where it reads nothing.

@@ -8,7 +8,7 @@ use quire_proto::store::{AuditRow, PutSettings};
 
 use crate::privacy::PrivacyMask;
 use crate::raft::rotation;
-use crate::settings::{PrivacySettings, Settings, assign_credential_numbers, history};
+use crate::settings::{PrivacySettings, Settings, assign_credential_numbers, date_credentials, history};
 use crate::store::outcome::{audit_with_subject, refuse};
 use crate::store::rows;
 use crate::store::settings_text::{self, SealedSettings};
@@ -65,6 +65,7 @@ pub(crate) fn put_settings(
     meta.exclude.clone_from(&settings.exclude);
 
     assign_credential_numbers(&mut meta, &settings.credentials);
+    date_credentials(&mut meta, &settings.credentials, at_ms);
     alert::retain_pending(tables, &mut meta, &settings.waits)?;
     crate::privacy::apply::set_mask(tables, &mut meta, settings)?;
     rows::put_meta(tables, &meta);

@@ -40,7 +40,7 @@ use crate::identity::billed_agent::AgentChoice;
 use crate::identity::credentials;
 use crate::identity::faces::{self, DeviceMatch, agents, fast_path};
 use crate::identity::observation::ParsedObservation;
-use crate::metering::{expiry, history, lost_meters, meters, monthly, replacements, supplies};
+use crate::metering::{expiry, history, lost_meters, meters, monthly, replacements, successor, supplies};
 use crate::network::printer_reach;
 use crate::raft::clock_skew::correct_clock_skew;
 use crate::state::record_dedup::RecordedNumbers;
@@ -472,6 +472,8 @@ fn set_latest_reading(
     device.metered_at_ms = observation.at_ms;
     device.misses = 0;
     device.unasked = false;
+    device.replaced_by.clear();
+    device.replaced_at_ms = 0;
 
     // The Web Admin takes the device's status and address from this reading from now on.
     if let Some(announced) = &mut device.told {
@@ -538,6 +540,7 @@ fn update_address(
         && former_id != device.id
         && !device.address.is_empty()
     {
+        successor::record(tables, meta, &former_id, &device.id, location.at_ms)?;
         let event = EventRow {
             at_ms: location.at_ms,
             device: former_id,

@@ -6,18 +6,23 @@
 use bytes::Bytes;
 use prost::Message as _;
 
-use crate::store::expired_count;
 use crate::store::projection::DeviceAddressView;
 use crate::store::rows::address_index_key;
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _};
+use crate::store::{expired_count, silent_count};
 
-/// Brings [`Table::Places`] and the counts of expired devices up to date with the devices written since the last call.
+/// Brings [`Table::Places`] and the counts of expired and silent devices up to date with the devices written since the last call.
 pub(crate) fn update(tables: &mut Overlay<'_>) -> Result<(), TableError> {
     for (id, before) in tables.take_changed_devices()? {
         let after = tables.get(Table::Devices, &id)?;
         let before = decode_address(before)?;
         let after = decode_address(after)?;
         if before == after {
+            continue;
+        }
+
+        silent_count::adjust(tables, before.as_ref(), after.as_ref())?;
+        if before.as_ref().map(place) == after.as_ref().map(place) {
             continue;
         }
 
@@ -31,6 +36,11 @@ pub(crate) fn update(tables: &mut Overlay<'_>) -> Result<(), TableError> {
         }
     }
     Ok(())
+}
+
+/// What the index and the count of expired devices depend on.
+fn place(device: &DeviceAddressView) -> ([&Bytes; 3], u64) {
+    ([&device.unit, &device.zone, &device.address], device.expired_at_ms)
 }
 
 fn decode_address(stored: Option<Bytes>) -> Result<Option<DeviceAddressView>, TableError> {

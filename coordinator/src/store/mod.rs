@@ -31,6 +31,7 @@ pub mod retention_cursor;
 pub mod rows;
 pub mod search_log;
 pub mod settings_text;
+pub mod silent_count;
 pub mod tables;
 pub mod upstream_state;
 pub mod write_layer;

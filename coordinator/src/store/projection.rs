@@ -10,7 +10,7 @@ use prost::Message;
 use quire_proto::reading::Counters;
 use quire_proto::{origin, reading_wire as wire};
 
-/// The indexed fields of a `store::DeviceRow`. The strings stay bytes, so nothing is copied.
+/// The indexed and counted fields of a `store::DeviceRow`. The strings stay bytes, so nothing is copied.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct DeviceAddressView {
     #[prost(bytes = "bytes", tag = "2")]
@@ -19,8 +19,16 @@ pub(crate) struct DeviceAddressView {
     pub(crate) zone: Bytes,
     #[prost(bytes = "bytes", tag = "4")]
     pub(crate) address: Bytes,
+    #[prost(uint64, tag = "9")]
+    pub(crate) last_seen_ms: u64,
+    #[prost(uint32, tag = "11")]
+    pub(crate) misses: u32,
     #[prost(uint64, tag = "36")]
     pub(crate) expired_at_ms: u64,
+    #[prost(bool, tag = "310")]
+    pub(crate) unasked: bool,
+    #[prost(uint64, tag = "933")]
+    pub(crate) replaced_at_ms: u64,
 }
 
 /// The fields of a `store::DeviceRow` that show whether a reading can take the identity fast path.

@@ -24,7 +24,7 @@ const META: &[u8] = b"meta";
 pub(crate) const TIMELINE: &[u8] = b"timeline";
 
 /// Consecutive missed reads after which a device counts as offline. A single miss never does.
-const OFFLINE_AFTER_MISSES: u32 = 2;
+pub(crate) const OFFLINE_AFTER_MISSES: u32 = 2;
 
 pub const DAY_MS: u64 = 24 * 3_600_000;
 

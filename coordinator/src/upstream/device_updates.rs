@@ -197,6 +197,8 @@ pub(crate) fn device_news(device: &DeviceRow) -> DeviceNews {
         status: status(device).to_owned(),
         address: device.address.clone(),
         anchors: Vec::new(),
+        replaced_by: device.replaced_by.clone(),
+        replaced_at_ms: device.replaced_at_ms,
     }
 }
 

@@ -1,6 +1,6 @@
 //! The diagnosis of a few addresses: what comes back from each, be it an SNMP answer, an ICMP error or an echo reply.
 //!
-//! A sweep cannot tell this, because routers send only about one ICMP error a second. The last rounds here are that
+//! A sweep cannot tell this, because routers send only one ICMP error in a second or two. The last rounds here are that
 //! slow. [`Rounds`] is the sans-IO state machine. It has its own sockets, so a firewall sees new sessions.
 //!
 //! Invariant: no SNMPv3 user is sent. Each packet is charged to the engine's rate, and needs the consent of
@@ -28,8 +28,9 @@ use crate::{Credential, LINK_SHARE, Snmp, SnmpRequest, VarBind};
 const CLOSED_PORT: u16 = 33_434;
 /// The wait after a round. A router gives up on ARP after three seconds, and a printer wakes within five.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time between two addresses in the last round.
-const ICMP_INTERVAL: Duration = Duration::from_millis(1_100);
+/// The time between two addresses in the last round. Linux charges the error of a `prohibit` or `unreachable` route twice to
+/// its limit of one a second, and sends none at all while packets come faster.
+const ICMP_INTERVAL: Duration = Duration::from_millis(2_100);
 /// A host unreachable that takes this long follows a failed ARP. A prompt one comes from a route.
 const MIN_ARP_TIME: Duration = Duration::from_millis(900);
 const RECEIVE_BUFFER: usize = 256 << 10;
@@ -42,6 +43,8 @@ pub struct AddressDiagnosis {
     pub oids: Vec<Oid>,
     pub is_printer: fn(&[VarBind]) -> bool,
     pub ping: bool,
+    /// Sends only the slow round, which asks the routers and not the hosts.
+    pub only_slow: bool,
     pub dscp: u8,
     pub may_send: Box<dyn Fn(IpAddr) -> bool + Send + Sync>,
 }
@@ -109,6 +112,10 @@ impl Target {
             _ if self.has_answered() => Vec::new(),
             Round::First => vec![Packet::Snmp(0)],
             Round::Full if is_unexplained => requests.chain([Packet::ToClosedPort, Packet::Ping]).collect(),
+            // A gateway may report its own closed port from another address.
+            Round::Full if self.evidence.reply() == Reply::Prohibited => {
+                requests.chain([Packet::Ping]).collect()
+            }
             Round::Full => requests.collect(),
             Round::Slow if is_on => requests.chain([Packet::ToClosedPort]).collect(),
             Round::Slow if is_unexplained => vec![Packet::Snmp(0)],
@@ -228,7 +235,7 @@ impl Rounds {
 }
 
 impl AddressDiagnosis {
-    /// Returns the evidence for each peer, in their order. It takes up to 15 seconds, and one more for each silent peer.
+    /// Returns the evidence for each peer, in their order. It takes up to 15 seconds, and two more for each silent peer.
     pub async fn run(self, snmp: &Snmp) -> io::Result<Vec<AddressEvidence>> {
         let mut sockets = Sockets::open(RECEIVE_BUFFER)?;
         let ping = if self.ping { PingSocket::open(RECEIVE_BUFFER).ok() } else { None };
@@ -240,6 +247,10 @@ impl AddressDiagnosis {
         let random = getrandom::u32().map_err(|error| io::Error::other(error.to_string()))?;
         let first_id = MIN_REQUEST_ID + (random >> 2);
         let mut rounds = Rounds::new(self.targets(first_id));
+        if self.only_slow {
+            rounds.round = Some(Round::Full);
+            rounds.next_at = ICMP_INTERVAL;
+        }
         let started = Instant::now();
 
         loop {
@@ -252,7 +263,7 @@ impl AddressDiagnosis {
             }
 
             match rounds.poll(now, snmp.interval() * LINK_SHARE) {
-                Step::Done => return Ok(rounds.targets.into_iter().map(|target| target.evidence).collect()),
+                Step::Done => break,
                 Step::Send(index, packet) => {
                     let target = &mut rounds.targets[index];
                     if !(self.may_send)(target.peer.ip()) {
@@ -269,6 +280,11 @@ impl AddressDiagnosis {
             }
             tokio::task::yield_now().await;
         }
+
+        for target in &mut rounds.targets {
+            snmp.add_icmp_history(target.peer.ip(), &mut target.evidence);
+        }
+        Ok(rounds.targets.into_iter().map(|target| target.evidence).collect())
     }
 
     fn targets(&self, first_id: u32) -> Vec<Target> {
@@ -308,7 +324,8 @@ fn send(target: &mut Target, packet: Packet, sockets: &Sockets, ping: Option<&Pi
 mod tests {
     use super::*;
 
-    /// Diagnoses 16 addresses behind a router that sends this error after `delay`, but at most one a second.
+    /// Diagnoses 16 addresses behind a router that sends this error after `delay`. Like Linux for the error of a route, it
+    /// takes a second's tokens for each packet, and sends the error only if as many are left.
     fn replies_behind_router(error: IcmpError, delay: Duration) -> Vec<Reply> {
         let credentials = [Arc::new(Credential::v2c("public").unwrap())];
         let request = SnmpRequest::Get(Vec::new());
@@ -318,16 +335,21 @@ mod tests {
 
         let tick = Duration::from_millis(10);
         let mut errors = VecDeque::new();
-        let mut quiet_until = Duration::ZERO;
-        for now in (0..6_000_u32).map(|ticks| tick * ticks) {
+        let cost = Duration::from_secs(1);
+        let mut tokens = Duration::ZERO;
+        for now in (0..9_000_u32).map(|ticks| tick * ticks) {
+            tokens = (tokens + tick).min(5 * cost);
             if let Some((_, peer)) = errors.pop_front_if(|(at, _): &mut (Duration, SocketAddr)| *at <= now) {
                 rounds.handle_icmp(IcmpMessage { peer, error, sender: None }, now);
             }
 
             match rounds.poll(now, tick) {
-                Step::Send(index, Packet::Snmp(_)) if now >= quiet_until => {
-                    quiet_until = now + Duration::from_secs(1);
-                    errors.push_back((now + delay, rounds.targets[index].peer));
+                Step::Send(index, packet) if tokens >= cost => {
+                    tokens -= cost;
+                    if tokens >= cost && matches!(packet, Packet::Snmp(_)) {
+                        tokens -= cost;
+                        errors.push_back((now + delay, rounds.targets[index].peer));
+                    }
                 }
                 Step::Done => return rounds.targets.iter().map(|target| target.evidence.reply()).collect(),
                 _ => {}
@@ -353,6 +375,7 @@ mod tests {
             oids: Vec::new(),
             is_printer: |_| true,
             ping: false,
+            only_slow: false,
             dscp: 0,
             may_send: Box::new(|_| false),
         };

@@ -199,6 +199,15 @@ impl Snmp {
         self.0.counters.learned_limit()
     }
 
+    /// Adds to an address's evidence what routers have said about its range.
+    pub(crate) fn add_icmp_history(
+        &self,
+        ip: std::net::IpAddr,
+        evidence: &mut quire_proto::cluster::AddressEvidence,
+    ) {
+        self.0.counters.icmp_history.lock().complete(ip, evidence, std::time::Instant::now());
+    }
+
     /// Continues with the limit of an earlier engine.
     pub fn restore_limit(&self, limit: LearnedLimit) {
         self.command(Command::Limit(Box::new(limit)));

@@ -47,6 +47,7 @@ mod fair_queue;
 #[doc(hidden)]
 pub mod fuzz;
 mod guard;
+mod icmp_history;
 mod in_flight;
 mod peers;
 mod ping;

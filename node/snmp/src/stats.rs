@@ -20,6 +20,7 @@ macro_rules! counters {
             $(pub(crate) $name: StatCounter,)*
             slowdown: Mutex<Option<Slowdown>>,
             learned_limit: Mutex<Option<LearnedLimit>>,
+            pub(crate) icmp_history: parking_lot::Mutex<crate::icmp_history::IcmpHistory>,
         }
 
         impl SharedStats {

@@ -17,7 +17,7 @@ mod steps;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::iter::Fuse;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -107,6 +107,8 @@ pub(crate) struct ActiveSweep {
     pub(crate) held_until: u64,
     /// The latest report of a router about each network.
     reports: BTreeMap<IpNet, RouterReport>,
+    /// The first address of each network for which another host has reported a closed port.
+    first_rejected: BTreeMap<IpNet, IpAddr>,
     /// The networks with addresses that were given up as unconfirmed since the last progress event.
     unconfirmed: BTreeSet<IpNet>,
     /// The round trips of all responders.
@@ -165,6 +167,7 @@ impl ActiveSweep {
             waiting: StartQueue::default(),
             held_until: 0,
             reports: BTreeMap::new(),
+            first_rejected: BTreeMap::new(),
             unconfirmed: BTreeSet::new(),
             rtt: RttEstimator::default(),
             rtt_samples: 0,
@@ -418,6 +421,15 @@ impl ActiveSweep {
         if let Some(network) = self.networks.containing(peer) {
             network.prohibited = network.prohibited.saturating_add(1);
         }
+    }
+
+    /// Records a port unreachable from another address than the probed one. True if that shows a firewall.
+    ///
+    /// A gateway without SNMP may report its own closed port from another interface (RFC 1812 section 4.3.2.4). So it takes
+    /// two addresses, and those that can be the first or last host of a subnet do not count.
+    pub(crate) fn on_rejected(&mut self, ip: IpAddr) -> bool {
+        let may_be_gateway = matches!(ip, IpAddr::V4(ip) if matches!(ip.octets()[3] % 8, 1 | 6));
+        !may_be_gateway && *self.first_rejected.entry(range_of(ip)).or_insert(ip) != ip
     }
 
     /// Keeps a router's report for the caller. True for the first about a network.

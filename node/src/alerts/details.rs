@@ -60,6 +60,15 @@ impl AlertDetails {
         }
     }
 
+    /// The details of an alert about a network. *Coverage* has its cause, and the buttons that mend it.
+    pub(super) fn of_network(settings: &Settings, own_console: &str) -> Self {
+        let console = settings.console_url.as_deref().unwrap_or(own_console);
+        AlertDetails {
+            link: Some(format!("{console}/coverage")),
+            ..AlertDetails::new(settings, own_console, None)
+        }
+    }
+
     pub(super) fn known(&self) -> Vec<AlertDetail<'_>> {
         let all = [
             ("device_name", "printer", self.name.as_deref()),
@@ -137,7 +146,12 @@ mod tests {
 
         assert_eq!(subject("hq", &[alert("Desk")]), "[Quire hq] open: jam - Desk");
         assert_eq!(subject("hq", &[alert("")]), "[Quire hq] open: jam - printer at 10.1.0.5");
-        assert_eq!(subject("hq", &["B", "B", "A", "C"].map(alert)), "[Quire hq] 4 alerts - B, A and 1 more");
+        assert_eq!(
+            subject("hq", &["B", "B", "A", "C"].map(alert)),
+            "[Quire hq] 4 open: jam - B, A and 1 more"
+        );
+        let cleared = OutgoingAlert::plain(AlertRow { open: false, ..row("D") });
+        assert_eq!(subject("hq", &[cleared, alert("A")]), "[Quire hq] 1 open: jam; 1 cleared: jam - A");
         assert_eq!(subject("hq", &[OutgoingAlert::plain(row("masked"))]), "[Quire hq] open: jam");
     }
 }

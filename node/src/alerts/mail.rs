@@ -2,10 +2,12 @@
 //!
 //! The notifier combines the notifications that are due for one mailbox into one mail.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_cluster::net::dns;
 use quire_coordinator::settings::{MailSettings, MailTls};
+use quire_coordinator::store::alert_keys::subject_rank;
 use quire_proto::id::Millis;
 use quire_proto::store::AlertRow;
 pub(super) use quire_web::outgoing::mail::OutgoingMail;
@@ -18,6 +20,9 @@ use super::webhook::{WebhookClient, resolve};
 
 /// Timeout for a whole mail.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The rules that a subject names for each state. Those of the widest subjects come first.
+const MAX_NAMED_RULES: usize = 2;
 
 /// How the relay and its token endpoint are reached.
 pub(super) struct RelayRoute {
@@ -90,16 +95,27 @@ pub(super) fn state(row: &AlertRow) -> &'static str {
     if row.open { "open" } else { "cleared" }
 }
 
-/// `[Quire acme] open: low toner - Front desk`.
+/// `[Quire acme] open: low toner - Front desk`, or `[Quire acme] 2 open: printers lost; 30 cleared: printer silent`.
 pub(super) fn subject(cluster: &str, alerts: &[OutgoingAlert]) -> String {
     let summary = match alerts {
         [alert] => format!("{}: {}", state(&alert.shown), alert.shown.rule),
-        _ => format!("{} alerts", alerts.len()),
+        _ => Vec::from_iter([true, false].into_iter().filter_map(|open| summarize(alerts, open))).join("; "),
     };
 
     let printers =
         alerts.iter().filter_map(|alert| Some((&alert.stored.device, alert.details.title.clone()?)));
     subject_with_printers(format!("[Quire {cluster}] {summary}"), printers)
+}
+
+/// The number and the rules of the open or the cleared alerts, if there are any.
+fn summarize(alerts: &[OutgoingAlert], open: bool) -> Option<String> {
+    let rows = Vec::from_iter(alerts.iter().map(|alert| &alert.shown).filter(|row| row.open == open));
+    let state = state(rows.first()?);
+
+    let rules = BTreeSet::from_iter(rows.iter().map(|row| (subject_rank(&row.subject), row.rule.as_str())));
+    let named = Vec::from_iter(rules.iter().take(MAX_NAMED_RULES).map(|(_, rule)| *rule)).join(", ");
+    let more = if rules.len() > MAX_NAMED_RULES { " and others" } else { "" };
+    Some(format!("{} {state}: {named}{more}", rows.len()))
 }
 
 /// The text of one alert in a mail.

@@ -26,6 +26,7 @@ use quire_coordinator::backoff::Backoff;
 use quire_coordinator::privacy::entry::EntryMasker;
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::settings::{MailSettings, NotifyTarget, Secret, Settings};
+use quire_coordinator::store::alert_keys::NETWORKS;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_proto::id::{Epoch, Millis};
@@ -365,6 +366,8 @@ fn outgoing_alerts(
         // Any mask withholds all details, because a printer's name often contains its room, address or MAC address.
         let details = if is_masked && meta.mask != 0 {
             AlertDetails::default()
+        } else if stored.subject.starts_with(NETWORKS) {
+            AlertDetails::of_network(settings, own_console)
         } else {
             let device: Option<DeviceRow> = tables.row(Table::Devices, stored.device.as_bytes())?;
             AlertDetails::new(settings, own_console, device.as_ref())

@@ -483,7 +483,11 @@ pub(crate) enum DeviceCommand {
     /// Retire a printer that has left: no searches or alerts; its history stays, and it returns when it answers again
     Retire {
         /// The device's id, address, serial number or MAC address
-        device: String,
+        #[arg(required_unless_present = "replaced")]
+        device: Option<String>,
+        /// Retire every printer whose address a new one has taken
+        #[arg(long, conflicts_with = "device")]
+        replaced: bool,
     },
     /// Set name, location or asset; an empty value restores the one that the device reports
     Set {

@@ -60,7 +60,10 @@ pub(super) async fn device(
                 .collect::<anyhow::Result<BTreeMap<_, _>>>()?;
             node.change(&format!("control/device/{}", percent_encode(&device)), &values).await
         }
-        DeviceCommand::Retire { device } => {
+        DeviceCommand::Retire { device: None, replaced: _ } => {
+            node.change("control/retire-replaced", &()).await
+        }
+        DeviceCommand::Retire { device: Some(device), .. } => {
             node.change(&format!("control/device/{}/retire", percent_encode(&device)), &()).await
         }
         DeviceCommand::Show { device } => {

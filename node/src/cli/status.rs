@@ -7,10 +7,11 @@ use super::remote::{MEMBERS, NodeClient};
 use crate::console::objects::{StatusObject, SweepsObject, UpstreamObject};
 
 pub(super) async fn run(node: &NodeClient, format: OutputFormat) -> anyhow::Result<()> {
-    let status = node.status().await?;
+    let mut status = node.status().await?;
 
     output::object(format, &status, &summary(&status))?;
     if format == OutputFormat::Table {
+        status.members.sort_by(|one, other| one.name.cmp(&other.name));
         output::line("")?;
         output::list(format, MEMBERS, &status.members)?;
     }
@@ -32,6 +33,7 @@ fn summary(status: &StatusObject) -> String {
         0 => "nothing is searched yet: `quire doctor` says why".to_owned(),
         _ => format_sweeps(&status.sweeps, *quorum),
     };
+    let printers = format_printers(status);
     let obstacles = format_search_obstacles(status);
     let clocks: String =
         status.wrong_clocks.iter().flatten().map(|wrong| format!("\nclocks    {wrong}")).collect();
@@ -44,7 +46,7 @@ fn summary(status: &StatusObject) -> String {
     };
 
     format!(
-        "cluster   {} ({}, {}, {unassigned} unassigned)\nnode      {node} ({role})\nleader    {} in term {term}\n\
+        "cluster   {} ({}, {}, {unassigned} unassigned){printers}\nnode      {node} ({role})\nleader    {} in term {term}\n\
          quorum    {quorum}\nvoters    {} may fail now{}\ntiming    {timing}{clocks}\nsweeps    {sweeps}{obstacles}{overdue}\n\
          upstream  {}{updates}\nbackup    {backup}",
         strip_control_chars(cluster),
@@ -55,6 +57,21 @@ fn summary(status: &StatusObject) -> String {
         format_node_states(status),
         format_upstream(&status.upstream),
     )
+}
+
+/// A line with the printers that answer, if the cluster counts them.
+fn format_printers(status: &StatusObject) -> String {
+    let Some(printers) = status.printers.as_ref().filter(|_| status.devices > 0) else {
+        return String::new();
+    };
+    let advice = if printers.tone == "good" { "" } else { "; `quire coverage` has the causes" };
+    let replaced = match printers.replaced {
+        0 => String::new(),
+        count => {
+            format!("; `quire device retire --replaced` retires {}", pluralize(count, "replaced printer"))
+        }
+    };
+    format!("\nprinters  {}{advice}{replaced}", printers.summary)
 }
 
 /// A line if the search is paused, and one if a node may not ping.

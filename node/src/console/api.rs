@@ -177,9 +177,11 @@ async fn list_timeline(
 
 /// List the searched networks with what their last sweeps found.
 #[utoipa::path(get, path = "/api/v1/networks", tag = "networks", operation_id = "list_networks",
-    responses((status = 200, description = "Networks, those with failures first", body = [NetworkObject])))]
+    responses((status = 200, description = "Networks, those with doubts first", body = [NetworkObject])))]
 async fn networks(State(state): State<Arc<ConsoleState>>, headers: HeaderMap) -> Result<Response, ApiError> {
-    Ok(list_response(&headers, NetworkObject::list(&state.cluster, usize::MAX)?.0))
+    let cluster = state.cluster.clone();
+    let listing = tokio::task::spawn_blocking(move || NetworkObject::list(&cluster, usize::MAX));
+    Ok(list_response(&headers, listing.await.map_err(ApiError::internal)??.0))
 }
 
 /// List the address ranges with the progress of their sweeps.

@@ -58,6 +58,7 @@ pub(super) struct DeviceSummary {
     pub(super) status: Option<Status>,
     pub(super) metered_at_ms: u64,
     pub(super) is_expired: bool,
+    pub(super) is_replaced: bool,
     pub(super) months: Vec<MonthPages>,
     pub(super) usage: Box<[CountedUsage]>,
     pub(super) exposure: ExposureInputs,
@@ -75,6 +76,7 @@ impl DeviceSummary {
             status: rows::status(&row, reading.status),
             metered_at_ms: row.metered_at_ms,
             is_expired: row.expired_at_ms > 0,
+            is_replaced: row.replaced_at_ms > 0,
             usage: counted_usage(&row.meters),
             exposure: ExposureInputs::new(&row, &reading),
             reading: Reading { sources: Default::default(), others: Vec::new(), ..reading },
@@ -111,7 +113,7 @@ impl DeviceSummary {
         }
 
         // Its last status and supplies are out of date.
-        if self.is_expired {
+        if self.is_expired || self.is_replaced {
             text.add(self.status_word());
             return text.finish();
         }
@@ -126,7 +128,11 @@ impl DeviceSummary {
 
     /// Returns the status by which lists filter.
     pub(super) fn status_word(&self) -> &'static str {
-        if self.is_expired { "retired or expired" } else { self.status.unwrap_or(Status::Unknown).word() }
+        match self.status {
+            _ if self.is_expired => "retired or expired",
+            _ if self.is_replaced => "replaced",
+            status => status.unwrap_or(Status::Unknown).word(),
+        }
     }
 
     /// Returns the vendor, or an empty string.

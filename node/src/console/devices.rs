@@ -50,6 +50,7 @@ pub(super) fn control_routes() -> Router<Arc<ConsoleState>> {
         .route("/control/identity/undo", post(undo))
         .route("/control/device/{id}", post(set))
         .route("/control/device/{id}/retire", post(retire))
+        .route("/control/retire-replaced", post(retire_all_replaced))
 }
 
 /// List the devices that may be duplicates.
@@ -226,7 +227,21 @@ pub(super) async fn retire_device(state: &ConsoleState, device: &str, by: &str) 
     require_version_13(state, "retiring a device")?;
 
     let device = resolve_device(&state.cluster.view(), device)?;
-    commit(state, Kind::RetireDevice(RetireDevice { device, by: by.to_owned() })).await
+    commit(state, Kind::RetireDevice(RetireDevice { device, by: by.to_owned(), all_replaced: false })).await
+}
+
+async fn retire_all_replaced(State(state): State<Arc<ConsoleState>>) -> JsonResult {
+    changes_response(retire_replaced(&state, &audit_actor()).await?)
+}
+
+/// Retires every printer whose address a new one has taken.
+pub(super) async fn retire_replaced(state: &ConsoleState, by: &str) -> Result<String, ApiError> {
+    if rows::meta(&state.cluster.view())?.cluster_version < quire_coordinator::version::VERSION_16 {
+        return Err(bad_request(quire_proto::message::nodes_outdated().text));
+    }
+
+    let retire = RetireDevice { device: String::new(), by: by.to_owned(), all_replaced: true };
+    commit(state, Kind::RetireDevice(retire)).await
 }
 
 /// Overrides fields of a device. An empty value removes the override, so that readings set the field again.

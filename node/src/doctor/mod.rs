@@ -10,8 +10,10 @@
 mod certificate;
 mod clocks;
 mod cluster;
+mod devices;
 mod directory;
 mod dns;
+mod doubts;
 mod hints;
 mod machine;
 mod network;
@@ -21,9 +23,7 @@ mod ping;
 mod readings;
 mod segments;
 mod settings;
-mod silent_devices;
 mod stopped;
-mod sweeps;
 mod web_problems;
 
 use std::net::SocketAddr;
@@ -40,9 +40,9 @@ use crate::alert_targets::AlertTargets;
 
 pub(crate) use certificate::EXPIRY_WARNING_MS;
 pub(crate) use clocks::wrong_clocks;
+pub(crate) use doubts::findings_of as findings_of_doubts;
 pub(crate) use ping::PING_CAPABILITY;
 pub(crate) use stopped::check_stopped_node;
-pub(crate) use sweeps::check_sweeps;
 
 /// The result of a check, worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -148,7 +148,7 @@ impl CheckContext {
     }
 
     /// The checks for the site report, which runs them unattended. They do not start Chromium, and name no
-    /// hidden device. The report adds [`check_sweeps`] itself, because these findings are cached.
+    /// hidden device. The report adds [`findings_of_doubts`] itself, because these findings are cached.
     pub(crate) async fn run_checks_for_report(&self) -> Vec<DoctorFinding> {
         let mut found = self.run(true, true).await;
         // The link's state in the tables lags behind, and a report that arrives shows that the link works.
@@ -211,15 +211,11 @@ impl CheckContext {
             let has_quorum = cluster.watch_status().borrow().quorum;
             if has_quorum && cluster::own_backlog(&cluster).is_none() {
                 let view = cluster.view();
-                found.extend(silent_devices::check(&view));
+                found.extend(devices::check(&view));
                 found.extend(only_readers::check(&view, &valid_settings.clone().unwrap_or_default()));
                 found.extend(hints::check(&cluster, for_report || leaves_site));
                 if !for_report {
-                    found.extend(check_sweeps(
-                        &view,
-                        &valid_settings.unwrap_or_default().discovery,
-                        leaves_site,
-                    ));
+                    found.extend(doubts::check(&view, &valid_settings.unwrap_or_default(), leaves_site));
                 }
                 found.extend(web_problems::check(&view, for_report));
                 found.extend(notifications::check(&view, &AlertTargets::in_force(&cluster), clock::now()));

@@ -1,4 +1,4 @@
-//! Checks for unreachable segments, unassigned units, and segments that wait for the operator's decision.
+//! Checks of the nodes' routes to the segments, and for segments that wait for the operator's decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,42 +23,29 @@ pub(super) fn check(
     members: &[Member],
     discovery: &DiscoverySettings,
 ) -> Result<Vec<DoctorFinding>, TableError> {
-    let mut found = check_assignment(&rows::units(tables)?, &rows::reaches(tables)?, members, discovery);
+    let mut found = check_assignment(&rows::units(tables)?, &rows::reaches(tables)?, members);
     found.extend(check_undecided(&rows::segments(tables)?, discovery));
     Ok(found)
 }
 
-/// Reports units without a node, and segments that no node reaches.
-fn check_assignment(
-    units: &[UnitRow],
-    reaches: &[ReachRow],
-    members: &[Member],
-    discovery: &DiscoverySettings,
-) -> Vec<DoctorFinding> {
+/// Reports segments to which the nodes have only some routes. One that no node reaches is a doubt.
+fn check_assignment(units: &[UnitRow], reaches: &[ReachRow], members: &[Member]) -> Vec<DoctorFinding> {
     let segments: BTreeSet<(&str, &str)> =
         units.iter().map(|unit| (unit.segment.as_str(), unit.zone.as_str())).collect();
     let wholly_reached = reached(reaches, members, |reach| reach.reachable);
     let reached_at_all =
         reached(reaches, members, |reach| reach.reachable || reach.partly_routed || !reach.links.is_empty());
 
-    let named: BTreeSet<(String, &str)> =
-        discovery.segments.iter().map(|named| (named.prefix.to_string(), named.zone.as_str())).collect();
-    let unreached = segments.iter().filter(|segment| reached_at_all.get(*segment) == Some(&false));
-    let mut found: Vec<DoctorFinding> = unreached
-        .map(|&(segment, zone)| unreachable(segment, zone, named.contains(&(segment.to_owned(), zone))))
-        .collect();
-
     let is_partly_reached =
         |segment: &&(&str, &str)| wholly_reached.get(*segment) != reached_at_all.get(*segment);
-    found.extend(segments.iter().filter(is_partly_reached).map(|(segment, _)| {
+    let mut found = Vec::from_iter(segments.iter().filter(is_partly_reached).map(|(segment, _)| {
         let what = message::network_partly_reachable();
         let fix =
             "give a node a route there, or name only what it reaches; `quire reachability` lists the links";
         DoctorFinding::note(CHECK, what, fix).about(*segment)
     }));
-    found.extend(check_unassigned(units, members));
 
-    if found.is_empty() {
+    if found.is_empty() && units.iter().all(|unit| unit.node > 0 || block::range_count(unit) == 0) {
         let what = match units.iter().map(block::range_count).sum::<u64>() {
             0 => "none is searched yet".to_owned(),
             count => format!(
@@ -68,33 +55,6 @@ fn check_assignment(
             ),
         };
         found.push(DoctorFinding::ok(CHECK, what));
-    }
-    found
-}
-
-/// One problem for each zone that has units without a node.
-fn check_unassigned(units: &[UnitRow], members: &[Member]) -> Vec<DoctorFinding> {
-    let unassigned: Vec<&UnitRow> =
-        units.iter().filter(|unit| unit.node == 0 && block::range_count(unit) > 0).collect();
-    let zones: BTreeSet<&str> = unassigned.iter().map(|unit| unit.zone.as_str()).collect();
-
-    let mut found = Vec::new();
-    for zone in zones {
-        let count = unassigned
-            .iter()
-            .filter(|unit| unit.zone == zone)
-            .map(|unit| block::range_count(unit))
-            .sum::<u64>();
-        let what = if count == 1 { message::range_unassigned() } else { message::ranges_unassigned(count) };
-
-        let has_collector =
-            members.iter().any(|member| (zone == ANY_ZONE || member.zone == zone) && !member.witness);
-        let fix = if has_collector {
-            "see `quire plan --explain ADDRESS`: a node that is alive, not drained and not forbidden must reach them"
-        } else {
-            "no node is in this zone: start one with --zone, or correct the settings"
-        };
-        found.push(DoctorFinding::problem("units", what, fix).about(zone));
     }
     found
 }
@@ -117,18 +77,6 @@ fn reached<'r>(
         }
     }
     reached
-}
-
-fn unreachable(segment: &str, zone: &str, is_named: bool) -> DoctorFinding {
-    let what = match zone {
-        ANY_ZONE => message::network_unreachable(),
-        zone => message::network_unreachable_in_zone(zone),
-    };
-    let fix = match is_named {
-        true => "give a node a route there, or take it out of [discovery] segments".to_owned(),
-        false => format!("give a node a route there, or `quire segments refuse {segment} --zone {zone}`"),
-    };
-    DoctorFinding::problem(CHECK, what, fix).about(segment)
 }
 
 /// Reports discovered segments that are not searched yet because of `accept = "ask"`.
@@ -161,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn doctor_reports_unreachable_networks_and_unassigned_address_ranges() {
+    fn doctor_notes_a_network_that_the_nodes_reach_only_in_part() {
         let unit = |segment: &str, zone: &str, node| UnitRow {
             segment: segment.into(),
             zone: zone.into(),
@@ -173,9 +121,7 @@ mod tests {
             reach: Some(Reach { segment: segment.into(), reachable, ..Reach::default() }),
         };
         let members = [member(1, "a"), member(2, "b")];
-        let named = discovery("segments = [{ prefix = \"10.1.0.0/24\", zone = \"a\" }]");
-        let findings =
-            |units: &[UnitRow], reaches: &[ReachRow]| check_assignment(units, reaches, &members, &named);
+        let findings = |units: &[UnitRow], reaches: &[ReachRow]| check_assignment(units, reaches, &members);
 
         let good = findings(&[unit("10.1.0.0/24", "a", 1)], &[reach(1, "10.1.0.0/24", true)]);
         assert_eq!(
@@ -183,14 +129,7 @@ mod tests {
             (FindingState::Ok, "1 network, 1 address range, each with a node")
         );
 
-        let bad = findings(
-            &[unit("10.1.0.0/24", "a", 1), unit("10.2.0.0/24", "a", 1), unit("10.3.0.0/24", "c", 0)],
-            &[reach(1, "10.1.0.0/24", false), reach(2, "10.1.0.0/24", true), reach(1, "10.2.0.0/24", false)],
-        );
-        assert!(bad[0].about == "10.1.0.0/24" && bad[0].fix.contains("out of [discovery]"), "{bad:?}");
-        assert!(bad[1].fix.contains("`quire segments refuse 10.2.0.0/24 --zone a`"), "{bad:?}");
-        assert!(bad[2].about == "c" && bad[2].fix.contains("no node is in this zone"), "{bad:?}");
-        assert_eq!(bad[2].what, "1 address range has no node");
+        assert!(findings(&[unit("10.3.0.0/24", "c", 0)], &[]).is_empty(), "its doubt is the finding");
 
         let inside =
             Reach { segment: "10.1.0.0/24".into(), links: vec!["10.1.0.0/25".into()], ..Reach::default() };

@@ -86,6 +86,18 @@ catalogue! {
             Dealer("Ask the customer's IT for the network's addresses and credentials, and about \
                     firewalls."),
         );
+    network_doubt(evidence): "{evidence}"
+        => Finding(
+            "Printers may be missing in {about}",
+            "{evidence}",
+            Dealer("Coverage has the remedy."),
+        );
+    printers_lost(evidence): "{evidence}"
+        => Finding(
+            "Printers in {about} no longer answer",
+            "{evidence}",
+            Customer("Check what has changed in that network. Coverage has the remedy."),
+        );
     findings_omitted(findings): "{findings} left out"
         => Finding(
             "More networks need attention",

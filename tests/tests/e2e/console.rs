@@ -3,6 +3,7 @@
 mod browser;
 mod compare;
 mod large_site;
+mod second_month;
 mod sessions;
 
 use std::io::{Read as _, Write as _};

@@ -69,6 +69,8 @@ pub enum LearnStep {
     Form(Option<String>),
     /// The device is being walked, or will be.
     Waiting,
+    /// The site is asked to use the meters.
+    Applying,
     /// The profile, and the button that begins its trial.
     Preview(Box<LearnResult>),
 }

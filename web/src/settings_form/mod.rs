@@ -183,6 +183,27 @@ pub struct SettingsEditor<'a> {
     pub read_only: bool,
     /// Rewrites typed spellings as they will be stored, so that the review shows what takes effect.
     pub normalize: fn(&str) -> Zeroizing<String>,
+    /// Only a site knows these.
+    pub credential_uses: &'a [CredentialUse],
+}
+
+/// A stored SNMP credential, which may have a row for each version.
+#[derive(Clone, Debug, Default)]
+pub struct CredentialUse {
+    pub kind: &'static str,
+    /// Its rows in the stored settings, from 1.
+    pub positions: Vec<usize>,
+    /// In RFC 3339; empty if it is not known.
+    pub added_at: String,
+    /// The printers that have answered it in their latest read.
+    pub printers: u64,
+}
+
+impl CredentialUse {
+    fn rows(&self) -> String {
+        let numbers = Vec::from_iter(self.positions.iter().map(usize::to_string));
+        format!("Credential{} {}", if numbers.len() > 1 { "s" } else { "" }, numbers.join(" and "))
+    }
 }
 
 /// What a page of the editor shows beside the input.

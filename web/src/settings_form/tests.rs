@@ -52,6 +52,7 @@ const EDITOR: SettingsEditor<'static> = SettingsEditor {
     mode: EditorMode::Site,
     read_only: false,
     normalize: |text| Zeroizing::new(text.to_owned()),
+    credential_uses: &[],
 };
 
 fn unescape(html: &str) -> String {

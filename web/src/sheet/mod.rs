@@ -50,7 +50,34 @@ pub fn is_workbook(file: &[u8]) -> Result<bool, String> {
     if file.starts_with(&[0xd0, 0xcf, 0x11, 0xe0]) {
         return Err("this is an .xls file or has a password: save it as .xlsx or CSV, without one".to_owned());
     }
+    if is_markup(file) {
+        return Err(
+            "this is a web page or an XML file: open it in a spreadsheet, and save it as .xlsx or CSV"
+                .to_owned(),
+        );
+    }
     Ok(file.starts_with(b"PK\x03\x04"))
+}
+
+/// Many programs export an HTML table or an XML Spreadsheet 2003 under the name `.xls`.
+fn is_markup(file: &[u8]) -> bool {
+    const STARTS: [&str; 10] = [
+        "<?xml",
+        "<!doctype",
+        "<!--",
+        "<html",
+        "<head",
+        "<meta",
+        "<style",
+        "<table",
+        "<workbook",
+        "mime-version:",
+    ];
+
+    // This drops a byte order mark, and the zero bytes of UTF-16.
+    let ascii = file.iter().take(1_024).filter(|byte| byte.is_ascii_graphic());
+    let start = String::from_iter(ascii.map(|byte| char::from(byte.to_ascii_lowercase())));
+    STARTS.iter().any(|markup| start.starts_with(markup))
 }
 
 /// A row's position as messages give it, such as "row 7".

@@ -1,7 +1,7 @@
 //! The words for the coverage of a site's search, on both consoles. `templates/doubts.html` shows the doubts.
 
 use quire_proto::doubt::DoubtReason;
-use quire_proto::upstream::ReportedCoverage;
+use quire_proto::upstream::{ReportedCoverage, ReportedDoubt};
 
 use crate::columns::Column;
 use crate::counted;
@@ -49,10 +49,17 @@ pub fn title(reason: &str) -> &str {
     }
 }
 
-/// The CSS class for the reason of a doubt.
-pub fn tone(reason: &str) -> &'static str {
-    match DoubtReason::parse(reason) {
-        Some(DoubtReason::Unassigned | DoubtReason::Refused) => "bad",
+/// The heading of a doubt.
+pub fn heading(doubt: &ReportedDoubt) -> &str {
+    if doubt.title.is_empty() { title(&doubt.reason) } else { &doubt.title }
+}
+
+/// The CSS class of a doubt.
+pub fn tone(doubt: &ReportedDoubt) -> &'static str {
+    match DoubtReason::parse(&doubt.reason) {
+        _ if doubt.is_problem => "bad",
+        // Sites before release 0.9.0 mark no doubt as a problem.
+        Some(DoubtReason::Unassigned) => "bad",
         Some(DoubtReason::OneNode) => "off",
         _ => "warn",
     }

@@ -42,7 +42,8 @@ pub fn summary(outcomes: &[ReportedOutcome], devices: &u64) -> String {
     parts.collect::<Vec<_>>().join(", ")
 }
 
-/// The state that a network's worst outcome gives it, and its CSS class. `None` if nothing needs attention.
+/// The state that a network's worst outcome gives it, and its CSS class, for a site that sends no doubt with its networks.
+/// `None` if nothing needs attention.
 pub fn state(outcomes: &[ReportedOutcome]) -> Option<(&'static str, &'static str)> {
     let has_printers = outcomes.iter().any(|entry| entry.is(AddressOutcome::Printer));
     outcomes.iter().filter(|entry| !entry.fix.is_empty()).find_map(|entry| {

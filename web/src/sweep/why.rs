@@ -24,7 +24,7 @@ pub struct AddressAnswer {
     /// `not-asked`. `moved` and `expired` are about a known printer.
     pub outcome: String,
     /// Why nothing answered, where that is known: `other-community`, `snmp-off`, `switched-off`, `firewall-rejects`,
-    /// `firewall-drops`, `firewall-or-community`, `off-or-firewall`, `no-route`, `retired` or `unknown`.
+    /// `firewall-drops`, `firewall-or-community`, `off-or-firewall`, `off-or-no-route`, `no-route`, `retired` or `unknown`.
     /// `answers` if it does now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,

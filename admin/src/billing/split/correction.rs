@@ -112,16 +112,17 @@ pub async fn correct_split(
         let detail = format!("device {id}: {}", changes.join(" "));
         store.audit_site_in(&mut change.tx, site.key, "billing.adjust", &detail).await?;
 
-        if device.split.state.is_unproven {
+        // The warning is on the page of the chosen machine. Another's share is quoted only with its name.
+        let name = device.split.serial.as_ref().unwrap_or(id);
+        if device.split.state.is_unproven && (*id == chosen.id || outcome.warning.is_none()) {
+            let machine = if *id == chosen.id { String::new() } else { format!(" of {name}") };
             outcome.warning = Some(format!(
-                "The present meters are not proven. They say that {} of all pages are colour. If that is wrong, so is this \
-                 correction: prove them first, with Learn the meters.",
+                "The present meters{machine} are not proven. They say that {} of all pages are colour. If that is wrong, so is \
+                 this correction: prove them first, with Learn the meters.",
                 device.history.share
             ));
         }
-        outcome
-            .machines
-            .push(CorrectedMachine { name: device.split.serial.as_ref().unwrap_or(id).clone(), changes });
+        outcome.machines.push(CorrectedMachine { name: name.clone(), changes });
     }
 
     outcome.effects = change.finish(correction.preview).await?;

@@ -54,11 +54,6 @@ pub fn remedy(outcome: AddressOutcome, reason: &str, is_only: bool) -> &'static 
     }
 }
 
-/// The listed addresses of an outcome, and whether there are more.
-pub fn describe_addresses(outcome: &ReportedOutcome) -> String {
-    format!("{}{}", outcome.addresses.join(", "), if outcome.unlisted > 0 { " and more" } else { "" })
-}
-
 pub(super) fn describe_rejections(outcomes: &[ReportedOutcome]) -> String {
     let rejected = outcomes.iter().filter(|it| it.is(AddressOutcome::Rejected));
     let describe = |it: &ReportedOutcome| format!("{}. {}", it.reason, it.fix);

@@ -243,10 +243,9 @@ pub(super) fn score_of_repeat(score: f32, repeat: RepeatValue) -> f32 {
     score.max((3.0 * SECOND_PASS_SCORE + score) / 4.0)
 }
 
-/// The factors of √2 by which a score is below [`TOP_SCORE`]. All that are not likely have the same. Coarser steps would let
-/// one node sample empty blocks while another has likelier addresses left.
+/// The factors of four by which a score is below [`TOP_SCORE`]. All that are not likely have the same.
 pub(super) fn discount_of(score: f32) -> u32 {
-    let bounds = std::iter::successors(Some(TOP_SCORE), |bound| Some(bound / std::f32::consts::SQRT_2));
+    let bounds = std::iter::successors(Some(TOP_SCORE), |bound| Some(bound / 4.0));
     bounds.take_while(|bound| *bound >= score && *bound >= SECOND_PASS_SCORE).count() as u32
 }
 

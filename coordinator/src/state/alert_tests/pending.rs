@@ -196,7 +196,7 @@ fn retired_device_has_no_alerts_or_timers_until_it_answers_again() {
     assert!(state.is_open_under_new_leader(0, &rules) && state.stored_timers() == 1);
 
     let device = state.devices().remove(0).id;
-    state.apply(Kind::RetireDevice(RetireDevice { device, by: "operator".into() }));
+    state.apply(Kind::RetireDevice(RetireDevice { device, by: "operator".into(), all_replaced: false }));
     assert!(!state.is_open_under_new_leader(HOUR, &rules) && state.stored_timers() == 0);
 
     state.record(1, &[read(2, 5, &[Some(3)])]);

@@ -307,6 +307,17 @@ impl Door for JoinService {
         let members = rows::members(&view).map_err(|error| Status::internal(error.to_string()))?;
         let history = run_blocking(move || history_of(&view)).await?;
 
+        // A member that has missed the rebuild of all others knows none of them, so it cannot call to report its new address.
+        // An online member keeps its address: the greeting would be its clone's.
+        if has_quorum
+            && let Some(sender) = request.get_ref().sender.as_ref().filter(|sender| !sender.is_withdrawn)
+            && members.iter().any(|member| member.id == sender.id && member.name == sender.name)
+            && rows::node_liveness(&meta, sender.id).is_none()
+            && check_address(&sender.address).is_ok()
+        {
+            self.proposer.net.note_address(sender.id, &sender.address, true);
+        }
+
         let greeted = |member: &Member| GreetedMember {
             id: member.id,
             name: member.name.clone(),

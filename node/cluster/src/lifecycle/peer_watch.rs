@@ -111,6 +111,9 @@ impl PeerWatch<'_> {
             .map(|(address, reply)| (address, greeting::member_answer(reply, Some(&certificate))))
             .unzip();
         let standing = self.judge(&answers).await?;
+        if matches!(standing, MemberStanding::Unreached(_)) {
+            self.greet_online_members(&greeted);
+        }
         if std::mem::discriminant(&standing) != std::mem::discriminant(&self.standing.0) {
             self.standing = (standing, clock::monotonic());
         }
@@ -133,6 +136,15 @@ impl PeerWatch<'_> {
 
     fn is_of_member(&self, reply: &GreetReply) -> bool {
         reply.cluster_id == self.cluster.me().cluster_id && !greeting::is_withdrawn(reply)
+    }
+
+    /// Adds the cluster's online members to the next round. The leader, which must learn this node's address, may be unlisted.
+    fn greet_online_members(&self, greeted: &[Result<GreetedPeer, Status>]) {
+        let replies =
+            greeted.iter().flatten().map(|peer| &peer.reply).filter(|reply| self.is_of_member(reply));
+        for member in replies.flat_map(|reply| &reply.members).filter(|member| member.is_online) {
+            self.cluster.inner.callers.lock().note_member(&member.address, clock::monotonic_millis());
+        }
     }
 
     /// Lets Raft call the members where they have answered. If a clone answers too, the stored address wins.

@@ -3,10 +3,12 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
+use quire_proto::cluster::address_evidence::Reply;
 use quire_proto::router_report::{RouterReason, RouterReport};
 
 use super::{EngineCore, IcmpError};
 use crate::guard::CanaryKind;
+use crate::icmp_history::ReadRefusal;
 use crate::in_flight::SlotWork;
 use crate::rate::aimd::CongestionSignal;
 use crate::sweep::StageRole;
@@ -23,9 +25,9 @@ impl EngineCore {
         peer: SocketAddr,
         icmp: IcmpError,
         sender: Option<IpAddr>,
-        now: Instant,
+        at: Instant,
     ) {
-        let now = self.micros(now);
+        let now = self.micros(at);
         self.counters.unreachable.add(1);
         self.guard.on_icmp(now);
 
@@ -35,9 +37,11 @@ impl EngineCore {
             && index.is_none_or(|index| now >= self.table.slot(index).last_sent + MIN_ARP_TIME);
         if follows_arp && let Some(router) = router {
             self.guard.on_absent_host(peer.ip(), router, now);
+            self.counters.icmp_history.lock().record_absent_host(peer.ip());
         }
 
         let Some(index) = index else { return };
+        self.record_refused_read(index, icmp, router, at);
         self.record_in_sweep(index, icmp, router.filter(|_| !follows_arp), now);
 
         match icmp {
@@ -70,6 +74,25 @@ impl EngineCore {
         }
     }
 
+    fn record_refused_read(&mut self, index: u32, icmp: IcmpError, router: Option<IpAddr>, at: Instant) {
+        let slot = self.table.slot(index);
+        let Some(router) = router.filter(|_| matches!(slot.work, SlotWork::Exchange(_))) else { return };
+        let reply = match icmp {
+            IcmpError::Prohibited | IcmpError::Rejected => Reply::Prohibited,
+            IcmpError::NoNetwork => Reply::NoRoute,
+            IcmpError::TimeExceeded => Reply::Loop,
+            // A prompt host unreachable may be the late one for an earlier request, to a printer that is off.
+            IcmpError::NoHost | IcmpError::ClosedPort => return,
+        };
+
+        self.counters.icmp_history.lock().record_refusal(ReadRefusal {
+            peer: slot.peer.ip(),
+            router,
+            reply,
+            at,
+        });
+    }
+
     /// Tells a probe's sweep what the error says about the address's range.
     fn record_in_sweep(&mut self, index: u32, icmp: IcmpError, router: Option<IpAddr>, now: u64) {
         let slot = self.table.slot(index);
@@ -86,6 +109,9 @@ impl EngineCore {
         }
 
         let Some(router) = router else { return };
+        if icmp == IcmpError::Rejected && !active_sweep.on_rejected(peer.ip()) {
+            return;
+        }
         let reason = match icmp {
             IcmpError::Prohibited | IcmpError::Rejected => RouterReason::Prohibited,
             IcmpError::TimeExceeded => RouterReason::Loop,

@@ -352,6 +352,20 @@ fn routers_report_is_kept_and_saves_the_second_pass_of_its_range_only() {
 }
 
 #[test]
+fn closed_port_from_another_address_is_a_refusal_only_for_several_hosts() {
+    for (rejected, reports) in
+        [(&["10.2.1.1/32", "10.2.1.254/32", "10.2.1.100/32"][..], 0), (&["10.2.1.0/24"], 1)]
+    {
+        let mut site = RoutedSite::new(500);
+        site.errors.extend(rejected.iter().map(|prefix| (net(prefix), IcmpError::Rejected, Duration::ZERO)));
+        site.icmp_limit = Some(TokenBucket::new(1, 6));
+        site.search("10.2.0.0/22", 60);
+
+        assert_eq!(site.reports.len(), reports, "{rejected:?}");
+    }
+}
+
+#[test]
 fn search_yields_where_nearly_everything_is_prohibited() {
     let mut site = RoutedSite::new(500);
     site.errors.push((net("10.16.0.0/14"), IcmpError::Prohibited, Duration::ZERO));

@@ -24,6 +24,7 @@ pub(crate) const TIPS: &[UsageTip] = &[
     ("scan search find", "'quire discover NETWORK' searches once; 'quire sweep' makes a cluster search now"),
     ("nodes", "'quire members' lists the nodes"),
     ("start serve", "'quire node' runs a node"),
+    ("stop restart", "'systemctl stop quire' stops this node; 'quire ok-to-stop' says whether that is safe"),
     ("config configure", "'quire settings' shows and changes the settings"),
 ];
 

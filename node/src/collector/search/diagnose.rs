@@ -1,4 +1,4 @@
-//! This node's part of *Ask it now*: diagnoses addresses for the member that asks.
+//! This node's part of *Ask it now* and of the diagnosis of lost printers: probes addresses for the member that asks.
 //!
 //! That member chooses the nodes by zones and placements. Exclusions, the pause and the scope of credentials are checked
 //! here.
@@ -69,6 +69,7 @@ async fn diagnose(
         oids: quire_device::probe_oids(),
         is_printer: |varbinds| quire_device::classify_probe(varbinds) == DeviceClass::Printer,
         ping: settings.discovery.ping,
+        only_slow: false,
         dscp: settings.discovery.dscp,
         may_send: Box::new(move |ip| may_send(&cluster, ip)),
     };

@@ -7,6 +7,8 @@ use quire_proto::input::fold_word;
 use quire_proto::reading::serial_without_suffix;
 
 const MIN_SERIAL_CHARS: usize = 4;
+/// A shorter part may be in another printer's serial number by chance.
+const MIN_PARTIAL_SERIAL_CHARS: usize = 6;
 
 /// The address of a host in a cell: also `010.001.000.005`, `IP_10.1.0.5` and `http://10.1.0.5:631/`, but no netmask.
 pub(super) fn address_in(text: &str) -> Option<IpAddr> {
@@ -45,6 +47,33 @@ pub(super) fn serial_key(text: &str) -> Option<String> {
 
     let key = folded.trim_start_matches('0');
     (folded.len() >= MIN_SERIAL_CHARS && !key.is_empty()).then(|| key.to_owned())
+}
+
+/// Whether two keys of serial numbers can be of one printer. Older Brothers report only the last 9 of the label's 15
+/// characters, Sharp appends `00`, and people type `S/N` before it.
+pub(super) fn is_same_serial(one: &str, other: &str) -> bool {
+    one.len().min(other.len()) >= MIN_PARTIAL_SERIAL_CHARS && (one.contains(other) || other.contains(one))
+}
+
+/// The host name in a URL, such as `socket://prn-4.example.org:9100`.
+pub(super) fn host_in_url(text: &str) -> Option<&str> {
+    let (_, rest) = text.split_once("://")?;
+    let authority = rest.split(['/', '?', ' ']).next()?;
+    let host = authority.rsplit('@').next()?.split(':').next()?;
+    (is_word(host) && host.contains(char::is_alphabetic)).then_some(host)
+}
+
+/// The address that a spreadsheet has stored as a number, because it took the dots for separators of thousands. That
+/// needs three digits in each of the last three parts, so the number has only one reading.
+pub(super) fn address_in_number(text: &str) -> Option<IpAddr> {
+    let digits = text.replace(',', "");
+    let number: u64 = digits.parse().ok().filter(|_| (10..=12).contains(&digits.len()))?;
+    let [a, b, c, d] = [1_000_000_000, 1_000_000, 1_000, 1].map(|unit| number / unit % 1_000);
+
+    if [b, c, d].iter().any(|part| *part < 100) {
+        return None;
+    }
+    address_in(&format!("{a}.{b}.{c}.{d}"))
 }
 
 /// Whether a text is one word that can be a serial number or a host name.

@@ -15,7 +15,7 @@ use quire_web::sheet::values::{AS_TEXT, is_blank, is_error, is_scientific, is_to
 use quire_web::sheet::{DelimitedText, HiddenCells, RowSink, is_workbook, place, read_workbook};
 use quire_web::{counted, grouped};
 
-use super::identifiers::{address_in, has_digit, is_word, separated_mac};
+use super::identifiers::{address_in, address_in_number, has_digit, host_in_url, is_word, separated_mac};
 
 pub(crate) const MAX_LIST_BYTES: usize = 16 << 20;
 const MAX_ROWS: u64 = 100_000;
@@ -108,7 +108,7 @@ pub(super) struct ListEntry {
 }
 
 impl ListEntry {
-    fn has_address_or_mac(&self) -> bool {
+    pub(super) fn has_address_or_mac(&self) -> bool {
         !self.addresses.is_empty() || !self.macs.is_empty()
     }
 
@@ -120,7 +120,9 @@ impl ListEntry {
 
         let is_text = cell.rsplit('\0').next().is_some_and(|shown| shown.starts_with(mark::TEXT));
         let text = unformatted(SheetColumn::Serial, text);
-        if is_text && !is_error(&text) && !is_scientific(&text) {
+        if let Some(ip) = address_in_number(&text).filter(|_| role == ListRole::Address) {
+            self.add_text(column, role, &ip.to_string());
+        } else if is_text && !is_error(&text) && !is_scientific(&text) {
             self.add_text(column, role, &text);
         } else if role != ListRole::Unknown || is_scientific(&text) {
             self.problem = Some(format!("A cell holds {text} in place of its value: {AS_TEXT}."));
@@ -134,6 +136,8 @@ impl ListEntry {
             let is_own = role == ListRole::Address && !self.has_headed_address;
             self.addresses.insert(if is_own { 0 } else { self.addresses.len() }, ip);
             self.has_headed_address |= is_own;
+        } else if let Some(host) = host_in_url(text) {
+            self.values.push(ListValue { column, role: ListRole::Name, text: host.to_owned() });
         } else if let Some(mac) = mac.filter(|_| role != ListRole::Serial) {
             self.macs.push(mac);
         } else if is_broken_address(role, text) {

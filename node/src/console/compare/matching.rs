@@ -10,7 +10,7 @@ use std::sync::Arc;
 use quire_coordinator::identity::evidence::is_placeholder;
 use quire_proto::address::Mac;
 
-use super::identifiers::{has_digit, is_word, name_key, serial_key};
+use super::identifiers::{has_digit, is_same_serial, is_word, name_key, serial_key};
 use super::list::{ListEntry, ListRole, ListValue, MAX_REPEATS};
 use crate::console::device_index::DeviceSummary;
 
@@ -120,10 +120,16 @@ impl<'a> ListMatcher<'a> {
     /// `address` is the row's own, or that of its host name.
     pub(super) fn find(&self, entry: &'a ListEntry, address: Option<IpAddr>) -> EntryMatch<'a> {
         let rank = |device: &&DeviceSummary| (device.is_expired, device.ip != address);
+        let occupants = address.and_then(|ip| self.by_address.get(&ip)).map_or(&[][..], Vec::as_slice);
         let fits = |device: &&DeviceSummary| !self.contradicts(entry, device);
 
         let by_serial = entry.values.iter().filter_map(|value| self.with_serial(value));
         if let Some(device) = by_serial.flatten().copied().min_by_key(rank) {
+            return EntryMatch::Device(device, "serial number");
+        }
+
+        // A part of a serial number counts only at the row's address.
+        if let Some(device) = occupants.iter().find(|device| has_part_of_serial(entry, device)) {
             return EntryMatch::Device(device, "serial number");
         }
 
@@ -142,12 +148,16 @@ impl<'a> ListMatcher<'a> {
             return EntryMatch::Device(device, "host name");
         }
 
-        let Some(occupants) = address.and_then(|ip| self.by_address.get(&ip)) else {
-            return EntryMatch::Nothing;
-        };
         match occupants.iter().copied().find(fits) {
             Some(device) => EntryMatch::Device(device, "address"),
-            None => EntryMatch::Replaced(occupants[0]),
+            None => occupants.first().map_or(EntryMatch::Nothing, |other| EntryMatch::Replaced(other)),
         }
     }
+}
+
+fn has_part_of_serial(entry: &ListEntry, device: &DeviceSummary) -> bool {
+    let Some(own) = serial_of(device) else { return false };
+    let candidates =
+        entry.values.iter().filter(|value| value.role != ListRole::Name && has_digit(&value.text));
+    candidates.filter_map(|value| serial_key(&value.text)).any(|listed| is_same_serial(&listed, &own))
 }

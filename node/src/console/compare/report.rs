@@ -1,6 +1,6 @@
 //! The result of a comparison: one line for each row of the list, and then one for each printer that is not on it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -145,7 +145,16 @@ impl ListComparison {
         let mut comparison = ListComparison { notes: list.notes.clone(), ..ListComparison::default() };
         let mut first_rows: HashMap<&str, &ListEntry> = HashMap::new();
 
-        for entry in &list.entries {
+        let sheets = compared_sheets(list, &matcher);
+        let (entries, left_out): (Vec<_>, Vec<_>) =
+            list.entries.iter().partition(|entry| sheets.is_empty() || sheets.contains(&*entry.sheet));
+        for sheet in BTreeSet::from_iter(left_out.iter().map(|entry| &entry.sheet)) {
+            comparison.notes.push(format!(
+                "sheet `{sheet}` is left out: it has no address, and no printer that was found"
+            ));
+        }
+
+        for &entry in &entries {
             let address = entry.addresses.first().or_else(|| resolved.get(host_name(entry)?)).copied();
             let mut found = matcher.find(entry, address);
             let mut row = comparison.judge(entry, address, &found, explainer)?;
@@ -183,7 +192,7 @@ impl ListComparison {
             let reason = "It was found, but is not on the list.".to_owned();
             comparison.rows.push(ComparedRow::of_device(device, ComparedResult::Unlisted, reason));
         }
-        comparison.summary = comparison.summarize(list.entries.len() as u64);
+        comparison.summary = comparison.summarize(entries.len() as u64);
         Ok(comparison)
     }
 
@@ -245,6 +254,19 @@ impl ListComparison {
     pub(in crate::console) fn can_ask(&self) -> bool {
         !self.unresolved.is_empty() || self.rows.iter().any(|row| row.is_askable)
     }
+}
+
+/// The sheets that list printers, unlike one with toner stock. If none does, all are compared.
+fn compared_sheets<'l>(list: &'l PrinterList, matcher: &ListMatcher<'l>) -> BTreeSet<&'l str> {
+    let mut sheets = BTreeSet::new();
+    for entry in &list.entries {
+        if !sheets.contains(&*entry.sheet)
+            && (entry.has_address_or_mac() || matches!(matcher.find(entry, None), EntryMatch::Device(..)))
+        {
+            sheets.insert(&*entry.sheet);
+        }
+    }
+    sheets
 }
 
 /// Whether a known printer still answers its reads.

@@ -113,3 +113,57 @@ fn empty_oversized_or_damaged_list_is_refused_with_its_cause() {
         assert!(error.contains(cause), "{error}");
     }
 }
+
+#[test]
+fn serial_number_that_contains_the_printers_own_is_found_only_at_its_address() {
+    for listed in ["U63885CNB7K100", "S/N CNB7K100", "CNB7K1"] {
+        assert_eq!(results(&format!("Serial,IP\n{listed},10.1.0.1\n"))[0], "Found d1", "{listed}");
+        assert_eq!(results(&format!("Serial,IP\n{listed},10.1.0.3\n"))[0], "replaced", "{listed}");
+    }
+}
+
+#[test]
+fn host_name_in_a_url_is_read() {
+    for line in ["socket://prn-hall.example.com:9100", "device for Hall: ipp://prn-hall/ipp/print"] {
+        assert_eq!(results(line)[0], "Found d1", "{line}");
+    }
+}
+
+#[test]
+fn address_that_was_stored_as_a_number_is_read_if_it_has_one_meaning() {
+    let address = |number: &str| compared(&format!("Serial;IP\nZZ881;{number}\n")).rows[0].address;
+
+    assert_eq!(address("10164101121"), Some(IpAddr::from([10, 164, 101, 121])));
+    assert_eq!(["101641121", "10164001121", "10164301121"].map(address), [None; 3]);
+}
+
+#[test]
+fn html_table_and_xml_spreadsheet_are_refused_with_the_advice_to_save_them_again() {
+    for file in [
+        "\u{feff}\r\n<HTML><table><tr><td>CNB7K100",
+        "<?xml version=\"1.0\"?>\n<Workbook>",
+        "<table border=1>",
+    ] {
+        assert!(PrinterList::read(file.as_bytes()).unwrap_err().contains("save it as .xlsx"), "{file}");
+    }
+}
+
+#[test]
+fn sheet_without_an_address_or_a_known_printer_is_left_out_and_named() {
+    let mut list = PrinterList::read(b"Serial\nCNB7K100\nZZ881\nTN-2420\nTN-3480\n").unwrap();
+    for (entry, sheet) in list.entries.iter_mut().zip(["Printers", "Printers", "Toner", "Toner"]) {
+        entry.sheet = sheet.into();
+    }
+    let settings = Settings::default();
+    let tables = MemoryTables::default();
+    let explainer = AddressExplainer::new(&tables, &settings).unwrap();
+
+    let devices = [printer(1, "CNB7K100", "prn-hall")];
+    let comparison = ListComparison::new(&list, &devices, &explainer, &Default::default()).unwrap();
+
+    assert!(
+        comparison.summary.starts_with("2 rows: 1 found, 0 found elsewhere, 1 missing"),
+        "{comparison:?}"
+    );
+    assert!(comparison.notes[0].starts_with("sheet `Toner` is left out"), "{comparison:?}");
+}

@@ -76,6 +76,10 @@ pub(crate) struct DeviceObject {
     counter_epochs: Option<MetersByCounter>,
     /// When it expired, after going unread for too long.
     expired_at: Option<ApiTime>,
+    /// The id of the new printer that has taken its address.
+    replaced_by: Option<String>,
+    /// When that printer was first seen there.
+    replaced_at: Option<ApiTime>,
     /// The history of each counter through restarts. Not in listings.
     #[schema(value_type = Option<BTreeMap<String, MeterSchema>>)]
     meters: Option<MetersByCounter>,
@@ -152,6 +156,8 @@ impl DeviceObject {
             found_by: found_by(row),
             counter_epochs: non_empty_list(restarted.cloned().collect()).map(MetersByCounter),
             expired_at: ApiTime::known(row.expired_at_ms),
+            replaced_by: non_empty(&row.replaced_by),
+            replaced_at: ApiTime::known(row.replaced_at_ms),
             meters: None,
             certificate: None,
             evidence: None,

@@ -2,11 +2,12 @@
 
 use quire_cluster::Cluster;
 use quire_coordinator::discovery::networks::{self, AddressScope, SearchedNetwork};
+use quire_coordinator::doubts::{Doubt, SiteCoverage};
 use quire_coordinator::schedule::progress;
 use quire_coordinator::settings::{DiscoverySettings, NetworkLabel};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
-use quire_proto::upstream::ReportedOutcome;
+use quire_proto::upstream::{ReportedDoubt, ReportedOutcome};
 use quire_web::api::{ApiTime, non_empty};
 use serde::Serialize;
 use serde_with::skip_serializing_none;
@@ -34,21 +35,28 @@ pub(crate) struct NetworkObject {
     summary: String,
     /// What the last sweep found, failures first.
     pub(crate) last_sweep: Vec<ReportedOutcome>,
+    /// The gravest of its doubts. `/api/v1/coverage` has all.
+    pub(crate) doubt: Option<ReportedDoubt>,
 }
 
 impl NetworkObject {
-    /// Returns the first `limit` networks and the number of all. Those with failures come first, then they are sorted
+    /// Returns the first `limit` networks and the number of all. Those with doubts come first, then they are sorted
     /// by zone and address.
     pub(crate) fn list(cluster: &Cluster, limit: usize) -> Result<(Vec<Self>, usize), TableError> {
-        let units = rows::units(&cluster.view())?;
+        let tables = cluster.view();
+        let units = rows::units(&tables)?;
         let settings = cluster.settings().ok().flatten().unwrap_or_default();
         let mut searched = networks::searched(&units, &settings.discovery, &[]);
-        searched.sort_by_cached_key(|network| !network.may_have_failures());
+        let coverage = SiteCoverage::assess(&tables, &settings, &units, &[])?;
+        let verdicts = coverage.verdicts();
+        let doubt_of =
+            |network: &SearchedNetwork<'_>| verdicts.get(&(network.name.as_str(), network.zone)).copied();
+        searched.sort_by_cached_key(|network| NetworkObject::rank(doubt_of(network)));
         let labels = settings.discovery.labels.by_network();
 
         let object = |network: &SearchedNetwork<'_>| {
             let label = labels.get(&(network.name.as_str(), network.zone)).copied();
-            NetworkObject::new(network, label, &settings.discovery)
+            NetworkObject::new(network, label, doubt_of(network), &settings.discovery)
         };
         Ok((searched.iter().take(limit).map(object).collect(), searched.len()))
     }
@@ -57,6 +65,7 @@ impl NetworkObject {
     pub(crate) fn new(
         network: &SearchedNetwork<'_>,
         label: Option<&NetworkLabel>,
+        doubt: Option<&Doubt>,
         discovery: &DiscoverySettings,
     ) -> Self {
         let last_sweep = network.outcomes(&discovery.exclude, AddressScope::All);
@@ -79,7 +88,13 @@ impl NetworkObject {
             swept_at: ApiTime::known(network.swept_at_ms()),
             summary: quire_web::sweep::summary(&last_sweep, &devices),
             last_sweep,
+            doubt: doubt.map(|doubt| doubt.reported(discovery)),
         }
+    }
+
+    /// The sort key that puts problems first, and then other doubts.
+    pub(crate) fn rank(doubt: Option<&Doubt>) -> std::cmp::Reverse<Option<bool>> {
+        std::cmp::Reverse(doubt.map(Doubt::is_problem))
     }
 
     /// Returns `swept_at` in RFC 3339, or an empty string if a part of the network was never swept.

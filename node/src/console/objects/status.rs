@@ -14,6 +14,7 @@ use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::settings::UpstreamMode;
 use quire_coordinator::store::rows;
+use quire_coordinator::store::silent_count::AnsweringPrinters;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_proto::id::NodeId;
@@ -68,6 +69,8 @@ pub(crate) struct StatusObject {
     /// Devices that went unread for too long. Nodes still poll them, so the `devices` of members and address ranges
     /// include them.
     pub(crate) expired: u64,
+    /// Absent below cluster version 16.
+    pub(crate) printers: Option<PrintersObject>,
     /// Open alerts.
     pub(crate) alerts: u64,
     pub(crate) plan_epoch: u64,
@@ -80,6 +83,40 @@ pub(crate) struct StatusObject {
     pub(crate) update: Option<UpdateObject>,
     /// What keeps readings from the leader, if anything does.
     pub(crate) overdue: Option<String>,
+}
+
+/// How many printers answer.
+#[derive(Deserialize, Serialize, ToSchema)]
+#[schema(as = AnsweringPrinters)]
+pub(crate) struct PrintersObject {
+    /// Those of `expected` that are not offline.
+    answering: u64,
+    /// All but the replaced, excluded, retired and expired ones.
+    expected: u64,
+    /// Those that were replaced, and are not retired yet.
+    pub(crate) replaced: u64,
+    /// Such as `16 of 42 printers answer`.
+    pub(crate) summary: String,
+    /// `good` from nine in ten on, `bad` below half, and otherwise `warn`.
+    pub(crate) tone: String,
+}
+
+impl PrintersObject {
+    fn new(printers: AnsweringPrinters) -> Self {
+        let AnsweringPrinters { answering, expected, replaced } = printers;
+        let verb = if answering == 1 { "answers" } else { "answer" };
+        let summary = format!(
+            "{} of {} {verb}",
+            quire_web::grouped(&answering),
+            quire_web::counted(&expected, "printer")
+        );
+        let tone = match answering * 10 {
+            tenths if tenths >= expected * 9 => "good",
+            tenths if tenths >= expected * 5 => "warn",
+            _ => "bad",
+        };
+        PrintersObject { answering, expected, replaced, summary, tone: tone.to_owned() }
+    }
 }
 
 /// Raft's timeouts, and this node's disk latency.
@@ -225,6 +262,7 @@ impl StatusObject {
             unassigned: totals.of_node(NodeId::UNASSIGNED).units,
             devices,
             expired: meta.expired,
+            printers: AnsweringPrinters::read(&tables)?.map(PrintersObject::new),
             alerts: meta.alerts_open,
             plan_epoch: meta.plan_epoch,
             cluster_version: meta.cluster_version,

@@ -58,8 +58,21 @@ struct ClusterPage {
     connect_prompt: ConnectPrompt,
 }
 
+impl ClusterPage {
+    /// Whether the table of the nodes says something that the diagram does not, and that an operator should see.
+    fn has_node_notes(&self) -> bool {
+        let has_note = |member: &JsonRow| {
+            member.is("draining")
+                || !member.is("alive")
+                || ["catching_up", "trouble", "problems"].iter().any(|key| member.known(key))
+        };
+        !self.only_readers.is_empty() || self.status.list("members").iter().any(has_note)
+    }
+}
+
 async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageResult {
-    let status = StatusObject::of(&state.cluster)?;
+    let mut status = StatusObject::of(&state.cluster)?;
+    status.members.sort_by(|one, other| one.name.cmp(&other.name));
     let diagram = build_diagram(&state.cluster, &status)?;
     let status = JsonRow::of(&status);
     let alerts = AlertObject::most_urgent(&state.cluster, MAX_ALERTS)?.iter().map(JsonRow::of).collect();

@@ -1,5 +1,6 @@
 //! The page *Compare with my list*. A list stays in memory for a while, so that its result can be searched, paged and renewed.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,9 @@ use crate::console::compare::{
 use crate::console::control::{ApiError, bad_request};
 
 pub(super) const PATH: &str = "/coverage/compare";
+
+/// The remedies that are shown for one cause. The download has that of each row.
+const MAX_REMEDIES: usize = 3;
 
 const LIST_LIFETIME: Duration = Duration::from_secs(3_600);
 static LISTS: ExpiringStore<Arc<PrinterList>> = ExpiringStore::new(4, LIST_LIFETIME);
@@ -63,10 +67,65 @@ struct ResultPage {
     was_asked: bool,
     results: Vec<(String, String)>,
     causes: Vec<(String, String)>,
+    groups: Vec<CauseGroup>,
     table: ListTable<ComparedRow>,
 }
 
+/// The missing rows with one cause.
+struct CauseGroup {
+    title: String,
+    rows: u64,
+    /// The remedies of its rows, each once.
+    remedies: BTreeSet<String>,
+    /// The link and the label of the page on which an operator mends it.
+    button: Option<(&'static str, &'static str)>,
+}
+
+impl CauseGroup {
+    fn heading(&self) -> String {
+        sentence(&self.title).trim_end_matches('.').to_owned()
+    }
+}
+
+/// The commonest cause comes first.
+fn group_by_cause(rows: &[ComparedRow]) -> Vec<CauseGroup> {
+    let mut groups: BTreeMap<&str, CauseGroup> = BTreeMap::new();
+    for row in rows.iter().filter(|row| row.cause.is_some()) {
+        let title = row.cause_title();
+        let new = || CauseGroup {
+            title: title.to_owned(),
+            rows: 0,
+            remedies: BTreeSet::new(),
+            button: row.button(),
+        };
+
+        let group = groups.entry(title).or_insert_with(new);
+        group.rows += 1;
+        if group.remedies.len() < MAX_REMEDIES {
+            group.remedies.extend(row.remedy.iter().map(|remedy| remedy.replace('`', "")));
+        }
+    }
+
+    let mut groups = Vec::from_iter(groups.into_values());
+    groups.sort_by_key(|group| std::cmp::Reverse(group.rows));
+    groups
+}
+
 impl ComparedRow {
+    fn button(&self) -> Option<(&'static str, &'static str)> {
+        Some(match self.cause.as_deref()? {
+            "other-community" | "needs-credentials" | "firewall-or-community" | "rejected" => {
+                ("/settings#snmp", "Edit the credentials")
+            }
+            "not-searched" => ("/segments/add", "Add a network"),
+            "proposed" | "refused" => ("/segments#found", "Show the networks"),
+            "excluded" => ("/settings#search", "Open the settings"),
+            "firewall-rejects" | "firewall-drops" => ("/coverage", "Open Coverage"),
+            "no-route" | "off-or-no-route" | "unassigned" => ("/reachability", "Show the routes"),
+            _ => return None,
+        })
+    }
+
     fn result_title(&self) -> &'static str {
         match self.result {
             ComparedResult::Missing => "Missing",
@@ -87,6 +146,7 @@ impl ComparedRow {
             "snmp-off" => "SNMP is off",
             "switched-off" => "switched off",
             "off-or-firewall" => "switched off, or a firewall",
+            "off-or-no-route" => "switched off, or the way is down",
             "no-route" => "no route",
             "silent" | "unknown" | "expired" => "no answer",
             "not-searched" | "proposed" | "refused" => "outside the networks",
@@ -162,6 +222,7 @@ async fn show(
             address.value("result"),
         ),
         causes: filter_options(comparison.rows.iter().map(ComparedRow::cause_title), address.value("cause")),
+        groups: group_by_cause(&comparison.rows),
         table: filtered(comparison.rows, address),
     };
 

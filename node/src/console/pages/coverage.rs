@@ -16,7 +16,7 @@ use quire_proto::upstream::ReportedDoubt;
 use quire_web::columns::Column;
 use quire_web::list::{ListTable, TableColumn, csv_response};
 use quire_web::routing::{get, post};
-use quire_web::sweep::coverage::{DOUBTS, title};
+use quire_web::sweep::coverage::{DOUBTS, heading, title};
 use quire_web::{JsonRow, grouped};
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +26,7 @@ use crate::console::coverage::{CoverageView, FIREWALL_RULES};
 use crate::console::{ConsoleState, control};
 
 const DOUBT_COLUMNS: &[TableColumn] =
-    &[("network", "Network", ""), ("title", "Doubt", ""), ("", "Remedy", "")];
+    &[("network", "Network", ""), ("heading", "Doubt", ""), ("", "Remedy", "")];
 const MARK_COLUMNS: &[TableColumn] =
     &[("network", "Network", ""), ("by", "Marked by", "extra"), ("at", "When", "")];
 
@@ -42,17 +42,18 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
 struct DoubtLine {
     #[serde(flatten)]
     doubt: ReportedDoubt,
-    /// The reason as the page shows it, for the search and the order.
-    title: &'static str,
+    /// The heading as the page shows it, for the search and the order.
+    heading: String,
     /// What its button marks as having no printers; empty if it has no such button.
     markable: String,
 }
 
 impl DoubtLine {
     fn new(doubt: &Doubt, discovery: &DiscoverySettings) -> DoubtLine {
+        let reported = doubt.reported(discovery);
         DoubtLine {
-            doubt: doubt.reported(discovery),
-            title: title(doubt.reason().as_str()),
+            heading: heading(&reported).to_owned(),
+            doubt: reported,
             markable: Vec::from_iter(doubt.markable().iter().map(IpNet::to_string)).join(","),
         }
     }

@@ -19,11 +19,11 @@ use quire_web::sweep::why::{AddressAnswer, searched_address};
 use quire_web::{JsonRow, search};
 use serde::Deserialize;
 
-use super::{ListQuery, Operator, PageHeader, PageResult, render_page, show_result};
+use super::{ListQuery, Operator, PageHeader, PageResult, render_page, sentence, show_result};
 use crate::console::device_index::DeviceSummary;
 use crate::console::listing::order;
 use crate::console::why::ask::SweepAfter;
-use crate::console::{ConsoleState, control, members, objects, why};
+use crate::console::{ConsoleState, control, devices, members, objects, why};
 
 const COLUMNS: &[TableColumn] = &[
     ("model", "Device", ""),
@@ -37,7 +37,10 @@ const COLUMNS: &[TableColumn] = &[
 ];
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
-    Router::new().route("/devices", get(list)).route("/segments/ask", post(ask))
+    Router::new()
+        .route("/devices", get(list))
+        .route("/segments/ask", post(ask))
+        .route("/devices/retire-replaced", post(retire_replaced))
 }
 
 /// A filter on one value of a device: the query parameter, the label, and the function that gets the value.
@@ -90,7 +93,7 @@ pub(super) fn sort_key(device: &DeviceSummary, column: &str) -> SortKey {
         "address" => SortKey::address(device.ip),
         "serial" => SortKey::text(reading.facts.serial.as_deref().unwrap_or_default()),
         "location" => SortKey::text(device.location()),
-        "status" if device.is_expired => SortKey::text(device.status_word()),
+        "status" if device.is_expired || device.is_replaced => SortKey::text(device.status_word()),
         "status" => SortKey::text(device.status.map_or("", Status::word)),
         // Devices without levels come last, so that the first click shows the emptiest.
         "supplies" => SortKey::Number(
@@ -111,6 +114,8 @@ struct DevicesPage {
     devices: Vec<JsonRow>,
     choices: Vec<FilterChoice>,
     all: usize,
+    /// The number of replaced printers that are not retired yet.
+    replaced: u64,
     has_networks: bool,
     /// The number of cases of possible duplicates.
     to_review: usize,
@@ -145,6 +150,7 @@ fn respond(
         devices.retain(|device| !device.is_expired);
     }
     let all = devices.len();
+    let replaced = devices.iter().filter(|device| device.is_replaced && !device.is_expired).count() as u64;
 
     if address.has_any(["only_node"]) {
         let ids = members::printers_only_of(cluster, address.value("only_node"))?;
@@ -197,10 +203,16 @@ fn respond(
         devices: shown,
         choices,
         all,
+        replaced,
         has_networks,
         to_review,
         answers,
     }))
+}
+
+async fn retire_replaced(State(state): State<Arc<ConsoleState>>, Operator(caller): Operator) -> Response {
+    let retired = devices::retire_replaced(&state, &caller.by).await;
+    show_result("/devices", retired.map(|change| sentence(&change)))
 }
 
 #[derive(Deserialize)]

@@ -66,6 +66,8 @@ struct DevicePage {
     head: PageHeader,
     now: Millis,
     device: JsonRow,
+    /// The name of the printer that has replaced it, if one has.
+    successor: String,
     readings: Vec<JsonRow>,
     pager: ReadingPager,
     chart: Option<Chart>,
@@ -98,8 +100,9 @@ async fn show(
     pager.cut(&mut readings);
 
     let device = as_json(&state, &id)?;
+    let successor = as_json(&state, &row.replaced_by)?.successor_name();
     let chart = Chart::from_readings(&readings);
-    Ok(render_page(&DevicePage { head, now: clock::now(), device, chart, readings, pager }))
+    Ok(render_page(&DevicePage { head, now: clock::now(), device, successor, chart, readings, pager }))
 }
 
 async fn read_now(

@@ -26,6 +26,7 @@ use crate::console::ConsoleState;
 use crate::console::control;
 use crate::console::control::ApiError;
 use crate::console::control::messages::SegmentDecisionRequest;
+use crate::console::coverage::CoverageView;
 use crate::console::guard::Caller;
 use crate::console::listing::order;
 use crate::console::objects::{self, StatusObject, UnitObject};
@@ -103,16 +104,16 @@ async fn list(
     Query(search): Query<SearchQuery>,
     ListQuery(address): ListQuery,
 ) -> PageResult {
-    let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
+    let CoverageView { coverage, settings, .. } = &CoverageView::load(&state).await?;
     let tables = state.cluster.view();
     let units = rows::units(&tables)?;
-    let searched = SearchedList::new(&units, &settings.discovery, address);
+    let searched = SearchedList::new(&units, coverage, &settings.discovery, address);
     if searched.table.address.is_csv() {
         return Ok(searched.download());
     }
 
     let from = search.start_key();
-    let (segments, next) = segments::page(&tables, Some(&settings), &from, PAGE_ROWS)?;
+    let (segments, next) = segments::page(&tables, Some(settings), &from, PAGE_ROWS)?;
 
     let show_zones = shows_zones(&rows::members(&tables)?, &units);
 

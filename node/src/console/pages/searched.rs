@@ -5,6 +5,7 @@
 use axum::response::Response;
 use ipnet::IpNet;
 use quire_coordinator::discovery::networks::{self, SearchedNetwork};
+use quire_coordinator::doubts::{Doubt, SiteCoverage};
 use quire_coordinator::settings::{DiscoverySettings, NetworkLabel};
 use quire_coordinator::store::rows;
 use quire_proto::store::UnitRow;
@@ -19,7 +20,7 @@ const COLUMNS: &[TableColumn] = &[
     ("network", "Network", ""),
     ("name", "Name", "extra"),
     ("devices", "Printers", "number extra"),
-    ("swept", "Last sweep", ""),
+    ("swept", "State", ""),
 ];
 
 const CSV_COLUMNS: [Column; 8] = [
@@ -37,6 +38,7 @@ const CSV_COLUMNS: [Column; 8] = [
 pub(super) struct LabelledNetwork<'u> {
     network: SearchedNetwork<'u>,
     label: Option<&'u NetworkLabel>,
+    doubt: Option<&'u Doubt>,
 }
 
 impl LabelledNetwork<'_> {
@@ -65,7 +67,7 @@ impl LabelledNetwork<'_> {
     }
 }
 
-/// The searched networks that match a request's filters, those with failures first.
+/// The searched networks that match a request's filters, those with doubts first.
 #[derive(Default)]
 pub(super) struct SearchedList<'u> {
     pub(super) table: ListTable<LabelledNetwork<'u>>,
@@ -78,14 +80,21 @@ pub(super) struct SearchedList<'u> {
 }
 
 impl<'u> SearchedList<'u> {
-    pub(super) fn new(units: &'u [UnitRow], discovery: &'u DiscoverySettings, address: ListAddress) -> Self {
+    pub(super) fn new(
+        units: &'u [UnitRow],
+        coverage: &'u SiteCoverage,
+        discovery: &'u DiscoverySettings,
+        address: ListAddress,
+    ) -> Self {
+        let verdicts = coverage.verdicts();
         let labels = discovery.labels.by_network();
         let labelled = |network: SearchedNetwork<'u>| {
             let label = labels.get(&(network.name.as_str(), network.zone)).copied();
-            LabelledNetwork { network, label }
+            let doubt = verdicts.get(&(network.name.as_str(), network.zone)).copied();
+            LabelledNetwork { network, label, doubt }
         };
         let mut rows = Vec::from_iter(networks::searched(units, discovery, &[]).into_iter().map(labelled));
-        rows.sort_by_cached_key(|row| !row.network.may_have_failures());
+        rows.sort_by_cached_key(|row| NetworkObject::rank(row.doubt));
 
         let location = address.value("location");
         let locations = filter_options(rows.iter().map(LabelledNetwork::location), location);
@@ -100,7 +109,10 @@ impl<'u> SearchedList<'u> {
 
         let table = ListTable::sorted(rows, address, COLUMNS, LabelledNetwork::sort_key);
         let rows = if table.address.is_csv() { table.all_rows() } else { table.rows() };
-        let shown = rows.iter().map(|row| NetworkObject::new(&row.network, row.label, discovery)).collect();
+        let shown = rows
+            .iter()
+            .map(|row| NetworkObject::new(&row.network, row.label, row.doubt, discovery))
+            .collect();
         SearchedList { table, shown, locations, has_any: !units.is_empty() }
     }
 

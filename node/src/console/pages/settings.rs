@@ -64,6 +64,7 @@ fn new_editor<'a>(by: &'a str, current: &'a str, version: u64) -> SettingsEditor
         mode: EditorMode::Site,
         read_only: false,
         normalize: settings::normalize,
+        credential_uses: &[],
     }
 }
 
@@ -97,7 +98,13 @@ async fn show(
     let withheld = withheld.iter().filter_map(|warning| warning.split(". ").next()).map(sentence).collect();
 
     let version = history::current_version(&meta);
-    let editor = new_editor(&caller.by, &editable_text(&state, &tables, &meta)?, version).show(&query);
+    let current = editable_text(&state, &tables, &meta)?;
+
+    let settings = state.cluster.settings_of(&tables, &meta).ok().flatten().unwrap_or_default();
+    let counting = tokio::task::spawn_blocking(move || super::credential_use::list(&tables, &settings));
+    let credential_uses = &counting.await.map_err(crate::console::control::ApiError::internal)??;
+
+    let editor = SettingsEditor { credential_uses, ..new_editor(&caller.by, &current, version) }.show(&query);
     Ok(render_page(&SettingsPage { head, withheld, version, editor }))
 }
 

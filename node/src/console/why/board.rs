@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use parking_lot::Mutex;
 use quire_proto::id::Millis;
 
-use super::cause::NodeEvidence;
+use crate::diagnosis::TargetEvidence;
 
 /// Addresses that may wait. Further ones are not asked.
 const MAX_PENDING: usize = 2_048;
@@ -26,9 +26,7 @@ pub(super) struct AskedAddress {
 #[derive(Clone)]
 pub(super) struct AskResult {
     pub(super) at: Millis,
-    pub(super) nodes: Vec<NodeEvidence>,
-    /// Whether another address of its range was reported as absent.
-    pub(super) has_absent_neighbour: bool,
+    pub(super) evidence: TargetEvidence,
 }
 
 pub(super) struct AskBoard {

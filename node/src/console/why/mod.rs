@@ -1,11 +1,9 @@
 //! The answer to "why is this printer not listed?" for one address.
 //!
-//! The tables say what the last sweep found. `ask` has the nodes probe an address, the `board` keeps what they got, and `cause`
-//! explains silence by it.
+//! The tables say what the last sweep found. `ask` has the nodes probe an address, and the `board` keeps what they got.
 
 pub(super) mod ask;
 mod board;
-mod cause;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,6 +21,7 @@ use quire_coordinator::identity::lookup;
 use quire_coordinator::network::printer_reach;
 use quire_coordinator::schedule::progress;
 use quire_coordinator::settings::Settings;
+use quire_coordinator::silence::address::{NeighbourEvidence, SilenceCause};
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_coordinator::store::{ranges, rows};
 use quire_proto::id::ANY_ZONE;
@@ -34,7 +33,6 @@ use quire_web::sweep::why::{AddressAnswer, NodeProbeAnswer, searched_address};
 
 use self::ask::SweepAfter;
 use self::board::{AskedAddress, BOARD};
-use self::cause::{NeighbourEvidence, SilenceCause};
 use super::ConsoleState;
 use super::api::{DocumentedRoutes, error_response};
 use super::control::{ApiError, JsonResult, audit_actor, bad_request};
@@ -296,7 +294,7 @@ fn with_probes(mut answer: AddressAnswer, unit: &UnitRow, ip: IpAddr, last_seen_
     let Some(result) = BOARD.lock().result(&address, clock::now()) else { return answer };
 
     answer.asked_at = Some(ApiTime(result.at.0));
-    for node in &result.nodes {
+    for node in &result.evidence.nodes {
         answer.nodes.push(NodeProbeAnswer { node: node.node.clone(), got: node.describe() });
     }
 
@@ -308,11 +306,12 @@ fn with_probes(mut answer: AddressAnswer, unit: &UnitRow, ip: IpAddr, last_seen_
     let mut groups = unit.last_sweep.iter().flat_map(|sweep| &sweep.groups);
     let has_agents =
         rows::active_devices_in(unit) > 0 || groups.any(|group| group.outcome() != AddressOutcome::Silent);
-    let range = NeighbourEvidence { has_agents, reports_absent_hosts: result.has_absent_neighbour };
-    let Some(cause) = SilenceCause::of(&result.nodes, range) else { return answer };
+    let range = NeighbourEvidence { has_agents, ..result.evidence.neighbours };
+    let Some(cause) = SilenceCause::of(&result.evidence.nodes, range) else { return answer };
 
-    let names_router = matches!(cause, SilenceCause::Rejected | SilenceCause::NoRoute);
-    let witness = result.nodes.iter().find(|node| names_router && node.cause(range) == Some(cause));
+    let names_router =
+        matches!(cause, SilenceCause::Rejected | SilenceCause::NoRoute | SilenceCause::AbsentOrUnreachable);
+    let witness = result.evidence.nodes.iter().find(|node| names_router && node.cause(range) == Some(cause));
     AddressAnswer {
         cause: Some(cause.word().to_owned()),
         what: cause.what().to_owned(),

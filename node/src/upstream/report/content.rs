@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quire_cluster::{Cluster, DbView, SettingsError, clock};
+use quire_cluster::{Cluster, SettingsError, clock};
 use quire_coordinator::discovery::networks::{self, AddressScope};
 use quire_coordinator::discovery::routers::SegmentVerdict;
 use quire_coordinator::discovery::segments::{self, SegmentState};
@@ -29,7 +29,7 @@ use quire_proto::upstream::{
 use ring::hmac;
 
 use super::{are_visible, is_hidden_device, settings, visible_devices_of_decision};
-use crate::doctor::{DoctorFinding, FindingState, check_sweeps};
+use crate::doctor::{DoctorFinding, FindingState, findings_of_doubts};
 use crate::privacy;
 use crate::upstream::session;
 
@@ -76,7 +76,16 @@ pub(super) fn build(
         None
     };
 
-    let searched = searched_networks(&tables, &hidden, discovery, &units, &members, is_due)?;
+    let coverage = SiteCoverage::assess(&tables, &settings_in_force, &units, hidden.prefixes())?;
+    let doubts = coverage.doubts.iter().map(|doubt| reported_doubt(doubt, discovery, &hidden)).collect();
+
+    let mut searched = searched_networks(&tables, &hidden, discovery, &units, &members, is_due)?;
+    for ((name, zone), doubt) in coverage.verdicts() {
+        if let Some(network) = searched.get_mut(&(name.to_owned(), zone.to_owned())) {
+            let ReportedDoubt { reason, title, is_problem, .. } = doubt.reported(discovery);
+            network.doubt = Some(ReportedDoubt { reason, title, is_problem, ..ReportedDoubt::default() });
+        }
+    }
     let networks = all_networks(&tables, &hidden, discovery, &members, searched)?;
 
     // The consent is read from the same view as the devices, because the site may just have withdrawn it.
@@ -97,9 +106,6 @@ pub(super) fn build(
         takeover.why = hidden.redact(&takeover.why);
     }
 
-    let coverage = SiteCoverage::assess(&tables, &settings_in_force, &units, hidden.prefixes())?;
-    let doubts = coverage.doubts.iter().map(|doubt| reported_doubt(doubt, discovery, &hidden)).collect();
-
     let mut report = SiteReport {
         cluster: meta.cluster_name.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -116,7 +122,7 @@ pub(super) fn build(
         pause: settings_in_force.pause().map(reported_pause),
         coverage: Some(coverage.totals),
         doubts: bounded("doubts", doubts, &mut truncated),
-        doctor: findings.map(|cached| checks(&tables, discovery, &hidden, cached, &mut truncated)),
+        doctor: findings.map(|cached| checks(&coverage, discovery, &hidden, cached, &mut truncated)),
         duplicates: bounded("duplicates", duplicates(&tables, &meta, &hidden, &secret)?, &mut truncated),
         decisions: bounded("decisions", decisions(&tables, &meta, &hidden)?, &mut truncated),
         profiles: bounded("profiles", profiles(&tables, &hidden, &members)?, &mut truncated),
@@ -144,15 +150,15 @@ fn reported_pause(pause: &SearchPause) -> ReportedPause {
     ReportedPause { by, at: Millis(pause.at_ms).rfc3339(), on_site }
 }
 
-/// The cached findings of `doctor`, together with a fresh check of the sweeps.
+/// The cached findings of `doctor`, together with those of the present doubts.
 fn checks(
-    tables: &DbView,
+    coverage: &SiteCoverage,
     discovery: &DiscoverySettings,
     hidden: &HiddenNetworks,
     cached: &[DoctorFinding],
     truncated: &mut Vec<String>,
 ) -> ReportedChecks {
-    let mut findings = [cached, &check_sweeps(tables, discovery, true)].concat();
+    let mut findings = [cached, &findings_of_doubts(coverage, discovery)].concat();
     findings.sort_by_key(|finding| finding.state);
 
     let passed = findings.iter().filter(|finding| finding.state == FindingState::Ok).count();

@@ -284,12 +284,14 @@ fn add_and_remove_a_node(browser: &TestBrowser, cluster: &mut TestCluster) -> Re
     browser.wait_for_text("Add a node");
 
     browser.goto(&first_node_url);
+    browser.click("Details and actions");
     browser.within("n2").click("Drain");
     browser.wait_for_text("Node n2 is drained");
     browser.inspect("cluster");
     browser.within("n2").click("Resume");
     browser.wait_for_text("Node n2 gets work again");
 
+    browser.click("Details and actions");
     browser.within("n2").confirm("Remove");
     browser.wait_for_text("Node n2 is removed");
     browser.wait_for_text("Nodes online 1 of 1");

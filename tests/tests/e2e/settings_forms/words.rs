@@ -132,6 +132,7 @@ fn refused_form(posted: &str) -> String {
         mode: EditorMode::Site,
         read_only: false,
         normalize,
+        credential_uses: &[],
     };
     let fields = posted.split('&').filter_map(|field| field.split_once('=')).chain([("version", "1")]);
     let step = editor.submit(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect());

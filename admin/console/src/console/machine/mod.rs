@@ -11,6 +11,7 @@ use quire_admin::billing::typed_meters::MeteredDevice;
 use quire_admin::fleet::silence::why_silent;
 use quire_admin::model::href::device_href;
 use quire_admin::model::{DeviceLine, SiteKey};
+use quire_admin::store::device_query::DeviceQuery;
 use quire_web::JsonRow;
 use serde_json::json;
 
@@ -63,6 +64,8 @@ pub(super) struct MachineHeader {
     pub(super) device: JsonRow,
     pub(super) is_reported: bool,
     pub(super) why_silent: Option<String>,
+    /// The name of the printer that has replaced it, if one has.
+    pub(super) successor: String,
     pub(super) notes: Vec<ServiceNoteLine>,
 }
 
@@ -75,8 +78,16 @@ impl MachineHeader {
         tab: MachineTab,
     ) -> Result<Self, PageError> {
         let why_silent = why_silent(device, &head.site, &caller.store.zone());
+        let successor = Self::successor_name(caller, device).await?;
         let header = Self::new(caller, head, device.key, &device.id, tab).await?;
-        Ok(MachineHeader { device: JsonRow::of(device), is_reported: true, why_silent, ..header })
+        Ok(MachineHeader { device: JsonRow::of(device), is_reported: true, why_silent, successor, ..header })
+    }
+
+    async fn successor_name(caller: &AdminCaller, device: &DeviceLine) -> Result<String, PageError> {
+        let Some(id) = device.replaced_by.clone() else { return Ok(String::new()) };
+        let query =
+            DeviceQuery { site: Some(device.site.clone()), id: Some(id), limit: 1, ..DeviceQuery::default() };
+        Ok(JsonRow::of(&caller.store.devices(&query).await?.first()).successor_name())
     }
 
     /// The header of any device: also a manual one, or one that only a replaced collector reported.
@@ -114,6 +125,7 @@ impl MachineHeader {
             device: JsonRow::default(),
             is_reported: false,
             why_silent: None,
+            successor: String::new(),
             head,
             tab,
         })

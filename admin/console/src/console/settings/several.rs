@@ -122,6 +122,7 @@ fn editor<'a>(caller: &'a AdminCaller, action: &'a str) -> SettingsEditor<'a> {
         mode: EditorMode::Merge,
         read_only: false,
         normalize: settings::normalize,
+        credential_uses: &[],
     }
 }
 

@@ -79,7 +79,7 @@ impl LearnPage {
             self.is_uploaded = true;
             self.head.followed = Some(view);
         } else if (is_trial || is_search) && job.is_open() {
-            self.learn.step = LearnStep::Waiting;
+            self.learn.step = if is_trial { LearnStep::Applying } else { LearnStep::Waiting };
             self.head.followed = Some(view);
         } else if is_trial || is_search {
             self.learn.step = LearnStep::Form(Some(view.text));

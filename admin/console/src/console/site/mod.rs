@@ -168,7 +168,7 @@ impl SiteHeader {
     }
 
     /// The URL of one of the site's pages.
-    fn link(&self, path: &str) -> String {
+    pub(super) fn link(&self, path: &str) -> String {
         format!("{}{path}", self.href)
     }
 }

@@ -52,7 +52,7 @@ const NETWORK_COLUMNS: &[TableColumn] = &[
     ("", "Actions", "buttons"),
 ];
 const DOUBT_COLUMNS: &[TableColumn] =
-    &[("network", "Network", ""), ("title", "Doubt", ""), ("", "Remedy", "")];
+    &[("network", "Network", ""), ("heading", "Doubt", ""), ("", "Remedy", "")];
 const NETWORK_CSV: &[Column] = &[
     ("NETWORK", "network"),
     ("ZONE", "zone"),
@@ -70,8 +70,9 @@ const NETWORK_CSV: &[Column] = &[
 struct NetworkOnPage {
     #[serde(flatten)]
     line: ReportedNetwork,
-    label: &'static str,
+    label: String,
     tone: &'static str,
+    has_doubt: bool,
     /// What the last sweep found, in one line.
     summary: String,
     /// True where the site has several zones.
@@ -82,10 +83,13 @@ impl NetworkOnPage {
     fn all(head: &SiteHeader) -> Vec<NetworkOnPage> {
         let networks = head.report().map_or(&[][..], |report| &report.networks);
         let shows_zone = head.has_several_zones();
-        networks.iter().map(|line| NetworkOnPage::new(line, shows_zone)).collect()
+        let sends_doubts = head
+            .report()
+            .is_some_and(|report| report.cluster_version >= quire_coordinator::version::VERSION_16);
+        networks.iter().map(|line| NetworkOnPage::new(line, shows_zone, sends_doubts)).collect()
     }
 
-    fn new(line: &ReportedNetwork, shows_zone: bool) -> NetworkOnPage {
+    fn new(line: &ReportedNetwork, shows_zone: bool, sends_doubts: bool) -> NetworkOnPage {
         let by_state = match line.state.as_str() {
             "proposed" => ("To decide", "warn"),
             "refused" => ("Refused", "off"),
@@ -93,11 +97,16 @@ impl NetworkOnPage {
             "automatic" => ("Found", "good"),
             _ => ("Configured", "good"),
         };
-        // A problem in the last sweep takes precedence.
-        let (label, tone) = quire_web::sweep::state(&line.last_sweep).unwrap_or(by_state);
+        let by_doubt = match &line.doubt {
+            Some(doubt) => Some((coverage::heading(doubt), coverage::tone(doubt))),
+            None if sends_doubts => None,
+            None => quire_web::sweep::state(&line.last_sweep),
+        };
+        let (label, tone) = by_doubt.unwrap_or(by_state);
+        let label = label.replace(" node", " collector");
 
         let summary = quire_web::sweep::summary(&line.last_sweep, &line.devices);
-        NetworkOnPage { line: line.clone(), label, tone, summary, shows_zone }
+        NetworkOnPage { line: line.clone(), label, tone, has_doubt: by_doubt.is_some(), summary, shows_zone }
     }
 
     fn is_searched(&self) -> bool {
@@ -116,7 +125,7 @@ impl NetworkOnPage {
 struct DoubtOnPage {
     #[serde(flatten)]
     doubt: ReportedDoubt,
-    title: String,
+    heading: String,
 }
 
 impl DoubtOnPage {
@@ -128,7 +137,7 @@ impl DoubtOnPage {
         if doubt.reason == DoubtReason::Unassigned.as_str() {
             doubt.what = reword(&doubt.what);
         }
-        DoubtOnPage { doubt, title: reword(coverage::title(&reported.reason)) }
+        DoubtOnPage { doubt, heading: reword(coverage::heading(reported)) }
     }
 }
 

@@ -160,7 +160,7 @@ pub(super) fn snmp_firewalled() -> Result<Duration> {
     let before = owners()?;
 
     site.nodes.iter().try_for_each(|node| site.cut(node, DEVICES, true))?;
-    site.await_finding("n1", "problem", "24 of 24 devices no longer answer")?;
+    site.await_finding("n1", "problem", "8 printers in")?;
 
     site.nodes.iter().try_for_each(|node| site.cut(node, DEVICES, false))?;
     site.await_readings()?;

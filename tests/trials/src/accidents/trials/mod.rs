@@ -60,7 +60,7 @@ const OTHERS: [(&str, Trial); 21] = [
 ];
 
 /// The trials of machines from one template.
-const TEMPLATE: [(&str, Trial); 21] = [
+const TEMPLATE: [(&str, Trial); 22] = [
     ("replaced-when-ready", template::replaced_when_ready),
     ("one-name-for-all-peers", template::one_name_for_all_peers),
     ("founder-reverted", template::founder_reverted),
@@ -81,6 +81,7 @@ const TEMPLATE: [(&str, Trial); 21] = [
     ("all-moved", hypervisor::all_moved),
     ("addresses-exchanged", hypervisor::addresses_exchanged),
     ("branch-reverted", hypervisor::branch_reverted),
+    ("branch-misses-rebuild", hypervisor::branch_misses_rebuild),
     ("restored-with-ipv6", hypervisor::restored_with_ipv6),
 ];
 

@@ -151,7 +151,12 @@ pub(super) fn two_places() -> Result<Duration> {
     let took = start.elapsed();
 
     let doctor = site.cluster.quire("n1", &["doctor"])?.stdout;
-    ensure!(doctor.contains("two places use 10.76.5.0/24") && doctor.contains("zone"), "{doctor}");
+    ensure!(
+        doctor.contains("Two places use this network")
+            && doctor.contains("10.76.5.0/24")
+            && doctor.contains("zone"),
+        "{doctor}"
+    );
     let coverage = Value::from(site.cluster.list(&["coverage"])?).to_string();
     ensure!(coverage.contains("two-places") && !coverage.contains("one-node"), "{coverage}");
 

@@ -322,6 +322,37 @@ pub(crate) fn branch_reverted() -> Result<Duration> {
     trial.site.finish("n1").map(|()| took)
 }
 
+/// A branch is off while all voters are rebuilt, and boots with a new address. It keeps its data.
+pub(crate) fn branch_misses_rebuild() -> Result<Duration> {
+    const BRANCH: &[&str] = &["--name", "n4", "--zone", "branch", "--vote", "never"];
+    let mut trial = TemplateTrial::start(4, 3)?;
+    trial.boot_with("n4", BRANCH)?;
+    trial.await_whole("n4", 4)?;
+
+    trial.site.cluster.kill("n4")?;
+    for machine in LISTED {
+        trial.destroy(machine)?;
+        trial.boot(machine)?;
+        poll("its readiness", || {
+            ensure!(trial.http_status(machine, "/readyz")? == 200, "it is not ready");
+            Ok(())
+        })?;
+    }
+
+    let old_address = trial.site.wires.host("n4")?.to_string();
+    let subnet = old_address.rsplit_once('.').context("no IPv4 address")?.0;
+    trial.ip("n4", "addr flush dev lan0")?;
+    trial.ip("n4", &format!("addr add {subnet}.77/24 dev lan0"))?;
+
+    let began = Instant::now();
+    trial.boot_with("n4", BRANCH)?;
+    trial.await_whole("n4", 4)?;
+    let took = began.elapsed();
+
+    ensure!(!trial.has_set_aside("n4")?, "the branch has given up its data");
+    trial.site.cluster.finish().map(|()| took)
+}
+
 /// A backup is restored with an IPv6 address, and empty machines join it.
 pub(crate) fn restored_with_ipv6() -> Result<Duration> {
     let mut trial = TemplateTrial::start(3, 3)?;

@@ -5,25 +5,27 @@ use quire_proto::cluster::address_evidence::Reply;
 
 /// What one node got from one address.
 #[derive(Clone, Debug)]
-pub(super) struct NodeEvidence {
-    pub(super) node: String,
+pub struct NodeEvidence {
+    pub node: String,
     /// The error says why the node did not probe.
-    pub(super) evidence: Result<AddressEvidence, String>,
-    pub(super) hears_icmp: bool,
+    pub evidence: Result<AddressEvidence, String>,
+    pub hears_icmp: bool,
 }
 
 /// What is known about the other addresses of the range.
 #[derive(Clone, Copy, Default)]
-pub(super) struct NeighbourEvidence {
+pub struct NeighbourEvidence {
     /// Some answer SNMP, so no firewall closes the whole range.
-    pub(super) has_agents: bool,
+    pub has_agents: bool,
     /// Its router reports absent hosts.
-    pub(super) reports_absent_hosts: bool,
+    pub reports_absent_hosts: bool,
+    /// One of them, perhaps its gateway, has answered a probe just now. So the way there works.
+    pub has_live_host: bool,
 }
 
 /// Of the nodes' causes, the first in this order holds: that node's packets got furthest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum SilenceCause {
+pub enum SilenceCause {
     PrinterAnswers,
     DeviceAnswers,
     OnlyEngineAnswers,
@@ -31,6 +33,7 @@ pub(super) enum SilenceCause {
     IgnoresSnmp,
     RangeIgnoresSnmp,
     Absent,
+    AbsentOrUnreachable,
     Rejected,
     OnlyPing,
     HostDropped,
@@ -43,18 +46,19 @@ pub(super) enum SilenceCause {
 
 impl SilenceCause {
     /// `None` if no node has probed.
-    pub(super) fn of(nodes: &[NodeEvidence], range: NeighbourEvidence) -> Option<Self> {
+    pub fn of(nodes: &[NodeEvidence], range: NeighbourEvidence) -> Option<Self> {
         nodes.iter().filter_map(|node| node.cause(range)).min()
     }
 
     /// The API's `cause`.
-    pub(super) fn word(self) -> &'static str {
+    pub fn word(self) -> &'static str {
         match self {
             Self::PrinterAnswers | Self::DeviceAnswers => "answers",
             Self::OnlyEngineAnswers | Self::IgnoresSnmp => "other-community",
             Self::RangeIgnoresSnmp => "firewall-or-community",
             Self::SnmpOff => "snmp-off",
             Self::Absent => "switched-off",
+            Self::AbsentOrUnreachable => "off-or-no-route",
             Self::AbsentOrDropped => "off-or-firewall",
             Self::Rejected => "firewall-rejects",
             Self::OnlyPing | Self::HostDropped | Self::RangeDropped => "firewall-drops",
@@ -63,7 +67,7 @@ impl SilenceCause {
         }
     }
 
-    pub(super) fn what(self) -> &'static str {
+    pub fn what(self) -> &'static str {
         match self {
             Self::PrinterAnswers => "A printer answers now.",
             Self::DeviceAnswers => "A device answers now, which may not be a printer.",
@@ -79,6 +83,9 @@ impl SilenceCause {
             }
             Self::Absent => {
                 "No device is at this address: it is switched off, unplugged, or has another address."
+            }
+            Self::AbsentOrUnreachable => {
+                "A router cannot reach it, and nothing in its range answers: the way there may be down, or it is switched off."
             }
             Self::Rejected => "A firewall rejects the requests.",
             Self::OnlyPing => {
@@ -99,7 +106,7 @@ impl SilenceCause {
         }
     }
 
-    pub(super) fn remedy(self) -> &'static str {
+    pub fn remedy(self) -> &'static str {
         match self {
             Self::PrinterAnswers | Self::DeviceAnswers => {
                 "A printer is listed after the next sweep of its range."
@@ -115,6 +122,9 @@ impl SilenceCause {
             }
             Self::Absent => {
                 "Switch it on, check its cable, and compare the address with the one on its panel."
+            }
+            Self::AbsentOrUnreachable => {
+                "Check the line and the router of its network. If they work, check that the printer is on."
             }
             Self::Rejected => "Have that firewall allow SNMP from the nodes, or add a node behind it.",
             Self::HostDropped => {
@@ -138,7 +148,19 @@ impl SilenceCause {
 }
 
 impl NodeEvidence {
-    pub(super) fn cause(&self, range: NeighbourEvidence) -> Option<SilenceCause> {
+    /// Whether the address has answered in any way.
+    pub fn is_live(&self) -> bool {
+        self.evidence
+            .as_ref()
+            .is_ok_and(|got| got.reply() >= Reply::ClosedPort || got.answers_ping || got.answers_other_port)
+    }
+
+    /// The reply to SNMP, unless the node did not probe.
+    pub fn reply(&self) -> Option<Reply> {
+        self.evidence.as_ref().ok().map(AddressEvidence::reply)
+    }
+
+    pub fn cause(&self, range: NeighbourEvidence) -> Option<SilenceCause> {
         let evidence = self.evidence.as_ref().ok()?;
 
         Some(match evidence.reply() {
@@ -150,7 +172,9 @@ impl NodeEvidence {
             _ if evidence.answers_other_port && range.has_agents => SilenceCause::IgnoresSnmp,
             _ if evidence.answers_other_port => SilenceCause::RangeIgnoresSnmp,
             _ if evidence.answers_ping => SilenceCause::OnlyPing,
-            Reply::NoHost => SilenceCause::Absent,
+            Reply::NoHost if range.has_live_host => SilenceCause::Absent,
+            // The router before a branch reports the branch's own router as absent in the same way.
+            Reply::NoHost => SilenceCause::AbsentOrUnreachable,
             Reply::NoRoute | Reply::Loop => SilenceCause::NoRoute,
             Reply::NotSent => SilenceCause::NotSent,
             Reply::Nothing if !self.hears_icmp => SilenceCause::Unknown,
@@ -161,7 +185,7 @@ impl NodeEvidence {
     }
 
     /// What the node got, in words.
-    pub(super) fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         let evidence = match &self.evidence {
             Ok(evidence) => evidence,
             Err(why) => return format!("did not ask: {why}"),
@@ -174,7 +198,7 @@ impl NodeEvidence {
             Reply::Engine => "an answer to SNMPv3 discovery, but none to a community".to_owned(),
             Reply::ClosedPort => "port unreachable, from the device".to_owned(),
             Reply::Prohibited => format!("prohibited by {sender}"),
-            Reply::NoHost => "host unreachable".to_owned(),
+            Reply::NoHost => format!("host unreachable, from {sender}"),
             Reply::Loop => format!("routing loop at {sender}"),
             Reply::NoRoute => format!("no route at {sender}"),
             Reply::NotSent => "its own routes or firewall refuse the packet".to_owned(),
@@ -208,18 +232,25 @@ mod tests {
             ([Reply::NotSent, Reply::Prohibited], "firewall-rejects"),
             ([Reply::Prohibited, Reply::Printer], "answers"),
         ] {
-            assert_eq!(
-                SilenceCause::of(&replies.map(got), NeighbourEvidence::default()).unwrap().word(),
-                expected
-            );
+            let range = NeighbourEvidence { has_live_host: true, ..NeighbourEvidence::default() };
+            assert_eq!(SilenceCause::of(&replies.map(got), range).unwrap().word(), expected);
         }
+    }
+
+    #[test]
+    fn host_unreachable_in_a_range_without_life_may_be_a_router_that_is_off() {
+        let cause = SilenceCause::of(&[got(Reply::NoHost)], NeighbourEvidence::default());
+        assert_eq!(cause.map(SilenceCause::word), Some("off-or-no-route"));
     }
 
     #[test]
     fn total_silence_is_judged_by_its_range_and_only_by_a_node_that_hears_icmp() {
         let cause = |node, has_agents, reports_absent_hosts| {
-            SilenceCause::of(&[node], NeighbourEvidence { has_agents, reports_absent_hosts })
-                .map(SilenceCause::word)
+            SilenceCause::of(
+                &[node],
+                NeighbourEvidence { has_agents, reports_absent_hosts, has_live_host: true },
+            )
+            .map(SilenceCause::word)
         };
         let silent = || got(Reply::Nothing);
 
