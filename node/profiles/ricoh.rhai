@@ -1,5 +1,5 @@
 //! name: ricoh
-//! version: 5
+//! version: 6
 //! match: family ricoh
 //! about: Ricoh and its brands (Gestetner, Lanier, NRG, Savin, Infotec, Rex-Rotary), which share one sysObjectID.
 //! printers: E.367.1.1
@@ -23,6 +23,7 @@
 //! rows mono: "Counter:Print:Black & White"? + "Counter:Copy:Black & White"? + "Counter:FAX:Black & White"?
 //! types color: 608 403? + 402? + 203? + 202? + 303? + 302?
 //! rows color: "Counter:Print:Full Color"? + "Counter:Print:Single/Two-col."? + "Counter:Copy:Full Color"? + "Counter:Copy:Single/Two-color"? + "Counter:FAX:Full Color"? + "Counter:FAX:Single/Two-color"?
+//! parts color: words Counter:Print:, Counter:Copy:, Counter:FAX: and words Col
 //! about: 873 and 874 are scans in colour and black. 870 and 871 add the faxes sent; 870 is called Total, but is only colour.
 //! types scans: 873 + 874
 //! rows scans: "Counter:Transmission:Color Scan" + "Counter:Transmission:B&W Scan"

@@ -1,5 +1,5 @@
 //! name: sharp
-//! version: 6
+//! version: 7
 //! match: family sharp
 //! about: MX, BP, AR.
 //! printers: E.2385.3.1
@@ -17,9 +17,12 @@
 //! rows total: "Black & White Total Count" + "Full Color Total Count"? + "Two Color Total Count"? + "Single Color Total Count"?
 //! rows mono: Black & White Total Count
 //! rows color: "Full Color Total Count"? + "Two Color Total Count"? + "Single Color Total Count"?
+//! parts total: words Color Total Count, White Total Count and words not Coverage
+//! parts color: words Color Total Count and words not Coverage
 //! rows prints: Prints
 //! rows copies: Copies
 //! rows faxes: "Fax Receive"? + "I-Fax Receive Count"?
+//! parts faxes: words Fax Receive
 //! rows scans: Scan to E-mail/FTP
 //! rows color_tier_1: Low Coverage Full Color Total Count
 //! rows color_tier_2: Middle Coverage Full Color Total Count

@@ -1,5 +1,5 @@
 //! name: xerox
-//! version: 4
+//! version: 5
 //! match: family xerox
 //! about: Xerox, Fuji Xerox, Fujifilm.
 //! printers: E.253.8.62.1 | E.297.1.11.93
@@ -26,11 +26,14 @@
 //! rows faxes: Fax Impressions | Faxed Impressions
 //! rows faxes: "Embedded Fax Impressions"? + "Server Fax Impressions"? + "Internet Fax Impressions"?
 //! sum faxes: index 20.71 | index 20.14
-//! rows scans: "Network Scanning Images Sent"? + "E-mail Images Sent"? + "Email Images Sent"?
+//! parts faxes: words Fax and words Impressions and words not Black, Color, Large, Sided, Total
+//! rows scans: "Network Scanning Images Sent"? + "Network Images Sent"? + "E-mail Images Sent"? + "Email Images Sent"?
 //! sum scans: index 20.11, 20.12
+//! parts scans: words Images Sent and words not Fax, Black, Color, Sided, Total and name not Images Sent
 //! rows duplex: 2 Sided Sheets
 //! sum duplex: index 20.39
 //! sum duplex: name Black Printed 2 Sided Sheets, Color Printed 2 Sided Sheets, Black Copied 2 Sided Sheets, Color Copied 2 Sided Sheets, Embedded Fax 2 Sided Sheets, Server Fax 2 Sided Sheets, Internet Fax 2 Sided Sheets
+//! parts duplex: words 2 Sided Sheets and words not Scan, Large, Level, Total
 //! rows large: "Black Large Impressions" + "Color Large Impressions"? | Large Impressions
 //! sum large: index 20.43, 20.44 | index 20.47
 //! rows large_mono: Black Large Impressions

@@ -48,6 +48,7 @@ pub(crate) mod observation;
 pub mod overrides;
 pub(crate) mod review;
 pub(crate) mod serial_suffix;
+pub(crate) mod vendor_change;
 
 use std::collections::{BTreeMap, BTreeSet};
 

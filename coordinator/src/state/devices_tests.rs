@@ -29,6 +29,7 @@ mod shared_evidence;
 mod two_readers;
 mod unchanged;
 mod uuids;
+mod vendor_change;
 
 /// One reading of a device. The numbers select its serial number, MAC address and SNMP engine ID.
 #[derive(Clone, Debug)]

@@ -1,13 +1,11 @@
 //! name: brother-information
-//! version: 4
+//! version: 5
 //! pages: brother | xerox | dell
 //! about: Brother's maintenance information, for models that do not serve it as CSV.
 
 // The English label for one that the page has in another language.
 fn in_english(label) {
-    let flatbed = ["vorlagenglas", "flachbett", "vitre du scanner", "scanner à plat", "cristal de escaneado", "superficie plana",
-        "piano scanner", "vidro do scanner", "mesa", "glasplaat", "szyba skanera"];
-    if label.to_lower() in flatbed { return "Flatbed"; }
+    if means(label, "flatbed") && !means(label, "jam") { return "Flatbed"; }
     if means(label, "model") { return "Model Name"; }
     if means(label, "serial") { return "Serial no."; }
     if means(label, "firmware") { return "Firmware Version"; }
@@ -99,7 +97,7 @@ if prints && printed <= (total ?? printed) {
 let scans = ();
 for label in first.keys() {
     let value = number(first[label]);
-    if value != () && (label == "Flatbed" || label.starts_with("ADF")) { scans = (scans ?? 0) + value; }
+    if value != () && (label == "Flatbed" || label.starts_with("ADF")) && !means(label, "jam") { scans = (scans ?? 0) + value; }
 }
 // In another language, a part of the sum may have a label that is not listed above.
 let has_both = "Flatbed" in first && first.keys().some(|label| label.starts_with("ADF"));

@@ -1,5 +1,5 @@
 //! name: xerox-centreware
-//! version: 5
+//! version: 6
 //! pages: xerox
 //! about: CentreWare Internet Services, on the WorkCentre, PrimeLink, DocuCentre, ApeosPort and DocuPrint models that Fuji Xerox built.
 //! about: Scripts write every table of these pages, from arrays whose layout differs by model, so serial number and supplies need Chromium.
@@ -165,7 +165,11 @@ for pair in [["prints", "printed impressions"], ["copies", "copied impressions"]
 let printed = labels.filter(|label| label.ends_with("impressions"));
 if printed.some(|label| label.starts_with("black")) && !printed.some(|label| label.contains("color")) { black_only(COUNTERS); }
 
-found.scans = counts["total scanned images"] ?? count_of(counts, "scan", ["duplex"]);
+// Where each destination has a row, the one that names scanning is only a part.
+let sent = labels.filter(|label| label.ends_with(" images sent") && !means_any(label, ["fax", "total", "mono", "color", "duplex"]));
+let scanned = labels.filter(|label| means(label, "scan") && !means(label, "duplex"));
+let is_by_destination = !sent.is_empty() && scanned.all(|label| label in sent);
+found.scans = counts["total scanned images"] ?? if is_by_destination { sum(counts, sent) } else { count_of(counts, "scan", ["duplex"]) };
 found.duplex = count_of(counts, "duplex", ["scan"]);
 found.large = counts["large impressions"] ?? sum(counts, ["black large impressions", "color large impressions"])
     ?? count_of(counts, "large", ["scan", "duplex", "sheets"]);

@@ -230,6 +230,8 @@ pub(crate) struct SimAgent {
     pub(crate) error_status: u32,
     /// The remaining TTL with which its answers arrive.
     pub(crate) ttl: u8,
+    /// It ignores every request with sysDescr in it.
+    pub(crate) ignores_descr: bool,
 }
 
 impl SimAgent {
@@ -241,10 +243,16 @@ impl SimAgent {
             answers_from: None,
             error_status: 0,
             ttl: 64,
+            ignores_descr: false,
         }
     }
 
     pub(crate) fn receive(&mut self, datagram: &[u8], now: Duration) -> Option<Vec<u8>> {
+        const SYS_DESCR: [u8; 8] = [0x2b, 6, 1, 2, 1, 1, 1, 0];
+        if self.ignores_descr && datagram.windows(SYS_DESCR.len()).any(|bytes| bytes == SYS_DESCR) {
+            return None;
+        }
+
         if let Some(asleep_at) = &mut self.asleep_at
             && std::mem::replace(asleep_at, now + Duration::from_secs(10)) <= now
         {

@@ -6,11 +6,11 @@ use quire_proto::convert;
 use quire_proto::store::{Counted, DeviceRow, FaceRow, KeyRow};
 
 use super::{attached_faces_key, fast_path};
-use crate::identity::{CounterRange, Face, controller, epson, serial_suffix};
+use crate::identity::{CounterRange, Face, controller, epson, serial_suffix, vendor_change};
 use crate::store::projection::DecisionView;
 use crate::store::rows::address_key;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
-use crate::version::{VERSION_9, VERSION_12};
+use crate::version::{VERSION_9, VERSION_12, VERSION_16};
 
 /// The most faces that are resolved together; a chain of shared keys is not followed further. At 16 faces per key,
 /// only a fleet that shares serials, MACs and engine IDs crosswise reaches this.
@@ -108,6 +108,9 @@ impl LinkedFaces {
         }
         if self.cluster_version >= VERSION_12 {
             serial_suffix::correct_serials(&mut faces);
+        }
+        if self.cluster_version >= VERSION_16 {
+            vendor_change::correct_vendors(&mut faces);
         }
         faces
     }

@@ -1,8 +1,9 @@
-//! Joins devices that are stored under two forms of one serial number, once the cluster version links these forms.
+//! Joins devices that are stored under two forms of one serial number or under two vendors, once the cluster version links
+//! them.
 //!
 //! Upgraded nodes report the right form at once, so such a device is listed twice until the last node is upgraded.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quire_proto::store::FaceRow;
 
@@ -11,7 +12,7 @@ use crate::identity::{epson, merged_months, serial_suffix};
 use crate::store::events::IdAllocator;
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
-use crate::version::{VERSION_9, VERSION_12, VERSION_14};
+use crate::version::{VERSION_9, VERSION_12, VERSION_14, VERSION_16};
 
 /// Applies the rules of each version that the cluster has reached since version `before` to the stored devices.
 pub(crate) fn after_upgrade(
@@ -32,6 +33,28 @@ pub(crate) fn after_upgrade(
     if reached.contains(&VERSION_12) {
         relink(tables, ids, "", |serial| serial_suffix::base_key(serial).into_iter().collect())?;
     }
+    if reached.contains(&VERSION_16) {
+        relink_vendors(tables, ids)?;
+    }
+    Ok(())
+}
+
+/// Resolves again each serial number that is stored under several vendors.
+fn relink_vendors(tables: &mut Overlay<'_>, ids: &mut IdAllocator) -> Result<(), TableError> {
+    let mut by_serial: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
+    tables.each(Table::Faces, b"", |_, face: FaceRow| {
+        if let (Some(serial), Some(vendor)) = (face.serial, face.vendor) {
+            by_serial.entry(serial).or_default().insert(vendor, face.key);
+        }
+        true
+    })?;
+
+    let mut meta = rows::meta(tables)?;
+    for by_vendor in by_serial.into_values().filter(|by_vendor| by_vendor.len() > 1) {
+        let faces: Vec<String> = by_vendor.into_values().collect();
+        resolve_around(tables, &mut meta, ids, &faces)?;
+    }
+    rows::put_meta(tables, &meta);
     Ok(())
 }
 

@@ -194,7 +194,11 @@ fn retired_device_leaves_its_units_count_from_version_14_until_it_answers_again(
             tables.put(Table::Members, &number_key(upgraded.id), &upgraded);
         }
     });
-    let retire = Kind::RetireDevice(RetireDevice { device: world.device().id, by: "operator".into(), all_replaced: false });
+    let retire = Kind::RetireDevice(RetireDevice {
+        device: world.device().id,
+        by: "operator".into(),
+        all_replaced: false,
+    });
     let active = |world: &ExpiryFixture| rows::active_devices_in(&rows::units(&world.tables).unwrap()[0]);
 
     world.apply(retire.clone());
@@ -219,7 +223,11 @@ fn retired_device_keeps_its_data_and_comes_back_with_the_same_id() {
     let before = world.device();
 
     for device in [before.id.as_str(), before.id.as_str(), "unknown"] {
-        world.apply(Kind::RetireDevice(RetireDevice { device: device.into(), by: "operator".into(), all_replaced: false }));
+        world.apply(Kind::RetireDevice(RetireDevice {
+            device: device.into(),
+            by: "operator".into(),
+            all_replaced: false,
+        }));
     }
     world.miss(UNIT);
     assert_eq!((world.device().expired_at_ms, world.device().reading), (world.at_ms, before.reading));

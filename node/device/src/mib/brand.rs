@@ -1,7 +1,8 @@
 //! Identification of a device's brand, MIB family and model.
 //!
 //! The brand comes from the device's own texts (sysDescr, IEEE 1284 id, hrDeviceDescr) in preference to its
-//! sysObjectID, because rebranded devices share the network cards and MIBs of their manufacturers. Nothing is
+//! sysObjectID, because rebranded devices share the network cards and MIBs of their manufacturers. The exception is
+//! a sysDescr that may imitate HP's, against which the other evidence is weighed. Nothing is
 //! guessed: a text that describes only the network card gives no model.
 
 use std::sync::Arc;
@@ -70,24 +71,78 @@ pub(crate) fn device_ids(answers: &SnmpAnswers) -> impl Iterator<Item = Sourced<
 
 /// The brand printed on the device and its source, if any object gives it.
 pub(crate) fn brand(answers: &SnmpAnswers) -> Option<(&'static Brand, String)> {
-    let by_prefix = |(text, source): Sourced<String>| Some((VENDORS.brand_by_prefix(&text)?, source));
-    let by_maker =
-        |(id, source): Sourced<String>| by_prefix((text::device_id(&id, &MAKER_KEYS)?.to_owned(), source));
-    let by_object_id = || {
-        let brand = VENDORS.brand_by_object_id(&sys_object_id(answers)?)?;
-        Some((brand, oids::scalar(oids::SYS_OBJECT_ID).to_string()))
+    let described = sys_descr(answers).and_then(brand_by_prefix);
+    if let Some((described, _)) = described
+        && has_imitated_descr(answers)
+        && let Some(imitator) = brand_against(described, answers)
+    {
+        return Some(imitator);
+    }
+
+    described
+        .or_else(|| brand_by_device_id(answers))
+        .or_else(|| device_descr(answers).and_then(brand_by_prefix))
+        .or_else(|| brand_by_object_id(answers))
+}
+
+fn brand_by_prefix((text, source): Sourced<String>) -> Option<Sourced<&'static Brand>> {
+    Some((VENDORS.brand_by_prefix(&text)?, source))
+}
+
+fn brand_by_device_id(answers: &SnmpAnswers) -> Option<Sourced<&'static Brand>> {
+    device_ids(answers)
+        .find_map(|(id, source)| brand_by_prefix((text::device_id(&id, &MAKER_KEYS)?.to_owned(), source)))
+}
+
+/// The brand that has this sysObjectID, else that of the family with this enterprise number.
+fn brand_by_object_id(answers: &SnmpAnswers) -> Option<Sourced<&'static Brand>> {
+    if let Some(brand) = sys_object_id(answers).and_then(|oid| VENDORS.brand_by_object_id(&oid)) {
+        return Some((brand, oids::scalar(oids::SYS_OBJECT_ID).to_string()));
+    }
+
+    let (family, source) = family_by_enterprise(answers)?;
+    Some((VENDORS.default_brand(family)?, source))
+}
+
+/// Whether sysDescr is that of HP's network cards, which other makers copy so that HP's tools accept their printers.
+fn has_imitated_descr(answers: &SnmpAnswers) -> bool {
+    const IMITATED: [&str; 3] = ["HP ETHERNET MULTI-ENVIRONMENT", "HP JETDIRECT", "JETDIRECT"];
+    sys_descr(answers)
+        .is_some_and(|(descr, _)| IMITATED.iter().any(|start| text::begins_with_word(&descr, start)))
+}
+
+/// The brand for which the device's other evidence is at least as strong as for the `described` one.
+fn brand_against(described: &Brand, answers: &SnmpAnswers) -> Option<Sourced<&'static Brand>> {
+    let by_mac = || {
+        let (mac, source) = standard::read_mac(answers, None)?;
+        Some((VENDORS.brand_by_mac(mac)?, source))
     };
-    let by_family = || {
-        let (family, source) = family_by_enterprise(answers)?;
-        Some((VENDORS.default_brand(family)?, source))
+    let own_objects = sys_object_id(answers)
+        .and_then(|oid| oids::enterprise(&oid))
+        .and_then(|enterprise| answers.first(oids::oid(oids::ENTERPRISES).child(&[enterprise]).arcs()));
+    // Without any object of a printer, nothing says whether the description or the sysObjectID is the copy.
+    let has_objects = own_objects.is_some() || answers.first(oids::PRINT_MIB).is_some();
+    let by_object_id = brand_by_object_id(answers).filter(|_| has_objects);
+    // Imitators serve HP's objects too, so only those of another maker count.
+    let is_confirmed =
+        own_objects.is_some() && by_object_id.as_ref().is_some_and(|(brand, _)| brand.name != described.name);
+
+    // Texts that name the printer weigh more than what identifies its network card.
+    let evidence = [
+        (brand_by_device_id(answers), 2),
+        (device_descr(answers).and_then(brand_by_prefix), 2),
+        (by_object_id, if is_confirmed { 2 } else { 1 }),
+        (by_mac(), 1),
+    ];
+    let weight = |wanted: &Brand| -> u32 {
+        let agreeing = evidence
+            .iter()
+            .filter(|(found, _)| found.as_ref().is_some_and(|(brand, _)| brand.name == wanted.name));
+        agreeing.map(|(_, weight)| weight).sum()
     };
 
-    sys_descr(answers)
-        .and_then(by_prefix)
-        .or_else(|| device_ids(answers).find_map(by_maker))
-        .or_else(|| device_descr(answers).and_then(by_prefix))
-        .or_else(by_object_id)
-        .or_else(by_family)
+    let mut named = evidence.iter().filter_map(|(found, _)| found.clone());
+    named.find(|(brand, _)| brand.name != described.name && weight(brand) >= weight(described))
 }
 
 /// The vendor's name: the brand or, for a maker that is not in the table, the name that the device gives.
@@ -181,7 +236,11 @@ pub(crate) fn families(answers: &SnmpAnswers) -> Vec<Arc<FamilyObjects>> {
 
 /// True when sysDescr names the brand, so that no other text is needed for it.
 pub(crate) fn is_branded(answers: &SnmpAnswers) -> bool {
-    sys_descr(answers).is_some_and(|(text, _)| VENDORS.brand_by_prefix(&text).is_some())
+    let Some((described, _)) = sys_descr(answers).and_then(brand_by_prefix) else { return false };
+
+    let is_contradicted =
+        || brand_by_object_id(answers).is_some_and(|(brand, _)| brand.name != described.name);
+    !(has_imitated_descr(answers) && is_contradicted())
 }
 
 /// True for HP's network cards, which may serve their printer's objects in a separate SNMP context.

@@ -79,6 +79,8 @@ pub(crate) struct FamilyObjects {
     pub(crate) asset: Vec<VendorOid>,
     pub(crate) display: Vec<VendorOid>,
     counters: BTreeMap<&'static str, Vec<CounterSource>>,
+    /// For a counter, the table and the rows of its kind. A sum that leaves one of them out is not used.
+    parts: BTreeMap<&'static str, (usize, Vec<RowCondition>)>,
     /// The extra counters that a recording of a real device confirms.
     confirmed: Vec<&'static str>,
     tables: Vec<CounterTable>,
@@ -204,6 +206,11 @@ impl FamilyObjects {
                     "single-count" => self.single_count.extend(alternatives),
                     _ => self.counters.entry(parse_counter_name(name)?).or_default().extend(alternatives),
                 }
+            }
+            ("parts", name) => {
+                let table = self.last_table()?;
+                let conditions = self.tables[table].parse_conditions(value)?;
+                self.parts.insert(parse_counter_name(name)?, (table, conditions));
             }
             ("single-count", "") => self.single_count.extend(parse_object_sums(value)?),
             ("column", name) => {
@@ -333,7 +340,9 @@ impl FamilyObjects {
         let mut found: BTreeMap<&'static str, Sourced<u64>> = self
             .counters
             .iter()
-            .filter_map(|(name, alternatives)| Some((*name, first_count(alternatives, &tables, answers)?)))
+            .filter_map(|(name, alternatives)| {
+                Some((*name, self.whole_count(name, alternatives, &tables, answers)?))
+            })
             .collect();
 
         if self.total_is_billed && !found.contains_key("total") {
@@ -348,6 +357,31 @@ impl FamilyObjects {
         }
         reconcile_large(&mut found);
         found
+    }
+
+    /// Like [`first_count`], but passes over each sum of rows that leaves out one of the counter's `parts`.
+    fn whole_count(
+        &self,
+        name: &str,
+        alternatives: &[CounterSource],
+        tables: &[AnsweredTable<'_>],
+        answers: &SnmpAnswers,
+    ) -> Option<Sourced<u64>> {
+        let Some((table, parts)) = self.parts.get(name) else {
+            return first_count(alternatives, tables, answers);
+        };
+
+        let is_whole = |alternative: &&CounterSource| {
+            let is_sum_of_rows = match alternative {
+                CounterSource::Named { sum, .. } => sum.len() > 1,
+                CounterSource::Matching { .. } => true,
+                CounterSource::Objects(_) | CounterSource::Typed { .. } => false,
+            };
+            let count = first_count(std::slice::from_ref(*alternative), tables, answers);
+            !is_sum_of_rows || count.is_none_or(|(sum, _)| !tables[*table].counts_more_than(parts, sum))
+        };
+        let whole: Vec<CounterSource> = alternatives.iter().filter(is_whole).cloned().collect();
+        first_count(&whole, tables, answers)
     }
 
     /// Removes a mono or colour count that lacks an optional named row, unless the two add up to the total. The

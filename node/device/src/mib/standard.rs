@@ -42,6 +42,7 @@ pub(crate) fn reading(answers: &SnmpAnswers, via: Via, known_mac: Option<Mac>) -
     read_supplies(answers, &mut reading);
     read_counters(answers, &families, &mut reading);
     read_condition(answers, &mut reading);
+    supply::discard_zero_levels(&mut reading, &supply::without_capacity(answers));
     PrtAlerts::from_answers(answers, &reading.supplies, None).add_to(&mut reading);
 
     let display = read_display(answers, &families);
@@ -188,7 +189,7 @@ fn select_interface(answers: &SnmpAnswers, known_mac: Option<Mac>) -> Option<Int
     interfaces.min_by_key(|interface| (known_mac != Some(interface.mac), !interface.is_up))
 }
 
-fn read_mac(answers: &SnmpAnswers, known_mac: Option<Mac>) -> Option<Sourced<Mac>> {
+pub(super) fn read_mac(answers: &SnmpAnswers, known_mac: Option<Mac>) -> Option<Sourced<Mac>> {
     let Interface { mac, row, .. } = select_interface(answers, known_mac)?;
     Some((mac, oids::oid(oids::IF_PHYS_ADDRESS).child(row.arcs()).to_string()))
 }

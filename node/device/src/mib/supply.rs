@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use quire_proto::oid::Oid;
-use quire_proto::reading::{Supply, SupplyKind, SupplyState, percent};
+use quire_proto::reading::{Condition, Reading, Supply, SupplyKind, SupplyState, percent};
 use quire_proto::shared::SharedStr;
 use quire_snmp::ValueRef;
 
@@ -116,6 +116,32 @@ pub(crate) fn update_level(supply: &mut Supply, raw: i64, level_oid: &Oid) -> Op
     } else {
         oids::oid(oids::SUPPLY_DESCR).child(row).to_string()
     })
+}
+
+/// The indexes of the supplies whose capacity is 0. A capacity of -2 is unknown, and its level of 0 does mean empty.
+pub(crate) fn without_capacity(answers: &SnmpAnswers) -> Vec<u32> {
+    let rows = answers.rows(oids::SUPPLY_MAX).filter(|(_, max)| number(*max) == Some(0));
+    rows.filter_map(|(row, _)| row.arcs().last().copied()).collect()
+}
+
+/// Makes a level of 0 unknown for the supplies with these indexes, which have no capacity: printers write 0 of 0 for a
+/// cartridge that they cannot measure. A toner stays empty if the printer has none, and no other explains that.
+pub(crate) fn discard_zero_levels(reading: &mut Reading, without_capacity: &[u32]) {
+    let is_colorant = |supply: &Supply| matches!(supply.kind, SupplyKind::Toner | SupplyKind::Ink);
+    let is_known_empty = |supply: &Supply| {
+        is_colorant(supply) && supply.state == SupplyState::Empty && !without_capacity.contains(&supply.index)
+    };
+    let lacks_toner =
+        reading.conditions.contains(&Condition::NoToner) && !reading.supplies.iter().any(is_known_empty);
+
+    for supply in &mut reading.supplies {
+        let is_unmeasured = without_capacity.contains(&supply.index) && supply.level == Some(0);
+        if is_unmeasured && !(lacks_toner && is_colorant(supply)) {
+            supply.level = None;
+            supply.percent = None;
+            supply.state = SupplyState::Unknown;
+        }
+    }
 }
 
 /// False for a level above 1.5 times the capacity. A cartridge may hold somewhat more than its nominal yield, but

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use quire_proto::address::Mac;
 use quire_proto::oid::Oid;
 use serde::Deserialize;
 
@@ -75,6 +76,9 @@ pub(crate) struct Brand {
     /// sysObjectIDs below these belong to this brand alone.
     #[serde(default)]
     pub(crate) object_ids: Vec<VendorOid>,
+    /// Prefixes of MAC addresses that only this brand's own network cards have.
+    #[serde(default)]
+    macs: Vec<[u8; 3]>,
     /// Prefixes of the sysDescr of this brand's printers.
     #[serde(default)]
     pub(crate) descr: Vec<String>,
@@ -108,6 +112,11 @@ impl VendorTable {
     /// The brand whose sysObjectIDs include this one.
     pub(crate) fn brand_by_object_id(&self, object_id: &Oid) -> Option<&Brand> {
         self.brand.iter().find(|brand| is_below(object_id, &brand.object_ids))
+    }
+
+    /// The brand that made the network card with this address.
+    pub(crate) fn brand_by_mac(&self, mac: Mac) -> Option<&Brand> {
+        self.brand.iter().find(|brand| brand.macs.iter().any(|prefix| mac.octets().starts_with(prefix)))
     }
 
     /// The brand that a family has when nothing else names one.

@@ -42,7 +42,7 @@ use quire_snmp::{MatchedVarBinds, PreparedRequest, SnmpRequest, ValueRef, VarBin
 
 use crate::mib::alert_table::PrtAlerts;
 use crate::mib::multi_device::MultiDevice;
-use crate::mib::{localization, oids, standard};
+use crate::mib::{localization, oids, standard, supply};
 use crate::prefetch::ModelHints;
 use crate::read::answers::SnmpAnswers;
 use crate::read_plan::delta::{ReadDelta, hash_markers, is_replaced};
@@ -631,6 +631,7 @@ impl ReadPlan {
             sums: builder.sums(&positions),
             others: builder.outranked(&positions),
             supplies: without_levels(reading.supplies.clone(), &supplies_with_level),
+            without_capacity: supply::without_capacity(answers),
             sources,
             prepared_bulk: Default::default(),
             prepared_gets: DerivedCell::default(),

@@ -112,6 +112,8 @@ pub(crate) struct PlanTemplate {
     /// The terms of the outranked values, in their order. `None` for one that is not a plain sum.
     pub(crate) others: Vec<Option<CounterTerms<u16>>>,
     pub(crate) supplies: Vec<Supply>,
+    /// The indexes of the supplies whose capacity is 0.
+    pub(crate) without_capacity: Vec<u32>,
     pub(crate) sources: Sources,
     /// The GETBULK of every read, without and with the check of an empty alert table.
     pub(crate) prepared_bulk: [DerivedCell<Arc<PreparedRequest>>; 2],
@@ -177,6 +179,7 @@ impl LearntDevice {
         };
         self.fill_counters(&mut reading, values)?;
         self.fill_levels(&mut reading, &delta.levels)?;
+        supply::discard_zero_levels(&mut reading, &template.without_capacity);
         set_source(&mut reading.sources, "display", display.map(|panel| &panel.source));
         Some(reading)
     }

@@ -41,6 +41,7 @@ pub(super) const BUILT_IN: &[&str] = &[
     include_str!("../../../profiles/zebra.rhai"),
     include_str!("../../../profiles/pages/brother-information.rhai"),
     include_str!("../../../profiles/pages/fujifilm-home-api.rhai"),
+    include_str!("../../../profiles/pages/hp-cdm.rhai"),
     include_str!("../../../profiles/pages/hp-futuresmart.rhai"),
     include_str!("../../../profiles/pages/konica-pagescope.rhai"),
     include_str!("../../../profiles/pages/lexmark-reports.rhai"),

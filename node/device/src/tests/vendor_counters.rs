@@ -1,6 +1,6 @@
 //! Tests of the counters that the built-in profiles read, on made-up devices.
 
-use quire_proto::reading::{Counters, Reading, Via};
+use quire_proto::reading::{Counters, Reading, SupplyState, Via};
 use quire_snmp::SnmpRequest;
 
 use super::faults::PRINTER;
@@ -525,4 +525,52 @@ fn ricoh_scans_have_colour_and_black_and_their_new_source_adds_no_usage() {
 fn table_row_without_a_count_does_not_hide_a_later_one_of_its_type() {
     let rows = table("367.3.2.1.2.19.5.1", [2, 9], &[[400, -1], [400, 700]]);
     assert_eq!(read("367.1.1", &rows).counters.prints, Some(700));
+}
+
+#[test]
+fn sum_of_named_rows_is_left_out_if_the_table_has_a_further_row_of_its_kind() {
+    let scans = |rows: &[(&str, &str, i64)]| {
+        read("253.8.62.1", &named("253.8.53.13.2.1.8", "253.8.53.13.2.1.6", rows)).counters.scans
+    };
+    let mail = ("102.20.12", "E-mail Images Sent", 29);
+    let fax = ("104.20.13", "Fax Images Sent", 7);
+
+    assert_eq!(scans(&[("102.20.11", "Network Images Sent", 1209), mail, fax]), Some(1238));
+    assert_eq!(scans(&[("102.20.11", "Server Images Sent", 1209), mail]), Some(1238), "by its number");
+    assert_eq!(scans(&[mail, ("102.20.90", "USB Images Sent", 1209)]), None);
+    assert_eq!(scans(&[mail, ("102.20.90", "USB Images Sent", 0)]), Some(29));
+    assert_eq!(scans(&[mail, ("102.20.90", "All Images Sent", 29)]), Some(29));
+}
+
+#[test]
+fn description_that_imitates_hp_is_weighed_against_the_other_evidence() {
+    let vendor = |object_id: &str, objects: &str| {
+        let descr = "1.3.6.1.2.1.1.1.0|4|HP ETHERNET MULTI-ENVIRONMENT,ROM J.sp.00,JETDIRECT EX\n";
+        read(object_id, &format!("{descr}{objects}")).facts.vendor.clone().unwrap()
+    };
+    let device_id = |maker: &str| format!("1.3.6.1.4.1.11.2.3.9.1.1.7.0|4|MFG:{maker};MDL:M3550;\n");
+    let kyocera_card =
+        "1.3.6.1.2.1.2.2.1.3.1|2|6\n1.3.6.1.2.1.2.2.1.6.1|4x|00c0ee123456\n1.3.6.1.2.1.2.2.1.8.1|2|1\n";
+
+    assert_eq!(vendor("1347.41", ""), "Kyocera");
+    assert_eq!(vendor("11.2.3.9.1", &device_id("Kyocera")), "Kyocera");
+    assert_eq!(vendor("11.2.3.9.1", kyocera_card), "Kyocera");
+    assert_eq!(vendor("11.2.3.9.1", ""), "HP");
+    // Samsung builds some of HP's models.
+    assert_eq!(vendor("236.11.5.1", &device_id("HP")), "HP");
+}
+
+#[test]
+fn level_of_zero_without_capacity_is_unknown_unless_the_printer_has_no_toner() {
+    let state = |capacity: i64, errors: &str| {
+        let toner = format!(
+            "1.3.6.1.2.1.25.3.5.1.2.1|4x|{errors}\n1.3.6.1.2.1.43.11.1.1.5.1.1|2|3\n1.3.6.1.2.1.43.11.1.1.6.1.1|4|Black\n\
+             1.3.6.1.2.1.43.11.1.1.8.1.1|2|{capacity}\n1.3.6.1.2.1.43.11.1.1.9.1.1|2|0\n"
+        );
+        read("1347.41", &toner).supplies[0].state
+    };
+
+    assert_eq!(state(0, "00"), SupplyState::Unknown);
+    assert_eq!(state(0, "10"), SupplyState::Empty);
+    assert_eq!(state(-2, "00"), SupplyState::Empty);
 }

@@ -427,6 +427,7 @@ impl PrinterAttrs<'_> {
     /// Reads printer-supply (PWG 5100.13 section 5.6.39), for devices without marker attributes.
     fn read_supplies(&self, reading: &mut Reading) {
         let names = self.texts("printer-supply-description");
+        let mut without_capacity = Vec::new();
         for (n, row) in self.texts("printer-supply").iter().enumerate().take(MAX_MARKERS) {
             let value = |key: &str| {
                 let pairs = row.split(';').filter_map(|pair| pair.split_once('='));
@@ -445,6 +446,10 @@ impl PrinterAttrs<'_> {
             let kind = supply_kind(value("type").unwrap_or_default(), name);
 
             let index = u32::try_from(n + 1).unwrap_or(u32::MAX);
+            if number("maxcapacity") == Some(0) {
+                without_capacity.push(index);
+            }
+
             self.set_source(reading, &format!("supplies.{index}.level"), "printer-supply");
             reading.supplies.push(Supply {
                 index,
@@ -458,6 +463,8 @@ impl PrinterAttrs<'_> {
                 state: supply_state(level, amount.is_some(), percent),
             });
         }
+
+        supply::discard_zero_levels(reading, &without_capacity);
     }
 }
 

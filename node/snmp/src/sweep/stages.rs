@@ -104,7 +104,7 @@ impl StageTable {
         options: &SnmpOptions,
         alternate: bool,
     ) -> StageTable {
-        let mut methods = community_probes(credentials, &SnmpRequest::Get(oids));
+        let mut methods = community_probes(credentials, oids);
         let has_users = credentials.iter().any(|credential| credential.user().is_some());
         // Engine discovery without a user only reports that a device needs credentials.
         let only_reports = !methods.is_empty() && !has_users && options.find_engines;
@@ -214,9 +214,19 @@ fn sparse_order(first_method: usize, last_method: usize, alternate: bool, only_r
 }
 
 /// One probe for each community: all of SNMPv2c, then those of SNMPv1.
-fn community_probes(credentials: &[Arc<Credential>], request: &SnmpRequest) -> Vec<ProbeKind> {
+///
+/// Some label printers ignore every request with sysDescr in it. The SNMPv1 probes leave it out, and so find these
+/// without a further packet.
+fn community_probes(credentials: &[Arc<Credential>], oids: Vec<Oid>) -> Vec<ProbeKind> {
+    const SYS_DESCR: &[u32] = &[1, 3, 6, 1, 2, 1, 1, 1, 0];
+
+    let mut v1_oids = oids.clone();
+    if v1_oids.len() > 1 {
+        v1_oids.retain(|oid| oid.arcs() != SYS_DESCR);
+    }
+
     let mut probes = Vec::new();
-    for wanted_v1 in [false, true] {
+    for (wanted_v1, request) in [(false, SnmpRequest::Get(oids)), (true, SnmpRequest::Get(v1_oids))] {
         for credential in credentials {
             let community = match (&**credential, wanted_v1) {
                 (Credential::V1(community), true) | (Credential::V2c(community), false) => community,
@@ -224,7 +234,7 @@ fn community_probes(credentials: &[Arc<Credential>], request: &SnmpRequest) -> V
             };
 
             let mut out = Vec::new();
-            let pdu = EncodedPdu::new(request, wanted_v1);
+            let pdu = EncodedPdu::new(&request, wanted_v1);
             let id_offset =
                 message::write_community(&mut out, wanted_v1, community.as_bytes(), &pdu, MIN_REQUEST_ID);
             let message = Zeroizing::new(out.into_boxed_slice());

@@ -141,6 +141,24 @@ fn lone_device_of_any_kind_is_found_within_two_sweeps_under_its_best_snmp_versio
 }
 
 #[test]
+fn printer_that_never_answers_for_its_description_is_found_without_further_packets() {
+    let sweep_of = |oids: &[&str]| {
+        let mut sim = sim_with_printers(500, 0, []);
+        sim.devices
+            .insert(peer(77), SimAgent { ignores_descr: true, ..SimAgent::new(AgentVersion::V1AndV2c) });
+
+        let oids = oids.iter().map(|oid| oid.parse().unwrap()).collect();
+        let sweep = Sweep { peers: Box::new((0..512).map(peer)), credentials: communities(), oids };
+        let sweep = sim.core.sweep_in_passes(sweep, &both_passes());
+        (found(&mut sim, sweep), packets_to(&sim, 300))
+    };
+
+    let (found, to_empty_address) = sweep_of(&["1.3.6.1.2.1.1.1.0", "1.3.6.1.2.1.1.2.0"]);
+    assert_eq!(found, BTreeMap::from([(peer(77), "1")]));
+    assert_eq!(to_empty_address, sweep_of(&["1.3.6.1.2.1.1.2.0"]).1);
+}
+
+#[test]
 fn agent_that_needs_credentials_gets_each_community_once_in_later_sweeps() {
     let user = Arc::new(Credential::v3(UsmConfig { user: "meter", ..UsmConfig::default() }).unwrap());
     let mut sim = sim_with_printers(500, 0, []);

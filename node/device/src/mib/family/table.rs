@@ -48,6 +48,8 @@ pub(super) struct RowCondition {
 enum RowTest {
     /// The row's name, normalized by [`label_key`].
     Name(Vec<String>),
+    /// Parts of the row's name, normalized by [`label_key`].
+    Words(Vec<String>),
     /// The last arcs of the row's index.
     Index(Vec<Vec<u32>>),
     /// A numeric column. If it is `optional`, a row without this cell passes.
@@ -150,6 +152,10 @@ impl CounterTable {
         };
         let test = match key {
             "name" if self.names.is_some() => RowTest::Name(list.map(label_key).collect()),
+            // A profile may have declared a column of this name.
+            "words" if self.names.is_some() && self.key(key).is_none() => {
+                RowTest::Words(list.map(label_key).collect())
+            }
             "index" => RowTest::Index(list.map(parse_index).collect::<Result<_, _>>()?),
             _ => {
                 let (key, optional) = key.strip_suffix('?').map_or((key, false), |key| (key, true));
@@ -253,11 +259,12 @@ impl<'a> AnsweredTable<'a> {
         let is_listed = match &condition.test {
             RowTest::Index(ends) => ends.iter().any(|end| row.arcs().ends_with(end)),
             RowTest::Name(wanted) => {
-                // A name with a shorter index, such as that of a paper size, applies to all rows that end in that
-                // index.
-                let label = self.labels.iter().find(|(named, _)| row.arcs().ends_with(named.arcs()));
-                let Some((_, label)) = label else { return false };
+                let Some(label) = self.label(row) else { return false };
                 wanted.contains(label)
+            }
+            RowTest::Words(wanted) => {
+                let Some(label) = self.label(row) else { return false };
+                wanted.iter().any(|words| label.contains(words))
             }
             RowTest::Number { column, wanted, optional } => {
                 let cell = self.answers.cell(column.arcs(), row.arcs()).and_then(number);
@@ -266,6 +273,23 @@ impl<'a> AnsweredTable<'a> {
             }
         };
         is_listed != condition.negated
+    }
+
+    /// A name with a shorter index, such as that of a paper size, applies to all rows that end in that index.
+    fn label(&self, row: &Oid) -> Option<&String> {
+        self.labels.iter().find(|(named, _)| row.arcs().ends_with(named.arcs())).map(|(_, label)| label)
+    }
+
+    /// Whether the rows that meet the conditions count more than `sum`, which is then only a part of them.
+    pub(super) fn counts_more_than(&self, conditions: &[RowCondition], sum: u64) -> bool {
+        let cells = self.matching(conditions);
+        let counts: Vec<u64> =
+            cells.iter().filter_map(|cell| self.answers.get(cell).and_then(total)).collect();
+        let all = counts.iter().copied().fold(0, u64::saturating_add);
+
+        // One of the rows may be the total of the others.
+        let own_total = if counts.contains(&sum) { sum } else { 0 };
+        all > sum && all - own_total != sum
     }
 
     /// Names and types repeat, so a row without a count must not hide a later one.

@@ -511,3 +511,53 @@ async fn every_http_request_to_a_device_waits_for_the_rate_limiter() {
     assert!((20..50).contains(&requests), "{requests}");
     assert_eq!(pacer.0.load(Ordering::SeqCst), requests);
 }
+
+/// Serves the JSON documents of a newer HP with this `printUsage`.
+async fn serve_hp_cdm(usage: Value) -> WebReadOptions {
+    let identity = json!({"makeAndModel": {"name": "Smart Tank 580"}, "serialNumber": "CN53E7H0TK"});
+    let counters = json!({"printUsage": usage, "scanUsage": {"totalImages": 94}});
+    let supplies = json!({"suppliesList": [
+        {"supplyType": "inkCartridge", "supplyColorCode": "CMY"},
+        {"supplyType": "inkTank", "supplyColorCode": "C", "percentLifeDisplay": "40"},
+    ]});
+
+    serve_pages(&[
+        ("/cdm/system/v1/identity", &identity.to_string()),
+        ("/cdm/deviceUsage/v1/lifetimeCounters", &counters.to_string()),
+        ("/cdm/supply/v1/suppliesPublic", &supplies.to_string()),
+    ])
+    .await
+}
+
+#[tokio::test]
+async fn hp_json_counters_are_used_only_if_a_second_count_confirms_them() {
+    let split = [Some(1369), Some(647), Some(722)];
+    for (total, sheets, expected) in [
+        (1369, 5, split),
+        (10531, 1369, split),
+        (10531, 10531, [Some(10531), None, None]),
+        (10531, 4000, [None; 3]),
+    ] {
+        let impressions = json!({"monochrome": 647, "color": 722, "total": total});
+        let usage = json!({"impressions": impressions, "sheets": {"total": sheets, "simplex": sheets}});
+        let reading = read_device(&serve_hp_cdm(usage).await).await.unwrap();
+
+        let counters = &reading.counters;
+        assert_eq!([counters.total, counters.mono, counters.color], expected, "{total} on {sheets} sheets");
+        assert_eq!((reading.facts.serial.as_deref(), counters.scans), (Some("CN53E7H0TK"), Some(94)));
+        assert_eq!(summary(&reading)[4], json!([["ink", "cyan", 40]]));
+    }
+}
+
+#[tokio::test]
+async fn hp_json_counters_split_the_total_from_snmp() {
+    let options =
+        serve_hp_cdm(json!({"impressions": {"monochrome": 647, "color": 722, "total": 1369}})).await;
+    let mut reading = Reading { via: vec![Via::SnmpV2c], ..Reading::default() };
+    reading.facts.vendor = Some("HP".to_owned());
+    reading.facts.serial = Some("CN53E7H0TK".to_owned());
+    reading.counters.total = Some(1369);
+
+    let counters = fill_gaps(reading, HOST, &options).await.0.counters;
+    assert_eq!([counters.mono, counters.color], [Some(647), Some(722)]);
+}

@@ -67,13 +67,29 @@ fn read_csv(text: &str, builder: &mut ReadingBuilder) {
     for (counter, header) in [(PRINTS, "Print"), (COPIES, "Copy"), (FAXES, "Fax")] {
         builder.count(counter, number(value(header)).filter(|part| total.is_none_or(|total| *part <= total)));
     }
-    let scanned =
-        columns.iter().filter(|(header, _)| ["ADF", "ADF(SX)", "ADF(DX)", "Flatbed"].contains(header));
-    builder.count(SCANS, scanned.filter_map(|(_, value)| number(value)).reduce(u64::saturating_add));
+    builder.count(SCANS, scans(&counts));
 
     for (header, value) in &columns {
         read_supply_column(header, value, builder);
     }
+}
+
+/// The pages from the document feeder plus those from the glass; `None` if there may be further ones.
+fn scans(counts: &[(&str, u64)]) -> Option<u64> {
+    let is_flatbed = |header: &str| contains_any(header, labels::FLATBED);
+    let counts = counts.iter().copied().filter(|(header, _)| !contains_any(header, labels::JAM));
+    let (parts, others): (Vec<_>, Vec<_>) =
+        counts.partition(|(header, _)| header.starts_with("ADF") || is_flatbed(header));
+    let sum = parts.iter().map(|(_, count)| *count).reduce(u64::saturating_add)?;
+
+    // A further column of scans is a part that is missing here, unless it is the total.
+    let is_unknown_part =
+        |(header, count): &(&str, u64)| contains_any(header, labels::SCAN) && *count != 0 && *count != sum;
+    // In another language, the glass may have a name that is not listed.
+    let is_english = others.iter().any(|(header, _)| *header == "Page Counter");
+    let has_flatbed = parts.iter().any(|(header, _)| is_flatbed(header));
+
+    (!others.iter().any(is_unknown_part) && (is_english || has_flatbed)).then_some(sum)
 }
 
 /// Adds a supply for a column such as `% of Life Remaining(Drum Unit)`. Some models write `61.00`, others `40`.

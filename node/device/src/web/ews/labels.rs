@@ -33,6 +33,12 @@ pub(super) const FAX: &str = "fax|faks|facsimil|télécopie|факс|ファク�
 pub(super) const SCAN: &str = "scan|escán|escan|escàn|numéris|digitaliz|skan|sken|szken|lapolvas|tarayıcı|tarama\
     |скан|スキャ|扫描|掃描|스캐|스캔";
 
+/// The scanner's glass.
+pub(super) const FLATBED: &str = "flatbed|vorlagenglas|flachbett|vitre du scanner|scanner à plat|cristal de escaneado\
+    |superficie plana|piano scanner|vidro do scanner|mesa|glasplaat|szyba skanera";
+
+pub(super) const JAM: &str = "jam|stau|bourrage|atasco|incepp|atolamento|encravamento|storing|zacię";
+
 pub(super) const EMAIL: &str = "mail|courriel|correo|e-post|sähköposti";
 
 pub(super) const SEND: &str = "send|/tx|transmi|trasmi|envío|envio|envia|envoi|envoy|invio|invia|verzend|übertrag\
@@ -67,13 +73,15 @@ pub(super) const FIRMWARE: &str =
     "firmware|micrologiciel|microprogramme|прошивк|ファームウェア|固件|韌體|펌웨어";
 
 /// The lists that profiles can name, besides `mono` and `color`.
-const TERMS: [(&str, &str); 15] = [
+const TERMS: [(&str, &str); 17] = [
     ("total", TOTAL_WORDS),
     ("page-count", PAGE_COUNT),
     ("print", PRINT),
     ("copy", COPY),
     ("fax", FAX),
     ("scan", SCAN),
+    ("flatbed", FLATBED),
+    ("jam", JAM),
     ("send", SEND),
     ("email", EMAIL),
     ("duplex", TWO_SIDED),

@@ -254,3 +254,27 @@ fn scans_and_two_sided_pages_are_read_from_kyocera_epson_and_xerox() {
     let counters = read(&xerox::USAGE, 0, &format!("<table class=tableDiv>{rows}</table>")).counters;
     assert_eq!([counters.total, counters.duplex, counters.scans], [90, 11, 15].map(Some));
 }
+
+#[test]
+fn scans_on_web_pages_are_never_only_a_part() {
+    let brother = |headers: &str, values: &str| {
+        let csv = format!("Model Name,Page Counter,{headers},\nBrother DCP-1610NW,9361,{values},\n");
+        read(&brother::MAINTENANCE, 0, &csv).counters.scans
+    };
+    assert_eq!(brother("ADF Scan,Flatbed Scan,Total Paper Jams(ADF)", "157,382,1"), Some(539));
+    assert_eq!(brother("ADF(SX),ADF(DX),Flatbed,Scan Count", "1,2,4,7"), Some(7));
+    assert_eq!(brother("ADF,Glass Scan", "157,382"), None);
+
+    let rows = [
+        ("Total Impressions", "90"),
+        ("", ""),
+        ("Network Images Sent", "1209"),
+        ("E-mail Images Sent", "29"),
+        ("Fax Images Sent", "7"),
+    ];
+    let rows = rows.map(|(label, value)| format!("<tr><td>{label}<td>{value}")).concat();
+    assert_eq!(
+        read(&xerox::USAGE, 0, &format!("<table class=tableDiv>{rows}</table>")).counters.scans,
+        Some(1238)
+    );
+}

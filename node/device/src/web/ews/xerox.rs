@@ -77,8 +77,12 @@ fn counts_two_sided_sheets(label: &str) -> bool {
 }
 
 fn counts_scanned_images(label: &str) -> bool {
-    (contains_any(label, labels::SCAN) || contains_any(label, labels::EMAIL))
-        && !contains_any(label, labels::TWO_SIDED)
+    // Each destination has a row, and only some of them name scanning. Faxes are no scans.
+    let is_destination =
+        label.ends_with(" images sent") && !label.starts_with("total") && !contains_any(label, labels::FAX);
+    let is_scan = is_destination || contains_any(label, labels::SCAN) || contains_any(label, labels::EMAIL);
+
+    is_scan && !contains_any(label, labels::TWO_SIDED)
 }
 
 /// A row of the first level, and the rows indented below it.

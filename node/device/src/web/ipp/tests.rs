@@ -155,6 +155,8 @@ fn ipp_printer_supply_level_is_read_as_the_remaining_capacity() {
     assert_eq!(supply("type=wasteToner;maxcapacity=100;level=0;"), (Some(0), SupplyState::Empty));
     assert_eq!(supply("type=wasteToner;maxcapacity=100;level=80;"), (Some(80), SupplyState::Ok));
     assert_eq!(supply("type=toner;maxcapacity=100;level=9000;"), (None, SupplyState::Unknown));
+    assert_eq!(supply("type=toner;maxcapacity=0;level=0;"), (None, SupplyState::Unknown));
+    assert_eq!(supply("type=toner;maxcapacity=-2;level=0;"), (None, SupplyState::Empty));
 }
 
 #[test]
