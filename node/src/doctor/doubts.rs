@@ -51,7 +51,7 @@ pub(crate) fn findings_of(coverage: &SiteCoverage, discovery: &DiscoverySettings
 
 fn finding(doubt: &Doubt, discovery: &DiscoverySettings) -> DoctorFinding {
     let reported = doubt.reported(discovery);
-    let check = if doubt.reason() == DoubtReason::Unassigned { "segments" } else { CHECK };
+    let check = if doubt.reason() == DoubtReason::Unassigned { "units" } else { CHECK };
     let state = if doubt.is_problem() { FindingState::Problem } else { FindingState::Note };
     let about = match reported.zone.as_str() {
         ANY_ZONE => reported.network,

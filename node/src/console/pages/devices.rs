@@ -256,6 +256,7 @@ mod tests {
             "counters": {"total": 417_562}, "sources": {"counters.total": "1.3.6.1"}, "supplies": [supply]});
         let readings = vec![JsonRow(json!({"id": "r1", "at": read_at, "counters": {"total": 417_562}}))];
         let page = DevicePage {
+            successor: String::new(),
             head: PageHeader::default(),
             now,
             device: JsonRow(device),
@@ -283,6 +284,7 @@ mod tests {
     fn command_suggested_for_a_device_without_counters_parses() {
         let device = JsonRow(json!({"id": "d1", "address": "10.1.0.5"}));
         let page = DevicePage {
+            successor: String::new(),
             head: PageHeader::default(),
             now: Millis::default(),
             device,
