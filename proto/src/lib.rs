@@ -33,6 +33,7 @@ pub mod shared;
 mod sweep_outcome;
 pub mod text;
 pub mod usm;
+pub mod why_cause;
 
 /// The stored form of a reading (`schema/reading.proto`).
 #[allow(clippy::all)]

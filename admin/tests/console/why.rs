@@ -2,6 +2,7 @@
 
 use quire_admin_console::console::{DeviceAtAddress, answer_from_report};
 use quire_proto::upstream::{ReportedNetwork, ReportedOutcome, ReportedSettings, SiteReport};
+use quire_web::sweep::why::WhyOutcome;
 
 #[test]
 fn reason_why_a_printer_is_not_listed_follows_from_site_report_and_known_device() {
@@ -32,11 +33,11 @@ fn reason_why_a_printer_is_not_listed_follows_from_site_report_and_known_device(
     };
 
     let cases = [
-        ("10.1.0.8", "rejected"),
-        ("10.1.0.9", "silent"),
-        ("10.1.0.25", "excluded"),
-        ("10.2.0.5", "proposed"),
-        ("10.3.0.5", "not-searched"),
+        ("10.1.0.8", WhyOutcome::Rejected),
+        ("10.1.0.9", WhyOutcome::Silent),
+        ("10.1.0.25", WhyOutcome::Excluded),
+        ("10.2.0.5", WhyOutcome::Proposed),
+        ("10.3.0.5", WhyOutcome::NotSearched),
     ];
     for (address, outcome) in cases {
         let found = answer_from_report(&report, None, address.parse().unwrap());
@@ -44,7 +45,7 @@ fn reason_why_a_printer_is_not_listed_follows_from_site_report_and_known_device(
         assert_eq!(found.network_name.is_some(), address.starts_with("10.1."), "{address}");
     }
 
-    let device = DeviceAtAddress { id: "d1".into(), outcome: "printer" };
+    let device = DeviceAtAddress { id: "d1".into(), outcome: WhyOutcome::Printer };
     let known = answer_from_report(&report, Some(device), "10.1.0.9".parse().unwrap());
-    assert_eq!((known.outcome.as_str(), known.device.as_deref()), ("printer", Some("d1")));
+    assert_eq!((known.outcome, known.device.as_deref()), (WhyOutcome::Printer, Some("d1")));
 }

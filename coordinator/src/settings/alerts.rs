@@ -2,7 +2,7 @@
 //!
 //! The part of a webhook URL after the host is a secret: it is sealed, redacted, and never quoted.
 
-use quire_proto::input::{HostPort, UrlRanges};
+use quire_proto::input::{HostPort, NotifyKind, UrlRanges};
 
 use super::form::{TomlField, TomlTable};
 use super::secrets::{REDACTED, Secret};
@@ -190,10 +190,12 @@ fn read_targets(field: &TomlField<'_>) -> Vec<NotifyTarget> {
 
     let mut targets: Vec<NotifyTarget> = Vec::new();
     for item in items.iter().take(MAX_TARGETS) {
-        let Some(target) = item.parsed("\"upstream\"", parse_target) else { continue };
-        // A target that is listed twice is notified once.
-        if !targets.contains(&target) {
-            targets.push(target);
+        let Some(text) = item.text("\"upstream\"") else { continue };
+        match parse_target(text) {
+            // A target that is listed twice is notified once.
+            Ok(target) if targets.contains(&target) => {}
+            Ok(target) => targets.push(target),
+            Err(reason) => item.reject_target(reason, NotifyKind::of(text)),
         }
     }
     targets
@@ -217,7 +219,6 @@ fn parse_target(text: &str) -> Result<NotifyTarget, &'static str> {
     parse_webhook(url)
 }
 
-/// Every error has the word "webhook", by which the settings form finds the field.
 fn parse_webhook(url: &str) -> Result<NotifyTarget, &'static str> {
     let (is_plain, rest) = match (url.strip_prefix("https://"), url.strip_prefix("http://")) {
         (Some(rest), _) => (false, rest),

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 
+use quire_proto::input::NotifyKind;
 use toml::de::{DeTable, DeValue};
 
 /// One mistake in the settings, and how to fix it.
@@ -19,6 +20,8 @@ pub struct SettingsProblem {
     pub key: String,
     /// What is wrong and what to write instead.
     pub reason: String,
+    /// Set if a notification target is wrong. A form has a field for each kind, although they share one key.
+    pub target: Option<NotifyKind>,
 }
 
 /// Begins the reason of every problem that is about an absent key.
@@ -72,11 +75,16 @@ impl ProblemCollector {
 
     /// Records a problem at the byte offset `at`.
     pub(super) fn add(&self, at: usize, key: &str, reason: impl fmt::Display) {
+        self.add_about(at, key, reason, None);
+    }
+
+    fn add_about(&self, at: usize, key: &str, reason: impl fmt::Display, target: Option<NotifyKind>) {
         let line = self.line_of(at);
         self.found.borrow_mut().push(SettingsProblem {
             line,
             key: key.to_owned(),
             reason: reason.to_string(),
+            target,
         });
     }
 
@@ -173,6 +181,10 @@ pub(super) struct TomlField<'a> {
 impl<'a> TomlField<'a> {
     pub(super) fn reject(&self, reason: impl fmt::Display) {
         self.problems.add(self.at, &self.path, reason);
+    }
+
+    pub(super) fn reject_target(&self, reason: impl fmt::Display, target: Option<NotifyKind>) {
+        self.problems.add_about(self.at, &self.path, reason, target);
     }
 
     /// Reports an absent key of the same table, which this one needs. The problem has this key's line.

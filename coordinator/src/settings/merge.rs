@@ -78,7 +78,7 @@ pub(super) fn parse_document(text: &str) -> Result<DocumentMut, BadSettings> {
     DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
     text.parse().map_err(|error: toml_edit::TomlError| {
         let reason = format!("this is not TOML: {}", error.message());
-        BadSettings { problems: vec![SettingsProblem { line: 1, key: String::new(), reason }] }
+        BadSettings { problems: vec![SettingsProblem { line: 1, key: String::new(), reason, target: None }] }
     })
 }
 

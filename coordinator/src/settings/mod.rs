@@ -240,7 +240,7 @@ impl fmt::Display for BadSettings {
 /// Checks the size limits of a new text, without parsing it.
 pub fn check_size(text: &str) -> Result<(), BadSettings> {
     toml_size::check(text).map_err(|reason| BadSettings {
-        problems: vec![SettingsProblem { line: 1, key: String::new(), reason }],
+        problems: vec![SettingsProblem { line: 1, key: String::new(), reason, target: None }],
     })
 }
 

@@ -2,6 +2,7 @@
 
 use quire_proto::cluster::AddressEvidence;
 use quire_proto::cluster::address_evidence::Reply;
+use quire_proto::why_cause::WhyCause;
 
 /// What one node got from one address.
 #[derive(Clone, Debug)]
@@ -51,19 +52,19 @@ impl SilenceCause {
     }
 
     /// The API's `cause`.
-    pub fn word(self) -> &'static str {
+    pub fn word(self) -> WhyCause {
         match self {
-            Self::PrinterAnswers | Self::DeviceAnswers => "answers",
-            Self::OnlyEngineAnswers | Self::IgnoresSnmp => "other-community",
-            Self::RangeIgnoresSnmp => "firewall-or-community",
-            Self::SnmpOff => "snmp-off",
-            Self::Absent => "switched-off",
-            Self::AbsentOrUnreachable => "off-or-no-route",
-            Self::AbsentOrDropped => "off-or-firewall",
-            Self::Rejected => "firewall-rejects",
-            Self::OnlyPing | Self::HostDropped | Self::RangeDropped => "firewall-drops",
-            Self::NoRoute | Self::NotSent => "no-route",
-            Self::Unknown => "unknown",
+            Self::PrinterAnswers | Self::DeviceAnswers => WhyCause::Answers,
+            Self::OnlyEngineAnswers | Self::IgnoresSnmp => WhyCause::OtherCommunity,
+            Self::RangeIgnoresSnmp => WhyCause::FirewallOrCommunity,
+            Self::SnmpOff => WhyCause::SnmpOff,
+            Self::Absent => WhyCause::SwitchedOff,
+            Self::AbsentOrUnreachable => WhyCause::OffOrNoRoute,
+            Self::AbsentOrDropped => WhyCause::OffOrFirewall,
+            Self::Rejected => WhyCause::FirewallRejects,
+            Self::OnlyPing | Self::HostDropped | Self::RangeDropped => WhyCause::FirewallDrops,
+            Self::NoRoute | Self::NotSent => WhyCause::NoRoute,
+            Self::Unknown => WhyCause::Unknown,
         }
     }
 
@@ -227,10 +228,10 @@ mod tests {
     #[test]
     fn cause_of_silence_comes_from_the_node_whose_packets_got_furthest() {
         for (replies, expected) in [
-            ([Reply::Prohibited, Reply::NoHost], "switched-off"),
-            ([Reply::Nothing, Reply::ClosedPort], "snmp-off"),
-            ([Reply::NotSent, Reply::Prohibited], "firewall-rejects"),
-            ([Reply::Prohibited, Reply::Printer], "answers"),
+            ([Reply::Prohibited, Reply::NoHost], WhyCause::SwitchedOff),
+            ([Reply::Nothing, Reply::ClosedPort], WhyCause::SnmpOff),
+            ([Reply::NotSent, Reply::Prohibited], WhyCause::FirewallRejects),
+            ([Reply::Prohibited, Reply::Printer], WhyCause::Answers),
         ] {
             let range = NeighbourEvidence { has_live_host: true, ..NeighbourEvidence::default() };
             assert_eq!(SilenceCause::of(&replies.map(got), range).unwrap().word(), expected);
@@ -240,7 +241,7 @@ mod tests {
     #[test]
     fn host_unreachable_in_a_range_without_life_may_be_a_router_that_is_off() {
         let cause = SilenceCause::of(&[got(Reply::NoHost)], NeighbourEvidence::default());
-        assert_eq!(cause.map(SilenceCause::word), Some("off-or-no-route"));
+        assert_eq!(cause.map(SilenceCause::word), Some(WhyCause::OffOrNoRoute));
     }
 
     #[test]
@@ -254,10 +255,13 @@ mod tests {
         };
         let silent = || got(Reply::Nothing);
 
-        assert_eq!(cause(silent(), true, true), Some("firewall-drops"));
-        assert_eq!(cause(silent(), false, false), Some("firewall-drops"));
-        assert_eq!(cause(silent(), true, false), Some("off-or-firewall"));
-        assert_eq!(cause(NodeEvidence { hears_icmp: false, ..silent() }, true, false), Some("unknown"));
+        assert_eq!(cause(silent(), true, true), Some(WhyCause::FirewallDrops));
+        assert_eq!(cause(silent(), false, false), Some(WhyCause::FirewallDrops));
+        assert_eq!(cause(silent(), true, false), Some(WhyCause::OffOrFirewall));
+        assert_eq!(
+            cause(NodeEvidence { hears_icmp: false, ..silent() }, true, false),
+            Some(WhyCause::Unknown)
+        );
         assert_eq!(cause(NodeEvidence { evidence: Err("offline".into()), ..silent() }, true, false), None);
     }
 }

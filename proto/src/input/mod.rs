@@ -10,6 +10,7 @@ mod date;
 mod duration;
 mod host_port;
 mod network_list;
+mod notify_target;
 mod snmp_names;
 mod targets;
 mod text;
@@ -24,6 +25,7 @@ pub use host_port::HostPort;
 pub use network_list::{
     ListedNetwork, MAX_LABEL_CHARS, NetworkList, SkippedRow, clean_label, parse_network_list,
 };
+pub use notify_target::NotifyKind;
 pub use snmp_names::{parse_auth_protocol, parse_key_extension, parse_priv_protocol, parse_snmp_version};
 pub use targets::{
     BadTargetList, TargetKind, TypedTarget, canonical_target, continues_target, parse_targets,

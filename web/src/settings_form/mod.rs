@@ -25,7 +25,7 @@ use std::time::Duration;
 use askama::Template;
 use axum::http::StatusCode;
 use data_encoding::BASE64URL_NOPAD;
-use quire_proto::input::toml_size;
+use quire_proto::input::{NotifyKind, toml_size};
 use serde::Deserialize;
 use toml_edit::DocumentMut;
 use zeroize::Zeroizing;
@@ -93,12 +93,14 @@ pub struct FormProblem {
     pub key: String,
     /// What is wrong, and the fix. It must not quote a secret.
     pub reason: String,
+    /// Set if a notification target is wrong.
+    pub target: Option<NotifyKind>,
 }
 
 impl FormProblem {
     /// A problem of the whole change.
     pub fn general(reason: impl ToString) -> FormProblem {
-        FormProblem { line: None, key: String::new(), reason: reason.to_string() }
+        FormProblem { line: None, key: String::new(), reason: reason.to_string(), target: None }
     }
 }
 

@@ -224,8 +224,12 @@ fn secrets_typed_in_the_settings_form_survive_every_step_and_appear_in_no_page()
     ];
 
     let added = page(edit(editor, &typed));
-    let problem =
-        FormProblem { line: Some(3), key: "alert[2].name".to_owned(), reason: "is <taken>".to_owned() };
+    let problem = FormProblem {
+        line: Some(3),
+        key: "alert[2].name".to_owned(),
+        reason: "is <taken>".to_owned(),
+        target: None,
+    };
     let rejected =
         editor.reject(draft(editor.submit(fields(&added, &[("metering.every", "2h")]))), &[problem]);
     assert!(rejected.contains(r##"<a href="#alert.n1.name">Rule 2, Rule name</a>: is &#60;taken&#62;"##));

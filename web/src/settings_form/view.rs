@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quire_proto::input::NotifyKind;
 use toml_edit::{DocumentMut, Value};
 use zeroize::Zeroizing;
 
@@ -171,11 +172,15 @@ fn locate_in_section(
     }
 
     let key = rest.strip_prefix('.')?.split('[').next()?;
-    let mut candidates = section.fields.iter().filter(|field| field.key == key);
-    let first = candidates.next()?;
-    // Several fields share `notify`, and the parser's message says which kind of target is wrong.
-    let field =
-        candidates.find(|other| problem.reason.contains(other.name.trim_end_matches("to"))).unwrap_or(first);
+    // Several fields share the key `notify`, one for each kind of target.
+    let field = section.fields.iter().find(|field| {
+        field.key == key
+            && match problem.target {
+                Some(NotifyKind::Mail) => matches!(field.kind, FieldKind::Mailboxes),
+                Some(NotifyKind::Webhook) => matches!(field.kind, FieldKind::Webhooks),
+                None => true,
+            }
+    })?;
     Some((field_name(&prefix, field), format!("{place}, {}", mode.wording(field.label))))
 }
 

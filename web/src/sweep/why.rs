@@ -1,11 +1,15 @@
 //! The answer to "why is this printer not listed?", as both consoles and `quire why` give it. `templates/why.html`
 //! shows it.
 
+mod outcome;
+
 use std::net::IpAddr;
 
 use quire_proto::input::canonical_target;
+pub use quire_proto::why_cause::WhyCause;
 use serde::{Deserialize, Serialize};
 
+pub use self::outcome::WhyOutcome;
 use crate::api::ApiTime;
 
 /// What is known about one address.
@@ -22,12 +26,14 @@ pub struct AddressAnswer {
     /// What the last sweep found: `printer`, `other-device`, `silent`, `rejected`, `needs-credentials` or `incomplete`.
     /// Or why there is no result: `not-searched`, `excluded`, `refused`, `proposed`, `unassigned`, `not-swept` or
     /// `not-asked`. `moved` and `expired` are about a known printer.
-    pub outcome: String,
+    #[schema(value_type = String)]
+    pub outcome: WhyOutcome,
     /// Why nothing answered, where that is known: `other-community`, `snmp-off`, `switched-off`, `firewall-rejects`,
     /// `firewall-drops`, `firewall-or-community`, `off-or-firewall`, `off-or-no-route`, `no-route`, `retired` or `unknown`.
     /// `answers` if it does now.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub cause: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub cause: Option<WhyCause>,
     /// What to do.
     pub remedy: String,
     /// The outcome as a sentence.
@@ -75,161 +81,33 @@ pub struct NodeProbeAnswer {
     pub got: String,
 }
 
-/// The fixed part of the answer for one outcome. The fields are those of [`AddressAnswer`].
-#[derive(Clone, Copy, Default)]
-struct OutcomeText {
-    outcome: &'static str,
-    searched: bool,
-    what: &'static str,
-    remedy: &'static str,
-}
-
-/// Only the Web Admin uses the last three.
-const OUTCOMES: [OutcomeText; 18] = [
-    OutcomeText {
-        outcome: "printer",
-        searched: true,
-        what: "A printer answered, and it is listed.",
-        remedy: "Nothing needs to be done.",
-    },
-    OutcomeText {
-        outcome: "other-device",
-        searched: true,
-        what: "A device answered, but it is not a printer.",
-        remedy: "Compare the address with the one on the printer's panel. If it is right, record the device with `quire record` \
-                 for a bug report.",
-    },
-    OutcomeText {
-        outcome: "silent",
-        searched: true,
-        what: "Nothing answered.",
-        remedy: "Check that the printer is on and has this address, that SNMP is on, and that no firewall blocks it. A printer \
-                 does not answer a wrong community: add the right one to the settings.",
-    },
-    OutcomeText {
-        outcome: "rejected",
-        searched: true,
-        what: "A device answered, but rejected the login.",
-        remedy: "Correct the SNMPv3 user in the settings.",
-    },
-    OutcomeText {
-        outcome: "needs-credentials",
-        searched: true,
-        what: "A device answered, but accepts none of the credentials.",
-        remedy: "Add its community or SNMPv3 user to the settings.",
-    },
-    OutcomeText {
-        outcome: "incomplete",
-        searched: true,
-        what: "A printer answered, but stopped answering during the read.",
-        remedy: "Ask it again. If this stays, check for packet loss, or lower the packet rate.",
-    },
-    OutcomeText {
-        outcome: "moved",
-        searched: true,
-        what: "The printer that answered here is listed under another address.",
-        remedy: "Open the device to see it.",
-    },
-    OutcomeText {
-        outcome: "expired",
-        searched: true,
-        what: "The printer at this address was retired, or was not read for so long that it has left the list.",
-        remedy: "If it is still in use, check its power, its network cable and its SNMP credentials. It returns when it answers.",
-    },
-    OutcomeText {
-        outcome: "not-swept",
-        searched: true,
-        what: "The first sweep has not reached it yet.",
-        remedy: "Wait for the sweep, or ask it now.",
-    },
-    OutcomeText {
-        outcome: "not-asked",
-        searched: true,
-        what: "The last sweep did not ask it: it is a network, broadcast or router address, or was excluded then.",
-        remedy: "Compare the address with the one on the printer's panel. If it is right, ask it now, or add it as a network \
-                 of its own.",
-    },
-    OutcomeText {
-        outcome: "unassigned",
-        searched: false,
-        what: "Its network is in the settings, but no node can search it.",
-        remedy: "Check that a node is online and has a route there. The health checks name the cause.",
-    },
-    OutcomeText {
-        outcome: "not-searched",
-        searched: false,
-        what: "It is in no network that is searched.",
-        remedy: "Add its network to the settings.",
-    },
-    OutcomeText {
-        outcome: "excluded",
-        searched: false,
-        what: "The settings exclude it, so it is never contacted.",
-        remedy: "Remove it from the exclusions in the settings.",
-    },
-    OutcomeText {
-        outcome: "refused",
-        searched: false,
-        what: "Its network was found, but refused.",
-        remedy: "Accept the network under Networks.",
-    },
-    OutcomeText {
-        outcome: "proposed",
-        searched: false,
-        what: "Its network was found, but waits for a decision.",
-        remedy: "Accept the network under Networks.",
-    },
-    OutcomeText {
-        outcome: "no-printer",
-        searched: true,
-        what: "No printer answered.",
-        remedy: "Have the customer check that the printer is on and has this address, that SNMP is on, and its community.",
-    },
-    OutcomeText {
-        outcome: "not-reported",
-        searched: true,
-        what: "The site's report does not say what happened at this address.",
-        remedy: "The customer's IT can search for the address in the collector's console.",
-    },
-    OutcomeText {
-        outcome: "masked",
-        searched: false,
-        what: "This site keeps its addresses private.",
-        remedy: "Search by serial number. The customer's IT can search for the address in the collector's console.",
-    },
-];
-
 impl AddressAnswer {
     /// Adjusts the answer if the search is paused.
     #[must_use]
     pub fn with_pause(mut self, is_paused: bool) -> AddressAnswer {
         self.sweeping &= !is_paused;
-        if is_paused && self.searched && self.outcome != "printer" {
+        if is_paused && self.searched && !self.is_listed() {
             self.remedy.insert_str(0, "The search is paused, so nothing is found until it is resumed. ");
         }
         self
     }
 
-    /// The answer with an outcome's wording. An unknown outcome, from a later release, becomes `not-reported`.
-    pub fn new(address: IpAddr, outcome: &str) -> AddressAnswer {
-        let find = |outcome: &str| OUTCOMES.into_iter().find(|known| known.outcome == outcome);
-        let OutcomeText { outcome, searched, what, remedy } =
-            find(outcome).or_else(|| find("not-reported")).unwrap_or_default();
-
+    /// The answer with an outcome's wording.
+    pub fn new(address: IpAddr, outcome: WhyOutcome) -> AddressAnswer {
         AddressAnswer {
             address: address.to_string(),
-            searched,
-            outcome: outcome.to_owned(),
-            what: what.to_owned(),
-            remedy: remedy.to_owned(),
+            searched: outcome.is_searched(),
+            outcome,
+            what: outcome.what().to_owned(),
+            remedy: outcome.remedy().to_owned(),
             ..AddressAnswer::default()
         }
     }
 
     /// A sentence on whether the address is searched, by which node, and in which network.
     pub fn whereabouts(&self) -> String {
-        let mut text = match self.outcome.as_str() {
-            "masked" => return format!("Nothing is known here about {}.", self.address),
+        let mut text = match self.outcome {
+            WhyOutcome::Masked => return format!("Nothing is known here about {}.", self.address),
             _ if self.searched => format!("{} is searched", self.address),
             _ => format!("{} is not searched", self.address),
         };
@@ -253,9 +131,9 @@ impl AddressAnswer {
 
     /// The CSS class of the outcome.
     pub fn tone(&self) -> &'static str {
-        match self.outcome.as_str() {
-            "printer" | "moved" => "good",
-            "rejected" | "unassigned" => "bad",
+        match self.outcome {
+            WhyOutcome::Printer | WhyOutcome::Moved => "good",
+            WhyOutcome::Rejected | WhyOutcome::Unassigned => "bad",
             _ => "warn",
         }
     }
@@ -267,17 +145,35 @@ impl AddressAnswer {
 
     /// Whether the remedy is a change of the credentials.
     pub fn needs_credentials(&self) -> bool {
-        let cause = self.cause.as_deref().unwrap_or(&self.outcome);
-        matches!(
-            cause,
-            "silent"
-                | "rejected"
-                | "needs-credentials"
-                | "no-printer"
-                | "other-community"
-                | "firewall-or-community"
-                | "unknown"
-        )
+        use WhyOutcome::{NeedsCredentials, NoPrinter, Rejected, Silent};
+
+        match self.cause {
+            Some(cause) => {
+                matches!(cause, WhyCause::OtherCommunity | WhyCause::FirewallOrCommunity | WhyCause::Unknown)
+            }
+            None => matches!(self.outcome, Silent | Rejected | NeedsCredentials | NoPrinter),
+        }
+    }
+
+    pub fn is_listed(&self) -> bool {
+        self.outcome == WhyOutcome::Printer
+    }
+
+    pub fn lacks_network(&self) -> bool {
+        self.outcome == WhyOutcome::NotSearched
+    }
+
+    pub fn is_excluded(&self) -> bool {
+        self.outcome == WhyOutcome::Excluded
+    }
+
+    pub fn is_unassigned(&self) -> bool {
+        self.outcome == WhyOutcome::Unassigned
+    }
+
+    /// Whether its network was found, but nobody has accepted it.
+    pub fn needs_acceptance(&self) -> bool {
+        matches!(self.outcome, WhyOutcome::Proposed | WhyOutcome::Refused)
     }
 
     /// The network to propose for an address that is not searched: the /24 of a private one, or else the address alone.

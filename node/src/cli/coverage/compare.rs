@@ -5,12 +5,13 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use data_encoding::BASE64;
 use quire_web::input_file::{as_caller, display_name, read_bytes};
+use quire_web::sweep::why::WhyOutcome;
 
 use crate::cli::devices::why::await_answer;
 use crate::cli::output::{self, Column, OutputFormat};
 use crate::cli::remote::NodeClient;
 use crate::console::compare::{
-    COMPARED_COLUMNS, CompareRequest, ListComparison, MAX_LIST_BYTES, list_too_large,
+    COMPARED_COLUMNS, CompareRequest, ListComparison, MAX_LIST_BYTES, MissingCause, list_too_large,
 };
 
 const PATH: &str = "api/v1/coverage/compare";
@@ -51,7 +52,7 @@ pub(super) async fn run(
         output::warn(&output::strip_control_chars(note));
     }
     output::print_note(&comparison.summary);
-    if comparison.rows.iter().any(|row| row.cause.as_deref() == Some("silent")) {
+    if comparison.rows.iter().any(|row| row.cause == Some(MissingCause::Swept(WhyOutcome::Silent))) {
         output::print_note("To learn why addresses do not answer, run this again with --ask.");
     }
     Ok(())

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use quire_cluster::clock;
-use quire_web::sweep::why::AddressAnswer;
+use quire_web::sweep::why::{AddressAnswer, WhyOutcome};
 
 use crate::cli::output::{self, OutputFormat};
 use crate::cli::remote::NodeClient;
@@ -41,7 +41,7 @@ pub(in crate::cli) async fn run(
 
 fn is_unexplained(answer: &AddressAnswer) -> bool {
     let is_stale = answer.asked_at.map_or(answer.cause.is_none(), |at| at.0 + FRESH_MS < clock::now().0);
-    answer.outcome == "silent" && is_stale
+    answer.outcome == WhyOutcome::Silent && is_stale
 }
 
 /// Waits until the nodes have asked an address. The node limits the time of each call that this waits for.
@@ -69,7 +69,7 @@ fn describe(answer: &AddressAnswer) -> String {
 
     if answer.sweeping {
         lines.push("A sweep is running there.".to_owned());
-    } else if answer.searched && answer.outcome != "printer" {
+    } else if answer.searched && !answer.is_listed() {
         let when = if answer.asked_at.is_some() { "again" } else { "now" };
         lines.push(format!("To ask it {when}, run `quire why {} --ask`.", answer.address));
     }

@@ -29,7 +29,7 @@ use tokio::sync::Semaphore;
 
 pub(super) use self::list::PrinterList;
 pub(crate) use self::list::{MAX_LIST_BYTES, list_too_large};
-pub(crate) use self::report::{COMPARED_COLUMNS, ComparedResult, ComparedRow, ListComparison};
+pub(crate) use self::report::{COMPARED_COLUMNS, ComparedResult, ComparedRow, ListComparison, MissingCause};
 use super::ConsoleState;
 use super::api::DocumentedRoutes;
 use super::control::{ApiError, bad_request};

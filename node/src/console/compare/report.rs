@@ -9,9 +9,10 @@ use quire_proto::reading::Status;
 use quire_web::api::{ApiTime, non_empty};
 use quire_web::columns::Column;
 use quire_web::sheet::place;
-use quire_web::sweep::why::AddressAnswer;
+use quire_web::sweep::why::{AddressAnswer, WhyCause, WhyOutcome};
 use quire_web::{counted, grouped};
-use serde::{Deserialize, Serialize};
+use serde::de::value::StrDeserializer;
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
@@ -46,6 +47,35 @@ pub(crate) enum ComparedResult {
     Unlisted,
 }
 
+/// Why a row's printer is missing. It is written as one word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum MissingCause {
+    Replaced,
+    NoAddress,
+    Unreadable,
+    #[serde(untagged)]
+    Diagnosed(WhyCause),
+    #[serde(untagged)]
+    Swept(WhyOutcome),
+}
+
+impl<'de> Deserialize<'de> for MissingCause {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let word = String::deserialize(deserializer)?;
+        let reader = || StrDeserializer::<D::Error>::new(&word);
+
+        // Both inner enums accept every word, so a derived reader would never try the second.
+        Ok(match (word.as_str(), WhyOutcome::deserialize(reader())?) {
+            ("replaced", _) => Self::Replaced,
+            ("no-address", _) => Self::NoAddress,
+            ("unreadable", _) => Self::Unreadable,
+            (_, WhyOutcome::NotReported) => Self::Diagnosed(WhyCause::deserialize(reader())?),
+            (_, outcome) => Self::Swept(outcome),
+        })
+    }
+}
+
 /// A row of the list, or a printer that is not on it.
 #[skip_serializing_none]
 #[derive(Debug, Default, Deserialize, Serialize, ToSchema)]
@@ -58,7 +88,8 @@ pub(crate) struct ComparedRow {
     pub(crate) listed: Option<String>,
     pub(crate) result: ComparedResult,
     /// Why it is missing: a `cause` or `outcome` of `/api/v1/why`, or `replaced`, `no-address` or `unreadable`.
-    pub(crate) cause: Option<String>,
+    #[schema(value_type = Option<String>)]
+    pub(crate) cause: Option<MissingCause>,
     /// The result as a sentence.
     pub(crate) reason: String,
     /// What to do.
@@ -107,9 +138,9 @@ impl ComparedRow {
         }
     }
 
-    fn missing(cause: &str, reason: &str, remedy: &str) -> Self {
+    fn missing(cause: MissingCause, reason: &str, remedy: &str) -> Self {
         ComparedRow {
-            cause: non_empty(cause),
+            cause: Some(cause),
             reason: reason.to_owned(),
             remedy: non_empty(remedy),
             ..ComparedRow::default()
@@ -117,7 +148,7 @@ impl ComparedRow {
     }
 
     fn of_answer(answer: &AddressAnswer, ip: IpAddr) -> Self {
-        let cause = answer.cause.as_deref().unwrap_or(&answer.outcome);
+        let cause = answer.cause.map_or(MissingCause::Swept(answer.outcome), MissingCause::Diagnosed);
         let reason = match &answer.reason {
             Some(detail) => format!("{} ({detail}).", answer.what.trim_end_matches('.')),
             None => answer.what.clone(),
@@ -127,7 +158,7 @@ impl ComparedRow {
             address: Some(ip),
             device: answer.device.clone(),
             asked_at: answer.asked_at,
-            is_askable: answer.searched && cause != "retired",
+            is_askable: answer.searched && answer.cause != Some(WhyCause::Retired),
             ..ComparedRow::missing(cause, &reason, &answer.remedy)
         }
     }
@@ -160,7 +191,7 @@ impl ListComparison {
             let mut row = comparison.judge(entry, address, &found, explainer)?;
 
             // The last sweep found a printer at the address that is now read at another one.
-            if row.cause.as_deref() == Some("moved")
+            if row.cause == Some(MissingCause::Swept(WhyOutcome::Moved))
                 && let Some(id) = row.device.take()
                 && let Some(device) = devices.iter().find(|device| device.id == id && !device.is_expired)
                 && !matcher.contradicts(entry, device)
@@ -216,13 +247,13 @@ impl ListComparison {
             Some(ip) => Some((explainer.answer(ip)?, ip)),
             None => None,
         };
-        let row = match answer.filter(|(answer, _)| device.is_none() || answer.outcome != "printer") {
+        let row = match answer.filter(|(answer, _)| device.is_none() || !answer.is_listed()) {
             Some((answer, ip)) => {
                 self.asking.extend(answer.asking.then_some(ip));
                 ComparedRow::of_answer(&answer, ip)
             }
             None if device.is_some() => ComparedRow::missing(
-                "replaced",
+                MissingCause::Replaced,
                 "It was found earlier, but another printer has taken its address.",
                 "If it is still in use, look its address up on its panel.",
             ),
@@ -298,7 +329,7 @@ fn replaced_by(other: &DeviceSummary) -> ComparedRow {
     let reason =
         format!("Another printer is at its address: {}, serial number {serial}.", other.title().trim());
     let remedy = "Check the row for a typing error. If the printer was replaced, correct the list.";
-    ComparedRow { address: other.ip, ..ComparedRow::missing("replaced", &reason, remedy) }
+    ComparedRow { address: other.ip, ..ComparedRow::missing(MissingCause::Replaced, &reason, remedy) }
 }
 
 fn without_address(entry: &ListEntry) -> ComparedRow {
@@ -311,10 +342,10 @@ fn without_address(entry: &ListEntry) -> ComparedRow {
 
     if has_identifier {
         let reason = "No printer that was found has this serial number, host name or MAC address.";
-        ComparedRow::missing("no-address", reason, "Add its IP address to the list to learn why.")
+        ComparedRow::missing(MissingCause::NoAddress, reason, "Add its IP address to the list to learn why.")
     } else {
         let reason = "The row has no serial number, IP address, host name or MAC address that can be read.";
-        ComparedRow::missing("unreadable", reason, "Correct the row, or remove it.")
+        ComparedRow::missing(MissingCause::Unreadable, reason, "Correct the row, or remove it.")
     }
 }
 

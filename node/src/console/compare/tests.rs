@@ -41,8 +41,14 @@ fn compared(file: &str) -> ListComparison {
 
 /// Each line's cause, or its result and device.
 fn results(file: &str) -> Vec<String> {
-    let describe =
-        |row: ComparedRow| row.cause.unwrap_or_else(|| format!("{:?} {}", row.result, row.device.unwrap()));
+    let describe = |row: ComparedRow| match row.cause {
+        Some(cause) => {
+            let word = serde_json::to_value(cause).unwrap();
+            assert_eq!(serde_json::from_value::<MissingCause>(word.clone()).unwrap(), cause);
+            word.as_str().unwrap().to_owned()
+        }
+        None => format!("{:?} {}", row.result, row.device.unwrap()),
+    };
     compared(file).rows.into_iter().map(describe).collect()
 }
 
@@ -98,7 +104,7 @@ fn row_with_several_addresses_or_only_question_marks_is_not_passed_over() {
     let rows = compared("10.1.0.1, 10.2.0.1\n???\n").rows;
 
     assert!(rows[0].reason.contains("only 10.1.0.1 is compared"), "{rows:?}");
-    assert_eq!(rows[1].cause.as_deref(), Some("unreadable"));
+    assert_eq!(rows[1].cause, Some(MissingCause::Unreadable));
 }
 
 #[test]

@@ -12,6 +12,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use quire_web::list::{ListAddress, ListTable, SortKey, TableColumn, csv_response, filter_options};
 use quire_web::routing::{get, post};
+use quire_web::sweep::why::{WhyCause, WhyOutcome};
 use quire_web::{ExpiringStore, JsonRow, search};
 use serde::Deserialize;
 
@@ -21,7 +22,8 @@ use super::{
 };
 use crate::console::ConsoleState;
 use crate::console::compare::{
-    self, COMPARED_COLUMNS, ComparedResult, ComparedRow, MAX_LIST_BYTES, PrinterList, list_too_large,
+    self, COMPARED_COLUMNS, ComparedResult, ComparedRow, MAX_LIST_BYTES, MissingCause, PrinterList,
+    list_too_large,
 };
 use crate::console::control::{ApiError, bad_request};
 
@@ -113,15 +115,20 @@ fn group_by_cause(rows: &[ComparedRow]) -> Vec<CauseGroup> {
 
 impl ComparedRow {
     fn button(&self) -> Option<(&'static str, &'static str)> {
-        Some(match self.cause.as_deref()? {
-            "other-community" | "needs-credentials" | "firewall-or-community" | "rejected" => {
+        use MissingCause::{Diagnosed, Swept};
+
+        Some(match self.cause? {
+            Diagnosed(WhyCause::OtherCommunity | WhyCause::FirewallOrCommunity)
+            | Swept(WhyOutcome::NeedsCredentials | WhyOutcome::Rejected) => {
                 ("/settings#snmp", "Edit the credentials")
             }
-            "not-searched" => ("/segments/add", "Add a network"),
-            "proposed" | "refused" => ("/segments#found", "Show the networks"),
-            "excluded" => ("/settings#search", "Open the settings"),
-            "firewall-rejects" | "firewall-drops" => ("/coverage", "Open Coverage"),
-            "no-route" | "off-or-no-route" | "unassigned" => ("/reachability", "Show the routes"),
+            Swept(WhyOutcome::NotSearched) => ("/segments/add", "Add a network"),
+            Swept(WhyOutcome::Proposed | WhyOutcome::Refused) => ("/segments#found", "Show the networks"),
+            Swept(WhyOutcome::Excluded) => ("/settings#search", "Open the settings"),
+            Diagnosed(WhyCause::FirewallRejects | WhyCause::FirewallDrops) => ("/coverage", "Open Coverage"),
+            Diagnosed(WhyCause::NoRoute | WhyCause::OffOrNoRoute) | Swept(WhyOutcome::Unassigned) => {
+                ("/reachability", "Show the routes")
+            }
             _ => return None,
         })
     }
@@ -136,28 +143,43 @@ impl ComparedRow {
     }
 
     /// Empty unless it is missing.
-    fn cause_title(&self) -> &str {
-        match self.cause.as_deref().unwrap_or_default() {
-            "answers" | "printer" => "answers now",
-            "other-community" | "needs-credentials" => "another community",
-            "firewall-or-community" => "a firewall or another community",
-            "firewall-rejects" => "a firewall rejects it",
-            "firewall-drops" => "a firewall drops it",
-            "snmp-off" => "SNMP is off",
-            "switched-off" => "switched off",
-            "off-or-firewall" => "switched off, or a firewall",
-            "off-or-no-route" => "switched off, or the way is down",
-            "no-route" => "no route",
-            "silent" | "unknown" | "expired" => "no answer",
-            "not-searched" | "proposed" | "refused" => "outside the networks",
-            "not-swept" | "not-asked" => "not asked yet",
-            "unassigned" => "no node searches it",
-            "other-device" => "not a printer",
-            "rejected" => "login rejected",
-            "incomplete" => "incomplete read",
-            "no-address" => "no address to ask",
-            "unreadable" => "unreadable row",
-            plain_word => plain_word,
+    fn cause_title(&self) -> &'static str {
+        use MissingCause::{Diagnosed, Swept};
+
+        let Some(cause) = self.cause else { return "" };
+        match cause {
+            Diagnosed(WhyCause::Answers) | Swept(WhyOutcome::Printer) => "answers now",
+            Diagnosed(WhyCause::OtherCommunity) | Swept(WhyOutcome::NeedsCredentials) => "another community",
+            Diagnosed(WhyCause::FirewallOrCommunity) => "a firewall or another community",
+            Diagnosed(WhyCause::FirewallRejects) => "a firewall rejects it",
+            Diagnosed(WhyCause::FirewallDrops) => "a firewall drops it",
+            Diagnosed(WhyCause::SnmpOff) => "SNMP is off",
+            Diagnosed(WhyCause::SwitchedOff) => "switched off",
+            Diagnosed(WhyCause::OffOrFirewall) => "switched off, or a firewall",
+            Diagnosed(WhyCause::OffOrNoRoute) => "switched off, or the way is down",
+            Diagnosed(WhyCause::NoRoute) => "no route",
+            Diagnosed(WhyCause::Unknown)
+            | Swept(
+                WhyOutcome::Silent
+                | WhyOutcome::Expired
+                | WhyOutcome::NoPrinter
+                | WhyOutcome::NotReported
+                | WhyOutcome::Masked,
+            ) => "no answer",
+            Swept(WhyOutcome::NotSearched | WhyOutcome::Proposed | WhyOutcome::Refused) => {
+                "outside the networks"
+            }
+            Swept(WhyOutcome::NotSwept | WhyOutcome::NotAsked) => "not asked yet",
+            Swept(WhyOutcome::Unassigned) => "no node searches it",
+            Swept(WhyOutcome::OtherDevice) => "not a printer",
+            Swept(WhyOutcome::Rejected) => "login rejected",
+            Swept(WhyOutcome::Incomplete) => "incomplete read",
+            MissingCause::NoAddress => "no address to ask",
+            MissingCause::Unreadable => "unreadable row",
+            Diagnosed(WhyCause::Retired) => "retired",
+            Swept(WhyOutcome::Moved) => "moved",
+            Swept(WhyOutcome::Excluded) => "excluded",
+            MissingCause::Replaced => "replaced",
         }
     }
 
@@ -221,7 +243,10 @@ async fn show(
             comparison.rows.iter().map(|row| -> &str { row.result_title() }),
             address.value("result"),
         ),
-        causes: filter_options(comparison.rows.iter().map(ComparedRow::cause_title), address.value("cause")),
+        causes: filter_options(
+            comparison.rows.iter().map(|row| -> &str { row.cause_title() }),
+            address.value("cause"),
+        ),
         groups: group_by_cause(&comparison.rows),
         table: filtered(comparison.rows, address),
     };

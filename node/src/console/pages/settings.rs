@@ -170,6 +170,7 @@ fn form_problems(error: PutSettingsError) -> Vec<FormProblem> {
                     line: Some(problem.line),
                     key: problem.key,
                     reason: problem.reason,
+                    target: problem.target,
                 })
                 .collect()
         }

@@ -29,7 +29,7 @@ use quire_proto::router_report::RouterReason;
 use quire_proto::store::{AddressOutcome, DeviceRow, UnitRow};
 use quire_web::api::{ApiErrorBody, ApiTime, non_empty};
 use quire_web::routes;
-use quire_web::sweep::why::{AddressAnswer, NodeProbeAnswer, searched_address};
+use quire_web::sweep::why::{AddressAnswer, NodeProbeAnswer, WhyCause, WhyOutcome, searched_address};
 
 use self::ask::SweepAfter;
 use self::board::{AskedAddress, BOARD};
@@ -174,7 +174,7 @@ impl<'a, T: TableRead> AddressExplainer<'a, T> {
         if let Some(exclusion) = self.exclusion_of(ip) {
             let excluded = AddressAnswer {
                 reason: Some(format!("excluded: {exclusion}")),
-                ..AddressAnswer::new(ip, "excluded")
+                ..AddressAnswer::new(ip, WhyOutcome::Excluded)
             };
             return Ok(with_network(excluded, self.settings, ANY_ZONE, ip));
         }
@@ -200,16 +200,18 @@ impl<'a, T: TableRead> AddressExplainer<'a, T> {
         let is_read = device.as_ref().is_some_and(|device| device.misses == 0) && !is_expired;
 
         let outcome = match swept.map(|(outcome, _)| outcome) {
-            _ if unit.node == 0 => "unassigned",
-            _ if segments::is_refused(self.tables, &unit.unit, ip)? => "refused",
-            Some(AddressOutcome::Rejected) => "rejected",
-            _ if is_read => "printer",
-            None | Some(AddressOutcome::Silent | AddressOutcome::Printer) if is_expired => "expired",
-            None | Some(AddressOutcome::Printer) if device.is_some() => "silent",
-            Some(AddressOutcome::Printer) => "moved",
-            Some(outcome) => outcome.as_str(),
-            None if unit.last_sweep.is_some() => "not-asked",
-            None => "not-swept",
+            _ if unit.node == 0 => WhyOutcome::Unassigned,
+            _ if segments::is_refused(self.tables, &unit.unit, ip)? => WhyOutcome::Refused,
+            Some(AddressOutcome::Rejected) => WhyOutcome::Rejected,
+            _ if is_read => WhyOutcome::Printer,
+            None | Some(AddressOutcome::Silent | AddressOutcome::Printer) if is_expired => {
+                WhyOutcome::Expired
+            }
+            None | Some(AddressOutcome::Printer) if device.is_some() => WhyOutcome::Silent,
+            Some(AddressOutcome::Printer) => WhyOutcome::Moved,
+            Some(outcome) => outcome.into(),
+            None if unit.last_sweep.is_some() => WhyOutcome::NotAsked,
+            None => WhyOutcome::NotSwept,
         };
 
         let mut answer = AddressAnswer {
@@ -221,21 +223,23 @@ impl<'a, T: TableRead> AddressExplainer<'a, T> {
             device: device.as_ref().map(|device| device.id.clone()),
             ..AddressAnswer::new(ip, outcome)
         };
-        if outcome == "rejected"
+        if outcome == WhyOutcome::Rejected
             && let Some((_, reason)) = swept
         {
             answer.reason = non_empty(reason);
             answer.remedy = networks::outcome_remedy(AddressOutcome::Rejected, reason, false).to_owned();
         }
-        if matches!(outcome, "silent" | "not-swept") && router_reports::is_unconfirmed_at(row, ip) {
+        if matches!(outcome, WhyOutcome::Silent | WhyOutcome::NotSwept)
+            && router_reports::is_unconfirmed_at(row, ip)
+        {
             answer.reason =
                 Some("unconfirmed: the path to its range did not work during the sweep".to_owned());
         }
-        if outcome == "moved" {
+        if outcome == WhyOutcome::Moved {
             answer.device = lookup::find_device(self.tables, &ip.to_string(), false)?.ok();
         }
-        if outcome == "expired" && self.is_retired(device.as_ref())? {
-            answer.cause = Some("retired".to_owned());
+        if outcome == WhyOutcome::Expired && self.is_retired(device.as_ref())? {
+            answer.cause = Some(WhyCause::Retired);
             answer.what = "An operator has retired the printer at this address.".to_owned();
             answer.remedy = "Nothing needs to be done. It returns by itself if it answers again.".to_owned();
         }
@@ -269,12 +273,12 @@ impl<'a, T: TableRead> AddressExplainer<'a, T> {
         let is_configured = self.enclosing(ip).any(|prefix| self.configured.contains(&prefix));
 
         let outcome = match smallest.map(|(_, state)| *state) {
-            Some(SegmentState::Refused) => "refused",
+            Some(SegmentState::Refused) => WhyOutcome::Refused,
             // The settings name it, but the planner has not made its unit yet.
-            _ if is_configured => "not-swept",
-            Some(SegmentState::Accepted | SegmentState::Automatic) => "not-swept",
-            Some(SegmentState::Proposed) => "proposed",
-            None => "not-searched",
+            _ if is_configured => WhyOutcome::NotSwept,
+            Some(SegmentState::Accepted | SegmentState::Automatic) => WhyOutcome::NotSwept,
+            Some(SegmentState::Proposed) => WhyOutcome::Proposed,
+            None => WhyOutcome::NotSearched,
         };
 
         let answer = AddressAnswer {
@@ -298,8 +302,11 @@ fn with_probes(mut answer: AddressAnswer, unit: &UnitRow, ip: IpAddr, last_seen_
         answer.nodes.push(NodeProbeAnswer { node: node.node.clone(), got: node.describe() });
     }
 
-    let is_silent = matches!(answer.outcome.as_str(), "silent" | "not-swept" | "not-asked" | "expired");
-    if !is_silent || result.at.0 < last_seen_ms || answer.cause.as_deref() == Some("retired") {
+    let is_silent = matches!(
+        answer.outcome,
+        WhyOutcome::Silent | WhyOutcome::NotSwept | WhyOutcome::NotAsked | WhyOutcome::Expired
+    );
+    if !is_silent || result.at.0 < last_seen_ms || answer.cause == Some(WhyCause::Retired) {
         return answer;
     }
 
@@ -313,7 +320,7 @@ fn with_probes(mut answer: AddressAnswer, unit: &UnitRow, ip: IpAddr, last_seen_
         matches!(cause, SilenceCause::Rejected | SilenceCause::NoRoute | SilenceCause::AbsentOrUnreachable);
     let witness = result.evidence.nodes.iter().find(|node| names_router && node.cause(range) == Some(cause));
     AddressAnswer {
-        cause: Some(cause.word().to_owned()),
+        cause: Some(cause.word()),
         what: cause.what().to_owned(),
         reason: witness.map(|node| node.describe()),
         remedy: cause.remedy().to_owned(),
@@ -323,7 +330,7 @@ fn with_probes(mut answer: AddressAnswer, unit: &UnitRow, ip: IpAddr, last_seen_
 
 /// Explains silence by what a router has said about the address's range.
 fn with_router_report(answer: AddressAnswer, row: &UnitRow, ip: IpAddr) -> AddressAnswer {
-    let is_unexplained = matches!(answer.outcome.as_str(), "silent" | "not-swept");
+    let is_unexplained = matches!(answer.outcome, WhyOutcome::Silent | WhyOutcome::NotSwept);
     let Some(report) = router_reports::report_at(row, ip).filter(|_| is_unexplained) else { return answer };
 
     // Where devices of the range answer, the report may be about other addresses than this one.
@@ -331,9 +338,10 @@ fn with_router_report(answer: AddressAnswer, row: &UnitRow, ip: IpAddr) -> Addre
         return AddressAnswer { reason: Some(format!("some addresses of its range: {report}")), ..answer };
     }
 
-    let cause = if report.reason == RouterReason::Prohibited { "firewall-rejects" } else { "no-route" };
+    let cause =
+        if report.reason == RouterReason::Prohibited { WhyCause::FirewallRejects } else { WhyCause::NoRoute };
     AddressAnswer {
-        cause: Some(cause.to_owned()),
+        cause: Some(cause),
         what: "A router stopped probes to its address range.".to_owned(),
         reason: Some(report.to_string()),
         remedy: report.remedy().to_owned(),
@@ -367,16 +375,19 @@ mod tests {
         let reports = router_reports::changes(&UnitRow::default(), &searched).unwrap();
         let row = UnitRow { router_reports: reports.entries, ..UnitRow::default() };
 
-        let reason = |octet: u8, outcome: &str| {
+        let reason = |octet: u8, outcome: WhyOutcome| {
             let ip = IpAddr::from([10, 2, octet, 7]);
             with_router_report(AddressAnswer::new(ip, outcome), &row, ip).reason
         };
-        assert_eq!(reason(3, "silent").as_deref(), Some("prohibited by 10.0.0.1"));
-        assert_eq!((reason(4, "silent"), reason(3, "printer")), (None, None));
+        assert_eq!(reason(3, WhyOutcome::Silent).as_deref(), Some("prohibited by 10.0.0.1"));
+        assert_eq!((reason(4, WhyOutcome::Silent), reason(3, WhyOutcome::Printer)), (None, None));
 
         let ip = IpAddr::from([10, 2, 3, 7]);
-        let beside_printers =
-            with_router_report(AddressAnswer::new(ip, "silent"), &UnitRow { devices: 1, ..row }, ip);
+        let beside_printers = with_router_report(
+            AddressAnswer::new(ip, WhyOutcome::Silent),
+            &UnitRow { devices: 1, ..row },
+            ip,
+        );
         assert_eq!((beside_printers.what.as_str(), beside_printers.cause), ("Nothing answered.", None));
     }
 
@@ -418,17 +429,17 @@ mod tests {
         });
 
         let cases = [
-            ("10.1.0.5", "printer", true),
-            ("10.1.0.6", "expired", true),
-            ("10.1.0.7", "not-swept", true),
-            ("10.1.0.9", "excluded", false),
-            ("10.1.1.5", "unassigned", false),
-            ("10.2.0.5", "not-searched", false),
-            ("10.3.0.5", "refused", false),
+            ("10.1.0.5", WhyOutcome::Printer, true),
+            ("10.1.0.6", WhyOutcome::Expired, true),
+            ("10.1.0.7", WhyOutcome::NotSwept, true),
+            ("10.1.0.9", WhyOutcome::Excluded, false),
+            ("10.1.1.5", WhyOutcome::Unassigned, false),
+            ("10.2.0.5", WhyOutcome::NotSearched, false),
+            ("10.3.0.5", WhyOutcome::Refused, false),
         ];
         for (address, outcome, searched) in cases {
             let found = answer(&tables, &settings, address.parse().unwrap()).unwrap();
-            assert_eq!((found.outcome.as_str(), found.searched), (outcome, searched), "{address}");
+            assert_eq!((found.outcome, found.searched), (outcome, searched), "{address}");
             assert_eq!(found.network_name.is_some(), address.starts_with("10.1."), "{address}");
         }
     }

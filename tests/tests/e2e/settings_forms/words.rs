@@ -139,8 +139,12 @@ fn refused_form(posted: &str) -> String {
     let EditorStep::Check(draft) = step else { panic!("no draft for {posted}") };
 
     let problems = Settings::parse_new(draft.text()).unwrap_err().problems.into_iter();
-    let problems =
-        problems.map(|problem| FormProblem { line: None, key: problem.key, reason: problem.reason });
+    let problems = problems.map(|problem| FormProblem {
+        line: None,
+        key: problem.key,
+        reason: problem.reason,
+        target: problem.target,
+    });
     editor.reject(draft, &problems.collect::<Vec<_>>())
 }
 

@@ -160,13 +160,18 @@ fn check_for_sites(text: &str, is_addition: bool, sites: usize) -> Result<(), Ba
 
     let reason =
         format!("a change of this size goes to at most {allowed} sites at a time: choose fewer sites");
-    Err(BadSettings { problems: vec![SettingsProblem { line: 1, key: String::new(), reason }] })
+    Err(BadSettings { problems: vec![SettingsProblem { line: 1, key: String::new(), reason, target: None }] })
 }
 
 fn form_problems(bad: BadSettings) -> Vec<FormProblem> {
     bad.problems
         .into_iter()
-        .map(|problem| FormProblem { line: Some(problem.line), key: problem.key, reason: problem.reason })
+        .map(|problem| FormProblem {
+            line: Some(problem.line),
+            key: problem.key,
+            reason: problem.reason,
+            target: problem.target,
+        })
         .collect()
 }
 

@@ -12,9 +12,10 @@ use quire_admin::privacy::site_privacy_by_name;
 use quire_admin::store::device_query::DeviceQuery;
 use quire_admin::store::{AdminStore, ListScope};
 use quire_proto::id::{ANY_ZONE, Millis};
+use quire_proto::store::AddressOutcome;
 use quire_proto::upstream::{ReportedNetwork, ReportedOutcome, SiteReport};
 use quire_web::api::{ApiTime, non_empty};
-use quire_web::sweep::why::{AddressAnswer, searched_address};
+use quire_web::sweep::why::{AddressAnswer, WhyOutcome, searched_address};
 
 use super::networks::{SiteNetworks, inner_first, span};
 use crate::console::{AdminCaller, PageError};
@@ -88,7 +89,7 @@ async fn site_answer(
     let Some(report) = &status.report else { return Ok(None) };
 
     let answer = if site_privacy_by_name(store, &site.name).await?.mask.address {
-        AddressAnswer::new(ip, "masked")
+        AddressAnswer::new(ip, WhyOutcome::Masked)
     } else {
         let query = DeviceQuery {
             site: Some(site.name.clone()),
@@ -118,15 +119,15 @@ async fn site_answer(
 pub struct DeviceAtAddress {
     pub id: String,
     /// The outcome that the device's state suggests.
-    pub outcome: &'static str,
+    pub outcome: WhyOutcome,
 }
 
 impl DeviceAtAddress {
     fn of(line: &DeviceLine) -> Self {
         let outcome = match line.expired_at {
-            Some(_) => "expired",
-            None if line.silent => "silent",
-            None => "printer",
+            Some(_) => WhyOutcome::Expired,
+            None if line.silent => WhyOutcome::Silent,
+            None => WhyOutcome::Printer,
         };
         DeviceAtAddress { id: line.id.clone(), outcome }
     }
@@ -150,16 +151,17 @@ pub fn answer_from_report(report: &SiteReport, device: Option<DeviceAtAddress>, 
     let network = network_containing(report, ip);
     let listed =
         network.and_then(|network| network.last_sweep.iter().find(|outcome| lists_address(outcome, ip)));
-    let rejection = listed.filter(|listed| listed.outcome == "rejected");
+    let rejection = listed.filter(|listed| listed.is(AddressOutcome::Rejected));
 
     let outcome = match (network, &device) {
-        _ if is_excluded(report, ip) => "excluded",
+        _ if is_excluded(report, ip) => WhyOutcome::Excluded,
         (None, _) if label.is_some() || report.truncated.iter().any(|list| list == "networks") => {
-            "not-reported"
+            WhyOutcome::NotReported
         }
-        (None, _) => "not-searched",
-        (Some(network), _) if matches!(network.state.as_str(), "proposed" | "refused") => &network.state,
-        _ if rejection.is_some() => "rejected",
+        (None, _) => WhyOutcome::NotSearched,
+        (Some(network), _) if network.state == "proposed" => WhyOutcome::Proposed,
+        (Some(network), _) if network.state == "refused" => WhyOutcome::Refused,
+        _ if rejection.is_some() => WhyOutcome::Rejected,
         (_, Some(device)) => device.outcome,
         (Some(network), None) => swept_outcome(network, listed),
     };
@@ -176,7 +178,7 @@ pub fn answer_from_report(report: &SiteReport, device: Option<DeviceAtAddress>, 
     }
     .with_pause(report.pause.is_some());
     if let Some(rejection) = rejection
-        && outcome == "rejected"
+        && outcome == WhyOutcome::Rejected
     {
         answer.reason = non_empty(&rejection.reason);
         answer.remedy.clone_from(&rejection.fix);
@@ -198,20 +200,27 @@ fn is_excluded(report: &SiteReport, ip: IpAddr) -> bool {
 }
 
 /// The outcome at an address without a known device. A report lists only the first addresses of each outcome.
-fn swept_outcome<'r>(network: &'r ReportedNetwork, listed: Option<&'r ReportedOutcome>) -> &'r str {
-    let partly_listed =
-        network.last_sweep.iter().filter(|entry| entry.unlisted > 0 && entry.outcome != "printer");
-    let possible = Vec::from_iter(partly_listed.map(|entry| entry.outcome.as_str()));
+fn swept_outcome(network: &ReportedNetwork, listed: Option<&ReportedOutcome>) -> WhyOutcome {
+    // A later release may report an outcome that this one does not know.
+    let outcome_of = |entry: &ReportedOutcome| {
+        AddressOutcome::parse(&entry.outcome).map_or(WhyOutcome::NotReported, WhyOutcome::from)
+    };
 
-    match (listed.map(|entry| entry.outcome.as_str()), &possible[..]) {
+    let partly_listed =
+        network.last_sweep.iter().filter(|entry| entry.unlisted > 0 && !entry.is(AddressOutcome::Printer));
+    let possible = Vec::from_iter(partly_listed.map(outcome_of));
+
+    match (listed.map(outcome_of), &possible[..]) {
         // The printer's first reading has not arrived yet, or the printer is listed under another address.
-        (Some("printer"), _) => "not-reported",
+        (Some(WhyOutcome::Printer), _) => WhyOutcome::NotReported,
         (Some(outcome), _) => outcome,
-        _ if network.swept_at.is_empty() => "not-swept",
-        _ if network.last_sweep.is_empty() => "not-reported",
-        (None, []) => "not-asked",
-        (None, ["silent"]) => "silent",
-        (None, ["other-device"] | ["other-device", "silent"]) => "no-printer",
-        _ => "not-reported",
+        _ if network.swept_at.is_empty() => WhyOutcome::NotSwept,
+        _ if network.last_sweep.is_empty() => WhyOutcome::NotReported,
+        (None, []) => WhyOutcome::NotAsked,
+        (None, [WhyOutcome::Silent]) => WhyOutcome::Silent,
+        (None, [WhyOutcome::OtherDevice] | [WhyOutcome::OtherDevice, WhyOutcome::Silent]) => {
+            WhyOutcome::NoPrinter
+        }
+        _ => WhyOutcome::NotReported,
     }
 }
