@@ -41,7 +41,7 @@ use crate::alert_targets::AlertTargets;
 pub(crate) use certificate::EXPIRY_WARNING_MS;
 pub(crate) use clocks::wrong_clocks;
 pub(crate) use doubts::findings_of as findings_of_doubts;
-pub(crate) use ping::PING_CAPABILITY;
+pub(crate) use ping::{NO_PING_CAPABILITY, PING_CAPABILITY};
 pub(crate) use stopped::check_stopped_node;
 
 /// The result of a check, worst first.

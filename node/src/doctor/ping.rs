@@ -10,6 +10,8 @@ use super::DoctorFinding;
 
 /// The entry in a member's capabilities if it may ping.
 pub(crate) const PING_CAPABILITY: &str = "ping";
+/// The entry if it may not. A node that has just joined has neither.
+pub(crate) const NO_PING_CAPABILITY: &str = "no-ping";
 
 const CHECK: &str = "ping";
 

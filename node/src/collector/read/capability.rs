@@ -15,7 +15,7 @@ use quire_proto::store::command::Kind;
 use quire_proto::store::{Capabilities, UpdateMember};
 use tokio_util::sync::CancellationToken;
 
-use crate::doctor::PING_CAPABILITY;
+use crate::doctor::{NO_PING_CAPABILITY, PING_CAPABILITY};
 
 /// Chromium, for pages that need JavaScript.
 pub(super) const CHROMIUM: &str = "chromium";
@@ -55,6 +55,7 @@ async fn sync_member_row(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 fn capability_names(has_browser: bool, may_ping: bool) -> Vec<String> {
-    let names = [has_browser.then_some(CHROMIUM), may_ping.then_some(PING_CAPABILITY)];
+    let ping = if may_ping { PING_CAPABILITY } else { NO_PING_CAPABILITY };
+    let names = [has_browser.then_some(CHROMIUM), Some(ping)];
     names.into_iter().flatten().map(str::to_owned).collect()
 }

@@ -8,7 +8,7 @@ use quire_web::api::ApiTime;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::doctor::PING_CAPABILITY;
+use crate::doctor::{NO_PING_CAPABILITY, PING_CAPABILITY};
 
 /// A pause of the search.
 #[derive(Deserialize, Serialize, ToSchema)]
@@ -32,12 +32,11 @@ impl PauseObject {
     }
 }
 
-/// Names the nodes that should ping and may not, with the remedy. Earlier releases do not say whether they may.
+/// Names the nodes that should ping and may not, with the remedy.
 pub(super) fn ping_problem(members: &[Member], discovery: &DiscoverySettings) -> Option<String> {
     let names: Vec<String> = members
         .iter()
-        .filter(|member| !member.witness && member.cluster_version >= VERSION_15)
-        .filter(|member| !member.capabilities.iter().any(|name| name == PING_CAPABILITY))
+        .filter(|member| !member.witness && lacks_ping(member))
         .map(|member| member.name.clone())
         .collect();
     if names.is_empty() || !discovery.uses_ping() {
@@ -49,6 +48,12 @@ pub(super) fn ping_problem(members: &[Member], discovery: &DiscoverySettings) ->
     Some(format!(
         "Ping is not allowed on {names}, so a large network's printers can take hours to find. Remedy: {remedy}."
     ))
+}
+
+/// Release 0.8.0 says only that it may ping, and earlier ones say nothing.
+fn lacks_ping(member: &Member) -> bool {
+    let has = |capability: &str| member.capabilities.iter().any(|name| name == capability);
+    has(NO_PING_CAPABILITY) || (member.cluster_version == VERSION_15 && !has(PING_CAPABILITY))
 }
 
 #[cfg(test)]
@@ -64,11 +69,15 @@ mod tests {
             Member { capabilities: vec![PING_CAPABILITY.into()], ..node("n2") },
             Member { witness: true, ..node("n3") },
             Member { cluster_version: 14, ..node("n4") },
+            Member { cluster_version: 16, ..node("just-joined") },
         ];
         let large = Settings::parse("[discovery]\nsegments = ['10.0.0.0/14']").unwrap().discovery;
 
         assert!(ping_problem(&members, &large).unwrap().contains(" on n1, so "));
         assert_eq!(ping_problem(&members[1..], &large), None);
+        let forbidden =
+            Member { cluster_version: 16, capabilities: vec![NO_PING_CAPABILITY.into()], ..node("n5") };
+        assert!(ping_problem(&[forbidden], &large).unwrap().contains(" on n5, so "));
         assert_eq!(ping_problem(&members, &Settings::default().discovery), None);
     }
 }

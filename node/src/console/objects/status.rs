@@ -28,6 +28,7 @@ use utoipa::ToSchema;
 use super::search_state::{PauseObject, ping_problem};
 use super::update::UpdateObject;
 use super::{NodeNames, milliseconds, node_name};
+use crate::doctor::NO_PING_CAPABILITY;
 use crate::doctor::wrong_clocks;
 
 /// The cluster as one node sees it.
@@ -431,7 +432,12 @@ fn member_object(
         lag: heard.filter(|_| raft.quorum).map(|heard| heard.lag),
         version: member.release().to_owned(),
         draining: member.draining,
-        capabilities: member.capabilities.clone(),
+        capabilities: member
+            .capabilities
+            .iter()
+            .filter(|name| *name != NO_PING_CAPABILITY)
+            .cloned()
+            .collect(),
         trouble: non_empty(health::member_problem(member, meta)),
         vote: (member.vote != 0).then(|| member.vote().as_str_name().to_lowercase()),
         catching_up: cluster.backlog_of(member, meta).map(|backlog| backlog.to_string()),
