@@ -93,10 +93,10 @@ tools: ## also the simulated printers, benchmark and fault programs, in target/r
 	@deploy/setup.sh build
 	$(CARGO) build --release --locked --workspace --bins
 
-bench: ## the benchmarks, one table and the README's plot; BENCH="--part sweep" for a part (docs/benchmarks.md)
+bench: ## the benchmarks, one table and the README's plots; BENCH="--part sweep" for a part (docs/benchmarks.md)
 	@deploy/setup.sh bench
 	@$(CARGO) build --release --locked --workspace $(PRODUCTS) --bin quire-bench --bin quire-failover --bin quire-reader --bin quire-responder
-	@exec target/release/quire-bench --plot docs/images/search.svg $(BENCH)
+	@exec target/release/quire-bench --plot docs/images/search.svg --plot-nodes docs/images/nodes.svg $(BENCH)
 
 sim: ## whole clusters under virtual time from seeds, everything breaking; SIM="--seeds 1000 --from 1"
 	@deploy/setup.sh build

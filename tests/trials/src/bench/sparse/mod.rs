@@ -36,6 +36,9 @@ pub struct SparseSearchOptions {
     /// The SVG file into which part `sparse` draws its searches.
     #[arg(long)]
     plot: Option<PathBuf>,
+    /// The SVG file into which part `nodes` draws the time against the number of nodes.
+    #[arg(long)]
+    plot_nodes: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -127,7 +130,7 @@ pub fn discover_rows(options: &SparseSearchOptions) -> Result<Vec<BenchRow>> {
     curves.push((who, samples));
 
     if let Some(file) = &options.plot {
-        rows.push(plot::draw(file, &curves, plan.printers.len())?);
+        rows.push(plot::draw_search(file, &curves, plan.printers.len())?);
     }
     Ok(rows)
 }
@@ -135,6 +138,7 @@ pub fn discover_rows(options: &SparseSearchOptions) -> Result<Vec<BenchRow>> {
 /// One row for each cluster. The hosts answer ping.
 pub fn cluster_rows(options: &SparseSearchOptions) -> Result<Vec<BenchRow>> {
     let mut rows = Vec::new();
+    let mut times = Vec::new();
     for &case in &options.search_clusters {
         let is_segmented = case == ClusterCase::Segmented;
         let plan = if is_segmented { SparsePlan::new().with_all_gateways() } else { SparsePlan::new() };
@@ -154,6 +158,19 @@ pub fn cluster_rows(options: &SparseSearchOptions) -> Result<Vec<BenchRow>> {
         let who = format!("cluster of {}{}", case.nodes(), if is_segmented { ", segmented" } else { "" });
         rows.push(search_row(&who, &plan, rate, &samples)?);
         cluster.finish()?;
+
+        if let Some(last) = samples.last().filter(|_| !is_segmented) {
+            let minutes = rate.default_minutes(last.packets / f64::from(rate.total));
+            times.push(plot::ClusterTime {
+                nodes: case.nodes(),
+                is_rate_per_node: rate.per == "node",
+                minutes,
+            });
+        }
+    }
+
+    if let Some(file) = &options.plot_nodes {
+        rows.push(plot::draw_nodes(file, &times)?);
     }
     Ok(rows)
 }

@@ -1,34 +1,65 @@
-//! The README's plot of printers found over time, drawn by gnuplot.
+//! The README's plots of the search, drawn by gnuplot.
 
 use super::{DEFAULT_RATE, SearchSample};
 use crate::bench::{BenchRow, RUN_TIMEOUT, peers};
 use anyhow::{Context, Result};
 use quire_tests::process::run;
-use std::io::Write;
+use std::fmt::Write as _;
 use std::path::Path;
 
-const WHAT: &str = "plot of the search";
+/// The time of one cluster's search.
+pub(super) struct ClusterTime {
+    pub(super) nodes: u32,
+    pub(super) is_rate_per_node: bool,
+    pub(super) minutes: f64,
+}
 
-/// Writes an SVG file with a line for each titled curve, of a site with so many `printers`.
-pub(super) fn draw(file: &Path, curves: &[(&str, Vec<SearchSample>)], printers: usize) -> Result<BenchRow> {
-    let Some(gnuplot) = peers::find("gnuplot") else {
-        return Ok(BenchRow::absent(WHAT, "gnuplot", "not installed"));
-    };
-
-    let mut script = tempfile::NamedTempFile::new().context("make a file")?;
-    writeln!(script, "$curves << END")?;
+/// Draws printers over time: a line for each titled curve, of a site with so many `printers`.
+pub(super) fn draw_search(
+    file: &Path,
+    curves: &[(&str, Vec<SearchSample>)],
+    printers: usize,
+) -> Result<BenchRow> {
+    let mut data = String::new();
     for (title, samples) in curves {
-        writeln!(script, "\"{title}\"\n0 0")?;
+        writeln!(data, "\"{title}\"\n0 0")?;
         for sample in samples {
             let minutes = sample.packets / DEFAULT_RATE / 60.0;
             let percent = 100.0 * sample.printers as f64 / printers as f64;
-            writeln!(script, "{minutes} {percent}")?;
+            writeln!(data, "{minutes} {percent}")?;
         }
-        writeln!(script, "\n")?;
+        writeln!(data, "\n")?;
     }
-    writeln!(script, "END\n{}", include_str!("plot.gnuplot"))?;
+
+    draw("plot of the search", file, &data, include_str!("plot.gnuplot"))
+}
+
+/// Draws the time against the number of nodes, for both values of `rate_per`.
+pub(super) fn draw_nodes(file: &Path, times: &[ClusterTime]) -> Result<BenchRow> {
+    let mut data = String::new();
+    for (title, is_rate_per_node) in [("the nodes share one rate", false), ("each node has that rate", true)]
+    {
+        writeln!(data, "\"{title}\"")?;
+        // For one node, both settings mean the same.
+        for time in times.iter().filter(|time| time.nodes == 1 || time.is_rate_per_node == is_rate_per_node) {
+            writeln!(data, "{} {}", time.nodes, time.minutes)?;
+        }
+        writeln!(data, "\n")?;
+    }
+
+    draw("plot of the nodes", file, &data, include_str!("nodes.gnuplot"))
+}
+
+/// Runs gnuplot's `commands` with the `data` in `$curves`, and writes the SVG file.
+fn draw(what: &'static str, file: &Path, data: &str, commands: &str) -> Result<BenchRow> {
+    let Some(gnuplot) = peers::find("gnuplot") else {
+        return Ok(BenchRow::absent(what, "gnuplot", "not installed"));
+    };
+
+    let script = tempfile::NamedTempFile::new().context("make a file")?;
+    std::fs::write(&script, format!("$curves << END\n{data}END\n{commands}")).context("write the script")?;
 
     let svg = run(&gnuplot, &[script.path()], RUN_TIMEOUT)?.ok()?;
     std::fs::write(file, svg).with_context(|| format!("write {}", file.display()))?;
-    Ok(BenchRow::new(WHAT, "gnuplot", file.display().to_string(), ""))
+    Ok(BenchRow::new(what, "gnuplot", file.display().to_string(), ""))
 }
