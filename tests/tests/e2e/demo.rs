@@ -8,6 +8,7 @@ use quire_tests::history::demo::DEMO_SITE;
 use quire_tests::history::{days_before, now};
 use quire_tests::process::{ChildProcess, free_udp_port, http_get, run, wait};
 use serde_json::Value;
+use std::fs::File;
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -33,7 +34,7 @@ fn arguments(net: u8, days: u32) -> Result<Vec<String>> {
     let port = free_udp_port(base.into())?;
     let first = first_port(net)?;
     let line = format!(
-        "--base {base} --port {port} --first-port {first} --printers 20 --others 5 --days {days} --no-branches"
+        "--base {base} --port {port} --first-port {first} --printers 20 --others 5 --days {days} --no-branches --verbose"
     );
     Ok(line.split(' ').map(str::to_owned).collect())
 }
@@ -56,15 +57,34 @@ fn processes_using(dir: &Path) -> Vec<String> {
         .collect()
 }
 
-/// Starts a demo and waits until it has found every printer.
-fn start_demo(log: &Path, arguments: &[String]) -> Result<ChildProcess> {
-    let mut demo = ChildProcess::start("demo", &Programs::find()?.path("quire-demo"), arguments, log)?;
-    wait("the demo to find its printers", TIMEOUT, || {
+/// Starts a demo. What is written to the returned file counts as key presses.
+fn spawn_demo(log: &Path, arguments: &[String]) -> Result<(ChildProcess, File)> {
+    let keys = log.with_extension("keys");
+    run(Path::new("mkfifo"), &[&keys], TIMEOUT)?.ok()?;
+    let keyboard = File::options().read(true).write(true).open(&keys)?;
+
+    let program = Programs::find()?.path("quire-demo");
+    let mut line = vec!["-c".to_owned(), r#"exec "$@" <"$0""#.to_owned()];
+    line.extend([&keys, &program].map(|path| path.display().to_string()));
+    line.extend_from_slice(arguments);
+    Ok((ChildProcess::start("demo", Path::new("sh"), &line, log)?, keyboard))
+}
+
+/// Waits until the demo has printed `text`, and returns the rest of that line.
+fn await_text(demo: &mut ChildProcess, text: &str) -> Result<String> {
+    wait(text, TIMEOUT, || {
         demo.ensure_running()?;
-        ensure!(demo.log().contains("20 of 20 devices"), "it said\n{}", demo.tail());
-        Ok(())
-    })?;
-    Ok(demo)
+        let log = demo.log();
+        let rest = log.lines().find_map(|line| Some(line.split_once(text)?.1.to_owned()));
+        rest.with_context(|| format!("it said\n{}", demo.tail()))
+    })
+}
+
+/// Starts a demo and waits until it has found every printer.
+fn start_demo(log: &Path, arguments: &[String]) -> Result<(ChildProcess, File)> {
+    let (mut demo, keyboard) = spawn_demo(log, arguments)?;
+    await_text(&mut demo, "20 of 20 printers")?;
+    Ok((demo, keyboard))
 }
 
 #[test]
@@ -73,7 +93,7 @@ fn demo_leaves_nothing_behind_after_a_signal_and_can_start_again() -> Result<()>
     let dir = tempfile::tempdir()?;
     let arguments = arguments(0, 0)?;
     for (n, signal) in [Signal::SIGINT, Signal::SIGTERM].into_iter().enumerate() {
-        let mut demo = start_demo(&dir.path().join(n.to_string()), &arguments)?;
+        let (mut demo, _keyboard) = start_demo(&dir.path().join(n.to_string()), &arguments)?;
         let demo_dir = directory(&demo.log())?;
         ensure!(
             processes_using(&demo_dir).len() >= 4,
@@ -86,7 +106,7 @@ fn demo_leaves_nothing_behind_after_a_signal_and_can_start_again() -> Result<()>
         let pid =
             line.split_whitespace().skip_while(|word| *word != "pid").nth(1).context("no process id")?;
         ensure!(std::fs::read_to_string(format!("/proc/{pid}/cmdline"))?.contains("--name\0n2"), "{line}");
-        ensure!(log.contains("then kill the leader n"), "{log}");
+        ensure!(log.contains("k  kills the leader"), "{log}");
 
         demo.signal(signal);
         let status = wait("the demo to end", TIMEOUT, || demo.exit_status().context("it runs"))?;
@@ -147,19 +167,24 @@ fn check_history(demo_dir: &Path) -> Result<()> {
 #[test]
 fn demo_continues_its_history_and_its_processes_end_when_it_is_killed() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let demo = start_demo(&dir.path().join("log"), &arguments(16, HISTORY_DAYS)?)?;
+    let (mut demo, mut keyboard) = start_demo(&dir.path().join("log"), &arguments(16, HISTORY_DAYS)?)?;
     let demo_dir = directory(&demo.log())?;
     check_history(&demo_dir)?;
 
     let log = demo.log();
-    let (meanwhile, _) = log.split_once("history    stored").context("the history was not announced")?;
-    ensure!(meanwhile.matches(" console http://").count() == 4, "an address came after the history: {log}");
-    ensure!(meanwhile.contains("k kills"), "the keys came after the history: {log}");
+    let (first_screen, _) =
+        log.split_once("The demo is ready").context("it has not said that it is ready")?;
+    for text in ["a company with 20 printers", "Open http://", "k  kills"] {
+        ensure!(first_screen.contains(text), "`{text}` came after the history: {log}");
+    }
 
-    let panel = log.lines().find_map(|line| line.strip_prefix("panel ")).context("no panel was shown")?;
-    let serial = panel.split_whitespace().next().context("no serial number")?;
-    let url =
-        log.lines().find_map(|line| line.trim().strip_prefix("http://")).context("no link to the check")?;
+    keyboard.write_all(b"p")?;
+    let url = await_text(&mut demo, "Then open http://")?;
+    let log = demo.log();
+    let panel = log.lines().find(|line| line.starts_with("  ") && line.contains(" shows mono "));
+    let serial = panel.and_then(|line| line.split_whitespace().next()).context("no serial number")?;
+    ensure!(log.contains("log in as demo@example.com with "), "{log}");
+
     let (console, path) = url.split_at(url.find('/').context("no path")?);
     let (_, checks) = http_get(console.parse()?, path)?;
     ensure!(checks.contains(serial) && checks.contains("Learn the meters"), "{checks}");
@@ -177,26 +202,14 @@ fn demo_continues_its_history_and_its_processes_end_when_it_is_killed() -> Resul
 #[ignore = "full tier"]
 fn demo_finds_branches_in_a_slash_8_and_heals_a_destroyed_disk() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let keys = dir.path().join("keys");
-    run(Path::new("mkfifo"), &[&keys], TIMEOUT)?.ok()?;
-    let mut keyboard = std::fs::File::options().read(true).write(true).open(&keys)?;
+    let mut arguments = arguments(64, 0)?;
+    arguments.retain(|argument| argument != "--no-branches");
+    let (mut demo, mut keyboard) = spawn_demo(&dir.path().join("log"), &arguments)?;
+    await_text(&mut demo, "The demo is ready")?;
 
-    let program = Programs::find()?.path("quire-demo");
-    let mut line = vec!["-c".to_owned(), r#"exec "$@" <"$0""#.to_owned()];
-    line.extend([&keys, &program].map(|path| path.display().to_string()));
-    line.extend(arguments(64, 0)?.into_iter().filter(|argument| argument != "--no-branches"));
-    let mut demo = ChildProcess::start("demo", Path::new("sh"), &line, &dir.path().join("log"))?;
-    let mut await_line = |start: &str| {
-        wait(start, TIMEOUT, || {
-            demo.ensure_running()?;
-            let log = demo.log();
-            log.lines().find_map(|line| line.strip_prefix(start)).map(str::to_owned).context(demo.tail())
-        })
-    };
-
-    let search = await_line("search ")?;
-    let console = search.split_once("http://").and_then(|(_, url)| url.strip_suffix("/map"));
-    let console = console.context("no address of the map")?.parse()?;
+    keyboard.write_all(b"s")?;
+    let map = await_text(&mut demo, "The map fills as it goes: http://")?;
+    let console = map.strip_suffix("/map").context("no address of the map")?.parse()?;
     let await_page = |path: &str, text: &str| {
         wait(text, TIMEOUT, || {
             let (_, page) = http_get(console, path)?;
@@ -206,12 +219,13 @@ fn demo_finds_branches_in_a_slash_8_and_heals_a_destroyed_disk() -> Result<()> {
     };
     await_page("/map?network=127.10.0.0/16", r#"class="square printers" href"#)?;
 
-    let compare = await_line("compare ")?;
-    let list = compare.split_once(": ").context("no sample list")?.1;
-    let node = await_line("node n1 ")?;
+    keyboard.write_all(b"c")?;
+    await_text(&mut demo, "Log in with this link: http://")?;
+    let list = await_text(&mut demo, "Upload this file: ")?;
+    let node = await_text(&mut demo, "node n1 ")?;
     let data = node.split_once(" data ").context("no data directory")?.1;
     wait("all listed printers but one", TIMEOUT, || {
-        let command = ["coverage", "--compare", list, "--format", "json", "--data-dir", data];
+        let command = ["coverage", "--compare", &list, "--format", "json", "--data-dir", data];
         let rows = Programs::find()?.quire(&command)?.json()?;
         let count = |result: &str| rows.iter().filter(|row| row["result"] == result).count();
         ensure!(count("found") == 24 && count("missing") == 1, "{rows:?}");
@@ -220,7 +234,7 @@ fn demo_finds_branches_in_a_slash_8_and_heals_a_destroyed_disk() -> Result<()> {
     await_page("/coverage", "Only n3 reaches")?;
 
     keyboard.write_all(b"d")?;
-    await_line("healed ")?;
+    await_text(&mut demo, "has the data and votes again")?;
     await_page("/", "it lost its disk")?;
     await_page("/segments", "live networks searched")?;
 

@@ -3,7 +3,6 @@
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use quire_admin::sim::EnrolledSite;
@@ -21,7 +20,6 @@ pub(crate) struct HistoryLoader {
     cancel: Option<oneshot::Sender<()>>,
     /// The demo's site, once all history is stored.
     site: Option<EnrolledSite>,
-    started: Instant,
     store: AdminStore,
     runtime: Runtime,
 }
@@ -54,23 +52,16 @@ impl HistoryLoader {
         };
         let thread = std::thread::Builder::new().name("history".to_owned()).spawn(load)?;
 
-        Ok(HistoryLoader {
-            thread: Some(thread),
-            cancel: Some(cancel),
-            site: None,
-            started: Instant::now(),
-            store,
-            runtime,
-        })
+        Ok(HistoryLoader { thread: Some(thread), cancel: Some(cancel), site: None, store, runtime })
     }
 
-    /// Returns the time that storing took, in the first call after it has ended.
-    pub(crate) fn poll(&mut self) -> Result<Option<Duration>> {
-        let Some(thread) = self.thread.take_if(|thread| thread.is_finished()) else { return Ok(None) };
+    /// Takes the result once storing has ended.
+    pub(crate) fn poll(&mut self) -> Result<()> {
+        let Some(thread) = self.thread.take_if(|thread| thread.is_finished()) else { return Ok(()) };
 
         let site = thread.join().unwrap_or_else(|_| bail!("its thread panicked"));
         self.site = Some(site.context("simulate the history")?);
-        Ok(Some(self.started.elapsed()))
+        Ok(())
     }
 
     pub(crate) fn is_stored(&self) -> bool {

@@ -12,9 +12,6 @@ use quire_tests::cluster::{ParsedStatus, TestCluster};
 
 use crate::NODE_NAMES;
 
-/// The line that explains the keys.
-pub(crate) const HELP: &str = "keys       k kills the leader, f freezes it, d destroys its disk; 1, 2 or 3 chooses another node; r revives all; q ends";
-
 /// The file with the cluster secret, in the demo's directory.
 const SECRET_FILE: &str = "cluster-secret";
 
@@ -122,24 +119,24 @@ impl NodeFaults {
         let message = match key.to_ascii_lowercase() {
             b'1'..=b'3' => {
                 let name = self.chosen.insert(format!("n{}", char::from(key)));
-                format!("{name} is chosen: k kills it, f freezes it, d destroys its disk")
+                format!("{name} is chosen. Now k kills it, f freezes it, and d destroys its disk.")
             }
             b'k' => {
                 let name = self.target(leader)?;
                 cluster.kill(&name)?;
                 self.frozen.remove(&name);
-                format!("{name} is killed; r revives it")
+                format!("{name} is killed. Press r to revive it.")
             }
             b'f' => {
                 let name = self.target(leader)?;
                 cluster.signal(&name, Signal::SIGSTOP)?;
                 self.frozen.insert(name.clone());
-                format!("{name} is frozen; r revives it")
+                format!("{name} is frozen. Press r to revive it.")
             }
             b'd' => {
                 let name = self.target(leader)?;
                 self.destroy(cluster, &name)?;
-                format!("{name} has lost its disk, and starts empty; the cluster heals by itself")
+                format!("{name} has lost its disk, and starts empty. The cluster heals by itself.")
             }
             b'r' => self.revive(cluster)?,
             _ => return Ok(None),
@@ -169,7 +166,7 @@ impl NodeFaults {
         let is_replaced = |node: &mut DestroyedNode| status.members.iter().all(|member| member.id != node.id);
         let DestroyedNode { name, at, .. } =
             self.destroyed.take_if(|node| is_whole(status) && is_replaced(node))?;
-        Some(format!("{name} has the data and votes again, after {:.1} s", at.elapsed().as_secs_f64()))
+        Some(format!("{name} has the data and votes again, after {:.1} s.", at.elapsed().as_secs_f64()))
     }
 
     fn target(&mut self, leader: Option<&str>) -> Result<String> {
@@ -196,9 +193,9 @@ impl NodeFaults {
         }
 
         Ok(if revived.is_empty() {
-            "all nodes run".to_owned()
+            "All nodes run.".to_owned()
         } else {
-            format!("revived {}", revived.join(", "))
+            format!("Revived {}.", revived.join(", "))
         })
     }
 }

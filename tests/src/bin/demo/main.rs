@@ -1,20 +1,22 @@
 //! `quire-demo`, the program behind `make demo`: a whole cluster on this machine's loopback addresses.
 //!
-//! It starts simulated printers, three nodes and a Web Admin, and prints each address as soon as it answers. Keys kill,
-//! freeze, destroy and revive nodes. Meanwhile it stores the printers' simulated history, and then enrols the cluster as
-//! the site of that history. Then the cluster searches all of 127.0.0.0/8 for more printers. Ctrl-C removes everything.
+//! It starts simulated printers, three nodes and a Web Admin, and prints one address and the keys. Keys kill, freeze,
+//! destroy and revive nodes, or print the steps of `guide`. Meanwhile it stores the printers' simulated history, and then
+//! enrols the cluster as the site of that history. Then the cluster searches all of 127.0.0.0/8 for more printers. Ctrl-C
+//! removes everything.
 //!
 //! It must not need root, must touch nothing outside 127.0.0.0/8 and its own temporary directory, and must
 //! leave no process behind however it ends.
 
 mod branches;
+mod guide;
 mod history;
 mod keys;
-mod panel;
 mod warehouse;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Parser;
+use guide::Guide;
 use history::HistoryLoader;
 use indicatif::{ProgressBar, ProgressStyle};
 use keys::{Keyboard, NodeFaults};
@@ -30,7 +32,7 @@ use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
-use warehouse::{ADMITTED_NODE, Warehouse};
+use warehouse::Warehouse;
 
 /// Interval between two polls of the cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -41,6 +43,10 @@ const NODE_NAMES: [&str; 3] = ["n1", "n2", "n3"];
 const DEPARTMENTS: [&str; 6] = ["Sales", "Accounts", "Engineering", "Dispatch", "Reception", "Training"];
 const BUILDINGS: [&str; 3] = ["Main building", "Annex", "Depot"];
 const USER: &str = "demo@example.com";
+/// The file with that user's password, in the Web Admin's directory.
+const PASSWORD_FILE: &str = "demo-password";
+/// The company's list of printers, in the demo's directory.
+const SAMPLE_LIST_FILE: &str = "printers.csv";
 /// Limits the time until the demo is ready. Further printers have no history and are new to the Web Admin.
 const MAX_PRINTERS_WITH_HISTORY: usize = 200;
 
@@ -75,6 +81,15 @@ struct Options {
     /// End by itself this many seconds after it is ready.
     #[arg(long = "for", value_name = "SECONDS")]
     seconds: Option<u64>,
+    /// Also print each program's address, process id and data directory.
+    #[arg(long)]
+    verbose: bool,
+}
+
+impl Options {
+    fn has_branches(&self) -> bool {
+        !self.no_branches && !self.history_only
+    }
 }
 
 fn main() -> ExitCode {
@@ -144,10 +159,7 @@ fn demo(options: &Options) -> Result<()> {
     };
     let fleet = Fleet::start(&spec).context("start the simulated devices (is another demo running?)")?;
     let mut cluster = TestCluster::empty(HOST, Ports::From(options.first_port))?;
-    print_line(&format!(
-        "devices    {} printers, {} others from {} on, UDP port {}",
-        spec.printers, spec.others, spec.base, spec.port
-    ))?;
+    print_line("Starting the demo.")?;
 
     let result = run(&mut cluster, &fleet, &spec, options, started);
     // A program that is slow to stop is killed. That is no failure, because its data is not used again.
@@ -167,16 +179,19 @@ fn run(
     // From here on, the user may kill nodes.
     drop(supervision);
 
-    let has_branches = !options.no_branches && !options.history_only;
-    let branches = has_branches.then(|| Fleet::start(&branches::fleet_spec(spec))).transpose();
-    let branches = branches.context("start the simulated devices of the branches")?;
+    let branches = options.has_branches().then(|| Fleet::start(&branches::fleet_spec(spec))).transpose();
+    let _branches = branches.context("start the simulated devices of the branches")?;
 
-    let warehouse = has_branches.then(|| Warehouse::start(spec)).transpose();
+    let warehouse = options.has_branches().then(|| Warehouse::start(spec)).transpose();
     let warehouse = warehouse.context("start the simulated devices of the warehouse")?;
 
-    let fleets = branches.iter().chain(warehouse.iter().map(|warehouse| &warehouse.fleet)).chain([fleet]);
-    let expected = fleets.flat_map(Fleet::printers).count() as u64;
-    watch(cluster, fleet, history, expected, warehouse.as_ref(), options.seconds, started)
+    watch(cluster, fleet, history, count_printers(spec, options), warehouse.as_ref(), options, started)
+}
+
+/// The printers of the head office, the branches and the warehouse.
+fn count_printers(head_office: &FleetSpec, options: &Options) -> u64 {
+    let elsewhere = branches::fleet_spec(head_office).printers + warehouse::PRINTERS;
+    (head_office.printers + if options.has_branches() { elsewhere } else { 0 }) as u64
 }
 
 /// Keeps the logs of a failed start, and returns one sentence that names the one to read.
@@ -209,10 +224,7 @@ fn repeat_command<T>(what: &str, mut command: impl FnMut() -> Result<T>) -> Resu
         command().inspect_err(|error| {
             let reason = error.to_string();
             if reason != last_reason && !interrupted() && ended_program().is_none() {
-                print_stderr(&format!(
-                    "waiting    for {what}: {}",
-                    reason.lines().last().unwrap_or_default()
-                ));
+                print_stderr(&format!("Waiting for {what}: {}", reason.lines().last().unwrap_or_default()));
             }
             last_reason = reason;
         })
@@ -229,7 +241,11 @@ fn start(
     if !options.history_only {
         form_cluster(cluster)?;
     }
-    start_admin(cluster)?;
+    cluster.start_admin()?;
+    add_user(cluster)?;
+    if options.verbose {
+        print_programs(cluster)?;
+    }
 
     let runtime = tokio::runtime::Runtime::new().context("start a runtime")?;
     // Read before any node does, so that no counter in the history is above the nodes' first reading.
@@ -244,45 +260,35 @@ fn start(
         adopt_device_ids(cluster, &mut printers)?;
     }
 
-    print_line(&format!("history    simulating {} days of two customers meanwhile", options.days))?;
     HistoryLoader::start(runtime, &cluster.scratch("admin"), printers, options)
 }
 
 fn form_cluster(cluster: &mut TestCluster) -> Result<()> {
     let [first, others @ ..] = NODE_NAMES;
     cluster.init(first)?;
-    print_console(cluster, first)?;
 
     for name in others {
         let token = repeat_command(&format!("a join token for {name}"), || cluster.token())?;
         cluster.start_join(name, &token, &[])?;
         cluster.await_quorum(name)?;
-        print_console(cluster, name)?;
     }
 
     cluster.await_voters(NODE_NAMES.len())?;
     cluster.await_all_alive()
 }
 
-fn print_console(cluster: &TestCluster, name: &str) -> Result<()> {
-    let node = cluster.node(name)?;
-    let pid = node.process_id().context("a node does not run")?;
-    print_line(&format!(
-        "node {name}    console http://{}  pid {pid}  data {}",
-        node.console,
-        node.data.display()
-    ))
-}
-
-fn start_admin(cluster: &mut TestCluster) -> Result<()> {
-    cluster.start_admin()?;
-    let password_file = add_user(cluster)?;
+fn print_programs(cluster: &TestCluster) -> Result<()> {
+    for node in cluster.nodes() {
+        let pid = node.process_id().context("a node does not run")?;
+        let data = node.data.display();
+        print_line(&format!(
+            "node {}    console http://{}  pid {pid}  data {data}",
+            node.name, node.console
+        ))?;
+    }
 
     let admin = cluster.admin().context("no Web Admin runs")?;
-    print_line(&format!("Web Admin  console http://{}  data {}", admin.console, admin.data.display()))?;
-    print_line(&format!(
-        "           to change something, log in as {USER} with the password in {password_file}"
-    ))
+    print_line(&format!("Web Admin  console http://{}  data {}", admin.console, admin.data.display()))
 }
 
 /// Enrols the cluster once the history is stored. Returns whether the demo is complete.
@@ -292,9 +298,7 @@ fn complete(
     faults: &NodeFaults,
     bar: &ProgressBar,
 ) -> Result<bool> {
-    if let Some(time) = history.poll()? {
-        bar.suspend(|| print_line(&format!("history    stored in {:.1} s", time.as_secs_f64())))?;
-    }
+    history.poll()?;
     if !history.is_stored() || cluster.nodes().is_empty() {
         return Ok(history.is_stored());
     }
@@ -321,10 +325,9 @@ fn enroll(cluster: &TestCluster) -> Result<()> {
     })
 }
 
-/// Adds the large network and the warehouse, and returns the lines that say where to watch their search. It comes last,
-/// so that the search does not delay the start.
-fn search_branches(cluster: &TestCluster, head_office: &Fleet, warehouse: &Warehouse) -> Result<String> {
-    let list = cluster.scratch("printers.csv");
+/// Adds the large network and the warehouse. It comes last, so that the search does not delay the start.
+fn search_branches(cluster: &TestCluster, head_office: &Fleet, warehouse: &Warehouse) -> Result<()> {
+    let list = cluster.scratch(SAMPLE_LIST_FILE);
     warehouse.write_sample_list(head_office, &list)?;
 
     let file = cluster.scratch("branches.toml");
@@ -333,17 +336,7 @@ fn search_branches(cluster: &TestCluster, head_office: &Fleet, warehouse: &Wareh
 
     let _supervision = Supervision::begin();
     let command = ["settings", "apply", "--merge", &file.display().to_string()];
-    repeat_command("the cluster to store the large network", || cluster.quire_any(&command)?.ok())?;
-
-    let leader = cluster.leader()?;
-    let follower = cluster.nodes().iter().find(|node| node.name != leader && node.process_id().is_some());
-    let console = follower.context("no other node")?.console;
-    let lines = [
-        format!("search     all of 127.0.0.0/8 for the branches' printers: open http://{console}/map"),
-        format!("coverage   only {ADMITTED_NODE} reaches the warehouse: open http://{console}/coverage"),
-        format!("compare    this list there, to see which printer is missing: {}", list.display()),
-    ];
-    Ok(lines.join("\n"))
+    repeat_command("the cluster to store the large network", || cluster.quire_any(&command)?.ok()).map(drop)
 }
 
 /// Waits until the cluster has found these printers, and gives them the cluster's ids.
@@ -361,16 +354,16 @@ fn adopt_device_ids(cluster: &TestCluster, printers: &mut [HistoryPrinter]) -> R
     })
 }
 
-/// Adds an admin with a random password, and returns the file that holds it.
-fn add_user(cluster: &TestCluster) -> Result<String> {
-    let file = cluster.scratch("admin").join("demo-password");
+/// Adds an admin with a random password.
+fn add_user(cluster: &TestCluster) -> Result<()> {
+    let file = cluster.scratch("admin").join(PASSWORD_FILE);
     std::fs::write(&file, format!("{:016x}\n", rand::random::<u64>())).context("write the password")?;
 
     let file = file.display().to_string();
     cluster
         .quire_admin(&["user", "add", USER, "--role", "admin", "--password", &format!("@{file}")])?
-        .ok()?;
-    Ok(file)
+        .ok()
+        .map(drop)
 }
 
 /// An item of `segments` for each /24 that has simulated devices.
@@ -407,12 +400,12 @@ fn watch(
     mut history: HistoryLoader,
     expected: u64,
     warehouse: Option<&Warehouse>,
-    seconds: Option<u64>,
+    options: &Options,
     started: Instant,
 ) -> Result<()> {
     let is_terminal = std::io::stderr().is_terminal();
     let bar = if is_terminal { ProgressBar::new(expected) } else { ProgressBar::hidden() };
-    let style = ProgressStyle::with_template("{bar:40} {pos}/{len} devices  {elapsed}  {msg}");
+    let style = ProgressStyle::with_template("{bar:20} {pos} of {len} printers found. {wide_msg}");
     bar.set_style(style.context("draw a bar")?);
 
     let mut ready_at: Option<Instant> = None;
@@ -420,11 +413,10 @@ fn watch(
     let mut last_leader: Option<String> = None;
     let keyboard = Keyboard::open();
     let mut faults = NodeFaults::default();
-    if !cluster.nodes().is_empty() {
-        bar.suspend(|| print_line(keys::HELP))?;
-    }
+    print_introduction(cluster, expected)?;
 
-    while !interrupted() && ready_at.zip(seconds).is_none_or(|(at, limit)| at.elapsed().as_secs() < limit) {
+    let is_in_time = |at: Instant| options.seconds.is_none_or(|limit| at.elapsed().as_secs() < limit);
+    while !interrupted() && ready_at.is_none_or(is_in_time) {
         if let Some(warehouse) = warehouse {
             warehouse.admit_node(cluster)?;
         }
@@ -433,16 +425,16 @@ fn watch(
             && complete(cluster, &mut history, &faults, &bar)
                 .map_err(|error| summarize_failure(cluster, error))?
         {
-            let line = format!("ready after {:.1} s; Ctrl-C ends it", started.elapsed().as_secs_f64());
-            bar.suspend(|| print_line(&line))?;
-            bar.suspend(|| print_panels(cluster, fleet))?;
-            ready_at = Some(Instant::now());
-
             if let Some(warehouse) = warehouse {
-                let lines = search_branches(cluster, fleet, warehouse)
+                search_branches(cluster, fleet, warehouse)
                     .map_err(|error| summarize_failure(cluster, error))?;
-                bar.suspend(|| print_line(&lines))?;
             }
+
+            let seconds = started.elapsed().as_secs();
+            let line =
+                format!("The demo is ready after {seconds} s: the Web Admin has its simulated history.");
+            bar.suspend(|| print_line(&line))?;
+            ready_at = Some(Instant::now());
         }
 
         // The demo goes on if a node was killed by hand, so any node that answers will do.
@@ -453,27 +445,26 @@ fn watch(
         if let Some(status) = running.find_map(|node| cluster.status_of(&node.name).ok()) {
             let leader = status.leader.as_deref().unwrap_or("no node");
             if status.leader.is_some() && status.leader != last_leader {
-                let line = leader_line(cluster, leader, last_leader.as_deref())?;
-                bar.suspend(|| print_line(&line))?;
+                if let Some(former) = &last_leader {
+                    bar.suspend(|| {
+                        print_line(&format!("{leader} has taken over from {former} as the leader."))
+                    })?;
+                }
                 last_leader.clone_from(&status.leader);
             }
 
             if let Some(healed) = faults.take_healed(&status) {
-                bar.suspend(|| print_line(&format!("healed     {healed}")))?;
+                bar.suspend(|| print_line(&healed))?;
             }
 
-            let upstream = &status.upstream;
-            let message = format!(
-                "{leader} leads, {} address ranges, upstream {} ({} sent)",
-                status.units, upstream.state, upstream.acked
-            );
+            let message = format!("Leader: {leader}.");
             bar.set_position(status.devices.min(expected));
             bar.set_message(message.clone());
 
             let is_due =
                 last_progress_line.as_ref().is_none_or(|last| last.is_outdated(status.devices, expected));
             if !is_terminal && is_due && ready_at.is_some() {
-                print_line(&format!("{} of {expected} devices; {message}", status.devices))?;
+                print_line(&format!("{} of {expected} printers found. {message}", status.devices))?;
                 last_progress_line =
                     Some(ProgressLine { devices: status.devices, printed_at: Instant::now() });
             }
@@ -483,15 +474,21 @@ fn watch(
         if key == b'q' {
             break;
         }
-        if key == b'p' {
-            bar.suspend(|| print_panels(cluster, fleet))?;
-        }
 
-        let outcome = faults
-            .press(cluster, key, last_leader.as_deref())
-            .unwrap_or_else(|error| Some(format!("{error:#}")));
-        if let Some(outcome) = outcome {
-            bar.suspend(|| print_line(&format!("key {}      {outcome}", char::from(key))))?;
+        let is_ready = ready_at.is_some();
+        let guide = Guide {
+            cluster,
+            faults: &faults,
+            head_office: fleet,
+            has_branches: warehouse.is_some(),
+            is_ready,
+        };
+        let answer = match guide.steps(key.to_ascii_lowercase()) {
+            Ok(None) => faults.press(cluster, key, last_leader.as_deref()),
+            steps => steps,
+        };
+        if let Some(text) = answer.unwrap_or_else(|error| Some(format!("That did not work: {error:#}."))) {
+            bar.suspend(|| print_line(&text))?;
         }
     }
 
@@ -512,17 +509,17 @@ impl ProgressLine {
     }
 }
 
-/// The line that reports a fail-over, or for the first leader, explains how to cause one.
-fn leader_line(cluster: &TestCluster, leader: &str, former: Option<&str>) -> Result<String> {
-    if let Some(former) = former {
-        return Ok(format!("fail-over  {leader} has taken over from {former}"));
+fn print_introduction(cluster: &TestCluster, printers: u64) -> Result<()> {
+    if cluster.nodes().is_empty() {
+        let console = cluster.admin().context("no Web Admin runs")?.console;
+        return print_line(&format!(
+            "The Web Admin is at http://{console}. Press w for a login, and q to end."
+        ));
     }
-    let follower = cluster.nodes().iter().find(|node| node.name != leader).context("no other node")?;
-    Ok(format!("fail-over  open http://{}, then kill the leader {leader}: press k", follower.console))
-}
 
-fn print_panels(cluster: &TestCluster, fleet: &Fleet) -> Result<()> {
-    panel::lines(cluster, fleet)?.iter().try_for_each(|line| print_line(line))
+    let leader = cluster.leader()?;
+    let follower = cluster.nodes().iter().find(|node| node.name != leader).context("no other node")?;
+    print_line(&guide::first_screen(printers, follower.console))
 }
 
 fn print_line(line: &str) -> Result<()> {

@@ -15,7 +15,7 @@ use quire_tests::fleet::{Fleet, FleetSpec};
 /// The node that the warehouse admits.
 pub(crate) const ADMITTED_NODE: &str = "n3";
 
-const PRINTERS: usize = 4;
+pub(crate) const PRINTERS: usize = 4;
 /// The last octet of the listed printer that has no SNMP agent.
 const MISSING_HOST: u32 = 50;
 
