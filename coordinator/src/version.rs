@@ -38,6 +38,8 @@ pub const VERSION_13: u32 = 13;
 pub const VERSION_14: u32 = 14;
 
 /// Release 0.8.0.
+/// Adds the nodes' turns at searches, `discovery.silent_every`, and readers other than a range's owner.
+/// Adds the runs of a node, by which repeated readings are recognised, and tells copies of a cluster apart.
 /// Adds routers' reports, the problem of a slow search, and `discovery.dscp`.
 /// Adds `discovery.paused`, with its author.
 /// Adds unconfirmed ranges, and `MarkNoPrinters`.

@@ -1,17 +1,17 @@
 //! Search order for large IPv4 networks: likely addresses first, and in the end all of them.
 //!
-//! A *block* is a /16, and a *subnet* one of its /24s. A *step* probes the next hosts of one subnet, or gives it its
+//! A *range* is a /24, and a *region* the /16 around it. A *step* probes the next hosts of one range, or gives it its
 //! second pass. Steps are taken in the order of the printers that they are expected to find for each packet:
 //!
-//! 1. A subnet with a sign of life gets all its remaining first probes.
-//! 2. The usual gateway addresses of all subnets are sampled. Subnets that resemble live ones get more samples.
-//! 3. Live subnets get their second pass.
+//! 1. A range with a sign of life gets all its remaining first probes.
+//! 2. The usual gateway addresses of all ranges are sampled. Ranges that resemble live ones get more samples.
+//! 3. Live ranges get their second pass.
 //! 4. The samples grow until every address has had its first probe.
 //!
 //! `network::search_progress` has the state that outlives an owner, and `likelihood` the weights.
 //!
-//! Invariant: evidence changes only the order. Each address is in exactly one finished first-pass step, and each subnet
-//! in one second-pass step after those. A new owner repeats only the steps that its [`BlockProgress`] does not record.
+//! Invariant: evidence changes only the order. Each address is in exactly one finished first-pass step, and each range
+//! in one second-pass step after those. A new owner repeats only the steps that its [`RegionProgress`] does not record.
 
 mod likelihood;
 
@@ -21,20 +21,20 @@ use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net};
 
-use crate::network::search_progress::{self, LAST_LEVEL, SAMPLE_LEVEL, SUBNETS};
+use crate::network::search_progress::{self, LAST_LEVEL, RANGES, SAMPLE_LEVEL};
 pub use crate::network::search_progress::{
-    BlockProgress, PINGED_HOSTS, SubnetLife, SubnetProgress, SubnetSigns,
+    PINGED_HOSTS, RangeLife, RangeProgress, RangeSigns, RegionProgress,
 };
 use likelihood::{KnownNetworks, Likelihood, SECOND_PASS_SCORE};
 
 /// Networks with more addresses than this, a /16, are searched in this order.
 pub const MAX_UNORDERED_ADDRESSES: u64 = 1 << 16;
 
-/// The packets of a subnet's second pass with the default credentials and retries. It only sizes batches.
+/// The packets of a range's second pass with the default credentials and retries. It only sizes batches.
 const SECOND_PASS_PACKETS: u32 = 5 * 256;
 
-/// The first two octets of a block.
-type BlockKey = [u8; 2];
+/// The first two octets of a region.
+type RegionKey = [u8; 2];
 
 /// What a step sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,37 +45,37 @@ pub enum StepAction {
     SecondPass,
 }
 
-/// Work on one subnet. It must be given back to [`SearchOrder::finish`] or [`SearchOrder::abandon`].
+/// Work on one range. It must be given back to [`SearchOrder::finish`] or [`SearchOrder::abandon`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OrderStep {
-    /// The subnet's first address.
-    pub subnet: Ipv4Addr,
-    /// The subnet's progress when the step began.
-    pub before: SubnetProgress,
-    /// The subnet is live, so the step covers all its remaining hosts.
+    /// The range's first address.
+    pub range: Ipv4Addr,
+    /// The range's progress when the step began.
+    pub before: RangeProgress,
+    /// The range is live, so the step covers all its remaining hosts.
     is_live: bool,
     /// The bits of its score, which order it among the steps of another search.
     pub(crate) score: u32,
 }
 
 impl OrderStep {
-    /// All that is left of a subnet's current pass, outside any order.
-    pub(crate) fn whole_pass(subnet: Ipv4Addr, before: SubnetProgress) -> OrderStep {
-        OrderStep { subnet, before, is_live: true, score: 0 }
+    /// All that is left of a range's current pass, outside any order.
+    pub(crate) fn whole_pass(range: Ipv4Addr, before: RangeProgress) -> OrderStep {
+        OrderStep { range, before, is_live: true, score: 0 }
     }
 
-    /// Whether it finds more for each packet than the second pass of a live subnet.
+    /// Whether it finds more for each packet than the second pass of a live range.
     pub fn is_likely(&self) -> bool {
         f32::from_bits(self.score) > SECOND_PASS_SCORE
     }
 
-    /// How much less it finds than the steps beside live subnets, as in `HealthReport::rate_discount`.
+    /// How much less it finds than the steps beside live ranges, as in `HealthReport::rate_discount`.
     pub(crate) fn discount(&self) -> u32 {
         likelihood::discount_of(f32::from_bits(self.score))
     }
 
-    /// The subnet's progress after this step.
-    pub(crate) fn after(&self, signs: SubnetSigns) -> SubnetProgress {
+    /// The range's progress after this step.
+    pub(crate) fn after(&self, signs: RangeSigns) -> RangeProgress {
         let mut progress = self.before;
         match self.action() {
             StepAction::FirstPass { .. } => progress.level = self.next_level(),
@@ -106,41 +106,41 @@ impl OrderStep {
     }
 }
 
-/// How far a search is. The totals of several blocks add up.
+/// How far a search is. The totals of several regions add up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OrderTotals {
-    /// Subnets that have had no probe.
-    pub unsampled_subnets: u32,
-    /// Subnets with a sign of life in which every address has had its first probe.
-    pub searched_live_subnets: u32,
+    /// Ranges that have had no probe.
+    pub unsampled_ranges: u32,
+    /// Ranges with a sign of life in which every address has had its first probe.
+    pub searched_live_ranges: u32,
     /// Addresses that have not had their first probe.
     pub unprobed_addresses: u64,
-    /// Subnets whose second pass has not ended.
-    pub unfinished_subnets: u32,
+    /// Ranges whose second pass has not ended.
+    pub unfinished_ranges: u32,
 }
 
-/// What a subnet's steps are worth, if another node makes the same ones.
+/// What a range's steps are worth, if another node makes the same ones.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct RepeatValue {
     /// The chance that they find what the other node does not, up to 1.
     pub(crate) weight: f32,
-    /// The subnet has been silent for the other node, so a sign of life in it is news.
+    /// The range has been silent for the other node, so a sign of life in it is news.
     pub(crate) was_silent: bool,
 }
 
-/// A block that is searched here.
+/// A region that is searched here.
 #[derive(Clone, Debug)]
-struct OwnedBlock {
-    progress: BlockProgress,
-    /// The subnets with a step under way.
-    is_busy: [bool; SUBNETS],
-    /// By subnet. Empty if no other node searches the block.
+struct OwnedRegion {
+    progress: RegionProgress,
+    /// The ranges with a step under way.
+    is_busy: [bool; RANGES],
+    /// By range. Empty if no other node searches the region.
     repeats: Vec<Option<RepeatValue>>,
 }
 
-impl OwnedBlock {
-    fn new(progress: BlockProgress) -> OwnedBlock {
-        OwnedBlock { progress, is_busy: [false; SUBNETS], repeats: Vec::new() }
+impl OwnedRegion {
+    fn new(progress: RegionProgress) -> OwnedRegion {
+        OwnedRegion { progress, is_busy: [false; RANGES], repeats: Vec::new() }
     }
 
     fn awaits_second_pass(&self, octet: u8) -> bool {
@@ -149,73 +149,73 @@ impl OwnedBlock {
     }
 }
 
-/// The search of one node, or of `quire discover`, over its blocks.
+/// The search of one node, or of `quire discover`, over its regions.
 #[derive(Clone, Debug, Default)]
 pub struct SearchOrder {
-    blocks: BTreeMap<BlockKey, OwnedBlock>,
+    regions: BTreeMap<RegionKey, OwnedRegion>,
     known: KnownNetworks,
 }
 
 impl SearchOrder {
-    /// Starts or resumes the search of the /16 that contains `block`. Steps from an earlier search of it must be
+    /// Starts or resumes the search of the /16 that contains `region`. Steps from an earlier search of it must be
     /// dropped.
-    pub fn add_block(&mut self, block: Ipv4Addr, progress: BlockProgress) {
-        self.blocks.insert(split(block).0, OwnedBlock::new(progress));
+    pub fn add_region(&mut self, region: Ipv4Addr, progress: RegionProgress) {
+        self.regions.insert(split(region).0, OwnedRegion::new(progress));
     }
 
-    /// Starts, resumes or ends the search of one subnet. The result of a step under way there is then ignored.
-    pub fn set_subnet(&mut self, subnet: Ipv4Addr, progress: SubnetProgress) {
-        let (key, octet) = split(subnet);
-        let block = self.blocks.entry(key).or_insert_with(|| {
-            let mut progress = BlockProgress::default();
+    /// Starts, resumes or ends the search of one range. The result of a step under way there is then ignored.
+    pub fn set_range(&mut self, range: Ipv4Addr, progress: RangeProgress) {
+        let (key, octet) = split(range);
+        let region = self.regions.entry(key).or_insert_with(|| {
+            let mut progress = RegionProgress::default();
             (0..=u8::MAX).for_each(|octet| progress.skip(octet));
-            OwnedBlock::new(progress)
+            OwnedRegion::new(progress)
         });
 
-        *block.progress.get_mut(octet) = progress;
-        block.is_busy[usize::from(octet)] = false;
+        *region.progress.get_mut(octet) = progress;
+        region.is_busy[usize::from(octet)] = false;
     }
 
-    /// Says that another node searches a subnet of this search too, or with `None` that none does.
-    pub(crate) fn set_repeat(&mut self, subnet: Ipv4Addr, value: Option<RepeatValue>) {
-        let (key, octet) = split(subnet);
-        if let Some(block) = self.blocks.get_mut(&key) {
-            block.repeats.resize(SUBNETS, None);
-            block.repeats[usize::from(octet)] = value;
+    /// Says that another node searches a range of this search too, or with `None` that none does.
+    pub(crate) fn set_repeat(&mut self, range: Ipv4Addr, value: Option<RepeatValue>) {
+        let (key, octet) = split(range);
+        if let Some(region) = self.regions.get_mut(&key) {
+            region.repeats.resize(RANGES, None);
+            region.repeats[usize::from(octet)] = value;
         }
     }
 
-    /// The finished steps of a subnet. One that is not searched here counts as finished.
-    pub fn subnet(&self, subnet: Ipv4Addr) -> SubnetProgress {
-        let (key, octet) = split(subnet);
-        self.blocks.get(&key).map_or(SubnetProgress::FINISHED, |block| block.progress.get(octet))
+    /// The finished steps of a range. One that is not searched here counts as finished.
+    pub fn range(&self, range: Ipv4Addr) -> RangeProgress {
+        let (key, octet) = split(range);
+        self.regions.get(&key).map_or(RangeProgress::FINISHED, |region| region.progress.get(octet))
     }
 
-    /// Records that a subnet has answered by ICMP, to another node or in an earlier sweep.
-    pub fn add_icmp_evidence(&mut self, subnet: Ipv4Addr) {
-        self.known.add_icmp(subnet);
+    /// Records that a range has answered by ICMP, to another node or in an earlier sweep.
+    pub fn add_icmp_evidence(&mut self, range: Ipv4Addr) {
+        self.known.add_icmp(range);
     }
 
-    /// Records that an address or network is in use, in any block. The subnets of a /22 or less count as live. A
-    /// larger network up to a /16 makes its block likelier. Anything else is ignored.
+    /// Records that an address or network is in use, in any region. The ranges of a /22 or less count as live. A
+    /// larger network up to a /16 makes its region likelier. Anything else is ignored.
     pub fn add_evidence(&mut self, network: IpNet) {
         if let IpNet::V4(network) = network {
             self.known.add(network);
         }
     }
 
-    /// Begins the most promising steps, best first, until they add up to `packets`. It reads every subnet, so ask for
+    /// Begins the most promising steps, best first, until they add up to `packets`. It reads every range, so ask for
     /// about a second's packets at a time. Empty if only steps under way and [`Self::last_steps`] are left.
     pub fn next_steps(&mut self, packets: u32) -> Vec<OrderStep> {
         self.steps_above(|_| 0.0, 0.0, packets)
     }
 
-    /// Like [`Self::next_steps`], but only those that come before the second passes of live subnets.
+    /// Like [`Self::next_steps`], but only those that come before the second passes of live ranges.
     pub fn likely_steps(&mut self, packets: u32) -> Vec<OrderStep> {
         self.steps_above(|_| 0.0, SECOND_PASS_SCORE, packets)
     }
 
-    /// Like [`Self::next_steps`], but only the gateways, and the subnets that are live or very likely.
+    /// Like [`Self::next_steps`], but only the gateways, and the ranges that are live or very likely.
     pub(crate) fn survey_steps(&mut self, only_likely: bool, packets: u32) -> Vec<OrderStep> {
         let min_value = if only_likely { SECOND_PASS_SCORE } else { 0.0 };
         self.steps_above(likelihood::min_survey_score, min_value, packets)
@@ -224,26 +224,26 @@ impl SearchOrder {
     /// A step's own score must exceed `min_score`. What is left of it if the step is a repeat must exceed `min_value`.
     fn steps_above(
         &mut self,
-        min_score: impl Fn(SubnetProgress) -> f32,
+        min_score: impl Fn(RangeProgress) -> f32,
         min_value: f32,
         packets: u32,
     ) -> Vec<OrderStep> {
-        let blocks = self.blocks.iter().map(|(key, block)| (*key, &block.progress));
-        let likelihood = Likelihood::new(&self.known, blocks);
+        let regions = self.regions.iter().map(|(key, region)| (*key, &region.progress));
+        let likelihood = Likelihood::new(&self.known, regions);
 
         // The heap's top is the worst step kept. No step has fewer than two packets.
         let max_steps = packets.div_ceil(2) as usize;
         let mut best = BinaryHeap::new();
-        for (key, block) in &self.blocks {
-            let rating = likelihood.of_block(*key);
-            for octet in (0..=u8::MAX).filter(|octet| !block.is_busy[usize::from(*octet)]) {
-                let progress = block.progress.get(octet);
+        for (key, region) in &self.regions {
+            let rating = likelihood.of_region(*key);
+            for octet in (0..=u8::MAX).filter(|octet| !region.is_busy[usize::from(*octet)]) {
+                let progress = region.progress.get(octet);
                 let Some(score) = rating.score(octet, progress).filter(|score| *score > min_score(progress))
                 else {
                     continue;
                 };
 
-                let repeat = block.repeats.get(usize::from(octet)).copied().flatten();
+                let repeat = region.repeats.get(usize::from(octet)).copied().flatten();
                 let score = repeat.map_or(score, |repeat| likelihood::score_of_repeat(score, repeat));
                 if score <= min_value {
                     continue;
@@ -265,12 +265,12 @@ impl SearchOrder {
         self.begin_steps(sorted.map(|(score, key, octet, is_live)| (key, octet, is_live, score.0)), packets)
     }
 
-    /// Begins the second passes that [`Self::next_steps`] leaves out, those of silent subnets, until they add up to
+    /// Begins the second passes that [`Self::next_steps`] leaves out, those of silent ranges, until they add up to
     /// `packets`. Call it only when that returns nothing.
     pub fn last_steps(&mut self, packets: u32) -> Vec<OrderStep> {
-        let waiting = self.blocks.iter().flat_map(|(key, block)| {
+        let waiting = self.regions.iter().flat_map(|(key, region)| {
             (0..=u8::MAX)
-                .filter(|octet| block.awaits_second_pass(*octet))
+                .filter(|octet| region.awaits_second_pass(*octet))
                 .map(|octet| (*key, octet, false, 0))
         });
 
@@ -278,11 +278,11 @@ impl SearchOrder {
         self.begin_steps(chosen.into_iter(), packets)
     }
 
-    /// Like [`Self::last_steps`], for one subnet of `prefix`, which is a /16 or longer.
+    /// Like [`Self::last_steps`], for one range of `prefix`, which is a /16 or longer.
     pub(crate) fn last_step_in(&mut self, prefix: Ipv4Net) -> Option<OrderStep> {
         let (key, first) = split(prefix.network());
-        let block = self.blocks.get(&key)?;
-        let octet = (first..=split(prefix.broadcast()).1).find(|octet| block.awaits_second_pass(*octet))?;
+        let region = self.regions.get(&key)?;
+        let octet = (first..=split(prefix.broadcast()).1).find(|octet| region.awaits_second_pass(*octet))?;
         self.begin_steps([(key, octet, false, 0)].into_iter(), 1).pop()
     }
 
@@ -290,22 +290,22 @@ impl SearchOrder {
     pub(crate) fn is_busy_in(&self, prefix: Ipv4Net) -> bool {
         let (key, first) = split(prefix.network());
         let octets = usize::from(first)..=usize::from(split(prefix.broadcast()).1);
-        self.blocks.get(&key).is_some_and(|block| block.is_busy[octets].contains(&true))
+        self.regions.get(&key).is_some_and(|region| region.is_busy[octets].contains(&true))
     }
 
-    /// Begins a step in each subnet, given with whether it is live and its score, until the steps add up to `packets`.
+    /// Begins a step in each range, given with whether it is live and its score, until the steps add up to `packets`.
     fn begin_steps(
         &mut self,
-        subnets: impl Iterator<Item = (BlockKey, u8, bool, u32)>,
+        ranges: impl Iterator<Item = (RegionKey, u8, bool, u32)>,
         mut packets: u32,
     ) -> Vec<OrderStep> {
         let mut steps = Vec::new();
-        for (key, octet, is_live, score) in subnets {
-            let Some(block) = self.blocks.get_mut(&key).filter(|_| packets > 0) else { break };
-            block.is_busy[usize::from(octet)] = true;
+        for (key, octet, is_live, score) in ranges {
+            let Some(region) = self.regions.get_mut(&key).filter(|_| packets > 0) else { break };
+            region.is_busy[usize::from(octet)] = true;
 
-            let subnet = Ipv4Addr::new(key[0], key[1], octet, 0);
-            let step = OrderStep { subnet, before: block.progress.get(octet), is_live, score };
+            let range = Ipv4Addr::new(key[0], key[1], octet, 0);
+            let step = OrderStep { range, before: region.progress.get(octet), is_live, score };
             packets = packets.saturating_sub(step.packets());
             steps.push(step);
         }
@@ -313,7 +313,7 @@ impl SearchOrder {
     }
 
     /// Records that a step was carried out, and what answered.
-    pub fn finish(&mut self, step: &OrderStep, signs: SubnetSigns) {
+    pub fn finish(&mut self, step: &OrderStep, signs: RangeSigns) {
         if let Some(progress) = self.end_step(step) {
             *progress = step.after(signs);
         }
@@ -324,37 +324,38 @@ impl SearchOrder {
         self.end_step(step);
     }
 
-    /// Frees a step's subnet and returns its progress; `None` if the step is not under way.
-    fn end_step(&mut self, step: &OrderStep) -> Option<&mut SubnetProgress> {
-        let (key, octet) = split(step.subnet);
-        let block = self.blocks.get_mut(&key)?;
-        let progress = block.progress.get_mut(octet);
+    /// Frees a step's range and returns its progress; `None` if the step is not under way.
+    fn end_step(&mut self, step: &OrderStep) -> Option<&mut RangeProgress> {
+        let (key, octet) = split(step.range);
+        let region = self.regions.get_mut(&key)?;
+        let progress = region.progress.get_mut(octet);
 
-        let is_under_way = *progress == step.before && std::mem::take(&mut block.is_busy[usize::from(octet)]);
+        let is_under_way =
+            *progress == step.before && std::mem::take(&mut region.is_busy[usize::from(octet)]);
         is_under_way.then_some(progress)
     }
 
     pub fn totals(&self) -> OrderTotals {
-        OrderTotals::of(self.blocks.values().map(|block| &block.progress))
+        OrderTotals::of(self.regions.values().map(|region| &region.progress))
     }
 }
 
 impl OrderTotals {
-    /// The totals of any blocks, such as those of all nodes.
-    pub fn of<'a>(blocks: impl IntoIterator<Item = &'a BlockProgress>) -> OrderTotals {
+    /// The totals of any regions, such as those of all nodes.
+    pub fn of<'a>(regions: impl IntoIterator<Item = &'a RegionProgress>) -> OrderTotals {
         let mut totals = OrderTotals::default();
-        for subnet in blocks.into_iter().flat_map(BlockProgress::subnets) {
-            totals.unsampled_subnets += u32::from(subnet.level == 0);
-            totals.searched_live_subnets += u32::from(subnet.is_probed() && subnet.life.is_live());
-            totals.unprobed_addresses += subnet.unprobed_hosts().len() as u64;
-            totals.unfinished_subnets += u32::from(!subnet.is_finished);
+        for range in regions.into_iter().flat_map(RegionProgress::ranges) {
+            totals.unsampled_ranges += u32::from(range.level == 0);
+            totals.searched_live_ranges += u32::from(range.is_probed() && range.life.is_live());
+            totals.unprobed_addresses += range.unprobed_hosts().len() as u64;
+            totals.unfinished_ranges += u32::from(!range.is_finished);
         }
         totals
     }
 }
 
-/// An address's block and third octet.
-fn split(address: Ipv4Addr) -> (BlockKey, u8) {
+/// An address's region and third octet.
+fn split(address: Ipv4Addr) -> (RegionKey, u8) {
     let [first, second, third, _] = address.octets();
     ([first, second], third)
 }

@@ -10,7 +10,7 @@ use quire_proto::store::{
 use super::*;
 use crate::discovery::router_reports;
 use crate::network::block::RangeState;
-use crate::network::search_progress::{SubnetLife, SubnetProgress};
+use crate::network::search_progress::{RangeLife, RangeProgress};
 use crate::store::address_index;
 use crate::store::tables::{MemoryTables, Table};
 use crate::version::VERSION_15;
@@ -39,8 +39,8 @@ fn block(second: u8, live: &[u8]) -> UnitRow {
     let mut block = Block::of(&row).unwrap();
     block.ranges.insert_touched(block.prefix);
     for octet in 0..=255 {
-        let life = if live.contains(&octet) { SubnetLife::Hosts } else { SubnetLife::Silent };
-        let search = SubnetProgress { life, ..SubnetProgress::FINISHED };
+        let life = if live.contains(&octet) { RangeLife::Hosts } else { RangeLife::Silent };
+        let search = RangeProgress { life, ..RangeProgress::FINISHED };
         block.states.set(octet, RangeState::default().advanced_to(search));
     }
 

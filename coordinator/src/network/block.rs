@@ -10,7 +10,7 @@ use ipnet::{IpNet, Ipv4Net};
 use quire_proto::store::{self, SweepResult, UnitRow};
 
 use super::V4_UNIT_PREFIX_LEN;
-use super::search_progress::SubnetProgress;
+use super::search_progress::RangeProgress;
 
 /// The prefix length of the largest block. A network with a shorter prefix is cut into blocks.
 pub const MIN_BLOCK_PREFIX_LEN: u8 = 16;
@@ -131,7 +131,7 @@ pub(crate) fn next_slot_ms(range: Ipv4Net, period_ms: u64, after_ms: u64) -> u64
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RangeState {
     /// How far the block's latest sweep is.
-    pub search: SubnetProgress,
+    pub search: RangeProgress,
     /// The range showed a sign of life in the sweep before.
     pub was_live: bool,
     /// Some sweep has finished the range.
@@ -141,7 +141,7 @@ pub struct RangeState {
 impl RangeState {
     /// Takes reported progress if it is further, so reports may come in any order.
     #[must_use]
-    pub fn advanced_to(self, search: SubnetProgress) -> RangeState {
+    pub fn advanced_to(self, search: RangeProgress) -> RangeState {
         if !search.is_ahead_of(self.search) {
             return self;
         }
@@ -159,7 +159,7 @@ impl RangeState {
 
     fn decode(bits: u32) -> RangeState {
         RangeState {
-            search: SubnetProgress::decode(bits.to_le_bytes()[0]),
+            search: RangeProgress::decode(bits.to_le_bytes()[0]),
             was_live: bits >> 8 & 1 == 1,
             has_result: bits >> 9 & 1 == 1,
         }
@@ -209,7 +209,7 @@ impl RangeStates {
     /// Begins the next sweep.
     pub fn restart(&mut self) {
         for state in self.0.iter_mut() {
-            *state = RangeState { search: SubnetProgress::default(), was_live: state.is_live(), ..*state };
+            *state = RangeState { search: RangeProgress::default(), was_live: state.is_live(), ..*state };
         }
     }
 }
@@ -371,10 +371,10 @@ mod tests {
     #[test]
     fn range_keeps_its_last_result_until_the_next_sweep_has_finished_it() {
         let restarted = RangeState { was_live: true, has_result: true, ..RangeState::default() };
-        let probed = restarted.advanced_to(SubnetProgress::PROBED);
+        let probed = restarted.advanced_to(RangeProgress::PROBED);
 
         assert!(probed.is_live() && probed.has_result);
-        assert!(!probed.advanced_to(SubnetProgress::FINISHED).is_live());
+        assert!(!probed.advanced_to(RangeProgress::FINISHED).is_live());
     }
 
     #[test]

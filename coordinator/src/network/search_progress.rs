@@ -1,15 +1,15 @@
-//! Progress of the search in `discovery::order`: one byte for each subnet, which the rows of blocks store.
+//! Progress of the search in `discovery::order`: one byte for each range, which the rows of blocks store.
 //!
-//! All subnets probe their hosts in one fixed order, so a *level* says which of them have had their first probe.
+//! All ranges probe their hosts in one fixed order, so a *level* says which of them have had their first probe.
 //!
 //! Invariant: [`HOST_ORDER`], [`HOSTS_AT_LEVEL`] and the encoding never change. Nodes of different releases continue
 //! each other's blocks, and would leave out addresses.
 
-/// The subnets of a block.
-pub(crate) const SUBNETS: usize = 256;
+/// The ranges of a region.
+pub(crate) const RANGES: usize = 256;
 
 /// The hosts that are probed first, and the only ones that are pinged: the usual gateways, then other common
-/// addresses. Seven pings add less than 3 % to a subnet that gets one packet for each address.
+/// addresses. Seven pings add less than 3 % to a range that gets one packet for each address.
 pub const PINGED_HOSTS: [u8; 7] = [1, 254, 129, 253, 10, 50, 100];
 
 /// How many hosts of [`HOST_ORDER`] are probed at each level.
@@ -59,7 +59,7 @@ pub(crate) fn hosts_between(from: u8, to: u8) -> &'static [u8] {
 
 /// What answered in one step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SubnetSigns {
+pub struct RangeSigns {
     /// The addresses that were probed.
     pub probed: u16,
     /// Those that sent an echo reply, or a port unreachable of their own.
@@ -70,14 +70,14 @@ pub struct SubnetSigns {
     pub is_unrouted: bool,
 }
 
-/// What a subnet's answers say about it.
+/// What a range's answers say about it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum SubnetLife {
+pub enum RangeLife {
     #[default]
     Silent = 0,
     /// A gateway address answered by ICMP. The next samples show whether a firewall answers for every address.
     Unconfirmed = 1,
-    /// Most probed addresses answered by ICMP: the subnet is full, or a firewall answers for it.
+    /// Most probed addresses answered by ICMP: the range is full, or a firewall answers for it.
     Crowded = 2,
     /// Some addresses answered by ICMP.
     Hosts = 3,
@@ -85,40 +85,36 @@ pub enum SubnetLife {
     Agents = 4,
 }
 
-impl SubnetLife {
+impl RangeLife {
     pub fn is_live(self) -> bool {
-        matches!(self, SubnetLife::Hosts | SubnetLife::Agents)
+        matches!(self, RangeLife::Hosts | RangeLife::Agents)
     }
 }
 
-/// The finished steps of one subnet.
+/// The finished steps of one range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SubnetProgress {
+pub struct RangeProgress {
     pub(crate) level: u8,
-    pub life: SubnetLife,
+    pub life: RangeLife,
     /// A router reported that it has no route there.
     pub is_unrouted: bool,
     /// The second pass has ended.
     pub is_finished: bool,
 }
 
-impl SubnetProgress {
-    /// A silent subnet that waits for its second pass.
-    pub const PROBED: SubnetProgress = SubnetProgress {
-        level: LAST_LEVEL,
-        life: SubnetLife::Silent,
-        is_unrouted: false,
-        is_finished: false,
-    };
+impl RangeProgress {
+    /// A silent range that waits for its second pass.
+    pub const PROBED: RangeProgress =
+        RangeProgress { level: LAST_LEVEL, life: RangeLife::Silent, is_unrouted: false, is_finished: false };
 
-    /// A subnet whose usual gateways were silent.
-    pub const SAMPLED: SubnetProgress = SubnetProgress { level: GATEWAY_LEVEL, ..Self::PROBED };
+    /// A range whose usual gateways were silent.
+    pub const SAMPLED: RangeProgress = RangeProgress { level: GATEWAY_LEVEL, ..Self::PROBED };
 
-    /// A subnet in which nothing is left to do.
-    pub const FINISHED: SubnetProgress = SubnetProgress { is_finished: true, ..Self::PROBED };
+    /// A range in which nothing is left to do.
+    pub const FINISHED: RangeProgress = RangeProgress { is_finished: true, ..Self::PROBED };
 
     /// Whether it records a step that `other` does not.
-    pub fn is_ahead_of(self, other: SubnetProgress) -> bool {
+    pub fn is_ahead_of(self, other: RangeProgress) -> bool {
         (self.level, self.is_finished) > (other.level, other.is_finished)
     }
 
@@ -138,17 +134,17 @@ impl SubnetProgress {
     }
 
     /// Adds the answers to the step that led to the current level.
-    pub(crate) fn record(&mut self, signs: SubnetSigns) {
+    pub(crate) fn record(&mut self, signs: RangeSigns) {
         let is_crowded = signs.probed >= MIN_CROWD_SAMPLE && signs.icmp_hosts > signs.probed / 2;
 
         self.is_unrouted |= signs.is_unrouted;
         self.life = match self.life {
-            _ if signs.has_snmp => SubnetLife::Agents,
-            SubnetLife::Agents | SubnetLife::Crowded => self.life,
-            _ if is_crowded => SubnetLife::Crowded,
-            SubnetLife::Silent if signs.icmp_hosts == 0 => SubnetLife::Silent,
-            _ if self.level == GATEWAY_LEVEL => SubnetLife::Unconfirmed,
-            _ => SubnetLife::Hosts,
+            _ if signs.has_snmp => RangeLife::Agents,
+            RangeLife::Agents | RangeLife::Crowded => self.life,
+            _ if is_crowded => RangeLife::Crowded,
+            RangeLife::Silent if signs.icmp_hosts == 0 => RangeLife::Silent,
+            _ if self.level == GATEWAY_LEVEL => RangeLife::Unconfirmed,
+            _ => RangeLife::Hosts,
         };
     }
 
@@ -160,50 +156,50 @@ impl SubnetProgress {
             | u8::from(self.is_finished) << 7
     }
 
-    pub(crate) fn decode(byte: u8) -> SubnetProgress {
+    pub(crate) fn decode(byte: u8) -> RangeProgress {
         let level = byte & 7;
         let life = match byte >> 3 & 7 {
-            1 => SubnetLife::Unconfirmed,
-            2 => SubnetLife::Crowded,
-            3 => SubnetLife::Hosts,
-            4 => SubnetLife::Agents,
-            _ => SubnetLife::Silent,
+            1 => RangeLife::Unconfirmed,
+            2 => RangeLife::Crowded,
+            3 => RangeLife::Hosts,
+            4 => RangeLife::Agents,
+            _ => RangeLife::Silent,
         };
 
         let is_finished = byte & 1 << 7 != 0 && level == LAST_LEVEL;
-        SubnetProgress { level, life, is_unrouted: byte & 1 << 6 != 0, is_finished }
+        RangeProgress { level, life, is_unrouted: byte & 1 << 6 != 0, is_finished }
     }
 }
 
-/// The finished steps of one block. The default is a block in which nothing is probed yet.
+/// The finished steps of one region. The default is a region in which nothing is probed yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BlockProgress([SubnetProgress; SUBNETS]);
+pub struct RegionProgress([RangeProgress; RANGES]);
 
-impl Default for BlockProgress {
+impl Default for RegionProgress {
     fn default() -> Self {
-        BlockProgress([SubnetProgress::default(); SUBNETS])
+        RegionProgress([RangeProgress::default(); RANGES])
     }
 }
 
-impl BlockProgress {
-    /// The subnet with this third octet.
-    pub fn get(&self, octet: u8) -> SubnetProgress {
+impl RegionProgress {
+    /// The range with this third octet.
+    pub fn get(&self, octet: u8) -> RangeProgress {
         self.0[usize::from(octet)]
     }
 
-    pub(crate) fn get_mut(&mut self, octet: u8) -> &mut SubnetProgress {
+    pub(crate) fn get_mut(&mut self, octet: u8) -> &mut RangeProgress {
         &mut self.0[usize::from(octet)]
     }
 
-    /// All subnets, in the order of their addresses.
-    pub fn subnets(&self) -> impl Iterator<Item = SubnetProgress> {
+    /// All ranges, in the order of their addresses.
+    pub fn ranges(&self) -> impl Iterator<Item = RangeProgress> {
         self.0.iter().copied()
     }
 
-    /// Marks a subnet as finished, because it is not part of this search.
+    /// Marks a range as finished, because it is not part of this search.
     pub fn skip(&mut self, octet: u8) {
-        let subnet = self.get_mut(octet);
-        subnet.level = LAST_LEVEL;
-        subnet.is_finished = true;
+        let range = self.get_mut(octet);
+        range.level = LAST_LEVEL;
+        range.is_finished = true;
     }
 }

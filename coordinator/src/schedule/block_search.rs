@@ -33,7 +33,7 @@ use super::scheduler::SWEEP_RETRY_AFTER_MS;
 use super::turns::{SurveySettings, UnitTurns};
 use crate::calendar::Schedule;
 use crate::network::block::{self, Block};
-use crate::network::search_progress::SubnetLife;
+use crate::network::search_progress::RangeLife;
 use crate::planner::SearchNode;
 use crate::store::rows::DAY_MS;
 use crate::store::search_log;
@@ -257,16 +257,16 @@ impl BlockSearch {
         };
 
         // Behind a firewall that answers for every address, loss makes a few ranges look live.
-        let is_crowded = |octet: &u8| block.states.get(*octet).search.life == SubnetLife::Crowded;
+        let is_crowded = |octet: &u8| block.states.get(*octet).search.life == RangeLife::Crowded;
         let live: Vec<u8> =
             block.rowless().iter().filter(|octet| block.states.get(*octet).is_live()).collect();
         if live.len() < block.rowless().iter().filter(is_crowded).count() {
             return;
         }
 
-        for subnet in live.into_iter().map(|octet| block.range(octet).network()) {
-            self.sweeps.ranges.order.add_icmp_evidence(subnet);
-            self.surveys.ranges.order.add_icmp_evidence(subnet);
+        for range in live.into_iter().map(|octet| block.range(octet).network()) {
+            self.sweeps.ranges.order.add_icmp_evidence(range);
+            self.surveys.ranges.order.add_icmp_evidence(range);
         }
     }
 
@@ -330,12 +330,12 @@ impl BlockSearch {
         steps.sort_by_key(|step| Reverse(step.order.score));
 
         let mut chosen = Vec::new();
-        let mut subnets = BTreeSet::new();
+        let mut ranges = BTreeSet::new();
         let mut packets_left = packets;
         let mut passes_left = second_passes;
         for step in steps {
             let passes = usize::from(step.order.before.is_probed());
-            if packets_left == 0 || passes > passes_left || !subnets.insert(step.order.subnet) {
+            if packets_left == 0 || passes > passes_left || !ranges.insert(step.order.range) {
                 self.abandon(&step);
                 continue;
             }
@@ -388,7 +388,7 @@ impl BlockSearch {
         if let Some(answered) = step.answered_range(result) {
             let mark = BlockMark { answered: vec![answered], ..known.mark(self.rules.settings_index) };
             self.urgent.push(known.report(What::Block(mark)));
-            self.add_evidence(block::range_around(step.order.subnet).into());
+            self.add_evidence(block::range_around(step.order.range).into());
         }
     }
 

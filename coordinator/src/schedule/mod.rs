@@ -7,18 +7,18 @@
 //! - `turns`: the rules for which node searches a unit.
 //! - `evidence`: how the nodes differ in what they reach, on which `turns` repeats a search.
 //! - `sweep_state`: the rule for when a sweep is due.
-//! - `coverage`: the addresses that a sweep has finished, and the SNMPv3 users that it has tried.
+//! - `sweep_marks`: the addresses that a sweep has finished, and the SNMPv3 users that it has tried.
 //! - `progress`: progress and remaining time of sweeps, for display.
 //! - `search_tally`: what the latest sweep has probed and found, for display.
 //! - `usm_refusals`: SNMPv3 users that an engine has refused, shared between nodes.
 
 pub mod block_search;
-pub mod coverage;
 pub mod evidence;
 pub mod pacing;
 pub mod progress;
 pub mod scheduler;
 pub mod search_tally;
+pub mod sweep_marks;
 pub mod sweep_state;
 pub mod turns;
 pub mod unit_totals;

@@ -11,7 +11,7 @@ use quire_proto::store::{SweepMark, UnitRow};
 
 use crate::calendar::Schedule;
 use crate::network::ip_set::{self, IpSet};
-use crate::network::search_progress::SubnetProgress;
+use crate::network::search_progress::RangeProgress;
 use crate::network::{self, block};
 use crate::schedule::sweep_state::SweepState;
 use crate::settings::{DiscoverySettings, Segment};
@@ -205,7 +205,7 @@ fn address_count(row: &UnitRow, ranges: &[Segment]) -> u64 {
     if let Some(block) = block::Block::of(row) {
         // The schedule gives a swept block only a survey.
         if is_done(row) && row.search.is_some() {
-            return u64::from(block.rowless().len()) * SubnetProgress::SAMPLED.probed_hosts().len() as u64;
+            return u64::from(block.rowless().len()) * RangeProgress::SAMPLED.probed_hosts().len() as u64;
         }
         return block.rowless().iter().map(|octet| u64::from(block.hosts(octet).1)).sum();
     }

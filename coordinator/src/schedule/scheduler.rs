@@ -136,7 +136,7 @@ pub enum Task {
         /// The epoch of the grant, for the observations.
         epoch: Epoch,
         /// When the sweep began: now, unless the task continues an unfinished sweep. The unit's mark holds its
-        /// progress (see [`crate::schedule::coverage`]).
+        /// progress (see [`crate::schedule::sweep_marks`]).
         started_at: Millis,
     },
     /// Read a known device.

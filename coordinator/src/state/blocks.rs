@@ -22,7 +22,7 @@ use super::plan;
 use super::searches::{self, MarkOrigin};
 use crate::discovery::router_reports;
 use crate::network::block::{self, Block, OctetSet, RangeState, RangeStates};
-use crate::network::search_progress::{SubnetLife, SubnetProgress};
+use crate::network::search_progress::{RangeLife, RangeProgress};
 use crate::store::projection::UnitGrantView;
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
@@ -222,14 +222,14 @@ fn state_of_row(row: &UnitRow, block_sweep: Option<&SweepMark>) -> RangeState {
             && sweep.started_at_ms >= row.asked_at_ms
     };
     let mut search = match block_sweep.filter(is_recent) {
-        Some(_) if sweep.finished => SubnetProgress::FINISHED,
+        Some(_) if sweep.finished => RangeProgress::FINISHED,
         Some(block) if passes.first_done && sweep.settings_index == block.settings_index => {
-            SubnetProgress::PROBED
+            RangeProgress::PROBED
         }
-        Some(_) | None => SubnetProgress::default(),
+        Some(_) | None => RangeProgress::default(),
     };
     if passes.populated && search.is_finished {
-        search.life = SubnetLife::Hosts;
+        search.life = RangeLife::Hosts;
     }
 
     RangeState { search, was_live: passes.populated, has_result: row.swept_at_ms > 0 }
@@ -317,7 +317,7 @@ fn advance_sweep(
 fn is_sampled(block: &Block) -> bool {
     let mut ranges = block.rowless().iter().map(|octet| block.states.get(octet).search);
     ranges.all(|range| {
-        range.is_probed() || (range.life == SubnetLife::Silent && !range.probed_hosts().is_empty())
+        range.is_probed() || (range.life == RangeLife::Silent && !range.probed_hosts().is_empty())
     })
 }
 
@@ -347,7 +347,7 @@ fn awaiting_first_pass(mut row: UnitRow, answered: &AnsweredRange) -> UnitRow {
 fn restart(meta: &Meta, row: &mut UnitRow, block: &mut Block, settings_index: u64, origin: MarkOrigin) {
     let at_ms = origin.at_ms;
 
-    // As in `coverage::pass_to_run`, finished sweeps alternate the order of their probes.
+    // As in `sweep_marks::pass_to_run`, finished sweeps alternate the order of their probes.
     let previous = row.sweep.take().unwrap_or_default();
     let was_alternate = previous.passes.is_some_and(|passes| passes.alternate);
     let alternate = previous.settings_index == settings_index && was_alternate != previous.finished;

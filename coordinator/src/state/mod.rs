@@ -70,7 +70,7 @@ use crate::identity::{lookup, overrides, review};
 use crate::metering::{expiry, history};
 use crate::planner::cost;
 use crate::raft::{admission, divergence, rotation, upgrade};
-use crate::schedule::{coverage, usm_refusals};
+use crate::schedule::{sweep_marks, usm_refusals};
 use crate::store::events::{self, IdAllocator};
 use crate::store::outcome::{audit, audit_with_subject, changed, refuse, rejected};
 use crate::store::rows::{self, number_key};
@@ -171,7 +171,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::RecordDiagnoses(found)) => crate::silence::range::record(tables, found)?,
         Some(Kind::Trial(trial)) => {
             plan::ensure_row(tables, &trial.unit, led_at_ms)?;
-            coverage::apply_trial(tables, trial)?
+            sweep_marks::apply_trial(tables, trial)?
         }
         Some(Kind::Release(releases)) => plan::release_units(tables, releases)?,
         Some(Kind::Upgrade(upgrade)) => apply_upgrade(tables, index, at_ms, upgrade)?,

@@ -209,7 +209,7 @@ fn apply_observation(
             if is_granted && refusal.in_read && meta.cluster_version >= VERSION_11 {
                 sweep_result::record_rejection(tables, observation, &refusal.reason)?;
             }
-            crate::schedule::coverage::record_refusal(tables, node, ids, observation, refusal)
+            crate::schedule::sweep_marks::record_refusal(tables, node, ids, observation, refusal)
         }
         Some(What::Silence(_)) | None => Ok(()),
     }

@@ -7,7 +7,7 @@ use quire_proto::store::{Meta, NodeSearch, SearchLog, SurveyMark, SweepMark, Uni
 
 use crate::discovery::sweep_result;
 use crate::network::block::{Block, OctetSet};
-use crate::network::search_progress::SubnetLife;
+use crate::network::search_progress::RangeLife;
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS};
 use crate::store::search_log;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
@@ -264,8 +264,8 @@ fn record_life(row: &mut UnitRow, octets: &[u32]) {
 
     for octet in octets.iter().filter_map(|octet| u8::try_from(*octet).ok()) {
         let mut state = block.states.get(octet);
-        if state.search.is_finished && state.search.life == SubnetLife::Silent {
-            state.search.life = SubnetLife::Hosts;
+        if state.search.is_finished && state.search.life == RangeLife::Silent {
+            state.search.life = RangeLife::Hosts;
             block.states.set(octet, state);
         }
     }

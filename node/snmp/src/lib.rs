@@ -92,7 +92,7 @@ pub use guard::{
 };
 pub use rate::path_stats::PathStats;
 pub use stats::Stats;
-pub use sweep::{StepAnswers, StepSource, SubnetStep};
+pub use sweep::{RangeStep, StepAnswers, StepSource};
 pub use trap::{SnmpNotification, parse_notification, sample_notifications};
 
 /// Configuration of an engine.

@@ -34,7 +34,7 @@ use crate::{SnmpOptions, Sweep, SweepCounts, SweepEvent, SweepPass, SweepPasses,
 use networks::{HostBitmap, NetworkTable, SweptNetwork};
 pub(crate) use stages::{ProbeKind, StageRole, SweepStage};
 use stages::{Sequence, StageTable};
-pub use steps::{StepAnswers, StepSource, SubnetStep};
+pub use steps::{RangeStep, StepAnswers, StepSource};
 use steps::{StepQueue, StepWork};
 
 /// Undelivered events at which no new address is probed. Probes in flight may add theirs, so at most this
@@ -216,7 +216,7 @@ impl ActiveSweep {
             StepWork::Probe { peer, ping } => {
                 return self.begin_address(peer, true).map(|probe| NextProbe { ping, ..probe });
             }
-            StepWork::SecondPass(subnet) => self.networks.queue_if_ready(subnet),
+            StepWork::SecondPass(range) => self.networks.queue_if_ready(range),
             StepWork::Pending => {}
             StepWork::End => {
                 self.exhausted = true;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quire_cluster::StartOptions;
 use quire_coordinator::planner::cost::WorkFrequency;
-use quire_coordinator::schedule::coverage::Coverage;
+use quire_coordinator::schedule::sweep_marks::SweepBitmap;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
@@ -293,15 +293,15 @@ async fn sweep_resumes_from_its_committed_progress_and_skips_covered_addresses()
     let net = SilentNetwork::new([127, 77, 0]);
     let mut fixture = Fixture::new("127.77.0.0/28", &settings("127.77.0.0/28", net.port, "")).await;
 
-    let mut coverage = Coverage::new("127.77.0.0/28".parse().unwrap());
-    (1..8).for_each(|host| coverage.cover(Ipv4Addr::new(127, 77, 0, host).into()));
+    let mut bitmap = SweepBitmap::new("127.77.0.0/28".parse().unwrap());
+    (1..8).for_each(|host| bitmap.cover(Ipv4Addr::new(127, 77, 0, host).into()));
     let started_at = clock::now().0 - 60_000;
     let mark = SweepMark {
         started_at_ms: started_at,
         total: 14,
         done: 7,
         responders: 5,
-        covered: Bytes::from(coverage.take_mark()),
+        covered: Bytes::from(bitmap.take_mark()),
         settings_index: fixture.settings_index(),
         ..SweepMark::default()
     };
@@ -686,9 +686,9 @@ async fn unanswered_sweep_of_an_address_range_with_recent_devices_ends_as_silent
     let started_at = clock::now();
     for (outcome, packets) in [(TaskOutcome::FirstPass, 1), (TaskOutcome::Silent, 3)] {
         let row = fixture.unit_row();
-        let coverage = Coverage::new(fixture.unit.prefix().unwrap());
+        let bitmap = SweepBitmap::new(fixture.unit.prefix().unwrap());
         let epoch = Epoch(row.epoch);
-        let sweep = sweep::UnitSweep::new(&collector.work.context, row, epoch, started_at, coverage).unwrap();
+        let sweep = sweep::UnitSweep::new(&collector.work.context, row, epoch, started_at, bitmap).unwrap();
 
         assert_eq!(sweep.run(&collector.work.context, &CancellationToken::new()).await, outcome);
         assert_eq!(net.packets(), [packets; 14]);

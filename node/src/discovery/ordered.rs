@@ -1,7 +1,7 @@
 //! A search whose first pass may take over a minute, likely addresses first: feeds the steps of a `SearchOrder` to the SNMP engine.
 //!
 //! It is one sweep, so the engine keeps its estimates of loss and congestion throughout. The engine also makes the
-//! second passes of the silent subnets, when the steps have ended.
+//! second passes of the silent ranges, when the steps have ended.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net, Ipv4Subnets};
 use quire_coordinator::discovery::order::{
-    BlockProgress, MAX_UNORDERED_ADDRESSES, OrderStep, OrderTotals, PINGED_HOSTS, SearchOrder, StepAction,
-    SubnetSigns,
+    MAX_UNORDERED_ADDRESSES, OrderStep, OrderTotals, PINGED_HOSTS, RangeSigns, RegionProgress, SearchOrder,
+    StepAction,
 };
 use quire_coordinator::network::ip_set::IpSet;
 use quire_proto::address::ScanTarget;
-use quire_snmp::{LINK_SHARE, StepAnswers, StepSource, SubnetStep};
+use quire_snmp::{LINK_SHARE, RangeStep, StepAnswers, StepSource};
 use tokio::sync::watch;
 
 use super::DiscoverOptions;
@@ -85,23 +85,23 @@ impl OrderedTargets {
     }
 
     /// The first addresses of the /24s that the targets touch outside the exclusions.
-    fn subnets(&self) -> BTreeSet<Ipv4Addr> {
+    fn ranges(&self) -> BTreeSet<Ipv4Addr> {
         let mut searched = Vec::new();
         self.prefixes.iter().for_each(|net| self.exclude.subtract_from(net.trunc().into(), &mut searched));
 
-        let mut subnets = BTreeSet::new();
+        let mut ranges = BTreeSet::new();
         for net in searched {
             let IpNet::V4(net) = net else { continue };
             let first = net.network().to_bits() & !0xff;
-            subnets.extend((first..=net.broadcast().to_bits()).step_by(256).map(Ipv4Addr::from));
+            ranges.extend((first..=net.broadcast().to_bits()).step_by(256).map(Ipv4Addr::from));
         }
-        subnets
+        ranges
     }
 
     /// The most echo requests that a search sends.
     pub(super) fn max_pings(&self) -> u64 {
         let sampled =
-            self.subnets().into_iter().flat_map(|subnet| PINGED_HOSTS.map(|host| address(subnet, host)));
+            self.ranges().into_iter().flat_map(|range| PINGED_HOSTS.map(|host| address(range, host)));
         sampled.filter(|ip| self.hosts.contains(*ip) && !self.exclude.contains(*ip)).count() as u64
     }
 }
@@ -122,7 +122,7 @@ pub(super) struct OrderedSearch {
     batch_packets: u32,
     /// The rest of the last batch.
     queue: VecDeque<OrderStep>,
-    /// The first-pass steps that the engine has, by subnet.
+    /// The first-pass steps that the engine has, by range.
     running: HashMap<Ipv4Addr, OrderStep>,
     /// No further batch begins while the steps under way have this many addresses.
     max_backlog: Option<usize>,
@@ -138,8 +138,8 @@ impl OrderedSearch {
         options: &DiscoverOptions,
     ) -> OrderedSearch {
         let mut order = SearchOrder::default();
-        for (block, progress) in blocks(targets.subnets()) {
-            order.add_block(block, progress);
+        for (region, progress) in regions(targets.ranges()) {
+            order.add_region(region, progress);
         }
 
         let named = targets.prefixes.iter().copied().map(IpNet::V4);
@@ -184,54 +184,54 @@ impl OrderedSearch {
 }
 
 impl StepSource for OrderedSearch {
-    fn next_step(&mut self) -> Option<SubnetStep> {
+    fn next_step(&mut self) -> Option<RangeStep> {
         if self.queue.is_empty() && !self.has_backlog() {
             self.queue = self.order.next_steps(self.batch_packets).into();
             self.totals.send_replace(self.order.totals());
         }
 
         let step = self.queue.pop_front()?;
-        let subnet = SocketAddrV4::new(step.subnet, self.port);
+        let range = SocketAddrV4::new(step.range, self.port);
         let StepAction::FirstPass { hosts, ping } = step.action() else {
             // The engine sees to it from here.
-            self.order.finish(&step, SubnetSigns::default());
-            return Some(SubnetStep::SecondPass { subnet });
+            self.order.finish(&step, RangeSigns::default());
+            return Some(RangeStep::SecondPass { range });
         };
 
         let is_wanted = |host: &u8| {
-            let ip = address(step.subnet, *host);
+            let ip = address(step.range, *host);
             self.hosts.contains(ip) && !self.left_out.contains(ip)
         };
         let hosts = hosts.iter().copied().filter(is_wanted).collect();
-        self.running.insert(step.subnet, step);
-        Some(SubnetStep::FirstPass { subnet, hosts, ping: ping && self.ping })
+        self.running.insert(step.range, step);
+        Some(RangeStep::FirstPass { range, hosts, ping: ping && self.ping })
     }
 
     fn on_answers(&mut self, answers: &StepAnswers) {
-        let StepAnswers { subnet, probed, icmp_hosts, has_snmp, is_unrouted } = *answers;
-        if let Some(step) = self.running.remove(subnet.ip()) {
-            self.order.finish(&step, SubnetSigns { probed, icmp_hosts, has_snmp, is_unrouted });
+        let StepAnswers { range, probed, icmp_hosts, has_snmp, is_unrouted } = *answers;
+        if let Some(step) = self.running.remove(range.ip()) {
+            self.order.finish(&step, RangeSigns { probed, icmp_hosts, has_snmp, is_unrouted });
         }
     }
 }
 
-/// The blocks of some subnets, with all other subnets skipped.
-fn blocks(subnets: BTreeSet<Ipv4Addr>) -> impl Iterator<Item = (Ipv4Addr, BlockProgress)> {
+/// The regions of some ranges, with all other ranges skipped.
+fn regions(ranges: BTreeSet<Ipv4Addr>) -> impl Iterator<Item = (Ipv4Addr, RegionProgress)> {
     let mut searched: BTreeMap<Ipv4Addr, [bool; 256]> = BTreeMap::new();
-    for subnet in subnets {
-        let [first, second, third, _] = subnet.octets();
+    for range in ranges {
+        let [first, second, third, _] = range.octets();
         searched.entry(Ipv4Addr::new(first, second, 0, 0)).or_insert([false; 256])[usize::from(third)] = true;
     }
 
-    searched.into_iter().map(|(block, is_searched)| {
-        let mut progress = BlockProgress::default();
+    searched.into_iter().map(|(region, is_searched)| {
+        let mut progress = RegionProgress::default();
         (0..=u8::MAX)
             .filter(|octet| !is_searched[usize::from(*octet)])
             .for_each(|octet| progress.skip(octet));
-        (block, progress)
+        (region, progress)
     })
 }
 
-fn address(subnet: Ipv4Addr, host: u8) -> IpAddr {
-    Ipv4Addr::from(subnet.to_bits() | u32::from(host)).into()
+fn address(range: Ipv4Addr, host: u8) -> IpAddr {
+    Ipv4Addr::from(range.to_bits() | u32::from(host)).into()
 }

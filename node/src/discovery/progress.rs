@@ -82,8 +82,8 @@ impl DiscoverProgress {
         let seconds = left.as_secs_f64();
 
         let phase = match self.step {
-            SearchStep::FirstPass if order.unsampled_subnets > 0 => {
-                SearchPhase::Sampling { networks: order.unsampled_subnets.into() }
+            SearchStep::FirstPass if order.unsampled_ranges > 0 => {
+                SearchPhase::Sampling { networks: order.unsampled_ranges.into() }
             }
             SearchStep::FirstPass => {
                 // The first pass has one packet for each address.
@@ -94,7 +94,7 @@ impl DiscoverProgress {
             SearchStep::SecondPass => SearchPhase::SecondPass { seconds },
             SearchStep::WithoutSnmp => return None,
         };
-        Some(describe_search(order.searched_live_subnets.into(), self.printers, phase))
+        Some(describe_search(order.searched_live_ranges.into(), self.printers, phase))
     }
 }
 
@@ -136,9 +136,9 @@ mod tests {
 
     #[test]
     fn progress_of_a_large_search_names_the_live_networks_and_the_hours_of_the_current_pass() {
-        let sentence = |unsampled_subnets, probed: u64| {
+        let sentence = |unsampled_ranges, probed: u64| {
             let order =
-                Some(OrderTotals { unsampled_subnets, searched_live_subnets: 212, ..OrderTotals::default() });
+                Some(OrderTotals { unsampled_ranges, searched_live_ranges: 212, ..OrderTotals::default() });
             let mut progress = DiscoverProgress { printers: 640, order, ..DiscoverProgress::new(1 << 24) };
             progress.set_sweep(SweepWork { probed, packets_begun: probed, packets_left: 2 * probed });
             let text = progress.describe_ordered(progress.sending_time(500).unwrap()).unwrap();

@@ -3,7 +3,7 @@
 use quire_coordinator::discovery::routers::RouterView;
 use quire_device::responder::MemoryResponder;
 use quire_snmp::sim::serve;
-use quire_snmp::{SnmpRequest, StepAnswers, StepSource as _, SubnetStep};
+use quire_snmp::{RangeStep, SnmpRequest, StepAnswers, StepSource as _};
 use tokio::net::UdpSocket;
 
 use super::estimate::explain_from;
@@ -72,7 +72,7 @@ fn discover_estimate_has_the_load_on_firewalls_and_the_limits_of_links() {
 }
 
 #[test]
-fn discover_estimate_with_hops_includes_this_hosts_own_subnets() {
+fn discover_estimate_with_hops_includes_this_hosts_own_ranges() {
     let nets = |nets: &[&str]| nets.iter().map(|net| net.parse().unwrap()).collect::<BTreeSet<IpNet>>();
     let own = || RouterView {
         attached: nets(&["10.1.0.0/24", "10.60.0.0/24", "8.8.8.0/24"]),
@@ -146,16 +146,16 @@ fn search_with_likely_addresses_first_probes_the_same_addresses_as_one_in_addres
     assert_eq!(probed.len(), 1 + 14 + 4);
 
     let mut search = OrderedSearch::new(ordered, &singles, &["10.1.200.0/24".parse().unwrap()], &options);
-    let mut subnets = Vec::new();
+    let mut ranges = Vec::new();
     for _ in 0..10_000 {
-        let Some(SubnetStep::FirstPass { subnet, hosts, ping }) = search.next_step() else { continue };
+        let Some(RangeStep::FirstPass { range, hosts, ping }) = search.next_step() else { continue };
         assert!(!ping, "ping is off");
         let peer =
-            |host| SocketAddr::from((Ipv4Addr::from(subnet.ip().to_bits() + u32::from(host)), subnet.port()));
+            |host| SocketAddr::from((Ipv4Addr::from(range.ip().to_bits() + u32::from(host)), range.port()));
         probed.extend(hosts.into_iter().map(peer));
-        subnets.push(subnet.ip().to_string());
+        ranges.push(range.ip().to_string());
         search.on_answers(&StepAnswers {
-            subnet,
+            range,
             probed: 0,
             icmp_hosts: 0,
             has_snmp: false,
@@ -167,7 +167,7 @@ fn search_with_likely_addresses_first_probes_the_same_addresses_as_one_in_addres
     expected.sort_unstable();
     probed.sort_unstable();
     assert!(probed == expected, "{} of {} addresses", probed.len(), expected.len());
-    assert_eq!(subnets[..3], ["10.1.3.0", "10.1.7.0", "10.1.200.0"], "named, and this host's own");
+    assert_eq!(ranges[..3], ["10.1.3.0", "10.1.7.0", "10.1.200.0"], "named, and this host's own");
 }
 
 #[test]

@@ -81,7 +81,7 @@ fn mark_and_unmark(browser: &TestBrowser, node: &str) {
 
 fn search_and_exclude(browser: &TestBrowser, node: &str) {
     browser.goto(&format!("{node}/map?network=127.195.1.0/24"));
-    browser.click("Search now");
+    browser.click("Sweep now");
     browser.wait_for_text("The search of 127.195.1.0/24 has started.");
     browser.inspect("node-map-selected");
 

@@ -7,21 +7,21 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn block(second: u8) -> Ipv4Addr {
+fn region(second: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, second, 0, 0)
 }
 
 fn address(step: &OrderStep, host: u8) -> Ipv4Addr {
-    Ipv4Addr::from(step.subnet.to_bits() | u32::from(host))
+    Ipv4Addr::from(step.range.to_bits() | u32::from(host))
 }
 
-fn order_of(blocks: std::ops::Range<u8>) -> SearchOrder {
+fn order_of(regions: std::ops::Range<u8>) -> SearchOrder {
     let mut order = SearchOrder::default();
-    blocks.for_each(|second| order.add_block(block(second), BlockProgress::default()));
+    regions.for_each(|second| order.add_region(region(second), RegionProgress::default()));
     order
 }
 
-/// A site whose subnets each have one printer and a gateway at .254.
+/// A site whose ranges each have one printer and a gateway at .254.
 #[derive(Default)]
 struct TestSite {
     printers: BTreeSet<Ipv4Addr>,
@@ -32,10 +32,10 @@ struct TestSite {
 }
 
 impl TestSite {
-    /// `subnets` are second and third octets.
-    fn new(subnets: impl IntoIterator<Item = (u8, u8)>) -> TestSite {
+    /// `ranges` are second and third octets.
+    fn new(ranges: impl IntoIterator<Item = (u8, u8)>) -> TestSite {
         let mut site = TestSite::default();
-        for (second, third) in subnets {
+        for (second, third) in ranges {
             let host = 2 + (u32::from(second) * 31 + u32::from(third) * 77) % 250;
             site.printers.insert(Ipv4Addr::new(10, second, third, host as u8));
             site.gateways.insert(Ipv4Addr::new(10, second, third, 254));
@@ -57,7 +57,7 @@ impl TestSite {
             let steps = order.next_steps(2_000);
             assert!(!steps.is_empty(), "{missing} printers were left out");
             for step in steps {
-                let mut signs = SubnetSigns::default();
+                let mut signs = RangeSigns::default();
                 let StepAction::FirstPass { hosts, .. } = step.action() else {
                     packets += step.packets();
                     order.finish(&step, signs);
@@ -82,16 +82,16 @@ impl TestSite {
     }
 }
 
-/// The addresses of 32 blocks.
+/// The addresses of 32 regions.
 const ADDRESSES: u32 = 32 << 16;
 
-/// Two runs of subnets, late in a network of 32 blocks.
+/// Two runs of ranges, late in a network of 32 regions.
 fn campus() -> TestSite {
     TestSite::new((141..171).map(|third| (29, third)).chain((33..53).map(|third| (31, third))))
 }
 
 #[test]
-fn subnets_with_an_answering_gateway_are_searched_within_3_percent_of_the_first_pass() {
+fn ranges_with_an_answering_gateway_are_searched_within_3_percent_of_the_first_pass() {
     let packets = campus().packets_to_find_all(order_of(0..32));
     assert!(packets < ADDRESSES / 100 * 3, "{packets}");
 }
@@ -116,30 +116,30 @@ fn firewall_that_answers_for_every_address_does_not_hide_the_printers() {
 }
 
 #[test]
-fn known_subnet_is_searched_first_and_without_ping() {
+fn known_range_is_searched_first_and_without_ping() {
     let mut order = order_of(0..8);
     order.add_evidence("10.7.93.41/32".parse().unwrap());
     order.add_evidence("10.0.0.0/8".parse().unwrap());
 
     let steps = order.next_steps(264);
-    let subnets: Vec<String> = steps.iter().map(|step| step.subnet.to_string()).collect();
-    assert_eq!(subnets, ["10.7.93.0", "10.7.92.0", "10.7.94.0"]);
+    let ranges: Vec<String> = steps.iter().map(|step| step.range.to_string()).collect();
+    assert_eq!(ranges, ["10.7.93.0", "10.7.92.0", "10.7.94.0"]);
     assert!(matches!(steps[0].action(), StepAction::FirstPass { hosts, ping: false } if hosts.len() == 256));
     assert_eq!(steps[1].action(), StepAction::FirstPass { hosts: &[1, 254], ping: true });
 }
 
 #[test]
-fn live_subnets_of_other_nodes_favour_the_same_third_octet() {
+fn live_ranges_of_other_nodes_favour_the_same_third_octet() {
     let mut order = order_of(0..1);
     for second in [50, 90, 130] {
         order.add_evidence(format!("10.{second}.77.0/24").parse().unwrap());
     }
 
-    assert_eq!(order.next_steps(1)[0].subnet, Ipv4Addr::new(10, 0, 77, 0));
+    assert_eq!(order.next_steps(1)[0].range, Ipv4Addr::new(10, 0, 77, 0));
 }
 
 #[test]
-fn live_subnet_gets_its_second_pass_before_the_first_pass_ends_and_a_silent_one_does_not() {
+fn live_range_gets_its_second_pass_before_the_first_pass_ends_and_a_silent_one_does_not() {
     let mut order = order_of(0..2);
     order.add_evidence("10.0.5.0/24".parse().unwrap());
 
@@ -147,42 +147,41 @@ fn live_subnet_gets_its_second_pass_before_the_first_pass_ends_and_a_silent_one_
     for _ in 0..1_000 {
         for step in order.next_steps(1_000) {
             if step.action() == StepAction::SecondPass {
-                second_passes.push((step.subnet, order.totals().unprobed_addresses > 50_000));
+                second_passes.push((step.range, order.totals().unprobed_addresses > 50_000));
             }
-            order.finish(&step, SubnetSigns::default());
+            order.finish(&step, RangeSigns::default());
         }
     }
 
     assert_eq!(second_passes, [(Ipv4Addr::new(10, 0, 5, 0), true)]);
-    assert_eq!(order.totals(), OrderTotals { unfinished_subnets: 511, ..OrderTotals::default() });
+    assert_eq!(order.totals(), OrderTotals { unfinished_ranges: 511, ..OrderTotals::default() });
 }
 
 /// Nodes of different releases continue each other's blocks.
 #[test]
-fn stored_block_progress_keeps_its_meaning() {
-    let progress = [0x03, 0x1a, 0xe7, 0].map(SubnetProgress::decode);
+fn stored_region_progress_keeps_its_meaning() {
+    let progress = [0x03, 0x1a, 0xe7, 0].map(RangeProgress::decode);
 
     assert_eq!(
         progress[0].probed_hosts(),
         [1, 254, 129, 253, 10, 50, 100, 159, 62, 221, 124, 27, 186, 89, 248, 151]
     );
-    assert_eq!((progress[1].probed_hosts(), progress[1].life), (&PINGED_HOSTS[..], SubnetLife::Hosts));
-    let finished =
-        SubnetProgress { level: 7, life: SubnetLife::Agents, is_unrouted: true, is_finished: true };
-    assert_eq!([progress[2], progress[3]], [finished, SubnetProgress::default()]);
+    assert_eq!((progress[1].probed_hosts(), progress[1].life), (&PINGED_HOSTS[..], RangeLife::Hosts));
+    let finished = RangeProgress { level: 7, life: RangeLife::Agents, is_unrouted: true, is_finished: true };
+    assert_eq!([progress[2], progress[3]], [finished, RangeProgress::default()]);
 
-    let probed = (0..8).map(|level| SubnetProgress::decode(level).probed_hosts().len());
+    let probed = (0..8).map(|level| RangeProgress::decode(level).probed_hosts().len());
     assert_eq!(probed.collect::<Vec<_>>(), [0, 2, 7, 16, 32, 64, 128, 256]);
 }
 
-/// Something that happens to a search of two blocks.
+/// Something that happens to a search of two regions.
 #[derive(Clone, Debug)]
 enum SearchEvent {
     Begin {
         packets: u32,
     },
     /// The oldest steps under way end with these answers.
-    Finish(Vec<SubnetSigns>),
+    Finish(Vec<RangeSigns>),
     Abandon,
     Evidence(Ipv4Net),
     Commit,
@@ -195,7 +194,7 @@ enum SearchEvent {
 fn search_event() -> impl Strategy<Value = SearchEvent> {
     let signs =
         (0..9u16, prop::sample::select(&[0u16, 0, 0, 1, 8][..]), prop::bool::weighted(0.1), any::<bool>())
-            .prop_map(|(probed, icmp_hosts, has_snmp, is_unrouted)| SubnetSigns {
+            .prop_map(|(probed, icmp_hosts, has_snmp, is_unrouted)| RangeSigns {
                 probed,
                 icmp_hosts,
                 has_snmp,
@@ -214,7 +213,7 @@ fn search_event() -> impl Strategy<Value = SearchEvent> {
     ]
 }
 
-/// What one subnet has got in finished steps.
+/// What one range has got in finished steps.
 #[derive(Clone, Default)]
 struct SubnetTraffic {
     probed: Vec<u8>,
@@ -246,26 +245,23 @@ impl CheckedSearch {
             SearchEvent::Abandon => self.under_way.pop().iter().for_each(|step| self.order.abandon(step)),
             SearchEvent::Evidence(network) => self.order.add_evidence(network.into()),
             SearchEvent::Commit => {
-                self.committed = self
-                    .traffic
-                    .keys()
-                    .map(|subnet| (*subnet, self.order.subnet(*subnet).encode()))
-                    .collect();
+                self.committed =
+                    self.traffic.keys().map(|range| (*range, self.order.range(*range).encode())).collect();
                 self.committed_traffic = self.traffic.clone();
             }
             SearchEvent::ChangeOwner { keeps_order } => self.change_owner(keeps_order),
         }
     }
 
-    fn finish(&mut self, step: &OrderStep, signs: SubnetSigns) {
-        let traffic = self.traffic.entry(step.subnet).or_default();
+    fn finish(&mut self, step: &OrderStep, signs: RangeSigns) {
+        let traffic = self.traffic.entry(step.range).or_default();
         match step.action() {
             StepAction::FirstPass { hosts, ping } => {
                 traffic.probed.extend(hosts);
                 traffic.pings += if ping { hosts.len() } else { 0 };
             }
             StepAction::SecondPass => {
-                assert_eq!(traffic.probed.len(), 256, "second pass of {} before its first", step.subnet);
+                assert_eq!(traffic.probed.len(), 256, "second pass of {} before its first", step.range);
                 traffic.second_passes += 1;
             }
         }
@@ -276,9 +272,9 @@ impl CheckedSearch {
         if !keeps_order {
             self.order = SearchOrder::default();
         }
-        for subnet in (0..512).map(|number| Ipv4Addr::from_bits(block(0).to_bits() | number << 8)) {
-            let stored = self.committed.get(&subnet).copied().unwrap_or_default();
-            self.order.set_subnet(subnet, SubnetProgress::decode(stored));
+        for range in (0..512).map(|number| Ipv4Addr::from_bits(region(0).to_bits() | number << 8)) {
+            let stored = self.committed.get(&range).copied().unwrap_or_default();
+            self.order.set_range(range, RangeProgress::decode(stored));
         }
 
         self.under_way.clear();
@@ -296,19 +292,19 @@ proptest! {
         let mut search = CheckedSearch { order: order_of(0..2), ..CheckedSearch::default() };
         events.into_iter().for_each(|event| search.handle(event));
 
-        // A subnet has at most seven first-pass steps and one second pass.
+        // A range has at most seven first-pass steps and one second pass.
         for _ in 0..10 {
             search.handle(SearchEvent::Begin { packets: 1_000_000 });
-            search.handle(SearchEvent::Finish(vec![SubnetSigns::default(); 512]));
+            search.handle(SearchEvent::Finish(vec![RangeSigns::default(); 512]));
         }
 
-        prop_assert_eq!(search.order.totals().unfinished_subnets, 0);
+        prop_assert_eq!(search.order.totals().unfinished_ranges, 0);
         prop_assert_eq!(search.traffic.len(), 512);
-        for (subnet, mut traffic) in search.traffic {
+        for (range, mut traffic) in search.traffic {
             traffic.probed.sort_unstable();
-            prop_assert!(traffic.probed.into_iter().eq(0..=u8::MAX), "{}", subnet);
-            prop_assert_eq!(traffic.second_passes, 1, "{}", subnet);
-            prop_assert!(traffic.pings * 100 <= 256 * 3, "{}", subnet);
+            prop_assert!(traffic.probed.into_iter().eq(0..=u8::MAX), "{}", range);
+            prop_assert_eq!(traffic.second_passes, 1, "{}", range);
+            prop_assert!(traffic.pings * 100 <= 256 * 3, "{}", range);
         }
     }
 }

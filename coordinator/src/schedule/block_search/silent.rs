@@ -14,7 +14,7 @@ use quire_proto::store::observation::What;
 use super::{BlockReport, BlockStep, KnownBlock, StepKind, StepResult};
 use crate::discovery::order::OrderStep;
 use crate::network::block::{self, OctetSet};
-use crate::network::search_progress::SubnetProgress;
+use crate::network::search_progress::RangeProgress;
 use crate::raft::deadlines::MAX_RENEWAL_GAP_MS;
 use crate::store::rows::CLOCK_TOLERANCE_MS;
 use crate::store::search_log;
@@ -76,7 +76,7 @@ impl PacedBlock {
             kind: StepKind::Silent,
             order: OrderStep::whole_pass(
                 block::range_in(self.prefix, octet).network(),
-                SubnetProgress::default(),
+                RangeProgress::default(),
             ),
             segment: self.segment.into(),
             alternate: (own_periods + self.turn) % 2 == 1,
@@ -206,7 +206,7 @@ impl SilentRanges {
         let Some(paced) = self.blocks.get_mut(&known.block.prefix) else { return };
         let progress = step.order.after(result.signs);
         if !progress.is_finished && result.answered.is_empty() {
-            let order = OrderStep::whole_pass(step.order.subnet, progress);
+            let order = OrderStep::whole_pass(step.order.range, progress);
             return self.ready.push(BlockStep { order, closed: result.closed, ..step.clone() });
         }
 

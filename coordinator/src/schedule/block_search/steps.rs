@@ -11,7 +11,7 @@ use super::KnownBlock;
 use crate::discovery::order::{OrderStep, SearchOrder, StepAction};
 use crate::network::V4_UNIT_PREFIX_LEN;
 use crate::network::block::{self, MIN_BLOCK_PREFIX_LEN, OctetSet};
-use crate::network::search_progress::{SubnetLife, SubnetProgress, SubnetSigns};
+use crate::network::search_progress::{RangeLife, RangeProgress, RangeSigns};
 
 /// The work that a step belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +38,7 @@ pub struct BlockStep {
 /// What a step found.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct StepResult {
-    pub signs: SubnetSigns,
+    pub signs: RangeSigns,
     /// The hosts that answered by SNMP, or as a printer without it.
     pub answered: OctetSet,
     /// The hosts at which ICMP says that nothing listens.
@@ -53,7 +53,7 @@ impl BlockStep {
         match self.order.action() {
             StepAction::FirstPass { hosts, .. } => hosts.to_vec(),
             StepAction::SecondPass
-                if before.is_unrouted && before.life == SubnetLife::Silent && !self.alternate =>
+                if before.is_unrouted && before.life == RangeLife::Silent && !self.alternate =>
             {
                 Vec::new()
             }
@@ -62,7 +62,7 @@ impl BlockStep {
     }
 
     pub(super) fn octet(&self) -> u8 {
-        self.order.subnet.octets()[2]
+        self.order.range.octets()[2]
     }
 
     /// The request for a row, if a device has answered.
@@ -104,7 +104,7 @@ impl OpenRanges {
         &mut self,
         known: &KnownBlock,
         alternate: bool,
-        stored: impl Fn(u8) -> SubnetProgress,
+        stored: impl Fn(u8) -> RangeProgress,
     ) {
         let block = &known.block;
         let ranges = block.rowless();
@@ -113,10 +113,10 @@ impl OpenRanges {
         self.end(block.prefix, before.without(ranges));
 
         for octet in ranges.iter() {
-            let subnet = block.range(octet).network();
+            let range = block.range(octet).network();
             // The former node's last report may come after the grant.
-            if !before.contains(octet) || stored(octet).is_ahead_of(self.order.subnet(subnet)) {
-                self.order.set_subnet(subnet, stored(octet));
+            if !before.contains(octet) || stored(octet).is_ahead_of(self.order.range(range)) {
+                self.order.set_range(range, stored(octet));
             }
         }
     }
@@ -129,34 +129,34 @@ impl OpenRanges {
 
     /// Takes ranges out of the order, unless a block that replaces theirs has them.
     fn end(&mut self, prefix: Ipv4Net, ranges: OctetSet) {
-        for subnet in ranges.iter().map(|octet| block::range_in(prefix, octet).network()) {
-            if self.block_with(subnet).is_none() {
-                self.skip(subnet);
+        for range in ranges.iter().map(|octet| block::range_in(prefix, octet).network()) {
+            if self.block_with(range).is_none() {
+                self.skip(range);
             }
         }
     }
 
     /// Takes no further step in a range.
-    pub(super) fn skip(&mut self, subnet: Ipv4Addr) {
-        self.order.set_subnet(subnet, SubnetProgress::FINISHED);
-        self.closed.remove(&subnet);
+    pub(super) fn skip(&mut self, range: Ipv4Addr) {
+        self.order.set_range(range, RangeProgress::FINISHED);
+        self.closed.remove(&range);
     }
 
-    fn block_with(&self, subnet: Ipv4Addr) -> Option<&OpenBlock> {
+    fn block_with(&self, range: Ipv4Addr) -> Option<&OpenBlock> {
         (MIN_BLOCK_PREFIX_LEN..V4_UNIT_PREFIX_LEN)
-            .filter_map(|length| self.blocks.get(&Ipv4Net::new_assert(subnet, length).trunc()))
-            .find(|open| open.ranges.contains(subnet.octets()[2]))
+            .filter_map(|length| self.blocks.get(&Ipv4Net::new_assert(range, length).trunc()))
+            .find(|open| open.ranges.contains(range.octets()[2]))
     }
 
     pub(super) fn describe(&self, kind: StepKind, steps: Vec<OrderStep>) -> Vec<BlockStep> {
         let describe = |order: OrderStep| {
-            let open = self.block_with(order.subnet)?;
+            let open = self.block_with(order.range)?;
             Some(BlockStep {
                 kind,
                 order,
                 segment: open.segment.into(),
                 alternate: open.alternate,
-                closed: self.closed.get(&order.subnet).copied().unwrap_or_default(),
+                closed: self.closed.get(&order.range).copied().unwrap_or_default(),
                 block: open.id.clone(),
             })
         };
@@ -165,21 +165,21 @@ impl OpenRanges {
 
     /// Records a step, and returns the progress to report. There is none if the step is stale. There is also none if a device
     /// has answered: the range stays open in the block's row, so it is not lost if its request for a row is.
-    pub(super) fn finish(&mut self, step: &BlockStep, result: &StepResult) -> Option<SubnetProgress> {
-        let subnet = step.order.subnet;
+    pub(super) fn finish(&mut self, step: &BlockStep, result: &StepResult) -> Option<RangeProgress> {
+        let range = step.order.range;
         if !result.answered.is_empty() {
-            self.skip(subnet);
+            self.skip(range);
             return None;
         }
 
-        let before = self.order.subnet(subnet);
+        let before = self.order.range(range);
         self.order.finish(&step.order, result.signs);
-        let progress = Some(self.order.subnet(subnet)).filter(|progress| *progress != before)?;
+        let progress = Some(self.order.range(range)).filter(|progress| *progress != before)?;
 
         if progress.is_finished {
-            self.closed.remove(&subnet);
+            self.closed.remove(&range);
         } else if !result.closed.is_empty() {
-            let closed = self.closed.entry(subnet).or_default();
+            let closed = self.closed.entry(range).or_default();
             result.closed.iter().for_each(|host| closed.insert(host));
         }
         Some(progress)

@@ -14,7 +14,7 @@ use super::steps::OpenRanges;
 use super::{BlockReport, BlockStep, KnownBlock, StepKind, StepResult};
 use crate::discovery::order::RepeatValue;
 use crate::network::block::OctetSet;
-use crate::network::search_progress::{SubnetLife, SubnetProgress};
+use crate::network::search_progress::{RangeLife, RangeProgress};
 use crate::schedule::turns::{DueSurvey, SearchReason, SurveyDepth};
 use crate::store::rows::DAY_MS;
 use crate::store::search_log;
@@ -97,9 +97,9 @@ impl BlockSurveys {
 
         if let Some(survey) = self.open.get(&known.id).filter(|survey| survey.state == SurveyState::Running) {
             self.ranges.follow(known, false, |octet| match survey.due.depth {
-                _ if !survey.sampled.contains(octet) => SubnetProgress::default(),
-                SurveyDepth::Answers | SurveyDepth::Sample => SubnetProgress::FINISHED,
-                SurveyDepth::Search => SubnetProgress::SAMPLED,
+                _ if !survey.sampled.contains(octet) => RangeProgress::default(),
+                SurveyDepth::Answers | SurveyDepth::Sample => RangeProgress::FINISHED,
+                SurveyDepth::Search => RangeProgress::SAMPLED,
             });
 
             let weight = (survey.due.reason == SearchReason::Sample).then(|| known.turns().sample_weight(me));
@@ -111,7 +111,7 @@ impl BlockSurveys {
     fn set_weights(&mut self, known: &KnownBlock, weight: Option<f32>) {
         for octet in known.block.rowless().iter() {
             let swept = known.block.states.get(octet).search;
-            let was_silent = swept.life == SubnetLife::Silent && !swept.probed_hosts().is_empty();
+            let was_silent = swept.life == RangeLife::Silent && !swept.probed_hosts().is_empty();
             let value = weight.map(|weight| RepeatValue { weight, was_silent });
             self.ranges.order.set_repeat(known.block.range(octet).network(), value);
         }
@@ -153,7 +153,7 @@ impl BlockSurveys {
         let Some(survey) = self.open.get_mut(&step.block) else { return };
         let octet = step.octet();
 
-        let is_silent = progress.life == SubnetLife::Silent;
+        let is_silent = progress.life == RangeLife::Silent;
         if is_silent && !survey.sampled.contains(octet) {
             survey.sampled.insert(octet);
             survey.unreported += 1;
@@ -165,9 +165,9 @@ impl BlockSurveys {
         // The sweep gives a range that is live for it the second pass.
         let is_left_to_sweep = !survey.is_between_sweeps()
             && progress.is_probed()
-            && known.block.states.get(octet).search.life != SubnetLife::Silent;
+            && known.block.states.get(octet).search.life != RangeLife::Silent;
         if survey.due.depth == SurveyDepth::Sample && (is_silent || is_left_to_sweep) {
-            self.ranges.skip(step.order.subnet);
+            self.ranges.skip(step.order.range);
         }
     }
 

@@ -4,7 +4,7 @@ use quire_proto::store::{NodeSearch, SearchLog, SurveyMark, SweepMark};
 
 use super::*;
 use crate::network::block::{OctetSet, RangeState, RangeStates};
-use crate::network::search_progress::{SubnetProgress, SubnetSigns};
+use crate::network::search_progress::{RangeProgress, RangeSigns};
 
 const MINUTE: u64 = 60_000;
 const NOW: u64 = 1_000 * DAY_MS;
@@ -12,8 +12,8 @@ const NOW: u64 = 1_000 * DAY_MS;
 const YESTERDAY: u64 = NOW - DAY_MS;
 const OWNER: u64 = 1;
 const GUEST: u64 = 2;
-const UNPROBED: SubnetProgress = SubnetProgress { level: 0, ..SubnetProgress::PROBED };
-const LIVE: SubnetProgress = SubnetProgress { life: SubnetLife::Hosts, ..SubnetProgress::FINISHED };
+const UNPROBED: RangeProgress = RangeProgress { level: 0, ..RangeProgress::PROBED };
+const LIVE: RangeProgress = RangeProgress { life: RangeLife::Hosts, ..RangeProgress::FINISHED };
 
 fn rules() -> SearchRules {
     let schedule = Schedule::parse("daily 12:00").unwrap();
@@ -22,7 +22,7 @@ fn rules() -> SearchRules {
 }
 
 /// The block 10.`second`.0.0/16, with the progress of the owner's sweep in each range.
-fn block_row(second: u8, started_at_ms: u64, ranges: &[SubnetProgress]) -> UnitRow {
+fn block_row(second: u8, started_at_ms: u64, ranges: &[RangeProgress]) -> UnitRow {
     let mut block = Block {
         prefix: format!("10.{second}.0.0/16").parse().unwrap(),
         segment: "10.0.0.0/8".parse().unwrap(),
@@ -72,10 +72,8 @@ impl BlockSearch {
 
     /// Carries out steps until `next` has none, and returns them. `icmp_hosts` answer in each.
     fn run(&mut self, icmp_hosts: u16, next: impl Fn(&mut BlockSearch) -> Vec<BlockStep>) -> Vec<BlockStep> {
-        let result = StepResult {
-            signs: SubnetSigns { icmp_hosts, ..SubnetSigns::default() },
-            ..StepResult::default()
-        };
+        let result =
+            StepResult { signs: RangeSigns { icmp_hosts, ..RangeSigns::default() }, ..StepResult::default() };
         let mut done = Vec::new();
         for _ in 0..100 {
             let steps = next(self);
@@ -154,9 +152,9 @@ fn survey_stops_if_a_sweep_is_requested_or_the_node_is_forbidden() {
 #[test]
 fn sweep_does_not_repeat_what_the_former_node_reports_late() {
     let mut search = BlockSearch::with_block(OWNER, &block_row(0, NOW, &[UNPROBED]));
-    search.set_row(&block_row(0, NOW, &[SubnetProgress::PROBED]));
+    search.set_row(&block_row(0, NOW, &[RangeProgress::PROBED]));
 
-    assert_eq!(search.other_steps(4, 1)[0].order.before, SubnetProgress::PROBED);
+    assert_eq!(search.other_steps(4, 1)[0].order.before, RangeProgress::PROBED);
 }
 
 #[test]
@@ -180,12 +178,12 @@ fn silent_range_without_a_route_gets_its_second_pass_in_every_other_sweep() {
             BlockSearch::with_block(OWNER, &block_row(0, NOW, &[progress])).other_steps(4, 1).remove(0);
         BlockStep { alternate, ..step }.hosts().len()
     };
-    let unrouted = SubnetProgress { is_unrouted: true, ..SubnetProgress::PROBED };
+    let unrouted = RangeProgress { is_unrouted: true, ..RangeProgress::PROBED };
 
     assert_eq!(hosts(unrouted, false), 0);
     assert_eq!(hosts(unrouted, true), 256);
-    assert_eq!(hosts(SubnetProgress { life: SubnetLife::Hosts, ..unrouted }, false), 256);
-    assert_eq!(hosts(SubnetProgress::PROBED, false), 256);
+    assert_eq!(hosts(RangeProgress { life: RangeLife::Hosts, ..unrouted }, false), 256);
+    assert_eq!(hosts(RangeProgress::PROBED, false), 256);
 }
 
 #[test]
@@ -196,7 +194,7 @@ fn life_in_other_units_changes_the_order_unless_a_firewall_answers_there() {
         search.other_steps(1, 0).remove(0)
     };
     let uninformed = first_step(UnitRow::default());
-    let crowded = SubnetProgress { life: SubnetLife::Crowded, ..LIVE };
+    let crowded = RangeProgress { life: RangeLife::Crowded, ..LIVE };
 
     assert_ne!(
         first_step(UnitRow { prefix: "10.0.16.0/24".into(), devices: 1, ..UnitRow::default() }),
@@ -211,15 +209,15 @@ fn sweep_and_survey_share_one_packet_limit_and_never_probe_a_range_together() {
     let mut search = BlockSearch::with_block(OWNER, &block_row(0, YESTERDAY, &[UNPROBED; 4]));
     assert_eq!(search.clone().likely_steps(1_000, 0).len(), 4);
 
-    search.set_row(&block_row(0, YESTERDAY, &[SubnetProgress::FINISHED; 4]));
+    search.set_row(&block_row(0, YESTERDAY, &[RangeProgress::FINISHED; 4]));
     search.set_row(&block_row(1, NOW, &[UNPROBED; 4]));
     assert_eq!(search.likely_steps(8, 0).iter().map(|step| step.order.packets()).sum::<u32>(), 8);
 }
 
 #[test]
 fn scheduled_survey_leaves_every_other_choice_to_an_open_sweep() {
-    let mut search = BlockSearch::with_block(OWNER, &block_row(0, YESTERDAY, &[SubnetProgress::FINISHED; 4]));
-    search.set_row(&block_row(1, NOW, &[SubnetProgress::PROBED; 4]));
+    let mut search = BlockSearch::with_block(OWNER, &block_row(0, YESTERDAY, &[RangeProgress::FINISHED; 4]));
+    search.set_row(&block_row(1, NOW, &[RangeProgress::PROBED; 4]));
 
     for kind in [StepKind::Survey, StepKind::Sweep].repeat(2) {
         assert_eq!(search.likely_steps(4, 2)[0].kind, kind);
@@ -239,7 +237,7 @@ fn interrupted_survey_skips_the_reported_gateways_unless_a_new_round_is_due() {
     for (me, started_at_ms, is_same_round, gateways_left) in
         [(GUEST, NOW, false, 6), (OWNER, YESTERDAY, true, 6), (OWNER, YESTERDAY, false, 70)]
     {
-        let mut row = block_row(0, started_at_ms, &[SubnetProgress::FINISHED; 70]);
+        let mut row = block_row(0, started_at_ms, &[RangeProgress::FINISHED; 70]);
         let mut search = BlockSearch::with_block(me, &row);
         for step in search.other_steps(64 * 4, 0) {
             search.finish(&step, &StepResult::default());
@@ -257,7 +255,7 @@ fn interrupted_survey_skips_the_reported_gateways_unless_a_new_round_is_due() {
 
 #[test]
 fn sample_reports_a_live_range_and_gives_it_a_second_pass_only_if_the_sweep_found_it_silent() {
-    for (swept, second_passes) in [(SubnetProgress::FINISHED, 1), (LIVE, 0)] {
+    for (swept, second_passes) in [(RangeProgress::FINISHED, 1), (LIVE, 0)] {
         let mut search = BlockSearch::with_block(GUEST, &block_row(0, NOW, &[swept]));
         search.run(1, |search| search.other_steps(1_000, 0));
 
@@ -268,7 +266,7 @@ fn sample_reports_a_live_range_and_gives_it_a_second_pass_only_if_the_sweep_foun
 
 #[test]
 fn paced_search_keeps_its_work_when_the_row_changes_and_reports_until_the_row_shows_it() {
-    let row = block_row(0, NOW, &[SubnetProgress::FINISHED; 2]);
+    let row = block_row(0, NOW, &[RangeProgress::FINISHED; 2]);
     let mut search = BlockSearch::with_block(OWNER, &row);
     let steps = search.pace(120);
     assert_eq!(steps.len(), 2);
@@ -287,7 +285,7 @@ fn paced_search_keeps_its_work_when_the_row_changes_and_reports_until_the_row_sh
 
 #[test]
 fn paced_search_does_not_wait_for_a_time_from_a_wrong_clock() {
-    let mut row = block_row(0, NOW, &[SubnetProgress::FINISHED; 2]);
+    let mut row = block_row(0, NOW, &[RangeProgress::FINISHED; 2]);
     row.search.get_or_insert_default().silent_until_ms = NOW + 100 * DAY_MS;
 
     assert_eq!(BlockSearch::with_block(OWNER, &row).pace(120).len(), 2);
@@ -295,7 +293,7 @@ fn paced_search_does_not_wait_for_a_time_from_a_wrong_clock() {
 
 #[test]
 fn paced_search_runs_32_ranges_at_most_and_is_behind_until_they_end_or_a_sweep_explains_it() {
-    let mut search = BlockSearch::with_block(OWNER, &block_row(0, NOW, &[SubnetProgress::FINISHED; 40]));
+    let mut search = BlockSearch::with_block(OWNER, &block_row(0, NOW, &[RangeProgress::FINISHED; 40]));
     let steps = search.pace(240);
     assert_eq!((steps.len(), search.is_behind()), (32, true));
 

@@ -191,7 +191,7 @@ impl Site {
     }
 
     fn send(&mut self, step: &BlockStep) -> StepResult {
-        let subnet = step.order.subnet;
+        let subnet = step.order.range;
         let mut result = StepResult::default();
         if step.order.action() == StepAction::SecondPass {
             self.repeats += usize::from(!self.second_passes.insert(subnet));

@@ -584,7 +584,7 @@ fn snmpv3_user_is_tried_once_per_address_and_sweep_across_owners() {
         let unit = UNIT.into();
         Kind::Trial(Trial { node, unit, epoch, started_at_ms, settings_index: 0, tried })
     };
-    let tried = |state: &StateFixture, at| coverage::users_tried(&state.unit(), at, 0, 5);
+    let tried = |state: &StateFixture, at| sweep_marks::users_tried(&state.unit(), at, 0, 5);
 
     state.apply_ok(trial(1, epoch, 100, 1));
     assert_eq!((tried(&state, 100), tried(&state, 101)), (1, 0));

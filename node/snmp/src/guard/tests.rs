@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use self::lab::{ROUTER, RoutedSite, SessionTable, TokenBucket, net, secs};
 use super::*;
 use crate::engine::IcmpError;
-use crate::{RetryPolicy, SnmpRequest, SubnetStep, Sweep, SweepPass, SweepPasses};
+use crate::{RangeStep, RetryPolicy, SnmpRequest, Sweep, SweepPass, SweepPasses};
 
 /// A /21 with a gateway and four printers in each /24.
 fn office() -> RoutedSite {
@@ -420,11 +420,8 @@ fn live_range_of_a_large_search_gets_its_first_probes_twice_if_reads_lose_packet
         site.run(60);
 
         site.lost_per_mille = 0;
-        let step = |subnet: &str| SubnetStep::FirstPass {
-            subnet: subnet.parse().unwrap(),
-            hosts: vec![7],
-            ping: false,
-        };
+        let step =
+            |range: &str| RangeStep::FirstPass { range: range.parse().unwrap(), hosts: vec![7], ping: false };
         let steps = vec![step("10.1.0.0:161"), step("10.1.1.0:161")];
         let sweep =
             Sweep { peers: Box::new(std::iter::empty()), credentials: vec![public], oids: Vec::new() };

@@ -8,20 +8,20 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use super::networks::HostBitmap;
 
-/// Work on one /24. `subnet` is its first address, with the SNMP port.
+/// Work on one /24. `range` is its first address, with the SNMP port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SubnetStep {
+pub enum RangeStep {
     /// One probe to each of `hosts`, which are last octets. With `ping`, each also gets an echo request, if the system
     /// allows that. A /24 may have one such step under way.
-    FirstPass { subnet: SocketAddrV4, hosts: Vec<u8>, ping: bool },
+    FirstPass { range: SocketAddrV4, hosts: Vec<u8>, ping: bool },
     /// With [`crate::SweepPass::Both`]: the /24 has had all its first probes, and gets its second pass now.
-    SecondPass { subnet: SocketAddrV4 },
+    SecondPass { range: SocketAddrV4 },
 }
 
-/// What answered in a [`SubnetStep::FirstPass`].
+/// What answered in a [`RangeStep::FirstPass`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StepAnswers {
-    pub subnet: SocketAddrV4,
+    pub range: SocketAddrV4,
     /// The step's addresses.
     pub probed: u16,
     /// Those that sent an echo reply, or a port unreachable of their own.
@@ -36,15 +36,15 @@ pub struct StepAnswers {
 pub trait StepSource: Send {
     /// The next step. After `None` the engine asks again when a step ends. If none is under way, the first pass is
     /// over.
-    fn next_step(&mut self) -> Option<SubnetStep>;
+    fn next_step(&mut self) -> Option<RangeStep>;
 
     /// Takes the result of a step at once. [`crate::SweepEvent::Progress`] has it too.
     fn on_answers(&mut self, _answers: &StepAnswers) {}
 }
 
 /// A fixed batch.
-impl StepSource for std::vec::IntoIter<SubnetStep> {
-    fn next_step(&mut self) -> Option<SubnetStep> {
+impl StepSource for std::vec::IntoIter<RangeStep> {
+    fn next_step(&mut self) -> Option<RangeStep> {
         self.next()
     }
 }
@@ -72,7 +72,7 @@ struct RunningStep {
 
 /// The step whose addresses are being started.
 struct StartingStep {
-    subnet: SocketAddrV4,
+    range: SocketAddrV4,
     hosts: std::vec::IntoIter<u8>,
     ping: bool,
 }
@@ -98,30 +98,30 @@ impl StepQueue {
         if let Some(step) = &mut self.starting
             && let Some(host) = step.hosts.next()
         {
-            let ip = Ipv4Addr::from(step.subnet.ip().to_bits() | u32::from(host));
-            return StepWork::Probe { peer: (ip, step.subnet.port()).into(), ping: step.ping };
+            let ip = Ipv4Addr::from(step.range.ip().to_bits() | u32::from(host));
+            return StepWork::Probe { peer: (ip, step.range.port()).into(), ping: step.ping };
         }
 
         match self.source.next_step() {
-            Some(SubnetStep::FirstPass { subnet, hosts, ping }) => self.begin(subnet, hosts, ping),
-            Some(SubnetStep::SecondPass { subnet }) => return StepWork::SecondPass(subnet.into()),
+            Some(RangeStep::FirstPass { range, hosts, ping }) => self.begin(range, hosts, ping),
+            Some(RangeStep::SecondPass { range }) => return StepWork::SecondPass(range.into()),
             None if self.running.is_empty() => return StepWork::End,
             None => self.is_stalled = true,
         }
         StepWork::Pending
     }
 
-    fn begin(&mut self, subnet: SocketAddrV4, hosts: Vec<u8>, ping: bool) {
+    fn begin(&mut self, range: SocketAddrV4, hosts: Vec<u8>, ping: bool) {
         let mut pending = HostBitmap::default();
         hosts.iter().for_each(|host| pending.insert(*host));
         let probed = pending.len() as u16;
-        let answers = StepAnswers { subnet, probed, icmp_hosts: 0, has_snmp: false, is_unrouted: false };
+        let answers = StepAnswers { range, probed, icmp_hosts: 0, has_snmp: false, is_unrouted: false };
         if hosts.is_empty() {
             return self.report(answers);
         }
 
-        self.running.insert(subnet, RunningStep { answers, pending, icmp_hosts: HostBitmap::default() });
-        self.starting = Some(StartingStep { subnet, hosts: hosts.into_iter(), ping });
+        self.running.insert(range, RunningStep { answers, pending, icmp_hosts: HostBitmap::default() });
+        self.starting = Some(StartingStep { range, hosts: hosts.into_iter(), ping });
     }
 
     pub(super) fn on_snmp(&mut self, peer: SocketAddr) {
@@ -143,8 +143,8 @@ impl StepQueue {
     }
 
     pub(super) fn on_echo_reply(&mut self, from: Ipv4Addr) {
-        let (subnet, host) = split(from);
-        let on_any_port = SocketAddrV4::new(subnet, 0)..=SocketAddrV4::new(subnet, u16::MAX);
+        let (range, host) = split(from);
+        let on_any_port = SocketAddrV4::new(range, 0)..=SocketAddrV4::new(range, u16::MAX);
         for (_, step) in self.running.range_mut(on_any_port) {
             step.icmp_hosts.insert(host);
         }
@@ -159,7 +159,7 @@ impl StepQueue {
         }
 
         let answers = StepAnswers { icmp_hosts: step.icmp_hosts.len() as u16, ..step.answers };
-        self.running.remove(&answers.subnet);
+        self.running.remove(&answers.range);
         self.report(answers);
     }
 
@@ -172,8 +172,8 @@ impl StepQueue {
     /// The running step in an address's /24, and the address's last octet.
     fn containing(&mut self, peer: SocketAddr) -> Option<(&mut RunningStep, u8)> {
         let SocketAddr::V4(peer) = peer else { return None };
-        let (subnet, host) = split(*peer.ip());
-        Some((self.running.get_mut(&SocketAddrV4::new(subnet, peer.port()))?, host))
+        let (range, host) = split(*peer.ip());
+        Some((self.running.get_mut(&SocketAddrV4::new(range, peer.port()))?, host))
     }
 }
 

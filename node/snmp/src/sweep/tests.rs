@@ -183,7 +183,7 @@ fn sweep_gives_a_silent_network_all_retries_once_a_device_in_it_answers() {
 }
 
 #[test]
-fn unreachable_network_gets_one_packet_per_address_and_an_alternate_sweep_finds_its_subnet() {
+fn unreachable_network_gets_one_packet_per_address_and_an_alternate_sweep_finds_its_range() {
     let packets_and_found = |passes: &SweepPasses| {
         let mut sim = sim_with_printers(500, 0, []);
         sim.unrouted = ["127.2.0.0/24", "127.2.1.0/25"].map(|network| network.parse().unwrap()).into();
@@ -251,12 +251,12 @@ fn host(n: u32) -> Ipv4Addr {
     Ipv4Addr::from(0x7f02_0000 + n)
 }
 
-fn subnet(n: u32) -> SocketAddrV4 {
+fn range(n: u32) -> SocketAddrV4 {
     SocketAddrV4::new(host(n * 256), 1161)
 }
 
-fn first_pass(n: u32, hosts: impl IntoIterator<Item = u8>, ping: bool) -> SubnetStep {
-    SubnetStep::FirstPass { subnet: subnet(n), hosts: hosts.into_iter().collect(), ping }
+fn first_pass(n: u32, hosts: impl IntoIterator<Item = u8>, ping: bool) -> RangeStep {
+    RangeStep::FirstPass { range: range(n), hosts: hosts.into_iter().collect(), ping }
 }
 
 /// Runs a sweep in steps to its end, and returns their results and the finished addresses.
@@ -297,7 +297,7 @@ fn sweep_steps_report_snmp_answers_echo_replies_and_closed_ports_of_the_address_
     let steps = (0..5).map(|n| first_pass(n, [1, 254], true)).chain([first_pass(5, [], true)]);
     let (mut answers, _) = run_steps(&mut sim, steps.collect::<Vec<_>>().into_iter(), SweepPass::First);
 
-    answers.sort_by_key(|answers| answers.subnet);
+    answers.sort_by_key(|answers| answers.range);
     let signs = answers.iter().map(|step| (step.probed, step.has_snmp, step.icmp_hosts, step.is_unrouted));
     let expected = [
         (2, true, 0, false),
@@ -330,14 +330,14 @@ fn pings_count_towards_the_rate_and_spare_excluded_addresses() {
 
 /// Gives each step when the one before it has ended.
 struct SerialSteps {
-    steps: std::vec::IntoIter<SubnetStep>,
+    steps: std::vec::IntoIter<RangeStep>,
     is_waiting: bool,
 }
 
 impl StepSource for SerialSteps {
-    fn next_step(&mut self) -> Option<SubnetStep> {
+    fn next_step(&mut self) -> Option<RangeStep> {
         let step = if self.is_waiting { None } else { self.steps.next() }?;
-        self.is_waiting = matches!(step, SubnetStep::FirstPass { .. });
+        self.is_waiting = matches!(step, RangeStep::FirstPass { .. });
         Some(step)
     }
 
@@ -364,7 +364,7 @@ fn sweep_in_steps_sends_each_address_the_same_packets_as_a_sweep_in_address_orde
 
     let samples = (0..4).map(|n| first_pass(n, 0..=1, true));
     let early =
-        (0..3).flat_map(|n| [first_pass(n, 2..=255, false), SubnetStep::SecondPass { subnet: subnet(n) }]);
+        (0..3).flat_map(|n| [first_pass(n, 2..=255, false), RangeStep::SecondPass { range: range(n) }]);
     let steps: Vec<_> = samples.chain(early).chain([first_pass(3, 2..=255, false)]).collect();
     let mut in_steps = network();
     let steps = SerialSteps { steps: steps.into_iter(), is_waiting: false };

@@ -286,8 +286,8 @@ async fn device_keeps_its_snmpv3_user_when_another_device_with_its_engine_id_ref
     fixture.propose(Kind::EngineRefusal(refusal)).await;
 
     let epoch = Epoch(row.epoch);
-    let coverage = Coverage::new(fixture.unit.prefix().unwrap());
-    let sweep = sweep::UnitSweep::new(&collector.work.context, row, epoch, started_at, coverage).unwrap();
+    let bitmap = SweepBitmap::new(fixture.unit.prefix().unwrap());
+    let sweep = sweep::UnitSweep::new(&collector.work.context, row, epoch, started_at, bitmap).unwrap();
     assert_eq!(sweep.run(&collector.work.context, &CancellationToken::new()).await, TaskOutcome::Done);
 
     fixture.wait_until("reported", |row| row.refused == [1]).await;

@@ -135,9 +135,7 @@ async fn live_ranges(context: &TaskContext, ranges: &[Ipv4Net]) -> BTreeSet<Ipv4
                     live.insert(split_address(peer).0);
                 }
                 SweepEvent::Progress { steps, .. } => {
-                    live.extend(
-                        steps.iter().filter(|step| step.icmp_hosts > 0).map(|step| *step.subnet.ip()),
-                    );
+                    live.extend(steps.iter().filter(|step| step.icmp_hosts > 0).map(|step| *step.range.ip()));
                 }
                 SweepEvent::Done(_) => {}
             }

@@ -18,8 +18,8 @@ use anyhow::Context as _;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use quire_cluster::clock;
 use quire_coordinator::discovery::segments;
-use quire_coordinator::schedule::coverage::Coverage;
 use quire_coordinator::schedule::scheduler::Task;
+use quire_coordinator::schedule::sweep_marks::SweepBitmap;
 use quire_coordinator::store::search_log;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::id::{DeviceId, Epoch, Millis, NodeId, UnitId};
@@ -295,9 +295,9 @@ impl Searcher {
         let defers_marks = work.units.len() > MAX_CONCURRENT_SWEEPS && !is_rushed;
 
         let mark = row.sweep.clone().unwrap_or_default();
-        let coverage = Coverage::resume(prefix, &mark, started_at.0, work.context.settings_index);
-        let is_from_start = coverage.is_empty();
-        let sweep = match UnitSweep::new(&work.context, row, epoch, started_at, coverage) {
+        let bitmap = SweepBitmap::resume(prefix, &mark, started_at.0, work.context.settings_index);
+        let is_from_start = bitmap.is_empty();
+        let sweep = match UnitSweep::new(&work.context, row, epoch, started_at, bitmap) {
             Ok(sweep) => sweep.with_deferred_marks(defers_marks).with_both_passes(is_rushed),
             Err(fault) => {
                 tracing::error!(%unit, %fault, "cannot load the devices of an address range from the database, so its sweep is postponed: check this node's disk");

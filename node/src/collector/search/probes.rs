@@ -13,7 +13,7 @@ use quire_coordinator::store::rows;
 use quire_proto::id::{Epoch, UnitId};
 use quire_proto::router_report::RouterReport;
 use quire_proto::store::observation::What;
-use quire_snmp::{Credential, StepSource, SubnetStep, Sweep, SweepEvent, SweepPass, SweepPasses};
+use quire_snmp::{Credential, RangeStep, StepSource, Sweep, SweepEvent, SweepPass, SweepPasses};
 use tokio::sync::mpsc;
 
 use crate::collector::shared::context::TaskContext;
@@ -67,14 +67,14 @@ impl ScopedPeers {
         &self,
         alternate: bool,
         pings: impl Fn(Ipv4Addr) -> bool,
-        queue: impl FnOnce(Vec<SubnetStep>) -> Steps,
+        queue: impl FnOnce(Vec<RangeStep>) -> Steps,
     ) -> mpsc::Receiver<SweepEvent> {
         let step = |peers: &[SocketAddr]| {
-            let (subnet, _) = split_address(peers[0]);
-            SubnetStep::FirstPass {
-                subnet: SocketAddrV4::new(subnet, peers[0].port()),
+            let (range, _) = split_address(peers[0]);
+            RangeStep::FirstPass {
+                range: SocketAddrV4::new(range, peers[0].port()),
                 hosts: peers.iter().map(|peer| split_address(*peer).1).collect(),
-                ping: self.context.settings.discovery.ping && pings(subnet),
+                ping: self.context.settings.discovery.ping && pings(range),
             }
         };
         let ranges = self.peers.chunk_by(|one, next| split_address(*one).0 == split_address(*next).0);

@@ -1,7 +1,7 @@
 //! One pass of a unit's sweep (`passes`): probes its open addresses and reads every new printer at once.
 //!
 //! Invariant: a sweep outlives its owner. Its progress is one bit per address, set only when nothing is left
-//! to do there (`quire_coordinator::schedule::coverage`). Progress marks follow the readings through the same
+//! to do there (`quire_coordinator::schedule::sweep_marks`). Progress marks follow the readings through the same
 //! spool, so if a bit is committed, its reading is too. The next owner, or this one after a stop, probes only
 //! the other addresses. If a node dies, at most 64 finished addresses and those in progress are probed again.
 //!
@@ -29,7 +29,7 @@ use quire_coordinator::discovery::segments::{self, NodeZones, SegmentState};
 use quire_coordinator::discovery::sweep_result::UnitOutcomes;
 use quire_coordinator::network::topology::ReachMap;
 use quire_coordinator::network::{self, ip_set};
-use quire_coordinator::schedule::coverage::Coverage;
+use quire_coordinator::schedule::sweep_marks::SweepBitmap;
 use quire_coordinator::settings::DiscoverySettings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
@@ -67,13 +67,13 @@ pub(crate) struct UnitSweep {
     row: UnitRow,
     unit: UnitId,
     epoch: Epoch,
-    coverage: Coverage,
+    bitmap: SweepBitmap,
     mark: SweepMark,
     /// The unit's known devices.
     known: BTreeMap<SocketAddr, KnownOccupant>,
     /// Addresses with a read or an SNMPv3 attempt that is queued or under way.
     busy: BTreeSet<SocketAddr>,
-    /// Addresses that this run has finished. `coverage` has no bits for those of a large IPv6 prefix.
+    /// Addresses that this run has finished. `bitmap` has no bits for those of a large IPv6 prefix.
     finished: BTreeSet<SocketAddr>,
     /// What this run has found. The state machine adds what earlier runs of the sweep found.
     outcomes: UnitOutcomes,
@@ -142,17 +142,17 @@ struct SweepRead {
 }
 
 impl UnitSweep {
-    /// The next pass of the sweep that began at `started_at`, under any owner. `coverage` has the finished addresses.
+    /// The next pass of the sweep that began at `started_at`, under any owner. `bitmap` has the finished addresses.
     pub(crate) fn new(
         context: &TaskContext,
         row: UnitRow,
         epoch: Epoch,
         started_at: Millis,
-        coverage: Coverage,
+        bitmap: SweepBitmap,
     ) -> Result<Self, TableError> {
-        let sweep = Self::prepare(context, row, epoch, started_at, coverage)?;
+        let sweep = Self::prepare(context, row, epoch, started_at, bitmap)?;
 
-        let has_begun = !sweep.coverage.is_empty() || sweep.is_second_pass();
+        let has_begun = !sweep.bitmap.is_empty() || sweep.is_second_pass();
         if !has_begun && let Some(prefix) = sweep.unit.prefix() {
             context.access.reset_refusals(prefix);
         }
@@ -164,7 +164,7 @@ impl UnitSweep {
         row: UnitRow,
         epoch: Epoch,
         started_at: Millis,
-        coverage: Coverage,
+        bitmap: SweepBitmap,
     ) -> Result<Self, TableError> {
         let unit: UnitId = row.unit.parse().unwrap_or_else(|_| UnitId::new("", ipnet::IpNet::default()));
         let fresh_since_ms = clock::now().0.saturating_sub(context.settings.metering.every_ms);
@@ -183,7 +183,7 @@ impl UnitSweep {
             row,
             unit,
             epoch,
-            coverage,
+            bitmap,
             mark,
             known,
             busy: BTreeSet::new(),
@@ -237,7 +237,7 @@ impl UnitSweep {
         if !needs_second_pass && counts.iter().any(|counts| counts.unrouted_networks > 0) {
             // A router has spared the open addresses their second pass, which would have given them an outcome.
             for host in &hosts {
-                if !self.coverage.is_covered(host.ip()) {
+                if !self.bitmap.is_covered(host.ip()) {
                     self.mark_covered(*host);
                 }
             }
@@ -360,7 +360,7 @@ impl UnitSweep {
                 else => return final_counts.filter(|_| self.busy.is_empty()),
             }
 
-            if self.has_unreported_login || self.coverage.is_mark_due() {
+            if self.has_unreported_login || self.bitmap.is_mark_due() {
                 self.report_mark(context, hosts);
             }
         }
@@ -580,7 +580,7 @@ impl UnitSweep {
 
         self.busy.remove(&peer);
         self.finished.insert(peer);
-        self.coverage.cover(peer.ip());
+        self.bitmap.cover(peer.ip());
     }
 
     /// Handles the result of a subtask. False if the sweep cannot go on.
@@ -669,9 +669,9 @@ impl UnitSweep {
 
     /// Updates the progress mark, and reports it unless this is a survey or a hinted probe.
     fn report_mark(&mut self, context: &TaskContext, hosts: &[SocketAddr]) {
-        let done = hosts.iter().filter(|host| self.coverage.is_covered(host.ip())).count();
+        let done = hosts.iter().filter(|host| self.bitmap.is_covered(host.ip())).count();
         self.set_progress(context, u32::try_from(done).unwrap_or(u32::MAX));
-        self.mark.covered = self.coverage.take_mark().into();
+        self.mark.covered = self.bitmap.take_mark().into();
         let is_urgent = std::mem::take(&mut self.has_unreported_login) || !self.defers_marks;
         if !self.purpose.is_pass() {
             return;

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use quire_cluster::clock;
 use quire_coordinator::calendar::Schedule;
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
-use quire_coordinator::schedule::coverage::{self, Coverage};
+use quire_coordinator::schedule::sweep_marks::{self, SweepBitmap};
 use quire_coordinator::schedule::usm_refusals;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_device::{RefusalExchange, UsmRejection, UsmRound};
@@ -156,9 +156,9 @@ pub(crate) async fn try_remaining_users(
     // If the clock was ahead, the attempts are recorded under a later time than the finished sweep has.
     let started_at = Millis(sweep.started_at_ms.max(row.tried_at_ms));
     let mut attempts = UsmAttempts::new(context, &row, started_at);
-    let coverage = Coverage::new(row.prefix.parse().unwrap_or_default());
+    let bitmap = SweepBitmap::new(row.prefix.parse().unwrap_or_default());
     // If the sweep ran under other settings, it is unknown which of the current users it tried.
-    if sweep.settings_index != context.settings_index || !attempts.has_untried_user(&coverage, peer) {
+    if sweep.settings_index != context.settings_index || !attempts.has_untried_user(&bitmap, peer) {
         return RemainingUsers::Exhausted;
     }
 
@@ -166,7 +166,7 @@ pub(crate) async fn try_remaining_users(
         return RemainingUsers::Exhausted;
     };
 
-    attempts.enqueue_first(&coverage, peer, engine_id);
+    attempts.enqueue_first(&bitmap, peer, engine_id);
     while attempts.has_queued() {
         for mut attempt in attempts.commit(context, epoch).await.unwrap_or_default() {
             match attempt.run(context, attempts.round).await {
@@ -274,21 +274,21 @@ impl UsmAttempts {
     }
 
     /// Whether there is a user that was not tried at an address in this sweep.
-    fn has_untried_user(&self, coverage: &Coverage, peer: SocketAddr) -> bool {
-        coverage
+    fn has_untried_user(&self, bitmap: &SweepBitmap, peer: SocketAddr) -> bool {
+        bitmap
             .offset_of(peer.ip())
             .is_some_and(|offset| (self.users_tried(offset) as usize) < self.users.len())
     }
 
     /// How many users had been tried at an offset when `row` was read.
     fn users_tried(&self, offset: u32) -> u32 {
-        coverage::users_tried(&self.row, self.started_at.0, self.settings_index, offset)
+        sweep_marks::users_tried(&self.row, self.started_at.0, self.settings_index, offset)
     }
 
     /// Queues the first untried user for the SNMPv3 engine at `peer`. False if this sweep has no user left
     /// for it.
-    pub(crate) fn enqueue_first(&mut self, coverage: &Coverage, peer: SocketAddr, engine_id: Bytes) -> bool {
-        let Some(offset) = coverage.offset_of(peer.ip()) else { return false };
+    pub(crate) fn enqueue_first(&mut self, bitmap: &SweepBitmap, peer: SocketAddr, engine_id: Bytes) -> bool {
+        let Some(offset) = bitmap.offset_of(peer.ip()) else { return false };
         // Two addresses of a large prefix may share an offset. An attempt at one then counts for the other.
         if *self.peers_by_offset.entry(offset).or_insert(peer) != peer {
             return false;
@@ -396,10 +396,10 @@ mod tests {
 
     #[tokio::test]
     async fn snmpv3_login_is_queued_for_only_one_of_two_addresses_with_the_same_sweep_offset() {
-        let coverage = Coverage::new("fd00::/64".parse().unwrap());
+        let bitmap = SweepBitmap::new("fd00::/64".parse().unwrap());
         let [one, other]: [SocketAddr; 2] =
             ["[fd00::1:0:0]:161", "[fd00::100:193]:161"].map(|at| at.parse().unwrap());
-        assert_eq!(coverage.offset_of(one.ip()), coverage.offset_of(other.ip()));
+        assert_eq!(bitmap.offset_of(one.ip()), bitmap.offset_of(other.ip()));
 
         let user = Credential::v3(UsmConfig { user: "meter", ..UsmConfig::default() }).unwrap();
         let mut attempts = UsmAttempts {
@@ -413,8 +413,8 @@ mod tests {
             ready_at: clock::monotonic(),
         };
 
-        assert!(attempts.enqueue_first(&coverage, one, Bytes::from_static(b"one")));
+        assert!(attempts.enqueue_first(&bitmap, one, Bytes::from_static(b"one")));
         // A commit with two entries for one offset would be rejected as a whole, on every retry.
-        assert!(!attempts.enqueue_first(&coverage, other, Bytes::from_static(b"other")));
+        assert!(!attempts.enqueue_first(&bitmap, other, Bytes::from_static(b"other")));
     }
 }

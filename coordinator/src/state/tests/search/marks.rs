@@ -5,7 +5,7 @@ use quire_proto::store::{BlockMark, NodeSearch, PassMark, SearchLog, SurveyMark}
 
 use super::*;
 use crate::network::block::{Block, RangeState, RangeStates};
-use crate::network::search_progress::{SubnetLife, SubnetProgress};
+use crate::network::search_progress::{RangeLife, RangeProgress};
 use crate::version::VERSION_13;
 
 /// One block with two ranges.
@@ -30,7 +30,7 @@ impl SearchSite {
     }
 
     /// A report of the same progress in both ranges of the block.
-    fn progress(&self, search: SubnetProgress) -> BlockMark {
+    fn progress(&self, search: RangeProgress) -> BlockMark {
         let mut states = RangeStates::default();
         (0..2).for_each(|octet| states.set(octet, RangeState { search, ..RangeState::default() }));
 
@@ -38,7 +38,7 @@ impl SearchSite {
         BlockMark { started_at_ms, states: states.encode(), ..BlockMark::default() }
     }
 
-    fn advance(&mut self, node: u64, search: SubnetProgress) -> UnitRow {
+    fn advance(&mut self, node: u64, search: RangeProgress) -> UnitRow {
         self.mark_first(node, What::Block(self.progress(search)))
     }
 }
@@ -114,13 +114,13 @@ fn request_names_a_range_by_its_network_or_from_cluster_version_15_on_by_a_part_
 
 #[test]
 fn starter_of_a_sweep_owes_a_sample_if_another_node_takes_over_before_the_gateways() {
-    let live = SubnetProgress { life: SubnetLife::Hosts, ..SubnetProgress::PROBED };
-    let unconfirmed = SubnetProgress { life: SubnetLife::Unconfirmed, ..SubnetProgress::SAMPLED };
+    let live = RangeProgress { life: RangeLife::Hosts, ..RangeProgress::PROBED };
+    let unconfirmed = RangeProgress { life: RangeLife::Unconfirmed, ..RangeProgress::SAMPLED };
 
     for (progress, owes) in [
-        (SubnetProgress::default(), true),
+        (RangeProgress::default(), true),
         (unconfirmed, true),
-        (SubnetProgress::SAMPLED, false),
+        (RangeProgress::SAMPLED, false),
         (live, false),
     ] {
         let mut site = SearchSite::with_open_block(VERSION_15);
@@ -136,7 +136,7 @@ fn mark_of_another_sweep_is_ignored_unless_it_only_reports_an_answer() {
     let stale = BlockMark {
         started_at_ms: 5,
         answered: vec![Default::default()],
-        ..site.progress(SubnetProgress::FINISHED)
+        ..site.progress(RangeProgress::FINISHED)
     };
 
     site.mark_first(1, What::Block(stale.clone()));
@@ -152,7 +152,7 @@ fn order_of_probes_alternates_after_each_finished_sweep_of_a_block() {
     assert_eq!(search_log::of(&site.first()).guest, 0, "the owner is no guest");
 
     for (progress, alternate) in
-        [(SubnetProgress::FINISHED, true), (SubnetProgress::PROBED, true), (SubnetProgress::FINISHED, false)]
+        [(RangeProgress::FINISHED, true), (RangeProgress::PROBED, true), (RangeProgress::FINISHED, false)]
     {
         site.advance(1, progress);
         let row = site.mark_first(1, What::Block(BlockMark { restart: true, ..site.progress(progress) }));
@@ -176,8 +176,8 @@ fn range_leaves_its_block_with_the_nodes_that_have_searched_it() {
 
 #[test]
 fn range_returns_to_its_block_with_its_progress_and_its_sign_of_life() {
-    let live = SubnetProgress { life: SubnetLife::Hosts, ..SubnetProgress::FINISHED };
-    for (finished, expected) in [(false, SubnetProgress::PROBED), (true, live)] {
+    let live = RangeProgress { life: RangeLife::Hosts, ..RangeProgress::FINISHED };
+    for (finished, expected) in [(false, RangeProgress::PROBED), (true, live)] {
         let mut site = SearchSite::with_open_block(VERSION_15);
         let passes = Some(PassMark { first_done: true, populated: finished, ..PassMark::default() });
         let sweep = Some(SweepMark { started_at_ms: site.now, finished, passes, ..SweepMark::default() });
@@ -229,7 +229,7 @@ fn search_log_and_paced_search_begin_with_cluster_version_15() {
     assert_eq!(site.first().search, None);
 
     let mut site = SearchSite::with_open_block(VERSION_14);
-    site.advance(1, SubnetProgress::FINISHED);
+    site.advance(1, RangeProgress::FINISHED);
     site.apply(Kind::Upgrade(Upgrade { version: VERSION_15 }));
     assert_eq!(search_log::of(&site.first()).silent_until_ms, site.now);
 }
@@ -274,6 +274,6 @@ fn new_block_continues_the_sweep_of_a_range_unless_the_next_one_is_due() {
 
 #[test]
 fn finished_block_has_all_its_addresses_done() {
-    let row = SearchSite::with_open_block(VERSION_15).advance(1, SubnetProgress::FINISHED);
+    let row = SearchSite::with_open_block(VERSION_15).advance(1, RangeProgress::FINISHED);
     assert_eq!(row.sweep.map(|sweep| (sweep.done, sweep.total)), Some((511, 511)));
 }

@@ -406,7 +406,7 @@ impl SearchSite {
             let result = self.send(node, step);
             self.search(node).finish(step, &result);
             if self.report(node, BlockSearch::take_urgent) {
-                self.follow(&UnitId::new("any", block::range_around(step.order.subnet).into()));
+                self.follow(&UnitId::new("any", block::range_around(step.order.range).into()));
             }
         }
     }
@@ -430,7 +430,7 @@ impl SearchSite {
     }
 
     fn send(&mut self, node: u64, step: &BlockStep) -> StepResult {
-        let subnet = step.order.subnet;
+        let subnet = step.order.range;
         let before = self.packets;
         let mut result = StepResult::default();
 

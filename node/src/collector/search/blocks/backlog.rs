@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quire_snmp::{StepSource, SubnetStep};
+use quire_snmp::{RangeStep, StepSource};
 
 /// The backlog of one node. Clones share it.
 #[derive(Clone, Default)]
@@ -22,7 +22,7 @@ impl ProbeBacklog {
     }
 
     /// Counts these steps until the engine takes or drops them.
-    pub(super) fn add(&self, steps: Vec<SubnetStep>) -> QueuedSteps {
+    pub(super) fn add(&self, steps: Vec<RangeStep>) -> QueuedSteps {
         self.packets.fetch_add(steps.iter().map(packets_of).sum(), Ordering::Relaxed);
         QueuedSteps { steps: steps.into_iter(), backlog: self.clone() }
     }
@@ -30,12 +30,12 @@ impl ProbeBacklog {
 
 /// One batch in the backlog.
 pub(super) struct QueuedSteps {
-    steps: std::vec::IntoIter<SubnetStep>,
+    steps: std::vec::IntoIter<RangeStep>,
     backlog: ProbeBacklog,
 }
 
 impl StepSource for QueuedSteps {
-    fn next_step(&mut self) -> Option<SubnetStep> {
+    fn next_step(&mut self) -> Option<RangeStep> {
         let step = self.steps.next()?;
         self.backlog.packets.fetch_sub(packets_of(&step), Ordering::Relaxed);
         Some(step)
@@ -48,10 +48,10 @@ impl Drop for QueuedSteps {
     }
 }
 
-fn packets_of(step: &SubnetStep) -> usize {
+fn packets_of(step: &RangeStep) -> usize {
     match step {
-        SubnetStep::FirstPass { hosts, ping, .. } => hosts.len() * (1 + usize::from(*ping)),
-        SubnetStep::SecondPass { .. } => 0,
+        RangeStep::FirstPass { hosts, ping, .. } => hosts.len() * (1 + usize::from(*ping)),
+        RangeStep::SecondPass { .. } => 0,
     }
 }
 
@@ -64,9 +64,9 @@ mod tests {
     const BATCH_PACKETS: u32 = 40;
 
     /// The gateways of ten ranges, with pings.
-    fn batch() -> Vec<SubnetStep> {
-        let step = |octet| SubnetStep::FirstPass {
-            subnet: SocketAddrV4::new(Ipv4Addr::new(127, 0, octet, 0), 161),
+    fn batch() -> Vec<RangeStep> {
+        let step = |octet| RangeStep::FirstPass {
+            range: SocketAddrV4::new(Ipv4Addr::new(127, 0, octet, 0), 161),
             hosts: vec![1, 254],
             ping: true,
         };

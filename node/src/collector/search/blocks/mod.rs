@@ -304,7 +304,7 @@ impl BlockWork {
     }
 
     fn start_task(&mut self, work: &Workload, steps: Vec<BlockStep>) {
-        self.running.extend(steps.iter().map(|step| ((step.kind, step.order.subnet), step.clone())));
+        self.running.extend(steps.iter().map(|step| ((step.kind, step.order.range), step.clone())));
 
         let context = work.context.clone();
         let routers = self.routers.clone();
@@ -330,8 +330,8 @@ impl BlockWork {
         self.is_waiting = false;
 
         for step in &steps {
-            self.running.remove(&(step.kind, step.order.subnet));
-            match results.get(&step.order.subnet) {
+            self.running.remove(&(step.kind, step.order.range));
+            match results.get(&step.order.range) {
                 Some(result) => self.search.finish(step, result),
                 None => self.search.abandon(step),
             }

@@ -8,7 +8,7 @@ use futures::StreamExt as _;
 use ipnet::IpNet;
 use quire_coordinator::discovery::order::StepAction;
 use quire_coordinator::network::block;
-use quire_coordinator::network::search_progress::SubnetLife;
+use quire_coordinator::network::search_progress::RangeLife;
 use quire_coordinator::schedule::block_search::{BlockStep, StepResult};
 use quire_proto::id::UnitId;
 use quire_proto::reading::Facts;
@@ -50,7 +50,7 @@ pub(super) async fn run(
     let results = match steps {
         [step] if step.order.action() == StepAction::SecondPass => {
             let result = second_pass(context, step, peers_of(context, step, routers)).await;
-            result.map(|result| StepResults::from([(step.order.subnet, result)]))
+            result.map(|result| StepResults::from([(step.order.range, result)]))
         }
         _ => first_probes(context, steps, routers, backlog).await,
     };
@@ -60,7 +60,7 @@ pub(super) async fn run(
 /// A step's addresses that a sweep of its range would probe.
 fn peers_of(context: &TaskContext, step: &BlockStep, routers: &BTreeSet<IpAddr>) -> Vec<SocketAddr> {
     let discovery = &context.settings.discovery;
-    let range = IpNet::from(block::range_around(step.order.subnet));
+    let range = IpNet::from(block::range_around(step.order.range));
     let exclude: Vec<IpNet> = discovery
         .exclude
         .iter()
@@ -75,7 +75,7 @@ fn peers_of(context: &TaskContext, step: &BlockStep, routers: &BTreeSet<IpAddr>)
     };
     step.hosts()
         .into_iter()
-        .map(|host| IpAddr::from(Ipv4Addr::from_bits(step.order.subnet.to_bits() | u32::from(host))))
+        .map(|host| IpAddr::from(Ipv4Addr::from_bits(step.order.range.to_bits() | u32::from(host))))
         .filter(|ip| !is_edge(*ip) && !routers.contains(ip) && !is_excluded(*ip, &exclude))
         .map(|ip| SocketAddr::new(ip, discovery.port))
         .collect()
@@ -87,11 +87,11 @@ async fn first_probes(
     routers: &BTreeSet<IpAddr>,
     backlog: &ProbeBacklog,
 ) -> Option<StepResults> {
-    let results = steps.iter().map(|step| (step.order.subnet, StepResult::default())).collect();
+    let results = steps.iter().map(|step| (step.order.range, StepResult::default())).collect();
     let mut findings = BatchFindings { results, ..BatchFindings::default() };
 
     let pings = |step: &&BlockStep| matches!(step.order.action(), StepAction::FirstPass { ping: true, .. });
-    let pinged: BTreeSet<Ipv4Addr> = steps.iter().filter(pings).map(|step| step.order.subnet).collect();
+    let pinged: BTreeSet<Ipv4Addr> = steps.iter().filter(pings).map(|step| step.order.range).collect();
 
     // One sweep of the engine has one order of credentials.
     for alternate in [false, true] {
@@ -99,16 +99,13 @@ async fn first_probes(
         let groups =
             ScopedPeers::split(context, same_order.flat_map(|step| peers_of(context, step, routers)));
         for group in groups {
-            let mut events = group.probe_in_steps(
-                alternate,
-                |subnet| pinged.contains(&subnet),
-                |steps| backlog.add(steps),
-            );
+            let mut events =
+                group.probe_in_steps(alternate, |range| pinged.contains(&range), |steps| backlog.add(steps));
             while record_event(&mut findings, events.recv().await?) {}
         }
     }
 
-    findings.results.retain(|subnet, _| !findings.unconfirmed.contains(&block::range_around(*subnet).into()));
+    findings.results.retain(|range, _| !findings.unconfirmed.contains(&block::range_around(*range).into()));
     report_path_checks(context, steps, &findings.unconfirmed);
     use_router_reports(context, steps, &mut findings);
     Some(findings.results)
@@ -117,7 +114,7 @@ async fn first_probes(
 fn report_path_checks(context: &TaskContext, steps: &[BlockStep], unconfirmed: &BTreeSet<IpNet>) {
     let mut by_block: BTreeMap<&UnitId, BTreeMap<IpNet, bool>> = BTreeMap::new();
     for step in steps {
-        let range = IpNet::from(block::range_around(step.order.subnet));
+        let range = IpNet::from(block::range_around(step.order.range));
         by_block.entry(&step.block).or_default().insert(range, unconfirmed.contains(&range));
     }
 
@@ -128,8 +125,8 @@ fn report_path_checks(context: &TaskContext, steps: &[BlockStep], unconfirmed: &
 fn use_router_reports(context: &TaskContext, steps: &[BlockStep], findings: &mut BatchFindings) {
     let mut by_block: BTreeMap<&UnitId, BTreeMap<_, _>> = BTreeMap::new();
     for step in steps {
-        let Some(result) = findings.results.get_mut(&step.order.subnet) else { continue };
-        let range = IpNet::from(block::range_around(step.order.subnet));
+        let Some(result) = findings.results.get_mut(&step.order.range) else { continue };
+        let range = IpNet::from(block::range_around(step.order.range));
         let report = findings.reports.get(&range).copied();
         let is_telling = result.signs.probed >= MIN_TELLING_PROBES;
 
@@ -151,17 +148,17 @@ fn record_event(findings: &mut BatchFindings, event: SweepEvent) -> bool {
     let results = &mut findings.results;
     match event {
         SweepEvent::Answered { peer, .. } | SweepEvent::NeedsCredentials { peer, .. } => {
-            let (subnet, host) = split_address(peer);
-            results.entry(subnet).or_default().answered.insert(host);
+            let (range, host) = split_address(peer);
+            results.entry(range).or_default().answered.insert(host);
         }
         SweepEvent::Progress { finished, steps, unconfirmed, reports, .. } => {
             findings.unconfirmed.extend(unconfirmed);
             findings.reports.extend(reports);
-            for (subnet, host) in finished.into_iter().map(split_address) {
-                results.entry(subnet).or_default().closed.insert(host);
+            for (range, host) in finished.into_iter().map(split_address) {
+                results.entry(range).or_default().closed.insert(host);
             }
             for answers in steps {
-                let signs = &mut results.entry(*answers.subnet.ip()).or_default().signs;
+                let signs = &mut results.entry(*answers.range.ip()).or_default().signs;
                 signs.probed += answers.probed;
                 signs.icmp_hosts += answers.icmp_hosts;
                 signs.is_unrouted |= answers.is_unrouted;
@@ -174,9 +171,9 @@ fn record_event(findings: &mut BatchFindings, event: SweepEvent) -> bool {
 
 /// Sends the retries and other credentials, until the first device answers.
 async fn second_pass(context: &TaskContext, step: &BlockStep, peers: Vec<SocketAddr>) -> Option<StepResult> {
-    let range = block::range_around(step.order.subnet).into();
+    let range = block::range_around(step.order.range).into();
     let neighbours = sweep_hints(context, range).live;
-    let has_closed_port = !step.closed.is_empty() && step.order.before.life != SubnetLife::Silent;
+    let has_closed_port = !step.closed.is_empty() && step.order.before.life != RangeLife::Silent;
     let passes = SweepPasses {
         pass: SweepPass::Second { responders: 0 },
         live: Vec::new(),

@@ -23,7 +23,7 @@ impl UnitSweep {
         self.mark.responders += 1;
         self.outcomes.set(peer.ip(), AddressOutcome::NeedsCredentials, "");
 
-        if self.attempts.enqueue_first(&self.coverage, peer, engine_id.clone()) {
+        if self.attempts.enqueue_first(&self.bitmap, peer, engine_id.clone()) {
             self.busy.insert(peer);
         } else if !self.attempts.has_users() {
             tracing::info!(

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quire_coordinator::network;
 use quire_coordinator::network::block::OctetSet;
-use quire_coordinator::schedule::coverage;
+use quire_coordinator::schedule::sweep_marks;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::store::{rows, search_log};
 use quire_coordinator::version::VERSION_9;
@@ -35,7 +35,7 @@ pub(super) fn initial_mark(
     }
 
     let latest = row.sweep.clone().unwrap_or_default();
-    Ok(Some(coverage::pass_to_run(&latest, started_at.0, context.settings_index)))
+    Ok(Some(sweep_marks::pass_to_run(&latest, started_at.0, context.settings_index)))
 }
 
 pub(super) fn has_host(last_octets: OctetSet, peer: SocketAddr) -> bool {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use quire_coordinator::discovery::sweep_result;
-use quire_coordinator::schedule::coverage::Coverage;
+use quire_coordinator::schedule::sweep_marks::SweepBitmap;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::{AddressOutcome, FoundBy, UnitRow};
@@ -69,9 +69,9 @@ impl UnitSweep {
         let started_at =
             Millis(row.sweep.as_ref().map_or(0, |sweep| sweep.started_at_ms).max(row.tried_at_ms));
         let epoch = Epoch(row.epoch);
-        let coverage = Coverage::new(row.prefix.parse().unwrap_or_default());
+        let bitmap = SweepBitmap::new(row.prefix.parse().unwrap_or_default());
 
-        let mut sweep = Self::prepare(context, row, epoch, started_at, coverage)?;
+        let mut sweep = Self::prepare(context, row, epoch, started_at, bitmap)?;
         sweep.mark.passes = None;
         sweep.pass = purpose.engine_pass();
         if matches!(purpose, RunPurpose::Twins(_)) {
@@ -88,7 +88,7 @@ impl UnitSweep {
     pub(super) fn is_wanted(&self, peer: SocketAddr) -> bool {
         let is_answering = || self.known.get(&peer).is_some_and(|occupant| occupant.is_answering);
         match &self.purpose {
-            RunPurpose::Pass => !self.coverage.is_covered(peer.ip()),
+            RunPurpose::Pass => !self.bitmap.is_covered(peer.ip()),
             RunPurpose::Survey => {
                 let outcome = sweep_result::outcome_at(&self.row, peer.ip());
                 outcome.is_none_or(|(outcome, _)| outcome == AddressOutcome::Silent) && !is_answering()

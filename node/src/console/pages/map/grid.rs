@@ -10,8 +10,8 @@ use quire_coordinator::discovery::sweep_result;
 use quire_coordinator::doubts::refused_ranges;
 use quire_coordinator::network::block::{self, Block};
 use quire_coordinator::network::ip_set::{self, IpSet};
-use quire_coordinator::schedule::coverage::Coverage;
 use quire_coordinator::schedule::search_tally::{PROBED_RANGE, SearchTally};
+use quire_coordinator::schedule::sweep_marks::SweepBitmap;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::address;
@@ -172,13 +172,13 @@ fn addresses_in_row(
 
     let is_probed = SearchTally::of_row(row).is_probed();
     let sweep = row.sweep.clone().unwrap_or_default();
-    let coverage = Coverage::resume(IpNet::V4(prefix), &sweep, sweep.started_at_ms, sweep.settings_index);
+    let bitmap = SweepBitmap::resume(IpNet::V4(prefix), &sweep, sweep.started_at_ms, sweep.settings_index);
 
     let placed = |host: Ipv4Addr| {
         let ip = IpAddr::V4(host);
         let outcome = sweep_result::outcome_at(row, ip);
         let has_answered = outcome.is_some_and(|(outcome, _)| outcome != AddressOutcome::Silent);
-        (host, address_tally(is_probed || coverage.is_covered(ip), has_answered, printers.contains(&ip)))
+        (host, address_tally(is_probed || bitmap.is_covered(ip), has_answered, printers.contains(&ip)))
     };
     Ok(hosts(prefix, &row.segment).map(placed).collect())
 }

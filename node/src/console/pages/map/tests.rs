@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use quire_coordinator::network::block::{Block, OctetSet, RangeState, RangeStates};
-use quire_coordinator::network::search_progress::{SubnetLife, SubnetProgress};
+use quire_coordinator::network::search_progress::{RangeLife, RangeProgress};
 use quire_coordinator::schedule::search_tally::SearchCounts;
 use quire_coordinator::store::tables::{MemoryTables, Table};
 use quire_proto::store::{
@@ -44,8 +44,8 @@ fn block(second_octet: u8, node: u64, finished: u8) -> UnitRow {
     block.with_row.insert(200);
 
     for octet in 0..finished {
-        let mut search = SubnetProgress::FINISHED;
-        search.life = if octet == 3 { SubnetLife::Hosts } else { SubnetLife::Silent };
+        let mut search = RangeProgress::FINISHED;
+        search.life = if octet == 3 { RangeLife::Hosts } else { RangeLife::Silent };
         block.states.set(octet, RangeState { search, ..RangeState::default() });
     }
 

@@ -41,30 +41,30 @@ const MAX_HOST_BITS: u8 = 12;
 
 /// The addresses of a unit that a sweep has finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Coverage {
+pub struct SweepBitmap {
     prefix: IpNet,
     covered: Vec<u8>,
     /// Bits set since the last mark.
     unreported: u32,
 }
 
-impl Coverage {
-    /// An empty coverage.
+impl SweepBitmap {
+    /// An empty bitmap.
     pub fn new(prefix: IpNet) -> Self {
         let host_bits = prefix.max_prefix_len() - prefix.prefix_len();
         let bytes = if host_bits > MAX_HOST_BITS { 0 } else { (1usize << host_bits).div_ceil(8) };
-        Coverage { prefix, covered: vec![0; bytes], unreported: 0 }
+        SweepBitmap { prefix, covered: vec![0; bytes], unreported: 0 }
     }
 
-    /// The coverage in `mark`, if that belongs to the same unfinished sweep under the same settings; otherwise an
+    /// The bitmap in `mark`, if that belongs to the same unfinished sweep under the same settings; otherwise an
     /// empty one.
     pub fn resume(prefix: IpNet, mark: &SweepMark, started_at_ms: u64, settings_index: u64) -> Self {
-        let mut coverage = Coverage::new(prefix);
+        let mut bitmap = SweepBitmap::new(prefix);
         let is_same_sweep = mark.started_at_ms == started_at_ms && mark.settings_index == settings_index;
-        if is_same_sweep && !mark.finished && mark.covered.len() == coverage.covered.len() {
-            coverage.covered.copy_from_slice(&mark.covered);
+        if is_same_sweep && !mark.finished && mark.covered.len() == bitmap.covered.len() {
+            bitmap.covered.copy_from_slice(&mark.covered);
         }
-        coverage
+        bitmap
     }
 
     /// The address's offset in the unit; `None` outside it. An offset that does not fit in 32 bits is hashed. A
@@ -207,7 +207,7 @@ pub(crate) fn record_refusal(
     let Some(mut unit) = stored else { return Ok(()) };
     let Some(socket) = address::socket(&observation.address) else { return Ok(()) };
     let Ok(prefix) = unit.prefix.parse::<IpNet>() else { return Ok(()) };
-    let Some(offset) = Coverage::new(prefix).offset_of(socket.ip()) else { return Ok(()) };
+    let Some(offset) = SweepBitmap::new(prefix).offset_of(socket.ip()) else { return Ok(()) };
 
     let is_old = ids.at_ms.saturating_sub(unit.refused_at_ms) > EVENT_RETENTION_MS;
     if is_old || unit.refused_at_ms < unit.asked_at_ms {
@@ -266,11 +266,11 @@ mod tests {
     use quire_proto::store::observation::What;
     use quire_proto::store::{Command, PutSettings, Record};
 
-    fn mark(coverage: &mut Coverage) -> SweepMark {
+    fn mark(bitmap: &mut SweepBitmap) -> SweepMark {
         SweepMark {
             started_at_ms: 7,
             settings_index: 3,
-            covered: coverage.take_mark().into(),
+            covered: bitmap.take_mark().into(),
             ..SweepMark::default()
         }
     }
@@ -279,25 +279,25 @@ mod tests {
     fn sweep_checkpoint_is_resumed_only_for_the_same_sweep_and_settings() {
         let prefix: IpNet = "10.0.0.0/24".parse().unwrap();
         let ip: IpAddr = "10.0.0.255".parse().unwrap();
-        let mut coverage = Coverage::new(prefix);
-        coverage.cover(ip);
-        let saved = mark(&mut coverage);
+        let mut bitmap = SweepBitmap::new(prefix);
+        bitmap.cover(ip);
+        let saved = mark(&mut bitmap);
 
         assert_eq!(saved.covered.len(), 32);
-        assert!(Coverage::resume(prefix, &saved, 7, 3).is_covered(ip));
-        assert!(!Coverage::resume(prefix, &saved, 8, 3).is_covered(ip), "another sweep");
-        assert!(!Coverage::resume(prefix, &saved, 7, 4).is_covered(ip), "other settings");
+        assert!(SweepBitmap::resume(prefix, &saved, 7, 3).is_covered(ip));
+        assert!(!SweepBitmap::resume(prefix, &saved, 8, 3).is_covered(ip), "another sweep");
+        assert!(!SweepBitmap::resume(prefix, &saved, 7, 4).is_covered(ip), "other settings");
 
         let finished = SweepMark { finished: true, ..saved.clone() };
-        assert!(!Coverage::resume(prefix, &finished, 7, 3).is_covered(ip));
+        assert!(!SweepBitmap::resume(prefix, &finished, 7, 3).is_covered(ip));
         let truncated = SweepMark { covered: saved.covered.slice(..5), ..saved };
-        assert!(!Coverage::resume(prefix, &truncated, 7, 3).is_covered(ip), "damaged");
+        assert!(!SweepBitmap::resume(prefix, &truncated, 7, 3).is_covered(ip), "damaged");
 
-        assert_eq!(coverage.offset_of("10.0.1.0".parse().unwrap()), None);
-        let v6 = Coverage::new("2001:db8::/120".parse().unwrap());
+        assert_eq!(bitmap.offset_of("10.0.1.0".parse().unwrap()), None);
+        let v6 = SweepBitmap::new("2001:db8::/120".parse().unwrap());
         assert_eq!(v6.offset_of("2001:db8::ff".parse().unwrap()), Some(255));
 
-        let mut wide = Coverage::new("2001:db8::/64".parse().unwrap());
+        let mut wide = SweepBitmap::new("2001:db8::/64".parse().unwrap());
         let offsets: BTreeSet<_> = (0..1_000u128)
             .map(|n| wide.offset_of(std::net::Ipv6Addr::from(0x2001_0db8u128 << 96 | n << 30).into()))
             .collect();
@@ -444,8 +444,8 @@ mod tests {
             let mut steps = steps.into_iter();
 
             loop {
-                let mut coverage = Coverage::resume(prefix, &committed, 7, 3);
-                let mut probing: Vec<IpAddr> = hosts.iter().copied().filter(|ip| !coverage.is_covered(*ip)).collect();
+                let mut bitmap = SweepBitmap::resume(prefix, &committed, 7, 3);
+                let mut probing: Vec<IpAddr> = hosts.iter().copied().filter(|ip| !bitmap.is_covered(*ip)).collect();
                 let mut reading: Vec<IpAddr> = Vec::new();
                 let mut spool: Vec<SpoolItem> = Vec::new();
 
@@ -478,8 +478,8 @@ mod tests {
                             }
                         },
                         Step::Die => {
-                            let kept = Coverage::resume(prefix, &committed, 7, 3);
-                            let lost = hosts.iter().filter(|ip| coverage.is_covered(**ip) && !kept.is_covered(**ip)).count();
+                            let kept = SweepBitmap::resume(prefix, &committed, 7, 3);
+                            let lost = hosts.iter().filter(|ip| bitmap.is_covered(**ip) && !kept.is_covered(**ip)).count();
                             let marks = spool.iter().filter(|item| matches!(item, SpoolItem::Mark(_))).count();
                             prop_assert!(lost < (marks + 1) * ADDRESSES_PER_MARK as usize + 1, "{lost} with {marks} marks in the spool");
                             break true;
@@ -488,10 +488,10 @@ mod tests {
                     }
 
                     if let Some(ip) = done {
-                        coverage.cover(ip);
+                        bitmap.cover(ip);
                         let is_complete = probing.is_empty() && reading.is_empty();
-                        if coverage.is_mark_due() || is_complete {
-                            spool.push(SpoolItem::Mark(mark(&mut coverage)));
+                        if bitmap.is_mark_due() || is_complete {
+                            spool.push(SpoolItem::Mark(mark(&mut bitmap)));
                         }
                     }
                     if is_over && steps.len() == 0 {
@@ -501,7 +501,7 @@ mod tests {
 
                 deaths += u32::from(died);
                 // If a printer's address is covered in a committed mark, its reading is committed too.
-                let kept = Coverage::resume(prefix, &committed, 7, 3);
+                let kept = SweepBitmap::resume(prefix, &committed, 7, 3);
                 prop_assert!(hosts.iter().filter(|ip| kept.is_covered(**ip) && is_printer(**ip)).all(|ip| readings.contains(ip)));
                 if !died {
                     break;
