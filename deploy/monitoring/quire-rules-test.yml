@@ -42,7 +42,7 @@ tests:
           - exp_labels: {severity: critical, site: berlin}
             exp_annotations:
               summary: "The cluster has no quorum, and stores no readings."
-              description: "Start the stopped nodes. If they are lost for good, see the recovery procedures in docs/cluster.md."
+              description: "Start the stopped nodes. If they are lost for good, see docs/recovery.md."
   - interval: 1m
     input_series:
       - {series: 'quire_failure_tolerance{job="quire", site="berlin", instance="vm1"}', values: 1 0x20}

@@ -22,7 +22,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The cluster has no quorum, and stores no readings."
-          description: "Start the stopped nodes. If they are lost for good, see the recovery procedures in docs/cluster.md."
+          description: "Start the stopped nodes. If they are lost for good, see docs/recovery.md."
       # A cluster that never has three voters is not reported.
       - alert: QuireNoFailureTolerance
         expr: >

@@ -110,8 +110,8 @@ pub(super) const SNMP: SectionSpec = SectionSpec {
         .when(Usm),
         field("context", "Context name", Text, "Only if the printer's SNMPv3 page shows one.")
             .doc(
-                "The SNMPv3 context. List the user once for each; a wrong password is then sent that often. \
-             `Jetdirect`, `MFP` and `mfpdirect` are tried automatically.",
+                "The SNMPv3 context, which some printers require. Quire tries `Jetdirect`, `MFP` and `mfpdirect` by itself. \
+             For several others, repeat the user with each. A printer then gets a wrong password once for each entry.",
             )
             .when(Usm)
             .advanced(),
@@ -185,7 +185,7 @@ const SEARCH: SectionSpec = SectionSpec {
             "Packet limit applies to",
             Choice(&[("zone", "All nodes of a zone together"), ("node", "Each node")]),
             "",
-        ).doc("Who has the whole `rate`. The [limit of a link](discovery.md#routers-and-firewalls) holds for all nodes together \
+        ).doc("Who has the whole `rate`. The [limit of a link](search.md#routers-and-firewalls) holds for all nodes together \
              in both cases.")
         .or("zone")
         .advanced(),
@@ -200,7 +200,7 @@ const SEARCH: SectionSpec = SectionSpec {
         .or("28d")
         .advanced(),
         field("ping", "Ping samples of networks", Flag, "Finds the networks in use sooner.")
-            .doc("Ping up to seven addresses of each /24 in large networks, and two in any other, to [find those in use](discovery.md#large-networks) sooner.")
+            .doc("Ping up to seven addresses of each /24 in large networks, and two in any other, to [find those in use](search.md#likely-addresses-first) sooner.")
             .or("true")
             .advanced(),
         field("dscp", "DSCP of SNMP and ping", Number, "0 to 63. Many networks give 8 the lowest priority.")
