@@ -578,6 +578,9 @@ impl DeviceRead {
             Phase::Frequent | Phase::Prepared(_) | Phase::Recovering(_) => self.give_up(),
             Phase::Done => {}
             _ if is_reachable => self.start_recovery(),
+            // An unknown device may ignore only an object of the first request, such as sysDescr. Its SNMPv1 probe leaves no
+            // values if it lacks one of the probed objects.
+            _ if self.via == Via::SnmpV1 && self.plan.is_empty() => self.start_recovery(),
             _ => self.give_up(),
         }
     }

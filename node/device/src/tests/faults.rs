@@ -310,6 +310,20 @@ fn alert_table_timeout_keeps_the_known_alert_and_the_next_read_sees_it_end() {
 }
 
 #[test]
+fn v1_printer_that_ignores_its_description_is_read_without_the_values_of_a_probe() {
+    let mut responder = MemoryResponder::parse(PRINTER);
+    responder.quirk = ResponderQuirk::V1;
+    let description: Oid = "1.3.6.1.2.1.1.1.0".parse().unwrap();
+    let is_lost = move |_: &SnmpRequest, response: &SnmpResponse| {
+        response.varbinds.iter().any(|varbind| varbind.oid == description)
+    };
+
+    let outcome = responder.read_losing(Via::SnmpV1, None, is_lost).0;
+    assert!(outcome.complete);
+    assert_eq!(outcome.reading.unwrap().counters.total, Some(1000));
+}
+
+#[test]
 fn device_that_ignores_alert_requests_still_gives_its_counters() {
     let text = with_alerts(PRINTER, &[(1, 13, 1, 8)]);
     let responder = MemoryResponder::parse(&text);
