@@ -60,6 +60,9 @@ pub struct FleetSpec {
     /// The first addresses of the /24s to fill, in order. Empty for consecutive ones from `base` on.
     #[arg(skip)]
     pub networks: Vec<Ipv4Addr>,
+    /// The first address of the /24 into which the devices have moved. They keep their identities and last octets.
+    #[arg(skip)]
+    pub moved_to: Option<Ipv4Addr>,
     /// Read community.
     #[arg(long, default_value_t = FleetSpec::default().community)]
     pub community: String,
@@ -109,6 +112,7 @@ impl Default for FleetSpec {
             others: 50,
             per_net: 254,
             networks: Vec::new(),
+            moved_to: None,
             community: "public".to_owned(),
             seed: 1,
             any_address: false,
@@ -170,7 +174,13 @@ impl FleetSpec {
                 )
             });
         }
-        Ok(devices)
+
+        let Some(network) = self.moved_to else { return Ok(devices) };
+        let move_device = |device: FleetDevice| {
+            let host = device.truth().address.to_bits() & 0xFF;
+            device.moved_to(Ipv4Addr::from_bits(network.to_bits() | host))
+        };
+        Ok(devices.into_iter().map(move_device).collect())
     }
 
     /// The index in [`PRINTERS`] of the n-th printer's model.

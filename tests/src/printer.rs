@@ -258,6 +258,13 @@ impl FleetDevice {
         }
     }
 
+    /// The same device at another address.
+    #[must_use]
+    pub fn moved_to(mut self, address: Ipv4Addr) -> FleetDevice {
+        self.truth.address = address;
+        self
+    }
+
     #[must_use]
     pub fn truth(&self) -> &GroundTruth {
         &self.truth

@@ -200,7 +200,11 @@ impl Collector {
             self.searcher.follow_device(&self.work, &self.work.host.view(), &device)?;
         }
         self.safeguards.update(&self.work, self.scope_read_at)?;
-        self.safeguards.report_problem(&self.work, self.searcher.is_behind());
+        self.safeguards.report_problem(
+            &self.work,
+            self.searcher.has_expected_search(),
+            self.searcher.is_behind(),
+        );
         self.reader.advance(&self.work)?;
         self.probes.advance(&self.work)?;
         self.searcher.advance(&mut self.work)?;

@@ -97,6 +97,12 @@ impl Searcher {
         is_busy && self.turns.line_users().is_none()
     }
 
+    /// Whether a search runs whose delay somebody should hear of. That for lost printers and the background surveys do not
+    /// count: they wait whenever a range is switched off for the night, and a real fault has the alert `printers lost`.
+    pub(super) fn has_expected_search(&self) -> bool {
+        !self.sweeps.is_empty() || self.blocks.has_running_steps() || self.surveys.is_busy()
+    }
+
     /// As in `HealthReport::rate_discount`.
     pub(super) fn rate_discount(&self) -> u32 {
         let has_likely_range =

@@ -81,9 +81,9 @@ impl SearchSafeguards {
     }
 
     /// Reports why the search has slowed down, or else that the paced search `is_behind`.
-    pub(crate) fn report_problem(&mut self, work: &Workload, is_behind: bool) {
+    pub(crate) fn report_problem(&mut self, work: &Workload, is_searching: bool, is_behind: bool) {
         let context = &work.context;
-        let slowdown = context.snmp.slowdown().map(|slowdown| slowdown.to_string());
+        let slowdown = context.snmp.slowdown().filter(|_| is_searching).map(|slowdown| slowdown.to_string());
         let text = slowdown.or_else(|| (is_behind && work.may_sweep()).then(|| BEHIND.to_owned()));
         if self.problem == text {
             return;

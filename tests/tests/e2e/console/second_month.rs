@@ -21,7 +21,7 @@ const PRINTERS: usize = 4;
 /// A mailbox gets one mail a minute.
 const MAIL_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The built-in `printers lost` and a much earlier `printer silent` go to a mailbox. The printers' supplies do not.
+/// The built-in `printers lost` and `search slowed`, and a much earlier `printer silent` go to a mailbox. The printers' supplies do not.
 const ALERTS: &str = r#"
 [mail]
 relay = "smtp+insecure://10.61.1.1:PORT"
@@ -34,6 +34,12 @@ console_url = "http://127.0.0.1:7480"
 name = "printers lost"
 when = 'network.lost != ""'
 notify = ["upstream", "mailto:it@example.org"]
+
+[[alert]]
+name = "search slowed"
+when = 'node.slow_search != ""'
+for = "2m"
+notify = ["mailto:it@example.org"]
 
 [[alert]]
 name = "printer silent"
@@ -77,11 +83,12 @@ impl Site {
         })
     }
 
-    /// Replaces the printers of a network. The seed decides their serial numbers.
+    /// Replaces the printers of a network. The seed decides their serial numbers, wherever they are.
     fn start_fleet(&mut self, lan: &'static str, third: u8, seed: u64, community: &str) -> Result<()> {
         self.fleets.remove(lan);
         let spec = FleetSpec {
-            base: [10, 61, third, 10].into(),
+            base: [10, 61, 0, 10].into(),
+            moved_to: Some([10, 61, third, 0].into()),
             port: 161,
             printers: PRINTERS,
             others: 0,

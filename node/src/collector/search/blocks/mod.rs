@@ -95,6 +95,10 @@ impl BlockWork {
         self.search.wants_whole_rate()
     }
 
+    pub(super) fn has_running_steps(&self) -> bool {
+        !self.running.is_empty()
+    }
+
     pub(super) fn discount(&self) -> u32 {
         if self.is_busy() { self.search.discount() } else { 0 }
     }
