@@ -141,7 +141,7 @@ impl PastFilter {
 
         let empty = if self.kind == DatabaseKind::Sqlite { "x''" } else { "BYTEA ''" };
         format!(
-            "{common}, zone, unit, address, node, vendor, model, name, asset, tally, reading, replaced_at_ms,
+            "{common}, zone, unit, address, node, vendor, model, name, asset, tally, reading, replaced_at_ms, successor, succeeded_at_ms,
              CASE WHEN {} THEN {empty} ELSE meters END AS meters",
             self.hides(SaleCutoff::Handover, "t.first_seen_ms")
         )

@@ -60,7 +60,7 @@ async fn alert_rule_is_previewed_sent_listed_and_removed() {
     let counts: Vec<_> = rules.as_array().unwrap().iter().map(|rule| rule["site_count"].clone()).collect();
     assert_eq!(
         counts,
-        [1, 1, 1, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 1],
+        [1, 1, 1, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 1],
         "the site's rule replaces a built-in one: {rules}"
     );
     assert_eq!(

@@ -68,7 +68,7 @@ impl DoubtCause {
     }
 
     /// A heading that says more than the reason, or an empty string.
-    pub(super) fn title(&self) -> &'static str {
+    pub(super) fn heading(&self) -> &'static str {
         match self {
             Self::Lost(loss) if loss.is_fault() => "Printers lost",
             Self::Lost(_) => "Printers silent",

@@ -118,7 +118,7 @@ impl Doubt {
             network: self.network.clone(),
             zone: self.zone.clone(),
             name: label.map(|label| label.name.clone()).unwrap_or_default(),
-            title: self.cause.title().to_owned(),
+            heading: self.cause.heading().to_owned(),
             is_problem: self.is_problem(),
             reason: self.reason().as_str().to_owned(),
             what: self.cause.evidence(self.devices, &self.network) + remark,

@@ -39,6 +39,24 @@ pub(super) struct DoubtInputs<'a> {
     pub(super) now: Millis,
 }
 
+/// A network that was typed as `FIRST-LAST` is cut into prefixes that its admin does not know. Its devices therefore share
+/// one doubt for each cause, under that name.
+fn add_about_devices(doubts: &mut Vec<Doubt>, doubt: Doubt, network: &SearchedNetwork<'_>) {
+    if network.name.parse::<IpNet>().is_ok() {
+        return doubts.push(doubt);
+    }
+
+    match doubts.iter_mut().find(|other| other.cause == doubt.cause) {
+        Some(other) => {
+            other.devices += doubt.devices;
+            other.addresses.extend(doubt.addresses);
+            other.addresses.sort_unstable();
+            other.prefixes.extend(doubt.prefixes);
+        }
+        None => doubts.push(Doubt { network: network.name.clone(), ..doubt }),
+    }
+}
+
 impl DoubtInputs<'_> {
     pub(super) fn doubts_in(&self, network: &SearchedNetwork<'_>) -> Vec<Doubt> {
         let units = Vec::from_iter(network.units.iter().map(|row| (*row, self.visible_ranges(row))));
@@ -69,7 +87,9 @@ impl DoubtInputs<'_> {
                 }
             }
             if row.block.is_none() {
-                doubts.extend(self.about_devices(row));
+                self.about_devices(row)
+                    .into_iter()
+                    .for_each(|doubt| add_about_devices(&mut doubts, doubt, network));
             }
             if by_cause.is_empty() {
                 by_cause.extend(self.unwitnessed(row).map(|prefix| (DoubtCause::NoWitness, vec![prefix])));

@@ -2,7 +2,7 @@
 
 use quire_proto::store::{DeviceRow, Meta};
 
-use crate::store::rows::address_key;
+use crate::store::rows::{self, address_key};
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt as _};
 use crate::upstream::device_updates;
 use crate::version::VERSION_16;
@@ -43,12 +43,16 @@ pub(super) fn derive(
         return Ok(false);
     };
 
-    // A printer that was known earlier has only been given this address.
+    // Without this event, a printer that was known earlier has only been given the address.
+    let events = rows::events_of(tables, &device.id)?;
+    let replacement =
+        events.values().find(|event| event.kind == "replaced" && event.at_ms >= device.last_seen_ms);
     let holder: Option<DeviceRow> = tables.row(Table::Devices, &holder_id)?;
-    let Some(holder) = holder.filter(|holder| holder.first_seen_ms > device.last_seen_ms) else {
+    let Some((at_ms, holder)) = replacement.map(|event| event.at_ms).zip(holder) else { return Ok(false) };
+    if holder.first_seen_ms < at_ms {
         return Ok(false);
-    };
+    }
 
-    record(tables, meta, &device.id, &holder.id, holder.first_seen_ms)?;
+    record(tables, meta, &device.id, &holder.id, at_ms)?;
     Ok(true)
 }

@@ -51,7 +51,7 @@ pub fn title(reason: &str) -> &str {
 
 /// The heading of a doubt.
 pub fn heading(doubt: &ReportedDoubt) -> &str {
-    if doubt.title.is_empty() { title(&doubt.reason) } else { &doubt.title }
+    if doubt.heading.is_empty() { title(&doubt.reason) } else { &doubt.heading }
 }
 
 /// The CSS class of a doubt.

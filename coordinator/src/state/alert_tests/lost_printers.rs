@@ -108,7 +108,7 @@ impl Site {
         let settings = Settings::default();
         let coverage =
             SiteCoverage::assess(&self.state.tables, &settings, &[self.state.unit()], &[]).unwrap();
-        coverage.doubts.iter().map(|doubt| doubt.reported(&settings.discovery).title).collect()
+        coverage.doubts.iter().map(|doubt| doubt.reported(&settings.discovery).heading).collect()
     }
 
     fn answering(&self) -> [u64; 3] {

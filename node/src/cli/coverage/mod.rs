@@ -68,7 +68,8 @@ async fn print_report(node: &NodeClient) -> anyhow::Result<()> {
             ["network", "zone", "name", "reason"].map(|key| output::cell(&doubt, key));
         let zone = if zone == quire_proto::id::ANY_ZONE { String::new() } else { format!(" in zone {zone}") };
         let name = if name.is_empty() { name } else { format!(" ({name})") };
-        output::line(&format!("\n{network}{zone}{name}: {}", title(&reason)))?;
+        let heading = doubt["heading"].as_str().filter(|text| !text.is_empty()).unwrap_or(title(&reason));
+        output::line(&format!("\n{network}{zone}{name}: {heading}"))?;
 
         let texts = ["what", "addresses", "fix"].map(|key| output::cell(&doubt, key));
         for text in texts.iter().filter(|text| !text.is_empty()) {

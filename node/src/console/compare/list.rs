@@ -282,7 +282,7 @@ impl ListReader {
         if first.starts_with("# ") {
             return true;
         }
-        if entry.has_address_or_mac() {
+        if entry.has_address_or_mac() || host_in_url(first).is_some() {
             return false;
         }
 

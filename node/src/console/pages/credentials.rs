@@ -1,5 +1,6 @@
 //! The form that tests one SNMP credential against one address.
 
+pub(super) mod in_use;
 mod probe;
 
 use std::net::{IpAddr, SocketAddr};

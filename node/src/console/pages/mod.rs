@@ -9,7 +9,6 @@ mod audit;
 mod cluster;
 mod compare;
 mod coverage;
-mod credential_use;
 mod credentials;
 mod device_list;
 mod devices;

@@ -101,7 +101,7 @@ async fn show(
     let current = editable_text(&state, &tables, &meta)?;
 
     let settings = state.cluster.settings_of(&tables, &meta).ok().flatten().unwrap_or_default();
-    let counting = tokio::task::spawn_blocking(move || super::credential_use::list(&tables, &settings));
+    let counting = tokio::task::spawn_blocking(move || super::credentials::in_use::list(&tables, &settings));
     let credential_uses = &counting.await.map_err(crate::console::control::ApiError::internal)??;
 
     let editor = SettingsEditor { credential_uses, ..new_editor(&caller.by, &current, version) }.show(&query);

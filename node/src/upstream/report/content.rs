@@ -82,8 +82,8 @@ pub(super) fn build(
     let mut searched = searched_networks(&tables, &hidden, discovery, &units, &members, is_due)?;
     for ((name, zone), doubt) in coverage.verdicts() {
         if let Some(network) = searched.get_mut(&(name.to_owned(), zone.to_owned())) {
-            let ReportedDoubt { reason, title, is_problem, .. } = doubt.reported(discovery);
-            network.doubt = Some(ReportedDoubt { reason, title, is_problem, ..ReportedDoubt::default() });
+            let ReportedDoubt { reason, heading, is_problem, .. } = doubt.reported(discovery);
+            network.doubt = Some(ReportedDoubt { reason, heading, is_problem, ..ReportedDoubt::default() });
         }
     }
     let networks = all_networks(&tables, &hidden, discovery, &members, searched)?;

@@ -51,11 +51,10 @@ impl Site {
                 VethEnd::with_address(lan, "lan0", &format!("10.60.{number}.2/27")),
             )?;
             self.namespaces.ip(lan, &format!("route add default via 10.60.{number}.1"))?;
-            self.exec(lan, "sysctl -qw net.ipv4.icmp_ratemask=0")?;
         }
 
-        // With a limit on ICMP, the result would depend on when the sweeps run.
-        self.exec("router", "sysctl -qw net.ipv4.ip_forward=1 net.ipv4.icmp_ratemask=0")?;
+        // The router and the hosts keep Linux's default limits on ICMP errors.
+        self.exec("router", "sysctl -qw net.ipv4.ip_forward=1")?;
         self.exec(
             "router",
             "nft add table ip site { chain acl { type filter hook forward priority 0 ; } ; }",

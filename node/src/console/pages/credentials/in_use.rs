@@ -10,7 +10,10 @@ use quire_proto::store::{DeviceRow, Meta};
 use quire_web::settings_form::CredentialUse;
 
 /// One line for each community, in all its versions, and one for each SNMPv3 user. Reads all devices.
-pub(super) fn list(tables: &impl TableRead, settings: &Settings) -> Result<Vec<CredentialUse>, TableError> {
+pub(in crate::console::pages) fn list(
+    tables: &impl TableRead,
+    settings: &Settings,
+) -> Result<Vec<CredentialUse>, TableError> {
     let mut printers: BTreeMap<u32, u64> = BTreeMap::new();
     tables.each(Table::Devices, &[], |_, device: DeviceRow| {
         let is_answering =
