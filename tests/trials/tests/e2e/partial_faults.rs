@@ -77,6 +77,12 @@ fn readings_of_a_branch_survive_its_automatic_removal() -> Result<()> {
 
 #[test]
 #[ignore = "full tier"]
+fn node_that_is_cut_off_while_all_others_are_rebuilt_catches_up() -> Result<()> {
+    trials::run("branch-misses-rebuild").map(drop)
+}
+
+#[test]
+#[ignore = "full tier"]
 fn printers_behind_firewalls_are_found_although_every_node_is_killed() -> Result<()> {
     trials::run("firewalls-and-killed-owners").map(drop)
 }
