@@ -64,7 +64,7 @@ async fn alert_rule_is_previewed_sent_listed_and_removed() {
         "the site's rule replaces a built-in one: {rules}"
     );
     assert_eq!(
-        (&rules[20]["description"], &rules[20]["upstream"]),
+        (&rules[21]["description"], &rules[21]["upstream"]),
         (&json!("A collector is offline"), &json!(false))
     );
 
