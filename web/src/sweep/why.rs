@@ -171,7 +171,7 @@ impl AddressAnswer {
         self.outcome == WhyOutcome::Unassigned
     }
 
-    /// Whether its network was found, but nobody has accepted it.
+    /// Whether its network is proposed or refused, so that an operator must accept it first.
     pub fn needs_acceptance(&self) -> bool {
         matches!(self.outcome, WhyOutcome::Proposed | WhyOutcome::Refused)
     }

@@ -97,7 +97,7 @@ impl Searcher {
         is_busy && self.turns.line_users().is_none()
     }
 
-    /// Whether a search runs whose delay somebody should hear of. That for lost printers and the background surveys do not
+    /// Whether a search runs whose delay may open `search slowed`. The search for lost printers and background surveys do not
     /// count: they wait whenever a range is switched off for the night, and a real fault has the alert `printers lost`.
     pub(super) fn has_expected_search(&self) -> bool {
         !self.sweeps.is_empty() || self.blocks.has_running_steps() || self.surveys.is_busy()
