@@ -216,6 +216,11 @@ pub async fn store_sums(store: &AdminStore, now: Millis) -> anyhow::Result<()> {
     Ok(crate::billing::bills::store_recent_sums(store, now).await?)
 }
 
+/// A store whose reports see the database as it is now, without first matching new devices to machines.
+pub async fn snapshot(store: &AdminStore) -> anyhow::Result<AdminStore> {
+    Ok(store.with_snapshot(store.report_permit().await?).await?)
+}
+
 /// Queues the meter feeds that are due, as a server does.
 pub async fn schedule_feeds(store: &AdminStore, now: Millis) -> anyhow::Result<()> {
     Ok(crate::delivery::feed::schedule_feeds(store, now.0.cast_signed()).await?)

@@ -400,6 +400,8 @@ struct FeedSourceRow {
     machine: String,
     placed_ms: i64,
     terms: i64,
+    /// 1 if it is new, and has yet to be compared with the other sources of its family.
+    unmatched: i64,
 }
 
 /// Passes the rows of the customers in scope to `each`, those of one machine in time order. It keeps in memory only
@@ -439,21 +441,19 @@ pub(crate) async fn feed_rows<E: From<ActionError> + From<AdminStoreError>>(
             site_sources(store, periods[0].site.key).await.map_err(AdminStoreError::from)?;
 
         for (device, lines) in lines {
-            let machine = match sources.remove(&device) {
-                Some(source) if source.placed_ms > 0 => {
-                    shared.entry(source.machine).or_default().lines.extend(lines);
-                    continue;
-                }
-                Some(source) => MachineLines {
-                    lines,
-                    accounts: accounts.remove(&source.key).unwrap_or_default(),
-                    has_changes: source.terms > 0,
-                },
-                // The device was merged into another one.
-                None if lines.iter().all(|line| line.is_final) => continue,
-                None => MachineLines { lines, ..MachineLines::default() },
+            // A device without a source was merged into another one, or arrived after the report matched the machines.
+            // Such a new device waits for the next feed: it may be an imported or moved machine, and the receiver
+            // would bill the step from that machine's meters to a second opening row.
+            let Some(source) = sources.remove(&device).filter(|source| source.unmatched == 0) else {
+                continue;
             };
+            if source.placed_ms > 0 {
+                shared.entry(source.machine).or_default().lines.extend(lines);
+                continue;
+            }
 
+            let accounts = accounts.remove(&source.key).unwrap_or_default();
+            let machine = MachineLines { lines, accounts, has_changes: source.terms > 0 };
             let mut rows = writer.rows(machine);
             if has_extra_counters {
                 add_extra_counters(store, &mut rows).await.map_err(AdminStoreError::from)?;
@@ -535,7 +535,10 @@ async fn site_sources(
 ) -> Result<(BTreeMap<String, FeedSourceRow>, BTreeMap<i64, Vec<MeterAccount>>), sqlx::Error> {
     let mut db = store.reader().await?;
     let sources = sqlx::query_as::<_, FeedSourceRow>(
-        "SELECT m.device, m.key, m.machine, m.placed_ms, (SELECT count(*) FROM contract_terms t WHERE t.site = m.site AND t.device = m.device) AS terms
+        "SELECT m.device, m.key, m.machine, m.placed_ms, (SELECT count(*) FROM contract_terms t WHERE t.site = m.site AND t.device = m.device) AS terms,
+             CAST(CASE WHEN m.stale_ms IS NOT NULL AND m.placed_ms = 0
+                 AND EXISTS (SELECT 1 FROM machine_sources o WHERE o.family = m.family AND o.key <> m.key)
+                 THEN 1 ELSE 0 END AS BIGINT) AS unmatched
          FROM machine_sources m WHERE m.site = $1",
     );
     let sources = sources.bind(site).fetch_all(&mut *db).await?;

@@ -1,10 +1,14 @@
 //! Tests that an imported meter opens the first bill: no page before it is billed, and each page after it once.
 
+use quire_admin::billing::feed::{FeedQuery, FeedRow, meter_feed};
 use quire_admin::import::FleetImport;
 use quire_admin::import::report::compare_import;
-use quire_admin::sim::import_file;
+use quire_admin::model::ActionError;
+use quire_admin::sim::{self, import_file};
 use quire_admin::sites::revoke_site;
+use quire_admin::store::AdminStore;
 
+use crate::site::database;
 use crate::suite::bills::{BillingFixture, at};
 
 impl BillingFixture {
@@ -167,4 +171,37 @@ async fn import_report_shows_a_machine_at_another_site_and_one_whose_counter_was
             (vec![(total, pages)], findings)
         );
     }
+}
+
+/// The kind and the total of each row of a first feed.
+async fn feed_totals(store: &AdminStore) -> Vec<String> {
+    let query = FeedQuery { now: at("2023-12-11"), max_age_days: 31, sent: None };
+    let mut rows = Vec::new();
+    let keep = |row: FeedRow| {
+        rows.push(format!("{:?} {}", row.kind, row.line.end.counters.total.unwrap()));
+        Ok::<(), ActionError>(())
+    };
+
+    meter_feed(store, &query, keep).await.unwrap();
+    rows
+}
+
+#[apply(test_on_both)]
+async fn device_that_arrives_while_a_feed_begins_does_not_open_its_imported_machine_again() {
+    let mut world = BillingFixture::new().await;
+    world.import("2023-12-06", "acme", "2023-11-30", 1_000).await;
+    assert_eq!(feed_totals(&world.store).await, ["Opening 1000"]);
+
+    world.read_total("2023-12-10", "sn41", 1_600).await;
+    let unregistered = feed_totals(&sim::snapshot(&world.store).await.unwrap()).await;
+    assert_eq!(unregistered, ["Opening 1000"]);
+
+    // Another task has registered the device, but has not merged it yet.
+    let register = "INSERT INTO machine_sources (site, device, own_machine, machine, family, serial_chars)
+         SELECT site, 'sn41', 'new', 'new', family, serial_chars FROM machine_sources";
+    database::execute(world.dir.path(), register).await;
+    let registered = feed_totals(&sim::snapshot(&world.store).await.unwrap()).await;
+    assert_eq!(registered, ["Opening 1000"]);
+
+    assert_eq!(feed_totals(&world.store).await, ["Opening 1000", "Latest 1600"]);
 }
