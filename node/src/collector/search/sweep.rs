@@ -354,6 +354,7 @@ impl UnitSweep {
                     Err(_) => return None,
                 },
                 () = self.attempts.batch_ready(), if self.attempts.has_queued() => {
+                    self.follow_grant(context);
                     let commit = self.attempts.commit(context, self.epoch);
                     self.subtasks.spawn(async move { SweepStep::AttemptsCommitted(commit.await) });
                 }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use quire_coordinator::discovery::sweep_result;
 use quire_coordinator::schedule::sweep_marks::SweepBitmap;
+use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::{AddressOutcome, FoundBy, UnitRow};
@@ -57,6 +58,16 @@ impl RunPurpose {
             RunPurpose::LostPrinters(_) => FoundBy::RangeSearch,
         }
     }
+
+    /// The present grant of `row`, if a run of the sweep that began at `started_at_ms` may continue under it.
+    ///
+    /// A pass belongs to its grant. Other runs need none, and must not fail because the range has moved: a survey that
+    /// finds the first printer moves the range itself, before it logs in at the second.
+    fn continued_epoch(&self, row: &UnitRow, started_at_ms: u64) -> Option<Epoch> {
+        // Attempts for an earlier sweep would clear those of the present one.
+        let is_present_sweep = started_at_ms >= row.tried_at_ms;
+        (is_present_sweep && !self.is_pass()).then_some(Epoch(row.epoch))
+    }
 }
 
 impl UnitSweep {
@@ -84,6 +95,13 @@ impl UnitSweep {
         Ok(sweep)
     }
 
+    /// Takes the unit's present grant where this run may, because SNMPv3 attempts are committed only under that.
+    pub(super) fn follow_grant(&mut self, context: &TaskContext) {
+        // Without the row, the commit is refused and says why.
+        let Ok(Some(row)) = rows::unit(&context.host.view(), &self.unit) else { return };
+        self.epoch = self.purpose.continued_epoch(&row, self.mark.started_at_ms).unwrap_or(self.epoch);
+    }
+
     /// Whether this run probes an address of its unit.
     pub(super) fn is_wanted(&self, peer: SocketAddr) -> bool {
         let is_answering = || self.known.get(&peer).is_some_and(|occupant| occupant.is_answering);
@@ -97,5 +115,19 @@ impl UnitSweep {
             RunPurpose::LostPrinters(_) => !is_answering(),
             RunPurpose::Twins(hosts) => hosts.contains(&peer.ip()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_run_beside_the_present_sweep_logs_in_under_a_new_grant() {
+        let moved = UnitRow { epoch: 9, tried_at_ms: 500, ..UnitRow::default() };
+
+        assert_eq!(RunPurpose::Survey.continued_epoch(&moved, 500), Some(Epoch(9)));
+        assert_eq!(RunPurpose::Survey.continued_epoch(&moved, 499), None);
+        assert_eq!(RunPurpose::Pass.continued_epoch(&moved, 500), None);
     }
 }
