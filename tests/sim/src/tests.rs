@@ -17,7 +17,8 @@ use crate::{SimReport, faults, plan, run, run_all, run_scenario, runtime, scenar
 const FEW_SEEDS: [(u64, u64); 6] = [(7, 1), (14, 3), (23, 3), (85, 0), (653, 1), (2069, 1)];
 
 /// Further seeds. Both lists together must cover [`REQUIRED_EVENTS`]; `make sim` prints the events of any other seed.
-const MORE_SEEDS: [(u64, u64); 7] = [(2, 5), (5, 5), (6, 5), (101, 4), (214, 4), (7043, 1), (10027, 4)];
+const MORE_SEEDS: [(u64, u64); 8] =
+    [(2, 5), (5, 5), (6, 5), (20, 0), (101, 4), (214, 4), (7043, 1), (10027, 4)];
 
 /// Events that must occur at least once over all seeds.
 const REQUIRED_EVENTS: &[&str] = &[
