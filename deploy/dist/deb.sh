@@ -56,8 +56,9 @@ stage_files() {
 }
 
 # recompress PACKAGE: with xz's filter for x86 code, for which cargo-deb has no option.
+# The dictionary of preset 8 keeps the node's package below 20 MB, and unpacks in 33 MB of memory.
 recompress() {
-    dpkg-deb --fsys-tarfile "$1" | xz --threads=1 --x86 --lzma2=preset=6 >"$stage/data.tar.xz"
+    dpkg-deb --fsys-tarfile "$1" | xz --threads=1 --x86 --lzma2=preset=8 >"$stage/data.tar.xz"
     ar rD "$1" "$stage/data.tar.xz"
 }
 
