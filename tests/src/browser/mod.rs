@@ -106,6 +106,12 @@ impl TestBrowser {
         self.page().click(text);
     }
 
+    /// Opens a collapsed section. One that the server sent open stays open, whereas a click would close it.
+    #[track_caller]
+    pub fn expand(&self, summary: &str) {
+        self.page().run("expand", &[json!(summary)]);
+    }
+
     /// Shows a group of the settings through its link.
     #[track_caller]
     pub fn open_group(&self, id: &str) {

@@ -97,6 +97,11 @@
       return window.quireLeaving;
     },
 
+    expand(scope, text) {
+      const summary = find(scope, ["summary"], text);
+      if (!summary.parentElement.open) summary.click();
+    },
+
     async fetch(_, path) {
       const answer = await fetch(path);
       return [answer.status, [...new Uint8Array(await answer.arrayBuffer())]];

@@ -283,15 +283,19 @@ fn add_and_remove_a_node(browser: &TestBrowser, cluster: &mut TestCluster) -> Re
     browser.wait_for_text("Nodes online 2 of 2");
     browser.wait_for_text("Add a node");
 
+    // The section comes open while a node has a note, as n2 has until it has caught up.
     browser.goto(&first_node_url);
-    browser.click("Details and actions");
+    browser.expand("Details and actions");
     browser.within("n2").click("Drain");
     browser.wait_for_text("Node n2 is drained");
+    browser.wait_for_text("drained: gets no work");
     browser.inspect("cluster");
+
+    browser.expand("Details and actions");
     browser.within("n2").click("Resume");
     browser.wait_for_text("Node n2 gets work again");
 
-    browser.click("Details and actions");
+    browser.expand("Details and actions");
     browser.within("n2").confirm("Remove");
     browser.wait_for_text("Node n2 is removed");
     browser.wait_for_text("Nodes online 1 of 1");
