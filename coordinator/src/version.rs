@@ -54,3 +54,6 @@ pub const VERSION_15: u32 = 15;
 /// Adds the counts of silent devices, the diagnoses of ranges, and the nodes that a range has stopped answering.
 /// Adds a device's successor, and the dates of credentials.
 pub const VERSION_16: u32 = 16;
+
+/// Release 0.10.0.
+pub const VERSION_17: u32 = 17;
