@@ -148,6 +148,9 @@ fn parse_rule(name: &str, when: &str, covered_by: Option<&str>) -> Option<AlertR
 }
 
 #[cfg(test)]
+mod released_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::alert::BUILTIN_RULE_NAMES;
