@@ -9,7 +9,7 @@ pub mod preview;
 use std::collections::BTreeMap;
 
 use prost::Message as _;
-use quire_coordinator::alert::rules_in_force;
+use quire_coordinator::alert::{BUILTIN_ALERTS, rules_in_force};
 use quire_coordinator::settings::{self, Settings};
 use quire_proto::id::Millis;
 use quire_proto::upstream::SiteReport;
@@ -29,33 +29,7 @@ pub use self::preview::preview_alert_rule;
 /// The name that stands for the Web Admin in a rule's `notify` list.
 const UPSTREAM: &str = "upstream";
 
-/// Name and description of each built-in rule, in the order in which they are listed.
-const BUILTIN_DESCRIPTIONS: [(&str, &str); 21] = [
-    ("low toner", "Toner or ink is low, by its level or as the printer reports"),
-    ("toner empty", "Toner or ink is empty, by its level or as the printer reports"),
-    ("waste box full", "The waste box is full, by its level or as the printer reports"),
-    ("service needed", "The printer asks for service, or its maintenance is overdue"),
-    ("printer silent", "No answer for three days"),
-    ("meters lost", "No working collector gets all of the meters that the printer had"),
-    ("cannot print", "With status checks on, it cannot print for 15 minutes; shown only at the site"),
-    ("login rejected", "A device rejects the SNMPv3 user; one alert for each network"),
-    (
-        "printers lost",
-        "Several printers of a network are on but no longer answer, or a router stops the requests",
-    ),
-    ("node down", "A collector has been offline for a minute"),
-    ("node stalled", "A collector answers, but has done no work for a minute"),
-    ("readings overdue", "Printers were not read for two read intervals, or have no collector"),
-    ("upload overdue", "Readings have waited a minute for the Web Admin; shown only at the site"),
-    ("frequent takeovers", "The leading collector has changed more than five times in an hour"),
-    ("backup failed", "A collector could not write its daily backup"),
-    ("template failed", "A collector's first settings, connection string or shared secret do not work"),
-    ("join failed", "A new collector was refused, or cannot be reached"),
-    ("peer missing", "A machine that the collectors' template lists is missing"),
-    ("node waiting", "A collector keeps its data, and waits for an operator's choice"),
-    ("search slowed", "A firewall or an outage has slowed a collector's search down for two minutes"),
-    (SITE_OVERDUE, "The site has missed its contact with the Web Admin by two minutes"),
-];
+const SITE_OVERDUE_DESCRIPTION: &str = "The site has missed its contact with the Web Admin by two minutes";
 
 /// A rule, and the sites that have it in this form.
 #[serde_with::skip_serializing_none]
@@ -180,7 +154,9 @@ pub async fn alert_rules(store: &AdminStore) -> Result<Vec<AlertRuleLine>, Admin
     let reports: Vec<(String, Option<Vec<u8>>)> = reports.fetch_all(&store.read).await?;
 
     let mut lines =
-        BUILTIN_DESCRIPTIONS.map(|(name, description)| AlertRuleLine::new(name, description)).to_vec();
+        Vec::from_iter(BUILTIN_ALERTS.iter().map(|alert| AlertRuleLine::new(alert.name, alert.description)));
+    lines.push(AlertRuleLine::new(SITE_OVERDUE, SITE_OVERDUE_DESCRIPTION));
+
     let mut custom_lines = BTreeMap::new();
     for (site, report) in reports {
         let report = report.and_then(|report| SiteReport::decode(report.as_slice()).ok());
@@ -348,14 +324,7 @@ pub async fn remove_alert_rule(
 
 #[cfg(test)]
 mod tests {
-    use quire_coordinator::alert::BUILTIN_RULE_NAMES;
-
     use super::*;
-
-    #[test]
-    fn every_built_in_alert_rule_has_a_description() {
-        assert_eq!(BUILTIN_DESCRIPTIONS.map(|rule| rule.0)[..BUILTIN_RULE_NAMES.len()], BUILTIN_RULE_NAMES);
-    }
 
     #[test]
     fn reported_rules_are_read_beside_default_targets() {

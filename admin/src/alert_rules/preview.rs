@@ -132,7 +132,7 @@ pub async fn preview_alert_rule(
         let text = "The Web Admin lacks values that this condition uses, so a site may open more alerts.";
         preview.warnings.push(text.to_owned());
     }
-    if alert::BUILTIN_RULE_NAMES.iter().any(|name| same_name(name, &rule.name)) {
+    if alert::BUILTIN_ALERTS.iter().any(|builtin| same_name(builtin.name, &rule.name)) {
         preview.warnings.push(format!("This replaces the built-in rule “{}”.", rule.name.to_lowercase()));
     }
 

@@ -57,16 +57,25 @@ async fn alert_rule_is_previewed_sent_listed_and_removed() {
     let body = |rule: Value| json!({"sites": ["acme-berlin", "old"], "rule": rule}).to_string();
 
     let rules = client.expect(200, "GET /api/v1/alert-rules", "").await;
-    let counts: Vec<_> = rules.as_array().unwrap().iter().map(|rule| rule["site_count"].clone()).collect();
-    assert_eq!(
-        counts,
-        [1, 1, 1, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 1],
-        "the site's rule replaces a built-in one: {rules}"
-    );
-    assert_eq!(
-        (&rules[21]["description"], &rules[21]["upstream"]),
-        (&json!("A collector is offline"), &json!(false))
-    );
+    let rules = rules.as_array().unwrap();
+    let in_force: Vec<_> = rules
+        .iter()
+        .filter(|rule| rule["site_count"] != 0)
+        .map(|rule| json!([rule["name"], rule["builtin"], rule["site_count"]]))
+        .collect();
+    let expected = [
+        json!(["low toner", true, 1]),
+        json!(["toner empty", true, 1]),
+        json!(["waste box full", true, 1]),
+        json!(["service needed", true, 1]),
+        json!(["printer silent", true, 1]),
+        json!(["site overdue", true, 2]),
+        json!(["node down", false, 1]),
+    ];
+    assert_eq!(in_force, expected, "the site's rule replaces a built-in one");
+
+    let own = rules.iter().find(|rule| rule["builtin"] == false).unwrap();
+    assert_eq!((&own["description"], &own["upstream"]), (&json!("A collector is offline"), &json!(false)));
 
     for (rule, count) in [
         (json!({"name": "r", "kind": "supply-below", "percent": 87}), 0),

@@ -20,7 +20,7 @@ use crate::condition::field::{Field, NetworkField, RuleScope};
 use crate::discovery::networks::{self, AddressScope, SearchedNetwork};
 use crate::metering::{expiry, levels};
 use crate::planner::OnlyReaders;
-use crate::settings::rule_names::PRINTER_SILENT;
+use crate::settings::builtin_rules::PRINTER_SILENT;
 use crate::settings::{AlertRule, NotifyTarget, Settings};
 use crate::silence::loss;
 use crate::store::alert_keys::{CLEARED, NETWORKS, OPEN, device_subject_name, key};

@@ -30,7 +30,7 @@ use quire_proto::store::AlertRow;
 
 use crate::backoff::doubled_ms;
 
-pub use crate::settings::rule_names::BUILTIN_RULE_NAMES;
+pub use crate::settings::builtin_rules::{BUILTIN_ALERTS, BuiltinAlert};
 pub use apply::CLEARED_RETENTION_MS;
 #[cfg(test)]
 pub(crate) use apply::MAX_ALERTS;

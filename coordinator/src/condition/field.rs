@@ -8,6 +8,10 @@ use std::fmt;
 
 use quire_proto::reading::{Condition, Status, SupplyKind, SupplyState};
 
+use crate::version::{
+    MIN_CLUSTER_VERSION, VERSION_9, VERSION_11, VERSION_13, VERSION_14, VERSION_15, VERSION_16,
+};
+
 /// The kind of subject for which a rule is evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleScope {
@@ -73,8 +77,12 @@ impl FieldType {
 }
 
 /// Defines one enum of fields for each scope, and [`Field`], which wraps them all.
+///
+/// A row has the name, the type, the first cluster version, and the masks of [`Field::masks`].
 macro_rules! fields {
-    ($($(#[$about:meta])* $scope:ident, $of:ident { $($(#[$doc:meta])* $field:ident = $name:literal, $kind:ident;)* })*) => {
+    ($($(#[$about:meta])* $scope:ident, $of:ident {
+        $($(#[$doc:meta])* $field:ident = $name:literal, $kind:ident, $since:ident, $masks:expr;)*
+    })*) => {
         $(
             $(#[$about])*
             #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,6 +110,16 @@ macro_rules! fields {
             pub(crate) fn kind(self) -> FieldType {
                 match self { $($(Field::$scope($of::$field) => FieldType::$kind,)*)* }
             }
+
+            /// The first cluster version in which all nodes can parse the field.
+            pub(crate) fn since(self) -> u32 {
+                match self { $($(Field::$scope($of::$field) => $since,)*)* }
+            }
+
+            /// The words of `[privacy] mask` whose values a condition on this field can reveal.
+            pub(crate) fn masks(self) -> &'static [&'static str] {
+                match self { $($(Field::$scope($of::$field) => &$masks,)*)* }
+            }
         }
     };
 }
@@ -109,136 +127,136 @@ macro_rules! fields {
 fields! {
     /// A field of a device.
     Device, DeviceField {
-        Id = "device.id", Text;
+        Id = "device.id", Text, MIN_CLUSTER_VERSION, [];
         /// The address at which it last answered, without the port.
-        Address = "device.address", Text;
+        Address = "device.address", Text, MIN_CLUSTER_VERSION, ["address"];
         /// The zone of that address.
-        Zone = "device.zone", Text;
+        Zone = "device.zone", Text, MIN_CLUSTER_VERSION, [];
         /// Name of the node that read it.
-        Node = "device.node", Text;
+        Node = "device.node", Text, MIN_CLUSTER_VERSION, [];
         /// Routers between node and device.
-        Hops = "device.hops", Number;
-        Vendor = "device.vendor", Text;
-        Model = "device.model", Text;
-        Serial = "device.serial", Text;
-        /// The name that a user entered, or that the device reports.
-        Name = "device.name", Text;
+        Hops = "device.hops", Number, MIN_CLUSTER_VERSION, [];
+        Vendor = "device.vendor", Text, MIN_CLUSTER_VERSION, [];
+        Model = "device.model", Text, MIN_CLUSTER_VERSION, [];
+        Serial = "device.serial", Text, MIN_CLUSTER_VERSION, [];
+        /// The name that a user entered, or that the device reports. Default host names end with the MAC address.
+        Name = "device.name", Text, MIN_CLUSTER_VERSION, ["name", "mac"];
         /// The location that a user entered, or that the device reports.
-        Location = "device.location", Text;
-        Firmware = "device.firmware", Text;
+        Location = "device.location", Text, MIN_CLUSTER_VERSION, ["location"];
+        Firmware = "device.firmware", Text, MIN_CLUSTER_VERSION, [];
         /// The asset number that a user entered, or that the device reports.
-        Asset = "device.asset", Text;
+        Asset = "device.asset", Text, MIN_CLUSTER_VERSION, [];
         /// The time during which it could have been read but was not.
-        SilentFor = "device.silent_for", Span;
+        SilentFor = "device.silent_for", Span, MIN_CLUSTER_VERSION, [];
         /// The meters that it had, and that no working node gets any more. Empty if there are none.
-        LostMeters = "device.lost_meters", Text;
+        LostMeters = "device.lost_meters", Text, VERSION_16, [];
         /// What it is doing; `offline` after two reads in a row without an answer.
-        Status = "status", Word;
+        Status = "status", Word, MIN_CLUSTER_VERSION, [];
         /// The problems that it reports, such as a paper jam.
-        Conditions = "conditions", Words;
-        /// The text on its panel.
-        Display = "display", Text;
+        Conditions = "conditions", Words, MIN_CLUSTER_VERSION, [];
+        /// The text on its panel, which may show a user, a document or the printer's address.
+        Display = "display", Text, MIN_CLUSTER_VERSION, ["name", "address"];
         /// All pages that the print engine produced.
-        Total = "counters.total", Number;
+        Total = "counters.total", Number, MIN_CLUSTER_VERSION, [];
         /// The black-only part of the total.
-        Mono = "counters.mono", Number;
+        Mono = "counters.mono", Number, MIN_CLUSTER_VERSION, [];
         /// The colour part of the total.
-        Color = "counters.color", Number;
+        Color = "counters.color", Number, MIN_CLUSTER_VERSION, [];
         /// Pages from print jobs.
-        Prints = "counters.prints", Number;
+        Prints = "counters.prints", Number, MIN_CLUSTER_VERSION, [];
         /// Pages from copying.
-        Copies = "counters.copies", Number;
+        Copies = "counters.copies", Number, MIN_CLUSTER_VERSION, [];
         /// Pages from received faxes.
-        Faxes = "counters.faxes", Number;
+        Faxes = "counters.faxes", Number, MIN_CLUSTER_VERSION, [];
         /// Scanned images.
-        Scans = "counters.scans", Number;
+        Scans = "counters.scans", Number, MIN_CLUSTER_VERSION, [];
         /// Two-sided.
-        Duplex = "counters.duplex", Number;
+        Duplex = "counters.duplex", Number, MIN_CLUSTER_VERSION, [];
         /// Large format.
-        Large = "counters.large", Number;
+        Large = "counters.large", Number, MIN_CLUSTER_VERSION, [];
         /// Large format in black only.
-        LargeMono = "counters.large_mono", Number;
+        LargeMono = "counters.large_mono", Number, VERSION_9, [];
         /// Large format in colour.
-        LargeColor = "counters.large_color", Number;
+        LargeColor = "counters.large_color", Number, VERSION_9, [];
     }
     /// A field of one supply of a device.
     Supply, SupplyField {
         /// Its row in the device's table.
-        Index = "supply.index", Number;
+        Index = "supply.index", Number, MIN_CLUSTER_VERSION, [];
         /// The name that the device reports for it.
-        Name = "supply.name", Text;
-        Kind = "supply.kind", Word;
-        Color = "supply.color", Text;
+        Name = "supply.name", Text, MIN_CLUSTER_VERSION, [];
+        Kind = "supply.kind", Word, MIN_CLUSTER_VERSION, [];
+        Color = "supply.color", Text, MIN_CLUSTER_VERSION, [];
         /// The remaining amount, in `supply.unit`.
-        Level = "supply.level", Number;
+        Level = "supply.level", Number, MIN_CLUSTER_VERSION, [];
         /// The capacity, in `supply.unit`.
-        Max = "supply.max", Number;
+        Max = "supply.max", Number, MIN_CLUSTER_VERSION, [];
         /// The remaining amount, in percent.
-        Percent = "supply.percent", Number;
+        Percent = "supply.percent", Number, MIN_CLUSTER_VERSION, [];
         /// The unit of `supply.level` and `supply.max`.
-        Unit = "supply.unit", Text;
+        Unit = "supply.unit", Text, MIN_CLUSTER_VERSION, [];
         /// The level as a word, such as `low`.
-        State = "supply.state", Word;
+        State = "supply.state", Word, MIN_CLUSTER_VERSION, [];
     }
     /// A field of a unit.
     Unit, UnitField {
         /// The id that the `units` command prints.
-        Id = "unit.id", Text;
+        Id = "unit.id", Text, MIN_CLUSTER_VERSION, ["address"];
         /// The zone from which it is read.
-        Zone = "unit.zone", Text;
+        Zone = "unit.zone", Text, MIN_CLUSTER_VERSION, [];
         /// The unit's own prefix.
-        Segment = "unit.segment", Text;
+        Segment = "unit.segment", Text, MIN_CLUSTER_VERSION, ["address"];
         /// Whether a node owns it.
-        Owned = "unit.owned", Truth;
+        Owned = "unit.owned", Truth, MIN_CLUSTER_VERSION, [];
     }
     /// A field of a network.
     Network, NetworkField {
         /// Its prefix or range.
-        Name = "network.name", Text;
+        Name = "network.name", Text, VERSION_11, ["address"];
         /// Which devices reject the SNMPv3 login, and why; empty if none does.
-        Rejected = "network.rejected", Text;
+        Rejected = "network.rejected", Text, VERSION_11, ["address"];
         /// The printers that a fault has silenced, with the cause and the remedy; empty if there are none.
-        Lost = "network.lost", Text;
+        Lost = "network.lost", Text, VERSION_16, ["address"];
     }
     /// A field of a node.
     Node, NodeField {
-        Name = "node.name", Text;
-        Zone = "node.zone", Text;
+        Name = "node.name", Text, MIN_CLUSTER_VERSION, [];
+        Zone = "node.zone", Text, MIN_CLUSTER_VERSION, [];
         /// Whether the leader hears from it.
-        Alive = "node.alive", Truth;
+        Alive = "node.alive", Truth, MIN_CLUSTER_VERSION, [];
         /// How many log entries it is behind.
-        Lag = "node.lag", Number;
+        Lag = "node.lag", Number, MIN_CLUSTER_VERSION, [];
         /// Whether it is being drained of its work.
-        Draining = "node.draining", Truth;
+        Draining = "node.draining", Truth, MIN_CLUSTER_VERSION, [];
         /// The version of its software.
-        Version = "node.version", Text;
+        Version = "node.version", Text, MIN_CLUSTER_VERSION, [];
         /// Why it does no work although it answers; empty if it works.
-        Stall = "node.stall", Text;
+        Stall = "node.stall", Text, VERSION_11, [];
         /// Why its daily backup failed; empty if it did not.
-        BackupError = "node.backup_error", Text;
+        BackupError = "node.backup_error", Text, VERSION_14, ["address"];
         /// Why its template's settings, connection string or secret do not work; empty if they do.
-        TemplateError = "node.template_error", Text;
+        TemplateError = "node.template_error", Text, VERSION_14, ["address"];
         /// Why a newcomer cannot join; empty if none fails to.
-        JoinError = "node.join_error", Text;
+        JoinError = "node.join_error", Text, VERSION_14, ["address"];
         /// Which peers of its template are missing; empty if none is.
-        PeerError = "node.peer_error", Text;
+        PeerError = "node.peer_error", Text, VERSION_14, ["address"];
         /// The choice for which it needs an operator; empty if it needs none.
-        Waiting = "node.waiting", Text;
+        Waiting = "node.waiting", Text, VERSION_14, ["address"];
         /// Why its search waits or has slowed down; empty if it has not.
-        SlowSearch = "node.slow_search", Text;
+        SlowSearch = "node.slow_search", Text, VERSION_15, ["address"];
     }
     /// A field of the cluster.
     Cluster, ClusterField {
         /// Devices in the reports.
-        Devices = "cluster.devices", Number;
+        Devices = "cluster.devices", Number, MIN_CLUSTER_VERSION, [];
         /// Outbox entries that the Web Admin does not have yet.
-        Pending = "cluster.pending", Number;
+        Pending = "cluster.pending", Number, MIN_CLUSTER_VERSION, [];
         /// The state of the link to the Web Admin.
-        Upstream = "cluster.upstream", Word;
+        Upstream = "cluster.upstream", Word, MIN_CLUSTER_VERSION, [];
         /// Why readings do not reach the leader; empty if they do.
-        Overdue = "cluster.overdue", Text;
+        Overdue = "cluster.overdue", Text, VERSION_11, [];
         /// How often a leader took over in the last hour.
-        LeaderChanges = "cluster.leader_changes", Number;
+        LeaderChanges = "cluster.leader_changes", Number, VERSION_13, [];
     }
 }
 
@@ -248,83 +266,6 @@ const UPSTREAM_STATES: [&str; 4] = ["connected", "connecting", "disabled", "refu
 impl Field {
     pub(crate) fn by_name(name: &str) -> Option<Field> {
         Field::ALL.iter().copied().find(|field| field.name() == name)
-    }
-
-    /// The words of `[privacy] mask` whose values a condition on this field can reveal. The match has no wildcard, so
-    /// that a new field does not compile until it is classified.
-    pub(crate) fn masks(self) -> &'static [&'static str] {
-        match self {
-            // Default host names end with the MAC address.
-            Field::Device(DeviceField::Name) => &["name", "mac"],
-            // A panel may show a user, a document or the printer's address.
-            Field::Device(DeviceField::Display) => &["name", "address"],
-            Field::Device(DeviceField::Location) => &["location"],
-            Field::Device(DeviceField::Address)
-            | Field::Unit(UnitField::Id | UnitField::Segment)
-            | Field::Network(NetworkField::Name | NetworkField::Rejected | NetworkField::Lost)
-            | Field::Node(
-                NodeField::BackupError
-                | NodeField::TemplateError
-                | NodeField::JoinError
-                | NodeField::PeerError
-                | NodeField::SlowSearch
-                | NodeField::Waiting,
-            ) => &["address"],
-            Field::Device(
-                DeviceField::Id
-                | DeviceField::Zone
-                | DeviceField::Node
-                | DeviceField::Hops
-                | DeviceField::Vendor
-                | DeviceField::Model
-                | DeviceField::Serial
-                | DeviceField::Firmware
-                | DeviceField::Asset
-                | DeviceField::SilentFor
-                | DeviceField::LostMeters
-                | DeviceField::Status
-                | DeviceField::Conditions
-                | DeviceField::Total
-                | DeviceField::Mono
-                | DeviceField::Color
-                | DeviceField::Prints
-                | DeviceField::Copies
-                | DeviceField::Faxes
-                | DeviceField::Scans
-                | DeviceField::Duplex
-                | DeviceField::Large
-                | DeviceField::LargeMono
-                | DeviceField::LargeColor,
-            )
-            | Field::Supply(
-                SupplyField::Index
-                | SupplyField::Name
-                | SupplyField::Kind
-                | SupplyField::Color
-                | SupplyField::Level
-                | SupplyField::Max
-                | SupplyField::Percent
-                | SupplyField::Unit
-                | SupplyField::State,
-            )
-            | Field::Unit(UnitField::Zone | UnitField::Owned)
-            | Field::Node(
-                NodeField::Name
-                | NodeField::Zone
-                | NodeField::Alive
-                | NodeField::Lag
-                | NodeField::Draining
-                | NodeField::Version
-                | NodeField::Stall,
-            )
-            | Field::Cluster(
-                ClusterField::Devices
-                | ClusterField::Pending
-                | ClusterField::Upstream
-                | ClusterField::Overdue
-                | ClusterField::LeaderChanges,
-            ) => &[],
-        }
     }
 
     /// Whether the field has the text of a problem that a node reports.

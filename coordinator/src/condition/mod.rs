@@ -14,10 +14,9 @@ use quire_proto::id::fnv1a;
 use quire_proto::input::{normalize_name, same_name};
 
 use self::describe::describe_field;
-use self::field::{ClusterField, DeviceField, Field, FieldType, FieldValue, NodeField, RuleScope};
+use self::field::{DeviceField, Field, FieldType, FieldValue, RuleScope};
 use self::lexer::{ConditionToken, tokenize};
 use self::spelling::{TextPattern, never_matches};
-use crate::version::{VERSION_9, VERSION_11, VERSION_13, VERSION_14, VERSION_15, VERSION_16};
 
 pub use lexer::ConditionError;
 pub(crate) use literals::map_literals;
@@ -194,17 +193,7 @@ impl AlertCondition {
     /// The first of its fields that a cluster of this version may not use: a member of an earlier release
     /// could not parse the settings.
     pub fn field_unknown_at(&self, cluster_version: u32) -> Option<Field> {
-        self.fields.iter().copied().find(|field| match field {
-            Field::Device(DeviceField::LargeMono | DeviceField::LargeColor) => cluster_version < VERSION_9,
-            Field::Network(field::NetworkField::Lost) => cluster_version < VERSION_16,
-            Field::Network(_) | Field::Cluster(ClusterField::Overdue) | Field::Node(NodeField::Stall) => {
-                cluster_version < VERSION_11
-            }
-            Field::Cluster(ClusterField::LeaderChanges) => cluster_version < VERSION_13,
-            Field::Device(DeviceField::LostMeters) => cluster_version < VERSION_16,
-            Field::Node(NodeField::SlowSearch) => cluster_version < VERSION_15,
-            _ => field.is_node_problem() && cluster_version < VERSION_14,
-        })
+        self.fields.iter().copied().find(|field| cluster_version < field.since())
     }
 
     /// Evaluates the condition with the field values that `value` returns. `None` means unknown.

@@ -20,7 +20,7 @@ use super::site::configured_values;
 use super::text::MaskedValues;
 use super::{KeyedHash, MASK_PLACEHOLDER, PrivacyMask};
 use crate::identity::controller::is_controller;
-use crate::settings::rule_names::is_builtin_rule_name;
+use crate::settings::builtin_rules::is_builtin_rule_name;
 use crate::store::reading_index;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use crate::upstream::{alert_updates, device_updates, outbox};

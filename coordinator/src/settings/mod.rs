@@ -27,6 +27,7 @@ use quire_proto::input::toml_size;
 use toml::de::DeTable;
 
 mod alerts;
+pub(crate) mod builtin_rules;
 mod changes;
 mod credentials;
 mod form;
@@ -43,7 +44,6 @@ mod placement;
 pub mod read_scope;
 mod remote;
 mod revision;
-pub(crate) mod rule_names;
 mod secret_sources;
 mod secrets;
 mod segments;

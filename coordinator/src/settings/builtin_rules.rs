@@ -1,0 +1,212 @@
+//! The table of built-in alerts. A rule in the settings replaces the one with its name.
+//!
+//! A row is in force from the cluster version that has all fields of its condition.
+//!
+//! Invariant: the rules of a released cluster version never change, because `apply` keeps stored timers by their hashes.
+
+use super::Settings;
+use crate::store::rows::DAY_MS;
+use crate::version::VERSION_11;
+
+pub(crate) const PRINTER_SILENT: &str = "printer silent";
+
+/// Follows the name of a built-in rule that stays in force beside a site's rule of that name.
+pub(crate) const BUILTIN_SUFFIX: &str = " (built-in)";
+
+const SILENT_AFTER_MS: u64 = 3 * DAY_MS;
+/// Longer than the restart of a node's service.
+const OUTAGE_AFTER_MS: u64 = 60_000;
+
+/// One built-in alert.
+pub struct BuiltinAlert {
+    pub name: &'static str,
+    /// What it watches, in the Web Admin's words.
+    pub description: &'static str,
+    pub(crate) when: When,
+    /// How long the condition must hold.
+    pub(crate) for_ms: u64,
+    /// Whether the Web Admin is notified.
+    pub(crate) is_upstream: bool,
+}
+
+impl BuiltinAlert {
+    /// An alert that opens at once, and notifies the Web Admin.
+    const fn new(name: &'static str, description: &'static str, when: When) -> Self {
+        BuiltinAlert { name, description, when, for_ms: 0, is_upstream: true }
+    }
+
+    const fn after(self, for_ms: u64) -> Self {
+        BuiltinAlert { for_ms, ..self }
+    }
+
+    const fn only_at_site(self) -> Self {
+        BuiltinAlert { is_upstream: false, ..self }
+    }
+}
+
+/// The condition of a built-in alert.
+pub(crate) enum When {
+    Fixed(&'static str),
+    /// A function of the settings and the cluster version; `None` where the alert is not in force.
+    Derived(fn(&Settings, u32) -> Option<String>),
+    /// One rule for each supply, and one for the device's own status. The latter raises no alert while `covered_by` holds
+    /// for one of the device's supplies, because that supply has its own alert.
+    SupplyOrDevice {
+        supply: &'static str,
+        device: &'static str,
+        covered_by: &'static str,
+    },
+}
+
+/// In the order in which they are evaluated and listed.
+pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
+    BuiltinAlert::new(
+        "low toner",
+        "Toner or ink is low, by its level or as the printer reports",
+        When::SupplyOrDevice {
+            supply: r#"(supply.kind == "toner" || supply.kind == "ink") && supply.state == "low""#,
+            device: r#"conditions contains "low-toner" && !(conditions contains "no-toner")"#,
+            covered_by: r#"(supply.kind == "toner" || supply.kind == "ink") && (supply.state == "low" || supply.state == "empty")"#,
+        },
+    ),
+    BuiltinAlert::new(
+        "toner empty",
+        "Toner or ink is empty, by its level or as the printer reports",
+        When::SupplyOrDevice {
+            supply: r#"(supply.kind == "toner" || supply.kind == "ink") && supply.state == "empty""#,
+            device: r#"conditions contains "no-toner""#,
+            covered_by: r#"(supply.kind == "toner" || supply.kind == "ink") && supply.state == "empty""#,
+        },
+    ),
+    BuiltinAlert::new(
+        "waste box full",
+        "The waste box is full, by its level or as the printer reports",
+        When::SupplyOrDevice {
+            supply: r#"supply.kind == "waste-toner" && supply.state == "empty""#,
+            device: r#"conditions contains "waste-full""#,
+            covered_by: r#"supply.kind == "waste-toner" && supply.state == "empty""#,
+        },
+    ),
+    BuiltinAlert::new(
+        "service needed",
+        "The printer asks for service, or its maintenance is overdue",
+        When::Fixed(
+            r#"conditions contains "service-requested" || conditions contains "overdue-maintenance""#,
+        ),
+    ),
+    BuiltinAlert::new(PRINTER_SILENT, "No answer for three days", When::Derived(printer_silent)),
+    BuiltinAlert::new(
+        "meters lost",
+        "No working collector gets all of the meters that the printer had",
+        When::Fixed(r#"device.lost_meters != """#),
+    ),
+    // The people at the site clear a jam.
+    BuiltinAlert::new(
+        "cannot print",
+        "With status checks on, it cannot print for 15 minutes; shown only at the site",
+        When::Derived(cannot_print),
+    )
+    .after(15 * 60_000)
+    .only_at_site(),
+    BuiltinAlert::new(
+        "login rejected",
+        "A device rejects the SNMPv3 user; one alert for each network",
+        When::Fixed(r#"network.rejected != """#),
+    ),
+    BuiltinAlert::new(
+        "printers lost",
+        "Several printers of a network are on but no longer answer, or a router stops the requests",
+        When::Fixed(r#"network.lost != """#),
+    ),
+    BuiltinAlert::new("node down", "A collector has been offline for a minute", When::Fixed("!node.alive"))
+        .after(OUTAGE_AFTER_MS),
+    BuiltinAlert::new(
+        "node stalled",
+        "A collector answers, but has done no work for a minute",
+        When::Fixed(r#"node.stall != """#),
+    )
+    .after(OUTAGE_AFTER_MS),
+    BuiltinAlert::new(
+        "readings overdue",
+        "Printers were not read for two read intervals, or have no collector",
+        When::Fixed(r#"cluster.overdue != """#),
+    )
+    .after(OUTAGE_AFTER_MS),
+    // The Web Admin would receive it only after the outage, and has its own `site overdue`.
+    BuiltinAlert::new(
+        "upload overdue",
+        "Readings have waited a minute for the Web Admin; shown only at the site",
+        When::Derived(upload_overdue),
+    )
+    .after(OUTAGE_AFTER_MS)
+    .only_at_site(),
+    // A rolling restart of five voters may move the leadership five times.
+    BuiltinAlert::new(
+        "frequent takeovers",
+        "The leading collector has changed more than five times in an hour",
+        When::Fixed("cluster.leader_changes > 5"),
+    ),
+    BuiltinAlert::new(
+        "backup failed",
+        "A collector could not write its daily backup",
+        When::Fixed(r#"node.backup_error != """#),
+    ),
+    BuiltinAlert::new(
+        "template failed",
+        "A collector's first settings, connection string or shared secret do not work",
+        When::Fixed(r#"node.template_error != """#),
+    ),
+    BuiltinAlert::new(
+        "join failed",
+        "A new collector was refused, or cannot be reached",
+        When::Fixed(r#"node.join_error != """#),
+    ),
+    BuiltinAlert::new(
+        "peer missing",
+        "A machine that the collectors' template lists is missing",
+        When::Fixed(r#"node.peer_error != """#),
+    ),
+    BuiltinAlert::new(
+        "node waiting",
+        "A collector keeps its data, and waits for an operator's choice",
+        When::Fixed(r#"node.waiting != """#),
+    ),
+    // The delay is longer than a search takes to regain its rate after a brief outage.
+    BuiltinAlert::new(
+        "search slowed",
+        "A firewall or an outage has slowed a collector's search down for two minutes",
+        When::Fixed(r#"node.slow_search != """#),
+    )
+    .after(2 * 60_000),
+];
+
+fn printer_silent(settings: &Settings, _: u32) -> Option<String> {
+    let metering = &settings.metering;
+
+    // A device that is read once a week is not silent between two reads.
+    let silent_s = SILENT_AFTER_MS.max(2 * metering.every_ms) / 1_000;
+    // `device.silent_for` counts only working hours, so each 24 hours are scaled down to the longest working day.
+    let silent_s = silent_s.saturating_mul(metering.hours.longest_day_ms()) / DAY_MS;
+    Some(format!("device.silent_for > {silent_s}s"))
+}
+
+/// It needs `status_every`: with hourly readings, every short jam would raise it.
+fn cannot_print(settings: &Settings, _: u32) -> Option<String> {
+    let problems = ["jammed", "door-open", "no-toner", "marker-supply-missing"];
+    let has_problem = problems.map(|word| format!(r#"conditions contains "{word}""#)).join(" || ");
+
+    let when =
+        format!(r#"status == "stopped" || (status != "offline" && status != "printing" && ({has_problem}))"#);
+    settings.metering.status_every_ms.map(|_| when)
+}
+
+fn upload_overdue(_: &Settings, cluster_version: u32) -> Option<String> {
+    let when =
+        r#"cluster.pending > 0 && (cluster.upstream == "connecting" || cluster.upstream == "refused")"#;
+    (cluster_version >= VERSION_11).then(|| when.to_owned())
+}
+
+pub(crate) fn is_builtin_rule_name(name: &str) -> bool {
+    let name = name.strip_suffix(BUILTIN_SUFFIX).unwrap_or(name);
+    BUILTIN_ALERTS.iter().any(|alert| alert.name == name)
+}
