@@ -174,7 +174,7 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
     // The delay is longer than a search takes to regain its rate after a brief outage.
     BuiltinAlert::new(
         "search slowed",
-        "A firewall or an outage has slowed a collector's search down for two minutes",
+        "A firewall or an outage has slowed a collector's search down for two minutes, or the packet rate is too low",
         When::Fixed(r#"node.slow_search != """#),
     )
     .after(2 * 60_000),
