@@ -60,7 +60,7 @@ fn parse_rule(alert: &BuiltinAlert, when: &str, covered_by: Option<&str>) -> Opt
         condition: AlertCondition::parse(when).ok()?,
         for_ms: alert.for_ms,
         notify: if alert.is_upstream { vec![NotifyTarget::Upstream] } else { Vec::new() },
-        builtin: Some(BuiltinRule { covered_by }),
+        builtin: Some(BuiltinRule { covered_by, drain_excuse: alert.drain_excuse }),
     })
 }
 

@@ -13,6 +13,7 @@ use quire_proto::message::alert_phrase::SUBJECT_GONE;
 use quire_proto::reading::{Reading, Supply};
 use quire_proto::store::{AlertChange, AlertRow, AuditRow, DeviceRow, Member, Meta, UnitRow};
 
+use super::maintenance::{self, DrainedNodes};
 use super::subject::{AlertSubject, CLUSTER, DeviceSubject, NetworkSubject, is_about_cluster, supply_index};
 use super::{lost_printers, pending};
 use crate::condition::AlertCondition;
@@ -68,12 +69,22 @@ pub struct RuleEvaluator<'a, T: TableRead + ?Sized> {
     tables: &'a T,
     meta: Meta,
     node_names: BTreeMap<u64, String>,
+    drained: DrainedNodes,
 }
 
 impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
     pub fn new(rules: &'a [AlertRule], tables: &'a T) -> Result<Self, TableError> {
-        let node_names = rows::members(tables)?.into_iter().map(|member| (member.id, member.name)).collect();
-        Ok(RuleEvaluator { rules, settings: Arc::default(), tables, meta: rows::meta(tables)?, node_names })
+        let members = rows::members(tables)?;
+        let drained = DrainedNodes::of(&members);
+        let node_names = members.into_iter().map(|member| (member.id, member.name)).collect();
+        Ok(RuleEvaluator {
+            rules,
+            settings: Arc::default(),
+            tables,
+            meta: rows::meta(tables)?,
+            node_names,
+            drained,
+        })
     }
 
     /// Takes the networks, and the working hours that `device.silent_for` counts, from these settings.
@@ -423,7 +434,8 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
             waits,
             ..AlertChange::default()
         };
-        RuleResult { change, holds, open: is_open, for_ms: rule.for_ms, held_ms: None }
+        let for_ms = self.drained.delay_ms(self.tables, &self.meta, rule, subject);
+        RuleResult { change, holds, open: is_open, for_ms, held_ms: None }
     }
 
     /// Whether the subject is a supply whose level has just dropped sharply, which later readings must confirm. Before
@@ -532,7 +544,23 @@ pub struct AlertDebouncer {
 #[derive(Clone, Debug)]
 struct ForTimer {
     due_at: Millis,
+    began_at: Millis,
+    /// The delay that `due_at` follows from; `None` once it has run out.
+    for_ms: Option<u64>,
     subject: String,
+}
+
+impl ForTimer {
+    /// Follows the delay, which changes when a node is drained or resumed. Returns when the timer is due.
+    fn set_delay(&mut self, for_ms: u64, now: Millis) -> Millis {
+        let Some(before) = self.for_ms.filter(|before| *before != for_ms) else { return self.due_at };
+
+        let due_at = Millis(self.began_at.0.saturating_add(for_ms));
+        let settled_at = Millis(now.0.saturating_add(maintenance::SETTLE_MS));
+        self.due_at = if for_ms > before { due_at } else { due_at.max(settled_at).min(self.due_at) };
+        self.for_ms = Some(for_ms);
+        self.due_at
+    }
 }
 
 impl AlertDebouncer {
@@ -559,7 +587,7 @@ impl AlertDebouncer {
         let RuleResult { change, for_ms, held_ms, .. } = result;
         let key = key(true, &change.subject, &change.rule);
 
-        let running_until = self.timers.get(&key).map(|timer| timer.due_at);
+        let running_until = self.timers.get_mut(&key).map(|timer| timer.set_delay(for_ms, now));
         let remaining_ms = for_ms.saturating_sub(held_ms.unwrap_or(0));
         let due_at = running_until.unwrap_or(Millis(now.0.saturating_add(remaining_ms)));
         if due_at <= now {
@@ -571,7 +599,9 @@ impl AlertDebouncer {
         if running_until.is_some() || !has_room {
             return None;
         }
-        self.timers.insert(key, ForTimer { due_at, subject: change.subject.clone() });
+        let began_at = Millis(now.0.saturating_sub(held_ms.unwrap_or(0)));
+        let timer = ForTimer { due_at, began_at, for_ms: Some(for_ms), subject: change.subject.clone() };
+        self.timers.insert(key, timer);
 
         // The start of a timer is proposed only once, even if the table has no room to store it.
         let must_store_timer = change.waits > 0 && held_ms.is_none();
@@ -612,7 +642,9 @@ impl AlertDebouncer {
         for change in changes.iter().filter(|change| change.raised) {
             let key = key(true, &change.subject, &change.rule);
             if change.waits == 0 {
-                self.timers.insert(key, ForTimer { due_at: now, subject: change.subject.clone() });
+                let timer =
+                    ForTimer { due_at: now, began_at: now, for_ms: None, subject: change.subject.clone() };
+                self.timers.insert(key, timer);
             } else {
                 self.timers.remove(&key);
             }

@@ -1,7 +1,7 @@
 //! The text of the alert `meters lost`: the meters of a printer that no working node gets.
 
 use quire_proto::address;
-use quire_proto::store::{DeviceRow, Meta, UnitRow};
+use quire_proto::store::{DeviceRow, Meta, NodeReach, UnitRow};
 
 use crate::network::printer_reach::{self, gets_all_meters, result_of};
 use crate::store::rows;
@@ -18,9 +18,7 @@ pub(super) fn describe(
     }
 
     let unit: UnitRow = tables.row(Table::Units, device.unit.as_bytes())?.unwrap_or_default();
-    let place = unit.prefix.parse().ok().zip(address::socket(&device.address));
-    let results =
-        place.map_or(&[][..], |(range, peer)| printer_reach::results_at(range, &unit.printers, peer.ip()));
+    let results = reach_results(&unit, device);
 
     let is_known_to_lack = result_of(results, device.node).is_some_and(|own| own.lacks_meters);
     if !is_known_to_lack && !printer_reach::keeps_missing_meters(device) {
@@ -39,4 +37,10 @@ pub(super) fn describe(
         "no working node gets the meters {}: let a node reach the printer's web pages and SNMP",
         device.lost_meters.join(", ")
     ))
+}
+
+/// What each node gets from a device of this unit.
+pub(super) fn reach_results<'u>(unit: &'u UnitRow, device: &DeviceRow) -> &'u [NodeReach] {
+    let place = unit.prefix.parse().ok().zip(address::socket(&device.address));
+    place.map_or(&[][..], |(range, peer)| printer_reach::results_at(range, &unit.printers, peer.ip()))
 }

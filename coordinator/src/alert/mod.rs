@@ -3,7 +3,7 @@
 //! The leader evaluates rules against the tables ([`RuleEvaluator`], [`AlertDebouncer`]) and proposes
 //! changes; only `apply` writes them. `apply` never evaluates rules, because another version of the program
 //! may evaluate them differently. `subject` supplies the values of a condition's fields, `pending` stores the
-//! `for` timers, and `builtin` has the rules that need no settings.
+//! `for` timers, and `builtin` has the rules that need no settings. `maintenance` delays those that a drained node causes.
 //!
 //! Invariant: open alerts follow from the last readings, not from which node led when. A change names the row
 //! that it was evaluated against, and counts only while that row, the claim and the settings are unchanged.
@@ -22,6 +22,7 @@ mod builtin;
 mod evaluate;
 mod lost_meters;
 mod lost_printers;
+mod maintenance;
 mod pending;
 mod subject;
 

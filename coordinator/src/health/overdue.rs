@@ -2,7 +2,7 @@
 //!
 //! A device is overdue if, for whatever cause, neither a reading nor a miss has arrived for two read intervals in
 //! which its unit had an owner. Units without an owner and stalled owners are reported at once, because a read
-//! interval may be a day.
+//! interval may be a day. So are the printers that only a drained node reaches, which miss their reads elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +15,7 @@ use super::damping::Stopwatch;
 use super::{NodeHealth, describe_stall};
 use crate::calendar::hours::WorkingHours;
 use crate::metering::expiry;
+use crate::planner::{OnlyReader, OnlyReaders};
 use crate::settings::Settings;
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _, key_after};
@@ -29,6 +30,13 @@ const READ_GRACE_MS: u64 = 30_000;
 const UPLOAD_GRACE_MS: u64 = 120_000;
 /// Keeps the alert text short, because every claim renewal carries it.
 const MAX_NAMED_NODES: usize = 3;
+/// How often the printers of drained nodes are counted. Another node may begin to reach them without a new plan.
+const RECOUNT_INTERVAL_MS: u64 = 60_000;
+
+const PROBLEM_SEPARATOR: &str = "; ";
+/// The ends of the problems that are about work without a node.
+const NO_NODE: &str = "no node";
+const ONLY_DRAINED: &str = "but it is drained: resume it, or let another node reach them";
 
 /// The nodes that determine how the packet rate is divided.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,6 +54,11 @@ pub struct WorkWatch {
     plan_epoch: Option<u64>,
     owners: BTreeSet<u64>,
     unowned_units: u64,
+    /// The drained nodes that alone reach some printers.
+    drained_readers: Vec<OnlyReader>,
+    /// When those are counted again; `None` while no node is drained.
+    recount_at: Option<Millis>,
+    is_recount_due: bool,
     /// As of the last call of `has_demand_changed`.
     rate_users: RateUsers,
     /// The read interval and the working hours.
@@ -65,7 +78,7 @@ pub struct WorkWatch {
 impl WorkWatch {
     /// False if the next `scan` reads all units.
     pub fn knows_plan(&self, meta: &Meta) -> bool {
-        self.plan_epoch == Some(meta.plan_epoch)
+        self.plan_epoch == Some(meta.plan_epoch) && !self.is_recount_due
     }
 
     /// Follows the plan and scans a batch of devices. Call it several times a second while this node holds the claim.
@@ -76,8 +89,13 @@ impl WorkWatch {
         now: Millis,
     ) -> Result<(), TableError> {
         let meta = rows::meta(tables)?;
-        if self.plan_epoch.replace(meta.plan_epoch) != Some(meta.plan_epoch) {
+        if !self.knows_plan(&meta) {
+            self.plan_epoch = Some(meta.plan_epoch);
             self.follow_plan(tables, settings)?;
+            self.count_drained_readers(tables, settings, now)?;
+        } else if self.recount_at.is_some_and(|at| now >= at) {
+            // The caller sees by `knows_plan` that the next scan reads all units.
+            self.is_recount_due = true;
         }
 
         let has_pending_uploads = meta.upstream.is_some() && rows::outbox_pending(&meta) > 0;
@@ -118,6 +136,23 @@ impl WorkWatch {
         })?;
 
         self.unowned_units = if self.owners.is_empty() { unowned } else { unowned_and_wanted };
+        Ok(())
+    }
+
+    fn count_drained_readers(
+        &mut self,
+        tables: &impl TableRead,
+        settings: &Settings,
+        now: Millis,
+    ) -> Result<(), TableError> {
+        let mut drained = rows::members(tables)?;
+        drained.retain(|member| member.draining);
+        self.is_recount_due = false;
+        self.recount_at = (!drained.is_empty()).then_some(Millis(now.0 + RECOUNT_INTERVAL_MS));
+
+        self.drained_readers =
+            if drained.is_empty() { Vec::new() } else { OnlyReaders::count(tables, settings)? };
+        self.drained_readers.retain(|reader| drained.iter().any(|member| member.id == reader.node.0));
         Ok(())
     }
 
@@ -203,7 +238,8 @@ impl WorkWatch {
 
         let devices = self.overdue_devices.unwrap_or_else(|| published_devices(meta));
         let problems = self.describe_problems(devices, health, members);
-        claim.overdue = (!problems.is_empty()).then(|| Overdue { devices, what: problems.join("; ") });
+        claim.overdue =
+            (!problems.is_empty()).then(|| Overdue { devices, what: problems.join(PROBLEM_SEPARATOR) });
     }
 
     /// The parts of the alert text.
@@ -222,6 +258,12 @@ impl WorkWatch {
             _ if !self.owners.contains(&member.id) => None,
             stall => Some(format!("{} is stalled ({})", member.name, describe_stall(stall))),
         });
+        let is_still_drained =
+            |reader: &&OnlyReader| members.iter().any(|member| member.id == reader.node.0 && member.draining);
+        let drained_readers =
+            self.drained_readers.iter().filter(is_still_drained).map(|reader| {
+                format!("only {} reaches {}, {ONLY_DRAINED}", reader.name, reader.printers_text())
+            });
 
         let mut problems: Vec<String> = Vec::new();
         problems.extend(counted(
@@ -231,15 +273,22 @@ impl WorkWatch {
         ));
         problems.extend(counted(
             self.unowned_units,
-            "address range has no node",
-            "address ranges have no node",
+            &format!("address range has {NO_NODE}"),
+            &format!("address ranges have {NO_NODE}"),
         ));
+        problems.extend(drained_readers.take(MAX_NAMED_NODES));
         problems.extend(stalled_owners.take(MAX_NAMED_NODES));
         if self.is_upload_ignored {
             problems.push("the Web Admin accepts the link, but stores nothing".to_owned());
         }
         problems
     }
+}
+
+/// Whether nothing is stuck but work that no node may take, as a drain can leave it.
+pub(crate) fn is_only_unassigned_work(overdue: &Overdue) -> bool {
+    let mut problems = overdue.what.split(PROBLEM_SEPARATOR);
+    problems.all(|problem| problem.ends_with(NO_NODE) || problem.ends_with(ONLY_DRAINED))
 }
 
 fn published_devices(meta: &Meta) -> u64 {

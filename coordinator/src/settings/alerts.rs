@@ -4,6 +4,7 @@
 
 use quire_proto::input::{HostPort, NotifyKind, UrlRanges};
 
+use super::builtin_rules::DrainExcuse;
 use super::form::{TomlField, TomlTable};
 use super::secrets::{REDACTED, Secret};
 use super::{Settings, duration_within, set_if_some};
@@ -406,10 +407,11 @@ fn parse_relay(text: &str) -> Result<Relay, String> {
 }
 
 /// What a built-in rule has beyond the keys of `[[alert]]`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BuiltinRule {
     /// While this holds for one of a device's supplies, the device gets no alert, because the supply has its own.
     pub(crate) covered_by: Option<AlertCondition>,
+    pub(crate) drain_excuse: Option<DrainExcuse>,
 }
 
 #[cfg(test)]

@@ -27,16 +27,34 @@ pub struct BuiltinAlert {
     pub(crate) for_ms: u64,
     /// Whether the Web Admin is notified.
     pub(crate) is_upstream: bool,
+    pub(crate) drain_excuse: Option<DrainExcuse>,
+}
+
+/// How a drained node can be the cause of an alert, which then waits longer (`alert::maintenance`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DrainExcuse {
+    /// The alert is about that node.
+    OwnNode,
+    /// That node is offline, and may be the listed peer: `--peers` may name it by another address than the cluster does.
+    AbsentPeer,
+    /// No other node can do its work.
+    UnassignedWork,
+    /// It gets the meters that the others miss.
+    OnlyMeters,
 }
 
 impl BuiltinAlert {
     /// An alert that opens at once, and notifies the Web Admin.
     const fn new(name: &'static str, description: &'static str, when: When) -> Self {
-        BuiltinAlert { name, description, when, for_ms: 0, is_upstream: true }
+        BuiltinAlert { name, description, when, for_ms: 0, is_upstream: true, drain_excuse: None }
     }
 
     const fn after(self, for_ms: u64) -> Self {
         BuiltinAlert { for_ms, ..self }
+    }
+
+    const fn excused_by(self, excuse: DrainExcuse) -> Self {
+        BuiltinAlert { drain_excuse: Some(excuse), ..self }
     }
 
     const fn only_at_site(self) -> Self {
@@ -99,7 +117,7 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
         "meters lost",
         "No working collector gets all of the meters that the printer had",
         When::Fixed(r#"device.lost_meters != """#),
-    ),
+    ).excused_by(DrainExcuse::OnlyMeters),
     // The people at the site clear a jam.
     BuiltinAlert::new(
         "cannot print",
@@ -118,20 +136,20 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
         "Several printers of a network are on but no longer answer, or a router stops the requests",
         When::Fixed(r#"network.lost != """#),
     ),
-    BuiltinAlert::new("node down", "A collector has been offline for a minute", When::Fixed("!node.alive"))
-        .after(OUTAGE_AFTER_MS),
+    BuiltinAlert::new("node down", "A collector has been offline for a minute, or a drained one for four hours", When::Fixed("!node.alive"))
+        .after(OUTAGE_AFTER_MS).excused_by(DrainExcuse::OwnNode),
     BuiltinAlert::new(
         "node stalled",
         "A collector answers, but has done no work for a minute",
         When::Fixed(r#"node.stall != """#),
     )
-    .after(OUTAGE_AFTER_MS),
+    .after(OUTAGE_AFTER_MS).excused_by(DrainExcuse::OwnNode),
     BuiltinAlert::new(
         "readings overdue",
         "Printers were not read for two read intervals, or have no collector",
         When::Fixed(r#"cluster.overdue != """#),
     )
-    .after(OUTAGE_AFTER_MS),
+    .after(OUTAGE_AFTER_MS).excused_by(DrainExcuse::UnassignedWork),
     // The Web Admin would receive it only after the outage, and has its own `site overdue`.
     BuiltinAlert::new(
         "upload overdue",
@@ -165,7 +183,7 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
         "peer missing",
         "A machine that the collectors' template lists is missing",
         When::Fixed(r#"node.peer_error != """#),
-    ),
+    ).excused_by(DrainExcuse::AbsentPeer),
     BuiltinAlert::new(
         "node waiting",
         "A collector keeps its data, and waits for an operator's choice",

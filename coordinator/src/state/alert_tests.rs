@@ -21,6 +21,7 @@ use crate::store::tables::MemoryTables;
 
 mod builtin;
 mod lost_printers;
+mod maintenance;
 mod pending;
 mod rejected_logins;
 

@@ -56,9 +56,18 @@ fn released_rules(cluster_version: u32) -> Vec<AlertRule> {
             "cannot print" | "upload overdue" => Vec::new(),
             _ => vec![NotifyTarget::Upstream],
         },
-        builtin: Some(BuiltinRule { covered_by: covered_by.map(parse) }),
+        builtin: Some(BuiltinRule { covered_by: covered_by.map(parse), ..BuiltinRule::default() }),
     });
     rules.collect()
+}
+
+/// Leaves out what only the leader's timing depends on.
+fn pinned_parts(settings: &Settings, cluster_version: u32) -> Vec<AlertRule> {
+    let mut rules = rules_in_force(settings, cluster_version);
+    for builtin in rules.iter_mut().filter_map(|rule| rule.builtin.as_mut()) {
+        *builtin = BuiltinRule { covered_by: builtin.covered_by.take(), ..BuiltinRule::default() };
+    }
+    rules
 }
 
 #[test]
@@ -67,10 +76,10 @@ fn builtin_rules_of_released_cluster_versions_never_change() {
 
     for version in MIN_CLUSTER_VERSION..=VERSION_16 {
         let mut expected = released_rules(version);
-        assert_eq!(rules_in_force(&with_status, version), expected, "version {version}");
+        assert_eq!(pinned_parts(&with_status, version), expected, "version {version}");
 
         expected.retain(|rule| rule.name != "cannot print");
-        assert_eq!(rules_in_force(&Settings::default(), version), expected, "version {version}");
+        assert_eq!(pinned_parts(&Settings::default(), version), expected, "version {version}");
     }
 }
 

@@ -8,10 +8,12 @@ mod site;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quire_proto::store::AlertChange;
+use quire_proto::store::{AlertChange, Claim, DeviceRow, Member, NodeReach};
 
 use super::*;
-use crate::alert::RuleEvaluator;
+use crate::alert::{AlertDebouncer, RuleEvaluator, rules_in_force};
+use crate::health::NodeHealth;
+use crate::health::overdue::{WorkWatch, is_only_unassigned_work};
 use crate::planner::{OnlyReaders, Survivors, silent_segments};
 use crate::version::VERSION_14;
 use site::{HOSTS, Paths, ProbedSite, RANGES, address};
@@ -234,6 +236,73 @@ fn only_readers_printers_are_counted_and_listed_before_and_after_its_failure() {
         RuleEvaluator::new(&[], &site.tables).unwrap().with_settings(Arc::new(site.settings.clone()));
     evaluator.add_unread_printers(&mut alert).unwrap();
     assert!(alert.what.contains("Only n3 reaches 8 printers"), "{}", alert.what);
+}
+
+#[test]
+fn printers_that_only_a_drained_node_reaches_are_overdue_until_another_node_reaches_them() {
+    let mut site = ProbedSite::settled(TWO_CLOSED);
+    let drained = Member { draining: true, ..rows::member(&site.tables, NodeId(3)).unwrap().unwrap() };
+    site.tables.change(|tables| tables.put(Table::Members, &rows::number_key(3), &drained));
+    site.run(2);
+
+    let mut watch = WorkWatch::default();
+    let mut overdue = |site: &ProbedSite| {
+        let mut claim = Claim::default();
+        (0..2).for_each(|_| watch.scan(&site.tables, &site.settings, site.now).unwrap());
+        let members = rows::members(&site.tables).unwrap();
+        watch.amend_claim(
+            &mut claim,
+            &NodeHealth::default(),
+            &members,
+            &rows::meta(&site.tables).unwrap(),
+            site.now,
+        );
+        claim.overdue
+    };
+
+    let stuck = overdue(&site).unwrap();
+    assert!(stuck.what.contains("only n3 reaches 8 printers, but it is drained"), "{}", stuck.what);
+    assert!(is_only_unassigned_work(&stuck), "{}", stuck.what);
+
+    site.paths = OPEN;
+    site.next_day();
+    assert_eq!(overdue(&site), None);
+}
+
+#[test]
+fn meters_that_only_a_drained_node_gets_are_not_lost_at_once() {
+    let mut site = ProbedSite::settled(OPEN);
+    let device = DeviceRow {
+        id: "d".into(),
+        lost_meters: vec!["color".into()],
+        node: 1,
+        ..site.device(address(0, 1))
+    };
+    site.tables.change(|tables| tables.put(Table::Devices, b"d", &device));
+    site.edit_unit(0, |unit| {
+        for group in &mut unit.printers {
+            group.nodes = (1..=3)
+                .map(|node| NodeReach {
+                    node,
+                    answers: true,
+                    lacks_meters: node != 3,
+                    ..NodeReach::default()
+                })
+                .collect();
+        }
+    });
+    site.set_dead(Some(3));
+
+    let rules = rules_in_force(&site.settings, quire_proto::CLUSTER_VERSION);
+    for (draining, opens) in [(false, true), (true, false)] {
+        let member = Member { draining, ..rows::member(&site.tables, NodeId(3)).unwrap().unwrap() };
+        site.tables.change(|tables| tables.put(Table::Members, &rows::number_key(3), &member));
+
+        let results = RuleEvaluator::new(&rules, &site.tables).unwrap().evaluate("device/d").unwrap();
+        let mut debouncer = AlertDebouncer::default();
+        let mut changes = results.into_iter().filter_map(|result| debouncer.handle_result(result, site.now));
+        assert_eq!(changes.any(|change| change.rule == "meters lost"), opens);
+    }
 }
 
 #[test]
