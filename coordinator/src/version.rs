@@ -56,4 +56,5 @@ pub const VERSION_15: u32 = 15;
 pub const VERSION_16: u32 = 16;
 
 /// Release 0.10.0.
+/// Adds `cluster.slow_search`, which makes `search slowed` one alert for the site.
 pub const VERSION_17: u32 = 17;

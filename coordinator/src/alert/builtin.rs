@@ -8,6 +8,7 @@
 use quire_proto::input::same_name;
 
 use crate::condition::AlertCondition;
+use crate::condition::field::{ClusterField, Field, RuleScope};
 use crate::settings::builtin_rules::{BUILTIN_ALERTS, BUILTIN_SUFFIX, BuiltinAlert, When};
 use crate::settings::{AlertRule, BuiltinRule, NotifyTarget, Settings};
 use crate::version::VERSION_9;
@@ -29,7 +30,7 @@ pub fn rules_in_force(settings: &Settings, cluster_version: u32) -> Vec<AlertRul
             continue;
         }
 
-        if site_rule(&rule.name).is_some_and(|own| own.condition.scope() != rule.condition.scope()) {
+        if site_rule(&rule.name).is_some_and(|own| !has_same_subjects(own, &rule)) {
             rule.name += BUILTIN_SUFFIX;
         }
         // This looks up the longer name if the rule was just renamed.
@@ -38,6 +39,13 @@ pub fn rules_in_force(settings: &Settings, cluster_version: u32) -> Vec<AlertRul
         }
     }
     rules
+}
+
+/// `search slowed` was about each node before cluster version 17, and a site's rule of that form still replaces it.
+fn has_same_subjects(own: &AlertRule, builtin: &AlertRule) -> bool {
+    let was_about_nodes = builtin.condition.uses(Field::Cluster(ClusterField::SlowSearch));
+    let scope = own.condition.scope();
+    scope == builtin.condition.scope() || (was_about_nodes && scope == RuleScope::Node)
 }
 
 fn rules_of(alert: &BuiltinAlert, settings: &Settings, cluster_version: u32) -> Vec<AlertRule> {
@@ -60,7 +68,11 @@ fn parse_rule(alert: &BuiltinAlert, when: &str, covered_by: Option<&str>) -> Opt
         condition: AlertCondition::parse(when).ok()?,
         for_ms: alert.for_ms,
         notify: if alert.is_upstream { vec![NotifyTarget::Upstream] } else { Vec::new() },
-        builtin: Some(BuiltinRule { covered_by, drain_excuse: alert.drain_excuse }),
+        builtin: Some(BuiltinRule {
+            covered_by,
+            clear_after_ms: alert.clear_after_ms,
+            drain_excuse: alert.drain_excuse,
+        }),
     })
 }
 

@@ -19,6 +19,7 @@ use super::{lost_printers, pending};
 use crate::condition::AlertCondition;
 use crate::condition::field::{Field, NetworkField, RuleScope};
 use crate::discovery::networks::{self, AddressScope, SearchedNetwork};
+use crate::health::slow_search;
 use crate::metering::{expiry, levels};
 use crate::planner::OnlyReaders;
 use crate::settings::builtin_rules::PRINTER_SILENT;
@@ -60,6 +61,8 @@ pub struct RuleResult {
     for_ms: u64,
     /// How long the condition has held so far, if `pending` has a row for it.
     held_ms: Option<u64>,
+    /// How long the condition must have ended before the alert is cleared.
+    clear_after_ms: u64,
 }
 
 /// Evaluates rules against one snapshot of the tables.
@@ -245,8 +248,9 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
             }
         }
 
-        let cluster =
-            AlertSubject::Cluster { meta: &self.meta, leader_changes: self.count_leader_changes()? };
+        let leader_changes = self.count_leader_changes()?;
+        let slow_search = slow_search::describe(&rows::members(self.tables)?, &self.meta);
+        let cluster = AlertSubject::Cluster { meta: &self.meta, leader_changes, slow_search: &slow_search };
 
         let mut results = Vec::new();
         for rule in self.rules {
@@ -435,7 +439,8 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
             ..AlertChange::default()
         };
         let for_ms = self.drained.delay_ms(self.tables, &self.meta, rule, subject);
-        RuleResult { change, holds, open: is_open, for_ms, held_ms: None }
+        let clear_after_ms = rule.builtin.as_ref().map_or(0, |builtin| builtin.clear_after_ms);
+        RuleResult { change, holds, open: is_open, for_ms, held_ms: None, clear_after_ms }
     }
 
     /// Whether the subject is a supply whose level has just dropped sharply, which later readings must confirm. Before
@@ -527,7 +532,7 @@ fn forced_clear(alert: &AlertRow, why: &str) -> RuleResult {
         what: why.to_owned(),
         ..AlertChange::default()
     };
-    RuleResult { change, holds: Some(false), open: true, for_ms: 0, held_ms: None }
+    RuleResult { change, holds: Some(false), open: true, for_ms: 0, held_ms: None, clear_after_ms: 0 }
 }
 
 /// Turns rule results into changes, and times each rule's `for` duration. The timers run in memory, and a new
@@ -536,6 +541,8 @@ fn forced_clear(alert: &AlertRow, why: &str) -> RuleResult {
 pub struct AlertDebouncer {
     /// The running timers, by the alert's table key.
     timers: BTreeMap<Vec<u8>, ForTimer>,
+    /// Since when the condition of an open alert has ended, if it is not cleared at once. A new leader starts over.
+    ended_at: BTreeMap<Vec<u8>, Millis>,
     /// When the leader's claim began; `None` once [`NEW_LEADER_GRACE_MS`] has passed.
     claim_began: Option<Millis>,
 }
@@ -573,6 +580,9 @@ impl AlertDebouncer {
     /// The change to propose for a result at `now`, if any.
     pub fn handle_result(&mut self, result: RuleResult, now: Millis) -> Option<AlertChange> {
         self.claim_began.take_if(|began| began.has_lasted(NEW_LEADER_GRACE_MS, now));
+        if self.delays_clearing(&result, now) {
+            return None;
+        }
 
         match (result.holds, result.open) {
             (Some(true), false) => self.raise_when_due(result, now),
@@ -580,6 +590,20 @@ impl AlertDebouncer {
             // An unknown value stops the timer, as a false one does.
             (Some(false) | None, _) => self.clear(result),
         }
+    }
+
+    /// Whether an alert stays open because its condition has ended only recently.
+    fn delays_clearing(&mut self, result: &RuleResult, now: Millis) -> bool {
+        if result.clear_after_ms == 0 {
+            return false;
+        }
+
+        let key = key(true, &result.change.subject, &result.change.rule);
+        if !result.open || result.holds != Some(false) {
+            self.ended_at.remove(&key);
+            return false;
+        }
+        !self.ended_at.entry(key).or_insert(now).has_lasted(result.clear_after_ms, now)
     }
 
     /// Raises the alert if its timer has run out, and starts the timer if there is none.
@@ -680,7 +704,14 @@ mod tests {
             let rule = "low".to_owned();
             let subject = "device/d/supply/1".to_owned();
             let change = AlertChange { rule, subject, ..AlertChange::default() };
-            RuleResult { change, holds: Some(true), open: false, for_ms: HOUR, held_ms: None }
+            RuleResult {
+                change,
+                holds: Some(true),
+                open: false,
+                for_ms: HOUR,
+                held_ms: None,
+                clear_after_ms: 0,
+            }
         };
 
         let mut debouncer = AlertDebouncer::default();
@@ -700,7 +731,14 @@ mod tests {
             let rule = "low".to_owned();
             let subject = "device/d".to_owned();
             let change = AlertChange { rule, subject, waits: 7, ..AlertChange::default() };
-            RuleResult { change, holds: Some(true), open: false, for_ms: HOUR, held_ms: None }
+            RuleResult {
+                change,
+                holds: Some(true),
+                open: false,
+                for_ms: HOUR,
+                held_ms: None,
+                clear_after_ms: 0,
+            }
         };
         let mut debouncer = AlertDebouncer::default();
 
@@ -720,7 +758,14 @@ mod tests {
     fn timer_of_a_node_alert_starts_although_printers_use_all_timers() {
         let holds = |subject: String| {
             let change = AlertChange { subject, ..AlertChange::default() };
-            RuleResult { change, holds: Some(true), open: false, for_ms: 60_000, held_ms: None }
+            RuleResult {
+                change,
+                holds: Some(true),
+                open: false,
+                for_ms: 60_000,
+                held_ms: None,
+                clear_after_ms: 0,
+            }
         };
         let mut debouncer = AlertDebouncer::default();
         for subject in (0..MAX_TIMERS).map(|n| format!("device/{n}")).chain(["node/2".to_owned()]) {

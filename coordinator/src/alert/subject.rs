@@ -62,6 +62,7 @@ pub(super) enum AlertSubject<'a> {
     Cluster {
         meta: &'a Meta,
         leader_changes: u64,
+        slow_search: &'a str,
     },
 }
 
@@ -128,8 +129,8 @@ impl<'a> AlertSubject<'a> {
             (AlertSubject::Node { member, meta, is_new }, Field::Node(field)) => {
                 node_value(member, meta, *is_new, field)
             }
-            (AlertSubject::Cluster { meta, leader_changes }, Field::Cluster(field)) => {
-                cluster_value(meta, *leader_changes, field)
+            (AlertSubject::Cluster { meta, leader_changes, slow_search }, Field::Cluster(field)) => {
+                cluster_value(meta, *leader_changes, slow_search, field)
             }
             // A condition names fields of one scope only.
             _ => FieldValue::Unknown,
@@ -267,11 +268,17 @@ fn node_value<'a>(member: &'a Member, meta: &'a Meta, is_new: bool, field: NodeF
     }
 }
 
-fn cluster_value(meta: &Meta, leader_changes: u64, field: ClusterField) -> FieldValue<'_> {
+fn cluster_value<'a>(
+    meta: &'a Meta,
+    leader_changes: u64,
+    slow_search: &'a str,
+    field: ClusterField,
+) -> FieldValue<'a> {
     match field {
         ClusterField::Devices => FieldValue::Number(rows::active_device_count(meta)),
         ClusterField::Pending => FieldValue::Number(rows::outbox_pending(meta)),
         ClusterField::LeaderChanges => FieldValue::Number(leader_changes),
+        ClusterField::SlowSearch => FieldValue::text(Some(slow_search)),
         ClusterField::Overdue => FieldValue::text(Some(meta.overdue.as_ref().map_or("", |it| &it.what))),
         ClusterField::Upstream => match (&meta.upstream, &meta.link) {
             (None, _) => FieldValue::Word(UpstreamState::Disabled.as_str(), true),

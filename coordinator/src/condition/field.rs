@@ -9,7 +9,7 @@ use std::fmt;
 use quire_proto::reading::{Condition, Status, SupplyKind, SupplyState};
 
 use crate::version::{
-    MIN_CLUSTER_VERSION, VERSION_9, VERSION_11, VERSION_13, VERSION_14, VERSION_15, VERSION_16,
+    MIN_CLUSTER_VERSION, VERSION_9, VERSION_11, VERSION_13, VERSION_14, VERSION_15, VERSION_16, VERSION_17,
 };
 
 /// The kind of subject for which a rule is evaluated.
@@ -257,6 +257,8 @@ fields! {
         Overdue = "cluster.overdue", Text, VERSION_11, [];
         /// How often a leader took over in the last hour.
         LeaderChanges = "cluster.leader_changes", Number, VERSION_13, [];
+        /// Why the whole search of one or more nodes waits or has slowed down; empty if none has.
+        SlowSearch = "cluster.slow_search", Text, VERSION_17, ["address"];
     }
 }
 
@@ -274,6 +276,7 @@ impl Field {
         matches!(
             self,
             Field::Node(BackupError | TemplateError | JoinError | PeerError | SlowSearch | Waiting)
+                | Field::Cluster(ClusterField::SlowSearch)
         )
     }
 

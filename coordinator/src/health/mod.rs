@@ -15,6 +15,7 @@
 //! `weak_points` finds the single failures that would stop the site. `links` lists the probe results for the consoles.
 //! `steady` makes probes and heartbeats rare while nothing is wrong, and `outage` covers the time without a leader.
 //! `problems` holds what a node reports for the alerts, and `own_state` how far it is from being ready.
+//! `slow_search` joins the delays of the nodes' searches into one problem.
 //! All times are monotonic unless they say otherwise.
 
 mod damping;
@@ -27,6 +28,7 @@ mod own_state;
 mod paths;
 mod problems;
 pub mod rate;
+pub mod slow_search;
 mod steady;
 pub mod weak_points;
 

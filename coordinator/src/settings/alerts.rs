@@ -411,6 +411,7 @@ fn parse_relay(text: &str) -> Result<Relay, String> {
 pub struct BuiltinRule {
     /// While this holds for one of a device's supplies, the device gets no alert, because the supply has its own.
     pub(crate) covered_by: Option<AlertCondition>,
+    pub(crate) clear_after_ms: u64,
     pub(crate) drain_excuse: Option<DrainExcuse>,
 }
 

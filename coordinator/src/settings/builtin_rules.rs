@@ -6,7 +6,7 @@
 
 use super::Settings;
 use crate::store::rows::DAY_MS;
-use crate::version::VERSION_11;
+use crate::version::{VERSION_11, VERSION_17};
 
 pub(crate) const PRINTER_SILENT: &str = "printer silent";
 
@@ -16,6 +16,10 @@ pub(crate) const BUILTIN_SUFFIX: &str = " (built-in)";
 const SILENT_AFTER_MS: u64 = 3 * DAY_MS;
 /// Longer than the restart of a node's service.
 const OUTAGE_AFTER_MS: u64 = 60_000;
+/// Longer than a search takes to regain its rate after a brief outage.
+pub(crate) const SEARCH_SLOWED_AFTER_MS: u64 = 2 * 60_000;
+/// Longer than a search takes to run into the same firewall again, also on another node.
+const SEARCH_RECOVERED_AFTER_MS: u64 = 30 * 60_000;
 
 /// One built-in alert.
 pub struct BuiltinAlert {
@@ -25,6 +29,8 @@ pub struct BuiltinAlert {
     pub(crate) when: When,
     /// How long the condition must hold.
     pub(crate) for_ms: u64,
+    /// How long it must have ended before the alert clears. Only for nodes and the cluster, which are evaluated all the time.
+    pub(crate) clear_after_ms: u64,
     /// Whether the Web Admin is notified.
     pub(crate) is_upstream: bool,
     pub(crate) drain_excuse: Option<DrainExcuse>,
@@ -46,11 +52,23 @@ pub(crate) enum DrainExcuse {
 impl BuiltinAlert {
     /// An alert that opens at once, and notifies the Web Admin.
     const fn new(name: &'static str, description: &'static str, when: When) -> Self {
-        BuiltinAlert { name, description, when, for_ms: 0, is_upstream: true, drain_excuse: None }
+        BuiltinAlert {
+            name,
+            description,
+            when,
+            for_ms: 0,
+            clear_after_ms: 0,
+            is_upstream: true,
+            drain_excuse: None,
+        }
     }
 
     const fn after(self, for_ms: u64) -> Self {
         BuiltinAlert { for_ms, ..self }
+    }
+
+    const fn clearing_after(self, clear_after_ms: u64) -> Self {
+        BuiltinAlert { clear_after_ms, ..self }
     }
 
     const fn excused_by(self, excuse: DrainExcuse) -> Self {
@@ -117,7 +135,8 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
         "meters lost",
         "No working collector gets all of the meters that the printer had",
         When::Fixed(r#"device.lost_meters != """#),
-    ).excused_by(DrainExcuse::OnlyMeters),
+    )
+    .excused_by(DrainExcuse::OnlyMeters),
     // The people at the site clear a jam.
     BuiltinAlert::new(
         "cannot print",
@@ -136,20 +155,27 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
         "Several printers of a network are on but no longer answer, or a router stops the requests",
         When::Fixed(r#"network.lost != """#),
     ),
-    BuiltinAlert::new("node down", "A collector has been offline for a minute, or a drained one for four hours", When::Fixed("!node.alive"))
-        .after(OUTAGE_AFTER_MS).excused_by(DrainExcuse::OwnNode),
+    BuiltinAlert::new(
+        "node down",
+        "A collector has been offline for a minute, or a drained one for four hours",
+        When::Fixed("!node.alive"),
+    )
+    .after(OUTAGE_AFTER_MS)
+    .excused_by(DrainExcuse::OwnNode),
     BuiltinAlert::new(
         "node stalled",
         "A collector answers, but has done no work for a minute",
         When::Fixed(r#"node.stall != """#),
     )
-    .after(OUTAGE_AFTER_MS).excused_by(DrainExcuse::OwnNode),
+    .after(OUTAGE_AFTER_MS)
+    .excused_by(DrainExcuse::OwnNode),
     BuiltinAlert::new(
         "readings overdue",
         "Printers were not read for two read intervals, or have no collector",
         When::Fixed(r#"cluster.overdue != """#),
     )
-    .after(OUTAGE_AFTER_MS).excused_by(DrainExcuse::UnassignedWork),
+    .after(OUTAGE_AFTER_MS)
+    .excused_by(DrainExcuse::UnassignedWork),
     // The Web Admin would receive it only after the outage, and has its own `site overdue`.
     BuiltinAlert::new(
         "upload overdue",
@@ -183,19 +209,20 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
         "peer missing",
         "A machine that the collectors' template lists is missing",
         When::Fixed(r#"node.peer_error != """#),
-    ).excused_by(DrainExcuse::AbsentPeer),
+    )
+    .excused_by(DrainExcuse::AbsentPeer),
     BuiltinAlert::new(
         "node waiting",
         "A collector keeps its data, and waits for an operator's choice",
         When::Fixed(r#"node.waiting != """#),
     ),
-    // The delay is longer than a search takes to regain its rate after a brief outage.
     BuiltinAlert::new(
         "search slowed",
-        "A firewall or an outage has slowed a collector's search down for two minutes, or the packet rate is too low",
-        When::Fixed(r#"node.slow_search != """#),
+        "A firewall or an outage has slowed the search down for two minutes, or the packet rate is too low",
+        When::Derived(search_slowed),
     )
-    .after(2 * 60_000),
+    .after(SEARCH_SLOWED_AFTER_MS)
+    .clearing_after(SEARCH_RECOVERED_AFTER_MS),
 ];
 
 fn printer_silent(settings: &Settings, _: u32) -> Option<String> {
@@ -222,6 +249,11 @@ fn upload_overdue(_: &Settings, cluster_version: u32) -> Option<String> {
     let when =
         r#"cluster.pending > 0 && (cluster.upstream == "connecting" || cluster.upstream == "refused")"#;
     (cluster_version >= VERSION_11).then(|| when.to_owned())
+}
+
+fn search_slowed(_: &Settings, cluster_version: u32) -> Option<String> {
+    let field = if cluster_version >= VERSION_17 { "cluster.slow_search" } else { "node.slow_search" };
+    Some(format!(r#"{field} != """#))
 }
 
 pub(crate) fn is_builtin_rule_name(name: &str) -> bool {

@@ -24,6 +24,7 @@ mod lost_printers;
 mod maintenance;
 mod pending;
 mod rejected_logins;
+mod slow_search;
 
 const HOOK: &str = "webhook:hooks.example#1";
 

@@ -66,6 +66,11 @@ pub fn is_all_offline(row: &UnitRow) -> bool {
     offline > 0 && offline >= expected_in(row)
 }
 
+/// Whether a unit has several printers, and all are offline. One alone is too often just switched off.
+pub fn are_several_and_all_offline(row: &UnitRow) -> bool {
+    is_all_offline(row) && is_several(row, of_unit(row).offline)
+}
+
 /// What one device adds to the counts.
 fn share_of(device: &DeviceAddressView) -> SilentCounts {
     let none = SilentCounts::default();

@@ -201,6 +201,7 @@ impl Collector {
         self.work.units.clear();
         self.work.readers = OtherReaders::default();
         self.handover.clear_outgoing();
+        self.safeguards.forget_units();
         let mut blocks: BTreeMap<UnitId, Option<UnitRow>> =
             self.searcher.own_blocks().map(|id| (id.clone(), None)).collect();
 
@@ -211,6 +212,7 @@ impl Collector {
             }
 
             self.searcher.learn_from(&self.work, &row);
+            self.safeguards.follow_unit(&id, Some(&row));
             self.work.readers.follow_unit(&id, Some(&row), &self.work.stand_in);
 
             let is_ours = self.handover.is_ours(me, &id, &row, now);
@@ -256,6 +258,7 @@ impl Collector {
             }
 
             self.searcher.handle_changed_unit(&id);
+            self.safeguards.follow_unit(&id, row.as_ref());
             if let Some(row) = &row {
                 self.searcher.learn_from(&self.work, row);
                 self.probes.prober.handle_unit(row, self.work.host.me().id, clock::monotonic_millis());

@@ -124,6 +124,7 @@ impl EngineCore {
         };
 
         let is_first = active_sweep.on_router_report(peer, RouterReport { router, reason });
+        self.guard.on_router_report(peer.ip(), now);
         if reason == RouterReason::Prohibited && active_sweep.guards(peer) {
             self.guard.on_prohibited(peer.ip(), router, is_first, now);
         }

@@ -10,7 +10,7 @@ use super::{HOUR, MINUTE, bits, range_of};
 use crate::Credential;
 
 /// At about 500 bytes each. Further ranges rely on their neighbours.
-const MAX_GROUPS: usize = 8_192;
+pub(super) const MAX_GROUPS: usize = 8_192;
 /// A group has at most this many agents, and as many other hosts.
 const MAX_OF_A_KIND: usize = 3;
 /// Groups without a usable host that a lookup passes over in each direction.
@@ -97,6 +97,8 @@ pub(super) struct CanaryGroup {
     pub(super) open_session: Option<(SocketAddr, u64)>,
     /// The end of the latest failure. Silence to probes that began earlier does not count.
     pub(super) discard_before: u64,
+    /// When a router last refused a packet to the range, or had no route.
+    pub(super) refused_at: Option<u64>,
 }
 
 impl CanaryGroup {

@@ -53,6 +53,9 @@ pub struct SearchPolicy {
     pub spares_agents: bool,
     /// Silence is unconfirmed while no host at all can be asked. Otherwise it counts then.
     pub needs_proof: bool,
+    /// The ranges whose known printers have all stopped answering. If this is set, the search waits neither for them, nor for
+    /// a range that a router refuses: the caller searches them again later.
+    pub silent_ranges: Option<Vec<IpNet>>,
     /// The DSCP of all packets (RFC 2474), up to 63.
     pub dscp: u8,
 }

@@ -9,13 +9,18 @@
 //! | yes | | a session limit | the search stalls |
 //! | no | no | an outage | the search stalls, if several hosts are silent |
 //! | no | yes | a local failure | only the silence nearby waits; a lone host is forgotten |
+//!
+//! A group that is down for a *known cause* ([`super::SearchPolicy::silent_ranges`]) is forgotten, so nothing waits for it. The
+//! exception is a group that falls silent during the search while no other answers, because the search may have caused that.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
-use super::canaries::{Canary, CanaryKind, CanaryTable, PathClass, RangeKey};
+use ipnet::IpNet;
+
+use super::canaries::{Canary, CanaryKind, CanaryTable, MAX_GROUPS, PathClass, RangeKey};
 use super::throttle::PathFailure;
-use super::{HOUR, MILLISECOND, MINUTE, SECOND, SlowdownCause};
+use super::{HOUR, MILLISECOND, MINUTE, SECOND, Slowdown, SlowdownCause};
 
 /// The source ports of this many of the latest checks stay open.
 pub(crate) const MAX_CHECK_PORTS: u64 = 64;
@@ -135,6 +140,10 @@ pub(super) struct PathMonitor {
     /// When the latest answered check was sent.
     confirmed_at: BTreeMap<PathClass, u64>,
     other_group_asked_at: u64,
+    /// The ranges whose group was forgotten for a known cause, until a host there answers. A failure nearby does not delay them.
+    written_off: BTreeSet<RangeKey>,
+    /// When the first probe was sent since the search was last idle.
+    search_began_at: Option<u64>,
     /// When a probe last caused an ICMP error.
     pub(super) icmp_at: Option<u64>,
     /// When the first canary was found.
@@ -144,6 +153,8 @@ pub(super) struct PathMonitor {
     pub(super) discard_before: u64,
     /// Failures that have ended, for the throttle.
     pub(super) ended: Vec<PathFailure>,
+    /// As in [`super::SearchPolicy`].
+    pub(super) silent_ranges: Option<Vec<IpNet>>,
 }
 
 impl PathMonitor {
@@ -158,6 +169,7 @@ impl PathMonitor {
         });
 
         self.first_heard_at.get_or_insert(now);
+        self.written_off.remove(&key);
         self.canaries.insert(key, canary);
         if let Some(discard_before) = inherited
             && let Some(group) = self.canaries.groups.get_mut(&key)
@@ -172,14 +184,16 @@ impl PathMonitor {
 
     /// The group that vouches for a range.
     fn group_for(&self, range: RangeKey, now: u64) -> Option<RangeKey> {
+        let shares_local_failures = !self.written_off.contains(&range);
         self.canaries.nearest(range, |key| {
-            key.distance(range) < LOCAL_DISTANCE
+            (shares_local_failures && key.distance(range) < LOCAL_DISTANCE)
                 || !self.rounds.get(&key).is_some_and(|round| round.is_local_failure(now))
         })
     }
 
     /// Records a probe, which a check must follow.
     pub(super) fn on_probe(&mut self, range: RangeKey, now: u64) {
+        self.search_began_at.get_or_insert(now);
         if let Some(key) = self.group_for(range, now) {
             self.need_round(key, now);
         }
@@ -242,7 +256,9 @@ impl PathMonitor {
         due.sort_unstable();
         for (_, key) in due {
             self.count_miss(key, now);
-            if self.is_useless(key, now) {
+            if self.is_written_off(key, now) {
+                self.write_off(key, now);
+            } else if self.is_useless(key, now) {
                 self.forget(key, now);
             } else {
                 self.queue_check(key, packet_time, now);
@@ -258,6 +274,7 @@ impl PathMonitor {
         self.rounds.clear();
         self.queued.clear();
         self.sent.clear();
+        self.search_began_at = None;
         self.stall = None;
         self.canaries.groups.values_mut().for_each(|group| group.open_session = None);
         self.canaries.remove_expired(now);
@@ -282,6 +299,51 @@ impl PathMonitor {
     /// Whether a group is one host that answers by ICMP. Routers limit that, so its misses may mean nothing.
     fn is_lone_closed_port(&self, key: RangeKey) -> bool {
         self.canaries.usable(key).map(|host| host.kind.is_agent()).eq([false])
+    }
+
+    /// Whether a router answers for a group's range, or the engine's owner knows that its printers are silent.
+    fn has_known_cause(&self, key: RangeKey) -> bool {
+        let Some(ranges) = &self.silent_ranges else { return false };
+        let Some(group) = self.canaries.groups.get(&key) else { return false };
+
+        let is_in_silent_range = |host: &Canary| ranges.iter().any(|range| range.contains(&host.peer.ip()));
+        let is_check_refused = self.rounds.get(&key).is_some_and(|round| round.is_refused);
+        let is_probe_refused = group.refused_at.is_some_and(|at| at >= group.heard_at());
+        is_check_refused || is_probe_refused || group.hosts.iter().any(is_in_silent_range)
+    }
+
+    /// Whether a group is down for a known cause, and the search is not to blame.
+    fn is_written_off(&self, key: RangeKey, now: u64) -> bool {
+        let round = &self.rounds[&key];
+        if round.down_at.is_none() || round.open_answers > 0 || !self.has_known_cause(key) {
+            return false;
+        }
+
+        let was_down_before_search =
+            self.search_began_at.is_some_and(|at| self.canaries.groups[&key].heard_at() < at);
+        let has_outlasted_block =
+            u128::from(now.saturating_sub(round.first_sent_at)) >= Slowdown::MAX_WAIT.as_micros();
+        was_down_before_search || round.is_local_failure(now) || has_outlasted_block
+    }
+
+    /// Forgets a group. A stall that only it has caused ends without a lower rate.
+    fn write_off(&mut self, key: RangeKey, now: u64) {
+        if self.written_off.len() < MAX_GROUPS {
+            self.written_off.insert(key);
+        }
+
+        self.forget(key, now);
+        if self.stalling_failure(now).is_none() && self.stall.take().is_some() {
+            self.discard_before = now;
+        }
+    }
+
+    /// Whether a stall follows from a single range whose cause is known.
+    pub(super) fn is_stall_explained(&self) -> bool {
+        let mut down = self.unexplained();
+        let is_explained =
+            down.next().is_some_and(|(key, round)| round.open_answers == 0 && self.has_known_cause(*key));
+        is_explained && down.next().is_none()
     }
 
     /// Whether a group's silence is its own, and says nothing about the path.
@@ -495,6 +557,11 @@ impl PathMonitor {
         if let Some(round) = self.sent.remove(&port).and_then(|check| self.rounds.get_mut(&check.key)) {
             round.is_refused = true;
         }
+    }
+
+    /// Records that a router has refused a probe of a range, or has no route there.
+    pub(super) fn on_router_report(&mut self, range: RangeKey, now: u64) {
+        self.canaries.groups.entry(range).and_modify(|group| group.refused_at = Some(now));
     }
 
     /// Records a canary's answer to a check.

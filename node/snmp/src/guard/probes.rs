@@ -126,7 +126,9 @@ impl SearchGuard {
     }
 
     fn slowdown(&self, rate: u32, now: u64) -> Option<Slowdown> {
-        if let Some(stall) = self.paths.stall.filter(|stall| stall.is_lasting) {
+        if let Some(stall) =
+            self.paths.stall.filter(|stall| stall.is_lasting && !self.paths.is_stall_explained())
+        {
             return Some(Slowdown { cause: stall.failure.cause, near: stall.failure.near, limit: None });
         }
 
@@ -168,6 +170,10 @@ impl SearchGuard {
         self.links.on_absent_host(ip, router, now);
     }
 
+    pub(crate) fn on_router_report(&mut self, ip: IpAddr, now: u64) {
+        self.paths.on_router_report(self.key_of(ip), now);
+    }
+
     pub(crate) fn on_prohibited(&mut self, ip: IpAddr, router: IpAddr, is_first: bool, now: u64) {
         self.throttle.on_prohibited(router, range_of(ip), is_first, now);
     }
@@ -182,6 +188,7 @@ impl EngineCore {
 
         self.guard.links.own = std::mem::take(&mut policy.own_links);
         self.guard.paths.canaries.spares_agents = policy.spares_agents;
+        self.guard.paths.silent_ranges = policy.silent_ranges.take();
         self.guard.policy = policy;
         self.remove_forbidden_canaries();
     }

@@ -227,6 +227,93 @@ fn branch_that_stays_down_is_unconfirmed_and_the_rest_is_searched() {
     assert_eq!(site.unconfirmed, [net("10.2.0.0/24")].into());
 }
 
+/// A node that has searched these networks, and is told that the printers of `silent` no longer answer.
+fn node_with_silent_ranges(known: &[&str], silent: &[&str]) -> RoutedSite {
+    let mut site = RoutedSite::new(500);
+    for prefix in known {
+        site.populate(prefix, 4);
+        site.search(prefix, 200);
+    }
+    site.run(60);
+    site.found.clear();
+
+    let silent_ranges = Some(silent.iter().map(|range| net(range)).collect());
+    site.core.set_policy(SearchPolicy { silent_ranges, ..SearchPolicy::default() });
+    site
+}
+
+fn seconds_of_search(site: &mut RoutedSite, prefix: &str) -> u64 {
+    let began = site.now;
+    site.search(prefix, 900);
+    (site.now - began).as_secs()
+}
+
+#[test]
+fn range_with_a_known_cause_neither_delays_the_search_nor_lowers_its_rate() {
+    const FAILED: &str = "10.2.1.0/24";
+    let causes: [(_, &[&str]); 3] =
+        [(None, &[FAILED]), (Some(IcmpError::Prohibited), &[]), (Some(IcmpError::NoNetwork), &[])];
+
+    // The failed range may have the only hosts that the node knows.
+    for (known, printers) in [("10.2.0.0/22", 12), (FAILED, 0)] {
+        let undisturbed = seconds_of_search(&mut node_with_silent_ranges(&[known], &[]), "10.2.0.0/22");
+        for (error, silent) in causes {
+            let mut site = node_with_silent_ranges(&[known], silent);
+            site.outages.push((net(FAILED), site.now..secs(9_999)));
+            site.outage_error = error;
+            site.icmp_limit = Some(TokenBucket::new(1, 6));
+
+            let seconds = seconds_of_search(&mut site, "10.2.0.0/22");
+            assert!(seconds <= undisturbed + 15, "{known}, {error:?}: {seconds} s, not {undisturbed} s");
+            assert_eq!((site.found.len(), &site.causes[..]), (printers, &[][..]), "{known}, {error:?}");
+            assert_eq!(site.core.counters.learned_limit(), None);
+            assert_eq!(site.reports.contains_key(&net(FAILED)), error.is_some());
+        }
+    }
+}
+
+#[test]
+fn range_with_a_known_cause_does_not_wait_for_a_neighbour_without_one() {
+    let mut site = node_with_silent_ranges(&["10.2.0.0/22"], &["10.2.1.0/24"]);
+    site.outages.push((net("10.2.0.0/23"), site.now..secs(9_999)));
+    site.search("10.2.0.0/22", 400);
+
+    assert_eq!(site.unconfirmed, [net("10.2.0.0/24")].into());
+}
+
+#[test]
+fn outage_of_one_range_is_reported_as_local_also_after_its_end() {
+    let mut site = node_with_silent_ranges(&["10.2.0.0/22"], &[]);
+    site.outages.push((net("10.2.1.0/24"), site.now..site.now + secs(60)));
+    site.search("10.2.0.0/22", 400);
+
+    assert_eq!((site.found.len(), &site.causes[..]), (16, &[SlowdownCause::LocalOutage][..]));
+}
+
+#[test]
+fn scan_detection_slows_the_search_although_it_silences_all_printers() {
+    for error in [None, Some(IcmpError::Prohibited)] {
+        let mut site = node_with_silent_ranges(&["10.2.0.0/23"], &["10.2.0.0/24", "10.2.1.0/24"]);
+        site.populate("10.2.4.0/22", 4);
+        site.outages.push((net("10.0.0.0/8"), site.now + secs(3)..site.now + secs(300)));
+        site.outage_error = error;
+        site.search("10.2.0.0/21", 900);
+
+        assert_eq!(site.found.len(), 24, "{error:?}");
+        assert!(site.causes.contains(&SlowdownCause::Outage), "{error:?}: {:?}", site.causes);
+    }
+}
+
+#[test]
+fn only_known_range_that_fails_during_the_search_is_not_reported_and_not_awaited_for_ever() {
+    let mut site = node_with_silent_ranges(&["10.2.1.0/24"], &["10.2.1.0/24"]);
+    site.outages.push((net("10.2.1.0/24"), site.now + secs(3)..secs(9_999)));
+    site.search("10.16.0.0/19", 900);
+
+    assert!(site.core.sweeps.is_empty());
+    assert_eq!((site.core.counters.learned_limit(), &site.causes[..]), (None, &[][..]));
+}
+
 #[test]
 fn silence_without_any_answer_is_unconfirmed_only_if_proof_is_needed() {
     for (needs_proof, finished) in [(true, 0), (false, 512)] {

@@ -64,6 +64,14 @@ struct AddressLimit {
     begun: u64,
 }
 
+impl AddressLimit {
+    /// A single outage of one range halves the rate as a precaution, and shows no fault of the whole path.
+    fn shown_cause(&self, rate: u32) -> SlowdownCause {
+        let is_local_outage = self.failure.is_local && self.failure.cause == SlowdownCause::Outage;
+        if is_local_outage && self.rate >= rate / 2 { SlowdownCause::LocalOutage } else { self.failure.cause }
+    }
+}
+
 /// Consecutive ranges that routers have prohibited.
 #[derive(Clone, Copy)]
 struct Prohibitions {
@@ -129,7 +137,7 @@ impl SearchThrottle {
 
     fn slowdown_with(&self, limit: Option<AddressLimit>, rate: u32, now: u64) -> Option<Slowdown> {
         let after_failure = limit.filter(|limit| limit.rate < rate).map(|limit| Slowdown {
-            cause: limit.failure.cause,
+            cause: limit.shown_cause(rate),
             near: limit.failure.near,
             limit: Some(limit.rate),
         });

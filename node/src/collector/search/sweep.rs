@@ -25,14 +25,15 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use quire_cluster::clock;
+use quire_coordinator::discovery::router_reports;
 use quire_coordinator::discovery::segments::{self, NodeZones, SegmentState};
 use quire_coordinator::discovery::sweep_result::UnitOutcomes;
 use quire_coordinator::network::topology::ReachMap;
 use quire_coordinator::network::{self, ip_set};
 use quire_coordinator::schedule::sweep_marks::SweepBitmap;
 use quire_coordinator::settings::DiscoverySettings;
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
+use quire_coordinator::store::{rows, silent_count};
 use quire_device::{DeviceClass, ReadInterruption, ReadOutcome, ReadPlan, RequestMiss, UsmRejection};
 use quire_proto::address::ScanTarget;
 use quire_proto::convert;
@@ -284,7 +285,8 @@ impl UnitSweep {
 
         let is_unconfirmed = counts.unconfirmed > 0;
         if let Some(prefix) = self.unit.prefix().filter(|_| self.purpose.is_pass()) {
-            report_unconfirmed(context, &self.unit, &[(prefix, is_unconfirmed)].into());
+            let is_doubtful = is_unconfirmed || self.is_unreachable(context, prefix, &counts);
+            report_unconfirmed(context, &self.unit, &[(prefix, is_doubtful)].into());
         }
         if is_unconfirmed {
             return None;
@@ -298,6 +300,19 @@ impl UnitSweep {
             report_routers(context, &self.unit, &[(prefix, counts.router_report)].into());
         }
         Some(counts)
+    }
+
+    /// Whether the range's printers are offline, and nothing else there has answered this sweep. The sweep does not wait for
+    /// such a range. It is marked as unconfirmed, which requests another sweep when a printer answers again.
+    fn is_unreachable(&self, context: &TaskContext, prefix: IpNet, counts: &SweepCounts) -> bool {
+        let Ok(Some(row)) = rows::unit(&context.host.view(), &self.unit) else { return false };
+
+        // A second pass leaves out the hosts that have answered the first.
+        let was_silent_so_far =
+            !self.is_second_pass() || router_reports::is_unconfirmed_at(&row, prefix.addr());
+        let is_silent =
+            self.mark.responders == 0 && counts.unreachable == 0 && counts.router_report.is_none();
+        was_silent_so_far && is_silent && silent_count::are_several_and_all_offline(&row)
     }
 
     /// Outside working hours, a sweep that no operator requested skips the devices that answered their last read, and

@@ -1,18 +1,21 @@
 //! The collector's side of the SNMP engine's safeguards: their policy, and the problem of a slow search.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use ipnet::{IpNet, Ipv4Net};
 use quire_cluster::clock;
 use quire_coordinator::health::ProblemKind;
+use quire_coordinator::health::slow_search::{SearchDelay, SlowSearchWatch};
 use quire_coordinator::network::ip_set::IpSet;
 use quire_coordinator::planner;
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
+use quire_coordinator::store::{rows, silent_count};
 use quire_coordinator::version::VERSION_15;
 use quire_proto::id::{ANY_ZONE, UnitId};
-use quire_snmp::{CanaryFilter, KnownAgent, SearchPolicy};
+use quire_proto::store::UnitRow;
+use quire_snmp::{CanaryFilter, KnownAgent, SearchPolicy, Slowdown, SlowdownCause};
 
 use super::context::TaskContext;
 use super::without_snmp::was_read_without_snmp;
@@ -39,10 +42,29 @@ struct PolicyInputs {
 pub(crate) struct SearchSafeguards {
     policy_set: Option<(PolicyInputs, Instant)>,
     has_known_agents: bool,
+    /// The units of any node whose printers are all offline.
+    silent_units: BTreeSet<UnitId>,
+    slow_search: SlowSearchWatch,
     problem: Option<String>,
 }
 
 impl SearchSafeguards {
+    /// Follows the row of any node's unit; `None` if it is gone.
+    pub(crate) fn follow_unit(&mut self, id: &UnitId, row: Option<&UnitRow>) {
+        let is_silent = row.is_some_and(silent_count::is_all_offline);
+        let has_changed =
+            if is_silent { self.silent_units.insert(id.clone()) } else { self.silent_units.remove(id) };
+        if has_changed {
+            self.policy_set = None;
+        }
+    }
+
+    /// Call before all units are followed anew.
+    pub(crate) fn forget_units(&mut self) {
+        self.silent_units.clear();
+        self.policy_set = None;
+    }
+
     /// `log_indices` are those of the settings, the exploration and the plan.
     pub(crate) fn update(&mut self, work: &Workload, log_indices: [u64; 3]) -> Result<(), TableError> {
         let context = &work.context;
@@ -69,6 +91,8 @@ impl SearchSafeguards {
         }
 
         self.policy_set = Some((inputs, now));
+        let is_in_zone = |unit: &&UnitId| unit.zone() == ANY_ZONE || unit.zone() == work.host.me().zone;
+        let silent_ranges = self.silent_units.iter().filter(is_in_zone).filter_map(UnitId::prefix).collect();
         work.context.snmp.set_policy(SearchPolicy {
             rate: Some(settings.discovery.rate),
             own_links: work.host.lans(),
@@ -76,6 +100,7 @@ impl SearchSafeguards {
             spares_agents: !is_working_time,
             // The sweep of an empty network would never end.
             needs_proof: false,
+            silent_ranges: Some(silent_ranges),
             dscp: settings.discovery.dscp,
         });
     }
@@ -83,8 +108,15 @@ impl SearchSafeguards {
     /// Reports why the search has slowed down, or else that the paced search `is_behind`.
     pub(crate) fn report_problem(&mut self, work: &Workload, is_searching: bool, is_behind: bool) {
         let context = &work.context;
-        let slowdown = context.snmp.slowdown().filter(|_| is_searching).map(|slowdown| slowdown.to_string());
-        let text = slowdown.or_else(|| (is_behind && work.may_sweep()).then(|| BEHIND.to_owned()));
+        let slowdown = context.snmp.slowdown().filter(|_| is_searching).map(delay_of);
+        let behind = (is_behind && work.may_sweep()).then(|| SearchDelay::Everywhere(BEHIND.to_owned()));
+        let delay = match slowdown {
+            Some(SearchDelay::Everywhere(_)) => slowdown,
+            Some(SearchDelay::InRanges(_)) | None => behind.or(slowdown),
+        };
+
+        let is_rate_lowered = context.snmp.learned_limit().is_some();
+        let text = self.slow_search.update(delay, is_rate_lowered, clock::monotonic_millis());
         if self.problem == text {
             return;
         }
@@ -95,6 +127,16 @@ impl SearchSafeguards {
         }
         let problem = text.filter(|_| has_version_15(context));
         context.host.health().set_problem(ProblemKind::SlowSearch, problem.as_deref());
+    }
+}
+
+fn delay_of(slowdown: Slowdown) -> SearchDelay {
+    let text = slowdown.to_string();
+    match slowdown.cause {
+        SlowdownCause::Outage | SlowdownCause::SessionLimit | SlowdownCause::Loss => {
+            SearchDelay::Everywhere(text)
+        }
+        SlowdownCause::LocalOutage | SlowdownCause::Prohibited(_) => SearchDelay::InRanges(text),
     }
 }
 
