@@ -5,6 +5,7 @@
 //! so that retention removes nothing. A listing may gain keys, but must keep every row and value.
 
 mod dealer;
+mod losses;
 mod search;
 
 use std::collections::BTreeMap;
@@ -84,11 +85,18 @@ const V15: Release = Release {
     portal_time: "2027-02-07T19:41:49Z",
     period: ["2027-01-01", "2027-01-03"],
 };
+const V16: Release = Release {
+    folder: "v16",
+    time: "2027-01-04T05:58:40Z",
+    postgres_time: "2027-01-04T05:59:40Z",
+    portal_time: "2027-02-07T06:05:40Z",
+    period: ["2027-01-03", "2027-01-05"],
+};
 /// Shortly after the last entry in the folder `history` of [`V13`].
 const HISTORY_TIME: &str = "2027-01-09T14:02:00Z";
-const RELEASES: [Release; 8] = [V8, V9, V10, V11, V12, V13, V14, V15];
+const RELEASES: [Release; 9] = [V8, V9, V10, V11, V12, V13, V14, V15, V16];
 /// The releases whose Web Admin makes backups.
-const RELEASES_WITH_BACKUPS: [Release; 6] = [V10, V11, V12, V13, V14, V15];
+const RELEASES_WITH_BACKUPS: [Release; 7] = [V10, V11, V12, V13, V14, V15, V16];
 
 const ADMIN_CONSOLE: &str = "127.0.0.1:8480";
 const NODES: [&str; 3] = ["n1", "n2", "n3"];

@@ -9,7 +9,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, ensure};
-use quire_coordinator::version::{VERSION_9, VERSION_10, VERSION_12, VERSION_13, VERSION_14};
+use quire_coordinator::version::{VERSION_9, VERSION_10, VERSION_12, VERSION_13, VERSION_14, VERSION_15};
 use quire_proto::CLUSTER_VERSION;
 use quire_tests::cluster::{Ports, Programs, TRANSITION_TIMEOUT, TestCluster, settings, unique_loopback};
 use quire_tests::fleet::{Fleet, FleetSpec};
@@ -68,7 +68,8 @@ fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()
         VERSION_12 => "0.5.0",
         VERSION_13 => "0.6.0",
         VERSION_14 => "0.7.0",
-        _ => "0.8.0",
+        VERSION_15 => "0.8.0",
+        _ => "0.9.0",
     };
     print_stderr(&format!("upgrading from release {old_release}"));
 

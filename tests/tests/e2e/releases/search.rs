@@ -19,10 +19,10 @@ use super::{
 
 /// The folder `search` of a release.
 #[derive(Clone, Copy)]
-struct SearchFixture {
-    release: Release,
+pub(super) struct SearchFixture {
+    pub(super) release: Release,
     /// Shortly after its last entry.
-    time: &'static str,
+    pub(super) time: &'static str,
 }
 
 const RUNNING: SearchFixture = SearchFixture { release: V14, time: "2027-01-01T23:16:20Z" };
@@ -106,7 +106,7 @@ fn corrected_pages_open_in_postgres() -> Result<()> {
     compare_usage(&site, "on-postgres")
 }
 
-fn unpack(fixture: SearchFixture) -> Result<Option<FixtureSite>> {
+pub(super) fn unpack(fixture: SearchFixture) -> Result<Option<FixtureSite>> {
     let Some(mut site) = FixtureSite::unpack(fixture.release)? else { return Ok(None) };
     site.set_time(fixture.time)?;
     site.extract("search/data.tar.gz", "search")?;
@@ -114,12 +114,12 @@ fn unpack(fixture: SearchFixture) -> Result<Option<FixtureSite>> {
 }
 
 /// Restores the node's backup into the data directory `restored`.
-fn restore_backup(site: &FixtureSite) -> Result<()> {
+pub(super) fn restore_backup(site: &FixtureSite) -> Result<()> {
     let restore = ["restore", &site.fixture("search/backup"), "--name", "r1", "--listen", "127.0.0.1:7449"];
     site.run("quire", "restored", &restore)?.ok().map(drop)
 }
 
-fn compare_usage(site: &FixtureSite, data: &str) -> Result<()> {
+pub(super) fn compare_usage(site: &FixtureSite, data: &str) -> Result<()> {
     let _server = site.start_admin(data)?;
     let rows = site.rows("quire-admin", data, &["usage", "--month", "2027-01"])?;
     compare_rows(&USAGE, &site.fixture("search/usage.json"), &rows)
@@ -138,7 +138,7 @@ fn compare_node(site: &FixtureSite, data: &str) -> Result<()> {
 }
 
 /// Checks that the search is under way, and has not started over.
-fn compare_progress(site: &FixtureSite, data: &str) -> Result<()> {
+pub(super) fn compare_progress(site: &FixtureSite, data: &str) -> Result<()> {
     let old = stored_status(site)?;
     let new = status(site, data)?;
     ensure!(new["units"] == old["units"] && new["sweeps"]["units"] != 0, "was {old}\nis {new}");
@@ -188,7 +188,7 @@ fn stored_status(site: &FixtureSite) -> Result<Value> {
     Ok(serde_json::from_str(&fs::read_to_string(site.fixture("search/status.json"))?)?)
 }
 
-fn status(site: &FixtureSite, data: &str) -> Result<Value> {
+pub(super) fn status(site: &FixtureSite, data: &str) -> Result<Value> {
     site.rows("quire", data, &["status"])?.pop().context("no status")
 }
 
