@@ -22,6 +22,7 @@ pub(super) fn alert(id: &str, open: bool) -> AlertNews {
         what: "Black of M605: 4 % left".to_owned(),
         raises: 1,
         why: if open { String::new() } else { "Black of M605: supply.percent 100".to_owned() },
+        ..AlertNews::default()
     }
 }
 

@@ -19,7 +19,7 @@ use crate::store::retention::trusted_time_ms;
 use crate::store::rows::{self};
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _, key_after};
 use crate::upstream::alert_updates::{is_in_hidden_segment, queue_upstream};
-use crate::version::VERSION_13;
+use crate::version::{VERSION_13, VERSION_17};
 
 /// Row limit of the table. At about 500 bytes a row, that is 10 MB.
 pub(crate) const MAX_ALERTS: u64 = 20_000;
@@ -30,7 +30,7 @@ const PRUNE_BATCH: usize = 64;
 /// Limit on the targets of one alert. No rule names that many.
 const MAX_TARGETS: usize = 16;
 
-/// Raises and clears the alerts that the leader proposed, and starts and stops stored `for` timers.
+/// Raises, updates and clears the alerts that the leader proposed, and starts and stops stored `for` timers.
 pub(crate) fn apply(
     tables: &mut Overlay<'_>,
     index: u64,
@@ -52,6 +52,12 @@ pub(crate) fn apply(
     for change in &alert.changes {
         if change.waits > 0 {
             pending::record(tables, &mut meta, change)?;
+            continue;
+        }
+
+        if let Some(mut row) = updated_row(tables, &meta, &ids, change)? {
+            queue_upstream(tables, &mut meta, &mut row)?;
+            tables.put(Table::Alerts, &key(true, &row.subject, &row.rule), &row);
             continue;
         }
 
@@ -92,7 +98,43 @@ fn has_room_for(meta: &Meta, subject: &str) -> bool {
     is_exempt && meta.cluster_version >= VERSION_13
 }
 
-/// The row after a change; `None` if the change has no effect or was evaluated against an outdated device row.
+/// The row after a change that raises an open alert; `None` for other changes, and if nothing is new.
+fn updated_row(
+    tables: &Overlay<'_>,
+    meta: &Meta,
+    ids: &IdAllocator,
+    change: &AlertChange,
+) -> Result<Option<AlertRow>, TableError> {
+    if !change.raised || meta.cluster_version < VERSION_17 {
+        return Ok(None);
+    }
+    let open: Option<AlertRow> = tables.row(Table::Alerts, &key(true, &change.subject, &change.rule))?;
+    let Some(mut row) = open else { return Ok(None) };
+
+    let has_new_text = !change.what.is_empty() && (change.what != row.what || change.title != row.title);
+    if !(has_new_text || change.notifies_again) || is_stale(tables, change)? {
+        return Ok(None);
+    }
+
+    if has_new_text {
+        row.what.clone_from(&change.what);
+        row.title.clone_from(&change.title);
+    }
+    if change.notifies_again {
+        // A repeat is no flapping, and must not continue a series of changes that has ended.
+        if ids.at_ms.saturating_sub(row.changed_at_ms) >= EPISODE_GAP_MS {
+            row.changes = 1;
+        }
+        row.serial = ids.index;
+        row.changed_at_ms = ids.at_ms;
+        row.repeats = row.repeats.saturating_add(1);
+        add_targets(&mut row, &change.targets);
+    }
+    row.hidden = is_in_hidden_segment(tables, meta, &row)?;
+    Ok(Some(row))
+}
+
+/// The row after it is raised or cleared; `None` if the change has no effect, or its device's row is outdated.
 fn next_row(
     tables: &Overlay<'_>,
     meta: &Meta,
@@ -131,6 +173,7 @@ fn next_row(
     row.changed_at_ms = now_ms;
     if change.raised {
         row.raises = row.raises.saturating_add(1);
+        row.repeats = 0;
         row.cleared_at_ms = 0;
         row.why = String::new();
         row.what.clone_from(&change.what);
@@ -139,6 +182,9 @@ fn next_row(
         row.cleared_at_ms = now_ms;
         row.why = change.what.clone();
     }
+    if meta.cluster_version >= VERSION_17 {
+        set_title_and_final_text(&mut row, change);
+    }
 
     // A unit's alert keeps its `hidden` flag when it clears, so a Web Admin that saw it raised also sees it cleared.
     // A device's alert need not: the Web Admin has no open alerts for a device that has been hidden since.
@@ -146,6 +192,16 @@ fn next_row(
         row.hidden = is_in_hidden_segment(tables, meta, &row)?;
     }
     Ok(Some(row))
+}
+
+/// A clearing change keeps the texts that it leaves empty.
+fn set_title_and_final_text(row: &mut AlertRow, change: &AlertChange) {
+    if change.raised || !change.title.is_empty() {
+        row.title.clone_from(&change.title);
+    }
+    if !change.raised && !change.final_what.is_empty() {
+        row.what.clone_from(&change.final_what);
+    }
 }
 
 /// Whether the change is about a device whose row has changed, expired or gone since the leader evaluated it.

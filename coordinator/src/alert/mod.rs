@@ -93,7 +93,9 @@ pub fn notification_due_at(row: &AlertRow, target: &str) -> Option<Millis> {
     }
 
     let is_outdated = last.serial < row.serial;
-    is_outdated.then(|| Millis(last.at_ms.saturating_add(backoff_ms(row.changes))))
+    let is_repeated = row.open && row.repeats > 0;
+    let pause_ms = if is_repeated { 0 } else { backoff_ms(row.changes) };
+    is_outdated.then(|| Millis(last.at_ms.saturating_add(pause_ms)))
 }
 
 fn backoff_ms(changes: u32) -> u64 {

@@ -73,11 +73,12 @@ impl<'a, T: TableRead> EntryMasker<'a, T> {
         let entry = OutboxEntry { alert: Some(alert_updates::to_news(row)), ..OutboxEntry::default() };
         // Only faces are hashed, and an alert has none.
         let masked = self.entry(&|_| String::new(), entry)?.alert;
-        Ok(masked.map(|AlertNews { rule, subject, what, why, .. }| AlertRow {
+        Ok(masked.map(|AlertNews { rule, subject, what, why, title, .. }| AlertRow {
             rule,
             subject,
             what,
             why,
+            title,
             ..row.clone()
         }))
     }
@@ -339,6 +340,7 @@ pub fn mask_alert(values: &MaskedValues, alert: &mut AlertNews) {
     }
     alert.what = mask_alert_text(values, &alert.what);
     alert.why = mask_alert_text(values, &alert.why);
+    alert.title = values.redact(&alert.title);
 }
 
 /// An alert's text is `LABEL: FIELD VALUE, FIELD VALUE`. It may quote a name or location that the device no longer

@@ -25,6 +25,7 @@ mod maintenance;
 mod pending;
 mod rejected_logins;
 mod slow_search;
+mod updates;
 
 const HOOK: &str = "webhook:hooks.example#1";
 

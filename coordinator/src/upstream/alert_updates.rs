@@ -44,6 +44,8 @@ pub(crate) fn to_news(row: &AlertRow) -> AlertNews {
         what: row.what.clone(),
         raises: row.raises,
         why: row.why.clone(),
+        title: row.title.clone(),
+        repeats: row.repeats,
     }
 }
 
