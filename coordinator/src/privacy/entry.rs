@@ -15,12 +15,14 @@ use quire_proto::store::{
 };
 use quire_proto::{convert, origin, reading_wire};
 
+use super::addresses::find_ip_addresses;
 use super::hidden::HiddenNetworks;
 use super::site::configured_values;
 use super::text::MaskedValues;
 use super::{KeyedHash, MASK_PLACEHOLDER, PrivacyMask};
 use crate::identity::controller::is_controller;
 use crate::settings::builtin_rules::is_builtin_rule_name;
+use crate::store::alert_keys::NETWORKS;
 use crate::store::reading_index;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use crate::upstream::{alert_updates, device_updates, outbox};
@@ -40,7 +42,7 @@ const ANCHOR_SEARCH_DEPTHS: [usize; 2] = [16, 4_096];
 pub struct EntryMasker<'a, T> {
     tables: &'a T,
     meta: &'a Meta,
-    /// What the names of rules are searched for. It is loaded for the first alert of a rule that is not built in.
+    /// What the texts of alerts are searched for. It is loaded for the first alert that may quote the settings.
     configured: Option<(MaskedValues, HiddenNetworks)>,
 }
 
@@ -84,15 +86,27 @@ impl<'a, T: TableRead> EntryMasker<'a, T> {
     }
 
     fn entry(&mut self, hash: KeyedHash<'_>, mut entry: OutboxEntry) -> Result<OutboxEntry, TableError> {
-        if let Some(alert) = &mut entry.alert
-            && !is_builtin_rule_name(&alert.rule)
-        {
-            alert.rule = self.rule_name(&alert.rule)?;
+        if let Some(alert) = &mut entry.alert {
+            self.redact_settings_in(alert)?;
         }
         mask_outgoing(self.tables, self.meta, hash, entry)
     }
 
-    fn rule_name(&mut self, name: &str) -> Result<String, TableError> {
+    /// The site's own rules have names from the settings, and an alert with a title names networks as the settings do.
+    fn redact_settings_in(&mut self, alert: &mut AlertNews) -> Result<(), TableError> {
+        if !is_builtin_rule_name(&alert.rule) {
+            alert.rule = self.redact_configured(&alert.rule)?;
+        }
+
+        if !alert.title.is_empty() || alert.subject.starts_with(NETWORKS) {
+            for text in [&mut alert.title, &mut alert.what, &mut alert.why] {
+                *text = self.redact_configured(text)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn redact_configured(&mut self, text: &str) -> Result<String, TableError> {
         let configured = match self.configured.take() {
             Some(configured) => configured,
             None => {
@@ -101,7 +115,7 @@ impl<'a, T: TableRead> EntryMasker<'a, T> {
         };
 
         let (values, hidden) = self.configured.insert(configured);
-        Ok(values.redact(&hidden.redact(name)))
+        Ok(values.redact(&hidden.redact(text)))
     }
 }
 
@@ -338,9 +352,27 @@ pub fn mask_alert(values: &MaskedValues, alert: &mut AlertNews) {
     if alert.device.is_empty() {
         alert.subject = values.redact(&alert.subject);
     }
+    if values.mask().covers("location") {
+        remove_network_name(alert);
+    }
     alert.what = mask_alert_text(values, &alert.what);
     alert.why = mask_alert_text(values, &alert.why);
     alert.title = values.redact(&alert.title);
+}
+
+/// Removes the name in a title of the form `26 printers in NAME (ADDRESSES)` from all texts. The Web Admin has no settings
+/// to find the name in, and a name of one letter is not searched for.
+fn remove_network_name(alert: &mut AlertNews) {
+    let place = alert.title.split_once(" in ").and_then(|(_, place)| place.rsplit_once(" ("));
+    let Some((name, addresses)) = place else { return };
+    if !addresses.starts_with(MASK_PLACEHOLDER) && find_ip_addresses(addresses).is_empty() {
+        return;
+    }
+
+    let named = format!(" {name} (");
+    for text in [&mut alert.title, &mut alert.what, &mut alert.why] {
+        *text = text.replace(&named, &format!(" {MASK_PLACEHOLDER} ("));
+    }
 }
 
 /// An alert's text is `LABEL: FIELD VALUE, FIELD VALUE`. It may quote a name or location that the device no longer

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use prost::Message as _;
 use quire_proto::id::fnv1a;
-use quire_proto::store::{AlertRow, Meta, PutSettings};
+use quire_proto::store::{AlertRow, Meta, OutboxEntry, PutSettings};
 
+use super::PrivacyMask;
 use super::entry::EntryMasker;
 use super::hidden::HiddenNetworks;
 use super::settings::{KEYS, KeyClass};
@@ -13,6 +15,7 @@ use crate::settings::{Settings, redact};
 use crate::state::put_settings::put_settings;
 use crate::store::rows;
 use crate::store::tables::MemoryTables;
+use crate::upstream::alert_updates::to_news;
 use crate::version::VERSION_12;
 
 const NETWORK: &str =
@@ -192,4 +195,46 @@ fn notification_for_the_web_admins_target_has_a_masked_rule_name() {
     let shown = EntryMasker::new(&tables, &meta).alert_row(&row).unwrap().unwrap();
 
     assert_eq!(shown.rule, "…, …");
+}
+
+#[test]
+fn alert_names_a_network_only_if_neither_mask_nor_hide_withholds_it() {
+    let networks = "discovery.segments = [{ prefix = '10.1.9.0/24', name = 'Oncology' },\n\
+        { prefix = '10.1.8.0/24', name = 'Office' }, { prefix = '10.1.7.0/24', name = 'B' }]";
+    let (tables, meta) = site(&[networks]);
+    let only = |field: &str| {
+        (0..4).map(|bit| 1 << bit).find(|bits| PrivacyMask::from_bits(*bits).covers(field)).unwrap()
+    };
+
+    for (mask, text, expected) in [
+        (0, "26 printers in Office (10.1.8.0/24)", "26 printers in Office (10.1.8.0/24)"),
+        (0, "26 printers in Oncology (10.1.9.0/24)", "26 printers in … (…/24)"),
+        (only("address"), "26 printers in Office (10.1.8.0/24)", "26 printers in Office (…/24)"),
+        (only("location"), "26 printers in Office (10.1.8.0/24)", "26 printers in … (10.1.8.0/24)"),
+        (
+            only("location"),
+            "26 printers in 2 networks, such as Office",
+            "26 printers in 2 networks, such as …",
+        ),
+        (meta.mask, "26 printers in B (10.1.7.0/24)", "26 printers in … (…/24)"),
+    ] {
+        let meta = Meta { mask, ..meta.clone() };
+        let row = AlertRow {
+            rule: "printers lost".to_owned(),
+            subject: "network/*/refused".to_owned(),
+            title: text.to_owned(),
+            what: text.to_owned(),
+            why: text.to_owned(),
+            ..AlertRow::default()
+        };
+        let mut masker = EntryMasker::new(&tables, &meta);
+
+        let shown = masker.alert_row(&row).unwrap().unwrap();
+        assert_eq!([shown.title, shown.what, shown.why], [expected; 3]);
+
+        let entry = OutboxEntry { alert: Some(to_news(&row)), ..OutboxEntry::default() };
+        let sent = masker.encoded(&|_| String::new(), entry.encode_to_vec().into()).unwrap();
+        let sent = OutboxEntry::decode(sent).unwrap().alert.unwrap();
+        assert_eq!([sent.title, sent.what, sent.why], [expected; 3]);
+    }
 }
