@@ -1,9 +1,17 @@
 //! HTTP security helpers of both consoles: proxy detection, the `Host` check against DNS rebinding, the
-//! security headers of every response, and the login cookie.
+//! security headers of every response, the login cookie, and the redirect after a login.
 
 use std::net::IpAddr;
 
+use percent_encoding::percent_decode_str;
 use quire_proto::input::HostPort;
+
+use crate::list::percent_encode;
+
+/// Length limit of the redirect target. URL encoding in the login form can triple it.
+pub const MAX_REDIRECT_BYTES: usize = 1000;
+/// How long a browser remembers the redirect target while its user gets a login link.
+const TARGET_COOKIE_SECONDS: u64 = 30 * 60;
 
 /// Headers of every response. A page may load only what the program itself serves, no inline code runs,
 /// and other sites can neither frame a page nor learn its URL.
@@ -45,6 +53,38 @@ pub fn login_cookie(name: &str, token: &str, forwarded_proto: Option<&str>) -> S
     format!("{name}={token}; Path=/; HttpOnly; SameSite=Lax{secure}")
 }
 
+/// The target of the redirect after login: `to` if it is a path on this console, otherwise `/`. Browsers
+/// take `//` and `/\` as the start of another server's name, even with a tab or line break in between.
+pub fn safe_redirect_target(to: &str) -> &str {
+    let is_local = to.starts_with('/')
+        && !to.starts_with("//")
+        && to.len() <= MAX_REDIRECT_BYTES
+        && to.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
+    if is_local { to } else { "/" }
+}
+
+/// The address of the login page that continues at `to`.
+pub fn login_href(to: &str) -> String {
+    match safe_redirect_target(to) {
+        "/" => "/login".to_owned(),
+        to => format!("/login?to={}", percent_encode(to)),
+    }
+}
+
+/// The cookie that keeps the redirect target for a login by a link, whose address is made elsewhere and cannot hold it.
+/// `None` for the start page.
+pub fn target_cookie(name: &str, to: &str, forwarded_proto: Option<&str>) -> Option<String> {
+    let to = Some(safe_redirect_target(to)).filter(|to| *to != "/")?;
+    let cookie = login_cookie(name, &percent_encode(to), forwarded_proto);
+    Some(format!("{cookie}; Max-Age={TARGET_COOKIE_SECONDS}"))
+}
+
+/// The target in the value of a [`target_cookie`]. It is checked again, because another server of the host can set cookies.
+pub fn remembered_target(cookie: Option<&str>) -> String {
+    let to = percent_decode_str(cookie.unwrap_or_default()).decode_utf8_lossy();
+    safe_redirect_target(&to).to_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -74,5 +114,17 @@ mod tests {
     fn login_cookie_is_secure_behind_a_tls_proxy() {
         assert_eq!(login_cookie("quire", "t", None), "quire=t; Path=/; HttpOnly; SameSite=Lax");
         assert!(login_cookie("quire", "t", Some("https")).ends_with("; Secure"));
+    }
+
+    #[test]
+    fn target_cookie_keeps_only_a_path_of_this_console() {
+        let cookie = target_cookie("t", "/devices?q=a;b", None).unwrap();
+        let value = cookie.split(['=', ';']).nth(1);
+        assert_eq!(remembered_target(value), "/devices?q=a;b");
+
+        assert_eq!(target_cookie("t", "//other.example", None), None);
+        for value in [None, Some("%2F%2Fother.example"), Some("/%0d%0ax"), Some("/%ff")] {
+            assert_eq!(remembered_target(value), "/");
+        }
     }
 }

@@ -68,7 +68,10 @@ pub use chart::{Chart, ChartBar, ChartColumn, ChartTick, TimeAxis};
 pub use date::exact;
 pub use escape::PageEscaper;
 pub use expiring::ExpiringStore;
-pub use http_security::{SECURITY_HEADERS, is_loopback_host, is_proxied, login_cookie};
+pub use http_security::{
+    MAX_REDIRECT_BYTES, SECURITY_HEADERS, is_loopback_host, is_proxied, login_cookie, login_href,
+    remembered_target, safe_redirect_target, target_cookie,
+};
 pub use notice::Notice;
 pub use notice::form_error::{FormError, render_marked};
 pub use options::with_environment;

@@ -140,7 +140,7 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     header_text(headers, "authorization")?.strip_prefix("Bearer ")
 }
 
-fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+pub(super) fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     cookies(headers).find(|(other, _)| *other == name).map(|(_, value)| value)
 }
 

@@ -286,6 +286,24 @@ async fn invalid_sso_id_tokens_callbacks_and_settings_are_refused() {
 }
 
 #[apply(test_on_both)]
+async fn requested_page_survives_a_refused_company_login_and_a_reset_link() {
+    let world = SsoWorld::new(json!({})).await;
+    let login_page = world.anonymous.send("GET /login?to=%2Falerts%3Fstate%3Dopen", "").await;
+    let browser = world.anonymous.with("cookie", &login_page.cookies());
+
+    let refused = browser.send("GET /login/sso/callback?state=old", "").await;
+    assert!(refused.text.contains(r#"name="to" value="/alerts?state=open""#), "{refused:?}");
+
+    let planted = world.anonymous.with("cookie", "quire_admin_target=%2F%2Fother.example");
+    for (browser, expected) in [(browser, "/alerts?state=open"), (planted, "/")] {
+        let reset = world.root.expect(200, "POST /api/v1/users/ann@example.com/link", "").await;
+        let reply = browser.send(&post_to(&reset), &format!("password={PASSWORD}&repeated={PASSWORD}")).await;
+        assert_eq!(reply.headers["location"], expected);
+    }
+    world.admin.stop().await;
+}
+
+#[apply(test_on_both)]
 async fn id_tokens_of_auth0_keycloak_and_entra_are_understood() {
     let world = SsoWorld::new(json!({})).await;
     let auth0 = json!({ "https://example.com/roles": ["viewer"], "updated_at": "2026-05-31T08:00:00.123Z", "address": "Berlin" });

@@ -6,12 +6,12 @@ use askama::Template;
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Form, FromRequestParts, Query, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, StatusCode, Version, header};
+use axum::http::{HeaderMap, Method, StatusCode, Uri, Version, header};
 use axum::middleware::Next;
 use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
 use quire_cluster::clock;
-use quire_web::Notice;
 use quire_web::routing::{get, post};
+use quire_web::{Notice, login_href, remembered_target, safe_redirect_target, target_cookie};
 use serde::Deserialize;
 
 use super::{MessagePage, PageHeader, render_form, render_page};
@@ -21,6 +21,9 @@ use crate::console::guard::{self, Caller, TokenRole};
 
 /// Size limit of the forms that need no login.
 const MAX_LOGIN_BYTES: usize = 4096;
+
+/// The page that the browser was to see after its login.
+const TARGET_COOKIE: &str = "quire_target";
 
 /// The one change that a local user may make without a login: the decision on a found network.
 const LOCAL_FORM: &str = "/segments";
@@ -56,6 +59,13 @@ pub(super) fn identify(
     Ok(caller.map(|caller| Caller { local, ..caller }))
 }
 
+/// Where a login continues that this request has led to. A form cannot be repeated, and an event stream is no page.
+pub(super) fn requested_page<'a>(method: &Method, uri: &'a Uri, headers: &HeaderMap) -> &'a str {
+    let is_stream = guard::header_text(headers, "accept") == Some("text/event-stream");
+    let page = uri.path_and_query().filter(|_| method.is_safe() && !is_stream);
+    page.map_or("/", |page| page.as_str())
+}
+
 /// Lets viewers see pages, and only operators send forms.
 pub(super) async fn require_login(
     State(state): State<Arc<ConsoleState>>,
@@ -64,7 +74,10 @@ pub(super) async fn require_login(
 ) -> Response {
     let caller = match identify(&state, request.version(), request.headers()) {
         Ok(Some(caller)) => caller,
-        Ok(None) => return Redirect::to("/login").into_response(),
+        Ok(None) => {
+            let to = requested_page(request.method(), request.uri(), request.headers());
+            return Redirect::to(&login_href(to)).into_response();
+        }
         Err(ForeignHost) => {
             return (StatusCode::FORBIDDEN, "this console answers to its loopback address only\n")
                 .into_response();
@@ -95,7 +108,7 @@ impl FromRequestParts<Arc<ConsoleState>> for Operator {
     async fn from_request_parts(parts: &mut Parts, state: &Arc<ConsoleState>) -> Result<Self, Response> {
         match parts.extensions.get::<Caller>() {
             Some(caller) if caller.role >= TokenRole::Operator => Ok(Operator(caller.clone())),
-            caller => Err(operator_needed(PageHeader::new(state, caller, parts.uri.path()))),
+            _ => Err(operator_needed(PageHeader::of_request(state, parts))),
         }
     }
 }
@@ -105,7 +118,8 @@ fn operator_needed(head: PageHeader) -> Response {
         true => "Your login can only view. This page needs an operator's login.",
         false => "Without a login you can only view. This page needs an operator's login.",
     };
-    MessagePage { head, title: "Log in as an operator", text, href: "/login", button: "Log in" }
+    let href = &login_href(&head.page);
+    MessagePage { head, title: "Log in as an operator", text, href, button: "Log in" }
         .respond(StatusCode::FORBIDDEN)
 }
 
@@ -114,9 +128,10 @@ fn operator_needed(head: PageHeader) -> Response {
 struct LoginPage {
     data_dir: String,
     error: &'static str,
+    to: String,
 }
 
-fn login_form(state: &ConsoleState, error: &'static str, field: Option<&str>) -> Response {
+fn login_form(state: &ConsoleState, error: &'static str, field: Option<&str>, to: &str) -> Response {
     // The path helps a local user to type the command. Remote clients must not learn it.
     let data_dir = if state.doctor.console.ip().is_loopback() {
         state.doctor.data_dir.display().to_string()
@@ -125,20 +140,39 @@ fn login_form(state: &ConsoleState, error: &'static str, field: Option<&str>) ->
     };
 
     let status = if error.is_empty() { StatusCode::OK } else { StatusCode::FORBIDDEN };
-    (status, render_form(&LoginPage { data_dir, error }, field)).into_response()
+    let to = safe_redirect_target(to).to_owned();
+    (status, render_form(&LoginPage { data_dir, error, to }, field)).into_response()
 }
 
-async fn login_page(State(state): State<Arc<ConsoleState>>) -> Response {
-    login_form(&state, "", None)
+#[derive(Deserialize)]
+struct LoginQuery {
+    #[serde(default)]
+    to: String,
+}
+
+async fn login_page(
+    State(state): State<Arc<ConsoleState>>,
+    headers: HeaderMap,
+    Query(LoginQuery { to }): Query<LoginQuery>,
+) -> Response {
+    let cookie = target_cookie(TARGET_COOKIE, &to, guard::header_text(&headers, "x-forwarded-proto"));
+    let cookie = AppendHeaders(cookie.map(|cookie| (header::SET_COOKIE, cookie)));
+    (cookie, login_form(&state, "", None, &to)).into_response()
 }
 
 async fn used_setup_link(State(state): State<Arc<ConsoleState>>) -> Response {
-    login_form(&state, "This node is set up already, so its set-up link no longer works.", None)
+    login_form(&state, "This node is set up already, so its set-up link no longer works.", None, "/")
 }
 
-/// Sets the cookies for `token` and `session`, ends the browser's previous session, and redirects to the start page.
+/// Sets the cookies for `token` and `session`, ends the browser's previous session, and redirects to `to`.
 /// An empty string deletes its cookie.
-async fn replace_login(state: &ConsoleState, headers: &HeaderMap, token: &str, session: &str) -> Response {
+async fn replace_login(
+    state: &ConsoleState,
+    headers: &HeaderMap,
+    token: &str,
+    session: &str,
+    to: &str,
+) -> Response {
     let previous = state.sessions_of(headers);
     for (_, ended) in &previous {
         if let Err(error) = state.sessions.end(sessions::id_of(ended)) {
@@ -156,7 +190,7 @@ async fn replace_login(state: &ConsoleState, headers: &HeaderMap, token: &str, s
     let redirect = if awaits_quorum && session.is_empty() {
         Notice::warning(END_AWAITS_QUORUM).redirect("/")
     } else {
-        Redirect::to("/").into_response()
+        Redirect::to(safe_redirect_target(to)).into_response()
     };
 
     let proto = guard::header_text(headers, "x-forwarded-proto");
@@ -172,6 +206,7 @@ async fn replace_login(state: &ConsoleState, headers: &HeaderMap, token: &str, s
 
     let of_other_nodes = previous.iter().filter(|(name, _)| *name != state.sessions.cookie_name());
     cookies.extend(of_other_nodes.map(|(name, _)| deleted(name)));
+    cookies.extend(guard::cookie(headers, TARGET_COOKIE).map(|_| deleted(TARGET_COOKIE)));
 
     (AppendHeaders(cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie))), redirect).into_response()
 }
@@ -179,6 +214,8 @@ async fn replace_login(state: &ConsoleState, headers: &HeaderMap, token: &str, s
 #[derive(Deserialize)]
 struct TokenForm {
     token: String,
+    #[serde(default)]
+    to: String,
 }
 
 async fn log_in_by_token(
@@ -189,11 +226,12 @@ async fn log_in_by_token(
     let token = form.token.trim();
     let caller = guard::token_caller(&state.cluster.view(), token, clock::now());
     match caller {
-        Some(_) => replace_login(&state, &headers, token, "").await,
+        Some(_) => replace_login(&state, &headers, token, "", &form.to).await,
         None => login_form(
             &state,
             "This token is not valid. It may be cut off, expired or revoked.",
             Some("token"),
+            &form.to,
         ),
     }
 }
@@ -214,16 +252,22 @@ struct LinkPage {
     code: String,
 }
 
+/// The page that this browser asked for before its user fetched a login link.
+fn earlier_target(headers: &HeaderMap) -> String {
+    remembered_target(guard::cookie(headers, TARGET_COOKIE))
+}
+
 /// Shows a button instead of logging in, because mail and chat programs open links to preview them.
 async fn link_page(
     State(state): State<Arc<ConsoleState>>,
+    headers: HeaderMap,
     Query(LinkCode { code }): Query<LinkCode>,
 ) -> Response {
     match state.sessions.find_link(&code, clock::now()) {
         Some(link) => {
             render_page(&LinkPage { cluster: state.cluster.me().cluster_name.clone(), name: link.name, code })
         }
-        None => login_form(&state, LINK_REFUSED, None),
+        None => login_form(&state, LINK_REFUSED, None, &earlier_target(&headers)),
     }
 }
 
@@ -232,14 +276,15 @@ async fn log_in_by_link(
     headers: HeaderMap,
     Form(LinkCode { code }): Form<LinkCode>,
 ) -> Response {
+    let to = earlier_target(&headers);
     match state.sessions.redeem_link(&code, clock::now()) {
-        Ok(Some(secret)) => replace_login(&state, &headers, "", &secret).await,
-        Ok(None) => login_form(&state, LINK_REFUSED, None),
+        Ok(Some(secret)) => replace_login(&state, &headers, "", &secret, &to).await,
+        Ok(None) => login_form(&state, LINK_REFUSED, None, &to),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
 }
 
 /// Ends a session. A token stays valid, but its cookie is deleted.
 async fn log_out(State(state): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
-    replace_login(&state, &headers, "", "").await
+    replace_login(&state, &headers, "", "", "/").await
 }

@@ -136,6 +136,8 @@ struct PageHeader {
     cluster: String,
     /// The path of the current tab.
     tab: &'static str,
+    /// The path and query to return to after a login. Empty for the start page.
+    page: String,
     /// The caller has logged in, and can log out.
     login: bool,
     /// The caller may act, so pages show their buttons.
@@ -151,10 +153,16 @@ impl PageHeader {
         PageHeader {
             cluster: state.cluster.me().cluster_name.clone(),
             tab: tab_of(path),
+            page: String::new(),
             login: caller.login != LoginKind::None,
             operator: caller.role >= TokenRole::Operator,
             live: false,
         }
+    }
+
+    fn of_request(state: &ConsoleState, parts: &Parts) -> PageHeader {
+        let page = login::requested_page(&parts.method, &parts.uri, &parts.headers).to_owned();
+        PageHeader { page, ..PageHeader::new(state, parts.extensions.get(), parts.uri.path()) }
     }
 
     fn sidebar(&self) -> Sidebar<'static> {
@@ -162,7 +170,7 @@ impl PageHeader {
             links: TABS,
             here: self.tab,
             check_href: self.login.then_some("/login/check"),
-            login_href: "/login".to_owned(),
+            login_href: quire_web::login_href(&self.page),
             ..Sidebar::default()
         }
     }
@@ -185,7 +193,7 @@ impl FromRequestParts<Arc<ConsoleState>> for PageHeader {
     async fn from_request_parts(parts: &mut Parts, state: &Arc<ConsoleState>) -> Result<Self, Infallible> {
         let path = parts.uri.path();
         let live = parts.method == Method::GET && live::is_live(path);
-        Ok(PageHeader { live, ..PageHeader::new(state, parts.extensions.get(), path) })
+        Ok(PageHeader { live, ..PageHeader::of_request(state, parts) })
     }
 }
 

@@ -22,7 +22,7 @@ pub(super) struct HttpClient {
     /// `--console-url`, or else the scheme and host of this request.
     pub(super) console_url: String,
     pub(super) path: String,
-    is_https: bool,
+    pub(super) is_https: bool,
     /// The console can be read without a login.
     is_console_open: bool,
 }

@@ -15,7 +15,9 @@ use quire_admin::store::accounts::users::UserLine;
 use quire_admin::store::audit::AuditActor;
 use quire_admin::store::scope::CustomerScope;
 use quire_admin::{clock, secret};
-use quire_web::{FormError, Notice, render_marked};
+use quire_web::{
+    FormError, Notice, login_href, remembered_target, render_marked, safe_redirect_target, target_cookie,
+};
 use serde::Deserialize;
 
 use crate::console::access::client::{self, HttpClient, SESSION_COOKIE};
@@ -26,8 +28,8 @@ use crate::console::{PageError, sentence};
 /// Marks a browser in which a user has logged in, for the rate limit. It grants nothing.
 const BROWSER_COOKIE: &str = "quire_admin_browser";
 const BROWSER_COOKIE_SECONDS: u64 = 365 * 86_400;
-/// Length limit of the redirect target. URL encoding in the login form can triple it.
-pub const MAX_REDIRECT_BYTES: usize = 1000;
+/// The page that the browser was to see after its login.
+const TARGET_COOKIE: &str = "quire_admin_target";
 /// Size limit of the login form. It fits the longest email address, password and redirect target, URL-encoded.
 const MAX_LOGIN_BYTES: usize = 8 << 10;
 /// Logins that wait for a password check. Further ones get 429, except from a browser in which the user has logged in before.
@@ -60,16 +62,6 @@ pub(crate) async fn reject_cross_site(mut request: Request, next: Next) -> Respo
     }
 
     quire_web::csrf::reject_cross_site(request, next).await
-}
-
-/// The target of the redirect after login: `to` if it is a path on this console, otherwise `/`. Browsers
-/// take `//` and `/\` as the start of another server's name, even with a tab or line break in between.
-pub fn safe_redirect_target(to: &str) -> &str {
-    let is_local = to.starts_with('/')
-        && !to.starts_with("//")
-        && to.len() <= MAX_REDIRECT_BYTES
-        && to.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
-    if is_local { to } else { "/" }
 }
 
 /// The fields of the three forms of the login page: password, TOTP code, and API token.
@@ -264,8 +256,16 @@ async fn show_login(
     client: HttpClient,
     Query(query): Query<LoginForm>,
 ) -> LoginResult {
+    let cookie = target_cookie(TARGET_COOKIE, &query.to, client.is_https.then_some("https"));
     let form = LoginForm { to: query.to, ..LoginForm::default() };
-    LoginAttempt::new(console, client, form).page(StatusCode::OK, FormError::default()).await
+
+    let page = LoginAttempt::new(console, client, form).page(StatusCode::OK, FormError::default()).await?;
+    Ok((AppendHeaders(cookie.map(|cookie| (header::SET_COOKIE, cookie))), page).into_response())
+}
+
+/// The page that was asked for before a login that does not come from the login form.
+pub(super) fn earlier_target(headers: &HeaderMap) -> String {
+    remembered_target(client::cookie(headers, TARGET_COOKIE))
 }
 
 async fn log_in(
@@ -354,9 +354,11 @@ async fn show_link(State(console): State<AdminConsoleState>, Path(code): Path<St
 async fn use_link(
     State(console): State<AdminConsoleState>,
     client: HttpClient,
+    headers: HeaderMap,
     Path(code): Path<String>,
     Form(form): Form<LinkForm>,
 ) -> LoginResult {
+    let to = earlier_target(&headers);
     let attempt = LoginAttempt::new(console, client, LoginForm::default());
     let owner = attempt.store.link_owner(&code, clock::now()).await?;
     let outcome = match form.password == form.repeated {
@@ -367,10 +369,10 @@ async fn use_link(
     match outcome {
         // A link replaces the password, but not the second factor.
         Ok(user) if user.totp => {
-            Ok(Notice::success("Your password is set. Log in with it.").redirect("/login"))
+            Ok(Notice::success("Your password is set. Log in with it.").redirect(&login_href(&to)))
         }
         Ok(user) => {
-            let next = if owner.is_none() { "/company" } else { "/" };
+            let next = if owner.is_none() { "/company" } else { to.as_str() };
             attempt.complete(&user, Notice::success("Your password is set.").redirect(next)).await
         }
         Err(ActionError::Invalid(reason) | ActionError::Conflict(reason)) => {

@@ -18,10 +18,11 @@ use quire_admin::store::AdminStore;
 use quire_admin::store::accounts::cipher::AccountCipher;
 use quire_admin::store::accounts::sessions::LoginStage;
 use quire_admin::store::accounts::users::UserLine;
+use quire_web::safe_redirect_target;
 use serde::{Deserialize, Serialize};
 
 use crate::console::access::client::{self, HttpClient, SESSION_COOKIE};
-use crate::console::access::login::{LoginAttempt, LoginForm, safe_redirect_target};
+use crate::console::access::login::{LoginAttempt, LoginForm, earlier_target};
 use crate::console::pages::{FormResult, refuse_at, render};
 use crate::console::{AdminCaller, AdminConsoleState, RouteAccess, RouteTable, sentence};
 
@@ -94,15 +95,17 @@ async fn forward(store: &AdminStore, client: &HttpClient, purpose: LoginPurpose,
 async fn begin_login(
     State(console): State<AdminConsoleState>,
     client: HttpClient,
+    headers: HeaderMap,
     Form(form): Form<BeginForm>,
 ) -> FormResult {
+    let to = if form.to.is_empty() { earlier_target(&headers) } else { form.to };
     let purpose = if form.link.is_empty() {
         LoginPurpose::LogIn
     } else {
         console.store.link_owner(&form.link, clock::now()).await?;
         LoginPurpose::UseLink(form.link)
     };
-    forward(&console.store, &client, purpose, &form.to).await
+    forward(&console.store, &client, purpose, &to).await
 }
 
 async fn begin_connecting(
@@ -192,6 +195,7 @@ async fn finish_login(
                 %error,
                 "single sign-on refused: the user is not logged in, and was shown the reason"
             );
+            attempt.form.to = earlier_target(&headers);
             attempt.page(StatusCode::FORBIDDEN, sentence(&error.to_string()).into()).await
         }
     }
