@@ -38,6 +38,12 @@ pub fn grouped(number: &u64) -> String {
     out
 }
 
+/// The number with which a text begins, as [`grouped`] writes it; 0 if there is none.
+pub fn leading_count(text: &str) -> u64 {
+    let word = text.split(' ').next().unwrap_or_default();
+    word.replace('\u{202f}', "").parse().unwrap_or(0)
+}
+
 /// `1 device`, `1 234 devices`.
 pub fn counted(number: &u64, thing: &str) -> String {
     format!("{} {thing}{}", grouped(number), if *number == 1 { "" } else { "s" })

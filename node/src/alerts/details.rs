@@ -106,7 +106,7 @@ mod tests {
     use super::*;
     use crate::alerts::mail::{mail_paragraph, subject};
     use crate::alerts::notifier::OutgoingAlert;
-    use crate::alerts::webhook::request_body;
+    use crate::alerts::webhook::{request_body, slack_message, teams_card};
 
     #[test]
     fn alert_message_has_the_printers_name_location_network_and_link() {
@@ -153,5 +153,54 @@ mod tests {
         let cleared = OutgoingAlert::plain(AlertRow { open: false, ..row("D") });
         assert_eq!(subject("hq", &[cleared, alert("A")]), "[Quire hq] 1 open: jam; 1 cleared: jam - A");
         assert_eq!(subject("hq", &[OutgoingAlert::plain(row("masked"))]), "[Quire hq] open: jam");
+    }
+
+    #[test]
+    fn every_message_about_a_loss_has_its_count_and_network() {
+        const OFFICE: &str = "26 printers in Office (10.20.1.0/24)";
+        const LAB: &str = "8 printers in 10.20.2.0/24";
+        let loss = |title: &str, open, repeats| {
+            OutgoingAlert::plain(AlertRow {
+                id: title.into(),
+                rule: "printers lost".into(),
+                title: title.into(),
+                what: "Add the community.".into(),
+                why: "all answer again".into(),
+                open,
+                repeats,
+                ..AlertRow::default()
+            })
+        };
+
+        let start = "[Quire acme] open: printers lost";
+        assert_eq!(subject("acme", &[loss(OFFICE, true, 0)]), format!("{start} - {OFFICE}"));
+        assert_eq!(
+            subject("acme", &[loss(OFFICE, true, 1)]),
+            format!("{start} - {OFFICE}, more than before")
+        );
+        assert_eq!(
+            subject("acme", &[loss(LAB, false, 1)]),
+            format!("[Quire acme] cleared: printers lost - {LAB}")
+        );
+        let both = [loss(LAB, true, 0), loss(OFFICE, true, 0)];
+        assert_eq!(
+            subject("acme", &both),
+            format!("[Quire acme] 2 open: printers lost - {OFFICE} and {LAB}")
+        );
+
+        for (open, repeats, has_grown) in [(true, 0, false), (true, 1, true), (false, 1, false)] {
+            let alert = loss(OFFICE, open, repeats);
+            assert_eq!(mail_paragraph(&alert).contains("The loss has grown"), has_grown);
+            let body = request_body(WebhookPayload::Json, "acme", &alert);
+            assert_eq!((body["title"].as_str(), body["grown"] == true), (Some(OFFICE), has_grown));
+        }
+
+        let mixed = [loss(OFFICE, false, 0), loss(LAB, true, 0)];
+        for chat in [slack_message, teams_card] {
+            assert!(chat("acme", &both[1..]).0.to_string().contains(&format!("{start} - {OFFICE}")));
+            let text = chat("acme", &mixed).0.to_string();
+            assert!(text.contains(&format!("2 alerts - {LAB} and {OFFICE}")), "{text}");
+            assert!(text.contains(&format!("cleared: printers lost - {OFFICE}: all answer again")), "{text}");
+        }
     }
 }

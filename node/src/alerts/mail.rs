@@ -2,6 +2,7 @@
 //!
 //! The notifier combines the notifications that are due for one mailbox into one mail.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -10,8 +11,9 @@ use quire_coordinator::settings::{MailSettings, MailTls};
 use quire_coordinator::store::alert_keys::subject_rank;
 use quire_proto::id::Millis;
 use quire_proto::store::AlertRow;
+use quire_proto::text::leading_count;
 pub(super) use quire_web::outgoing::mail::OutgoingMail;
-use quire_web::outgoing::mail::{RelaySecurity, SmtpRelay, subject_with_printers};
+use quire_web::outgoing::mail::{LOSS_HAS_GROWN, RelaySecurity, SmtpRelay, subject_with_printers};
 use quire_web::outgoing::oauth::ClientCredentials;
 use zeroize::Zeroizing;
 
@@ -104,7 +106,30 @@ pub(super) fn subject(cluster: &str, alerts: &[OutgoingAlert]) -> String {
 
     let printers =
         alerts.iter().filter_map(|alert| Some((&alert.stored.device, alert.details.title.clone()?)));
-    subject_with_printers(format!("[Quire {cluster}] {summary}"), printers)
+    subject_with_printers(format!("[Quire {cluster}] {summary}"), titles(alerts).chain(printers))
+}
+
+/// The titles of the alerts, each with its alert's id: open ones first, and then the largest.
+pub(super) fn titles(alerts: &[OutgoingAlert]) -> impl Iterator<Item = (&String, String)> {
+    let mut rows =
+        Vec::from_iter(alerts.iter().map(|alert| &alert.shown).filter(|row| !row.title.is_empty()));
+    rows.sort_by_key(|row| (!row.open, Reverse(leading_count(&row.title))));
+    rows.into_iter().map(|row| (&row.id, shown_title(row)))
+}
+
+fn shown_title(row: &AlertRow) -> String {
+    let title = row.title.replace(char::is_control, " ");
+    if has_grown(row) { format!("{title}, more than before") } else { title }
+}
+
+pub(super) fn has_grown(row: &AlertRow) -> bool {
+    row.open && row.repeats > 0
+}
+
+/// `open: printers lost - 26 printers in Office (10.20.1.0/24)`.
+pub(super) fn headline(row: &AlertRow) -> String {
+    let start = format!("{}: {}", state(row), row.rule);
+    if row.title.is_empty() { start } else { format!("{start} - {}", shown_title(row)) }
 }
 
 /// The number and the rules of the open or the cleared alerts, if there are any.
@@ -121,7 +146,10 @@ fn summarize(alerts: &[OutgoingAlert], open: bool) -> Option<String> {
 /// The text of one alert in a mail.
 pub(super) fn mail_paragraph(alert: &OutgoingAlert) -> String {
     let row = &alert.shown;
-    let mut text = format!("{}: {}\n  {}\n", state(row), row.rule, row.what);
+    let mut text = format!("{}\n  {}\n", headline(row), row.what);
+    if has_grown(row) {
+        text.push_str(&format!("  {LOSS_HAS_GROWN}\n"));
+    }
     for detail in alert.details.known() {
         text.push_str(&format!("  {}: {}\n", detail.label, detail.value));
     }

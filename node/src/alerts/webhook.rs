@@ -11,12 +11,13 @@ use quire_coordinator::settings::Secret;
 use quire_proto::id::Millis;
 pub(super) use quire_web::outgoing::SendFailure as WebhookError;
 use quire_web::outgoing::chat::{WebhookPayload, entries_that_fit};
+use quire_web::outgoing::mail::subject_with_printers;
 use quire_web::outgoing::{is_public, root_cause, webhook};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Client, Url};
 use serde_json::{Value, json};
 
-use super::mail::{mail_paragraph, state};
+use super::mail::{has_grown, headline, mail_paragraph, state, titles};
 use super::notifier::OutgoingAlert;
 
 /// Posts to webhooks: directly to this machine, and to other hosts through the cluster's proxy, or else the
@@ -141,7 +142,14 @@ pub(super) fn request_body(payload: WebhookPayload, cluster: &str, alert: &Outgo
 /// An alert in a chat message that has several.
 fn chat_line(alert: &OutgoingAlert) -> String {
     let row = &alert.shown;
-    format!("{}: {}: {}{}", state(row), row.rule, row.what, alert.details.suffix()).replace('\n', " ")
+    // The text of a loss ends with its remedy, which nobody needs once it has ended.
+    let text = if row.open || row.title.is_empty() { &row.what } else { &row.why };
+    format!("{}: {text}{}", headline(row), alert.details.suffix()).replace('\n', " ")
+}
+
+/// The first line of a chat message that has several alerts.
+fn chat_title(cluster: &str, alerts: &[OutgoingAlert]) -> String {
+    subject_with_printers(format!("[Quire {cluster}] {} alerts", alerts.len()), titles(alerts))
 }
 
 /// Builds one Slack message from as many leading `alerts` as fit. Returns it and the number of alerts in it.
@@ -152,7 +160,7 @@ pub(super) fn slack_message(cluster: &str, alerts: &[OutgoingAlert]) -> (Value, 
         return (request_body(WebhookPayload::Slack, cluster, alert), 1);
     }
 
-    let title = format!("[Quire {cluster}] {} alerts", alerts.len());
+    let title = chat_title(cluster, alerts);
     let link = alerts.first().and_then(|alert| alert.details.list_link.clone());
     let lines: Vec<String> = link.into_iter().chain(alerts.iter().map(chat_line)).collect();
     (WebhookPayload::Slack.chat_body(&title, &lines.join("\n"), None).unwrap_or_default(), alerts.len())
@@ -167,7 +175,7 @@ pub(super) fn teams_card(cluster: &str, alerts: &[OutgoingAlert]) -> (Value, usi
         return (request_body(WebhookPayload::Teams, cluster, alert), 1);
     }
 
-    let title = format!("[Quire {cluster}] {} alerts", alerts.len());
+    let title = chat_title(cluster, alerts);
     let text = alerts.iter().map(chat_line).collect::<Vec<_>>().join("\n");
     let link = alerts.first().and_then(|alert| alert.details.list_link.as_deref());
     let mut card = WebhookPayload::Teams.chat_body(&title, &text, link).unwrap_or_default();
@@ -190,6 +198,12 @@ fn webhook_body(cluster: &str, alert: &OutgoingAlert) -> Value {
         "raised_at": Millis(row.raised_at_ms).rfc3339(),
     });
 
+    if !row.title.is_empty() {
+        body["title"] = json!(row.title);
+    }
+    if has_grown(row) {
+        body["grown"] = json!(true);
+    }
     if !row.device.is_empty() {
         body["device"] = json!(row.device);
     }

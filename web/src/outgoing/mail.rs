@@ -82,10 +82,13 @@ pub struct OutgoingMail {
     pub text: String,
 }
 
-/// Appends the printers that a mail is about to its subject: the first two, and how many more there are. Each
-/// printer comes with a key that tells it from others of the same name.
+/// Follows the text of an alert that is sent once more.
+pub const LOSS_HAS_GROWN: &str = "The loss has grown since the alert opened.";
+
+/// Appends the printers or the titles of alerts that a mail is about to its subject: the first two, and how many more
+/// there are. Each comes with a key that tells it from others of the same name.
 pub fn subject_with_printers<K: Ord>(subject: String, printers: impl Iterator<Item = (K, String)>) -> String {
-    const MAX_NAME_CHARS: usize = 80;
+    const MAX_NAME_CHARS: usize = 120;
 
     let mut seen = BTreeSet::new();
     let mut names: Vec<String> = Vec::new();

@@ -11,6 +11,7 @@ use quire_coordinator::store::alert_keys;
 use quire_coordinator::store::tables::{Table, TableError, TableRead as _, prefix_end};
 use quire_proto::id::Millis;
 use quire_proto::store::{AlertDelivery, AlertRow};
+use quire_proto::text::leading_count;
 use quire_web::api::{ApiTime, non_empty, non_empty_list};
 use serde::Serialize;
 use serde_with::skip_serializing_none;
@@ -18,6 +19,9 @@ use utoipa::ToSchema;
 
 use super::decode;
 use crate::alert_targets::AlertTargets;
+
+/// How many open alerts of one kind of subject are searched for the largest losses.
+const MAX_RANKED_ALERTS: usize = 200;
 
 /// An alert that is open, or was cleared in the last week.
 #[skip_serializing_none]
@@ -30,6 +34,8 @@ pub(crate) struct AlertObject {
     /// `open` or `cleared`.
     pub(crate) state: &'static str,
     subject: String,
+    /// Of an alert about several printers: how many, and in which network.
+    title: Option<String>,
     what: String,
     raised_at: ApiTime,
     /// How often it was raised in this episode.
@@ -85,16 +91,22 @@ impl AlertObject {
         Ok(groups.into_values().flatten().collect())
     }
 
-    /// Returns the first `limit` open alerts, faults of the cluster before those of devices.
+    /// Returns the first `limit` open alerts, faults of the cluster before those of devices, and larger losses first.
     pub(crate) fn most_urgent(cluster: &Cluster, limit: usize) -> Result<Vec<Self>, TableError> {
         let tables = cluster.view();
         let targets = AlertTargets::in_force(cluster);
 
         let mut alerts = Vec::new();
         for prefix in alert_keys::open_prefixes() {
-            for (_, stored) in tables.between(Table::Alerts, &prefix, &prefix_end(&prefix), limit)? {
-                alerts.push(alert_object(&decode(Table::Alerts, &stored)?, &targets));
+            let mut rows: Vec<AlertRow> = Vec::new();
+            for (_, stored) in
+                tables.between(Table::Alerts, &prefix, &prefix_end(&prefix), MAX_RANKED_ALERTS)?
+            {
+                rows.push(decode(Table::Alerts, &stored)?);
             }
+
+            rows.sort_by_key(|row| Reverse(leading_count(&row.title)));
+            alerts.extend(rows.iter().take(limit).map(|row| alert_object(row, &targets)));
         }
 
         alerts.truncate(limit);
@@ -115,6 +127,7 @@ fn alert_object(row: &AlertRow, targets: &AlertTargets) -> AlertObject {
         name: row.rule.clone(),
         state: state_word(row.open),
         subject: row.subject.clone(),
+        title: non_empty(&row.title),
         what: row.what.clone(),
         raised_at: ApiTime(row.raised_at_ms),
         raises: row.raises.into(),
