@@ -2,7 +2,7 @@
 //!
 //! The column `announced` records what is outstanding. Invariant: a destination gets the openings and clearings of one
 //! alert alternately, and each opening that was queued is followed by its clearing. A snooze or a flapping alert only
-//! postpones both.
+//! postpones both. Between the two, it gets one more opening each time that the site reports that the loss has grown.
 
 use quire_proto::id::Millis;
 use quire_proto::store::AlertNews;
@@ -11,13 +11,14 @@ use sqlx::{Any, Transaction};
 use crate::database::{AdminStoreError, int};
 use crate::model::SiteKey;
 use crate::store::AdminStore;
-use crate::store::delivery_queue::queue_alert;
+use crate::store::delivery_queue::{AlertEvent, queue_alert};
 use crate::store::sites::lock_site_keeping_sums;
 
 /// Values of `announced`.
 const NOTHING_OUTSTANDING: i64 = 0;
 pub(super) const OPENING_DUE: i64 = 1;
 const OPENING_SENT: i64 = 2;
+const GROWTH_DUE: i64 = 3;
 
 /// An opening that arrives later than this, plus the site's check-in interval, is part of a backlog.
 const MAX_DELAY_MS: i64 = 3_600_000;
@@ -58,6 +59,7 @@ pub(crate) async fn handle_report(
 
         let update = sqlx::query(
             "UPDATE alerts SET seen_raises = $3, acknowledged_at_ms = 0, snoozed_until_ms = 0, handled_by = '',
+                 seen_repeats = 0,
                  announced = CASE WHEN announced = 0 THEN $4 ELSE announced END,
                  quiet_until_ms = coalesce($5, quiet_until_ms)
              WHERE site = $1 AND id = $2",
@@ -67,7 +69,38 @@ pub(crate) async fn handle_report(
         update.bind(due_ms.filter(|due_ms| *due_ms > now_ms)).execute(&mut **tx).await?;
     }
 
+    if alert.open && alert.repeats > 0 {
+        // The first report of an alert has its present size, and is sent or withheld as an opening.
+        let is_news =
+            seen_raises > 0 && opening_due_ms(tx, site, &alert.device, None, now_ms).await?.is_some();
+        handle_growth(tx, site, alert, is_news).await?;
+    }
+
     Ok(announce(tx, site, &alert.id, now_ms).await?)
+}
+
+/// Makes one more message due if the site has repeated the alert, and returns it to the work list. Only a snooze
+/// postpones that message.
+async fn handle_growth(
+    tx: &mut Transaction<'_, Any>,
+    site: SiteKey,
+    alert: &AlertNews,
+    is_news: bool,
+) -> Result<(), sqlx::Error> {
+    let count =
+        sqlx::query("UPDATE alerts SET seen_repeats = $3 WHERE site = $1 AND id = $2 AND seen_repeats < $3");
+    let counted = count.bind(site).bind(&alert.id).bind(i64::from(alert.repeats)).execute(&mut **tx).await?;
+    if counted.rows_affected() == 0 || !is_news {
+        return Ok(());
+    }
+
+    let update = sqlx::query(
+        "UPDATE alerts SET announced = CASE WHEN announced < $3 THEN $4 ELSE $5 END, quiet_until_ms = snoozed_until_ms,
+             acknowledged_at_ms = 0, handled_by = CASE WHEN snoozed_until_ms > 0 THEN handled_by ELSE '' END
+         WHERE site = $1 AND id = $2",
+    );
+    let update = update.bind(site).bind(&alert.id).bind(OPENING_SENT).bind(OPENING_DUE).bind(GROWTH_DUE);
+    update.execute(&mut **tx).await.map(drop)
 }
 
 /// When an opening is to be sent. `None` if its device is not managed, or if the alert opened before the site
@@ -107,22 +140,27 @@ pub(super) async fn announce(
     now_ms: i64,
 ) -> Result<(), sqlx::Error> {
     let row = sqlx::query_as(
-        "SELECT open, announced, seen_raises, raised_at_ms, cleared_at_ms FROM alerts
+        "SELECT open, announced, seen_raises, seen_repeats, raised_at_ms, cleared_at_ms FROM alerts
          WHERE site = $1 AND id = $2 AND announced > 0 AND quiet_until_ms <= $3",
     );
-    let row: Option<(i64, i64, i64, i64, i64)> =
+    let row: Option<(i64, i64, i64, i64, i64, i64)> =
         row.bind(site).bind(id).bind(now_ms).fetch_optional(&mut **tx).await?;
-    let Some((open, announced, raises, raised_at_ms, cleared_at_ms)) = row else { return Ok(()) };
+    let Some((open, announced, raises, repeats, raised_at_ms, cleared_at_ms)) = row else { return Ok(()) };
 
+    let flapping_until_ms = if raises >= FLAPPING_RAISES { now_ms + FLAPPING_PAUSE_MS } else { 0 };
     let (announced, quiet_until_ms) = match (open == 1, announced) {
         (true, OPENING_SENT) => return Ok(()),
+        (true, GROWTH_DUE) => {
+            queue_alert(tx, site, id, raises, AlertEvent::Grown { repeats }, now_ms).await?;
+            (OPENING_SENT, flapping_until_ms)
+        }
         (true, _) => {
             let at_ms = if raises > 1 { now_ms } else { raised_at_ms };
-            queue_alert(tx, site, id, raises, true, at_ms).await?;
-            (OPENING_SENT, if raises >= FLAPPING_RAISES { now_ms + FLAPPING_PAUSE_MS } else { 0 })
+            queue_alert(tx, site, id, raises, AlertEvent::Opened, at_ms).await?;
+            (OPENING_SENT, flapping_until_ms)
         }
-        (false, OPENING_SENT) => {
-            queue_alert(tx, site, id, raises, false, cleared_at_ms).await?;
+        (false, OPENING_SENT | GROWTH_DUE) => {
+            queue_alert(tx, site, id, raises, AlertEvent::Cleared, cleared_at_ms).await?;
             (NOTHING_OUTSTANDING, 0)
         }
         (false, _) => (NOTHING_OUTSTANDING, 0),
@@ -138,7 +176,7 @@ pub(super) async fn announce(
 pub async fn announce_due_alerts(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
     let now_ms = int(now.0)?;
     let due = sqlx::query_as(
-        "SELECT site, id FROM alerts WHERE announced > 0 AND announced = 1 AND quiet_until_ms <= $1
+        "SELECT site, id FROM alerts WHERE announced > 0 AND announced IN (1, 3) AND quiet_until_ms <= $1
          UNION ALL
          SELECT site, id FROM alerts WHERE announced > 0 AND announced = 2 AND open = 0 AND quiet_until_ms <= $1
          LIMIT $2",

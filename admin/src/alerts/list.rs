@@ -15,6 +15,8 @@ use crate::model::format_time;
 use crate::model::supply_level::{PresentLevel, level_text};
 use crate::store::{AdminStore, ListScope};
 
+const PRINTERS_LOST: &str = "printers lost";
+
 /// SQL for the time at which the supply of the open alert `a` was ordered. It is null once that order is closed.
 macro_rules! ordered_sql {
     () => {
@@ -41,6 +43,9 @@ pub struct AlertLine {
     pub state: &'static str,
     /// What exactly it is about, as the site names it.
     pub subject: String,
+    /// Of an alert about several printers: how many, and in which network.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub title: String,
     /// Its subject and the values that opened it, in words.
     pub what: String,
     /// RFC 3339.
@@ -108,7 +113,7 @@ pub struct AlertLine {
 pub struct AlertsToDo {
     /// How many there are.
     pub count: u64,
-    /// The newest five.
+    /// Five of them: those about lost printers, and then the newest.
     pub first: Vec<AlertLine>,
 }
 
@@ -212,7 +217,9 @@ impl AlertFilter {
         for term in quire_web::search::terms(non_empty(&self.q).unwrap_or_default()) {
             let notes = notes_sql(scope);
             let names = "s.folded || ' ' || c.folded";
-            let text = format!("{names} || ' ' || lower(a.name || ' ' || a.what || ' ' || {notes})");
+            let text = format!(
+                "{names} || ' ' || lower(a.name || ' ' || a.title || ' ' || a.what || ' ' || {notes})"
+            );
             conditions.and_contains(&format!("{text} || coalesce(l.search, '')"), &term);
         }
 
@@ -247,7 +254,7 @@ impl AlertFilter {
         let notes = notes_sql(scope);
 
         let sql = format!(
-            "SELECT s.name AS site, c.name AS customer, a.id, a.name, a.device, a.subject, a.what, a.why, a.open,
+            "SELECT s.name AS site, c.name AS customer, a.id, a.name, a.device, a.subject, a.title, a.what, a.why, a.open,
                     a.raises, a.raised_at_ms, a.cleared_at_ms, a.acknowledged_at_ms, a.snoozed_until_ms, a.handled_by,
                     {notes} AS notes, d.vendor, d.model, d.serial, nullif(coalesce(t.location, d.location), '') AS location,
                     e.equipment_id, coalesce(e.managed, 1) AS managed, {ordered} AS ordered_at_ms,
@@ -272,6 +279,7 @@ struct AlertDbRow {
     name: String,
     device: String,
     subject: String,
+    title: String,
     what: String,
     why: String,
     open: i64,
@@ -330,6 +338,7 @@ fn alert_line(store: &AdminStore, row: AlertDbRow, now_ms: i64) -> AlertLine {
         name: row.name,
         state: if open { "open" } else { "cleared" },
         subject: row.subject,
+        title: row.title,
         what: row.what,
         raised_at: format_time(row.raised_at_ms),
         raises: uint(row.raises),
@@ -436,13 +445,23 @@ async fn sum_site_counts(
     Ok(<[i64; 3]>::from(counts).map(uint))
 }
 
-/// Counts the alerts that wait for a user, and lists the newest of them.
+/// Counts the alerts that wait for a user, and lists the newest of them. Lost printers come first, or a day's toner
+/// alerts would hide them.
 pub async fn alerts_to_do(store: &AdminStore, now: Millis) -> Result<AlertsToDo, AdminStoreError> {
     let scope = ListScope { managed: Some(ManagedFilter::Yes), ..ListScope::new(store, None) };
     let filter = AlertFilter { state: Some(AlertView::Todo), ..AlertFilter::default() };
 
     let [count, ..] = count_alert_work(&scope, &filter, now).await?;
-    let first = filtered_alerts(&scope, &filter, ListPage::first(SUMMARY_ROWS), now).await?;
+    let page = ListPage::first(SUMMARY_ROWS);
+    let newest = filtered_alerts(&scope, &filter, page, now).await?;
+
+    // Counting is cheap, and spares a search of all open alerts if there is no loss.
+    let losses = AlertFilter { rule: Some(PRINTERS_LOST.to_owned()), ..filter };
+    let [lost, ..] = count_alert_work(&scope, &losses, now).await?;
+    let mut first = if lost > 0 { filtered_alerts(&scope, &losses, page, now).await? } else { Vec::new() };
+
+    first.extend(newest.into_iter().filter(|alert| !alert.name.eq_ignore_ascii_case(PRINTERS_LOST)));
+    first.truncate(SUMMARY_ROWS as usize);
     Ok(AlertsToDo { count, first })
 }
 

@@ -28,6 +28,7 @@ pub use self::list::{
 pub use self::overdue::{clear_overdue_alerts, raise_overdue_alerts};
 pub use self::overdue_delay::{OverdueDelay, overdue_delay, set_overdue_delay};
 pub use self::wording::rule_label;
+pub(crate) use self::wording::{for_dealer, who_acts};
 pub(crate) use self::work::redact_notes;
 pub use self::work::{AlertAction, AlertNote, AlertVerb, act_on_alerts};
 use crate::clock;

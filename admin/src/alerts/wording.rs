@@ -59,9 +59,45 @@ pub fn rule_label(name: &str) -> String {
     }
 }
 
+/// A site's text for a reader at the dealer, who would look for *Settings* among the Web Admin's own pages.
+pub(crate) fn for_dealer(text: &str) -> String {
+    text.replace("under Settings", "in the site's settings")
+}
+
+/// Who must act on an open alert of a built-in rule, and how. `None` for a site's own rule.
+pub(crate) fn who_acts(rule: &str) -> Option<&'static str> {
+    Some(match rule.strip_suffix(" (built-in)").unwrap_or(rule) {
+        "low toner" => "The dealer sends toner.",
+        "toner empty" => {
+            "The customer's staff replace the toner. The dealer sends one if they have no spare."
+        }
+        "waste box full" => {
+            "The customer's staff replace the waste box. The dealer sends one if they have no spare."
+        }
+        "service needed" => "The dealer sends a technician.",
+        "cannot print" => "The customer's staff look at the printer.",
+        "printer silent" => "The customer's staff check that the printer is still there, on and connected.",
+        "printers lost" | "login rejected" => {
+            "The site's IT. If the site allows it, the dealer can also enter credentials and networks, on the site's page."
+        }
+        "meters lost" | "search slowed" => {
+            "The site's IT checks the network between the collectors and the printers."
+        }
+        "node down" | "node stalled" | "node waiting" | "readings overdue" | "frequent takeovers"
+        | "backup failed" | "template failed" | "join failed" | "peer missing" => {
+            "The site's IT checks the machines that run Quire."
+        }
+        "upload overdue" | "site overdue" => {
+            "The site's IT checks that Quire runs there, and reaches the Web Admin."
+        }
+        "roll-out stopped" | "billing on hold" => "An admin of the dealer.",
+        _ => return None,
+    })
+}
+
 impl AlertLine {
     /// The rule's name, as pages show it.
-    pub fn title(&self) -> String {
+    pub fn rule_title(&self) -> String {
         rule_label(&self.name)
     }
 
@@ -82,7 +118,7 @@ impl AlertLine {
 
         let text = if self.device.is_empty() {
             let in_any_zone = format!("{}{ANY_ZONE}:", phrase::UNIT);
-            replace_prefix(&text.replacen(&in_any_zone, phrase::UNIT, 1), &SUBJECT_WORDS)
+            replace_prefix(&for_dealer(text).replacen(&in_any_zone, phrase::UNIT, 1), &SUBJECT_WORDS)
         } else {
             self.without_device(text)
         };
@@ -132,6 +168,22 @@ impl AlertLine {
             (_, Some(until), _) => ("off", format!("Snoozed until {} by {by}", date(until))),
             (_, _, Some(at)) => ("warn", format!("Acknowledged {} by {by}", date(at))),
             _ => ("bad", String::new()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quire_coordinator::alert::BUILTIN_ALERTS;
+
+    use super::*;
+
+    #[test]
+    fn every_builtin_rule_says_who_acts() {
+        for rule in
+            BUILTIN_ALERTS.iter().map(|alert| alert.name).chain(["site overdue", "low toner (built-in)"])
+        {
+            assert!(who_acts(rule).is_some(), "{rule}");
         }
     }
 }

@@ -1,15 +1,18 @@
 //! The content of messages. It is read from the database when the message is sent.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
+use quire_proto::text::leading_count;
 use quire_web::date;
 use quire_web::outgoing::chat::{WebhookPayload, entries_that_fit};
-use quire_web::outgoing::mail::subject_with_printers;
+use quire_web::outgoing::mail::{LOSS_HAS_GROWN, subject_with_printers};
 use serde_json::{Value, json};
 
-use crate::alerts::ordered_sql;
+use crate::alerts::{for_dealer, ordered_sql, who_acts};
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
 use crate::billing::usage::UsageLine;
 use crate::database::{AdminStoreError, uint};
@@ -25,7 +28,7 @@ use crate::model::period::Month;
 use crate::model::{DeliveryKind, format_time};
 use crate::secret;
 use crate::store::AdminStore;
-use crate::store::delivery_queue::covers_sql;
+use crate::store::delivery_queue::{GROWN_EVENT, covers_sql};
 
 /// Alerts in one mail or one digest; more go into the next.
 const MAX_ALERTS_PER_MESSAGE: i64 = 500;
@@ -59,6 +62,7 @@ pub(super) struct QueuedRow {
     rule: Option<String>,
     device: Option<String>,
     subject: Option<String>,
+    title: Option<String>,
     what: Option<String>,
     why: Option<String>,
     open: Option<i64>,
@@ -76,7 +80,7 @@ pub(super) struct QueuedRow {
 const QUEUED_SQL: &str = concat!(
     "SELECT q.key, q.kind, q.attempts, q.event, q.at_ms, q.from_ms, c.name AS customer, s.name AS site,
             coalesce(s.short_name, s.name) AS short_site, s.cluster_name AS cluster, a.id AS alert, a.name AS rule, a.device, a.subject, a.what, a.why, a.open,
-            a.raised_at_ms, v.model, v.serial, coalesce(t.location, v.location) AS location, e.equipment_id, ",
+            a.title, a.raised_at_ms, v.model, v.serial, coalesce(t.location, v.location) AS location, e.equipment_id, ",
     ordered_sql!(),
     " AS ordered_at_ms
      FROM (SELECT * FROM deliveries q WHERE q.destination = $2 AND (q.kind <> 'test' OR $4 = 1) AND ",
@@ -105,6 +109,11 @@ impl QueuedRow {
         self.is(DeliveryKind::Open) || self.is(DeliveryKind::Cleared)
     }
 
+    /// Whether the message repeats an opening, because the loss has grown.
+    fn has_grown(&self) -> bool {
+        self.event.starts_with(GROWN_EVENT)
+    }
+
     /// False if the row's alert is gone or predates a sale, or if the destination does not cover its site or customer.
     pub(super) fn is_deliverable(&self) -> bool {
         if self.is(DeliveryKind::Test) || self.is(DeliveryKind::Meters) {
@@ -125,8 +134,10 @@ impl QueuedRow {
     /// knows.
     fn alert_json(&self, destination: &DestinationLine, console: &str) -> Value {
         let is_cleared = self.is(DeliveryKind::Cleared);
-        let raised_at_ms =
-            self.raised_at_ms.filter(|at| is_cleared && *at < self.at_ms).unwrap_or(self.at_ms);
+        let raised_at_ms = self
+            .raised_at_ms
+            .filter(|at| (is_cleared || self.has_grown()) && *at < self.at_ms)
+            .unwrap_or(self.at_ms);
 
         let mut body = json!({
             "id": message_id(destination, std::slice::from_ref(self)),
@@ -137,6 +148,8 @@ impl QueuedRow {
             "name": self.rule,
             "state": self.kind,
             "subject": self.subject,
+            "title": self.title,
+            "grown": self.has_grown().then_some(true),
             "what": self.what,
             "raised_at": format_time(raised_at_ms),
             "device": self.device,
@@ -158,17 +171,37 @@ impl QueuedRow {
         body
     }
 
-    /// `Cleared: low toner at Acme, Berlin`.
+    /// `Cleared: low toner at Acme, Berlin`, followed by the title if there is one.
     fn headline(&self) -> String {
         let state = match (DeliveryKind::parse(&self.kind), self.open) {
             (Some(DeliveryKind::Cleared), _) => "Cleared",
             (_, Some(0)) => "Opened and cleared",
             _ => "Open",
         };
-        let rule = one_line(&self.rule);
-        let customer = one_line(&self.customer);
-        let site = one_line(&self.short_site);
-        format!("{state}: {rule} at {customer}, {site}")
+        let title = self.shown_title().map(|title| format!(" - {title}")).unwrap_or_default();
+        format!("{state}: {} at {}{title}", one_line(&self.rule), self.place())
+    }
+
+    /// `Acme, Berlin`.
+    fn place(&self) -> String {
+        format!("{}, {}", one_line(&self.customer), one_line(&self.short_site))
+    }
+
+    fn shown_title(&self) -> Option<String> {
+        let title = Some(one_line(&self.title)).filter(|title| !title.is_empty())?;
+        Some(if self.has_grown() { format!("{title}, more than before") } else { title })
+    }
+
+    /// The alert's text, in the dealer's words unless it may quote a device.
+    fn text(&self) -> String {
+        let what = one_line(&self.what);
+        let text = if one_line(&self.device).is_empty() { for_dealer(&what) } else { what };
+        if self.has_grown() { format!("{text} {LOSS_HAS_GROWN}") } else { text }
+    }
+
+    /// `None` once the alert has cleared, and for a site's own rule.
+    fn who_acts(&self) -> Option<&'static str> {
+        who_acts(self.rule.as_deref()?).filter(|_| self.is(DeliveryKind::Open) && self.open == Some(1))
     }
 
     /// `LaserJet M605 (CNB1234)`. `None` if the alert is about no printer, or neither value is known.
@@ -184,7 +217,10 @@ impl QueuedRow {
     fn card_line(&self) -> String {
         let serial =
             if self.serial.is_some() { format!(" ({})", one_line(&self.serial)) } else { String::new() };
-        format!("{}: {}{serial}", self.headline(), one_line(&self.what))
+        // A card is too small to say it for each printer.
+        let who = self.who_acts().filter(|_| one_line(&self.device).is_empty());
+        let who = who.map(|who| format!(" Who acts: {who}")).unwrap_or_default();
+        format!("{}: {}{serial}{who}", self.headline(), self.text())
     }
 
     /// The alert as a paragraph of plain text.
@@ -192,8 +228,13 @@ impl QueuedRow {
         let is_cleared = self.is(DeliveryKind::Cleared);
         let ordered =
             self.ordered_at_ms.map(|at_ms| date::day(&format_time(at_ms), zone)).unwrap_or_default();
-        let time_label = if is_cleared { "Cleared" } else { "Opened" };
+        let time_label = match (is_cleared, self.has_grown()) {
+            (true, _) => "Cleared",
+            (false, true) => "Grown",
+            (false, false) => "Opened",
+        };
         let fields = [
+            ("Who acts", self.who_acts().unwrap_or_default().to_owned()),
             ("Model", one_line(&self.model)),
             ("Serial number", one_line(&self.serial)),
             ("Equipment ID", one_line(&self.equipment_id)),
@@ -203,7 +244,7 @@ impl QueuedRow {
             ("Reason", if is_cleared { one_line(&self.why) } else { String::new() }),
         ];
 
-        let mut text = format!("{}\n  {}\n", self.headline(), one_line(&self.what));
+        let mut text = format!("{}\n  {}\n", self.headline(), self.text());
         for (label, value) in fields {
             if !value.is_empty() {
                 let _ = writeln!(text, "  {label}: {value}");
@@ -465,21 +506,19 @@ fn alerts_message(
     zone: &TimeZone,
 ) -> OutgoingMessage {
     let is_digest = destination.digest_hour.is_some();
-    let cleared = rows.iter().filter(|row| row.is(DeliveryKind::Cleared)).count();
-    let counts = format!("{} opened, {cleared} cleared", rows.len() - cleared);
-    let (mut subject, mut json) = match rows {
-        [row] if !is_digest => (row.headline(), row.alert_json(destination, console)),
+    let names_printers = destination.kind == DestinationKind::Mail && !is_digest;
+    let (subject, mut json) = match rows {
+        [row] if !is_digest => {
+            let printer = row.printer().filter(|_| names_printers).map(|printer| ((), printer));
+            (subject_with_printers(row.headline(), printer.into_iter()), row.alert_json(destination, console))
+        }
         _ => {
             let alerts: Vec<Value> = rows.iter().map(|row| row.alert_json(destination, console)).collect();
-            let subject =
-                format!("{}: {counts}", if is_digest { "Daily digest of alerts" } else { "Alerts" });
-            (subject, json!({"id": message_id(destination, rows), "event": "digest", "alerts": alerts}))
+            let name = if is_digest { "Daily digest of alerts" } else { "Alerts" };
+            let json = json!({"id": message_id(destination, rows), "event": "digest", "alerts": alerts});
+            (batch_subject(name, rows, names_printers), json)
         }
     };
-    if destination.kind == DestinationKind::Mail && !is_digest {
-        let printers = rows.iter().filter_map(|row| Some(((&row.site, &row.device), row.printer()?)));
-        subject = subject_with_printers(subject, printers);
-    }
 
     let mut by_site: Vec<&QueuedRow> = rows.iter().collect();
     by_site.sort_by_key(|row| (row.customer.clone(), row.site.clone(), row.key));
@@ -492,4 +531,38 @@ fn alerts_message(
 
     let event = if is_digest || is_card { "digest" } else { "alert" };
     OutgoingMessage { id: message_id(destination, rows), event, subject, text, json, file: None }
+}
+
+/// `Alerts: 2 opened, 0 cleared at Acme, Berlin - 26 printers in Office (10.20.1.0/24) and LaserJet M605 (CNB1234)`.
+fn batch_subject(name: &str, rows: &[QueuedRow], names_printers: bool) -> String {
+    let cleared = rows.iter().filter(|row| row.is(DeliveryKind::Cleared)).count();
+    let grown = rows.iter().filter(|row| row.has_grown()).count();
+    let opened = rows.len() - cleared - grown;
+    let grown = if grown > 0 { format!(", {grown} grown") } else { String::new() };
+
+    // A subject has room for few, so the largest open losses come first.
+    let mut rows = Vec::from_iter(rows);
+    rows.sort_by_cached_key(|row| {
+        let count = leading_count(&one_line(&row.title));
+        (count == 0, row.is(DeliveryKind::Cleared), Reverse(count))
+    });
+
+    let subject = format!("{name}: {opened} opened{grown}, {cleared} cleared at {}", places(&rows));
+    let titles = rows.iter().filter_map(|row| Some(((&row.site, &row.alert), row.shown_title()?)));
+    let printers = rows.iter().filter_map(|row| Some(((&row.site, &row.device), row.printer()?)));
+    subject_with_printers(subject, titles.chain(printers.filter(|_| names_printers)))
+}
+
+/// `Acme, Berlin; Globex, Rome and 3 more sites`.
+fn places(rows: &[&QueuedRow]) -> String {
+    const MAX_NAMED_SITES: usize = 2;
+
+    let mut seen = BTreeSet::new();
+    let sites = Vec::from_iter(rows.iter().filter(|row| seen.insert(row.site.clone())));
+    let named = Vec::from_iter(sites.iter().take(MAX_NAMED_SITES).map(|row| row.place())).join("; ");
+
+    match sites.len().saturating_sub(MAX_NAMED_SITES) {
+        0 => named,
+        more => format!("{named} and {}", quire_web::counted(&(more as u64), "more site")),
+    }
 }

@@ -56,11 +56,12 @@ pub(crate) async fn put(
 ) -> Result<(), LinkError> {
     let seen_raises = sqlx::query_scalar(
         "INSERT INTO alerts (site, id, name, device, subject, what, why, open, raises, raised_at_ms,
-                             cleared_at_ms)
-         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)
+                             cleared_at_ms, title)
+         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)
          ON CONFLICT (site, id) DO UPDATE SET
              what = excluded.what, why = excluded.why, open = excluded.open, raises = excluded.raises,
-             name = excluded.name, raised_at_ms = excluded.raised_at_ms, cleared_at_ms = excluded.cleared_at_ms
+             name = excluded.name, raised_at_ms = excluded.raised_at_ms, cleared_at_ms = excluded.cleared_at_ms,
+             title = excluded.title
          RETURNING seen_raises",
     )
     .bind(site)
@@ -74,6 +75,7 @@ pub(crate) async fn put(
     .bind(i64::from(alert.raises))
     .bind(int(alert.raised_at_ms)?)
     .bind(int(alert.cleared_at_ms)?)
+    .bind(truncate(&alert.title, MAX_NAME_BYTES))
     .fetch_one(&mut **tx)
     .await?;
 
@@ -131,7 +133,7 @@ pub(crate) async fn reconcile_alerts(
         if is_open {
             // The alert needs handling again, and the site counts its raises from an earlier number.
             let reset = sqlx::query(
-                "UPDATE alerts SET seen_raises = 1, acknowledged_at_ms = 0, snoozed_until_ms = 0, handled_by = ''
+                "UPDATE alerts SET seen_raises = 1, seen_repeats = 0, acknowledged_at_ms = 0, snoozed_until_ms = 0, handled_by = ''
                  WHERE site = $1 AND id = $2",
             );
             reset.bind(link.site).bind(id).execute(&mut *tx).await?;

@@ -120,8 +120,10 @@ struct AlertTextRow {
     name: String,
     device: String,
     subject: String,
+    title: String,
     what: String,
     why: String,
+    open: i64,
     notes: String,
 }
 
@@ -324,23 +326,28 @@ impl Forgetting<'_> {
     async fn mask_alerts(&mut self) -> BatchEnd {
         let rows: Vec<AlertTextRow> = self
             .rows_after_id(
-                "SELECT id, name, device, subject, what, why, notes FROM alerts
+                "SELECT id, name, device, subject, title, what, why, open, notes FROM alerts
                  WHERE site = $1 AND id > $2 ORDER BY id LIMIT $3",
             )
             .await?;
         let last = rows.last().map(|row| after_id(&row.id));
 
-        for AlertTextRow { id, name, device, subject, what, why, notes } in rows {
+        for AlertTextRow { id, name, device, subject, title, what, why, open, notes } in rows {
             let values = self.masked_values_of(&device).await?;
-            let mut alert = AlertNews { rule: name, device, subject, what, why, ..AlertNews::default() };
+            let mut alert =
+                AlertNews { rule: name, device, subject, title, what, why, ..AlertNews::default() };
             mask_alert(&values, &mut alert);
+            // The text may name further networks, whose names only the site knows. It sends its open alerts again.
+            if open == 0 && !alert.title.is_empty() && self.mask.covers("location") {
+                alert.what.clone_from(&alert.title);
+            }
 
             let update = sqlx::query(
-                "UPDATE alerts SET name = $1, subject = $2, what = $3, why = $4, notes = $5
-                 WHERE site = $6 AND id = $7",
+                "UPDATE alerts SET name = $1, subject = $2, what = $3, why = $4, notes = $5, title = $6
+                 WHERE site = $7 AND id = $8",
             );
             let update = update.bind(alert.rule).bind(alert.subject).bind(alert.what).bind(alert.why);
-            let update = update.bind(alerts::redact_notes(&values, &notes));
+            let update = update.bind(alerts::redact_notes(&values, &notes)).bind(alert.title);
             update.bind(self.site).bind(id).execute(&mut **self.tx).await?;
         }
 

@@ -43,7 +43,21 @@ pub async fn count_delivery_failures(store: &AdminStore) -> Result<(i64, i64), A
     Ok(query.bind(now_ms() - DAY_MS).fetch_one(&store.read).await?)
 }
 
-/// Queues the opening or clearing of an alert at `at_ms` for the destinations of the site's customer. `raises` counts
+/// How the `event` of a delivery begins that repeats an opening.
+pub(crate) const GROWN_EVENT: &str = "grown ";
+
+/// What a message says about an alert.
+#[derive(Clone, Copy)]
+pub(crate) enum AlertEvent {
+    Opened,
+    /// It is still open, and its site has repeated it this often.
+    Grown {
+        repeats: i64,
+    },
+    Cleared,
+}
+
+/// Queues a message about an alert at `at_ms` for the destinations of the site's customer. `raises` counts
 /// its openings, which tells two in the same millisecond apart. A repeated call queues nothing. An alert about the Web
 /// Admin itself has the customer 0, which only destinations for all customers cover.
 pub(crate) async fn queue_alert(
@@ -51,10 +65,14 @@ pub(crate) async fn queue_alert(
     site: SiteKey,
     alert: &str,
     raises: i64,
-    open: bool,
+    event: AlertEvent,
     at_ms: i64,
 ) -> Result<(), sqlx::Error> {
-    let kind = if open { "open" } else { "cleared" };
+    let (kind, start) = match event {
+        AlertEvent::Opened => ("open", "open".to_owned()),
+        AlertEvent::Grown { repeats } => ("open", format!("{GROWN_EVENT}{repeats}")),
+        AlertEvent::Cleared => ("cleared", "cleared".to_owned()),
+    };
 
     let insert = sqlx::query(concat!(
         "INSERT INTO deliveries (destination, event, kind, site, alert, at_ms, queued_at_ms, due_ms)
@@ -66,7 +84,7 @@ pub(crate) async fn queue_alert(
         ),
         " ON CONFLICT (destination, event) DO NOTHING"
     ));
-    let event = format!("{kind} {site} {at_ms} {raises} {alert}");
+    let event = format!("{start} {site} {at_ms} {raises} {alert}");
     insert
         .bind(event)
         .bind(kind)

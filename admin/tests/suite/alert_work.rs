@@ -216,6 +216,73 @@ async fn only_recent_alert_changes_are_queued_for_notification_and_each_only_onc
     admin.stop().await;
 }
 
+fn loss(printers: u32, repeats: u32) -> AlertNews {
+    AlertNews {
+        rule: "printers lost".to_owned(),
+        device: String::new(),
+        subject: "network/any:10.20.1.0/24/refused".to_owned(),
+        title: format!("{printers} printers in Office (10.20.1.0/24)"),
+        what: format!("{printers} printers do not answer."),
+        repeats,
+        ..fresh("a", true, 1)
+    }
+}
+
+#[apply(test_on_both)]
+async fn open_alert_follows_its_site_and_is_sent_again_only_when_the_loss_has_grown() {
+    let (dir, admin, cluster) = enrolled().await;
+    let dir = dir.path();
+    let client = operator(&admin).await;
+    add_paused_destination(dir).await;
+    let mut site = AlertSender::new(cluster.welcomed(admin.listen, 1, 5).await.0).await;
+
+    site.send(&[loss(10, 0), loss(12, 0)]).await;
+    let shown = client.expect(200, "GET /api/v1/alerts?q=office", "").await;
+    assert_eq!(
+        (&shown[0]["title"], &shown[0]["what"]),
+        (&json!(loss(12, 0).title), &json!(loss(12, 0).what))
+    );
+    assert_eq!(queued(dir).await, ["open a"]);
+
+    act(&client, 200, json!({"ids": ["a"], "action": "acknowledge"})).await;
+    site.send(&[loss(13, 0)]).await;
+    assert_eq!(listed(&client, "state=acknowledged").await, "a");
+    site.send(&[loss(26, 1), loss(27, 1), loss(13, 0), loss(27, 1)]).await;
+    assert_eq!(queued(dir).await, ["open a"; 2]);
+    assert_eq!(listed(&client, "state=todo").await, "a");
+
+    act(&client, 200, json!({"ids": ["a"], "action": "snooze", "for": "2h"})).await;
+    site.send(&[loss(60, 2), loss(130, 3)]).await;
+    announce_due_alerts(&admin.store, now()).await.unwrap();
+    assert_eq!(queued(dir).await.len(), 2, "it is snoozed");
+    for _ in 0..2 {
+        announce_due_alerts(&admin.store, Millis(now().0 + 3 * HOUR_MS)).await.unwrap();
+        assert_eq!(queued(dir).await, ["open a"; 3]);
+    }
+
+    site.send(&[AlertNews { open: false, cleared_at_ms: now().0, ..loss(130, 3) }]).await;
+    site.send(&[AlertNews { raises: 3, ..loss(5, 0) }, AlertNews { raises: 3, ..loss(20, 1) }]).await;
+    assert_eq!(queued(dir).await[3..], ["cleared a", "open a", "open a"], "flapping does not postpone it");
+
+    site.send(&[AlertNews { id: "b".to_owned(), ..loss(26, 1) }]).await;
+    assert_eq!(queued(dir).await[6..], ["open b"], "it grew before its first report");
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn home_page_shows_a_loss_before_newer_alerts() {
+    let (_dir, admin, cluster) = enrolled().await;
+    let mut site = AlertSender::new(cluster.welcomed(admin.listen, 1, 5).await.0).await;
+    site.send(&[AlertNews { raised_at_ms: now().0 - HOUR_MS, ..loss(26, 0) }]).await;
+    site.send(&["b", "c", "d", "e", "f"].map(|id| fresh(id, true, 1))).await;
+
+    let first = alerts_to_do(&admin.store, now()).await.unwrap().first;
+    assert_eq!((first.len(), first[0].id.as_str()), (5, "a"));
+    let page = operator(&admin).await.send("GET /", "").await.text;
+    assert!(page.contains("Printers lost: 26 printers in Office (10.20.1.0/24)"), "{page}");
+    admin.stop().await;
+}
+
 #[apply(test_on_both)]
 async fn alert_that_arrives_hours_late_is_sent_only_if_it_is_still_open() {
     let (dir, admin, cluster) = enrolled().await;

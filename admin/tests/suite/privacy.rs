@@ -158,9 +158,23 @@ async fn privacy_mask_erases_stored_fields_without_changing_bills_or_device_merg
         ..Default::default()
     };
     let alert = OutboxEntry { alert: Some(alert), ..OutboxEntry::default() };
+    let loss = |id: &str, title: &str| {
+        let what = "9 printers in Lindenstrasse 14 (10.44.7.0/24) do not answer".to_owned();
+        let alert = AlertNews {
+            id: id.into(),
+            rule: "printers lost".into(),
+            title: title.into(),
+            what,
+            ..Default::default()
+        };
+        OutboxEntry { alert: Some(alert), ..OutboxEntry::default() }
+    };
+    let losses =
+        [loss("b", "9 printers in Lindenstrasse 14 (10.44.7.0/24)"), loss("c", "20 printers in 2 networks")];
     let mut conflict = reading(7, 2);
     "7-0".clone_into(&mut conflict.row.as_mut().unwrap().id);
-    let entries = (0..READINGS).map(|n| reading(7, n)).chain([update(news), alert, conflict]).collect();
+    let entries =
+        (0..READINGS).map(|n| reading(7, n)).chain([update(news), alert, conflict]).chain(losses).collect();
 
     let next = send(&stream, 1, entries, "2023-12-30").await;
     assert!(finalize_month(&store, at("2024-01-06")).await.unwrap());
@@ -171,7 +185,8 @@ async fn privacy_mask_erases_stored_fields_without_changing_bills_or_device_merg
     // By the server's clock these readings are old enough to be thinned out.
     database::execute(dir.path(), "UPDATE history SET compacted_through = 1000000").await;
 
-    let note = "UPDATE alerts SET notes = '2024-01-02T08:00:00Z\tann\tGo to Lindenstrasse 14\n'";
+    let note =
+        "UPDATE alerts SET notes = '2024-01-02T08:00:00Z\tann\tGo to Lindenstrasse 14\n' WHERE id = 'a'";
     database::execute(dir.path(), note).await;
     let service_notes = "INSERT INTO service_notes (id, site, device, day, author, note)
         SELECT 'a', key, 'd0', '2024-01-02', 'ann', 'Taken to Lindenstrasse 14' FROM sites

@@ -50,6 +50,59 @@ async fn alert_is_sent_once_to_each_destination_of_its_customer() {
 }
 
 #[apply(test_on_both)]
+async fn mail_about_a_loss_names_the_customer_the_network_and_who_acts() {
+    let mut world = DeliveryWorld::new().await;
+    world.set_relay().await;
+    world.add(&world.hook.destination("Tickets", r#""all_customers": true"#)).await;
+    world.add(r#"{"name": "Desk", "mail": ["a@example.com"], "all_customers": true}"#).await;
+    let raised_at_ms = now().0;
+    let loss = |id: &str, title: &str, repeats| AlertNews {
+        id: id.to_owned(),
+        rule: "printers lost".to_owned(),
+        subject: format!("network/{id}"),
+        title: title.to_owned(),
+        what: "Add the new community under Settings.".to_owned(),
+        open: true,
+        raises: 1,
+        raised_at_ms,
+        repeats,
+        ..AlertNews::default()
+    };
+    let unfolded = |text: String| {
+        text.replace("=\r\n", "").replace("=\n", "").split_whitespace().collect::<Vec<_>>().join(" ")
+    };
+
+    world.report_alert(loss("a", "10 printers in Office (10.20.1.0/24)", 0)).await;
+    let mail = unfolded(world.relay.wait_for_mails(1).await[0].text());
+    for text in [
+        "Subject: [Quire] Open: printers lost at Acme, Berlin - 10 printers in Office (10.20.1.0/24)",
+        "Add the new community in the site's settings. Who acts: The site's IT.",
+    ] {
+        assert!(mail.contains(text) && !mail.contains("grown"), "{text} is not in {mail}");
+    }
+
+    world.log_when("state=sent", |log| log.len() == 2).await;
+    world.report_alert(loss("b", "8 printers in 10.20.2.0/24", 0)).await;
+    world.report_alert(loss("a", "26 printers in Office (10.20.1.0/24)", 1)).await;
+    world.skip_waiting().await;
+    let mail = unfolded(world.relay.wait_for_mails(2).await[1].text());
+    for text in [
+        "Subject: [Quire] Alerts: 1 opened, 1 grown, 0 cleared at Acme, Berlin - 26 printers in Office (10.20.1.0/24), \
+         more than before and 8 printers in 10.20.2.0/24",
+        "The loss has grown",
+    ] {
+        assert!(mail.contains(text), "{text} is not in {mail}");
+    }
+
+    let posted = Vec::from_iter(world.hook.requests.wait_for(3).await.iter().map(|request| request.json()));
+    let grown = posted.iter().find(|body| body["grown"] == true).unwrap();
+    assert_eq!(grown["title"], "26 printers in Office (10.20.1.0/24)");
+    assert_eq!((&grown["alert"], &grown["raised_at"]), (&posted[0]["alert"], &posted[0]["raised_at"]));
+    assert_ne!(grown["id"], posted[0]["id"]);
+    world.admin.stop().await;
+}
+
+#[apply(test_on_both)]
 async fn failed_webhook_is_retried_with_the_same_id_and_finally_given_up() {
     if quire_test_support::passed_in_own_process() {
         return;
