@@ -239,6 +239,39 @@ async fn console_pages_need_a_login_except_on_loopback_and_forms_check_role_and_
     state.cluster.clone().shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn login_continues_at_the_requested_page_but_never_at_another_server() {
+    let dir = TempDir::new().unwrap();
+    let state = console_state(&dir, true).await;
+    let viewer = create_token(&state, "viewer").await;
+    let router = router(Arc::clone(&state));
+    let remote = [("host", "localhost"), ("via", "1.1 proxy")];
+    let location = async |path: &str, headers: &[(&str, &str)], form: Option<&str>| {
+        send(&router, path, headers, form).await.1[header::LOCATION].to_str().unwrap().to_owned()
+    };
+
+    let login = location("/devices?q=a&status=offline", &remote, None).await;
+    assert_eq!(login, "/login?to=%2Fdevices%3Fq%3Da%26status%3Doffline");
+    let stream = [remote[0], remote[1], ("accept", "text/event-stream")];
+    assert_eq!(location("/devices", &stream, None).await, "/login");
+    let (_, _, for_operators) = send(&router, "/nodes/add", &remote[..1], None).await;
+    assert!(for_operators.contains(r#"href="/login?to=%2Fnodes%2Fadd""#), "{for_operators}");
+
+    let (_, _, refused) = send(&router, "/login", &remote, Some("token=wrong&to=%2Fcoverage")).await;
+    assert!(refused.contains(r#"name="to" value="/coverage""#), "{refused}");
+    for (to, expected) in [
+        ("%2Fcoverage%3Fq%3Da", "/coverage?q=a"),
+        ("https%3A%2F%2Fother.example", "/"),
+        ("%2F%2Fother.example", "/"),
+        ("%2F%5Cother.example", "/"),
+        ("%2F%09%2Fother.example", "/"),
+    ] {
+        assert_eq!(location("/login", &remote, Some(&format!("token={viewer}&to={to}"))).await, expected);
+    }
+
+    state.cluster.clone().shutdown().await;
+}
+
 /// The node has no collector, so nothing is sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn add_network_form_saves_large_and_all_private_networks_only_when_asked_to() {
@@ -332,6 +365,33 @@ async fn alerts_page_ignores_conditions_that_are_still_pending() {
 
     let (_, _, page) = send(&router(Arc::clone(&state)), "/alerts", &[("host", "localhost")], None).await;
     assert!(page.contains("All is well"), "{page}");
+
+    state.cluster.clone().shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn first_page_begins_with_the_largest_loss() {
+    let dir = TempDir::new().unwrap();
+    let state = console_state(&dir, true).await;
+    let propose = async |kind| state.cluster.propose(kind, Duration::from_secs(20)).await.unwrap().result;
+    let claim = propose(Kind::Claim(Claim { node: 1, ..Claim::default() })).await;
+    let Some(Answer::Epoch(claim)) = claim else { panic!("{claim:?}") };
+
+    let loss = |n: u64| AlertChange {
+        rule: "printers lost".to_owned(),
+        subject: format!("network/any:10.0.{n}.0/24/refused"),
+        title: format!("{} in <b>{n}</b>", quire_web::counted(&(n * 200), "printer")),
+        what: "é".repeat(2_000),
+        raised: true,
+        ..AlertChange::default()
+    };
+    propose(Kind::Alert(Alert { claim, settings_index: 0, changes: (1..8).map(loss).collect() })).await;
+
+    let (_, _, page) = send(&router(Arc::clone(&state)), "/", &[("host", "localhost")], None).await;
+    let (above_tiles, _) = page.split_once(r#"id="tiles""#).unwrap();
+    let titles = Vec::from_iter(above_tiles.split("printers lost: ").skip(1));
+    assert!(titles.len() == 5 && titles[0].starts_with("1\u{202f}400 printers"), "{page}");
+    assert!(titles[0].contains(r#"é… <a href="/coverage">"#) && !page.contains("<b>7</b>"), "{page}");
 
     state.cluster.clone().shutdown().await;
 }

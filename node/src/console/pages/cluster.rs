@@ -12,12 +12,14 @@ use quire_cluster::{Cluster, clock};
 use quire_coordinator::planner::OnlyReader;
 use quire_coordinator::settings::UpstreamMode;
 use quire_coordinator::state::timeline;
+use quire_coordinator::store::alert_keys::NETWORKS;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::Member;
 use quire_proto::upstream::ReportedTakeover;
+use quire_web::list::percent_encode;
 use quire_web::routing::{get, post};
 use quire_web::topology::{TopologyDiagram, TopologyFacts, UplinkCondition};
 use quire_web::{JsonRow, Notice};
@@ -32,6 +34,10 @@ use crate::console::{ConsoleState, members};
 
 /// The number of alerts that the cluster page shows.
 const MAX_ALERTS: usize = 5;
+/// Some printer always needs toner, and such alerts must not push the cluster's state out of sight.
+const MAX_DEVICE_ALERTS: usize = 2;
+/// A longer text of an alert is cut on the cluster page. *Alerts* has all of it.
+const MAX_ALERT_BYTES: usize = 600;
 
 const JOIN_LINE_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
@@ -68,6 +74,49 @@ impl ClusterPage {
         };
         !self.only_readers.is_empty() || self.status.list("members").iter().any(has_note)
     }
+
+    fn nodes_tone(&self) -> &'static str {
+        if !self.status.is("quorum") {
+            "bad"
+        } else if self.status.count("members", "alive") < self.status.list("members").len() {
+            "warn"
+        } else {
+            "good"
+        }
+    }
+}
+
+/// An alert's text for the cluster page.
+fn alert_words(alert: &JsonRow) -> String {
+    let mut text = alert.text("what");
+    if let Some(range) = text.strip_prefix("unit ") {
+        text = format!("Address range {}", range.strip_prefix("any:").unwrap_or(range));
+    }
+
+    if text.len() > MAX_ALERT_BYTES {
+        text.truncate(text.floor_char_boundary(MAX_ALERT_BYTES));
+        text.push('…');
+    }
+    text
+}
+
+/// The page on which an alert is mended, and the text of the link to it.
+fn remedy_link(alert: &JsonRow) -> (String, &'static str) {
+    if alert.known("device") {
+        return (format!("/devices/{}", percent_encode(&alert.text("device"))), "Open the printer");
+    }
+
+    let subject = alert.text("subject");
+    let name = alert.text("name");
+    let (href, label) =
+        if subject.starts_with(NETWORKS) || subject.starts_with("unit/") || name == "search slowed" {
+            ("/coverage", "Show what to do")
+        } else if name == "node down" {
+            ("#members", "Show the nodes")
+        } else {
+            ("/support", "Run the checks")
+        };
+    (href.to_owned(), label)
 }
 
 async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageResult {
@@ -75,7 +124,7 @@ async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageR
     status.members.sort_by(|one, other| one.name.cmp(&other.name));
     let diagram = build_diagram(&state.cluster, &status)?;
     let status = JsonRow::of(&status);
-    let alerts = AlertObject::most_urgent(&state.cluster, MAX_ALERTS)?.iter().map(JsonRow::of).collect();
+    let alerts = first_alerts(&state.cluster)?;
     let takeovers = timeline::takeovers(&state.cluster.view(), &[])?;
     let connect_prompt = ConnectPrompt::of(&rows::meta(&state.cluster.view())?);
     let only_readers = state.only_readers.get(&state.cluster)?;
@@ -90,6 +139,13 @@ async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageR
         now: clock::now(),
         connect_prompt,
     }))
+}
+
+fn first_alerts(cluster: &Cluster) -> Result<Vec<JsonRow>, TableError> {
+    let mut alerts = Vec::from_iter(AlertObject::most_urgent(cluster, MAX_ALERTS)?.iter().map(JsonRow::of));
+    let wider = alerts.iter().filter(|alert| !alert.known("device")).count();
+    alerts.truncate(wider + MAX_DEVICE_ALERTS);
+    Ok(alerts)
 }
 
 fn build_diagram(cluster: &Cluster, status: &StatusObject) -> Result<TopologyDiagram, TableError> {
