@@ -322,6 +322,9 @@ fn log_in_again(browser: &TestBrowser) {
     browser.inspect("login");
     browser.fill("Token", &token);
     browser.click("Log in");
+    browser.wait_for_text("Log out");
+    assert!(browser.url().ends_with("/settings"), "{}", browser.url());
+    browser.click("Cluster");
     browser.wait_for_text("Add a node");
 
     browser.goto(&format!("{}nothing", browser.url()));
