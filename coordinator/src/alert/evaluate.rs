@@ -13,22 +13,22 @@ use quire_proto::message::alert_phrase::SUBJECT_GONE;
 use quire_proto::reading::{Reading, Supply};
 use quire_proto::store::{AlertChange, AlertRow, AuditRow, DeviceRow, Member, Meta, UnitRow};
 
+use super::lost_printers::is_about_loss;
 use super::maintenance::{self, DrainedNodes};
+use super::pending;
 use super::subject::{AlertSubject, CLUSTER, DeviceSubject, NetworkSubject, is_about_cluster, supply_index};
-use super::{lost_printers, pending};
 use crate::condition::AlertCondition;
-use crate::condition::field::{Field, NetworkField, RuleScope};
-use crate::discovery::networks::{self, AddressScope, SearchedNetwork};
+use crate::condition::field::{DeviceField, Field, RuleScope};
+use crate::discovery::networks::{self, AddressScope};
 use crate::health::slow_search;
 use crate::metering::{expiry, levels};
 use crate::planner::OnlyReaders;
 use crate::settings::builtin_rules::PRINTER_SILENT;
 use crate::settings::{AlertRule, NotifyTarget, Settings};
-use crate::silence::loss;
 use crate::store::alert_keys::{CLEARED, NETWORKS, OPEN, device_subject_name, key};
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _, key_after};
-use crate::version::VERSION_11;
+use crate::version::{VERSION_11, VERSION_17};
 
 /// Limit on running `for` timers: about 2 MB. Further conditions wait for their next evaluation, unless they are
 /// about the cluster or a node.
@@ -52,11 +52,11 @@ const LEADER_CHANGE_WINDOW_MS: u64 = 3_600_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleResult {
     /// The change to propose if the alert must be raised or cleared.
-    change: AlertChange,
+    pub(super) change: AlertChange,
     /// Whether the condition holds; `None` if a value that it needs is unknown.
-    holds: Option<bool>,
+    pub(super) holds: Option<bool>,
     /// Whether the alert is open now.
-    open: bool,
+    pub(super) open: bool,
     /// How long the condition must hold before the alert is raised.
     for_ms: u64,
     /// How long the condition has held so far, if `pending` has a row for it.
@@ -67,10 +67,10 @@ pub struct RuleResult {
 
 /// Evaluates rules against one snapshot of the tables.
 pub struct RuleEvaluator<'a, T: TableRead + ?Sized> {
-    rules: &'a [AlertRule],
-    settings: Arc<Settings>,
-    tables: &'a T,
-    meta: Meta,
+    pub(super) rules: &'a [AlertRule],
+    pub(super) settings: Arc<Settings>,
+    pub(super) tables: &'a T,
+    pub(super) meta: Meta,
     node_names: BTreeMap<u64, String>,
     drained: DrainedNodes,
 }
@@ -136,7 +136,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
 
         for result in &mut results {
             if result.holds == Some(true) && same_name(&result.change.rule, PRINTER_SILENT) {
-                self.defer_to_network(&row, result)?;
+                self.defer_to_loss_and_habit(&row, result)?;
             }
             result.change.device = id.to_owned();
             result.change.metered_at_ms = row.metered_at_ms;
@@ -145,24 +145,6 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
 
         self.clear_orphans(&mut results, &open, |alert| is_supply_unreported(alert, &reading));
         Ok(results)
-    }
-
-    /// Lets `printers lost` replace a printer's own `printer silent`, which also waits for the diagnosis of its range.
-    fn defer_to_network(&self, device: &DeviceRow, result: &mut RuleResult) -> Result<(), TableError> {
-        if device.misses == 0 || !self.rules.iter().any(is_about_loss) {
-            return Ok(());
-        }
-        let Some(unit) = self.tables.row::<UnitRow>(Table::Units, device.unit.as_bytes())? else {
-            return Ok(());
-        };
-
-        if loss::fault_of(&unit).is_some_and(|found| device.last_seen_ms >= found.answered_after_ms) {
-            result.holds = Some(false);
-            "the alert of its network replaces it".clone_into(&mut result.change.what);
-        } else if loss::awaits_diagnosis(&unit) && !self.settings.discovery.paused {
-            result.holds = None;
-        }
-        Ok(())
     }
 
     fn evaluate_unit(&self, id: &str) -> Result<Vec<RuleResult>, TableError> {
@@ -189,20 +171,24 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         let hide: Vec<IpNet> = self.meta.hide.iter().filter_map(|prefix| prefix.parse().ok()).collect();
 
         let networks = networks::searched(&units, discovery, &hide);
-        let (loss_rules, rules): (Vec<_>, Vec<_>) = rules.into_iter().partition(|rule| is_about_loss(rule));
+        let mut results = self.evaluate_losses(&rules, &units, &open)?;
+        let rules = Vec::from_iter(rules.into_iter().filter(|rule| !is_about_loss(rule)));
 
-        let mut results = self.evaluate_losses(&loss_rules, &networks, &hide, &open);
         for network in &networks {
+            let rejecting = self.rejecting_printers(network)?;
+            let skipped = [&discovery.exclude[..], &rejecting.silent].concat();
+
             // The visible and the hidden addresses of a network are separate subjects. The hidden part of a partly
             // visible network is evaluated only if it has rejections.
             let is_all_hidden = network.is_inside(&hide);
             let parts = [(false, AddressScope::Without(&hide)), (true, AddressScope::Only(&hide))];
             for (is_hidden, scope) in parts {
-                let rejected = network.describe_rejections(&discovery.exclude, scope);
+                let rejected = network.describe_rejections(&skipped, scope);
                 if is_hidden == is_all_hidden || !rejected.is_empty() {
                     let subject = NetworkSubject { network, is_hidden, rejected };
                     for rule in &rules {
-                        results.push(self.evaluate_rule(rule, AlertSubject::Network(&subject), &open));
+                        let result = self.evaluate_rule(rule, AlertSubject::Network(&subject), &open);
+                        results.push(RuleResult { for_ms: result.for_ms.max(rejecting.wait_ms), ..result });
                     }
                 }
             }
@@ -210,30 +196,6 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
 
         self.clear_orphans(&mut results, &open, |_| false);
         Ok(results)
-    }
-
-    /// Evaluates the rules about lost printers. Their subjects exist only while printers are lost.
-    fn evaluate_losses(
-        &self,
-        rules: &[&AlertRule],
-        networks: &[SearchedNetwork<'_>],
-        hide: &[IpNet],
-        open: &[AlertRow],
-    ) -> Vec<RuleResult> {
-        let losses = lost_printers::subjects(networks, hide, open);
-
-        let mut results = Vec::new();
-        for rule in rules {
-            results
-                .extend(losses.iter().map(|loss| self.evaluate_rule(rule, AlertSubject::Loss(loss), open)));
-
-            let has_ended = |alert: &&AlertRow| losses.iter().all(|loss| loss.name != alert.subject);
-            let ended = open.iter().filter(|alert| alert.rule == rule.name).filter(has_ended);
-            results.extend(
-                ended.map(|alert| forced_clear(alert, "these printers are no longer silent for this reason")),
-            );
-        }
-        results
     }
 
     /// Evaluates all rules for the nodes and the cluster.
@@ -374,7 +336,12 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         Ok(open)
     }
 
-    fn evaluate_rule(&self, rule: &AlertRule, subject: AlertSubject<'_>, open: &[AlertRow]) -> RuleResult {
+    pub(super) fn evaluate_rule(
+        &self,
+        rule: &AlertRule,
+        subject: AlertSubject<'_>,
+        open: &[AlertRow],
+    ) -> RuleResult {
         let name = subject.name();
         let alert = open.iter().find(|alert| alert.rule == rule.name && alert.subject == name);
         let is_open = alert.is_some();
@@ -399,14 +366,6 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
             return forced_clear(alert, "the reason has changed");
         }
 
-        // An open alert must not hide a later outage with the same cause. The next evaluation raises it again.
-        if let Some(alert) = alert
-            && let AlertSubject::Loss(loss) = subject
-            && loss.answered_after_ms > alert.changed_at_ms
-        {
-            return forced_clear(alert, "more printers are lost");
-        }
-
         if !is_open && self.is_in_dip(subject) {
             holds = None;
         }
@@ -428,6 +387,12 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
             Some(holds) if holds != is_open => describe(rule, subject),
             _ => String::new(),
         };
+        let new_text = alert
+            .filter(|_| holds == Some(true) && self.meta.cluster_version >= VERSION_17)
+            .filter(|_| has_changing_text(rule, subject))
+            .and_then(|alert| Some(describe(rule, subject)).filter(|text| *text != alert.what));
+        let what = new_text.unwrap_or(what);
+
         let waits =
             if is_open { 0 } else { pending::timer_hash(rule, self.meta.cluster_version).unwrap_or(0) };
         let change = AlertChange {
@@ -477,8 +442,9 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
     }
 }
 
-fn is_about_loss(rule: &AlertRule) -> bool {
-    rule.condition.uses(Field::Network(NetworkField::Lost))
+/// Whether an open alert's text follows its subject. Other texts keep the values that raised the alert.
+fn has_changing_text(rule: &AlertRule, subject: AlertSubject<'_>) -> bool {
+    matches!(subject, AlertSubject::Loss(_)) || rule.condition.uses(Field::Device(DeviceField::LostMeters))
 }
 
 fn holds_for_any_supply(condition: &AlertCondition, device: &DeviceSubject<'_>) -> bool {
@@ -493,7 +459,7 @@ fn describe(rule: &AlertRule, subject: AlertSubject<'_>) -> String {
     let text =
         format!("{}: {}", subject.label(), rule.condition.describe_values(&|field| subject.value(field)));
     match subject {
-        AlertSubject::Loss(loss) => loss.text.clone(),
+        AlertSubject::Loss(loss) => loss.text.what.clone(),
         AlertSubject::Supply(_, Supply { percent: Some(percent), .. }) if rule.builtin.is_some() => {
             format!("{text}, {percent} % left")
         }
@@ -525,7 +491,7 @@ fn is_supply_unreported(alert: &AlertRow, reading: &Reading) -> bool {
 }
 
 /// A result that clears an open alert, whatever its condition says.
-fn forced_clear(alert: &AlertRow, why: &str) -> RuleResult {
+pub(super) fn forced_clear(alert: &AlertRow, why: &str) -> RuleResult {
     let change = AlertChange {
         rule: alert.rule.clone(),
         subject: alert.subject.clone(),
@@ -586,6 +552,10 @@ impl AlertDebouncer {
 
         match (result.holds, result.open) {
             (Some(true), false) => self.raise_when_due(result, now),
+            // An open alert has a text only if that has changed, or is to be notified again.
+            (Some(true), true) if !result.change.what.is_empty() => {
+                Some(AlertChange { raised: true, ..result.change })
+            }
             (Some(true) | None, true) => None,
             // An unknown value stops the timer, as a false one does.
             (Some(false) | None, _) => self.clear(result),

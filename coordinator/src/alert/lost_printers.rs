@@ -1,122 +1,216 @@
-//! The subjects of the alert `printers lost`: one for each network and cause, or in a storm one for each cause.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! The alerts about silent printers: one for each loss, and a printer's own where no loss tells of it.
+//!
+//! `silence` decides what a loss is. A loss by rejected logins is a subject of `network.rejected`, any other of `network.lost`.
 
 use ipnet::IpNet;
-use quire_proto::store::range_diagnosis::Cause;
-use quire_proto::store::{AlertRow, UnitRow};
-use quire_proto::text::counted;
+use quire_proto::address;
+use quire_proto::id::Millis;
+use quire_proto::store::{AddressOutcome, AlertRow, DeviceRow, LossRow, UnitRow};
 
+use super::evaluate::{RuleEvaluator, RuleResult, forced_clear};
+use super::subject::AlertSubject;
+use crate::condition::field::{Field, NetworkField};
 use crate::discovery::networks::SearchedNetwork;
-use crate::network::ip_set::IpSet;
-use crate::silence::loss::{self, PrinterLoss};
-use crate::store::alert_keys::{HIDDEN_SUFFIX, NETWORKS};
+use crate::discovery::sweep_result;
+use crate::settings::AlertRule;
+use crate::silence::cause::Cause;
+use crate::silence::habit::{Habit, SILENT_DAYS, WeekHours};
+use crate::silence::range::{self, fault_at_version_16};
+use crate::silence::wording::{self, LossText};
+use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
+use crate::store::{loss_list, rows};
+use crate::version::VERSION_17;
 
-/// If more networks fall silent together, they share one alert. Their diagnoses come in rounds, and each round would
-/// otherwise be a mail.
-const MAX_SEPARATE_NETWORKS: usize = crate::silence::range::RANGES_PER_ROUND;
-/// The ranges that a text names. Others are counted.
-const MAX_NAMED_RANGES: usize = 3;
-
-/// The printers that one cause has silenced.
+/// A loss, as the subject of a rule.
 #[derive(Clone, Debug)]
 pub(super) struct LossSubject {
     pub(super) name: String,
-    /// Empty in a storm.
+    /// One of its networks.
     pub(super) network: String,
-    pub(super) text: String,
-    /// Some of the printers have answered after this time.
-    pub(super) answered_after_ms: u64,
+    /// The field that has its text.
+    pub(super) field: NetworkField,
+    pub(super) text: LossText,
 }
 
-struct LostRange<'a> {
-    network: &'a SearchedNetwork<'a>,
-    row: &'a UnitRow,
-    loss: PrinterLoss,
-    cause: Cause,
-    answered_after_ms: u64,
+/// The known printers of a network whose addresses reject the login.
+#[derive(Default)]
+pub(super) struct RejectingPrinters {
+    /// The addresses of those that miss their reads. A loss tells of them, so that a new password is one alert for the site.
+    pub(super) silent: Vec<IpNet>,
+    /// The time in which the others will miss a read too, if a sweep has found the rejection first.
+    pub(super) wait_ms: u64,
 }
 
-/// `open` are the networks' open alerts. A range keeps the subject of its alert, however the number of networks changes.
-pub(super) fn subjects(
-    networks: &[SearchedNetwork<'_>],
-    hide: &[IpNet],
-    open: &[AlertRow],
-) -> Vec<LossSubject> {
-    let hidden = IpSet::of(hide);
-    let open: BTreeSet<&str> = open.iter().map(|alert| alert.subject.as_str()).collect();
-    let lost = lost_ranges(networks);
-
-    let is_affected = |row: &&UnitRow| loss::fault_of(row).is_some() || loss::awaits_diagnosis(row);
-    let is_storm = networks.iter().filter(|network| network.units.iter().any(is_affected)).count()
-        > MAX_SEPARATE_NETWORKS;
-    // The first range to miss two reads opens the alerts of all with its cause, so that they are one mail.
-    let offline_causes =
-        BTreeSet::from_iter(lost.iter().filter(|range| range.loss.is_offline).map(|range| range.cause));
-
-    let mut groups: BTreeMap<(String, bool), Vec<&LostRange<'_>>> = BTreeMap::new();
-    for range in lost.iter().filter(|range| offline_causes.contains(&range.cause)) {
-        let is_hidden = range.row.prefix.parse().is_ok_and(|prefix| hidden.touches(prefix));
-        let suffix = format!("{}{}", word(range.cause), if is_hidden { HIDDEN_SUFFIX } else { "" });
-        let own = format!("{NETWORKS}{}:{}/{suffix}", range.network.zone, range.network.name);
-        let shared = format!("{NETWORKS}*/{suffix}");
-
-        let is_shared = !open.contains(own.as_str()) && (is_storm || open.contains(shared.as_str()));
-        groups.entry((if is_shared { shared } else { own }, is_shared)).or_default().push(range);
-    }
-
-    let has_waiting =
-        is_storm && networks.iter().flat_map(|network| &network.units).any(|row| loss::awaits_diagnosis(row));
-    let subject = |((name, is_shared), ranges): ((String, bool), Vec<&LostRange<'_>>)| LossSubject {
-        name,
-        network: if is_shared { String::new() } else { ranges[0].network.name.clone() },
-        text: describe(&ranges, is_shared, has_waiting),
-        answered_after_ms: ranges.iter().map(|range| range.answered_after_ms).max().unwrap_or(0),
-    };
-    groups.into_iter().map(subject).collect()
+pub(super) fn is_about_loss(rule: &AlertRule) -> bool {
+    rule.condition.uses(Field::Network(NetworkField::Lost))
 }
 
-fn lost_ranges<'a>(networks: &'a [SearchedNetwork<'a>]) -> Vec<LostRange<'a>> {
-    let mut lost = Vec::new();
-    for network in networks {
-        for &row in &network.units {
-            if let Some((found, loss)) = loss::fault_of(row).zip(PrinterLoss::by_fault(row)) {
-                lost.push(LostRange {
-                    network,
-                    row,
-                    loss,
-                    cause: found.cause(),
-                    answered_after_ms: found.answered_after_ms,
-                });
+fn field_of(loss: &LossRow) -> NetworkField {
+    if loss.cause() == Cause::LoginRejected { NetworkField::Rejected } else { NetworkField::Lost }
+}
+
+impl<T: TableRead + ?Sized> RuleEvaluator<'_, T> {
+    /// Evaluates the networks' rules for the losses, and clears the alerts of those that have ended.
+    pub(super) fn evaluate_losses(
+        &self,
+        rules: &[&AlertRule],
+        units: &[UnitRow],
+        open: &[AlertRow],
+    ) -> Result<Vec<RuleResult>, TableError> {
+        let mut results = Vec::new();
+        for loss in &loss_list::read(self.tables)?.losses {
+            for rule in rules.iter().filter(|rule| rule.condition.uses(Field::Network(field_of(loss)))) {
+                let alert =
+                    open.iter().find(|alert| alert.rule == rule.name && alert.subject == loss.subject);
+                results.extend(self.evaluate_loss(rule, loss, alert, open));
             }
         }
-    }
-    lost
-}
 
-/// The cause in a subject's name.
-fn word(cause: Cause) -> String {
-    cause.as_str_name().to_lowercase().replace('_', "-")
-}
-
-/// `ranges` is not empty.
-fn describe(ranges: &[&LostRange<'_>], is_shared: bool, has_waiting: bool) -> String {
-    let first = ranges[0];
-    let named = Vec::from_iter(ranges.iter().take(MAX_NAMED_RANGES).map(|range| range.row.prefix.as_str()));
-    let mut place = named.join(", ");
-    if ranges.len() > named.len() {
-        place += &format!(" and {}", counted(&((ranges.len() - named.len()) as u64), "more range"));
-    }
-    if !is_shared && first.network.label() != place {
-        place += &format!(" (network {})", first.network.label());
+        // Until all nodes are upgraded, the alerts of an earlier release's leader stay as they are.
+        let has_earlier_fault = self.meta.cluster_version < VERSION_17
+            && units.iter().any(|row| fault_at_version_16(row).is_some());
+        let is_of_loss =
+            |alert: &&AlertRow| rules.iter().any(|rule| rule.name == alert.rule && is_about_loss(rule));
+        for alert in open.iter().filter(is_of_loss) {
+            let is_about_alert = |result: &RuleResult| {
+                result.change.rule == alert.rule && result.change.subject == alert.subject
+            };
+            if !results.iter().any(is_about_alert) {
+                let mut result = forced_clear(alert, "these printers are no longer lost");
+                result.holds = result.holds.filter(|_| !has_earlier_fault);
+                results.push(result);
+            }
+        }
+        Ok(results)
     }
 
-    let mut loss = first.loss.clone();
-    loss.printers = ranges.iter().map(|range| range.loss.printers).sum();
-    let more = if has_waiting {
-        " More ranges have fallen silent, and Coverage will show their causes."
-    } else {
-        ""
-    };
-    format!("{} {}{more}", loss.evidence(&place), loss.remedy())
+    fn evaluate_loss(
+        &self,
+        rule: &AlertRule,
+        loss: &LossRow,
+        alert: Option<&AlertRow>,
+        open: &[AlertRow],
+    ) -> Option<RuleResult> {
+        if loss.ended_at_ms > 0 {
+            let mut result = forced_clear(alert?, &wording::ending(loss));
+            if let Some(peak) = loss.peak.as_ref().filter(|peak| peak.printers > 0) {
+                let text = LossText::new(loss, peak);
+                result.change.title = text.title;
+                result.change.final_what = text.what;
+            }
+            return Some(result);
+        }
+
+        // After an upgrade, the next review gives the loss its extent.
+        let Some(extent) = &loss.extent else {
+            return alert.map(|alert| {
+                let mut result = forced_clear(alert, "");
+                result.holds = None;
+                result
+            });
+        };
+
+        let text = LossText::new(loss, extent);
+        let in_network = |network: &String| {
+            let name = loss.subject.clone();
+            let subject =
+                LossSubject { name, network: network.clone(), field: field_of(loss), text: text.clone() };
+            self.evaluate_rule(rule, AlertSubject::Loss(&subject), open)
+        };
+        let mut result = extent.network_names.iter().map(in_network).max_by_key(|result| result.holds)?;
+
+        result.change.title = text.title;
+        if result.holds == Some(true) && alert.is_some_and(|alert| alert.serial < loss.notified_index) {
+            result.change.notifies_again = true;
+            result.change.what = text.what;
+        }
+        Some(result)
+    }
+
+    pub(super) fn rejecting_printers(
+        &self,
+        network: &SearchedNetwork<'_>,
+    ) -> Result<RejectingPrinters, TableError> {
+        let mut rejecting = RejectingPrinters::default();
+        if self.meta.cluster_version < VERSION_17 {
+            return Ok(rejecting);
+        }
+
+        for row in network.units.iter().filter(|row| row.last_sweep_has_failures) {
+            let Ok(prefix) = row.prefix.parse() else { continue };
+            rows::devices_in(self.tables, &row.zone, prefix, |device| {
+                let is_rejected = |ip: &_| {
+                    matches!(sweep_result::outcome_at(row, *ip), Some((AddressOutcome::Rejected, _)))
+                };
+                let is_read = device.expired_at_ms == 0 && !device.unasked;
+                match address::socket(&device.address).map(|peer| peer.ip()).filter(is_rejected) {
+                    Some(ip) if is_read && device.silence.is_some() => rejecting.silent.push(ip.into()),
+                    Some(_) if is_read && device.metered_at_ms < row.swept_at_ms => {
+                        rejecting.wait_ms = self.settings.metering.every_ms;
+                    }
+                    _ => {}
+                }
+                true
+            })?;
+        }
+        Ok(rejecting)
+    }
+
+    /// Lets a loss replace a printer's own `printer silent`. The built-in rule counts only the days on which the printer is
+    /// usually on. A site's own rule keeps its time, but waits for the probes that may show a loss.
+    pub(super) fn defer_to_loss_and_habit(
+        &self,
+        device: &DeviceRow,
+        result: &mut RuleResult,
+    ) -> Result<(), TableError> {
+        let unit: UnitRow = self.tables.row(Table::Units, device.unit.as_bytes())?.unwrap_or_default();
+        if self.is_told_by_loss(device, &unit)? {
+            result.holds = Some(false);
+            "the alert of its network replaces it".clone_into(&mut result.change.what);
+            return Ok(());
+        }
+
+        let is_builtin =
+            self.rules.iter().any(|rule| rule.name == result.change.rule && rule.builtin.is_some());
+        let must_wait = if is_builtin {
+            !self.has_missed_its_days(device)
+        } else {
+            self.rules.iter().any(is_about_loss)
+                && !self.settings.discovery.paused
+                && range::awaits_probe(&unit, device)
+        };
+        if must_wait && !result.open {
+            result.holds = None;
+        }
+        Ok(())
+    }
+
+    fn is_told_by_loss(&self, device: &DeviceRow, unit: &UnitRow) -> Result<bool, TableError> {
+        let is_in_force = |field| self.rules.iter().any(|rule| rule.condition.uses(Field::Network(field)));
+        let Some(silence) = &device.silence else {
+            let fault =
+                fault_at_version_16(unit).filter(|found| device.last_seen_ms >= found.answered_after_ms);
+            return Ok(fault.is_some() && device.misses > 0 && is_in_force(NetworkField::Lost));
+        };
+
+        // A printer that has lost its address or its range is in no review, and so keeps the id of its loss.
+        if silence.loss == 0 || device.address.is_empty() || unit.unit.is_empty() {
+            return Ok(false);
+        }
+        let losses = loss_list::read(self.tables)?.losses;
+        Ok(losses
+            .iter()
+            .any(|loss| loss.id == silence.loss && loss.ended_at_ms == 0 && is_in_force(field_of(loss))))
+    }
+
+    fn has_missed_its_days(&self, device: &DeviceRow) -> bool {
+        let now = Millis(self.meta.claim_renewed_at_ms);
+        let since_ms = device.silence.as_ref().map_or(device.last_seen_ms, |silence| silence.since_ms);
+        let unread = WeekHours::outside(&self.settings.metering.hours, now);
+
+        let overdue = Habit::of(device, since_ms, &unread).overdue(since_ms..now.0);
+
+        // Without a habit, the rule's own three days count.
+        device.absences.is_empty() || (overdue.is_expected && overdue.days() >= SILENT_DAYS)
+    }
 }

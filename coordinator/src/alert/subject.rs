@@ -102,7 +102,7 @@ impl<'a> AlertSubject<'a> {
             AlertSubject::Supply(device, supply) => format!("{} of {}", supply.name, device.label()),
             AlertSubject::Unit(unit) => format!("{}{}", alert_phrase::UNIT, unit.unit),
             AlertSubject::Network(subject) => format!("network {}", subject.network.label()),
-            AlertSubject::Loss(loss) => format!("network {}", loss.network),
+            AlertSubject::Loss(loss) => loss.text.title.clone(),
             AlertSubject::Node { member, .. } => format!("{}{}", alert_phrase::NODE, member.name),
             AlertSubject::Cluster { meta, .. } => format!("{}{}", alert_phrase::CLUSTER, meta.cluster_name),
         }
@@ -123,8 +123,8 @@ impl<'a> AlertSubject<'a> {
             })),
             (AlertSubject::Loss(loss), Field::Network(field)) => FieldValue::text(Some(match field {
                 NetworkField::Name => &loss.network,
-                NetworkField::Rejected => "",
-                NetworkField::Lost => &loss.text,
+                NetworkField::Rejected | NetworkField::Lost if field == loss.field => &loss.text.what,
+                NetworkField::Rejected | NetworkField::Lost => "",
             })),
             (AlertSubject::Node { member, meta, is_new }, Field::Node(field)) => {
                 node_value(member, meta, *is_new, field)

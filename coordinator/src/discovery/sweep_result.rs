@@ -114,6 +114,15 @@ pub fn outcome_at(unit: &UnitRow, ip: IpAddr) -> Option<(AddressOutcome, &str)> 
     Some((run.outcome, run.reason))
 }
 
+/// The same for all addresses of a unit, without the reasons.
+pub(crate) fn latest_outcomes(unit: &UnitRow) -> BTreeMap<IpAddr, AddressOutcome> {
+    let Ok(prefix) = unit.prefix.parse() else { return BTreeMap::new() };
+    let running = unit.sweep.as_ref().and_then(|mark| mark.result.as_ref());
+
+    let all = unit.last_sweep.iter().chain(running).flat_map(|result| runs(result, prefix));
+    all.flat_map(|run| run.addresses().map(move |ip| (ip, run.outcome))).collect()
+}
+
 /// Whether the outcome means that a printer at the address may have been missed.
 pub fn is_failure(outcome: AddressOutcome) -> bool {
     matches!(

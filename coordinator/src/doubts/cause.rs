@@ -8,14 +8,14 @@ use quire_proto::store::range_diagnosis::Cause;
 use quire_proto::text::counted;
 
 use crate::discovery::networks::outcome_remedy;
-use crate::silence::loss::PrinterLoss;
+use crate::silence::range::RangeSilence;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DoubtCause {
     Unassigned,
     /// With the names of the nodes that hear twins.
     TwoPlaces(String),
-    Lost(PrinterLoss),
+    Lost(RangeSilence),
     Router(RouterReport),
     /// With the names of the nodes that the range's printers have stopped answering.
     CutOff(Vec<String>),
@@ -49,9 +49,9 @@ impl DoubtCause {
         match self {
             Self::Unassigned => DoubtReason::Unassigned,
             Self::TwoPlaces(_) => DoubtReason::TwoPlaces,
-            Self::Lost(loss) => match loss.cause {
-                Some(Cause::Refused | Cause::NoRoute) => DoubtReason::Refused,
-                Some(Cause::Credentials) => DoubtReason::NeedsCredentials,
+            Self::Lost(loss) => match loss.finding.cause {
+                Cause::Refused | Cause::NoRoute => DoubtReason::Refused,
+                Cause::Credentials => DoubtReason::NeedsCredentials,
                 _ => DoubtReason::Unconfirmed,
             },
             Self::Router(_) => DoubtReason::Refused,
@@ -70,7 +70,7 @@ impl DoubtCause {
     /// A heading that says more than the reason, or an empty string.
     pub(super) fn heading(&self) -> &'static str {
         match self {
-            Self::Lost(loss) if loss.is_fault() => "Printers lost",
+            Self::Lost(loss) if loss.is_lost => "Printers lost",
             Self::Lost(_) => "Printers silent",
             Self::CutOff(_) => "Not reached by every node",
             Self::RejectedLogin(_) => "Login rejected",
@@ -82,9 +82,7 @@ impl DoubtCause {
     pub(super) fn is_problem(&self, devices: u64) -> bool {
         match self {
             Self::Unassigned | Self::TwoPlaces(_) | Self::RejectedLogin(_) => true,
-            Self::Lost(loss) => {
-                loss.is_offline && !matches!(loss.cause, Some(Cause::SwitchedOff | Cause::Answers))
-            }
+            Self::Lost(loss) => loss.is_problem(),
             Self::Router(_) => devices > 0,
             _ => false,
         }
@@ -108,8 +106,14 @@ impl DoubtCause {
         match self {
             Self::Router(report) => report.reason == RouterReason::Prohibited,
             Self::Lost(loss) => matches!(
-                loss.cause,
-                None | Some(Cause::Unexplained | Cause::IgnoresSnmp | Cause::Refused | Cause::Dropped)
+                loss.finding.cause,
+                Cause::Unprobed
+                    | Cause::Unexplained
+                    | Cause::IgnoresSnmp
+                    | Cause::Refused
+                    | Cause::Dropped
+                    | Cause::CutOff
+                    | Cause::ReaderOffline
             ),
             _ => {
                 matches!(self.reason(), DoubtReason::Unconfirmed | DoubtReason::NoSnmp | DoubtReason::OneNode)

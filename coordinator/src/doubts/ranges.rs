@@ -12,7 +12,8 @@ use crate::discovery::{router_reports, sweep_result};
 use crate::network::block::Block;
 use crate::network::printer_reach;
 use crate::schedule::search_tally::SearchTally;
-use crate::silence::loss::PrinterLoss;
+use crate::silence::cause::Cause;
+use crate::silence::range::RangeSilence;
 use crate::store::silent_count;
 
 /// What the search knows about one range.
@@ -24,7 +25,7 @@ pub(super) struct RangeEvidence {
     is_unconfirmed: bool,
     /// All its printers are offline, or a sweep has ended and nothing has answered by SNMP since it began.
     is_silent: bool,
-    loss: Option<PrinterLoss>,
+    loss: Option<RangeSilence>,
     report: Option<RouterReport>,
 }
 
@@ -76,7 +77,7 @@ impl RangeEvidence {
             printers: tally.printers,
             is_silent: silent_count::is_all_offline(row)
                 || (row.last_sweep.is_some() && !has_answers && !has_working_printers),
-            loss: PrinterLoss::doubtful(row),
+            loss: RangeSilence::of(row),
             // A router that stops only some nodes hides no printer.
             report: path.report.filter(|_| !(is_reached && has_silence)),
             ..path
@@ -95,12 +96,13 @@ impl RangeEvidence {
     pub(super) fn cause(&self, is_network_live: bool) -> Option<DoubtCause> {
         if self.is_unassigned {
             Some(DoubtCause::Unassigned)
-        } else if let Some(loss) = self.loss.clone().filter(PrinterLoss::is_fault) {
+        } else if let Some(loss) = self.loss.clone().filter(|loss| loss.is_lost) {
             Some(DoubtCause::Lost(loss))
         } else if let Some(report) = self.refusal(is_network_live) {
             Some(DoubtCause::Router(report))
         } else if let Some(loss) = self.loss.clone() {
-            Some(DoubtCause::Lost(loss))
+            // A rejected login is a doubt about the printers' addresses.
+            (loss.finding.cause != Cause::LoginRejected).then_some(DoubtCause::Lost(loss))
         } else if self.is_unconfirmed {
             Some(DoubtCause::FailedPathCheck)
         } else if self.is_silent && self.printers > 0 {

@@ -370,8 +370,10 @@ fn remove_network_name(alert: &mut AlertNews) {
     }
 
     let named = format!(" {name} (");
+    let in_parentheses = format!("({name})");
     for text in [&mut alert.title, &mut alert.what, &mut alert.why] {
         *text = text.replace(&named, &format!(" {MASK_PLACEHOLDER} ("));
+        *text = text.replace(&in_parentheses, &format!("({MASK_PLACEHOLDER})"));
     }
 }
 

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use quire_proto::id::{Millis, NodeId, fnv1a};
 use quire_proto::store::UnitRow;
-use quire_proto::store::range_diagnosis::Cause;
 
 use super::progress::{self, SweepProgress, SweepSums};
 use super::search_tally::SearchCounts;
@@ -19,7 +18,7 @@ use crate::calendar::Schedule;
 use crate::discovery::networks::network_name;
 use crate::network::{block, printer_reach};
 use crate::settings::{DiscoverySettings, Segment};
-use crate::silence::loss::{self, PrinterLoss};
+use crate::silence::range::fault_at_version_16;
 use crate::store::{rows, silent_count};
 
 /// A searched network. They sort by zone and address.
@@ -50,10 +49,9 @@ struct UnitShare {
     readers: Box<[(NodeId, u32)]>,
     /// A hash of the last sweep's result, if that has failures.
     failures: Option<u64>,
-    /// What the alerts about lost printers depend on, without the number of printers: the cause, whether they are offline,
-    /// and since when.
-    loss: Option<(Cause, bool, u64)>,
-    /// Whether several of its printers have missed a read.
+    /// Whether it keeps a `printers lost` of cluster version 16 open.
+    has_fault: bool,
+    /// Whether a printer has missed a read, or the range still has a diagnosis.
     has_silent_printers: bool,
     network: Arc<Network>,
     due_at: Millis,
@@ -187,7 +185,9 @@ impl UnitTotals {
         }
 
         let affects_networks = before.is_none_or(|before| {
-            before.failures != unit.failures || before.loss != unit.loss || before.network != unit.network
+            before.failures != unit.failures
+                || before.has_fault != unit.has_fault
+                || before.network != unit.network
         });
         self.units.insert(key.into(), unit);
         affects_networks
@@ -230,9 +230,10 @@ impl UnitTotals {
         self.stages.iter().filter(|(stage, _)| is_part(stage)).map(|(_, addresses)| addresses).sum()
     }
 
-    /// Whether several printers of some range have missed a read.
-    pub fn has_silent_range(&self) -> bool {
-        self.units.values().any(|unit| unit.has_silent_printers)
+    /// The number of devices in the ranges with silent printers; `None` if there is no such range.
+    pub fn devices_in_silent_ranges(&self) -> Option<u64> {
+        let silent = self.units.values().filter(|unit| unit.has_silent_printers);
+        silent.map(|unit| u64::from(unit.devices)).reduce(|sum, devices| sum + devices)
     }
 
     pub fn search_counts(&self) -> SearchCounts {
@@ -271,10 +272,8 @@ impl UnitTotals {
             failures: row
                 .last_sweep_has_failures
                 .then(|| fnv1a(row.last_sweep.iter().flat_map(prost::Message::encode_to_vec))),
-            loss: loss::fault_of(row)
-                .zip(PrinterLoss::by_fault(row))
-                .map(|(found, lost)| (found.cause(), lost.is_offline, found.answered_after_ms)),
-            has_silent_printers: silent_count::is_several(row, silent_count::of_unit(row).missed),
+            has_fault: fault_at_version_16(row).is_some(),
+            has_silent_printers: silent_count::of_unit(row).missed > 0 || row.diagnosis.is_some(),
             network: Arc::new(network),
             due_at,
             sweep: SweepSums::of(row, &self.ranges),

@@ -130,7 +130,11 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
             r#"conditions contains "service-requested" || conditions contains "overdue-maintenance""#,
         ),
     ),
-    BuiltinAlert::new(PRINTER_SILENT, "No answer for three days", When::Derived(printer_silent)),
+    BuiltinAlert::new(
+        PRINTER_SILENT,
+        "No answer for three days on which it is usually on",
+        When::Derived(printer_silent),
+    ),
     BuiltinAlert::new(
         "meters lost",
         "No working collector gets all of the meters that the printer had",
@@ -147,12 +151,12 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
     .only_at_site(),
     BuiltinAlert::new(
         "login rejected",
-        "A device rejects the SNMPv3 user; one alert for each network",
+        "Devices reject the SNMPv3 user",
         When::Fixed(r#"network.rejected != """#),
     ),
     BuiltinAlert::new(
         "printers lost",
-        "Several printers of a network are on but no longer answer, or a router stops the requests",
+        "Several printers have stopped answering, against their habit",
         When::Fixed(r#"network.lost != """#),
     ),
     BuiltinAlert::new(

@@ -14,7 +14,7 @@ pub struct NodeEvidence {
 }
 
 /// What is known about the other addresses of the range.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct NeighbourEvidence {
     /// Some answer SNMP, so no firewall closes the whole range.
     pub has_agents: bool,

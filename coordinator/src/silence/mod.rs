@@ -1,13 +1,26 @@
-//! Why printers do not answer.
+//! Why printers do not answer, and whether that needs a person.
 //!
-//! `address` explains the silence of one address by what came back from it. `range` decides when the leader diagnoses a range
-//! in which several printers have fallen silent, and judges the result. `loss` says what that means for doubts and alerts.
+//! `apply` stores the facts in each printer's row: its missed reads, the latest probe, and its earlier absences. The leader
+//! derives the rest. `site` reads the silent printers, and `habit` says which are overdue. `probes` chooses those to probe,
+//! and `batch` and `address` explain what came back. `losses` groups the printers that need a person, `wording` describes
+//! them, and `range` sums each range up for the doubts.
 //!
-//! Invariant: a fault needs an answer from the printers or from a router. Silence alone may be a night, and raises no alert.
+//! Invariant: a probe decides how soon a loss is told, never whether. Printers that stay overdue are told without a cause.
+//!
+//! Invariant: a printer belongs to at most one loss, which is stored in its row. A loss thus keeps its alert when the probes
+//! change, as they do every night, and when the leader changes.
 
 pub mod address;
-pub mod loss;
+pub(crate) mod apply;
+pub mod batch;
+pub mod cause;
+pub mod habit;
+pub mod losses;
+pub mod probes;
 pub mod range;
+pub mod site;
+pub(crate) mod upgrade;
+pub mod wording;
 
 #[cfg(test)]
 mod tests;

@@ -1,150 +1,119 @@
-//! Tests of the diagnosis of a range, from the replies to the cause. `state/alert_tests/lost_printers.rs` follows it to the alert.
+//! Tests of habits, and of a batch's evidence. `state/alert_tests/lost_printers.rs` follows silent printers to their alerts.
 
+use std::net::IpAddr;
+
+use quire_proto::cluster::AddressEvidence;
 use quire_proto::cluster::address_evidence::Reply;
-use quire_proto::cluster::{AddressEvidence, EarlierRefusal};
 use quire_proto::id::Millis;
-use quire_proto::store::range_diagnosis::Cause;
-use quire_proto::store::{RangeDiagnosis, SilentCounts, UnitRow};
+use quire_proto::store::{AddressOutcome, DeviceRow, UnitRow};
 
-use super::address::{NeighbourEvidence, NodeEvidence};
-use super::range::{self, RangeProbes, SilentPrinter};
+use super::address::NodeEvidence;
+use super::batch::{ControlAddresses, DiagnosisTarget, ProbeBatch};
+use super::habit::{self, HOUR_MS, Habit, WeekHours};
+use crate::discovery::sweep_result::UnitOutcomes;
 use crate::settings::Settings;
+use crate::store::rows::DAY_MS;
 
-const HOUR: u64 = 3_600_000;
-const NOW: Millis = Millis(1_000 * HOUR);
-const LIVE: NeighbourEvidence =
-    NeighbourEvidence { has_agents: false, reports_absent_hosts: false, has_live_host: true };
-
-fn silent_range(printers: u32) -> UnitRow {
-    let silent = Some(SilentCounts { missed: printers, offline: printers, ..SilentCounts::default() });
-    UnitRow { node: 1, devices: printers, silent, ..UnitRow::default() }
+/// An hour of a day, counted from a Monday.
+fn at(day: u64, hour: u64) -> u64 {
+    (20_822 + day) * DAY_MS + hour * HOUR_MS
 }
 
-fn printers() -> Vec<SilentPrinter> {
-    let printer = |host: u8| SilentPrinter {
-        id: format!("d{host}"),
-        ip: [10, 0, 0, host].into(),
-        node: 1,
-        last_seen_ms: NOW.0 - HOUR,
-        is_read_by_community: true,
-        has_rejected: false,
-    };
-    (10..15).map(printer).collect()
+/// A printer that was first seen on day 0, with absences from one hour of one day to another.
+fn printer(absences: impl IntoIterator<Item = (u64, u64)>) -> DeviceRow {
+    let mut device = DeviceRow { first_seen_ms: at(0, 9), ..DeviceRow::default() };
+    for (from_ms, to_ms) in absences {
+        habit::remember(&mut device.absences, from_ms..to_ms, 0);
+    }
+    device
 }
 
-fn reply(reply: Reply) -> AddressEvidence {
-    AddressEvidence { reply: reply.into(), ..AddressEvidence::default() }
+/// The nights and weekends of an office.
+fn office_absences(weeks: u64) -> impl Iterator<Item = (u64, u64)> {
+    let working_days = (0..7 * weeks).filter(|day| day % 7 < 5);
+    working_days.map(|day| (at(day, 18), at(if day % 7 == 4 { day + 3 } else { day + 1 }, 8)))
 }
 
-fn ping() -> AddressEvidence {
-    AddressEvidence { answers_ping: true, ..AddressEvidence::default() }
-}
-
-fn judge(
-    row: &UnitRow,
-    silent: &[SilentPrinter],
-    got: [AddressEvidence; 3],
-    neighbours: NeighbourEvidence,
-) -> RangeDiagnosis {
-    let evidence = got.map(|got| NodeEvidence { node: "n1".into(), evidence: Ok(got), hears_icmp: true });
-    let sample = range::sample(silent).into_iter().zip(evidence).collect();
-    RangeProbes { row, silent, sample, neighbours, read_every_ms: HOUR, now: NOW }.judge()
-}
-
-fn thrice(got: &AddressEvidence) -> [AddressEvidence; 3] {
-    [(); 3].map(|()| got.clone())
+fn missed_days(device: &DeviceRow, hours: &str, from_ms: u64, to_ms: u64) -> f64 {
+    let settings = Settings::parse(&format!("[metering]\nhours = '{hours}'")).unwrap();
+    let unread = WeekHours::outside(&settings.metering.hours, Millis(to_ms));
+    Habit::of(device, from_ms, &unread).overdue(from_ms..to_ms).days()
 }
 
 #[test]
-fn replies_of_the_sample_give_the_cause() {
-    let dead = NeighbourEvidence::default();
-    for (got, neighbours, expected) in [
-        (ping(), LIVE, Cause::IgnoresSnmp),
-        (reply(Reply::Engine), LIVE, Cause::Credentials),
-        (reply(Reply::ClosedPort), LIVE, Cause::SnmpOff),
-        (reply(Reply::Prohibited), dead, Cause::Refused),
-        (reply(Reply::Loop), dead, Cause::NoRoute),
-        (reply(Reply::NoHost), LIVE, Cause::SwitchedOff),
-        (reply(Reply::NoHost), dead, Cause::OffOrUnreachable),
-        (reply(Reply::Nothing), LIVE, Cause::Unexplained),
-        (reply(Reply::Nothing), NeighbourEvidence { reports_absent_hosts: true, ..LIVE }, Cause::Unexplained),
-        (reply(Reply::Printer), LIVE, Cause::Answers),
+fn printer_is_overdue_only_in_the_hours_in_which_it_used_to_answer() {
+    let office = printer(office_absences(2));
+    for (from_ms, to_ms, days) in [
+        (at(14, 18), at(15, 9), 0.0),
+        (at(18, 17), at(21, 9), 0.0),
+        (at(14, 18), at(15, 13), 0.5),
+        (at(17, 18), at(22, 18), 3.0),
     ] {
-        let found = judge(&silent_range(5), &printers(), thrice(&got), neighbours);
-        assert_eq!((found.cause(), found.is_provisional), (expected, false), "{got:?}");
+        assert_eq!(missed_days(&office, "always", from_ms, to_ms), days);
     }
+
+    assert_eq!(missed_days(&printer([]), "always", at(18, 12), at(21, 12)), 3.0);
+    assert_eq!(missed_days(&printer([]), "Mon-Fri 08:00-16:00", at(18, 12), at(21, 12)), 1.0);
 }
 
 #[test]
-fn one_host_that_is_on_among_printers_that_are_off_is_no_fault() {
-    let got = [reply(Reply::ClosedPort), reply(Reply::NoHost), reply(Reply::NoHost)];
-    assert_eq!(judge(&silent_range(5), &printers(), got, LIVE).cause(), Cause::SwitchedOff);
+fn holiday_and_a_single_outage_are_no_habit() {
+    let others = [(at(15, 18), at(17, 8)), (at(17, 9), at(17, 16))];
+    let office = printer(office_absences(2).chain(others));
+    assert_eq!(missed_days(&office, "always", at(22, 18), at(23, 18)), 1.0);
 }
 
 #[test]
-fn fault_needs_a_second_diagnosis_after_a_night_with_snmpv3_and_without_any_reply() {
-    let after = |earlier: RangeDiagnosis| UnitRow { diagnosis: Some(earlier), ..silent_range(5) };
-    let night = judge(&silent_range(5), &printers(), thrice(&reply(Reply::NoHost)), LIVE);
-    let mut with_users = printers();
-    with_users.iter_mut().for_each(|printer| printer.is_read_by_community = false);
-    let no_reports = AddressEvidence { had_absent_neighbour: true, ..AddressEvidence::default() };
-
-    for (row, silent, got, expected) in [
-        (after(night), printers(), ping(), Cause::IgnoresSnmp),
-        (silent_range(5), with_users, reply(Reply::Engine), Cause::Credentials),
-        (silent_range(5), printers(), no_reports, Cause::Dropped),
-    ] {
-        let first = judge(&row, &silent, thrice(&got), LIVE);
-        let second = judge(&after(first.clone()), &silent, thrice(&got), LIVE);
-        assert_eq!(
-            [first, second].map(|found| (found.cause(), found.is_provisional)),
-            [(expected, true), (expected, false)]
-        );
-    }
+fn printer_that_is_away_more_often_than_not_is_overdue_after_three_weeks() {
+    let rarely_used = printer([(at(0, 15), at(6, 9))]);
+    assert_eq!([26, 27].map(|day| missed_days(&rarely_used, "always", at(6, 15), at(day, 15))), [0.0, 3.0]);
 }
 
 #[test]
-fn refusal_of_a_read_explains_silent_probes_only_if_it_came_after_the_last_answer() {
-    let cause = |address: &str, age_ms| {
-        let refusal = EarlierRefusal {
-            reply: Reply::NoRoute.into(),
-            sender: "10.9.0.1".into(),
-            address: address.into(),
-            age_ms,
-        };
-        let got = AddressEvidence { earlier_refusal: Some(refusal), ..AddressEvidence::default() };
-        judge(&silent_range(5), &printers(), thrice(&got), NeighbourEvidence::default()).cause()
+fn row_keeps_ten_nights_and_the_weekends_of_six_weeks() {
+    assert_eq!(printer(office_absences(52)).absences.len(), 10 + 7);
+}
+
+fn target() -> DiagnosisTarget {
+    let prefix = "10.0.0.0/24".to_owned();
+    let mut outcomes = UnitOutcomes::default();
+    (1..255).for_each(|host| outcomes.set([10, 0, 0, host].into(), AddressOutcome::Silent, ""));
+
+    let last_sweep = Some(outcomes.encode(prefix.parse().unwrap()));
+    let row = UnitRow { segment: prefix.clone(), prefix, last_sweep, ..UnitRow::default() };
+    let controls = ControlAddresses::of(&row, |_| true);
+    DiagnosisTarget { ip: [10, 0, 0, 10].into(), unit: String::new(), nodes: Vec::new(), controls }
+}
+
+/// The last octets of the controls, and the target's evidence after them.
+fn explain(got: &AddressEvidence, from_controls: &AddressEvidence) -> (Vec<u8>, AddressEvidence) {
+    let nodes = |got: &AddressEvidence| {
+        vec![NodeEvidence { node: "n1".into(), evidence: Ok(got.clone()), hears_icmp: true }]
     };
+    let targets = [target()];
+    let batch = ProbeBatch::new(&targets, vec![nodes(got)]);
 
-    assert_eq!(cause("10.0.0.14", 1_000), Cause::NoRoute);
-    assert_eq!([cause("10.0.0.14", 2 * HOUR), cause("10.0.0.1", 1_000)], [Cause::Unexplained; 2]);
-}
-
-#[test]
-fn printers_that_have_long_been_off_do_not_count_for_a_new_fault() {
-    let mut silent = printers();
-    silent[3..].iter_mut().for_each(|printer| printer.last_seen_ms = NOW.0 - 100 * HOUR);
-
-    let found = judge(&silent_range(5), &silent, thrice(&ping()), LIVE);
-    assert_eq!((found.missed, found.older), (5, 2));
-}
-
-#[test]
-fn round_has_five_of_a_thousand_ranges_and_none_in_a_pause_or_outside_the_hours() {
-    let mut units = Vec::from_iter((0..1_000).map(|n| silent_range(3 + n % 7)));
-    let due = |units: &[UnitRow], text: &str| {
-        let due = range::due(units, &Settings::parse(text).unwrap(), NOW);
-        Vec::from_iter(due.iter().map(|row| row.devices))
+    let host = |control: &DiagnosisTarget| match control.ip {
+        IpAddr::V4(ip) => ip.octets()[3],
+        IpAddr::V6(_) => unreachable!(),
     };
+    let hosts = Vec::from_iter(batch.controls().iter().map(host));
+    let mut evidence = batch.finish(&vec![nodes(from_controls); hosts.len()]);
+    (hosts, evidence.remove(0).nodes.remove(0).evidence.unwrap())
+}
 
-    assert_eq!(due(&units, ""), [9; 5]);
-    assert!(due(&units, "[discovery]\npaused = true").is_empty());
-    assert!(due(&units, "[metering]\nhours = 'Mon-Fri 07:00-08:00'").is_empty());
-    assert!(due(&[UnitRow { devices: 9, ..silent_range(2) }], "").is_empty(), "two may be switched off");
+#[test]
+fn ping_proves_nothing_where_free_addresses_answer_it_too() {
+    let ping = AddressEvidence { answers_ping: true, ..AddressEvidence::default() };
+    let nothing = AddressEvidence::default();
 
-    for (age_ms, count) in [(HOUR, 0), (2 * HOUR, 5)] {
-        let diagnosis = RangeDiagnosis { at_ms: NOW.0 - age_ms, ..RangeDiagnosis::default() };
-        units.iter_mut().for_each(|row| row.diagnosis = Some(diagnosis.clone()));
-        assert_eq!(due(&units, "").len(), count);
-    }
+    assert_eq!(explain(&ping, &nothing), (vec![253, 252], ping.clone()));
+    assert_eq!(explain(&ping, &ping), (vec![253, 252], nothing));
+}
+
+#[test]
+fn refusal_at_another_address_explains_a_silent_one() {
+    let refusal = AddressEvidence { reply: Reply::Prohibited.into(), ..AddressEvidence::default() };
+    assert_eq!(explain(&AddressEvidence::default(), &refusal), (vec![1, 254, 253, 252], refusal.clone()));
+    assert_eq!(explain(&refusal, &refusal).0, [0; 0]);
 }

@@ -43,6 +43,7 @@ use crate::identity::observation::ParsedObservation;
 use crate::metering::{expiry, history, lost_meters, meters, monthly, replacements, successor, supplies};
 use crate::network::printer_reach;
 use crate::raft::clock_skew::correct_clock_skew;
+use crate::silence;
 use crate::state::record_dedup::RecordedNumbers;
 use crate::state::searches::{self, MarkOrigin};
 use crate::state::{blocks, prefetch, twins};
@@ -358,6 +359,7 @@ fn advance_device(
     enables_fast_path: bool,
 ) -> Result<bool, TableError> {
     let observation = reading.observation();
+    silence::apply::record_answer(tables, device, observation)?;
     update_address(tables, meta, ids, reading, device)?;
 
     let exposure_pages_before = exposure::apply::pages_used(device);
@@ -697,6 +699,7 @@ fn record_silence(
     }
 
     device.misses = device.misses.saturating_add(1);
+    silence::apply::record_miss(meta, &mut device, observation.at_ms);
 
     // If the device's unit is gone, the device moves to the unit that missed it. The served time of a unit that is gone
     // stands still, so the device would never expire there.

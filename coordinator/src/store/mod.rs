@@ -20,6 +20,7 @@ pub(crate) mod address_index;
 pub mod alert_keys;
 pub(crate) mod events;
 pub(crate) mod expired_count;
+pub mod loss_list;
 pub(crate) mod outcome;
 pub mod packed_readings;
 pub mod patch;

@@ -10,13 +10,13 @@ use quire_proto::store::{DeviceRow, SilentCounts, UnitRow};
 use crate::store::projection::DeviceAddressView;
 use crate::store::rows::{self, OFFLINE_AFTER_MISSES};
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
-use crate::version::VERSION_16;
+use crate::version::{VERSION_16, VERSION_17};
 
 /// The key of the site's counts in the meta table.
 const SITE_KEY: &[u8] = b"silent";
 
 /// This many silent printers of a range probably share a cause.
-const SEVERAL: u32 = 3;
+pub(crate) const SEVERAL: u32 = 3;
 
 /// How many of the site's printers answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,9 +162,11 @@ fn adjust_unit(
         found.older = found.older.saturating_sub(removed.missed.saturating_sub(added.missed));
     }
 
+    // From version 17 on, a range with few silent printers has a diagnosis too, if they belong to a loss.
+    let may_be_over = removed.missed > added.missed || rows::meta(tables)?.cluster_version < VERSION_17;
     let missed = of_unit(&row).missed;
-    let is_over =
-        row.diagnosis.as_ref().is_some_and(|found| !is_several(&row, missed.saturating_sub(found.older)));
+    let is_over = may_be_over
+        && row.diagnosis.as_ref().is_some_and(|found| !is_several(&row, missed.saturating_sub(found.older)));
     if is_over {
         row.diagnosis = None;
     }

@@ -34,12 +34,12 @@ use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::AlertRule;
 use quire_coordinator::store::alert_keys::NETWORKS;
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableRead as _, key_after};
+use quire_coordinator::store::{loss_list, rows};
 use quire_proto::id::Epoch;
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
-use quire_proto::store::{Alert, AlertChange, Meta};
+use quire_proto::store::{Alert, AlertChange, LossList, Meta};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -117,6 +117,8 @@ struct EvaluationTask {
     networks_due: Option<std::time::Instant>,
     /// The last [`Cluster::networks_version`].
     networks_version: u64,
+    /// The losses as last read. The change feed does not track their row.
+    losses: LossList,
     warned_of_limit: bool,
 }
 
@@ -134,6 +136,7 @@ impl EvaluationTask {
             age_scan: AgeScan { next_key: Vec::new(), advanced_at: clock::monotonic() },
             networks_due: None,
             networks_version: 0,
+            losses: LossList::default(),
             warned_of_limit: false,
         }
     }
@@ -170,7 +173,11 @@ impl EvaluationTask {
     /// running.
     fn evaluate(&mut self, changed: &ChangeSet) -> anyhow::Result<Vec<AlertChange>> {
         let version = self.cluster.networks_version()?;
-        if std::mem::replace(&mut self.networks_version, version) != version {
+        let losses = loss_list::read(&self.cluster.view())?;
+        if self.networks_version != version || self.losses != losses {
+            self.networks_version = version;
+            self.losses = losses;
+
             let pause = NETWORK_INTERVAL
                 .max(pacing::scan_interval(self.cluster.with_unit_totals(UnitTotals::row_count)?));
             self.networks_due.get_or_insert_with(|| clock::monotonic() + pause);

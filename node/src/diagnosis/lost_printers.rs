@@ -1,143 +1,98 @@
-//! The leader's diagnosis of ranges in which several printers have fallen silent. `quire_coordinator::silence` decides which
-//! are due, and what the replies mean.
+//! The leader's review and probes of silent printers. `quire_coordinator::silence` decides which probes are due, what the
+//! replies mean, and which printers are lost.
 
 use std::time::Duration;
 
 use quire_cluster::{Cluster, clock, while_claim_held};
-use quire_coordinator::network::ip_set::IpSet;
-use quire_coordinator::network::printer_reach;
-use quire_coordinator::planner::Searchers;
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
-use quire_coordinator::silence::address::{NeighbourEvidence, NodeEvidence};
-use quire_coordinator::silence::range::{self, RangeProbes, SilentPrinter};
+use quire_coordinator::silence::losses;
+use quire_coordinator::silence::probes::ProbeRound;
+use quire_coordinator::silence::site::SiteSilence;
 use quire_coordinator::store::tables::TableError;
-use quire_coordinator::store::{rows, silent_count};
-use quire_proto::id::{Epoch, NodeId};
+use quire_coordinator::store::{loss_list, rows};
+use quire_coordinator::version::VERSION_17;
+use quire_proto::id::Epoch;
+use quire_proto::store::RecordDiagnoses;
 use quire_proto::store::command::Kind;
-use quire_proto::store::{DiagnosedRange, RecordDiagnoses, UnitRow};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{DiagnosisTarget, TargetEvidence, controls_in, probe_batch};
+use super::probe_batch;
 
-/// The shortest pause between two rounds.
-const ROUND_PAUSE: Duration = Duration::from_secs(3);
+/// The shortest pause between two reviews, and so between two rounds of probes.
+const REVIEW_PAUSE: Duration = Duration::from_secs(3);
 
-/// Diagnoses ranges while `held_claim` has an epoch, until `stop` is cancelled.
+/// Reviews the silent printers while `held_claim` has an epoch, until `stop` is cancelled.
 pub(crate) async fn run(
     cluster: Cluster,
     held_claim: watch::Receiver<Option<Epoch>>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    while_claim_held(held_claim, &stop, |claim| run_rounds(cluster.clone(), claim)).await
+    while_claim_held(held_claim, &stop, |claim| run_reviews(cluster.clone(), claim)).await
 }
 
-async fn run_rounds(cluster: Cluster, claim: Epoch) -> anyhow::Result<()> {
+async fn run_reviews(cluster: Cluster, claim: Epoch) -> anyhow::Result<()> {
+    // At most one round. It may take a minute, in which the reviews continue.
+    let mut running_round = JoinSet::new();
+
     loop {
-        let row_count = cluster.with_unit_totals(UnitTotals::row_count)?;
-        tokio::time::sleep(ROUND_PAUSE.max(pacing::scan_interval(row_count))).await;
-        if !cluster.with_unit_totals(UnitTotals::has_silent_range)? {
+        let units = cluster.with_unit_totals(UnitTotals::row_count)?;
+        let devices = cluster.with_unit_totals(UnitTotals::devices_in_silent_ranges)?;
+        tokio::time::sleep(REVIEW_PAUSE.max(pacing::scan_interval(units + devices.unwrap_or(0)))).await;
+        if devices.is_none() && loss_list::read(&cluster.view())?.losses.is_empty() {
             continue;
         }
 
-        let planner = cluster.clone();
-        let planned = tokio::task::spawn_blocking(move || plan_round(&planner)).await??;
-        if planned.is_empty() {
-            continue;
-        }
+        running_round.try_join_next().transpose()?;
+        let may_probe = running_round.is_empty();
+        let reader = cluster.clone();
+        let planned = tokio::task::spawn_blocking(move || plan(&reader, may_probe)).await??;
 
-        let ranges = diagnose(&cluster, &planned).await;
-        let command = Kind::RecordDiagnoses(RecordDiagnoses { claim: claim.0, ranges });
-        if let Err(error) = cluster.propose_as_leader(command, COMMIT_TIMEOUT).await {
-            // The ranges stay due.
-            tracing::debug!(%error, "diagnoses not committed yet");
+        if !planned.round.targets.is_empty() {
+            running_round.spawn(run_round(cluster.clone(), claim, planned.round));
+        }
+        if let Some(changes) = planned.changes {
+            commit(&cluster, claim, changes).await;
         }
     }
 }
 
-struct PlannedRange {
-    row: UnitRow,
-    silent: Vec<SilentPrinter>,
-    /// One for each printer of the sample.
-    targets: Vec<DiagnosisTarget>,
-    read_every_ms: u64,
+#[derive(Default)]
+struct PlannedReview {
+    changes: Option<RecordDiagnoses>,
+    round: ProbeRound,
 }
 
-fn plan_round(cluster: &Cluster) -> Result<Vec<PlannedRange>, TableError> {
+fn plan(cluster: &Cluster, may_probe: bool) -> Result<PlannedReview, TableError> {
     let tables = cluster.view();
     let meta = rows::meta(&tables)?;
-    let Some(settings) = cluster.settings_of(&tables, &meta).ok().flatten() else { return Ok(Vec::new()) };
-    let units = rows::units(&tables)?;
-    let due = range::due(&units, &settings, clock::now());
-    if due.is_empty() {
-        return Ok(Vec::new());
-    }
+    let settings = cluster.settings_of(&tables, &meta).ok().flatten();
+    let Some(settings) = settings.filter(|_| meta.cluster_version >= VERSION_17) else {
+        return Ok(PlannedReview::default());
+    };
 
-    let searchers = Searchers::read(&tables, &settings)?;
-    let excluded = IpSet::of(&settings.discovery.exclude);
-    let mut planned = Vec::new();
-    for row in due {
-        let mut silent = range::silent_printers(&tables, &meta, &settings, row)?;
-        silent.retain(|printer| !excluded.contains(printer.ip));
-        let controls = controls_in(row, |ip| !excluded.contains(*ip) && silent.iter().all(|it| it.ip != *ip));
-        let admitted = searchers.of(row);
-
-        let mut targets = Vec::new();
-        for printer in range::sample(&silent) {
-            let is_working = admitted.iter().any(|node| node.id == printer.node);
-            let node = if is_working { printer.node } else { printer_reach::reader_at(row, printer.ip) };
-            let name = rows::member(&tables, NodeId(node))?.map(|member| member.name).unwrap_or_default();
-            let nodes = vec![(node, name)];
-            targets.push(DiagnosisTarget {
-                ip: printer.ip,
-                unit: row.unit.clone(),
-                nodes,
-                controls: controls.clone(),
-            });
-        }
-        planned.push(PlannedRange {
-            row: row.clone(),
-            silent,
-            targets,
-            read_every_ms: settings.metering.every_ms,
-        });
-    }
-    Ok(planned)
+    let site = SiteSilence::read(&tables, &settings, clock::now())?;
+    let round = if may_probe { ProbeRound::plan(&tables, &site)? } else { ProbeRound::default() };
+    Ok(PlannedReview { changes: losses::review(&site), round })
 }
 
-async fn diagnose(cluster: &Cluster, planned: &[PlannedRange]) -> Vec<DiagnosedRange> {
-    let targets = Vec::from_iter(planned.iter().flat_map(|range| range.targets.iter().cloned()));
-    let mut evidence = probe_batch(cluster, &targets).await.into_iter();
+async fn run_round(cluster: Cluster, claim: Epoch, round: ProbeRound) {
+    let evidence = probe_batch(&cluster, &round.targets).await;
+    let probes = round.judge(&evidence, clock::now());
+    tracing::debug!(?probes, "probed silent printers");
 
-    let mut diagnosed = Vec::new();
-    for range in planned {
-        let results: Vec<TargetEvidence> = evidence.by_ref().take(range.targets.len()).collect();
-        let has_agents = silent_count::of_unit(&range.row).missed < silent_count::expected_in(&range.row);
-        let probed = results.first().map(|result| result.neighbours).unwrap_or_default();
-        let replies: Vec<NodeEvidence> = results.into_iter().flat_map(|result| result.nodes).collect();
-
-        let probes = RangeProbes {
-            row: &range.row,
-            silent: &range.silent,
-            sample: range::sample(&range.silent).into_iter().zip(replies).collect(),
-            neighbours: NeighbourEvidence { has_agents, ..probed },
-            read_every_ms: range.read_every_ms,
-            now: clock::now(),
-        };
-        let diagnosis = probes.judge();
-
-        if range.row.diagnosis.as_ref().is_none_or(|earlier| earlier.cause != diagnosis.cause) {
-            let cause = diagnosis.cause().as_str_name();
-            tracing::info!(
-                range = range.row.prefix,
-                printers = diagnosis.missed,
-                cause,
-                "printers have fallen silent"
-            );
-        }
-        diagnosed.push(DiagnosedRange { unit: range.row.unit.clone(), diagnosis: Some(diagnosis) });
+    if !probes.is_empty() {
+        commit(&cluster, claim, RecordDiagnoses { probes, ..RecordDiagnoses::default() }).await;
     }
-    diagnosed
+}
+
+async fn commit(cluster: &Cluster, claim: Epoch, findings: RecordDiagnoses) {
+    let command = Kind::RecordDiagnoses(RecordDiagnoses { claim: claim.0, ..findings });
+    if let Err(error) = cluster.propose_as_leader(command, COMMIT_TIMEOUT).await {
+        // The next review finds the same changes, and the probes stay due.
+        tracing::debug!(%error, "findings about silent printers not committed yet");
+    }
 }

@@ -1,48 +1,122 @@
-//! Tests of a site that loses printers or replaces them: its counts, its doubts and its alerts.
+//! Tests of a site that loses printers or replaces them: its counts, its doubts and its alerts. `state/tests/life.rs` compares
+//! the mails of whole sites with a ledger.
 
 use quire_proto::cluster::AddressEvidence;
 use quire_proto::cluster::address_evidence::Reply;
-use quire_proto::store::range_diagnosis::Cause;
-use quire_proto::store::{
-    DiagnosedRange, RangeDiagnosis, RecordDiagnoses, RetireDevice, SilentCounts, UnitRow,
-};
+use quire_proto::store::{Grant, RangeDiagnosis, Record, RecordDiagnoses, Refusal, RetireDevice, UnitRow};
 
 use super::*;
 use crate::doubts::SiteCoverage;
 use crate::silence::address::{NeighbourEvidence, NodeEvidence};
-use crate::silence::range::{self, RangeProbes};
+use crate::silence::batch::TargetEvidence;
+use crate::silence::cause::Cause;
+use crate::silence::losses;
+use crate::silence::probes::ProbeRound;
+use crate::silence::site::SiteSilence;
 use crate::store::alert_keys::NETWORKS;
 use crate::store::silent_count::AnsweringPrinters;
-use crate::version::{VERSION_15, VERSION_16};
+use crate::version::{VERSION_15, VERSION_16, VERSION_17};
 
 const HOUR: u64 = 3_600_000;
+/// A Monday, 09:00 UTC.
+const START: u64 = 20_822 * rows::DAY_MS + 9 * HOUR;
 const ALL: std::ops::Range<u8> = 10..16;
 
 /// A range with six printers.
 struct Site {
     state: StateFixture,
-    rules: Vec<AlertRule>,
+    settings: Settings,
     seq: u64,
+    now: u64,
 }
 
 impl Site {
     fn new() -> Site {
         // The site's own `printer silent` opens at once.
         let text = "[[alert]]\nname = 'printer silent'\nwhen = 'device.silent_for > 1s'\nnotify = []";
-        let rules = alert::rules_in_force(&Settings::parse(text).unwrap(), VERSION_16);
-
-        let mut site = Site { state: StateFixture::new(), rules, seq: 0 };
+        let mut site =
+            Site { state: StateFixture::new(), settings: Settings::parse(text).unwrap(), seq: 0, now: START };
         site.read(ALL);
         site
     }
 
+    fn apply(&mut self, command: Kind) {
+        self.now += 1;
+        let answer = self.state.apply_at(self.now, command);
+        assert!(!matches!(answer, Answer::Rejected(_)), "{answer:?}");
+    }
+
     fn record(&mut self, observation: Observation) {
         self.seq += 1;
-        self.state.record(1, &[Observation { seq: self.seq, at_ms: 10_000 + self.seq, ..observation }]);
+        let observation = Observation { seq: self.seq, at_ms: self.now, ..observation };
+        self.apply(Kind::Record(Record {
+            node: 1,
+            observations: vec![prost::Message::encode_to_vec(&observation).into()],
+        }));
     }
 
     fn read(&mut self, hosts: std::ops::Range<u8>) {
         hosts.for_each(|host| self.record(read(0, host, &[])));
+    }
+
+    /// Runs one round of probes that all get `got`, and returns the addresses.
+    fn probe(&mut self, got: &AddressEvidence) -> Vec<std::net::IpAddr> {
+        let site = SiteSilence::read(&self.state.tables, &self.settings, Millis(self.now)).unwrap();
+        let round = ProbeRound::plan(&self.state.tables, &site).unwrap();
+
+        let nodes = vec![NodeEvidence { node: "n1".into(), evidence: Ok(got.clone()), hears_icmp: true }];
+        let neighbours = NeighbourEvidence { has_live_host: true, ..NeighbourEvidence::default() };
+        let evidence = vec![TargetEvidence { nodes, neighbours }; round.targets.len()];
+        let probes = round.judge(&evidence, Millis(self.now));
+
+        self.apply(Kind::RecordDiagnoses(RecordDiagnoses {
+            claim: self.state.claim,
+            probes,
+            ..RecordDiagnoses::default()
+        }));
+        round.targets.iter().map(|target| target.ip).collect()
+    }
+
+    /// An hour later, the printers miss a read and its retry, and their probes get `got`.
+    fn miss_next_read(&mut self, hosts: std::ops::Range<u8>, got: &AddressEvidence) {
+        self.now += HOUR + 60_000;
+        self.miss(hosts.clone());
+        self.miss(hosts);
+        (0..3).for_each(|_| drop(self.probe(got)));
+    }
+
+    fn review(&mut self) {
+        let site = SiteSilence::read(&self.state.tables, &self.settings, Millis(self.now)).unwrap();
+        if let Some(changes) = losses::review(&site) {
+            self.apply(Kind::RecordDiagnoses(RecordDiagnoses { claim: self.state.claim, ..changes }));
+        }
+    }
+
+    fn open_alerts(&mut self) -> Vec<AlertRow> {
+        let version = rows::meta(&self.state.tables).unwrap().cluster_version;
+        if version >= VERSION_17 {
+            self.review();
+        }
+
+        let rules = alert::rules_in_force(&self.settings, version);
+        let evaluator = RuleEvaluator::new(&rules, &self.state.tables)
+            .unwrap()
+            .with_settings(self.settings.clone().into());
+        let devices = self.state.devices().into_iter().map(|row| format!("device/{}", row.id));
+        let results =
+            devices.chain([NETWORKS.to_owned()]).flat_map(|subject| evaluator.evaluate(&subject).unwrap());
+        let mut debouncer = AlertDebouncer::default();
+        let changes =
+            results.filter_map(|result| debouncer.handle_result(result, Millis(self.now))).collect();
+
+        self.state.propose(self.now, changes);
+        self.state.alerts().into_iter().filter(|row| row.open).collect()
+    }
+
+    fn only_alert(&mut self) -> AlertRow {
+        let open = self.open_alerts();
+        let [alert] = &open[..] else { panic!("{open:?}") };
+        alert.clone()
     }
 
     fn device(&self, host: u8) -> DeviceRow {
@@ -67,39 +141,6 @@ impl Site {
         }
     }
 
-    fn diagnose(&mut self, got: &AddressEvidence) {
-        let row = self.state.unit();
-        let meta = rows::meta(&self.state.tables).unwrap();
-        let mut silent =
-            range::silent_printers(&self.state.tables, &meta, &Settings::default(), &row).unwrap();
-        silent.iter_mut().for_each(|printer| printer.is_read_by_community = true);
-
-        let evidence = NodeEvidence { node: "n1".into(), evidence: Ok(got.clone()), hears_icmp: true };
-        let probes = RangeProbes {
-            row: &row,
-            silent: &silent,
-            sample: range::sample(&silent).into_iter().map(|printer| (printer, evidence.clone())).collect(),
-            neighbours: NeighbourEvidence { has_live_host: true, ..NeighbourEvidence::default() },
-            read_every_ms: HOUR,
-            now: Millis(20_000),
-        };
-
-        let ranges = vec![DiagnosedRange { unit: UNIT.into(), diagnosis: Some(probes.judge()) }];
-        self.state.apply_ok(Kind::RecordDiagnoses(RecordDiagnoses { claim: self.state.claim, ranges }));
-    }
-
-    fn open_alerts(&mut self) -> Vec<AlertRow> {
-        let evaluator = RuleEvaluator::new(&self.rules, &self.state.tables).unwrap();
-        let devices = self.state.devices().into_iter().map(|row| format!("device/{}", row.id));
-        let results =
-            devices.chain([NETWORKS.to_owned()]).flat_map(|subject| evaluator.evaluate(&subject).unwrap());
-        let mut debouncer = AlertDebouncer::default();
-        let changes = results.filter_map(|result| debouncer.handle_result(result, Millis(20_000))).collect();
-
-        self.state.propose(20_000, changes);
-        self.state.alerts().into_iter().filter(|row| row.open).collect()
-    }
-
     fn open_rules(&mut self) -> Vec<String> {
         self.open_alerts().into_iter().map(|row| row.rule).collect()
     }
@@ -122,36 +163,43 @@ impl Site {
     }
 }
 
-fn ping() -> AddressEvidence {
-    AddressEvidence { answers_ping: true, ..AddressEvidence::default() }
+fn ignores_snmp() -> AddressEvidence {
+    AddressEvidence { answers_ping: true, answers_other_port: true, ..AddressEvidence::default() }
 }
 
-fn absent() -> AddressEvidence {
-    AddressEvidence { reply: Reply::NoHost.into(), ..AddressEvidence::default() }
+fn reply(reply: Reply) -> AddressEvidence {
+    AddressEvidence { reply: reply.into(), ..AddressEvidence::default() }
 }
 
 #[test]
 fn rotated_community_is_one_alert_from_the_second_missed_read_until_the_printers_are_read() {
     let mut site = Site::new();
-    site.miss(ALL);
+    site.miss_next_read(ALL, &ignores_snmp());
     site.age();
-    assert!(site.open_rules().is_empty(), "`printer silent` waits for the diagnosis");
+    assert!(
+        site.open_rules().is_empty(),
+        "a retry confirms nothing, and `printer silent` waits for the probes"
+    );
 
-    site.diagnose(&ping());
-    assert!(site.open_rules().is_empty() && site.doubts().is_empty(), "one miss is no loss");
-
-    site.miss(ALL);
-    let [alert] = &site.open_alerts()[..] else { panic!("{:?}", site.state.alerts()) };
+    site.miss_next_read(ALL, &ignores_snmp());
+    let alert = site.only_alert();
     assert!(alert.rule == "printers lost" && alert.upstream, "{alert:?}");
     let text = "6 printers in 10.0.0.0/24 (network 10.0.0.0/24 in zone hq) answer ping, but no longer SNMP. Was their community";
     assert!(alert.what.starts_with(text), "{}", alert.what);
+    assert_eq!(alert.title, "6 printers in 10.0.0.0/24 in zone hq");
     assert_eq!((site.doubts(), site.answering()), (vec!["Printers lost".to_owned()], [0, 6, 0]));
 
-    site.diagnose(&absent());
-    assert_eq!(site.open_alerts(), std::slice::from_ref(alert), "a night changes nothing");
+    (0..4).for_each(|_| site.miss_next_read(ALL, &reply(Reply::NoHost)));
+    assert_eq!(site.only_alert(), alert, "a night changes nothing");
+
+    site.read(10..12);
+    let shrunk = site.only_alert();
+    assert!(shrunk.what.starts_with("4 printers in") && shrunk.serial == alert.serial, "{shrunk:?}");
 
     site.read(ALL);
     assert!(site.open_rules().is_empty() && site.doubts().is_empty());
+    let cleared = site.state.alerts().remove(0);
+    assert_eq!((cleared.what, cleared.why.as_str()), (alert.what, "all 6 answer again"));
     assert_eq!(
         (site.answering(), site.state.unit().diagnosis, site.state.unit().silent),
         ([6, 6, 0], None, None)
@@ -159,19 +207,121 @@ fn rotated_community_is_one_alert_from_the_second_missed_read_until_the_printers
 }
 
 #[test]
+fn loss_that_doubles_is_notified_once_more_when_it_has_stopped_growing() {
+    let mut site = Site::new();
+    site.read(16..36);
+    (0..2).for_each(|_| site.miss_next_read(10..14, &ignores_snmp()));
+    let first = site.only_alert();
+
+    site.miss_next_read(10..36, &ignores_snmp());
+    let grown = site.only_alert();
+    assert!(grown.what.starts_with("26 printers in") && grown.serial == first.serial, "{grown:?}");
+
+    for _ in 0..3 {
+        site.miss_next_read(10..36, &ignores_snmp());
+        let again = site.only_alert();
+        assert_eq!((&again.id, again.repeats), (&first.id, 1));
+    }
+}
+
+#[test]
 fn printers_that_are_switched_off_keep_their_own_alerts_and_are_a_doubt_only_if_all_are() {
     let mut site = Site::new();
-    site.miss(10..14);
-    site.miss(10..14);
-    site.diagnose(&absent());
+    site.miss_next_read(10..14, &reply(Reply::NoHost));
     assert!(site.open_rules().is_empty() && site.doubts().is_empty());
 
-    site.miss(ALL);
-    site.miss(ALL);
+    site.miss_next_read(ALL, &reply(Reply::NoHost));
     site.age();
     assert_eq!(
         (site.open_rules(), site.doubts()),
         (vec!["printer silent".to_owned(); 6], vec!["Printers silent".to_owned()])
+    );
+}
+
+#[test]
+fn printer_that_is_unplugged_beside_a_loss_gets_its_own_alert() {
+    let mut site = Site::new();
+    (0..2).for_each(|_| site.miss_next_read(10..13, &ignores_snmp()));
+    site.only_alert();
+
+    site.miss_next_read(13..14, &reply(Reply::NoHost));
+    site.age();
+    site.read(14..16);
+    let open = site.open_alerts();
+    assert_eq!(site.open_rules(), ["printer silent", "printers lost"]);
+    assert!(open[0].device == site.device(13).id && open[1].what.starts_with("3 printers in"), "{open:?}");
+}
+
+#[test]
+fn loss_in_a_pause_is_a_doubt_at_once_and_an_alert_without_a_cause_within_a_day() {
+    let mut site = Site::new();
+    site.settings.discovery.paused = true;
+    site.miss_next_read(10..14, &ignores_snmp());
+    assert_eq!((site.open_rules().len(), site.doubts()), (0, vec!["Printers silent".to_owned()]));
+    assert!(site.probe(&ignores_snmp()).is_empty());
+
+    (0..18).for_each(|_| site.miss_next_read(10..14, &ignores_snmp()));
+    let alert = site.only_alert();
+    assert!(alert.what.contains("No probe has looked for the cause"), "{}", alert.what);
+
+    site.settings.discovery.paused = false;
+    site.miss_next_read(10..14, &ignores_snmp());
+    let explained = site.only_alert();
+    assert!(
+        explained.what.contains("Was their community changed?") && explained.serial == alert.serial,
+        "{explained:?}"
+    );
+}
+
+#[test]
+fn phones_at_the_addresses_of_printers_that_were_off_and_a_short_loss_of_the_route_are_no_loss() {
+    for later in [Reply::ClosedPort, Reply::NoRoute] {
+        let mut site = Site::new();
+        site.miss_next_read(ALL, &reply(Reply::NoHost));
+        for _ in 0..8 {
+            site.miss_next_read(ALL, &reply(later));
+            assert!(site.open_rules().is_empty(), "{later:?}");
+        }
+    }
+}
+
+#[test]
+fn deep_sleep_costs_one_alert_and_a_mended_community_is_no_habit() {
+    let ping = AddressEvidence { answers_ping: true, ..AddressEvidence::default() };
+    for (credential, second_time) in [(0, 0), (2, 1)] {
+        let mut site = Site::new();
+        (0..2).for_each(|_| site.miss_next_read(ALL, &ping));
+        site.only_alert();
+        ALL.for_each(|host| site.record(Observation { credential, ..read(0, host, &[]) }));
+        assert!(site.open_alerts().is_empty());
+
+        site.now += 6 * HOUR;
+        (0..3).for_each(|_| site.miss_next_read(ALL, &ping));
+        assert_eq!(site.open_alerts().len(), second_time);
+    }
+}
+
+#[test]
+fn rotated_password_is_one_login_alert_and_no_other_cause() {
+    let mut site = Site::new();
+    let refusal = Refusal {
+        reason: "user meter: wrong authentication password".into(),
+        in_read: true,
+        ..Refusal::default()
+    };
+    ALL.for_each(|host| {
+        site.record(Observation { what: Some(What::Refusal(refusal.clone())), ..read(0, host, &[]) })
+    });
+    (0..2).for_each(|_| site.miss_next_read(ALL, &AddressEvidence::default()));
+
+    let alert = site.only_alert();
+    assert!(
+        alert.rule == "login rejected" && alert.what.contains("wrong authentication password"),
+        "{alert:?}"
+    );
+    assert_eq!(
+        (alert.title.as_str(), site.doubts()),
+        ("6 printers in 10.0.0.0/24 in zone hq", vec!["Login rejected".to_owned()])
     );
 }
 
@@ -195,42 +345,128 @@ fn lifted_firewall_rule_ends_its_doubt_with_the_first_read_and_gets_a_sweep() {
     assert_eq!((site.doubts().len(), site.state.unit().asked_at_ms), (0, 30_000));
 }
 
-#[test]
-fn storm_of_a_thousand_networks_is_one_alert_and_a_later_outage_raises_it_again() {
-    let mut site = Site::new();
-    let put = |site: &mut Site, number: u32, answered_after_ms: Option<u64>| {
-        let prefix = format!("10.{}.{}.0/24", 1 + number / 256, number % 256);
-        let found = |answered_after_ms| RangeDiagnosis {
-            cause: Cause::NoRoute.into(),
-            router: "10.9.0.1".into(),
-            answered_after_ms,
-            ..RangeDiagnosis::default()
-        };
-        let row = UnitRow {
-            unit: format!("any:{prefix}"),
-            zone: "any".into(),
-            segment: prefix.clone(),
-            prefix,
-            node: 1,
-            devices: 4,
-            silent: Some(SilentCounts { missed: 4, offline: 4, ..SilentCounts::default() }),
-            diagnosis: answered_after_ms.map(found),
-            ..UnitRow::default()
-        };
-        site.state.tables.change(|tables| tables.put(Table::Units, row.unit.as_bytes(), &row));
+/// Adds branches with one printer each, which all miss two reads.
+fn lose_branches(site: &mut Site, count: u8, got: &AddressEvidence) {
+    let prefix = |branch: u8| format!("10.1.{branch}.0/24");
+    let grant = |branch: u8| Grant {
+        unit: format!("hq:{}", prefix(branch)),
+        node: 1,
+        zone: "hq".into(),
+        prefix: prefix(branch),
+        segment: prefix(branch),
+        ..Grant::default()
     };
+    site.apply(Kind::Plan(Plan {
+        claim: site.state.claim,
+        grants: (0..count).map(grant).collect(),
+        drop_units: vec![],
+    }));
 
-    (0..1_000).for_each(|number| put(&mut site, number, (number < 5).then_some(1)));
-    let first = site.open_alerts();
-    assert!(first.len() == 1 && first[0].what.starts_with("20 printers in 10.1.0.0/24, "), "{first:?}");
+    let epoch = site.state.index;
+    let at_branch = |branch: u8| Observation {
+        unit: grant(branch).unit,
+        epoch,
+        address: format!("10.1.{branch}.10:161"),
+        ..read(0, 20 + branch, &[])
+    };
+    (0..count).for_each(|branch| site.record(at_branch(branch)));
+    let ids = Vec::from_iter((0..count).map(|branch| site.device(20 + branch).id));
 
-    (5..1_000).for_each(|number| put(&mut site, number, Some(1)));
-    assert_eq!(site.open_alerts(), first);
+    for _ in 0..2 {
+        site.now += HOUR;
+        for (branch, id) in (0..count).zip(&ids).flat_map(|missing| [missing; 2]) {
+            site.record(Observation {
+                what: Some(What::Silence(Silence { device: id.clone() })),
+                ..at_branch(branch)
+            });
+        }
+        (0..2).for_each(|_| assert_eq!(site.probe(got).len(), 5, "a round has five ranges"));
+    }
+}
 
-    put(&mut site, 1_000, Some(HOUR));
+#[test]
+fn branches_with_one_printer_each_are_one_alert_that_counts_those_without_a_probe_too() {
+    let mut site = Site::new();
+    lose_branches(&mut site, 200, &ignores_snmp());
+
+    let alert = site.only_alert();
+    let text = "200 printers in 10.1.0.0/24, 10.1.1.0/24, 10.1.2.0/24, 10.1.3.0/24, 10.1.4.0/24 and 195 more ranges answer ping";
+    assert!(alert.what.starts_with(text), "{}", alert.what);
+    assert_eq!(alert.title, "200 printers in 200 networks");
+}
+
+#[test]
+fn hidden_branches_are_neither_named_nor_counted_for_the_web_admin() {
+    let mut site = Site::new();
+    site.settings.discovery.hide = vec!["10.1.0.0/22".parse().unwrap()];
+    site.state.edit_meta(|meta| meta.hide = vec!["10.1.0.0/22".into()]);
+    lose_branches(&mut site, 10, &ignores_snmp());
+
+    let open = site.open_alerts();
+    let titles = Vec::from_iter(open.iter().map(|alert| (alert.title.as_str(), alert.hidden)));
+    assert_eq!(titles, [("6 printers in 6 networks", false), ("4 printers in 4 networks", true)]);
+    assert!(
+        open[0].what.starts_with("6 printers in 10.1.4.0/24")
+            && site.state.pending_alert_updates().len() == 1
+    );
+}
+
+#[test]
+fn range_that_stays_off_gets_one_probe_in_each_read_interval_and_none_outside_the_hours() {
+    let mut site = Site::new();
+    site.miss_next_read(ALL, &reply(Reply::NoHost));
+
+    for (hours, probes) in [("always", 1), ("Sun 07:00-08:00", 0)] {
+        site.settings = Settings::parse(&format!("[metering]\nhours = '{hours}'")).unwrap();
+        site.now += HOUR + 60_000;
+        site.miss(ALL);
+        assert_eq!([(); 2].map(|()| site.probe(&reply(Reply::NoHost)).len()), [probes, 0]);
+    }
+}
+
+#[test]
+fn open_loss_of_the_previous_release_keeps_its_alert_through_the_upgrade() {
+    let mut site = Site::new();
+    site.state.edit_meta(|meta| meta.cluster_version = VERSION_16);
+    site.miss(ALL);
+    site.miss(ALL);
+
+    let diagnosis = RangeDiagnosis {
+        cause: Cause::IgnoresSnmp.into(),
+        at_ms: site.now,
+        missed: 6,
+        ..RangeDiagnosis::default()
+    };
+    let row = UnitRow { diagnosis: Some(diagnosis), ..site.state.unit() };
+    site.state.tables.change(|tables| tables.put(Table::Units, UNIT.as_bytes(), &row));
+    let subject = "network/hq:10.0.0.0/24/ignores-snmp".to_owned();
+    let raise = AlertChange {
+        rule: "printers lost".into(),
+        subject,
+        raised: true,
+        upstream: true,
+        ..AlertChange::default()
+    };
+    site.state.propose(site.now, vec![raise]);
+    site.age();
+    let before = site.only_alert();
+
+    site.state.edit_meta(|meta| meta.cluster_version = VERSION_17);
+    site.state
+        .tables
+        .change(|tables| crate::silence::upgrade::after_upgrade(tables, VERSION_16, site.now))
+        .unwrap();
+    for _ in 0..3 {
+        let after = site.only_alert();
+        assert!(
+            after.id == before.id && after.serial == before.serial && after.what.starts_with("6 printers"),
+            "{after:?}"
+        );
+        site.miss_next_read(ALL, &ignores_snmp());
+    }
+
+    site.read(ALL);
     assert!(site.open_alerts().is_empty());
-    let again = site.open_alerts();
-    assert!(again[0].what.contains("998 more ranges") && again[0].raises == 2, "{again:?}");
 }
 
 #[test]
@@ -247,7 +483,7 @@ fn replaced_printer_names_its_successor_raises_nothing_and_continues_elsewhere()
     assert_eq!((&old.replaced_by, old.replaced_at_ms), (&site.device(50).id, site.device(50).first_seen_ms));
     assert_eq!((site.open_rules().len(), site.answering()), (0, [6, 6, 2]));
 
-    site.state.apply_ok(Kind::RetireDevice(RetireDevice { all_replaced: true, ..RetireDevice::default() }));
+    site.apply(Kind::RetireDevice(RetireDevice { all_replaced: true, ..RetireDevice::default() }));
     assert_eq!((site.answering(), rows::meta(&site.state.tables).unwrap().expired), ([6, 6, 0], 2));
 
     site.read_at(10, 30);
@@ -260,7 +496,7 @@ fn replaced_printer_names_its_successor_raises_nothing_and_continues_elsewhere()
 fn printer_that_loses_its_address_to_a_known_one_is_not_replaced() {
     let mut site = Site::new();
     site.read_at(11, 10);
-    site.state.apply(Kind::Claim(Claim { node: 1, renews: site.state.claim, ..Claim::default() }));
+    site.apply(Kind::Claim(Claim { node: 1, renews: site.state.claim, ..Claim::default() }));
 
     assert_eq!((site.device(10).replaced_at_ms, site.answering()), (0, [5, 6, 0]));
 }
@@ -276,7 +512,7 @@ fn upgrade_counts_the_silent_printers_and_finds_earlier_successors() {
 
     site.state.edit_meta(|meta| meta.cluster_version = VERSION_16);
     site.state.tables.change(|tables| crate::store::silent_count::after_upgrade(tables, VERSION_15)).unwrap();
-    site.state.apply(Kind::Claim(Claim { node: 1, renews: site.state.claim, ..Claim::default() }));
+    site.apply(Kind::Claim(Claim { node: 1, renews: site.state.claim, ..Claim::default() }));
 
     assert_eq!((site.device(10).replaced_by, site.answering()), (site.device(50).id, [3, 6, 1]));
     assert_eq!(site.state.unit().silent.unwrap().offline, 3);
@@ -286,7 +522,7 @@ fn upgrade_counts_the_silent_printers_and_finds_earlier_successors() {
 fn excluded_printer_raises_no_alert_and_is_not_expected() {
     let mut site = Site::new();
     site.state.edit_meta(|meta| meta.exclude = vec!["10.0.0.10/32".to_owned()]);
-    site.state.apply(Kind::Claim(Claim { node: 1, renews: site.state.claim, ..Claim::default() }));
+    site.apply(Kind::Claim(Claim { node: 1, renews: site.state.claim, ..Claim::default() }));
     site.age();
     site.read(11..16);
 

@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use quire_cluster::{Cluster, clock};
 use quire_coordinator::planner::Searchers;
 use quire_coordinator::silence::address::SilenceCause;
+use quire_coordinator::silence::batch::{ControlAddresses, DiagnosisTarget};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::version::VERSION_15;
@@ -20,7 +21,7 @@ use super::AddressExplainer;
 use super::board::{AskResult, AskedAddress, BOARD};
 use crate::console::ConsoleState;
 use crate::console::control::{self, ApiError, bad_request};
-use crate::diagnosis::{self, DiagnosisTarget};
+use crate::diagnosis;
 
 /// The most addresses of one request. They take up to two hours.
 const MAX_ADDRESSES: usize = 1_000;
@@ -89,7 +90,7 @@ fn plan(cluster: &Cluster, addresses: &[IpAddr]) -> Result<Vec<Target>, TableErr
 
             let is_control =
                 |other: &IpAddr| !addresses.contains(other) && explainer.exclusion_of(*other).is_none();
-            let controls = diagnosis::controls_in(&unit, is_control);
+            let controls = ControlAddresses::of(&unit, is_control);
             let probe = DiagnosisTarget { ip, unit: unit.unit, nodes, controls };
             targets.push(Target { address: AskedAddress { zone: unit.zone, ip }, probe });
         }

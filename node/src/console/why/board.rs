@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use parking_lot::Mutex;
+use quire_coordinator::silence::batch::TargetEvidence;
 use quire_proto::id::Millis;
-
-use crate::diagnosis::TargetEvidence;
 
 /// Addresses that may wait. Further ones are not asked.
 const MAX_PENDING: usize = 2_048;
