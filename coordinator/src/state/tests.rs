@@ -18,6 +18,7 @@ mod blocks;
 mod clock_jump;
 mod healing;
 mod hide;
+mod life;
 mod reach_reports;
 mod repeats;
 mod search;

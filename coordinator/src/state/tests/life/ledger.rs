@@ -1,0 +1,586 @@
+//! What needed a person and by when, from the [`World`] alone, and the comparison of each mail with that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quire_proto::store::AlertRow;
+
+use super::site::TICK;
+use super::world::{Fault, Habit, Incident, Reply, World};
+use super::{DAY, HOUR, clock, trace};
+
+/// The second missed read comes within two intervals. Its retry, the probes and the leader's ticks follow.
+const SECOND_READ: u64 = 2 * HOUR + 3 * TICK;
+/// A printer that was off when a fault began is expected only some time after its usual hour.
+const SAME_MORNING: u64 = 6 * HOUR;
+/// The first and the last missed read each come up to an interval late.
+const READ_SLACK: u64 = 3 * HOUR;
+const RARELY_USED_SILENCE: u64 = 21 * DAY;
+
+/// One notification. The notifier may put several into one mail, so this counts more mails than people get.
+pub(super) struct SentMail {
+    pub(super) at: u64,
+    pub(super) alert: AlertRow,
+    /// The printers that the alert counts.
+    pub(super) printers: Vec<usize>,
+}
+
+/// What a silent printer looks like on the wire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Look {
+    RejectsLogin,
+    OnWithoutSnmp,
+    ClosedPort,
+    Absent,
+    NoRoute,
+    Prohibited,
+    Nothing,
+}
+
+/// The reads of one printer.
+#[derive(Clone, Default)]
+struct ReadHistory {
+    first_answer: Option<u64>,
+    last_answer: u64,
+    /// The looks of its present silence, each with its first and latest time.
+    looks: BTreeMap<Look, (u64, u64)>,
+    latest_look: Option<Look>,
+    /// The looks of its earlier silences, each with whether that was longer than a night.
+    earlier: BTreeSet<(Look, bool)>,
+    has_had_long_gap: bool,
+}
+
+/// A printer that an open alert has to count at some time.
+struct Deadline {
+    at: u64,
+    incident: usize,
+    printer: usize,
+    why: &'static str,
+}
+
+/// An alert that was mailed, and has not been cleared.
+struct MailedAlert {
+    incident: Option<usize>,
+    count: usize,
+    /// Those that it has counted at any time.
+    printers: BTreeSet<usize>,
+}
+
+pub(super) struct Ledger<'w> {
+    world: &'w World,
+    pub(super) failures: Vec<String>,
+    pub(super) counts: BTreeMap<String, u64>,
+    reads: Vec<ReadHistory>,
+    begun: BTreeSet<usize>,
+    deadlines: Vec<Deadline>,
+    mailed: BTreeMap<String, MailedAlert>,
+    /// The incidents that have had their mail, for each look of their printers.
+    told: BTreeSet<(usize, Option<Look>)>,
+    /// The holidays that have cost a mail, by their first day and the printers' look.
+    told_holidays: BTreeSet<(u64, Option<Look>, i64)>,
+}
+
+impl<'w> Ledger<'w> {
+    pub(super) fn new(world: &'w World) -> Ledger<'w> {
+        Ledger {
+            world,
+            failures: Vec::new(),
+            counts: BTreeMap::new(),
+            reads: vec![ReadHistory::default(); world.printers.len()],
+            begun: BTreeSet::new(),
+            deadlines: Vec::new(),
+            mailed: BTreeMap::new(),
+            told: BTreeSet::new(),
+            told_holidays: BTreeSet::new(),
+        }
+    }
+
+    fn count(&mut self, name: impl Into<String>) {
+        *self.counts.entry(name.into()).or_default() += 1;
+    }
+
+    fn fail(&mut self, check: &str, at: u64, what: &str) {
+        let failure = format!("{check}: {}: {what}", clock(at));
+        trace(|| format!("FAILED {failure}"));
+        self.count(format!("failed: {check}"));
+        self.failures.push(failure);
+    }
+
+    fn look(&self, printer: usize, reply: Reply) -> Option<Look> {
+        let has_nat = self.world.subnets[self.world.printers[printer].subnet].has_nat;
+        Some(match reply {
+            Reply::Printer(_) => return None,
+            Reply::RejectsLogin => Look::RejectsLogin,
+            Reply::OnlyPing if has_nat => Look::Nothing,
+            Reply::Engine | Reply::PingAndPort | Reply::OnlyPing => Look::OnWithoutSnmp,
+            Reply::ClosedPort => Look::ClosedPort,
+            Reply::NoHost => Look::Absent,
+            Reply::NoRoute => Look::NoRoute,
+            Reply::Prohibited => Look::Prohibited,
+            Reply::Nothing => Look::Nothing,
+        })
+    }
+
+    pub(super) fn handle_read(&mut self, printer: usize, reply: Reply, at: u64) {
+        let look = self.look(printer, reply);
+        let was_probed = |from: u64, to: u64| {
+            to >= from + 2 * HOUR
+                && !self.world.pauses.iter().any(|pause| pause.start < to && from < pause.end)
+        };
+        let reads = &mut self.reads[printer];
+        reads.latest_look = look;
+        if let Some(look) = look {
+            reads.looks.entry(look).or_insert((at, at)).1 = at;
+            return;
+        }
+
+        let silence = at - reads.last_answer;
+        let was_mended =
+            self.world.credential(printer, at) != self.world.credential(printer, reads.last_answer);
+        for (look, (from, to)) in std::mem::take(&mut reads.looks) {
+            // A holiday, or any other absence of several days, is no habit.
+            if was_probed(from, to) && !was_mended && silence < 3 * DAY {
+                reads.earlier.insert((look, silence > DAY));
+            }
+        }
+        reads.has_had_long_gap |= reads.first_answer.is_some() && silence > 3 * DAY && !was_mended;
+        reads.first_answer.get_or_insert(at);
+        reads.last_answer = at;
+    }
+
+    /// `counted` has the printers of each open alert.
+    pub(super) fn advance(&mut self, now: u64, counted: &BTreeMap<String, Vec<usize>>) {
+        for (number, incident) in self.world.incidents.iter().enumerate() {
+            if incident.time.start <= now && self.begun.insert(number) {
+                self.set_deadlines(number, incident);
+            }
+            let is_due = (incident.time.start + 3 * TICK..incident.time.start + 4 * TICK).contains(&now);
+            if incident.fault == Fault::NodeDead && is_due && !self.told.contains(&(number, None)) {
+                self.fail("told in time", now, "a dead node");
+            }
+        }
+
+        let due = Vec::from_iter(self.deadlines.extract_if(.., |deadline| deadline.at <= now));
+        for Deadline { incident, printer, why, .. } in due {
+            let fault = self.world.incidents[incident].fault;
+            self.count(format!("due {why}"));
+            if !counted.values().any(|printers| printers.contains(&printer)) {
+                let is_told = self.mailed.values().any(|alert| alert.incident == Some(incident));
+                let check = if is_told { "true count" } else { "told in time" };
+                self.fail(check, now, &format!("{fault:?}: no alert counts printer {printer} {why}"));
+                self.deadlines.retain(|other| other.incident != incident || other.why != why);
+            }
+        }
+        self.check_endings(now, counted);
+    }
+
+    /// The time at which `days` working days of a printer have passed since `from`.
+    fn after_working_days(&self, printer: usize, from: u64, days: u64) -> u64 {
+        let placed = &self.world.printers[printer];
+        let subnet = &self.world.subnets[placed.subnet];
+        let reads = &self.reads[printer];
+
+        // Weekends count for a printer that has been seen to answer at all times.
+        let is_watched = reads.first_answer.is_some_and(|first| first + 7 * DAY < from) || days > 1;
+        let has_weekends = placed.habit == Habit::AlwaysOn
+            && is_watched
+            && !reads.earlier.iter().any(|(_, is_long)| *is_long);
+        let is_weekend =
+            |at: u64| subnet.day_at(at) % 7 >= 5 || (!is_watched && (at - super::START) / DAY % 7 >= 5);
+
+        // Three days are counted by the hours in which the printer is surely on, which Friday evening and Monday morning are not.
+        let is_near_weekend = |at: u64| days > 1 && (is_weekend(at + 9 * HOUR) || is_weekend(at - 11 * HOUR));
+
+        let is_counted = |at: &u64| has_weekends || !(is_weekend(*at) || is_near_weekend(*at));
+        let hours = (1..).map(|hour| from + hour * HOUR).filter(is_counted);
+        hours.take((days * 24) as usize).last().unwrap() + READ_SLACK
+    }
+
+    /// The look that a fault gives a printer that is on.
+    fn look_of(&self, fault: Fault, printer: usize) -> Look {
+        match fault {
+            Fault::Community => self.look(printer, self.world.printers[printer].without_community).unwrap(),
+            Fault::Password => Look::RejectsLogin,
+            Fault::Reject => Look::Prohibited,
+            Fault::NetworkLeft => Look::NoRoute,
+            Fault::Drop | Fault::Unplugged | Fault::NodeDead => Look::Nothing,
+        }
+    }
+
+    /// When probes have shown a fault at a printer; `None` if it looks like something that the printer does anyway.
+    fn shown_at(&self, incident: &Incident, printer: usize) -> Option<u64> {
+        let placed = &self.world.printers[printer];
+        let start = incident.time.start;
+        let awake = placed.next_awake(start)?;
+        let was_on = awake.start + 2 * HOUR <= start;
+        let due = if was_on { start + SECOND_READ } else { start.max(awake.start) + SAME_MORNING };
+
+        let look = self.look_of(incident.fault, printer);
+        let subnet = &self.world.subnets[placed.subnet];
+        let is_new = !self.reads[printer].earlier.iter().any(|(earlier, _)| *earlier == look);
+        let is_shown = match (look, placed.without_community) {
+            (Look::RejectsLogin | Look::Prohibited, _) | (Look::OnWithoutSnmp, Reply::Engine) => true,
+            (Look::OnWithoutSnmp, Reply::PingAndPort) => {
+                is_new && placed.habit != Habit::DeepSleep && placed.phones.is_empty()
+            }
+            // Any phone answers ping, so this shows a fault only where no printer is ever off.
+            (Look::OnWithoutSnmp, _) => {
+                subnet.printers.iter().all(|other| self.world.printers[*other].awake.len() == 1)
+                    && self.reads[printer].earlier.is_empty()
+            }
+            (Look::NoRoute, _) => is_new && was_on && !subnet.has_autostate,
+            _ => false,
+        };
+
+        // A restart or a patch delays the confirmation by a read.
+        let is_during = |time: &std::ops::Range<u64>| time.start < due && start < time.end + HOUR;
+        let is_disturbed = self.world.router_restarts.iter().any(|(time, _)| is_during(time))
+            || self.world.patches.iter().any(|(time, _)| is_during(time));
+        let due = if is_disturbed { due + 2 * HOUR } else { due };
+
+        let is_paused = look != Look::RejectsLogin && self.world.pauses.iter().any(is_during);
+        (is_shown && !is_paused && awake.end > due).then_some(due)
+    }
+
+    fn set_deadlines(&mut self, number: usize, incident: &Incident) {
+        let start = incident.time.start;
+        let is_unplugged = |printer: usize| {
+            let others = self.world.incidents.iter().filter(|other| other.fault == Fault::Unplugged);
+            incident.fault != Fault::Unplugged
+                && others
+                    .into_iter()
+                    .any(|other| other.victims == [printer] && other.time.start < incident.time.end)
+        };
+        let is_known =
+            |printer: &usize| self.reads[*printer].first_answer.is_some() && !is_unplugged(*printer);
+        let victims = Vec::from_iter(incident.victims.iter().copied().filter(is_known));
+
+        let mut deadlines = Vec::new();
+        let mut shown: BTreeMap<Look, Vec<(u64, usize)>> = BTreeMap::new();
+        let mut regular: BTreeMap<Look, Vec<(u64, usize)>> = BTreeMap::new();
+        for &printer in &victims {
+            let placed = &self.world.printers[printer];
+            let look = self.look_of(incident.fault, printer);
+            shown.entry(look).or_default().extend(self.shown_at(incident, printer).map(|due| (due, printer)));
+
+            // After a long closure, a printer that is new to the site looks as if it were rarely used.
+            let reads = &self.reads[printer];
+            if placed.habit == Habit::RarelyUsed
+                || (reads.has_had_long_gap && self.is_mostly_holiday(printer, start))
+            {
+                deadlines.push((start + RARELY_USED_SILENCE + READ_SLACK, printer, "after three weeks"));
+                continue;
+            }
+
+            let missed_from = placed.next_awake(start).map_or(start, |awake| awake.start.max(start));
+            regular
+                .entry(look)
+                .or_default()
+                .push((self.after_working_days(printer, missed_from, 1), printer));
+            deadlines.push((self.after_working_days(printer, missed_from, 3), printer, "after three days"));
+        }
+
+        for group in shown.into_values() {
+            deadlines
+                .extend(self.once_several(group).map(|(due, printer)| (due, printer, "by the second read")));
+        }
+        for group in regular.into_values().filter(|group| self.is_beyond_chance(group)) {
+            deadlines.extend(
+                self.once_several(group).map(|(due, printer)| (due, printer, "within a working day")),
+            );
+        }
+
+        let lasting = deadlines.into_iter().filter(|(at, ..)| *at + TICK < incident.time.end);
+        self.deadlines.extend(lasting.map(|(at, printer, why)| Deadline {
+            at,
+            incident: number,
+            printer,
+            why,
+        }));
+    }
+
+    fn is_mostly_holiday(&self, printer: usize, at: u64) -> bool {
+        let known_days = (at - self.reads[printer].first_answer.unwrap_or(at)) / DAY;
+        let is_past = |day: &&u64| super::START + **day * DAY < at;
+        let is_past_victim =
+            |incident: &&Incident| incident.victims.contains(&printer) && incident.time.end < at;
+        let faulty_days: u64 = self
+            .world
+            .incidents
+            .iter()
+            .filter(is_past_victim)
+            .map(|it| (it.time.end - it.time.start) / DAY + 3)
+            .sum();
+        2 * (self.world.holidays.iter().filter(is_past).count() as u64 + 3 + faulty_days) > known_days
+    }
+
+    /// Three printers, or two that have a subnet to themselves.
+    fn several_of(&self, group: &[(u64, usize)]) -> usize {
+        let has_all = |subnet: &super::world::Subnet| {
+            subnet.printers.iter().all(|printer| group.iter().any(|(_, it)| it == printer))
+        };
+        let is_pair = group.len() == 2
+            && self.world.subnets.iter().any(|subnet| subnet.printers.len() == 2 && has_all(subnet));
+        if is_pair || self.world.printers.len() == 2 { 2 } else { 3 }
+    }
+
+    /// The deadlines of a group, none of which is before the time at which several are due.
+    fn once_several(&self, mut group: Vec<(u64, usize)>) -> impl Iterator<Item = (u64, usize)> + use<> {
+        group.sort_unstable();
+        let several_at = group.get(self.several_of(&group) - 1).map_or(u64::MAX - DAY, |(due, _)| *due);
+        group.into_iter().map(move |(due, printer)| (due.max(several_at), printer))
+    }
+
+    /// A few printers that stay off for a day, among many that answer, look like users who stayed at home.
+    fn is_beyond_chance(&self, group: &[(u64, usize)]) -> bool {
+        let in_subnet = |subnet: usize| {
+            group.iter().filter(|(_, printer)| self.world.printers[*printer].subnet == subnet).count()
+        };
+        let is_half = |(number, subnet): (usize, &super::world::Subnet)| {
+            in_subnet(number) >= 3 && 2 * in_subnet(number) >= subnet.printers.len()
+        };
+        group.len() * 20 >= self.world.printers.len() || self.world.subnets.iter().enumerate().any(is_half)
+    }
+
+    /// The incident that keeps a printer from being read, or did until its next read.
+    fn incident_of(&self, printer: usize, at: u64) -> Option<usize> {
+        let concerns = |incident: &Incident| {
+            incident.victims.contains(&printer)
+                && incident.time.start <= at
+                && at < incident.time.end.saturating_add(HOUR + 2 * TICK)
+        };
+        let all = self.world.incidents.iter().enumerate().filter(|(_, incident)| concerns(incident));
+        all.min_by_key(|(_, incident)| incident.fault == Fault::Unplugged).map(|(number, _)| number)
+    }
+
+    /// Checks an alert's text whenever an alert or a loss has changed.
+    pub(super) fn handle_alert(&mut self, alert: &AlertRow, printers: &[usize], now: u64) {
+        if !alert.open || !alert.subject.starts_with("network/") || printers.is_empty() {
+            return;
+        }
+
+        if !alert.what.starts_with(&format!("{} printer", printers.len())) {
+            self.fail(
+                "true count",
+                now,
+                &format!("{} printers are meant by: {}", printers.len(), alert.what),
+            );
+        }
+        if let Some(mailed) = self.mailed.get_mut(&alert.id) {
+            mailed.printers.extend(printers);
+        }
+    }
+
+    pub(super) fn handle_mail(&mut self, mail: &SentMail) {
+        let SentMail { at, alert, printers } = mail;
+        let state = if alert.open { "open" } else { "cleared" };
+        trace(|| {
+            format!("{} {state}: {} {printers:?}: {:.170} {}", clock(*at), alert.rule, alert.what, alert.why)
+        });
+        self.count("mails");
+
+        if !alert.open {
+            return self.check_cleared(mail);
+        }
+        if let Some(mailed) = self.mailed.get_mut(&alert.id) {
+            let before = std::mem::replace(&mut mailed.count, printers.len());
+            self.count("mails about growth");
+            if printers.len() < 2 * before {
+                self.fail("one mail", *at, &format!("repeated after {before} printers: {}", alert.what));
+            }
+            return;
+        }
+
+        let incident = match alert.rule.as_str() {
+            "node down" => self.check_node_down(mail),
+            "printer silent" => self.check_single_printer(mail),
+            "printers lost" | "login rejected" => self.check_loss(mail),
+            _ => self.fail_needless(mail),
+        };
+        let mailed =
+            MailedAlert { incident, count: printers.len(), printers: printers.iter().copied().collect() };
+        self.mailed.insert(alert.id.clone(), mailed);
+    }
+
+    fn fail_needless(&mut self, mail: &SentMail) -> Option<usize> {
+        self.fail(
+            "needs a person",
+            mail.at,
+            &format!("{} {:?}: {}", mail.alert.rule, mail.printers, mail.alert.what),
+        );
+        None
+    }
+
+    fn record_told(&mut self, incident: usize, look: Option<Look>, mail: &SentMail) {
+        self.count(format!("told: {:?}", self.world.incidents[incident].fault));
+        if !self.told.insert((incident, look)) {
+            self.fail(
+                "one mail",
+                mail.at,
+                &format!("a second one for incident {incident}: {}", mail.alert.what),
+            );
+        }
+    }
+
+    fn check_node_down(&mut self, mail: &SentMail) -> Option<usize> {
+        let is_dead = |incident: &Incident| {
+            format!("node/{}", incident.node) == mail.alert.subject && incident.time.contains(&mail.at)
+        };
+        let Some(incident) = self.world.incidents.iter().position(is_dead) else {
+            return self.fail_needless(mail);
+        };
+        self.record_told(incident, None, mail);
+        Some(incident)
+    }
+
+    fn check_single_printer(&mut self, mail: &SentMail) -> Option<usize> {
+        let printer = mail.printers[0];
+        let reads = &self.reads[printer];
+        if reads.latest_look.is_none() || mail.at < reads.last_answer + 3 * DAY {
+            return self.fail_needless(mail);
+        }
+
+        // Whether it belongs into a loss is checked by its deadline.
+        if let Some(incident) = self.incident_of(printer, mail.at) {
+            self.count(format!("told: {:?}", self.world.incidents[incident].fault));
+        } else if self.is_first_time(printer, mail.at) || self.holiday_of(printer, mail.at).is_some() {
+            self.count("mails about a printer that is only off");
+        } else {
+            self.fail_needless(mail);
+        }
+        None
+    }
+
+    fn check_loss(&mut self, mail: &SentMail) -> Option<usize> {
+        let mut by_incident: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+        for printer in &mail.printers {
+            if let Some(incident) = self.incident_of(*printer, mail.at) {
+                by_incident.entry(incident).or_default().push(*printer);
+            }
+        }
+
+        let main = by_incident.into_iter().max_by_key(|(_, victims)| victims.len());
+        let main = main.filter(|(_, victims)| 2 * victims.len() >= mail.printers.len());
+        let look = self.common_look(&mail.printers);
+        let is_habit = |(number, victims): &(usize, Vec<usize>)| {
+            let fault = self.world.incidents[*number].fault;
+            fault == Fault::Unplugged
+                || victims.iter().all(|victim| Some(self.look_of(fault, *victim)) != look)
+        };
+
+        match main {
+            Some(main) if !is_habit(&main) => {
+                self.record_told(main.0, look, mail);
+                self.check_cause(mail, self.world.incidents[main.0].fault);
+                Some(main.0)
+            }
+            // The printers of an incident may be off for the night or a holiday, and then look like that.
+            Some(_) => {
+                self.count("mails about printers that are lost and off");
+                None
+            }
+            None => {
+                self.check_look_alike(mail, look);
+                None
+            }
+        }
+    }
+
+    fn common_look(&self, printers: &[usize]) -> Option<Look> {
+        let looks = Vec::from_iter(printers.iter().filter_map(|printer| self.reads[*printer].latest_look));
+        looks.iter().copied().max_by_key(|look| looks.iter().filter(|other| *other == look).count())
+    }
+
+    fn check_cause(&mut self, mail: &SentMail, fault: Fault) {
+        let words: &[&str] = match fault {
+            Fault::Community => &["community"],
+            Fault::Password => &["password", "SNMPv3 user"],
+            Fault::Reject | Fault::Drop => &["firewall"],
+            Fault::NetworkLeft => &["route"],
+            Fault::NodeDead => &["offline", "firewall"],
+            Fault::Unplugged => &["switched off"],
+        };
+        if !words.iter().any(|word| mail.alert.what.contains(word)) {
+            self.fail("true cause", mail.at, &format!("{fault:?}: {}", mail.alert.what));
+        }
+    }
+
+    /// A mail about printers that need nobody is right only for a new habit, or for a holiday that looks like a fault.
+    fn check_look_alike(&mut self, mail: &SentMail, look: Option<Look>) {
+        let first = mail.printers.first().copied();
+        let is_long_off =
+            first.is_some_and(|first| mail.at > self.reads[first].last_answer + 3 * DAY - READ_SLACK);
+        let new_habits =
+            mail.printers.iter().filter(|printer| self.is_first_time(**printer, mail.at)).count();
+        let holiday = mail.printers.iter().find_map(|printer| self.holiday_of(*printer, mail.at));
+
+        if look == Some(Look::Absent) && !is_long_off && !self.world.is_paused(mail.at) {
+            self.fail_needless(mail);
+        } else if new_habits > 0 {
+            self.count("mails about a new habit");
+        } else if holiday.is_some_and(|(day, zone)| self.told_holidays.insert((day, look, zone))) {
+            self.count("mails about a holiday");
+        } else {
+            self.fail_needless(mail);
+        }
+
+        if !["switched off", "deep sleep", "other devices"].iter().any(|word| mail.alert.what.contains(word))
+        {
+            self.fail("true cause", mail.at, &format!("they are only off: {}", mail.alert.what));
+        }
+    }
+
+    /// Whether a printer has never been silent in its present way.
+    fn is_first_time(&self, printer: usize, at: u64) -> bool {
+        let reads = &self.reads[printer];
+        if self.world.printers[printer].habit == Habit::RarelyUsed {
+            return !reads.has_had_long_gap;
+        }
+
+        let subnet = &self.world.subnets[self.world.printers[printer].subnet];
+        let is_weekend = (subnet.day_at(reads.last_answer)..=subnet.day_at(at)).any(|day| day % 7 >= 5);
+        let has_had_weekend = reads.earlier.iter().any(|(_, is_long)| *is_long);
+        let is_new_look =
+            reads.latest_look.is_some_and(|look| !reads.earlier.iter().any(|(earlier, _)| *earlier == look));
+        is_new_look || (is_weekend && !has_had_weekend)
+    }
+
+    /// The first holiday since a printer's last answer, and its time zone.
+    fn holiday_of(&self, printer: usize, at: u64) -> Option<(u64, i64)> {
+        let subnet = &self.world.subnets[self.world.printers[printer].subnet];
+        let mut days = subnet.day_at(self.reads[printer].last_answer)..=subnet.day_at(at);
+        days.find(|day| self.world.holidays.contains(day)).map(|day| (day, subnet.zone))
+    }
+
+    fn check_cleared(&mut self, mail: &SentMail) {
+        let Some(mailed) = self.mailed.remove(&mail.alert.id) else { return };
+        let Some(incident) = mailed.incident.map(|number| &self.world.incidents[number]) else { return };
+
+        let still_lost = mailed.printers.iter().filter(|printer| incident.victims.contains(printer)).count();
+        if incident.time.contains(&mail.at) && (still_lost >= 3 || incident.fault == Fault::NodeDead) {
+            self.fail(
+                "one mail",
+                mail.at,
+                &format!("cleared while it lasts: {} {}", mail.alert.what, mail.alert.why),
+            );
+        }
+    }
+
+    /// An alert ends within a working day after its fault is mended, unless its printers have other reasons to be silent.
+    fn check_endings(&mut self, now: u64, counted: &BTreeMap<String, Vec<usize>>) {
+        let is_late = |(id, mailed): (&String, &MailedAlert)| {
+            let mended_at = self.world.incidents[mailed.incident?].time.end;
+            let printers = counted.get(id)?;
+            let has_no_excuse = |printer: &usize| {
+                self.incident_of(*printer, now).is_none()
+                    && self.holiday_of(*printer, now).is_none()
+                    && now > self.after_working_days(*printer, mended_at, 1)
+            };
+            (now > mended_at + DAY && printers.iter().all(has_no_excuse)).then(|| id.clone())
+        };
+
+        for id in Vec::from_iter(self.mailed.iter().filter_map(is_late)) {
+            self.fail("one mail", now, &format!("none says that it has ended: {:?}", counted[&id]));
+            self.mailed.get_mut(&id).unwrap().incident = None;
+        }
+    }
+}

@@ -1,0 +1,591 @@
+//! Three nodes that read a [`World`]. The decisions from reads to mails are the real ones. Sweeps, the search for a printer that
+//! has moved, and the nodes' reach probes are a model.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use quire_proto::address;
+use quire_proto::cluster::AddressEvidence;
+use quire_proto::cluster::address_evidence::Reply as Evidence;
+use quire_proto::id::{DeviceId, Epoch, Millis};
+use quire_proto::store::printer_change::Finding;
+use quire_proto::store::{
+    AddressOutcome, Alert, AlertDelivery, AlertRow, AlertTold, AlertsTold, Heard, PrinterChange,
+    RecordDiagnoses, Refusal, ReportPrinterReach,
+};
+
+use super::super::*;
+use super::ledger::{Ledger, SentMail};
+use super::scenario::Random;
+use super::world::{Reply, World};
+use super::{DAY, END, HOUR, MINUTE};
+use crate::alert::{self, AlertDebouncer, RuleEvaluator};
+use crate::discovery::sweep_result::UnitOutcomes;
+use crate::hints::lost::{LostPrinter, LostPrinters};
+use crate::network::printer_reach;
+use crate::planner::{self, NodeView, PlanView};
+use crate::schedule::scheduler::{OwnedDevice, Scheduler, Task, TaskLimits};
+use crate::settings::{AlertRule, Settings};
+use crate::silence::address::NodeEvidence;
+use crate::silence::batch::{DiagnosisTarget, ProbeBatch};
+use crate::silence::losses;
+use crate::silence::probes::ProbeRound;
+use crate::silence::site::SiteSilence;
+use crate::store::alert_keys::NETWORKS;
+use crate::store::loss_list;
+
+/// Reads keep their own times. The leader acts at the end of each tick.
+pub(super) const TICK: u64 = 10 * MINUTE;
+/// A round of probes takes up to half a minute.
+const ROUNDS_PER_TICK: usize = 20;
+/// The part of their errors that routers hold back.
+const ICMP_LOSS_PERCENT: u64 = 5;
+const NODES: [u64; 3] = [1, 2, 3];
+const MAILBOX: &str = "mailto:it@example.org";
+const REJECTION: &str = "user meter: wrong authentication password";
+
+/// What the nodes know about a device between two commits.
+struct KnownDevice {
+    printer: usize,
+    ip: Ipv4Addr,
+    scheduled: OwnedDevice,
+}
+
+pub(super) struct LivingSite<'w> {
+    world: &'w World,
+    state: StateFixture,
+    settings: Arc<Settings>,
+    rules: Vec<AlertRule>,
+    random: Random,
+    now: u64,
+    seq: u64,
+    /// For each node, whether it is alive and whether it is drained.
+    nodes: Vec<(bool, bool)>,
+    /// By subnet.
+    units: Vec<UnitRow>,
+    scheduler: Scheduler,
+    searches: LostPrinters,
+    debouncer: AlertDebouncer,
+    devices: BTreeMap<DeviceId, KnownDevice>,
+    unfound: BTreeSet<usize>,
+    /// What each node has to commit.
+    spools: BTreeMap<u64, Vec<Observation>>,
+    /// The subjects whose rows have changed.
+    changed: BTreeSet<String>,
+    has_new_devices: bool,
+    /// The printers that each open alert counts, by its id.
+    counted: BTreeMap<String, Vec<usize>>,
+}
+
+impl<'w> LivingSite<'w> {
+    pub(super) fn new(world: &'w World) -> LivingSite<'w> {
+        let segments = Vec::from_iter((0..world.subnets.len()).map(World::prefix));
+        let settings = Settings::parse(&format!("[discovery]\nsegments = {segments:?}")).unwrap();
+        let limits = TaskLimits { sweeps: 0, reads: 1 };
+
+        let mut site = LivingSite {
+            world,
+            state: StateFixture::of_three(quire_proto::CLUSTER_VERSION),
+            rules: alert::rules_in_force(&settings, quire_proto::CLUSTER_VERSION),
+            scheduler: Scheduler::new(
+                settings.discovery.schedule.clone(),
+                settings.metering.every_ms,
+                limits,
+            ),
+            settings: Arc::new(settings),
+            random: Random(!world.seed),
+            now: world.begins_at,
+            seq: 0,
+            nodes: Vec::new(),
+            units: Vec::new(),
+            searches: LostPrinters::default(),
+            debouncer: AlertDebouncer::default(),
+            devices: BTreeMap::new(),
+            unfound: (0..world.printers.len()).collect(),
+            spools: BTreeMap::new(),
+            changed: BTreeSet::new(),
+            has_new_devices: false,
+            counted: BTreeMap::new(),
+        };
+
+        for node in NODES {
+            let reach =
+                |segment: &String| Reach { segment: segment.clone(), reachable: true, ..Reach::default() };
+            site.apply(Kind::ReportReach(ReportReach {
+                node,
+                reaches: segments.iter().map(reach).collect(),
+            }));
+        }
+        site.follow_nodes();
+        site
+    }
+
+    pub(super) fn run(mut self, ledger: &mut Ledger<'_>) {
+        while self.now < END {
+            let tick_start = self.now;
+            self.now += TICK;
+            self.follow_events(tick_start);
+
+            self.find_new_printers();
+            self.read_printers(tick_start, ledger);
+            if (self.now - self.world.begins_at) % DAY == TICK {
+                self.sweep();
+            }
+            self.commit_spools();
+
+            let has_findings = self.review_and_probe();
+            let has_new_alerts = self.evaluate_rules();
+            if has_findings || has_new_alerts {
+                self.count_printers();
+                self.send_mails(ledger);
+            }
+            ledger.advance(self.now, &self.counted);
+        }
+    }
+
+    fn apply(&mut self, command: Kind) -> Answer {
+        let answer = self.state.apply_at(self.now, command);
+        assert!(!matches!(answer, Answer::Rejected(_)), "{answer:?}");
+        answer
+    }
+
+    fn follow_events(&mut self, tick_start: u64) {
+        if self.world.is_paused(self.now) != self.settings.discovery.paused {
+            Arc::make_mut(&mut self.settings).discovery.paused ^= true;
+        }
+        if self.world.fail_overs.iter().any(|at| (tick_start..self.now).contains(at)) {
+            self.state.claim = self.claim(0);
+            self.debouncer = AlertDebouncer::new(Millis(self.now));
+            self.changed.extend(self.devices.keys().map(|id| format!("device/{id}")));
+        }
+
+        // The renewals of a whole tick. Only a few are real, because each reads a page of devices.
+        let now = self.now;
+        self.state.edit_meta(|meta| {
+            meta.served_ms += TICK;
+            meta.claim_renewed_at_ms = now;
+        });
+        if (now - self.world.begins_at).is_multiple_of(6 * HOUR) {
+            self.claim(self.state.claim);
+        }
+        self.follow_nodes();
+    }
+
+    fn claim(&mut self, renews: u64) -> u64 {
+        let alive = NODES.into_iter().filter(|node| self.world.is_alive(*node, self.now));
+        let heard = alive.map(|node| Heard { node, ..Heard::default() }).collect();
+        match self.apply(Kind::Claim(Claim { node: 1, renews, heard, ..Claim::default() })) {
+            Answer::Epoch(epoch) => epoch,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn follow_nodes(&mut self) {
+        let state_of = |node| (self.world.is_alive(node, self.now), self.world.is_drained(node, self.now));
+        let nodes = Vec::from(NODES.map(state_of));
+        if nodes == self.nodes {
+            return;
+        }
+
+        for (member, (_, draining)) in rows::members(&self.state.tables).unwrap().into_iter().zip(&nodes) {
+            let member = Member { draining: *draining, zone: "hq".into(), ..member };
+            self.state.tables.change(|tables| tables.put(Table::Members, &number_key(member.id), &member));
+        }
+        self.nodes = nodes;
+        self.claim(self.state.claim);
+        self.plan();
+    }
+
+    fn plan(&mut self) {
+        let members = rows::members(&self.state.tables).unwrap();
+        let nodes = members
+            .iter()
+            .map(|member| NodeView::of(member, self.world.is_alive(member.id, self.now), Millis(0)));
+        let view =
+            PlanView::read(&self.state.tables, &self.settings, nodes.collect(), Millis(self.now)).unwrap();
+        self.apply(Kind::Plan(planner::to_command(Epoch(self.state.claim), &planner::plan(&view))));
+
+        self.units = rows::units(&self.state.tables).unwrap();
+        self.units.sort_by_key(|row| row.prefix.parse::<ipnet::IpNet>().unwrap());
+        assert_eq!(self.units.len(), self.world.subnets.len());
+    }
+
+    fn reader_at(&self, ip: Ipv4Addr) -> u64 {
+        printer_reach::reader_at(&self.units[usize::from(ip.octets()[2])], ip.into())
+    }
+
+    fn observe(&mut self, node: u64, ip: Ipv4Addr, at_ms: u64, what: What) {
+        let unit = &self.units[usize::from(ip.octets()[2])];
+        let credential = match (&what, self.world.reply(node, ip, at_ms)) {
+            (What::Reading(_), Reply::Printer(printer)) => self.world.credential(printer, at_ms),
+            _ => 0,
+        };
+
+        self.seq += 1;
+        self.spools.entry(node).or_default().push(Observation {
+            seq: self.seq,
+            unit: unit.unit.clone(),
+            epoch: unit.epoch,
+            address: format!("{ip}:161"),
+            at_ms,
+            credential,
+            what: Some(what),
+            ..Observation::default()
+        });
+    }
+
+    fn reading(printer: usize, at: u64) -> What {
+        let facts = Facts {
+            model: Some("M605".into()),
+            serial: Some(format!("CNB{printer:05}")),
+            ..Facts::default()
+        };
+        let counters = Counters { total: Some(at / MINUTE - super::START / MINUTE), ..Counters::default() };
+        What::Reading(convert::encode(&Reading { facts: facts.into(), counters, ..Reading::default() }))
+    }
+
+    /// Reads a printer wherever it is, if it answers any working node.
+    fn find(&mut self, printer: usize, at: u64) -> bool {
+        let placed = &self.world.printers[printer];
+        let ip = World::address(placed.subnet, placed.host_at(at));
+        let answers = |node: &u64| {
+            self.world.is_alive(*node, at) && self.world.reply(*node, ip, at) == Reply::Printer(printer)
+        };
+        let Some(node) = [self.reader_at(ip)].into_iter().chain(NODES).find(answers) else { return false };
+
+        self.observe(node, ip, at, Self::reading(printer, at));
+        self.has_new_devices = true;
+        true
+    }
+
+    fn find_new_printers(&mut self) {
+        for printer in self.unfound.clone() {
+            if self.world.printers[printer].life.start == 0 {
+                self.find(printer, self.now);
+            }
+        }
+    }
+
+    fn read_printers(&mut self, tick_start: u64, ledger: &mut Ledger<'_>) {
+        let mut at = tick_start;
+        while let Some(due) = self.scheduler.poll_timeout().filter(|due| due.0 < self.now) {
+            at = at.max(due.0);
+            let Some(Task::Read { device }) = self.scheduler.poll(Millis(at)) else { break };
+
+            self.read(&device, at, ledger);
+            self.scheduler.set_foreign_device(&self.devices[&device].scheduled, Millis(at));
+            self.scheduler.handle_done(&Task::Read { device }, Millis(at));
+        }
+    }
+
+    fn read(&mut self, id: &DeviceId, at: u64, ledger: &mut Ledger<'_>) {
+        let KnownDevice { printer, ip, .. } = self.devices[id];
+        let node = self.reader_at(ip);
+        let reply = self.world.reply(node, ip, at);
+        ledger.handle_read(printer, reply, at);
+
+        let scheduled = &mut self.devices.get_mut(id).unwrap().scheduled;
+        if scheduled.misses > 0 || reply != Reply::Printer(printer) {
+            self.changed.insert(format!("device/{id}"));
+        }
+        if let Reply::Printer(answering) = reply {
+            scheduled.misses = 0;
+            scheduled.metered_at = Millis(at);
+            self.has_new_devices |= answering != printer;
+            self.searches.forget(id);
+            return self.observe(node, ip, at, Self::reading(answering, at));
+        }
+
+        scheduled.misses += 1;
+        if reply == Reply::RejectsLogin {
+            self.observe(
+                node,
+                ip,
+                at,
+                What::Refusal(Refusal { reason: REJECTION.into(), in_read: true, ..Refusal::default() }),
+            );
+        }
+        self.observe(node, ip, at, What::Silence(Silence { device: id.to_string() }));
+
+        let has_moved = self.world.printers[printer].host_at(at) != ip.octets()[3];
+        let lost = LostPrinter { id: id.clone(), last_ip: ip.into(), credential: 1, own_unit: None };
+        if has_moved && !self.settings.discovery.paused && self.searches.handle_miss(&lost, Millis(at)) {
+            self.find(printer, self.now);
+        }
+    }
+
+    fn sweep(&mut self) {
+        if self.settings.discovery.paused {
+            return;
+        }
+
+        for (number, subnet) in self.world.subnets.iter().enumerate() {
+            let node = self.units[number].node;
+            let hosts = subnet.printers.iter().map(|printer| self.world.printers[*printer].host_at(self.now));
+
+            let mut outcomes = UnitOutcomes::default();
+            for ip in hosts.chain(250..=254).map(|host| World::address(number, host)) {
+                match self.world.reply(node, ip, self.now) {
+                    Reply::Printer(_) => outcomes.set(ip.into(), AddressOutcome::Printer, ""),
+                    Reply::RejectsLogin => outcomes.set(ip.into(), AddressOutcome::Rejected, REJECTION),
+                    Reply::Engine => outcomes.set(ip.into(), AddressOutcome::NeedsCredentials, ""),
+                    _ => outcomes.set(ip.into(), AddressOutcome::Silent, ""),
+                };
+            }
+
+            let result = Some(outcomes.encode(World::prefix(number).parse().unwrap()));
+            let mark =
+                SweepMark { started_at_ms: self.now - 1, finished: true, result, ..SweepMark::default() };
+            self.observe(node, World::address(number, 0), self.now, What::Sweep(mark));
+        }
+        self.changed.insert(NETWORKS.to_owned());
+    }
+
+    fn commit_spools(&mut self) {
+        for (node, observations) in std::mem::take(&mut self.spools) {
+            let observations =
+                observations.iter().map(|observation| observation.encode_to_vec().into()).collect();
+            self.apply(Kind::Record(Record { node, observations }));
+        }
+
+        if std::mem::take(&mut self.has_new_devices) {
+            self.follow_devices();
+            self.report_reach();
+        }
+    }
+
+    fn follow_devices(&mut self) {
+        for row in self.state.devices() {
+            let id = DeviceId::from(row.id.clone());
+            let printer = printer_of(&row);
+            self.unfound.remove(&printer);
+            self.changed.insert(format!("device/{id}"));
+
+            let Some(IpAddr::V4(ip)) = address::socket(&row.address).map(|peer| peer.ip()) else {
+                self.scheduler.remove_device(&id);
+                self.devices.remove(&id);
+                continue;
+            };
+            let scheduled = OwnedDevice::of(&row, row.unit.parse().unwrap());
+            self.scheduler.set_foreign_device(&scheduled, Millis(self.now));
+            self.devices.insert(id, KnownDevice { printer, ip, scheduled });
+        }
+    }
+
+    /// Tells the planner which printers answer only one node.
+    fn report_reach(&mut self) {
+        let restricted = self.devices.values().filter_map(|device| {
+            let subnet = self.world.printers[device.printer].subnet;
+            Some((subnet, device.ip, self.world.subnets[subnet].only_node?))
+        });
+        let restricted = Vec::from_iter(restricted);
+
+        for node in NODES.into_iter().filter(|_| !restricted.is_empty()) {
+            let change = |(subnet, ip, only): &(usize, Ipv4Addr, u64)| PrinterChange {
+                unit: self.units[*subnet].unit.clone(),
+                hosts: printer_reach::encode_hosts(World::prefix(*subnet).parse().unwrap(), [(*ip).into()]),
+                finding: if *only == node { Finding::Answers } else { Finding::Silent }.into(),
+                hops: Some(1),
+                last_reader: *only,
+                ..PrinterChange::default()
+            };
+            let changes = restricted.iter().map(change).collect();
+            self.apply(Kind::ReportPrinterReach(ReportPrinterReach {
+                node,
+                changes,
+                ..ReportPrinterReach::default()
+            }));
+        }
+        self.plan();
+    }
+
+    /// Returns whether a review has changed anything.
+    fn review_and_probe(&mut self) -> bool {
+        let has_losses = !loss_list::read(&self.state.tables).unwrap().losses.is_empty();
+        if self.changed.is_empty() && !has_losses {
+            return false;
+        }
+
+        let settings = Arc::clone(&self.settings);
+        let mut site = SiteSilence::read(&self.state.tables, &settings, Millis(self.now)).unwrap();
+        let mut has_findings = self.review(&site);
+
+        // The reviews between the rounds of one tick are left out, which saves reading the tables again.
+        let mut probes = Vec::new();
+        let mut has_new_confirmation = false;
+        for _ in 0..ROUNDS_PER_TICK {
+            let round = ProbeRound::plan(&self.state.tables, &site).unwrap();
+            if round.targets.is_empty() {
+                break;
+            }
+
+            let batch = ProbeBatch::new(&round.targets, self.probe(&round.targets));
+            let control_evidence = self.probe(batch.controls());
+            for probed in round.judge(&batch.finish(&control_evidence), site.now) {
+                let printer = site.printers.iter_mut().find(|printer| printer.id == probed.device).unwrap();
+                let was_confirmed = printer.silence.probe.as_ref().is_some_and(|probe| probe.is_confirmed);
+                has_new_confirmation |= !was_confirmed && probed.probe.as_ref().unwrap().is_confirmed;
+
+                printer.silence.probe.clone_from(&probed.probe);
+                probes.push(probed);
+            }
+        }
+
+        if !probes.is_empty() {
+            self.apply(Kind::RecordDiagnoses(RecordDiagnoses {
+                claim: self.state.claim,
+                probes,
+                ..RecordDiagnoses::default()
+            }));
+        }
+        if has_new_confirmation {
+            has_findings |= self.review(&SiteSilence::read(&self.state.tables, &settings, site.now).unwrap());
+        }
+        has_findings
+    }
+
+    /// Returns whether a loss has changed.
+    fn review(&mut self, site: &SiteSilence<'_>) -> bool {
+        let Some(findings) = losses::review(site) else { return false };
+        let has_changed = findings.losses.is_some() || !findings.members.is_empty();
+        self.apply(Kind::RecordDiagnoses(RecordDiagnoses { claim: self.state.claim, ..findings }));
+
+        if has_changed {
+            self.changed.insert(NETWORKS.to_owned());
+        }
+        has_changed
+    }
+
+    fn probe(&mut self, targets: &[DiagnosisTarget]) -> Vec<Vec<NodeEvidence>> {
+        let probe = |target: &DiagnosisTarget| {
+            let (node, name) = target.nodes[0].clone();
+            let IpAddr::V4(ip) = target.ip else { unreachable!() };
+            let evidence = self.evidence(node, ip);
+            vec![NodeEvidence { node: name, evidence: Ok(evidence), hears_icmp: true }]
+        };
+        targets.iter().map(probe).collect()
+    }
+
+    fn evidence(&mut self, node: u64, ip: Ipv4Addr) -> AddressEvidence {
+        let [_, _, number, host] = ip.octets();
+        let subnet = &self.world.subnets[usize::from(number)];
+        let got = self.world.reply(node, ip, self.now);
+        let is_held_back = self.random.chance(ICMP_LOSS_PERCENT);
+
+        let reply = match got {
+            Reply::Printer(printer) if !self.world.printers[printer].uses_v3 => Evidence::Printer,
+            Reply::Printer(_) | Reply::RejectsLogin | Reply::Engine => Evidence::Engine,
+            Reply::ClosedPort => Evidence::ClosedPort,
+            Reply::NoHost if !is_held_back => Evidence::NoHost,
+            Reply::NoRoute if !is_held_back => Evidence::NoRoute,
+            Reply::Prohibited if !is_held_back => Evidence::Prohibited,
+            _ => Evidence::Nothing,
+        };
+        let reaches_nat =
+            subnet.has_nat && self.world.stopped_on_the_way(node, number.into(), host, self.now).is_none();
+
+        AddressEvidence {
+            reply: reply.into(),
+            sender: matches!(reply, Evidence::NoHost | Evidence::NoRoute | Evidence::Prohibited)
+                .then(|| "10.0.0.1".into()),
+            answers_ping: reaches_nat || matches!(got, Reply::PingAndPort | Reply::OnlyPing),
+            answers_other_port: got == Reply::PingAndPort,
+            had_absent_neighbour: subnet.reports_absent_hosts
+                && subnet.only_node.is_none_or(|only| only == node),
+            earlier_refusal: None,
+        }
+    }
+
+    /// Returns whether an alert has changed.
+    fn evaluate_rules(&mut self) -> bool {
+        let now = Millis(self.now);
+        let mut subjects = std::mem::take(&mut self.changed);
+        let meta = rows::meta(&self.state.tables).unwrap();
+        if !subjects.is_empty()
+            && self.world.incidents.iter().any(|incident| incident.fault == super::world::Fault::Password)
+        {
+            subjects.insert(NETWORKS.to_owned());
+        }
+        subjects.insert("cluster".to_owned());
+        subjects.extend(
+            self.debouncer
+                .due_subjects(now)
+                .into_iter()
+                .filter(|name| name.starts_with(NETWORKS))
+                .map(|_| NETWORKS.to_owned()),
+        );
+
+        let evaluator = RuleEvaluator::new(&self.rules, &self.state.tables)
+            .unwrap()
+            .with_settings(Arc::clone(&self.settings));
+        let results = subjects.iter().flat_map(|subject| evaluator.evaluate(subject).unwrap());
+        let mut changes =
+            Vec::from_iter(results.filter_map(|result| self.debouncer.handle_result(result, now)));
+        self.debouncer.drop_due(now);
+        if changes.is_empty() {
+            return false;
+        }
+
+        changes.iter_mut().for_each(|change| change.targets = vec![MAILBOX.to_owned()]);
+        self.apply(Kind::Alert(Alert {
+            claim: self.state.claim,
+            settings_index: meta.settings_index,
+            changes,
+        }));
+        true
+    }
+
+    fn alerts(&self) -> Vec<AlertRow> {
+        let mut alerts: Vec<AlertRow> = self.state.tables.all(Table::Alerts, &[]).unwrap();
+        alerts.retain(|alert| alert.waits == 0);
+        alerts
+    }
+
+    fn count_printers(&mut self) {
+        let devices = self.state.devices();
+        let losses = loss_list::read(&self.state.tables).unwrap().losses;
+
+        self.counted.clear();
+        for alert in self.alerts().into_iter().filter(|alert| alert.open) {
+            let loss = losses.iter().find(|loss| loss.subject == alert.subject && loss.ended_at_ms == 0);
+            let is_counted = |device: &&DeviceRow| {
+                let is_member =
+                    device.silence.as_ref().zip(loss).is_some_and(|(silence, loss)| silence.loss == loss.id);
+                (is_member && !device.address.is_empty() && device.expired_at_ms == 0)
+                    || device.id == alert.device
+            };
+            self.counted
+                .insert(alert.id.clone(), devices.iter().filter(is_counted).map(printer_of).collect());
+        }
+    }
+
+    fn send_mails(&mut self, ledger: &mut Ledger<'_>) {
+        let mut told = Vec::new();
+        for alert in self.alerts() {
+            let printers = self.counted.get(&alert.id).cloned().unwrap_or_default();
+            ledger.handle_alert(&alert, &printers, self.now);
+
+            // A mail that waits, because its alert flaps, counts at once.
+            if alert::notification_due_at(&alert, MAILBOX).is_some() {
+                let delivery = AlertDelivery {
+                    target: MAILBOX.into(),
+                    serial: alert.serial,
+                    raised: alert.open,
+                    ..AlertDelivery::default()
+                };
+                told.push(AlertTold {
+                    rule: alert.rule.clone(),
+                    subject: alert.subject.clone(),
+                    delivery: Some(delivery),
+                });
+                ledger.handle_mail(&SentMail { at: self.now, alert, printers });
+            }
+        }
+        self.apply(Kind::AlertsTold(AlertsTold { claim: self.state.claim, told }));
+    }
+}
+
+fn printer_of(device: &DeviceRow) -> usize {
+    convert::facts_of(&device.reading).unwrap().serial.as_ref().unwrap()[3..].parse().unwrap()
+}
