@@ -86,14 +86,14 @@ const BILLING_LAYERS: &[&[&str]] = &[
     // Machines.
     &["machine/notes", "machine/sources", "manual_devices", "unread"],
     &["merges"],
-    &["machine/refresh"],
+    &["machine/refresh", "replacements/reported"],
     // Reports.
     &["machine/list", "missing_meters", "report"],
     &["feed", "prices/book"],
     &["checks", "effect", "statement"],
     // Changes, and final bills.
     &["adjustments", "changes", "contracts", "month_end", "prices/plans", "split/correction"],
-    &["bills", "prices/cost_centres"],
+    &["bills", "prices/cost_centres", "replacements/confirm"],
     &["schedule"],
 ];
 

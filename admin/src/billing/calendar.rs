@@ -398,10 +398,18 @@ impl SiteBilling {
         self.midnight_from(day, moved_at.unwrap_or(Millis(0)))
     }
 
+    /// The first day that [`Self::open_midnight`] accepts.
+    pub(super) fn first_open_day(&self) -> Date {
+        period::local(self.foreign_until().max(self.billed_until()), self.zone()).date()
+    }
+
+    /// The end of the last final period; 0 if there is none.
+    fn billed_until(&self) -> Millis {
+        Millis(self.ended_ms.filter(|ended| Some(*ended) > self.billed_from_ms).map_or(0, uint))
+    }
+
     fn midnight_from(&self, day: Date, earliest: Millis) -> Result<Millis, ActionError> {
-        let billed_until_ms =
-            self.ended_ms.filter(|ended| Some(*ended) > self.billed_from_ms).map_or(0, uint);
-        let earliest = earliest.max(Millis(billed_until_ms));
+        let earliest = earliest.max(self.billed_until());
 
         let day = period::whole_day(day, self.zone());
         if day.to <= earliest {

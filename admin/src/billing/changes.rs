@@ -3,7 +3,7 @@
 use jiff::civil::Date;
 use quire_proto::id::Millis;
 use serde::Deserialize;
-use sqlx::{Any, Transaction};
+use sqlx::{Any, AssertSqlSafe, Transaction};
 use utoipa::ToSchema;
 
 use crate::billing::calendar::SiteBilling;
@@ -16,13 +16,14 @@ use crate::billing::machine::{links, own_meters};
 use crate::billing::manual_devices::{NewManualDevice, put_manual_device};
 use crate::billing::pages::BillingMeters;
 use crate::billing::percent::ColorPercent;
+use crate::billing::replacements::reported::SUCCESSORS_SQL;
 use crate::billing::typed_input::{TypedCounts, parse_count};
 use crate::billing::typed_meters::{
     MeteredDevice, NewTypedMeter, billed_site, find_metered_device, mark_arrival, metered_device, put_meter,
 };
 use crate::billing::typed_time;
 use crate::database::{fold_case, int, uint};
-use crate::equipment::terms::{ContractState, NewTerm, put_site_term};
+use crate::equipment::terms::{ContractState, ContractTerms, NewTerm, put_site_term};
 use crate::equipment::{self, EquipmentEdit, EquipmentLine};
 use crate::model::choice::parse_managed;
 use crate::model::{ActionError, SiteKey, period};
@@ -158,14 +159,41 @@ pub async fn change_machine(
         MachineChangeKind::Meters => writer.set_billing_meters(&device).await?,
     };
 
-    let detail = format!("device {} on {day}: {what}", device.id);
-    store.audit_site_in(&mut bills.tx, device.site.key, "machine.change", &detail).await?;
+    writer.audit(&device, &what).await?;
     Ok(bills.finish(change.preview).await?)
 }
 
+/// Records the change *Replaced by* without typed meters. The caller has locked the sites, and refreshed the machines.
+pub(super) async fn record_replacement(
+    store: &AdminStore,
+    tx: &mut Transaction<'static, Any>,
+    old: &MeteredDevice,
+    new: &MeteredDevice,
+    day: Date,
+    now: Millis,
+) -> Result<(), ActionError> {
+    let change = &MachineChange::default();
+    let mut writer = ChangeWriter { store, tx, change, day, now };
+
+    writer.begin_successor(old, new).await?;
+    let what = writer.end_predecessor(old, new).await?;
+    writer.audit(old, &what).await
+}
+
+/// How the notes of contract terms name a device.
+fn short_name(device: &MeteredDevice) -> &str {
+    device.serial.as_ref().unwrap_or(&device.title)
+}
+
 impl ChangeWriter<'_> {
+    async fn audit(&mut self, device: &MeteredDevice, what: &str) -> Result<(), ActionError> {
+        let detail = format!("device {} on {}: {what}", device.id, self.day);
+        self.store.audit_site_in(self.tx, device.site.key, "machine.change", &detail).await?;
+        Ok(())
+    }
+
     /// The time of the change: when the device showed the typed total. Without a total, a contract begins or ends at midnight,
-    /// and a machine that leaves does so after its last reading of the day.
+    /// and a machine that leaves does so after its last meter of the day, read or typed.
     async fn change_time(
         &mut self,
         device: &MeteredDevice,
@@ -182,10 +210,17 @@ impl ChangeWriter<'_> {
             return Ok(typed_time::when_shown(&read, day, total, default_ms));
         }
 
-        match read.last() {
-            Some(last) if is_leaving => Ok(last.at_ms.max(day.from.0)),
-            _ => Ok(day.from.0),
+        if !is_leaving {
+            return Ok(day.from.0);
         }
+
+        let typed =
+            sqlx::query_scalar("SELECT at_ms FROM typed_meters WHERE site = $1 AND device = $2 AND day = $3");
+        let typed = typed.bind(device.site.key).bind(&device.id).bind(self.day.to_string());
+        let typed_ms: Option<i64> = typed.fetch_optional(&mut **self.tx).await?;
+
+        let last_ms = read.last().map(|last| last.at_ms).max(typed_ms.map(uint));
+        Ok(last_ms.unwrap_or(0).max(day.from.0))
     }
 
     /// Stores the typed meter of a change, if it has one. Returns the completed counts.
@@ -329,16 +364,56 @@ impl ChangeWriter<'_> {
             equipment::put_ids(self.tx, &[(site.key, new.id.as_str(), equipment_id.as_str())]).await?;
         }
 
-        let name = |device: &MeteredDevice| device.serial.clone().unwrap_or_else(|| device.title.clone());
-        let from_ms = self.change_time(&new, self.change.new_total, false).await?;
-        self.type_meter(&new, [self.change.new_total, None, self.change.new_color], from_ms)
+        self.begin_successor(device, &new).await?;
+        refresh_in(self.tx, self.now).await?;
+        self.end_predecessor(device, &new).await
+    }
+
+    /// Puts the new machine of a replacement under contract.
+    async fn begin_successor(&mut self, old: &MeteredDevice, new: &MeteredDevice) -> Result<(), ActionError> {
+        let from_ms = self.change_time(new, self.change.new_total, false).await?;
+        self.type_meter(new, [self.change.new_total, None, self.change.new_color], from_ms)
             .await
             .map_err(|error| error.naming_field("new_total"))?;
-        let note = &format!("Replaces {}", name(device));
-        put_site_term(self.tx, site.key, &new.id, NewTerm { from_ms, state: ContractState::Managed, note })
-            .await?;
-        refresh_in(self.tx, self.now).await?;
 
+        // Reported replacements may be confirmed in any order, and a new term would delete the successor's own end.
+        if self.has_left_since(old, new).await? {
+            return Ok(());
+        }
+
+        let note = &format!("Replaces {}", short_name(old));
+        let term = NewTerm { from_ms, state: ContractState::Managed, note };
+        Ok(put_site_term(self.tx, new.site.key, &new.id, term).await?)
+    }
+
+    /// Whether the site names `new` as the successor of `old`, and `new` has a contract that held then and ends later.
+    async fn has_left_since(
+        &mut self,
+        old: &MeteredDevice,
+        new: &MeteredDevice,
+    ) -> Result<bool, sqlx::Error> {
+        let sql = format!(
+            "SELECT d.succeeded_at_ms FROM {SUCCESSORS_SQL} WHERE d.site = $1 AND d.id = $2 AND n.id = $3"
+        );
+        let reported = sqlx::query_scalar(AssertSqlSafe(sql)).bind(old.site.key).bind(&old.id).bind(&new.id);
+        let reported_ms: Option<i64> = reported.fetch_optional(&mut **self.tx).await?;
+        let Some(replaced_ms) = reported_ms.map(uint) else { return Ok(false) };
+
+        let terms = ContractTerms::load(self.tx, new.site.key, &new.id).await?;
+        let ends_later = terms
+            .0
+            .iter()
+            .any(|(from_ms, state)| *from_ms >= replaced_ms && *state != ContractState::Managed);
+        Ok(ends_later && terms.at(replaced_ms) == ContractState::Managed)
+    }
+
+    /// Ends the old machine's contract, and lets the new one inherit its billing meters, prices and cost centre.
+    async fn end_predecessor(
+        &mut self,
+        device: &MeteredDevice,
+        new: &MeteredDevice,
+    ) -> Result<String, ActionError> {
+        let site = &new.site;
         let machine =
             sqlx::query_scalar("SELECT machine FROM machine_sources WHERE site = $1 AND device = $2");
         let machine: Option<String> =
@@ -350,7 +425,7 @@ impl ChangeWriter<'_> {
         own_meters::copy(self.tx, customer, old_site, &device.id, site.key, &new.id).await?;
         links::link_replacement(self.tx, customer, old_site, &device.id, site.key, &new.id, self.day).await?;
 
-        self.set_state(device, ContractState::Removed, &format!("Replaced by {}", name(&new))).await
+        self.set_state(device, ContractState::Removed, &format!("Replaced by {}", short_name(new))).await
     }
 
     async fn set_billing_meters(&mut self, device: &MeteredDevice) -> Result<String, ActionError> {

@@ -1,7 +1,7 @@
 //! Checks of the open period: what a user should settle before it becomes final. Only managed devices are checked.
 //!
 //! Findings are computed on request. Only a user's acceptance is stored. It lasts until the period is final, except
-//! that one about large pages or changed meters is permanent.
+//! that one about large pages, changed meters or a successor is permanent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +16,9 @@ use crate::billing::calendar::SitePeriod;
 use crate::billing::machine::placement::GapPayer;
 use crate::billing::missing_meters::{MissingRow, missing_rows};
 use crate::billing::prices::book::PriceBook;
+use crate::billing::replacements::reported::{
+    ReplacementProposal, ReportedReplacement, full_name, reported_replacements,
+};
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
 use crate::billing::split::review::{self, DeviceSplit};
 use crate::billing::typed_input::is_unusual;
@@ -33,6 +36,8 @@ use crate::store::{AdminStore, tallies};
 )]
 #[serde(rename_all = "lowercase")]
 pub enum CheckKind {
+    /// Its site names a successor. Accepting this says that it was no replacement.
+    Replaced,
     /// No recent meter.
     Missing,
     /// A counter started over.
@@ -56,7 +61,8 @@ pub enum CheckKind {
 }
 
 impl CheckKind {
-    pub const ALL: [CheckKind; 10] = [
+    pub const ALL: [CheckKind; 11] = [
+        Self::Replaced,
         Self::Missing,
         Self::Reset,
         Self::Jump,
@@ -71,6 +77,7 @@ impl CheckKind {
 
     pub fn word(self) -> &'static str {
         [
+            "replaced",
             "missing",
             "reset",
             "jump",
@@ -86,6 +93,7 @@ impl CheckKind {
 
     pub fn label(self) -> &'static str {
         [
+            "Replaced",
             "Missing meter",
             "Counter reset",
             "Jump",
@@ -155,6 +163,8 @@ pub struct CheckLine {
     /// Set for pages without a price.
     #[serde(skip)]
     pub remedy: Option<PriceRemedy>,
+    /// Set for a replaced machine.
+    pub replacement: Option<ReplacementProposal>,
 }
 
 /// The acceptance of a finding.
@@ -222,6 +232,8 @@ pub async fn billing_checks(
     findings.extend(missing.into_iter().map(|row| missing_finding(store, row)));
     let placements = unread::open_placements(store, &mut *store.read.acquire().await?).await?;
     findings.extend(placements.into_iter().map(|open| placement_finding(store, open)));
+    let replaced =
+        reported_replacements(store, &mut *store.read.acquire().await?, &report.sites, now).await?;
 
     let line = |finding: BillingFinding| {
         let BillingFinding { site, device, kind, .. } = &finding;
@@ -244,14 +256,52 @@ pub async fn billing_checks(
             final_at: open.final_at?.rfc3339(),
             is_site_case: finding.is_site_case,
             other_site: finding.other_site,
+            replacement: None,
         })
     };
 
     let mut lines: Vec<CheckLine> = findings.into_iter().filter_map(line).collect();
+    let due = replaced.into_iter().filter(|reported| reported.is_due);
+    lines.extend(due.filter_map(|reported| replaced_line(sites.get(&reported.site)?, reported)));
     lines.sort_by_cached_key(|line| {
         (line.accepted_by.is_some(), line.final_at.clone(), fold_case(&line.site), line.kind)
     });
     Ok(lines)
+}
+
+/// The finding belongs to the first open bill that lacks readings of the old machine, which may follow that of `open`.
+fn replaced_line(open: &SitePeriod, reported: ReportedReplacement) -> Option<CheckLine> {
+    let of_customer = open.site.upcoming().take_while(|later| later.customer_key == open.customer_key);
+    let affected = of_customer.take(2).find(|later| reported.last_read_at < later.period.to);
+    let affected = affected.as_ref().unwrap_or(open);
+
+    let proposal = reported.proposal;
+    let old = full_name(&reported.title, reported.serial.as_deref());
+    let day = quire_web::date::civil(proposal.replaced_on);
+    let mut sentences =
+        vec![format!("{old} was replaced by {} on {day}, as its site reports.", proposal.new_name())];
+    if reported.denied_by.is_none() {
+        sentences.push("It stays on the bill until you confirm that.".to_owned());
+        sentences.extend(proposal.remarks());
+    }
+
+    Some(CheckLine {
+        kind: CheckKind::Replaced,
+        customer: affected.customer.clone()?,
+        site: affected.site.name.clone(),
+        device: reported.device,
+        title: reported.title,
+        serial: reported.serial,
+        equipment_id: reported.equipment_id,
+        what: sentences.join(" "),
+        month: affected.month().short(),
+        final_at: affected.final_at?.rfc3339(),
+        accepted_by: reported.denied_by,
+        is_site_case: false,
+        other_site: None,
+        remedy: None,
+        replacement: Some(proposal),
+    })
 }
 
 fn missing_finding(store: &AdminStore, row: MissingRow) -> BillingFinding {
@@ -437,7 +487,8 @@ pub async fn accept_check(store: &AdminStore, acceptance: &CheckAcceptance) -> R
         review::settle(&mut tx, device.site.key, &device.id, state.relearned_ms).await?;
     } else if !acceptance.undo {
         let insert = sqlx::query(
-            "INSERT INTO accepted_checks (site, device, kind, accepted_by) VALUES ($1, $2, $3, $4)",
+            "INSERT INTO accepted_checks (site, device, kind, accepted_by, successor)
+             VALUES ($1, $2, $3, $4, (SELECT successor FROM devices WHERE site = $1 AND id = $2))",
         );
         insert
             .bind(device.site.key)
@@ -536,9 +587,9 @@ async fn skip_known_meters(store: &AdminStore, findings: &mut [BillingFinding]) 
     Ok(())
 }
 
-/// Deletes a site's acceptances when its period becomes final. Those about large pages stay.
+/// Deletes a site's acceptances when its period becomes final. Those about large pages and successors stay.
 pub(super) async fn clear_accepted(db: &mut AnyConnection, site: SiteKey) -> Result<(), sqlx::Error> {
-    sqlx::query("DELETE FROM accepted_checks WHERE site = $1 AND kind <> 'large'")
+    sqlx::query("DELETE FROM accepted_checks WHERE site = $1 AND kind NOT IN ('large', 'replaced')")
         .bind(site)
         .execute(db)
         .await

@@ -1,4 +1,4 @@
-//! The managed devices that lack a recent meter for their next bill.
+//! The managed devices that lack a recent meter for their next bill. One with an open finding `replaced` lacks none.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,12 @@ use sqlx::AssertSqlSafe;
 use utoipa::ToSchema;
 
 use crate::billing::calendar::{SiteBilling, SitePeriod, site_billing};
-use crate::billing::ledger::rows::REPLACEMENT_MS;
+use crate::billing::ledger::rows::expected_sql;
+use crate::billing::replacements::reported::{SUCCESSORS_SQL, due_before};
 use crate::billing::usage::device_title;
 use crate::database::{self, AdminStoreError, uint};
 use crate::list::SUMMARY_ROWS;
-use crate::model::period::{DAY_MS, TYPED_LISTING_MS};
+use crate::model::period::DAY_MS;
 use crate::model::{SiteKey, format_time};
 use crate::store::AdminStore;
 
@@ -69,19 +70,16 @@ impl MissingRow {
 }
 
 /// The devices with a missing meter. It continues a `WITH` clause whose table `p` has each site with the beginning of its
-/// period and its cut-off time.
+/// period, its cut-off time, and its [`due_before`].
 ///
 /// `$1` is the maximum age of a reading, `$2` that of a typed meter, `$3` the present time, and `$4` 1 to include accepted findings.
-/// `$5` is [`REPLACEMENT_MS`], `$6` [`TYPED_LISTING_MS`], and `$7` the limit. `SILENT` is replaced by the condition that a device has
-/// not been heard for `$1`.
+/// `$5` is the limit. `SILENT` is replaced by the condition that a device has not been heard for `$1`, `EXPECTED` by
+/// [`expected_sql`], and `SUCCESSORS` by [`SUCCESSORS_SQL`].
 const MISSING_SQL: &str = "unread AS (
          SELECT l.site, l.id, l.metered_at_ms AS read_ms, p.cutoff FROM p JOIN device_list l ON l.site = p.site
          WHERE SILENT AND l.managed = 1 AND l.metered_at_ms < p.cutoff - $1
-             AND (l.expired_at_ms = 0 OR l.expired_at_ms > p.from_ms
-                 OR l.expired_at_ms > p.from_ms - $5
-                     AND EXISTS (SELECT 1 FROM devices d WHERE d.site = l.site AND d.id = l.id AND d.replaced_at_ms = l.expired_at_ms)
-                 OR EXISTS (SELECT 1 FROM bill_prices b WHERE b.until_ms = p.from_ms AND b.site = l.site AND b.device = l.id)
-                 OR EXISTS (SELECT 1 FROM typed_meters y WHERE y.site = l.site AND y.device = l.id AND y.at_ms > p.from_ms - $6))
+             AND EXPECTED AND NOT EXISTS (SELECT 1 FROM SUCCESSORS
+                 WHERE d.site = l.site AND d.id = l.id AND d.succeeded_at_ms < p.due_ms AND denial.site IS NULL)
          UNION ALL SELECT m.site, m.id, 0, p.cutoff FROM p JOIN manual_devices m ON m.site = p.site
          LEFT JOIN equipment e ON e.site = m.site AND e.device = m.id
          WHERE m.retired_at_ms = 0 AND coalesce(e.managed, 1) = 1),
@@ -95,7 +93,7 @@ const MISSING_SQL: &str = "unread AS (
      SELECT x.site, x.id, d.vendor, coalesce(d.model, m.model) AS model, coalesce(d.serial, m.serial) AS serial,
             e.equipment_id, x.read_ms, (SELECT count(*) FROM missing) AS found,
             (SELECT max(t.at_ms) FROM typed_meters t WHERE t.site = x.site AND t.device = x.id) AS typed_ms
-     FROM (SELECT * FROM missing ORDER BY site, id LIMIT $7) x
+     FROM (SELECT * FROM missing ORDER BY site, id LIMIT $5) x
      LEFT JOIN devices d ON d.site = x.site AND d.id = x.id
      LEFT JOIN manual_devices m ON m.site = x.site AND m.id = x.id
      LEFT JOIN equipment e ON e.site = x.site AND e.device = x.id ORDER BY x.site, x.id";
@@ -142,26 +140,24 @@ pub(super) async fn missing_rows(
     limit: i64,
 ) -> Result<Vec<MissingRow>, AdminStoreError> {
     let active = sites.iter().filter(|open| open.site.revoked_at_ms.is_none());
-    let values: Vec<String> = active
-        .map(|open| format!("({}, {}, {})", open.site.key, open.period.from.0, open.period.to.min(now).0))
-        .collect();
+    let row = |open: &SitePeriod| {
+        let cutoff = open.period.to.min(now);
+        format!("({}, {}, {}, {})", open.site.key, open.period.from.0, cutoff.0, due_before(open, now).0)
+    };
+    let values: Vec<String> = active.map(row).collect();
     if values.is_empty() {
         return Ok(Vec::new());
     }
 
-    let missing = MISSING_SQL.replace("SILENT", &store.kind.heard_before_sql("l", "$3 - $1"));
-    let sql = format!("WITH p (site, from_ms, cutoff) AS (VALUES {}), {missing}", values.join(", "));
+    let missing = MISSING_SQL
+        .replace("SILENT", &store.kind.heard_before_sql("l", "$3 - $1"))
+        .replace("EXPECTED", &expected_sql("p.from_ms"))
+        .replace("SUCCESSORS", SUCCESSORS_SQL);
+    let sql = format!("WITH p (site, from_ms, cutoff, due_ms) AS (VALUES {}), {missing}", values.join(", "));
 
     // The statement's text contains the present time, so caching it is useless.
     let mut query = sqlx::query_as(AssertSqlSafe(sql)).persistent(false);
-    for number in [
-        MAX_READING_AGE_MS,
-        MAX_TYPED_AGE_MS,
-        now.0,
-        u64::from(with_accepted),
-        REPLACEMENT_MS,
-        TYPED_LISTING_MS,
-    ] {
+    for number in [MAX_READING_AGE_MS, MAX_TYPED_AGE_MS, now.0, u64::from(with_accepted)] {
         query = query.bind(database::int(number)?);
     }
     Ok(query.bind(limit).fetch_all(&store.read).await?)

@@ -8,6 +8,7 @@
 //! - `prices/`: price plans, and what the lines of a bill cost, in the exact amounts of `money`.
 //! - `typed_*`, `manual_devices`: meters that users type in, and devices that no site reports. `merges` moves them when devices merge.
 //! - `changes`, `adjustments`: what users record about a machine. `effect` previews any change.
+//! - `replacements/`: the successors that sites report, and their confirmation.
 //! - `split/`: mono and colour meters that are unproven or were wrong, and the correction of their pages.
 //! - `checks`, `missing_meters`, `unread`, `month_end`: what users review before and after a period becomes final.
 //!
@@ -39,6 +40,7 @@ pub mod percent;
 pub mod prices;
 #[cfg(test)]
 mod record_tests;
+pub mod replacements;
 pub mod report;
 pub mod schedule;
 pub mod split;

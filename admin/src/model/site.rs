@@ -88,8 +88,10 @@ pub struct SiteLine {
     pub pending: Option<u64>,
     /// The offset of its clock from the Web Admin's, such as `2 h behind`. Absent if they agree.
     pub clock: Option<String>,
-    /// The number of devices, without expired ones.
+    /// The number of devices, without expired and replaced ones.
     pub devices: u64,
+    /// The devices that have a successor, and are listed until they expire or the site retires them.
+    pub replaced: u64,
     /// The number of readings received, including old ones that were since deleted.
     pub readings: u64,
     /// The name of the customer that owns it.

@@ -12,6 +12,7 @@ use crate::database::{AdminStoreError, fold_case, int, uint};
 use crate::model::{ActionError, CustomerKey, UnknownName, format_time, period};
 use crate::store::AdminStore;
 use crate::store::audit::AuditEvent;
+use crate::store::device_query::REPLACED_COUNTS_SQL;
 use crate::store::scope::CustomerScope;
 use crate::store::sites::CURRENT_SITES_SQL;
 
@@ -93,8 +94,9 @@ impl AdminStore {
             "SELECT c.key, c.name, c.created_at_ms, coalesce(o.sites, 0), coalesce(o.devices, 0), c.ends_ms, c.archived_ms,
                     c.time_zone, c.account_number FROM customers c
              LEFT JOIN (SELECT s.customer, count(*) - count(s.revoked_at_ms) AS sites,
-                               CAST(sum(s.device_count) AS BIGINT) AS devices
-                        FROM sites s WHERE {CURRENT_SITES_SQL} GROUP BY s.customer) o ON o.customer = c.key
+                               CAST(sum(s.device_count - coalesce(g.replaced, 0)) AS BIGINT) AS devices
+                        FROM sites s LEFT JOIN ({REPLACED_COUNTS_SQL}) g ON g.site = s.key
+                        WHERE {CURRENT_SITES_SQL} GROUP BY s.customer) o ON o.customer = c.key
              ORDER BY c.folded"
         )))
         .fetch_all(&self.read)

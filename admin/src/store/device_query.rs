@@ -114,6 +114,9 @@ impl DeviceOrder {
 pub(super) const NOT_REPLACED_SQL: &str =
     "(SELECT o.successor FROM devices o WHERE o.site = x.site AND o.id = x.id) IS NULL";
 
+/// The number of `replaced` devices of each `site` that its `device_count` includes.
+pub(super) const REPLACED_COUNTS_SQL: &str = "SELECT site, count(*) AS replaced FROM devices WHERE successor IS NOT NULL AND expired_at_ms = 0 GROUP BY site";
+
 const SITE_KEYS_SQL: &str = "SELECT s.key FROM sites s JOIN customers c ON c.key = s.customer";
 
 /// The columns of a device, including the values that an operator at the site has overridden.

@@ -12,7 +12,7 @@ use crate::model::period::DAY_MS;
 use crate::model::site::SiteFault;
 use crate::model::{ActionError, SiteKey, SiteLine, SiteState, format_time};
 use crate::store::AdminStore;
-use crate::store::device_query::NOT_REPLACED_SQL;
+use crate::store::device_query::{NOT_REPLACED_SQL, REPLACED_COUNTS_SQL};
 use crate::store::recovery::AWAITED_SQL;
 use crate::store::removals::Removal;
 
@@ -72,6 +72,7 @@ struct SiteRow {
     through: Option<i64>,
     link: Option<i64>,
     device_count: i64,
+    replaced: Option<i64>,
     reading_count: i64,
     customer: String,
     silent: Option<i64>,
@@ -129,6 +130,8 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
         .saturating_add(check_in_ms.unwrap_or(0))
         .saturating_add(uint(row.overdue_after_ms));
 
+    let replaced = row.replaced.unwrap_or(0).min(row.device_count);
+
     let mut line = SiteLine {
         fault: row.fault(now),
         catching_up: row.awaited == 1,
@@ -166,7 +169,8 @@ fn site_line(row: SiteRow, now: Millis) -> SiteLine {
             .clock_off_ms
             .filter(|off_ms| off_ms.unsigned_abs() > MAX_CLOCK_OFFSET_MS)
             .map(quire_web::format_clock_offset),
-        devices: uint(row.device_count),
+        devices: uint(row.device_count - replaced),
+        replaced: uint(replaced),
         readings: uint(row.reading_count),
         customer: row.customer,
     };
@@ -240,7 +244,7 @@ impl AdminStore {
                     s.revoked_at_ms, s.last_message_ms, s.check_in_ms, s.version, s.members, s.alive, s.pending,
                     s.clock_off_ms, s.overdue_after_ms, c.epoch, c.through, l.site AS link,
                     CASE WHEN {CURRENT_SITES_SQL} THEN s.device_count ELSE 0 END AS device_count, s.reading_count,
-                    o.name AS customer, q.silent, r.site AS reports, r.node_versions,
+                    o.name AS customer, q.silent, g.replaced, r.site AS reports, r.node_versions,
                     s.refusal, s.stuck, r.not_collecting, s.certified_at_ms, s.copies_at_ms, s.settings_lost_at_ms,
                     s.link_url, s.link_next_url, CAST(CASE WHEN {AWAITED_SQL} THEN 1 ELSE 0 END AS BIGINT) AS awaited,
                     CAST(CASE WHEN {NO_NETWORKS_SQL} THEN 1 ELSE 0 END AS BIGINT) AS no_networks
@@ -251,6 +255,7 @@ impl AdminStore {
              LEFT JOIN (SELECT site, count(*) AS silent FROM device_list x
                         WHERE {is_silent} AND expired_at_ms = 0 AND managed = 1 {of_sites} GROUP BY site) q
                  ON q.site = s.key
+             LEFT JOIN ({REPLACED_COUNTS_SQL}) g ON g.site = s.key
              WHERE $1 IS NULL OR s.folded = $1
              ORDER BY s.revoked_at_ms IS NOT NULL, s.folded, s.key",
         );

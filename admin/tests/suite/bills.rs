@@ -124,6 +124,20 @@ impl BillingFixture {
         self.store_entry(now, OutboxEntry { news: Some(news), ..OutboxEntry::default() }).await;
     }
 
+    /// The site reports that `new` has taken the address of `old` at `since`. It may have retired `old` too.
+    pub(super) async fn send_successor(&mut self, since: &str, old: &str, new: &str, is_retired: bool) {
+        let news = DeviceNews {
+            device: old.to_owned(),
+            faces: vec![format!("face of {old}")],
+            status: "offline".to_owned(),
+            replaced_by: new.to_owned(),
+            replaced_at_ms: at(since).0,
+            expired_at_ms: if is_retired { at(since).0 } else { 0 },
+            ..DeviceNews::default()
+        };
+        self.store_entry(since, OutboxEntry { news: Some(news), ..OutboxEntry::default() }).await;
+    }
+
     /// The site reports that a device has expired, and is no longer reported.
     async fn expire(&mut self, now: &str, device: &str, since: &str) {
         let faces = vec![format!("face of {device}")];

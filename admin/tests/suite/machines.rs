@@ -7,6 +7,7 @@ mod migration;
 mod notes;
 mod opening;
 mod prices;
+mod replacements;
 mod splits;
 mod unpriced;
 

@@ -6,7 +6,7 @@ use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use quire_admin::billing::adjustments::{NewAdjustment, adjust};
 use quire_admin::billing::changes::{MachineChange, change_machine};
-use quire_admin::billing::checks::{CheckAcceptance, accept_check, billing_checks};
+use quire_admin::billing::checks::{CheckAcceptance, CheckKind, accept_check, billing_checks};
 use quire_admin::billing::contracts::{ContractEnd, end_contract};
 use quire_admin::billing::effect::{BillEffect, BilledAmount, BilledPages};
 use quire_admin::billing::machine::list::machines;
@@ -14,6 +14,9 @@ use quire_admin::billing::manual_devices::{
     NewManualDevice, add_manual_device, manual_devices, remove_manual_device,
 };
 use quire_admin::billing::month_end::month_end;
+use quire_admin::billing::replacements::confirm::{
+    ReplacementConfirmation, ReplacementLine, ReplacementOutcome, confirm_replacements,
+};
 use quire_admin::billing::schedule::{ScheduleChange, billing_schedules, set_billing_schedule};
 use quire_admin::billing::split::correction::{CorrectionOutcome, SplitCorrection, correct_split};
 use quire_admin::billing::typed_meters::{NewTypedMeter, remove_typed_meter, type_meter, typed_meters};
@@ -65,6 +68,8 @@ enum BillingCommand {
     Adjust(NewAdjustment),
     /// Record that a machine was moved, replaced or removed, or change its contract or its billing meters
     Change(MachineChange),
+    /// Confirm the replacements that sites have reported
+    ConfirmReplacements(ReplacementConfirmation),
     /// Correct the pages that a machine's former mono and colour meters counted
     Correct(SplitCorrection),
     /// End a customer's contract with a last bill; then it is archived, and its sites are revoked
@@ -124,7 +129,12 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
         }
         BillingCommand::Accept(acceptance) => {
             accept_check(&store, acceptance).await.map_err(with_hint("billing checks"))?;
-            if acceptance.undo { "the finding is open again" } else { "accepted" }.to_owned()
+            match acceptance.kind {
+                _ if acceptance.undo => "the finding is open again",
+                CheckKind::Replaced => "noted that it was no replacement: the old machine stays on the bill",
+                _ => "accepted",
+            }
+            .to_owned()
         }
         BillingCommand::Adjust(new) => {
             effect_text(&adjust(&store, new, now).await.map_err(with_hint("machines"))?)
@@ -137,6 +147,10 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
             warn_of_duplicate_id(&store, change.new_equipment_id.as_deref(), new_machine).await?;
 
             effect_text(&change_machine(&store, change, now).await.map_err(with_hint("machines"))?)
+        }
+        BillingCommand::ConfirmReplacements(confirmation) => {
+            let outcome = Box::pin(confirm_replacements(&store, confirmation, now)).await;
+            replacement_text(&outcome.map_err(with_hint("billing checks"))?, confirmation.preview)
         }
         BillingCommand::EndContract { customer, end } => {
             effect_text(&end_contract(&store, customer, end, now).await.map_err(with_hint("customer list"))?)
@@ -246,6 +260,20 @@ fn correction_text(outcome: &CorrectionOutcome) -> String {
         outcome.machines.iter().map(|machine| format!("{}: {}", machine.name, machine.changes.join(" ")));
 
     Vec::from_iter(warning.chain(machines).chain([effect_text(&outcome.effects)])).join("\n")
+}
+
+fn replacement_text(outcome: &ReplacementOutcome, is_preview: bool) -> String {
+    let describe =
+        |state: &str, line: &ReplacementLine| format!("{state}: {}. {}", line.name(), line.details());
+    let state = if is_preview { "would confirm" } else { "confirmed" };
+    let confirmed = outcome.confirmed.iter().map(|line| describe(state, line));
+    let left = outcome.left.iter().map(|line| describe("left open, unless --device names it", line));
+
+    let summary = match outcome.confirmed.is_empty() {
+        true => "no replacement was confirmed".to_owned(),
+        false => effect_text(&outcome.effects),
+    };
+    Vec::from_iter(confirmed.chain(left).chain([summary])).join("\n")
 }
 
 fn effect_line(effect: &BillEffect) -> String {

@@ -16,6 +16,9 @@ use crate::console::frame::PageFrame;
 use crate::console::job_view::return_href;
 use crate::console::pages::{FormResult, render, render_again};
 
+/// The name of the checkboxes of [`ChangeForm::picks`].
+pub(super) const PICK: &str = "pick";
+
 /// What a user typed into a [`ChangeForm`], or the query that opens it.
 pub(super) struct ChangeInput {
     values: Vec<(String, String)>,
@@ -73,6 +76,24 @@ impl ChangeInput {
             self.values.push((name.to_owned(), value.to_string()));
         }
     }
+
+    /// Like [`Self::suggest`], for a field with several values.
+    pub(super) fn suggest_all(&mut self, name: &str, values: impl Iterator<Item = String>) {
+        if self.all(name).next().is_none() {
+            self.values.extend(values.map(|value| (name.to_owned(), value)));
+        }
+    }
+
+    pub(super) fn is_picked(&self, value: &str) -> bool {
+        self.all(PICK).any(|picked| picked == value)
+    }
+}
+
+/// A checkbox for one of the things that a change may include.
+pub(super) struct ChangePick {
+    pub(super) value: String,
+    pub(super) label: String,
+    pub(super) details: String,
 }
 
 /// A text field, a day, or a list of choices.
@@ -115,6 +136,7 @@ pub(super) struct ChangeForm {
     /// Why the change looks like a mistake.
     pub(super) warning: Option<String>,
     pub(super) fields: Vec<ChangeField>,
+    pub(super) picks: Vec<ChangePick>,
     /// The page to return to, unless the input names another as `back`.
     pub(super) back: String,
     /// The notice after the change.
@@ -140,8 +162,9 @@ struct ChangePage {
 impl ChangePage {
     /// The input values that no visible field holds.
     fn hidden_values(&self) -> Vec<&(String, String)> {
-        let is_visible =
-            |name: &str| name == "confirm" || self.change.fields.iter().any(|field| field.name == name);
+        let is_visible = |name: &str| {
+            ["confirm", PICK].contains(&name) || self.change.fields.iter().any(|field| field.name == name)
+        };
         self.input.values.iter().filter(|(name, _)| !is_visible(name)).collect()
     }
 

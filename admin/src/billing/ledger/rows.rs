@@ -20,7 +20,18 @@ use crate::store::reading_origins::of_device_sql;
 use crate::store::tallies::{kept_sql, tally_sql};
 
 /// How long the devices of a replaced collector are expected to be found by the new one.
-pub(crate) const REPLACEMENT_MS: u64 = 35 * DAY_MS;
+const REPLACEMENT_MS: u64 = 35 * DAY_MS;
+
+/// The condition that the row `l` of `device_list` is expected on the bill of the open period, which begins at the expression `from`.
+pub(crate) fn expected_sql(from: &str) -> String {
+    format!(
+        "(l.expired_at_ms = 0 OR l.expired_at_ms > {from}
+          OR l.expired_at_ms > {from} - {REPLACEMENT_MS}
+              AND EXISTS (SELECT 1 FROM devices r WHERE r.site = l.site AND r.id = l.id AND r.replaced_at_ms = l.expired_at_ms)
+          OR EXISTS (SELECT 1 FROM bill_prices b WHERE b.until_ms = {from} AND b.site = l.site AND b.device = l.id)
+          OR EXISTS (SELECT 1 FROM typed_meters y WHERE y.site = l.site AND y.device = l.id AND y.at_ms > {from} - {TYPED_LISTING_MS}))"
+    )
+}
 
 /// A page of a site's devices, ordered by id.
 #[derive(Clone, Copy)]

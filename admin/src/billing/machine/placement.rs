@@ -183,7 +183,7 @@ impl MachineSource {
 }
 
 /// An id that is the same whenever it is derived from the same text.
-pub(super) fn derived_id(text: &str) -> String {
+pub(crate) fn derived_id(text: &str) -> String {
     data_encoding::BASE32_DNSSEC.encode(&secret::sha256(text.as_bytes())[..10])
 }
 

@@ -228,11 +228,15 @@ pub async fn latest_meters(
     let mut tx = store.read.begin().await?;
     let latest = surrounding_meters(&mut tx, device, i64::MAX).await?.previous;
 
-    Ok(latest.map(|meter| CounterSnapshot {
+    Ok(latest.map(snapshot_of))
+}
+
+pub(super) fn snapshot_of(meter: LedgerMeter) -> CounterSnapshot {
+    CounterSnapshot {
         at: Millis(meter.tally.at_ms).rfc3339(),
         counters: tally::lifetime_totals(&meter.tally),
         typed: meter.is_typed,
-    }))
+    }
 }
 
 /// Stores a typed meter, in place of one of the same day.
@@ -484,7 +488,7 @@ async fn delete_meter(
 
 /// A device's meters around a time, read or typed.
 pub(super) struct SurroundingMeters {
-    previous: Option<LedgerMeter>,
+    pub(super) previous: Option<LedgerMeter>,
     pub(super) next: Option<LedgerMeter>,
     /// When the device was first seen, or its first typed meter if that is earlier; 0 if there is neither.
     first_ms: u64,

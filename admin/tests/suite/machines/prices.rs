@@ -16,7 +16,7 @@ pub(super) async fn client(admin: &AdminFixture, customers: &[&str]) -> ConsoleC
     ConsoleClient::new(admin).with_token(&admin.add_token("clerk", AdminRole::Admin, customers).await)
 }
 
-async fn save_plan(client: &ConsoleClient, base_fee: &str) {
+pub(super) async fn save_plan(client: &ConsoleClient, base_fee: &str) {
     let terms = json!({"currency": "eur", "base_fee": base_fee, "mono": {"steps": [{"price": "0.01"}]}});
     let plan = json!({"customer": "Default", "first_day": "2023-12-01", "terms": terms});
     client.expect(201, "POST /api/v1/billing/prices", &plan.to_string()).await;

@@ -245,6 +245,12 @@ pub(super) const PROBES: &[RouteProbe] = &[
     probe(Viewer, "GET /usage/checks"),
     probe(Viewer, "GET /usage/checks?site={site}&customer={customer}"),
     probe(Operator, "POST /usage/checks").body("site={site}&device={device}&kind=reset"),
+    probe(Operator, "GET /usage/replacements"),
+    probe(Operator, "GET /usage/replacements?site={site}"),
+    probe(Operator, "POST /usage/replacements").body("customer={customer}"),
+    probe(Operator, "POST /api/v1/billing/replacements").body(r#"{"customer": "{customer}"}"#),
+    probe(Operator, "POST /api/v1/billing/replacements")
+        .body(r#"{"site": "{site}", "devices": ["{device}"]}"#),
     probe(Viewer, "GET /usage/meters"),
     probe(Viewer, "GET /usage/devices"),
     probe(Operator, "POST /usage/devices").body("site={site}&serial=New"),

@@ -1,5 +1,7 @@
 //! The page of what to check before a period becomes final.
 
+use std::collections::BTreeSet;
+
 use askama::Template;
 use axum::extract::{Form, State};
 use jiff::tz::TimeZone;
@@ -14,7 +16,7 @@ use quire_admin::list::columns::CHECK_COLUMNS;
 use quire_admin::model::ActionError;
 use quire_admin::model::choice::parse_choice;
 use quire_admin::model::href::{device_href, percent_encode, site_href};
-use quire_admin::model::period::shorten_months;
+use quire_admin::model::period::{Month, shorten_months};
 use quire_web::{Notice, counted, grouped};
 
 use crate::console::billing::{customer_choices, local_time, machine_href, meters_href, own_href};
@@ -55,12 +57,32 @@ struct ChecksPage {
     open: Vec<(CheckKind, u64)>,
     /// There are more than [`MAX_FINDINGS`].
     is_cut: bool,
+    /// The months of the open periods, and of the findings.
+    months: BTreeSet<Month>,
     /// The link to the usage of the earliest open period.
     usage_href: String,
     table: TableView<CheckLine>,
 }
 
+/// `January 2027` for `2027-01`.
+fn month_name(month: &str) -> String {
+    month.parse().map(Month::long).unwrap_or_default()
+}
+
 impl ChecksPage {
+    fn heading(&self) -> String {
+        match Vec::from_iter(&self.months)[..] {
+            [] => "Check the open period".to_owned(),
+            [only] => format!("Check {}", only.long()),
+            [first, last] => format!("Check {} and {}", first.long(), last.long()),
+            [first, .., last] => format!("Check {} to {}", first.long(), last.long()),
+        }
+    }
+
+    fn replaced_count(&self) -> u64 {
+        self.open.iter().find(|(kind, _)| *kind == CheckKind::Replaced).map_or(0, |(_, count)| *count)
+    }
+
     fn kinds(&self) -> Vec<(&'static str, String)> {
         let kinds = self
             .open
@@ -117,6 +139,10 @@ async fn show(
         |kind| lines.iter().filter(|line| line.kind == kind && line.accepted_by.is_none()).count() as u64;
     let open = CheckKind::ALL.map(|kind| (kind, count_open(kind))).into();
 
+    let schedules = billing_schedules(list.store(), now).await?;
+    let months = schedules.iter().map(|line| &line.month).chain(lines.iter().map(|line| &line.month));
+    let months: BTreeSet<Month> = months.filter_map(|month| month.parse().ok()).collect();
+
     let chosen_kind = list.address.value("kind");
     lines.retain(|line| chosen_kind.is_empty() || chosen_kind == line.kind.word());
     let is_cut = lines.len() > MAX_FINDINGS;
@@ -127,8 +153,7 @@ async fn show(
         return Ok(file);
     }
 
-    let schedules = billing_schedules(list.store(), now).await?;
-    let month = schedules.into_iter().map(|line| line.month).min().unwrap_or_default();
+    let month = months.first().map(|month| month.short()).unwrap_or_default();
     let usage_href = list.address.at("/usage").href(&[
         ("month", month.as_str()),
         ("kind", ""),
@@ -144,6 +169,7 @@ async fn show(
         customers,
         open,
         is_cut,
+        months,
         usage_href,
         table,
     })
@@ -191,6 +217,9 @@ async fn accept(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormRe
         [CheckAcceptance { undo: true, .. }, ..] => "The finding is open again.".to_owned(),
         [CheckAcceptance { payer: Some(GapPayer::Earlier | GapPayer::Later), .. }] => {
             "The pages go on that site's next bill.".to_owned()
+        }
+        [CheckAcceptance { kind: CheckKind::Replaced, .. }] => {
+            "Noted that it was no replacement. The old machine stays on the bill.".to_owned()
         }
         [_] => "Accepted. The device is billed with the meters that it has.".to_owned(),
         _ => {

@@ -10,6 +10,7 @@ use quire_admin::billing::machine::list::{
 };
 use quire_admin::billing::money::Money;
 use quire_admin::billing::pages::BillingMeters;
+use quire_admin::billing::replacements::confirm::{ReplacementLine, proposed_replacement};
 use quire_admin::billing::typed_meters::{MeteredDevice, latest_meters, metered_device};
 use quire_admin::billing::usage::CounterSnapshot;
 use quire_admin::clock;
@@ -214,7 +215,7 @@ async fn change_form(
             ("Managed until", "Pages are billed up to this meter, or without one until this day begins.")
         }
         MachineChangeKind::Removed => {
-            ("Removed", "Pages are billed up to this meter, or without one up to the day's last reading.")
+            ("Removed", "Pages are billed up to this meter, or without one up to the day's last meter.")
         }
         MachineChangeKind::Moved => {
             let field = new_site_field(store, device, now).await?;
@@ -267,6 +268,16 @@ async fn apply_change(
     change_machine(store, &change, clock::now()).await
 }
 
+/// Fills in the day and the new machine of a replacement that the site has reported.
+fn suggest_successor(input: &mut ChangeInput, line: &ReplacementLine) {
+    let proposal = &line.replacement;
+    // The field also takes an id, for a machine that its serial number does not identify.
+    let serial = proposal.new_serial.as_ref().filter(|_| proposal.new_serial != line.serial);
+
+    input.suggest("date", proposal.date);
+    input.suggest("new_serial", serial.unwrap_or(&proposal.new_device));
+}
+
 async fn change(
     caller: AdminCaller,
     Path((site, id)): Path<(String, String)>,
@@ -276,12 +287,27 @@ async fn change(
     let now = clock::now();
     let device = metered_device(store, &site, &id).await?;
     let kind = parse_choice("kind", input.text("kind").unwrap_or_default())?.unwrap_or_default();
+    let reported = match kind {
+        MachineChangeKind::Replaced => Box::pin(proposed_replacement(store, &device, now)).await?,
+        _ => None,
+    };
+
+    if let Some(line) = reported.as_ref().filter(|_| input.is_new) {
+        suggest_successor(&mut input, line);
+    }
     input.suggest("date", period::local(now, device.site.zone()).date());
 
     let outcome =
         if input.is_new { None } else { Some(Box::pin(apply_change(store, &device, kind, &input)).await) };
 
     let mut form = change_form(store, &device, kind, now).await?;
+    if let Some(line) = reported {
+        form.about += &format!(
+            " Its site reports: {}. {} Without typed meters, those that Quire has read apply.",
+            line.name(),
+            line.details()
+        );
+    }
     if let Some(id) = input.text("new_equipment_id") {
         form.warning =
             duplicate_id_warning(store, id, IdOwner::Serial(input.text("new_serial").unwrap_or_default()))

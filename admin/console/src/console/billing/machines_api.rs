@@ -8,6 +8,9 @@ use quire_admin::billing::contracts::{ContractEnd, end_contract};
 use quire_admin::billing::effect::BillEffect;
 use quire_admin::billing::machine::list::{MachineLine, machines};
 use quire_admin::billing::month_end::{MonthEndLine, month_end};
+use quire_admin::billing::replacements::confirm::{
+    ReplacementConfirmation, ReplacementOutcome, confirm_replacements,
+};
 use quire_admin::billing::split::correction::{CorrectionOutcome, SplitCorrection, correct_split};
 use quire_admin::billing::statement::{StatementLine, statement};
 use quire_admin::clock;
@@ -26,6 +29,7 @@ pub(super) fn routes() -> RouteTable {
     RouteTable::default()
         .api(RouteAccess::Viewer, routes!(list_machines))
         .api(RouteAccess::Operator, routes!(record_machine_change))
+        .api(RouteAccess::Operator, routes!(confirm_reported_replacements))
         .api(RouteAccess::Operator, routes!(add_adjustment))
         .api(RouteAccess::Operator, routes!(correct_pages))
         .api(RouteAccess::Admin, routes!(end_customer_contract))
@@ -47,6 +51,18 @@ async fn list_machines(list: ListRequest) -> ListResult {
               (status = 409, description = "A meter looks like a typo: correct it, or set `confirm`", body = ApiErrorBody)))]
 async fn record_machine_change(caller: AdminCaller, Json(change): Json<MachineChange>) -> EffectResult {
     Ok(Json(change_machine(&caller.store, &change, clock::now()).await?))
+}
+
+/// Confirm the replacements that sites have reported.
+#[utoipa::path(post, path = "/api/v1/billing/replacements", tag = "billing", request_body = ReplacementConfirmation,
+    responses((status = 200, description = "What changes", body = ReplacementOutcome),
+              (status = 404, description = "No such customer, site or device", body = ApiErrorBody),
+              (status = 409, description = "A device has no open finding `replaced`", body = ApiErrorBody)))]
+async fn confirm_reported_replacements(
+    caller: AdminCaller,
+    Json(confirmation): Json<ReplacementConfirmation>,
+) -> Result<Json<ReplacementOutcome>, AdminApiError> {
+    Ok(Json(Box::pin(confirm_replacements(&caller.store, &confirmation, clock::now())).await?))
 }
 
 /// Credit or add pages or money in the open period.

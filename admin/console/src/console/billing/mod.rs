@@ -1,7 +1,7 @@
 //! The pages and the API of billing.
 //!
 //! `usage` shows a period's usage, `checks` what to settle before it is final, `meters` the typed meters and manual
-//! devices, and `periods` each customer's schedule. `machines`, `divide`, `correct`, `contracts` and `identity` have the forms that change bills, and
+//! devices, and `periods` each customer's schedule. `machines`, `divide`, `correct`, `replacements`, `contracts` and `identity` have the forms that change bills, and
 //! `month_end` and `statement` summarise them. `api` and `machines_api` have the same in JSON. `prices` and `prices_api` have
 //! price plans, cost centres and amounts.
 
@@ -19,6 +19,7 @@ mod month_end;
 mod periods;
 mod prices;
 mod prices_api;
+mod replacements;
 mod requests;
 mod statement;
 pub(crate) mod tabs;
@@ -66,6 +67,7 @@ pub(super) fn routes() -> RouteTable {
         .merge(prices::routes())
         .merge(prices_api::routes())
         .merge(statement::routes())
+        .merge(replacements::routes())
         .merge(requests::routes())
         .merge(machines_api::routes())
         .merge(api::routes())

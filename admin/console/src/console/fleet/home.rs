@@ -46,8 +46,9 @@ struct HomePage {
     home: HomeSummary,
     /// `None` while they are first counted.
     checks: Option<OpenChecks>,
-    /// The length of the device list, which includes the devices of revoked sites.
+    /// The length of the device list, which includes the devices of revoked sites, without those that are `replaced`.
     devices: u64,
+    replaced: u64,
     conflicts: u64,
     /// Empty unless the caller is an admin.
     recovery: RecoveryState,
@@ -114,8 +115,21 @@ pub(super) async fn show(State(console): State<AdminConsoleState>, caller: Admin
     let devices = caller.store.count_devices(&DeviceQuery::default()).await?;
     let checks = console.check_counts.get(&caller.store, devices, now, &console.stop).await?;
 
+    let replaced: u64 = home.all_sites.iter().map(|site| site.replaced).sum();
+    let devices = devices.saturating_sub(replaced);
+
     let zone = caller.store.zone();
-    let page =
-        HomePage { stopped, frame: caller.frame(), now, zone, home, checks, devices, conflicts, recovery };
+    let page = HomePage {
+        stopped,
+        frame: caller.frame(),
+        now,
+        zone,
+        home,
+        checks,
+        devices,
+        replaced,
+        conflicts,
+        recovery,
+    };
     Ok(Html(page.render()?))
 }

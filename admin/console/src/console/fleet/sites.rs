@@ -103,6 +103,8 @@ struct SitesPage {
     devices: u64,
     /// How many of those devices are at revoked sites, which have no row.
     revoked_devices: u64,
+    /// The devices that are listed beside those, although they have a successor.
+    replaced: u64,
     readings: u64,
     pending: u64,
 }
@@ -146,7 +148,8 @@ pub(super) async fn show(
         list.store().current_sites(now).await?.into_iter().map(SiteOnPage::new).collect();
 
     let device_query = DeviceQuery { customer: list.scope.customer, ..DeviceQuery::default() };
-    let devices = caller.store.count_devices(&device_query).await?;
+    let replaced: u64 = sites.iter().map(|site| site.line.replaced).sum();
+    let devices = caller.store.count_devices(&device_query).await?.saturating_sub(replaced);
 
     let is_shown = |site: &SiteOnPage| {
         (filter.show != "problems" || !site.line.problems.is_empty())
@@ -161,6 +164,7 @@ pub(super) async fn show(
         with_problems: sites.iter().filter(|site| !site.line.problems.is_empty()).count() as u64,
         alive: sites.iter().filter(|site| site.line.is_reporting()).count(),
         devices,
+        replaced,
         revoked_devices: devices.saturating_sub(sites.iter().map(|site| site.devices).sum()),
         readings: sites.iter().map(|site| site.readings).sum(),
         pending: sites.iter().filter_map(|site| site.pending).sum(),

@@ -120,7 +120,10 @@ fn reword_detail(line: &AuditLine, device: &str) -> String {
         ("device.adopt", _) => device.to_owned(),
         ("check.accept" | "check.reopen", Some((_, rest))) => {
             let kind = CheckKind::ALL.into_iter().find(|kind| rest.ends_with(kind.word()));
-            format!("{device}: {}", kind.map_or("", CheckKind::label))
+            match kind {
+                Some(CheckKind::Replaced) if action == "check.accept" => format!("{device}: No replacement"),
+                _ => format!("{device}: {}", kind.map_or("", CheckKind::label)),
+            }
         }
         (_, Some((_, rest))) => format!("{device}{rest}"),
         _ if action.starts_with("alert.") => detail.split(": ").next().unwrap_or_default().to_owned(),

@@ -1,0 +1,213 @@
+//! Tests of the finding `replaced`, and of its confirmation.
+
+use quire_admin::billing::changes::{MachineChange, MachineChangeKind, change_machine};
+use quire_admin::billing::checks::{CheckAcceptance, CheckKind, accept_check, billing_checks};
+use quire_admin::billing::missing_meters::meters_missing;
+use quire_admin::billing::replacements::confirm::{
+    ReplacementConfirmation, ReplacementLine, confirm_replacements, proposed_replacements,
+    record_replacements,
+};
+use quire_admin::model::ActionError;
+use quire_admin::store::accounts::AdminRole;
+use serde_json::json;
+
+use super::prices::{amounts, client, save_plan};
+use crate::site::http::ConsoleClient;
+use crate::suite::bills::{BillingFixture, at};
+
+impl BillingFixture {
+    /// `new` is first read at the address of `old`, at noon of `day`.
+    async fn plug_in(&mut self, day: &str, old: &str, new: &str) {
+        let noon = format!("{day}T12:00");
+        self.read_total(&noon, new, 50).await;
+        self.send_successor(&noon, old, new, false).await;
+    }
+
+    /// The kind and the device of each open finding.
+    async fn open_findings(&self, now: &str) -> String {
+        let lines = billing_checks(&self.store, None, None, at(now)).await.unwrap();
+        let open = lines.iter().filter(|line| line.accepted_by.is_none());
+        Vec::from_iter(open.map(|line| format!("{} {}", line.kind.word(), line.device))).join(", ")
+    }
+
+    /// Confirms the named replacements, or all. Returns the devices that were confirmed, and those that were left.
+    async fn confirm(&self, now: &str, devices: &[&str]) -> [String; 2] {
+        let confirmation = ReplacementConfirmation {
+            site: Some("acme".to_owned()),
+            devices: devices.iter().map(|device| (*device).to_owned()).collect(),
+            ..ReplacementConfirmation::default()
+        };
+        let outcome = confirm_replacements(&self.store, &confirmation, at(now)).await.unwrap();
+
+        let ids =
+            |lines: Vec<ReplacementLine>| Vec::from_iter(lines.into_iter().map(|line| line.device)).join(" ");
+        [ids(outcome.confirmed), ids(outcome.left)]
+    }
+}
+
+/// The hidden fields of the form that confirms a preview, as a request's body.
+fn confirming_body(page: &str) -> String {
+    let effect = page.split(r#"id="effect""#).nth(1).unwrap().split("</form>").next().unwrap();
+    let inputs = effect.split(r#"<input type="hidden" name=""#).skip(1);
+    let pairs = inputs.map(|input| input.split(r#"">"#).next().unwrap().replace(r#"" value=""#, "="));
+    Vec::from_iter(pairs).join("&")
+}
+
+#[apply(test_on_both)]
+async fn replaced_takes_the_place_of_missing_from_the_next_day_until_the_printer_answers() {
+    let mut world = BillingFixture::with_machine().await;
+    world.plug_in("2023-12-20", "d", "n").await;
+    assert_eq!(world.open_findings("2023-12-20T23:59").await, "missing d");
+    assert_eq!(world.open_findings("2023-12-21").await, "replaced d");
+    assert_eq!(meters_missing(&world.store, at("2023-12-21")).await.unwrap().count, 0);
+
+    let what = billing_checks(&world.store, None, None, at("2023-12-21")).await.unwrap().remove(0).what;
+    assert!(what.contains(" D was replaced by ") && what.contains(" N on 20 Dec 2023"), "{what}");
+    let site = world.store.sites(at("2023-12-21")).await.unwrap().remove(0);
+    assert_eq!((site.devices, site.replaced), (1, 1));
+    assert_eq!(world.store.customers().await.unwrap().iter().map(|line| line.devices).sum::<u64>(), 1);
+
+    let reviewed = proposed_replacements(&world.store, None, None, at("2023-12-21")).await.unwrap();
+    world.read_total("2023-12-21T09:00", "d", 1_150).await;
+    assert_eq!(world.open_findings("2023-12-22").await, "");
+    let refusal = record_replacements(&world.store, &reviewed, false, at("2023-12-22")).await;
+    assert!(matches!(refusal, Err(ActionError::Conflict(_))), "{refusal:?}");
+}
+
+#[apply(test_on_both)]
+async fn one_form_confirms_a_fleet_and_each_day_has_one_base_fee() {
+    let mut world = BillingFixture::with_machine().await;
+    world.read_total("2023-12-06", "e", 500).await;
+    world.plug_in("2023-12-11", "d", "n").await;
+    world.plug_in("2023-12-21", "e", "o").await;
+    let admin = world.serve().await;
+    let clerk = client(&admin, &["Default"]).await;
+    save_plan(&clerk, "31").await;
+
+    let checks = clerk.send("GET /usage/checks", "").await.text;
+    assert!(
+        checks.contains("<h1>Check December 2023</h1>") && checks.contains("2 replaced printers"),
+        "{checks}"
+    );
+    let single = clerk.send("GET /sites/acme/devices/d/change?kind=replaced", "").await.text;
+    assert!(single.contains(r#"value="2023-12-11""#) && single.contains(r#"value="N""#), "{single}");
+
+    // A day costs 1.00. The old machines have 26 days each, and the new ones 21 and 11.
+    let preview = clerk.send("POST /usage/replacements", "").await.text;
+    for text in ["84.00 EUR", "52.00 EUR", "1,100 on 10 Dec 2023", "50 on 11 Dec 2023"] {
+        assert!(preview.contains(text), "{text}: {preview}");
+    }
+    assert_eq!(amounts(&clerk, "month=2023-12").await, "84.00");
+
+    let other = admin.add_token("other", AdminRole::Operator, &["Bolt"]).await;
+    let other = ConsoleClient::new(&admin).with_token(&other);
+    let outcome = other.expect(200, "POST /api/v1/billing/replacements", "{}").await;
+    assert_eq!(outcome, json!({"confirmed": [], "left": [], "effects": []}));
+    other.expect(303, "POST /usage/replacements", &confirming_body(&preview)).await;
+    assert_eq!(amounts(&clerk, "month=2023-12").await, "84.00");
+
+    clerk.expect(303, "POST /usage/replacements", &confirming_body(&preview)).await;
+    assert_eq!(amounts(&clerk, "month=2023-12").await, "52.00");
+    assert!(!world.open_findings("2023-12-22").await.contains("replaced"));
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn chain_of_replacements_is_confirmed_in_any_order() {
+    for first in [&[][..], &["n"]] {
+        let mut world = BillingFixture::with_machine().await;
+        world.plug_in("2023-12-11", "d", "n").await;
+        world.plug_in("2023-12-21", "n", "o").await;
+
+        let expected = if first.is_empty() { ["d n", ""] } else { ["n", "d"] };
+        assert_eq!(world.confirm("2023-12-22", first).await, expected);
+        world.confirm("2023-12-22", &[]).await;
+
+        assert_eq!(world.open_findings("2023-12-22").await, "");
+        assert!(world.end_month("2024-01-05").await);
+        assert_eq!(world.month("2024-01").await, "Default acme O 0");
+    }
+}
+
+#[apply(test_on_both)]
+async fn retired_printer_on_a_final_bill_is_replaced_from_the_first_open_day() {
+    let mut world = BillingFixture::with_machine().await;
+    world.plug_in("2023-12-11", "d", "n").await;
+    world.send_successor("2023-12-11T12:00", "d", "n", true).await;
+    let admin = world.serve().await;
+    let clerk = client(&admin, &[]).await;
+    save_plan(&clerk, "31").await;
+    assert!(world.end_month("2024-01-05").await);
+    assert_eq!(amounts(&clerk, "month=2024-01").await, "62.00");
+
+    let outcome = clerk.expect(200, "POST /api/v1/billing/replacements", "{}").await;
+    let proposal = &outcome["confirmed"][0]["replacement"];
+    assert_eq!(json!([proposal["replaced_on"], proposal["date"]]), json!(["2023-12-11", "2024-01-01"]));
+    assert_eq!(amounts(&clerk, "month=2023-12").await, "47.00");
+    assert_eq!(amounts(&clerk, "month=2024-01").await, "31.00");
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn denied_replacement_stays_denied_for_that_successor_and_the_meter_is_missing() {
+    let mut world = BillingFixture::with_machine().await;
+    world.plug_in("2023-12-11", "d", "n").await;
+    let denial = CheckAcceptance {
+        site: "acme".to_owned(),
+        device: "d".to_owned(),
+        kind: CheckKind::Replaced,
+        undo: false,
+        payer: None,
+    };
+    accept_check(&world.store, &denial).await.unwrap();
+    assert!(world.end_month("2024-01-05").await);
+
+    world.read_total("2024-01-06", "n", 60).await;
+    assert_eq!(world.open_findings("2024-01-07").await, "missing d");
+    assert_eq!(world.confirm("2024-01-07", &[]).await, ["", ""]);
+
+    world.read_total("2024-01-07", "d", 1_100).await;
+    world.plug_in("2024-01-07", "d", "o").await;
+    assert_eq!(world.open_findings("2024-01-08").await, "replaced d");
+}
+
+#[apply(test_on_both)]
+async fn doubtful_replacement_is_confirmed_only_if_it_is_named() {
+    let mut world = BillingFixture::with_machine().await;
+    for (old, new) in [("e", "o"), ("f", "p"), ("g", "q"), ("h", "r")] {
+        world.read_total("2023-12-06", old, 500).await;
+        world.plug_in("2023-12-11", old, new).await;
+    }
+    world.set_managed("o", false).await;
+    world.type_total("2023-12-15", "f", "2023-12-14", 520).await.unwrap();
+    let swap = MachineChange {
+        new_serial: Some("Q".to_owned()),
+        ..super::change(MachineChangeKind::Replaced, "2023-12-11", 1_100)
+    };
+    change_machine(&world.store, &swap, at("2023-12-15")).await.unwrap();
+
+    assert_eq!(world.confirm("2023-12-15", &[]).await, ["h", "e f g"]);
+    assert!(world.month("2023-12").await.contains("(Default acme O 0)"));
+    assert_eq!(world.confirm("2023-12-15", &["E"]).await, ["e", "f g"]);
+    assert!(world.month("2023-12").await.contains(", Default acme O 0"));
+}
+
+#[apply(test_on_both)]
+async fn meter_typed_for_the_day_of_the_replacement_is_billed() {
+    let mut world = BillingFixture::with_machine().await;
+    world.plug_in("2023-12-11", "d", "n").await;
+    world.type_total("2023-12-12", "d", "2023-12-11", 1_130).await.unwrap();
+
+    assert_eq!(world.confirm("2023-12-12", &[]).await, ["d", ""]);
+    assert_eq!(world.month("2023-12").await, "Default acme D 130, Default acme N 0");
+}
+
+#[apply(test_on_both)]
+async fn replaced_printer_that_another_site_reads_is_no_finding() {
+    let mut world = BillingFixture::with_machine().await;
+    let mut annex = world.enrol("annex", "Default", "2023-12-06").await;
+    world.plug_in("2023-12-11", "d", "n").await;
+    world.read_at(&mut annex, &[("2023-12-12", 1_100), ("2023-12-13", 1_120)]).await;
+
+    assert_eq!(world.open_findings("2023-12-14").await, "");
+}
