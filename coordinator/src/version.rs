@@ -59,4 +59,5 @@ pub const VERSION_16: u32 = 16;
 /// Adds `cluster.slow_search`, which makes `search slowed` one alert for the site.
 /// Adds the title of an alert. An open alert can change its text, and notify again.
 /// Adds each printer's silence and absences, and the site's losses of printers. A range's diagnosis only sums them up.
+/// A meter is lost whatever its source. Adds `MeterLoss`, `AcceptLostMeters`, read methods, and `NodeReach::had_meters`.
 pub const VERSION_17: u32 = 17;

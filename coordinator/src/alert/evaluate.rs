@@ -13,6 +13,7 @@ use quire_proto::message::alert_phrase::SUBJECT_GONE;
 use quire_proto::reading::{Reading, Supply};
 use quire_proto::store::{AlertChange, AlertRow, AuditRow, DeviceRow, Member, Meta, UnitRow};
 
+use super::lost_meters::{MeterLosses, OpenLossAlerts};
 use super::lost_printers::is_about_loss;
 use super::maintenance::{self, DrainedNodes};
 use super::pending;
@@ -73,6 +74,7 @@ pub struct RuleEvaluator<'a, T: TableRead + ?Sized> {
     pub(super) meta: Meta,
     node_names: BTreeMap<u64, String>,
     drained: DrainedNodes,
+    loss_alerts: OpenLossAlerts,
 }
 
 impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
@@ -87,6 +89,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
             meta: rows::meta(tables)?,
             node_names,
             drained,
+            loss_alerts: OpenLossAlerts::default(),
         })
     }
 
@@ -114,7 +117,14 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         let silent_ms =
             self.settings.metering.hours.working_ms(idle_ms, Millis(self.meta.claim_renewed_at_ms));
         let node = self.node_names.get(&row.node).map(String::as_str);
-        let lost_meters = super::lost_meters::describe(self.tables, &self.meta, &row)?;
+        let losses = MeterLosses {
+            tables: self.tables,
+            meta: &self.meta,
+            rules: self.rules,
+            read_every_ms: self.settings.metering.every_ms,
+            site_alerts: &self.loss_alerts,
+        };
+        let lost_meters = losses.describe(&row, &open)?;
         let device =
             DeviceSubject { row: &row, reading: &reading, node, silent_ms, lost_meters: &lost_meters };
 

@@ -3,16 +3,16 @@
 //! Only the delay changes, and never the condition. So an open alert stays open when its node is drained, and resuming a
 //! node that is still away ends the wait. A site's own rules keep their `for`.
 
-use quire_proto::store::{Member, Meta, UnitRow};
+use quire_proto::store::{Member, Meta};
 
-use super::lost_meters;
 use super::subject::AlertSubject;
 use crate::health::overdue;
+use crate::metering::lost_meters;
 use crate::network::printer_reach::gets_all_meters;
 use crate::settings::AlertRule;
 use crate::settings::builtin_rules::DrainExcuse;
 use crate::store::rows;
-use crate::store::tables::{Table, TableRead, TableReadExt as _};
+use crate::store::tables::TableRead;
 
 /// Longer than it takes to patch and reboot a machine, and short enough to notice a forgotten one on the same day.
 const DRAIN_GRACE_MS: u64 = 4 * 3_600_000;
@@ -48,10 +48,7 @@ impl DrainedNodes {
             }
             (DrainExcuse::OnlyMeters, AlertSubject::Device(device)) if !device.lost_meters.is_empty() => {
                 // A row that cannot be read excuses nothing.
-                let unit: Option<UnitRow> =
-                    tables.row(Table::Units, device.row.unit.as_bytes()).ok().flatten();
-                let results =
-                    unit.as_ref().map_or(&[][..], |unit| lost_meters::reach_results(unit, device.row));
+                let results = lost_meters::reach_results(tables, device.row).unwrap_or_default();
                 results.iter().any(|result| self.0.contains(&result.node) && gets_all_meters(result))
             }
             (DrainExcuse::OwnNode | DrainExcuse::OnlyMeters, _) => false,

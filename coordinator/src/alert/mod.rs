@@ -31,7 +31,7 @@ use quire_proto::store::AlertRow;
 
 use crate::backoff::doubled_ms;
 
-pub use crate::settings::builtin_rules::{BUILTIN_ALERTS, BuiltinAlert};
+pub use crate::settings::builtin_rules::{BUILTIN_ALERTS, BuiltinAlert, METERS_LOST};
 pub use apply::CLEARED_RETENTION_MS;
 #[cfg(test)]
 pub(crate) use apply::MAX_ALERTS;

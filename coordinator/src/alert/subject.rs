@@ -26,7 +26,7 @@ pub(super) struct DeviceSubject<'a> {
     pub(super) node: Option<&'a str>,
     /// The time since its latest reading during which it could have been read.
     pub(super) silent_ms: u64,
-    /// A description of the meters that no working node gets; empty if there are none.
+    /// A description of its lost meters and their cause; empty while there is nothing to tell.
     pub(super) lost_meters: &'a str,
 }
 

@@ -5,18 +5,19 @@
 //! - `meters` turns lifetime counters into usage, within the plausibility limits of `jump_limit`.
 //! - `levels` has the rule for a replaced supply, which `replacements` applies on site. `supplies` has the rule of
 //!   cluster versions 8 and 9.
-//! - `lost_meters` notes the meters that readings have stopped giving.
+//! - `lost_meters` notes the meters that readings have stopped giving, and `accepted_loss` gives them up.
 //! - `history` stores and compacts readings.
 //! - `expiry` takes devices that are no longer read out of the reports.
 //!
 //! Invariant: usage never decreases. The Web Admin computes its tallies with the same `meters` code as the
 //! site, so both count by the same rules.
 
+pub(crate) mod accepted_loss;
 pub mod expiry;
 pub mod history;
 pub(crate) mod jump_limit;
 pub mod levels;
-pub(crate) mod lost_meters;
+pub mod lost_meters;
 pub mod meters;
 pub mod monthly;
 pub(crate) mod replacements;

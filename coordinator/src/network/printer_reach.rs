@@ -132,6 +132,16 @@ pub fn gets_all_meters(result: &NodeReach) -> bool {
     result.answers && !result.lacks_meters
 }
 
+/// How likely a node's reads are to have all meters; more is better. While no node gets them, as when a web server sleeps,
+/// the one that did last is the first to get them again.
+pub fn meter_rank(result: &NodeReach) -> u8 {
+    match (result.answers, result.lacks_meters) {
+        (true, false) => 2,
+        (true, true) => u8::from(result.had_meters),
+        (false, _) => 0,
+    }
+}
+
 /// Whether a meter comes from a page or from IPP, and not from an OID.
 pub fn is_from_web(meter: &Meter) -> bool {
     meter.source.starts_with(|first: char| !first.is_ascii_digit())

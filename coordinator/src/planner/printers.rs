@@ -9,7 +9,7 @@ use quire_proto::store::unit_probe::State;
 use quire_proto::store::{NodeReach, PrinterGroup, Reader, UnitRow};
 
 use super::UnitSpec;
-use crate::network::printer_reach::{self, result_of};
+use crate::network::printer_reach::{self, meter_rank, result_of};
 use crate::store::rows;
 use crate::store::tables::{TableError, TableRead};
 
@@ -39,7 +39,7 @@ impl PrinterRange {
     pub(super) fn answers(&self, node: NodeId) -> usize {
         let counts = |group: &&PrinterGroup| {
             let Some(own) = result_of(&group.nodes, node.0) else { return false };
-            let is_lesser = own.lacks_meters && group.nodes.iter().any(printer_reach::gets_all_meters);
+            let is_lesser = group.nodes.iter().any(|other| meter_rank(other) > meter_rank(&own));
             own.answers && !is_lesser && (!own.in_doubt || node == self.owner)
         };
         self.groups.iter().filter(counts).map(|group| group.hosts.len()).sum()

@@ -13,12 +13,13 @@
 //! 4. A node that has lost many printers puts its other answers in doubt, before it is given those printers instead.
 //!
 //! A printer may answer a node's probes, and yet refuse its reads. A new reader that finds this reports silence.
-//! Likewise, a reader that keeps missing meters reports that it lacks them, whatever its probes say.
+//! Likewise, a reader that keeps missing meters reports that it lacks them, whatever its probes say. It does so until some
+//! node gets them again. If they were missing for its reads alone, it goes on for a week.
 
 mod printer;
 mod share;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
@@ -29,11 +30,12 @@ use quire_proto::store::{DeviceRow, PrinterChange, ReportPrinterReach, UnitRow};
 use super::view::placements;
 use super::{NodeView, PlanView, UnitSpec, may_contact, probe_address};
 use crate::discovery::segments;
+use crate::metering::lost_meters;
 use crate::network::printer_reach::{self, result_of};
 use crate::settings::{DiscoverySettings, Settings};
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
-use crate::version::{VERSION_15, VERSION_16};
+use crate::version::{VERSION_15, VERSION_16, VERSION_17};
 use printer::{NODES_PER_TURN, ReachNews, Retry, Turn};
 pub use printer::{ProbeResult, ProbeTarget};
 use share::{ProbeDuty, ProbeShare};
@@ -94,8 +96,18 @@ struct RangeState {
     retries: BTreeMap<IpAddr, Retry>,
     /// The printers that have refused this node's reads, and when.
     unreadable: BTreeMap<IpAddr, Millis>,
-    /// The printers of which this node's reads have lacked meters, and when they last did.
-    incomplete: BTreeMap<IpAddr, Millis>,
+    /// The printers of which this node's reads have lacked meters.
+    incomplete: BTreeMap<IpAddr, IncompleteReads>,
+    /// The printers for whose lost meters a node is sought.
+    losses: BTreeSet<IpAddr>,
+}
+
+/// This node's reads of a printer that have lacked meters.
+#[derive(Clone, Copy, Debug)]
+struct IncompleteReads {
+    latest_at: Millis,
+    /// False if the node that had got the meters has lacked them too, so that the printer may be the cause.
+    is_own_fault: bool,
 }
 
 /// The parts of a device's row that can make a probe due.
@@ -104,6 +116,8 @@ struct PrinterSummary {
     ip: IpAddr,
     is_missed: bool,
     lacks_meters: bool,
+    /// The number of nodes in its loss of meters.
+    lacking_nodes: usize,
 }
 
 impl PrinterSummary {
@@ -112,6 +126,7 @@ impl PrinterSummary {
             ip,
             is_missed: device.misses > 0,
             lacks_meters: printer_reach::keeps_missing_meters(device),
+            lacking_nodes: device.meter_loss.as_ref().map_or(0, |loss| loss.nodes.len()),
         }
     }
 }
@@ -294,6 +309,7 @@ impl ReachProber {
             finding: key.news.finding.into(),
             hops: key.news.hops,
             lacks_meters: key.news.lacks_meters,
+            had_meters: key.news.had_meters,
             last_reader: key.last_reader,
         });
         let changes: Vec<PrinterChange> = changes.collect();
@@ -352,16 +368,33 @@ impl RangeState {
     }
 
     /// Notes what this node's own reads say about the meters that it gets.
-    fn follow_reads(&mut self, targets: &BTreeMap<IpAddr, ProbeTarget>, now: Millis) {
-        self.incomplete.retain(|ip, at| targets.contains_key(ip) && !at.has_lasted(UNREADABLE_FOR_MS, now));
-
-        for (ip, target) in targets.iter().filter(|(_, target)| target.is_last_reader) {
+    fn follow_reads(&mut self, targets: &BTreeMap<IpAddr, ProbeTarget>, me: NodeId, now: Millis) {
+        for (ip, target) in targets {
+            let has_all_meters = target.is_last_reader && target.device.lost_meters.is_empty();
             if target.reads_lack_meters() {
-                self.incomplete.insert(*ip, now);
-            } else if target.device.lost_meters.is_empty() && self.incomplete.remove(ip).is_some() {
+                self.incomplete.insert(*ip, IncompleteReads { latest_at: now, is_own_fault: true });
+            } else if has_all_meters && self.incomplete.remove(ip).is_some() {
                 self.retries.remove(ip);
             }
+
+            let own_loss = target.device.meter_loss.as_ref().filter(|loss| loss.nodes.contains(&me.0));
+            if let Some((loss, reads)) = own_loss.zip(self.incomplete.get_mut(ip)) {
+                reads.is_own_fault = !lost_meters::includes_last_reader(loss);
+            }
         }
+
+        // A web server that is back for one node may be back for all, so each probes at once.
+        let losses = targets.iter().filter(|(_, target)| lost_meters::may_depend_on_node(&target.device));
+        let losses = BTreeSet::from_iter(losses.map(|(ip, _)| *ip));
+        for ended in self.losses.difference(&losses) {
+            self.retries.remove(ended);
+        }
+
+        self.incomplete.retain(|ip, reads| {
+            let is_barred = reads.is_own_fault && !reads.latest_at.has_lasted(UNREADABLE_FOR_MS, now);
+            losses.contains(ip) || (is_barred && targets.contains_key(ip))
+        });
+        self.losses = losses;
     }
 
     /// Adds the range's due probes to a round, and sets when the next is due.
@@ -381,7 +414,7 @@ impl RangeState {
         round.devices_read += targets.len().max(1);
         self.printers =
             Some(targets.iter().map(|(ip, target)| PrinterSummary::of(*ip, &target.device)).collect());
-        self.follow_reads(&targets, context.now);
+        self.follow_reads(&targets, context.me, context.now);
         self.retries.retain(|ip, retry| targets.get(ip).is_some_and(|target| target.keeps(retry)));
         self.unreadable.retain(|ip, since| {
             let is_unread = targets.get(ip).is_some_and(|target| !target.is_last_reader);
@@ -500,6 +533,8 @@ impl<T: TableRead> ProbeContext<'_, T> {
 
             let results = stored.get(&peer.ip()).map_or(&[][..], Vec::as_slice);
             let reader = printer_reach::reader_of(unit, &device.address);
+            let last_complete_reader =
+                device.meter_loss.as_ref().map_or(device.node, |loss| loss.last_reader);
             let target = ProbeTarget {
                 peer,
                 range,
@@ -509,6 +544,7 @@ impl<T: TableRead> ProbeContext<'_, T> {
                 own: result_of(results, self.me.0),
                 is_reader: reader == self.me.0,
                 is_last_reader: device.node == self.me.0,
+                had_meters: meta.cluster_version >= VERSION_17 && last_complete_reader == self.me.0,
                 is_last_reader_alive: rows::node_liveness(&meta, device.node).is_some(),
                 is_reader_trusted: results.iter().any(|result| result.node == reader && result.answers)
                     || results.is_empty(),

@@ -10,7 +10,7 @@ use quire_proto::id::{NodeId, rendezvous_weight};
 use quire_proto::store::{NodeReach, Reader};
 
 use super::{PlanView, UnitSpec, may_contact};
-use crate::network::printer_reach::{self, gets_all_meters, result_of};
+use crate::network::printer_reach::{self, gets_all_meters, meter_rank, result_of};
 
 /// Why a printer needs another reader than its range's owner.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl PlanView {
             };
             let is_better = |other: &&NodeReach| match need {
                 ReaderNeed::Answers => other.answers,
-                ReaderNeed::Meters => gets_all_meters(other),
+                ReaderNeed::Meters => own.is_some_and(|own| meter_rank(other) > meter_rank(&own)),
                 ReaderNeed::Distance => gets_all_meters(other) && is_nearer(other),
             };
             let better: Vec<NodeReach> = group.nodes.iter().filter(is_better).copied().collect();
@@ -96,7 +96,7 @@ impl PlanView {
             let may_read = node.is_eligible() && may_contact(self, node, spec) && is_sure_enough;
 
             let weight = Reverse(rendezvous_weight(&range, node.id));
-            let quality = (node.stalled, result.lacks_meters, is_unsure);
+            let quality = (node.stalled, Reverse(meter_rank(result)), is_unsure);
             may_read.then_some((quality, result.hops.or(nearest), is_new, weight, result.node))
         });
         ranked.min().map(|(.., node)| node)

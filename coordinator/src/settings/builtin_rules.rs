@@ -9,6 +9,7 @@ use crate::store::rows::DAY_MS;
 use crate::version::{VERSION_11, VERSION_17};
 
 pub(crate) const PRINTER_SILENT: &str = "printer silent";
+pub const METERS_LOST: &str = "meters lost";
 
 /// Follows the name of a built-in rule that stays in force beside a site's rule of that name.
 pub(crate) const BUILTIN_SUFFIX: &str = " (built-in)";
@@ -136,8 +137,8 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
         When::Derived(printer_silent),
     ),
     BuiltinAlert::new(
-        "meters lost",
-        "No working collector gets all of the meters that the printer had",
+        METERS_LOST,
+        "The printer is read, but without a meter that it had",
         When::Fixed(r#"device.lost_meters != """#),
     )
     .excused_by(DrainExcuse::OnlyMeters),

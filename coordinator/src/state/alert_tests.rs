@@ -20,6 +20,7 @@ use crate::settings::{AlertRule, NotifyTarget, Settings};
 use crate::store::tables::MemoryTables;
 
 mod builtin;
+mod lost_meters;
 mod lost_printers;
 mod maintenance;
 mod pending;

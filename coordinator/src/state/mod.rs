@@ -67,7 +67,7 @@ use quire_proto::store::{Join, Member, Plan, Releases, RemoveMember, UnitRow, Up
 
 use crate::discovery::segments;
 use crate::identity::{lookup, overrides, review};
-use crate::metering::{expiry, history};
+use crate::metering::{accepted_loss, expiry, history};
 use crate::planner::cost;
 use crate::raft::{admission, divergence, rotation, upgrade};
 use crate::schedule::{sweep_marks, usm_refusals};
@@ -158,6 +158,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::DecideIdentity(decide)) => return review::apply_decision(tables, index, at_ms, decide),
         Some(Kind::SetDevice(set)) => overrides::set(tables, index, at_ms, set)?,
         Some(Kind::RetireDevice(retire)) => retire::apply(tables, index, led_at_ms, retire)?,
+        Some(Kind::AcceptLostMeters(accept)) => accepted_loss::apply(tables, index, led_at_ms, accept)?,
         Some(Kind::NoteExposure(note)) => {
             crate::exposure::apply::note_changes(tables, index, led_at_ms, note)?
         }

@@ -111,7 +111,13 @@ fn apply_change(
     change: &PrinterChange,
 ) {
     let silence = NodeReach { node, ..NodeReach::default() };
-    let answer = NodeReach { answers: true, hops: change.hops, lacks_meters: change.lacks_meters, ..silence };
+    let answer = NodeReach {
+        answers: true,
+        hops: change.hops,
+        lacks_meters: change.lacks_meters,
+        had_meters: change.had_meters,
+        ..silence
+    };
     let last_reader = NodeReach { node: change.last_reader, answers: true, ..silence };
 
     for ip in printer_reach::hosts(range, &change.hosts) {

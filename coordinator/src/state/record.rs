@@ -253,7 +253,7 @@ fn record_reading(
     let is_agent_switch = choice != AgentChoice::Same;
     if is_agent_switch {
         switch_agent(tables, ids, reading, &mut device, &face, choice)?;
-        device.lost_meters.clear();
+        lost_meters::handle_agent_switch(meta, &mut device);
     }
     if is_new && meta.cluster_version >= VERSION_16 {
         searches::record_new_printer(tables, &observation.unit)?;
@@ -365,8 +365,14 @@ fn advance_device(
     let exposure_pages_before = exposure::apply::pages_used(device);
     let monthly_pages_before = monthly::pages_used(device);
     let is_turning_point = update_meters_and_supplies(tables, meta, ids, reading, device);
-    if meta.cluster_version >= VERSION_16 {
-        lost_meters::advance(device, reading.node.0, || reading.view.counters(), observation.at_ms);
+    let metered = lost_meters::MeteredReading {
+        node: reading.node.0,
+        observation,
+        view: reading.view,
+        encoded: reading.encoded,
+    };
+    if let Some(event) = lost_meters::advance(tables, meta, device, &metered)? {
+        ids.put_event(tables, &event);
     }
     expiry::mark_read(tables, meta, ids, device)?;
 

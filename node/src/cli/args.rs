@@ -161,7 +161,7 @@ pub(crate) enum CliCommand {
         #[arg(long, value_name = "NODE")]
         only_node: Option<String>,
     },
-    /// Show or retire one device, or set its name, location or asset number
+    /// Show or retire one device, accept its lost meters, or set its name, location or asset number
     Device {
         #[command(subcommand)]
         command: DeviceCommand,
@@ -488,6 +488,15 @@ pub(crate) enum DeviceCommand {
         /// Retire every printer whose address a new one has taken
         #[arg(long, conflicts_with = "device")]
         replaced: bool,
+    },
+    /// Accept that a printer no longer gives some of its meters, which ends its alert `meters lost`
+    AcceptLostMeters {
+        /// The device's id, address, serial number or MAC address
+        #[arg(required_unless_present = "all")]
+        device: Option<String>,
+        /// Accept it for every printer with that alert
+        #[arg(long, conflicts_with = "device")]
+        all: bool,
     },
     /// Set name, location or asset; an empty value restores the one that the device reports
     Set {

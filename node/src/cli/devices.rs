@@ -66,6 +66,12 @@ pub(super) async fn device(
         DeviceCommand::Retire { device: Some(device), .. } => {
             node.change(&format!("control/device/{}/retire", percent_encode(&device)), &()).await
         }
+        DeviceCommand::AcceptLostMeters { device: None, all: _ } => {
+            node.change("api/v1/alerts/accept-lost-meters", &()).await
+        }
+        DeviceCommand::AcceptLostMeters { device: Some(device), .. } => {
+            node.change(&format!("api/v1/device/{}/accept-lost-meters", percent_encode(&device)), &()).await
+        }
         DeviceCommand::Show { device } => {
             let details: Value = node.get(&format!("api/v1/device/{}", percent_encode(&device))).await?;
             output::object(format, &details, &format_fields(&details))?;

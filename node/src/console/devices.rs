@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use axum::http::HeaderMap;
-use axum::response::Response;
-use axum::{Json, Router};
+use axum::response::{IntoResponse as _, Response};
+use axum::{Extension, Json, Router};
 use quire_cluster::Cluster;
 use quire_coordinator::identity::lookup;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
@@ -18,28 +18,35 @@ use quire_proto::id::{DeviceId, Millis};
 use quire_proto::store::command::Kind;
 use quire_proto::store::decide_identity::What;
 use quire_proto::store::{
-    DecideIdentity, DecisionRow, DeviceRow, Merge, RetireDevice, ReviewRow, SetDevice, Split, Typed,
+    AcceptLostMeters, DecideIdentity, DecisionRow, DeviceRow, Merge, RetireDevice, ReviewRow, SetDevice,
+    Split, Typed,
 };
 use quire_web::api::ApiErrorBody;
 use quire_web::routes;
 use quire_web::routing::post;
-use serde::Deserialize;
-use utoipa::IntoParams;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 
-use super::ConsoleState;
 use super::api::{DocumentedRoutes, StrictQuery};
 use super::control::messages::{MergeOptions, SettleOptions, SplitOptions, UndoOptions};
 use super::control::{
     ApiError, JsonResult, audit_actor, bad_request, changes_response, commit, propose, require_version_13,
     wait_applied,
 };
+use super::guard::Caller;
 use super::listing::{TableListing, list_response};
 use super::objects::{
     self, DecisionObject, DeviceObject, EventObject, ReadingObject, ReviewCaseObject, events_of,
 };
+use super::{ConsoleState, why};
 
 pub(super) fn listing_routes() -> DocumentedRoutes {
-    DocumentedRoutes::new().routes(routes!(list_review)).routes(routes!(list_decisions)).routes(routes!(show))
+    DocumentedRoutes::new()
+        .routes(routes!(list_review))
+        .routes(routes!(list_decisions))
+        .routes(routes!(show))
+        .routes(routes!(accept_loss))
+        .routes(routes!(accept_all_losses))
 }
 
 pub(super) fn control_routes() -> Router<Arc<ConsoleState>> {
@@ -242,6 +249,62 @@ pub(super) async fn retire_replaced(state: &ConsoleState, by: &str) -> Result<St
 
     let retire = RetireDevice { device: String::new(), by: by.to_owned(), all_replaced: true };
     commit(state, Kind::RetireDevice(retire)).await
+}
+
+/// The result of accepting lost meters.
+#[derive(Serialize, ToSchema)]
+struct AcceptedLoss {
+    /// What was accepted, in words.
+    changes: String,
+}
+
+/// Accept the loss of a device's meters, which ends its alert `meters lost`.
+#[utoipa::path(post, path = "/api/v1/device/{id}/accept-lost-meters", tag = "devices",
+    params(("id" = String, Path, description = "A device's id, address, serial number or MAC address")),
+    responses((status = 200, description = "The device has no lost meter now", body = AcceptedLoss),
+              (status = 400, description = "Some nodes have an earlier release", body = ApiErrorBody),
+              (status = 403, description = "The role operator is needed", body = ApiErrorBody),
+              (status = 404, description = "No such device, or several", body = ApiErrorBody)))]
+async fn accept_loss(
+    State(state): State<Arc<ConsoleState>>,
+    caller: Option<Extension<Caller>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
+    let Some(by) = why::operator_name(caller) else { return Ok(why::operator_needed()) };
+    let id = resolve_device(&state.cluster.view(), &id).map_err(ApiError::not_found)?;
+
+    let changes = accept_lost_meters(&state, Some(id), &by).await?;
+    Ok(Json(AcceptedLoss { changes }).into_response())
+}
+
+/// Accept the loss of meters for every device with an open alert `meters lost`.
+#[utoipa::path(post, path = "/api/v1/alerts/accept-lost-meters", tag = "devices",
+    responses((status = 200, description = "The losses are accepted", body = AcceptedLoss),
+              (status = 400, description = "Some nodes have an earlier release", body = ApiErrorBody),
+              (status = 403, description = "The role operator is needed", body = ApiErrorBody)))]
+async fn accept_all_losses(
+    State(state): State<Arc<ConsoleState>>,
+    caller: Option<Extension<Caller>>,
+) -> Result<Response, ApiError> {
+    let Some(by) = why::operator_name(caller) else { return Ok(why::operator_needed()) };
+
+    let changes = accept_lost_meters(&state, None, &by).await?;
+    Ok(Json(AcceptedLoss { changes }).into_response())
+}
+
+/// Gives up the lost meters of the device with this id. Without one, it does so for all that have an open alert.
+pub(super) async fn accept_lost_meters(
+    state: &ConsoleState,
+    id: Option<String>,
+    by: &str,
+) -> Result<String, ApiError> {
+    if rows::meta(&state.cluster.view())?.cluster_version < quire_coordinator::version::VERSION_17 {
+        return Err(bad_request(quire_proto::message::nodes_outdated().text));
+    }
+
+    let all_alerted = id.is_none();
+    let accept = AcceptLostMeters { device: id.unwrap_or_default(), by: by.to_owned(), all_alerted };
+    commit(state, Kind::AcceptLostMeters(accept)).await
 }
 
 /// Overrides fields of a device. An empty value removes the override, so that readings set the field again.

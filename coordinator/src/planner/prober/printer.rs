@@ -58,11 +58,12 @@ pub(super) struct ReachNews {
     pub(super) finding: Finding,
     pub(super) hops: Option<u32>,
     pub(super) lacks_meters: bool,
+    pub(super) had_meters: bool,
 }
 
 impl From<Finding> for ReachNews {
     fn from(finding: Finding) -> ReachNews {
-        ReachNews { finding, hops: None, lacks_meters: false }
+        ReachNews { finding, hops: None, lacks_meters: false, had_meters: false }
     }
 }
 
@@ -113,6 +114,8 @@ pub struct ProbeTarget {
     pub(super) own: Option<NodeReach>,
     pub(super) is_reader: bool,
     pub(super) is_last_reader: bool,
+    /// This node has taken the latest reading with all meters. Since cluster version 17.
+    pub(super) had_meters: bool,
     pub(super) is_last_reader_alive: bool,
     /// The planner takes it that the printer answers its reader.
     pub(super) is_reader_trusted: bool,
@@ -196,14 +199,21 @@ impl ProbeTarget {
 
     fn news_of_answer(&self, hops: Option<u32>, lacks_meters: bool) -> Option<ReachNews> {
         let hops = hops.or(self.own.and_then(|own| own.hops));
+        let had_meters = lacks_meters && self.had_meters;
+        let news = ReachNews { finding: Finding::Answers, hops, lacks_meters, had_meters };
+
         let is_in_doubt = self.own.is_some_and(|own| own.in_doubt);
         if self.is_missed() && self.is_reader_trusted && !self.is_reader && !is_in_doubt {
-            return Some(ReachNews { finding: Finding::AnswersDespiteMiss, hops, lacks_meters });
+            return Some(ReachNews { finding: Finding::AnswersDespiteMiss, ..news });
         }
 
-        let is_known =
-            self.own.is_some_and(|own| own.answers && own.hops == hops && own.lacks_meters == lacks_meters);
-        (is_in_doubt || !is_known).then_some(ReachNews { finding: Finding::Answers, hops, lacks_meters })
+        let is_known = self.own.is_some_and(|own| {
+            own.answers
+                && own.hops == hops
+                && own.lacks_meters == lacks_meters
+                && own.had_meters == had_meters
+        });
+        (is_in_doubt || !is_known).then_some(news)
     }
 
     fn is_silence_news(&self, retry: &Retry) -> bool {

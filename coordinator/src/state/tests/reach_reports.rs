@@ -15,7 +15,7 @@ fn printer_answer(node: u64) -> Kind {
         finding: Finding::Answers.into(),
         hops: None,
         last_reader: 1,
-        lacks_meters: false,
+        ..PrinterChange::default()
     };
     Kind::ReportPrinterReach(ReportPrinterReach { node, changes: vec![change], suspects_firewall: false })
 }

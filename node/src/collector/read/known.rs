@@ -54,8 +54,11 @@ pub(crate) async fn read_known(
     }
 
     let has_web_findings = !device.web_problem.is_empty() || !device.web_ports.is_empty();
-    if is_requested && has_web_findings {
-        // The operator may have just changed the device's TLS settings.
+    // The operator may have just mended the device's web server.
+    let may_be_mended = is_requested && (has_web_findings || !device.lost_meters.is_empty());
+    // Another node has read the device meanwhile, so this node's failed visits say nothing any more.
+    let is_new_reader = device.node != context.host.me().id.0;
+    if may_be_mended || is_new_reader {
         context.web.end_backoff(peer.ip());
     }
 
@@ -166,7 +169,8 @@ impl KnownDeviceRead<'_> {
             return Ok(TaskOutcome::Failed);
         }
 
-        self.report_reading(running, &reading, &credential, &pin);
+        let read_method = context.read_method(&reading.facts, peer.ip(), outcome.profile_failed);
+        self.report_reading(running, &reading, &credential, &pin, read_method);
         multi_device::discover(context, self.agent(), &credential, &additional_indices).await;
         Ok(TaskOutcome::Done)
     }
@@ -235,6 +239,7 @@ impl KnownDeviceRead<'_> {
         reading: &Reading,
         credential: &Arc<Credential>,
         pin: &web::CertPin,
+        read_method: u32,
     ) {
         let held_back = self.with_stored_vendor(reading);
         let observation =
@@ -244,6 +249,7 @@ impl KnownDeviceRead<'_> {
             certificate: pin.newly_pinned(),
             web_problem: self.context.web_problem(self.peer.ip()),
             web_ports: self.context.web_ports(self.peer.ip()),
+            read_method,
             ..observation
         };
 

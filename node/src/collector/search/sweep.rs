@@ -570,6 +570,7 @@ impl UnitSweep {
             certificate: pin.newly_pinned(),
             web_problem: context.web_problem(peer.ip()),
             web_ports: context.web_ports(peer.ip()),
+            read_method: context.read_method(&reading.facts, peer.ip(), false),
             moved_from,
             ..observation
         };
@@ -657,6 +658,7 @@ impl UnitSweep {
                 certificate: pin.newly_pinned(),
                 web_problem: context.web_problem(peer.ip()),
                 web_ports: context.web_ports(peer.ip()),
+                read_method: context.read_method(&reading.facts, peer.ip(), outcome.profile_failed),
                 ..observation
             };
             return context.reporter.report_read(running, reading.counters.total, observation);

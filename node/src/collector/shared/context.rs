@@ -9,9 +9,10 @@ use quire_coordinator::identity::evidence::DeviceEvidence;
 use quire_coordinator::metering::meters;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_9;
+use quire_coordinator::version::{VERSION_9, VERSION_17};
 use quire_device::script::{self, ProfileRegistry};
 use quire_device::{LockoutGuard, ReadOutcome, ReadPlan};
+use quire_proto::id::fnv1a;
 use quire_proto::reading::{Facts, Reading};
 use quire_proto::store::Meter;
 use quire_snmp::{Credential, RetryPolicy, Snmp};
@@ -141,6 +142,21 @@ impl TaskContext {
         let source_failed = profile_failed || self.web.has_source_failed(ip, previous.meters);
         drop_substitute_counters(&mut reading, previous, source_failed, &unread);
         reading
+    }
+
+    /// The `read_method` of a reading at `ip`, by which the cluster knows that a meter was removed on purpose.
+    /// `profile_failed` says that a profile failed in the SNMP read.
+    pub(crate) fn read_method(&self, facts: &Facts, ip: IpAddr, profile_failed: bool) -> u32 {
+        let is_supported = rows::meta(&self.host.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_17);
+        if !is_supported || profile_failed || self.web.has_source_failed(ip, &[]) {
+            return 0;
+        }
+
+        let http = &self.settings.http;
+        let profiles = self.scripts.active().into_iter().filter(|profile| profile.matches_facts(facts));
+        let profiles = profiles.flat_map(|profile| profile.sha256);
+        let ports = http.ports.iter().flat_map(|port| port.to_be_bytes());
+        (fnv1a(profiles.chain(ports).chain([u8::from(http.chromium)])) as u32).max(1)
     }
 
     /// The `web_problem` of a reading at `ip`. Empty while a member may be too old to know the field.

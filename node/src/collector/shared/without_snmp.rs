@@ -131,7 +131,9 @@ pub(crate) async fn read_known(
     let web_problem = context.web_problem(peer.ip());
     let web_ports = context.web_ports(peer.ip());
     let moved_from = moved_from(context, peer, &reading).await;
-    let observation = Observation { certificate, web_problem, web_ports, moved_from, ..observation };
+    let read_method = context.read_method(&reading.facts, peer.ip(), false);
+    let observation =
+        Observation { certificate, web_problem, web_ports, moved_from, read_method, ..observation };
 
     context.reporter.report_read(running, reading.counters.total, observation);
     TaskOutcome::Done

@@ -71,6 +71,10 @@ pub(crate) struct DeviceObject {
     found_by: &'static str,
     /// Why its web server cannot be read over TLS, and what to change on the device.
     web_problem: Option<String>,
+    /// The counters that it had, and that its latest reading lacks. Those whose loss was accepted are left out.
+    lost_meters: Option<Vec<String>>,
+    /// When one of them was last read.
+    lost_meters_read_at: Option<ApiTime>,
     /// The meters that have restarted, by counter.
     #[schema(value_type = Option<BTreeMap<String, MeterSchema>>)]
     counter_epochs: Option<MetersByCounter>,
@@ -118,6 +122,7 @@ impl DeviceObject {
             let replaced_at = parts.filter_map(|part| ApiTime::known(part.replaced_at_ms)).next();
             DeviceSupplyObject { supply, replaced_at }
         };
+        let lost = row.meters.iter().filter(|meter| row.lost_meters.contains(&meter.field));
         let restarted = row.meters.iter().filter(|meter| meter.epoch > 1 || meter.wraps > 0);
 
         DeviceObject {
@@ -153,6 +158,8 @@ impl DeviceObject {
             last_seen: ApiTime(row.last_seen_ms),
             metered_at: ApiTime::known(row.metered_at_ms),
             web_problem: non_empty(&row.web_problem),
+            lost_meters: non_empty_list(row.lost_meters.clone()),
+            lost_meters_read_at: lost.map(|meter| meter.at_ms).max().map(ApiTime),
             found_by: found_by(row),
             counter_epochs: non_empty_list(restarted.cloned().collect()).map(MetersByCounter),
             expired_at: ApiTime::known(row.expired_at_ms),

@@ -7,7 +7,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
 use quire_cluster::{Cluster, clock};
-use quire_coordinator::alert;
+use quire_coordinator::alert::{self, METERS_LOST};
 use quire_coordinator::store::rows;
 use quire_proto::id::Millis;
 use quire_web::JsonRow;
@@ -15,10 +15,10 @@ use quire_web::columns::Column;
 use quire_web::list::{ListAddress, ListTable, csv_response};
 use quire_web::routing::{get, post};
 
-use super::{ListQuery, Operator, PageHeader, PageResult, render_page, show_result};
-use crate::console::ConsoleState;
+use super::{ListQuery, Operator, PageHeader, PageResult, render_page, sentence, show_result};
 use crate::console::control::{ApiError, bad_request};
 use crate::console::objects::AlertObject;
+use crate::console::{ConsoleState, devices};
 
 /// The number of alerts shown for each rule while the list is not filtered.
 const ALERTS_PER_GROUP: usize = 5;
@@ -34,12 +34,20 @@ const CSV_COLUMNS: [Column; 7] = [
 ];
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
-    Router::new().route("/alerts", get(list_alerts)).route("/alerts/test", post(send_test))
+    Router::new()
+        .route("/alerts", get(list_alerts))
+        .route("/alerts/test", post(send_test))
+        .route("/alerts/accept-lost-meters", post(accept_lost_meters))
 }
 
 async fn send_test(State(state): State<Arc<ConsoleState>>, _: Operator) -> Response {
     let result = (state.test_alerts)().await.map_err(bad_request);
     show_result("/alerts", result.map(|sent| format!("The test message was {sent}.")))
+}
+
+async fn accept_lost_meters(State(state): State<Arc<ConsoleState>>, Operator(caller): Operator) -> Response {
+    let accepted = devices::accept_lost_meters(&state, None, &caller.by).await;
+    show_result("/alerts", accepted.map(|change| sentence(&change)))
 }
 
 /// The open or the cleared alerts of one rule.
@@ -48,6 +56,13 @@ struct AlertGroup {
     state: &'static str,
     count: u64,
     shown: Vec<JsonRow>,
+}
+
+impl AlertGroup {
+    /// Whether an operator can end these alerts by accepting the loss of the meters.
+    fn has_lost_meters(&self) -> bool {
+        self.rule == METERS_LOST && self.state == "open"
+    }
 }
 
 /// Groups alerts that are in the order of [`AlertObject::all`], and keeps the first `limit` of each group.

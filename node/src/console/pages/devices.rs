@@ -33,6 +33,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/devices/{id}", get(show))
         .route("/devices/{id}/read", post(read_now))
         .route("/devices/{id}/retire", post(retire))
+        .route("/devices/{id}/accept-lost-meters", post(accept_lost_meters))
         .route("/devices/{id}/edit", get(edit).merge(post(save)))
 }
 
@@ -140,6 +141,20 @@ async fn retire(
 
     let retired = devices::retire_device(&state, &row.id, &caller.by).await;
     Ok(show_result(&format!("/devices/{}", row.id), retired.map(|_| "The device is retired.".to_owned())))
+}
+
+async fn accept_lost_meters(
+    State(state): State<Arc<ConsoleState>>,
+    Operator(caller): Operator,
+    head: PageHeader,
+    Path(id): Path<String>,
+) -> PageResult {
+    let Some(row) = find(&state, &id)? else { return Ok(not_found(head)) };
+
+    let accepted = devices::accept_lost_meters(&state, Some(row.id.clone()), &caller.by).await;
+    let text =
+        if row.lost_meters.is_empty() { "No meter is lost any more." } else { "The loss is accepted." };
+    Ok(show_result(&format!("/devices/{}", row.id), accepted.map(|_| text.to_owned())))
 }
 
 #[derive(Default, Deserialize)]

@@ -96,6 +96,41 @@ async fn audit_entries_name_and_link_what_was_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn lost_meter_is_shown_until_an_operator_accepts_it_on_the_page_or_by_the_api() {
+    let dir = TempDir::new().unwrap();
+    let console = OperatorConsole::start(&dir).await;
+    let cluster = &console.state.cluster;
+    let row: DeviceRow = cluster.view().all(Table::Devices, &[]).unwrap().remove(0);
+
+    let page_path = format!("{}/accept-lost-meters", console.device);
+    let api_path = "/api/v1/device/CNB1234567/accept-lost-meters";
+    for (first_seq, path) in [(2, page_path.as_str()), (4, api_path)] {
+        for (seq, total) in (first_seq..).zip([Some(900), None]) {
+            let mut reading = convert::decode(&row.reading).unwrap();
+            reading.counters.total = total;
+            let observation = Observation {
+                seq,
+                unit: row.unit.clone(),
+                address: row.address.clone(),
+                at_ms: row.metered_at_ms + seq,
+                what: Some(What::Reading(convert::encode(&reading))),
+                ..Observation::default()
+            };
+            let record = Record { node: 1, observations: vec![observation.encode_to_vec().into()] };
+            cluster.propose(Kind::Record(record), Duration::from_secs(20)).await.unwrap();
+        }
+        assert!(console.get(&console.device).await.contains("lacks meters that it had: total."));
+        assert!(console.get("/api/v1/devices").await.contains(r#""lost_meters":["total"]"#));
+
+        console.post(path, "").await;
+        assert!(!console.get(&console.device).await.contains("Accept the loss"), "{path}");
+    }
+
+    assert_eq!(console.get("/api/v1/audit").await.matches("lacks the meter total").count(), 2);
+    cluster.clone().shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn pause_is_shown_with_its_author_and_refuses_sweeps_until_it_ends() {
     let dir = TempDir::new().unwrap();
     let console = OperatorConsole::start(&dir).await;
@@ -185,6 +220,9 @@ async fn viewer_can_compare_a_list_but_cannot_have_addresses_asked() {
         ("/api/v1/coverage/compare", json, r#"{"file": "MTI3LjAuMC45"}"#, 200),
         ("/api/v1/coverage/compare", json, r#"{"file": "MTI3LjAuMC45", "ask": true}"#, 403),
         ("/api/v1/why/127.0.0.9/ask", json, "", 403),
+        ("/api/v1/device/127.0.0.9/accept-lost-meters", json, "", 403),
+        ("/api/v1/alerts/accept-lost-meters", json, "", 403),
+        ("/alerts/accept-lost-meters", "application/x-www-form-urlencoded", "", 403),
     ] {
         let request =
             Request::post(path).header("authorization", &bearer).header("content-type", content_type);

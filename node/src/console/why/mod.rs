@@ -85,7 +85,7 @@ fn parse_address(text: &str) -> Result<IpAddr, ApiError> {
         .ok_or_else(|| bad_request(format!("`{text}` is not an IP address: write it like 10.1.0.5")))
 }
 
-/// The name of an API's caller, if it may have packets sent. Only the control socket has no `Caller`.
+/// The name of an API's caller, if it is an operator. Only the control socket has no `Caller`.
 pub(super) fn operator_name(caller: Option<Extension<Caller>>) -> Option<String> {
     match caller {
         Some(Extension(caller)) => (caller.role >= TokenRole::Operator).then_some(caller.by),
@@ -94,10 +94,7 @@ pub(super) fn operator_name(caller: Option<Extension<Caller>>) -> Option<String>
 }
 
 pub(super) fn operator_needed() -> Response {
-    error_response(
-        StatusCode::FORBIDDEN,
-        "asking needs a token from `quire api-token create --role operator`",
-    )
+    error_response(StatusCode::FORBIDDEN, "this needs a token from `quire api-token create --role operator`")
 }
 
 /// Collects what the tables know about an address.

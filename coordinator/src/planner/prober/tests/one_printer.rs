@@ -12,6 +12,7 @@ const ANSWERS: NodeReach = NodeReach {
     in_doubt: false,
     lacks_meters: false,
     other_device: false,
+    had_meters: false,
 };
 const SILENT: NodeReach = NodeReach { answers: false, hops: None, ..ANSWERS };
 const IN_DOUBT: NodeReach = NodeReach { in_doubt: true, ..ANSWERS };
@@ -29,6 +30,7 @@ fn printer(own: NodeReach, misses: u32) -> ProbeTarget {
         own: Some(own),
         is_reader: false,
         is_last_reader: false,
+        had_meters: false,
         is_last_reader_alive: true,
         is_reader_trusted: true,
         is_thorough: true,
