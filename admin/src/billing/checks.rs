@@ -13,6 +13,7 @@ use sqlx::AnyConnection;
 use utoipa::ToSchema;
 
 use crate::billing::calendar::SitePeriod;
+use crate::billing::lost_meters;
 use crate::billing::machine::placement::GapPayer;
 use crate::billing::missing_meters::{MissingRow, missing_rows};
 use crate::billing::prices::book::PriceBook;
@@ -58,10 +59,12 @@ pub enum CheckKind {
     Unproven,
     /// Its mono and colour meters were exchanged or learned again, so earlier pages may be wrong.
     Relearned,
+    /// It is read, but without a billed meter that it had.
+    Lost,
 }
 
 impl CheckKind {
-    pub const ALL: [CheckKind; 11] = [
+    pub const ALL: [CheckKind; 12] = [
         Self::Replaced,
         Self::Missing,
         Self::Reset,
@@ -73,6 +76,7 @@ impl CheckKind {
         Self::Unpriced,
         Self::Unproven,
         Self::Relearned,
+        Self::Lost,
     ];
 
     pub fn word(self) -> &'static str {
@@ -88,6 +92,7 @@ impl CheckKind {
             "unpriced",
             "unproven",
             "relearned",
+            "lost",
         ][self as usize]
     }
 
@@ -104,6 +109,7 @@ impl CheckKind {
             "Pages without a price",
             "Unproven meters",
             "Meters changed",
+            "Lost meter",
         ][self as usize]
     }
 }
@@ -234,6 +240,7 @@ pub async fn billing_checks(
     findings.extend(placements.into_iter().map(|open| placement_finding(store, open)));
     let replaced =
         reported_replacements(store, &mut *store.read.acquire().await?, &report.sites, now).await?;
+    findings.extend(lost_meter_findings(store, &report.sites, now).await?);
 
     let line = |finding: BillingFinding| {
         let BillingFinding { site, device, kind, .. } = &finding;
@@ -367,6 +374,30 @@ fn placement_finding(store: &AdminStore, open: OpenPlacement) -> BillingFinding 
         other_site: Some(open.other_site),
         remedy: None,
     }
+}
+
+async fn lost_meter_findings(
+    store: &AdminStore,
+    sites: &[SitePeriod],
+    now: Millis,
+) -> Result<Vec<BillingFinding>, AdminStoreError> {
+    let mut findings = Vec::new();
+    for open in sites {
+        let lost = lost_meters::findings(store, open, now).await?;
+        findings.extend(lost.into_iter().map(|lost| BillingFinding {
+            site: open.site.key,
+            device: lost.device,
+            title: lost.title,
+            serial: lost.serial,
+            equipment_id: lost.equipment_id,
+            kind: CheckKind::Lost,
+            what: lost.what,
+            is_site_case: false,
+            other_site: None,
+            remedy: None,
+        }));
+    }
+    Ok(findings)
 }
 
 /// The ids of the devices that each site of a report lists as possible duplicates, by site key.

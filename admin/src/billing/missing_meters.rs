@@ -20,7 +20,7 @@ use crate::store::AdminStore;
 /// A meter is missing if the last reading is older than this at the period's end, or now if that is earlier.
 const MAX_READING_AGE_MS: u64 = 3 * DAY_MS;
 /// The same for a typed meter.
-const MAX_TYPED_AGE_MS: u64 = 10 * DAY_MS;
+pub(super) const MAX_TYPED_AGE_MS: u64 = 10 * DAY_MS;
 
 /// The managed devices that lack a meter for their next bill.
 #[derive(Clone, Debug, Default, Serialize, ToSchema)]

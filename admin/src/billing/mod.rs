@@ -10,7 +10,7 @@
 //! - `changes`, `adjustments`: what users record about a machine. `effect` previews any change.
 //! - `replacements/`: the successors that sites report, and their confirmation.
 //! - `split/`: mono and colour meters that are unproven or were wrong, and the correction of their pages.
-//! - `checks`, `missing_meters`, `unread`, `month_end`: what users review before and after a period becomes final.
+//! - `checks`, `missing_meters`, `lost_meters`, `unread`, `month_end`: what users review before and after a period becomes final.
 //!
 //! Invariant: the months of a year add up to the year. Each reading is stored with its tally, computed by
 //! the site's own rules (`quire_coordinator::metering::meters`). Usage is the difference between the tallies
@@ -29,6 +29,7 @@ pub mod contracts;
 pub mod effect;
 pub mod feed;
 pub(crate) mod ledger;
+mod lost_meters;
 pub mod machine;
 pub mod manual_devices;
 pub(crate) mod merges;

@@ -3,6 +3,7 @@
 mod final_bills;
 mod forms;
 mod ledger;
+mod lost_meters;
 mod migration;
 mod notes;
 mod opening;
