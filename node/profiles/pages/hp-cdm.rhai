@@ -1,7 +1,8 @@
 //! name: hp-cdm
-//! version: 1
+//! version: 2
 //! pages: hp
 //! about: The JSON documents of HP's newer models. Some have a wrong total, so a count needs a second one that confirms it.
+//! about: Supplies follow the same rules as in the XML documents of older models.
 
 const IDENTITY = "/cdm/system/v1/identity";
 const COUNTERS = "/cdm/deviceUsage/v1/lifetimeCounters";
@@ -45,67 +46,113 @@ fn function_count(group, total) {
     if value != () && total != () && value <= total { value } else { () }
 }
 
+// Scanned sides. Some models count only each of their scanners.
+fn scans(usage) {
+    let feeder = number(usage.adfImages);
+    let glass = number(usage.flatbedImages);
+    let sum = if feeder == () && glass == () { () } else { (feeder ?? 0) + (glass ?? 0) };
+    if "totalImages" in usage { number(usage.totalImages) } else { sum }
+}
+
+// The kind of a supply's type, or `()` for a print head. On a model with tanks, the "cartridges" are its print heads.
+fn kind_of(word, has_tanks) {
+    let word = word.to_lower();
+    if word.contains("printhead") || (has_tanks && word == "inkcartridge") { return (); }
+
+    let kinds = [
+        ["waste", "waste-toner"], ["collection", "waste-toner"], ["drum", "drum"], ["fuser", "fuser"], ["transfer", "transfer"],
+        ["maintenance", "maintenance-kit"], ["toner", "toner"], ["ink", "ink"],
+    ];
+    for pair in kinds { if word.contains(pair[0]) { return pair[1]; } }
+    "other"
+}
+
+// The worst of what the device's two states and the percentage say. `()` leaves it to the percentage.
+fn state_of(row, percent) {
+    let states = [row.levelState, row.supplyState];
+    if percent == 0 || states.some(|state| state in ["empty", "out", "outOfSupply", "depleted"]) { return "empty"; }
+    if states.some(|state| state in ["low", "veryLow"]) { return "low"; }
+    if percent == () && states.some(|state| state in ["ok", "newGenuineHP", "used"]) { "ok" } else { () }
+}
+
+// A device that cannot measure a cartridge says 0 %.
+fn percent_of(row) {
+    let percent = number(row.percentLifeDisplay);
+    if percent == () || percent > 100 || (percent == 0 && row.levelState == "unknown") { () } else { percent }
+}
+
 fn set_meter(name, value, source) { if value != () { meter(name, value, source); } }
 fn set_fact(name, value, source) { try { fact(name, value ?? "", source); } catch {} }
 
+// Not every model is known to have the identity.
 let identity = document(IDENTITY, "makeAndModel");
-if identity.is_empty() { return; }
+let counters = document(COUNTERS, "printUsage");
+if identity.is_empty() && counters.is_empty() { return; }
+
 let model = identity.makeAndModel;
-fact("vendor", "HP", IDENTITY);
+fact("vendor", "HP", if identity.is_empty() { COUNTERS } else { IDENTITY });
 set_fact("model", if type_of(model) == "map" { model.name ?? model.base } else { model }, IDENTITY);
 set_fact("serial", identity.serialNumber, IDENTITY);
 set_fact("firmware", identity.firmwareVersion, IDENTITY);
 
-let counters = document(COUNTERS, "printUsage");
 let usage = as_map(counters.printUsage);
 let impressions = as_map(usage.impressions);
 let sheets = as_map(usage.sheets);
 let stated = number(impressions.total);
 let parts = sum_of_colors(impressions);
 
+// The total may include blank sides, which are neither mono nor colour. Not every model says how many.
+let is_exact = parts != () && (stated == parts || stated == parts + (number(impressions.blankSides) ?? 0));
+let is_near = parts != () && stated != () && parts <= stated && parts >= stated - stated / 10;
+
 let total = ();
 let source = COUNTERS;
-if parts != () && (stated == parts || stated == parts + (number(impressions.blankSides) ?? 0)) {
+if is_exact {
     total = stated;
 } else if fits_sheets(parts, sheets) {
     total = parts;
     source += "#sum";
-} else if fits_sheets(stated, sheets) {
+} else if is_near || fits_sheets(stated, sheets) {
     total = stated;
 }
 set_meter("total", total, source);
-if total != () && total == parts {
+if total != () && (is_exact || is_near || total == parts) {
     set_meter("mono", number(impressions.monochrome), COUNTERS);
     set_meter("color", number(impressions.color), COUNTERS);
 }
 set_meter("prints", function_count(usage.printOtherImpressions, total), COUNTERS);
 set_meter("copies", function_count(usage.copyImpressions, total), COUNTERS);
 set_meter("faxes", function_count(usage.faxInImpressions, total), COUNTERS);
-set_meter("scans", number(as_map(counters.scanUsage).totalImages), COUNTERS);
+set_meter("scans", scans(as_map(counters.scanUsage)), COUNTERS);
+let two_sided = number(sheets.duplex);
+if two_sided != () && (total == () || two_sided <= total) { meter("duplex", two_sided, COUNTERS); }
 
-let kinds = #{ toner: "toner", tonerCartridge: "toner", rechargeableToner: "toner", ink: "ink", inkCartridge: "ink", inkTank: "ink", imageDrum: "drum" };
-let colors = #{ K: "black", pK: "black", mK: "black", C: "cyan", M: "magenta", Y: "yellow" };
-let states = #{ low: "low", veryLow: "low", out: "empty", depleted: "empty" };
-
-let rows = document(SUPPLIES, "suppliesList").suppliesList;
+// A device that never serves its supplies keeps its counters.
+let rows = ();
+try { rows = document(SUPPLIES, "suppliesList").suppliesList; } catch (error) { log(`${SUPPLIES}: ${error}`); }
 if type_of(rows) != "array" { return; }
-rows = rows.filter(|row| type_of(row) == "map");
+rows = rows.filter(|row| type_of(row) == "map" && type_of(row.supplyType) == "string");
+let has_tanks = rows.some(|row| row.supplyType == "inkTank");
 
-// On a model with tanks, the "cartridges" are its print heads.
-if rows.some(|row| row.supplyType == "inkTank") { kinds.remove("inkCartridge"); }
-
+let colors = #{
+    K: "black", C: "cyan", M: "magenta", Y: "yellow", PK: "photo black", MK: "matte black",
+    LC: "light cyan", LM: "light magenta", GY: "gray", LG: "light gray", R: "red",
+};
 let colorants = [];
+let other_parts = [];
 for row in rows {
-    let kind = kinds[`${row.supplyType}`];
+    let kind = kind_of(row.supplyType, has_tanks);
     if kind == () { continue; }
 
     let code = `${row.supplyColorCode}`;
-    if kind != "drum" { colorants.push(code); }
+    if kind in ["toner", "ink"] { colorants.push(code); }
 
-    let percent = number(row.percentLifeDisplay);
-    if percent != () && percent > 100 { percent = (); }
-    let fields = #{ name: `${colors[code] ?? code} ${kind}`, kind: kind, color: colors[code], percent: percent, source: SUPPLIES };
-    if percent == () { fields.state = states[`${row.levelState}`] ?? states[`${row.supplyState}`]; }
-    supply(fields);
+    let color = colors[code.to_upper()];
+    let name = `${color ?? code} ${if kind == "other" { row.supplyType } else { kind }}`;
+    let percent = percent_of(row);
+    let fields = #{ name: name, kind: kind, color: color, percent: percent, state: state_of(row, percent), source: SUPPLIES };
+    if kind in ["toner", "ink", "drum"] { supply(fields); } else { other_parts.push(fields); }
 }
+// These come last, because the history of a supply follows its index.
+for fields in other_parts { supply(fields); }
 if colorants == ["K"] && (number(impressions.color) ?? 0) == 0 { black_only(SUPPLIES); }

@@ -1,5 +1,5 @@
 //! name: hp-futuresmart
-//! version: 4
+//! version: 5
 //! pages: hp
 //! about: The usage and supplies pages of HP's Enterprise and Managed models, whose values have element ids.
 //! about: Impressions are added up from the tables by paper size, because the table of equivalents counts a large sheet twice.
@@ -101,7 +101,9 @@ let model = (cells.ProductName ?? "").to_lower();
 let color_cells = doc.select("[id^='UsagePage.'][id*='Impressions'][id*='Color']");
 if total != () && model.contains("laserjet") && !means(model, "color") && color_cells.is_empty() { black_only(USAGE); }
 
-let status = http_get(SUPPLIES);
+// A device that never serves its supplies keeps its counters.
+let status = #{};
+try { status = http_get(SUPPLIES); } catch (error) { log(`${SUPPLIES}: ${error}`); }
 if status.status != 200 { return; }
 let kinds = [["Drum", "drum"], ["Cartridge", "toner"], ["Fuser", "fuser"], ["Transfer", "transfer"], ["Maintenance", "maintenance-kit"]];
 let cartridges = [];
@@ -114,7 +116,9 @@ for cell in html(status.body).select("[id$='-Header_Level']") {
     for word in ["Black", "Cyan", "Magenta", "Yellow"] { if name.starts_with(word) { colorant = word.to_lower(); } }
     if kind == "toner" { cartridges.push(colorant); }
     if kind == "toner" && (cells.ProductName ?? "").contains("PageWide") { kind = "ink"; }
-    supply(#{ name: name, kind: kind ?? "other", color: colorant, percent: percentage(cell.text), source: SUPPLIES });
+    // A low supply shows `<10%` in place of its level.
+    let state = if cell.text.starts_with("<10%") { "low" } else { () };
+    supply(#{ name: name, kind: kind ?? "other", color: colorant, percent: percentage(cell.text), state: state, source: SUPPLIES });
 }
 // The supplies page lists every cartridge: a printer with a black one alone prints no colour.
 if cartridges == ["black"] { black_only(SUPPLIES); }

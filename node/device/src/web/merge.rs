@@ -90,6 +90,13 @@ pub(crate) fn is_split_of(parts: u64, total: u64) -> bool {
     parts <= total.saturating_add(MAX_PAGES_DURING_VISIT) && parts >= total - total / 10
 }
 
+/// Whether blank sides explain why a source's `parts` are far below a `total` that the source confirms. A total may
+/// include them, and each two-sided sheet can have one.
+fn lacks_only_blank_sides(parts: u64, source: &Counters, total: u64) -> bool {
+    let max_blank_sides = source.duplex.unwrap_or(0).min(parts);
+    is_same_count(source.total, Some(total)) && parts <= total && total - parts <= max_blank_sides
+}
+
 /// Fills the gaps of `into` from another reading of the same machine.
 pub(crate) fn fill_from(into: &mut Reading, from: &Reading) {
     let mut filler = Filler { into, from, has_contributed: false };
@@ -241,7 +248,8 @@ impl Filler<'_> {
             return theirs.mono.max(theirs.color).is_some_and(|part| part <= total);
         };
 
-        let fits = is_split_of(their_mono.saturating_add(their_color), total);
+        let parts = their_mono.saturating_add(their_color);
+        let fits = is_split_of(parts, total) || lacks_only_blank_sides(parts, theirs, total);
         if !fits {
             for (field, value) in [("counters.mono", their_mono), ("counters.color", their_color)] {
                 let source = self.from.sources.get(field).cloned().unwrap_or_default();

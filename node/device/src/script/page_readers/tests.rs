@@ -1,5 +1,6 @@
 //! Tests of the built-in page readers and of profiles without SNMP, on made-up pages from a real server.
 
+mod hp_rules;
 mod odd_pages;
 
 use std::collections::BTreeMap;

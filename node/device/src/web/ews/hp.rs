@@ -1,7 +1,8 @@
 //! Parsers for HP's pages.
 //!
 //! They cover LEDM (`/DevMgmt/*.xml`, most models since about 2009) and the product information of older
-//! models.
+//! models. The profile `hp-cdm` reads the JSON documents of newer models, and has the same rules for supplies. The
+//! tests in `script::page_readers` give each case to both.
 
 use quire_proto::reading::{SupplyKind, SupplyState};
 use roxmltree::Node;
@@ -51,14 +52,7 @@ fn read_ledm(pages: &[EwsPage], builder: &mut ReadingBuilder) {
         match root.tag_name().name() {
             "ProductConfigDyn" => read_config(root, builder),
             "ProductUsageDyn" => read_usage(root, builder),
-            "ConsumableConfigDyn" => {
-                for info in children(root, "ConsumableInfo") {
-                    read_consumable(info, builder);
-                }
-                if builder.has_only_black(SupplyKind::Toner) {
-                    builder.black_only();
-                }
-            }
+            "ConsumableConfigDyn" => read_consumables(root, builder),
             _ => {}
         }
     }
@@ -102,28 +96,69 @@ fn read_usage(root: Node<'_, '_>, builder: &mut ReadingBuilder) {
     }
 }
 
-fn read_consumable(info: Node<'_, '_>, builder: &mut ReadingBuilder) {
+fn read_consumables(root: Node<'_, '_>, builder: &mut ReadingBuilder) {
+    let has_tanks = children(root, "ConsumableInfo").any(|info| type_of(info) == "inkTank");
+    for info in children(root, "ConsumableInfo") {
+        match kind_of(type_of(info), has_tanks) {
+            Some(kind) => read_consumable(info, kind, builder),
+            None => builder.skip_supply(),
+        }
+    }
+
+    if builder.has_only_black(SupplyKind::Toner) {
+        builder.black_only();
+    }
+}
+
+fn type_of<'a, 'd: 'a>(info: Node<'a, 'd>) -> &'a str {
+    child_text(info, &["ConsumableTypeEnum"]).unwrap_or_default()
+}
+
+/// The kind of a supply's type, or `None` for a print head. On a model with tanks, the "cartridges" are its print heads.
+fn kind_of(supply_type: &str, has_tanks: bool) -> Option<SupplyKind> {
+    const KINDS: [(&str, SupplyKind); 8] = [
+        ("waste", SupplyKind::WasteToner),
+        ("collection", SupplyKind::WasteToner),
+        ("drum", SupplyKind::Drum),
+        ("fuser", SupplyKind::Fuser),
+        ("transfer", SupplyKind::Transfer),
+        ("maintenance", SupplyKind::MaintenanceKit),
+        ("toner", SupplyKind::Toner),
+        ("ink", SupplyKind::Ink),
+    ];
+
+    let supply_type = supply_type.to_ascii_lowercase();
+    if supply_type.contains("printhead") || has_tanks && supply_type == "inkcartridge" {
+        return None;
+    }
+
+    let known = KINDS.iter().find(|(word, _)| supply_type.contains(word));
+    Some(known.map_or(SupplyKind::Other, |(_, kind)| *kind))
+}
+
+/// The worst of what the device's two states and the percentage say. `None` leaves it to the percentage.
+fn state_of(states: [Option<&str>; 2], percent: Option<u8>) -> Option<SupplyState> {
+    let says = |words: &[&str]| states.iter().flatten().any(|state| words.contains(state));
+
+    if percent == Some(0) || says(&["empty", "out", "outOfSupply", "depleted"]) {
+        return Some(SupplyState::Empty);
+    }
+    if says(&["low", "veryLow"]) {
+        return Some(SupplyState::Low);
+    }
+    (percent.is_none() && says(&["ok", "newGenuineHP", "used"])).then_some(SupplyState::Ok)
+}
+
+fn read_consumable(info: Node<'_, '_>, kind: SupplyKind, builder: &mut ReadingBuilder) {
+    let level_state = child_text(info, &["ConsumableLifeState", "MeasuredQuantityState"]);
+    let supply_state = child_text(info, &["ConsumableLifeState", "ConsumableState"]);
+    // A device that cannot measure a cartridge says 0 %.
+    let is_level = |percent: &u8| *percent <= 100 && (*percent > 0 || level_state != Some("unknown"));
+    let percent = child_text(info, &["ConsumablePercentageLevelRemaining"]);
+    let percent = percent.and_then(|text| text.parse().ok()).filter(is_level);
+    let state = state_of([level_state, supply_state], percent);
+
     let code = child_text(info, &["ConsumableLabelCode"]).unwrap_or_default();
-    let kind = match child_text(info, &["ConsumableTypeEnum"]).unwrap_or_default() {
-        "toner" | "tonerCartridge" => SupplyKind::Toner,
-        "ink" | "inkCartridge" | "inkTank" => SupplyKind::Ink,
-        "imageDrum" | "drum" => SupplyKind::Drum,
-        "fuser" | "fuserKit" => SupplyKind::Fuser,
-        "transferBelt" | "transferKit" | "transferUnit" => SupplyKind::Transfer,
-        "maintenanceKit" => SupplyKind::MaintenanceKit,
-        "wasteToner" | "tonerCollectionUnit" => SupplyKind::WasteToner,
-        _ => SupplyKind::Other,
-    };
-
-    let state = match child_text(info, &["ConsumableLifeState", "ConsumableState"]).unwrap_or_default() {
-        "ok" | "newGenuineHP" | "used" => Some(SupplyState::Ok),
-        "low" | "veryLow" => Some(SupplyState::Low),
-        "empty" | "out" | "outOfSupply" => Some(SupplyState::Empty),
-        _ => None,
-    };
-    let percent =
-        child_text(info, &["ConsumablePercentageLevelRemaining"]).and_then(|text| text.parse().ok());
-
     let color = color_of_code(code);
     let label = match (kind, color) {
         (SupplyKind::Toner, Some(color)) => format!("Toner {}", capitalize(color)),

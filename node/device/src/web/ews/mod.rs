@@ -150,6 +150,8 @@ const MAX_COUNT: u64 = 1 << 40;
 pub(crate) struct ReadingBuilder {
     pub(crate) reading: Reading,
     path: String,
+    /// The rows of supplies so far, including those that were skipped.
+    supply_rows: u32,
 }
 
 /// A counter's name in `Reading::sources`, and the accessor of its field.
@@ -262,6 +264,11 @@ impl ReadingBuilder {
         self.reading.sources.insert(key.to_owned(), self.path.clone());
     }
 
+    /// Leaves out a row that is no supply. The later rows keep their indices, which a supply's history follows.
+    fn skip_supply(&mut self) {
+        self.supply_rows += 1;
+    }
+
     /// Adds a supply whose level is a percentage or unknown. A state that the device reports takes precedence over the
     /// percentage.
     fn supply(&mut self, part: PageSupply<'_>) {
@@ -269,7 +276,8 @@ impl ReadingBuilder {
             return;
         }
 
-        let index = u32::try_from(self.reading.supplies.len() + 1).unwrap_or(u32::MAX);
+        self.supply_rows += 1;
+        let index = self.supply_rows;
         let percent = part.percent.filter(|percent| *percent <= 100);
         let state = part.state.or(percent.map(supply::state_of_percent)).unwrap_or(SupplyState::Unknown);
 
