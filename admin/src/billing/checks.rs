@@ -18,7 +18,7 @@ use crate::billing::machine::placement::GapPayer;
 use crate::billing::missing_meters::{MissingRow, missing_rows};
 use crate::billing::prices::book::PriceBook;
 use crate::billing::replacements::reported::{
-    ReplacementProposal, ReportedReplacement, full_name, reported_replacements,
+    ReplacementProposal, ReportedReplacement, reported_replacements,
 };
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
 use crate::billing::split::review::{self, DeviceSplit};
@@ -283,13 +283,13 @@ fn replaced_line(open: &SitePeriod, reported: ReportedReplacement) -> Option<Che
     let affected = affected.as_ref().unwrap_or(open);
 
     let proposal = reported.proposal;
-    let old = full_name(&reported.title, reported.serial.as_deref());
+    let old = reported.serial.as_ref().unwrap_or(&reported.title);
     let day = quire_web::date::civil(proposal.replaced_on);
-    let mut sentences =
-        vec![format!("{old} was replaced by {} on {day}, as its site reports.", proposal.new_name())];
+    let mut sentences = vec![format!("{old} was replaced by {} on {day}.", proposal.new_name())];
     if reported.denied_by.is_none() {
-        sentences.push("It stays on the bill until you confirm that.".to_owned());
-        sentences.extend(proposal.remarks());
+        sentences.push("It is billed until you confirm that.".to_owned());
+        sentences.extend(proposal.closed_remark());
+        sentences.extend(proposal.doubt.clone());
     }
 
     Some(CheckLine {

@@ -30,10 +30,9 @@ use crate::store::AdminStore;
 pub const OUTDATED: &str =
     "a replacement was settled or has changed meanwhile, so nothing is saved: review them again";
 
-/// The sites that have replaced devices, each with the other sites of their machines.
-const READERS_SQL: &str = "SELECT DISTINCT m.site, o.site FROM devices d
-     JOIN machine_sources m ON m.site = d.site AND m.device = d.id
-     JOIN machine_sources o ON o.machine = m.machine AND o.site <> m.site WHERE d.successor IS NOT NULL";
+/// The sites that have replaced devices, each with the other sites of their machines. SQLite keeps the order of a `CROSS JOIN`.
+const READERS_SQL: &str = "SELECT DISTINCT m.site, o.site FROM devices d CROSS JOIN machine_sources m CROSS JOIN machine_sources o
+     WHERE d.successor IS NOT NULL AND m.site = d.site AND m.device = d.id AND o.machine = m.machine AND o.site <> m.site";
 
 /// The replacements to confirm.
 #[derive(Clone, Debug, Default, Deserialize, ToSchema, clap::Args)]
@@ -87,12 +86,20 @@ impl ReplacementLine {
         format!("{old}, replaced by {}", self.replacement.new_name())
     }
 
-    /// The place, the day, the meters and any remarks, as sentences.
-    pub fn details(&self) -> String {
+    /// The place, the day and the meters, as sentences.
+    pub fn facts(&self) -> String {
         let day = date::civil(self.replacement.replaced_on);
-        let facts = format!("At {} on {day}.{}", self.site, self.meter_text);
+        let closed = self.replacement.closed_remark().map(|remark| format!(" {remark}"));
 
-        Vec::from_iter([facts].into_iter().chain(self.replacement.remarks())).join(" ")
+        format!("At {} on {day}.{}{}", self.site, self.meter_text, closed.unwrap_or_default())
+    }
+
+    /// The facts, and any doubt.
+    pub fn details(&self) -> String {
+        match &self.replacement.doubt {
+            Some(doubt) => format!("{} {doubt}", self.facts()),
+            None => self.facts(),
+        }
     }
 }
 

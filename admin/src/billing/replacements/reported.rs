@@ -121,7 +121,7 @@ fn day_text<S: serde::Serializer>(day: &Date, serializer: S) -> Result<S::Ok, S:
 }
 
 /// A machine's make and model, and its serial number.
-pub(crate) fn full_name(title: &str, serial: Option<&str>) -> String {
+pub(super) fn full_name(title: &str, serial: Option<&str>) -> String {
     match serial.filter(|serial| *serial != title) {
         Some(serial) => format!("{title} {serial}"),
         None => title.to_owned(),
@@ -133,14 +133,13 @@ impl ReplacementProposal {
         full_name(&self.new_title, self.new_serial.as_deref())
     }
 
-    /// What a user must know before confirming, as sentences.
-    pub fn remarks(&self) -> Vec<String> {
-        let closed = (self.date != self.replaced_on).then(|| {
-            let first = date::civil(self.date);
-            format!("Bills before {first} are closed, so it counts from then. Credit earlier base fees with an adjustment.")
-        });
+    /// Says why the day to record is not that of the replacement, if it is not.
+    pub(crate) fn closed_remark(&self) -> Option<String> {
+        let first = date::civil(self.date);
 
-        closed.into_iter().chain(self.doubt.clone()).collect()
+        (self.date != self.replaced_on).then(|| {
+            format!("Bills before {first} are closed, so it counts from then. Credit earlier base fees with an adjustment.")
+        })
     }
 }
 
@@ -171,7 +170,10 @@ impl ReportedReplacement {
 /// The time before which a site's replacements are findings. Today's wait, because the old printer may only be changing its
 /// address. A caller who sees only the site's former customer gets none.
 pub(crate) fn due_before(open: &SitePeriod, now: Millis) -> Millis {
-    if open.site.payer.name.is_some() { period::day_of(now, open.site.zone()).from } else { Millis(0) }
+    let zone = open.site.zone();
+    let today = period::local(now, zone).date();
+
+    if open.site.payer.name.is_some() { period::midnight(today, zone) } else { Millis(0) }
 }
 
 /// The replacements at the sites of these open periods, by site and then in time order. Today's and denied ones are among them.

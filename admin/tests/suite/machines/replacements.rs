@@ -62,7 +62,7 @@ async fn replaced_takes_the_place_of_missing_from_the_next_day_until_the_printer
     assert_eq!(meters_missing(&world.store, at("2023-12-21")).await.unwrap().count, 0);
 
     let what = billing_checks(&world.store, None, None, at("2023-12-21")).await.unwrap().remove(0).what;
-    assert!(what.contains(" D was replaced by ") && what.contains(" N on 20 Dec 2023"), "{what}");
+    assert!(what.starts_with("D was replaced by N on 20 Dec 2023."), "{what}");
     let site = world.store.sites(at("2023-12-21")).await.unwrap().remove(0);
     assert_eq!((site.devices, site.replaced), (1, 1));
     assert_eq!(world.store.customers().await.unwrap().iter().map(|line| line.devices).sum::<u64>(), 1);
@@ -94,7 +94,7 @@ async fn one_form_confirms_a_fleet_and_each_day_has_one_base_fee() {
 
     // A day costs 1.00. The old machines have 26 days each, and the new ones 21 and 11.
     let preview = clerk.send("POST /usage/replacements", "").await.text;
-    for text in ["84.00 EUR", "52.00 EUR", "1,100 on 10 Dec 2023", "50 on 11 Dec 2023"] {
+    for text in ["84.00 EUR", "52.00 EUR", "100 on 10 Dec 2023", ": 50 on 11 Dec 2023"] {
         assert!(preview.contains(text), "{text}: {preview}");
     }
     assert_eq!(amounts(&clerk, "month=2023-12").await, "84.00");
@@ -200,6 +200,16 @@ async fn meter_typed_for_the_day_of_the_replacement_is_billed() {
 
     assert_eq!(world.confirm("2023-12-12", &[]).await, ["d", ""]);
     assert_eq!(world.month("2023-12").await, "Default acme D 130, Default acme N 0");
+}
+
+#[apply(test_on_both)]
+async fn printer_that_prints_after_its_confirmed_replacement_is_a_finding() {
+    let mut world = BillingFixture::with_machine().await;
+    world.plug_in("2023-12-11", "d", "n").await;
+    assert_eq!(world.confirm("2023-12-12", &[]).await, ["d", ""]);
+    world.read_total("2023-12-12T09:00", "d", 1_150).await;
+
+    assert_eq!(world.open_findings("2023-12-13").await, "removed d");
 }
 
 #[apply(test_on_both)]

@@ -301,18 +301,17 @@ async fn change(
         if input.is_new { None } else { Some(Box::pin(apply_change(store, &device, kind, &input)).await) };
 
     let mut form = change_form(store, &device, kind, now).await?;
-    if let Some(line) = reported {
-        form.about += &format!(
-            " Its site reports: {}. {} Without typed meters, those that Quire has read apply.",
-            line.name(),
-            line.details()
-        );
-    }
     if let Some(id) = input.text("new_equipment_id") {
         form.warning =
             duplicate_id_warning(store, id, IdOwner::Serial(input.text("new_serial").unwrap_or_default()))
                 .await?
                 .map(|why| sentence(&why));
+    }
+    if let Some(line) = reported {
+        form.about +=
+            &format!(" Its site names {} as the successor. {}", line.replacement.new_name(), line.facts());
+        let warnings = Vec::from_iter(line.replacement.doubt.into_iter().chain(form.warning.take()));
+        form.warning = (!warnings.is_empty()).then(|| warnings.join(" "));
     }
     form.respond(caller.frame(), input, outcome)
 }
