@@ -199,6 +199,7 @@ pub(super) async fn run_live(
     let _stop_on_drop = stop.clone().drop_guard();
 
     let mut browser_wait = pages.watch_browser_wait();
+    let request_log = pages.request_log();
     let log = Arc::new(Mutex::new(ScriptWebLog::default()));
     let (agent, prior) = access.map(|access| (access.agent, access.prior)).unzip();
     let (awaits_snmp, mut snmp_wait) = watch::channel(false);
@@ -216,7 +217,7 @@ pub(super) async fn run_live(
     };
     let time_limit = Duration::from_secs(u64::from(limits.seconds));
     let deadline = run_time_elapsed(time_limit, &mut browser_wait, &mut snmp_wait, &mut slot);
-    let run = with_deadline(task, deadline, &stop).await;
+    let run = with_deadline(task, request_log.extended(deadline), &stop).await;
 
     let browser_busy = *browser_wait.borrow() == BrowserWait::GaveUp;
     let web = log.lock().clone();

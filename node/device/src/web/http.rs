@@ -7,7 +7,7 @@
 //! Invariant: a session is confined. Every URL, redirects included, passes one check (this address, a
 //! permitted port), and the only requests are GET and IPP's Get-Printer-Attributes. A login is offered once.
 //! Scripts and the browser use this client, too; there is no second one. `tls` describes how the login is
-//! protected, and `client` sets up the HTTP library and interprets its errors.
+//! protected, `repeat` sends a dropped request again, and `client` sets up the HTTP library and interprets its errors.
 
 mod charset;
 mod client;
@@ -15,6 +15,7 @@ mod digest;
 pub(crate) mod fuzz;
 mod hello;
 mod ports;
+mod repeat;
 mod tls;
 
 use std::fmt;
@@ -27,11 +28,13 @@ use reqwest::{Method, StatusCode, Url};
 use zeroize::Zeroizing;
 
 pub use ports::{PortObserver, PortOutcome, check_port};
+pub(super) use repeat::is_busy;
 pub use tls::Fingerprint;
 
 use super::{RequestLog, RequestPacer};
 use client::classify_error;
 use digest::AuthChallenge;
+use repeat::Unanswered;
 
 /// Size limit of one page. The largest captured page has 120 KB.
 const MAX_PAGE_BYTES: usize = 1024 * 1024;
@@ -175,6 +178,8 @@ pub struct HttpSession {
     misses_in_a_row: u32,
     /// The server of the last request has responded in this read.
     is_server_known: bool,
+    /// The last request, if it got no answer and that is not recorded yet.
+    unanswered: Option<Unanswered>,
     new_cert: tls::NewCertSlot,
     start_port: u16,
     origin: Option<Origin>,
@@ -221,6 +226,7 @@ impl HttpSession {
             log: Arc::default(),
             misses_in_a_row: 0,
             is_server_known: false,
+            unanswered: None,
             new_cert,
             start_port: port,
             origin: None,
@@ -252,11 +258,6 @@ impl HttpSession {
     /// just ignore that page, so the next one is worth trying.
     pub(super) fn may_ignore_one_page(&self) -> bool {
         self.misses_in_a_row == 1 && self.is_server_known
-    }
-
-    fn record_miss(&mut self, url: &Url) {
-        self.misses_in_a_row += 1;
-        self.log.record_miss(url.as_str());
     }
 
     /// Why a TLS handshake of this session failed, and what to change at the device.
@@ -297,13 +298,15 @@ impl HttpSession {
         check_url(&self.access, Url::parse(url).map_err(|_| WebError::OffDevice)?).map(drop)
     }
 
-    /// Gets an absolute URL, which must be on the device. A redirect is returned, not followed.
+    /// Gets an absolute URL, which must be on the device. A redirect is returned, not followed. A dropped request is
+    /// not repeated, because a browser has little time for its many requests.
     pub async fn load(&mut self, url: &str, referer: Option<&str>) -> Result<HttpResponse, WebError> {
         let url = check_url(&self.access, Url::parse(url).map_err(|_| WebError::OffDevice)?)?;
 
         let request = Request { method: Method::GET, referer, body: None };
-        let response = self.send_with_login(&url, &request).await?;
-        Ok(HttpResponse::new(url, response))
+        let response = self.send_with_login(&url, &request).await;
+        self.record_unanswered(&url);
+        Ok(HttpResponse::new(url, response?))
     }
 
     /// Sends IPP's Get-Printer-Attributes (RFC 8011 section 4.2.5) to `path`, and returns the undecoded response. The
@@ -360,7 +363,7 @@ impl HttpSession {
         }
 
         let mut last_outcome = Err(WebError::NoAnswer);
-        for secure in schemes(self.start_port) {
+        for secure in schemes(self.start_port, self.log.speaks_only_tls(self.start_port)) {
             let origin = Origin { secure, port: self.start_port };
             match self.follow(origin, path, request).await {
                 // The port may speak the other scheme. That is not worth trying after `NoAnswer`.
@@ -395,7 +398,7 @@ impl HttpSession {
     ) -> Result<HttpResponse, WebError> {
         let mut url = self.url(origin, path)?;
         for _ in 0..=MAX_REDIRECTS {
-            let response = self.send_with_login(&url, request).await?;
+            let response = self.send_with_repeat(&url, request).await?;
             if response.status.is_success() {
                 self.remember_origin(&url);
             }
@@ -501,13 +504,13 @@ impl HttpSession {
         let status = response.status();
         let headers = response.headers().clone();
         self.keep_cookies(&headers);
-        let bytes = self.read_body(url, &mut response).await?;
+        let bytes = self.read_body(&mut response).await?;
 
         self.misses_in_a_row = 0;
-        match status {
-            // The connection works, but the read still lacks this page.
-            StatusCode::SERVICE_UNAVAILABLE => self.log.record_miss(url.as_str()),
-            _ => self.log.record_response(url),
+        if is_busy(status.as_u16()) {
+            self.unanswered = Some(Unanswered::Busy);
+        } else {
+            self.log.record_response(url);
         }
         Ok(RawResponse { status, headers, bytes })
     }
@@ -539,9 +542,11 @@ impl HttpSession {
     }
 
     /// Reads a body within the size limits of the page and the session.
-    async fn read_body(&mut self, url: &Url, response: &mut reqwest::Response) -> Result<Vec<u8>, WebError> {
+    async fn read_body(&mut self, response: &mut reqwest::Response) -> Result<Vec<u8>, WebError> {
         let mut bytes = Vec::new();
-        while let Some(chunk) = client::next_chunk(response).await.inspect_err(|_| self.record_miss(url))? {
+        while let Some(chunk) =
+            client::next_chunk(response).await.inspect_err(|_| self.unanswered = Some(Unanswered::Missed))?
+        {
             self.bytes_left = self.bytes_left.checked_sub(chunk.len()).ok_or(WebError::LimitExceeded)?;
             if bytes.len() + chunk.len() > self.max_page_bytes {
                 return Err(WebError::LimitExceeded);
@@ -582,11 +587,7 @@ impl HttpSession {
 
         self.is_server_known = sent.is_ok() || self.log.knows_server(&url);
         sent.map_err(|error| {
-            // Only a server that exists can miss a request: it has responded before, or it accepted the connection
-            // and then timed out.
-            if error.is_timeout() && !error.is_connect() || self.is_server_known {
-                self.record_miss(&url);
-            }
+            self.unanswered = Some(self.classify_unanswered(&url, &error));
             classify_error(&error)
         })
     }
@@ -691,10 +692,11 @@ pub fn is_secure(port: u16) -> bool {
 }
 
 /// The schemes to try on a port, in order. `true` stands for TLS.
-fn schemes(port: u16) -> Vec<bool> {
+fn schemes(port: u16, has_spoken_only_tls: bool) -> Vec<bool> {
     match port {
         _ if is_secure(port) => vec![true],
         80 | 8080 => vec![false],
+        _ if has_spoken_only_tls => vec![true, false],
         _ => vec![false, true],
     }
 }

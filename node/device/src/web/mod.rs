@@ -2,12 +2,14 @@
 //!
 //! The entry points are [`fill_gaps`], which sends requests only if a reading lacks something, and
 //! [`read_without_snmp`]. Both use one connection at a time, try only the page families that the brand is known
-//! to have (or all, on request, if the brand is unknown), and take at most [`READ_TIMEOUT`] for one attempt.
+//! to have (or all, on request, if the brand is unknown), and take at most [`READ_TIMEOUT`] for one attempt,
+//! apart from the time that dropped requests cost.
 //!
 //! `visit` chooses the requests, and `http` is the client, which can reach only the one device. `ews` and `ipp` parse
 //! responses, and `markup` limits HTML and XML parsing. New families of pages are profiles (`script::page_readers`).
 //! `merge` combines the readings. `pages` serves profile scripts, and `browser` renders pages that need
-//! JavaScript. `request_log` decides whether a read with unanswered requests is repeated or incomplete.
+//! JavaScript. `request_log` decides whether a read with unanswered requests is repeated or incomplete. `memory`
+//! shortens the later reads of a device.
 
 pub mod browser;
 pub(super) mod ews;
@@ -33,9 +35,11 @@ use crate::{has_gaps, identity_only};
 use request_log::AttemptVerdict;
 use visit::WebVisit;
 
+mod memory;
 mod pages;
 mod visit;
 
+pub use memory::WebMemory;
 pub use pages::DevicePages;
 pub use pages::PageRenderError;
 pub use request_log::RequestLog;
@@ -73,6 +77,8 @@ pub struct WebReadOptions {
     pub skips_stalled_profiles: bool,
     /// Send no request only for a missing split into mono and colour.
     pub skips_split: bool,
+    /// What the earlier visits found out: the last [`WebFindings::memory`].
+    pub memory: Arc<WebMemory>,
 }
 
 impl WebReadOptions {
@@ -85,7 +91,7 @@ impl WebReadOptions {
 
     /// The options for a new read, and its log.
     pub(crate) fn with_new_log(&self) -> (WebReadOptions, Arc<RequestLog>) {
-        let log = Arc::new(RequestLog::default());
+        let log = Arc::new(RequestLog::new(&self.memory.habits));
         (WebReadOptions { log: Some(Arc::clone(&log)), ..self.clone() }, log)
     }
 }
@@ -153,11 +159,13 @@ pub struct WebFindings {
     pub unread_counters: Vec<&'static str>,
     /// `None` if the visit sent no request only for the split.
     pub split_search: Option<SplitSearch>,
+    /// For the next visit. `None` if there was no visit, or no source has ever given data.
+    pub memory: Option<Arc<WebMemory>>,
 }
 
 impl WebFindings {
-    /// Merges in the findings of another visit to the same device. `has_no_data` and `split_search` are not merged:
-    /// they describe one visit.
+    /// Merges in the findings of another visit to the same device. `has_no_data`, `split_search` and `memory` are
+    /// not merged: they describe one visit.
     pub fn add(&mut self, other: &WebFindings) {
         self.fingerprint = self.fingerprint.or(other.fingerprint);
         self.login_refused |= other.login_refused;
@@ -178,7 +186,7 @@ pub async fn fill_gaps(standard: Reading, ip: IpAddr, options: &WebReadOptions) 
         return (standard, WebFindings::default());
     }
 
-    let (completed, findings) = visit_with_retry(Some(&standard), ip, options).await;
+    let (completed, findings) = visit_device(Some(&standard), ip, options).await;
     let reading = if findings.is_cut_short { standard } else { completed };
     (reading, findings)
 }
@@ -190,13 +198,32 @@ pub async fn fill_gaps(standard: Reading, ip: IpAddr, options: &WebReadOptions) 
 /// that match the device follow, with time limits of their own.
 pub async fn read_without_snmp(ip: IpAddr, options: &WebReadOptions) -> (Option<Reading>, WebFindings) {
     let options = WebReadOptions { try_all_families: true, ..options.clone() };
-    let (reading, findings) = visit_with_retry(None, ip, &options).await;
+    let (reading, findings) = visit_device(None, ip, &options).await;
 
     let reading = if findings.is_cut_short { identity_only(reading) } else { reading };
     (findings.found.then_some(reading), findings)
 }
 
-/// Visits a device, and retries once if a request got no response. `standard` is the SNMP reading, if there is one.
+/// Visits the sources that may have data, and all sources if the device has changed. `standard` is the SNMP reading,
+/// if there is one.
+async fn visit_device(
+    standard: Option<&Reading>,
+    ip: IpAddr,
+    options: &WebReadOptions,
+) -> (Reading, WebFindings) {
+    let (reading, findings) = Box::pin(visit_with_retry(standard, ip, options)).await;
+    let Some(memory) = findings.memory.as_ref().filter(|later| options.memory.is_outdated_by(later)) else {
+        return (reading, findings);
+    };
+
+    let options = WebReadOptions { memory: Arc::new(memory.without_skips()), ..options.after(&findings) };
+    let (reading, mut search_findings) = Box::pin(visit_with_retry(standard, ip, &options)).await;
+    search_findings.fingerprint = findings.fingerprint.or(search_findings.fingerprint);
+    search_findings.login_refused |= findings.login_refused;
+    (reading, search_findings)
+}
+
+/// Visits a device, and retries once if a request got no response.
 async fn visit_with_retry(
     standard: Option<&Reading>,
     ip: IpAddr,
@@ -249,6 +276,13 @@ async fn visit_with_retry(
         SplitSearch::Absent if is_unanswered => SplitSearch::Unanswered,
         search => search,
     });
+
+    findings.memory = findings.memory.take().filter(|memory| memory.has_useful_source());
+    if let Some(memory) = findings.memory.as_mut().map(Arc::make_mut) {
+        let is_conclusive = !findings.is_cut_short && log.has_response();
+        memory.record_reading(is_conclusive.then_some(&reading));
+        memory.habits = log.habits();
+    }
     (reading, findings)
 }
 
@@ -262,7 +296,7 @@ async fn visit_once(
     options: &WebReadOptions,
     log: &RequestLog,
 ) -> (Reading, WebFindings) {
-    let mut visit = WebVisit::new(standard.cloned().unwrap_or_default(), ip, options);
+    let mut visit = WebVisit::new(standard.cloned().unwrap_or_default(), ip, options, log);
     let requests = async {
         if standard.is_some() {
             visit.read_pages().await;
@@ -272,9 +306,13 @@ async fn visit_once(
             visit.read_pages().await;
         }
     };
-    if tokio::time::timeout(READ_TIMEOUT, requests).await.is_err() {
-        tracing::debug!(%ip, "reading the device's web pages timed out");
-        log.record_out_of_time();
+    tokio::select! {
+        biased;
+        () = requests => {}
+        () = log.extended(tokio::time::sleep(READ_TIMEOUT)) => {
+            tracing::debug!(%ip, "reading the device's web pages timed out");
+            log.record_out_of_time();
+        }
     }
 
     let (mut reading, mut findings) = visit.finish();
@@ -309,5 +347,7 @@ fn record_findings(session: &HttpSession, findings: &mut WebFindings) {
 
 #[cfg(test)]
 mod cut_short_tests;
+#[cfg(test)]
+mod memory_tests;
 #[cfg(test)]
 mod tests;

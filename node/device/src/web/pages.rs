@@ -11,10 +11,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::{RemoteRenderOutcome, WebFindings, WebReadOptions, open_session, record_findings};
+use super::{RemoteRenderOutcome, RequestLog, WebFindings, WebReadOptions, open_session, record_findings};
 use crate::web::browser::{Browser, BrowserError, BrowserOutput, BrowserWait, BrowserWaitGuard};
 use crate::web::http::{HttpResponse, HttpSession, WebError};
 
@@ -62,6 +63,11 @@ impl DevicePages {
     /// Watches whether a page is waiting for a browser.
     pub(crate) fn watch_browser_wait(&self) -> watch::Receiver<BrowserWait> {
         self.browser_wait.subscribe()
+    }
+
+    /// The log of the read that these pages belong to, or an empty one.
+    pub(crate) fn request_log(&self) -> Arc<RequestLog> {
+        self.options.log.clone().unwrap_or_default()
     }
 
     pub fn findings(&self) -> WebFindings {

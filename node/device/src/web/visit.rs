@@ -3,23 +3,25 @@
 //!
 //! A [`WebVisit`] keeps each result as it arrives, so that a visit that runs out of time still has the identity.
 //! Once the essentials are known, the remaining sources are asked only for a missing split into mono and colour.
+//! It skips the sources that the [`WebMemory`] knows to be empty, and adds to that memory.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use quire_proto::reading::{Reading, Via};
 
 use super::ews::{self, EwsPage, EwsPageSpec, EwsParser, PARSERS, ReadingBuilder};
-use super::http::{HttpSession, WebError};
+use super::http::{HttpSession, WebError, is_busy};
+use super::memory::{WebMemory, WebSource};
 use super::merge::{fill_from, fill_split, has_gaps, lacks_essentials, lacks_split, merge};
+use super::request_log::{RequestCounts, RequestLog};
 use super::{SplitSearch, WebFindings, WebReadOptions, ipp, open_session, record_findings};
+use crate::script::Profile;
 use crate::script::page_readers::{self, PageReaderMiss};
 
 /// Size limit of a page that is parsed here. Captured pages have up to 21,000 bytes, and a parser's work
 /// grows with the size.
 pub(super) const MAX_PAGE_BYTES: usize = 256 * 1024;
-
-/// RFC 9110 section 15.6.4: the server is temporarily overloaded.
-const SERVICE_UNAVAILABLE: u16 = 503;
 
 /// RFC 8010 section 3: the port of IPP.
 const IPP_PORT: u16 = 631;
@@ -35,10 +37,41 @@ enum Need {
     Split,
 }
 
+/// The families of pages that one pass over a port tries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pass {
+    /// All that the vendor may have.
+    All,
+    /// HP's own. They come first if the vendor is unknown, because most printers are HP's.
+    Hp,
+    NotHp,
+}
+
+impl Pass {
+    /// Whether the pass tries a family, by the first maker that the family names.
+    fn includes(self, maker: Option<&str>) -> bool {
+        let is_hp = maker.is_some_and(|maker| maker.eq_ignore_ascii_case("hp"));
+        self == Pass::All || is_hp == (self == Pass::Hp)
+    }
+}
+
+/// The pages of one family that a port has served.
+#[derive(Default)]
+struct FetchedPages {
+    pages: Vec<EwsPage>,
+    /// The paths that were requested for them, and those at which the server failed.
+    paths: Vec<&'static str>,
+    /// The device has answered every request for the family.
+    is_whole: bool,
+}
+
 /// One visit to one device.
 pub(super) struct WebVisit<'a> {
     ip: IpAddr,
     options: &'a WebReadOptions,
+    log: &'a RequestLog,
+    /// The memory of the options, with what this visit has added.
+    memory: WebMemory,
     /// What SNMP gave.
     standard: Reading,
     /// What the pages gave.
@@ -56,10 +89,17 @@ pub(super) struct WebVisit<'a> {
 }
 
 impl<'a> WebVisit<'a> {
-    pub(super) fn new(standard: Reading, ip: IpAddr, options: &'a WebReadOptions) -> WebVisit<'a> {
+    pub(super) fn new(
+        standard: Reading,
+        ip: IpAddr,
+        options: &'a WebReadOptions,
+        log: &'a RequestLog,
+    ) -> WebVisit<'a> {
         WebVisit {
             ip,
             options,
+            log,
+            memory: WebMemory::clone(&options.memory),
             standard,
             web: Reading::default(),
             attributes: Reading::default(),
@@ -75,6 +115,7 @@ impl<'a> WebVisit<'a> {
     pub(super) fn finish(self) -> (Reading, WebFindings) {
         let reading = self.merged();
         let mut findings = self.findings;
+        findings.memory = Some(Arc::new(self.memory));
 
         findings.found =
             !self.web.via.is_empty() || !self.attributes.via.is_empty() || !self.for_split.is_empty();
@@ -138,8 +179,12 @@ impl<'a> WebVisit<'a> {
         let mut tried = false;
         let mut missed = false;
         for &port in &self.options.ports {
-            tried |= self.run_parsers(port, need, &mut missed).await;
-            tried |= self.run_page_readers(port, &mut missed).await;
+            let passes: &[Pass] =
+                if self.vendor().is_some() { &[Pass::All] } else { &[Pass::Hp, Pass::NotHp] };
+            for &pass in passes {
+                tried |= self.run_parsers(port, pass, need, &mut missed).await;
+                tried |= self.run_page_readers(port, pass, &mut missed).await;
+            }
             // A refused login is refused on every port.
             if self.page_port.is_some() || self.findings.login_refused {
                 break;
@@ -152,12 +197,17 @@ impl<'a> WebVisit<'a> {
 
     /// Reads the first family whose pages have data. Returns false if there is no family to try. `missed` is set if
     /// the device may have pages that it did not serve now.
-    async fn run_parsers(&mut self, port: u16, need: Need, missed: &mut bool) -> bool {
-        let parsers: Vec<&'static EwsParser> = match self.vendor() {
+    async fn run_parsers(&mut self, port: u16, pass: Pass, need: Need, missed: &mut bool) -> bool {
+        if self.page_port.is_some() || self.silent_ports.contains(&port) || self.findings.login_refused {
+            return false;
+        }
+
+        let mut parsers: Vec<&'static EwsParser> = match self.vendor() {
             Some(brand) => ews::parsers_for(brand).collect(),
             None if self.options.try_all_families => PARSERS.to_vec(),
             None => Vec::new(),
         };
+        parsers.retain(|parser| pass.includes(parser.brands.first().copied()));
         if parsers.is_empty() {
             return false;
         }
@@ -167,9 +217,9 @@ impl<'a> WebVisit<'a> {
         session.limit_page(MAX_PAGE_BYTES);
 
         for parser in parsers {
-            let pages = fetch_pages(&mut session, parser, missed).await;
+            let fetched = self.fetch_pages(&mut session, port, parser, missed).await;
             record_findings(&session, &mut self.findings);
-            let Ok(pages) = pages else {
+            let Ok(FetchedPages { pages, paths, is_whole }) = fetched else {
                 if !session.has_answered() {
                     self.silent_ports.push(port);
                 }
@@ -177,7 +227,16 @@ impl<'a> WebVisit<'a> {
             };
 
             let reading = parse_pages(parser, pages).await;
-            if ews::has_data(&reading) {
+            let has_data = ews::has_data(&reading);
+            for source in paths.into_iter().map(WebSource::Page) {
+                if has_data {
+                    self.memory.record_useful(port, source);
+                } else if is_whole {
+                    self.memory.record_empty(port, source);
+                }
+            }
+
+            if has_data {
                 tracing::debug!(ip = %self.ip, port, family = parser.id, "read the device's pages");
                 let via = if session.secure() { Via::Https } else { Via::Http };
                 let reading = Reading { via: vec![via], ..reading };
@@ -194,7 +253,7 @@ impl<'a> WebVisit<'a> {
     }
 
     /// Runs the vendor's page readers while the reading has gaps. Returns false if there is none to try.
-    async fn run_page_readers(&mut self, port: u16, missed: &mut bool) -> bool {
+    async fn run_page_readers(&mut self, port: u16, pass: Pass, missed: &mut bool) -> bool {
         let mut tried = false;
         for reader in page_readers::in_force(self.options) {
             if self.silent_ports.contains(&port) || self.findings.login_refused {
@@ -205,12 +264,18 @@ impl<'a> WebVisit<'a> {
                 Some(vendor) => page_readers::is_for(&reader, vendor),
                 None => self.options.try_all_families,
             };
-            if !applies {
+            if !applies || !pass.includes(reader.pages.first().map(String::as_str)) {
                 continue;
             }
             let Some(need) = self.next_need() else { break };
 
             tried = true;
+            let source = source_of(&reader);
+            if self.options.memory.skips(port, source) {
+                continue;
+            }
+
+            let before = self.log.counts();
             let mut options = self.options.after(&self.findings);
             // The reader starts on this port. The others stay permitted, for redirects.
             options.ports.sort_by_key(|other| *other != port);
@@ -221,15 +286,84 @@ impl<'a> WebVisit<'a> {
                         Need::Split => self.for_split.push(reading),
                     }
                     self.page_port = Some(port);
+                    self.memory.record_useful(port, source);
                 }
                 Err(PageReaderMiss::NoAnswer) => {
                     *missed = true;
                     break;
                 }
-                Err(PageReaderMiss::NoData) => {}
+                Err(PageReaderMiss::NoData) if self.findings.profile_failed => {}
+                Err(PageReaderMiss::NoData) => self.record_empty(port, source, before),
             }
         }
         tried
+    }
+
+    /// Remembers that a source has no data, if the device has answered it since the log had the counts `before`.
+    fn record_empty(&mut self, port: u16, source: WebSource, before: RequestCounts) {
+        // A withheld login is sent as soon as the operator clears the pinned certificate.
+        if self.log.has_answered_all_since(before) && !self.findings.login_withheld {
+            self.memory.record_empty(port, source);
+        }
+    }
+
+    /// Fetches those pages of a family that exist. An error means that no other family needs to be tried on this port.
+    /// `missed` is set if the device may have pages that it did not serve now.
+    async fn fetch_pages(
+        &mut self,
+        session: &mut HttpSession,
+        port: u16,
+        parser: &EwsParser,
+        missed: &mut bool,
+    ) -> Result<FetchedPages, WebError> {
+        let mut fetched = FetchedPages::default();
+        let at_start = self.log.counts();
+        // The position among its alternatives of the last page that was found.
+        let mut found_at = 0;
+
+        for (spec_index, spec) in parser.pages.iter().enumerate() {
+            for (position, &path) in spec.paths.iter().enumerate() {
+                let is_other_language = spec.follows_language && position != 0 && position != found_at;
+                if is_other_language || self.options.memory.skips(port, WebSource::Page(path)) {
+                    continue;
+                }
+
+                let before = self.log.counts();
+                let page = get_page(session, spec, path).await;
+                record_findings(session, &mut self.findings);
+                match page {
+                    Ok(text) => {
+                        fetched.paths.push(path);
+                        let path = path.split('?').next().unwrap_or(path).to_owned();
+                        fetched.pages.push(EwsPage { spec_index, path, text });
+                        found_at = position;
+                        break;
+                    }
+                    Err(WebError::Status(status)) if is_busy(status) => *missed = true,
+                    // The page may be back in the next read, if the family is the device's.
+                    Err(WebError::Status(500..)) => fetched.paths.push(path),
+                    // The page does not exist, or this session may not read it.
+                    Err(
+                        WebError::Status(_)
+                        | WebError::WantsLogin
+                        | WebError::OffDevice
+                        | WebError::LimitExceeded,
+                    ) => {
+                        self.record_empty(port, WebSource::Page(path), before);
+                    }
+                    Err(WebError::NoAnswer | WebError::Garbled) if session.may_ignore_one_page() => {
+                        *missed = true
+                    }
+                    Err(error) => {
+                        *missed = true;
+                        return if fetched.pages.is_empty() { Err(error) } else { Ok(fetched) };
+                    }
+                }
+            }
+        }
+
+        fetched.is_whole = self.log.has_answered_all_since(at_start) && !self.findings.login_withheld;
+        Ok(fetched)
     }
 
     /// The ports to try for IPP: 631, the port of the pages, 443, and, with `try_all_families`, every web port.
@@ -273,6 +407,12 @@ impl<'a> WebVisit<'a> {
         let mut session = open_session(self.ip, &options, &[port], port).ok()?;
 
         for path in IPP_PATHS.into_iter().filter(|path| is_printer_port || *path != "/") {
+            let source = WebSource::Ipp(path);
+            if self.options.memory.skips(port, source) {
+                continue;
+            }
+
+            let before = self.log.counts();
             let response = session.get_printer_attributes(path).await;
             if is_printer_port {
                 record_findings(&session, &mut self.findings);
@@ -283,10 +423,12 @@ impl<'a> WebVisit<'a> {
                 Ok(bytes) => {
                     let scheme = if session.secure() { "ipps" } else { "ipp" };
                     if let Some(reading) = ipp::read(&bytes, &format!("{scheme}:{path}")) {
+                        self.memory.record_useful(port, source);
                         return Some(reading);
                     }
+                    self.record_empty(port, source, before);
                 }
-                Err(WebError::Status(_)) => {}
+                Err(WebError::Status(_)) => self.record_empty(port, source, before),
                 Err(WebError::NoAnswer | WebError::Garbled) if session.may_ignore_one_page() => {}
                 Err(_) => break,
             }
@@ -314,51 +456,8 @@ async fn parse_pages(parser: &'static EwsParser, pages: Vec<EwsPage>) -> Reading
     })
 }
 
-/// Fetches those pages of a family that exist. An error means that no other family needs to be tried on this port.
-/// `missed` is set if the device may have pages that it did not serve now.
-async fn fetch_pages(
-    session: &mut HttpSession,
-    parser: &EwsParser,
-    missed: &mut bool,
-) -> Result<Vec<EwsPage>, WebError> {
-    let mut pages = Vec::new();
-    // The position among its alternatives of the last page that was found.
-    let mut found_at = 0;
-
-    for (spec_index, spec) in parser.pages.iter().enumerate() {
-        for (position, path) in spec.paths.iter().enumerate() {
-            if spec.follows_language && position != 0 && position != found_at {
-                continue;
-            }
-
-            match get_page(session, spec, path).await {
-                Ok(text) => {
-                    let path = path.split('?').next().unwrap_or(path).to_owned();
-                    pages.push(EwsPage { spec_index, path, text });
-                    found_at = position;
-                    break;
-                }
-                Err(WebError::Status(SERVICE_UNAVAILABLE)) => *missed = true,
-                Err(
-                    WebError::Status(_)
-                    | WebError::WantsLogin
-                    | WebError::OffDevice
-                    | WebError::LimitExceeded,
-                ) => {
-                    // The page does not exist, or this session may not read it.
-                }
-                Err(WebError::NoAnswer | WebError::Garbled) if session.may_ignore_one_page() => {
-                    *missed = true;
-                }
-                Err(error) => {
-                    *missed = true;
-                    return if pages.is_empty() { Err(error) } else { Ok(pages) };
-                }
-            }
-        }
-    }
-
-    Ok(pages)
+fn source_of(reader: &Profile) -> WebSource {
+    WebSource::Reader(reader.sha256.first_chunk().copied().unwrap_or_default())
 }
 
 async fn get_page(session: &mut HttpSession, spec: &EwsPageSpec, path: &str) -> Result<String, WebError> {
@@ -383,7 +482,8 @@ mod tests {
         let ports = |try_all_families, page_port, silent: &[u16]| {
             let options =
                 WebReadOptions { ports: vec![80, 443], try_all_families, ..WebReadOptions::default() };
-            let mut visit = WebVisit::new(Reading::default(), [127, 0, 0, 1].into(), &options);
+            let log = RequestLog::default();
+            let mut visit = WebVisit::new(Reading::default(), [127, 0, 0, 1].into(), &options, &log);
             visit.page_port = page_port;
             visit.silent_ports = silent.to_vec();
             visit.ipp_ports()

@@ -44,11 +44,15 @@ pub(crate) async fn read_known(
     may_be_elsewhere: bool,
 ) -> TaskOutcome {
     let Some(peer) = address::socket(&device.address) else { return TaskOutcome::Done };
+    let is_requested = device.asked_at_ms > device.metered_at_ms;
+    if is_requested {
+        context.web.search_for_missing_meters(peer.ip());
+    }
+
     if context.settings.discovery.without_snmp && without_snmp::was_read_without_snmp(device) {
         return Box::pin(without_snmp::read_known(context, device, peer, epoch, may_be_elsewhere)).await;
     }
 
-    let is_requested = device.asked_at_ms > device.metered_at_ms;
     if is_requested {
         super::scripts::wait_for_trial_versions(&context.host, &context.scripts).await;
     }

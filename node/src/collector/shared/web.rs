@@ -8,6 +8,9 @@
 //! A colour printer's missing split into mono and colour has a backoff of its own. A device that has none is asked once
 //! a day, and that delays no visit for another gap.
 //!
+//! A later visit skips the documents that the device lacks ([`WebMemory`]). That memory is not replicated: after a restart
+//! or a move, one visit asks for everything.
+//!
 //! The first certificate that a device shows is pinned ([`CertPin`]). The pin travels in the observation to
 //! the device's row. So it survives restarts and failover, follows the device to another address, needs no
 //! table or cleanup, and costs 32 bytes. A login that a device has refused is not offered again.
@@ -15,6 +18,7 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -24,7 +28,7 @@ use quire_coordinator::settings::Settings;
 use quire_device::script::ProfileRegistry;
 use quire_device::web::browser::Browser;
 use quire_device::web::http::{DeviceLogin, Fingerprint, is_secure};
-use quire_device::web::{self, RemoteRenderer, SplitSearch, WebFindings, WebReadOptions};
+use quire_device::web::{self, RemoteRenderer, SplitSearch, WebFindings, WebMemory, WebReadOptions};
 use quire_device::{has_gaps, lacks_essentials, merge};
 use quire_proto::convert;
 use quire_proto::id::Millis;
@@ -134,7 +138,7 @@ impl VisitBackoff {
     }
 }
 
-/// What is cached about a device until the process ends or the settings change: about 200 bytes, and 500 more
+/// What is cached about a device until the process ends or the settings change: about 200 bytes, and 3 KB more
 /// if its pages gave data.
 #[derive(Clone, Default)]
 struct DeviceWebState {
@@ -162,6 +166,9 @@ struct DeviceWebState {
     is_newly_cut_short: bool,
     /// The counters that the profiles which the last read skipped might have set.
     unread_counters: Vec<&'static str>,
+    memory: Arc<WebMemory>,
+    /// When `memory` began or last expired, in monotonic time.
+    memory_since: Option<Millis>,
 }
 
 impl DeviceWebState {
@@ -206,6 +213,22 @@ impl DeviceWebState {
         if let Some(search) = findings.split_search {
             let now = clock::monotonic_millis();
             self.split_backoff.update(now, search == SplitSearch::Found, search == SplitSearch::Absent);
+        }
+    }
+
+    fn record_memory(&mut self, findings: &WebFindings) {
+        if let Some(memory) = &findings.memory {
+            self.memory = Arc::clone(memory);
+            self.memory_since.get_or_insert_with(clock::monotonic_millis);
+        }
+    }
+
+    /// Lets the next visit ask for all documents, if the last such visit is too long ago.
+    fn expire_memory(&mut self, now: Millis) {
+        let Some(since) = self.memory_since else { return };
+        if Duration::from_millis(now.0.saturating_sub(since.0)) >= self.memory.lifetime() {
+            self.memory = Arc::new(self.memory.expired());
+            self.memory_since = Some(now);
         }
     }
 
@@ -298,6 +321,10 @@ impl WebVisits {
 
     /// The options of a read by this node, which may hand a page to another node for rendering.
     pub(crate) fn read_options(&self, settings: &Settings, ip: IpAddr, pin: &CertPin) -> WebReadOptions {
+        if let Some(state) = self.lock_devices().get_mut(&ip) {
+            state.expire_memory(clock::monotonic_millis());
+        }
+
         WebReadOptions {
             remote_renderer: self.renderer.clone(),
             observer: Some(self.ports.clone()),
@@ -333,6 +360,13 @@ impl WebVisits {
         self.lock_devices().get(&ip).map(|state| state.unread_counters.clone()).unwrap_or_default()
     }
 
+    /// Lets the next visit ask for all documents, if the device lacks a meter.
+    pub(crate) fn search_for_missing_meters(&self, ip: IpAddr) {
+        if let Some(state) = self.lock_devices().get_mut(&ip).filter(|state| !state.memory.has_meters()) {
+            state.memory = Arc::new(state.memory.without_skips());
+        }
+    }
+
     /// Lets the next read visit the device, however often visits have failed.
     pub(crate) fn end_backoff(&self, ip: IpAddr) {
         if let Some(state) = self.lock_devices().get_mut(&ip) {
@@ -349,6 +383,7 @@ impl WebVisits {
             || findings.tls_problem.is_some()
             || !findings.unread_counters.is_empty()
             || findings.split_search.is_some()
+            || findings.memory.is_some()
             || unexpected_cert.is_some();
 
         let mut devices = self.lock_devices();
@@ -360,6 +395,7 @@ impl WebVisits {
             state.unread_counters.clone_from(&findings.unread_counters);
             state.record_login(ip, findings);
             state.record_split_search(findings);
+            state.record_memory(findings);
         }
     }
 
@@ -439,6 +475,7 @@ impl WebVisits {
         state.record_login(ip, findings);
         state.warn_tls_problem(ip, findings);
         state.record_split_search(findings);
+        state.record_memory(findings);
 
         state.visit_tls_problem.clone_from(&findings.tls_problem);
         state.profile_failed = findings.profile_failed;
@@ -496,6 +533,7 @@ fn visit_options(
         skips_split: state.split_backoff.is_waiting(),
         login: login.map(|login| Arc::new(DeviceLogin::new(&login.user, login.password.expose()))),
         pin: pin.get(),
+        memory: Arc::clone(&state.memory),
         ..WebReadOptions::default()
     }
 }
@@ -912,6 +950,48 @@ mod tests {
         let used: Vec<(&str, u64)> =
             counting.iter().map(|meter| (&*meter.field, meters::usage(meter))).collect();
         assert_eq!(used, [("total", 130), ("mono", 0), ("color", 30)]);
+    }
+
+    #[tokio::test]
+    async fn later_visits_skip_missing_documents_until_the_memory_expires() {
+        let requests = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&requests);
+        let router = axum::Router::new().fallback(move |request: axum::extract::Request| {
+            counted.fetch_add(1, Ordering::SeqCst);
+            std::future::ready(match request.uri().path() {
+                "/cdm/system/v1/identity" => r#"{"makeAndModel": "Color LaserJet"}"#.into_response(),
+                "/cdm/deviceUsage/v1/lifetimeCounters" => {
+                    r#"{"printUsage": {"impressions": {"monochrome": 70, "color": 30, "total": 100}}}"#
+                        .into_response()
+                }
+                _ => StatusCode::NOT_FOUND.into_response(),
+            })
+        });
+        let ip = IpAddr::from([127, 0, 79, 5]);
+        let listener = tokio::net::TcpListener::bind((ip, 0)).await.unwrap();
+        let settings = settings(&format!("[http]\nports = [{}]\n", listener.local_addr().unwrap().port()));
+        tokio::spawn(async move { axum::serve(listener, router).await });
+
+        let web = WebVisits::new(Browser::off(), "hq");
+        let requests_of_read = async || {
+            let mut pin = CertPin::default();
+            let reading =
+                web.complete(&settings, colour_printer(100), ip, ReadOrigin::Scheduled, &mut pin).await;
+            assert_eq!(reading.counters.color, Some(30));
+            requests.swap(0, Ordering::SeqCst)
+        };
+
+        let first = requests_of_read().await;
+        assert!(first > 6, "{first}");
+        assert_eq!(requests_of_read().await, 3);
+
+        web.search_for_missing_meters(ip);
+        assert_eq!(requests_of_read().await, 3, "no meter is missing");
+
+        let next_week = Millis(clock::monotonic_millis().0 + 7 * MAX_BACKOFF_MS);
+        web.lock_devices().get_mut(&ip).unwrap().expire_memory(next_week);
+        assert_eq!(requests_of_read().await, first);
+        assert_eq!(requests_of_read().await, 3);
     }
 
     /// A scheduled read and a sweep may read a device at the same time.

@@ -71,6 +71,13 @@ pub(super) fn classify_error(error: &reqwest::Error) -> WebError {
     if error.is_timeout() || has_io_kind(error, &absent) { WebError::NoAnswer } else { WebError::Garbled }
 }
 
+/// Whether a server accepted the connection, and then ended it without a response.
+pub(super) fn is_hang_up(error: &reqwest::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+    let closed = [BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof];
+    !error.is_timeout() && (!error.is_connect() || has_io_kind(error, &closed))
+}
+
 /// Whether a server that may speak TLS refused the handshake.
 pub(super) fn is_refused_handshake(error: &reqwest::Error, url: &Url) -> bool {
     use rustls::Error::{AlertReceived, InvalidCertificate, PeerIncompatible, PeerMisbehaved};

@@ -332,6 +332,7 @@ fn web_port_that_has_never_responded_is_not_asked_for_a_second_page() {
     let access = HttpAccess { ip: [127, 0, 0, 1].into(), ports: vec![80], login: None, pin: None };
     let mut session = HttpSession::new(access, 80).unwrap();
 
-    session.record_miss(&Url::parse("http://127.0.0.1/").unwrap());
+    session.unanswered = Some(Unanswered::Missed);
+    session.record_unanswered(&Url::parse("http://127.0.0.1/").unwrap());
     assert!(!session.may_ignore_one_page());
 }
