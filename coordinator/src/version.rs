@@ -60,4 +60,9 @@ pub const VERSION_16: u32 = 16;
 /// Adds the title of an alert. An open alert can change its text, and notify again.
 /// Adds each printer's silence and absences, and the site's losses of printers. A range's diagnosis only sums them up.
 /// A meter is lost whatever its source. Adds `MeterLoss`, `AcceptLostMeters`, read methods, and `NodeReach::had_meters`.
+/// Ends the alerts of a replaced device.
+/// Adds successors that were found at another address (`DeviceRow::replaces`).
+/// Adds the device that a reach probe has compared.
+/// Ends the alerts of a replaced device.
+/// Adds successors that were found at another address (`DeviceRow::replaces`).
 pub const VERSION_17: u32 = 17;

@@ -99,7 +99,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         RuleEvaluator { settings, ..self }
     }
 
-    /// Evaluates all rules for a device and its supplies. A device that is gone or expired has no alerts.
+    /// Evaluates all rules for a device and its supplies. A device that is gone, expired or replaced has no alerts.
     fn evaluate_device(&self, id: &str) -> Result<Vec<RuleResult>, TableError> {
         let row: Option<DeviceRow> = self.tables.row(Table::Devices, id.as_bytes())?;
         let row = row.filter(|row| row.expired_at_ms == 0);
@@ -109,6 +109,10 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         let Some(row) = row else {
             return Ok(open.iter().map(|alert| forced_clear(alert, "the device left the reports")).collect());
         };
+        // A leader of an earlier release would raise them again.
+        if row.replaced_at_ms > 0 && self.meta.cluster_version >= VERSION_17 {
+            return Ok(open.iter().map(|alert| forced_clear(alert, "the printer was replaced")).collect());
+        }
 
         let reading = convert::decode(&row.reading).unwrap_or_default();
         // No answer is expected from a printer that was replaced or excluded.

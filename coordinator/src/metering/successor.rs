@@ -1,14 +1,77 @@
 //! The successor of a printer: the new device that has taken its address. It ends with the printer's next reading.
+//!
+//! A new device often gets its first address by DHCP, so one that was found elsewhere can be a successor too.
 
 use quire_proto::store::{DeviceRow, Meta};
 
 use crate::store::rows::{self, address_key};
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt as _};
 use crate::upstream::device_updates;
-use crate::version::VERSION_16;
+use crate::version::{VERSION_16, VERSION_17};
 
-/// Stores that a device which has lost its address was replaced at `at_ms`.
-pub(crate) fn record(
+/// Two devices that are first read within this time may have been found by one sweep of their range.
+const FOUND_TOGETHER_MS: u64 = 15_000;
+
+/// For this long, the address at which a new device has replaced another may be a temporary one.
+const INSTALLATION_MS: u64 = 7 * rows::DAY_MS;
+
+/// Handles a device that has just taken the address of `former_id`. Returns whether it has replaced that device.
+pub(crate) fn follow_takeover(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    former_id: &str,
+    device: &mut DeviceRow,
+    at_ms: u64,
+) -> Result<bool, TableError> {
+    let is_new = device.metered_at_ms == 0;
+    if !is_new {
+        if meta.cluster_version < VERSION_17 {
+            return Ok(false);
+        }
+
+        let former: Option<DeviceRow> = tables.row(Table::Devices, former_id.as_bytes())?;
+        let is_later = former.is_some_and(|former| has_arrived_after(device, &former));
+        if !is_later || !release_predecessor(tables, meta, device, at_ms)? {
+            return Ok(false);
+        }
+    }
+
+    record(tables, meta, former_id, &device.id, at_ms)?;
+    if meta.cluster_version >= VERSION_17 {
+        former_id.clone_into(&mut device.replaces);
+    }
+    Ok(true)
+}
+
+/// Whether the two were never seen side by side, as printers that exchange their addresses were.
+fn has_arrived_after(device: &DeviceRow, former: &DeviceRow) -> bool {
+    // The order in which one sweep finds two printers says nothing.
+    let was_asked_once = former.first_seen_ms == former.last_seen_ms && former.misses == 0;
+    let margin_ms = if was_asked_once { FOUND_TOGETHER_MS } else { 0 };
+
+    device.first_seen_ms > former.last_seen_ms.saturating_add(margin_ms)
+}
+
+/// A device replaces only one other. Withdraws a recent replacement, because the device only had that address by DHCP.
+/// Returns false if an earlier one stays.
+fn release_predecessor(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    device: &DeviceRow,
+    at_ms: u64,
+) -> Result<bool, TableError> {
+    let predecessor: Option<DeviceRow> = tables.row(Table::Devices, device.replaces.as_bytes())?;
+    let Some(predecessor) = predecessor.filter(|row| row.replaced_by == device.id) else { return Ok(true) };
+    if at_ms.saturating_sub(predecessor.replaced_at_ms) > INSTALLATION_MS {
+        return Ok(false);
+    }
+
+    record(tables, meta, &predecessor.id, "", 0)?;
+    Ok(true)
+}
+
+/// Stores that a device which has lost its address was replaced at `at_ms`. An empty `successor` withdraws that.
+fn record(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     id: &str,

@@ -180,6 +180,7 @@ struct ChangeKey {
     range: IpNet,
     news: ReachNews,
     last_reader: u64,
+    compared: Option<u32>,
 }
 
 impl ProbeRound {
@@ -189,7 +190,8 @@ impl ProbeRound {
 
     fn report(&mut self, target: &ProbeTarget, news: ReachNews) {
         let unit = target.device.unit.clone();
-        let key = ChangeKey { unit, range: target.range, news, last_reader: target.device.node };
+        let compared = target.compared(news.finding);
+        let key = ChangeKey { unit, range: target.range, news, last_reader: target.device.node, compared };
         self.changes.entry(key).or_default().push(target.peer.ip());
     }
 }
@@ -311,6 +313,7 @@ impl ReachProber {
             lacks_meters: key.news.lacks_meters,
             had_meters: key.news.had_meters,
             last_reader: key.last_reader,
+            compared: key.compared,
         });
         let changes: Vec<PrinterChange> = changes.collect();
         (!changes.is_empty()).then(|| ReportPrinterReach {
@@ -425,7 +428,8 @@ impl RangeState {
         let gone: Vec<IpAddr> = stored.filter(|ip| !targets.contains_key(ip)).collect();
         if !gone.is_empty() {
             let unit = unit.unit.clone();
-            let key = ChangeKey { unit, range: spec.prefix, news: Finding::Gone.into(), last_reader: 0 };
+            let news = Finding::Gone.into();
+            let key = ChangeKey { unit, range: spec.prefix, news, last_reader: 0, compared: None };
             round.changes.insert(key, gone);
         }
 
@@ -539,6 +543,8 @@ impl<T: TableRead> ProbeContext<'_, T> {
                 peer,
                 range,
                 is_thorough: meta.cluster_version >= VERSION_16,
+                may_name_device: meta.cluster_version >= VERSION_17,
+                is_contested: results.iter().any(|result| result.other_device),
                 turn,
                 is_stored: stored.contains_key(&peer.ip()),
                 own: result_of(results, self.me.0),

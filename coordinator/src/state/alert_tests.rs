@@ -25,6 +25,7 @@ mod lost_printers;
 mod maintenance;
 mod pending;
 mod rejected_logins;
+mod replaced_printers;
 mod slow_search;
 mod updates;
 

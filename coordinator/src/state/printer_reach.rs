@@ -122,6 +122,10 @@ fn apply_change(
 
     for ip in printer_reach::hosts(range, &change.hosts) {
         let results = printers.entry(ip).or_insert_with(|| vec![last_reader]);
+        if matches!(change.finding(), Finding::Answers | Finding::AnswersDespiteMiss) {
+            twins::drop_outdated(results, range, twins, ip, change.compared);
+        }
+
         match change.finding() {
             Finding::Known => {}
             Finding::Answers => {
@@ -146,12 +150,14 @@ fn apply_change(
                 for result in results.iter_mut().filter(|result| result.other_device) {
                     result.other_device = twins::has_twin(range, twins, result.node, ip);
                     result.answers = !result.other_device;
+                    result.compared = result.compared.filter(|_| result.other_device);
                 }
                 set_result(results, answer);
             }
             Finding::OtherDevice => {
+                let compared = change.compared;
                 doubt_all(results);
-                set_result(results, NodeReach { other_device: true, hops: change.hops, ..silence });
+                set_result(results, NodeReach { other_device: true, hops: change.hops, compared, ..silence });
             }
             Finding::Gone => {
                 printers.remove(&ip);

@@ -525,8 +525,8 @@ fn record_facts_only(
     Ok(())
 }
 
-/// Moves a device to the address where it was just read. If the device is new, it has replaced the previous device at
-/// that address, which gets an event. A known device has merely been given another address, so there is no event.
+/// Moves a device to the address where it was just read. If it has replaced the previous device at that address
+/// (`metering::successor`), that one gets an event.
 fn update_address(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
@@ -541,14 +541,15 @@ fn update_address(
         device.found_by = found_by;
     }
 
-    let former_id = if is_new { addresses::device_at(tables, &reading.parsed.address_key)? } else { None };
+    let has_moved = is_new || device.address != location.address || device.zone != location.zone;
+    let former_id = if has_moved { addresses::device_at(tables, &reading.parsed.address_key)? } else { None };
     addresses::move_device(tables, meta, device, location)?;
 
     if let Some(former_id) = former_id
         && former_id != device.id
         && !device.address.is_empty()
+        && successor::follow_takeover(tables, meta, &former_id, device, location.at_ms)?
     {
-        successor::record(tables, meta, &former_id, &device.id, location.at_ms)?;
         let event = EventRow {
             at_ms: location.at_ms,
             device: former_id,

@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use quire_proto::address;
 use quire_proto::id::{NodeId, UnitId};
 use quire_proto::store::observation::What;
-use quire_proto::store::{Observation, Reader};
+use quire_proto::store::{NodeReach, Observation, Reader};
 
 use crate::identity::observation::ParsedObservation;
 use crate::network::printer_reach::{self, ReachByPrinter};
@@ -33,6 +33,19 @@ pub(super) fn derive(range: IpNet, printers: &ReachByPrinter, before: &[Reader])
 
     let reader = |(node, hosts)| Reader { node, hosts: printer_reach::encode_hosts(range, hosts) };
     by_node.into_iter().map(reader).collect()
+}
+
+/// Before an answer is stored, drops the findings of another device that were compared with another known one than the answer.
+/// The device that they found may have become the known one since, so their nodes probe again. Twins stay.
+pub(super) fn drop_outdated(
+    results: &mut Vec<NodeReach>,
+    range: IpNet,
+    twins: &[Reader],
+    ip: IpAddr,
+    compared: Option<u32>,
+) {
+    let is_outdated = |result: &NodeReach| result.other_device && result.compared != compared;
+    results.retain(|result| !is_outdated(result) || has_twin(range, twins, result.node, ip));
 }
 
 pub(super) fn has_twin(range: IpNet, twins: &[Reader], node: u64, ip: IpAddr) -> bool {

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use ipnet::IpNet;
-use quire_proto::id::Millis;
+use quire_proto::id::{Millis, fnv1a};
 use quire_proto::store::printer_change::Finding;
 use quire_proto::store::{DeviceRow, NodeReach};
 
@@ -108,6 +108,10 @@ pub struct ProbeTarget {
     pub range: IpNet,
     /// The probe also checks the device's identity and the sources of its meters. Since cluster version 16.
     pub is_thorough: bool,
+    /// Reports may name the device that was compared. Since cluster version 17.
+    pub(super) may_name_device: bool,
+    /// Some node finds another device at this address.
+    pub(super) is_contested: bool,
     pub(super) turn: Turn,
     /// The range's row lists the printer.
     pub(super) is_stored: bool,
@@ -124,6 +128,16 @@ pub struct ProbeTarget {
 impl ProbeTarget {
     pub(super) fn is_missed(&self) -> bool {
         self.device.misses > 0
+    }
+
+    /// The hash of the known device, for a report that bears on twins. Other reports omit it, so that one change covers many
+    /// printers. It includes the face, because a device with a new main board has another serial number.
+    pub(super) fn compared(&self, finding: Finding) -> Option<u32> {
+        let is_answer = matches!(finding, Finding::Answers | Finding::AnswersDespiteMiss);
+        let is_needed = finding == Finding::OtherDevice || (is_answer && self.is_contested);
+
+        let face = self.device.faces.first().map_or("", String::as_str);
+        (is_needed && self.may_name_device).then(|| fnv1a(self.device.id.bytes().chain(face.bytes())) as u32)
     }
 
     /// Whether this node's own reads lack meters.

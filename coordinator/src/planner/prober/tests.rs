@@ -2,6 +2,7 @@
 
 mod differences;
 mod one_printer;
+mod replaced;
 mod rounds;
 mod site;
 

@@ -13,6 +13,7 @@ const ANSWERS: NodeReach = NodeReach {
     lacks_meters: false,
     other_device: false,
     had_meters: false,
+    compared: None,
 };
 const SILENT: NodeReach = NodeReach { answers: false, hops: None, ..ANSWERS };
 const IN_DOUBT: NodeReach = NodeReach { in_doubt: true, ..ANSWERS };
@@ -34,6 +35,8 @@ fn printer(own: NodeReach, misses: u32) -> ProbeTarget {
         is_last_reader_alive: true,
         is_reader_trusted: true,
         is_thorough: true,
+        may_name_device: true,
+        is_contested: false,
     }
 }
 

@@ -73,7 +73,7 @@ impl ProbedSite {
             probed: Vec::new(),
         };
 
-        site.edit_meta(|meta| meta.cluster_version = VERSION_16);
+        site.edit_meta(|meta| meta.cluster_version = VERSION_17);
         for id in 1..=nodes {
             let member = Member { id, name: format!("n{id}"), zone: "hq".into(), ..Member::default() };
             site.tables.change(|tables| tables.put(Table::Members, &rows::number_key(id), &member));
@@ -210,7 +210,7 @@ impl ProbedSite {
         }
     }
 
-    fn run_round(&mut self, node: u64) {
+    pub(super) fn run_round(&mut self, node: u64) {
         let me = NodeId(node);
         let now = self.now;
         let context = ProbeContext {
