@@ -24,7 +24,7 @@ async fn meter_that_readings_lack_for_three_days_is_a_finding_until_it_returns()
 
     world.send_reading("2023-12-12", "d", &reading(Some(1_200), None)).await;
     let [line] = &lost(&world, "2023-12-14").await[..] else { panic!("not one finding") };
-    assert!(line.what.contains("monochrome and colour meters were last read on 8 December"), "{line:?}");
+    assert!(line.what.contains("monochrome and colour meters were last read on 8 Dec 2023"), "{line:?}");
 
     world.send_reading("2023-12-15", "d", &reading(Some(1_300), Some(500))).await;
     assert!(lost(&world, "2023-12-16").await.is_empty());
