@@ -75,7 +75,7 @@ pub(crate) async fn put(
     .bind(i64::from(alert.raises))
     .bind(int(alert.raised_at_ms)?)
     .bind(int(alert.cleared_at_ms)?)
-    .bind(truncate(&alert.title, MAX_NAME_BYTES))
+    .bind(truncate(&alert.headline, MAX_NAME_BYTES))
     .fetch_one(&mut **tx)
     .await?;
 

@@ -335,11 +335,11 @@ impl Forgetting<'_> {
         for AlertTextRow { id, name, device, subject, title, what, why, open, notes } in rows {
             let values = self.masked_values_of(&device).await?;
             let mut alert =
-                AlertNews { rule: name, device, subject, title, what, why, ..AlertNews::default() };
+                AlertNews { rule: name, device, subject, headline: title, what, why, ..AlertNews::default() };
             mask_alert(&values, &mut alert);
             // The text may name further networks, whose names only the site knows. It sends its open alerts again.
-            if open == 0 && !alert.title.is_empty() && self.mask.covers("location") {
-                alert.what.clone_from(&alert.title);
+            if open == 0 && !alert.headline.is_empty() && self.mask.covers("location") {
+                alert.what.clone_from(&alert.headline);
             }
 
             let update = sqlx::query(
@@ -347,7 +347,7 @@ impl Forgetting<'_> {
                  WHERE site = $7 AND id = $8",
             );
             let update = update.bind(alert.rule).bind(alert.subject).bind(alert.what).bind(alert.why);
-            let update = update.bind(alerts::redact_notes(&values, &notes)).bind(alert.title);
+            let update = update.bind(alerts::redact_notes(&values, &notes)).bind(alert.headline);
             update.bind(self.site).bind(id).execute(&mut **self.tx).await?;
         }
 

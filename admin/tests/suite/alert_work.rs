@@ -221,7 +221,7 @@ fn loss(printers: u32, repeats: u32) -> AlertNews {
         rule: "printers lost".to_owned(),
         device: String::new(),
         subject: "network/any:10.20.1.0/24/refused".to_owned(),
-        title: format!("{printers} printers in Office (10.20.1.0/24)"),
+        headline: format!("{printers} printers in Office (10.20.1.0/24)"),
         what: format!("{printers} printers do not answer."),
         repeats,
         ..fresh("a", true, 1)
@@ -240,7 +240,7 @@ async fn open_alert_follows_its_site_and_is_sent_again_only_when_the_loss_has_gr
     let shown = client.expect(200, "GET /api/v1/alerts?q=office", "").await;
     assert_eq!(
         (&shown[0]["title"], &shown[0]["what"]),
-        (&json!(loss(12, 0).title), &json!(loss(12, 0).what))
+        (&json!(loss(12, 0).headline), &json!(loss(12, 0).what))
     );
     assert_eq!(queued(dir).await, ["open a"]);
 

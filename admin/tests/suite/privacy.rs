@@ -163,7 +163,7 @@ async fn privacy_mask_erases_stored_fields_without_changing_bills_or_device_merg
         let alert = AlertNews {
             id: id.into(),
             rule: "printers lost".into(),
-            title: title.into(),
+            headline: title.into(),
             what,
             ..Default::default()
         };

@@ -75,12 +75,12 @@ impl<'a, T: TableRead> EntryMasker<'a, T> {
         let entry = OutboxEntry { alert: Some(alert_updates::to_news(row)), ..OutboxEntry::default() };
         // Only faces are hashed, and an alert has none.
         let masked = self.entry(&|_| String::new(), entry)?.alert;
-        Ok(masked.map(|AlertNews { rule, subject, what, why, title, .. }| AlertRow {
+        Ok(masked.map(|AlertNews { rule, subject, what, why, headline, .. }| AlertRow {
             rule,
             subject,
             what,
             why,
-            title,
+            title: headline,
             ..row.clone()
         }))
     }
@@ -98,8 +98,8 @@ impl<'a, T: TableRead> EntryMasker<'a, T> {
             alert.rule = self.redact_configured(&alert.rule)?;
         }
 
-        if !alert.title.is_empty() || alert.subject.starts_with(NETWORKS) {
-            for text in [&mut alert.title, &mut alert.what, &mut alert.why] {
+        if !alert.headline.is_empty() || alert.subject.starts_with(NETWORKS) {
+            for text in [&mut alert.headline, &mut alert.what, &mut alert.why] {
                 *text = self.redact_configured(text)?;
             }
         }
@@ -357,13 +357,13 @@ pub fn mask_alert(values: &MaskedValues, alert: &mut AlertNews) {
     }
     alert.what = mask_alert_text(values, &alert.what);
     alert.why = mask_alert_text(values, &alert.why);
-    alert.title = values.redact(&alert.title);
+    alert.headline = values.redact(&alert.headline);
 }
 
 /// Removes the name in a title of the form `26 printers in NAME (ADDRESSES)` from all texts. The Web Admin has no settings
 /// to find the name in, and a name of one letter is not searched for.
 fn remove_network_name(alert: &mut AlertNews) {
-    let place = alert.title.split_once(" in ").and_then(|(_, place)| place.rsplit_once(" ("));
+    let place = alert.headline.split_once(" in ").and_then(|(_, place)| place.rsplit_once(" ("));
     let Some((name, addresses)) = place else { return };
     if !addresses.starts_with(MASK_PLACEHOLDER) && find_ip_addresses(addresses).is_empty() {
         return;
@@ -371,7 +371,7 @@ fn remove_network_name(alert: &mut AlertNews) {
 
     let named = format!(" {name} (");
     let in_parentheses = format!("({name})");
-    for text in [&mut alert.title, &mut alert.what, &mut alert.why] {
+    for text in [&mut alert.headline, &mut alert.what, &mut alert.why] {
         *text = text.replace(&named, &format!(" {MASK_PLACEHOLDER} ("));
         *text = text.replace(&in_parentheses, &format!("({MASK_PLACEHOLDER})"));
     }

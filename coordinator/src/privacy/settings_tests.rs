@@ -235,6 +235,6 @@ fn alert_names_a_network_only_if_neither_mask_nor_hide_withholds_it() {
         let entry = OutboxEntry { alert: Some(to_news(&row)), ..OutboxEntry::default() };
         let sent = masker.encoded(&|_| String::new(), entry.encode_to_vec().into()).unwrap();
         let sent = OutboxEntry::decode(sent).unwrap().alert.unwrap();
-        assert_eq!([sent.title, sent.what, sent.why], [expected; 3]);
+        assert_eq!([sent.headline, sent.what, sent.why], [expected; 3]);
     }
 }

@@ -44,7 +44,7 @@ pub(crate) fn to_news(row: &AlertRow) -> AlertNews {
         what: row.what.clone(),
         raises: row.raises,
         why: row.why.clone(),
-        title: row.title.clone(),
+        headline: row.title.clone(),
         repeats: row.repeats,
     }
 }

@@ -60,7 +60,7 @@ async fn mail_about_a_loss_names_the_customer_the_network_and_who_acts() {
         id: id.to_owned(),
         rule: "printers lost".to_owned(),
         subject: format!("network/{id}"),
-        title: title.to_owned(),
+        headline: title.to_owned(),
         what: "Add the new community under Settings.".to_owned(),
         open: true,
         raises: 1,

@@ -36,7 +36,7 @@ fn open_alert_follows_its_text_without_a_notification() {
     assert_eq!(alert::notification_due_at(&row, HOOK), None);
     assert_eq!(rows::meta(&state.tables).unwrap().alerts_open, 1);
     let news = Vec::from_iter(state.outbox().into_iter().filter_map(|entry| entry.alert));
-    assert_eq!(Vec::from_iter(news.iter().map(|news| (&news.title, news.repeats))), [(&row.title, 0)]);
+    assert_eq!(Vec::from_iter(news.iter().map(|news| (&news.headline, news.repeats))), [(&row.title, 0)]);
 
     state.propose(40_000, vec![loss(12)]);
     assert_eq!(state.alerts(), [row], "the same text queues nothing");
