@@ -13,8 +13,8 @@ use quire_proto::reading::Via;
 use quire_proto::store::{AlertRow, DeviceRow, Meta, MeterLoss, NodeReach};
 
 use crate::condition::field::{DeviceField, Field};
-use crate::metering::lost_meters::{self, includes_last_reader, name_meters};
-use crate::network::printer_reach::{gets_all_meters, result_of};
+use crate::metering::lost_meters::{self, name_meters};
+use crate::network::printer_reach::{gets_all_meters, includes_last_reader, lacks_web_meter, result_of};
 use crate::settings::AlertRule;
 use crate::store::alert_keys::OPEN;
 use crate::store::rows::{self, DAY_MS};
@@ -37,7 +37,7 @@ enum MeterLossCause {
 impl MeterLossCause {
     fn of(device: &DeviceRow, loss: &MeterLoss, results: &[NodeReach]) -> MeterLossCause {
         let is_attached = convert::decode(&device.reading).is_ok_and(|it| it.via.contains(&Via::Usb));
-        if is_attached || !lost_meters::lacks_web_meter(device) {
+        if is_attached || !lacks_web_meter(device) {
             return if includes_last_reader(loss) { Self::Printer } else { Self::PrinterOrAccess };
         }
 

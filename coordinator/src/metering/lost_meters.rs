@@ -11,7 +11,7 @@ use quire_proto::store::{DeviceRow, EventRow, Meta, Meter, MeterLoss, NodeReach,
 use quire_proto::{address, convert};
 
 use super::meters;
-use crate::network::printer_reach::{self, is_from_web};
+use crate::network::printer_reach::{self, is_from_web, lost_meters_of, may_depend_on_node};
 use crate::store::projection::ReadingView;
 use crate::store::rows::DAY_MS;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
@@ -202,7 +202,7 @@ pub(crate) fn loss_of(device: &DeviceRow) -> Option<MeterLoss> {
         return device.meter_loss.clone();
     }
 
-    let since_ms = lost(device).map(|meter| meter.at_ms).max()?;
+    let since_ms = lost_meters_of(device).map(|meter| meter.at_ms).max()?;
     let latest_ms = device.metered_at_ms;
     Some(MeterLoss {
         since_ms,
@@ -211,26 +211,6 @@ pub(crate) fn loss_of(device: &DeviceRow) -> Option<MeterLoss> {
         overdue_at_ms: if latest_ms >= since_ms.saturating_add(OVERDUE_AFTER_MS) { latest_ms } else { 0 },
         ..MeterLoss::default()
     })
-}
-
-fn lost(device: &DeviceRow) -> impl Iterator<Item = &Meter> {
-    device.meters.iter().filter(|meter| device.lost_meters.contains(&meter.field))
-}
-
-/// Whether one of the lost meters came from a page or from IPP.
-pub(crate) fn lacks_web_meter(device: &DeviceRow) -> bool {
-    lost(device).any(is_from_web)
-}
-
-/// Whether the node that last got the meters now lacks them too.
-pub(crate) fn includes_last_reader(loss: &MeterLoss) -> bool {
-    loss.nodes.contains(&loss.last_reader)
-}
-
-/// Whether the device has a stored loss that another node might not have. An OID that its last reader no longer gets is the
-/// device's doing.
-pub(crate) fn may_depend_on_node(device: &DeviceRow) -> bool {
-    device.meter_loss.as_ref().is_some_and(|loss| lacks_web_meter(device) || !includes_last_reader(loss))
 }
 
 /// Stops awaiting the meters that are lost now.

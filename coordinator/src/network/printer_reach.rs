@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ipnet::IpNet;
 use quire_proto::address;
 use quire_proto::id::NodeId;
-use quire_proto::store::{DeviceRow, Meter, NodeReach, PrinterGroup, Reader, UnitRow};
+use quire_proto::store::{DeviceRow, Meter, MeterLoss, NodeReach, PrinterGroup, Reader, UnitRow};
 
 /// The results of each printer, sorted by node.
 pub type ReachByPrinter = BTreeMap<IpAddr, Vec<NodeReach>>;
@@ -145,6 +145,26 @@ pub fn meter_rank(result: &NodeReach) -> u8 {
 /// Whether a meter comes from a page or from IPP, and not from an OID.
 pub fn is_from_web(meter: &Meter) -> bool {
     meter.source.starts_with(|first: char| !first.is_ascii_digit())
+}
+
+pub(crate) fn lost_meters_of(device: &DeviceRow) -> impl Iterator<Item = &Meter> {
+    device.meters.iter().filter(|meter| device.lost_meters.contains(&meter.field))
+}
+
+/// Whether one of the lost meters came from a page or from IPP.
+pub(crate) fn lacks_web_meter(device: &DeviceRow) -> bool {
+    lost_meters_of(device).any(is_from_web)
+}
+
+/// Whether the node that last got the meters now lacks them too.
+pub(crate) fn includes_last_reader(loss: &MeterLoss) -> bool {
+    loss.nodes.contains(&loss.last_reader)
+}
+
+/// Whether the device has a stored loss that another node might not have. An OID that its last reader no longer gets is the
+/// device's doing.
+pub(crate) fn may_depend_on_node(device: &DeviceRow) -> bool {
+    device.meter_loss.as_ref().is_some_and(|loss| lacks_web_meter(device) || !includes_last_reader(loss))
 }
 
 /// Whether the node of a device's latest reading keeps missing meters. One read may miss them because the printer's web

@@ -30,7 +30,6 @@ use quire_proto::store::{DeviceRow, PrinterChange, ReportPrinterReach, UnitRow};
 use super::view::placements;
 use super::{NodeView, PlanView, UnitSpec, may_contact, probe_address};
 use crate::discovery::segments;
-use crate::metering::lost_meters;
 use crate::network::printer_reach::{self, result_of};
 use crate::settings::{DiscoverySettings, Settings};
 use crate::store::rows;
@@ -382,12 +381,12 @@ impl RangeState {
 
             let own_loss = target.device.meter_loss.as_ref().filter(|loss| loss.nodes.contains(&me.0));
             if let Some((loss, reads)) = own_loss.zip(self.incomplete.get_mut(ip)) {
-                reads.is_own_fault = !lost_meters::includes_last_reader(loss);
+                reads.is_own_fault = !printer_reach::includes_last_reader(loss);
             }
         }
 
         // A web server that is back for one node may be back for all, so each probes at once.
-        let losses = targets.iter().filter(|(_, target)| lost_meters::may_depend_on_node(&target.device));
+        let losses = targets.iter().filter(|(_, target)| printer_reach::may_depend_on_node(&target.device));
         let losses = BTreeSet::from_iter(losses.map(|(ip, _)| *ip));
         for ended in self.losses.difference(&losses) {
             self.retries.remove(ended);

@@ -98,6 +98,8 @@ pub(super) struct Retry {
     silent_after_ms: Option<u64>,
     /// If it got one: the printer's missed reads before it.
     answered_at_misses: Option<u32>,
+    /// If the latest probes got the meters: the reads that had lacked them before the first.
+    got_meters_at_reads: Option<u32>,
 }
 
 /// A printer, with what the tables said before its probe.
@@ -189,6 +191,7 @@ impl ProbeTarget {
             was_skipped: false,
             silent_after_ms: None,
             answered_at_misses: None,
+            got_meters_at_reads: None,
         }
     }
 
@@ -200,7 +203,7 @@ impl ProbeTarget {
     /// What to report.
     pub(super) fn news(&self, result: Option<ProbeResult>, retry: &Retry) -> Option<ReachNews> {
         match result {
-            Some(ProbeResult::Answered { hops }) => self.news_of_answer(hops, false),
+            Some(ProbeResult::Answered { hops }) => self.news_of_answer(hops, self.awaits_next_read(retry)),
             Some(ProbeResult::LacksMeters { hops }) => self.news_of_answer(hops, true),
             Some(ProbeResult::OtherDevice { hops }) => {
                 let is_known = self.own.is_some_and(|own| own.other_device);
@@ -209,6 +212,19 @@ impl ProbeTarget {
             Some(ProbeResult::Silent) if self.is_silence_news(retry) => Some(Finding::Silent.into()),
             Some(ProbeResult::Silent) | None => (!self.is_stored).then(|| Finding::Known.into()),
         }
+    }
+
+    /// Whether this node keeps to itself that it gets the meters again. A web server that wakes does so for all nodes, so the one
+    /// that had the meters keeps the printer unless its next read lacks them too.
+    fn awaits_next_read(&self, retry: &Retry) -> bool {
+        let is_with_last_reader =
+            self.device.meter_loss.as_ref().is_some_and(|loss| loss.last_reader == self.device.node);
+        let has_lacked_meters = self.own.is_some_and(|own| own.lacks_meters) && !self.had_meters;
+
+        is_with_last_reader
+            && has_lacked_meters
+            && self.is_last_reader_alive
+            && retry.got_meters_at_reads.is_none_or(|reads| reads == self.device.lost_reads)
     }
 
     fn news_of_answer(&self, hops: Option<u32>, lacks_meters: bool) -> Option<ReachNews> {
@@ -243,11 +259,16 @@ impl ProbeTarget {
         let longest_ms = if self.is_missed() { MAX_MISSED_RETRY_MS } else { DAY_MS };
         let wait_ms = doubled_ms(self.turn.first_retry_ms(), retry.probes.saturating_mul(2), longest_ms);
         let is_answered = result.is_some_and(ProbeResult::is_answer);
-        let is_done = matches!(result, Some(ProbeResult::Answered { .. })) && !self.is_missed();
+        let gets_meters = matches!(result, Some(ProbeResult::Answered { .. }));
+        let awaits_read = gets_meters && self.awaits_next_read(retry);
+        let is_done = gets_meters && !awaits_read && !self.is_missed();
+        let wait_ms = if awaits_read { wait_ms.min(self.turn.read_every_ms) } else { wait_ms };
 
         retry.due_at = if is_done { NEVER } else { Millis(now.0 + self.turn.scaled(wait_ms)) };
         retry.probes = if is_done { 0 } else { retry.probes.saturating_add(1) };
         retry.was_skipped = result.is_none();
+        retry.got_meters_at_reads =
+            gets_meters.then(|| retry.got_meters_at_reads.unwrap_or(self.device.lost_reads));
         retry.answered_at_misses = (is_answered && self.is_reader).then_some(self.device.misses);
         retry.silent_after_ms = (result == Some(ProbeResult::Silent)).then_some(self.device.metered_at_ms);
     }

@@ -276,6 +276,12 @@ fn meters_that_only_a_drained_node_gets_are_not_lost_at_once() {
     let device = DeviceRow {
         id: "d".into(),
         lost_meters: vec!["color".into()],
+        meter_loss: Some(quire_proto::store::MeterLoss {
+            last_reader: 3,
+            nodes: vec![1],
+            confirmed_at_ms: 1,
+            ..Default::default()
+        }),
         node: 1,
         ..site.device(address(0, 1))
     };

@@ -252,8 +252,12 @@ impl MeteredSite {
         }
 
         if !changes.is_empty() {
-            self.changed_at.push(self.now);
             self.state.propose(self.now, changes);
+
+            // A change of the text alone is no message.
+            if self.state.alerts().iter().any(|alert| alert.serial == self.state.index) {
+                self.changed_at.push(self.now);
+            }
         }
     }
 }
