@@ -89,7 +89,7 @@ const BILLING_LAYERS: &[&[&str]] = &[
     &["machine/refresh", "replacements/reported"],
     // Reports.
     &["machine/list", "missing_meters", "report"],
-    &["feed", "prices/book"],
+    &["feed", "lost_meters", "prices/book"],
     &["checks", "effect", "statement"],
     // Changes, and final bills.
     &["adjustments", "changes", "contracts", "month_end", "prices/plans", "split/correction"],
