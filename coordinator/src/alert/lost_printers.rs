@@ -14,7 +14,7 @@ use crate::discovery::networks::SearchedNetwork;
 use crate::discovery::sweep_result;
 use crate::settings::AlertRule;
 use crate::silence::cause::Cause;
-use crate::silence::habit::{Habit, SILENT_DAYS, WeekHours};
+use crate::silence::habit::{self, Habit, SILENT_DAYS, WeekHours};
 use crate::silence::range::{self, fault_at_version_16};
 use crate::silence::wording::{self, LossText};
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
@@ -208,9 +208,11 @@ impl<T: TableRead + ?Sized> RuleEvaluator<'_, T> {
         let since_ms = device.silence.as_ref().map_or(device.last_seen_ms, |silence| silence.since_ms);
         let unread = WeekHours::outside(&self.settings.metering.hours, now);
 
-        let overdue = Habit::of(device, since_ms, &unread).overdue(since_ms..now.0);
+        let counted_from_ms = device.silence.as_ref().map_or(since_ms, habit::counted_from_ms);
+        let overdue = Habit::of(device, since_ms, &unread).overdue(counted_from_ms..now.0);
 
         // Without a habit, the rule's own three days count.
-        device.absences.is_empty() || (overdue.is_expected && overdue.days() >= SILENT_DAYS)
+        (device.absences.is_empty() && counted_from_ms == since_ms)
+            || (overdue.is_expected && overdue.days() >= SILENT_DAYS)
     }
 }

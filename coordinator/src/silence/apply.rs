@@ -82,7 +82,12 @@ pub(crate) fn record(
         edit_silence(tables, &probed.device, probed.since_ms, |silence| add_probe(silence, probe))?;
     }
     for member in &command.members {
-        edit_silence(tables, &member.device, member.since_ms, |silence| silence.loss = member.loss)?;
+        edit_silence(tables, &member.device, member.since_ms, |silence| {
+            silence.loss = member.loss;
+            if member.is_path_open {
+                silence.path_open_since_ms = silence.cause_since_ms;
+            }
+        })?;
     }
     if let Some(list) = &command.losses {
         put_losses(tables, index, list.clone())?;

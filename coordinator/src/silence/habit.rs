@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use quire_proto::id::Millis;
-use quire_proto::store::{Absence, DeviceRow};
+use quire_proto::store::{Absence, DeviceRow, PrinterSilence};
 
 use super::cause::{self, Cause};
 use crate::calendar::hours::WorkingHours;
@@ -173,6 +173,11 @@ pub(super) fn remember(absences: &mut Vec<Absence>, time_ms: Range<u64>, causes:
     }
 }
 
+/// The time from which a silence is compared with the habit. A printer that was behind a fault may have been off only since.
+pub fn counted_from_ms(silence: &PrinterSilence) -> u64 {
+    silence.since_ms.max(silence.path_open_since_ms).min(silence.missed_at_ms)
+}
+
 /// When a printer is expected to answer.
 #[derive(Clone, Debug)]
 pub struct Habit {
@@ -181,6 +186,8 @@ pub struct Habit {
     usual_silence_ms: Option<u64>,
     /// The causes that the probes found in its usual absences.
     causes: u32,
+    /// The end of the latest long absence, which may have hidden a weekend; 0 if its weekends are known.
+    hidden_until_ms: u64,
 }
 
 /// How far a silence departs from the habit.
@@ -192,6 +199,8 @@ pub struct Overdue {
     pub expected_ms: u64,
     /// The time for which it is expected on one of its days.
     pub day_ms: u64,
+    /// The beginning of the latest hours in a row in which it was expected.
+    pub latest_since_ms: u64,
     /// Whether it is expected at the end.
     pub is_expected: bool,
 }
@@ -219,11 +228,16 @@ impl Habit {
             24,
             since_ms.saturating_sub(NIGHT_RECURS_MS),
         );
+        let without_weekends = silent_hours;
         silent_hours.add_recurring(
             &of_kind(AbsenceKind::Weekend),
             WEEK_HOURS,
             since_ms.saturating_sub(WEEKEND_RECURS_MS),
         );
+
+        let long = kinds.iter().filter(|(kind, _)| matches!(kind, AbsenceKind::Other | AbsenceKind::Mended));
+        let long_until_ms = long.map(|(_, absence)| to_ms(absence)).max();
+        let hidden_until_ms = long_until_ms.filter(|_| silent_hours == without_weekends).unwrap_or(0);
 
         let known_ms = since_ms.saturating_sub(device.first_seen_ms).min(MEMORY_MS);
         let total_ms = |kind: AbsenceKind| of_kind(kind).into_iter().map(length_ms).sum::<u64>();
@@ -241,7 +255,7 @@ impl Habit {
             AbsenceKind::Mended => false,
         });
         let causes = usual.fold(0, |causes, (_, absence)| causes | absence.causes);
-        Habit { silent_hours, usual_silence_ms, causes }
+        Habit { silent_hours, usual_silence_ms, causes, hidden_until_ms }
     }
 
     /// The working days for which a silence has been suspect, if nothing shows its cause.
@@ -249,7 +263,7 @@ impl Habit {
     /// A printer that was watched for less than a week may be off at weekends. For any other, the night or weekend after a missed
     /// hour counts too, once the printer is expected again.
     pub(super) fn unexplained_days(&self, silence_ms: Range<u64>, watched_from_ms: u64) -> f64 {
-        if silence_ms.start.saturating_sub(watched_from_ms) < WEEK_MS {
+        if silence_ms.start.saturating_sub(watched_from_ms.max(self.hidden_until_ms)) < WEEK_MS {
             let mut cautious = self.clone();
             WEEKEND.for_each(|hour| cautious.silent_hours.insert(hour));
             return cautious.overdue(silence_ms).days();
@@ -283,6 +297,9 @@ impl Habit {
         for hour in hours.filter(|hour| !self.silent_hours.contains(*hour)) {
             let from_ms = silence_ms.start.max(hour * HOUR_MS);
             let to_ms = silence_ms.end.min((hour + 1) * HOUR_MS);
+            if overdue.since_ms.is_none() || self.silent_hours.contains(hour + WEEK_HOURS - 1) {
+                overdue.latest_since_ms = from_ms;
+            }
             overdue.since_ms.get_or_insert(from_ms);
             overdue.expected_ms += to_ms.saturating_sub(from_ms);
         }
@@ -298,5 +315,11 @@ fn overdue_after(usual_ms: u64, silence_ms: Range<u64>) -> Overdue {
     };
 
     let expected_ms = SILENT_DAYS as u64 * DAY_MS + late_ms;
-    Overdue { since_ms: Some(due_ms), expected_ms, day_ms: DAY_MS, is_expected: true }
+    Overdue {
+        since_ms: Some(due_ms),
+        latest_since_ms: due_ms,
+        expected_ms,
+        day_ms: DAY_MS,
+        is_expected: true,
+    }
 }

@@ -15,7 +15,7 @@ use quire_proto::id::Millis;
 use quire_proto::store::{DiagnosedRange, LossExtent, LossList, LossMember, LossRow, RecordDiagnoses};
 
 use super::cause::{self, Cause, CauseKind};
-use super::habit::{HOUR_MS, SILENT_DAYS};
+use super::habit::{self, HOUR_MS, SILENT_DAYS};
 use super::range;
 use super::site::{SilentPrinter, SiteSilence};
 use crate::discovery::networks;
@@ -59,6 +59,8 @@ struct Review<'a> {
     list: LossList,
     /// The loss of each of the site's silent printers; 0 for none.
     loss_of: Vec<u64>,
+    /// The printers that have just left a loss because the path to them is open again.
+    reached_again: BTreeSet<usize>,
 }
 
 impl<'a> Review<'a> {
@@ -69,7 +71,7 @@ impl<'a> Review<'a> {
         });
 
         let loss_of = site.printers.iter().map(|printer| printer.silence.loss).collect();
-        Review { site, list, loss_of }
+        Review { site, list, loss_of, reached_again: BTreeSet::new() }
     }
 
     fn members(&self, id: u64) -> Vec<&'a SilentPrinter> {
@@ -82,11 +84,11 @@ impl<'a> Review<'a> {
         (0..self.list.losses.len()).filter(|position| self.list.losses[*position].ended_at_ms == 0).collect()
     }
 
-    /// The positions of the printers that are not told yet.
+    /// The positions of the printers that are not told yet. Those whose days are about to be counted anew wait for that.
     fn untold(&self) -> Vec<usize> {
-        (0..self.loss_of.len())
-            .filter(|at| self.loss_of[*at] == 0 && !self.site.printers[*at].is_old)
-            .collect()
+        let free =
+            (0..self.loss_of.len()).filter(|at| self.loss_of[*at] == 0 && !self.reached_again.contains(at));
+        free.filter(|at| !self.site.printers[*at].is_old).collect()
     }
 
     fn printers_at(&self, positions: &[usize]) -> Vec<&'a SilentPrinter> {
@@ -102,6 +104,10 @@ impl<'a> Review<'a> {
             let loss =
                 self.list.losses.iter().find(|loss| loss.id == self.loss_of[at] && loss.ended_at_ms == 0);
             if loss.is_none_or(|loss| self.is_ruled_out(loss, printer)) {
+                let was_behind_fault =
+                    loss.is_some_and(|loss| !CauseKind::of(loss.cause()).shows_open_path());
+                self.reached_again
+                    .extend((was_behind_fault && printer.kind().shows_open_path()).then_some(at));
                 self.loss_of[at] = 0;
             }
         }
@@ -112,7 +118,13 @@ impl<'a> Review<'a> {
             return true;
         }
         let kind = CauseKind::of(loss.cause());
-        if printer.kind() == kind || !printer.has_missed_since_cause() || loss.cause() == Cause::Unprobed {
+        let is_probed_since =
+            printer.silence.probe.as_ref().is_some_and(|probe| probe.at_ms > loss.onset_to_ms);
+        if printer.kind() == kind
+            || !is_probed_since
+            || !printer.has_missed_since_cause()
+            || loss.cause() == Cause::Unprobed
+        {
             return false;
         }
 
@@ -123,13 +135,22 @@ impl<'a> Review<'a> {
             return self.site.is_proven(printer);
         }
 
+        let faults: &[Cause] = match kind {
+            CauseKind::ClosedPort => &[Cause::SnmpOff],
+            _ => &[Cause::Credentials, Cause::IgnoresSnmp],
+        };
+        let had_fault = faults.iter().any(|fault| printer.silence.causes & cause::bit(*fault) != 0)
+            || kind == CauseKind::Login;
+
+        // It has joined before its probe, which has then found the port closed.
+        if printer.kind() == CauseKind::ClosedPort {
+            return !had_fault;
+        }
+
         // A printer with another community is absent at night. It leaves only if it never had the fault, or is gone for good.
-        let fault_bits =
-            [Cause::Credentials, Cause::IgnoresSnmp, Cause::SnmpOff].map(cause::bit).iter().sum::<u32>();
-        let had_fault = printer.silence.causes & fault_bits != 0 || kind == CauseKind::Login;
         let absent_ms = printer.silence.missed_at_ms.saturating_sub(printer.silence.cause_since_ms);
-        let is_gone = printer.overdue.is_expected && absent_ms as f64 >= SILENT_DAYS * DAY_MS as f64;
-        printer.kind() == CauseKind::Absent && (!had_fault || is_gone)
+        let is_gone = absent_ms as f64 >= SILENT_DAYS * DAY_MS as f64;
+        printer.kind() == CauseKind::Absent && printer.overdue.is_expected && (!had_fault || is_gone)
     }
 
     /// Gives each loss the fault that most of its printers show, as long as it is the same incident.
@@ -155,9 +176,13 @@ impl<'a> Review<'a> {
             // The rule of a rejected login is another, and would open a second alert.
             let mut witnesses = Vec::from_iter(members.iter().copied().filter(is_witness));
             witnesses.retain(|printer| (printer.kind() == CauseKind::Login) == (kind == CauseKind::Login));
+            let awaits_probes = members
+                .iter()
+                .any(|printer| printer.overdue.is_expected && printer.cause() == Cause::Unprobed);
+            let has_enough = if is_unprobed { !awaits_probes } else { witnesses.len() * 2 >= members.len() };
             let is_outdated =
                 witnesses.iter().all(|printer| printer.cause() != loss.cause() || kind == CauseKind::Login);
-            if is_outdated && (is_unprobed || witnesses.len() * 2 >= members.len()) {
+            if is_outdated && has_enough {
                 set_cause(&mut self.list.losses[position], &witnesses);
             }
         }
@@ -254,7 +279,7 @@ impl<'a> Review<'a> {
         // The group comes two reads before its printers' own alerts would.
         let lead_ms = 2 * self.site.read_round_ms();
         let with_lead = |printer: &SilentPrinter| {
-            let silent_ms = printer.silence.missed_at_ms - printer.silence.since_ms;
+            let silent_ms = printer.silence.missed_at_ms - habit::counted_from_ms(&printer.silence);
             let own_days = (printer.overdue.expected_ms + lead_ms) as f64 / printer.overdue.day_ms as f64;
             own_days.min((silent_ms + lead_ms) as f64 / DAY_MS as f64)
         };
@@ -265,7 +290,8 @@ impl<'a> Review<'a> {
             .or_else(|| self.cohort(alike, with_lead, SILENT_DAYS, |group| self.site.is_several(group)))
     }
 
-    /// The first group that `is_enough` accepts. One of its printers has missed `min_days`, and the others nearly as much.
+    /// The first group that `is_enough` accepts. One of its printers has missed `min_days`, and is expected now. The others have
+    /// missed nearly as much, or in another time zone up to a day more.
     fn cohort(
         &self,
         alike: &[usize],
@@ -273,16 +299,16 @@ impl<'a> Review<'a> {
         min_days: f64,
         is_enough: impl Fn(&[&SilentPrinter]) -> bool,
     ) -> Option<Vec<usize>> {
-        let mut sorted = Vec::from_iter(alike.iter().map(|at| (days(&self.site.printers[*at]), *at)));
-        sorted.retain(|(missed, at)| {
+        let mut candidates = Vec::from_iter(alike.iter().map(|at| (days(&self.site.printers[*at]), *at)));
+        candidates.retain(|(missed, at)| {
             *missed >= min_days - COHORT_SPREAD_DAYS && self.site.is_settled(&self.site.printers[*at])
         });
-        sorted.sort_by(|one, other| other.0.total_cmp(&one.0));
 
-        (0..sorted.len()).take_while(|first| sorted[*first].0 >= min_days).find_map(|first| {
-            let near = sorted[first..]
-                .iter()
-                .take_while(|(missed, _)| *missed >= sorted[first].0 - COHORT_SPREAD_DAYS);
+        let is_due =
+            |(missed, at): &&(f64, usize)| *missed >= min_days && self.site.printers[*at].overdue.is_expected;
+        candidates.iter().filter(is_due).find_map(|(due_days, _)| {
+            let spread = due_days - COHORT_SPREAD_DAYS..=due_days + 1.0;
+            let near = candidates.iter().filter(|(missed, _)| spread.contains(missed));
             let group = Vec::from_iter(near.map(|(_, at)| *at));
             is_enough(&self.printers_at(&group)).then_some(group)
         })
@@ -406,12 +432,16 @@ impl<'a> Review<'a> {
 
     fn into_command(self) -> Option<RecordDiagnoses> {
         let site = self.site;
-        let moved =
-            site.printers.iter().zip(&self.loss_of).filter(|(printer, loss)| printer.silence.loss != **loss);
-        let members = moved.take(MAX_CHANGED_ROWS).map(|(printer, loss)| LossMember {
+        let moved = site
+            .printers
+            .iter()
+            .enumerate()
+            .filter(|(at, printer)| printer.silence.loss != self.loss_of[*at]);
+        let members = moved.take(MAX_CHANGED_ROWS).map(|(at, printer)| LossMember {
             device: printer.id.clone(),
             since_ms: printer.silence.since_ms,
-            loss: *loss,
+            loss: self.loss_of[at],
+            is_path_open: self.reached_again.contains(&at),
         });
 
         let losses = BTreeMap::from_iter(self.list.losses.iter().map(|loss| (loss.id, loss)));

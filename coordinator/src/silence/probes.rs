@@ -3,7 +3,7 @@
 //! Invariant: one round runs at a time, and has at most [`PRINTERS_PER_ROUND`] printers in [`RANGES_PER_ROUND`] ranges. No
 //! printer is probed more often than it misses a read. While nothing changes, a range gets one probe in each read interval.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quire_proto::cluster::address_evidence::Reply;
 use quire_proto::id::{Millis, NodeId};
@@ -23,6 +23,8 @@ use crate::store::tables::{TableError, TableRead};
 
 const PRINTERS_PER_ROUND: usize = 15;
 const RANGES_PER_ROUND: usize = 5;
+/// Each printer adds two seconds to a round, and a few are enough to prove a fault.
+const PRINTERS_PER_RANGE: usize = 5;
 
 /// Why a probe is due, the most urgent reason first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +43,7 @@ enum ProbeReason {
 
 /// The probes of one round.
 #[derive(Debug, Default)]
-pub struct ProbeRound {
+pub struct DiagnosisRound {
     pub targets: Vec<DiagnosisTarget>,
     /// One for each target.
     printers: Vec<PlannedProbe>,
@@ -58,10 +60,11 @@ struct PlannedProbe {
     silent_addresses: Vec<String>,
 }
 
-impl ProbeRound {
+impl DiagnosisRound {
     /// The next round. It has no targets if none is due.
-    pub fn plan(tables: &impl TableRead, site: &SiteSilence<'_>) -> Result<ProbeRound, TableError> {
-        let mut round = ProbeRound { confirmation_ms: site.confirmation_ms(), ..ProbeRound::default() };
+    pub fn plan(tables: &impl TableRead, site: &SiteSilence<'_>) -> Result<DiagnosisRound, TableError> {
+        let mut round =
+            DiagnosisRound { confirmation_ms: site.confirmation_ms(), ..DiagnosisRound::default() };
         let excluded = IpSet::of(&site.settings.discovery.exclude);
         let chosen = choose(site, &excluded);
 
@@ -141,11 +144,13 @@ fn choose<'s>(site: &'s SiteSilence<'_>, excluded: &IpSet) -> Vec<&'s SilentPrin
     due.sort_by_key(|(reason, printer)| (*reason, probed_at_ms(printer)));
 
     let mut chosen = Vec::new();
-    let mut chosen_ranges = BTreeSet::new();
+    let mut by_range: BTreeMap<usize, usize> = BTreeMap::new();
     for (_, printer) in due {
-        let has_room = chosen_ranges.len() < RANGES_PER_ROUND || chosen_ranges.contains(&printer.range);
+        let has_room = by_range
+            .get(&printer.range)
+            .map_or(by_range.len() < RANGES_PER_ROUND, |count| *count < PRINTERS_PER_RANGE);
         if has_room && chosen.len() < PRINTERS_PER_ROUND {
-            chosen_ranges.insert(printer.range);
+            *by_range.entry(printer.range).or_default() += 1;
             chosen.push(printer);
         }
     }
@@ -213,8 +218,7 @@ fn reason_to_probe(
     }
 
     // A printer that was off at night may have come on with another community.
-    let is_newly_overdue = printer.overdue.since_ms.is_some_and(|since_ms| probe.at_ms < since_ms);
-    if is_newly_overdue {
+    if printer.overdue.is_expected && probe.at_ms < printer.overdue.latest_since_ms {
         return Some(ProbeReason::FirstWhileOverdue);
     }
     changed_at_ms

@@ -48,7 +48,9 @@ pub(super) fn summarize(
     }
 
     let witness = typical(&offline)?;
-    let alike = Vec::from_iter(offline.iter().filter(|printer| printer.kind() == witness.kind()));
+    let is_alike =
+        |printer: &&&SilentPrinter| printer.kind() == witness.kind() || printer.cause() == Cause::Unprobed;
+    let alike = Vec::from_iter(offline.iter().filter(is_alike));
     let probe = witness.silence.probe.clone().unwrap_or_default();
     Some(RangeDiagnosis {
         cause: witness.cause().into(),

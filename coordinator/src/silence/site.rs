@@ -9,7 +9,7 @@ use quire_proto::id::Millis;
 use quire_proto::store::{AddressOutcome, DeviceRow, LossList, Meta, PrinterSilence, SilenceProbe, UnitRow};
 
 use super::cause::{self, Cause, CauseKind};
-use super::habit::{HOUR_MS, Habit, Overdue, SILENT_DAYS, WeekHours};
+use super::habit::{self, HOUR_MS, Habit, Overdue, SILENT_DAYS, WeekHours};
 use crate::discovery::sweep_result;
 use crate::network::ip_set::IpSet;
 use crate::settings::Settings;
@@ -193,6 +193,7 @@ impl<'a> SiteSilence<'a> {
         let watched_from_ms = device.first_seen_ms.max(self.losses.upgraded_at_ms);
 
         let silence = device.silence?;
+        let counted_ms = habit::counted_from_ms(&silence)..silence.missed_at_ms;
 
         let outcome = row.last_sweep_has_failures.then(|| sweep_result::outcome_at(row, ip)).flatten();
         let rejection = outcome.filter(|(outcome, _)| *outcome == AddressOutcome::Rejected);
@@ -205,17 +206,20 @@ impl<'a> SiteSilence<'a> {
             last_seen_ms: device.last_seen_ms,
             misses: device.misses,
             rejection: rejection.map(|(_, reason)| reason.to_owned()),
-            overdue: habit.overdue(since_ms..silence.missed_at_ms),
-            unexplained_days: habit.unexplained_days(since_ms..silence.missed_at_ms, watched_from_ms),
+            overdue: habit.overdue(counted_ms.clone()),
+            unexplained_days: habit.unexplained_days(counted_ms, watched_from_ms),
             silence,
             shows_fault: false,
             is_old: false,
             likelier_cause: None,
         };
-        // During a pause, what a probe found at night says nothing about the next day.
-        let is_from_before =
-            |probe: &SilenceProbe| printer.overdue.since_ms.is_some_and(|since_ms| probe.at_ms < since_ms);
-        if self.settings.discovery.paused && printer.silence.probe.as_ref().is_some_and(is_from_before) {
+        // During a pause, a fault may have begun since the latest probe.
+        let is_outdated =
+            |probe: &SilenceProbe| probe.at_ms + self.onset_slack_ms() < printer.silence.missed_at_ms;
+        if self.settings.discovery.paused
+            && printer.is_overdue()
+            && printer.silence.probe.as_ref().is_some_and(is_outdated)
+        {
             printer.likelier_cause = Some(Cause::Unprobed);
         }
 
@@ -275,11 +279,13 @@ impl<'a> SiteSilence<'a> {
         printer.shows_fault && printer.silence.probe.as_ref().is_some_and(|probe| probe.is_confirmed)
     }
 
-    /// Whether a printer is expected now, and no probe is about to change its cause.
+    /// Whether no probe is about to change a printer's cause.
     pub(super) fn is_settled(&self, printer: &SilentPrinter) -> bool {
-        let is_confirmed = printer.silence.probe.as_ref().is_none_or(|probe| probe.is_confirmed);
+        let is_current =
+            |probe: &SilenceProbe| probe.is_confirmed && probe.at_ms >= printer.overdue.latest_since_ms;
+        let is_confirmed = printer.silence.probe.as_ref().is_none_or(is_current);
         let needs_no_probe = printer.cause() == Cause::SwitchedOff || self.settings.discovery.paused;
-        printer.overdue.is_expected && printer.has_missed_since_cause() && (is_confirmed || needs_no_probe)
+        printer.has_missed_since_cause() && (is_confirmed || needs_no_probe)
     }
 
     /// The number of these printers in each range.

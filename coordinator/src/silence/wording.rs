@@ -27,7 +27,7 @@ impl Finding {
 
         match self.cause {
             Cause::Unprobed => format!(
-                "{printers} no longer {answer}. No probe has looked for the cause, as during a pause. {they} {are} switched off, \
+                "{printers} no longer {answer}. No probe has found the cause yet. {they} {are} switched off, \
                  or a community, a firewall or a route has changed."
             ),
             Cause::Answers => format!("{printers} missed {their} reads, but {answer} again."),
@@ -91,7 +91,7 @@ impl Finding {
     pub(super) fn remedy(&self) -> &'static str {
         match self.cause {
             Cause::Unprobed => {
-                "If they are on, check their community and the firewalls, or resume the search to get the cause."
+                "If they are on, check their community and the firewalls. A paused search sends no probes."
             }
             Cause::Answers => "Nothing needs to be done before their next read.",
             Cause::SwitchedOff => {

@@ -8,7 +8,7 @@ use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::silence::losses;
-use quire_coordinator::silence::probes::ProbeRound;
+use quire_coordinator::silence::probes::DiagnosisRound;
 use quire_coordinator::silence::site::SiteSilence;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::store::{loss_list, rows};
@@ -63,7 +63,7 @@ async fn run_reviews(cluster: Cluster, claim: Epoch) -> anyhow::Result<()> {
 #[derive(Default)]
 struct PlannedReview {
     changes: Option<RecordDiagnoses>,
-    round: ProbeRound,
+    round: DiagnosisRound,
 }
 
 fn plan(cluster: &Cluster, may_probe: bool) -> Result<PlannedReview, TableError> {
@@ -75,11 +75,11 @@ fn plan(cluster: &Cluster, may_probe: bool) -> Result<PlannedReview, TableError>
     };
 
     let site = SiteSilence::read(&tables, &settings, clock::now())?;
-    let round = if may_probe { ProbeRound::plan(&tables, &site)? } else { ProbeRound::default() };
+    let round = if may_probe { DiagnosisRound::plan(&tables, &site)? } else { DiagnosisRound::default() };
     Ok(PlannedReview { changes: losses::review(&site), round })
 }
 
-async fn run_round(cluster: Cluster, claim: Epoch, round: ProbeRound) {
+async fn run_round(cluster: Cluster, claim: Epoch, round: DiagnosisRound) {
     let evidence = probe_batch(&cluster, &round.targets).await;
     let probes = round.judge(&evidence, clock::now());
     tracing::debug!(?probes, "probed silent printers");

@@ -11,7 +11,7 @@ use crate::silence::address::{NeighbourEvidence, NodeEvidence};
 use crate::silence::batch::TargetEvidence;
 use crate::silence::cause::Cause;
 use crate::silence::losses;
-use crate::silence::probes::ProbeRound;
+use crate::silence::probes::DiagnosisRound;
 use crate::silence::site::SiteSilence;
 use crate::store::alert_keys::NETWORKS;
 use crate::store::silent_count::AnsweringPrinters;
@@ -62,7 +62,7 @@ impl Site {
     /// Runs one round of probes that all get `got`, and returns the addresses.
     fn probe(&mut self, got: &AddressEvidence) -> Vec<std::net::IpAddr> {
         let site = SiteSilence::read(&self.state.tables, &self.settings, Millis(self.now)).unwrap();
-        let round = ProbeRound::plan(&self.state.tables, &site).unwrap();
+        let round = DiagnosisRound::plan(&self.state.tables, &site).unwrap();
 
         let nodes = vec![NodeEvidence { node: "n1".into(), evidence: Ok(got.clone()), hears_icmp: true }];
         let neighbours = NeighbourEvidence { has_live_host: true, ..NeighbourEvidence::default() };
@@ -82,7 +82,7 @@ impl Site {
         self.now += HOUR + 60_000;
         self.miss(hosts.clone());
         self.miss(hosts);
-        (0..3).for_each(|_| drop(self.probe(got)));
+        (0..6).for_each(|_| drop(self.probe(got)));
     }
 
     fn review(&mut self) {
@@ -262,7 +262,7 @@ fn loss_in_a_pause_is_a_doubt_at_once_and_an_alert_without_a_cause_within_a_day(
 
     (0..18).for_each(|_| site.miss_next_read(10..14, &ignores_snmp()));
     let alert = site.only_alert();
-    assert!(alert.what.contains("No probe has looked for the cause"), "{}", alert.what);
+    assert!(alert.what.contains("No probe has found the cause yet"), "{}", alert.what);
 
     site.settings.discovery.paused = false;
     site.miss_next_read(10..14, &ignores_snmp());

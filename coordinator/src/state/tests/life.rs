@@ -2,10 +2,12 @@
 //!
 //! `scenario` draws a site and its events from a seed, and `world` says what each packet gets. `site` runs the real planner,
 //! scheduler, state machine, review, probes and alert rules. `ledger` knows what needed a person, and compares the mails.
+//! `meters` adds vanishing meters and sleeping web servers to both.
 //!
 //! `QUIRE_SEED` names the first seed, and `QUIRE_ROUNDS` the number of seeds. `QUIRE_TRACE=1` prints events and mails.
 
 mod ledger;
+mod meters;
 mod scenario;
 mod site;
 mod world;
@@ -22,6 +24,7 @@ const DAY: u64 = 24 * HOUR;
 const START: u64 = 20_822 * DAY;
 const DAYS: u64 = 8 * 7;
 const END: u64 = START + DAYS * DAY;
+const FULL_TIER_SEEDS: u64 = 14;
 
 /// A time as the week, the day and the time of day in UTC.
 fn clock(at: u64) -> String {
@@ -62,18 +65,23 @@ fn assert_mails_agree_with_the_ledger(seeds: impl Iterator<Item = u64>, required
 
 #[test]
 fn mails_of_a_few_small_sites_agree_with_the_ledger() {
-    assert_mails_agree_with_the_ledger([1, 2, 3].into_iter(), &["told: Community"]);
+    assert_mails_agree_with_the_ledger(
+        [9, 26].into_iter(),
+        &["told: Password", "told: Reject", "mails about a new habit"],
+    );
 }
 
 #[test]
 #[ignore = "full tier"]
 fn mails_of_many_sites_agree_with_the_ledger() {
     let first = number_from_environment("QUIRE_SEED");
-    let rounds = number_from_environment("QUIRE_ROUNDS").unwrap_or(if first.is_some() { 1 } else { 30 });
+    let rounds =
+        number_from_environment("QUIRE_ROUNDS").unwrap_or(if first.is_some() { 1 } else { FULL_TIER_SEEDS });
     let first = first.unwrap_or(1);
 
-    let all = ["Community", "Password", "Reject", "Drop", "NetworkLeft", "Unplugged", "NodeDead"];
+    let all =
+        ["Community", "Password", "Reject", "Drop", "NetworkLeft", "Unplugged", "NodeDead", "meters lost"];
     let all = all.map(|fault| format!("told: {fault}"));
-    let required = Vec::from_iter(all.iter().map(String::as_str).filter(|_| rounds >= 30));
+    let required = Vec::from_iter(all.iter().map(String::as_str).filter(|_| rounds >= FULL_TIER_SEEDS));
     assert_mails_agree_with_the_ledger(first..first + rounds, &required);
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quire_proto::store::AlertRow;
 
+use super::meters::MeterLedger;
 use super::site::TICK;
 use super::world::{Fault, Habit, Incident, Reply, World};
 use super::{DAY, HOUR, clock, trace};
@@ -47,6 +48,8 @@ struct ReadHistory {
     /// The looks of its earlier silences, each with whether that was longer than a night.
     earlier: BTreeSet<(Look, bool)>,
     has_had_long_gap: bool,
+    /// The end of its latest silence that was longer than a night.
+    long_silence_until: u64,
 }
 
 /// A printer that an open alert has to count at some time.
@@ -70,6 +73,7 @@ pub(super) struct Ledger<'w> {
     pub(super) failures: Vec<String>,
     pub(super) counts: BTreeMap<String, u64>,
     reads: Vec<ReadHistory>,
+    meters: MeterLedger,
     begun: BTreeSet<usize>,
     deadlines: Vec<Deadline>,
     mailed: BTreeMap<String, MailedAlert>,
@@ -86,6 +90,7 @@ impl<'w> Ledger<'w> {
             failures: Vec::new(),
             counts: BTreeMap::new(),
             reads: vec![ReadHistory::default(); world.printers.len()],
+            meters: MeterLedger::default(),
             begun: BTreeSet::new(),
             deadlines: Vec::new(),
             mailed: BTreeMap::new(),
@@ -120,6 +125,27 @@ impl<'w> Ledger<'w> {
         })
     }
 
+    pub(super) fn handle_reading(&mut self, printer: usize, at: u64) {
+        self.meters.handle_reading(self.world, printer, at);
+    }
+
+    pub(super) fn watches_meters_of(&self, printer: usize) -> bool {
+        self.meters.watches(printer)
+    }
+
+    pub(super) fn check_successor(&mut self, printer: usize, has_successor: bool) {
+        if has_successor {
+            self.count("replaced printers");
+        }
+        if has_successor != (self.world.printers[printer].life.end < super::END) {
+            self.fail(
+                "true cause",
+                super::END,
+                &format!("printer {printer} has a successor: {has_successor}"),
+            );
+        }
+    }
+
     pub(super) fn handle_read(&mut self, printer: usize, reply: Reply, at: u64) {
         let look = self.look(printer, reply);
         let was_probed = |from: u64, to: u64| {
@@ -143,6 +169,9 @@ impl<'w> Ledger<'w> {
             }
         }
         reads.has_had_long_gap |= reads.first_answer.is_some() && silence > 3 * DAY && !was_mended;
+        if silence > 20 * HOUR {
+            reads.long_silence_until = at;
+        }
         reads.first_answer.get_or_insert(at);
         reads.last_answer = at;
     }
@@ -171,6 +200,10 @@ impl<'w> Ledger<'w> {
             }
         }
         self.check_endings(now, counted);
+
+        if let Some((check, what)) = self.meters.advance(now) {
+            self.fail(check, now, &what);
+        }
     }
 
     /// The time at which `days` working days of a printer have passed since `from`.
@@ -180,7 +213,9 @@ impl<'w> Ledger<'w> {
         let reads = &self.reads[printer];
 
         // Weekends count for a printer that has been seen to answer at all times.
-        let is_watched = reads.first_answer.is_some_and(|first| first + 7 * DAY < from) || days > 1;
+        let hidden_until = if placed.habit == Habit::AlwaysOn { reads.long_silence_until } else { 0 };
+        let is_watched =
+            reads.first_answer.is_some_and(|first| first.max(hidden_until) + 7 * DAY < from) || days > 1;
         let has_weekends = placed.habit == Habit::AlwaysOn
             && is_watched
             && !reads.earlier.iter().any(|(_, is_long)| *is_long);
@@ -192,7 +227,9 @@ impl<'w> Ledger<'w> {
 
         let is_counted = |at: &u64| has_weekends || !(is_weekend(*at) || is_near_weekend(*at));
         let hours = (1..).map(|hour| from + hour * HOUR).filter(is_counted);
-        hours.take((days * 24) as usize).last().unwrap() + READ_SLACK
+        // The last read of a printer's third day comes shortly before that day ends, and the next one on the next morning.
+        let slack = if days > 1 && placed.habit != Habit::AlwaysOn { SAME_MORNING } else { READ_SLACK };
+        hours.take((days * 24) as usize).last().unwrap() + slack
     }
 
     /// The look that a fault gives a printer that is on.
@@ -271,7 +308,10 @@ impl<'w> Ledger<'w> {
                 continue;
             }
 
-            let missed_from = placed.next_awake(start).map_or(start, |awake| awake.start.max(start));
+            let noticeable_from = self.noticeable_from(incident, printer);
+            let missed_from = placed
+                .next_awake(noticeable_from)
+                .map_or(noticeable_from, |awake| awake.start.max(noticeable_from));
             regular
                 .entry(look)
                 .or_default()
@@ -296,6 +336,18 @@ impl<'w> Ledger<'w> {
             printer,
             why,
         }));
+    }
+
+    /// Another fault at the same printer hides that it is unplugged, until that fault ends.
+    fn noticeable_from(&self, incident: &Incident, printer: usize) -> u64 {
+        let start = incident.time.start;
+        let hides = |other: &&Incident| {
+            incident.fault == Fault::Unplugged
+                && other.fault != Fault::Unplugged
+                && other.victims.contains(&printer)
+                && other.time.start < self.after_working_days(printer, start, 3)
+        };
+        self.world.incidents.iter().filter(hides).map(|other| other.time.end).fold(start, u64::max)
     }
 
     fn is_mostly_holiday(&self, printer: usize, at: u64) -> bool {
@@ -378,6 +430,14 @@ impl<'w> Ledger<'w> {
         });
         self.count("mails");
 
+        if alert.rule == "meters lost" {
+            self.count("told: meters lost");
+            if let Some((check, what)) = self.meters.handle_mail(self.world, printers[0], mail) {
+                self.fail(check, *at, &what);
+            }
+            return;
+        }
+
         if !alert.open {
             return self.check_cleared(mail);
         }
@@ -393,6 +453,7 @@ impl<'w> Ledger<'w> {
         let incident = match alert.rule.as_str() {
             "node down" => self.check_node_down(mail),
             "printer silent" => self.check_single_printer(mail),
+            "login rejected" if printers.is_empty() => self.check_unknown_printer(mail),
             "printers lost" | "login rejected" => self.check_loss(mail),
             _ => self.fail_needless(mail),
         };
@@ -448,6 +509,17 @@ impl<'w> Ledger<'w> {
             self.fail_needless(mail);
         }
         None
+    }
+
+    /// A sweep has met a printer that it never read, and that has the new password.
+    fn check_unknown_printer(&mut self, mail: &SentMail) -> Option<usize> {
+        let is_unknown = |victim: &usize| self.reads[*victim].first_answer.is_none();
+        let explains = |incident: &Incident| {
+            incident.fault == Fault::Password
+                && incident.time.contains(&mail.at)
+                && incident.victims.iter().any(is_unknown)
+        };
+        if self.world.incidents.iter().any(explains) { None } else { self.fail_needless(mail) }
     }
 
     fn check_loss(&mut self, mail: &SentMail) -> Option<usize> {
@@ -506,9 +578,10 @@ impl<'w> Ledger<'w> {
 
     /// A mail about printers that need nobody is right only for a new habit, or for a holiday that looks like a fault.
     fn check_look_alike(&mut self, mail: &SentMail, look: Option<Look>) {
-        let first = mail.printers.first().copied();
-        let is_long_off =
-            first.is_some_and(|first| mail.at > self.reads[first].last_answer + 3 * DAY - READ_SLACK);
+        let is_long_off = mail
+            .printers
+            .iter()
+            .any(|printer| mail.at > self.reads[*printer].last_answer + 3 * DAY - READ_SLACK);
         let new_habits =
             mail.printers.iter().filter(|printer| self.is_first_time(**printer, mail.at)).count();
         let holiday = mail.printers.iter().find_map(|printer| self.holiday_of(*printer, mail.at));
@@ -544,10 +617,10 @@ impl<'w> Ledger<'w> {
         is_new_look || (is_weekend && !has_had_weekend)
     }
 
-    /// The first holiday since a printer's last answer, and its time zone.
+    /// The first holiday since a printer's last answer, and its time zone. It begins on the evening before.
     fn holiday_of(&self, printer: usize, at: u64) -> Option<(u64, i64)> {
         let subnet = &self.world.subnets[self.world.printers[printer].subnet];
-        let mut days = subnet.day_at(self.reads[printer].last_answer)..=subnet.day_at(at);
+        let mut days = subnet.day_at(self.reads[printer].last_answer)..=subnet.day_at(at + 8 * HOUR);
         days.find(|day| self.world.holidays.contains(day)).map(|day| (day, subnet.zone))
     }
 
@@ -571,9 +644,15 @@ impl<'w> Ledger<'w> {
             let mended_at = self.world.incidents[mailed.incident?].time.end;
             let printers = counted.get(id)?;
             let has_no_excuse = |printer: &usize| {
+                let own = self
+                    .world
+                    .incidents
+                    .iter()
+                    .filter(|it| it.victims.contains(printer) && it.time.end <= now);
+                let latest_end = own.map(|incident| incident.time.end).fold(mended_at, u64::max);
                 self.incident_of(*printer, now).is_none()
                     && self.holiday_of(*printer, now).is_none()
-                    && now > self.after_working_days(*printer, mended_at, 1)
+                    && now > self.after_working_days(*printer, latest_end, 1)
             };
             (now > mended_at + DAY && printers.iter().all(has_no_excuse)).then(|| id.clone())
         };

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::meters::Meters;
 use super::world::{Fault, Habit, Incident, Printer, Reply, Subnet, World};
 use super::{DAY, DAYS, END, HOUR, MINUTE, START, clock, trace};
 
@@ -25,11 +26,11 @@ impl Random {
         self.within(0..100) < percent
     }
 
-    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+    pub(super) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.within(0..choices.len() as u64) as usize]
     }
 
-    fn span(&mut self, from: u64, lengths: Range<u64>) -> Range<u64> {
+    pub(super) fn span(&mut self, from: u64, lengths: Range<u64>) -> Range<u64> {
         from..from + self.within(lengths)
     }
 }
@@ -44,7 +45,8 @@ pub(super) fn draw(seed: u64) -> World {
     scenario.draw_incidents();
     scenario.draw_harmless_events();
 
-    let world = scenario.world;
+    let mut world = scenario.world;
+    world.meters = Meters::draw(&world, &mut scenario.random);
     trace(|| describe(&world));
     world
 }

@@ -17,6 +17,7 @@ use quire_proto::store::{
 
 use super::super::*;
 use super::ledger::{Ledger, SentMail};
+use super::meters::SplitSource;
 use super::scenario::Random;
 use super::world::{Reply, World};
 use super::{DAY, END, HOUR, MINUTE};
@@ -30,7 +31,7 @@ use crate::settings::{AlertRule, Settings};
 use crate::silence::address::NodeEvidence;
 use crate::silence::batch::{DiagnosisTarget, ProbeBatch};
 use crate::silence::losses;
-use crate::silence::probes::ProbeRound;
+use crate::silence::probes::DiagnosisRound;
 use crate::silence::site::SiteSilence;
 use crate::store::alert_keys::NETWORKS;
 use crate::store::loss_list;
@@ -127,7 +128,7 @@ impl<'w> LivingSite<'w> {
             self.now += TICK;
             self.follow_events(tick_start);
 
-            self.find_new_printers();
+            self.find_new_printers(ledger);
             self.read_printers(tick_start, ledger);
             if (self.now - self.world.begins_at) % DAY == TICK {
                 self.sweep();
@@ -135,12 +136,16 @@ impl<'w> LivingSite<'w> {
             self.commit_spools();
 
             let has_findings = self.review_and_probe();
-            let has_new_alerts = self.evaluate_rules();
+            let has_new_alerts = self.evaluate_rules(ledger);
             if has_findings || has_new_alerts {
                 self.count_printers();
                 self.send_mails(ledger);
             }
             ledger.advance(self.now, &self.counted);
+        }
+
+        for device in self.state.devices() {
+            ledger.check_successor(printer_of(&device), device.replaced_at_ms > 0);
         }
     }
 
@@ -235,34 +240,44 @@ impl<'w> LivingSite<'w> {
         });
     }
 
-    fn reading(printer: usize, at: u64) -> What {
-        let facts = Facts {
-            model: Some("M605".into()),
-            serial: Some(format!("CNB{printer:05}")),
-            ..Facts::default()
-        };
-        let counters = Counters { total: Some(at / MINUTE - super::START / MINUTE), ..Counters::default() };
-        What::Reading(convert::encode(&Reading { facts: facts.into(), counters, ..Reading::default() }))
+    fn reading(&mut self, printer: usize, at: u64, ledger: &mut Ledger<'_>) -> What {
+        ledger.handle_reading(printer, at);
+        let pages = (at - super::START) / MINUTE;
+
+        let mut reading = Reading::default();
+        reading.facts.model = Some("M605".into());
+        reading.facts.serial = Some(format!("CNB{printer:05}"));
+        reading.counters.total = Some(pages + 100);
+        if self.world.gives_split(printer, at) {
+            reading.counters.mono = Some(pages);
+            reading.counters.color = Some(100);
+
+            let is_oid = self.world.meters.sources[printer] == SplitSource::Oid;
+            let source = if is_oid { "1.3.6.1.4.1.11.1" } else { "http://printer/usage.xml" };
+            reading.sources.insert("counters.mono".into(), source.into());
+            reading.sources.insert("counters.color".into(), source.into());
+        }
+        What::Reading(convert::encode(&reading))
     }
 
     /// Reads a printer wherever it is, if it answers any working node.
-    fn find(&mut self, printer: usize, at: u64) -> bool {
+    fn find(&mut self, printer: usize, at: u64, ledger: &mut Ledger<'_>) {
         let placed = &self.world.printers[printer];
         let ip = World::address(placed.subnet, placed.host_at(at));
         let answers = |node: &u64| {
             self.world.is_alive(*node, at) && self.world.reply(*node, ip, at) == Reply::Printer(printer)
         };
-        let Some(node) = [self.reader_at(ip)].into_iter().chain(NODES).find(answers) else { return false };
+        let Some(node) = [self.reader_at(ip)].into_iter().chain(NODES).find(answers) else { return };
 
-        self.observe(node, ip, at, Self::reading(printer, at));
+        let reading = self.reading(printer, at, ledger);
+        self.observe(node, ip, at, reading);
         self.has_new_devices = true;
-        true
     }
 
-    fn find_new_printers(&mut self) {
+    fn find_new_printers(&mut self, ledger: &mut Ledger<'_>) {
         for printer in self.unfound.clone() {
             if self.world.printers[printer].life.start == 0 {
-                self.find(printer, self.now);
+                self.find(printer, self.now, ledger);
             }
         }
     }
@@ -286,7 +301,7 @@ impl<'w> LivingSite<'w> {
         ledger.handle_read(printer, reply, at);
 
         let scheduled = &mut self.devices.get_mut(id).unwrap().scheduled;
-        if scheduled.misses > 0 || reply != Reply::Printer(printer) {
+        if scheduled.misses > 0 || reply != Reply::Printer(printer) || !self.world.gives_split(printer, at) {
             self.changed.insert(format!("device/{id}"));
         }
         if let Reply::Printer(answering) = reply {
@@ -294,7 +309,8 @@ impl<'w> LivingSite<'w> {
             scheduled.metered_at = Millis(at);
             self.has_new_devices |= answering != printer;
             self.searches.forget(id);
-            return self.observe(node, ip, at, Self::reading(answering, at));
+            let reading = self.reading(answering, at, ledger);
+            return self.observe(node, ip, at, reading);
         }
 
         scheduled.misses += 1;
@@ -311,7 +327,7 @@ impl<'w> LivingSite<'w> {
         let has_moved = self.world.printers[printer].host_at(at) != ip.octets()[3];
         let lost = LostPrinter { id: id.clone(), last_ip: ip.into(), credential: 1, own_unit: None };
         if has_moved && !self.settings.discovery.paused && self.searches.handle_miss(&lost, Millis(at)) {
-            self.find(printer, self.now);
+            self.find(printer, self.now, ledger);
         }
     }
 
@@ -415,7 +431,7 @@ impl<'w> LivingSite<'w> {
         let mut probes = Vec::new();
         let mut has_new_confirmation = false;
         for _ in 0..ROUNDS_PER_TICK {
-            let round = ProbeRound::plan(&self.state.tables, &site).unwrap();
+            let round = DiagnosisRound::plan(&self.state.tables, &site).unwrap();
             if round.targets.is_empty() {
                 break;
             }
@@ -498,7 +514,7 @@ impl<'w> LivingSite<'w> {
     }
 
     /// Returns whether an alert has changed.
-    fn evaluate_rules(&mut self) -> bool {
+    fn evaluate_rules(&mut self, ledger: &Ledger<'_>) -> bool {
         let now = Millis(self.now);
         let mut subjects = std::mem::take(&mut self.changed);
         let meta = rows::meta(&self.state.tables).unwrap();
@@ -508,6 +524,15 @@ impl<'w> LivingSite<'w> {
             subjects.insert(NETWORKS.to_owned());
         }
         subjects.insert("cluster".to_owned());
+
+        // The leader's scan comes by the printers whose alerts wait for the end of a read interval.
+        let is_watched = |device: &KnownDevice| ledger.watches_meters_of(device.printer);
+        subjects.extend(
+            self.devices
+                .iter()
+                .filter(|(_, device)| is_watched(device))
+                .map(|(id, _)| format!("device/{id}")),
+        );
         subjects.extend(
             self.debouncer
                 .due_subjects(now)
@@ -547,7 +572,8 @@ impl<'w> LivingSite<'w> {
         let losses = loss_list::read(&self.state.tables).unwrap().losses;
 
         self.counted.clear();
-        for alert in self.alerts().into_iter().filter(|alert| alert.open) {
+        for alert in self.alerts().into_iter().filter(|alert| alert.open && alert.rule != alert::METERS_LOST)
+        {
             let loss = losses.iter().find(|loss| loss.subject == alert.subject && loss.ended_at_ms == 0);
             let is_counted = |device: &&DeviceRow| {
                 let is_member =
@@ -564,6 +590,9 @@ impl<'w> LivingSite<'w> {
         let mut told = Vec::new();
         for alert in self.alerts() {
             let printers = self.counted.get(&alert.id).cloned().unwrap_or_default();
+            let device: Option<DeviceRow> =
+                self.state.tables.row(Table::Devices, alert.device.as_bytes()).unwrap();
+            let printers = device.as_ref().map_or(printers, |device| vec![printer_of(device)]);
             ledger.handle_alert(&alert, &printers, self.now);
 
             // A mail that waits, because its alert flaps, counts at once.

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 use std::ops::Range;
 
+use super::meters::Meters;
 use super::{DAY, HOUR, START};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,6 +104,7 @@ pub(super) struct World {
     pub(super) fail_overs: Vec<u64>,
     /// With the node, which is drained and stopped.
     pub(super) patches: Vec<(Range<u64>, u64)>,
+    pub(super) meters: Meters,
 }
 
 pub(super) const GATEWAY_HOST: u8 = 1;
