@@ -5,7 +5,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use quire_test_support::smtp::SmtpMock;
@@ -19,8 +19,9 @@ use tempfile::TempDir;
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const FIRST_HOST: usize = 10;
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// The clock's step in each second of waiting.
-const STEP_MINUTES: u64 = 3;
+/// The clock's steps are rare, because a leader that meets one while it compares the clocks hands over, and ends its probes.
+const STEP_MINUTES: u64 = 30;
+const STEP_INTERVAL: Duration = Duration::from_secs(8);
 
 /// The built-in `printers lost` goes to a mailbox. The printers' supplies do not.
 const SETTINGS: &str = r#"
@@ -205,12 +206,13 @@ impl Site {
 
     /// Runs the clock until `check` succeeds.
     pub(super) fn run_until<T>(&self, what: &str, mut check: impl FnMut() -> Result<T>) -> Result<T> {
+        let mut stepped_at = Instant::now();
         wait(what, TIMEOUT, || {
-            check().or_else(|error| {
+            if stepped_at.elapsed() >= STEP_INTERVAL {
                 self.advance_clock(STEP_MINUTES)?;
-                std::thread::sleep(Duration::from_secs(1));
-                Err(error)
-            })
+                stepped_at = Instant::now();
+            }
+            check().inspect_err(|_| std::thread::sleep(Duration::from_secs(1)))
         })
     }
 
