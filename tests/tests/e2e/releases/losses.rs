@@ -30,8 +30,6 @@ const READS_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// An alert's text may follow the release. `raises` shows one that has cleared and opened again under its id.
 const ALERTS: Listing = Listing { command: &["alerts"], id: &["id"], live: &["what"] };
-/// A restored node is a new reader, whose first read without the meters clears `meters lost` until its second.
-const RESTORED_ALERTS: Listing = Listing { live: &["what", "raises"], ..ALERTS };
 
 #[test]
 #[ignore = "full tier"]
@@ -67,7 +65,7 @@ fn lost_printers_lost_meters_and_a_successor_outlast_a_restore() -> Result<()> {
 
     let _node = site.start("quire", "restored", &["node", "--console", "127.0.0.1:7489"])?;
     run_upgraded(&site, "restored")?;
-    compare_node(&site, "restored", &RESTORED_ALERTS)
+    compare_node(&site, "restored", &ALERTS)
 }
 
 #[test]
