@@ -89,7 +89,11 @@ impl RangeEvidence {
     fn refusal(&self, is_network_live: bool) -> Option<RouterReport> {
         let should_be_routed =
             if self.is_live { self.is_silent && self.printers > 0 } else { !is_network_live };
-        self.report.filter(|report| report.reason == RouterReason::Prohibited || should_be_routed)
+
+        // While a read waits for a printer's ARP reply, a sweep gets a prompt error there and takes it for a missing route.
+        let is_reached = self.loss.as_ref().is_some_and(|loss| loss.finding.cause == Cause::SwitchedOff);
+        self.report
+            .filter(|report| report.reason == RouterReason::Prohibited || (should_be_routed && !is_reached))
     }
 
     /// The likeliest cause for which the range as a whole may hide printers.

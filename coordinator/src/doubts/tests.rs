@@ -4,13 +4,14 @@ use quire_proto::router_report::{RouterReason, RouterReport};
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
     AddressOutcome, DeviceRow, Heard, MarkNoPrinters, Member, Meta, NodeReach, OutcomeGroup, PassMark,
-    PrinterGroup, SweepMark, SweepResult,
+    PrinterGroup, RangeDiagnosis, SilentCounts, SweepMark, SweepResult,
 };
 
 use super::*;
 use crate::discovery::router_reports;
 use crate::network::block::RangeState;
 use crate::network::search_progress::{RangeLife, RangeProgress};
+use crate::silence::cause::Cause;
 use crate::store::address_index;
 use crate::store::tables::{MemoryTables, Table};
 use crate::version::VERSION_15;
@@ -132,6 +133,22 @@ fn typed_network_without_a_sign_of_life_is_a_doubt_once_it_is_swept() {
         lines_of(&units),
         ["10.0.3.0/24 unassigned", "10.0.2.0/24 refused", "10.0.1.0/24 unconfirmed"]
     );
+}
+
+#[test]
+fn probes_that_find_the_printers_switched_off_outweigh_a_sweep_that_found_no_route() {
+    let lines_with = |cause: Cause| {
+        let row = UnitRow {
+            devices: 4,
+            silent: Some(SilentCounts { missed: 4, offline: 4, ..SilentCounts::default() }),
+            diagnosis: Some(RangeDiagnosis { cause: cause.into(), missed: 4, ..RangeDiagnosis::default() }),
+            ..typed("10.0.2.0/24")
+        };
+        lines_of(&[stopped(row, RouterReason::NoRoute, [2])])
+    };
+
+    assert_eq!(lines_with(Cause::Unexplained), ["10.0.2.0/24 refused"]);
+    assert_eq!(lines_with(Cause::SwitchedOff), ["10.0.2.0/24 unconfirmed"]);
 }
 
 #[test]
