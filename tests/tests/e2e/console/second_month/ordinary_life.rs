@@ -7,7 +7,7 @@ use super::site::{Lan, Site};
 
 #[test]
 #[ignore = "full tier"]
-fn each_loss_is_one_mail_with_its_true_count_and_phones_or_a_restart_are_none() -> Result<()> {
+fn each_loss_is_one_mail_with_its_true_count_and_phones_are_none() -> Result<()> {
     let office = Lan::new("office", 4, 26);
     let plant = Lan::new("plant", 5, 5);
     let branches = Vec::from_iter((10..18).map(|third| Lan::new(&format!("b{third}"), third, 1)));
@@ -25,6 +25,16 @@ fn each_loss_is_one_mail_with_its_true_count_and_phones_or_a_restart_are_none() 
         &["8 printers in 8 networks", "10.61.14.0/26 and 3 more ranges", "community"],
     )?;
     add_the_community(&mut site, &cluster)?;
+    site.finish(cluster)
+}
+
+#[test]
+#[ignore = "full tier"]
+fn dropping_firewall_is_one_mail_and_a_routers_restart_at_night_is_none() -> Result<()> {
+    let plant = Lan::new("plant", 5, 5);
+    let lans = [Lan::new("office", 4, 26), plant.clone()];
+    let Some(mut site) = Site::start("drop", &lans)? else { return Ok(()) };
+    let cluster = site.start_cluster()?;
 
     restart_the_router_at_night(&site, &cluster, &plant)?;
     drop_everything(&mut site)?;
@@ -52,8 +62,7 @@ fn add_the_community(site: &mut Site, cluster: &TestCluster) -> Result<()> {
 }
 
 fn restart_the_router_at_night(site: &Site, cluster: &TestCluster, plant: &Lan) -> Result<()> {
-    site.edit_addresses(plant, 0..2, "del")?;
-    site.edit_addresses(plant, 3..5, "del")?;
+    site.edit_addresses(plant, 0..plant.printers, "del")?;
     site.run_until_printed(
         cluster,
         "coverage",
