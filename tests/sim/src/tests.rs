@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use quire_coordinator::raft::timing::{MAX_BEAT_MS, MIN_BEAT_MS};
+use quire_coordinator::version::VERSION_15;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
@@ -102,7 +103,7 @@ fn printers_reach_the_nearest_node_that_gets_their_meters_only_from_cluster_vers
     let [before, after] = [false, true].map(|upgrades| {
         run_scenario(11, |world| async move {
             let mut rng = SmallRng::seed_from_u64(world.params.seed);
-            scenario::bootstrap_cluster(&world).await;
+            scenario::bootstrap_cluster_at(&world, VERSION_15).await;
             for _ in 0..2 {
                 assert!(scenario::join(&world).await);
             }

@@ -82,6 +82,8 @@ pub struct NodeSetup {
     pub disk: SimDisk,
     /// This node creates the cluster.
     pub bootstraps: bool,
+    /// The cluster version that it supports when it creates the cluster.
+    pub founding_version: u32,
     /// It has just joined, so no peer can know a newer state of it.
     pub just_joined: bool,
     /// Its data directory is neither rolled back nor a clone.
@@ -537,7 +539,7 @@ pub fn member(setup: &NodeSetup) -> Member {
         address: format!("machine-{}:7440", setup.machine),
         version: "simulated".to_owned(),
         // An operator's action upgrades the first nodes.
-        cluster_version: quire_proto::CLUSTER_VERSION - u32::from(setup.bootstraps),
+        cluster_version: if setup.bootstraps { setup.founding_version } else { quire_proto::CLUSTER_VERSION },
         incarnation: Bytes::copy_from_slice(&setup.incarnation.to_be_bytes()),
         upstream_csr_der: Bytes::from_static(b"request"),
         ..Member::default()
