@@ -374,6 +374,8 @@ def bill(admin):
     (effect,) = admin.call("POST /billing/adjustments", 200, {**typed, "mono": -5, "reason": "Test pages"})
     assert effect["after"]["total"] == effect["before"]["total"] - 5, effect
     assert admin.call("POST /billing/corrections", 200, typed)["machines"] == []
+    admin.call("POST /billing/replacements", 200, {"preview": True})
+    admin.call("POST /billing/replacements", 409, {"site": site, "devices": ["TYPED"]})
     admin.call("POST /customers/{customer}/contract", 200, {"preview": True}, customer=customer)
     owner = next(line["customer"] for line in admin.call("GET /machines") if line.get("serial") == "TYPED")
     terms = {"currency": "EUR", "base_fee": "20", "mono": {"steps": [{"pages": 5, "price": "0.05"}, {"price": "0.02"}]}}
@@ -417,6 +419,8 @@ def main():
     assert admin.call("GET /usage", query=this_month) and admin.call("GET /usage/sums", query=this_month)
 
     node.names = {"id": device, "device": device, "address": node.call("GET /devices")[0]["address"]}
+    assert "no lost meter" in node.call("POST /device/{id}/accept-lost-meters")["changes"]
+    node.call("POST /alerts/accept-lost-meters")
     node.read_everything()
     lines = node.send("GET /devices", headers=node.headers | {"Accept": "application/x-ndjson"}).text.splitlines()
     assert [json.loads(line)["id"] for line in lines] == [device["id"] for device in node.call("GET /devices")]
