@@ -1,4 +1,4 @@
-//! The value of `device.lost_meters`: when the loss of a printer's meters is told, and with which cause.
+//! The value of `device.lost_meters`: when a printer's missing meters open an alert, and which cause its text names.
 //!
 //! Invariant: an open alert lasts as long as the loss (`metering::lost_meters`), whatever the nodes' probes promise.
 //!

@@ -1,7 +1,7 @@
 //! The meters that a device had, and that its readings now lack.
 //!
 //! If another node may get them, the planner looks for one (`planner::prober`). `alert::lost_meters` decides when the loss
-//! is told, and with which cause.
+//! opens an alert, and which cause its text names.
 //!
 //! Invariant: a meter stays lost until a reading has it, or it is given up: by an operator (`accepted_loss`), or by the
 //! change of a profile or setting that has removed it. A meter that was given up is awaited again once a reading has it.

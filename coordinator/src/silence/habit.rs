@@ -41,7 +41,7 @@ const MIN_DAY_HOURS: u64 = 2;
 const IRREGULAR_SILENCE_MS: u64 = WEEK_MS;
 const RARELY_USED_SILENCE_MS: u64 = 3 * WEEK_MS;
 
-/// A printer that has missed this many of its days is told, whatever the cause.
+/// The leader opens an alert, whatever the cause, once a printer has been silent on this many days on which it usually answers.
 pub const SILENT_DAYS: f64 = 3.0;
 
 /// A set of hours of the week.

@@ -84,7 +84,7 @@ impl<'a> Review<'a> {
         (0..self.list.losses.len()).filter(|position| self.list.losses[*position].ended_at_ms == 0).collect()
     }
 
-    /// The positions of the printers that are not told yet. Those whose days are about to be counted anew wait for that.
+    /// The positions of the printers that no alert covers. It omits those in `reached_again`, whose count of days the commit resets.
     fn untold(&self) -> Vec<usize> {
         let free =
             (0..self.loss_of.len()).filter(|at| self.loss_of[*at] == 0 && !self.reached_again.contains(at));

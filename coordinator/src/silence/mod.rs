@@ -5,7 +5,7 @@
 //! and `batch` and `address` explain what came back. `losses` groups the printers that need a person, `wording` describes
 //! them, and `range` sums each range up for the doubts.
 //!
-//! Invariant: a probe decides how soon a loss is told, never whether. Printers that stay overdue are told without a cause.
+//! Invariant: probes only make an alert open sooner. If none finds a cause, printers that stay overdue still open one.
 //!
 //! Invariant: a printer belongs to at most one loss, which is stored in its row. A loss thus keeps its alert when the probes
 //! change, as they do every night, and when the leader changes.

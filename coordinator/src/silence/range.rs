@@ -119,7 +119,7 @@ impl RangeSilence {
         (silence.is_lost || is_suspect || silent_count::is_all_offline(row)).then_some(silence)
     }
 
-    /// Whether somebody may have to act.
+    /// Whether the printers belong to a loss, or several are silent and neither their habits nor a probe show that this is harmless.
     pub fn is_problem(&self) -> bool {
         let is_harmless = self.is_usual || matches!(self.finding.cause, Cause::SwitchedOff | Cause::Answers);
         self.is_lost || (self.printers > 1 && !is_harmless)

@@ -1,4 +1,4 @@
-//! Tests of printers that lose meters: when that is told, with which cause, and which node reads them.
+//! Tests of printers that lose meters: when `meters lost` opens, which cause it names, and which node reads them.
 
 mod site;
 

@@ -576,7 +576,7 @@ impl<'w> Ledger<'w> {
         }
     }
 
-    /// A mail about printers that need nobody is right only for a new habit, or for a holiday that looks like a fault.
+    /// Fails a mail about printers without a fault, unless their habit shows for the first time or their holiday looks like a fault.
     fn check_look_alike(&mut self, mail: &SentMail, look: Option<Look>) {
         let is_long_off = mail
             .printers
