@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use quire_coordinator::discovery::router_reports;
-use quire_coordinator::network::block;
+use quire_coordinator::network::block::{self, OctetSet};
 use quire_coordinator::store::rows;
 use quire_proto::id::{Epoch, UnitId};
 use quire_proto::router_report::RouterReport;
@@ -85,6 +85,11 @@ impl ScopedPeers {
     }
 }
 
+/// A pass for addresses of which nothing is known.
+pub(super) fn passes_of(pass: SweepPass) -> SweepPasses {
+    SweepPasses { pass, ..SweepPasses::default() }
+}
+
 fn sweep_of(peers: Vec<SocketAddr>, credentials: Vec<Arc<Credential>>) -> Sweep {
     Sweep { peers: Box::new(peers.into_iter()), credentials, oids: quire_device::probe_oids() }
 }
@@ -95,6 +100,10 @@ pub(super) fn split_address(peer: SocketAddr) -> (Ipv4Addr, u8) {
         IpAddr::V4(ip) => (block::range_around(ip).network(), ip.octets()[3]),
         IpAddr::V6(_) => (Ipv4Addr::UNSPECIFIED, 0),
     }
+}
+
+pub(super) fn has_host(last_octets: OctetSet, peer: SocketAddr) -> bool {
+    matches!(peer, SocketAddr::V4(peer) if last_octets.contains(peer.ip().octets()[3]))
 }
 
 /// Reports which of the searched ranges of a unit or block have failed the path check, where its row says something else.

@@ -11,7 +11,7 @@ use quire_proto::id::{Millis, UnitId};
 use quire_proto::store::UnitRow;
 use tokio_util::sync::CancellationToken;
 
-use super::sweep::{RunPurpose, UnitSweep};
+use super::sweep::{RunPurpose, UnitProbe};
 use crate::collector::shared::workload::{MAX_CONCURRENT_SWEEPS, Workload};
 use crate::collector::tasks::{TaskSet, catch_panic};
 
@@ -131,7 +131,7 @@ impl RangeSurveys {
             let Some(row) = rows::unit(&work.host.view(), &id)? else { continue };
             let is_likely = urgency == Urgency::Answers || search_log::is_in_small_network(&row);
             let survey =
-                UnitSweep::beside_sweeps(&work.context, UnitRow { hops, ..row }, RunPurpose::Survey)?;
+                UnitProbe::beside_sweeps(&work.context, UnitRow { hops, ..row }, RunPurpose::Survey)?;
 
             let context = work.context.clone();
             let stop = CancellationToken::new();

@@ -13,7 +13,7 @@ use quire_coordinator::store::tables::TableError;
 use quire_proto::id::{Millis, NodeId, UnitId};
 use quire_proto::store::UnitRow;
 
-use super::sweep::{RunPurpose, UnitSweep};
+use super::sweep::{RunPurpose, UnitProbe};
 use crate::collector::shared::workload::{MAX_CONCURRENT_SWEEPS, Workload};
 use crate::collector::tasks::{TaskSet, catch_panic};
 
@@ -61,7 +61,7 @@ impl TwinReads {
                 continue;
             }
 
-            let read = UnitSweep::beside_sweeps(&work.context, row, RunPurpose::Twins(twins))?;
+            let read = UnitProbe::beside_sweeps(&work.context, row, RunPurpose::Twins(twins))?;
             let context = work.context.clone();
             self.read_at.insert(id.clone(), Some(now));
             self.running.insert(id.clone());

@@ -22,7 +22,7 @@ use quire_proto::store::{DeviceRow, FoundBy, UnitRow};
 use tokio_util::sync::CancellationToken;
 
 use super::RunningSweeps;
-use super::sweep::{RunPurpose, UnitSweep};
+use super::sweep::{RunPurpose, UnitProbe};
 use crate::collector::host::{Host, HostTables};
 use crate::collector::shared::devices::{candidate_devices, is_excluded, last_facts};
 use crate::collector::shared::workload::Workload;
@@ -146,7 +146,7 @@ impl HintedWork {
     ) -> Result<impl Future<Output = Option<BTreeMap<IpAddr, HintOutcome>>> + use<>, TableError> {
         // The tables may have attempts with SNMPv3 users that the last sync has not seen.
         let row: UnitRow = ranges::unit(tables, unit)?.unwrap_or_default();
-        let sweep = UnitSweep::beside_sweeps(&work.context, row, purpose)?;
+        let sweep = UnitProbe::beside_sweeps(&work.context, row, purpose)?;
         let context = work.context.clone();
         let stop = self.stop.clone();
         let unit = unit.clone();

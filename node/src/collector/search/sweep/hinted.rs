@@ -8,12 +8,13 @@ use std::net::{IpAddr, SocketAddr};
 
 use quire_coordinator::hints::HintOutcome;
 use quire_proto::store::AddressOutcome;
+use quire_snmp::SweepPass;
 
-use super::{RunPurpose, UnitSweep};
-use crate::collector::search::probes::ScopedPeers;
+use super::{RunPurpose, UnitProbe};
+use crate::collector::search::probes::{ScopedPeers, passes_of};
 use crate::collector::shared::context::TaskContext;
 
-impl UnitSweep {
+impl UnitProbe {
     /// Probes and reads, and returns the outcome of each address that was contacted.
     pub(in crate::collector) async fn run_hinted(
         mut self,
@@ -37,14 +38,14 @@ impl UnitSweep {
     /// A range gets one probe for each credential, and other addresses one with all of them.
     async fn probe_hinted(&mut self, mut group: ScopedPeers) {
         let RunPurpose::LostPrinters(numbers) = &self.purpose else {
-            self.follow_probes(group.context(), group.probe(self.engine_passes()), &[]).await;
+            self.follow_beside_sweeps(group.context(), group.probe(passes_of(SweepPass::Single))).await;
             return;
         };
 
         for number in numbers.clone() {
             group.retain(|peer| !self.finished.contains(peer));
-            if let Some(events) = group.probe_with(number, self.engine_passes()) {
-                self.follow_probes(group.context(), events, &[]).await;
+            if let Some(events) = group.probe_with(number, passes_of(SweepPass::First)) {
+                self.follow_beside_sweeps(group.context(), events).await;
             }
         }
     }

@@ -4,15 +4,16 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use quire_cluster::clock;
+use quire_coordinator::schedule::sweep_marks::SweepBitmap;
 use quire_device::{RequestMiss, UsmRejection};
 use quire_proto::store::observation::What;
 use quire_proto::store::{AddressOutcome, Observation, Refusal};
 
-use super::{SweepStep, UnitSweep};
+use super::probe::{SweepStep, UnitProbe};
 use crate::collector::shared::context::TaskContext;
 use crate::collector::shared::usm_attempts::UserAttempt;
 
-impl UnitSweep {
+impl UnitProbe {
     /// Handles an agent that answered only SNMPv3's engine discovery: queues its first user, if one may be tried.
     pub(super) fn handle_needs_credentials(
         &mut self,
@@ -20,10 +21,11 @@ impl UnitSweep {
         peer: SocketAddr,
         engine_id: Bytes,
     ) {
-        self.mark.responders += 1;
+        self.responders += 1;
         self.outcomes.set(peer.ip(), AddressOutcome::NeedsCredentials, "");
 
-        if self.attempts.enqueue_first(&self.bitmap, peer, engine_id.clone()) {
+        let offsets = SweepBitmap::new(self.unit.prefix().unwrap_or_default());
+        if self.attempts.enqueue_first(&offsets, peer, engine_id.clone()) {
             self.busy.insert(peer);
         } else if !self.attempts.has_users() {
             tracing::info!(
@@ -86,7 +88,7 @@ impl UnitSweep {
         let (outcome, why) =
             if may_be_packet_loss { (AddressOutcome::Incomplete, String::new()) } else { attempt.outcome() };
         self.outcomes.set(peer.ip(), outcome, &why);
-        self.has_unreported_login = true;
+        self.failed_logins += 1;
 
         let refusal = Refusal { reason: attempt.reason(), engine_id: attempt.engine_id, in_read: false };
         let observation = self.observation(context, peer, What::Refusal(refusal));

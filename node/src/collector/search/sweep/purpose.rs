@@ -1,21 +1,21 @@
-//! The purposes of a run over a unit. Each says which addresses are probed, with which passes, and what is reported.
+//! The purposes of a run over a unit. Each says which addresses are probed, and what is reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use quire_coordinator::discovery::sweep_result;
-use quire_coordinator::schedule::sweep_marks::SweepBitmap;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::{AddressOutcome, FoundBy, UnitRow};
-use quire_snmp::SweepPass;
+use quire_snmp::SweepEvent;
+use tokio::sync::mpsc;
 
-use super::UnitSweep;
+use super::UnitProbe;
 use crate::collector::shared::context::TaskContext;
 
 pub(in crate::collector) enum RunPurpose {
-    /// A pass of the unit's sweep, over its open addresses. Only this one reports progress and routers' errors.
+    /// A pass of the unit's sweep, whose mark says which addresses are open.
     Pass,
     /// A survey: the addresses that were silent for the sweep's node. Its depth decides the passes.
     Survey,
@@ -31,15 +31,6 @@ pub(in crate::collector) enum RunPurpose {
 impl RunPurpose {
     pub(super) fn is_pass(&self) -> bool {
         matches!(self, RunPurpose::Pass)
-    }
-
-    /// The passes, unless the mark or the survey decides them.
-    fn engine_pass(&self) -> Option<SweepPass> {
-        match self {
-            RunPurpose::Pass | RunPurpose::Survey => None,
-            RunPurpose::Addresses(_) | RunPurpose::Twins(_) => Some(SweepPass::Single),
-            RunPurpose::LostPrinters(_) => Some(SweepPass::First),
-        }
     }
 
     /// The addresses that it names.
@@ -70,7 +61,7 @@ impl RunPurpose {
     }
 }
 
-impl UnitSweep {
+impl UnitProbe {
     /// A run beside the sweeps of `row`. For the limit on SNMPv3 users, it counts as part of the latest one.
     pub(in crate::collector) fn beside_sweeps(
         context: &TaskContext,
@@ -80,33 +71,42 @@ impl UnitSweep {
         let started_at =
             Millis(row.sweep.as_ref().map_or(0, |sweep| sweep.started_at_ms).max(row.tried_at_ms));
         let epoch = Epoch(row.epoch);
-        let bitmap = SweepBitmap::new(row.prefix.parse().unwrap_or_default());
 
-        let mut sweep = Self::prepare(context, row, epoch, started_at, bitmap)?;
-        sweep.mark.passes = None;
-        sweep.pass = purpose.engine_pass();
-        if matches!(purpose, RunPurpose::Twins(_)) {
-            sweep.known.clear();
+        let mut probe = UnitProbe::new(context, row, epoch, started_at, purpose)?;
+        if matches!(probe.purpose, RunPurpose::Twins(_)) {
+            probe.known.clear();
         }
-        sweep.purpose = purpose;
-        for occupant in sweep.known.values_mut() {
+        for occupant in probe.known.values_mut() {
             occupant.is_fresh &= occupant.is_answering;
         }
-        Ok(sweep)
+        Ok(probe)
+    }
+
+    /// Follows one sweep of the engine in a run beside the sweeps. `None` if it could not be completed.
+    pub(super) async fn follow_beside_sweeps(
+        &mut self,
+        context: &TaskContext,
+        events: mpsc::Receiver<SweepEvent>,
+    ) -> Option<()> {
+        let counts = self.follow(context, events, |_| {}).await.filter(|counts| counts.unconfirmed == 0)?;
+        if counts.router_report.is_some() {
+            self.report_router(context, counts.router_report);
+        }
+        Some(())
     }
 
     /// Takes the unit's present grant where this run may, because SNMPv3 attempts are committed only under that.
     pub(super) fn follow_grant(&mut self, context: &TaskContext) {
         // Without the row, the commit is refused and says why.
         let Ok(Some(row)) = rows::unit(&context.host.view(), &self.unit) else { return };
-        self.epoch = self.purpose.continued_epoch(&row, self.mark.started_at_ms).unwrap_or(self.epoch);
+        self.epoch = self.purpose.continued_epoch(&row, self.started_at.0).unwrap_or(self.epoch);
     }
 
     /// Whether this run probes an address of its unit.
     pub(super) fn is_wanted(&self, peer: SocketAddr) -> bool {
         let is_answering = || self.known.get(&peer).is_some_and(|occupant| occupant.is_answering);
         match &self.purpose {
-            RunPurpose::Pass => !self.bitmap.is_covered(peer.ip()),
+            RunPurpose::Pass => true,
             RunPurpose::Survey => {
                 let outcome = sweep_result::outcome_at(&self.row, peer.ip());
                 outcome.is_none_or(|(outcome, _)| outcome == AddressOutcome::Silent) && !is_answering()

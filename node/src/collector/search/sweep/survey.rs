@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use bytes::Bytes;
 use quire_coordinator::network::block::OctetSet;
 use quire_coordinator::schedule::turns::{DueSurvey, SearchReason, SurveyDepth};
 use quire_coordinator::store::search_log;
@@ -12,12 +13,11 @@ use quire_proto::store::SurveyMark;
 use quire_proto::store::observation::What;
 use quire_snmp::{SweepEvent, SweepPass};
 
-use super::UnitSweep;
-use super::passes::has_host;
-use crate::collector::search::probes::{ScopedPeers, split_address};
+use super::UnitProbe;
+use crate::collector::search::probes::{ScopedPeers, has_host, passes_of, split_address};
 use crate::collector::shared::context::TaskContext;
 
-impl UnitSweep {
+impl UnitProbe {
     /// Probes, reads, and reports the survey's end. `None` if it could not be completed.
     pub(in crate::collector) async fn run_survey(
         mut self,
@@ -31,64 +31,74 @@ impl UnitSweep {
             SurveyDepth::Sample | SurveyDepth::Search => peers.retain(|peer| self.is_wanted(*peer)),
         }
 
-        self.pass = match due.depth {
-            SurveyDepth::Answers => Some(SweepPass::Single),
-            SurveyDepth::Search => Some(SweepPass::Both),
-            // The sweep reaches this range, and later ones give this node its turn.
-            SurveyDepth::Sample if search_log::is_live(&self.row) => Some(SweepPass::First),
-            SurveyDepth::Sample if has_neighbours => Some(SweepPass::Both),
-            SurveyDepth::Sample => sample_gateways(context, &peers).await?.next_pass(),
+        let signs = match due.depth {
+            SurveyDepth::Answers | SurveyDepth::Search => RangeSigns::Unknown,
+            SurveyDepth::Sample if search_log::is_live(&self.row) => RangeSigns::Live,
+            SurveyDepth::Sample if has_neighbours => RangeSigns::Neighbours,
+            SurveyDepth::Sample => sample_gateways(context, &peers).await?,
         };
-        let is_between_sweeps = due.reason == SearchReason::BetweenSweeps;
-        if is_between_sweeps {
-            // No sweep at this hour will give the range its retries and its other credentials.
-            self.pass = self.pass.and(Some(SweepPass::Both));
-        }
-        if self.pass.is_some() {
-            self.probe(context, peers, &[]).await?;
+        let pass = survey_pass(due, signs);
+        if let Some(pass) = pass {
+            for group in ScopedPeers::split(context, peers) {
+                self.follow_beside_sweeps(group.context(), group.probe(passes_of(pass))).await?;
+            }
         }
 
-        let is_search = self.pass == Some(SweepPass::Both) && !is_between_sweeps;
-        let what = What::Survey(match due.depth {
-            SurveyDepth::Answers => SurveyMark { answered, ..SurveyMark::default() },
-            SurveyDepth::Sample | SurveyDepth::Search => {
-                SurveyMark { round_ms: due.round_ms, is_search, is_between_sweeps, ..SurveyMark::default() }
-            }
-        });
+        let what = What::Survey(survey_mark(due, pass, answered));
         let reporter = context.reporter.deferred(context.settings.metering.every_ms);
         reporter.report(reporter.unit_observation(self.unit.as_str(), self.epoch, what));
         Some(())
     }
 }
 
-/// How the gateways of a range answer this node.
-enum GatewayAnswer {
+/// What a sample knows of its range before it probes all addresses.
+#[derive(Clone, Copy, Debug)]
+enum RangeSigns {
+    /// The sweep reaches the range, and later ones give this node its turn.
+    Live,
+    /// A neighbour table has an address of the range.
+    Neighbours,
+    /// The gateways do not answer this node.
     Silent,
-    /// A sweep sends no ping, so its node may get the same.
+    /// A gateway answers a ping. A sweep sends none, so its node may get the same.
     Ping,
-    /// An answer or a closed port, which the sweep did not get.
+    /// A gateway answers or has a closed port, which the sweep did not get.
     Udp,
-    /// The range has no usual gateway.
+    /// No gateway was probed.
     Unknown,
 }
 
-impl GatewayAnswer {
-    fn next_pass(self) -> Option<SweepPass> {
-        match self {
-            GatewayAnswer::Silent => None,
-            GatewayAnswer::Ping | GatewayAnswer::Unknown => Some(SweepPass::First),
-            GatewayAnswer::Udp => Some(SweepPass::Both),
-        }
+/// What a survey sends to its addresses; `None` for nothing.
+fn survey_pass(due: DueSurvey, signs: RangeSigns) -> Option<SweepPass> {
+    let pass = match (due.depth, signs) {
+        (SurveyDepth::Answers, _) => SweepPass::Single,
+        (SurveyDepth::Search, _) | (_, RangeSigns::Neighbours | RangeSigns::Udp) => SweepPass::Both,
+        (_, RangeSigns::Live | RangeSigns::Ping | RangeSigns::Unknown) => SweepPass::First,
+        (_, RangeSigns::Silent) => return None,
+    };
+
+    // No sweep at this hour will give the range its retries and its other credentials.
+    Some(if due.reason == SearchReason::BetweenSweeps { SweepPass::Both } else { pass })
+}
+
+/// The report of a survey that has sent `pass`. `answered` has the hosts that had answered this node.
+fn survey_mark(due: DueSurvey, pass: Option<SweepPass>, answered: Bytes) -> SurveyMark {
+    if due.depth == SurveyDepth::Answers {
+        return SurveyMark { answered, ..SurveyMark::default() };
     }
+
+    let is_between_sweeps = due.reason == SearchReason::BetweenSweeps;
+    let is_search = pass == Some(SweepPass::Both) && !is_between_sweeps;
+    SurveyMark { round_ms: due.round_ms, is_search, is_between_sweeps, ..SurveyMark::default() }
 }
 
 /// Probes and pings the first and the last of these hosts. `None` if that could not be completed.
-async fn sample_gateways(context: &TaskContext, peers: &[SocketAddr]) -> Option<GatewayAnswer> {
+async fn sample_gateways(context: &TaskContext, peers: &[SocketAddr]) -> Option<RangeSigns> {
     let is_host = |peer: &&SocketAddr| (1..u8::MAX).contains(&split_address(**peer).1);
     let hosts = || peers.iter().filter(is_host).copied();
     let gateways = BTreeSet::from_iter(hosts().min().into_iter().chain(hosts().max()));
     if gateways.is_empty() {
-        return Some(GatewayAnswer::Unknown);
+        return Some(RangeSigns::Unknown);
     }
 
     let mut has_icmp = false;
@@ -99,7 +109,7 @@ async fn sample_gateways(context: &TaskContext, peers: &[SocketAddr]) -> Option<
         loop {
             match events.recv().await? {
                 SweepEvent::Answered { .. } | SweepEvent::NeedsCredentials { .. } => {
-                    return Some(GatewayAnswer::Udp);
+                    return Some(RangeSigns::Udp);
                 }
                 SweepEvent::Progress { finished, steps, .. } => {
                     has_icmp |= steps.iter().any(|answers| answers.icmp_hosts > 0);
@@ -114,8 +124,8 @@ async fn sample_gateways(context: &TaskContext, peers: &[SocketAddr]) -> Option<
     }
 
     match (has_icmp, has_udp_error) {
-        (true, true) => Some(GatewayAnswer::Udp),
-        (true, false) => Some(GatewayAnswer::Ping),
-        (false, _) => is_confirmed.then_some(GatewayAnswer::Silent),
+        (true, true) => Some(RangeSigns::Udp),
+        (true, false) => Some(RangeSigns::Ping),
+        (false, _) => is_confirmed.then_some(RangeSigns::Silent),
     }
 }
