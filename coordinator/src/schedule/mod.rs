@@ -6,6 +6,7 @@
 //! - `block_search`: one node's search of the ranges that have no row.
 //! - `turns`: the rules for which node searches a unit.
 //! - `evidence`: how the nodes differ in what they reach, on which `turns` repeats a search.
+//! - `search_load`: which of one node's searches goes first, and what they need of the packet rate.
 //! - `sweep_state`: the rule for when a sweep is due.
 //! - `sweep_marks`: the addresses that a sweep has finished, and the SNMPv3 users that it has tried.
 //! - `progress`: progress and remaining time of sweeps, for display.
@@ -17,6 +18,7 @@ pub mod evidence;
 pub mod pacing;
 pub mod progress;
 pub mod scheduler;
+pub mod search_load;
 pub mod search_tally;
 pub mod sweep_marks;
 pub mod sweep_state;

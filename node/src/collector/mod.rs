@@ -27,6 +27,7 @@ use std::time::{Duration, Instant};
 
 use quire_cluster::{ChangeSubscriber, Cluster, clock};
 use quire_coordinator::schedule::scheduler::Task;
+use quire_coordinator::schedule::search_load::SearchLoad;
 use quire_device::script::ProfileRegistry;
 use quire_device::web::browser::Browser;
 use quire_snmp::Snmp;
@@ -202,7 +203,7 @@ impl Collector {
         self.safeguards.update(&self.work, self.scope_read_at)?;
         self.safeguards.report_problem(
             &self.work,
-            self.searcher.has_expected_search(),
+            self.searcher.load(&self.work).has_expected_search(),
             self.searcher.is_behind(),
         );
         self.reader.advance(&self.work)?;
@@ -216,12 +217,14 @@ impl Collector {
     }
 
     fn update_rate(&mut self) {
-        // Reads that pile up lack the rate, and they matter more than any other node's search.
-        let has_backlog = self.probes.has_backlog() || self.reader.reads.len() >= READ_BACKLOG;
-        let discount = if has_backlog { 0 } else { self.searcher.rate_discount() };
-        self.work.host.health().set_rate_discount(discount);
+        let load = SearchLoad {
+            has_probe_backlog: self.probes.has_backlog(),
+            has_read_backlog: self.reader.reads.len() >= READ_BACKLOG,
+            ..self.searcher.load(&self.work)
+        };
 
-        self.rate.update(&self.work.context, self.searcher.is_sweeping() || self.probes.has_backlog());
+        self.work.host.health().set_rate_discount(load.rate_discount());
+        self.rate.update(&self.work.context, load.wants_whole_rate());
     }
 
     fn sleep_duration(&self) -> Duration {

@@ -23,7 +23,8 @@ async fn collector_starts_no_task_until_readable_settings_are_loaded() {
         fixture.propose(Kind::PutSettings(settings)).await;
         collector.sync().unwrap();
         collector.start_due();
-        assert_eq!((collector.work.may_start(), collector.searcher.is_sweeping()), (may_start, may_start));
+        let is_sweeping = collector.searcher.load(&collector.work).wants_whole_rate();
+        assert_eq!((collector.work.may_start(), is_sweeping), (may_start, may_start));
     }
 
     drop(collector);

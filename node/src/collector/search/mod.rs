@@ -19,6 +19,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use quire_cluster::clock;
 use quire_coordinator::discovery::segments;
 use quire_coordinator::schedule::scheduler::Task;
+use quire_coordinator::schedule::search_load::SearchLoad;
 use quire_coordinator::schedule::sweep_marks::SweepBitmap;
 use quire_coordinator::store::search_log;
 use quire_coordinator::store::tables::TableError;
@@ -88,26 +89,22 @@ impl Searcher {
         }
     }
 
-    /// Whether this node has a search that could use the whole rate. In a branch, the line is the limit.
-    pub(super) fn is_sweeping(&self) -> bool {
-        let is_busy = !self.sweeps.is_empty()
-            || self.blocks.is_busy()
-            || self.surveys.is_busy()
-            || self.gateways.holds_others();
-        is_busy && self.turns.line_users().is_none()
-    }
-
-    /// Whether a search runs whose delay may open `search slowed`. The search for lost printers and background surveys do not
-    /// count: they wait whenever a range is switched off for the night, and a real fault has the alert `printers lost`.
-    pub(super) fn has_expected_search(&self) -> bool {
-        !self.sweeps.is_empty() || self.blocks.has_running_steps() || self.surveys.is_busy()
-    }
-
-    /// As in `HealthReport::rate_discount`.
-    pub(super) fn rate_discount(&self) -> u32 {
-        let has_likely_range =
-            self.sweeps.values().any(|running| running.is_likely) || self.surveys.has_likely();
-        if has_likely_range { 0 } else { self.blocks.discount() }
+    /// The searches under way. The backlogs of other work are left to the caller.
+    pub(super) fn load(&self, work: &Workload) -> SearchLoad {
+        SearchLoad {
+            sweeps: self.sweeps.len(),
+            routine_sweeps: self.sweeps.values().filter(|running| !running.is_urgent).count(),
+            likely_sweeps: self.sweeps.values().filter(|running| running.is_likely).count(),
+            foreground_surveys: self.surveys.foreground_count(),
+            likely_surveys: self.surveys.likely_count(),
+            has_block_search: self.blocks.is_busy(),
+            has_block_steps: self.blocks.has_running_steps(),
+            block_discount: self.blocks.discount(),
+            has_gateway_sample: self.gateways.holds_others(),
+            waits_for_peers: work.scheduler.waits_for_peers(clock::now()),
+            is_in_branch: self.turns.line_users().is_some(),
+            ..SearchLoad::default()
+        }
     }
 
     /// Whether the paced search of silent ranges cannot keep its pace.
@@ -134,7 +131,7 @@ impl Searcher {
         self.hinted.start_hinted(work, &self.sweeps)?;
         self.blocks.search_blocks(work, &self.sweeps, self.turns.line_users());
         self.twins.start_due(work)?;
-        self.surveys.start_due(work, !self.sweeps.is_empty() || self.blocks.is_busy())
+        self.surveys.start_due(work, self.load(work))
     }
 
     /// Discards recent silence when the quorum is lost, because this node may be cut off from the printers too. In its own
@@ -294,10 +291,9 @@ impl Searcher {
         };
         let Some(prefix) = unit.prefix() else { return work.scheduler.handle_failed(task, clock::now()) };
 
+        let load = self.load(work);
         let is_urgent = search_log::is_urgent(&row);
-        // The engine sends all first probes before any second pass, and those of a large network take hours.
-        let is_beside_large_network = search_log::is_in_small_network(&row) && self.blocks.is_busy();
-        let is_rushed = is_beside_large_network || (is_urgent && self.has_routine_search(work));
+        let is_rushed = load.rushes_sweep(is_urgent, search_log::is_in_small_network(&row));
         let defers_marks = work.units.len() > MAX_CONCURRENT_SWEEPS && !is_rushed;
 
         let mark = row.sweep.clone().unwrap_or_default();
@@ -318,7 +314,7 @@ impl Searcher {
             started_at: clock::monotonic(),
             is_urgent,
             is_likely: is_rushed || sweep.has_unprobed_addresses(),
-            measures_cost: is_from_start && !sweep.is_second_pass() && !self.blocks.is_busy(),
+            measures_cost: is_from_start && !sweep.is_second_pass() && load.measures_sweep_cost(),
         };
         self.sweeps.insert(unit.clone(), running);
 
@@ -329,13 +325,6 @@ impl Searcher {
             let outcome = catch_panic(unit, sweep.run(&context, &stop)).await;
             (task, outcome.unwrap_or(TaskOutcome::Failed))
         });
-    }
-
-    /// Whether a second pass would have to wait for searches that no operator has requested by name.
-    fn has_routine_search(&self, work: &Workload) -> bool {
-        self.blocks.is_busy()
-            || self.sweeps.values().any(|running| !running.is_urgent)
-            || work.scheduler.waits_for_peers(clock::now())
     }
 
     /// Removes a sweep from the running tasks, and records its cost.

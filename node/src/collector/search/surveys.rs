@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quire_cluster::clock;
 use quire_coordinator::schedule::scheduler::SWEEP_RETRY_AFTER_MS;
+use quire_coordinator::schedule::search_load::SearchLoad;
 use quire_coordinator::schedule::turns::{DueSurvey, SearchReason, UnitTurns};
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::store::{rows, search_log};
@@ -14,9 +15,6 @@ use tokio_util::sync::CancellationToken;
 use super::sweep::{RunPurpose, UnitProbe};
 use crate::collector::shared::workload::{MAX_CONCURRENT_SWEEPS, Workload};
 use crate::collector::tasks::{TaskSet, catch_panic};
-
-/// The background surveys that run at a time, if the node has no other search. One runs in any case.
-const MAX_BACKGROUND_SURVEYS: usize = 4;
 
 /// Each has a queue and a limit of its own, so that none waits for a less urgent one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,14 +72,12 @@ impl RangeSurveys {
         self.running.values().filter(|survey| Urgency::of(survey.due.reason) == urgency).count()
     }
 
-    /// Whether a survey runs that should have all of the rate that it can use.
-    pub(super) fn is_busy(&self) -> bool {
-        self.running.len() > self.running_count(Urgency::Background)
+    pub(super) fn foreground_count(&self) -> usize {
+        self.running.len() - self.running_count(Urgency::Background)
     }
 
-    /// Whether a survey runs that should not wait for the likely ranges of a large network.
-    pub(super) fn has_likely(&self) -> bool {
-        self.running.values().any(|survey| survey.is_likely)
+    pub(super) fn likely_count(&self) -> usize {
+        self.running.values().filter(|survey| survey.is_likely).count()
     }
 
     /// Queues the survey that a range is owed. One under way goes on while this node may search there.
@@ -112,12 +108,12 @@ impl RangeSurveys {
         }
     }
 
-    pub(super) fn start_due(&mut self, work: &Workload, has_other_search: bool) -> Result<(), TableError> {
+    pub(super) fn start_due(&mut self, work: &Workload, load: SearchLoad) -> Result<(), TableError> {
         self.start_up_to(work, Urgency::Answers, MAX_CONCURRENT_SWEEPS)?;
         self.start_up_to(work, Urgency::Evidence, MAX_CONCURRENT_SWEEPS)?;
 
-        let limit = if has_other_search || self.is_busy() { 1 } else { MAX_BACKGROUND_SURVEYS };
-        self.start_up_to(work, Urgency::Background, limit)
+        let load = SearchLoad { foreground_surveys: self.foreground_count(), ..load };
+        self.start_up_to(work, Urgency::Background, load.background_survey_limit())
     }
 
     fn start_up_to(&mut self, work: &Workload, urgency: Urgency, limit: usize) -> Result<(), TableError> {

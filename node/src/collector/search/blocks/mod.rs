@@ -100,7 +100,7 @@ impl BlockWork {
     }
 
     pub(super) fn discount(&self) -> u32 {
-        if self.is_busy() { self.search.discount() } else { 0 }
+        self.search.discount()
     }
 
     pub(super) fn is_behind(&self) -> bool {

@@ -1,0 +1,140 @@
+//! The precedence between a node's searches.
+//!
+//! The node describes its work in a [`SearchLoad`]. Its share of the packet rate, the order of its searches and the alert
+//! `search slowed` follow from that.
+
+/// The background surveys that run at a time, if the node has no other search. One runs in any case.
+const MAX_BACKGROUND_SURVEYS: usize = 4;
+
+/// The searches of one node at one moment, and the other work that needs its packet rate.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SearchLoad {
+    /// The running sweeps of ranges.
+    pub sweeps: usize,
+    /// Those that no operator has requested by name.
+    pub routine_sweeps: usize,
+    /// Those whose probes find as much as the likeliest steps of a block do.
+    pub likely_sweeps: usize,
+    /// The running surveys of ranges, without those in the background.
+    pub foreground_surveys: usize,
+    /// The running surveys of ranges that read answers, or are in a small network.
+    pub likely_surveys: usize,
+    /// A sweep of a block is open, or a survey that is not in the background.
+    pub has_block_search: bool,
+    /// Steps of any kind run in blocks.
+    pub has_block_steps: bool,
+    /// As in `BlockSearch::discount`.
+    pub block_discount: u32,
+    /// Other ranges wait for a sample of gateways, or for the ranges that it has found live.
+    pub has_gateway_sample: bool,
+    /// Second passes wait for the first passes of other nodes.
+    pub waits_for_peers: bool,
+    /// The node searches through a branch's line.
+    pub is_in_branch: bool,
+    /// The probes that measure the paths to known printers are overdue.
+    pub has_probe_backlog: bool,
+    /// Reads pile up.
+    pub has_read_backlog: bool,
+}
+
+impl SearchLoad {
+    /// Whether the node could use the whole rate. In a branch, the line limits its searches.
+    pub fn wants_whole_rate(&self) -> bool {
+        let is_searching = self.has_foreground_search() || self.has_gateway_sample;
+        (is_searching && !self.is_in_branch) || self.has_probe_backlog
+    }
+
+    /// As in `HealthReport::rate_discount`. Reads that pile up lack the rate, and matter more than any other node's search.
+    pub fn rate_discount(&self) -> u32 {
+        let has_backlog = self.has_probe_backlog || self.has_read_backlog;
+        let has_likely_range = self.likely_sweeps + self.likely_surveys > 0;
+        if has_backlog || has_likely_range || !self.has_block_search { 0 } else { self.block_discount }
+    }
+
+    /// Whether a search runs whose delay may open `search slowed`. The search for lost printers and background surveys of ranges
+    /// do not count: they wait whenever a range is switched off for the night, and a real fault has the alert `printers lost`.
+    pub fn has_expected_search(&self) -> bool {
+        self.sweeps > 0 || self.has_block_steps || self.foreground_surveys > 0
+    }
+
+    /// The background surveys of ranges that may run at a time.
+    pub fn background_survey_limit(&self) -> usize {
+        if self.has_foreground_search() { 1 } else { MAX_BACKGROUND_SURVEYS }
+    }
+
+    /// Whether a new sweep makes both passes in one run. The engine sends all first probes before any second pass, and
+    /// those of a large network take hours. `is_urgent` means that an operator has named the range.
+    pub fn rushes_sweep(&self, is_urgent: bool, is_in_small_network: bool) -> bool {
+        let has_routine_search = self.has_block_search || self.routine_sweeps > 0 || self.waits_for_peers;
+        (is_in_small_network && self.has_block_search) || (is_urgent && has_routine_search)
+    }
+
+    /// Whether a new sweep's duration says what its range costs. Behind the probes of blocks, it does not.
+    pub fn measures_sweep_cost(&self) -> bool {
+        !self.has_block_search
+    }
+
+    fn has_foreground_search(&self) -> bool {
+        self.sweeps > 0 || self.has_block_search || self.foreground_surveys > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The conditions that hold for a load.
+    fn conditions(load: SearchLoad) -> String {
+        let all = [
+            ("rate", load.wants_whole_rate()),
+            ("alert", load.has_expected_search()),
+            ("one-survey", load.background_survey_limit() == 1),
+            ("rush-urgent", load.rushes_sweep(true, false)),
+            ("rush-small", load.rushes_sweep(false, true)),
+            ("rush-any", load.rushes_sweep(false, false)),
+            ("no-cost", !load.measures_sweep_cost()),
+        ];
+        Vec::from_iter(all.into_iter().filter(|(_, holds)| *holds).map(|(name, _)| name)).join(" ")
+    }
+
+    #[test]
+    fn each_kind_of_work_meets_its_own_conditions() {
+        let idle = SearchLoad::default();
+        let table = [
+            (idle, ""),
+            (SearchLoad { sweeps: 1, ..idle }, "rate alert one-survey"),
+            (SearchLoad { sweeps: 1, routine_sweeps: 1, ..idle }, "rate alert one-survey rush-urgent"),
+            (SearchLoad { sweeps: 1, is_in_branch: true, ..idle }, "alert one-survey"),
+            (SearchLoad { foreground_surveys: 1, ..idle }, "rate alert one-survey"),
+            (SearchLoad { likely_surveys: 1, ..idle }, ""),
+            (SearchLoad { has_block_search: true, ..idle }, "rate one-survey rush-urgent rush-small no-cost"),
+            (SearchLoad { has_block_steps: true, ..idle }, "alert"),
+            (SearchLoad { has_gateway_sample: true, ..idle }, "rate"),
+            (SearchLoad { waits_for_peers: true, ..idle }, "rush-urgent"),
+            (SearchLoad { has_probe_backlog: true, is_in_branch: true, ..idle }, "rate"),
+            (SearchLoad { has_read_backlog: true, ..idle }, ""),
+        ];
+
+        for (load, expected) in table {
+            assert_eq!(conditions(load), expected, "{load:?}");
+        }
+    }
+
+    #[test]
+    fn discount_of_a_block_search_holds_only_without_likely_ranges_or_a_backlog() {
+        let block = SearchLoad { has_block_search: true, block_discount: 3, ..SearchLoad::default() };
+        let table = [
+            (block, 3),
+            (SearchLoad { sweeps: 1, foreground_surveys: 1, ..block }, 3),
+            (SearchLoad { has_block_search: false, ..block }, 0),
+            (SearchLoad { likely_sweeps: 1, ..block }, 0),
+            (SearchLoad { likely_surveys: 1, ..block }, 0),
+            (SearchLoad { has_probe_backlog: true, ..block }, 0),
+            (SearchLoad { has_read_backlog: true, ..block }, 0),
+        ];
+
+        for (load, expected) in table {
+            assert_eq!(load.rate_discount(), expected, "{load:?}");
+        }
+    }
+}
