@@ -18,6 +18,7 @@ use crate::schedule::evidence::ReachEvidence;
 use crate::schedule::progress;
 use crate::schedule::turns::UnitTurns;
 use crate::store::rows::{self, DAY_MS};
+use crate::store::unit_view::UnitView;
 use crate::store::{search_log, silent_count};
 
 /// Routers limit their ICMP errors, so a firewall that refuses all unused space does so for scattered ranges. Above this
@@ -172,7 +173,8 @@ impl DoubtInputs<'_> {
 
     /// The prefix of a silent unit that awaits a search by a node that gets answers nearby.
     fn unwitnessed(&self, row: &UnitRow) -> Option<IpNet> {
-        let evidence = self.evidence.around(row);
+        let unit = UnitView::of(row)?;
+        let evidence = self.evidence.around(unit);
         if !evidence.has_difference()
             || !progress::is_done(row)
             || search_log::is_live(row) && row.block.is_none()
@@ -181,8 +183,8 @@ impl DoubtInputs<'_> {
         }
 
         let is_shown = |prefix: &IpNet| !self.hide.touches(*prefix) && !self.marks.all.covers(*prefix);
-        let turns = UnitTurns { row, nodes: &self.searchers.of(row), evidence: &evidence };
-        row.prefix.parse().ok().filter(|prefix| is_shown(prefix) && turns.lacks_witness())
+        let turns = UnitTurns { unit, nodes: &self.searchers.of(row), evidence: &evidence };
+        Some(unit.prefix).filter(|prefix| is_shown(prefix) && turns.lacks_witness())
     }
 
     /// No firewall rule would let the nodes of one place reach the other's printers, so this replaces the doubts about readers.

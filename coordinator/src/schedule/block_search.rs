@@ -37,6 +37,7 @@ use crate::network::search_progress::RangeLife;
 use crate::planner::SearchNode;
 use crate::store::rows::DAY_MS;
 use crate::store::search_log;
+use crate::store::unit_view::UnitView;
 
 /// A mark, and the grant under which it is made.
 #[derive(Clone, Debug, PartialEq)]
@@ -66,8 +67,12 @@ struct KnownBlock {
 }
 
 impl KnownBlock {
+    fn unit(&self) -> UnitView<'_> {
+        UnitView { row: &self.row, prefix: self.block.prefix.into(), network: self.block.segment.into() }
+    }
+
     fn turns(&self) -> UnitTurns<'_> {
-        UnitTurns { row: &self.row, nodes: &self.nodes, evidence: &self.evidence }
+        UnitTurns { unit: self.unit(), nodes: &self.nodes, evidence: &self.evidence }
     }
 
     fn started_at_ms(&self) -> u64 {
@@ -131,10 +136,10 @@ impl BlockSearch {
 
     /// Adds or updates a block. Returns true if steps under way may belong to a sweep that is replaced or another node's.
     pub fn set_block(&mut self, id: &UnitId, turns: UnitTurns<'_>) -> bool {
-        let Some(block) = Block::of(turns.row) else { return false };
+        let Some(block) = Block::of(turns.unit.row) else { return false };
         let known = KnownBlock {
             id: id.clone(),
-            row: turns.row.clone(),
+            row: turns.unit.row.clone(),
             block,
             nodes: turns.nodes.to_vec(),
             evidence: turns.evidence.clone(),
@@ -249,9 +254,9 @@ impl BlockSearch {
     pub fn learn_from(&mut self, row: &UnitRow) {
         let Some(block) = Block::of(row) else {
             if search_log::is_live(row)
-                && let Ok(prefix) = row.prefix.parse()
+                && let Some(unit) = UnitView::of(row)
             {
-                self.add_evidence(prefix);
+                self.add_evidence(unit.prefix);
             }
             return;
         };

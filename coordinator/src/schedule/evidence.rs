@@ -14,6 +14,7 @@ use quire_proto::store::UnitRow;
 use crate::network::block::MIN_BLOCK_PREFIX_LEN;
 use crate::network::printer_reach::{self, RangeReach};
 use crate::planner::SearchNode;
+use crate::store::unit_view::UnitView;
 
 /// The nodes' results in a range with printers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,18 +111,20 @@ pub struct ReachEvidence {
     summary: EvidenceSummary,
 }
 
-fn area_of(row: &UnitRow) -> Option<IpNet> {
-    let prefix: IpNet = row.prefix.parse().ok()?;
-    let segment: IpNet = row.segment.parse().ok()?;
-    if prefix.addr().is_ipv6() || segment.prefix_len() >= MIN_BLOCK_PREFIX_LEN {
-        return Some(segment);
+fn area_of(unit: UnitView<'_>) -> IpNet {
+    if !unit.is_in_large_network() {
+        return unit.network;
     }
-    Some(IpNet::new_assert(prefix.addr(), MIN_BLOCK_PREFIX_LEN).trunc())
+    IpNet::new_assert(unit.prefix.addr(), MIN_BLOCK_PREFIX_LEN).trunc()
 }
 
 impl RangeFacts {
     fn of(row: &UnitRow) -> Option<RangeFacts> {
-        let area = area_of(row).filter(|_| row.devices > 0)?;
+        if row.devices == 0 {
+            return None;
+        }
+
+        let area = area_of(UnitView::of(row)?);
         let reach = RangeReach::of(&row.printers);
         let measured = || {
             reach
@@ -238,9 +241,10 @@ impl ReachEvidence {
         self.summary.branches.get(&node).copied()
     }
 
-    pub fn around(&self, row: &UnitRow) -> UnitEvidence {
+    pub fn around(&self, unit: UnitView<'_>) -> UnitEvidence {
+        let row = unit.row;
         let network = self.summary.networks.get(&(row.zone.clone(), row.segment.clone()));
-        let area = area_of(row).unwrap_or_default();
+        let area = area_of(unit);
         let is_distant =
             |node: &u64| network.is_none_or(|network| !network.branch_areas.contains(&(area, *node)));
 
@@ -249,7 +253,7 @@ impl ReachEvidence {
             area: network.and_then(|network| network.areas.get(&area)).cloned().unwrap_or_default(),
             // Only a block looks beyond its area.
             network: network
-                .filter(|_| row.block.is_some())
+                .filter(|_| unit.is_block())
                 .map(|network| network.whole.clone())
                 .unwrap_or_default(),
             distant: self.summary.branches.keys().copied().filter(is_distant).collect(),

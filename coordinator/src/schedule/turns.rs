@@ -17,18 +17,16 @@ mod ranges;
 mod reason;
 mod witness;
 
-use ipnet::IpNet;
 use quire_proto::id::{Millis, NodeId, rendezvous_weight};
-use quire_proto::store::UnitRow;
-use quire_proto::store::search_log::Request;
 
 pub use self::reason::SearchReason;
 use super::evidence::UnitEvidence;
-use crate::network::{self, block};
+use crate::network;
 use crate::planner::SearchNode;
 use crate::settings::DiscoverySettings;
 use crate::store::rows::DAY_MS;
 use crate::store::search_log;
+use crate::store::unit_view::UnitView;
 use crate::version::{VERSION_15, VERSION_16};
 
 /// The nodes that sample a later sweep, besides the owner. More would make the traffic grow with the cluster.
@@ -90,7 +88,7 @@ pub struct SweepTurn {
 /// A unit, the nodes that may search it, and what is known about their reach.
 #[derive(Clone, Copy)]
 pub struct UnitTurns<'a> {
-    pub row: &'a UnitRow,
+    pub unit: UnitView<'a>,
     pub nodes: &'a [SearchNode],
     pub evidence: &'a UnitEvidence,
 }
@@ -111,16 +109,16 @@ impl UnitTurns<'_> {
             return repeat;
         }
 
-        let log = search_log::of(self.row);
-        let owner = SweepTurn { node: self.row.node, reason: SearchReason::Owner };
-        if self.row.sweep.as_ref().is_some_and(|sweep| !sweep.finished) {
+        let log = search_log::of(self.unit.row);
+        let owner = SweepTurn { node: self.unit.row.node, reason: SearchReason::Owner };
+        if self.unit.row.sweep.as_ref().is_some_and(|sweep| !sweep.finished) {
             let guest = self
                 .node(log.guest)
                 .map(|guest| SweepTurn { node: guest.id, reason: SearchReason::HasBegun });
             let turn = guest.unwrap_or(owner);
 
             // The first sweep of a block takes hours, and begins before anything is known about the nodes.
-            let is_first_of_block = self.row.block.is_some() && self.row.swept_at_ms == 0;
+            let is_first_of_block = self.unit.is_block() && self.unit.row.swept_at_ms == 0;
             return if is_first_of_block { self.better_placed(turn) } else { turn };
         }
         if self.stays_with_owner() {
@@ -132,8 +130,8 @@ impl UnitTurns<'_> {
 
         // Turns add no packet, and find the lone printer that admits one node. A badly placed node gets few of the scheduled
         // ones, because its sweep is slow or must be repeated. A person who asks for a sweep may miss just that printer.
-        let began_at_ms = search_log::began_at_ms(self.row);
-        let is_requested = self.row.asked_at_ms > began_at_ms;
+        let began_at_ms = search_log::began_at_ms(self.unit.row);
+        let is_requested = self.unit.row.asked_at_ms > began_at_ms;
         let has_had_turn = |node: u64| {
             let searched_at_ms = self.searched_at_ms(node);
             searched_at_ms > 0 && searched_at_ms + SEARCH_VALID_MS > began_at_ms
@@ -164,69 +162,59 @@ impl UnitTurns<'_> {
     /// The nodes that take turns at the sweeps.
     pub fn rotation(&self) -> Vec<u64> {
         if self.stays_with_owner() {
-            return vec![self.row.node];
+            return vec![self.unit.row.node];
         }
         self.nodes.iter().filter(|node| node.has_route).map(|node| node.id).collect()
     }
 
     /// Whether the owner makes all sweeps, because it is known to be the right node.
     fn stays_with_owner(&self) -> bool {
-        let Some(owner) = self.node(self.row.node) else { return true };
-        if self.row.block.is_some() {
-            return owner.is_pinned;
-        }
+        let Some(owner) = self.node(self.unit.row.node) else { return true };
+        let Some(range) = self.unit.as_range() else { return owner.is_pinned };
 
         owner.is_pinned
             || owner.hops == Some(0)
-            || search_log::is_live(self.row)
-            || search_log::of(self.row).request() == Request::Single
-            || self.row.prefix.parse().is_ok_and(network::is_neighbours_only)
+            || search_log::is_live(self.unit.row)
+            || range.is_named_alone()
+            || network::is_neighbours_only(self.unit.prefix)
     }
 
     fn searched_at_ms(&self, node: u64) -> u64 {
-        let entries = &search_log::of(self.row).nodes;
+        let entries = &search_log::of(self.unit.row).nodes;
         entries.iter().find(|entry| entry.node == node).map_or(0, |entry| entry.searched_at_ms)
     }
 
     fn longest_waiting(&self, nodes: impl Iterator<Item = u64>) -> Option<u64> {
-        nodes.min_by_key(|node| (self.searched_at_ms(*node), *node != self.row.node, self.weight(*node)))
+        nodes.min_by_key(|node| (self.searched_at_ms(*node), *node != self.unit.row.node, self.weight(*node)))
     }
 
     fn weight(&self, node: u64) -> u64 {
-        rendezvous_weight(&self.row.unit, NodeId(node))
+        rendezvous_weight(&self.unit.row.unit, NodeId(node))
     }
 
     /// Whether the owner has never searched the unit, and is pinned to it or nearer than all nodes that have.
     pub fn has_better_owner(&self) -> bool {
-        let owner = self.node(self.row.node).filter(|owner| self.searched_at_ms(owner.id) == 0);
+        let owner = self.node(self.unit.row.node).filter(|owner| self.searched_at_ms(owner.id) == 0);
         let Some(owner) = owner else { return false };
 
         let former = self.nodes.iter().filter(|node| self.searched_at_ms(node.id) > 0);
         let fewest_hops = former.map(|node| node.hops.unwrap_or(1)).min();
         // The hops to a large network are those to one of its addresses.
-        let own_hops = owner.hops.filter(|hops| *hops == 0 || !self.is_in_large_network());
+        let own_hops = owner.hops.filter(|hops| *hops == 0 || !self.unit.is_in_large_network());
         let is_nearer = own_hops.zip(fewest_hops).is_some_and(|(own, fewest)| own < fewest);
-        is_nearer || (owner.is_pinned && !search_log::of(self.row).nodes.is_empty())
-    }
-
-    fn segment(&self) -> Option<IpNet> {
-        self.row.segment.parse().ok()
-    }
-
-    fn is_in_large_network(&self) -> bool {
-        self.segment().and_then(block::block_length).is_some()
+        is_nearer || (owner.is_pinned && !search_log::of(self.unit.row).nodes.is_empty())
     }
 
     /// Whether a node that has sampled the unit before does so again beside the sweep of this round.
     fn samples_again(&self, me: u64, round_ms: u64) -> bool {
-        if search_log::entry(self.row, me).round_ms == round_ms {
+        if search_log::entry(self.unit.row, me).round_ms == round_ms {
             return false;
         }
 
-        let work = format!("{round_ms} {}", self.row.unit);
+        let work = format!("{round_ms} {}", self.unit.row.unit);
         let weight = |node: u64| rendezvous_weight(&work, NodeId(node));
         let own_weight = weight(me);
-        me == self.row.node
+        me == self.unit.row.node
             || self.nodes.iter().filter(|node| weight(node.id) > own_weight).count() < LATER_SAMPLERS
     }
 }

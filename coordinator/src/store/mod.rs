@@ -4,7 +4,7 @@
 //!
 //! - `tables` defines the tables, the traits that read them and the overlay that buffers writes.
 //! - `rows` and `alert_keys` have key encodings and typed accessors, and `projection` partial decoders for large rows.
-//! - `ranges` finds address ranges, also those that have no row.
+//! - `ranges` finds address ranges, also those that have no row. `unit_view` parses a unit's row.
 //! - `write_layer` holds the writes that are on their way to disk.
 //! - `address_index` is the index of devices by address, and `reading_index` that of readings by device.
 //! - `expired_count` counts each unit's expired devices.
@@ -34,5 +34,6 @@ pub mod search_log;
 pub mod settings_text;
 pub mod silent_count;
 pub mod tables;
+pub mod unit_view;
 pub mod upstream_state;
 pub mod write_layer;

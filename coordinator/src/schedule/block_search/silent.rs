@@ -17,7 +17,7 @@ use crate::network::block::{self, OctetSet};
 use crate::network::search_progress::RangeProgress;
 use crate::raft::deadlines::MAX_RENEWAL_GAP_MS;
 use crate::store::rows::CLOCK_TOLERANCE_MS;
-use crate::store::search_log;
+use crate::store::unit_view::BlockLog;
 
 /// A slot that is older counts as missed. The leader's time advances with each renewal of its claim.
 const LATE_AFTER_MS: u64 = MAX_RENEWAL_GAP_MS + 5_000;
@@ -103,9 +103,9 @@ pub(super) struct SilentRanges {
 impl SilentRanges {
     pub(super) fn follow(&mut self, known: &KnownBlock, me: u64, period_ms: u64, now: Millis) {
         let rotation = known.turns().rotation();
-        let stored_ms = search_log::of(&known.row).silent_until_ms;
-        let turn = rotation.iter().position(|node| *node == me).filter(|_| stored_ms > 0);
-        let Some(turn) = turn else { return self.close(known) };
+        let stored_ms = known.unit().as_block().and_then(BlockLog::silent_until_ms);
+        let turn = rotation.iter().position(|node| *node == me);
+        let Some((turn, stored_ms)) = turn.zip(stored_ms) else { return self.close(known) };
 
         self.catch_up_at_ms = self.catch_up_at_ms.min(now.0 + period_ms);
         let served_ms = near_now(stored_ms, period_ms, now);

@@ -66,7 +66,11 @@ impl BlockSearch {
     /// The owner is pinned, so that it has every turn.
     fn set_row(&mut self, row: &UnitRow) -> bool {
         let node = |id| SearchNode { id, has_route: true, is_pinned: id == row.node, hops: None };
-        let turns = UnitTurns { row, nodes: &[node(OWNER), node(GUEST)], evidence: &UnitEvidence::default() };
+        let turns = UnitTurns {
+            unit: UnitView::of(row).unwrap(),
+            nodes: &[node(OWNER), node(GUEST)],
+            evidence: &UnitEvidence::default(),
+        };
         self.set_block(&row.unit.parse().unwrap(), turns)
     }
 
@@ -144,7 +148,8 @@ fn survey_stops_if_a_sweep_is_requested_or_the_node_is_forbidden() {
     assert!(requested.is_searching());
 
     requested.set_row(&UnitRow { asked_at_ms: NOW + 1, ..row.clone() });
-    let turns = UnitTurns { row: &row, nodes: &[], evidence: &UnitEvidence::default() };
+    let turns =
+        UnitTurns { unit: UnitView::of(&row).unwrap(), nodes: &[], evidence: &UnitEvidence::default() };
     forbidden.set_block(&row.unit.parse().unwrap(), turns);
     assert_eq!((requested.is_searching(), forbidden.is_searching()), (false, false));
 }

@@ -27,17 +27,17 @@ pub(super) fn drifting(period_ms: u64) -> u64 {
 impl UnitTurns<'_> {
     /// The next probes of node `me`: of the silent addresses of a live range, or else of the gateways.
     pub(super) fn between_sweeps(&self, me: u64, settings: SurveySettings) -> Option<DueSurvey> {
-        let sweep = search_log::current_sweep(self.row).filter(|_| settings.between_sweeps)?;
-        let is_block = self.row.block.is_some();
+        let sweep = search_log::current_sweep(self.unit.row).filter(|_| settings.between_sweeps)?;
+        let is_block = self.unit.is_block();
 
         // These probes look for printers that any node would find, so the owner is enough.
-        let owner = SweepTurn { node: self.row.node, reason: SearchReason::Owner };
+        let owner = SweepTurn { node: self.unit.row.node, reason: SearchReason::Owner };
         if (!sweep.finished && !is_block) || self.better_placed(owner).node != me {
             return None;
         }
 
-        let after_ms = match search_log::of(self.row).probed_at_ms {
-            0 => search_log::began_at_ms(self.row),
+        let after_ms = match search_log::of(self.unit.row).probed_at_ms {
+            0 => search_log::began_at_ms(self.unit.row),
             probed_at_ms => probed_at_ms,
         };
         // The units' slots are spread evenly, which makes the probes of a large site slow.
@@ -45,10 +45,10 @@ impl UnitTurns<'_> {
         let slot_ms = after_ms + PERIOD_MS - (after_ms + PERIOD_MS - phase_ms) % PERIOD_MS;
 
         // Right after a unit's first sweep, its slot would only repeat that.
-        let is_too_soon = search_log::of(self.row).probed_at_ms == 0 && slot_ms < after_ms + HOUR_MS;
+        let is_too_soon = search_log::of(self.unit.row).probed_at_ms == 0 && slot_ms < after_ms + HOUR_MS;
         let slot_ms = if is_too_soon { after_ms + HOUR_MS } else { slot_ms };
 
-        let depth = if !is_block && search_log::is_live(self.row) {
+        let depth = if !is_block && search_log::is_live(self.unit.row) {
             SurveyDepth::Search
         } else {
             SurveyDepth::Sample

@@ -4,6 +4,7 @@ use quire_proto::id::Millis;
 
 use super::{DueSurvey, SearchReason, SurveyDepth, SurveySettings, UnitTurns};
 use crate::store::search_log;
+use crate::store::unit_view::BlockLog;
 
 /// Without evidence, so many ranges are taken to be open to the sweeping node for each that admits only another.
 const OPEN_PER_CLOSED_RANGE: f32 = 64.0;
@@ -14,21 +15,22 @@ impl UnitTurns<'_> {
     /// The survey that node `me` owes a block. `slot` is the schedule's latest one.
     pub fn block_survey(&self, me: u64, slot: Millis, settings: SurveySettings) -> Option<DueSurvey> {
         self.node(me)?;
-        search_log::current_sweep(self.row)?;
+        let log = self.unit.as_block()?;
+        search_log::current_sweep(self.unit.row)?;
 
-        let began_at_ms = search_log::began_at_ms(self.row);
-        let round_ms = began_at_ms.max(slot.0).max(search_log::of(self.row).queued_at_ms);
+        let began_at_ms = search_log::began_at_ms(self.unit.row);
+        let round_ms = began_at_ms.max(slot.0).max(log.queued_at_ms().unwrap_or(0));
         let due = |reason, depth| Some(DueSurvey { reason, depth, round_ms, not_before: None });
 
         // The schedule, or a request, has come after the sweep began. A new sweep would take hours, so two nodes survey.
         let is_later_round = round_ms > began_at_ms;
-        if is_later_round && self.owes_round(me, round_ms) {
+        if is_later_round && self.owes_round(log, me, round_ms) {
             return due(SearchReason::Scheduled, SurveyDepth::Search);
         }
 
         // A range that admits only n2 is silent in n1's sweep. So every node samples the gateways once, also one that joins
         // later, and a few do beside each later sweep.
-        let own = search_log::entry(self.row, me);
+        let own = search_log::entry(self.unit.row, me);
         let is_unsampled = own.round_ms == 0 || !own.sampled.is_empty();
         if is_unsampled || (!is_later_round && self.samples_again(me, round_ms)) {
             return due(SearchReason::Sample, SurveyDepth::Sample);
@@ -38,18 +40,18 @@ impl UnitTurns<'_> {
 
     /// Whether `me` is one of the two nodes that survey a block between its sweeps, and has not finished. They are the
     /// owner, and the other node whose last survey is the oldest.
-    fn owes_round(&self, me: u64, round_ms: u64) -> bool {
-        if me == self.row.node {
-            return search_log::of(self.row).round_ms != round_ms;
+    fn owes_round(&self, log: BlockLog<'_>, me: u64, round_ms: u64) -> bool {
+        if me == self.unit.row.node {
+            return log.owner_round_ms() != Some(round_ms);
         }
 
-        let others = self.nodes.iter().map(|node| node.id).filter(|node| *node != self.row.node);
+        let others = self.nodes.iter().map(|node| node.id).filter(|node| *node != self.unit.row.node);
         let chosen = others.min_by_key(|node| {
-            let last_ms = search_log::entry(self.row, *node).round_ms;
+            let last_ms = search_log::entry(self.unit.row, *node).round_ms;
             (last_ms != round_ms, last_ms, self.weight(*node))
         });
 
-        let own = search_log::entry(self.row, me);
+        let own = search_log::entry(self.unit.row, me);
         chosen == Some(me) && (own.round_ms != round_ms || !own.sampled.is_empty())
     }
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use quire_proto::id::{Millis, fnv1a};
-use quire_proto::store::search_log::Request;
 use quire_proto::store::{PrinterGroup, SweepMark};
 
 use super::{DueSurvey, SEARCH_VALID_MS, SearchReason, SurveyDepth, SurveySettings, UnitTurns};
 use crate::discovery::router_reports;
 use crate::network::printer_reach::{RangeReach, result_of};
+use crate::store::unit_view::RangeLog;
 use crate::store::{rows, search_log};
 
 /// A network with at most so many host bits is so small that every node searches it at once if it seems to have no printer.
@@ -21,6 +21,7 @@ const FIRST_SEARCH_SPREAD_MS: u64 = 17 * 3_600_000;
 /// One node, in a range with a sweep.
 struct RangeRules<'a> {
     turns: UnitTurns<'a>,
+    log: RangeLog<'a>,
     me: u64,
     sweep: &'a SweepMark,
     /// When this node last probed all addresses; 0: never.
@@ -31,9 +32,10 @@ impl UnitTurns<'_> {
     /// The survey that node `me` owes a range.
     pub fn range_survey(&self, me: u64, settings: SurveySettings) -> Option<DueSurvey> {
         self.node(me)?;
+        let log = self.unit.as_range()?;
 
         // n1 and n2 have both sampled the range, and n1 was first. A printer that has answered n2 may ignore n1.
-        let answered = search_log::entry(self.row, me).answered;
+        let answered = search_log::entry(self.unit.row, me).answered;
         if !answered.is_empty() {
             // Further answers make another survey.
             let round_ms = fnv1a(answered);
@@ -45,9 +47,9 @@ impl UnitTurns<'_> {
             });
         }
 
-        let sweep = search_log::current_sweep(self.row)?;
-        let rules = RangeRules { turns: *self, me, sweep, searched_at_ms: self.searched_at_ms(me) };
-        if search_log::of(self.row).nodes.is_empty() || (!sweep.finished && self.sweeper() == me) {
+        let sweep = search_log::current_sweep(self.unit.row)?;
+        let rules = RangeRules { turns: *self, log, me, sweep, searched_at_ms: self.searched_at_ms(me) };
+        if search_log::of(self.unit.row).nodes.is_empty() || (!sweep.finished && self.sweeper() == me) {
             return None;
         }
 
@@ -74,7 +76,7 @@ impl UnitTurns<'_> {
             let due = self.range_survey(*node, settings);
             due.is_some_and(|due| due.not_before.is_none())
         };
-        let is_swept = search_log::current_sweep(self.row).is_some_and(|sweep| sweep.finished);
+        let is_swept = search_log::current_sweep(self.unit.row).is_some_and(|sweep| sweep.finished);
 
         let surveyors = self.nodes.iter().map(|node| node.id).filter(surveys_now);
         surveyors.chain((!is_swept).then(|| self.sweeper())).collect()
@@ -101,13 +103,13 @@ impl RangeRules<'_> {
     }
 
     fn has_printers(&self) -> bool {
-        rows::active_devices_in(self.turns.row) > 0
+        rows::active_devices_in(self.turns.unit.row) > 0
     }
 
     /// Whether the sweep has had its first pass, and found life. In a large network, its second pass may be far off.
     fn awaits_second_pass(&self) -> bool {
         let has_first_pass = self.sweep.passes.is_some_and(|passes| passes.first_done && passes.populated);
-        has_first_pass && !self.sweep.finished && self.turns.is_in_large_network()
+        has_first_pass && !self.sweep.finished && self.turns.unit.is_in_large_network()
     }
 
     /// The rules of `witness`. They do not wait for the sweep's end, because a blind node's search may be stalled.
@@ -118,8 +120,8 @@ impl RangeRules<'_> {
 
     /// A new firewall rule has stopped n1 in the middle of the range. n2 tries its own path, while n1 keeps retrying.
     fn unconfirmed(&self) -> Option<DueSurvey> {
-        let prefix: ipnet::IpNet = self.turns.row.prefix.parse().ok()?;
-        if self.sweep.finished || !router_reports::is_unconfirmed_at(self.turns.row, prefix.addr()) {
+        let unit = self.turns.unit;
+        if self.sweep.finished || !router_reports::is_unconfirmed_at(unit.row, unit.prefix.addr()) {
             return None;
         }
 
@@ -129,7 +131,7 @@ impl RangeRules<'_> {
 
     /// A known printer answers n1, and not n2. So an unknown one may answer only n2.
     fn nodes_differ(&self) -> Option<DueSurvey> {
-        let groups = &self.turns.row.printers;
+        let groups = &self.turns.unit.row.printers;
         let is_silent_for = |group: &PrinterGroup, node: u64| {
             result_of(&group.nodes, node).is_some_and(|result| !result.answers)
         };
@@ -158,49 +160,53 @@ impl RangeRules<'_> {
         if self.sweep.finished {
             return Some(self.search(SearchReason::NodesDiffer));
         }
-        let has_sampled = search_log::entry(self.turns.row, self.me).round_ms == self.sweep.started_at_ms;
+        let has_sampled =
+            search_log::entry(self.turns.unit.row, self.me).round_ms == self.sweep.started_at_ms;
         (self.awaits_second_pass() && !has_sampled)
             .then(|| self.due(SearchReason::NodesDiffer, SurveyDepth::Sample))
     }
 
     /// n4 has joined on the range's own link. No firewall is between it and the printers.
     fn better_owner(&self) -> Option<DueSurvey> {
-        let is_due = self.sweep.finished && self.me == self.turns.row.node && self.turns.has_better_owner();
+        let is_due =
+            self.sweep.finished && self.me == self.turns.unit.row.node && self.turns.has_better_owner();
         is_due.then(|| self.search(SearchReason::BetterOwner))
     }
 
     /// The owner makes all sweeps of a live range. After each later one, another node in turn probes what was silent, and two
     /// do if a person has named the range. In a large network, a node takes one turn in `silent_every`, and one after a request.
     fn turn(&self, silent_every_ms: Option<u64>) -> Option<DueSurvey> {
-        let row = self.turns.row;
-        let log = search_log::of(row);
-        if !self.sweep.finished || log.turns_due == 0 || !self.turns.stays_with_owner() || !self.is_next() {
+        let row = self.turns.unit.row;
+        if !self.sweep.finished
+            || !self.log.has_turns_due()
+            || !self.turns.stays_with_owner()
+            || !self.is_next()
+        {
             return None;
         }
 
-        let pause_ms = silent_every_ms.filter(|_| self.turns.is_in_large_network()).unwrap_or(0);
+        let pause_ms = silent_every_ms.filter(|_| self.turns.unit.is_in_large_network()).unwrap_or(0);
         let is_recent = self.searched_at_ms >= row.asked_at_ms.max(1)
             && self.searched_at_ms + pause_ms > self.sweep.started_at_ms;
-        let reason =
-            if log.request() == Request::Single { SearchReason::Requested } else { SearchReason::Turn };
+        let reason = if self.log.is_named_alone() { SearchReason::Requested } else { SearchReason::Turn };
         (!is_recent).then(|| self.search(reason))
     }
 
     /// Whether this node has yet to search a range of a network without any printer. Somebody has typed that network for its
     /// printers, so it may be closed to the nodes that have.
     fn owes_empty_network(&self) -> bool {
-        let is_empty =
-            !self.turns.evidence.has_printers && !self.has_printers() && !self.turns.is_in_large_network();
+        let is_empty = !self.turns.evidence.has_printers
+            && !self.has_printers()
+            && !self.turns.unit.is_in_large_network();
         is_empty && self.sweep.finished && self.searched_at_ms == 0
     }
 
     /// That is cheap in a tiny network. And a node that has joined since the sweep began was probably added for this network.
     fn no_printers_at_once(&self) -> Option<DueSurvey> {
-        let segment = self.turns.segment()?;
-        let is_tiny = segment.max_prefix_len() - segment.prefix_len() <= MAX_TINY_NETWORK_BITS;
+        let is_tiny = self.turns.unit.network_host_bits() <= MAX_TINY_NETWORK_BITS;
 
         // A node's id is the log index of its join.
-        let newest_node = search_log::of(self.turns.row).newest_node;
+        let newest_node = search_log::of(self.turns.unit.row).newest_node;
         let has_joined_since = newest_node > 0 && self.me > newest_node;
         (self.owes_empty_network() && (is_tiny || has_joined_since))
             .then(|| self.search(SearchReason::NoPrinters))
@@ -215,7 +221,7 @@ impl RangeRules<'_> {
             return None;
         }
 
-        let has_sampled = search_log::entry(self.turns.row, self.me).round_ms > 0;
+        let has_sampled = search_log::entry(self.turns.unit.row, self.me).round_ms > 0;
         let is_due = !has_sampled
             || (!self.turns.stays_with_owner()
                 && self.turns.samples_again(self.me, self.sweep.started_at_ms));
@@ -225,8 +231,8 @@ impl RangeRules<'_> {
     /// All known printers answer every node, but one beside them admits only n3. Nothing shows that, so every node searches a
     /// range within a day after it has got a printer. The same goes for a larger network without any.
     fn first_search(&self) -> Option<DueSurvey> {
-        let row = self.turns.row;
-        let grown_at_ms = search_log::of(row).grown_at_ms;
+        let row = self.turns.unit.row;
+        let grown_at_ms = self.log.grown_at_ms().unwrap_or(0);
         let reason = if self.has_printers() && self.sweep.finished && self.searched_at_ms < grown_at_ms.max(1)
         {
             SearchReason::BesidePrinters

@@ -1,6 +1,7 @@
 //! Tests of who sweeps and surveys one unit.
 
-use quire_proto::store::{NodeReach, NodeSearch, PassMark, PrinterGroup, SearchLog, SweepMark};
+use quire_proto::store::search_log::Request;
+use quire_proto::store::{NodeReach, NodeSearch, PassMark, PrinterGroup, SearchLog, SweepMark, UnitRow};
 
 use super::SurveyDepth::{Sample, Search};
 use super::*;
@@ -47,11 +48,12 @@ impl TestUnit {
         let group = PrinterGroup { hosts: vec![5].into(), nodes: vec![result(1), result(2)] };
         let neighbour =
             UnitRow { prefix: "10.0.1.0/24".into(), devices: 1, printers: vec![group], ..self.row.clone() };
-        self.evidence = ReachEvidence::of_rows([&neighbour], VERSION_16).around(&self.row);
+        self.evidence =
+            ReachEvidence::of_rows([&neighbour], VERSION_16).around(UnitView::of(&self.row).unwrap());
     }
 
     fn turns(&self) -> UnitTurns<'_> {
-        UnitTurns { row: &self.row, nodes: &self.nodes, evidence: &self.evidence }
+        UnitTurns { unit: UnitView::of(&self.row).unwrap(), nodes: &self.nodes, evidence: &self.evidence }
     }
 
     fn log(&mut self) -> &mut SearchLog {

@@ -26,7 +26,7 @@ impl UnitTurns<'_> {
     }
 
     fn is_finished(&self) -> bool {
-        self.row.sweep.as_ref().is_some_and(|sweep| sweep.finished)
+        self.unit.row.sweep.as_ref().is_some_and(|sweep| sweep.finished)
     }
 
     /// Whether a node has probed printers nearby, and hears none.
@@ -40,20 +40,22 @@ impl UnitTurns<'_> {
     }
 
     fn searches_since(&self, since_ms: u64) -> impl Iterator<Item = &NodeSearch> {
-        search_log::of(self.row).nodes.iter().filter(move |search| search.searched_at_ms >= since_ms.max(1))
+        search_log::of(self.unit.row)
+            .nodes
+            .iter()
+            .filter(move |search| search.searched_at_ms >= since_ms.max(1))
     }
 
     /// The time from which a node's search of all addresses still counts. The paced search keeps that of a block current.
     fn valid_since_ms(&self) -> u64 {
-        let began_at_ms = search_log::began_at_ms(self.row);
-        let expired_ms =
-            if self.row.block.is_some() { 0 } else { began_at_ms.saturating_sub(SEARCH_VALID_MS) };
-        expired_ms.max(self.row.asked_at_ms).min(began_at_ms).max(1)
+        let began_at_ms = search_log::began_at_ms(self.unit.row);
+        let expired_ms = if self.unit.is_block() { 0 } else { began_at_ms.saturating_sub(SEARCH_VALID_MS) };
+        expired_ms.max(self.unit.row.asked_at_ms).min(began_at_ms).max(1)
     }
 
     /// Whether only blind nodes have searched the unit in its latest sweep, although some node hears printers nearby.
     pub fn lacks_witness(&self) -> bool {
-        let mut searches = self.searches_since(search_log::began_at_ms(self.row)).peekable();
+        let mut searches = self.searches_since(search_log::began_at_ms(self.unit.row)).peekable();
         let is_heard = |pattern: &ReachPattern| {
             pattern.reach.hearing.iter().any(|id| self.node(*id).is_none_or(|node| pattern.vouches_for(node)))
         };
@@ -78,7 +80,7 @@ impl UnitTurns<'_> {
 
     /// The one node that is to repeat the unit's search now. When it has, another may be next.
     pub(super) fn repeat(&self) -> Option<SweepTurn> {
-        search_log::current_sweep(self.row)?;
+        search_log::current_sweep(self.unit.row)?;
         if !self.nearby().has_difference() {
             return None;
         }
@@ -106,8 +108,8 @@ impl UnitTurns<'_> {
     /// The node that is to replace a block's sweep with its own. A later sweep by a blind node may end first, because it is
     /// that node's turn to find what only it reaches.
     pub fn block_repeat(&self) -> Option<SweepTurn> {
-        let may_replace = self.is_finished() || self.row.swept_at_ms == 0;
-        if self.row.block.is_none() || !may_replace || self.stays_with_owner() {
+        let may_replace = self.is_finished() || self.unit.row.swept_at_ms == 0;
+        if !self.unit.is_block() || !may_replace || self.stays_with_owner() {
             return None;
         }
         self.repeat()

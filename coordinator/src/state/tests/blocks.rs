@@ -18,6 +18,7 @@ use crate::schedule::turns::UnitTurns;
 use crate::schedule::unit_totals::UnitTotals;
 use crate::settings::Settings;
 use crate::store::ranges;
+use crate::store::unit_view::UnitView;
 use crate::version::{VERSION_13, VERSION_14};
 
 const START: u64 = 1_000 * rows::DAY_MS;
@@ -155,8 +156,14 @@ impl Site {
             let id: UnitId = row.unit.parse().unwrap();
             search.learn_from(&row);
             if row.node == node {
-                search
-                    .set_block(&id, UnitTurns { row: &row, nodes: &[], evidence: &UnitEvidence::default() });
+                search.set_block(
+                    &id,
+                    UnitTurns {
+                        unit: UnitView::of(&row).unwrap(),
+                        nodes: &[],
+                        evidence: &UnitEvidence::default(),
+                    },
+                );
             } else {
                 search.remove_block(&id);
             }

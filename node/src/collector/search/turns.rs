@@ -13,6 +13,7 @@ use quire_coordinator::schedule::turns::UnitTurns;
 use quire_coordinator::settings::RatePer;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
+use quire_coordinator::store::unit_view::UnitView;
 use quire_proto::id::{ANY_ZONE, UnitId};
 use quire_proto::store::{Meta, UnitRow};
 use quire_snmp::LinkSharing;
@@ -126,10 +127,11 @@ impl SweepTurns {
         for id in std::mem::take(&mut self.changed) {
             let row = rows::unit(tables, &id)?;
             let nodes = row.as_ref().map(|row| self.searchers.of(row)).unwrap_or_default();
-            let evidence = row.as_ref().map(|row| self.evidence.around(row)).unwrap_or_default();
+            let unit = row.as_ref().and_then(UnitView::of);
+            let evidence = unit.map(|unit| self.evidence.around(unit)).unwrap_or_default();
             self.evidence.follow(&id, row.as_ref());
 
-            let turns = row.as_ref().map(|row| UnitTurns { row, nodes: &nodes, evidence: &evidence });
+            let turns = unit.map(|unit| UnitTurns { unit, nodes: &nodes, evidence: &evidence });
             if id.prefix().is_some_and(block::is_block) {
                 blocks.follow_turns(work, &id, turns);
                 continue;
@@ -214,10 +216,10 @@ impl SweepTurns {
         }
 
         let was_borrowed = self.borrowed.remove(id).is_some();
-        if let Some(turns) = own_turn.filter(|turns| !is_own && turns.row.node != me) {
+        if let Some(turns) = own_turn.filter(|turns| !is_own && turns.unit.row.node != me) {
             let hops = turns.node(me).and_then(|node| node.hops);
-            work.scheduler.add_unit(&OwnedUnit::of(id, turns.row));
-            self.borrowed.insert(id.clone(), UnitRow { hops, ..turns.row.clone() });
+            work.scheduler.add_unit(&OwnedUnit::of(id, turns.unit.row));
+            self.borrowed.insert(id.clone(), UnitRow { hops, ..turns.unit.row.clone() });
             return false;
         }
         was_borrowed && !is_own

@@ -8,6 +8,7 @@ use quire_coordinator::schedule::evidence::ReachEvidence;
 use quire_coordinator::schedule::turns::{SearchReason, SurveyDepth, SurveySettings, UnitTurns};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::tables::{TableError, TableRead};
+use quire_coordinator::store::unit_view::UnitView;
 use quire_coordinator::store::{ranges, rows, search_log};
 use quire_proto::id::{Millis, UnitId};
 use quire_proto::store::UnitRow;
@@ -35,12 +36,15 @@ pub(super) fn of_range(
         let narrowed = id.prefix().and_then(|prefix| ranges::narrowed_to(row, prefix.addr()));
         narrowed.is_some_and(|range| range.unit == id.as_str())
     };
-    let Some(row) = units.iter().find(stands_for_range) else { return Ok(BTreeMap::new()) };
+    let Some(unit) = units.iter().find(stands_for_range).and_then(UnitView::of) else {
+        return Ok(BTreeMap::new());
+    };
+    let row = unit.row;
 
     let nodes = Searchers::read(tables, settings)?.of(row);
     let cluster_version = rows::meta(tables)?.cluster_version;
-    let evidence = ReachEvidence::of_rows(&units, cluster_version).around(row);
-    let turns = UnitTurns { row, nodes: &nodes, evidence: &evidence };
+    let evidence = ReachEvidence::of_rows(&units, cluster_version).around(unit);
+    let turns = UnitTurns { unit, nodes: &nodes, evidence: &evidence };
 
     let sweep = turns.sweep_turn();
     let work = if search_log::open_sweep(row).is_some() { "sweeps it now" } else { "makes its next sweep" };

@@ -21,6 +21,7 @@ use crate::schedule::progress;
 use crate::schedule::turns::{DueSurvey, SearchReason, SurveyDepth, SurveySettings, UnitTurns};
 use crate::settings::Settings;
 use crate::store::search_log;
+use crate::store::unit_view::UnitView;
 use crate::version::{VERSION_15, VERSION_16};
 
 pub(super) const RATE: u64 = 500;
@@ -209,12 +210,16 @@ impl SearchSite {
     fn follow(&mut self, id: &UnitId) {
         let row = rows::unit(&self.state.tables, id).unwrap();
         let nodes = row.as_ref().map(|row| self.searchers.of(row)).unwrap_or_default();
-        let evidence = row.as_ref().map(|row| self.evidence.around(row)).unwrap_or_default();
+        let evidence =
+            row.as_ref().map(|row| self.evidence.around(UnitView::of(row).unwrap())).unwrap_or_default();
         self.evidence.follow(id, row.as_ref());
         for search in self.searches.values_mut() {
             row.iter().for_each(|row| search.learn_from(row));
             match &row {
-                Some(row) => search.set_block(id, UnitTurns { row, nodes: &nodes, evidence: &evidence }),
+                Some(row) => search.set_block(
+                    id,
+                    UnitTurns { unit: UnitView::of(row).unwrap(), nodes: &nodes, evidence: &evidence },
+                ),
                 None => search.remove_block(id),
             };
         }
@@ -484,8 +489,8 @@ impl SearchSite {
             }
 
             let nodes = self.searchers.of(row);
-            let evidence = self.evidence.around(row);
-            let turns = UnitTurns { row, nodes: &nodes, evidence: &evidence };
+            let evidence = self.evidence.around(UnitView::of(row).unwrap());
+            let turns = UnitTurns { unit: UnitView::of(row).unwrap(), nodes: &nodes, evidence: &evidence };
             let survey = turns.range_survey(node, self.rules.surveys);
             if turns.sweeper() == node && progress::is_due(row, &self.rules.schedule, Millis(self.now)) {
                 self.sweep_row(node, row, with_second_passes);

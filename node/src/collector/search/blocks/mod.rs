@@ -171,7 +171,7 @@ impl BlockWork {
     pub(super) fn follow_turns(&mut self, work: &Workload, id: &UnitId, turns: Option<UnitTurns<'_>>) {
         let me = work.host.me().id.0;
         let may_search =
-            |turns: &UnitTurns<'_>| self.owns(id) || (turns.row.node != me && turns.node(me).is_some());
+            |turns: &UnitTurns<'_>| self.owns(id) || (turns.unit.row.node != me && turns.node(me).is_some());
         let has_left = match turns.filter(may_search) {
             Some(turns) => self.search.set_block(id, turns),
             None => self.search.remove_block(id),
