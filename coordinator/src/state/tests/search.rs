@@ -4,14 +4,14 @@ mod by_day;
 mod differences;
 mod marks;
 mod site;
+mod slash_8;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use quire_proto::id::fnv1a;
 use quire_proto::store::{Trial, Tried, Upgrade};
 
-use self::site::{HOUR, MINUTE, RATE, SearchSite, TestHost};
+use self::site::{HOUR, MINUTE, SearchSite, TestHost};
 use super::*;
 use crate::network::block::{self, OctetSet};
 use crate::store::rows::DAY_MS;
@@ -384,63 +384,4 @@ fn paced_search_is_behind_only_while_its_probes_do_not_end() {
         site.run_until(site.now + 4 * HOUR);
         assert_eq!(site.is_behind(), has_outage);
     }
-}
-
-/// A /8 with about 250 live ranges: two runs, 60 branches with the same two third octets, and 50 anywhere.
-fn sparse_slash_8(has_firewalls: bool, nodes: u64) -> SearchSite {
-    let runs = (10..60).map(|third| (1, third)).chain((141..171).map(|third| (29, third)));
-    let branches = (100..160).flat_map(|second| [(second, 10), (second, 37)]);
-    let scattered = (0..50).map(|number| fnv1a([number; 9]).to_be_bytes()).map(|bytes| (bytes[2], bytes[4]));
-
-    let mut site = SearchSite::with_nodes(SLASH_8, nodes);
-    for (number, (second, third)) in (0..).zip(runs.chain(branches).chain(scattered)) {
-        site.add_range(second, third, (has_firewalls && number % 3 == 0).then_some(1 + number / 3 % 3));
-    }
-    site
-}
-
-fn minutes_to_95_percent(site: &mut SearchSite) -> u64 {
-    let start = site.now;
-    site.tick_ms = 20_000;
-    while site.missing() * 19 > site.found.len() && site.now < start + HOUR {
-        assert!(site.tick());
-    }
-
-    site.tick_ms = 2 * HOUR;
-    (site.now - start).div_ceil(MINUTE)
-}
-
-#[test]
-#[ignore = "full tier"]
-#[allow(clippy::print_stdout)]
-fn sparse_slash_8_behind_firewalls_is_mostly_found_in_30_minutes_and_wholly_in_one_sweep() {
-    let mut site = sparse_slash_8(true, 3);
-    let minutes = minutes_to_95_percent(&mut site);
-    site.settle();
-
-    println!("95 % in {minutes} min, {} missing after {} packets", site.missing(), site.packets);
-    assert!(minutes <= 30 && site.missing() == 0);
-}
-
-#[test]
-#[ignore = "full tier"]
-#[allow(clippy::print_stdout)]
-fn sparse_slash_8_gets_at_most_16_million_packets_a_week_and_no_address_is_left_out_in_eight_weeks() {
-    let mut site = sparse_slash_8(false, 3);
-    let minutes = minutes_to_95_percent(&mut site);
-    site.settle();
-    let first_sweep = site.packets;
-    println!("95 % in {minutes} min; {first_sweep} packets");
-
-    site.tick_ms = 5 * MINUTE;
-    let longest_gap_hours = run_eight_weeks(&mut site, WEEK) / HOUR;
-    let weekly = (site.packets - first_sweep) / 8;
-    let full_rate_minutes = (weekly - site.paced_packets / 8) / RATE / 60;
-    println!(
-        "a week: {weekly} packets, {full_rate_minutes} min at the full rate; longest gap: {longest_gap_hours} h"
-    );
-
-    assert!(minutes <= 20 && first_sweep <= (3 << 24) * 105 / 100);
-    assert!(weekly <= 16_000_000 && full_rate_minutes <= 120);
-    assert!(site.traffic.len() == 1 << 16 && longest_gap_hours <= 30 * 24);
 }

@@ -175,17 +175,3 @@ fn node_in_a_branch_leaves_the_empty_space_to_the_others() {
     assert!(site.block_packets[&3] < all / 20, "{:?}", site.block_packets);
     assert_eq!((site.missing(), site.is_swept()), (0, true));
 }
-
-#[test]
-#[ignore = "full tier"]
-#[allow(clippy::print_stdout)]
-fn equal_nodes_need_about_the_packets_of_one_for_95_percent_of_a_sparse_slash_8() {
-    let packets = [1, 3, 6].map(|nodes| {
-        let mut site = sparse_slash_8(false, nodes);
-        minutes_to_95_percent(&mut site);
-        site.packets
-    });
-
-    println!("{packets:?}");
-    assert!(packets[1] <= packets[0] * 110 / 100 && packets[2] <= packets[0] * 115 / 100, "{packets:?}");
-}

@@ -1,5 +1,6 @@
 //! A site under virtual time. The planner, the state machine, the turns and the search of blocks are the real ones. The
-//! network, the reach probes, and the passes in ranges that have a row are a model without delay or loss.
+//! network, the reach probes, and the passes in ranges that have a row are a model without loss. As with real nodes, a node
+//! learns of the others' answers only after it has chosen its own steps of a tick.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -31,6 +32,8 @@ pub(super) const HOUR: u64 = 60 * MINUTE;
 const START: u64 = 1_001 * rows::DAY_MS + 3 * HOUR;
 /// The tick while only silent ranges are searched.
 const IDLE_TICK_MS: u64 = 15_000;
+/// The requests of a printer's first read.
+const FIRST_READ_PACKETS: u64 = 12;
 
 #[derive(Clone, Copy)]
 pub(super) struct TestHost {
@@ -56,7 +59,10 @@ pub(super) struct SearchSite {
     pub(super) hosts: BTreeMap<Ipv4Addr, TestHost>,
     pub(super) found: BTreeSet<Ipv4Addr>,
     pub(super) traffic: BTreeMap<Ipv4Addr, RangeTraffic>,
+    /// All packets but those of repeated reads and of the daily reach probes.
     pub(super) packets: u64,
+    /// Those of `packets` that went into a live range that is closed to their sender.
+    pub(super) closed_packets: u64,
     /// Those of `packets` that the paced search has sent.
     pub(super) paced_packets: u64,
     /// If set, hosts are on only for ten hours from this hour of UTC, on five days of the week.
@@ -91,6 +97,7 @@ impl SearchSite {
             found: BTreeSet::new(),
             traffic: BTreeMap::new(),
             packets: 0,
+            closed_packets: 0,
             paced_packets: 0,
             has_outage: false,
             opens_at_hour: None,
@@ -115,9 +122,7 @@ impl SearchSite {
     }
 
     pub(super) fn configure(&mut self, discovery: &str) {
-        // Most tests count the packets of one rule, so the probes between sweeps are off unless a test names them.
-        let between = if discovery.contains("between_sweeps") { "" } else { "between_sweeps = false\n" };
-        let new = Settings::parse(&format!("[discovery]\ntime_zone = 'UTC'\n{between}{discovery}")).unwrap();
+        let new = Settings::parse(&format!("[discovery]\ntime_zone = 'UTC'\n{discovery}")).unwrap();
         let sweep_prefixes = self.settings.added_addresses(&new).iter().map(ToString::to_string).collect();
         self.settings = new;
         self.apply(Kind::PutSettings(PutSettings { sweep_prefixes, ..PutSettings::default() }));
@@ -311,6 +316,7 @@ impl SearchSite {
             }
         }
 
+        self.packets += reports.len() as u64;
         for report in &reports {
             self.state.apply_at(self.now, Kind::ReportPrinterReach(report.clone()));
             self.follow(&report.changes[0].unit.parse().unwrap());
@@ -345,6 +351,7 @@ impl SearchSite {
         self.follow_time();
 
         let mut has_reported = self.probe_printers();
+        let mut chosen = Vec::new();
         for (node, share) in self.shares() {
             has_reported |= self.report(node, |search| search.take_restarts(now));
             let limit = self.packets + share;
@@ -357,15 +364,22 @@ impl SearchSite {
                 let divisor = if self.packets < limit { 1 } else { 8 };
                 steps = self.search(node).other_steps(share as u32 / divisor, passes);
             }
-            self.send_all(node, &steps);
-            has_reported |= self.report(node, BlockSearch::take_progress);
-
-            if self.packets + share == limit {
+            if self.packets + share == limit && steps.is_empty() {
                 self.idle.insert(node);
             } else {
                 self.idle.remove(&node);
             }
+            chosen.push((node, steps));
         }
+
+        for (node, steps) in chosen {
+            self.send_all(node, &steps);
+            has_reported |= self.report(node, BlockSearch::take_progress);
+        }
+
+        // Each searching node checks its path once a second.
+        let searching = self.searches.keys().filter(|node| !self.idle.contains(node)).count() as u64;
+        self.packets += (self.packets - before) / RATE * searching;
 
         self.now += 1 + (self.packets - before) * 1_000 / RATE;
         has_reported || self.packets > before
@@ -440,7 +454,7 @@ impl SearchSite {
         let mut result = StepResult::default();
 
         if let StepAction::FirstPass { hosts, ping } = step.order.action() {
-            self.first_pass(subnet, hosts.iter().copied(), ping);
+            self.first_pass(node, subnet, hosts.iter().copied(), ping);
             result.signs.probed = hosts.len() as u16;
             for (ip, is_printer) in
                 self.visible(node, subnet).into_iter().filter(|(ip, _)| hosts.contains(&ip.octets()[3]))
@@ -461,21 +475,27 @@ impl SearchSite {
         result
     }
 
-    fn first_pass(&mut self, subnet: Ipv4Addr, hosts: impl Iterator<Item = u8>, ping: bool) {
-        let traffic = self.traffic.entry(subnet).or_default();
-        for host in hosts {
-            traffic.probed.insert(host);
-            traffic.packets += 1 + u64::from(ping);
-            self.packets += 1 + u64::from(ping);
+    fn count(&mut self, node: u64, subnet: Ipv4Addr, packets: u64) {
+        self.packets += packets;
+        self.traffic.entry(subnet).or_default().packets += packets;
+
+        let mut hosts = self.hosts.range(subnet..=block::range_around(subnet).broadcast()).peekable();
+        if hosts.peek().is_some() && hosts.all(|(_, host)| host.admits.is_some_and(|only| only != node)) {
+            self.closed_packets += packets;
         }
+    }
+
+    fn first_pass(&mut self, node: u64, subnet: Ipv4Addr, hosts: impl Iterator<Item = u8>, ping: bool) {
+        let probed = &mut self.traffic.entry(subnet).or_default().probed;
+        let count = hosts.inspect(|host| probed.insert(*host)).count() as u64;
+        self.count(node, subnet, count * (1 + u64::from(ping)));
     }
 
     fn second_pass(&mut self, node: u64, subnet: Ipv4Addr) {
         let packets = if self.visible(node, subnet).is_empty() { 2 * 256 } else { 5 * 256 };
-        self.packets += packets;
+        self.count(node, subnet, packets);
 
         let traffic = self.traffic.entry(subnet).or_default();
-        traffic.packets += packets;
         if std::mem::take(&mut traffic.probed).len() == 256 {
             traffic.completed.push((self.now, node));
         }
@@ -507,7 +527,7 @@ impl SearchSite {
 
         if !mark.passes.is_some_and(|passes| passes.first_done) {
             let sampled = OctetSet::decode(&mark.sampled);
-            self.first_pass(subnet, (0..=u8::MAX).filter(|host| !sampled.contains(*host)), false);
+            self.first_pass(node, subnet, (0..=u8::MAX).filter(|host| !sampled.contains(*host)), false);
         } else if with_second_pass {
             self.second_pass(node, subnet);
             mark.finished = true;
@@ -529,19 +549,19 @@ impl SearchSite {
             return self.mark(node, row, What::Survey(SurveyMark { answered, ..SurveyMark::default() }));
         }
 
-        let has_gateway = self.visible(node, subnet).iter().any(|(ip, _)| ip.octets()[3] == 1);
+        let has_gateway = self.visible(node, subnet).iter().any(|(ip, _)| matches!(ip.octets()[3], 1 | 254));
         let is_between_sweeps = due.reason == SearchReason::BetweenSweeps;
         let is_live = search_log::is_live(row);
         let is_search = due.depth == SurveyDepth::Search || (has_gateway && !is_live);
 
         if is_search || is_live {
-            self.first_pass(subnet, 0..=u8::MAX, false);
+            self.first_pass(node, subnet, 0..=u8::MAX, false);
             if is_search {
                 self.second_pass(node, subnet);
             }
             self.read_printers(node, row, (0..=u8::MAX).collect());
         } else {
-            self.first_pass(subnet, [1, 254].into_iter(), true);
+            self.first_pass(node, subnet, [1, 254].into_iter(), true);
         }
         self.mark(
             node,
@@ -559,6 +579,7 @@ impl SearchSite {
         let subnet = row.prefix.parse::<Ipv4Net>().unwrap().network();
         for (ip, is_printer) in self.visible(node, subnet) {
             if is_printer && hosts.contains(ip.octets()[3]) && self.found.insert(ip) {
+                self.packets += FIRST_READ_PACKETS;
                 let reading = observed(0, &ip.to_string(), &format!("S{}", ip.to_bits()), "", 100);
                 self.record(node, Observation { unit: row.unit.clone(), epoch: row.epoch, ..reading });
             }
