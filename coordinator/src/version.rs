@@ -63,6 +63,6 @@ pub const VERSION_16: u32 = 16;
 /// Ends the alerts of a replaced device.
 /// Adds successors that were found at another address (`DeviceRow::replaces`).
 /// Adds the device that a reach probe has compared.
-/// Ends the alerts of a replaced device.
-/// Adds successors that were found at another address (`DeviceRow::replaces`).
+/// The nodes share each block's sweep (`SweepDivision`), and take turns at the probes between sweeps.
+/// A network's first answer repeats its silent ranges (`SearchLog::best_answer`).
 pub const VERSION_17: u32 = 17;

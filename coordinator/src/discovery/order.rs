@@ -69,11 +69,6 @@ impl OrderStep {
         f32::from_bits(self.score) > SECOND_PASS_SCORE
     }
 
-    /// How much less it finds than the steps beside live ranges, as in `HealthReport::rate_discount`.
-    pub(crate) fn discount(&self) -> u32 {
-        likelihood::discount_of(f32::from_bits(self.score))
-    }
-
     /// The range's progress after this step.
     pub(crate) fn after(&self, signs: RangeSigns) -> RangeProgress {
         let mut progress = self.before;
@@ -119,23 +114,14 @@ pub struct OrderTotals {
     pub unfinished_ranges: u32,
 }
 
-/// What a range's steps are worth, if another node makes the same ones.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct RepeatValue {
-    /// The chance that they find what the other node does not, up to 1.
-    pub(crate) weight: f32,
-    /// The range has been silent for the other node, so a sign of life in it is news.
-    pub(crate) was_silent: bool,
-}
-
 /// A region that is searched here.
 #[derive(Clone, Debug)]
 struct OwnedRegion {
     progress: RegionProgress,
     /// The ranges with a step under way.
     is_busy: [bool; RANGES],
-    /// By range. Empty if no other node searches the region.
-    repeats: Vec<Option<RepeatValue>>,
+    /// By range: the chance that a step finds what another node's does not. Empty if no other node searches the region.
+    repeats: Vec<Option<f32>>,
 }
 
 impl OwnedRegion {
@@ -176,12 +162,12 @@ impl SearchOrder {
         region.is_busy[usize::from(octet)] = false;
     }
 
-    /// Says that another node searches a range of this search too, or with `None` that none does.
-    pub(crate) fn set_repeat(&mut self, range: Ipv4Addr, value: Option<RepeatValue>) {
+    /// Says what this node's steps in a range are worth, up to 1, if another node may make them too. `None` if none does.
+    pub(crate) fn set_repeat(&mut self, range: Ipv4Addr, weight: Option<f32>) {
         let (key, octet) = split(range);
         if let Some(region) = self.regions.get_mut(&key) {
             region.repeats.resize(RANGES, None);
-            region.repeats[usize::from(octet)] = value;
+            region.repeats[usize::from(octet)] = weight;
         }
     }
 
@@ -244,7 +230,8 @@ impl SearchOrder {
                 };
 
                 let repeat = region.repeats.get(usize::from(octet)).copied().flatten();
-                let score = repeat.map_or(score, |repeat| likelihood::score_of_repeat(score, repeat));
+                let score =
+                    repeat.map_or(score, |weight| likelihood::score_of_repeat(score, progress, weight));
                 if score <= min_value {
                     continue;
                 }

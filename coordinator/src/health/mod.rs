@@ -147,7 +147,6 @@ pub struct NodeHealth {
     is_work_stuck: bool,
     is_stopping: bool,
     rate_demand: u32,
-    rate_discount: u32,
     /// The rate demand has changed so much that the leader should get a report at once.
     is_report_urgent: bool,
 }
@@ -253,12 +252,6 @@ impl NodeHealth {
         self.rate_demand = demand;
     }
 
-    /// Says how much less than the likeliest steps of a search this node's next ones find.
-    pub fn set_rate_discount(&mut self, discount: u32) {
-        self.is_report_urgent |= discount != self.rate_discount;
-        self.rate_discount = discount;
-    }
-
     /// Sets or clears the reason why a hint source fails on this node. Returns whether that is a change.
     pub fn set_hint_problem(&mut self, source: &'static str, problem: Option<String>) -> bool {
         let before = match &problem {
@@ -286,7 +279,7 @@ impl NodeHealth {
             snapshot_percent: self.own.snapshot_percent(now),
             has_unusable_settings: self.settings_unusable.elapsed_ms() >= SETTINGS_GRACE_MS,
             rate_demand: self.rate_demand,
-            rate_discount: self.rate_discount,
+            rate_discount: 0,
             uptime_ms: self.first_tick.map_or(0, |first| now.0.saturating_sub(first.at.0)),
             is_standing_in: self.is_standing_in,
             hint_problems: self.hint_problems.values().cloned().collect(),

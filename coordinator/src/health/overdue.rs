@@ -4,7 +4,7 @@
 //! which its unit had an owner. Units without an owner and stalled owners are reported at once, because a read
 //! interval may be a day. So are the printers that only a drained node reaches, which miss their reads elsewhere.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use prost::Message as _;
 use quire_proto::id::{Millis, NodeId};
@@ -41,8 +41,8 @@ const ONLY_DRAINED: &str = "but it is drained: resume it, or let another node re
 /// The nodes that determine how the packet rate is divided.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct RateUsers {
-    /// The nodes that want the whole rate, each with its discount.
-    saturated: BTreeMap<u64, u32>,
+    /// The nodes that want the whole rate.
+    saturated: BTreeSet<u64>,
     /// The nodes that own units.
     owners: BTreeSet<u64>,
 }

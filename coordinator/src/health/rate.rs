@@ -1,8 +1,7 @@
 //! Division of a zone's packet rate by demand.
 //!
 //! Each node measures its demand, and the leader puts max-min fair weights into its claim. `planner::rate_share` turns them into
-//! limits that never add up to more than the rate. A node whose search has only unlikely steps left gets less, so the nodes
-//! together follow about the order that one node would.
+//! limits that never add up to more than the rate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,9 +22,6 @@ const ALL_IDLE_SHARES: f64 = 0.05;
 /// back to its reserve, which must fit into this share.
 const UNKNOWN_DEMAND: f64 = 0.15;
 const WEIGHT_SCALE: f64 = 100_000.0;
-
-/// A node with a greater discount than the best node's plus this gets no less for it.
-const MAX_DISCOUNT_GAP: u32 = 3;
 
 const WINDOW_MS: u64 = 1_000;
 /// A node that sends this fraction of its limit counts as held back by the limit.
@@ -74,30 +70,21 @@ pub(crate) struct ShareRequest {
     /// The fraction of the zone's rate that the node can use.
     pub(crate) demand: f64,
     pub(crate) owns_units: bool,
-    /// As in `HealthReport::rate_discount`.
-    pub(crate) discount: u32,
 }
 
 /// Max-min fair shares for these demands. What is left over goes to the nodes that own units, or to all if none does.
 pub(crate) fn fair_shares(nodes: &[ShareRequest]) -> Vec<f64> {
     let min_share = IDLE_SHARE.min(ALL_IDLE_SHARES / nodes.len() as f64);
-    let busy = nodes.iter().filter(|node| node.demand >= 1.0);
-    let least_discount = busy.map(|node| node.discount).min().unwrap_or(0);
-    let weight = |index: usize| {
-        let gap = nodes[index].discount.saturating_sub(least_discount).min(MAX_DISCOUNT_GAP);
-        1.0 / f64::from(4_u32.pow(gap))
-    };
     let wanted = |index: usize| nodes[index].demand.max(min_share);
 
     let mut by_demand: Vec<usize> = (0..nodes.len()).collect();
-    by_demand.sort_by(|a, b| (wanted(*a) / weight(*a)).total_cmp(&(wanted(*b) / weight(*b))));
+    by_demand.sort_by(|a, b| wanted(*a).total_cmp(&wanted(*b)));
 
-    // From the lowest demand up, each node gets its demand, but at most its weight's part of what is left.
+    // From the lowest demand up, each node gets its demand, but at most an equal part of what is left.
     let mut shares = vec![0.0_f64; nodes.len()];
     let mut left = 1.0_f64;
     for (served, &index) in by_demand.iter().enumerate() {
-        let weights_left: f64 = by_demand[served..].iter().map(|other| weight(*other)).sum();
-        shares[index] = wanted(index).min(left * weight(index) / weights_left);
+        shares[index] = wanted(index).min(left / (nodes.len() - served) as f64);
         left -= shares[index];
     }
     if nodes.iter().any(|node| node.demand >= 1.0) {
@@ -145,10 +132,6 @@ impl NodeHealth {
                 .map(|node| ShareRequest {
                     demand: self.demand_of(node, now),
                     owns_units: owners.contains(&node.node),
-                    discount: self
-                        .reports
-                        .fresh(NodeId(node.node), now)
-                        .map_or(0, |report| report.rate_discount),
                 })
                 .collect();
             for (node, share) in nodes.into_iter().zip(fair_shares(&requests)) {
@@ -167,13 +150,13 @@ impl NodeHealth {
         }
     }
 
-    /// The nodes that would use all of their zone's rate, each with its discount.
-    pub(super) fn saturated_nodes(&self) -> BTreeMap<u64, u32> {
+    /// The nodes that would use all of their zone's rate.
+    pub(super) fn saturated_nodes(&self) -> BTreeSet<u64> {
         self.reports
             .0
             .iter()
             .filter(|(_, known)| known.report.rate_demand == WHOLE_RATE)
-            .map(|(node, known)| (node.0, known.report.rate_discount))
+            .map(|(node, _)| node.0)
             .collect()
     }
 }

@@ -122,8 +122,7 @@ impl NodeHealth {
     /// A hash of everything whose change calls for fresh probes.
     fn fingerprint(&self, view: &HealthView) -> u64 {
         let mut hasher = DefaultHasher::new();
-        (view.leader, view.term, &view.voters, self.rate_demand == WHOLE_RATE, self.rate_discount)
-            .hash(&mut hasher);
+        (view.leader, view.term, &view.voters, self.rate_demand == WHOLE_RATE).hash(&mut hasher);
         for member in &view.members {
             (member.id, member.draining, member.vote, &member.address, &member.trouble).hash(&mut hasher);
         }

@@ -412,10 +412,8 @@ fn single_point_of_failure_analysis_counts_relayed_paths_as_redundancy() {
 
 /// The shares for pairs of a node's demand and whether it owns units.
 fn shares_for(nodes: &[(f64, bool)]) -> Vec<f64> {
-    let requests: Vec<_> = nodes
-        .iter()
-        .map(|&(demand, owns_units)| rate::ShareRequest { demand, owns_units, discount: 0 })
-        .collect();
+    let requests: Vec<_> =
+        nodes.iter().map(|&(demand, owns_units)| rate::ShareRequest { demand, owns_units }).collect();
     rate::fair_shares(&requests)
 }
 
@@ -432,18 +430,6 @@ fn packet_rate_budget_is_shared_among_nodes_by_their_demand() {
     let demands =
         [(1, 0), (2, 9), (3, 59)].map(|(second, sent)| meter.measure(sent, 0.5, 100, Millis(second * 1_000)));
     assert_eq!(demands, [0, 160, rate::WHOLE_RATE]);
-}
-
-#[test]
-fn node_with_unlikely_steps_leaves_the_rate_to_the_node_with_likely_ones_but_not_to_an_idle_one() {
-    let percent = |nodes: &[(f64, u32)]| {
-        let request = |&(demand, discount)| rate::ShareRequest { demand, owns_units: true, discount };
-        let shares = rate::fair_shares(&Vec::from_iter(nodes.iter().map(request)));
-        Vec::from_iter(shares.iter().map(|share| (share * 100.0).round() as u32))
-    };
-    assert_eq!(percent(&[(1.0, 1), (1.0, 2)]), [80, 20]);
-    assert_eq!(percent(&[(1.0, 0), (1.0, 5), (0.2, 0)]), [79, 1, 20]);
-    assert_eq!(percent(&[(1.0, 5), (1.0, 5), (0.0, 0)]), [49, 49, 2]);
 }
 
 proptest! {

@@ -85,6 +85,11 @@ impl OctetSet {
         OctetSet(std::array::from_fn(|at| self.0[at] & !other.0[at]))
     }
 
+    #[must_use]
+    pub fn union(self, other: OctetSet) -> OctetSet {
+        OctetSet(std::array::from_fn(|at| self.0[at] | other.0[at]))
+    }
+
     pub fn len(self) -> u32 {
         self.0.iter().map(|byte| byte.count_ones()).sum()
     }
@@ -148,6 +153,12 @@ impl RangeState {
         RangeState { search, has_result: self.has_result || search.is_finished, ..self }
     }
 
+    /// The state in which a sweep of the range begins.
+    #[must_use]
+    pub fn restarted(self) -> RangeState {
+        RangeState { search: RangeProgress::default(), was_live: self.is_live(), ..self }
+    }
+
     /// Whether the latest sweep that got this far found a sign of life.
     pub fn is_live(self) -> bool {
         self.search.life.is_live() || (self.was_live && !self.search.is_finished)
@@ -209,7 +220,7 @@ impl RangeStates {
     /// Begins the next sweep.
     pub fn restart(&mut self) {
         for state in self.0.iter_mut() {
-            *state = RangeState { search: RangeProgress::default(), was_live: state.is_live(), ..*state };
+            *state = state.restarted();
         }
     }
 }

@@ -1,6 +1,6 @@
 //! One node's search of blocks: which addresses are probed next, and what the node reports.
 //!
-//! It does three kinds of work, and `turns` says which node does them in a block:
+//! It does three kinds of work, and `turns` says which node does them in each range:
 //!
 //! - `sweeps` probe every address: in a new network, on request, and by the schedule if `silent_every` is `"sweep"`.
 //! - `surveys` probe the gateways, and the live and likely ranges.
@@ -18,6 +18,7 @@ mod sweeps;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
 use quire_proto::id::{Epoch, Millis, UnitId};
@@ -30,14 +31,14 @@ use self::surveys::BlockSurveys;
 use self::sweeps::BlockSweeps;
 use super::evidence::UnitEvidence;
 use super::scheduler::SWEEP_RETRY_AFTER_MS;
-use super::turns::{SurveySettings, UnitTurns};
+use super::turns::{RangeShare, SurveySettings, UnitTurns, ranges_where};
 use crate::calendar::Schedule;
-use crate::network::block::{self, Block};
+use crate::network::block::{self, Block, OctetSet};
 use crate::network::search_progress::RangeLife;
 use crate::planner::SearchNode;
 use crate::store::rows::DAY_MS;
 use crate::store::search_log;
-use crate::store::unit_view::UnitView;
+use crate::store::unit_view::{BlockLog, UnitView};
 
 /// A mark, and the grant under which it is made.
 #[derive(Clone, Debug, PartialEq)]
@@ -64,6 +65,8 @@ struct KnownBlock {
     block: Block,
     nodes: Vec<SearchNode>,
     evidence: UnitEvidence,
+    /// This node probably gets no answer there, so its steps come after all likely ones.
+    is_closed: bool,
 }
 
 impl KnownBlock {
@@ -73,6 +76,10 @@ impl KnownBlock {
 
     fn turns(&self) -> UnitTurns<'_> {
         UnitTurns { unit: self.unit(), nodes: &self.nodes, evidence: &self.evidence }
+    }
+
+    fn is_divided(&self) -> bool {
+        self.unit().as_block().and_then(BlockLog::division).is_some()
     }
 
     fn started_at_ms(&self) -> u64 {
@@ -88,6 +95,15 @@ impl KnownBlock {
     }
 }
 
+/// A mark that this node proposes until the block's row shows its effect.
+#[derive(Clone, Copy, Debug)]
+struct Proposal {
+    /// The ranges to reopen. If there are none, a new sweep is to begin.
+    reopened: OctetSet,
+    /// When it was last sent, in monotonic time.
+    sent_at: Option<Millis>,
+}
+
 /// The search of one node.
 #[derive(Clone, Debug, Default)]
 pub struct BlockSearch {
@@ -97,17 +113,16 @@ pub struct BlockSearch {
     /// The schedule's latest slot, and its next one.
     slots: std::ops::Range<Millis>,
     blocks: BTreeMap<UnitId, KnownBlock>,
-    /// The blocks in which this node is to begin a sweep, and the monotonic time at which it has asked to.
-    restarts: BTreeMap<UnitId, Option<Millis>>,
+    restarts: BTreeMap<UnitId, Proposal>,
     /// The blocks whose next survey is due at a later time.
     later_surveys: BTreeMap<UnitId, Millis>,
     sweeps: BlockSweeps,
     surveys: BlockSurveys,
     silent: SilentRanges,
+    /// The /16s in which a host has answered this node.
+    answering_regions: BTreeSet<u32>,
     /// The latest choice had steps of a survey.
     was_survey_chosen: bool,
-    /// Those of the latest choices. Each change of the rate's shares leaves some of it unused, so one poor choice changes nothing.
-    discounts: [u32; 3],
     /// Reports that should not wait: answers, and the progress of sweeps that another node continues.
     urgent: Vec<BlockReport>,
 }
@@ -137,12 +152,16 @@ impl BlockSearch {
     /// Adds or updates a block. Returns true if steps under way may belong to a sweep that is replaced or another node's.
     pub fn set_block(&mut self, id: &UnitId, turns: UnitTurns<'_>) -> bool {
         let Some(block) = Block::of(turns.unit.row) else { return false };
+        let has_own_answer = self.answering_regions.contains(&region_of(block.prefix.network()));
+        let is_closed =
+            turns.is_blind(self.me) || (!has_own_answer && turns.is_probably_closed(&block, self.me));
         let known = KnownBlock {
             id: id.clone(),
             row: turns.unit.row.clone(),
             block,
             nodes: turns.nodes.to_vec(),
             evidence: turns.evidence.clone(),
+            is_closed,
         };
 
         let version = |known: &KnownBlock| (known.started_at_ms(), known.row.epoch);
@@ -178,13 +197,15 @@ impl BlockSearch {
     fn assign(&mut self, id: &UnitId) -> bool {
         let Some(known) = self.blocks.get(id) else { return false };
         let turns = known.turns();
-        let is_sweeper = turns.sweeper() == self.me;
-        let is_replaced = turns.block_repeat().is_some();
-        let is_open = search_log::open_sweep(&known.row).is_some() && !is_replaced;
-        let needs_sweep = is_replaced || (!is_open && self.needs_sweep(known));
+        let is_open = search_log::open_sweep(&known.row).is_some();
+        let needs_sweep = !is_open && self.needs_sweep(known);
+        let shares = if needs_sweep { Vec::new() } else { turns.block_shares(&known.block) };
 
-        if needs_sweep && is_sweeper {
-            self.restarts.entry(id.clone()).or_default();
+        let reopened = ranges_where(&shares, |share| share.is_reopened && share.turn.node == self.me);
+        if (needs_sweep && turns.sweeper() == self.me) || !reopened.is_empty() {
+            let same = self.restarts.get(id).filter(|proposal| proposal.reopened == reopened);
+            let sent_at = same.and_then(|proposal| proposal.sent_at);
+            self.restarts.insert(id.clone(), Proposal { reopened, sent_at });
         } else {
             self.restarts.remove(id);
         }
@@ -198,7 +219,7 @@ impl BlockSearch {
         if needs_sweep {
             self.surveys.close(known);
         } else {
-            self.surveys.follow(known, self.me, survey.filter(|_| later.is_none()));
+            self.surveys.follow(known, self.me, survey.filter(|_| later.is_none()), &shares);
         }
 
         match self.rules.surveys.silent_every_ms.filter(|_| !is_open && !needs_sweep) {
@@ -206,15 +227,37 @@ impl BlockSearch {
             None => self.silent.close(known),
         }
 
-        let wanted = (is_open && is_sweeper).then(|| known.started_at_ms());
-        let has_left = self.sweeps.started_at_ms(id).is_some_and(|at_ms| Some(at_ms) != wanted);
-        if has_left {
-            self.urgent.extend(self.sweeps.close(known, self.rules.settings_index));
+        self.assign_sweep(id, if is_open { &shares } else { &[] })
+    }
+
+    /// Takes this node's part of the `shares` of an open sweep. Returns true if it has left an unfinished sweep.
+    fn assign_sweep(&mut self, id: &UnitId, shares: &[RangeShare]) -> bool {
+        let Some(known) = self.blocks.get(id) else { return false };
+        let settings_index = self.rules.settings_index;
+        let is_finished = |share: &RangeShare| known.block.states.get(share.octet).search.is_finished;
+        let own = ranges_where(shares, |share| {
+            share.turn.node == self.me && !share.is_reopened && !is_finished(share)
+        });
+
+        // Such progress would only have to be reopened once it is committed.
+        let is_blind = known.turns().is_blind(self.me);
+        let void =
+            ranges_where(shares, |share| share.is_reopened || (is_blind && share.turn.node != self.me));
+        self.sweeps.discard(id, void);
+
+        let begun_at_ms = self.sweeps.started_at_ms(id);
+        let is_replaced =
+            begun_at_ms.is_some_and(|at_ms| at_ms != known.started_at_ms() || shares.is_empty());
+        if is_replaced || own.is_empty() {
+            self.urgent.extend(self.sweeps.close(known, settings_index));
         }
-        if wanted.is_some() {
-            self.sweeps.follow(known);
+        if !own.is_empty() && self.sweeps.follow(known, own, self.surveys.sampled(id)) {
+            // The next node would repeat the steps that it does not know of.
+            self.urgent.extend(self.sweeps.take_progress(known, settings_index));
         }
-        has_left && !known.row.sweep.as_ref().is_some_and(|sweep| sweep.finished)
+
+        let has_moved = begun_at_ms.is_some() && own.is_empty() && !known.is_divided();
+        (is_replaced || has_moved) && !known.row.sweep.as_ref().is_some_and(|sweep| sweep.finished)
     }
 
     /// Whether a block without an open sweep needs one.
@@ -227,7 +270,7 @@ impl BlockSearch {
         search_log::current_sweep(&known.row).is_none()
             || is_scheduled
             || is_from_future
-            || known.turns().has_better_owner()
+            || (!known.is_divided() && known.turns().has_better_owner())
     }
 
     /// Forgets the progress that the rows do not show, so that it is made again. No step may be under way.
@@ -281,15 +324,20 @@ impl BlockSearch {
         self.surveys.ranges.order.add_evidence(network);
     }
 
-    /// The reports that are due at once, including those that begin sweeps. `now` is monotonic.
+    /// The reports that are due at once, including those that begin sweeps or reopen ranges. `now` is monotonic.
     pub fn take_restarts(&mut self, now: Millis) -> Vec<BlockReport> {
         let mut reports = self.take_urgent();
-        for (id, sent_at) in &mut self.restarts {
-            if sent_at.is_none_or(|at| at.has_lasted(SWEEP_RETRY_AFTER_MS, now))
+        for (id, proposal) in &mut self.restarts {
+            if proposal.sent_at.is_none_or(|at| at.has_lasted(SWEEP_RETRY_AFTER_MS, now))
                 && let Some(known) = self.blocks.get(id)
             {
-                *sent_at = Some(now);
-                let mark = BlockMark { restart: true, ..known.mark(self.rules.settings_index) };
+                proposal.sent_at = Some(now);
+                let mut mark = known.mark(self.rules.settings_index);
+                if proposal.reopened.is_empty() {
+                    mark.restart = true;
+                } else {
+                    mark.reopened = proposal.reopened.encode();
+                }
                 reports.push(known.report(What::Block(mark)));
             }
         }
@@ -324,12 +372,6 @@ impl BlockSearch {
         std::mem::take(&mut self.was_survey_chosen) && self.sweeps.is_open() && self.surveys.is_scheduled()
     }
 
-    /// How much less than the likeliest steps this node's next ones find, as in `HealthReport::rate_discount`. The worst step
-    /// of a choice shows what a higher rate would add.
-    pub fn discount(&self) -> u32 {
-        self.discounts.into_iter().min().unwrap_or(0)
-    }
-
     /// Keeps the best of these steps, and gives the others back.
     fn choose(&mut self, mut steps: Vec<BlockStep>, packets: u32, second_passes: usize) -> Vec<BlockStep> {
         steps.sort_by_key(|step| Reverse(step.order.score));
@@ -349,11 +391,6 @@ impl BlockSearch {
             passes_left -= passes;
             self.was_survey_chosen |= step.kind == StepKind::Survey;
             chosen.push(step);
-        }
-
-        if let Some(worst) = chosen.last() {
-            self.discounts.rotate_left(1);
-            self.discounts[0] = worst.order.discount();
         }
         chosen
     }
@@ -395,6 +432,21 @@ impl BlockSearch {
             self.urgent.push(known.report(What::Block(mark)));
             self.add_evidence(block::range_around(step.order.range).into());
         }
+        if result.signs.icmp_hosts > 0 || !result.answered.is_empty() {
+            self.record_answer(step);
+        }
+    }
+
+    fn record_answer(&mut self, step: &BlockStep) {
+        self.answering_regions.insert(region_of(step.order.range));
+        if let Some(known) = self
+            .blocks
+            .get_mut(&step.block)
+            .filter(|known| known.is_closed && !known.turns().is_blind(self.me))
+        {
+            known.is_closed = false;
+            self.assign(&step.block);
+        }
     }
 
     pub fn take_urgent(&mut self) -> Vec<BlockReport> {
@@ -411,6 +463,10 @@ impl BlockSearch {
         }
         reports
     }
+}
+
+fn region_of(address: Ipv4Addr) -> u32 {
+    address.to_bits() >> 16
 }
 
 #[cfg(test)]

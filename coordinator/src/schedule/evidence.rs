@@ -16,6 +16,10 @@ use crate::network::printer_reach::{self, RangeReach};
 use crate::planner::SearchNode;
 use crate::store::unit_view::UnitView;
 
+/// A node that hears no printer is *unheard* once so many areas have printers that have ignored it. In fewer, a firewall may just
+/// give each area to another node.
+const MIN_CLOSED_AREAS: usize = 8;
+
 /// The nodes' results in a range with printers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ReachPattern {
@@ -39,6 +43,10 @@ pub(super) struct ReachPatterns(BTreeMap<ReachPattern, u32>);
 impl ReachPatterns {
     pub(super) fn iter(&self) -> impl Iterator<Item = &ReachPattern> {
         self.0.keys()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// The number of ranges whose pattern is wanted.
@@ -101,6 +109,9 @@ struct EvidenceSummary {
     networks: BTreeMap<(String, String), NetworkEvidence>,
     /// The nodes behind a line, each with the number of nodes at its place.
     branches: BTreeMap<u64, u32>,
+    /// The nodes that hear no printer anywhere. They count as one branch, which leaves the empty space of blocks and most of
+    /// the rate to the others.
+    unheard: BTreeSet<u64>,
 }
 
 /// The evidence of all ranges.
@@ -197,7 +208,9 @@ impl ReachEvidence {
         }
         networks.values_mut().for_each(NetworkEvidence::finish);
 
-        let summary = EvidenceSummary { networks, branches };
+        let is_divided = cluster_version >= crate::version::VERSION_17;
+        let unheard = if is_divided { self.find_unheard() } else { BTreeSet::new() };
+        let summary = EvidenceSummary { networks, branches, unheard };
         let has_changed = summary != self.summary;
         self.summary = summary;
         has_changed
@@ -236,9 +249,25 @@ impl ReachEvidence {
         totals.keys().copied().filter(is_branch).map(|node| (node, place_size(node))).collect()
     }
 
+    fn find_unheard(&self) -> BTreeSet<u64> {
+        let mut hearing = BTreeSet::new();
+        let mut closed_areas: BTreeMap<u64, BTreeSet<IpNet>> = BTreeMap::new();
+        for facts in self.ranges.values().filter(|facts| !facts.pattern.reach.hearing.is_empty()) {
+            let reach = &facts.pattern.reach;
+            hearing.extend(reach.hearing.iter().copied());
+            for node in &reach.silent {
+                closed_areas.entry(*node).or_default().insert(facts.area);
+            }
+        }
+
+        closed_areas.retain(|node, areas| areas.len() >= MIN_CLOSED_AREAS && !hearing.contains(node));
+        closed_areas.into_keys().collect()
+    }
+
     /// The number of nodes that share a node's line; `None` if it is not behind one.
     pub fn line_users(&self, node: u64) -> Option<u32> {
-        self.summary.branches.get(&node).copied()
+        let unheard = &self.summary.unheard;
+        self.summary.branches.get(&node).copied().or(unheard.contains(&node).then_some(unheard.len() as u32))
     }
 
     pub fn around(&self, unit: UnitView<'_>) -> UnitEvidence {
@@ -247,6 +276,7 @@ impl ReachEvidence {
         let area = area_of(unit);
         let is_distant =
             |node: &u64| network.is_none_or(|network| !network.branch_areas.contains(&(area, *node)));
+        let unheard = self.summary.unheard.iter().copied().filter(|_| unit.is_block());
 
         UnitEvidence {
             has_printers: network.is_some(),
@@ -256,7 +286,7 @@ impl ReachEvidence {
                 .filter(|_| unit.is_block())
                 .map(|network| network.whole.clone())
                 .unwrap_or_default(),
-            distant: self.summary.branches.keys().copied().filter(is_distant).collect(),
+            distant: self.summary.branches.keys().copied().filter(is_distant).chain(unheard).collect(),
         }
     }
 }

@@ -13,18 +13,12 @@ pub struct SearchLoad {
     pub sweeps: usize,
     /// Those that no operator has requested by name.
     pub routine_sweeps: usize,
-    /// Those whose probes find as much as the likeliest steps of a block do.
-    pub likely_sweeps: usize,
     /// The running surveys of ranges, without those in the background.
     pub foreground_surveys: usize,
-    /// The running surveys of ranges that read answers, or are in a small network.
-    pub likely_surveys: usize,
     /// A sweep of a block is open, or a survey that is not in the background.
     pub has_block_search: bool,
     /// Steps of any kind run in blocks.
     pub has_block_steps: bool,
-    /// As in `BlockSearch::discount`.
-    pub block_discount: u32,
     /// Other ranges wait for a sample of gateways, or for the ranges that it has found live.
     pub has_gateway_sample: bool,
     /// Second passes wait for the first passes of other nodes.
@@ -33,8 +27,6 @@ pub struct SearchLoad {
     pub is_in_branch: bool,
     /// The probes that measure the paths to known printers are overdue.
     pub has_probe_backlog: bool,
-    /// Reads pile up.
-    pub has_read_backlog: bool,
 }
 
 impl SearchLoad {
@@ -42,13 +34,6 @@ impl SearchLoad {
     pub fn wants_whole_rate(&self) -> bool {
         let is_searching = self.has_foreground_search() || self.has_gateway_sample;
         (is_searching && !self.is_in_branch) || self.has_probe_backlog
-    }
-
-    /// As in `HealthReport::rate_discount`. Reads that pile up lack the rate, and matter more than any other node's search.
-    pub fn rate_discount(&self) -> u32 {
-        let has_backlog = self.has_probe_backlog || self.has_read_backlog;
-        let has_likely_range = self.likely_sweeps + self.likely_surveys > 0;
-        if has_backlog || has_likely_range || !self.has_block_search { 0 } else { self.block_discount }
     }
 
     /// Whether a search runs whose delay may open `search slowed`. The search for lost printers and background surveys of ranges
@@ -106,35 +91,15 @@ mod tests {
             (SearchLoad { sweeps: 1, routine_sweeps: 1, ..idle }, "rate alert one-survey rush-urgent"),
             (SearchLoad { sweeps: 1, is_in_branch: true, ..idle }, "alert one-survey"),
             (SearchLoad { foreground_surveys: 1, ..idle }, "rate alert one-survey"),
-            (SearchLoad { likely_surveys: 1, ..idle }, ""),
             (SearchLoad { has_block_search: true, ..idle }, "rate one-survey rush-urgent rush-small no-cost"),
             (SearchLoad { has_block_steps: true, ..idle }, "alert"),
             (SearchLoad { has_gateway_sample: true, ..idle }, "rate"),
             (SearchLoad { waits_for_peers: true, ..idle }, "rush-urgent"),
             (SearchLoad { has_probe_backlog: true, is_in_branch: true, ..idle }, "rate"),
-            (SearchLoad { has_read_backlog: true, ..idle }, ""),
         ];
 
         for (load, expected) in table {
             assert_eq!(conditions(load), expected, "{load:?}");
-        }
-    }
-
-    #[test]
-    fn discount_of_a_block_search_holds_only_without_likely_ranges_or_a_backlog() {
-        let block = SearchLoad { has_block_search: true, block_discount: 3, ..SearchLoad::default() };
-        let table = [
-            (block, 3),
-            (SearchLoad { sweeps: 1, foreground_surveys: 1, ..block }, 3),
-            (SearchLoad { has_block_search: false, ..block }, 0),
-            (SearchLoad { likely_sweeps: 1, ..block }, 0),
-            (SearchLoad { likely_surveys: 1, ..block }, 0),
-            (SearchLoad { has_probe_backlog: true, ..block }, 0),
-            (SearchLoad { has_read_backlog: true, ..block }, 0),
-        ];
-
-        for (load, expected) in table {
-            assert_eq!(load.rate_discount(), expected, "{load:?}");
         }
     }
 }

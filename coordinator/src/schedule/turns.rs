@@ -1,9 +1,9 @@
 //! The rules for which node searches a unit. A firewall may admit only one, so silence counts only for the node that heard it.
 //!
-//! One node *sweeps* a unit. The others *survey* it: they probe again what was silent for that one. Where `evidence` shows that
+//! One node *sweeps* a range. The others *survey* it: they probe again what was silent for that one. Where `evidence` shows that
 //! the nodes differ, they do so at once. Elsewhere they send a small sample, and take slow turns.
 //!
-//! - This file chooses the node of each sweep.
+//! - This file chooses the node of each range's sweep, and `shares` does so for the ranges of a block.
 //! - `witness` finds the searches whose silence proves nothing, and the node that repeats them.
 //! - `ranges` and `blocks` have the surveys that a node owes, as a list of rules for each kind of unit.
 //! - `between_sweeps` adds slow probes at changing hours, for both kinds.
@@ -15,11 +15,14 @@ mod between_sweeps;
 mod blocks;
 mod ranges;
 mod reason;
+mod shares;
 mod witness;
 
 use quire_proto::id::{Millis, NodeId, rendezvous_weight};
 
+pub use self::between_sweeps::BETWEEN_SWEEPS_MS;
 pub use self::reason::SearchReason;
+pub use self::shares::{RangeShare, ranges_where};
 use super::evidence::UnitEvidence;
 use crate::network;
 use crate::planner::SearchNode;
@@ -27,7 +30,7 @@ use crate::settings::DiscoverySettings;
 use crate::store::rows::DAY_MS;
 use crate::store::search_log;
 use crate::store::unit_view::UnitView;
-use crate::version::{VERSION_15, VERSION_16};
+use crate::version::{VERSION_15, VERSION_16, VERSION_17};
 
 /// The nodes that sample a later sweep, besides the owner. More would make the traffic grow with the cluster.
 const LATER_SAMPLERS: usize = 3;
@@ -41,17 +44,20 @@ pub struct SurveySettings {
     /// The period of the paced search; `None` if every sweep probes all addresses.
     pub silent_every_ms: Option<u64>,
     pub between_sweeps: bool,
+    /// The nodes take turns at the probes between sweeps. Otherwise the owner sends them.
+    pub rotates: bool,
 }
 
 impl SurveySettings {
     pub fn of(discovery: &DiscoverySettings, cluster_version: u32) -> SurveySettings {
         let silent_every_ms = discovery.silent_every_ms.filter(|_| cluster_version >= VERSION_15);
         if cluster_version < VERSION_16 {
-            return SurveySettings { silent_every_ms, between_sweeps: false };
+            return SurveySettings { silent_every_ms, ..SurveySettings::default() };
         }
         SurveySettings {
             silent_every_ms: silent_every_ms.map(between_sweeps::drifting),
             between_sweeps: discovery.between_sweeps,
+            rotates: discovery.between_sweeps && cluster_version >= VERSION_17,
         }
     }
 }
@@ -61,7 +67,9 @@ impl SurveySettings {
 pub enum SurveyDepth {
     /// The addresses that have answered this node.
     Answers,
-    /// The gateways, and then the ranges that are live.
+    /// The gateways, and then the ranges in which they answer this node.
+    Gateways,
+    /// The gateways, and then the ranges that are live for any node.
     Sample,
     /// In a block, also the likely ranges. In a range, all silent addresses.
     Search,
@@ -102,24 +110,13 @@ impl UnitTurns<'_> {
         self.sweep_turn().node
     }
 
-    /// The node that continues or restarts an unfinished sweep, or makes the next one.
+    /// The node that continues or restarts an unfinished sweep, or makes the next one. A divided sweep it only begins.
     pub fn sweep_turn(&self) -> SweepTurn {
-        // A block is too large for a survey of all its addresses, so the node that repeats it makes a new sweep.
-        if let Some(repeat) = self.block_repeat() {
-            return repeat;
-        }
-
         let log = search_log::of(self.unit.row);
         let owner = SweepTurn { node: self.unit.row.node, reason: SearchReason::Owner };
         if self.unit.row.sweep.as_ref().is_some_and(|sweep| !sweep.finished) {
-            let guest = self
-                .node(log.guest)
-                .map(|guest| SweepTurn { node: guest.id, reason: SearchReason::HasBegun });
-            let turn = guest.unwrap_or(owner);
-
-            // The first sweep of a block takes hours, and begins before anything is known about the nodes.
-            let is_first_of_block = self.unit.is_block() && self.unit.row.swept_at_ms == 0;
-            return if is_first_of_block { self.better_placed(turn) } else { turn };
+            let guest = self.node(log.guest);
+            return guest.map_or(owner, |guest| SweepTurn { node: guest.id, reason: SearchReason::Turn });
         }
         if self.stays_with_owner() {
             return owner;

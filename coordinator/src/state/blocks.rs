@@ -18,8 +18,8 @@ use quire_proto::store::{
     AnsweredRange, BlockMark, Grant, Meta, Observation, PassMark, SearchLog, SweepMark, UnitRow,
 };
 
-use super::plan;
 use super::searches::{self, MarkOrigin};
+use super::{divided_sweeps, plan};
 use crate::discovery::router_reports;
 use crate::network::block::{self, Block, OctetSet, RangeState, RangeStates};
 use crate::network::search_progress::{RangeLife, RangeProgress};
@@ -27,7 +27,7 @@ use crate::store::projection::UnitGrantView;
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 use crate::store::{ranges, search_log};
-use crate::version::{VERSION_14, VERSION_15, VERSION_16};
+use crate::version::{VERSION_14, VERSION_15, VERSION_16, VERSION_17};
 
 /// Sets the ranges of a block's `row` to those of its grant. Returns the ids of those that need a row for their devices.
 pub(super) fn set_ranges(
@@ -53,6 +53,9 @@ pub(super) fn set_ranges(
 
     let added = searched.without(block.ranges);
     added.iter().for_each(|octet| block.states.set(octet, RangeState::default()));
+    if let Some(log) = &mut row.search {
+        divided_sweeps::forget(log, added);
+    }
     if meta.cluster_version >= VERSION_15 {
         inherit_ranges(tables, row, &mut block, added)?;
     }
@@ -92,6 +95,7 @@ fn inherit_ranges(
         let log = row.search.get_or_insert_default();
         log.silent_until_ms = log.silent_until_ms.min(search_log::of(&former_row).silent_until_ms);
         log.queued_at_ms = log.queued_at_ms.max(search_log::of(&former_row).queued_at_ms);
+        divided_sweeps::inherit(log, search_log::of(&former_row), shared);
         for octet in shared.iter() {
             block.states.set(octet, former.states.get(octet));
             known.insert(octet);
@@ -137,7 +141,7 @@ pub(super) fn create_row(
     let mut created = None;
     let blocks: Vec<_> = ranges::blocks_with(tables, id.zone(), range).collect::<Result<_, _>>()?;
     for (block_row, mut block) in blocks.into_iter().filter(|(_, block)| block.stands_for(range)) {
-        let search = searches::log_of_range(&block_row, block.states.get(octet).search.is_probed());
+        let search = searches::log_of_range(&block_row, octet, block.states.get(octet).search.is_probed());
         created = Some(UnitRow { search, ..ranges::row_of_range(&block_row, &block, octet) });
         block.with_row.insert(octet);
         put_progress(tables, block_row, &block, at_ms);
@@ -202,6 +206,9 @@ pub(super) fn absorb_row(tables: &mut Overlay<'_>, row: &UnitRow) -> Result<Drop
 
     for (mut block_row, mut block) in blocks {
         block.with_row.remove(octet);
+        if let Some(log) = &mut block_row.search {
+            divided_sweeps::forget(log, OctetSet::from_iter([octet]));
+        }
         block.states.set(octet, state_of_row(row, block_row.sweep.as_ref()));
         if search_log::current_sweep(row).is_some_and(|sweep| sweep.finished) {
             router_reports::copy_range(row, &mut block_row, range.into());
@@ -248,7 +255,7 @@ pub(super) fn apply_mark(
     let Some(mut block) = Block::of(&row) else { return Ok(()) };
     let has_log = meta.cluster_version >= VERSION_15;
 
-    let is_only_answers = has_log && !mark.restart && mark.states.is_empty();
+    let is_only_answers = has_log && !mark.restart && mark.states.is_empty() && mark.reopened.is_empty();
     if !is_only_answers {
         if !advance_sweep(meta, &mut row, &mut block, mark, origin) {
             return Ok(());
@@ -299,10 +306,16 @@ fn advance_sweep(
         (true, _) if may_restart => restart(meta, row, block, mark.settings_index, origin),
         (false, Some(sweep)) => {
             sweep.settings_index = sweep.settings_index.max(mark.settings_index);
-            if meta.cluster_version >= VERSION_15 {
+
+            let reported = RangeStates::decode(&mark.states);
+            if meta.cluster_version >= VERSION_17 {
+                let log = row.search.get_or_insert_default();
+                divided_sweeps::reopen(log, block, origin.node, OctetSet::decode(&mark.reopened));
+                divided_sweeps::record_progress(log, block, origin.node, &reported);
+            } else if meta.cluster_version >= VERSION_15 {
                 searches::continue_sweep(meta, row, origin.node, is_sampled(block));
             }
-            block.states.merge(&RangeStates::decode(&mark.states));
+            block.states.merge(&reported);
         }
         _ => return false,
     }
@@ -346,6 +359,8 @@ fn awaiting_first_pass(mut row: UnitRow, answered: &AnsweredRange) -> UnitRow {
 
 fn restart(meta: &Meta, row: &mut UnitRow, block: &mut Block, settings_index: u64, origin: MarkOrigin) {
     let at_ms = origin.at_ms;
+    let division = (meta.cluster_version >= VERSION_17).then(|| divided_sweeps::next_division(row));
+    let sampled_round_ms = search_log::entry(row, origin.node).round_ms;
 
     // As in `sweep_marks::pass_to_run`, finished sweeps alternate the order of their probes.
     let previous = row.sweep.take().unwrap_or_default();
@@ -370,6 +385,14 @@ fn restart(meta: &Meta, row: &mut UnitRow, block: &mut Block, settings_index: u6
         }
         row.search = Some(SearchLog { nodes, ..SearchLog::default() });
         searches::begin_sweep(meta, row, origin, started_at_ms);
+    }
+
+    if let Some(log) = row.search.as_mut().filter(|_| division.is_some()) {
+        // The node that begins a divided sweep has only a share of it, and owes the rest a sample like the others.
+        search_log::entry_mut(log, origin.node).round_ms = sampled_round_ms;
+        log.guest = 0;
+        log.division = division;
+        divided_sweeps::forget(log, (0..=u8::MAX).collect());
     }
 }
 

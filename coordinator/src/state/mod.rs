@@ -33,6 +33,8 @@
 //! operator is waiting for the result, and the next scheduled sweep may be days away.
 
 mod blocks;
+mod divided_sweeps;
+mod first_answer;
 pub(crate) mod job_dedup;
 pub mod logins;
 mod members;

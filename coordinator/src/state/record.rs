@@ -191,7 +191,7 @@ fn apply_observation(
                     unit,
                     MarkOrigin { at_ms: observation.at_ms, ..origin },
                     mark,
-                );
+                )?;
             }
             Ok(())
         }
@@ -256,7 +256,7 @@ fn record_reading(
         lost_meters::handle_agent_switch(meta, &mut device);
     }
     if is_new && meta.cluster_version >= VERSION_16 {
-        searches::record_new_printer(tables, &observation.unit)?;
+        searches::record_new_printer(tables, meta, &observation.unit, ids.at_ms)?;
     }
 
     let order = order_reading(meta, reading, &device, is_new, is_agent_switch);

@@ -2,16 +2,17 @@
 //! `schedule::turns` derives who searches next.
 
 use quire_proto::id::UnitId;
-use quire_proto::store::search_log::Request;
+use quire_proto::store::search_log::{Answer, Request};
 use quire_proto::store::{Meta, NodeSearch, SearchLog, SurveyMark, SweepMark, UnitRow};
 
+use super::{divided_sweeps, first_answer};
 use crate::discovery::sweep_result;
 use crate::network::block::{Block, OctetSet};
 use crate::network::search_progress::RangeLife;
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS};
 use crate::store::search_log;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
-use crate::version::{VERSION_11, VERSION_15, VERSION_16};
+use crate::version::{VERSION_11, VERSION_15, VERSION_16, VERSION_17};
 
 /// The most nodes that owe a range a search at one time.
 const MAX_TURNS_DUE: usize = 2;
@@ -109,12 +110,24 @@ pub(super) fn record_answers(row: &mut UnitRow, node: u64, hosts: &[u8]) {
 }
 
 /// Notes that a range has a new printer. The nodes that have not searched it in this sweep then do so within a day.
-pub(super) fn record_new_printer(tables: &mut Overlay<'_>, unit: &str) -> Result<(), TableError> {
+pub(super) fn record_new_printer(
+    tables: &mut Overlay<'_>,
+    meta: &Meta,
+    unit: &str,
+    at_ms: u64,
+) -> Result<(), TableError> {
     let Some(mut row) = tables.row::<UnitRow>(Table::Units, unit.as_bytes())? else { return Ok(()) };
     let started_at_ms = row.sweep.as_ref().map_or(0, |sweep| sweep.started_at_ms);
+    let before = row.search.clone();
 
-    if let Some(log) = row.search.as_mut().filter(|log| log.grown_at_ms != started_at_ms) {
+    if let Some(log) = &mut row.search {
         log.grown_at_ms = started_at_ms;
+    }
+    if meta.cluster_version >= VERSION_17 {
+        first_answer::record(tables, &mut row, Answer::Printer, at_ms)?;
+    }
+
+    if row.search != before {
         tables.put(Table::Units, unit.as_bytes(), &row);
     }
     Ok(())
@@ -127,7 +140,7 @@ pub(super) fn apply_range_mark(
     mut unit: UnitRow,
     origin: MarkOrigin,
     mark: &SweepMark,
-) {
+) -> Result<(), TableError> {
     let mut mark = mark.clone();
     if meta.cluster_version < VERSION_11 {
         mark.result = None;
@@ -145,7 +158,12 @@ pub(super) fn apply_range_mark(
 
     unit.sweep = Some(mark);
     unit.marked_at_ms = origin.at_ms;
+    if meta.cluster_version >= VERSION_17 && search_log::is_live(&unit) {
+        first_answer::record(tables, &mut unit, Answer::Host, origin.at_ms)?;
+    }
+
     tables.put(Table::Units, unit.unit.as_bytes(), &unit);
+    Ok(())
 }
 
 /// Updates the log of a range for a mark that is about to be stored.
@@ -179,7 +197,12 @@ fn record_range_mark(meta: &Meta, row: &mut UnitRow, origin: MarkOrigin, mark: &
 }
 
 /// The log with which a range leaves its block: the nodes that have searched it there.
-pub(super) fn log_of_range(block_row: &UnitRow, is_probed: bool) -> Option<SearchLog> {
+pub(super) fn log_of_range(block_row: &UnitRow, octet: u8, is_probed: bool) -> Option<SearchLog> {
+    if search_log::of(block_row).division.is_some() {
+        let nodes = divided_sweeps::entries_of_range(block_row, octet, is_probed);
+        return Some(SearchLog { nodes, ..SearchLog::default() });
+    }
+
     let began_at_ms = search_log::began_at_ms(block_row);
     let entries = block_row.search.as_ref()?.nodes.iter();
     let searched =
@@ -272,26 +295,33 @@ fn record_life(row: &mut UnitRow, octets: &[u32]) {
     block.write_to(row);
 }
 
-/// Credits the sweeps so far to the units' owners when the cluster reaches version 15.
+/// Credits the sweeps so far to the units' owners when the cluster reaches version 15, and divides those of blocks at 17.
 pub(super) fn after_upgrade(
     tables: &mut Overlay<'_>,
     old_version: u32,
     at_ms: u64,
 ) -> Result<(), TableError> {
     let meta = rows::meta(tables)?;
-    if old_version >= VERSION_15 || meta.cluster_version < VERSION_15 {
-        return Ok(());
-    }
+    let reaches = |version: u32| old_version < version && version <= meta.cluster_version;
 
     for mut row in rows::units(tables)?.into_iter().filter(|row| row.node > 0) {
         let Some(started_at_ms) = row.sweep.as_ref().map(|sweep| sweep.started_at_ms) else { continue };
-        let origin = MarkOrigin { node: row.node, is_current: true, at_ms };
-        begin_sweep(&meta, &mut row, origin, started_at_ms);
+        let is_divided = reaches(VERSION_17) && row.block.is_some();
 
-        if row.block.is_some() {
-            settle_block(&mut row, at_ms);
+        if reaches(VERSION_15) {
+            let origin = MarkOrigin { node: row.node, is_current: true, at_ms };
+            begin_sweep(&meta, &mut row, origin, started_at_ms);
+            if row.block.is_some() {
+                settle_block(&mut row, at_ms);
+            }
         }
-        tables.put(Table::Units, row.unit.as_bytes(), &row);
+        if is_divided {
+            divided_sweeps::divide(&mut row);
+        }
+
+        if reaches(VERSION_15) || is_divided {
+            tables.put(Table::Units, row.unit.as_bytes(), &row);
+        }
     }
     Ok(())
 }

@@ -6,6 +6,8 @@ use ipnet::IpNet;
 use quire_proto::store::search_log::Request;
 use quire_proto::store::{NodeSearch, SearchLog, SweepMark, UnitRow};
 
+use crate::network::block::OctetSet;
+
 /// A unit's log. It is empty before cluster version 15.
 pub fn of(row: &UnitRow) -> &SearchLog {
     static EMPTY: LazyLock<SearchLog> = LazyLock::new(SearchLog::default);
@@ -23,6 +25,22 @@ pub(crate) fn entry_mut(log: &mut SearchLog, node: u64) -> &mut NodeSearch {
         log.nodes.len() - 1
     });
     &mut log.nodes[index]
+}
+
+/// The nodes that have made the present progress of a block's range.
+pub(crate) fn probers(log: &SearchLog, octet: u8) -> impl Iterator<Item = u64> {
+    log.nodes
+        .iter()
+        .filter(move |entry| OctetSet::decode(&entry.probed).contains(octet))
+        .map(|entry| entry.node)
+}
+
+/// The nodes that had each finished a block's range before it was reopened.
+pub(crate) fn finishers(log: &SearchLog, octet: u8) -> impl Iterator<Item = u64> {
+    log.nodes
+        .iter()
+        .filter(move |entry| OctetSet::decode(&entry.finished).contains(octet))
+        .map(|entry| entry.node)
 }
 
 /// The latest sweep, unless a new one was requested after it began.

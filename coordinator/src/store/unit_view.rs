@@ -3,7 +3,7 @@
 use ipnet::IpNet;
 use quire_proto::id::UnitId;
 use quire_proto::store::search_log::Request;
-use quire_proto::store::{SearchLog, UnitRow};
+use quire_proto::store::{SearchLog, SweepDivision, UnitRow};
 
 use super::search_log;
 use crate::network::block;
@@ -80,6 +80,11 @@ impl RangeLog<'_> {
 }
 
 impl BlockLog<'_> {
+    /// `None` if one node makes all of the sweep, as before cluster version 17.
+    pub fn division(self) -> Option<SweepDivision> {
+        self.0.division
+    }
+
     /// The time of a request that waits for the end of the open sweep.
     pub fn queued_at_ms(self) -> Option<u64> {
         unless_zero(self.0.queued_at_ms)

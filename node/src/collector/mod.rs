@@ -62,9 +62,6 @@ const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest sleep of the collector's loop.
 const MAX_IDLE_SLEEP: Duration = Duration::from_millis(500);
 
-/// So many reads under way are a backlog.
-const READ_BACKLOG: usize = 16;
-
 /// Runs a collector without a browser or requests from peers, for the simulation. Its spool is still committed after
 /// `stop` is cancelled.
 pub async fn run_collector(
@@ -217,13 +214,8 @@ impl Collector {
     }
 
     fn update_rate(&mut self) {
-        let load = SearchLoad {
-            has_probe_backlog: self.probes.has_backlog(),
-            has_read_backlog: self.reader.reads.len() >= READ_BACKLOG,
-            ..self.searcher.load(&self.work)
-        };
-
-        self.work.host.health().set_rate_discount(load.rate_discount());
+        let load =
+            SearchLoad { has_probe_backlog: self.probes.has_backlog(), ..self.searcher.load(&self.work) };
         self.rate.update(&self.work.context, load.wants_whole_rate());
     }
 

@@ -9,7 +9,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
-use super::{RegionKey, RepeatValue, split};
+use super::{RegionKey, split};
 use crate::network::search_progress::{LAST_LEVEL, RANGES, RangeLife, RangeProgress, RegionProgress};
 
 /// The shortest prefix of evidence whose ranges all count as live. Shorter ones are mostly summary routes.
@@ -44,8 +44,8 @@ pub(super) const SECOND_PASS_SCORE: f32 = 2e-5;
 
 /// The score of probing a live range once more, for a node that may reach other printers there.
 const LIVE_REPEAT_SCORE: f32 = 1e-3;
-/// A step with this score or more has no discount.
-const TOP_SCORE: f32 = 256.0 * SECOND_PASS_SCORE;
+/// From this weight of a repeat on, the other node is unlikely to have seen the sign of life that this one has.
+const MIN_NEWS_WEIGHT: f32 = 0.25;
 
 /// A survey goes beyond the gateways of a range with at least this chance.
 const SURVEYED_CHANCE: f32 = 0.25;
@@ -233,20 +233,14 @@ pub(super) fn min_survey_score(progress: RangeProgress) -> f32 {
 
 /// The score of a step that another node makes too. However low that is, the step follows the second passes of live ranges
 /// directly: a range that admits only this node would otherwise wait for hours.
-pub(super) fn score_of_repeat(score: f32, repeat: RepeatValue) -> f32 {
-    let has_life = score >= CONFIRMATION_SCORE;
-    let score = match has_life {
-        true if repeat.was_silent => return score,
-        true => LIVE_REPEAT_SCORE * repeat.weight,
-        false => score * repeat.weight,
-    };
-    score.max((3.0 * SECOND_PASS_SCORE + score) / 4.0)
-}
+pub(super) fn score_of_repeat(score: f32, progress: RangeProgress, weight: f32) -> f32 {
+    if progress.life != RangeLife::Silent && weight >= MIN_NEWS_WEIGHT {
+        return score;
+    }
 
-/// The factors of four by which a score is below [`TOP_SCORE`]. All that are not likely have the same.
-pub(super) fn discount_of(score: f32) -> u32 {
-    let bounds = std::iter::successors(Some(TOP_SCORE), |bound| Some(bound / 4.0));
-    bounds.take_while(|bound| *bound >= score && *bound >= SECOND_PASS_SCORE).count() as u32
+    let has_life = score >= CONFIRMATION_SCORE;
+    let score = weight * if has_life { LIVE_REPEAT_SCORE } else { score };
+    score.max((3.0 * SECOND_PASS_SCORE + score) / 4.0)
 }
 
 /// The chance of a third octet in a live region: by how common the number is, and by the regions in which it is live.

@@ -30,6 +30,8 @@ pub struct BlockStep {
     pub segment: IpNet,
     /// As in `PassMark`.
     pub alternate: bool,
+    /// It is one of the probes between sweeps, so a second pass sends only one packet to an address.
+    pub is_light: bool,
     /// The hosts that are known to need no further probe.
     pub closed: OctetSet,
     pub block: UnitId,
@@ -99,15 +101,16 @@ pub(super) struct OpenRanges {
 }
 
 impl OpenRanges {
-    /// Puts the ranges that a block stands for into the order. `stored` gives the committed progress of each.
+    /// Puts these `ranges` of a block into the order, and returns those that it has taken out. `stored` gives the committed
+    /// progress of each.
     pub(super) fn follow(
         &mut self,
         known: &KnownBlock,
+        ranges: OctetSet,
         alternate: bool,
         stored: impl Fn(u8) -> RangeProgress,
-    ) {
+    ) -> OctetSet {
         let block = &known.block;
-        let ranges = block.rowless();
         let open = OpenBlock { id: known.id.clone(), segment: block.segment, alternate, ranges };
         let before = self.blocks.insert(block.prefix, open).map(|open| open.ranges).unwrap_or_default();
         self.end(block.prefix, before.without(ranges));
@@ -119,6 +122,7 @@ impl OpenRanges {
                 self.order.set_range(range, stored(octet));
             }
         }
+        before.without(ranges)
     }
 
     pub(super) fn close(&mut self, prefix: Ipv4Net) {
@@ -156,6 +160,7 @@ impl OpenRanges {
                 order,
                 segment: open.segment.into(),
                 alternate: open.alternate,
+                is_light: false,
                 closed: self.closed.get(&order.range).copied().unwrap_or_default(),
                 block: open.id.clone(),
             })

@@ -12,10 +12,10 @@ use quire_proto::store::observation::What;
 
 use super::steps::OpenRanges;
 use super::{BlockReport, BlockStep, KnownBlock, StepKind, StepResult};
-use crate::discovery::order::RepeatValue;
-use crate::network::block::OctetSet;
+use crate::discovery::order::OrderStep;
+use crate::network::block::{OctetSet, RangeState, RangeStates};
 use crate::network::search_progress::{RangeLife, RangeProgress};
-use crate::schedule::turns::{DueSurvey, SearchReason, SurveyDepth};
+use crate::schedule::turns::{DueSurvey, RangeShare, SearchReason, SurveyDepth, ranges_where};
 use crate::store::rows::DAY_MS;
 use crate::store::search_log;
 
@@ -39,6 +39,8 @@ struct OpenSurvey {
     sampled: OctetSet,
     unreported: u32,
     live: OctetSet,
+    /// Of a sample: how far each range is.
+    progress: RangeStates,
 }
 
 impl OpenSurvey {
@@ -74,7 +76,13 @@ impl BlockSurveys {
 
     /// Begins the survey that is due in a block. One that has begun goes on to its end first, unless it is days old: a
     /// range whose silence cannot be confirmed must not hold up the next round.
-    pub(super) fn follow(&mut self, known: &KnownBlock, me: u64, due: Option<DueSurvey>) {
+    pub(super) fn follow(
+        &mut self,
+        known: &KnownBlock,
+        me: u64,
+        due: Option<DueSurvey>,
+        shares: &[RangeShare],
+    ) {
         let is_over = |survey: &OpenSurvey| match survey.state {
             SurveyState::Running => due.is_some_and(|due| due.round_ms > survey.due.round_ms + DAY_MS),
             SurveyState::Ended => false,
@@ -92,29 +100,47 @@ impl BlockSurveys {
                 sampled: stored_samples(known, me, due),
                 unreported: 0,
                 live: OctetSet::default(),
+                progress: RangeStates::default(),
             });
         }
 
-        if let Some(survey) = self.open.get(&known.id).filter(|survey| survey.state == SurveyState::Running) {
-            self.ranges.follow(known, false, |octet| match survey.due.depth {
-                _ if !survey.sampled.contains(octet) => RangeProgress::default(),
-                SurveyDepth::Answers | SurveyDepth::Sample => RangeProgress::FINISHED,
-                SurveyDepth::Search => RangeProgress::SAMPLED,
-            });
+        let running = self.open.get(&known.id).filter(|survey| survey.state == SurveyState::Running);
+        let Some(survey) = running else { return };
 
-            let weight = (survey.due.reason == SearchReason::Sample).then(|| known.turns().sample_weight(me));
-            self.set_weights(known, weight);
+        // A sample finds only what the sweep cannot reach, so it leaves out this node's own share.
+        let is_sample = survey.due.reason == SearchReason::Sample;
+        let is_own =
+            |share: &RangeShare| share.turn.node == me && (share.is_reopened || share.former_node.is_none());
+        let ranges = ranges_where(shares, |share| !(is_sample && is_own(share)));
+        self.ranges.follow(known, ranges, false, |octet| match survey.due.depth {
+            _ if !survey.sampled.contains(octet) => RangeProgress::default(),
+            SurveyDepth::Search => RangeProgress::SAMPLED,
+            SurveyDepth::Answers | SurveyDepth::Gateways | SurveyDepth::Sample => RangeProgress::FINISHED,
+        });
+
+        // The other surveys have no weight, because no sweep does their work.
+        let mut weights = BTreeMap::new();
+        for share in shares {
+            let sweeper = share.former_node.filter(|_| !share.is_reopened).unwrap_or(share.turn.node);
+            let weight = *weights.entry(sweeper).or_insert_with(|| known.turns().sample_weight(sweeper));
+            let weight = if known.is_closed { 0.0 } else { weight };
+            self.ranges
+                .order
+                .set_repeat(known.block.range(share.octet).network(), is_sample.then_some(weight));
         }
     }
 
-    /// A sample finds only what the sweep cannot reach. The other surveys have no `weight`, because no sweep does their work.
-    fn set_weights(&mut self, known: &KnownBlock, weight: Option<f32>) {
-        for octet in known.block.rowless().iter() {
-            let swept = known.block.states.get(octet).search;
-            let was_silent = swept.life == RangeLife::Silent && !swept.probed_hosts().is_empty();
-            let value = weight.map(|weight| RepeatValue { weight, was_silent });
-            self.ranges.order.set_repeat(known.block.range(octet).network(), value);
+    /// The first probes that this node's sample has sent to a block's ranges. Its sweep continues from there.
+    pub(super) fn sampled(&self, id: &UnitId) -> Option<&RangeStates> {
+        self.open.get(id).map(|survey| &survey.progress)
+    }
+
+    fn describe(&self, steps: Vec<OrderStep>) -> Vec<BlockStep> {
+        let mut steps = self.ranges.describe(StepKind::Survey, steps);
+        for step in &mut steps {
+            step.is_light = self.open.get(&step.block).is_some_and(OpenSurvey::is_between_sweeps);
         }
+        steps
     }
 
     pub(super) fn close(&mut self, known: &KnownBlock) {
@@ -129,7 +155,7 @@ impl BlockSurveys {
         }
 
         let steps = self.ranges.order.survey_steps(true, packets);
-        self.ranges.describe(StepKind::Survey, steps)
+        self.describe(steps)
     }
 
     /// Begins the next steps, or ends the surveys if none is left.
@@ -145,13 +171,17 @@ impl BlockSurveys {
                 self.ranges.close(survey.prefix);
             }
         }
-        self.ranges.describe(StepKind::Survey, steps)
+        self.describe(steps)
     }
 
     pub(super) fn finish(&mut self, known: &KnownBlock, step: &BlockStep, result: &StepResult) {
         let Some(progress) = self.ranges.finish(step, result) else { return };
         let Some(survey) = self.open.get_mut(&step.block) else { return };
         let octet = step.octet();
+
+        if survey.due.reason == SearchReason::Sample && !progress.is_finished {
+            survey.progress.set(octet, RangeState { search: progress, ..RangeState::default() });
+        }
 
         let is_silent = progress.life == RangeLife::Silent;
         if is_silent && !survey.sampled.contains(octet) {

@@ -12,7 +12,7 @@ use quire_proto::store::observation::What;
 use super::steps::OpenRanges;
 use super::{BlockReport, BlockStep, KnownBlock, StepKind, StepResult};
 use crate::discovery::order::OrderStep;
-use crate::network::block::{RangeState, RangeStates};
+use crate::network::block::{OctetSet, RangeState, RangeStates};
 
 #[derive(Clone, Debug)]
 struct OpenSweep {
@@ -37,14 +37,38 @@ impl BlockSweeps {
         self.open.get(id).map(|sweep| sweep.started_at_ms)
     }
 
-    /// Begins or continues the sweep that a block's row shows.
-    pub(super) fn follow(&mut self, known: &KnownBlock) {
+    /// Begins or continues this node's `ranges` of the sweep that a block's row shows. True if others have gone to another node.
+    pub(super) fn follow(
+        &mut self,
+        known: &KnownBlock,
+        ranges: OctetSet,
+        sampled: Option<&RangeStates>,
+    ) -> bool {
         let sweep =
             OpenSweep { prefix: known.block.prefix, started_at_ms: known.started_at_ms(), unreported: None };
         self.open.entry(known.id.clone()).or_insert(sweep);
 
         let passes = known.row.sweep.as_ref().and_then(|sweep| sweep.passes).unwrap_or_default();
-        self.ranges.follow(known, passes.alternate, |octet| known.block.states.get(octet).search);
+        let stored = |octet| known.block.states.get(octet).search;
+        let furthest = |octet| match sampled.filter(|_| !passes.alternate) {
+            Some(sampled) => known.block.states.get(octet).advanced_to(sampled.get(octet).search).search,
+            None => stored(octet),
+        };
+        let left = self.ranges.follow(known, ranges, passes.alternate, furthest);
+
+        for octet in ranges.iter() {
+            self.ranges.order.set_repeat(known.block.range(octet).network(), known.is_closed.then_some(0.0));
+        }
+        left.iter().any(|octet| known.block.rowless().contains(octet) && !stored(octet).is_finished)
+    }
+
+    /// Forgets the unreported progress of these ranges.
+    pub(super) fn discard(&mut self, id: &UnitId, ranges: OctetSet) {
+        let Some(sweep) = self.open.get_mut(id) else { return };
+        if let Some(states) = &mut sweep.unreported {
+            ranges.iter().for_each(|octet| states.set(octet, RangeState::default()));
+        }
+        sweep.unreported.take_if(|states| *states == RangeStates::default());
     }
 
     /// Leaves a block's sweep, and returns its last report.

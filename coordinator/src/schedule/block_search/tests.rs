@@ -17,7 +17,7 @@ const LIVE: RangeProgress = RangeProgress { life: RangeLife::Hosts, ..RangeProgr
 
 fn rules() -> SearchRules {
     let schedule = Schedule::parse("daily 12:00").unwrap();
-    let surveys = SurveySettings { silent_every_ms: Some(120 * MINUTE), between_sweeps: false };
+    let surveys = SurveySettings { silent_every_ms: Some(120 * MINUTE), ..SurveySettings::default() };
     SearchRules { schedule, surveys, settings_index: 0 }
 }
 

@@ -3,6 +3,7 @@
 use quire_proto::id::Millis;
 
 use super::{DueSurvey, SearchReason, SurveyDepth, SurveySettings, UnitTurns};
+use crate::network::block::Block;
 use crate::store::search_log;
 use crate::store::unit_view::BlockLog;
 
@@ -55,18 +56,25 @@ impl UnitTurns<'_> {
         chosen == Some(me) && (own.round_ms != round_ms || !own.sampled.is_empty())
     }
 
-    /// What a probe of node `me` finds, compared with the same probe of the sweep: the share of the network's ranges that it
-    /// reaches and the sweeping node does not. With a small share, only the likeliest ranges are sampled early.
-    pub fn sample_weight(&self, me: u64) -> f32 {
+    /// Whether a node is shut out of most of the network, and is not known to get to the devices found in `block`. A reach probe
+    /// takes many seconds to prove that, in which the node would send the block its likeliest steps.
+    pub fn is_probably_closed(&self, block: &Block, me: u64) -> bool {
+        let network = &self.evidence.network;
+        let closed = network.count(|pattern| pattern.reach.silent.contains(&me));
+        let hears = self.evidence.area.iter().any(|pattern| pattern.reach.hearing.contains(&me));
+        !block.with_row.is_empty() && !hears && 2 * closed >= network.count(|_| true).max(1)
+    }
+
+    /// What a sample finds, compared with the same probe of the `sweeper`: the share of the ranges around that are closed to
+    /// that node. With a small share, only the likeliest ranges are sampled early.
+    pub fn sample_weight(&self, sweeper: u64) -> f32 {
         let other_nodes = self.nodes.len().max(3) - 1;
         let least = 1.0 / OPEN_PER_CLOSED_RANGE / other_nodes as f32;
-        let Some(node) = self.node(me) else { return least };
 
-        let sweeper = self.sweeper();
-        let network = &self.evidence.network;
-        let gained =
-            network.count(|pattern| pattern.vouches_for(node) && pattern.reach.silent.contains(&sweeper));
-        let share = gained as f32 / network.count(|_| true).max(1) as f32;
+        let evidence = self.evidence;
+        let around = if evidence.area.is_empty() { &evidence.network } else { &evidence.area };
+        let closed = around.count(|pattern| pattern.reach.silent.contains(&sweeper));
+        let share = closed as f32 / around.count(|_| true).max(1) as f32;
         (UNSEEN_FACTOR * share).clamp(least, 1.0)
     }
 }

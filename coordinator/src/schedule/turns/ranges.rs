@@ -58,7 +58,7 @@ impl UnitTurns<'_> {
             .or_else(|| rules.unconfirmed())
             .or_else(|| rules.nodes_differ())
             .or_else(|| rules.better_owner())
-            .or_else(|| rules.turn(settings.silent_every_ms))
+            .or_else(|| rules.turn(settings))
             .or_else(|| rules.no_printers_at_once())
             .or_else(|| rules.sample())
             .or_else(|| {
@@ -114,8 +114,7 @@ impl RangeRules<'_> {
 
     /// The rules of `witness`. They do not wait for the sweep's end, because a blind node's search may be stalled.
     fn repeat(&self) -> Option<DueSurvey> {
-        let repeat = self.turns.repeat().filter(|repeat| repeat.node == self.me)?;
-        Some(self.search(repeat.reason))
+        (self.turns.witness() == Some(self.me)).then(|| self.search(SearchReason::NoWitness))
     }
 
     /// A new firewall rule has stopped n1 in the middle of the range. n2 tries its own path, while n1 keeps retrying.
@@ -126,7 +125,7 @@ impl RangeRules<'_> {
         }
 
         let searches = self.turns.nodes.iter().filter(|node| self.has_searched_in_sweep(node.id)).count();
-        (searches <= 1 && self.is_next()).then(|| self.search(SearchReason::Unconfirmed))
+        (searches <= 1 && self.is_next()).then(|| self.search(SearchReason::NoWitness))
     }
 
     /// A known printer answers n1, and not n2. So an unknown one may answer only n2.
@@ -140,15 +139,15 @@ impl RangeRules<'_> {
         }
 
         // Where printers have access lists, every node searches in every sweep. A printer that ignores only a few nodes may
-        // have been off when they probed it, so only those search, and seldom. The same goes for a range behind a firewall.
-        // If they searched at each request, they would use up the turns of the other nodes.
+        // have been off when they probed it, so only those search, and seldom. If they searched at each request, they would
+        // use up the turns of the other nodes. A node that all printers ignore is probably behind a firewall, and only samples.
         let hearing = RangeReach::of(groups).hearing;
         let has_access_list = |group: &PrinterGroup| {
             2 * hearing.iter().filter(|node| is_silent_for(group, **node)).count() >= hearing.len().max(1)
         };
         let since_ms = if groups.iter().any(has_access_list) {
             self.sweep.started_at_ms
-        } else if groups.iter().any(|group| is_silent_for(group, self.me)) {
+        } else if hearing.contains(&self.me) && groups.iter().any(|group| is_silent_for(group, self.me)) {
             self.sweep.started_at_ms.saturating_sub(SEARCH_VALID_MS).max(1)
         } else {
             return None;
@@ -170,26 +169,36 @@ impl RangeRules<'_> {
     fn better_owner(&self) -> Option<DueSurvey> {
         let is_due =
             self.sweep.finished && self.me == self.turns.unit.row.node && self.turns.has_better_owner();
-        is_due.then(|| self.search(SearchReason::BetterOwner))
+        is_due.then(|| self.search(SearchReason::BetterPlaced))
     }
 
-    /// The owner makes all sweeps of a live range. After each later one, another node in turn probes what was silent, and two
-    /// do if a person has named the range. In a large network, a node takes one turn in `silent_every`, and one after a request.
-    fn turn(&self, silent_every_ms: Option<u64>) -> Option<DueSurvey> {
-        let row = self.turns.unit.row;
-        if !self.sweep.finished
-            || !self.log.has_turns_due()
-            || !self.turns.stays_with_owner()
-            || !self.is_next()
-        {
+    /// The owner makes all sweeps of a live range. After each later one, a node that owes it probes what was silent, and two
+    /// do if a person has named the range.
+    fn turn(&self, settings: SurveySettings) -> Option<DueSurvey> {
+        if !self.sweep.finished || !self.log.has_turns_due() || !self.turns.stays_with_owner() {
             return None;
         }
 
-        let pause_ms = silent_every_ms.filter(|_| self.turns.unit.is_in_large_network()).unwrap_or(0);
-        let is_recent = self.searched_at_ms >= row.asked_at_ms.max(1)
-            && self.searched_at_ms + pause_ms > self.sweep.started_at_ms;
+        let row = self.turns.unit.row;
+        let is_probed_in_turn = settings.rotates && search_log::is_live(row);
+        let probers = if is_probed_in_turn { self.turns.probers() } else { Vec::new() };
+        let pause_ms = if is_probed_in_turn {
+            SEARCH_VALID_MS
+        } else {
+            settings.silent_every_ms.filter(|_| self.turns.unit.is_in_large_network()).unwrap_or(0)
+        };
+
+        // Every node owes one search after a request. Its later turns are the probes between sweeps, if it takes part in those.
+        let owes_search = |node: &u64| {
+            let searched_at_ms = self.turns.searched_at_ms(*node);
+            let is_due = !probers.contains(node) && searched_at_ms + pause_ms <= self.sweep.started_at_ms;
+            !self.has_searched_in_sweep(*node) && (searched_at_ms < row.asked_at_ms.max(1) || is_due)
+        };
+        let next =
+            self.turns.longest_waiting(self.turns.nodes.iter().map(|node| node.id).filter(owes_search));
+
         let reason = if self.log.is_named_alone() { SearchReason::Requested } else { SearchReason::Turn };
-        (!is_recent).then(|| self.search(reason))
+        (next == Some(self.me)).then(|| self.search(reason))
     }
 
     /// Whether this node has yet to search a range of a network without any printer. Somebody has typed that network for its
@@ -214,14 +223,21 @@ impl RangeRules<'_> {
 
     /// The range has no printer for n1. Four packets to its gateways show whether it is live for n2.
     fn sample(&self) -> Option<DueSurvey> {
+        let row = self.turns.unit.row;
+        let has_sampled = search_log::entry(row, self.me).round_ms > 0;
+        if self.has_printers() {
+            // If the gateway answers a node that the printers ignore, they have access lists, and no firewall is in the way.
+            let is_ignored = RangeReach::of(&row.printers).silent.contains(&self.me);
+            let is_due = is_ignored && self.sweep.finished && !has_sampled;
+            return is_due.then(|| self.due(SearchReason::Sample, SurveyDepth::Gateways));
+        }
+
         // Without a difference, the likely ranges of a large network come first.
-        let is_ready =
-            self.sweep.finished || (self.awaits_second_pass() && self.turns.evidence.area.has_difference());
-        if !is_ready || self.has_printers() {
+        let is_early = self.turns.evidence.area.has_difference() && !self.turns.is_blind(self.me);
+        if !(self.sweep.finished || (self.awaits_second_pass() && is_early)) {
             return None;
         }
 
-        let has_sampled = search_log::entry(self.turns.unit.row, self.me).round_ms > 0;
         let is_due = !has_sampled
             || (!self.turns.stays_with_owner()
                 && self.turns.samples_again(self.me, self.sweep.started_at_ms));

@@ -4,15 +4,11 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SearchReason {
     Owner,
-    HasBegun,
     BetterPlaced,
     Turn,
     Answered,
     NoWitness,
-    ReachesMore,
-    Unconfirmed,
     NodesDiffer,
-    BetterOwner,
     Requested,
     Scheduled,
     Sample,
@@ -35,26 +31,21 @@ impl SearchReason {
     fn name_and_words(self) -> (&'static str, &'static str) {
         match self {
             Self::Owner => ("owner", "it has the range"),
-            Self::HasBegun => ("has-begun", "it has begun this sweep"),
-            Self::BetterPlaced => {
-                ("better-placed", "the range's node hears nothing there, or is behind a branch's line")
-            }
+            Self::BetterPlaced => (
+                "better-placed",
+                "it is pinned to the range, or another node is farther away, hears nothing there, or is behind a branch's line",
+            ),
             Self::Turn => ("turn", "it is its turn"),
             Self::Answered => ("answered", "devices there have answered it"),
-            Self::NoWitness => {
-                ("no-witness", "the nodes that have searched there hear no printer nearby, and it does")
-            }
-            Self::ReachesMore => (
-                "reaches-more",
-                "it reaches printers nearby that are closed to the nodes that have searched there",
+            Self::NoWitness => (
+                "no-witness",
+                "the nodes that have searched there have lost their path, or get no answer from printers nearby",
             ),
-            Self::Unconfirmed => ("unconfirmed", "the path of the sweeping node has failed"),
             Self::NodesDiffer => ("nodes-differ", "printers there answer only some nodes"),
-            Self::BetterOwner => {
-                ("better-owner", "it is pinned to the range, or nearer than the nodes that have searched it")
-            }
             Self::Requested => ("requested", "a person has asked for this range"),
-            Self::BetweenSweeps => ("between-sweeps", "a printer may be switched off during the sweeps"),
+            Self::BetweenSweeps => {
+                ("between-sweeps", "a printer may be switched off during the sweeps, or admit only this node")
+            }
             Self::Scheduled => ("scheduled", "the schedule is due"),
             Self::Sample => ("sample", "a firewall may admit only this node"),
             Self::NoPrinters => ("no-printers", "no node has found a printer in this network"),
@@ -67,5 +58,25 @@ impl SearchReason {
     /// Whether nothing hints at a printer. Such surveys run a few at a time, and leave the rate to other work.
     pub fn is_background(self) -> bool {
         matches!(self, Self::Turn | Self::NoPrinters | Self::BesidePrinters | Self::BetweenSweeps)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    /// The names are taken from this file's text, so that a new reason cannot be left out.
+    #[test]
+    fn manual_explains_every_reason_and_there_are_at_most_twelve() {
+        let source = include_str!("reason.rs").split("fn name_and_words").nth(1).unwrap();
+        let arms = source.split("pub fn").next().unwrap().split("Self::").skip(1);
+        let names = BTreeSet::from_iter(arms.map(|arm| arm.split('"').nth(1).unwrap()));
+
+        let manual = include_str!("../../../../docs/search.md");
+        let section = manual.split("## Which node").nth(1).unwrap().split("\n## ").next().unwrap();
+        let rows = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+
+        assert_eq!(BTreeSet::from_iter(rows), names);
+        assert!(names.len() <= 12);
     }
 }

@@ -42,10 +42,10 @@ impl TestUnit {
         unit
     }
 
-    /// Adds the evidence of a range nearby, whose printer answers only node 1.
+    /// Adds the evidence of a range nearby, whose printer ignores node 3.
     fn close_neighbour(&mut self) {
-        let result = |node| NodeReach { node, answers: node == 1, ..NodeReach::default() };
-        let group = PrinterGroup { hosts: vec![5].into(), nodes: vec![result(1), result(2)] };
+        let result = |node| NodeReach { node, answers: node != 3, ..NodeReach::default() };
+        let group = PrinterGroup { hosts: vec![5].into(), nodes: vec![result(1), result(2), result(3)] };
         let neighbour =
             UnitRow { prefix: "10.0.1.0/24".into(), devices: 1, printers: vec![group], ..self.row.clone() };
         self.evidence =
@@ -71,7 +71,7 @@ impl TestUnit {
 
     /// The nodes that owe a survey, if the schedule's latest slot is at `slot_ms`.
     fn surveys(&self, slot_ms: u64) -> Vec<(u64, SurveyDepth)> {
-        let settings = SurveySettings { silent_every_ms: Some(SILENT_EVERY_MS), between_sweeps: false };
+        let settings = SurveySettings { silent_every_ms: Some(SILENT_EVERY_MS), ..SurveySettings::default() };
         let survey = |node| match self.row.block {
             Some(_) => self.turns().block_survey(node, Millis(slot_ms), settings),
             None => self.turns().range_survey(node, settings),
@@ -153,7 +153,7 @@ fn scheduled_survey_of_a_block_is_owed_by_its_owner_and_one_other_node_until_the
 #[test]
 fn only_a_live_range_of_a_large_network_is_sampled_between_its_passes_if_the_nodes_differ_nearby() {
     let surveys = |segment, first_done, populated, nodes_differ| {
-        let mut unit = TestUnit::range(segment, 2);
+        let mut unit = TestUnit::range(segment, 3);
         let passes = Some(PassMark { first_done, populated, ..PassMark::default() });
         unit.row.sweep = Some(SweepMark { started_at_ms: START, passes, ..SweepMark::default() });
         if nodes_differ {

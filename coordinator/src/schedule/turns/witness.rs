@@ -4,33 +4,23 @@
 
 use quire_proto::store::NodeSearch;
 
-use super::{SEARCH_VALID_MS, SearchReason, SweepTurn, UnitTurns};
+use super::{SEARCH_VALID_MS, UnitTurns};
+use crate::network::block::Block;
 use crate::schedule::evidence::{ReachPattern, ReachPatterns};
 use crate::store::search_log;
-
-/// An open sweep of a block without printers goes by the rest of the network once that has so many ranges with printers.
-/// The first few may be closed to a node by chance.
-const MIN_DISTANT_RANGES: u32 = 8;
-
-/// The node of a search, and those that have continued it.
-fn nodes_of(search: &NodeSearch) -> impl Iterator<Item = u64> {
-    std::iter::once(search.node).chain(search.continued_by.iter().copied())
-}
+use crate::store::unit_view::BlockLog;
 
 impl UnitTurns<'_> {
-    /// The ranges with printers that speak for this unit: those of its area, or else of its network.
+    /// The ranges with printers that speak for this unit: those of its area or, after the first sweep, of its network. Until
+    /// then, a node that has found nothing may just not have got to its part.
     fn nearby(&self) -> &ReachPatterns {
         let evidence = self.evidence;
-        let is_enough = self.is_finished() || evidence.network.count(|_| true) >= MIN_DISTANT_RANGES;
-        if evidence.area.iter().next().is_none() && is_enough { &evidence.network } else { &evidence.area }
-    }
-
-    fn is_finished(&self) -> bool {
-        self.unit.row.sweep.as_ref().is_some_and(|sweep| sweep.finished)
+        let is_swept = self.unit.row.swept_at_ms > 0;
+        if evidence.area.is_empty() && is_swept { &evidence.network } else { &evidence.area }
     }
 
     /// Whether a node has probed printers nearby, and hears none.
-    pub(super) fn is_blind(&self, id: u64) -> bool {
+    pub fn is_blind(&self, id: u64) -> bool {
         let hears = |pattern: &ReachPattern| match self.node(id) {
             Some(node) => pattern.vouches_for(node),
             None => pattern.reach.hearing.contains(&id),
@@ -39,79 +29,76 @@ impl UnitTurns<'_> {
             && !self.nearby().iter().any(hears)
     }
 
-    fn searches_since(&self, since_ms: u64) -> impl Iterator<Item = &NodeSearch> {
-        search_log::of(self.unit.row)
-            .nodes
-            .iter()
-            .filter(move |search| search.searched_at_ms >= since_ms.max(1))
+    /// The unit's searches, each as the node that began it and those that have continued it.
+    fn searches_since(&self, since_ms: u64) -> Vec<Vec<u64>> {
+        let entries = search_log::of(self.unit.row).nodes.iter();
+        let nodes = |entry: &NodeSearch| [&[entry.node], &entry.continued_by[..]].concat();
+        entries.filter(|entry| entry.searched_at_ms >= since_ms.max(1)).map(nodes).collect()
     }
 
-    /// The time from which a node's search of all addresses still counts. The paced search keeps that of a block current.
-    fn valid_since_ms(&self) -> u64 {
-        let began_at_ms = search_log::began_at_ms(self.unit.row);
-        let expired_ms = if self.unit.is_block() { 0 } else { began_at_ms.saturating_sub(SEARCH_VALID_MS) };
-        expired_ms.max(self.unit.row.asked_at_ms).min(began_at_ms).max(1)
-    }
-
-    /// Whether only blind nodes have searched the unit in its latest sweep, although some node hears printers nearby.
-    pub fn lacks_witness(&self) -> bool {
-        let mut searches = self.searches_since(search_log::began_at_ms(self.unit.row)).peekable();
+    /// Whether each of these searches had a blind node, although some node hears printers nearby.
+    fn are_unwitnessed(&self, searches: &[Vec<u64>]) -> bool {
         let is_heard = |pattern: &ReachPattern| {
             pattern.reach.hearing.iter().any(|id| self.node(*id).is_none_or(|node| pattern.vouches_for(node)))
         };
 
-        searches.peek().is_some()
-            && searches.all(|search| nodes_of(search).any(|node| self.is_blind(node)))
+        !searches.is_empty()
+            && searches.iter().all(|nodes| nodes.iter().any(|node| self.is_blind(*node)))
             && self.nearby().iter().any(is_heard)
     }
 
-    /// One of the working nodes for which these ranges vouch, if possible not a branch's. They alternate, because a repeat
-    /// counts as a turn.
-    pub(super) fn witness<'p>(
-        &self,
-        patterns: impl Iterator<Item = &'p ReachPattern> + Clone,
-    ) -> Option<u64> {
-        let witnesses =
-            self.nodes.iter().filter(|node| patterns.clone().any(|pattern| pattern.vouches_for(node)));
-        witnesses.map(|node| node.id).min_by_key(|node| {
-            (self.evidence.distant.contains(node), self.searched_at_ms(*node), self.weight(*node))
-        })
-    }
-
-    /// The one node that is to repeat the unit's search now. When it has, another may be next.
-    pub(super) fn repeat(&self) -> Option<SweepTurn> {
-        search_log::current_sweep(self.unit.row)?;
-        if !self.nearby().has_difference() {
-            return None;
-        }
-
-        // A firewall passes only SNMP, and only from n1. n2 has swept this range, and n1 has found printers in the next.
-        if self.lacks_witness() {
-            let patterns = Vec::from_iter(self.nearby().iter());
-            let node = self.witness(patterns.iter().copied())?;
-            return Some(SweepTurn { node, reason: SearchReason::NoWitness });
-        }
-
-        // n2 hears the office's printers, but a range nearby admits only n1. This one may be behind the same firewall.
-        let searches = Vec::from_iter(self.searches_since(self.valid_since_ms()));
-        if !self.is_finished() || searches.is_empty() {
-            return None;
-        }
-        let is_closed_to_all = |pattern: &&ReachPattern| {
-            searches.iter().all(|search| nodes_of(search).any(|node| pattern.reach.silent.contains(&node)))
+    /// Whether only blind nodes have searched the unit, or a range of it, in its latest sweep.
+    pub fn lacks_witness(&self) -> bool {
+        let row = self.unit.row;
+        let divided = self.unit.as_block().and_then(BlockLog::division).and_then(|_| Block::of(row));
+        let Some(block) = divided else {
+            return self.are_unwitnessed(&self.searches_since(search_log::began_at_ms(row)));
         };
-        let closed = Vec::from_iter(self.evidence.area.iter().filter(is_closed_to_all));
-        let node = self.witness(closed.iter().copied())?;
-        Some(SweepTurn { node, reason: SearchReason::ReachesMore })
+
+        let log = search_log::of(row);
+        let is_any_blind = log.nodes.iter().any(|entry| self.is_blind(entry.node));
+        is_any_blind
+            && block.rowless().iter().any(|octet| {
+                let finished = search_log::finishers(log, octet).map(|node| vec![node]);
+                let present = Vec::from_iter(search_log::probers(log, octet));
+                self.are_unwitnessed(&Vec::from_iter(finished.chain([present])))
+            })
     }
 
-    /// The node that is to replace a block's sweep with its own. A later sweep by a blind node may end first, because it is
-    /// that node's turn to find what only it reaches.
-    pub fn block_repeat(&self) -> Option<SweepTurn> {
-        let may_replace = self.is_finished() || self.unit.row.swept_at_ms == 0;
-        if !self.unit.is_block() || !may_replace || self.stays_with_owner() {
-            return None;
-        }
-        self.repeat()
+    /// The working nodes of which one should repeat a range, if possible none in a branch. `latest` are its searches in this
+    /// sweep, and `valid` all that still count.
+    pub(super) fn witnesses(&self, latest: &[Vec<u64>], valid: &[Vec<u64>], is_finished: bool) -> Vec<u64> {
+        let is_closed_to_all = |pattern: &&ReachPattern| {
+            valid.iter().all(|nodes| nodes.iter().any(|node| pattern.reach.silent.contains(node)))
+        };
+
+        let patterns = if self.are_unwitnessed(latest) {
+            // A firewall passes only SNMP, and only from n1. n2 has swept this range, and n1 has found printers in the next.
+            Vec::from_iter(self.nearby().iter())
+        } else if is_finished && !valid.is_empty() {
+            // n2 hears the office's printers, but a range nearby admits only n1. This one may be behind the same firewall.
+            Vec::from_iter(self.evidence.area.iter().filter(is_closed_to_all))
+        } else {
+            return Vec::new();
+        };
+
+        let vouched =
+            self.nodes.iter().filter(|node| patterns.iter().any(|pattern| pattern.vouches_for(node)));
+        let (distant, near): (Vec<u64>, Vec<u64>) =
+            vouched.map(|node| node.id).partition(|node| self.evidence.distant.contains(node));
+        if near.is_empty() { distant } else { near }
+    }
+
+    /// The one node that is to repeat the search of a range with a row now. They alternate, because a repeat counts as a turn.
+    pub(super) fn witness(&self) -> Option<u64> {
+        let row = self.unit.row;
+        let sweep = search_log::current_sweep(row).filter(|_| self.nearby().has_difference())?;
+
+        let began_at_ms = sweep.started_at_ms;
+        let valid_since_ms =
+            began_at_ms.saturating_sub(SEARCH_VALID_MS).max(row.asked_at_ms).min(began_at_ms);
+        let latest = self.searches_since(began_at_ms);
+        let witnesses = self.witnesses(&latest, &self.searches_since(valid_since_ms), sweep.finished);
+        witnesses.into_iter().min_by_key(|node| (self.searched_at_ms(*node), self.weight(*node)))
     }
 }

@@ -2,7 +2,9 @@
 
 mod by_day;
 mod differences;
+mod first_answer;
 mod marks;
+mod shares;
 mod site;
 mod slash_8;
 
@@ -16,7 +18,7 @@ use super::*;
 use crate::network::block::{self, OctetSet};
 use crate::store::rows::DAY_MS;
 use crate::store::{ranges, search_log};
-use crate::version::{VERSION_14, VERSION_15, VERSION_16};
+use crate::version::{VERSION_14, VERSION_15, VERSION_16, VERSION_17};
 
 const WEEK: u64 = 7 * DAY_MS;
 const SLASH_8: &str = "segments = [{ prefix = '10.0.0.0/8', confirm_large = true }]";
@@ -28,7 +30,7 @@ const ONE_SWEEP: u64 = 16 * 3 * 256;
 
 impl SearchSite {
     fn swept(discovery: &str) -> SearchSite {
-        let mut site = SearchSite::new(discovery, VERSION_16);
+        let mut site = SearchSite::new(discovery, VERSION_17);
         site.settle();
         site
     }
@@ -68,7 +70,7 @@ impl SearchSite {
 #[test]
 fn first_sweep_finds_the_ranges_that_admit_one_node_even_if_each_node_is_killed() {
     for (discovery, kills) in [(IN_BLOCKS, 0), (IN_BLOCKS, 3), (IN_ROWS, 0), (IN_ROWS, 3)] {
-        let mut site = SearchSite::new(discovery, VERSION_16);
+        let mut site = SearchSite::new(discovery, VERSION_17);
         (0..12).for_each(|third| site.add_range(0, third, Some(1 + u64::from(third / 2 % 3))));
 
         for node in 1..=kills {
@@ -85,7 +87,7 @@ fn first_sweep_finds_the_ranges_that_admit_one_node_even_if_each_node_is_killed(
 #[test]
 fn three_sweeps_find_lone_printers_and_those_in_an_open_range_that_admit_one_node() {
     for discovery in [IN_BLOCKS, IN_ROWS] {
-        let mut site = SearchSite::new(discovery, VERSION_16);
+        let mut site = SearchSite::new(discovery, VERSION_17);
         site.add_range(0, 0, None);
         for node in 1..=3 {
             site.add_printer(0, 80 + node, Some(node.into()));
@@ -129,7 +131,7 @@ fn new_node_searches_at_once_what_is_pinned_to_it_and_the_rest_only_if_it_reache
     {
         let mut site = SearchSite::new(
             &format!("{discovery}\n[[placement]]\nsegment = '10.0.9.0/24'\npin = 'n4'"),
-            VERSION_16,
+            VERSION_17,
         );
         site.add_range(0, 0, None);
         if reaches_more {
@@ -170,7 +172,7 @@ fn forbidden_node_takes_no_turn_and_sends_no_sample() {
     for discovery in [IN_BLOCKS, IN_ROWS] {
         let mut site = SearchSite::new(
             &format!("{discovery}\n[[placement]]\nsegment = '10.0.0.0/21'\nforbid = ['n2']"),
-            VERSION_16,
+            VERSION_17,
         );
         site.add_range(0, 3, Some(2));
         site.add_range(0, 12, Some(2));
@@ -184,7 +186,7 @@ fn forbidden_node_takes_no_turn_and_sends_no_sample() {
 
 #[test]
 fn finder_sweeps_the_new_row_and_knows_who_answered() {
-    let mut site = SearchSite::new(IN_BLOCKS, VERSION_16);
+    let mut site = SearchSite::new(IN_BLOCKS, VERSION_17);
     let owner = site.rows()[0].node;
     let finder = owner % 3 + 1;
     site.add_printer(0, 254, Some(finder));
@@ -226,10 +228,12 @@ fn nodes_share_the_limit_on_logins_and_cannot_return_to_an_earlier_sweep() {
 
 #[test]
 fn schedule_covers_the_live_and_likely_ranges_and_finds_a_new_gateway() {
-    let mut site = SearchSite::swept(IN_BLOCKS);
-    site.add_range(0, 9, None);
+    let mut site = SearchSite::new(IN_BLOCKS, VERSION_17);
+    site.add_range(0, 11, None);
+    site.settle();
+    site.add_range(0, 7, None);
 
-    assert_eq!(site.searched_after(|site| site.now += 4 * DAY_MS), [8, 9, 10]);
+    assert_eq!(site.searched_after(|site| site.now += 4 * DAY_MS), [7, 11]);
     assert_eq!(site.missing(), 0);
 
     let silent = ranges::unit(&site.state.tables, &"any:10.0.2.0/24".parse().unwrap()).unwrap().unwrap();
@@ -239,7 +243,7 @@ fn schedule_covers_the_live_and_likely_ranges_and_finds_a_new_gateway() {
 #[test]
 #[ignore = "full tier"]
 fn live_range_follows_the_schedule_while_its_block_is_being_swept() {
-    let mut site = SearchSite::new("segments = ['10.0.0.0/15']", VERSION_16);
+    let mut site = SearchSite::new("segments = ['10.0.0.0/15']", VERSION_17);
     site.hosts.insert(Ipv4Addr::new(10, 0, 9, 1), TestHost { is_printer: false, admits: None });
     assert!((0..5).all(|_| site.tick()));
 
@@ -251,7 +255,7 @@ fn live_range_follows_the_schedule_while_its_block_is_being_swept() {
 
 #[test]
 fn frequent_requests_starve_no_range_and_the_last_one_covers_all() {
-    let mut site = SearchSite::new(IN_BLOCKS, VERSION_16);
+    let mut site = SearchSite::new(IN_BLOCKS, VERSION_17);
     site.tick_ms = 4_000;
     for _ in 0..12 {
         assert!((0..4).all(|_| site.tick()));
@@ -319,7 +323,7 @@ fn upgrade_in_the_middle_of_a_sweep_continues_it_and_adds_the_samples() {
     assert_eq!(site.traffic[&Ipv4Addr::new(10, 0, 12, 0)].packets, 3 * 256 + 7 + 2 * 4);
 
     // The nodes differ, so from the next version on, the other two search the silent ranges too.
-    site.apply(Kind::Upgrade(Upgrade { version: VERSION_16 }));
+    site.apply(Kind::Upgrade(Upgrade { version: VERSION_17 }));
     site.settle();
     let completed = &site.traffic[&Ipv4Addr::new(10, 0, 12, 0)].completed;
     assert_eq!((completed.len(), BTreeSet::from_iter(completed.iter().map(|(_, node)| *node)).len()), (3, 3));

@@ -51,8 +51,6 @@ struct RunningSweep {
     measures_cost: bool,
     /// A person has named its range.
     is_urgent: bool,
-    /// Its probes find as much as the likeliest steps of a block do.
-    is_likely: bool,
 }
 
 type RunningSweeps = BTreeMap<UnitId, RunningSweep>;
@@ -94,12 +92,9 @@ impl Searcher {
         SearchLoad {
             sweeps: self.sweeps.len(),
             routine_sweeps: self.sweeps.values().filter(|running| !running.is_urgent).count(),
-            likely_sweeps: self.sweeps.values().filter(|running| running.is_likely).count(),
             foreground_surveys: self.surveys.foreground_count(),
-            likely_surveys: self.surveys.likely_count(),
             has_block_search: self.blocks.is_busy(),
             has_block_steps: self.blocks.has_running_steps(),
-            block_discount: self.blocks.discount(),
             has_gateway_sample: self.gateways.holds_others(),
             waits_for_peers: work.scheduler.waits_for_peers(clock::now()),
             is_in_branch: self.turns.line_users().is_some(),
@@ -313,7 +308,6 @@ impl Searcher {
             epoch,
             started_at: clock::monotonic(),
             is_urgent,
-            is_likely: is_rushed || sweep.has_unprobed_addresses(),
             measures_cost: is_from_start && !sweep.is_second_pass() && load.measures_sweep_cost(),
         };
         self.sweeps.insert(unit.clone(), running);

@@ -6,8 +6,8 @@ use quire_cluster::clock;
 use quire_coordinator::schedule::scheduler::SWEEP_RETRY_AFTER_MS;
 use quire_coordinator::schedule::search_load::SearchLoad;
 use quire_coordinator::schedule::turns::{DueSurvey, SearchReason, UnitTurns};
+use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
-use quire_coordinator::store::{rows, search_log};
 use quire_proto::id::{Millis, UnitId};
 use quire_proto::store::UnitRow;
 use tokio_util::sync::CancellationToken;
@@ -46,8 +46,6 @@ struct OwedSurvey {
 struct RunningSurvey {
     due: DueSurvey,
     stop: CancellationToken,
-    /// It reads answers, or is in a small network.
-    is_likely: bool,
 }
 
 #[derive(Default)]
@@ -74,10 +72,6 @@ impl RangeSurveys {
 
     pub(super) fn foreground_count(&self) -> usize {
         self.running.len() - self.running_count(Urgency::Background)
-    }
-
-    pub(super) fn likely_count(&self) -> usize {
-        self.running.values().filter(|survey| survey.is_likely).count()
     }
 
     /// Queues the survey that a range is owed. One under way goes on while this node may search there.
@@ -125,13 +119,12 @@ impl RangeSurveys {
         {
             let Some(&OwedSurvey { due, hops, .. }) = self.owed.get(&id) else { continue };
             let Some(row) = rows::unit(&work.host.view(), &id)? else { continue };
-            let is_likely = urgency == Urgency::Answers || search_log::is_in_small_network(&row);
             let survey =
                 UnitProbe::beside_sweeps(&work.context, UnitRow { hops, ..row }, RunPurpose::Survey)?;
 
             let context = work.context.clone();
             let stop = CancellationToken::new();
-            self.running.insert(id.clone(), RunningSurvey { due, stop: stop.clone(), is_likely });
+            self.running.insert(id.clone(), RunningSurvey { due, stop: stop.clone() });
             self.tasks.spawn(async move {
                 let ended =
                     stop.run_until_cancelled(catch_panic(id.clone(), survey.run_survey(&context, due))).await;

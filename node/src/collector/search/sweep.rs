@@ -85,12 +85,6 @@ impl UnitSweep {
         self.progress.is_second_pass()
     }
 
-    /// Whether most of the range has yet to get its first probe. A range that a block has found may have had nearly all.
-    pub(super) fn has_unprobed_addresses(&self) -> bool {
-        let sampled = self.probe.row.sweep.as_ref().map_or(0, |sweep| OctetSet::decode(&sweep.sampled).len());
-        !self.is_second_pass() && sampled < 128
-    }
-
     /// Runs the pass to its end. Returns at once if `stop` is cancelled.
     pub(crate) async fn run(mut self, context: &TaskContext, stop: &CancellationToken) -> TaskOutcome {
         tokio::select! {

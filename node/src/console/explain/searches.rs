@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quire_cluster::clock;
+use quire_coordinator::network::block::{self, Block};
 use quire_coordinator::planner::Searchers;
 use quire_coordinator::schedule::evidence::ReachEvidence;
 use quire_coordinator::schedule::turns::{SearchReason, SurveyDepth, SurveySettings, UnitTurns};
@@ -46,8 +47,19 @@ pub(super) fn of_range(
     let evidence = ReachEvidence::of_rows(&units, cluster_version).around(unit);
     let turns = UnitTurns { unit, nodes: &nodes, evidence: &evidence };
 
-    let sweep = turns.sweep_turn();
-    let work = if search_log::open_sweep(row).is_some() { "sweeps it now" } else { "makes its next sweep" };
+    // The shares of a block hold for its present sweep. Those of the next one depend on who asks for it.
+    let octet = id.prefix().and_then(block::as_range).map(block::octet_of);
+    let shares = Block::of(row).map(|block| turns.block_shares(&block)).unwrap_or_default();
+    let share = shares.iter().find(|share| Some(share.octet) == octet);
+    let sweep = share.map_or_else(|| turns.sweep_turn(), |share| share.turn);
+
+    let work = match share {
+        _ if search_log::open_sweep(row).is_some() => "sweeps it now",
+        Some(share) if !share.is_reopened && search_log::current_sweep(row).is_some() => {
+            "has it in the latest sweep"
+        }
+        _ => "makes its next sweep",
+    };
     let mut searches = BTreeMap::from([(sweep.node, vec![explained(work, sweep.reason, None)])]);
 
     let surveys = SurveySettings::of(&settings.discovery, cluster_version);
@@ -61,7 +73,7 @@ pub(super) fn of_range(
 
         let work = match due.depth {
             SurveyDepth::Answers => "reads some addresses",
-            SurveyDepth::Sample => "samples it",
+            SurveyDepth::Gateways | SurveyDepth::Sample => "samples it",
             SurveyDepth::Search if row.block.is_some() => "searches it if it looks live",
             SurveyDepth::Search => "searches its silent addresses",
         };

@@ -1,7 +1,7 @@
 //! Tests of printers that are on only during an office's hours, and of the total of a search's progress.
 
 use super::*;
-use crate::schedule::turns::SurveySettings;
+use crate::schedule::turns::{BETWEEN_SWEEPS_MS, SurveySettings};
 use crate::schedule::unit_totals::UnitTotals;
 
 /// The hours of UTC at which offices open at 08:00: in Berlin, New York and Auckland.
@@ -9,7 +9,7 @@ const OPENING_HOURS: [u64; 3] = [7, 13, 20];
 
 /// For eight weeks, adds a printer to a live range and a new branch every eight days. Returns how many were not listed by then.
 fn missed_in_eight_weeks(discovery: &str, opens_at_hour: u64) -> usize {
-    let mut site = SearchSite::new(discovery, VERSION_16);
+    let mut site = SearchSite::new(discovery, VERSION_17);
     site.add_range(0, 0, None);
     site.settle();
     site.opens_at_hour = Some(opens_at_hour);
@@ -34,11 +34,7 @@ fn missed_in_eight_weeks(discovery: &str, opens_at_hour: u64) -> usize {
 fn printer_that_is_on_only_by_day_is_listed_within_eight_days_in_any_time_zone() {
     for discovery in [IN_BLOCKS, IN_ROWS] {
         for hour in OPENING_HOURS {
-            assert_eq!(
-                missed_in_eight_weeks(&format!("{discovery}\nbetween_sweeps = true"), hour),
-                0,
-                "{discovery}, {hour}"
-            );
+            assert_eq!(missed_in_eight_weeks(discovery, hour), 0, "{discovery}, {hour}");
         }
     }
 }
@@ -46,13 +42,60 @@ fn printer_that_is_on_only_by_day_is_listed_within_eight_days_in_any_time_zone()
 #[test]
 #[ignore = "full tier"]
 fn sweeps_at_night_alone_miss_a_printer_that_is_on_only_by_day() {
-    assert!(missed_in_eight_weeks(IN_ROWS, OPENING_HOURS[0]) >= 12);
+    assert!(missed_in_eight_weeks(&format!("{IN_ROWS}\nbetween_sweeps = false"), OPENING_HOURS[0]) >= 12);
+}
+
+#[test]
+fn slots_meet_ten_hours_of_the_working_days_within_eight_days_and_four_hours_within_four_weeks() {
+    for (open_hours, days) in [(10, 8), (4, 28)] {
+        let is_open = |at_ms: u64| at_ms % WEEK < 5 * DAY_MS && at_ms % DAY_MS < open_hours * HOUR;
+
+        for first_ms in (0..WEEK).step_by(MINUTE as usize) {
+            let mut slots =
+                (0..days * DAY_MS / BETWEEN_SWEEPS_MS).map(|slot| first_ms + slot * BETWEEN_SWEEPS_MS);
+            assert!(slots.any(is_open), "{open_hours} hours, first slot at {first_ms}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn printers_that_are_on_for_four_hours_of_each_working_day_are_listed_within_four_weeks() {
+    let mut site = SearchSite::new(IN_ROWS, VERSION_17);
+    (0..16).for_each(|third| site.add_range(0, third, None));
+    site.settle();
+
+    (0..16).for_each(|third| site.add_printer(third, 7, None));
+    site.opens_at_hour = Some(9);
+    site.open_hours = 4;
+    for _ in 0..28 * 24 * 4 {
+        site.now += HOUR / 4;
+        site.settle();
+    }
+    assert_eq!(site.missing(), 0);
+}
+
+#[test]
+fn nodes_take_turns_at_the_probes_between_sweeps_and_find_what_admits_only_one() {
+    let mut site = SearchSite::new("segments = ['10.0.0.0/24']", VERSION_17);
+    site.add_range(0, 0, None);
+    site.settle();
+    site.now += DAY_MS;
+    site.settle();
+
+    site.add_printer(0, 77, Some(site.rows()[0].node % 3 + 1));
+    site.traffic.clear();
+    for _ in 0..3 {
+        site.now += BETWEEN_SWEEPS_MS;
+        site.settle();
+    }
+    assert_eq!(site.missing(), 0);
 }
 
 #[test]
 fn probes_between_sweeps_send_only_samples_to_silent_ranges() {
     for discovery in [IN_BLOCKS, IN_ROWS] {
-        let mut site = SearchSite::new(&format!("{discovery}\nbetween_sweeps = true"), VERSION_16);
+        let mut site = SearchSite::new(discovery, VERSION_17);
         site.add_range(0, 4, None);
         site.settle();
 
@@ -64,7 +107,7 @@ fn probes_between_sweeps_send_only_samples_to_silent_ranges() {
 #[test]
 fn silent_range_moves_through_the_hours_and_the_weekdays_within_its_period() {
     let discovery = crate::settings::Settings::default().discovery;
-    let period_ms = SurveySettings::of(&discovery, VERSION_16).silent_every_ms.unwrap();
+    let period_ms = SurveySettings::of(&discovery, VERSION_17).silent_every_ms.unwrap();
     let range = "10.3.7.0/24".parse().unwrap();
 
     let slots = std::iter::successors(Some(0), |after| Some(block::next_slot_ms(range, period_ms, *after)));
@@ -76,7 +119,7 @@ fn silent_range_moves_through_the_hours_and_the_weekdays_within_its_period() {
 
 #[test]
 fn progress_of_a_first_a_requested_and_a_scheduled_search_has_one_total() {
-    let mut site = SearchSite::new(IN_ROWS, VERSION_16);
+    let mut site = SearchSite::new(IN_ROWS, VERSION_17);
     site.tick_ms = 4_000;
     let starts: [fn(&mut SearchSite); 3] = [|_| (), |site| site.request(""), |site| site.now += 4 * DAY_MS];
 

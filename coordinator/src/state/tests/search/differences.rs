@@ -7,7 +7,7 @@ use crate::doubts::SiteCoverage;
 
 impl SearchSite {
     pub(super) fn with_nodes(discovery: &str, nodes: u64) -> SearchSite {
-        let mut site = SearchSite::new(discovery, VERSION_16);
+        let mut site = SearchSite::new(discovery, VERSION_17);
         (4..=nodes).for_each(|node| site.start(node));
         (nodes + 1..=3).for_each(|node| site.kill(node));
         site
@@ -22,7 +22,7 @@ impl SearchSite {
 
 #[test]
 fn answer_in_a_range_that_another_node_has_found_is_read_by_the_node_that_heard_it() {
-    for (version, missing) in [(VERSION_15, 1), (VERSION_16, 0)] {
+    for (version, missing) in [(VERSION_15, 1), (VERSION_17, 0)] {
         let mut site = SearchSite::new(IN_BLOCKS, version);
         site.add_range(0, 0, None);
         site.settle();
@@ -64,7 +64,7 @@ fn one_sweep_finds_all_printers_behind_a_firewall_that_passes_only_snmp_from_one
 #[test]
 fn ranges_beside_one_that_admits_one_node_are_searched_by_it_although_all_hear_another() {
     for discovery in [IN_BLOCKS, IN_ROWS] {
-        let mut site = SearchSite::new(discovery, VERSION_16);
+        let mut site = SearchSite::new(discovery, VERSION_17);
         site.add_range(0, 0, None);
         site.add_range(0, 1, Some(2));
         (2..16).for_each(|third| site.add_printer(third, 77, Some(2)));
@@ -76,7 +76,7 @@ fn ranges_beside_one_that_admits_one_node_are_searched_by_it_although_all_hear_a
 
 #[test]
 fn late_firewall_rule_reopens_the_silent_ranges_and_they_are_a_doubt_while_the_witness_is_away() {
-    let mut site = SearchSite::new(IN_ROWS, VERSION_16);
+    let mut site = SearchSite::new(IN_ROWS, VERSION_17);
     site.add_range(0, 0, None);
     site.settle();
 
@@ -97,7 +97,7 @@ fn late_firewall_rule_reopens_the_silent_ranges_and_they_are_a_doubt_while_the_w
 #[test]
 fn requested_sweeps_give_further_turns_to_nodes_that_hear_no_printer_nearby() {
     for discovery in [IN_BLOCKS, IN_ROWS] {
-        let mut site = SearchSite::new(discovery, VERSION_16);
+        let mut site = SearchSite::new(discovery, VERSION_17);
         site.add_range(0, 0, Some(1));
         for sweep in 0..6 {
             if sweep == 3 {
@@ -166,7 +166,7 @@ fn printer_beside_a_known_one_is_found_within_a_day_without_any_evidence_and_the
 
 #[test]
 fn node_in_a_branch_leaves_the_empty_space_to_the_others() {
-    let mut site = SearchSite::new("segments = ['10.0.0.0/15']", VERSION_16);
+    let mut site = SearchSite::new("segments = ['10.0.0.0/15']", VERSION_17);
     site.branch_node = Some(3);
     (0..4).for_each(|third| site.add_range(0, third, None));
     site.settle();

@@ -170,8 +170,8 @@ fn range_leaves_its_block_with_the_nodes_that_have_searched_it() {
     let log = SearchLog { nodes: nodes.to_vec(), began_at_ms: 20, ..SearchLog::default() };
     let block = UnitRow { search: Some(log), ..UnitRow::default() };
 
-    assert_eq!(searches::log_of_range(&block, false).unwrap().nodes, nodes[..1]);
-    assert_eq!(searches::log_of_range(&block, true).unwrap().nodes, nodes[..2]);
+    assert_eq!(searches::log_of_range(&block, 0, false).unwrap().nodes, nodes[..1]);
+    assert_eq!(searches::log_of_range(&block, 0, true).unwrap().nodes, nodes[..2]);
 }
 
 #[test]

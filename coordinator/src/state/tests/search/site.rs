@@ -23,7 +23,7 @@ use crate::schedule::turns::{DueSurvey, SearchReason, SurveyDepth, SurveySetting
 use crate::settings::Settings;
 use crate::store::search_log;
 use crate::store::unit_view::UnitView;
-use crate::version::{VERSION_15, VERSION_16};
+use crate::version::{VERSION_15, VERSION_17};
 
 pub(super) const RATE: u64 = 500;
 pub(super) const MINUTE: u64 = 60_000;
@@ -65,11 +65,14 @@ pub(super) struct SearchSite {
     pub(super) closed_packets: u64,
     /// Those of `packets` that the paced search has sent.
     pub(super) paced_packets: u64,
-    /// If set, hosts are on only for ten hours from this hour of UTC, on five days of the week.
+    /// If set, hosts are on only for `open_hours` from this hour of UTC, on five days of the week.
     pub(super) opens_at_hour: Option<u64>,
+    pub(super) open_hours: u64,
+    /// A firewall drops all packets.
+    pub(super) is_closed: bool,
     /// No silence is confirmed.
     pub(super) has_outage: bool,
-    /// The node whose reach probes no printer answers.
+    /// The node that no host answers.
     pub(super) ignored_node: Option<u64>,
     /// The node that is one hop farther from all printers.
     pub(super) branch_node: Option<u64>,
@@ -84,6 +87,7 @@ pub(super) struct SearchSite {
     /// Those that have sent nothing in the latest tick.
     idle: BTreeSet<u64>,
     range_rows: BTreeMap<UnitId, UnitRow>,
+    best_answer: i32,
     seq: u64,
 }
 
@@ -101,6 +105,8 @@ impl SearchSite {
             paced_packets: 0,
             has_outage: false,
             opens_at_hour: None,
+            open_hours: 10,
+            is_closed: false,
             ignored_node: None,
             branch_node: None,
             block_packets: BTreeMap::new(),
@@ -111,6 +117,7 @@ impl SearchSite {
             searches: BTreeMap::new(),
             idle: BTreeSet::new(),
             range_rows: BTreeMap::new(),
+            best_answer: 0,
             seq: 0,
         };
 
@@ -134,7 +141,7 @@ impl SearchSite {
             id,
             name: format!("n{id}"),
             zone: "hq".into(),
-            cluster_version: VERSION_16,
+            cluster_version: VERSION_17,
             ..Member::default()
         };
         self.state.tables.change(|tables| tables.put(Table::Members, &number_key(id), &member));
@@ -242,6 +249,13 @@ impl SearchSite {
             vec![Observation { seq: self.seq, at_ms: self.now, ..observation }.encode_to_vec().into()];
         self.state.apply_at(self.now, Kind::Record(Record { node, observations }));
         self.follow(&id);
+
+        // A network's first answer changes its other units too.
+        let answer = self.range_rows.get(&id).map(|row| search_log::of(row).best_answer);
+        if answer > Some(self.best_answer) {
+            self.best_answer = answer.unwrap();
+            self.follow_all();
+        }
     }
 
     pub(super) fn mark(&mut self, node: u64, row: &UnitRow, what: What) {
@@ -328,12 +342,12 @@ impl SearchSite {
         has_changed || !reports.is_empty()
     }
 
-    /// The packets of each node in one tick. The leader divides the rate by the value of their steps.
+    /// The packets of each node in one tick. A node in a branch is held to its line's part of the rate.
     fn shares(&self) -> Vec<(u64, u64)> {
-        let request = |(node, search): (&u64, &BlockSearch)| ShareRequest {
-            demand: if self.idle.contains(node) && !search.is_searching() { 0.0 } else { 1.0 },
-            owns_units: true,
-            discount: if search.is_searching() { search.discount() } else { 0 },
+        let request = |(node, search): (&u64, &BlockSearch)| {
+            let line_share = self.evidence.line_users(*node).map(|users| 0.2 / f64::from(users));
+            let is_idle = self.idle.contains(node) && !search.is_searching();
+            ShareRequest { demand: if is_idle { 0.0 } else { line_share.unwrap_or(1.0) }, owns_units: true }
         };
         let shares = fair_shares(&Vec::from_iter(self.searches.iter().map(request)));
 
@@ -435,9 +449,9 @@ impl SearchSite {
         let is_open = |hour: u64| {
             // Day 4 of the epoch is a Monday.
             let hour_of_week = (self.now / HOUR - 4 * 24 - hour) % 168;
-            hour_of_week < 120 && hour_of_week % 24 < 10
+            hour_of_week < 120 && hour_of_week % 24 < self.open_hours
         };
-        if !self.opens_at_hour.is_none_or(is_open) {
+        if self.is_closed || self.ignored_node == Some(node) || !self.opens_at_hour.is_none_or(is_open) {
             return Vec::new();
         }
 
@@ -464,8 +478,15 @@ impl SearchSite {
                     result.answered.insert(ip.octets()[3]);
                 }
             }
+        } else if step.is_light {
+            self.count(node, subnet, 256);
         } else {
             self.second_pass(node, subnet);
+        }
+
+        if step.order.before.is_probed() {
+            let printers = self.visible(node, subnet).into_iter().filter(|(_, is_printer)| *is_printer);
+            result.answered = printers.map(|(ip, _)| ip.octets()[3]).collect();
         }
 
         *self.block_packets.entry(node).or_default() += self.packets - before;
@@ -551,12 +572,14 @@ impl SearchSite {
 
         let has_gateway = self.visible(node, subnet).iter().any(|(ip, _)| matches!(ip.octets()[3], 1 | 254));
         let is_between_sweeps = due.reason == SearchReason::BetweenSweeps;
-        let is_live = search_log::is_live(row);
+        let is_live = search_log::is_live(row) && due.depth != SurveyDepth::Gateways;
         let is_search = due.depth == SurveyDepth::Search || (has_gateway && !is_live);
 
         if is_search || is_live {
             self.first_pass(node, subnet, 0..=u8::MAX, false);
-            if is_search {
+            if is_between_sweeps {
+                self.count(node, subnet, 256);
+            } else if is_search {
                 self.second_pass(node, subnet);
             }
             self.read_printers(node, row, (0..=u8::MAX).collect());

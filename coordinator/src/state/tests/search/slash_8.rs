@@ -66,6 +66,20 @@ fn segmented_slash_8_takes_ten_minutes_and_few_packets_go_into_closed_ranges() {
     assert!(packets / 3 <= 10 * 60 * RATE && closed <= packets / 20, "{packets}, {closed}");
 }
 
+#[test]
+#[ignore = "full tier"]
+fn node_that_no_host_answers_delays_the_others_by_less_than_half() {
+    let packets = [None, Some(3)].map(|ignored_node| {
+        let mut site = campus_slash_8(1, 3, false);
+        site.ignored_node = ignored_node;
+        minutes_to_95_percent(&mut site);
+        site.packets
+    });
+
+    println!("{packets:?}");
+    assert!(packets[1] <= packets[0] * 3 / 2, "{packets:?}");
+}
+
 /// A /8 with about 250 live ranges: two runs, 60 branches with the same two third octets, and 50 anywhere.
 fn scattered_slash_8(has_firewalls: bool) -> SearchSite {
     let runs = (10..60).map(|third| (1, third)).chain((141..171).map(|third| (29, third)));

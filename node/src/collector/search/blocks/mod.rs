@@ -99,10 +99,6 @@ impl BlockWork {
         !self.running.is_empty()
     }
 
-    pub(super) fn discount(&self) -> u32 {
-        self.search.discount()
-    }
-
     pub(super) fn is_behind(&self) -> bool {
         self.search.is_behind()
     }

@@ -28,14 +28,16 @@ impl UnitProbe {
         let answered = search_log::entry(&self.row, context.host.me().id.0).answered;
         match due.depth {
             SurveyDepth::Answers => peers.retain(|peer| has_host(OctetSet::decode(&answered), *peer)),
-            SurveyDepth::Sample | SurveyDepth::Search => peers.retain(|peer| self.is_wanted(*peer)),
+            SurveyDepth::Gateways | SurveyDepth::Sample | SurveyDepth::Search => {
+                peers.retain(|peer| self.is_wanted(*peer))
+            }
         }
 
         let signs = match due.depth {
             SurveyDepth::Answers | SurveyDepth::Search => RangeSigns::Unknown,
             SurveyDepth::Sample if search_log::is_live(&self.row) => RangeSigns::Live,
             SurveyDepth::Sample if has_neighbours => RangeSigns::Neighbours,
-            SurveyDepth::Sample => sample_gateways(context, &peers).await?,
+            SurveyDepth::Gateways | SurveyDepth::Sample => sample_gateways(context, &peers).await?,
         };
         let pass = survey_pass(due, signs);
         if let Some(pass) = pass {
