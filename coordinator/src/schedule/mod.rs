@@ -11,10 +11,12 @@
 //! - `sweep_marks`: the addresses that a sweep has finished, and the SNMPv3 users that it has tried.
 //! - `progress`: progress and remaining time of sweeps, for display.
 //! - `search_tally`: what the latest sweep has probed and found, for display.
+//! - `expected_packets`: what these rules send in a week, for display and for the manual.
 //! - `usm_refusals`: SNMPv3 users that an engine has refused, shared between nodes.
 
 pub mod block_search;
 pub mod evidence;
+pub mod expected_packets;
 pub mod pacing;
 pub mod progress;
 pub mod scheduler;

@@ -99,7 +99,7 @@ pub(super) fn explain_from(
         http_ports: options.http.clone(),
         ipp: options.ipp,
         explore,
-        load: NetworkLoad::of(addresses, options),
+        load: NetworkLoad::of(targets, options),
     }
 }
 

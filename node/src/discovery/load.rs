@@ -6,11 +6,13 @@ use std::net::Ipv4Addr;
 use ipnet::IpNet;
 use quire_coordinator::discovery::order::MAX_UNORDERED_ADDRESSES;
 use quire_coordinator::network::ip_set::IpSet;
+use quire_coordinator::schedule::expected_packets::{self, SearchedSpace, SweepProbes};
+use quire_coordinator::settings::{DiscoverySettings, Settings};
 use quire_proto::address::ScanTarget;
 use quire_snmp::{LINK_SHARE, SnmpOptions, Sweep};
 use serde::Serialize;
 
-use super::DiscoverOptions;
+use super::{DiscoverOptions, count_addresses};
 
 /// A long, but common, timeout of a firewall's UDP sessions.
 const SESSION_SECONDS: u64 = 180;
@@ -18,13 +20,6 @@ const SESSION_SECONDS: u64 = 180;
 const ARP_REQUESTS: u64 = 3;
 /// The addresses of a /22, which share a link's rate once a host has answered there.
 const BRANCH_ADDRESSES: u64 = 1_024;
-
-/// A cluster's defaults.
-const SWEEPS_A_WEEK: u64 = 2;
-const WEEKS_FOR_SILENT_RANGES: u64 = 4;
-const SAMPLE_PACKETS_A_RANGE: u64 = 14;
-/// Eight times a week, two gateways get a probe and a ping.
-const BETWEEN_SWEEPS_PACKETS_A_RANGE: u64 = 32;
 
 #[serde_with::skip_serializing_none]
 #[derive(Debug, Serialize)]
@@ -39,21 +34,17 @@ pub(crate) struct NetworkLoad {
     traps_per_agent: u32,
     /// What a cluster at its default schedule sends to these addresses, if they are empty.
     packets_per_week: u64,
+    /// What it sends to one /24 that is in use.
+    packets_per_week_of_live_range: u64,
 }
 
 impl NetworkLoad {
-    pub(super) fn of(addresses: u64, options: &DiscoverOptions) -> NetworkLoad {
+    pub(super) fn of(targets: &[ScanTarget], options: &DiscoverOptions) -> NetworkLoad {
+        let (addresses, _) = count_addresses(targets, options);
         let engine = options.snmp_options();
         let rate = Some(u64::from(options.rate)).filter(|rate| *rate > 0);
 
-        let per_address = Sweep::packets_in_silent_network(&options.credentials, &engine, false);
-        let per_sweep = addresses.saturating_mul(per_address.into());
-        let packets_per_week = if addresses > MAX_UNORDERED_ADDRESSES {
-            per_sweep / WEEKS_FOR_SILENT_RANGES + addresses / 256 * SAMPLE_PACKETS_A_RANGE * SWEEPS_A_WEEK
-        } else {
-            per_sweep * SWEEPS_A_WEEK
-        };
-        let packets_per_week = packets_per_week + addresses.div_ceil(256) * BETWEEN_SWEEPS_PACKETS_A_RANGE;
+        let (packets_per_week, packets_per_week_of_live_range) = cluster_packets(targets, options);
 
         let communities: Vec<_> =
             options.credentials.iter().filter(|it| it.user().is_none()).cloned().collect();
@@ -69,13 +60,35 @@ impl NetworkLoad {
                 .map(|rate| (rate * ARP_REQUESTS).div_ceil(LINK_SHARE.into()).min(addresses)),
             traps_per_agent,
             packets_per_week,
+            packets_per_week_of_live_range,
         }
     }
 }
 
+/// The packets a week of a cluster with these credentials: to the targets if they are empty, and to one /24 in use.
+fn cluster_packets(targets: &[ScanTarget], options: &DiscoverOptions) -> (u64, u64) {
+    let users = options.credentials.iter().filter(|credential| credential.user().is_some()).count();
+    let probes = SweepProbes::new(options.credentials.len() - users, users > 0);
+    let discovery = DiscoverySettings { ping: options.ping, ..Settings::default().discovery };
+    let weekly = |space| expected_packets::weekly_packets(space, &discovery, probes, 1).total();
+
+    let is_large = |target: &&ScanTarget| {
+        let mut hosts = IpSet::default();
+        hosts.insert_hosts(target);
+        hosts.count() > MAX_UNORDERED_ADDRESSES
+    };
+    let large: Vec<ScanTarget> = targets.iter().filter(is_large).cloned().collect();
+    let (in_large, _) = count_addresses(&large, options);
+    let in_small = count_addresses(targets, options).0.saturating_sub(in_large);
+
+    let empty = |addresses, is_large| weekly(SearchedSpace { addresses, live_addresses: 0, is_large });
+    let live_range = SearchedSpace { addresses: 256, live_addresses: 256, is_large: false };
+    (empty(in_large, true).saturating_add(empty(in_small, false)), weekly(live_range))
+}
+
 impl fmt::Display for NetworkLoad {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let NetworkLoad { sessions, open_sessions, traps_per_agent, packets_per_week, .. } = self;
+        let NetworkLoad { sessions, open_sessions, traps_per_agent, .. } = self;
         writeln!(
             f,
             "firewalls: about {sessions} UDP sessions, {open_sessions} at a time if each lasts {SESSION_SECONDS} s"
@@ -98,7 +111,9 @@ impl fmt::Display for NetworkLoad {
         writeln!(f, "unused private networks: give them an unreachable route, so that probes stay on site")?;
         writeln!(
             f,
-            "a cluster at its default schedule: about {packets_per_week} packets a week, and more where hosts are"
+            "a cluster at its default schedule: about {} packets a week if no host is there; a /24 in use gets {}",
+            expected_packets::rounded(self.packets_per_week),
+            expected_packets::rounded(self.packets_per_week_of_live_range)
         )?;
         writeln!(
             f,

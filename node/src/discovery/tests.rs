@@ -1,9 +1,10 @@
 //! Tests of `quire discover` scans against simulated devices on loopback.
 
 use quire_coordinator::discovery::routers::RouterView;
+use quire_coordinator::schedule::expected_packets::{SweepProbes, rounded};
 use quire_device::responder::MemoryResponder;
 use quire_snmp::sim::serve;
-use quire_snmp::{RangeStep, SnmpRequest, StepAnswers, StepSource as _};
+use quire_snmp::{RangeStep, SnmpRequest, StepAnswers, StepSource as _, Sweep, UsmConfig};
 use tokio::net::UdpSocket;
 
 use super::estimate::explain_from;
@@ -62,13 +63,47 @@ fn options(targets: Vec<ScanTarget>) -> DiscoverOptions {
 fn discover_estimate_has_the_load_on_firewalls_and_the_limits_of_links() {
     let targets = |text: &str| vec![text.parse::<ScanTarget>().unwrap()];
     let options = DiscoverOptions { rate: 500, retries: 2, ..options(Vec::new()) };
-    let load = serde_json::to_value(NetworkLoad::of(1 << 24, &options)).unwrap();
+    let load = serde_json::to_value(NetworkLoad::of(&targets("10.0.0.0/8"), &options)).unwrap();
     let figures =
         ["open_sessions", "arp_broadcasts_per_second", "traps_per_agent"].map(|key| load[key].as_u64());
     assert_eq!(figures, [90_000, 300, 3].map(Some));
 
     let rate = |text| load::expected_rate(&targets(text), 500, &["10.9.0.0/16".parse().unwrap()]);
     assert_eq!(["10.1.0.0/24", "10.1.0.0/16", "10.9.0.0/16", "127.1.0.0/24"].map(rate), [100, 500, 100, 500]);
+}
+
+#[test]
+fn discover_estimate_has_the_weekly_packets_of_each_kind_of_network() {
+    let credentials = [Credential::v2c("public"), Credential::v1("public")].map(|it| Arc::new(it.unwrap()));
+    let options = DiscoverOptions { credentials: credentials.to_vec(), ping: true, ..options(Vec::new()) };
+    let weekly = |networks: &[&str]| {
+        let targets: Vec<ScanTarget> = networks.iter().map(|text| text.parse().unwrap()).collect();
+        let load = serde_json::to_value(NetworkLoad::of(&targets, &options)).unwrap();
+        ["packets_per_week", "packets_per_week_of_live_range"].map(|key| rounded(load[key].as_u64().unwrap()))
+    };
+
+    assert_eq!(weekly(&["10.0.0.0/8"]), [15_800_000, 7_200]);
+    // Each /16 is swept whole, however many there are.
+    assert_eq!(weekly(&["10.1.0.0/16", "10.3.0.0/16"]), [800_000, 7_200]);
+}
+
+#[test]
+fn expected_probes_of_an_address_are_those_of_the_engine() {
+    let user =
+        || UsmConfig { user: "meter", auth: None, privacy: None, extension: Default::default(), context: "" };
+    let engine = SnmpOptions::default();
+
+    for (communities, has_users) in [(0, false), (0, true), (1, false), (2, false), (2, true), (5, true)] {
+        let credentials = (0..communities).map(|number| Credential::v2c(&format!("c{number}")));
+        let credentials = credentials.chain(has_users.then(|| Credential::v3(user())));
+        let credentials: Vec<_> = credentials.map(|credential| Arc::new(credential.unwrap())).collect();
+
+        let of_engine = SweepProbes {
+            in_live_range: Sweep::packets_when_silent(&credentials, &engine),
+            in_silent_range: Sweep::packets_in_silent_network(&credentials, &engine, false),
+        };
+        assert_eq!(SweepProbes::new(communities, has_users), of_engine, "{communities}, {has_users}");
+    }
 }
 
 #[test]
