@@ -44,6 +44,13 @@ struct OpenSurvey {
 }
 
 impl OpenSurvey {
+    /// Whether a range that was silent for the sweep has shown this node a sign of life.
+    fn has_news(&self, known: &KnownBlock, octet: u8) -> bool {
+        let swept = known.block.states.get(octet).search;
+        let was_silent = swept.life == RangeLife::Silent && !swept.probed_hosts().is_empty();
+        was_silent && self.progress.get(octet).search.life != RangeLife::Silent
+    }
+
     fn is_between_sweeps(&self) -> bool {
         self.due.reason == SearchReason::BetweenSweeps
     }
@@ -123,7 +130,11 @@ impl BlockSurveys {
         for share in shares {
             let sweeper = share.former_node.filter(|_| !share.is_reopened).unwrap_or(share.turn.node);
             let weight = *weights.entry(sweeper).or_insert_with(|| known.turns().sample_weight(sweeper));
-            let weight = if known.is_closed { 0.0 } else { weight };
+            let weight = match survey.has_news(known, share.octet) {
+                true => 1.0,
+                false if known.is_closed => 0.0,
+                false => weight,
+            };
             self.ranges
                 .order
                 .set_repeat(known.block.range(share.octet).network(), is_sample.then_some(weight));
@@ -181,6 +192,9 @@ impl BlockSurveys {
 
         if survey.due.reason == SearchReason::Sample && !progress.is_finished {
             survey.progress.set(octet, RangeState { search: progress, ..RangeState::default() });
+        }
+        if survey.has_news(known, octet) {
+            self.ranges.order.set_repeat(step.order.range, None);
         }
 
         let is_silent = progress.life == RangeLife::Silent;

@@ -65,16 +65,15 @@ impl UnitTurns<'_> {
         !block.with_row.is_empty() && !hears && 2 * closed >= network.count(|_| true).max(1)
     }
 
-    /// What a sample finds, compared with the same probe of the `sweeper`: the share of the ranges around that are closed to
+    /// What a sample finds, compared with the same probe of the `sweeper`: the share of the network's ranges that are closed to
     /// that node. With a small share, only the likeliest ranges are sampled early.
     pub fn sample_weight(&self, sweeper: u64) -> f32 {
         let other_nodes = self.nodes.len().max(3) - 1;
         let least = 1.0 / OPEN_PER_CLOSED_RANGE / other_nodes as f32;
 
-        let evidence = self.evidence;
-        let around = if evidence.area.is_empty() { &evidence.network } else { &evidence.area };
-        let closed = around.count(|pattern| pattern.reach.silent.contains(&sweeper));
-        let share = closed as f32 / around.count(|_| true).max(1) as f32;
+        let network = &self.evidence.network;
+        let closed = network.count(|pattern| pattern.reach.silent.contains(&sweeper));
+        let share = closed as f32 / network.count(|_| true).max(1) as f32;
         (UNSEEN_FACTOR * share).clamp(least, 1.0)
     }
 }
