@@ -119,7 +119,13 @@ pub(super) fn divide(row: &mut UnitRow) {
     }
 
     for node in probers {
-        add(&mut search_log::entry_mut(log, node).probed, probed);
+        let entry = search_log::entry_mut(log, node);
+        add(&mut entry.probed, probed);
+
+        // Its sweep counted as its sample. Now it owes one of the ranges that it has not begun.
+        if probed != block.rowless() && entry.round_ms > 0 && entry.sampled.is_empty() {
+            entry.sampled = probed.encode();
+        }
     }
     log.guest = 0;
     log.division = Some(SweepDivision::default());

@@ -197,9 +197,16 @@ fn units(site: &FixtureSite, data: &str) -> Result<Vec<UnitRow>> {
     Ok(rows::units(&dump_stopped_node(&site.lab.scratch(data))?.tables)?)
 }
 
-/// What each node has searched of each unit.
-fn turns(units: &[UnitRow]) -> Vec<(&str, &[NodeSearch])> {
-    units.iter().map(|unit| (unit.unit.as_str(), &search_log::of(unit).nodes[..])).collect()
+/// What each node has searched of each unit. The upgrade to cluster version 17 adds which ranges the sweeping node has probed.
+fn turns(units: &[UnitRow]) -> Vec<(&str, NodeSearch)> {
+    let released_part = |unit: &UnitRow, entry: &NodeSearch| {
+        let is_sweeper = unit.block.is_some() && entry.searched_at_ms > 0;
+        let sampled = if is_sweeper { Default::default() } else { entry.sampled.clone() };
+        NodeSearch { sampled, probed: Default::default(), ..entry.clone() }
+    };
+    let entries =
+        units.iter().flat_map(|unit| search_log::of(unit).nodes.iter().map(move |entry| (unit, entry)));
+    entries.map(|(unit, entry)| (unit.unit.as_str(), released_part(unit, entry))).collect()
 }
 
 /// A range that finishes leaves both sums, so `done` alone can fall while the search advances.

@@ -1,5 +1,7 @@
 //! Tests of how the nodes share the sweep of a large network.
 
+use quire_proto::store::BlockMark;
+
 use super::*;
 
 /// Four whole /16s.
@@ -70,6 +72,19 @@ fn sweep_that_one_node_has_begun_is_divided_after_the_upgrade_and_nothing_is_rep
     assert!(site.rows().iter().all(|row| search_log::of(row).division.is_some()));
     site.settle();
     assert!(site.is_swept() && site.traffic.values().all(|range| range.completed.len() == 1));
+}
+
+#[test]
+fn node_that_gives_away_ranges_at_the_upgrade_still_samples_them() {
+    let mut site = SearchSite::new(IN_BLOCKS, VERSION_16);
+    for row in site.rows() {
+        let restart = BlockMark { restart: true, ..BlockMark::default() };
+        site.mark(row.node, &row, What::Block(restart));
+    }
+
+    site.apply(Kind::Upgrade(Upgrade { version: VERSION_17 }));
+    site.settle();
+    assert!(site.traffic.values().all(|range| range.packets == 3 * 256 + 7 + 2 * 4));
 }
 
 #[test]
