@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use quire_proto::store::UnitRow;
 
 use super::search_tally::SearchTally;
-use super::turns::SurveySettings;
+use super::turns::{BETWEEN_SWEEPS_MS, SurveySettings};
 use crate::discovery::order::MAX_UNORDERED_ADDRESSES;
 use crate::network::block::Block;
 use crate::settings::{DiscoverySettings, Settings, SnmpCredential};
@@ -20,7 +20,7 @@ use crate::store::search_log;
 const RANGE_ADDRESSES: u64 = 256;
 const GATEWAYS_PER_RANGE: f64 = 2.0;
 
-const PROBES_BETWEEN_SWEEPS_A_WEEK: f64 = 8.0;
+const PROBES_BETWEEN_SWEEPS_A_WEEK: f64 = (7 * DAY_MS / BETWEEN_SWEEPS_MS) as f64;
 /// What each of those sends to an unused address of a live range.
 const PACKETS_BETWEEN_SWEEPS: f64 = 2.0;
 

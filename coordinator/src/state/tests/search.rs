@@ -7,6 +7,7 @@ mod marks;
 mod shares;
 mod site;
 mod slash_8;
+mod weekly;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -16,6 +17,7 @@ use quire_proto::store::{Trial, Tried, Upgrade};
 use self::site::{HOUR, MINUTE, SearchSite, TestHost};
 use super::*;
 use crate::network::block::{self, OctetSet};
+use crate::schedule::expected_packets::{SearchedSpace, SweepProbes, weekly_packets};
 use crate::store::rows::DAY_MS;
 use crate::store::{ranges, search_log};
 use crate::version::{VERSION_14, VERSION_15, VERSION_16, VERSION_17};
@@ -45,6 +47,17 @@ impl SearchSite {
         self.hosts.insert(
             Ipv4Addr::new(10, second, third, 20 + third % 200),
             TestHost { is_printer: true, admits },
+        );
+    }
+
+    /// Asserts that the packets of a week are within a tenth of the figure that the manual and `--explain` give.
+    fn assert_expected_weekly(&self, packets: u64, network: &str, live_ranges: u64) {
+        let space = SearchedSpace::of_network(network.parse().unwrap(), live_ranges);
+        let expected =
+            weekly_packets(space, &self.settings.discovery, SweepProbes::of(&self.settings), 3).total();
+        assert!(
+            packets.abs_diff(expected) <= expected / 10,
+            "{network}: {packets} packets, expected {expected}"
         );
     }
 
@@ -233,7 +246,7 @@ fn schedule_covers_the_live_and_likely_ranges_and_finds_a_new_gateway() {
     site.settle();
     site.add_range(0, 7, None);
 
-    assert_eq!(site.searched_after(|site| site.now += 4 * DAY_MS), [7, 11]);
+    assert_eq!(site.searched_after(|site| site.now += 4 * DAY_MS), [7, 10, 11, 12]);
     assert_eq!(site.missing(), 0);
 
     let silent = ranges::unit(&site.state.tables, &"any:10.0.2.0/24".parse().unwrap()).unwrap().unwrap();

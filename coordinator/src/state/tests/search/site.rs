@@ -65,6 +65,8 @@ pub(super) struct SearchSite {
     pub(super) closed_packets: u64,
     /// Those of `packets` that the paced search has sent.
     pub(super) paced_packets: u64,
+    /// Those of `packets` that were probes between sweeps.
+    pub(super) light_packets: u64,
     /// If set, hosts are on only for `open_hours` from this hour of UTC, on five days of the week.
     pub(super) opens_at_hour: Option<u64>,
     pub(super) open_hours: u64,
@@ -103,6 +105,7 @@ impl SearchSite {
             packets: 0,
             closed_packets: 0,
             paced_packets: 0,
+            light_packets: 0,
             has_outage: false,
             opens_at_hour: None,
             open_hours: 10,
@@ -492,6 +495,8 @@ impl SearchSite {
         *self.block_packets.entry(node).or_default() += self.packets - before;
         if step.kind == StepKind::Silent {
             self.paced_packets += self.packets - before;
+        } else if step.is_light {
+            self.light_packets += self.packets - before;
         }
         result
     }
@@ -575,6 +580,7 @@ impl SearchSite {
         let is_live = search_log::is_live(row) && due.depth != SurveyDepth::Gateways;
         let is_search = due.depth == SurveyDepth::Search || (has_gateway && !is_live);
 
+        let before = self.packets;
         if is_search || is_live {
             self.first_pass(node, subnet, 0..=u8::MAX, false);
             if is_between_sweeps {
@@ -586,6 +592,10 @@ impl SearchSite {
         } else {
             self.first_pass(node, subnet, [1, 254].into_iter(), true);
         }
+        if is_between_sweeps {
+            self.light_packets += self.packets - before;
+        }
+
         self.mark(
             node,
             row,

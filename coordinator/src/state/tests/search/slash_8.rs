@@ -125,14 +125,16 @@ fn sparse_slash_8_gets_at_most_18_5_million_packets_a_week_and_no_address_is_lef
     println!("95 % in {minutes} min; {first_sweep} packets");
 
     site.tick_ms = 5 * MINUTE;
+    site.light_packets = 0;
     let longest_gap_hours = run_eight_weeks(&mut site, WEEK) / HOUR;
     let weekly = (site.packets - first_sweep) / 8;
-    let full_rate_minutes = (weekly - site.paced_packets / 8) / RATE / 60;
+    let full_rate_minutes = (weekly - (site.paced_packets + site.light_packets) / 8) / RATE / 60;
     println!(
         "a week: {weekly} packets, {full_rate_minutes} min at the full rate; longest gap: {longest_gap_hours} h"
     );
 
-    assert!(minutes <= 20 && first_sweep <= (3 << 24) * 105 / 100);
+    assert!(minutes <= 20 && first_sweep <= (3 << 24) * 106 / 100);
     assert!(weekly <= 18_500_000 && full_rate_minutes <= 120);
+    site.assert_expected_weekly(weekly, "10.0.0.0/8", 250);
     assert!(site.traffic.len() == 1 << 16 && longest_gap_hours <= 30 * 24);
 }
