@@ -59,7 +59,7 @@ pub(crate) struct DiscoverOptions {
     pub(crate) dscp: u8,
     pub(crate) timeout: Duration,
     pub(crate) retries: u8,
-    /// Silent and unreachable /24s get all retries too.
+    /// Every address gets all retries: also in a silent or unreachable /24, and in a small search.
     pub(crate) thorough: bool,
     /// A search that takes likely addresses first also pings its first samples.
     pub(crate) ping: bool,
@@ -92,7 +92,17 @@ impl DiscoverOptions {
 
     /// How long the scan waits for the last silent address after that address's second pass has begun.
     pub(crate) fn final_wait(&self) -> Duration {
+        let (addresses, _) = count_addresses(&self.targets, self);
+        if self.hops.is_none() && self.packets_in_rounds(addresses).is_some() {
+            return self.timeout;
+        }
         Sweep::duration_when_silent(&self.credentials, &self.snmp_options()).saturating_sub(self.timeout)
+    }
+
+    /// The packets to a silent address if so many addresses are searched in rounds; `None` if they get two passes.
+    fn packets_in_rounds(&self, addresses: u64) -> Option<u32> {
+        Sweep::packets_in_rounds(&self.credentials, &self.snmp_options(), addresses)
+            .filter(|_| !self.thorough)
     }
 
     /// The packets a second that the limits of links leave.
@@ -430,8 +440,10 @@ impl Scan {
         singles: &[ScanTarget],
     ) -> mpsc::Receiver<SweepEvent> {
         let live = singles.iter().flat_map(ScanTarget::hosts).collect();
-        let passes =
-            SweepPasses { pass: SweepPass::Both, live, thorough: options.thorough, alternate: false };
+        let (addresses, _) = count_addresses(&options.targets, options);
+        let pass =
+            if options.packets_in_rounds(addresses).is_some() { SweepPass::Rounds } else { SweepPass::Both };
+        let passes = SweepPasses { pass, live, thorough: options.thorough, alternate: false };
 
         let ordered = OrderedTargets::of(&options.targets, options);
         let peers = Box::new(peers(options, singles, ordered.as_ref()));

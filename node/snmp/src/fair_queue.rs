@@ -39,7 +39,8 @@ impl EngineCore {
             return Some(next);
         }
 
-        let is_first = |pass: SweepPass| matches!(pass, SweepPass::First | SweepPass::Both);
+        let is_first =
+            |pass: SweepPass| matches!(pass, SweepPass::First | SweepPass::Both | SweepPass::Rounds);
         let is_second = |pass: SweepPass| matches!(pass, SweepPass::Second { .. });
         let found = self.next_of_sweeps(0, is_first, now).or_else(|| self.next_of_sweeps(0, is_second, now));
         found.map(|(_, next)| next)

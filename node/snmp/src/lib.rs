@@ -238,6 +238,8 @@ pub enum SweepPass {
     Single,
     /// The first pass over all addresses, then the second.
     Both,
+    /// The same with fewer retries and without a pause, where [`Sweep::packets_in_rounds`] allows it.
+    Rounds,
     /// Only the first pass. Silent addresses are not finished; [`SweepCounts`] describes them.
     First,
     /// Only the second pass, over the addresses that a first one left open. They are all taken at once.

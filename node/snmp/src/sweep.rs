@@ -12,6 +12,7 @@
 //! therefore given up last.
 
 mod networks;
+mod rounds;
 mod stages;
 mod steps;
 
@@ -32,6 +33,7 @@ use crate::rate::retransmit;
 use crate::timer_wheel::SlotRef;
 use crate::{SnmpOptions, Sweep, SweepCounts, SweepEvent, SweepPass, SweepPasses, SweepWork};
 use networks::{HostBitmap, NetworkTable, SweptNetwork};
+use rounds::EARLY_ROUNDS;
 pub(crate) use stages::{ProbeKind, StageRole, SweepStage};
 use stages::{Sequence, StageTable};
 pub use steps::{RangeStep, StepAnswers, StepSource};
@@ -92,6 +94,8 @@ pub(crate) struct ActiveSweep {
     /// Empty in a single pass.
     networks: NetworkTable,
     current: Option<CurrentNetwork>,
+    /// The addresses that wait for their next round, with its stage. Each is there at most once.
+    due_rounds: VecDeque<(SocketAddr, u16)>,
     /// Everything else is done, so silent networks are given up.
     is_ending: bool,
     work: SweepWork,
@@ -142,9 +146,13 @@ impl ActiveSweep {
     ) -> ActiveSweep {
         let stages = StageTable::new(&sweep.credentials, sweep.oids, options, passes.alternate);
         let thorough = passes.thorough || !stages.trusts_silence(is_unlimited);
-        // With no packets to save and no rate to share, a single pass is faster. It also prefers new addresses to
-        // retries.
-        let is_single = passes.pass == SweepPass::Both && thorough && is_unlimited && steps.is_none();
+        let pass = match passes.pass {
+            // With no packets to save and no rate to share, a single pass is faster. It also prefers new addresses to
+            // retries.
+            SweepPass::Both if thorough && is_unlimited && steps.is_none() => SweepPass::Single,
+            SweepPass::Rounds if stages.rounds.start.is_none() || steps.is_some() => SweepPass::Both,
+            pass => pass,
+        };
         let is_search =
             passes.pass != SweepPass::Single || sweep.peers.size_hint().0 > MAX_UNGUARDED_ADDRESSES;
 
@@ -154,10 +162,11 @@ impl ActiveSweep {
             exhausted: false,
             thorough,
             stages,
-            pass: if is_single { SweepPass::Single } else { passes.pass },
+            pass,
             alternate: passes.alternate,
             networks: NetworkTable::new(&passes.live),
             current: None,
+            due_rounds: VecDeque::new(),
             is_ending: false,
             work: SweepWork::default(),
             fresh: VecDeque::new(),
@@ -196,7 +205,11 @@ impl ActiveSweep {
     /// The next address to probe, unless too many events are undelivered.
     pub(crate) fn next_address(&mut self, now: u64) -> Option<NextProbe> {
         while self.has_more() {
-            let next = if self.has_open() { self.next_open(now) } else { self.next_new() };
+            let next = match (self.has_open(), self.exhausted) {
+                (true, _) => self.next_open(now),
+                (false, false) => self.next_new(),
+                (false, true) => self.next_in_round(),
+            };
             if next.is_some() {
                 return next;
             }
@@ -362,7 +375,7 @@ impl ActiveSweep {
 
     fn has_waiting(&self) -> bool {
         let is_stalled = self.steps.as_ref().is_some_and(|steps| steps.is_stalled);
-        !self.exhausted && !is_stalled || self.has_open()
+        !self.exhausted && !is_stalled || self.has_open() || !self.due_rounds.is_empty()
     }
 
     /// True if a network's open addresses are due.
@@ -386,7 +399,8 @@ impl ActiveSweep {
             (StageRole::First, _) => return self.stages.full.start,
             // An answer to the preferred method then counts the first probe as lost.
             (StageRole::Sparse, 1..) => return self.stages.after_first.start,
-            (StageRole::Sparse | StageRole::Full, _) => {}
+            (StageRole::Round(0..EARLY_ROUNDS), _) => return self.stages.after_early_round.start,
+            (StageRole::Sparse | StageRole::Full | StageRole::Round(_), _) => {}
         }
         None
     }
@@ -441,7 +455,12 @@ impl ActiveSweep {
     pub(crate) fn on_silence(&mut self, peer: SocketAddr, stage: u16, now: u64) {
         match self.stages.get(stage).role {
             StageRole::Full => self.finish_one(peer, now),
-            StageRole::First | StageRole::Sparse => self.release_slot(peer, true, now),
+            StageRole::First | StageRole::Round(_) if self.pass == SweepPass::Rounds => {
+                if !self.continue_rounds(peer, stage, now) {
+                    self.release_slot(peer, true, now);
+                }
+            }
+            StageRole::First | StageRole::Sparse | StageRole::Round(_) => self.release_slot(peer, true, now),
         }
     }
 
@@ -483,6 +502,11 @@ impl ActiveSweep {
         self.rtt_samples = self.rtt_samples.saturating_add(1);
     }
 
+    /// Whether an answer to this stage shows how many packets were lost before it.
+    pub(crate) fn shows_loss(&self, stage: u16) -> bool {
+        matches!(self.stages.get(stage).role, StageRole::Full | StageRole::Round(EARLY_ROUNDS..))
+    }
+
     /// How many of the `lost` transmissions before a response count as network loss. A peer that answered only the
     /// delayed last one may have been asleep (`slept`). The network loses all earlier transmissions no more often than
     /// just the first, so any such responses beyond that number are attributed to sleep.
@@ -521,18 +545,25 @@ impl ActiveSweep {
             steps.on_probe_end(peer);
         }
 
+        self.report_progress_if_due(now);
+        self.finish_if_done();
+    }
+
+    fn report_progress_if_due(&mut self, now: u64) {
         if now >= self.progress_at {
             self.progress_at =
                 now + PROGRESS_INTERVAL.max(PROGRESS_INTERVAL_PER_NETWORK * self.networks.len());
             self.work.packets_left = self.packets_left();
             self.push_progress();
         }
-
-        self.finish_if_done();
     }
 
     /// The packets of the sequences that have not begun, for the addresses that have had their first probe.
     fn packets_left(&self) -> u64 {
+        if self.pass == SweepPass::Rounds && !self.pace.has_lost() {
+            return self.packets_left_in_rounds();
+        }
+
         let of_network = |network: &SweptNetwork| {
             let hosts = network.open.len() + if network.has_second { 0 } else { network.active.into() };
             u64::from(hosts * self.next_sequence(network).packets)

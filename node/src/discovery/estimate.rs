@@ -62,7 +62,9 @@ pub(super) fn explain_from(
 
     let rate = load::expected_rate(targets, options.rate, &routes::lans());
     let engine = options.snmp_options();
-    let packets_per_silent_address = Sweep::packets_when_silent(&options.credentials, &engine);
+    let in_rounds = options.packets_in_rounds(addresses);
+    let packets_per_silent_address =
+        in_rounds.unwrap_or_else(|| Sweep::packets_when_silent(&options.credentials, &engine));
     let packets_in_silent_network = Sweep::packets_in_silent_network(&options.credentials, &engine, false);
     let ordered = OrderedTargets::of(targets, options);
     let pinged = ordered.as_ref().filter(|_| options.ping && ordered::may_ping());
@@ -74,7 +76,12 @@ pub(super) fn explain_from(
     let windows = addresses.div_ceil(engine.window as u64) as f64;
     let earlier_timeouts = (windows - 1.0).max(0.0) * timeout;
     let last_timeout = if addresses > 0 { timeout } else { 0.0 };
-    let snmp_seconds = sending_seconds(snmp_packets, rate).max(earlier_timeouts) + last_timeout;
+    let sending = sending_seconds(snmp_packets, rate);
+    let snmp_seconds = match in_rounds {
+        // The waits of one address are filled by the packets of the others.
+        Some(_) => (sending + engine.timeout.as_secs_f64()).max(timeout),
+        None => sending.max(earlier_timeouts) + last_timeout,
+    };
 
     let without_snmp_ports =
         if options.without_snmp { web_probe::probed_ports(&options.web_options()) } else { Vec::new() };

@@ -107,6 +107,29 @@ fn expected_probes_of_an_address_are_those_of_the_engine() {
 }
 
 #[test]
+fn discover_estimate_has_fewer_packets_for_one_range_unless_it_is_thorough() {
+    let packets = |(target, thorough): (&str, bool)| {
+        let credentials =
+            [Credential::v2c("public"), Credential::v1("public")].map(|it| Arc::new(it.unwrap())).into();
+        let targets = vec![target.parse().unwrap()];
+        let options = DiscoverOptions {
+            rate: 500,
+            retries: 2,
+            find_engines: true,
+            credentials,
+            thorough,
+            ..options(targets)
+        };
+        explain(&options).packets_per_silent_address
+    };
+
+    assert_eq!(
+        [("10.1.0.0/24", false), ("10.1.0.0/24", true), ("10.1.0.0/23", false)].map(packets),
+        [5, 6, 6]
+    );
+}
+
+#[test]
 fn discover_estimate_with_hops_includes_this_hosts_own_ranges() {
     let nets = |nets: &[&str]| nets.iter().map(|net| net.parse().unwrap()).collect::<BTreeSet<IpNet>>();
     let own = || RouterView {

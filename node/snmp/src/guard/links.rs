@@ -11,7 +11,7 @@
 //! The limit of a link holds for all nodes of a cluster together ([`LinkSharing`]).
 //!
 //! An address is charged for all its packets when it begins. Its retries therefore rarely wait, and its slot, which a
-//! read of that address would queue behind, is soon free.
+//! read of that address would queue behind, is soon free. In a sweep in rounds, an address begins anew for each packet.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

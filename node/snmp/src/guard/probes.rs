@@ -107,8 +107,7 @@ impl SearchGuard {
 
     fn judge(&mut self, probe: &UnansweredProbe, role: StageRole, now: u64) -> SilenceVerdict {
         let ip = probe.peer.ip();
-        // Another pass follows a first probe, and needs the proof.
-        let needs_proof = self.policy.needs_proof && role != StageRole::First;
+        let needs_proof = self.policy.needs_proof && !role.is_preliminary();
         let has_icmp = self.paths.icmp_at.is_some_and(|at| at + ICMP_PROOF_TIME >= probe.begun_at);
         let was_blind = needs_proof && self.paths.first_heard_at.is_some_and(|at| probe.begun_at < at);
         let was_too_fast = role == StageRole::Full && probe.begun_at < self.links.slowed_at(ip, now);
@@ -148,6 +147,10 @@ impl SearchGuard {
 
     pub(crate) fn on_request_answered(&mut self, was_retried: bool) {
         self.retried_requests = self.retried_requests << 1 | u128::from(was_retried);
+    }
+
+    pub(crate) fn loses_requests(&self) -> bool {
+        self.retried_requests.count_ones() >= MIN_RETRIED_REQUESTS
     }
 
     pub(crate) fn on_echo_reply(&mut self, ip: IpAddr) {
@@ -385,7 +388,7 @@ impl EngineCore {
     fn doubles_first_probe(&mut self, probe: &UnansweredProbe) -> bool {
         let is_first = |sweep: &ActiveSweep| sweep.stages.get(probe.stage).role == StageRole::First;
         self.options.retries > 0
-            && self.guard.retried_requests.count_ones() >= MIN_RETRIED_REQUESTS
+            && self.guard.loses_requests()
             && probe.repeats == 0
             && !probe.is_rejected
             && self.sweeps.get(&probe.sweep).is_some_and(is_first)

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::RetryPolicy;
 use crate::engine::EngineCore;
 use crate::fair_queue::retries_on_time;
 use crate::in_flight::{MAX_TRANSMISSIONS, SlotWork};
 use crate::rate::aimd::CongestionSignal;
 use crate::sweep::StageRole;
 use crate::timer_wheel::SlotRef;
+use crate::{RetryPolicy, SweepPass};
 
 /// RFC 6298 section 2.1: the timeout before anything was measured, in microseconds.
 const FIRST_TIMEOUT: u64 = 1_000_000;
@@ -20,6 +20,9 @@ const MIN_FAST_PROBE_TIMEOUT: u64 = 100_000;
 const FIRST_FAST_PROBE_TIMEOUT: u64 = 300_000;
 /// Shortest timeout in a rate-limited sweep, in microseconds.
 const MIN_PACED_PROBE_TIMEOUT: u64 = 500_000;
+/// Longest random addition to a timeout in rounds, in microseconds. It changes the order of the addresses, so that a policer
+/// does not drop the same ones in each round.
+const ROUND_JITTER: u64 = 100_000;
 /// Time from the first to the last transmission of a `WakeSleeping` request, and of the preferred method in a
 /// rate-limited sweep; also the pause after the packet that wakes a silent network. A LaserJet takes 2 to 5 s to wake.
 pub(crate) const WAKE_DELAY: Duration = Duration::from_secs(6);
@@ -87,7 +90,11 @@ impl EngineCore {
 
         match slot.work {
             SlotWork::Vacant => 0,
-            SlotWork::Probe { sweep, stage } => self.next_probe_timeout(sweep, stage, attempt),
+            SlotWork::Probe { sweep, stage } => {
+                let is_in_rounds = self.sweeps.get(&sweep).is_some_and(|it| it.pass == SweepPass::Rounds);
+                let jitter = if is_in_rounds { self.rng.below(ROUND_JITTER) } else { 0 };
+                self.next_probe_timeout(sweep, stage, attempt) + jitter
+            }
             SlotWork::Exchange(ref exchange) => {
                 let retry_policy = exchange.retry_policy;
                 let estimate = if attempt.sends == 0 && exchange.has_unverified_password() {
@@ -114,6 +121,9 @@ impl EngineCore {
         // A probe with only one retry is retried soon, or loss would never show.
         let waits_for_wake = match stage.role {
             StageRole::First => false,
+            StageRole::Round(round) => {
+                return active_sweep.round_timeout(round, self.options.timeout).as_micros() as u64;
+            }
             StageRole::Sparse => stage.is_first && !stage.is_last && self.options.retries >= 2,
             StageRole::Full => {
                 stage.method == 0
@@ -214,7 +224,10 @@ impl EngineCore {
         let slot = self.table.slot(index);
         let SlotWork::Probe { sweep, stage } = slot.work else { return false };
         let Some(active_sweep) = self.sweeps.get_mut(&sweep) else { return false };
-        if active_sweep.stages.get(stage).role == StageRole::First && active_sweep.will_repeat(slot.peer) {
+        let role = active_sweep.stages.get(stage).role;
+        if matches!(role, StageRole::Round(_))
+            || role == StageRole::First && active_sweep.will_repeat(slot.peer)
+        {
             return false;
         }
 
@@ -263,14 +276,18 @@ impl EngineCore {
 
         if let SlotWork::Probe { sweep, stage } = &slot.work
             && let Some(active_sweep) = self.sweeps.get_mut(sweep)
-            && active_sweep.stages.get(*stage).role == StageRole::Full
+            && active_sweep.shows_loss(*stage)
         {
             // The packets that an earlier sequence sent with this method were lost, too.
             let spent = active_sweep.spent(active_sweep.stages.get(*stage));
             let is_on_time = spent > 0 || retries_on_time(index);
             let timely =
                 !is_unlimited || is_on_time || !active_sweep.has_more() || active_sweep.pace.is_throttled();
-            let lost = active_sweep.network_losses(lost + spent, slept && !is_unlimited);
+            // In rounds, no retry comes before a sleeping printer is awake. Only the reads can tell loss from sleep.
+            let may_have_slept = active_sweep.pass == SweepPass::Rounds
+                && !self.guard.loses_requests()
+                && !active_sweep.pace.has_lost();
+            let lost = active_sweep.network_losses(lost + spent, may_have_slept || slept && !is_unlimited);
             active_sweep.pace.on_response(last_sent, lost, timely, now);
 
             // A sweep that has lost packets starts its addresses over, and no longer counts their first probes.

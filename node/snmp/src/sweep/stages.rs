@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use zeroize::Zeroizing;
 
+use super::rounds::EARLY_ROUNDS;
 use crate::codec::ber::{EncodedPdu, MIN_REQUEST_ID};
 use crate::codec::message;
 use crate::codec::value::SnmpRequest;
@@ -43,6 +44,15 @@ pub(crate) enum StageRole {
     Sparse,
     /// A method with its retries. Silence to the last such stage finishes the address.
     Full,
+    /// The one packet of a round (`rounds`), counted from the one after the first probe.
+    Round(u8),
+}
+
+impl StageRole {
+    /// Whether further packets follow in any case, so that silence to this stage proves nothing yet.
+    pub(crate) fn is_preliminary(self) -> bool {
+        matches!(self, StageRole::First | StageRole::Round(0))
+    }
 }
 
 /// The transmissions of one method within a sequence.
@@ -93,6 +103,10 @@ pub(crate) struct StageTable {
     /// The second pass for an agent that has ignored these communities before, and may send a trap for each attempt: one
     /// packet for each other method, and `full` only if it does not answer engine discovery either.
     pub(crate) after_refusal: Sequence,
+    /// The rounds after `first`, each of which is a sequence of its own. Empty if they do not suit the methods or retries.
+    pub(crate) rounds: Sequence,
+    /// For a device that has answered an early round: all methods in their order, without a wait for a wake-up.
+    pub(crate) after_early_round: Sequence,
     /// A hash of the probes with a community.
     pub(crate) fingerprint: u64,
 }
@@ -148,6 +162,14 @@ impl StageTable {
         let planned = planned.map(|(method, tries)| PlannedStage { method, tries, spent: 0 });
         let after_refusal = push_sequence(&mut stages, StageRole::Full, planned);
 
+        let suits_rounds =
+            last == 2 && matches!(methods[last], ProbeKind::Discover) && retries == 2 && !alternate;
+        let rounds = if suits_rounds { push_rounds(&mut stages, has_users) } else { Sequence::default() };
+        // A device that has answered must not be lost again, so its second method gets a further retry.
+        let planned = [(0, 2, 1), (1, 3, 0), (last, tries(last), 0)].into_iter().filter(|_| suits_rounds);
+        let planned = planned.map(|(method, tries, spent)| PlannedStage { method, tries, spent });
+        let after_early_round = push_sequence(&mut stages, StageRole::Full, planned);
+
         let fingerprint = fingerprint(&methods);
         StageTable {
             methods,
@@ -158,16 +180,34 @@ impl StageTable {
             after_first,
             after_sparse,
             after_refusal,
+            rounds,
+            after_early_round,
             fingerprint,
         }
     }
 
     /// The sequence that a stage is part of.
     pub(crate) fn sequence_of(&self, stage: u16) -> Sequence {
-        let all =
-            [self.full, self.first, self.sparse, self.after_first, self.after_sparse, self.after_refusal];
+        if matches!(self.get(stage).role, StageRole::Round(_)) {
+            return Sequence { start: Some(stage), packets: 1 };
+        }
+
+        let all = [
+            self.full,
+            self.first,
+            self.sparse,
+            self.after_first,
+            self.after_sparse,
+            self.after_refusal,
+            self.after_early_round,
+        ];
         let begun = all.into_iter().filter(|sequence| sequence.start <= Some(stage));
         begun.max_by_key(|sequence| sequence.start).unwrap_or(self.full)
+    }
+
+    /// The stage of a round; `None` after the last one.
+    pub(crate) fn round(&self, round: u8) -> Option<u16> {
+        Some(self.rounds.start? + u16::from(round)).filter(|_| u32::from(round) < self.rounds.packets)
     }
 
     /// Whether a silent network may be spared the retries.
@@ -242,6 +282,19 @@ fn community_probes(credentials: &[Arc<Credential>], oids: Vec<Oid>) -> Vec<Prob
         }
     }
     probes
+}
+
+/// Appends the rounds for two community probes and engine discovery, which is repeated only for a user.
+fn push_rounds(stages: &mut Vec<SweepStage>, has_users: bool) -> Sequence {
+    let start = u16::try_from(stages.len()).ok();
+    let methods: &[usize] = if has_users { &[2, 1, 0, 1, 2] } else { &[2, 1, 0, 1] };
+
+    for (round, method) in (0..).zip(methods.iter().copied()) {
+        let role = StageRole::Round(round);
+        let spent = u8::from(round >= EARLY_ROUNDS);
+        stages.push(SweepStage { method, role, tries: 1 + spent, spent, is_first: true, is_last: true });
+    }
+    Sequence { start, packets: methods.len() as u32 }
 }
 
 /// Appends each planned stage that has a transmission left, and returns them as a sequence.

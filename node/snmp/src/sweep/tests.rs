@@ -243,6 +243,73 @@ fn sweep_slowed_by_loss_retries_silent_addresses_and_finds_nearly_all_devices() 
 }
 
 #[test]
+fn rounds_report_each_device_under_its_best_snmp_version() {
+    let user = Arc::new(Credential::v3(UsmConfig { user: "meter", ..UsmConfig::default() }).unwrap());
+    let kinds = || {
+        let v3 = AgentVersion::V3(SimUsmEngine::new(&user));
+        [AgentVersion::V1AndV2c, AgentVersion::V1, AgentVersion::V2c, v3]
+    };
+
+    for (users, asleep_v3, packets) in [(0, "-", 5), (1, "3", 6)] {
+        let mut sim = sim_with_printers(500, 0, []);
+        let asleep = kinds().map(|kind| SimAgent { asleep_at: Some(Duration::ZERO), ..SimAgent::new(kind) });
+        sim.devices.extend((0..8).map(peer).zip(kinds().map(SimAgent::new).into_iter().chain(asleep)));
+
+        let credentials: Vec<_> = communities().into_iter().chain(vec![user.clone(); users]).collect();
+        assert_eq!(Sweep::packets_in_rounds(&credentials, &sim.core.options, 256), Some(packets));
+        let sweep = Sweep { peers: Box::new((0..256).map(peer)), credentials, oids: Vec::new() };
+        let sweep =
+            sim.core.sweep_in_passes(sweep, &SweepPasses { pass: SweepPass::Rounds, ..both_passes() });
+
+        let found = found(&mut sim, sweep);
+        let versions = Vec::from_iter((0..8).map(|n| found.get(&peer(n)).copied().unwrap_or("-")));
+        assert_eq!(versions, ["2c", "1", "2c", "3", "2c", "1", "2c", asleep_v3]);
+        assert_eq!(packets_to(&sim, 100), packets as usize);
+    }
+}
+
+#[test]
+fn rounds_suit_only_a_small_sweep_whose_link_is_fast_enough() {
+    let suits = |(addresses, rate, retries)| {
+        let options = SnmpOptions { rate, retries, ..SnmpOptions::default() };
+        Sweep::packets_in_rounds(&communities(), &options, addresses).is_some()
+    };
+
+    assert_eq!([(256, 500, 2), (1, 500, 2), (30, 50, 2)].map(suits), [true; 3]);
+    assert_eq!(
+        [(257, 5_000, 2), (256, 100, 2), (256, 0, 2), (256, 500, 1), (256, 500, 3)].map(suits),
+        [false; 5]
+    );
+}
+
+/// The odds in the manual are 0.16 % for a printer with one SNMP version.
+#[test]
+fn rounds_at_2_percent_loss_miss_few_printers_with_one_snmp_version() {
+    let mut sim = sim_with_printers(500, 20, []);
+    let kind = |n: u32| if n.is_multiple_of(2) { AgentVersion::V1 } else { AgentVersion::V2c };
+    sim.devices.extend((0..8_192).map(|n| (peer(n), SimAgent::new(kind(n)))));
+
+    let mut answered = 0;
+    for first in (0..8_192).step_by(256) {
+        let sweep =
+            begin(&mut sim, first..first + 256, &SweepPasses { pass: SweepPass::Rounds, ..both_passes() });
+        answered += found(&mut sim, sweep).len();
+    }
+    assert!(answered >= 8_192 - 20, "{answered} of 8,192");
+}
+
+#[test]
+fn rounds_slow_down_where_reads_lose_packets_too() {
+    let mut sim = sim_with_printers(500, 0, (0..256).step_by(2));
+    sim.conditions.bottleneck = 100;
+    (0..2).for_each(|_| sim.core.guard.on_request_answered(true));
+
+    let sweep = begin(&mut sim, 0..256, &SweepPasses { pass: SweepPass::Rounds, ..both_passes() });
+    let answered = found(&mut sim, sweep).len();
+    assert!(answered >= 126, "{answered} of 128");
+}
+
+#[test]
 fn sweep_state_of_a_waiting_network_needs_at_most_80_bytes() {
     assert!(size_of::<(SocketAddr, SweptNetwork)>() <= 80);
 }

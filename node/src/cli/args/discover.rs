@@ -51,7 +51,7 @@ pub(crate) struct DiscoverArgs {
     /// The number of retries, 14 at most
     #[arg(long, default_value_t = 2, value_name = "N")]
     pub(crate) retries: u8,
-    /// Also retry in a /24 that is unreachable or from which nothing has answered
+    /// Send all retries to every address, also in a /24 that is unreachable or silent
     #[arg(long)]
     pub(crate) thorough: bool,
     /// Send no ICMP echo requests. Above a /16 they find the networks in use sooner

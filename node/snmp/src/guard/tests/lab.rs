@@ -179,7 +179,11 @@ impl RoutedSite {
 
     /// Runs both passes until they end, or for so many seconds.
     pub(super) fn search(&mut self, prefix: &str, seconds: u64) -> u32 {
-        let sweep = self.begin(prefix, SweepPass::Both);
+        self.search_in(SweepPass::Both, prefix, seconds)
+    }
+
+    pub(super) fn search_in(&mut self, pass: SweepPass, prefix: &str, seconds: u64) -> u32 {
+        let sweep = self.begin(prefix, pass);
         let until = self.now + secs(seconds);
         while self.now < until && self.core.sweeps.contains_key(&sweep) {
             self.run(1);
