@@ -39,10 +39,10 @@ impl EngineCore {
             return Some(next);
         }
 
-        let is_first =
-            |pass: SweepPass| matches!(pass, SweepPass::First | SweepPass::Both | SweepPass::Rounds);
-        let is_second = |pass: SweepPass| matches!(pass, SweepPass::Second { .. });
-        let found = self.next_of_sweeps(0, is_first, now).or_else(|| self.next_of_sweeps(0, is_second, now));
+        let is_first = |pass: SweepPass| pass != SweepPass::Single && !pass.is_second();
+        let found = self
+            .next_of_sweeps(0, is_first, now)
+            .or_else(|| self.next_of_sweeps(0, SweepPass::is_second, now));
         found.map(|(_, next)| next)
     }
 
@@ -96,6 +96,7 @@ impl EngineCore {
         }
 
         if !probe.is_first_pass
+            && self.sweeps.get(&sweep).is_some_and(|it| it.stages.light.start.is_none())
             && let Some(refused) = self.refused_communities.get(peer).and_then(Option::take)
             && let Some(active_sweep) = self.sweeps.get(&sweep).filter(|it| it.pass != SweepPass::Single)
             && active_sweep.stages.fingerprint == refused

@@ -247,6 +247,17 @@ pub enum SweepPass {
         /// Addresses that answered the first pass, for the estimate of loss.
         responders: u32,
     },
+    /// Two packets to a silent address: the first probe, and one further method when a sleeping printer is awake.
+    Light {
+        /// Chooses the further method, if there are several. It should differ each time.
+        seed: u64,
+    },
+    /// Only the further packet of [`SweepPass::Light`], to the addresses that [`SweepPass::First`] left open. It waits for the
+    /// printers that a first pass has only just woken.
+    LightSecond {
+        /// As in [`SweepPass::Light`].
+        seed: u64,
+    },
 }
 
 /// How a sweep divides its packets into passes.

@@ -91,7 +91,9 @@ pub(crate) struct ActiveSweep {
     /// As in [`SweepPasses`].
     thorough: bool,
     alternate: bool,
-    /// Empty in a single pass.
+    /// How long the first address waits, in microseconds.
+    start_delay: u64,
+    /// Empty in a single or light pass.
     networks: NetworkTable,
     current: Option<CurrentNetwork>,
     /// The addresses that wait for their next round, with its stage. Each is there at most once.
@@ -144,7 +146,11 @@ impl ActiveSweep {
         options: &SnmpOptions,
         is_unlimited: bool,
     ) -> ActiveSweep {
-        let stages = StageTable::new(&sweep.credentials, sweep.oids, options, passes.alternate);
+        let mut stages = StageTable::new(&sweep.credentials, sweep.oids, options, passes.alternate);
+        if let SweepPass::Light { seed } | SweepPass::LightSecond { seed } = passes.pass {
+            stages.plan_light(seed, !passes.pass.is_second());
+        }
+
         let thorough = passes.thorough || !stages.trusts_silence(is_unlimited);
         let pass = match passes.pass {
             // With no packets to save and no rate to share, a single pass is faster. It also prefers new addresses to
@@ -164,6 +170,7 @@ impl ActiveSweep {
             stages,
             pass,
             alternate: passes.alternate,
+            start_delay: 0,
             networks: NetworkTable::new(&passes.live),
             current: None,
             due_rounds: VecDeque::new(),
@@ -191,6 +198,11 @@ impl ActiveSweep {
             over: false,
         };
 
+        if matches!(passes.pass, SweepPass::LightSecond { .. }) {
+            // The first pass has ended a timeout after its last packet.
+            active_sweep.start_delay =
+                retransmit::WAKE_DELAY.saturating_sub(options.timeout).as_micros() as u64;
+        }
         if let SweepPass::Second { responders } = passes.pass {
             for peer in active_sweep.peers.by_ref() {
                 active_sweep.counts.addresses += 1;
@@ -204,6 +216,11 @@ impl ActiveSweep {
 
     /// The next address to probe, unless too many events are undelivered.
     pub(crate) fn next_address(&mut self, now: u64) -> Option<NextProbe> {
+        if self.start_delay > 0 {
+            self.held_until = now + std::mem::take(&mut self.start_delay);
+            return None;
+        }
+
         while self.has_more() {
             let next = match (self.has_open(), self.exhausted) {
                 (true, _) => self.next_open(now),
@@ -244,6 +261,9 @@ impl ActiveSweep {
         self.counts.addresses += 1;
         if self.pass == SweepPass::Single {
             return self.begin_sequence(peer, self.stages.full);
+        }
+        if self.stages.light.start.is_some() {
+            return self.begin_sequence(peer, self.stages.light);
         }
 
         self.networks.begin(peer, is_sampled);
@@ -391,6 +411,10 @@ impl ActiveSweep {
         }
 
         let stage = self.stages.get(stage);
+        if stage.role == StageRole::Light {
+            return self.stages.full.start.filter(|_| stage.method > 0);
+        }
+
         let network = self.networks.containing(peer)?;
         network.has_life = true;
 
@@ -400,7 +424,7 @@ impl ActiveSweep {
             // An answer to the preferred method then counts the first probe as lost.
             (StageRole::Sparse, 1..) => return self.stages.after_first.start,
             (StageRole::Round(0..EARLY_ROUNDS), _) => return self.stages.after_early_round.start,
-            (StageRole::Sparse | StageRole::Full | StageRole::Round(_), _) => {}
+            (StageRole::Sparse | StageRole::Full | StageRole::Round(_) | StageRole::Light, _) => {}
         }
         None
     }
@@ -454,7 +478,7 @@ impl ActiveSweep {
     /// Records silence to the last stage of a sequence.
     pub(crate) fn on_silence(&mut self, peer: SocketAddr, stage: u16, now: u64) {
         match self.stages.get(stage).role {
-            StageRole::Full => self.finish_one(peer, now),
+            StageRole::Full | StageRole::Light => self.finish_one(peer, now),
             StageRole::First | StageRole::Round(_) if self.pass == SweepPass::Rounds => {
                 if !self.continue_rounds(peer, stage, now) {
                     self.release_slot(peer, true, now);
@@ -626,6 +650,13 @@ impl ActiveSweep {
     /// True when the sweep is over and all of its events are taken.
     pub(crate) fn is_over(&self) -> bool {
         self.over && self.events.is_empty()
+    }
+}
+
+impl SweepPass {
+    /// Whether an earlier sweep of the engine has sent the first probes.
+    pub(crate) fn is_second(self) -> bool {
+        matches!(self, SweepPass::Second { .. } | SweepPass::LightSecond { .. })
     }
 }
 

@@ -121,6 +121,7 @@ impl EngineCore {
         // A probe with only one retry is retried soon, or loss would never show.
         let waits_for_wake = match stage.role {
             StageRole::First => false,
+            StageRole::Light => return if stage.is_last { wait } else { wait.max(attempt.until_awake) },
             StageRole::Round(round) => {
                 return active_sweep.round_timeout(round, self.options.timeout).as_micros() as u64;
             }

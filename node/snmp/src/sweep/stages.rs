@@ -19,6 +19,7 @@ use crate::codec::message;
 use crate::codec::value::SnmpRequest;
 use crate::credential::Credential;
 use crate::in_flight::MAX_RETRIES;
+use crate::rate::pacing::SplitMix64;
 use crate::{Oid, SnmpOptions};
 
 /// What a stage sends.
@@ -46,6 +47,8 @@ pub(crate) enum StageRole {
     Full,
     /// The one packet of a round (`rounds`), counted from the one after the first probe.
     Round(u8),
+    /// The one packet of a method in a light pass. Silence to the last one finishes the address.
+    Light,
 }
 
 impl StageRole {
@@ -107,6 +110,10 @@ pub(crate) struct StageTable {
     pub(crate) rounds: Sequence,
     /// For a device that has answered an early round: all methods in their order, without a wait for a wake-up.
     pub(crate) after_early_round: Sequence,
+    /// All that a light pass sends. Empty in other passes.
+    pub(crate) light: Sequence,
+    /// The methods before this index can lead to a read. The other one only reports that a device needs credentials.
+    usable_methods: usize,
     /// A hash of the probes with a community.
     pub(crate) fingerprint: u64,
 }
@@ -182,8 +189,37 @@ impl StageTable {
             after_refusal,
             rounds,
             after_early_round,
+            light: Sequence::default(),
+            usable_methods: last + usize::from(!only_reports),
             fingerprint,
         }
+    }
+
+    /// Adds the sequence of a light pass, with or without its first probe.
+    pub(crate) fn plan_light(&mut self, seed: u64, has_first_probe: bool) {
+        let first = self.first.start.map_or(0, |stage| self.get(stage).method);
+        let order = has_first_probe.then_some(first).into_iter().chain([self.further_method(first, seed)]);
+
+        let planned = order.map(|method| PlannedStage { method, tries: 1, spent: 0 });
+        self.light = push_sequence(&mut self.stages, StageRole::Light, planned);
+    }
+
+    /// The method that follows `first` in a light pass. A sleeping printer answers only this one, so `first` is a candidate too,
+    /// unless another method has its community. The choice is random, because a cycle could coincide with the hour of the day.
+    fn further_method(&self, first: usize, seed: u64) -> usize {
+        let community = |method: usize| match &self.methods[method] {
+            ProbeKind::Community { credential, .. } => match &**credential {
+                Credential::V1(community) | Credential::V2c(community) => Some(community.as_bytes()),
+                Credential::V3(_) => None,
+            },
+            ProbeKind::Discover => None,
+        };
+
+        let mut candidates = Vec::from_iter((0..self.usable_methods).filter(|method| *method != first));
+        if candidates.iter().all(|method| community(*method) != community(first)) {
+            candidates.push(first);
+        }
+        candidates[SplitMix64::new(seed).below(candidates.len() as u64) as usize]
     }
 
     /// The sequence that a stage is part of.
@@ -200,6 +236,7 @@ impl StageTable {
             self.after_sparse,
             self.after_refusal,
             self.after_early_round,
+            self.light,
         ];
         let begun = all.into_iter().filter(|sequence| sequence.start <= Some(stage));
         begun.max_by_key(|sequence| sequence.start).unwrap_or(self.full)

@@ -309,6 +309,71 @@ fn rounds_slow_down_where_reads_lose_packets_too() {
     assert!(answered >= 126, "{answered} of 128");
 }
 
+fn light(seed: u64) -> SweepPasses {
+    SweepPasses { pass: SweepPass::Light { seed }, ..SweepPasses::default() }
+}
+
+/// A range with a closed port at 1, a new and an old printer at 2 and 3, and the same asleep at 4 and 255.
+fn sim_for_light_passes(rate: u32) -> SnmpSim {
+    let mut sim = sim_with_printers(rate, 0, [2]);
+    let asleep = |kind| SimAgent { asleep_at: Some(Duration::ZERO), ..SimAgent::new(kind) };
+    sim.errors.insert(peer(1), IcmpError::ClosedPort);
+    sim.devices.insert(peer(3), SimAgent::new(AgentVersion::V1));
+    sim.devices.extend([(peer(4), asleep(AgentVersion::V1AndV2c)), (peer(255), asleep(AgentVersion::V1))]);
+    sim
+}
+
+#[test]
+fn light_pass_sends_an_unused_address_two_packets_and_finds_old_and_sleeping_printers() {
+    for (rate, seed) in [(500, 0), (500, 1), (500, 2), (500, 3), (0, 4)] {
+        let mut sim = sim_for_light_passes(rate);
+        let sweep = begin(&mut sim, 0..256, &light(seed));
+
+        let expected = [(2, "2c"), (3, "1"), (4, "2c"), (255, "1")].map(|(n, version)| (peer(n), version));
+        assert_eq!(found(&mut sim, sweep), expected.into());
+        assert_eq!([1, 2].map(|n| packets_to(&sim, n)), [1, 1]);
+        assert!((5..255).all(|n| packets_to(&sim, n) == 2), "at rate {rate}");
+    }
+}
+
+#[test]
+fn light_second_pass_adds_one_packet_after_the_printers_have_woken() {
+    let mut sim = sim_for_light_passes(500);
+    let first = begin(&mut sim, 250..256, &SweepPasses { pass: SweepPass::First, ..light(0) });
+    assert_eq!(found(&mut sim, first).len(), 0);
+
+    let second =
+        begin(&mut sim, 250..256, &SweepPasses { pass: SweepPass::LightSecond { seed: 7 }, ..light(0) });
+    assert_eq!(found(&mut sim, second), [(peer(255), "1")].into());
+    assert!((250..255).all(|n| packets_to(&sim, n) == 2));
+}
+
+#[test]
+fn light_passes_try_every_credential_in_time_and_no_snmpv3_user() {
+    let auth = Some((AuthProtocol::Sha256, "password"));
+    let user = Arc::new(Credential::v3(UsmConfig { user: "meter", auth, ..UsmConfig::default() }).unwrap());
+    let own = [Credential::v2c("own"), Credential::v1("own")].map(|it| Arc::new(it.unwrap()));
+    let credentials: Vec<_> = own.into_iter().chain(communities()).chain([user.clone()]).collect();
+
+    let mut sim = sim_with_printers(500, 0, []);
+    let kinds = [AgentVersion::V1, AgentVersion::V2c, AgentVersion::V3(SimUsmEngine::new(&user))];
+    sim.devices.extend((0..3).map(peer).zip(kinds.map(SimAgent::new)));
+
+    // The same hour of each week, for a year.
+    let mut finds = [0; 3];
+    for week in 0..52 {
+        let sweep =
+            Sweep { peers: Box::new((0..4).map(peer)), credentials: credentials.clone(), oids: Vec::new() };
+        let sweep = sim.core.sweep_in_passes(sweep, &light(week * 604_800_000));
+        let found = found(&mut sim, sweep);
+        (0..3).for_each(|n| finds[n as usize] += usize::from(found.contains_key(&peer(n))));
+    }
+
+    assert!(finds.iter().all(|count| *count >= 5), "each should be about a quarter: {finds:?}");
+    assert_eq!(packets_to(&sim, 3), 2 * 52);
+    assert!(matches!(&sim.devices[&peer(2)].version, AgentVersion::V3(engine) if engine.attempts == 0));
+}
+
 #[test]
 fn sweep_state_of_a_waiting_network_needs_at_most_80_bytes() {
     assert!(size_of::<(SocketAddr, SweptNetwork)>() <= 80);

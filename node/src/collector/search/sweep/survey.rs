@@ -79,8 +79,8 @@ fn survey_pass(due: DueSurvey, signs: RangeSigns) -> Option<SweepPass> {
         (_, RangeSigns::Silent) => return None,
     };
 
-    // No sweep at this hour will give the range its retries and its other credentials.
-    Some(if due.reason == SearchReason::BetweenSweeps { SweepPass::Both } else { pass })
+    let is_between_sweeps = due.reason == SearchReason::BetweenSweeps;
+    Some(if is_between_sweeps { SweepPass::Light { seed: due.round_ms } } else { pass })
 }
 
 /// The report of a survey that has sent `pass`. `answered` has the hosts that had answered this node.
@@ -90,7 +90,7 @@ fn survey_mark(due: DueSurvey, pass: Option<SweepPass>, answered: Bytes) -> Surv
     }
 
     let is_between_sweeps = due.reason == SearchReason::BetweenSweeps;
-    let is_search = pass == Some(SweepPass::Both) && !is_between_sweeps;
+    let is_search = pass == Some(SweepPass::Both);
     SurveyMark { round_ms: due.round_ms, is_search, is_between_sweeps, ..SurveyMark::default() }
 }
 
@@ -129,5 +129,29 @@ async fn sample_gateways(context: &TaskContext, peers: &[SocketAddr]) -> Option<
         (true, true) => Some(RangeSigns::Udp),
         (true, false) => Some(RangeSigns::Ping),
         (false, _) => is_confirmed.then_some(RangeSigns::Silent),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn survey_between_sweeps_is_light_and_does_not_count_as_a_search() {
+        let light = Some(SweepPass::Light { seed: 7 });
+        let table = [
+            (SearchReason::BetweenSweeps, SurveyDepth::Search, RangeSigns::Unknown, light, false),
+            (SearchReason::BetweenSweeps, SurveyDepth::Sample, RangeSigns::Ping, light, false),
+            (SearchReason::BetweenSweeps, SurveyDepth::Sample, RangeSigns::Silent, None, false),
+            (SearchReason::Sample, SurveyDepth::Sample, RangeSigns::Ping, Some(SweepPass::First), false),
+            (SearchReason::Sample, SurveyDepth::Sample, RangeSigns::Udp, Some(SweepPass::Both), true),
+            (SearchReason::Requested, SurveyDepth::Search, RangeSigns::Unknown, Some(SweepPass::Both), true),
+        ];
+
+        for (reason, depth, signs, pass, is_search) in table {
+            let due = DueSurvey { reason, depth, round_ms: 7, not_before: None };
+            assert_eq!(survey_pass(due, signs), pass, "{due:?}, {signs:?}");
+            assert_eq!(survey_mark(due, pass, Bytes::new()).is_search, is_search, "{due:?}, {signs:?}");
+        }
     }
 }
