@@ -65,4 +65,5 @@ pub const VERSION_16: u32 = 16;
 /// Adds the device that a reach probe has compared.
 /// The nodes share each block's sweep (`SweepDivision`), and take turns at the probes between sweeps.
 /// A network's first answer repeats its silent ranges (`SearchLog::best_answer`).
+/// Adds the counts of each node's packets.
 pub const VERSION_17: u32 = 17;

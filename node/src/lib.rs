@@ -203,6 +203,8 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         .spawn("notifications", alerts::run_notifier(cluster.clone(), console_url, held_claim, stop.clone()));
     tasks.spawn("outage alert", alerts::run_no_leader_alert(cluster.clone(), data_dir.clone(), stop.clone()));
     tasks.spawn("dns", cluster.clone().prefetch_host_names(stop.clone()));
+    let packets = collector::PacketReporter::new(cluster.clone(), snmp.clone());
+    tasks.spawn("packets", packets.run(stop_collecting.clone(), stop.clone()));
     tasks.spawn("hints", hints::run(cluster.clone(), snmp.clone(), stop.clone()));
     tasks.spawn("proposer", proposer.run(stop.clone()));
     tasks.spawn("console", console::serve(Arc::clone(&console_state), console_address, console_socket));

@@ -20,7 +20,7 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 
 /// The ports of IPP (RFC 8010 section 3) and of IPP over HTTPS.
-const IPP_PORTS: [u16; 2] = [631, 443];
+pub(crate) const IPP_PORTS: [u16; 2] = [631, 443];
 
 /// Time limit of a connection attempt. The kernel sends its SYN three times within it.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -161,6 +161,7 @@ impl WebProbe {
         self.pacer.wait().await;
         drop(turn);
 
+        web::connections::count_attempt();
         let connect = quire_platform::tcp::connect(peer, None);
         matches!(tokio::time::timeout(CONNECT_TIMEOUT, connect).await, Ok(Ok(_)))
     }

@@ -36,6 +36,7 @@ impl ParsedObservation {
                 | What::Block(_)
                 | What::Survey(_)
                 | What::Routers(_)
+                | What::Packets(_)
                 | What::Refusal(_),
             )
             | None => None,

@@ -529,7 +529,7 @@ pub enum RatePer {
 }
 
 impl RatePer {
-    fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         if self == RatePer::Zone { "zone" } else { "node" }
     }
 

@@ -39,6 +39,7 @@ pub(crate) fn load_rows(tables: &Overlay<'_>, batch: &[ParsedObservation]) -> Re
             Some(What::Reading(_)) => named.push(key(Table::Evidence, &parsed.address_key)),
             Some(What::Silence(silence)) => named.push(key(Table::Devices, &silence.device)),
             Some(What::Sweep(_) | What::Block(_) | What::Survey(_) | What::Routers(_) | What::Refusal(_))
+            | Some(What::Packets(_))
             | None => {}
         }
     }

@@ -50,6 +50,7 @@ use crate::state::{blocks, prefetch, twins};
 use crate::store::events::{self, IdAllocator};
 use crate::store::projection::{ReadingView, UnitGrantView};
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS, is_hidden_address};
+use crate::store::sent_packets;
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
 use crate::upstream::{device_updates, outbox};
 use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_16};
@@ -212,6 +213,7 @@ fn apply_observation(
             }
             crate::schedule::sweep_marks::record_refusal(tables, node, ids, observation, refusal)
         }
+        Some(What::Packets(sent)) => sent_packets::add(tables, node, observation.at_ms, *sent),
         Some(What::Silence(_)) | None => Ok(()),
     }
 }

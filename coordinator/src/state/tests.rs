@@ -22,6 +22,7 @@ mod life;
 mod reach_reports;
 mod repeats;
 mod search;
+mod sent_packets;
 mod settings_size;
 mod takeovers;
 mod upkeep;

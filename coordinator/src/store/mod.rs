@@ -11,6 +11,7 @@
 //! - `packed_readings` stores old readings as differences, which `patch` computes.
 //! - `events` stores device events, and `retention` supplies the time by which old rows are dropped.
 //! - `retention_cursor` lets scans begin after the rows that were dropped.
+//! - `sent_packets` keeps each node's packets of the last days.
 //! - `outcome` has the helpers that all command handlers share.
 //!
 //! Invariant: only `state::apply` writes tables, and only from the log. The node commits rows, outbox entries
@@ -31,6 +32,7 @@ pub(crate) mod retention;
 pub mod retention_cursor;
 pub mod rows;
 pub mod search_log;
+pub mod sent_packets;
 pub mod settings_text;
 pub mod silent_count;
 pub mod tables;

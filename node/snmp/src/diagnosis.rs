@@ -22,7 +22,7 @@ use crate::codec::ber::{EncodedPdu, MIN_REQUEST_ID};
 use crate::codec::message::{self, ParsedMessage};
 use crate::ping::PingSocket;
 use crate::socket::{SendBatch, Sockets};
-use crate::{Credential, LINK_SHARE, Snmp, SnmpRequest, VarBind};
+use crate::{Credential, LINK_SHARE, PacketKind, Snmp, SnmpRequest, VarBind};
 
 /// Traceroute's first port, which is closed on every host.
 const CLOSED_PORT: u16 = 33_434;
@@ -270,7 +270,13 @@ impl AddressDiagnosis {
                         return Err(io::Error::other("the search was paused, or an address was excluded"));
                     }
                     snmp.count_external_packet();
-                    send(target, packet, &sockets, ping.as_ref());
+                    if send(target, packet, &sockets, ping.as_ref()) {
+                        snmp.count_as(if packet == Packet::Ping {
+                            PacketKind::Ping
+                        } else {
+                            PacketKind::Check
+                        });
+                    }
                 }
                 Step::WaitUntil(at) => tokio::select! {
                     () = sockets.ready() => {}
@@ -294,16 +300,15 @@ impl AddressDiagnosis {
     }
 }
 
-fn send(target: &mut Target, packet: Packet, sockets: &Sockets, ping: Option<&PingSocket>) {
+/// Returns whether the kernel has accepted the packet.
+fn send(target: &mut Target, packet: Packet, sockets: &Sockets, ping: Option<&PingSocket>) -> bool {
     let (to, bytes) = match packet {
         Packet::Snmp(position) => (target.peer, target.requests[position].as_slice()),
         Packet::ToClosedPort => (SocketAddr::new(target.peer.ip(), CLOSED_PORT), b"Quire".as_slice()),
         Packet::Ping => {
-            if let (Some(ping), IpAddr::V4(ip)) = (ping, target.peer.ip()) {
-                // The requests show whether this node can send there.
-                let _ = ping.send(ip);
-            }
-            return;
+            let (Some(ping), IpAddr::V4(ip)) = (ping, target.peer.ip()) else { return false };
+            // The requests show whether this node can send there, so a failure is no evidence.
+            return ping.send(ip).is_ok();
         }
     };
 
@@ -313,11 +318,12 @@ fn send(target: &mut Target, packet: Packet, sockets: &Sockets, ping: Option<&Pi
         Some(to)
     });
 
-    let mut is_refused = false;
-    batch.send(|peer| sockets.for_peer(peer), |unsent| is_refused = !unsent.full);
-    if is_refused && to == target.peer {
+    let mut unsent = None;
+    let is_done = batch.send(|peer| sockets.for_peer(peer), |packet| unsent = Some(packet));
+    if unsent.as_ref().is_some_and(|packet| !packet.full) && to == target.peer {
         target.record(Reply::NotSent, None);
     }
+    is_done && unsent.is_none()
 }
 
 #[cfg(test)]

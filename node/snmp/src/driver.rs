@@ -30,8 +30,9 @@ use crate::send_thread::SendThread;
 use crate::socket::{SendBatch, Sockets, UnsentPacket};
 use crate::stats::SharedStats;
 use crate::{
-    AnyRequest, Credential, KnownAgent, LearnedLimit, LinkSharing, RetryPolicy, SearchPolicy, Slowdown,
-    SnmpAnswer, SnmpError, SnmpOptions, Stats, StepSource, Sweep, SweepEvent, SweepPasses,
+    AnyRequest, Credential, KnownAgent, LearnedLimit, LinkSharing, PacketKind, PacketsByKind, RetryPolicy,
+    SearchPolicy, Slowdown, SnmpAnswer, SnmpError, SnmpOptions, Stats, StepSource, Sweep, SweepEvent,
+    SweepPasses,
 };
 
 /// Lower bound on the capacity of the command queue, which is otherwise `SnmpOptions::window`. The driver
@@ -52,7 +53,13 @@ const MAX_PARTIAL_READS: u32 = 4096;
 
 /// Handle of the engine. It is cheap to clone; the engine stops when the last clone is dropped.
 #[derive(Clone, Debug)]
-pub struct Snmp(Arc<HandleInner>);
+pub struct Snmp {
+    inner: Arc<HandleInner>,
+    /// What the packets of this handle's sweeps count as.
+    probe_kind: PacketKind,
+    /// The same for its requests.
+    request_kind: PacketKind,
+}
 
 #[derive(Debug)]
 struct HandleInner {
@@ -88,6 +95,7 @@ struct SweepCommand {
     sweep: Sweep,
     steps: Option<Box<dyn StepSource>>,
     passes: SweepPasses,
+    kind: PacketKind,
     events: mpsc::Sender<SweepEvent>,
 }
 
@@ -101,7 +109,7 @@ impl Snmp {
         quire_platform::process::use_fine_timers();
         let sockets = Sockets::open(options.receive_buffer)?;
         let (snmp, callers) = Callers::new(&options);
-        let counters = snmp.0.counters.clone();
+        let counters = snmp.inner.counters.clone();
 
         let now = Instant::now();
         let core = EngineCore::new(options, counters.clone(), now);
@@ -121,6 +129,16 @@ impl Snmp {
         Ok(snmp)
     }
 
+    /// A handle whose sweeps and requests all count as checks.
+    pub fn for_checks(&self) -> Snmp {
+        Snmp { probe_kind: PacketKind::Check, request_kind: PacketKind::Check, ..self.clone() }
+    }
+
+    /// A handle whose sweeps count as probes between sweeps. The reads of what they find remain reads.
+    pub fn for_probes_between_sweeps(&self) -> Snmp {
+        Snmp { probe_kind: PacketKind::BetweenSweeps, ..self.clone() }
+    }
+
     /// Sends one request to one peer. The request is queued at once, before the future is polled. The future
     /// is small, because very many may be waiting.
     pub fn request<Q: Into<AnyRequest>>(
@@ -131,12 +149,15 @@ impl Snmp {
         retry_policy: RetryPolicy,
     ) -> impl Future<Output = Result<SnmpAnswer, SnmpError>> + Send + use<Q> {
         let (reply, result) = oneshot::channel();
-        let exchange = Exchange::new(credential.clone(), &request.into(), retry_policy).map(Box::new);
+        let mut exchange = Exchange::new(credential.clone(), &request.into(), retry_policy).map(Box::new);
+        if let Some(exchange) = &mut exchange {
+            exchange.kind = self.request_kind;
+        }
         let command = Command::Request { peer, exchange, reply };
 
         // If the engine has stopped, the command is dropped, and its dropped `reply` yields `Closed` below.
         if let Err(mpsc::error::TrySendError::Full(Command::Request { reply, .. })) =
-            self.0.commands.try_send(command)
+            self.inner.commands.try_send(command)
         {
             let _ = reply.send(Box::new(Err(SnmpError::Busy)));
         }
@@ -172,7 +193,8 @@ impl Snmp {
         passes: SweepPasses,
     ) -> mpsc::Receiver<SweepEvent> {
         let (events, receiver) = mpsc::channel(SWEEP_CHANNEL_CAPACITY);
-        self.command(Command::Sweep(Box::new(SweepCommand { sweep, steps, passes, events })));
+        let kind = self.probe_kind;
+        self.command(Command::Sweep(Box::new(SweepCommand { sweep, steps, passes, kind, events })));
         receiver
     }
 
@@ -196,7 +218,7 @@ impl Snmp {
     }
 
     pub fn learned_limit(&self) -> Option<LearnedLimit> {
-        self.0.counters.learned_limit()
+        self.inner.counters.learned_limit()
     }
 
     /// Adds to an address's evidence what routers have said about its range.
@@ -205,7 +227,7 @@ impl Snmp {
         ip: std::net::IpAddr,
         evidence: &mut quire_proto::cluster::AddressEvidence,
     ) {
-        self.0.counters.icmp_history.lock().complete(ip, evidence, std::time::Instant::now());
+        self.inner.counters.icmp_history.lock().complete(ip, evidence, std::time::Instant::now());
     }
 
     /// Continues with the limit of an earlier engine.
@@ -215,37 +237,51 @@ impl Snmp {
 
     /// Why the running sweeps are slower than the rate limit allows, if they are.
     pub fn slowdown(&self) -> Option<Slowdown> {
-        self.0.counters.slowdown()
+        self.inner.counters.slowdown()
     }
 
     /// Changes the rate limit, given as the time between two packets. Zero means no limit.
     pub fn set_interval(&self, interval: Duration) {
         let nanos = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX);
-        self.0.interval.store(nanos, Ordering::Relaxed);
+        self.inner.interval.store(nanos, Ordering::Relaxed);
         self.command(Command::Interval(interval));
     }
 
     /// Charges a packet that another part of the node sent to the rate limit. Returns the minimum interval
     /// between two such packets.
     pub fn count_external_packet(&self) -> Duration {
-        self.0.counters.external_packets.add(1);
+        self.inner.counters.external_packets.add(1);
         self.command(Command::ExternalPacket);
         self.interval()
     }
 
+    /// Like [`Snmp::count_external_packet`], and also counts the packet by its kind.
+    pub fn count_external_packet_as(&self, kind: PacketKind) -> Duration {
+        self.count_as(kind);
+        self.count_external_packet()
+    }
+
+    pub(crate) fn count_as(&self, kind: PacketKind) {
+        self.inner.counters.by_kind.add(kind);
+    }
+
+    pub fn packets_by_kind(&self) -> PacketsByKind {
+        self.inner.counters.by_kind.read()
+    }
+
     /// The time between two packets; zero without a rate limit.
     pub fn interval(&self) -> Duration {
-        Duration::from_nanos(self.0.interval.load(Ordering::Relaxed))
+        Duration::from_nanos(self.inner.interval.load(Ordering::Relaxed))
     }
 
     /// Waits until the engine has stopped although this handle still exists. Every peer then appears silent.
     pub async fn stopped(&self) {
-        self.0.commands.closed().await;
+        self.inner.commands.closed().await;
     }
 
     /// The current values of the counters.
     pub fn stats(&self) -> Stats {
-        self.0.counters.read()
+        self.inner.counters.read()
     }
 
     /// Path statistics for each /24 and /64, in no order. Networks silent for six hours are left out.
@@ -257,8 +293,8 @@ impl Snmp {
 
     /// Queues a command without blocking. If the queue is full, a spawned task waits for room.
     fn command(&self, command: Command) {
-        if let Err(mpsc::error::TrySendError::Full(command)) = self.0.commands.try_send(command) {
-            let commands = self.0.commands.clone();
+        if let Err(mpsc::error::TrySendError::Full(command)) = self.inner.commands.try_send(command) {
+            let commands = self.inner.commands.clone();
             tokio::spawn(async move {
                 let _ = commands.send(command).await;
             });
@@ -311,7 +347,8 @@ impl Callers {
         let counters = Arc::new(SharedStats::default());
         let interval = AtomicU64::new(1_000_000_000_u64.checked_div(options.rate.into()).unwrap_or(0));
 
-        let snmp = Snmp(Arc::new(HandleInner { commands, counters, interval }));
+        let inner = Arc::new(HandleInner { commands, counters, interval });
+        let snmp = Snmp { inner, probe_kind: PacketKind::Search, request_kind: PacketKind::Read };
         (snmp, Callers { commands: receiver, replies: Replies::default(), sweeps: Vec::new() })
     }
 
@@ -322,8 +359,10 @@ impl Callers {
                 core.request_encoded(ticket, peer, exchange);
             }
             Command::Sweep(sweep) => {
-                let SweepCommand { sweep, steps, passes, events } = *sweep;
-                self.sweeps.push((core.start_sweep(sweep, steps, &passes), events));
+                let SweepCommand { sweep, steps, passes, kind, events } = *sweep;
+                let id = core.start_sweep(sweep, steps, &passes);
+                core.set_sweep_kind(id, kind);
+                self.sweeps.push((id, events));
             }
             Command::Exclude(prefixes) => core.exclude(prefixes),
             Command::Policy(policy) => core.set_policy(*policy),
@@ -553,6 +592,7 @@ impl Driver {
         let mut on_unsent = |UnsentPacket { peer, bytes, full }| {
             counters.send_errors.add(1);
             counters.bytes_unsent.add(bytes as u64);
+            core.discount_unsent(peer);
             // Only a full queue is reported. A peer without a route may have one soon, so that error counts as an
             // unanswered transmission and says nothing about the peer.
             if full {
@@ -587,6 +627,8 @@ fn send_pings(core: &mut EngineCore, socket: Option<&PingSocket>, now: Instant) 
         if socket.send(to).is_err() {
             core.counters.send_errors.add(1);
             core.counters.bytes_unsent.add(ECHO_REQUEST.len() as u64);
+        } else {
+            core.counters.by_kind.add(PacketKind::Ping);
         }
     }
 }

@@ -33,7 +33,8 @@ use crate::stats::SharedStats;
 use crate::sweep::{ActiveSweep, ProbeKind, StepSource};
 use crate::timer_wheel::{SlotRef, TimerWheel};
 use crate::{
-    AnyRequest, Credential, RetryPolicy, SnmpAnswer, SnmpError, SnmpOptions, Sweep, SweepEvent, SweepPasses,
+    AnyRequest, Credential, PacketKind, RetryPolicy, SnmpAnswer, SnmpError, SnmpOptions, Sweep, SweepEvent,
+    SweepPasses,
 };
 
 /// Requests that may wait for one peer. A device answers tens a second, so this is about a second's worth.
@@ -349,10 +350,35 @@ impl EngineCore {
 
             self.limiter.try_acquire(now);
             self.on_sent(next.slot, now);
+            let kind = self.packet_kind(next.slot);
+            self.counters.by_kind.add(kind);
             self.counters.packets_sent.add(1);
             self.counters.bytes_sent.add(out.len() as u64);
             return Some(self.table.slot(next.slot).peer);
         }
+    }
+
+    /// What the packets of a slot count as.
+    fn packet_kind(&mut self, index: u32) -> PacketKind {
+        match &self.table.slot(index).work {
+            SlotWork::Exchange(exchange) => exchange.kind,
+            SlotWork::Probe { sweep, .. } => {
+                self.sweeps.get(sweep).map_or(PacketKind::Search, |sweep| sweep.kind)
+            }
+            SlotWork::Vacant => PacketKind::Search,
+        }
+    }
+
+    /// Sets what the probes of a sweep count as.
+    pub(crate) fn set_sweep_kind(&mut self, sweep: u32, kind: PacketKind) {
+        self.sweeps.entry(sweep).and_modify(|active_sweep| active_sweep.kind = kind);
+    }
+
+    /// Takes the last packet to `peer` out of the counts by kind, because the kernel has refused it.
+    pub(crate) fn discount_unsent(&mut self, peer: SocketAddr) {
+        let kind =
+            self.active.get(&peer).copied().map_or(PacketKind::Search, |index| self.packet_kind(index));
+        self.counters.by_kind.remove(kind);
     }
 
     /// The ticket of the slot's request; `None` for a probe or a vacant slot.

@@ -46,6 +46,8 @@ const LOSSLESS_STREAK: u8 = 32;
 pub(crate) struct Exchange {
     /// Identifies the result to the caller. The engine sets it.
     pub(crate) ticket: u64,
+    /// What its packets count as.
+    pub(crate) kind: crate::PacketKind,
     pub(crate) credential: Arc<Credential>,
     request: EncodedRequest,
     pub(crate) retry_policy: RetryPolicy,
@@ -159,6 +161,7 @@ impl Exchange {
         let request = EncodedRequest::new(request, &credential)?;
         Some(Exchange {
             ticket: 0,
+            kind: crate::PacketKind::Read,
             credential,
             request,
             retry_policy,

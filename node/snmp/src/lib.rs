@@ -49,6 +49,7 @@ pub mod fuzz;
 mod guard;
 mod icmp_history;
 mod in_flight;
+mod packet_kind;
 mod peers;
 mod ping;
 mod rate;
@@ -90,6 +91,7 @@ pub use driver::simulated;
 pub use guard::{
     CanaryFilter, KnownAgent, LINK_SHARE, LearnedLimit, LinkSharing, SearchPolicy, Slowdown, SlowdownCause,
 };
+pub use packet_kind::{PacketKind, PacketsByKind};
 pub use rate::path_stats::PathStats;
 pub use stats::Stats;
 pub use sweep::{RangeStep, StepAnswers, StepSource};

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 
+use crate::packet_kind::KindCounters;
 use crate::{LearnedLimit, Slowdown};
 
 macro_rules! counters {
@@ -18,6 +19,7 @@ macro_rules! counters {
         #[derive(Debug, Default)]
         pub(crate) struct SharedStats {
             $(pub(crate) $name: StatCounter,)*
+            pub(crate) by_kind: KindCounters,
             slowdown: Mutex<Option<Slowdown>>,
             learned_limit: Mutex<Option<LearnedLimit>>,
             pub(crate) icmp_history: parking_lot::Mutex<crate::icmp_history::IcmpHistory>,

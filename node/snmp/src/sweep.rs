@@ -88,6 +88,7 @@ pub(crate) struct ActiveSweep {
     exhausted: bool,
     pub(crate) stages: StageTable,
     pub(crate) pass: SweepPass,
+    pub(crate) kind: crate::PacketKind,
     /// As in [`SweepPasses`].
     thorough: bool,
     alternate: bool,
@@ -169,6 +170,7 @@ impl ActiveSweep {
             thorough,
             stages,
             pass,
+            kind: crate::PacketKind::Search,
             alternate: passes.alternate,
             start_delay: 0,
             networks: NetworkTable::new(&passes.live),

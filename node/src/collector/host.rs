@@ -2,6 +2,7 @@
 //!
 //! The other ways out are the SNMP engine, `quire_cluster::clock` and `tasks`.
 
+pub(super) mod packet_report;
 pub(super) mod search_limit;
 
 use std::collections::BTreeSet;
@@ -25,7 +26,7 @@ use quire_proto::cluster::HintRequest;
 use quire_proto::id::NodeId;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Meta, Outcome};
-use quire_snmp::Snmp;
+use quire_snmp::{PacketKind, Snmp};
 use tokio_util::sync::CancellationToken;
 
 use crate::hints::{self, HintBoard};
@@ -187,8 +188,8 @@ impl CollectorHost for Cluster {
         snmp: Snmp,
         stop: CancellationToken,
     ) -> BoxFuture<'static, io::Result<Option<MeasuredHops>>> {
-        let measure =
-            move || distance::measure(&addresses, || stop.is_cancelled(), || snmp.count_external_packet());
+        let on_send = move || snmp.count_external_packet_as(PacketKind::Check);
+        let measure = move || distance::measure(&addresses, || stop.is_cancelled(), on_send);
         async { tokio::task::spawn_blocking(measure).await? }.boxed()
     }
 }

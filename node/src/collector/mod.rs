@@ -46,6 +46,7 @@ use self::shared::safeguards::SearchSafeguards;
 use self::shared::web::WebVisits;
 use self::shared::workload::Workload;
 
+pub(crate) use host::packet_report::PacketReporter;
 pub(crate) use host::search_limit::SearchLimitFile;
 pub use host::{CollectorHost, HostTables};
 pub(crate) use reach::ReachMonitor;
@@ -149,7 +150,7 @@ impl Collector {
     /// The exposure checker, which shares this collector's part of the packet rate for TCP.
     pub(crate) fn exposure_checker(&self, cluster: &Cluster) -> ExposureChecker {
         let context = &self.work.context;
-        ExposureChecker::new(cluster.clone(), context.snmp.clone(), context.web_probe.clone())
+        ExposureChecker::new(cluster.clone(), context.snmp.for_checks(), context.web_probe.clone())
     }
 
     /// Runs until `stop` is cancelled.

@@ -91,6 +91,7 @@ fn documented_listings() -> DocumentedRoutes {
         .merge(why::listing_routes())
         .merge(super::compare::api_routes())
         .merge(super::coverage::listing_routes())
+        .merge(super::packets::listing_routes())
         .merge(devices::listing_routes())
         .merge(super::pages::exposure::listing_routes())
         .merge(super::pages::privacy::listing_routes())

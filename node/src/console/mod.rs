@@ -21,6 +21,7 @@ mod listing;
 mod members;
 mod metrics;
 pub(crate) mod objects;
+mod packets;
 mod pages;
 mod proxy;
 mod reachability;

@@ -119,6 +119,7 @@ async fn console_api_needs_a_token_and_rejects_unknown_parameters_and_paths() {
         "coverage/summary",
         "coverage/firewall-rules",
         "coverage/marks",
+        "packets",
         "segments",
         "alerts",
         "audit",

@@ -105,8 +105,8 @@ pub(super) fn explain_from(
         excluded,
         http_ports: options.http.clone(),
         ipp: options.ipp,
-        explore,
         load: NetworkLoad::of(targets, options),
+        explore,
     }
 }
 

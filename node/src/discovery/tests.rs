@@ -4,7 +4,7 @@ use quire_coordinator::discovery::routers::RouterView;
 use quire_coordinator::schedule::expected_packets::{SweepProbes, rounded};
 use quire_device::responder::MemoryResponder;
 use quire_snmp::sim::serve;
-use quire_snmp::{RangeStep, SnmpRequest, StepAnswers, StepSource as _, Sweep, UsmConfig};
+use quire_snmp::{RangeStep, SnmpOptions, SnmpRequest, StepAnswers, StepSource as _, UsmConfig};
 use tokio::net::UdpSocket;
 
 use super::estimate::explain_from;

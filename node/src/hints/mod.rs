@@ -29,7 +29,7 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::id::NodeId;
 use quire_proto::store::FoundBy;
-use quire_snmp::Snmp;
+use quire_snmp::{PacketKind, Snmp};
 use tokio_util::sync::CancellationToken;
 
 use crate::routes;
@@ -159,7 +159,7 @@ async fn watch_links(cluster: &Cluster, snmp: &Snmp, protocol: &'static NearbyPr
         let query = async {
             loop {
                 if !is_paused && settings_of(cluster).metering.hours.contains(clock::now()) {
-                    links.query(|| snmp.count_external_packet()).await;
+                    links.query(|| snmp.count_external_packet_as(PacketKind::Search)).await;
                 }
                 tokio::time::sleep(QUERY_INTERVAL).await;
             }

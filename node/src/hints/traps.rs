@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use quire_cluster::Cluster;
 use quire_coordinator::hints::{Hint, is_unicast};
 use quire_proto::store::FoundBy;
-use quire_snmp::{Snmp, parse_notification};
+use quire_snmp::{PacketKind, Snmp, parse_notification};
 use socket2::{Domain, Socket, Type};
 use tokio::net::UdpSocket;
 
@@ -49,7 +49,7 @@ pub(super) async fn listen(cluster: &Cluster, snmp: &Snmp, port: u16) -> io::Res
         if responses_this_second < MAX_RESPONSES_PER_SECOND {
             responses_this_second += 1;
             if is_searched(cluster, &[sender_ip]) {
-                snmp.count_external_packet();
+                snmp.count_external_packet_as(PacketKind::Search);
                 let _ = socket.try_send_to(&response, sender);
             }
         }

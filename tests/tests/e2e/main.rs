@@ -43,6 +43,7 @@ mod network;
 mod newer_format;
 mod openapi;
 mod packages;
+mod packets;
 mod pages;
 mod pause;
 mod pins;

@@ -12,6 +12,7 @@
 //! shortens the later reads of a device.
 
 pub mod browser;
+pub mod connections;
 pub(super) mod ews;
 pub mod http;
 pub(super) mod ipp;

@@ -13,7 +13,7 @@ use socket2::SockRef;
 
 use crate::engine::EngineCore;
 use crate::guard::{CheckPacket, MAX_CHECK_PORTS};
-use crate::socket;
+use crate::{PacketKind, socket};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a reply is awaited.
@@ -46,6 +46,8 @@ impl CheckSockets {
             if self.send(packet, &message, core.guard.dscp(), now).is_err() {
                 core.counters.send_errors.add(1);
                 core.counters.bytes_unsent.add(message.len() as u64);
+            } else {
+                core.counters.by_kind.add(PacketKind::Check);
             }
         }
     }

@@ -38,7 +38,7 @@ pub struct SimulatedDriver {
 impl SimulatedDriver {
     pub fn new(options: SnmpOptions, now: Instant) -> (Snmp, SimulatedDriver) {
         let (snmp, callers) = Callers::new(&options);
-        let mut core = EngineCore::new(options, snmp.0.counters.clone(), now);
+        let mut core = EngineCore::new(options, snmp.inner.counters.clone(), now);
         core.can_ping = true;
         (snmp, SimulatedDriver { core, callers, checks: BTreeMap::new() })
     }

@@ -113,7 +113,7 @@ impl ReachMonitor {
             next_report_at: None,
             measuring: TaskSet::new(),
             stop_measuring: CancellationToken::new(),
-            snmp,
+            snmp: snmp.for_checks(),
             credentials: credentials::CredentialCache::default(),
             silent: None,
             next_silence_at: clock::monotonic(),

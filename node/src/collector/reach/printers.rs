@@ -251,7 +251,12 @@ async fn probe_agent(
     if oids.is_empty() {
         oids = quire_device::probe_oids();
     }
-    match context.snmp.request(peer, credential, SnmpRequest::Get(oids), RetryPolicy::WakeSleeping).await {
+    match context
+        .snmp
+        .for_checks()
+        .request(peer, credential, SnmpRequest::Get(oids), RetryPolicy::WakeSleeping)
+        .await
+    {
         Ok(answer) if known.is_contradicted_by(&answer.response.varbinds) => {
             Some(ProbeResult::OtherDevice { hops: answer.hops.map(u32::from) })
         }

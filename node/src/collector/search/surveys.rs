@@ -122,7 +122,7 @@ impl RangeSurveys {
             let survey =
                 UnitProbe::beside_sweeps(&work.context, UnitRow { hops, ..row }, RunPurpose::Survey)?;
 
-            let context = work.context.clone();
+            let context = work.context.for_search(due.reason == SearchReason::BetweenSweeps);
             let stop = CancellationToken::new();
             self.running.insert(id.clone(), RunningSurvey { due, stop: stop.clone() });
             self.tasks.spawn(async move {

@@ -87,6 +87,15 @@ impl TaskContext {
         }
     }
 
+    /// A copy for a search, whose probes count as those between sweeps or else as the search's own.
+    pub(crate) fn for_search(&self, is_between_sweeps: bool) -> TaskContext {
+        let mut context = self.clone();
+        if is_between_sweeps {
+            context.snmp = self.snmp.for_probes_between_sweeps();
+        }
+        context
+    }
+
     /// A credential's number, as in `Observation.credential`. 0 if this context does not have the credential.
     pub(crate) fn credential_number(&self, credential: &Arc<Credential>) -> u32 {
         let index = self.credentials.iter().position(|other| Arc::ptr_eq(other, credential));

@@ -196,8 +196,11 @@ async fn discover_engine_id(
     peer: SocketAddr,
 ) -> Option<Bytes> {
     let peers = Box::new(std::iter::once(peer));
-    let mut events =
-        context.snmp.sweep(Sweep { peers, credentials: users.to_vec(), oids: quire_device::probe_oids() });
+    let mut events = context.snmp.for_checks().sweep(Sweep {
+        peers,
+        credentials: users.to_vec(),
+        oids: quire_device::probe_oids(),
+    });
 
     let mut found = None;
     while let Some(event) = events.recv().await {

@@ -180,7 +180,7 @@ fn tab_of(path: &str) -> &'static str {
     match path.split('/').nth(1).unwrap_or_default() {
         "" | "nodes" | "start" => "/",
         "duplicates" | "exposure" | "supplies" | "usage" => "/devices",
-        "map" | "coverage" | "units" | "reachability" | "credential-test" => "/segments",
+        "map" | "coverage" | "packets" | "units" | "reachability" | "credential-test" => "/segments",
         "audit" => "/access",
         "privacy" => "/web-admin",
         first => TABS.iter().map(|(tab, ..)| *tab).find(|tab| tab[1..] == *first).unwrap_or_default(),

@@ -1,5 +1,7 @@
 //! The pages about networks: those that are searched and those that were found, their units, and reachability.
 
+mod packets;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -30,6 +32,7 @@ use crate::console::coverage::CoverageView;
 use crate::console::guard::Caller;
 use crate::console::listing::order;
 use crate::console::objects::{self, StatusObject, UnitObject};
+use crate::console::packets::next_sweep;
 use crate::console::reachability::ReachMatrix;
 use crate::console::{segments, settings_control};
 
@@ -41,6 +44,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/segments", get(list).merge(post(decide)))
         .route("/segments/sweep", post(sweep))
         .route("/segments/pause", post(pause))
+        .route("/packets", get(packets::show))
         .route("/units", get(units))
         .route("/reachability", get(reachability))
 }
@@ -82,6 +86,9 @@ struct NetworksPage<'u> {
     segments: Vec<JsonRow>,
     show_zones: bool,
     exploring: bool,
+    /// In the site's time zone; empty if none is scheduled.
+    next_sweep: String,
+    between_sweeps: bool,
     /// The labels of the enabled sources of hints.
     hint_sources: Vec<&'static str>,
     /// The caller may accept and refuse found networks.
@@ -117,6 +124,10 @@ async fn list(
 
     let show_zones = shows_zones(&rows::members(&tables)?, &units);
 
+    let time_zone = &settings.discovery.schedule.time_zone().0;
+    let next_sweep = next_sweep(settings, &units, clock::now());
+    let next_sweep = next_sweep.map(|at| quire_web::date::time_and_zone(&at.rfc3339(), time_zone));
+
     Ok(render_page(&NetworksPage {
         head,
         now: clock::now(),
@@ -126,6 +137,8 @@ async fn list(
         segments: segments.iter().map(JsonRow::of).collect(),
         show_zones,
         exploring: settings.discovery.hops.is_some(),
+        next_sweep: next_sweep.unwrap_or_default(),
+        between_sweeps: settings.discovery.between_sweeps,
         hint_sources: hint_labels(&settings.discovery.hints.words()),
         decides: caller.may_decide_segments(),
         next: cursor(next),

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use reqwest::{Response, Url, header};
+use tower::util::MapRequestLayer;
 
 use super::{Fingerprint, WebError, is_secure, tls};
+use crate::web::connections;
 
 /// Timeout of one response. A sleeping LaserJet needs 2 to 5 seconds to wake.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,11 +33,18 @@ pub(super) fn build(
         .http1_allow_spaces_after_header_name_in_responses(true)
         .http1_ignore_invalid_headers_in_responses(true)
         .pool_max_idle_per_host(1)
+        .connector_layer(MapRequestLayer::new(count_connection))
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(RESPONSE_TIMEOUT)
         .user_agent("Mozilla/5.0 (compatible; Quire)")
         .build()
         .map_err(|_| WebError::Garbled)
+}
+
+/// Sees each request of the library for a new connection, and passes it on.
+fn count_connection<Destination>(destination: Destination) -> Destination {
+    connections::count_attempt();
+    destination
 }
 
 /// The next chunk of a body. A body without a length ends with its connection (RFC 9112 section 6.3), which many

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::web::RequestPacer;
+use crate::web::{RequestPacer, connections};
 
 const TLS_1_0: u16 = 0x0301;
 const TLS_1_2: u16 = 0x0303;
@@ -118,6 +118,7 @@ fn client_hello(version: u16, suites: &[u16]) -> Vec<u8> {
 
 /// Sends a hello, and returns the server's first handshake messages. `None` if there is no connection.
 async fn exchange(peer: SocketAddr, hello: &[u8]) -> Option<Vec<u8>> {
+    connections::count_attempt();
     let mut stream = TcpStream::connect(peer).await.ok()?;
     let mut messages = Vec::new();
     if stream.write_all(hello).await.is_err() {

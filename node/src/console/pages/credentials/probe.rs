@@ -65,7 +65,7 @@ pub(super) async fn run(
 
     let credential = Arc::new(credential);
     let request = SnmpRequest::Get(quire_device::probe_oids());
-    match state.snmp.request(peer, &credential, request, RetryPolicy::Normal).await {
+    match state.snmp.for_checks().request(peer, &credential, request, RetryPolicy::Normal).await {
         Ok(answer) => {
             describe_answer(peer, &credential, &answer).map_err(|why| FormError::new("credential", why))
         }
