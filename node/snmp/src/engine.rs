@@ -147,6 +147,7 @@ impl EngineCore {
             return self.push_result(ticket, Err(SnmpError::Busy));
         }
         let Some(mut exchange) = exchange else { return self.push_result(ticket, Err(SnmpError::Malformed)) };
+        let Ok(ticket) = u32::try_from(ticket) else { return self.push_result(ticket, Err(SnmpError::Busy)) };
 
         exchange.ticket = ticket;
         self.request_slots += 1;
@@ -384,7 +385,7 @@ impl EngineCore {
     /// The ticket of the slot's request; `None` for a probe or a vacant slot.
     fn ticket(&mut self, index: u32) -> Option<u64> {
         match &self.table.slot(index).work {
-            SlotWork::Exchange(exchange) => Some(exchange.ticket),
+            SlotWork::Exchange(exchange) => Some(exchange.ticket.into()),
             SlotWork::Probe { .. } | SlotWork::Vacant => None,
         }
     }
@@ -568,7 +569,7 @@ impl EngineCore {
         let sweep = match self.finish_slot(index, now) {
             SlotWork::Vacant => return,
             SlotWork::Probe { sweep, .. } => sweep,
-            SlotWork::Exchange(exchange) => return self.push_result(exchange.ticket, Ok(answer)),
+            SlotWork::Exchange(exchange) => return self.push_result(exchange.ticket.into(), Ok(answer)),
         };
         if let Some(active_sweep) = self.sweeps.get_mut(&sweep) {
             active_sweep.counts.answered += 1;

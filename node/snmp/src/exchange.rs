@@ -44,8 +44,8 @@ const LOSSLESS_STREAK: u8 = 32;
 
 /// One request, with the state of its SNMPv3 handshake.
 pub(crate) struct Exchange {
-    /// Identifies the result to the caller. The engine sets it.
-    pub(crate) ticket: u64,
+    /// Identifies the result to the caller. The engine sets it. The driver reuses tickets, so 32 bits are enough.
+    pub(crate) ticket: u32,
     /// What its packets count as.
     pub(crate) kind: crate::PacketKind,
     pub(crate) credential: Arc<Credential>,
@@ -464,7 +464,7 @@ impl EngineCore {
             (SnmpError::Decryption, Some(extension)) => SnmpError::Extension(extension),
             (failure, _) => failure,
         };
-        let ticket = exchange.ticket;
+        let ticket = u64::from(exchange.ticket);
 
         let may_be_asleep =
             exchange.retry_policy == RetryPolicy::WakeSleeping && failure == SnmpError::Timeout;

@@ -153,7 +153,7 @@ impl EngineCore {
             return true;
         }
 
-        let ticket = exchange.ticket;
+        let ticket = u64::from(exchange.ticket);
         match *first_miss {
             ContextMiss::Silence(failure) => self.fail(index, failure, now),
             ContextMiss::Unknown => self.fail(index, SnmpError::UnknownContext, now),
