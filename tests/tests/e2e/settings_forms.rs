@@ -1,5 +1,6 @@
 //! End-to-end test of the settings forms in Chromium: in a node's console, and at a Web Admin for that site.
 
+mod default_community;
 mod words;
 
 use anyhow::{Context, Result, ensure};

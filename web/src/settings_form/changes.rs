@@ -9,6 +9,7 @@ use quire_proto::input::parse_duration_ms;
 use toml_edit::{DocumentMut, Item};
 
 use super::EditorMode;
+use super::default_community::DEFAULT_COMMUNITY;
 use super::schema::{SECTIONS, SEGMENTS, SNMP};
 use super::secrets;
 use super::spec::{FieldKind, FieldSpec, SectionSpec};
@@ -112,10 +113,18 @@ impl Comparison {
     /// The changes of a section that is a list of entries.
     fn list_changes(&self, old_list: Option<&Item>, new_list: Option<&Item>) -> Vec<SettingChange> {
         let old = self.read_rows(old_list);
-        let new = self.read_rows(new_list);
-        let origins = self.find_origins(&old, &new);
+        let mut new = self.read_rows(new_list);
 
+        // Listing the default community adds nothing to settings that had no list.
         let mut changes = Vec::new();
+        let knows_old = matches!(self.mode, EditorMode::Site | EditorMode::Remote);
+        let lists_default = new.iter().any(|entry| self.is_default_community(entry));
+        if knows_old && old_list.is_none() && lists_default {
+            new.retain(|entry| !self.is_default_community(entry));
+            changes.push(sentence("Keeps the community “public”".to_owned()));
+        }
+
+        let origins = self.find_origins(&old, &new);
         for (index, (entry, origin)) in new.iter().zip(&origins).enumerate() {
             let fields = self.entry_changes(origin.map(|origin| &old[origin]), entry);
             let sentence = match origin {
@@ -140,12 +149,18 @@ impl Comparison {
         if self.section.path == SNMP.path
             && old.is_empty()
             && new.is_empty()
+            && !lists_default
             && old_list.is_some() != new_list.is_some()
         {
             let verb = if new_list.is_some() { "Stops" } else { "Starts" };
             changes.push(sentence(format!("{verb} trying the community “public”")));
         }
         changes
+    }
+
+    fn is_default_community(&self, entry: &Entry) -> bool {
+        let mut fields = self.section.fields.iter().zip(entry);
+        fields.any(|(field, value)| field.key == "community" && value.as_deref() == Some(DEFAULT_COMMUNITY))
     }
 
     /// For each new entry, the index of the old entry that it comes from, if any.
@@ -278,6 +293,7 @@ pub(super) fn value_in_words(field: &FieldSpec, value: &str, mode: EditorMode) -
 
     match field.kind {
         FieldKind::Secret if value.is_empty() => "Removed".to_owned(),
+        FieldKind::Secret if value == DEFAULT_COMMUNITY => value.to_owned(),
         FieldKind::Secret if secrets::is_typed(value) => "New, not shown".to_owned(),
         FieldKind::Secret => "Stored, not shown".to_owned(),
         FieldKind::Flag => if value == "true" { "Yes" } else { "No" }.to_owned(),

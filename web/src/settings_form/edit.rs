@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, RawString, Table, TableLike, Value};
 
-use super::schema::{SECTIONS, SEGMENTS};
+use super::schema::{SECTIONS, SEGMENTS, SNMP};
 use super::secrets::{self, WEBHOOK};
 use super::spec::{FieldCondition, FieldKind, FieldSpec, SectionSpec};
 use super::values::{FormValues, MAILTO, is_option, row_prefix, scalar, split_list, webhooks};
@@ -56,15 +56,21 @@ pub(super) struct FormChange<'a> {
 impl FormChange<'_> {
     /// Applies the change to the settings that `before` was read from.
     pub(super) fn apply(self, document: &mut DocumentMut) {
-        for section in SECTIONS {
-            let is_changed = self.before.row_ids(section) != self.after.row_ids(section)
-                || self.after.prefixes(section).iter().any(|prefix| self.is_changed(section, prefix));
-            match (is_changed, &section.rows) {
-                (false, _) => {}
-                (true, None) => self.apply_table(section, document),
-                (true, Some(_)) => self.apply_rows(section, document),
+        for section in self.changed_sections() {
+            match section.rows {
+                None => self.apply_table(section, document),
+                Some(_) => self.apply_rows(section, document),
             }
         }
+        self.after.default_community.write(document);
+    }
+
+    pub(super) fn changed_sections(self) -> impl Iterator<Item = &'static SectionSpec> {
+        SECTIONS.into_iter().filter(move |section| {
+            self.before.row_ids(section) != self.after.row_ids(section)
+                || self.after.prefixes(section).iter().any(|prefix| self.is_changed(section, prefix))
+                || section.path == SNMP.path && self.before.default_community != self.after.default_community
+        })
     }
 
     fn is_changed(self, section: &SectionSpec, prefix: &str) -> bool {

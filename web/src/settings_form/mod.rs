@@ -7,6 +7,7 @@
 //! a limited time and for the login that made them.
 
 mod changes;
+mod default_community;
 mod diff;
 mod edit;
 mod limits;
@@ -32,13 +33,14 @@ use zeroize::Zeroizing;
 
 use crate::expiring::ExpiringStore;
 pub use changes::duration_in_words;
+use default_community::DefaultCommunity;
 pub use diff::{diff, unified_diff};
 use edit::FormChange;
 pub use limits::limit_work;
 pub use outcome::outcome_in_words;
 pub use reference::reference;
 pub use schema::HINT_SOURCES;
-use schema::{NETWORKS, SECTIONS, SNMP};
+use schema::{SECTIONS, SNMP};
 use secrets::TypedSecrets;
 use spec::SectionSpec;
 use values::FormValues;
@@ -202,9 +204,21 @@ pub struct CredentialUse {
 }
 
 impl CredentialUse {
-    fn rows(&self) -> String {
-        let numbers = Vec::from_iter(self.positions.iter().map(usize::to_string));
-        format!("Credential{} {}", if numbers.len() > 1 { "s" } else { "" }, numbers.join(" and "))
+    /// Its rows as a form with these space-separated ids numbers them. `None` if the form has none of them.
+    fn rows_among(&self, ids: &str) -> Option<String> {
+        let is_own = |id: &str| id.parse().is_ok_and(|position| self.positions.contains(&position));
+        let own = ids.split(' ').zip(1_usize..).filter(|(id, _)| is_own(id));
+        let numbers = Vec::from_iter(own.map(|(_, number)| number.to_string()));
+
+        let plural = if numbers.len() > 1 { "s" } else { "" };
+        (!numbers.is_empty()).then(|| format!("Credential{plural} {}", numbers.join(" and ")))
+    }
+
+    fn users(&self) -> String {
+        match self.printers {
+            0 => "No printer answers it".to_owned(),
+            printers => format!("Used by {}", crate::counted(&printers, "printer")),
+        }
     }
 }
 
@@ -237,6 +251,8 @@ struct ReviewView<'a> {
     draft: String,
     diff: String,
     removals: Vec<String>,
+    /// The URL of the editor, with the fragment of the first card that was changed.
+    back: String,
     notes: &'a ReviewNotes,
 }
 
@@ -291,8 +307,18 @@ impl SettingsEditor<'_> {
     /// Renders the review of a valid draft, with the buttons to save it and to go back.
     pub fn review(&self, draft: SettingsDraft, notes: &ReviewNotes) -> String {
         let diff = self.diff(&draft.before, &draft.masked);
-        let removals = removal_warnings(&draft.before, &(self.normalize)(&draft.masked));
-        ReviewView { editor: self, draft: store_draft(draft.state), diff, removals, notes }.to_string()
+        let removals = removal_warnings(&draft.before, &(self.normalize)(&draft.text));
+        let back = match self.first_changed_card(&draft.state) {
+            Some(card) => format!("{}#{}", self.action, card.id),
+            None => self.action.to_owned(),
+        };
+        ReviewView { editor: self, draft: store_draft(draft.state), diff, removals, back, notes }.to_string()
+    }
+
+    fn first_changed_card(&self, state: &FormState) -> Option<&'static SectionSpec> {
+        let FormInput::Forms(after) = &state.input else { return None };
+        let before = self.read_values(&state.base.parse().ok()?);
+        FormChange { before: &before, after }.changed_sections().next()
     }
 
     /// Renders the editor with the refused draft and its problems.
@@ -527,11 +553,11 @@ fn button_argument<'p>(posted: &'p BTreeMap<String, String>, button: &str, path:
     posted.get(button)?.strip_prefix(path)?.strip_prefix('.')
 }
 
-/// Warns of each list that a change leaves empty, and that a first SNMP credential replaces the default community.
+/// Warns of each list that a change leaves empty, and that it ends the use of the default community.
 fn removal_warnings(before: &str, after: &str) -> Vec<String> {
-    let read = |text: &str| FormValues::read(&text.parse().unwrap_or_default(), false);
-    let before = read(before);
-    let after = read(after);
+    let settings: DocumentMut = after.parse().unwrap_or_default();
+    let before = FormValues::read(&before.parse().unwrap_or_default(), false);
+    let after = FormValues::read(&settings, false);
     let has_rows = |values: &FormValues, list: &SectionSpec| !values.row_ids(list).is_empty();
 
     let mut warnings = Vec::new();
@@ -540,9 +566,10 @@ fn removal_warnings(before: &str, after: &str) -> Vec<String> {
             warnings.push(format!("This removes every entry under “{}”.", list.title));
         }
     }
-    if has_rows(&before, &NETWORKS) && !has_rows(&before, &SNMP) && has_rows(&after, &SNMP) {
-        let text = "Until now Quire used the community “public”. If printers need it, it must be among the credentials.";
-        warnings.push(text.to_owned());
+
+    let drops_default = SNMP.find_in(&settings).is_some_and(|list| !default_community::is_listed(list));
+    if before.default_community == DefaultCommunity::Kept && drops_default {
+        warnings.push("This ends the use of the community “public”.".to_owned());
     }
     warnings
 }

@@ -75,13 +75,13 @@ pub(super) const SNMP: SectionSpec = SectionSpec {
     id: "snmp",
     group: CardGroup::Credentials,
     title: "SNMP credentials",
-    intro: "How Quire identifies itself to printers. It only reads. Once a credential is listed here, the community \
-            “public” is tried only if it is listed, too. A community is sent unencrypted to every address that is searched.",
+    intro: "How Quire identifies itself to printers. It only reads, and tries only what is listed here. \
+            A community is sent unencrypted to every address that is searched.",
     path: "snmp",
     rows: Some(RowsSpec {
         noun: "Credential",
         add: "Add an SNMP credential",
-        empty: "None yet, so Quire tries the community “public”, which most printers accept.",
+        empty: "None yet, so Quire tries the community “public”, which most printers accept. A first credential replaces it.",
         presets: &[],
     }),
     fields: &[

@@ -18,6 +18,8 @@ use quire_proto::input::{UrlRanges, toml_size};
 use toml_edit::Value;
 use zeroize::Zeroizing;
 
+use super::default_community::DEFAULT_COMMUNITY;
+
 pub(super) const MASK: &str = "…";
 pub(super) const WEBHOOK: &str = "webhook:";
 /// Only this much of a key is examined, because that is repeated for each of its values.
@@ -154,7 +156,9 @@ impl ValueToken<'_> {
     /// What a page may show of the value. `None` if it may show everything.
     fn public_part(&self) -> Option<&str> {
         let content = self.content.as_str();
-        if is_secret_key(self.key) {
+        if self.key == "community" && content == DEFAULT_COMMUNITY {
+            None
+        } else if is_secret_key(self.key) {
             (!content.is_empty() && !is_masked(content)).then_some("")
         } else if matches!(self.key, "notify" | "relay") || content.starts_with(WEBHOOK) {
             public_part(content).filter(|_| !content.starts_with("mailto:"))

@@ -317,11 +317,77 @@ fn remote_and_privacy_settings_can_only_be_changed_on_site() {
     assert!(matches!(edit(viewer, &changes), EditorStep::Page(StatusCode::FORBIDDEN, _)));
 }
 
+const WITH_DEFAULT: SettingsEditor<'static> =
+    SettingsEditor { current: "discovery.segments = ['10.1.0.0/24']\n", owner: "default", ..EDITOR };
+const NEW_COMMUNITY: [(&str, &str); 2] = [("snmp.rows", "n1"), ("snmp.n1.community", "hush")];
+const ENDS_DEFAULT: &str = "This ends the use of the community “public”.";
+
+/// The version and the community of each credential in a draft.
+fn communities(draft: &SettingsDraft) -> Vec<String> {
+    let settings: DocumentMut = draft.text().parse().unwrap();
+    let rows = (0..).map_while(|index: usize| settings["snmp"].get(index));
+    rows.map(|row| ["version", "community"].map(|key| row[key].as_str().unwrap()).join(" ")).collect()
+}
+
 #[test]
-fn first_snmp_credential_warns_that_it_replaces_the_default_community() {
-    let editor = SettingsEditor { current: "discovery.segments = ['10.1.0.0/24']\n", ..EDITOR };
-    let edited = draft(edit(editor, &[("snmp.rows", "n1"), ("snmp.n1.community", "hush")]));
-    assert!(editor.review(edited, &ReviewNotes::default()).contains("Until now Quire used the community"));
+fn default_community_is_a_row_with_its_printers_and_stays_beside_a_first_credential() {
+    let uses = [CredentialUse { positions: vec![1, 2], printers: 24, ..CredentialUse::default() }];
+    for mode in [EditorMode::Site, EditorMode::Remote] {
+        let editor = SettingsEditor { mode, credential_uses: &uses, ..WITH_DEFAULT };
+        assert!(page(edit(editor, &[("add", "snmp.")])).contains("Used by 24 printers"));
+
+        let edited = draft(edit(editor, &NEW_COMMUNITY));
+
+        assert_eq!(communities(&edited), ["2c public", "1 public", "2c hush"]);
+        let review = editor.review(edited, &ReviewNotes::default());
+        assert!(
+            review.contains("Keeps the community “public”") && !review.contains(ENDS_DEFAULT),
+            "{review}"
+        );
+        assert_eq!(review.matches("Adds an SNMP community").count(), 1, "{review}");
+    }
+}
+
+#[test]
+fn default_community_ends_with_a_warning_once_its_row_is_removed() {
+    let removed = page(edit(WITH_DEFAULT, &[("remove", "snmp.default")]));
+
+    let alone = draft(WITH_DEFAULT.submit(fields(&removed, &[])));
+    let replaced = draft(WITH_DEFAULT.submit(fields(&removed, &NEW_COMMUNITY)));
+
+    assert!(alone.text().contains("snmp = []"), "{}", alone.text());
+    assert_eq!(communities(&replaced), ["2c hush"]);
+    for edited in [alone, replaced] {
+        assert!(WITH_DEFAULT.review(edited, &ReviewNotes::default()).contains(ENDS_DEFAULT));
+    }
+}
+
+#[test]
+fn settings_text_keeps_the_default_community_only_if_it_lists_it() {
+    let shown = WITH_DEFAULT.show(&EditorQuery { view: "text".to_owned() });
+    for (community, is_ended) in [("hush", true), ("public", false)] {
+        let text = format!("{}[[snmp]]\nversion = '2c'\ncommunity = '{community}'\n", WITH_DEFAULT.current);
+
+        let edited = draft(WITH_DEFAULT.submit(fields(&shown, &[("text", &text)])));
+
+        assert_eq!(edited.text(), text);
+        assert_eq!(WITH_DEFAULT.review(edited, &ReviewNotes::default()).contains(ENDS_DEFAULT), is_ended);
+    }
+}
+
+#[test]
+fn problem_of_a_first_credential_is_marked_in_its_own_row() {
+    let problem = FormProblem { key: "snmp[3].community".to_owned(), ..FormProblem::general("is wrong") };
+
+    let html = WITH_DEFAULT.reject(draft(edit(WITH_DEFAULT, &NEW_COMMUNITY)), &[problem]);
+
+    assert!(html.contains(r##"<a href="#snmp.n1.community">Credential 1, Community</a>"##), "{html:.900}");
+}
+
+#[test]
+fn back_to_editing_opens_the_card_that_was_changed() {
+    let review = EDITOR.review(draft(edit(EDITOR, &[("metering.every", "3h")])), &ReviewNotes::default());
+    assert!(review.contains(r#"value="back" formaction="/settings#readings""#), "{review}");
 }
 
 #[test]

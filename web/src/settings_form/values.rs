@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use toml_edit::{DocumentMut, Item, Value};
 
-use super::schema::SECTIONS;
+use super::default_community::{self, DefaultCommunity};
+use super::schema::{SECTIONS, SNMP};
 use super::secrets::{self, MASK, TypedSecrets, WEBHOOK};
 use super::spec::{FieldKind, FieldSpec, SectionSpec};
 
@@ -21,12 +22,14 @@ pub(super) struct FormValues {
     fields: BTreeMap<String, String>,
     /// Row ids by the path of their list.
     rows: BTreeMap<&'static str, Vec<String>>,
+    pub(super) default_community: DefaultCommunity,
 }
 
 impl FormValues {
     /// Reads the settings. Keys that are left out show their defaults, unless the form only adds to other settings.
     pub(super) fn read(document: &DocumentMut, show_defaults: bool) -> FormValues {
-        let mut values = FormValues::default();
+        let mut values =
+            FormValues { default_community: DefaultCommunity::of(document), ..FormValues::default() };
         for section in SECTIONS {
             let item = section.find_in(document);
             if section.rows.is_some() {
@@ -77,6 +80,9 @@ impl FormValues {
         {
             self.set_rows(section, ids);
         }
+        if section.path == SNMP.path && posted.contains_key(default_community::REMOVED_FIELD) {
+            self.default_community.remove();
+        }
 
         for prefix in self.prefixes(section) {
             for field in section.fields {
@@ -118,6 +124,9 @@ impl FormValues {
                 continue;
             }
 
+            if section.path == SNMP.path && self.default_community == before.default_community {
+                self.default_community = after.default_community;
+            }
             self.rows.insert(section.path, after.row_ids(section).to_vec());
             for prefix in after.prefixes(section) {
                 for field in &unchanged {
@@ -186,6 +195,9 @@ impl FormValues {
     }
 
     pub(super) fn remove_row(&mut self, section: &SectionSpec, id: &str) {
+        if section.path == SNMP.path && id == default_community::ROW_ID {
+            self.default_community.remove();
+        }
         self.rows.entry(section.path).or_default().retain(|other| other != id);
     }
 

@@ -6,7 +6,8 @@ use quire_proto::input::NotifyKind;
 use toml_edit::{DocumentMut, Value};
 use zeroize::Zeroizing;
 
-use super::schema::{NETWORKS, SECTIONS, SEGMENTS};
+use super::default_community::DefaultCommunity;
+use super::schema::{NETWORKS, SECTIONS, SEGMENTS, SNMP};
 use super::secrets::{self, MASK};
 use super::spec::{CardGroup, FieldCondition, FieldKind, FieldSpec, Options, SectionSpec};
 use super::values::{FormValues, field_name};
@@ -19,8 +20,16 @@ pub(super) struct CardView {
     pub(super) spec: &'static SectionSpec,
     pub(super) is_locked: bool,
     pub(super) row_ids: String,
+    /// `Unused` on all cards but that of the SNMP credentials.
+    pub(super) default_community: DefaultCommunity,
     /// One group for a table, and one for each row of a list.
     pub(super) groups: Vec<FieldGroup>,
+}
+
+impl CardView {
+    pub(super) fn has_stored_rows(&self) -> bool {
+        self.row_ids.starts_with(|first: char| first.is_ascii_digit())
+    }
 }
 
 pub(super) struct FieldGroup {
@@ -156,7 +165,11 @@ fn locate_in_section(
         }
         let (number, after) = rest.strip_prefix('[')?.split_once(']')?;
         let item = number.parse::<usize>().ok()?.checked_sub(1)?;
-        let index = if section.path == SEGMENTS { *network_rows.get(item)? } else { item };
+        let index = match section.path {
+            SEGMENTS => *network_rows.get(item)?,
+            path if path == SNMP.path => item.checked_sub(values.default_community.written_rows())?,
+            _ => item,
+        };
         prefix = values.prefixes(section).into_iter().nth(index)?;
         place = format!("{} {}", rows.noun, index + 1);
         rest = after;
@@ -216,6 +229,11 @@ impl CardSource<'_> {
             spec,
             is_locked: spec.is_site_only() && self.mode != EditorMode::Site,
             row_ids: self.values.row_ids(spec).join(" "),
+            default_community: if spec.path == SNMP.path {
+                self.values.default_community
+            } else {
+                DefaultCommunity::Unused
+            },
             groups: self
                 .shown_rows(spec)
                 .into_iter()

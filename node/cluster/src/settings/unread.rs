@@ -2,7 +2,7 @@
 
 use quire_coordinator::discovery::segments;
 use quire_coordinator::settings::read_scope::{self, ReadScope};
-use quire_coordinator::settings::{Settings, SettingsOrigin, credential_numbers};
+use quire_coordinator::settings::{Settings, SettingsOrigin, SnmpCredential, V3User, credential_numbers};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_proto::address;
@@ -21,6 +21,10 @@ pub(super) fn warnings(
     let meta = rows::meta(tables)?;
     let [before, after] = scopes(tables, [old, new])?;
     let removed = removed_credentials(&meta, old, new);
+    // A credential that is added probably replaces the one that the silent printers had.
+    let adds_credential = new.snmp.iter().any(|credential| !is_among(credential, &old.snmp));
+    let loses_credential =
+        |device: &DeviceRow| removed.contains(&device.credential) && (device.misses == 0 || !adds_credential);
 
     let mut unread = 0;
     let mut without_credential = 0;
@@ -29,7 +33,7 @@ pub(super) fn warnings(
         let counts = device.expired_at_ms == 0 && !device.unasked && !is_hidden;
         match address::socket(&device.address).filter(|_| counts) {
             Some(peer) if before.loses(&after, &device.zone, peer.ip()) => unread += 1,
-            Some(_) if removed.contains(&device.credential) => without_credential += 1,
+            Some(_) if loses_credential(&device) => without_credential += 1,
             _ => {}
         }
         true
@@ -59,12 +63,18 @@ fn scopes(tables: &DbView, settings: [&Settings; 2]) -> Result<[ReadScope; 2], T
     }))
 }
 
-/// The numbers of the credentials that `new` removes. None if it also adds one, which probably replaces them.
+/// The numbers of the credentials that `new` removes.
 fn removed_credentials(meta: &Meta, old: &Settings, new: &Settings) -> Vec<u32> {
-    if new.snmp.iter().any(|credential| !old.snmp.contains(credential)) {
-        return Vec::new();
-    }
-
     let numbered = old.snmp.iter().zip(credential_numbers(meta, old));
-    numbered.filter(|(credential, _)| !new.snmp.contains(credential)).map(|(_, number)| number).collect()
+    numbered.filter(|(credential, _)| !is_among(credential, &new.snmp)).map(|(_, number)| number).collect()
+}
+
+/// Whether a list has a credential that is the same to a printer, which never sees who has permitted a user.
+fn is_among(credential: &SnmpCredential, list: &[SnmpCredential]) -> bool {
+    list.iter().any(|other| match (credential, other) {
+        (SnmpCredential::V3(user), SnmpCredential::V3(other)) => {
+            *user == V3User { permission: user.permission.clone(), ..other.clone() }
+        }
+        _ => credential == other,
+    })
 }

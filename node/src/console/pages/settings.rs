@@ -21,12 +21,14 @@ use quire_proto::store::{Meta, SettingsVersion};
 use quire_web::Notice;
 use quire_web::routing::{get, post};
 use quire_web::settings_form::{
-    self, EditorMode, EditorQuery, EditorStep, FormProblem, ReviewNotes, SettingsDraft, SettingsEditor,
+    self, CredentialUse, EditorMode, EditorQuery, EditorStep, FormProblem, ReviewNotes, SettingsDraft,
+    SettingsEditor,
 };
 use serde::Deserialize;
 
 use super::{MessagePage, Operator, PageHeader, PageResult, render_page, sentence};
 use crate::console::ConsoleState;
+use crate::console::control::ApiError;
 
 const EDITOR_PATH: &str = "/settings";
 const HISTORY_PATH: &str = "/settings/history";
@@ -55,7 +57,12 @@ struct SettingsPage {
     editor: String,
 }
 
-fn new_editor<'a>(by: &'a str, current: &'a str, version: u64) -> SettingsEditor<'a> {
+fn new_editor<'a>(
+    by: &'a str,
+    current: &'a str,
+    version: u64,
+    credential_uses: &'a [CredentialUse],
+) -> SettingsEditor<'a> {
     SettingsEditor {
         action: EDITOR_PATH,
         owner: by,
@@ -64,7 +71,7 @@ fn new_editor<'a>(by: &'a str, current: &'a str, version: u64) -> SettingsEditor
         mode: EditorMode::Site,
         read_only: false,
         normalize: settings::normalize,
-        credential_uses: &[],
+        credential_uses,
     }
 }
 
@@ -79,6 +86,16 @@ fn editable_text(state: &ConsoleState, tables: &DbView, meta: &Meta) -> Result<S
         text.push_str("\n[remote]\nmay_lift = [\"exclude\", \"hide\"]\n");
     }
     Ok(text)
+}
+
+async fn count_credential_uses(
+    state: &ConsoleState,
+    tables: DbView,
+    meta: &Meta,
+) -> Result<Vec<CredentialUse>, ApiError> {
+    let settings = state.cluster.settings_of(&tables, meta).ok().flatten().unwrap_or_default();
+    let counting = tokio::task::spawn_blocking(move || super::credentials::in_use::list(&tables, &settings));
+    Ok(counting.await.map_err(ApiError::internal)??)
 }
 
 async fn show(
@@ -100,11 +117,9 @@ async fn show(
     let version = history::current_version(&meta);
     let current = editable_text(&state, &tables, &meta)?;
 
-    let settings = state.cluster.settings_of(&tables, &meta).ok().flatten().unwrap_or_default();
-    let counting = tokio::task::spawn_blocking(move || super::credentials::in_use::list(&tables, &settings));
-    let credential_uses = &counting.await.map_err(crate::console::control::ApiError::internal)??;
+    let credential_uses = &count_credential_uses(&state, tables, &meta).await?;
 
-    let editor = SettingsEditor { credential_uses, ..new_editor(&caller.by, &current, version) }.show(&query);
+    let editor = new_editor(&caller.by, &current, version, credential_uses).show(&query);
     Ok(render_page(&SettingsPage { head, withheld, version, editor }))
 }
 
@@ -118,7 +133,8 @@ async fn submit(
     let meta = rows::meta(&tables)?;
     let current = editable_text(&state, &tables, &meta)?;
     let version = history::current_version(&meta);
-    let editor = new_editor(&caller.by, &current, version);
+    let credential_uses = &count_credential_uses(&state, tables, &meta).await?;
+    let editor = new_editor(&caller.by, &current, version, credential_uses);
 
     let reject =
         |draft, error| (StatusCode::UNPROCESSABLE_ENTITY, editor.reject(draft, &form_problems(error)));

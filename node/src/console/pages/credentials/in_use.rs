@@ -51,7 +51,12 @@ fn summarize(meta: &Meta, settings: &Settings, printers: &BTreeMap<u32, u64>) ->
 }
 
 fn kind(credential: &SnmpCredential) -> &'static str {
-    if credential.community().is_some() { "Community" } else { "SNMPv3 user" }
+    match credential.community() {
+        // The default community is no secret.
+        Some(community) if community.expose() == "public" => "Community “public”",
+        Some(_) => "Community",
+        None => "SNMPv3 user",
+    }
 }
 
 #[cfg(test)]
