@@ -82,6 +82,11 @@ fn role_of(heading: &str) -> ListRole {
     }
 }
 
+/// Whether a heading shows that its sheet lists devices. "Name" alone may be that of a person or an article.
+fn names_identifier(heading: &str) -> bool {
+    !matches!(role_of(heading), ListRole::Ignored | ListRole::Unknown) && fold_word(heading) != "name"
+}
+
 /// A cell that may be a serial number or a host name.
 #[derive(Debug)]
 pub(super) struct ListValue {
@@ -101,6 +106,8 @@ pub(super) struct ListEntry {
     /// The printer's own address comes first.
     pub(super) addresses: Vec<IpAddr>,
     has_headed_address: bool,
+    /// Its header names a column of serial numbers, addresses or host names.
+    pub(super) has_identifier_column: bool,
     pub(super) macs: Vec<Mac>,
     pub(super) values: Vec<ListValue>,
     /// Why one of its identifiers cannot be read.
@@ -217,6 +224,7 @@ struct ListReader {
     first_entry: usize,
     /// By column, from the latest header.
     roles: BTreeMap<usize, ListRole>,
+    has_identifier_column: bool,
     /// The sheet and number of each row of titles, comments or totals.
     skipped: Vec<(Arc<str>, u32)>,
 }
@@ -255,8 +263,13 @@ impl ListReader {
     fn entry(&self, row: u32, cells: &RowCells) -> ListEntry {
         let label =
             Vec::from_iter(cells.values().take(5).filter_map(|cell| cell.rsplit('\0').next()).map(excerpt));
-        let mut entry =
-            ListEntry { sheet: self.sheet.clone(), row, label: label.join(" · "), ..ListEntry::default() };
+        let mut entry = ListEntry {
+            sheet: self.sheet.clone(),
+            row,
+            label: label.join(" · "),
+            has_identifier_column: self.has_identifier_column,
+            ..ListEntry::default()
+        };
 
         for (column, cell) in cells {
             let text = shown_text(cell);
@@ -358,6 +371,7 @@ impl RowSink for ListReader {
         self.sheet = name.into();
         self.first_entry = self.list.entries.len();
         self.roles.clear();
+        self.has_identifier_column = false;
     }
 
     fn push(&mut self, number: u32, cells: &RowCells, _: usize) -> Result<(), String> {
@@ -378,6 +392,7 @@ impl RowSink for ListReader {
         if let Some(roles) = self.as_header(cells) {
             self.skip_titles();
             self.roles = roles;
+            self.has_identifier_column = texts().any(names_identifier);
             return Ok(());
         }
 

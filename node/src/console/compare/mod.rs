@@ -1,6 +1,7 @@
 //! *Compare with my list*: which printers of a site's own list were found, and why the others were not.
 //!
-//! `list` reads the file, `matching` finds each row's printer by its `identifiers`, and `report` words the result.
+//! `list` reads the file, and `sheets` chooses among those of a workbook. `matching` finds each row's printer by its
+//! `identifiers`, and `report` words the result.
 //!
 //! Invariant: a list never reaches the tables, the disk or the log. A comparison sends nothing, unless an operator asks.
 
@@ -8,6 +9,7 @@ mod identifiers;
 mod list;
 mod matching;
 mod report;
+mod sheets;
 #[cfg(test)]
 mod tests;
 

@@ -19,6 +19,7 @@ use utoipa::ToSchema;
 use super::identifiers::{has_digit, has_domain, is_word};
 use super::list::{ListEntry, ListRole, PrinterList};
 use super::matching::{EntryMatch, ListMatcher};
+use super::sheets::compared_sheets;
 use crate::console::device_index::DeviceSummary;
 use crate::console::why::AddressExplainer;
 
@@ -178,10 +179,11 @@ impl ListComparison {
 
         let sheets = compared_sheets(list, &matcher);
         let (entries, left_out): (Vec<_>, Vec<_>) =
-            list.entries.iter().partition(|entry| sheets.is_empty() || sheets.contains(&*entry.sheet));
-        for sheet in BTreeSet::from_iter(left_out.iter().map(|entry| &entry.sheet)) {
+            list.entries.iter().partition(|entry| sheets.contains(&*entry.sheet));
+        let left_out = BTreeSet::from_iter(left_out.iter().map(|entry| &entry.sheet));
+        for sheet in &left_out {
             comparison.notes.push(format!(
-                "sheet `{sheet}` is left out: it has no address, and no printer that was found"
+                "sheet `{sheet}` is left out: if it lists printers, give a column the heading `Serial number` or `Host name`"
             ));
         }
 
@@ -224,6 +226,9 @@ impl ListComparison {
             comparison.rows.push(ComparedRow::of_device(device, ComparedResult::Unlisted, reason));
         }
         comparison.summary = comparison.summarize(entries.len() as u64);
+        if !left_out.is_empty() {
+            comparison.summary += &format!(" {} not compared.", counted(&(left_out.len() as u64), "sheet"));
+        }
         Ok(comparison)
     }
 
@@ -285,19 +290,6 @@ impl ListComparison {
     pub(in crate::console) fn can_ask(&self) -> bool {
         !self.unresolved.is_empty() || self.rows.iter().any(|row| row.is_askable)
     }
-}
-
-/// The sheets that list printers, unlike one with toner stock. If none does, all are compared.
-fn compared_sheets<'l>(list: &'l PrinterList, matcher: &ListMatcher<'l>) -> BTreeSet<&'l str> {
-    let mut sheets = BTreeSet::new();
-    for entry in &list.entries {
-        if !sheets.contains(&*entry.sheet)
-            && (entry.has_address_or_mac() || matches!(matcher.find(entry, None), EntryMatch::Device(..)))
-        {
-            sheets.insert(&*entry.sheet);
-        }
-    }
-    sheets
 }
 
 /// Whether a known printer still answers its reads.

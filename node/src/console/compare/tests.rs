@@ -154,22 +154,59 @@ fn html_table_and_xml_spreadsheet_are_refused_with_the_advice_to_save_them_again
     }
 }
 
-#[test]
-fn sheet_without_an_address_or_a_known_printer_is_left_out_and_named() {
-    let mut list = PrinterList::read(b"Serial\nCNB7K100\nZZ881\nTN-2420\nTN-3480\n").unwrap();
-    for (entry, sheet) in list.entries.iter_mut().zip(["Printers", "Printers", "Toner", "Toner"]) {
-        entry.sheet = sheet.into();
+/// Compares a workbook with one found printer on its first sheet, and this second sheet.
+fn with_second_sheet(name: &str, rows: &str) -> ListComparison {
+    let mut list = PrinterList::default();
+    for (sheet, rows) in [("Office", "Serial\nCNB7K100\n"), (name, rows)] {
+        let entries = PrinterList::read(rows.as_bytes()).unwrap().entries.into_iter();
+        list.entries.extend(entries.map(|mut entry| {
+            entry.sheet = sheet.into();
+            entry
+        }));
     }
+
     let settings = Settings::default();
     let tables = MemoryTables::default();
     let explainer = AddressExplainer::new(&tables, &settings).unwrap();
+    ListComparison::new(&list, &[printer(1, "CNB7K100", "prn-hall")], &explainer, &Default::default())
+        .unwrap()
+}
 
-    let devices = [printer(1, "CNB7K100", "prn-hall")];
-    let comparison = ListComparison::new(&list, &devices, &explainer, &Default::default()).unwrap();
+#[test]
+fn sheet_of_printers_is_compared_although_none_of_them_was_found() {
+    for rows in [
+        "Serial number\nZZ881\n",
+        "Serial number,Room\n,Hall\n",
+        "Host name\nkitchen\n",
+        "IP address,Model\nDHCP,M404dn\n",
+        "Name\nprn7\n",
+        "Sarjanumero,Malli\nVNB3K12345,M404dn\n",
+        "VNB3K12345\n",
+        "prn-branch\n",
+        "lp.example.org\n",
+    ] {
+        let summary = with_second_sheet("Branch", rows).summary;
+        assert_eq!(
+            summary, "2 rows: 1 found, 0 found elsewhere, 1 missing. 0 printers not on the list.",
+            "{rows}"
+        );
+    }
+}
 
-    assert!(
-        comparison.summary.starts_with("2 rows: 1 found, 0 found elsewhere, 1 missing"),
-        "{comparison:?}"
-    );
-    assert!(comparison.notes[0].starts_with("sheet `Toner` is left out"), "{comparison:?}");
+#[test]
+fn sheet_without_printers_is_left_out_and_named() {
+    for (name, rows) in [
+        ("Stock", "Article,Count\nTN-2420,3\nCF259X,1\n"),
+        ("Toner", "Name,Count\n106R03480,3\n"),
+        ("Contacts", "Name,Room\nAnn Miller,12\nBo,14\n"),
+        ("Notes", "Updated in 2026 by Ann\n"),
+    ] {
+        let comparison = with_second_sheet(name, rows);
+
+        assert!(
+            comparison.summary.ends_with("0 missing. 0 printers not on the list. 1 sheet not compared."),
+            "{comparison:?}"
+        );
+        assert!(comparison.notes[0].starts_with(&format!("sheet `{name}` is left out")), "{comparison:?}");
+    }
 }
