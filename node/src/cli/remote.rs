@@ -265,14 +265,20 @@ fn describe_searches(unit: &ExplainedUnit) -> String {
     lines.collect()
 }
 
-/// Says which node owns the unit that contains an address, and since when.
+/// Says which node owns the unit that contains an address, and since when. Then says which node reads the printer there.
 fn describe_owner(unit: &ExplainedUnit) -> String {
     let owner = unit.node.as_ref().map_or_else(|| "no node".to_owned(), |node| format!("node {node}"));
     let since = match unit.granted_at.zip(unit.epoch) {
         Some((at, epoch)) => format!("since {at} (epoch {epoch})"),
         None => "yet".to_owned(),
     };
-    format!("{} is in address range {}, which {owner} has had {since}", unit.address, unit.unit)
+
+    let mut text =
+        format!("{} is in address range {}, which {owner} has had {since}", unit.address, unit.unit);
+    if let Some((reader, reason)) = unit.reader.as_ref().zip(unit.reader_reason.as_ref()) {
+        text += &format!("\nThe printer there is read by {reader}, because {reason}.");
+    }
+    text
 }
 
 async fn decide_segment(node: &NodeClient, command: SegmentsCommand) -> anyhow::Result<()> {

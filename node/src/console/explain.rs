@@ -1,4 +1,5 @@
-//! The handler of `quire plan --explain`: the reasons for the assignment of an address's unit, and for who searches it.
+//! The handler of `quire plan --explain`: the reasons for the assignment of an address's unit, for who searches it, and for
+//! who reads the printer there.
 
 mod searches;
 
@@ -20,6 +21,7 @@ use quire_web::api::ApiTime;
 
 use super::control::messages::{ExplainedNode, ExplainedUnit};
 use super::control::{ApiError, JsonResult, bad_request};
+use super::why::AddressExplainer;
 use super::{ConsoleState, objects};
 
 /// Responds with the unit that holds an address, its owner, and the planner's verdict on every node. If several zones
@@ -54,8 +56,10 @@ fn explain_units(
         |member: &Member| NodeView::of(member, rows::node_liveness(&meta, member.id).is_some(), Millis(0));
     let nodes = rows::members(tables)?.iter().map(node_view).collect();
     let view = PlanView::read(tables, settings, nodes, clock::now())?;
+    let addresses = AddressExplainer::new(tables, settings)?;
 
     let explain_unit = |unit: &UnitExplanation| {
+        let reader = addresses.reader_at(&unit.spec.zone, address)?;
         let mut searches = searches::of_range(tables, settings, &unit.unit)?;
         let mut candidates = Vec::with_capacity(unit.candidates.len());
         for candidate in &unit.candidates {
@@ -63,10 +67,11 @@ fn explain_units(
             let row: Option<ReachRow> = tables.row(Table::Reach, &key)?;
             let reported = row.and_then(|row| row.reach).unwrap_or_default();
             let searches = searches.remove(&candidate.node.0).unwrap_or_default();
-            candidates.push(ExplainedNode {
-                searches,
-                ..explain_candidate(&view, unit, candidate, &reported, &names)
-            });
+            let mut explained = explain_candidate(&view, unit, candidate, &reported, &names);
+            if reader.as_ref().is_some_and(|reader| reader.unanswered.contains(&candidate.node)) {
+                explained.reachable = Some(false);
+            }
+            candidates.push(ExplainedNode { searches, ..explained });
         }
 
         Ok(ExplainedUnit {
@@ -75,6 +80,8 @@ fn explain_units(
             node: names.get(&unit.owner.0).cloned(),
             epoch: ranges::unit(tables, &unit.unit)?.map(|row| row.epoch),
             granted_at: unit.granted_at.map(|at| ApiTime(at.0)),
+            reader: reader.as_ref().map(|reader| reader.node.clone()),
+            reader_reason: reader.map(|reader| reader.reason),
             candidates,
             others: Vec::new(),
             excluded: None,

@@ -20,9 +20,12 @@ pub struct AddressAnswer {
     pub address: String,
     /// Whether sweeps ask it.
     pub searched: bool,
-    /// The node that searches it.
+    /// The node that reads the printer there, or else the one that searches it.
     #[schema(required)]
     pub node: Option<String>,
+    /// Why that node reads the printer, as the words that follow "because". Absent without a known printer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reader_reason: Option<String>,
     /// What the last sweep found: `printer`, `other-device`, `silent`, `rejected`, `needs-credentials` or `incomplete`.
     /// Or why there is no result: `not-searched`, `excluded`, `refused`, `proposed`, `unassigned`, `not-swept` or
     /// `not-asked`. `moved` and `expired` are about a known printer.
@@ -106,17 +109,20 @@ impl AddressAnswer {
 
     /// A sentence on whether the address is searched, by which node, and in which network.
     pub fn whereabouts(&self) -> String {
-        let mut text = match self.outcome {
-            WhyOutcome::Masked => return format!("Nothing is known here about {}.", self.address),
-            _ if self.searched => format!("{} is searched", self.address),
-            _ => format!("{} is not searched", self.address),
+        let address = &self.address;
+        let mut text = match (&self.node, &self.reader_reason) {
+            _ if self.outcome == WhyOutcome::Masked => {
+                return format!("Nothing is known here about {address}.");
+            }
+            _ if !self.searched => format!("{address} is not searched"),
+            (Some(node), Some(reason)) if self.is_listed() => {
+                format!("{address} is read by {node}, because {reason}")
+            }
+            (Some(node), Some(reason)) => format!("{address} is asked by {node}, because {reason}"),
+            (Some(node), None) => format!("{address} is searched by {node}"),
+            (None, _) => format!("{address} is searched"),
         };
 
-        if self.searched
-            && let Some(node) = &self.node
-        {
-            text += &format!(" by {node}");
-        }
         if let Some(network) = &self.network {
             text += &format!(". It is in {network}");
         }

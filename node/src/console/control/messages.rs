@@ -213,6 +213,9 @@ pub(crate) struct ExplainedUnit {
     pub(crate) node: Option<String>,
     pub(crate) epoch: Option<u64>,
     pub(crate) granted_at: Option<ApiTime>,
+    /// The node that reads the printer at the address, if one is known there.
+    pub(crate) reader: Option<String>,
+    pub(crate) reader_reason: Option<String>,
     pub(crate) candidates: Vec<ExplainedNode>,
     /// The units of other zones that hold the address.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -227,6 +230,7 @@ pub(crate) struct ExplainedNode {
     pub(crate) verdict: String,
     pub(crate) alive: bool,
     pub(crate) draining: bool,
+    /// False without a route, and if the printer at the address answers its reader but not this node.
     pub(crate) reachable: Option<bool>,
     pub(crate) hops: Option<u32>,
     pub(crate) rtt_ms: Option<f64>,

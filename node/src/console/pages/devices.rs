@@ -10,11 +10,12 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use quire_cluster::clock;
 use quire_coordinator::identity::lookup;
+use quire_coordinator::planner::{ExplainedReader, ReaderExplainer};
 use quire_coordinator::store::reading_index;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
-use quire_proto::convert;
 use quire_proto::id::Millis;
-use quire_proto::store::DeviceRow;
+use quire_proto::store::{DeviceRow, UnitRow};
+use quire_proto::{address, convert};
 use quire_web::routing::{get, post};
 use quire_web::{Chart, FormError, JsonRow, ReadingPager};
 use serde::Deserialize;
@@ -100,10 +101,35 @@ async fn show(
     let mut readings: Vec<JsonRow> = rows.map(|row| JsonRow::of(&ReadingObject::new(row, &names))).collect();
     pager.cut(&mut readings);
 
-    let device = as_json(&state, &id)?;
+    let mut device = as_json(&state, &id)?;
+    let reader = explain_reader(&state, &row)?.map(|reader| describe_reader(&reader, &device.text("node")));
+    if let Some((fields, words)) = device.0.as_object_mut().zip(reader) {
+        fields.insert("reader_in_words".to_owned(), words.into());
+    }
+
     let successor = as_json(&state, &row.replaced_by)?.successor_name();
     let chart = Chart::from_readings(&readings);
     Ok(render_page(&DevicePage { head, now: clock::now(), device, successor, chart, readings, pager }))
+}
+
+/// `None` for a device that no node reads over the network.
+fn explain_reader(state: &ConsoleState, row: &DeviceRow) -> Result<Option<ExplainedReader>, ApiError> {
+    let is_read = row.expired_at_ms == 0 && !row.unasked;
+    let Some(peer) = address::socket(&row.address).filter(|_| is_read) else { return Ok(None) };
+    let tables = state.cluster.view();
+    let Some(unit) = tables.row::<UnitRow>(Table::Units, row.unit.as_bytes())? else { return Ok(None) };
+
+    let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
+    Ok(ReaderExplainer::read(&tables, &settings)?.explain(&unit, peer.ip()))
+}
+
+/// The words after "Read by". Up to an interval after a change of the reader, the latest reading is another node's.
+fn describe_reader(reader: &ExplainedReader, last_reader: &str) -> String {
+    let ExplainedReader { node, reason, .. } = reader;
+    if node == last_reader {
+        return format!("{node}, because {reason}");
+    }
+    format!("{node}, because {reason}. The latest reading is from {last_reader}.")
 }
 
 async fn read_now(

@@ -19,6 +19,7 @@ use quire_coordinator::discovery::segments::{self, SegmentState};
 use quire_coordinator::discovery::{networks, router_reports, sweep_result};
 use quire_coordinator::identity::lookup;
 use quire_coordinator::network::printer_reach;
+use quire_coordinator::planner::{ExplainedReader, ReaderExplainer};
 use quire_coordinator::schedule::progress;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::silence::address::{NeighbourEvidence, SilenceCause};
@@ -111,6 +112,7 @@ pub(super) struct AddressExplainer<'a, T> {
     tables: &'a T,
     settings: &'a Settings,
     names: NodeNames,
+    readers: ReaderExplainer,
     /// The zones that have devices.
     zones: Vec<String>,
     units: BTreeMap<IpNet, Vec<UnitRow>>,
@@ -141,7 +143,8 @@ impl<'a, T: TableRead> AddressExplainer<'a, T> {
         let lengths = units.keys().chain(found.keys()).chain(&configured).map(IpNet::prefix_len).collect();
         let names = objects::node_names(tables)?;
         let zones = rows::zones_in(tables, Table::Places)?;
-        Ok(AddressExplainer { tables, settings, names, zones, units, found, configured, lengths })
+        let readers = ReaderExplainer::read(tables, settings)?;
+        Ok(AddressExplainer { tables, settings, names, readers, zones, units, found, configured, lengths })
     }
 
     /// The prefixes that may be known around an address, the smallest first.
@@ -189,6 +192,18 @@ impl<'a, T: TableRead> AddressExplainer<'a, T> {
         Ok(AddressAnswer { others: answers, ..first })
     }
 
+    /// The reader of the known printer at an address of a zone's range. `None` if there is no such printer.
+    pub(super) fn reader_at(&self, zone: &str, ip: IpAddr) -> Result<Option<ExplainedReader>, TableError> {
+        let unit = self.units_at(ip).into_iter().find(|(_, unit)| unit.zone == zone);
+        let Some((_, unit)) = unit.filter(|_| self.exclusion_of(ip).is_none()) else { return Ok(None) };
+
+        Ok(self.reader_of(self.device_at(zone, ip)?.as_ref(), &unit, ip))
+    }
+
+    fn reader_of(&self, device: Option<&DeviceRow>, unit: &UnitRow, ip: IpAddr) -> Option<ExplainedReader> {
+        device.filter(|device| device.expired_at_ms == 0).and_then(|_| self.readers.explain(unit, ip))
+    }
+
     /// Builds the answer for an address of the range `unit`, which is `row` or a part of it.
     fn answer_in(&self, row: &UnitRow, unit: &UnitRow, ip: IpAddr) -> Result<AddressAnswer, TableError> {
         let swept = sweep_result::outcome_at(unit, ip);
@@ -213,6 +228,7 @@ impl<'a, T: TableRead> AddressExplainer<'a, T> {
 
         let mut answer = AddressAnswer {
             node: self.names.get(&printer_reach::reader_at(unit, ip)).cloned(),
+            reader_reason: self.reader_of(device.as_ref(), unit, ip).map(|reader| reader.reason),
             network: Some(unit.segment.clone()),
             zone: Some(unit.zone.clone()),
             swept_at: ApiTime::known(unit.swept_at_ms),
