@@ -33,6 +33,8 @@ pub struct ParsedStatus {
     pub applied: u64,
     /// Whether the answering node has quorum.
     pub quorum: bool,
+    /// Why that node is not ready, such as that it catches up.
+    pub not_ready: Option<String>,
     pub members: Vec<ParsedMember>,
     /// Units of the plan.
     pub units: u64,

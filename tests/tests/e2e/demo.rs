@@ -233,6 +233,21 @@ fn demo_finds_branches_in_a_slash_8_and_heals_a_destroyed_disk() -> Result<()> {
     })?;
     await_page("/coverage", "Only n3 reaches")?;
 
+    let warehouse =
+        Programs::find()?.quire(&["devices", "--only-node", "n3", "--format", "json", "--data-dir", data])?;
+    let printer = warehouse.json()?.pop().context("the warehouse has no printer")?;
+    let [id, address] = ["id", "address"].map(|key| printer[key].as_str().unwrap_or_default());
+    let reader = "n3, because it does not answer n1 and n2";
+    await_page(&format!("/devices/{id}"), reader)?;
+    for command in [&["why"][..], &["plan", "--explain"]] {
+        wait("the same reason", TIMEOUT, || {
+            let output =
+                Programs::find()?.quire(&[command, &[address, "--data-dir", data]].concat())?.ok()?;
+            ensure!(output.contains(reader), "{output}");
+            Ok(())
+        })?;
+    }
+
     keyboard.write_all(b"d")?;
     await_text(&mut demo, "has the data and votes again")?;
     await_page("/", "it lost its disk")?;
@@ -242,6 +257,45 @@ fn demo_finds_branches_in_a_slash_8_and_heals_a_destroyed_disk() -> Result<()> {
     let status = wait("the demo to end", TIMEOUT, || demo.exit_status().context("it runs"))?;
     ensure!(status.success(), "{status}\n{}", demo.tail());
     Ok(())
+}
+
+#[test]
+#[ignore = "full tier"]
+fn demo_page_shows_the_cluster_whichever_node_is_killed_frozen_or_destroyed() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (mut demo, mut keyboard) = start_demo(&dir.path().join("log"), &arguments(80, 0)?)?;
+    let address = await_text(&mut demo, "Open http://")?;
+    let console = address.split(' ').next().context("no address")?.parse()?;
+    let await_online = |nodes: usize| {
+        wait(&format!("{nodes} nodes online"), TIMEOUT, || {
+            let (_, page) = http_get(console, "/")?;
+            ensure!(page.contains(&format!(">{nodes}</span> <small>of 3<")), "{page}");
+            Ok(())
+        })
+    };
+
+    for keys in ["1k", "2f", "3k"] {
+        keyboard.write_all(keys.as_bytes())?;
+        await_online(2)?;
+        keyboard.write_all(b"r")?;
+        await_online(3)?;
+    }
+
+    wait("a destroyed disk", TIMEOUT, || {
+        keyboard.write_all(b"d")?;
+        ensure!(demo.log().contains("has lost its disk"), "{}", demo.tail());
+        Ok(())
+    })?;
+    await_text(&mut demo, "has the data and votes again")?;
+    await_online(3)?;
+
+    let log = demo.log();
+    let counts =
+        log.lines().filter_map(|line| line.split_once(" of 20 printers found")?.0.parse::<u64>().ok());
+    ensure!(counts.is_sorted(), "{log}");
+
+    keyboard.write_all(b"q")?;
+    wait("the demo to end", TIMEOUT, || demo.exit_status().context("it runs")).map(drop)
 }
 
 #[test]

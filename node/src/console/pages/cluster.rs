@@ -19,7 +19,7 @@ use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::store::Member;
 use quire_proto::upstream::ReportedTakeover;
-use quire_web::list::percent_encode;
+use quire_web::list::{SortKey, percent_encode};
 use quire_web::routing::{get, post};
 use quire_web::topology::{TopologyDiagram, TopologyFacts, UplinkCondition};
 use quire_web::{JsonRow, Notice};
@@ -55,6 +55,8 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
 struct ClusterPage {
     head: PageHeader,
     status: JsonRow,
+    /// This node has not replayed the log through its own join, so its tables show a past cluster.
+    is_joining: bool,
     diagram: TopologyDiagram,
     /// Some of the open alerts.
     alerts: Vec<JsonRow>,
@@ -120,8 +122,9 @@ fn remedy_link(alert: &JsonRow) -> (String, &'static str) {
 }
 
 async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageResult {
+    let is_joining = rows::member(&state.cluster.view(), state.cluster.me().id)?.is_none();
     let mut status = StatusObject::of(&state.cluster)?;
-    status.members.sort_by(|one, other| one.name.cmp(&other.name));
+    status.members.sort_by_cached_key(|member| SortKey::text(&member.name));
     let diagram = build_diagram(&state.cluster, &status)?;
     let status = JsonRow::of(&status);
     let alerts = first_alerts(&state.cluster)?;
@@ -132,6 +135,7 @@ async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageR
     Ok(render_page(&ClusterPage {
         head,
         status,
+        is_joining,
         diagram,
         alerts,
         takeovers,
@@ -276,7 +280,8 @@ mod tests {
             JsonRow(json!({"cluster": "hq", "quorum": true, "alerts": 7, "units": 1, "unassigned": 1}));
         let alerts = vec![JsonRow(json!({"what": "toner, 4 % left", "state": "open"}))];
         let diagram = TopologyDiagram::new(TopologyFacts::default());
-        let html = ClusterPage {
+        let page = ClusterPage {
+            is_joining: false,
             head: PageHeader::default(),
             status,
             diagram,
@@ -290,9 +295,8 @@ mod tests {
             }],
             now: Millis::default(),
             connect_prompt: ConnectPrompt::Dismissed,
-        }
-        .render()
-        .unwrap();
+        };
+        let html = page.render().unwrap();
 
         for text in [
             "No node reaches 1 of 1 address range.",
@@ -302,5 +306,8 @@ mod tests {
         ] {
             assert!(html.contains(text), "{text} is not in {html}");
         }
+
+        let joining = ClusterPage { is_joining: true, ..page }.render().unwrap();
+        assert!(joining.contains(r#"id="joining""#) && !joining.contains("Nodes online"), "{joining}");
     }
 }

@@ -27,7 +27,6 @@ const KEYS: &str = "  k  kills the leader          s  shows the search for print
 To kill, freeze or destroy another node than the leader, first press 1, 2 or 3.
 ";
 
-/// `console` is that of a node that does not lead, so its page survives the first fail-over.
 pub(crate) fn first_screen(printers: u64, console: SocketAddr) -> String {
     format!(
         "\nThis demo simulates a company with {printers} printers. A cluster of three nodes\n\
@@ -40,6 +39,8 @@ pub(crate) fn first_screen(printers: u64, console: SocketAddr) -> String {
 pub(crate) struct Guide<'a> {
     pub(crate) cluster: &'a TestCluster,
     pub(crate) faults: &'a NodeFaults,
+    /// Leads to the console of a working node.
+    pub(crate) console: SocketAddr,
     pub(crate) head_office: &'a Fleet,
     pub(crate) has_branches: bool,
     pub(crate) is_ready: bool,
@@ -55,7 +56,7 @@ impl Guide<'_> {
             b's' | b'c' | b'p' if !self.is_ready => {
                 "Please press that key again when the demo is ready.\n".to_owned()
             }
-            b's' => self.search()?,
+            b's' => self.search(),
             b'c' => self.compare()?,
             b'p' => self.learn()?,
             _ => return Ok(None),
@@ -76,14 +77,14 @@ impl Guide<'_> {
         ))
     }
 
-    fn search(&self) -> Result<String> {
-        let console = self.cluster.node(self.working_node()?)?.console;
+    fn search(&self) -> String {
+        let console = self.console;
 
-        Ok(format!(
+        format!(
             "The cluster searches all of 127.0.0.0/8 for the printers of the branches.\n\
              The map fills as it goes: http://{console}/map\n\
              Only {ADMITTED_NODE} reaches the warehouse, as this page says: http://{console}/coverage\n"
-        ))
+        )
     }
 
     fn compare(&self) -> Result<String> {

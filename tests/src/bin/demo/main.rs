@@ -9,6 +9,7 @@
 //! leave no process behind however it ends.
 
 mod branches;
+mod front;
 mod guide;
 mod history;
 mod keys;
@@ -16,6 +17,7 @@ mod warehouse;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Parser;
+use front::ConsoleFront;
 use guide::Guide;
 use history::HistoryLoader;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -28,7 +30,7 @@ use quire_tests::process::{interrupt, interrupted, print_stderr, wait};
 use quire_tests::supervision::{Supervision, ended_program};
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
-use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
@@ -39,6 +41,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between two progress lines where no bar can be drawn.
 const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 const HOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+/// The distance from the first port to the one that the user watches.
+const FRONT_PORT_OFFSET: u16 = 4;
 const NODE_NAMES: [&str; 3] = ["n1", "n2", "n3"];
 const DEPARTMENTS: [&str; 6] = ["Sales", "Accounts", "Engineering", "Dispatch", "Reception", "Training"];
 const BUILDINGS: [&str; 3] = ["Main building", "Annex", "Depot"];
@@ -66,7 +70,8 @@ struct Options {
     /// UDP port of the simulated devices.
     #[arg(long, default_value_t = 1161)]
     port: u16,
-    /// First of 14 TCP ports on 127.0.0.1: the Web Admin's console, the nodes' consoles, and 10 higher what they listen on.
+    /// First of 14 TCP ports on 127.0.0.1: the Web Admin's console, the nodes' consoles, one that leads to any working node,
+    /// and from 10 higher what the programs listen on.
     #[arg(long, default_value_t = 8400, value_parser = clap::value_parser!(u16).range(1..=65000))]
     first_port: u16,
     /// Days of simulated history.
@@ -383,7 +388,7 @@ fn named_networks(fleet: &Fleet) -> Vec<String> {
 }
 
 fn ensure_ports_free(first: u16) -> Result<()> {
-    for port in (first..first + 4).chain(first + 10..first + 14) {
+    for port in (first..=first + FRONT_PORT_OFFSET).chain(first + 10..first + 14) {
         if let Err(error) = TcpListener::bind((HOST, port)) {
             bail!(
                 "port {port} of {HOST} cannot be used ({error}): end what uses it, or choose others with --first-port"
@@ -413,7 +418,9 @@ fn watch(
     let mut last_leader: Option<String> = None;
     let keyboard = Keyboard::open();
     let mut faults = NodeFaults::default();
-    print_introduction(cluster, expected)?;
+    let mut found: u64 = 0;
+    let front = ConsoleFront::start(SocketAddr::new(HOST, options.first_port + FRONT_PORT_OFFSET), cluster)?;
+    print_introduction(cluster, expected, front.address)?;
 
     let is_in_time = |at: Instant| options.seconds.is_none_or(|limit| at.elapsed().as_secs() < limit);
     while !interrupted() && ready_at.is_none_or(is_in_time) {
@@ -437,12 +444,7 @@ fn watch(
             ready_at = Some(Instant::now());
         }
 
-        // The demo goes on if a node was killed by hand, so any node that answers will do.
-        let mut running = cluster
-            .nodes()
-            .iter()
-            .filter(|node| node.process_id().is_some() && !faults.is_frozen(&node.name));
-        if let Some(status) = running.find_map(|node| cluster.status_of(&node.name).ok()) {
+        if let Some(status) = front.follow(cluster, &faults) {
             let leader = status.leader.as_deref().unwrap_or("no node");
             if status.leader.is_some() && status.leader != last_leader {
                 if let Some(former) = &last_leader {
@@ -457,16 +459,16 @@ fn watch(
                 bar.suspend(|| print_line(&healed))?;
             }
 
+            // One node can be behind another, and the demo loses no printer.
+            found = found.max(status.devices);
             let message = format!("Leader: {leader}.");
-            bar.set_position(status.devices.min(expected));
+            bar.set_position(found.min(expected));
             bar.set_message(message.clone());
 
-            let is_due =
-                last_progress_line.as_ref().is_none_or(|last| last.is_outdated(status.devices, expected));
+            let is_due = last_progress_line.as_ref().is_none_or(|last| last.is_outdated(found, expected));
             if !is_terminal && is_due && ready_at.is_some() {
-                print_line(&format!("{} of {expected} printers found. {message}", status.devices))?;
-                last_progress_line =
-                    Some(ProgressLine { devices: status.devices, printed_at: Instant::now() });
+                print_line(&format!("{found} of {expected} printers found. {message}"))?;
+                last_progress_line = Some(ProgressLine { devices: found, printed_at: Instant::now() });
             }
         }
 
@@ -479,6 +481,7 @@ fn watch(
         let guide = Guide {
             cluster,
             faults: &faults,
+            console: front.address,
             head_office: fleet,
             has_branches: warehouse.is_some(),
             is_ready,
@@ -509,7 +512,7 @@ impl ProgressLine {
     }
 }
 
-fn print_introduction(cluster: &TestCluster, printers: u64) -> Result<()> {
+fn print_introduction(cluster: &TestCluster, printers: u64, console: SocketAddr) -> Result<()> {
     if cluster.nodes().is_empty() {
         let console = cluster.admin().context("no Web Admin runs")?.console;
         return print_line(&format!(
@@ -517,9 +520,7 @@ fn print_introduction(cluster: &TestCluster, printers: u64) -> Result<()> {
         ));
     }
 
-    let leader = cluster.leader()?;
-    let follower = cluster.nodes().iter().find(|node| node.name != leader).context("no other node")?;
-    print_line(&guide::first_screen(printers, follower.console))
+    print_line(&guide::first_screen(printers, console))
 }
 
 fn print_line(line: &str) -> Result<()> {
