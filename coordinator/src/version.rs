@@ -66,4 +66,5 @@ pub const VERSION_16: u32 = 16;
 /// The nodes share each block's sweep (`SweepDivision`), and take turns at the probes between sweeps.
 /// A network's first answer repeats its silent ranges (`SearchLog::best_answer`).
 /// Adds the counts of each node's packets.
+/// Adds `DeviceRow::former_addresses`.
 pub const VERSION_17: u32 = 17;

@@ -3,9 +3,10 @@
 //! Pages count in the month of the reading that shows them, in UTC. Billing is left to the Web Admin, which has the
 //! customer's time zone and billing day.
 
-use quire_proto::store::{DeviceRow, MonthPages};
+use quire_proto::store::{DeviceRow, FormerAddress, MonthPages};
 
 use crate::metering::meters;
+use crate::store::rows;
 
 /// A year, and the same month of the year before.
 pub(crate) const MAX_MONTHS: usize = 13;
@@ -57,4 +58,17 @@ pub(crate) fn record(device: &mut DeviceRow, at_ms: u64, before: Pages) {
 pub(crate) fn drop_oldest(device: &mut DeviceRow) {
     let excess = device.months.len().saturating_sub(MAX_MONTHS);
     device.months.drain(..excess);
+}
+
+/// Keeps the address that a device leaves for another range at `at_ms`, so that its past months stay in their network.
+pub(crate) fn record_move(device: &mut DeviceRow, at_ms: u64) {
+    let month = month_of(at_ms);
+    let oldest = device.months.first().map_or(month, |pages| pages.month);
+    device.former_addresses.retain(|former| former.left_in_month > oldest);
+
+    let since = device.former_addresses.last().map_or(0, |former| former.left_in_month);
+    if device.months.iter().any(|pages| (since..month).contains(&pages.month)) {
+        let address = rows::last_address(device).to_owned();
+        device.former_addresses.push(FormerAddress { left_in_month: month, address });
+    }
 }

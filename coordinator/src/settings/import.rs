@@ -73,6 +73,24 @@ impl NetworkImport {
         Ok(import)
     }
 
+    /// Gives this name and location to the networks that have none.
+    #[must_use]
+    pub fn with_default_label(mut self, name: &str, location: &str) -> NetworkImport {
+        for (label, effect) in &mut self.networks {
+            let old = label.clone();
+            for (own, default) in [(&mut label.name, name), (&mut label.location, location)] {
+                if own.is_empty() {
+                    default.clone_into(own);
+                }
+            }
+
+            if *effect == ImportEffect::Unchanged && *label != old {
+                *effect = ImportEffect::Changed(old);
+            }
+        }
+        self
+    }
+
     /// A hash of what the import would save. The form sends it back to prove that the preview showed the same.
     pub fn fingerprint(&self) -> String {
         let mut hasher = DefaultHasher::new();
@@ -271,6 +289,21 @@ mod tests {
         let (second, again) = import(&merged, VERSION_12);
         assert!(!second.has_changes());
         assert_eq!(again, merged);
+    }
+
+    #[test]
+    fn default_label_goes_only_to_networks_without_one() {
+        let import =
+            NetworkImport::of_text("10.7.1.0/24\n10.7.2.0/24\n10.7.3.0/24", STORED, VERSION_12).unwrap();
+
+        let networks = import.with_default_label("Plant", "").networks;
+
+        let lines =
+            networks.iter().map(|(label, effect)| format!("{}, {}", label.description(), effect.describe()));
+        assert_eq!(
+            Vec::from_iter(lines),
+            ["Plant, Changed: had no name", "Old (Oslo), Unchanged", "Plant, New"]
+        );
     }
 
     #[test]

@@ -53,7 +53,7 @@ use crate::store::rows::{self, CLOCK_TOLERANCE_MS, is_hidden_address};
 use crate::store::sent_packets;
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
 use crate::upstream::{device_updates, outbox};
-use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_16};
+use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_16, VERSION_17};
 
 /// An observation that holds a reading, with what is known of it before its device is looked up.
 struct IncomingReading<'a> {
@@ -545,6 +545,9 @@ fn update_address(
 
     let has_moved = is_new || device.address != location.address || device.zone != location.zone;
     let former_id = if has_moved { addresses::device_at(tables, &reading.parsed.address_key)? } else { None };
+    if has_moved && device.unit != location.unit && meta.cluster_version >= VERSION_17 {
+        monthly::record_move(device, location.at_ms);
+    }
     addresses::move_device(tables, meta, device, location)?;
 
     if let Some(former_id) = former_id

@@ -17,7 +17,7 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::id::ANY_ZONE;
 use quire_proto::reading::{Counters, Reading, Status};
-use quire_proto::store::{DeviceRow, Meter, MonthPages, UnitRow};
+use quire_proto::store::{DeviceRow, FormerAddress, Meter, MonthPages, UnitRow};
 use quire_proto::{address, convert};
 use quire_web::search::{DeviceSearchText, NOT_REPORTED};
 use serde_json::Value;
@@ -60,6 +60,8 @@ pub(super) struct DeviceSummary {
     pub(super) is_expired: bool,
     pub(super) is_replaced: bool,
     pub(super) months: Vec<MonthPages>,
+    /// The networks of the settings that it has left, each with the month of the move, oldest first.
+    pub(super) former_networks: Vec<(u32, Arc<NetworkLabel>)>,
     pub(super) usage: Box<[CountedUsage]>,
     pub(super) exposure: ExposureInputs,
     search_text: OnceLock<String>,
@@ -84,7 +86,14 @@ impl DeviceSummary {
             id: row.id,
             zone: row.zone,
             months: row.months,
+            former_networks: Vec::new(),
         }
+    }
+
+    /// The network that it was in at the end of a month.
+    pub(super) fn network_in(&self, month: u32) -> &Arc<NetworkLabel> {
+        let former = self.former_networks.iter().find(|(left_in_month, _)| month < *left_in_month);
+        former.map_or(&self.network, |(_, network)| network)
     }
 
     /// Returns the text that searches match against. It is built at the first search.
@@ -217,8 +226,16 @@ impl Summaries {
         };
         let address_key = rows::address_index_key(&row.zone, &row.address, &row.id);
 
+        let label_of = |former: &FormerAddress| {
+            let label =
+                self.settings.discovery.labels.at(&row.zone, address::socket(&former.address)?.ip())?;
+            Some((former.left_in_month, Arc::clone(label)))
+        };
+        let former_networks = row.former_addresses.iter().filter_map(label_of).collect();
+
         self.address_keys.insert(row.id.clone().into_bytes(), address_key.clone());
-        self.by_address.insert(address_key, Arc::new(DeviceSummary::new(row, network)));
+        let summary = DeviceSummary { former_networks, ..DeviceSummary::new(row, network) };
+        self.by_address.insert(address_key, Arc::new(summary));
         Ok(())
     }
 

@@ -179,3 +179,18 @@ fn pages_count_in_the_month_of_their_reading() {
     let months: Vec<(u32, u64)> = device.months.iter().map(|pages| (pages.month, pages.total)).collect();
     assert_eq!(months, [(197_001, 150), (197_002, 20)]);
 }
+
+#[test]
+fn device_keeps_the_address_of_its_past_months_when_it_moves_to_another_range() {
+    let mut site = ExposedSite::new();
+    for (day, range) in [(0, 0), (20, 0), (25, 1), (35, 1), (40, 2), (45, 3), (70, 3)] {
+        site.read(day, 1, 1_000 + day, |_, seen| {
+            seen.unit = seen.unit.replace("10.0.0.", &format!("10.0.{range}."));
+            seen.address = format!("10.0.{range}.1:161");
+        });
+    }
+
+    let device = site.state.tables.all::<DeviceRow>(Table::Devices, &[]).unwrap().remove(0);
+    let former = device.former_addresses.iter().map(|former| (former.left_in_month, former.address.as_str()));
+    assert_eq!(Vec::from_iter(former), [(197_002, "10.0.1.1:161")]);
+}

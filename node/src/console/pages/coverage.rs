@@ -10,11 +10,10 @@ use ipnet::IpNet;
 use quire_cluster::clock;
 use quire_coordinator::doubts::{Doubt, marks};
 use quire_coordinator::settings::DiscoverySettings;
-use quire_proto::doubt::DoubtReason;
 use quire_proto::id::Millis;
 use quire_proto::upstream::ReportedDoubt;
 use quire_web::columns::Column;
-use quire_web::list::{ListTable, TableColumn, csv_response};
+use quire_web::list::{ListTable, TableColumn, csv_response, percent_encode};
 use quire_web::routing::{get, post};
 use quire_web::sweep::coverage::{DOUBTS, heading, title};
 use quire_web::{JsonRow, grouped};
@@ -46,16 +45,30 @@ struct DoubtLine {
     heading: String,
     /// What its button marks as having no printers; empty if it has no such button.
     markable: String,
+    /// The form for the new prefix of a renumbered network, with the name and location of this one.
+    #[serde(skip)]
+    add_href: String,
 }
 
 impl DoubtLine {
     fn new(doubt: &Doubt, discovery: &DiscoverySettings) -> DoubtLine {
         let reported = doubt.reported(discovery);
+        let prefix = reported.network.parse::<IpNet>().ok();
+        let label = prefix.and_then(|prefix| discovery.labels.at(&reported.zone, prefix.addr()));
+        let name = percent_encode(&reported.name);
+        let location = percent_encode(label.map_or("", |label| &label.location));
+
         DoubtLine {
+            add_href: format!("/segments/add?name={name}&location={location}"),
             heading: heading(&reported).to_owned(),
             doubt: reported,
             markable: Vec::from_iter(doubt.markable().iter().map(IpNet::to_string)).join(","),
         }
+    }
+
+    /// The filter offers headings. A link may name a `reason` of the API instead.
+    fn is_selected_by(&self, filter: &str) -> bool {
+        filter.is_empty() || self.heading == filter || self.doubt.reason == filter
     }
 }
 
@@ -66,22 +79,28 @@ struct CoveragePage {
     status: JsonRow,
     headline: String,
     table: ListTable<DoubtLine>,
-    /// The options of the filter by reason.
-    reasons: Vec<(&'static str, String)>,
+    /// The options of the filter by heading.
+    reasons: Vec<(String, String)>,
     has_networks: bool,
     has_doubts: bool,
     has_rules: bool,
     mark_count: u64,
 }
 
-/// "All", then each reason that occurs or is chosen, with the number of its doubts.
-fn reason_options(doubts: &[Doubt], chosen: &str) -> Vec<(&'static str, String)> {
-    let options = DoubtReason::ALL.into_iter().filter_map(|reason| {
-        let count = doubts.iter().filter(|doubt| doubt.reason() == reason).count() as u64;
-        let word = reason.as_str();
-        (count > 0 || word == chosen).then(|| (word, format!("{} ({})", title(word), grouped(&count))))
-    });
-    std::iter::once(("", "All".to_owned())).chain(options).collect()
+/// "All", then each heading that occurs, with the number of its doubts. A `chosen` value that is no such heading comes last.
+fn heading_options(lines: &[DoubtLine], chosen: &str) -> Vec<(String, String)> {
+    let mut values: Vec<&str> = Vec::new();
+    for value in lines.iter().map(|line| line.heading.as_str()).chain([chosen]) {
+        if !value.is_empty() && !values.contains(&value) {
+            values.push(value);
+        }
+    }
+
+    let option = |value: &str| {
+        let count = lines.iter().filter(|line| line.is_selected_by(value)).count() as u64;
+        (value.to_owned(), format!("{} ({})", title(value), grouped(&count)))
+    };
+    std::iter::once((String::new(), "All".to_owned())).chain(values.into_iter().map(option)).collect()
 }
 
 fn download<T: Serialize + Send + 'static>(name: &str, columns: &[Column], rows: Vec<T>) -> Response {
@@ -96,10 +115,11 @@ async fn show(
     let view = CoverageView::load(&state).await?;
     let doubts = &view.coverage.doubts;
 
-    let reason = address.value("reason");
-    let reasons = reason_options(doubts, reason);
-    let chosen = doubts.iter().filter(|doubt| reason.is_empty() || doubt.reason().as_str() == reason);
-    let lines = chosen.map(|doubt| DoubtLine::new(doubt, &view.settings.discovery)).collect();
+    let mut lines =
+        Vec::from_iter(doubts.iter().map(|doubt| DoubtLine::new(doubt, &view.settings.discovery)));
+    let chosen = address.value("reason");
+    let reasons = heading_options(&lines, chosen);
+    lines.retain(|line| line.is_selected_by(chosen));
 
     let table = ListTable::new(lines, address, DOUBT_COLUMNS);
     if table.address.is_csv() {
@@ -173,4 +193,29 @@ async fn show_marks(
 
     let shown = table.rows().iter().map(JsonRow::of).collect();
     Ok(render_page(&MarksPage { head, now: clock::now(), table, shown }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn filter_offers_the_headings_that_the_rows_show() {
+        let line = |heading: &str, reason: &str| DoubtLine {
+            doubt: ReportedDoubt { reason: reason.to_owned(), ..ReportedDoubt::default() },
+            heading: heading.to_owned(),
+            markable: String::new(),
+            add_href: String::new(),
+        };
+        let lines = [
+            line("Printers lost", "refused"),
+            line("Printers lost", "unconfirmed"),
+            line("Unconfirmed", "unconfirmed"),
+        ];
+        let labels =
+            |chosen| Vec::from_iter(heading_options(&lines, chosen).into_iter().map(|(_, label)| label));
+
+        assert_eq!(labels("Printers lost"), ["All", "Printers lost (2)", "Unconfirmed (1)"]);
+        assert_eq!(labels("refused")[3], "Refused by a router (1)");
+    }
 }

@@ -17,6 +17,7 @@ use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::settings::{NetworkImport, Settings};
 use quire_coordinator::store::{rows, settings_text};
 use quire_proto::id::Millis;
+use quire_proto::input::MAX_LABEL_CHARS;
 use quire_proto::store::AddressOutcome;
 use quire_web::routing::get;
 use quire_web::{FormError, JsonRow, Notice, settings_form};
@@ -56,6 +57,9 @@ struct NetworkForm {
     too_large: Vec<String>,
     /// The text of the field "Other networks".
     typed: String,
+    /// For the typed networks that have no name or location.
+    name: String,
+    location: String,
     community: Zeroizing<String>,
     port: String,
     /// The sources of hints to turn on. A hint, such as an SNMP trap, reveals a new printer between sweeps.
@@ -91,6 +95,12 @@ impl NetworkForm {
 
         let confirm = |network: &&str| format!("{{ prefix = {}, confirm_large = true }}", quoted(network));
         items.into_iter().map(|(_, item)| item).chain(confirmed.iter().map(confirm)).collect()
+    }
+
+    /// The field whose name or location is too long.
+    fn overlong_label(&self) -> Option<&'static str> {
+        let labels = [("name", &self.name), ("location", &self.location)];
+        labels.into_iter().find(|(_, text)| text.chars().count() > MAX_LABEL_CHARS).map(|(field, _)| field)
     }
 
     fn has_hint(&self, source: &str) -> bool {
@@ -183,7 +193,8 @@ async fn show(
     uri: Uri,
     ListQuery(query): ListQuery,
 ) -> PageResult {
-    let fields = NetworkForm { typed: query.value("networks").to_owned(), ..NetworkForm::default() };
+    let [typed, name, location] = ["networks", "name", "location"].map(|key| query.value(key).to_owned());
+    let fields = NetworkForm { typed, name, location, ..NetworkForm::default() };
     render(&state, head, &uri, fields, FormError::default())
 }
 
@@ -201,16 +212,23 @@ async fn add(
         confirmed: field_values(&posted, "large").map(str::to_owned).collect(),
         // Tabs are not trimmed, because a pasted table may begin with an empty cell.
         typed: first_value("networks").trim_matches(['\r', '\n', ' ']).to_owned(),
+        name: first_value("name").trim().to_owned(),
+        location: first_value("location").trim().to_owned(),
         community: first_value("community").trim().to_owned().into(),
         port: first_value("port").trim().to_owned(),
         hints: field_values(&posted, "hints").map(str::to_owned).collect(),
         ..NetworkForm::default()
     };
 
+    if let Some(field) = fields.overlong_label() {
+        let error = FormError::new(field, format!("The {field} has more than {MAX_LABEL_CHARS} characters."));
+        return render(&state, head, &uri, fields, error);
+    }
+
     let meta = rows::meta(&state.cluster.view())?;
     let stored = settings_text::toml(&state.cluster.view())?;
     let import = match NetworkImport::of_text(&fields.typed, &stored, meta.cluster_version) {
-        Ok(import) => import,
+        Ok(import) => import.with_default_label(&fields.name, &fields.location),
         Err(why) => {
             let error = FormError::new("networks", format!("Other networks: {why}."));
             return render(&state, head, &uri, fields, error);

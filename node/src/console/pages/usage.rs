@@ -105,15 +105,13 @@ impl UsageRow {
     }
 }
 
-/// Returns the totals by month, and the rows by month and network, the busiest network first. A device counts in the
-/// network that it is in now.
+/// Returns the totals by month, and the rows by month and network, the busiest network first.
 fn sum_up(devices: &[Arc<DeviceSummary>]) -> (Vec<MonthSum>, Vec<UsageRow>) {
     let mut months = MonthSums::default();
     let mut networks: BTreeMap<&Arc<NetworkLabel>, MonthSums> = BTreeMap::new();
-    for device in devices.iter().filter(|device| !device.months.is_empty()) {
-        let sums = networks.entry(&device.network).or_default();
+    for device in devices {
         for pages in &device.months {
-            sums.add(pages);
+            networks.entry(device.network_in(pages.month)).or_default().add(pages);
             months.add(pages);
         }
     }
@@ -193,16 +191,15 @@ mod tests {
                 network,
             )
         };
-        let devices = [
-            device("Shop", &[(202_612, 5), (202_701, 10)]),
-            device("Depot", &[(202_701, 40)]),
-            device("Shop", &[(202_701, 20)]),
-        ];
+        let mut moved = device("Shop", &[(202_612, 5), (202_701, 10)]);
+        let yard = NetworkLabel { name: "Yard".to_owned(), ..NetworkLabel::default() };
+        Arc::get_mut(&mut moved).unwrap().former_networks.push((202_701, yard.into()));
+        let devices = [moved, device("Depot", &[(202_701, 40)]), device("Shop", &[(202_701, 20)])];
 
         let (months, rows) = sum_up(&devices);
         let words = |sum: &MonthSum| format!("{} {} {}", sum.name(), sum.devices, sum.total);
         assert_eq!(Vec::from_iter(months.iter().map(words)), ["2027-01 3 70", "2026-12 1 5"]);
         let rows = Vec::from_iter(rows.iter().map(|row| format!("{} {}", row.network.name, words(&row.sum))));
-        assert_eq!(rows, ["Depot 2027-01 1 40", "Shop 2027-01 2 30", "Shop 2026-12 1 5"]);
+        assert_eq!(rows, ["Depot 2027-01 1 40", "Shop 2027-01 2 30", "Yard 2026-12 1 5"]);
     }
 }
