@@ -9,6 +9,7 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::id::NodeId;
 use quire_proto::store::{Member, Reach, ReachRow};
+use quire_web::list::SortKey;
 
 use super::listing::order;
 
@@ -47,6 +48,7 @@ impl ReachMatrix {
     ) -> Result<(ReachMatrix, Option<Vec<u8>>), TableError> {
         let mut nodes = rows::members(tables)?;
         nodes.retain(|node| !node.witness);
+        nodes.sort_by_cached_key(|node| SortKey::text(&node.name));
 
         // Keep the first `limit` segments in address order, and one more that starts the next page.
         let first = order::prefix_order("", &String::from_utf8_lossy(from));

@@ -29,9 +29,15 @@ fn describe(outcome: &str, count: u64) -> String {
     }
 }
 
-/// Whether an outcome has fewer printers than its network, because only the ranges with a finished sweep count.
-pub fn is_outdated(outcome: &ReportedOutcome, devices: &u64) -> bool {
-    outcome.is(AddressOutcome::Printer) && outcome.count < *devices
+/// Whether an outcome has another number of printers than its network: only the ranges with a finished sweep count, and
+/// printers may have moved since.
+fn is_outdated(outcome: &ReportedOutcome, devices: &u64) -> bool {
+    outcome.is(AddressOutcome::Printer) && outcome.count != *devices
+}
+
+/// The heading of an outcome's addresses in a network with so many `devices`.
+pub fn heading_beside(outcome: &ReportedOutcome, devices: &u64) -> String {
+    if is_outdated(outcome, devices) { "Printers at the last sweep".to_owned() } else { heading(outcome) }
 }
 
 /// All outcomes of a network with so many `devices` in one line, without their reasons.
@@ -109,6 +115,7 @@ mod tests {
             "3 rejected logins, 1 device without credentials, 1 printer, 9 without an answer"
         );
         assert_eq!(summary(&all[3..], &64), "9 without an answer");
+        assert_eq!(summary(&all[3..], &0), "9 without an answer");
 
         let states = [&all[..], &all[2..], &all[2..3]].map(|some| state(some).map(|(words, _)| words));
         assert_eq!(states, [Some("Login rejected"), None, Some("Needs credentials")]);

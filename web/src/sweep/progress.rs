@@ -63,7 +63,16 @@ pub fn describe_reported(
     };
 
     let phase = if is_paused { SearchPhase::Paused } else { SearchPhase::of(totals) };
-    describe_search(totals.searched_live_networks, totals.printers, phase)
+    describe_totals(totals, phase)
+}
+
+/// Like [`describe_search`], and says of how many live networks, because the coverage's headline counts them all.
+pub fn describe_totals(totals: &ReportedCoverage, phase: SearchPhase) -> String {
+    let searched = totals.searched_live_networks;
+    if searched >= totals.live_networks {
+        return describe_search(searched, totals.printers, phase);
+    }
+    format!("{} of {}", grouped(&searched), describe_search(totals.live_networks, totals.printers, phase))
 }
 
 /// Says what a search has found, and what it does next.
@@ -112,8 +121,11 @@ mod tests {
             "30 live networks searched, 96 printers. The rest continues in the background."
         );
 
-        let pending = ReportedCoverage { pending_live_networks: 2, ..totals };
-        assert!(text(&large, pending).ends_with("Searching 2 more live networks."));
+        let pending = ReportedCoverage { live_networks: 32, pending_live_networks: 2, ..totals };
+        assert_eq!(
+            text(&large, pending),
+            "30 of 32 live networks searched, 96 printers. Searching 2 more live networks."
+        );
         assert!(describe_reported(&large, None, false).ends_with("addresses"));
     }
 

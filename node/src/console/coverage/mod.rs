@@ -94,11 +94,12 @@ impl CoverageView {
 
     fn read(cluster: &Cluster) -> Result<CoverageView, TableError> {
         // The status comes first, so that a search does not count as ended before its last doubts are known.
-        let status = StatusObject::of(cluster)?;
+        let mut status = StatusObject::of(cluster)?;
         let settings = cluster.settings().ok().flatten().unwrap_or_default();
         let tables = cluster.view();
 
         let coverage = SiteCoverage::assess(&tables, &settings, &rows::units(&tables)?, &[])?;
+        status.sweeps = status.sweeps.with_totals(&coverage.totals, status.quorum);
         Ok(CoverageView { coverage, settings, status, members: rows::members(&tables)? })
     }
 

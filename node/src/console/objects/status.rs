@@ -19,8 +19,9 @@ use quire_coordinator::store::tables::TableError;
 use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_proto::id::NodeId;
 use quire_proto::store::{Member, Meta, UnitRow};
+use quire_proto::upstream::ReportedCoverage;
 use quire_web::api::{ApiTime, non_empty, non_empty_list};
-use quire_web::sweep::progress::{SearchPhase, describe_search, is_large};
+use quire_web::sweep::progress::{SearchPhase, describe_totals, is_large};
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
@@ -324,6 +325,11 @@ impl SweepsObject {
     /// Adds what the search has found, if it is a large one. Its share of finished addresses says little, because it
     /// takes the likely ones first.
     pub(crate) fn with_summary(self, counts: SearchCounts, printers: u64, quorum: bool) -> Self {
+        self.with_totals(&search_totals(counts, printers), quorum)
+    }
+
+    /// The same, for a page that shows these totals too.
+    pub(crate) fn with_totals(self, totals: &ReportedCoverage, quorum: bool) -> Self {
         if !is_large(self.addresses) {
             return self;
         }
@@ -331,10 +337,10 @@ impl SweepsObject {
         let phase = match self.paused {
             Some(_) => SearchPhase::Paused,
             None if !quorum => SearchPhase::NoQuorum,
-            None => SearchPhase::of(&search_totals(counts, printers)),
+            None => SearchPhase::of(totals),
         };
-        let summary = describe_search(counts.searched_live, printers, phase);
-        SweepsObject { live_networks: Some(counts.searched_live), summary: Some(summary), ..self }
+        let summary = describe_totals(totals, phase);
+        SweepsObject { live_networks: Some(totals.searched_live_networks), summary: Some(summary), ..self }
     }
 }
 

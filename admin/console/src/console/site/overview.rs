@@ -16,6 +16,7 @@ use quire_proto::upstream::{
     ReportedDoubt, ReportedNetwork, ReportedNode, ReportedPause, ReportedSweep, ReportedTakeover, SiteReport,
 };
 use quire_web::columns::Column;
+use quire_web::list::SortKey;
 use quire_web::sweep::{coverage, progress};
 use quire_web::topology::{TopologyDiagram, TopologyFacts, UplinkCondition};
 use serde::Serialize;
@@ -228,6 +229,13 @@ fn problem_count(findings: &[FindingOnPage]) -> u64 {
 /// The collector with the latest daily backup. RFC 3339 times in UTC sort as text.
 fn latest_backup(report: &SiteReport) -> Option<&ReportedNode> {
     report.nodes.iter().filter(|node| !node.backup_at.is_empty()).max_by_key(|node| &node.backup_at)
+}
+
+/// A site reports its collectors in the order in which they joined.
+fn by_name(report: &SiteReport) -> Vec<&ReportedNode> {
+    let mut nodes = Vec::from_iter(&report.nodes);
+    nodes.sort_by_cached_key(|node| SortKey::text(&node.name));
+    nodes
 }
 
 /// How the page shows a collector's state.
