@@ -39,7 +39,9 @@ fn may_be_printer<'l>(entry: &'l ListEntry, matcher: &ListMatcher<'l>) -> bool {
 fn looks_like_identifier(value: &ListValue) -> bool {
     let text = value.text.as_str();
     let is_long = text.len() >= MIN_UNHEADED_CHARS;
-    let is_code = is_word(text) && (has_digit(text) || text.contains(['-', '_']));
+    // Digits with separators are a date, an amount or a phone number.
+    let is_figure = !text.contains(char::is_alphabetic) && text.contains(['-', '.']);
+    let is_code = is_word(text) && !is_figure && (has_digit(text) || text.contains(['-', '_']));
 
     has_domain(text) || (is_code && (is_long || value.role == ListRole::Name))
 }

@@ -199,7 +199,7 @@ fn sheet_without_printers_is_left_out_and_named() {
         ("Stock", "Article,Count\nTN-2420,3\nCF259X,1\n"),
         ("Toner", "Name,Count\n106R03480,3\n"),
         ("Contacts", "Name,Room\nAnn Miller,12\nBo,14\n"),
-        ("Notes", "Updated in 2026 by Ann\n"),
+        ("Notes", "Exported on 2026-07-07\n"),
     ] {
         let comparison = with_second_sheet(name, rows);
 

@@ -28,7 +28,7 @@ fn default_community_stays_beside_a_new_one_and_its_removal_names_its_printers()
 
     let file = cluster.scratch("replacing.toml");
     std::fs::write(&file, format!("{networks}[[snmp]]\nversion = '2c'\ncommunity = 'rotated'\n"))?;
-    let replacing = cluster.quire_any(&["settings", "apply", "--dry-run", &file.display().to_string()])?;
+    let replacing = cluster.quire_any(&["settings", "validate", &file.display().to_string()])?;
     ensure!(replacing.stderr.contains(WARNING), "{replacing:?}");
 
     browser.goto(cluster.quire_any(&["login-link"])?.ok()?.trim());
