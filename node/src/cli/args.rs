@@ -602,7 +602,7 @@ pub(crate) struct NodeArgs {
     #[arg(long, ignore_case = true)]
     vote: Option<VoteOption>,
     #[command(flatten)]
-    template: super::template::TemplateArgs,
+    pub(super) template: super::template::TemplateArgs,
     #[command(flatten)]
     backups: super::template::NodeBackupArgs,
     /// First make this node the only member, as `quire recover` does

@@ -15,6 +15,7 @@ mod enroll;
 mod file;
 mod learn;
 mod login;
+mod node;
 mod ok_to_stop;
 mod output;
 mod record;
@@ -49,6 +50,7 @@ pub fn main() -> ExitCode {
         Ok(matches) => matches,
         Err(error) => {
             let status = u8::try_from(error.exit_code()).unwrap_or(2);
+            node::record_usage_error(&error);
             // If the terminal is gone, the error cannot be reported anywhere.
             drop(quire_web::usage_tip::with_tip(error, help::TIPS).print());
             return ExitCode::from(status);
@@ -99,9 +101,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         CliCommand::Service { command } => service::run(command, log_format),
         CliCommand::Node(node) => {
             crate::telemetry::init(log_format, NODE_LOG_FILTER);
-            let options = args::node_options(data_dir, *node)?;
-            become_owner(&options.data_dir, LOCK, true)?;
-            recovery::run_node(options)
+            node::run(&args::require_data_dir(data_dir)?, *node)
         }
         command => {
             crate::telemetry::init(log_format, "warn");

@@ -331,6 +331,12 @@ fn not_running_error(data_dir: &Path) -> anyhow::Error {
     if let Err(damaged) = refusal::check_damage(data_dir) {
         return anyhow!("no node runs on {shown}, and none can: {damaged}");
     }
+    if let Some(why) = quire_cluster::ProblemFile::Start.read(data_dir) {
+        return anyhow!(
+            "no node runs on {shown}, and its last start ended with an error: {why}\nCorrect that. Then start the node \
+             as before, or the service with {START_SERVICE}"
+        );
+    }
 
     anyhow!(
         "no node runs on {shown}: start it with `quire node --data-dir {shown}`, or the service with {START_SERVICE}"

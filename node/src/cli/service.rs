@@ -12,11 +12,11 @@ use quire_cluster::{DEFAULT_PORT, default_name, holds_node};
 use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_platform::{ServiceManager, ServicePorts};
 
-use super::args::{NodeArgs, UsageError, node_options};
+use super::args::{NodeArgs, UsageError};
 use super::enroll::{self, EnrollArgs};
 use super::remote::NodeClient;
 use super::secret::{SecretParser, SecretText};
-use super::{NODE_LOG_FILTER, login, recovery, runtime, setup};
+use super::{NODE_LOG_FILTER, login, runtime, setup};
 use crate::config::ConfigFile;
 use crate::console::{ClusterChoice, JoinLine, SetupRequest};
 use crate::telemetry::{self, LogFormat};
@@ -130,9 +130,7 @@ pub(super) fn run(command: ServiceCommand, log_format: LogFormat) -> anyhow::Res
         ServiceCommand::Run => {
             start_log();
             let node = move || {
-                let options =
-                    node_options(Some(paths.data.clone()), NodeArgs::for_service(paths.config.clone()));
-                let result = options.and_then(recovery::run_node);
+                let result = super::node::run(&paths.data, NodeArgs::for_service(paths.config.clone()));
                 result.inspect(|()| tracing::info!("stopped")).inspect_err(log_error).is_ok()
             };
             service

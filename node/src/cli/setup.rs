@@ -8,7 +8,8 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use quire_cluster::{
-    Cluster, DataDir, OpenError, StartOptions, VoteOption, holds_node, is_data_dir_locked, refusal,
+    Cluster, DataDir, OpenError, ProblemFile, StartOptions, VoteOption, holds_node, is_data_dir_locked,
+    refusal,
 };
 use quire_platform::advice::{AS_ADMINISTRATOR, START_SERVICE, SUDO};
 use serde::de::IgnoredAny;
@@ -209,6 +210,9 @@ async fn await_setup_page(data_dir: &Path) -> anyhow::Result<()> {
         }
         let timeout = if is_data_dir_locked(data_dir) == Some(true) { START_TIMEOUT } else { LOCK_TIMEOUT };
         if began.elapsed() > timeout {
+            if let Some(why) = ProblemFile::Start.read(data_dir) {
+                bail!("no node waits to be set up on {shown}, and its last start ended with an error: {why}");
+            }
             bail!(
                 "no node waits to be set up on {shown}: start the service with {START_SERVICE}, or run \
                  `quire node --data-dir {shown} --setup`"

@@ -37,6 +37,10 @@ pub(crate) struct TemplateArgs {
 }
 
 impl TemplateArgs {
+    pub(super) fn names_cluster(&self) -> bool {
+        self.cluster.is_some()
+    }
+
     /// Reads the files. One that is unusable stops only a node that is no member yet.
     pub(super) fn read(
         self,

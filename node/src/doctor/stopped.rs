@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::path::Path;
 
-use quire_cluster::{DataDirInspection, ProblemFile, clock, last_claim_renewal, refusal};
+use quire_cluster::{DataDirInspection, ProblemFile, clock, holds_node, last_claim_renewal, refusal};
 use quire_coordinator::store::rows;
 use quire_device::web::browser::Browser;
 use quire_platform::advice::{LIST_PORTS, START_SERVICE};
@@ -23,8 +23,11 @@ pub(crate) async fn check_stopped_node(
         return found;
     }
 
-    if waiting_reason(dir, inspection).is_some() {
-        // Its join brings new keys and a new database. The advice for missing ones would found a second cluster.
+    if waiting_reason(dir, inspection).is_some()
+        || (start_error(dir, inspection).is_some() && !holds_node(dir))
+    {
+        // Its join or first start brings new keys and a new database. The advice for missing ones would found a
+        // second cluster.
         found.retain(|finding| finding.check != "secret-files");
     } else {
         // The database comes first, because its damage may be why no process runs.
@@ -61,6 +64,12 @@ fn waiting_reason(dir: &Path, inspection: &DataDirInspection) -> Option<String> 
     ProblemFile::Waiting.read(dir).filter(|_| inspection.locked == Some(true))
 }
 
+/// The error with which the last process ended, unless the check `database` has the cause.
+fn start_error(dir: &Path, inspection: &DataDirInspection) -> Option<String> {
+    let is_damaged = holds_node(dir) && !inspection.damage.is_empty();
+    ProblemFile::Start.read(dir).filter(|_| inspection.locked != Some(true) && !is_damaged)
+}
+
 fn check_process(dir: &Path, inspection: &DataDirInspection) -> DoctorFinding {
     const CHECK: &str = "node";
     let name = inspection.name().map_or("", |(name, _)| name).to_owned();
@@ -74,6 +83,12 @@ fn check_process(dir: &Path, inspection: &DataDirInspection) -> DoctorFinding {
 
     if let Some(why) = waiting_reason(dir, inspection) {
         return DoctorFinding::problem(CHECK, "the node waits for its cluster", why).about(name);
+    }
+
+    if let Some(why) = start_error(dir, inspection) {
+        let what = format!("no node runs on {shown}, and its last start ended with an error: {why}");
+        let fix = format!("correct that. Then start the node as before, or the service with {START_SERVICE}");
+        return DoctorFinding::problem(CHECK, what, fix).about(name);
     }
 
     let finding = match inspection.locked {

@@ -97,6 +97,16 @@ impl TemplateSite {
         })
     }
 
+    /// Checks that `status` and `doctor` name the mistake, and do not advise a second cluster.
+    fn ensure_repeated(&self, name: &str, mistake: &str) -> Result<()> {
+        for command in ["status", "doctor"] {
+            let output = self.cluster.quire(name, &[command])?;
+            let text = format!("{}{}", output.stdout, output.stderr);
+            ensure!(output.code == 1 && text.contains(mistake) && !text.contains("--init"), "{output:?}");
+        }
+        Ok(())
+    }
+
     /// Waits for a new reading, and until the node and the Web Admin have it and all earlier ones, once.
     fn check_uploads(&mut self, name: &str) -> Result<()> {
         let before = reading_ids(&self.cluster.list_of(name, &["readings"])?)?;
@@ -283,4 +293,32 @@ fn two_node_cluster_works_on_one_node_however_closely_both_stop_or_return() -> R
         cluster.await_all_alive()?;
     }
     cluster.finish()
+}
+
+#[test]
+fn status_and_doctor_repeat_why_the_last_start_failed_until_one_succeeds() -> Result<()> {
+    let mut site = TemplateSite::new()?;
+    let settings = site.write("settings.toml", "[discovery]\nsegments = ['127.0.0.0/8']")?;
+    site.options.push(format!("--settings={settings}"));
+    site.boot("n1")?;
+    ensure!(site.cluster.await_exit("n1")?.0 == Some(1));
+    site.ensure_repeated("n1", "confirm_large")?;
+
+    // The service gets its options from the environment, where the parser can refuse them.
+    let directory = format!("QUIRE_DATA_DIR={}", site.cluster.node("n1")?.data.display());
+    let program = site.cluster.programs().path("quire").display().to_string();
+    let refused =
+        || run(Path::new("env"), &[&directory, "QUIRE_VOTE=always", &program, "node"], COMMAND_TIMEOUT);
+    ensure!(refused()?.code == 2);
+    site.ensure_repeated("n1", "invalid value 'always'")?;
+
+    site.options.pop();
+    site.boot("n1")?;
+    site.await_waiting("n1", "waits for its cluster")?;
+    // A second process must leave no error behind.
+    ensure!(refused()?.code == 2);
+    site.cluster.kill("n1")?;
+    let stopped = site.cluster.quire("n1", &["status"])?;
+    ensure!(stopped.stderr.contains("no node runs") && !stopped.stderr.contains("last start"), "{stopped:?}");
+    site.cluster.finish()
 }

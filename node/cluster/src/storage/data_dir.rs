@@ -15,6 +15,7 @@ use quire_proto::store::member::VotePreference;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
+use super::problem_file::ProblemFile;
 use crate::OpenError;
 use crate::admission::refusal;
 
@@ -109,8 +110,9 @@ fn sha256(bytes: &[u8]) -> String {
 /// umask, and the control socket exists for a moment before it is restricted. A directory with unrelated
 /// content is left alone.
 fn restrict_permissions(path: &Path) {
-    let is_ours =
-        path.join(NODE_JSON).exists() || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
+    let is_from_failed_start = |entry: fs::DirEntry| entry.file_name() == ProblemFile::Start.name();
+    let is_unused = |mut entries: fs::ReadDir| entries.all(|entry| entry.is_ok_and(is_from_failed_start));
+    let is_ours = path.join(NODE_JSON).exists() || fs::read_dir(path).is_ok_and(is_unused);
     if !is_ours {
         return;
     }
@@ -149,7 +151,10 @@ impl DataDir {
         restrict_permissions(path);
         let lock = files::open_private(&path.join(LOCK)).map_err(failed)?;
         match lock.try_lock() {
-            Ok(()) => Ok(DataDir { path: path.to_owned(), lock }),
+            Ok(()) => {
+                ProblemFile::Start.set(path, None);
+                Ok(DataDir { path: path.to_owned(), lock })
+            }
             Err(fs::TryLockError::WouldBlock) => Err(OpenError::InUse(path.to_owned())),
             Err(fs::TryLockError::Error(reason)) => Err(failed(reason)),
         }

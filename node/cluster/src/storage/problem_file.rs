@@ -1,4 +1,4 @@
-//! Files in the data directory through which a node's background work tells `doctor` and `status` why it fails.
+//! Files in the data directory through which a node tells `doctor` and `status` why it fails.
 
 use std::fs;
 use std::path::Path;
@@ -12,14 +12,17 @@ pub enum ProblemFile {
     Backup,
     /// `--secret`, `--settings` or `--connect` does not work.
     Template,
+    /// The node's last process ended with an error. Whoever locks the directory next deletes the file.
+    Start,
 }
 
 impl ProblemFile {
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             ProblemFile::Waiting => "waiting",
             ProblemFile::Backup => "backup-failed",
             ProblemFile::Template => "template-failed",
+            ProblemFile::Start => "start-failed",
         }
     }
 
