@@ -12,8 +12,13 @@ set -euo pipefail
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 arguments=" $* "
 
-CARGO_BUILD_JOBS=$("$root/deploy/jobs.sh")
-export CARGO_BUILD_JOBS
+jobs=$("$root/deploy/jobs.sh")
+# With memory for only one large crate, small ones still fit beside it. Cargo compiles nothing again for another wrapper.
+if [[ $jobs == 1 && -z ${RUSTC_WRAPPER:-} ]]; then
+    jobs=$("$root/deploy/jobs.sh" --one-large)
+    [ "$jobs" = 1 ] || export RUSTC_WRAPPER=$root/deploy/rustc-wrapper.sh
+fi
+export CARGO_BUILD_JOBS=$jobs
 
 if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
     unset ROCKSDB_LIB_DIR

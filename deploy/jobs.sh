@@ -2,14 +2,17 @@
 # Prints how many jobs may run at once: one for each core, as far as the memory suffices, and at least one.
 #
 #     jobs.sh                 compilers. CARGO_BUILD_JOBS, or `jobs` in one of Cargo's configuration files, has the last word.
+#     jobs.sh --one-large     the same, if only one of them at a time compiles a large crate
 #     jobs.sh MEGABYTES       jobs of that size
+#     jobs.sh --megabytes     only the memory, or nothing if it is unknown
 #
 # The memory is what the kernel calls available, or a lower limit of this process's control group, such as a container's.
 # Tests name a replacement for / in QUIRE_SYSTEM_ROOT.
 set -euo pipefail
 system=${QUIRE_SYSTEM_ROOT:-}
-# rustc takes up to this much for each of the largest crates.
-compiler_megabytes=2400
+# rustc takes up to this much for each of the largest crates, and for any other.
+large_megabytes=2400
+small_megabytes=1000
 
 # The user's own choice, in Cargo's order of precedence.
 configured_jobs() {
@@ -42,8 +45,12 @@ memory_bounds() {
     done <"$system/proc/self/cgroup"
 }
 
+bytes=$({ memory_bounds 2>/dev/null || true; } | sed -n '/^[0-9]\+$/p' | sort -n | sed -n 1p)
+megabytes=${bytes:+$((${bytes:-0} / 1048576))}
+[ "${1:-}" != --megabytes ] || exec echo "$megabytes"
+
 cores=$(nproc)
-if [ $# = 0 ]; then
+if [[ ${1:-} != [0-9]* ]]; then
     jobs=$(configured_jobs)
     case $jobs in
         "") ;;
@@ -53,8 +60,10 @@ if [ $# = 0 ]; then
     esac
 fi
 
-bytes=$({ memory_bounds 2>/dev/null || true; } | sed -n '/^[0-9]\+$/p' | sort -n | sed -n 1p)
-[ -n "$bytes" ] || exec echo "$cores"
-
-jobs=$((bytes / 1048576 / ${1:-$compiler_megabytes}))
+[ -n "$megabytes" ] || exec echo "$cores"
+if [ "${1:-}" = --one-large ]; then
+    jobs=$((1 + (megabytes - large_megabytes) / small_megabytes))
+else
+    jobs=$((megabytes / ${1:-$large_megabytes}))
+fi
 echo $((jobs < 1 ? 1 : jobs > cores ? cores : jobs))

@@ -1,6 +1,7 @@
 //! Tests of what a checkout needs in order to build on other machines: its line ends, and the number of compilers.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -26,23 +27,30 @@ fn checkout_with_autocrlf_keeps_scripts_migrations_and_fixtures_unchanged() -> R
     Ok(())
 }
 
-/// What `deploy/jobs.sh` prints on eight cores with 16 GB available, these further files, and these variables.
-fn jobs(files: &[(&str, &str)], variables: &[&str]) -> Result<u32> {
+/// What a script in `deploy/` prints on eight cores with 16 GB available, these further files, and these variables.
+/// Files in `bin/` are programs.
+fn run_on_fake_system(script: &str, files: &[(&str, &str)], variables: &[&str]) -> Result<String> {
     let root = tempfile::tempdir()?;
     for (name, text) in [("proc/meminfo", "MemAvailable:   16777216 kB")].iter().chain(files) {
         let file = root.path().join(name);
         fs::create_dir_all(file.parent().context("a file without a folder")?)?;
-        fs::write(file, format!("{text}\n"))?;
+        fs::write(&file, format!("{text}\n"))?;
+        fs::set_permissions(file, fs::Permissions::from_mode(0o755))?;
     }
 
     let root = root.path().display().to_string();
     let system = format!("QUIRE_SYSTEM_ROOT={root}");
     let home = format!("HOME={root}/home");
-    let script = format!("{WORKSPACE}/deploy/jobs.sh");
+    let script = format!("{WORKSPACE}/deploy/{script}");
+    let path = format!("PATH={root}/bin:/usr/bin:/bin");
     // `nproc` prints OMP_NUM_THREADS.
-    let environment = ["-i", "-C", &root, "PATH=/usr/bin:/bin", "OMP_NUM_THREADS=8", &system, &home];
+    let environment = ["-i", "-C", &root, &path, "OMP_NUM_THREADS=8", &system, &home];
     let line = [&environment, variables, &[&script]].concat();
-    Ok(run(Path::new("env"), &line, COMMAND_TIMEOUT)?.ok()?.trim().parse()?)
+    Ok(run(Path::new("env"), &line, COMMAND_TIMEOUT)?.ok()?.trim().to_owned())
+}
+
+fn jobs(files: &[(&str, &str)], variables: &[&str]) -> Result<u32> {
+    Ok(run_on_fake_system("jobs.sh", files, variables)?.parse()?)
 }
 
 #[test]
@@ -76,5 +84,24 @@ fn build_jobs_that_the_user_sets_are_kept() -> Result<()> {
     assert_eq!(jobs(&config, &[])?, 12);
     assert_eq!(jobs(&config, &["CARGO_BUILD_JOBS=20"])?, 20);
     assert_eq!(jobs(&[], &["CARGO_BUILD_JOBS=-1"])?, 7);
+    Ok(())
+}
+
+#[test]
+fn build_with_memory_for_one_large_crate_compiles_small_ones_beside_it() -> Result<()> {
+    let build = |megabytes: u32, variables: &[&str]| {
+        let memory = format!("MemAvailable: {} kB", megabytes * 1024);
+        let cargo = "#!/bin/sh\necho $CARGO_BUILD_JOBS ${RUSTC_WRAPPER##*/}";
+        let files = [("proc/meminfo", memory.as_str()), ("bin/cargo", cargo)];
+        run_on_fake_system("cargo.sh", &files, &[&["ROCKSDB_LIB_DIR=/unused"], variables].concat())
+    };
+
+    assert_eq!(build(3000, &[])?, "1");
+    assert_eq!(build(3500, &[])?, "2 rustc-wrapper.sh", "what a VM with 4 GB has available");
+    assert_eq!(build(4096, &[])?, "2 rustc-wrapper.sh");
+    assert_eq!(build(4800, &[])?, "2");
+    assert_eq!(build(4096, &["OMP_NUM_THREADS=1"])?, "1");
+    assert_eq!(build(4096, &["CARGO_BUILD_JOBS=1"])?, "1");
+    assert_eq!(build(4096, &["RUSTC_WRAPPER=sccache"])?, "1 sccache");
     Ok(())
 }
