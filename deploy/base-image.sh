@@ -4,6 +4,7 @@
 #     base-image.sh [12|13]               quire-base:12, which already holds what the Dockerfile would install
 #     base-image.sh --systemd [12|13]     quire-systemd:12, a machine for tests: systemd, sudo, curl and Python, but no compiler
 #     base-image.sh --chromium [12|13]    quire-chromium:12, that machine with Chromium
+#     base-image.sh --cloud-init [12|13]  quire-cloud-init:12, that machine with cloud-init, which reads only a local directory
 #
 # It takes the mirrors, proxy and options that apt has on this machine and names none itself. It does nothing when
 # the image is there (`--force` makes it anew). It must never change the machine's own packages beyond installing
@@ -14,9 +15,9 @@ kind=base release=12 force=
 for word in "$@"; do
     case $word in
         --force) force=1 ;;
-        --systemd | --chromium) kind=${word#--} ;;
+        --systemd | --chromium | --cloud-init) kind=${word#--} ;;
         12 | 13) release=$word ;;
-        *) echo "usage: $0 [--force] [--systemd|--chromium] [12|13]" >&2; exit 2 ;;
+        *) echo "usage: $0 [--force] [--systemd|--chromium|--cloud-init] [12|13]" >&2; exit 2 ;;
     esac
 done
 image=quire-$kind:$release
@@ -25,6 +26,7 @@ packages=ca-certificates,iproute2
 if [ "$release" = 12 ]; then suite=bookworm packages+=,librocksdb7.8; else suite=trixie; fi
 [ "$kind" = base ] || packages+=,systemd,systemd-sysv,dbus,sudo,python3,curl
 [ "$kind" != chromium ] || packages+=,chromium
+[ "$kind" != cloud-init ] || packages+=,cloud-init,openssh-server
 
 if [ -z "$force" ] && docker image inspect "$image" >/dev/null 2>&1; then
     echo "$image"
@@ -60,12 +62,21 @@ grep -q " $suite main$" "$work/sources.list" || {
 # The proxy and the date checks of this machine (a dated mirror needs them), not its caches and hooks.
 apt-config dump Acquire | grep -iE '::(Proxy|Check-Date|Check-Valid-Until|Retries)' >"$work/apt.conf" || true
 
+hooks=()
+if [ "$kind" = cloud-init ]; then
+    # cloud-init must ask no metadata service, and leave the network to Docker. The machine reaches no mirror, so apt gets none.
+    printf '%s\n' 'datasource_list: [ NoCloud ]' 'network: {config: disabled}' 'apt: {preserve_sources_list: true}' >"$work/test.cfg"
+    # shellcheck disable=SC2016  # the hook's own shell expands $1
+    hooks=(--customize-hook="upload $work/test.cfg /etc/cloud/cloud.cfg.d/99_test.cfg"
+        --customize-hook='rm -f "$1"/etc/apt/sources.list "$1"/etc/apt/sources.list.d/*')
+fi
+
 # shellcheck disable=SC2016  # the hook's own shell expands $1
 as_root mmdebstrap --quiet --mode=root --variant=minbase --include="$packages" \
     --aptopt="$work/apt.conf" \
     --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-include=/usr/share/doc/*/copyright' \
     --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
-    --customize-hook='rm -f "$1/etc/apt/apt.conf.d/99mmdebstrap"' \
+    --customize-hook='rm -f "$1/etc/apt/apt.conf.d/99mmdebstrap"' "${hooks[@]}" \
     "$suite" "$work/root.tar" "$work/sources.list"
 
 docker import --change 'CMD ["/bin/bash"]' "$work/root.tar" "$image" >/dev/null

@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154
-# Sourced: what test.sh and update-test.sh share. They set `site` (the network's name), `net` (its first three bytes),
-# `printers` (a number), `machines` (all containers) and `work` (a temporary directory).
+# Sourced: what the tests of the packages share. They set `site` (the network's name), `net` (its first three bytes),
+# `printers` (a number, for start_printers), `machines` (all containers) and `work` (a temporary directory).
 
 # shellcheck source=deploy/dist/machines.sh
 . deploy/dist/machines.sh

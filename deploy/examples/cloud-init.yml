@@ -5,9 +5,12 @@
 # To open the console from your PC, run `ssh -L 7480:127.0.0.1:7480 10.0.0.11`, and in that shell `sudo quire login-link`.
 # Open the link in the PC's browser. The login holds on every VM.
 #
+# If no cluster forms, `sudo quire status` on each VM says why. If the command is missing, read /var/log/cloud-init-output.log.
+#
 # cloud-init runs this again on a clone or a restored VM. An installed node then keeps its release and its files.
+# The files wait in /etc/quire-template, because an upgrade may reboot the VM before runcmd.
 write_files:
-  - path: /run/quire-template/node.env
+  - path: /etc/quire-template/node.env
     permissions: "0600"
     content: |
       QUIRE_LOGIN=1
@@ -19,28 +22,32 @@ write_files:
       QUIRE_SETTINGS=/etc/quire/settings.toml
       # Without a dealer, leave this line out.
       QUIRE_CONNECT=@/etc/quire/connect.txt
-  - path: /run/quire-template/secret
+  - path: /etc/quire-template/secret
     permissions: "0640"
     content: THE OUTPUT OF quire secret create
-  - path: /run/quire-template/connect.txt
+  - path: /etc/quire-template/connect.txt
     permissions: "0640"
     content: THE CONNECTION STRING FROM YOUR DEALER
-  - path: /run/quire-template/settings.toml
+  - path: /etc/quire-template/settings.toml
     permissions: "0640"
     content: |
       [discovery]
       segments = ["10.1.0.0/24"]
+      # Or a whole /8, in place of that line. A network above a /12 needs confirm_large.
+      #segments = [{ prefix = "10.0.0.0/8", confirm_large = true }]
 
       [[snmp]]
       version = "2c"
       community = "public"
 runcmd:
-  - if [ -e /etc/quire/secret ] && command -v quire >/dev/null; then rm -r /run/quire-template; exit 0; fi
-  - mkdir -p /etc/quire && mv /run/quire-template/* /etc/quire/
-  # The files came from /run, and have its SELinux label.
-  - if command -v restorecon >/dev/null; then restorecon -R /etc/quire; fi
-  - useradd --system --user-group --home-dir /var/lib/quire --shell /usr/sbin/nologin quire
-  - chgrp quire /etc/quire/secret /etc/quire/connect.txt /etc/quire/settings.toml
+  - set -e
+  - if [ -e /etc/quire/secret ] && command -v quire >/dev/null; then rm -rf /etc/quire-template; exit 0; fi
+  - getent passwd quire >/dev/null || useradd --system --user-group --home-dir /var/lib/quire --shell /usr/sbin/nologin quire
+  - chgrp quire /etc/quire-template/*
+  - mkdir -p /etc/quire
+  - cp -p /etc/quire-template/* /etc/quire/
+  # In an image that has the package, the node already runs without these files.
+  - if command -v quire >/dev/null; then systemctl try-restart quire; fi
   # On RHEL 9, name the rpm here. The server may still be starting.
   - package_url='https://files.example.org/quire_0.10.0_amd64.deb'
   - case $package_url in *.rpm*) package=/run/quire.rpm ;; *) package=/run/quire.deb ;; esac
@@ -50,9 +57,10 @@ runcmd:
     case $package in
       *.rpm) dnf install -y "$package" ;;
       *) apt-get -o DPkg::Lock::Timeout=1800 install -y "$package" ;;
-    esac || exit
+    esac
   # The port for the other nodes. The first command also works before firewalld has started.
   - |
     if command -v firewall-offline-cmd >/dev/null; then
       firewall-offline-cmd --add-port=7440/tcp && systemctl try-reload-or-restart firewalld
     fi
+  - rm -r /etc/quire-template
