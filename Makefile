@@ -17,6 +17,19 @@ WINDOWS_EXE := target/windows/x86_64-pc-windows-gnu/release/quire.exe
 # Programs are selected with --bin, not --package, so that all targets use the same features and share what is compiled.
 PRODUCTS := --bin quire --bin quire-admin --bin quire-updater
 
+# Programs that are linked on a newer system than Debian 12 do not run on RHEL 9, so other systems build the packages in a
+# container. QUIRE_CONTAINER=1 or 0 overrides that choice.
+QUIRE_CONTAINER ?= $(shell grep -qsx VERSION_CODENAME=bookworm /etc/os-release && echo 0 || echo 1)
+ifeq ($(QUIRE_CONTAINER),0)
+ON_DEBIAN_12 :=
+DIST_PROGRAMS := target/release
+else
+ON_DEBIAN_12 := deploy/dist/container.sh
+DIST_PROGRAMS := target/container/release
+# deploy/base-image.sh needs a Debian host.
+image: export QUIRE_BASE ?= docker.io/library/debian:12-slim
+endif
+
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 14
 
@@ -52,17 +65,19 @@ build: ## release programs in target/release: quire, quire-admin and quire-updat
 	@deploy/setup.sh build
 	$(CARGO) build --release --locked $(PRODUCTS)
 
-dist: build ## packages, tarball, SBOM, licences and SHA256SUMS in target/dist; RELEASE_KEY=FILE signs for updates, SIGNING_KEY=ID with GnuPG
-	@deploy/setup.sh dist
-	deploy/dist/dist.sh target/release target/dist
+dist: ## packages, tarball, SBOM, licences and SHA256SUMS in target/dist; RELEASE_KEY=FILE signs for updates, SIGNING_KEY=ID with GnuPG
+	@deploy/dist/sign.sh --check
+	@$(ON_DEBIAN_12) deploy/dist/build.sh
+	@deploy/dist/sign.sh target/dist
 
 # The test `containers` reuses the build of storage-test. deploy/dist/test.sh then needs a program with Debian's RocksDB.
-dist-test: dist storage-test ## install the packages in clean containers with systemd: cluster, fail-over, upgrade, old data
+dist-test: dist storage-test ## install the packages in clean containers with systemd: cluster, fail-over, upgrade, old data, cloud-init
 	@deploy/setup.sh dist-test
 	deploy/dist/check.sh --release target/dist
 	QUIRE_STATIC_ROCKSDB=1 QUIRE_JEMALLOC=1 QUIRE_REQUIRE_ALL=1 tests/run.sh --test e2e --ignore-default-filter -E 'test(/^containers::/)'
 	QUIRE_STATIC_ROCKSDB= $(CARGO) build --locked $(PRODUCTS) --bin quire-fleet
 	deploy/dist/test.sh target/dist target/debug
+	deploy/dist/cloud-init-test.sh target/dist
 	deploy/ansible/test.sh target/dist
 
 update-test: ## install from a link and update, with faults, in containers with systemd; PARTS="crash" for a part
@@ -83,10 +98,11 @@ windows-test: windows ## quire.exe and its MSI under Wine, beside Linux nodes; P
 	$(WINDOWS_CARGO) build --release --locked -p quire-node -p quire-updater -p quire-platform --example stand_in_node
 	tests/windows/run.sh $(WINDOWS_EXE) target/debug $(PARTS)
 
-image: dist ## container images from the packages: quire and quire-compose; CHROMIUM=1 adds quire:chromium
+image: ## container images from the packages: quire and quire-compose; CHROMIUM=1 adds quire:chromium
 	@docker info >/dev/null || { echo "image: no Docker engine answers" >&2; exit 1; }
-	$(CARGO) build --release --locked --bin quire-fleet
-	deploy/image.sh target/dist compose target/release/quire-fleet
+	@$(MAKE) --no-print-directory dist
+	$(ON_DEBIAN_12) $(CARGO) build --release --locked --bin quire-fleet
+	deploy/image.sh target/dist compose $(DIST_PROGRAMS)/quire-fleet
 	$(if $(CHROMIUM),deploy/image.sh target/dist chromium)
 
 tools: ## also the simulated printers, benchmark and fault programs, in target/release

@@ -1,7 +1,9 @@
 #!/bin/bash
 # Installs what one of the Makefile's targets needs:
 #
-#     setup.sh build|dist|dist-test|lint|test|test-full|demo|bench|accidents|fuzz|windows|windows-test
+#     setup.sh [--packages] build|dist|dist-test|lint|test|test-full|demo|bench|accidents|fuzz|windows|windows-test
+#
+# --packages installs only the system's packages, and needs no Rust.
 #
 # Takes well under a second when nothing is missing, and then needs neither root nor the network. It must never
 # start a system service (snmpd's package would), and never touch a package that is already there.
@@ -32,6 +34,8 @@ windows=(g++-mingw-w64-x86-64-posix wixl msitools osslsigncode python3)
 windows_test=(wine wine64 iproute2 openssl zstd python3-venv)
 optional=()
 
+only_packages=
+if [ "${1:-}" = --packages ]; then only_packages=1 && shift; fi
 target=${1:-build}
 case "$target" in
     build | demo) wanted=("${build[@]}") ;;
@@ -45,10 +49,10 @@ case "$target" in
     fuzz) wanted=("${build[@]}") ;;
     windows) wanted=("${build[@]}" "${windows[@]}") ;;
     windows-test) wanted=("${build[@]}" "${windows[@]}" "${windows_test[@]}") ;;
-    *) echo "usage: $0 build|dist|dist-test|lint|test|test-full|demo|bench|accidents|fuzz|windows|windows-test" >&2; exit 2 ;;
+    *) echo "usage: $0 [--packages] build|dist|dist-test|lint|test|test-full|demo|bench|accidents|fuzz|windows|windows-test" >&2; exit 2 ;;
 esac
 
-command -v cargo >/dev/null || {
+[ -n "$only_packages" ] || command -v cargo >/dev/null || {
     echo "setup: cargo is not in PATH; install Rust first (rust-toolchain.toml names the version)" >&2
     exit 1
 }
@@ -56,7 +60,8 @@ command -v cargo >/dev/null || {
 # Installs a Cargo subcommand, with further arguments for `cargo install`. Unoptimised, it compiles sooner and is fast enough.
 cargo_tool() {
     cargo "$1" --version >/dev/null 2>&1 ||
-        CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 cargo install --locked --debug --jobs "$(deploy/jobs.sh)" "cargo-$1" "${@:2}"
+        CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
+            cargo install --locked --debug --jobs "$(deploy/jobs.sh --one-large)" "cargo-$1" "${@:2}"
 }
 
 # usage: prebuilt_cargo_tool NAME VERSION ARGUMENT...
@@ -182,6 +187,7 @@ install_packages() {
 
 # The packages come first: the Cargo tools need a C compiler.
 install_packages
+[ -z "$only_packages" ] || exit 0
 deploy/find-rocksdb.sh
 case "$target" in
     lint | test-full) prebuilt_cargo_tool deny 0.19.0 ;;

@@ -4,7 +4,6 @@
 #     dist.sh [--fast] PROGRAMS OUT
 #
 # With RELEASE_KEY, the publisher's private key, it signs a manifest for install links and updates (manifest.sh).
-# With SIGNING_KEY, a key in the caller's GnuPG keyring, it also writes the signature SHA256SUMS.asc.
 set -euo pipefail
 umask 022
 
@@ -18,11 +17,6 @@ programs=$(realpath "$1") out=$(realpath "$2")
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 # shellcheck source=deploy/dist/source-date.sh
 . deploy/dist/source-date.sh
-
-if [ -n "${SIGNING_KEY:-}" ] && ! gpg --list-secret-keys -- "$SIGNING_KEY" >/dev/null 2>&1; then
-    echo "dist: GnuPG has no secret key $SIGNING_KEY; \`gpg --list-secret-keys\` shows those that SIGNING_KEY can name" >&2
-    exit 1
-fi
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -50,7 +44,6 @@ deploy/dist/third_party.py licenses quire-node quire-admin-console >"$files/THIR
 cd "$files"
 sha256sum -- * >"$work/SHA256SUMS"
 mv "$work/SHA256SUMS" .
-[ -z "${SIGNING_KEY:-}" ] || gpg --local-user "$SIGNING_KEY" --armor --detach-sign SHA256SUMS
 # An earlier version's packages would match `quire_*.deb`, too.
 rm -f "$out"/{quire_*.deb,quire-admin_*.deb,quire-*.rpm,quire-*-linux.{tar.?z,bin,manifest.*},quire-*.cdx.json,SHA256SUMS.asc}
 cp -- * "$out"

@@ -10,7 +10,7 @@ for program in "$@"; do
         newest=$({ grep -oE "\b${limit%_*}_[0-9.]+" <<<"$needed" || true; echo "$limit"; } | sort -V | tail -n 1)
         [ "$newest" != "$limit" ] || continue
 
-        echo "${program##*/} needs $newest, and RHEL 9 has $limit. Build on Debian 12, or avoid these:" >&2
+        echo "${program##*/} needs $newest, and RHEL 9 has $limit. Build with \`make dist\` on Debian 12 or in its container, or avoid these:" >&2
         nm --dynamic --demangle "$program" | grep -F "@$newest" >&2
         exit 1
     done
