@@ -47,4 +47,4 @@ mv "$work/SHA256SUMS" .
 # An earlier version's packages would match `quire_*.deb`, too.
 rm -f "$out"/{quire_*.deb,quire-admin_*.deb,quire-*.rpm,quire-*-linux.{tar.?z,bin,manifest.*},quire-*.cdx.json,SHA256SUMS.asc}
 cp -- * "$out"
-stat --format "%10s  $out/%n" -- *
+stat --format "%10s  $2/%n" -- *
