@@ -306,8 +306,7 @@ impl BlockWork {
     fn start_task(&mut self, work: &Workload, steps: Vec<BlockStep>) {
         self.running.extend(steps.iter().map(|step| ((step.kind, step.order.range), step.clone())));
 
-        let context =
-            work.context.for_search(steps[0].kind == StepKind::Survey && !self.search.wants_whole_rate());
+        let context = work.context.for_search(steps.iter().all(|step| step.is_light));
         let routers = self.routers.clone();
         let backlog = match steps[0].kind {
             StepKind::Sweep | StepKind::Survey => self.backlog.clone(),

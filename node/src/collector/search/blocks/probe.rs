@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use futures::StreamExt as _;
 use ipnet::IpNet;
+use quire_cluster::clock;
 use quire_coordinator::discovery::order::StepAction;
 use quire_coordinator::network::block;
 use quire_coordinator::network::search_progress::RangeLife;
@@ -174,8 +175,12 @@ async fn second_pass(context: &TaskContext, step: &BlockStep, peers: Vec<SocketA
     let range = block::range_around(step.order.range).into();
     let neighbours = sweep_hints(context, range).live;
     let has_closed_port = !step.closed.is_empty() && step.order.before.life != RangeLife::Silent;
+    let pass = match step.is_light {
+        true => SweepPass::LightSecond { seed: clock::now().0 },
+        false => SweepPass::Second { responders: 0 },
+    };
     let passes = SweepPasses {
-        pass: SweepPass::Second { responders: 0 },
+        pass,
         live: Vec::new(),
         thorough: has_closed_port || !neighbours.is_empty(),
         alternate: step.alternate,
