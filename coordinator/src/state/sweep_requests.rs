@@ -42,8 +42,8 @@ pub(super) fn request_sweeps(tables: &mut Overlay<'_>, at_ms: u64, name: &str) -
         _ => Request::Named,
     };
     for mut unit in units {
-        if is_version_15 {
-            self::request(&mut unit, at_ms);
+        if is_version_15 && has_progress(&unit) {
+            unit.search.get_or_insert_default().queued_at_ms = at_ms;
         } else {
             rows::request_sweep(&mut unit, at_ms);
         }
@@ -54,15 +54,6 @@ pub(super) fn request_sweeps(tables: &mut Overlay<'_>, at_ms: u64, name: &str) -
         tables.put(Table::Units, unit.unit.as_bytes(), &unit);
     }
     Ok(count as usize)
-}
-
-/// Requests a unit's sweep. That of a block waits for the end of one that is far on.
-pub(super) fn request(unit: &mut UnitRow, at_ms: u64) {
-    if has_progress(unit) {
-        unit.search.get_or_insert_default().queued_at_ms = at_ms;
-    } else {
-        rows::request_sweep(unit, at_ms);
-    }
 }
 
 /// Whether a block's open sweep is beyond its samples.

@@ -6,7 +6,7 @@ use quire_cluster::clock;
 use quire_coordinator::network::block::{self, Block};
 use quire_coordinator::planner::Searchers;
 use quire_coordinator::schedule::evidence::ReachEvidence;
-use quire_coordinator::schedule::turns::{SearchReason, SurveyDepth, SurveySettings, UnitTurns};
+use quire_coordinator::schedule::turns::{SearchReason, SurveyDepth, SurveySettings, SweepTurn, UnitTurns};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_coordinator::store::unit_view::UnitView;
@@ -24,6 +24,25 @@ fn explained(work: &str, reason: SearchReason, not_before: Option<Millis>) -> Ex
         because: reason.in_words().to_owned(),
         not_before: not_before.filter(|at| *at > clock::now()).map(|at| ApiTime(at.0)),
     }
+}
+
+/// The node of a range's sweep, and what it does. The shares of a block's next sweep depend on who asks for it, so a range that
+/// is finished there has the node of the latest one.
+fn sweep_of(turns: UnitTurns<'_>, id: &UnitId) -> (SweepTurn, &'static str) {
+    let row = turns.unit.row;
+    let work = if search_log::open_sweep(row).is_some() { "sweeps it now" } else { "makes its next sweep" };
+    let Some(block) = Block::of(row) else { return (turns.sweep_turn(), work) };
+
+    let octet = id.prefix().and_then(block::as_range).map(block::octet_of);
+    let share = turns.block_shares(&block).into_iter().find(|share| Some(share.octet) == octet);
+    let Some(share) = share else { return (turns.sweep_turn(), work) };
+
+    let is_finished = block.states.get(share.octet).search.is_finished && !share.is_reopened;
+    if is_finished && search_log::current_sweep(row).is_some() {
+        let former = share.former_node.map(|node| SweepTurn { node, reason: SearchReason::Turn });
+        return (former.unwrap_or(share.turn), "has swept it");
+    }
+    (share.turn, work)
 }
 
 /// By node: the sweep and the survey that it owes a range, or the block that stands for it.
@@ -47,19 +66,7 @@ pub(super) fn of_range(
     let evidence = ReachEvidence::of_rows(&units, cluster_version).around(unit);
     let turns = UnitTurns { unit, nodes: &nodes, evidence: &evidence };
 
-    // The shares of a block hold for its present sweep. Those of the next one depend on who asks for it.
-    let octet = id.prefix().and_then(block::as_range).map(block::octet_of);
-    let shares = Block::of(row).map(|block| turns.block_shares(&block)).unwrap_or_default();
-    let share = shares.iter().find(|share| Some(share.octet) == octet);
-    let sweep = share.map_or_else(|| turns.sweep_turn(), |share| share.turn);
-
-    let work = match share {
-        _ if search_log::open_sweep(row).is_some() => "sweeps it now",
-        Some(share) if !share.is_reopened && search_log::current_sweep(row).is_some() => {
-            "has it in the latest sweep"
-        }
-        _ => "makes its next sweep",
-    };
+    let (sweep, work) = sweep_of(turns, id);
     let mut searches = BTreeMap::from([(sweep.node, vec![explained(work, sweep.reason, None)])]);
 
     let surveys = SurveySettings::of(&settings.discovery, cluster_version);
