@@ -320,8 +320,11 @@ fn advance_sweep(
         _ => return false,
     }
 
-    block.packets_per_address = mark.packets_per_address;
-    block.range_work_ms = mark.range_work_ms;
+    // A node that only reopens ranges may be idle, and has little of the rate then.
+    if mark.reopened.is_empty() {
+        block.packets_per_address = mark.packets_per_address;
+        block.range_work_ms = mark.range_work_ms;
+    }
     row.marked_at_ms = origin.at_ms;
     true
 }

@@ -127,7 +127,8 @@ impl UnitTurns<'_> {
     /// The nodes that should search a range after these searches; none if those suffice.
     fn repeaters(&self, searches: &[Vec<u64>], is_final: bool) -> Vec<u64> {
         let owner = vec![self.unit.row.node];
-        if searches.is_empty() {
+        // An owner that is drained or stalled is about to lose the block, and must not claim it as a pinned one does.
+        if searches.is_empty() || self.node(self.unit.row.node).is_none() {
             Vec::new()
         } else if !self.stays_with_owner() {
             self.witnesses(searches, searches, is_final)

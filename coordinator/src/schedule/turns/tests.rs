@@ -5,6 +5,8 @@ use quire_proto::store::{NodeReach, NodeSearch, PassMark, PrinterGroup, SearchLo
 
 use super::SurveyDepth::{Sample, Search};
 use super::*;
+use crate::network::block::{Block, OctetSet};
+use crate::network::search_progress::RangeProgress;
 use crate::schedule::evidence::ReachEvidence;
 
 const START: u64 = 1_000_000;
@@ -194,4 +196,25 @@ fn other_node_searches_a_live_range_of_a_large_network_once_a_period_or_on_reque
     assert_eq!(surveys(LARGE, SILENT_EVERY_MS, 0), [(2, Search)]);
     assert_eq!(surveys(LARGE, 1, START), [(2, Search)]);
     assert_eq!(surveys(SMALL, 1, 0), [(2, Search)]);
+}
+
+#[test]
+fn finished_ranges_are_reopened_for_a_pinned_owner_but_not_for_one_that_is_drained() {
+    let reopened = |edit: fn(&mut TestUnit)| {
+        let mut unit = TestUnit::block(2);
+        let range = OctetSet::from_iter([0]);
+        let states = vec![256, RangeProgress::FINISHED.encode().into()];
+        unit.row.block =
+            Some(quire_proto::store::Block { ranges: range.encode(), states, ..Default::default() });
+        unit.row.swept_at_ms = START;
+        unit.log().division = Some(Default::default());
+        unit.entry(2).probed = range.encode();
+
+        edit(&mut unit);
+        unit.turns().block_shares(&Block::of(&unit.row).unwrap())[0].is_reopened
+    };
+
+    assert!(!reopened(|_| ()));
+    assert!(reopened(|unit| unit.nodes[0].is_pinned = true));
+    assert!(!reopened(|unit| unit.nodes.retain(|node| node.id != 1)));
 }
