@@ -62,3 +62,13 @@ fn network_without_printers_is_repeated_for_its_first_host_but_not_when_that_ret
         assert_eq!(site.searched_after(|site| site.request("any:10.0.3.0/24")).len(), searched);
     }
 }
+
+#[test]
+fn named_range_repeats_nothing_in_a_large_network_whose_blocks_have_found_hosts() {
+    let mut site = SearchSite::with_nodes(IN_BLOCKS, 1);
+    site.hosts.insert(Ipv4Addr::new(10, 0, 3, 1), TestHost { is_printer: false, admits: None });
+    site.hosts.insert(Ipv4Addr::new(10, 0, 9, 1), TestHost { is_printer: false, admits: None });
+    site.settle();
+
+    assert_eq!(site.searched_after(|site| site.request("any:10.0.3.0/24")), [3]);
+}
