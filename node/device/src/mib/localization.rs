@@ -157,20 +157,25 @@ mod tests {
     }
 
     #[test]
-    fn shift_jis_and_windows_1252_recordings_are_decoded() {
-        let Some(folder) = quire_test_support::recordings() else { return };
-        let facts = |name: &str| {
-            read(&MemoryResponder::load(&folder.join(format!("../inputs/device-{name}.snmprec")))).facts
-        };
-        if !folder.join("../inputs").is_dir() {
-            return quire_test_support::skip(
-                quire_test_support::Need::Recordings,
-                "the inputs beside the recordings are missing",
-            );
-        }
+    fn shift_jis_and_windows_1252_texts_are_decoded() {
+        const SJIS_MODEL: &str = "41636d652095a18d878b40204333353230";
+        const ASCII_MODEL: &str = "41636d65204d465020333030";
+        const SJIS_LOCATION: &str = "918d96b19594";
+        const CP1252_LOCATION: &str = "48616c6c209620326e642c204a6f659273";
+        const SJIS_DECLARATION: &str = "1.3.6.1.2.1.43.7.1.1.4.1.1|2|17\n";
 
-        assert_eq!(facts("sjis-model").model.as_deref(), Some("Acme 複合機 C3520"));
-        assert_eq!(facts("sjis-undeclared").location.as_deref(), Some("総務部"));
-        assert_eq!(facts("cp1252").location.as_deref(), Some("Hall – 2nd, Joe’s"));
+        let facts = |model: &str, location: &str, declaration: &str| {
+            let text = format!(
+                "1.3.6.1.2.1.1.1.0|4|Acme printer\n1.3.6.1.2.1.1.2.0|6|1.3.6.1.4.1.99999.1\n\
+                 1.3.6.1.2.1.1.6.0|4x|{location}\n1.3.6.1.2.1.25.3.2.1.2.1|6|1.3.6.1.2.1.25.3.1.5\n\
+                 1.3.6.1.2.1.25.3.2.1.3.1|4x|{model}\n{declaration}1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n"
+            );
+            read(&MemoryResponder::parse(&text)).facts
+        };
+
+        let declared = facts(SJIS_MODEL, SJIS_LOCATION, SJIS_DECLARATION);
+        assert_eq!(declared.model.as_deref(), Some("Acme 複合機 C3520"));
+        assert_eq!(facts(ASCII_MODEL, SJIS_LOCATION, "").location.as_deref(), Some("総務部"));
+        assert_eq!(facts(ASCII_MODEL, CP1252_LOCATION, "").location.as_deref(), Some("Hall – 2nd, Joe’s"));
     }
 }
