@@ -53,6 +53,7 @@ pub const VERSION_15: u32 = 15;
 /// Adds `discovery.between_sweeps`, and moves the slots of silent ranges from one period to the next.
 /// Adds the counts of silent devices, the diagnoses of ranges, and the nodes that a range has stopped answering.
 /// Adds a device's successor, and the dates of credentials.
+/// Adds the identity rule that links a device's faces across vendors (`identity::vendor_change`).
 pub const VERSION_16: u32 = 16;
 
 /// Release 0.10.0.
