@@ -1,8 +1,22 @@
 //! The logic and storage of the Web Admin, the server to which the clusters of all sites report.
 //!
-//! Its pages, commands and start-up are in the crate `quire-admin-console`, which depends on this one. A module
-//! imports only from the layers below its own, which ARCHITECTURE.md lists. Only `store` has methods of [`store::AdminStore`];
-//! a feature's functions take the store as their first argument.
+//! Its pages, commands and start-up are in the crate `quire-admin-console`, which depends on this one. Only `store` has
+//! methods of [`store::AdminStore`]; a feature's functions take the store as their first argument.
+//!
+//! Layers, lowest first. A module imports only from lower layers, which `tests/tests/tidy.rs` enforces.
+//!
+//! 1. `clock secret`
+//! 2. `database authority`
+//! 3. `model data_dir`
+//! 4. `list sheet`
+//! 5. `store`
+//! 6. `alerts backup equipment supplies`
+//! 7. `privacy`
+//! 8. `jobs`
+//! 9. `alert_rules billing bundles releases`
+//! 10. `export fleet intake sites`
+//! 11. `delivery import link sso`
+//! 12. `login_throttle sim`
 //!
 //! Invariant: whatever is acknowledged to a site is on disk.
 //!

@@ -1,6 +1,21 @@
 //! The cluster's decision logic: replicated state, device identity, metering, planning, scheduling and the
 //! outbox.
 //!
+//! Layers, lowest first. A module imports only from lower layers, which `tests/tests/tidy.rs` enforces.
+//!
+//! 1. `backoff calendar network version`
+//! 2. `condition store`
+//! 3. `profile settings`
+//! 4. `discovery raft`
+//! 5. `planner update upstream`
+//! 6. `metering`
+//! 7. `exposure health identity silence`
+//! 8. `alert hints privacy schedule`
+//! 9. `doubts`
+//! 10. `state`
+//!
+//! `calendar`, `network` and `condition` read no table. `version` lists what each cluster version adds.
+//!
 //! Invariant: this crate does no I/O, reads no clock, draws no random numbers and spawns nothing. Its
 //! manifest and `.clippy.toml` enforce that. Time is an argument.
 

@@ -4,6 +4,8 @@
 //! `task` has the loop, which the simulation runs too. This file gives that loop the I/O of a real node.
 //! `quire_cluster::health` decides when the leadership moves.
 //!
+//! The leader plans on a blocking thread, and renews its claim meanwhile.
+//!
 //! Invariant: Raft's role alone never proves leadership. The leader plans, and holds the upstream link, only
 //! under a claim that was committed in its current term and is renewed by further commits. The claim's
 //! deadline counts from when the renewal was sent. The Web Admin also checks epochs, because the monotonic

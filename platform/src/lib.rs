@@ -1,7 +1,8 @@
 //! Everything in a node that differs between Linux and Windows.
 //!
 //! `linux/` and `windows/` have the same modules with the same public items, and this file has the types that both use.
-//! `conn_limit`, the TCP listener of the cluster and both consoles, is the same on both systems.
+//! `conn_limit`, the TCP listener of the cluster and both consoles, is the same on both systems. It is here so that
+//! `quire-cluster` does not depend on `quire-web`.
 //!
 //! Invariant: no other code of the node is compiled for one system alone. `tests/tests/tidy.rs` enforces this.
 

@@ -5,6 +5,9 @@
 //! its validated form: past it, a sentinel, an impossible number or a malformed address cannot be
 //! represented.
 //!
+//! `message` is the catalogue of what sites say to the Web Admin. `job_type` lists the kinds of job, and
+//! `reading::counter_field` the page counters.
+//!
 //! Invariant: this crate contains no I/O and no policy.
 
 pub mod address;

@@ -12,6 +12,10 @@
 //! - `split/`: mono and colour meters that are unproven or were wrong, and the correction of their pages.
 //! - `checks`, `missing_meters`, `lost_meters`, `unread`, `month_end`: what users review before and after a period becomes final.
 //!
+//! Bills, statements, checks, previews and the feed are views of the ledger's entries, and each reads one snapshot.
+//! Users' changes run in a `BillChange`, which a preview rolls back. Placements are stored, because old readings are
+//! thinned out. Typed meters are kept apart from readings.
+//!
 //! Invariant: the months of a year add up to the year. Each reading is stored with its tally, computed by
 //! the site's own rules (`quire_coordinator::metering::meters`). Usage is the difference between the tallies
 //! of two readings, in any time zone. It never decreases: a late reading is placed between its neighbours, no

@@ -4,6 +4,8 @@
 //! device's pages and supply levels over time, `events` what happened to it, and `silence` why it does not report.
 //! `exposure` has the security findings that sites send.
 //!
+//! The lists select from `device_list`, a narrow table that only triggers write.
+//!
 //! Invariant: this module only reads, and a device's pages in a month equal the difference of its tallies, as in a bill.
 
 pub(crate) mod events;

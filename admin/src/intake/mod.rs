@@ -6,6 +6,9 @@
 //! stores alerts, and `history` thins out old readings. `resume` requests lost readings after a restore, and `copies`
 //! handles a node that runs twice.
 //!
+//! Readings arrive as differences and are stored packed, with what repeats in `reading_origins`. To read them, select
+//! from the view `packed_readings`, and call `unpack`.
+//!
 //! Invariant: an acknowledged outbox number is on disk, and the high-water mark moves in the same transaction
 //! as the readings that it covers. A transaction that writes for a site first updates the site's row, which
 //! locks it until the commit. So this also holds with several writers.

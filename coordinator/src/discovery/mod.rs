@@ -6,11 +6,13 @@
 //!   segment automatically.
 //! - `segments`: the stored rows of found segments, the operator's decisions, and which segments are swept.
 //! - `credential_scope`: the addresses at which the site's credentials may be offered.
-//! - `order`: which addresses of a large network are probed first.
+//! - `order`: which addresses of a large network are probed first, for `discover` and for the cluster.
 //! - `sweep_result`: what the last sweep found at each address.
 //! - `networks`: the swept segments as users typed them, and what their last sweeps found.
 //!
 //! The planner cuts the segments of the settings into units first, and found segments get what is left.
+//!
+//! Invariant: what a router reports is only a proposal, until the setting `accept` or an operator accepts it.
 
 pub mod credential_scope;
 pub mod networks;

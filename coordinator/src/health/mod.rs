@@ -4,7 +4,8 @@
 //! readings arrive. Otherwise an alert says what is stuck.
 //!
 //! Nodes probe each other with full-size packets, and each probe carries both nodes' reports. [`NodeHealth`] holds
-//! what one node learns from them. The remedies, mildest first:
+//! what one node learns from them. The reports stay out of the log, because the log may be what is stuck.
+//! The remedies, mildest first:
 //!
 //! - `paths` relays a connection through a third member.
 //! - `members` makes the leader fetch a node's results, move its units, and choose other voters.

@@ -1,5 +1,7 @@
 //! Arithmetic on networks: the sizes of units, blocks of them (`block`) and their `search_progress`,
 //! sets of addresses (`ip_set`), and distances (`topology`).
+//!
+//! A block keeps the empty ranges of a large network without rows. `store::ranges` derives the row that one would have.
 
 pub mod block;
 pub mod ip_set;

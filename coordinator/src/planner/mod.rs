@@ -29,6 +29,8 @@
 //!
 //! Invariant: the planner reads no clock, uses no randomness and keeps no state between calls. Once a plan is
 //! applied, `plan` returns no changes.
+//!
+//! Invariant: a zone's packet rate holds even during a partition (`rate_share`).
 
 mod balance;
 mod blocks;

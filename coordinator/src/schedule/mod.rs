@@ -1,6 +1,7 @@
 //! Scheduling of a node's work: when units are swept and devices are read, and how far each sweep is.
 //!
-//! The planner decides which node owns a unit; this folder decides what each node does there, and when.
+//! The planner decides which node owns a unit; this folder decides what each node does there, and when. Any node may
+//! search a unit, and all share the sweep of a block. Progress is replicated, so another node can continue a sweep.
 //!
 //! - `scheduler`: one node's queues of due sweeps and reads.
 //! - `block_search`: one node's search of the ranges that have no row.

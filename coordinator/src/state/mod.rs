@@ -5,6 +5,7 @@
 //! - `plan` grants and drops units, and `blocks` moves ranges between blocks and rows of their own.
 //! - `record` applies observations, `record_dedup` skips repeated ones, and `prefetch` batches their reads.
 //! - `put_settings` applies new settings, and `recover` a recovery.
+//! - `first_answer` repeats a network's silent ranges after its first answer.
 //! - `reach` stores which networks each node can reach.
 //! - `retire` retires a device, or all replaced ones.
 //! - `job_dedup` makes retried jobs idempotent.

@@ -34,6 +34,8 @@
 //! - Only `state::apply` writes tables, and only from the log. Rows and the `applied` log id are one batch.
 //! - A message reaches Raft only if it comes from the member that its certificate names, and is addressed to
 //!   this incarnation of this node.
+//! - A restarted node takes part only after a majority has confirmed that its data directory is the newest.
+//! - No name lookup runs inside a connect timeout.
 //! - Private keys never leave their node.
 //! - Losing any one node of a cluster with at least three voters loses no committed reading and needs no
 //!   operator.

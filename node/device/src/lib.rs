@@ -10,13 +10,18 @@
 //! - `web` fills in what SNMP leaves open, from the device's web pages (`web::ews`) and from IPP
 //!   (`web::ipp`). `web::http` is the only client that connects to a device's web server, one device at a
 //!   time. `web::browser` renders pages that need JavaScript, and loads everything through that client.
-//! - `script` runs profile scripts, `local` finds printers attached to the node, and `router` reads routers.
+//! - `script` runs profile scripts, such as those in `node/profiles/`, and `router` reads routers.
+//! - `local` finds printers attached to the node, and has an HTTP client of its own for CUPS.
 //! - `learn` writes a profile from the meters on a printer's panel.
 //!
 //! The read state machines, the MIB interpretation and the page and IPP parsers are sans-IO: they must not
 //! send, sleep or read the clock. `read::driver`, `web` and `script::live` drive them over the network.
 //!
 //! Invariant: a [`DeviceRead`] sends at most [`MAX_REQUESTS`] requests, whatever the device answers.
+//!
+//! Invariant: a value that a device does not give is left out, and every value names its source. No other source stands
+//! in for an unanswered request: the read is incomplete. A source that is asked only for the mono and colour split adds
+//! counters, and never the total.
 
 #[doc(hidden)]
 pub mod fuzz;

@@ -17,6 +17,10 @@
 //! replay a bad network from a seed (`sim`). A sweep's packet to one address is called a *probe*. The rate
 //! limit (`SnmpOptions::rate`) covers all traffic of the engine together, and `guard` keeps a search within
 //! what its links and firewalls bear. `diagnosis` runs beside the engine, and finds out why a few addresses are silent.
+//! It probes them slowly, on its own sockets, and keeps each ICMP error.
+//!
+//! `guard` also holds a search's silence back until a path check confirms it, so no caller needs to. A sweep in steps
+//! takes its addresses from the caller, a /24 at a time, and reports signs of life.
 //!
 //! Invariant: the engine can only read. No type or encoder can express SET; `ber` has no SetRequest-PDU tag.
 //!
@@ -111,8 +115,8 @@ pub struct SnmpOptions {
     /// Determines every random choice of the engine except the request ids; 0 draws a seed from the system.
     pub seed: u64,
     /// Limit on probes in flight, and separately on requests queued or in flight; a further request is `Busy`. A probe
-    /// takes about 250 bytes (`engine::tests::probe_in_flight_needs_at_most_256_bytes`). 65,536 of them measured 18
-    /// MB, allocator overhead included.
+    /// takes about 250 bytes (`engine::tests::snmp_probe_in_flight_needs_at_most_256_bytes_of_memory`). 65,536 of them
+    /// measured 18 MB, allocator overhead included.
     pub window: usize,
     /// Whether a sweep sends SNMPv3 engine discovery to silent addresses even without an SNMPv3 credential. It costs
     /// one more packet per address, and a device that needs credentials is reported instead of missed.

@@ -1,4 +1,4 @@
-//! The collector: on every node, it sweeps the node's units, reads their devices and reports the results.
+//! The collector: on every node, it searches where it is this node's turn, reads the node's devices and reports the results.
 //!
 //! It has three parts that own their state: `search` finds printers, `read` reads the known ones, and `reach` measures the
 //! paths to them. They build on `shared`, and get to the cluster and the machine through `host`, so the simulation runs them too.
@@ -6,6 +6,16 @@
 //!
 //! Without a quorum, a node keeps reading the devices that it owned and spools the readings, but starts no sweep. Later it
 //! reads the devices of lost nodes too (`shared::stand_in`).
+//!
+//! Layers, lowest first. A module imports only from lower layers, which `tests/tests/tidy.rs` enforces.
+//!
+//! 1. `host tasks`
+//! 2. `shared`
+//! 3. `search read reach`
+//! 4. `mod follow`
+//!
+//! The cluster and the machine are behind `CollectorHost`, and time is behind `clock`. A packet counts under the kind
+//! of its `Snmp` handle, and `host::packet_report` sends the counts through the spool.
 //!
 //! Invariant: the collector never decides ownership; it follows the committed plan. A task is stopped if the
 //! grant or the settings that it is based on are no longer in force.

@@ -2,6 +2,9 @@
 //!
 //! The control socket speaks HTTP and shares the API's handlers, so a listing means the same in both.
 //!
+//! A login or logout takes effect on its node at once, and is merged into `state::logins` when the cluster can commit.
+//! `why` explains an address, and `compare` a site's list of printers. Both keep their results only in memory.
+//!
 //! Invariant: the console never writes tables. It proposes commands. It contacts a device only when an operator
 //! tests a credential, or asks an address.
 

@@ -3,6 +3,8 @@
 //! `install` follows the replicated row, and talks to `quire-updater`. `download` fetches the files, and `health` makes
 //! the checks before and after an installation. An error here never stops the node.
 //!
+//! The state is in the log and in the updater's files, so either release can continue.
+//!
 //! Invariant: publisher keys come only from the updater's policy on this machine, which the node cannot write.
 
 mod download;

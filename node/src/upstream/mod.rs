@@ -14,6 +14,8 @@
 //!
 //! Invariant: text from the Web Admin passes through `sanitize`, because each claim renewal replicates the
 //! link's state to all nodes.
+//!
+//! Invariant: a job's result follows the readings and the report that show its effect.
 
 mod address;
 mod alerts;
