@@ -90,21 +90,6 @@ impl DiscoverOptions {
         }
     }
 
-    /// How long the scan waits for the last silent address after that address's second pass has begun.
-    pub(crate) fn final_wait(&self) -> Duration {
-        let (addresses, _) = count_addresses(&self.targets, self);
-        if self.hops.is_none() && self.packets_in_rounds(addresses).is_some() {
-            return self.timeout;
-        }
-        Sweep::duration_when_silent(&self.credentials, &self.snmp_options()).saturating_sub(self.timeout)
-    }
-
-    /// The packets to a silent address if so many addresses are searched in rounds; `None` if they get two passes.
-    fn packets_in_rounds(&self, addresses: u64) -> Option<u32> {
-        Sweep::packets_in_rounds(&self.credentials, &self.snmp_options(), addresses)
-            .filter(|_| !self.thorough)
-    }
-
     /// The packets a second that the limits of links leave.
     pub(crate) fn expected_rate(&self) -> u32 {
         load::expected_rate(&self.targets, self.rate, &routes::lans())

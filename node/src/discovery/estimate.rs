@@ -1,4 +1,6 @@
-//! The packets and the time of a scan, for `--explain`.
+//! The packets and the time of a scan, for `--explain` and the time left.
+
+use std::time::Duration;
 
 use quire_coordinator::discovery::routers::RouterView;
 use quire_snmp::Sweep;
@@ -44,6 +46,23 @@ pub(crate) struct DiscoverEstimate {
     pub(crate) explore: Option<hops::HopEstimate>,
     #[serde(flatten)]
     pub(crate) load: NetworkLoad,
+}
+
+impl DiscoverOptions {
+    /// How long the scan waits for the last silent address after that address's second pass has begun.
+    pub(crate) fn final_wait(&self) -> Duration {
+        let (addresses, _) = count_addresses(&self.targets, self);
+        if self.hops.is_none() && self.packets_in_rounds(addresses).is_some() {
+            return self.timeout;
+        }
+        Sweep::duration_when_silent(&self.credentials, &self.snmp_options()).saturating_sub(self.timeout)
+    }
+
+    /// The packets to a silent address if so many addresses are searched in rounds; `None` if they get two passes.
+    pub(super) fn packets_in_rounds(&self, addresses: u64) -> Option<u32> {
+        Sweep::packets_in_rounds(&self.credentials, &self.snmp_options(), addresses)
+            .filter(|_| !self.thorough)
+    }
 }
 
 /// What [`super::run`] would send.
