@@ -94,7 +94,7 @@ fn expected_probes_of_an_address_are_those_of_the_engine() {
     let engine = SnmpOptions::default();
 
     for (communities, has_users) in [(0, false), (0, true), (1, false), (2, false), (2, true), (5, true)] {
-        let credentials = (0..communities).map(|number| Credential::v2c(&format!("c{number}")));
+        let credentials = (0..communities).map(|number| Credential::v2c(format!("c{number}")));
         let credentials = credentials.chain(has_users.then(|| Credential::v3(user())));
         let credentials: Vec<_> = credentials.map(|credential| Arc::new(credential.unwrap())).collect();
 

@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::occupants::KnownOccupant;
 use self::probe::recent_since_ms;
-use self::progress::SweepProgress;
+use self::progress::PassProgress;
 use super::probes::{ScopedPeers, has_host, report_unconfirmed};
 use crate::collector::shared::context::TaskContext;
 use crate::collector::shared::workload::TaskOutcome;
@@ -47,7 +47,7 @@ pub(super) use self::purpose::RunPurpose;
 /// One pass of a unit's sweep.
 pub(crate) struct UnitSweep {
     probe: UnitProbe,
-    progress: SweepProgress,
+    progress: PassProgress,
     /// This run finishes the sweep, with the priority of a first pass.
     is_rushed: bool,
 }
@@ -61,7 +61,7 @@ impl UnitSweep {
         started_at: Millis,
         bitmap: SweepBitmap,
     ) -> Result<Self, TableError> {
-        let progress = SweepProgress::resume(context, &row, started_at, bitmap)?;
+        let progress = PassProgress::resume(context, &row, started_at, bitmap)?;
         let probe = UnitProbe::new(context, row, epoch, started_at, RunPurpose::Pass)?;
 
         if !progress.has_begun()

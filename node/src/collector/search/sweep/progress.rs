@@ -40,7 +40,7 @@ fn initial_mark(
     Ok(Some(sweep_marks::pass_to_run(&latest, started_at.0, context.settings_index)))
 }
 
-pub(super) struct SweepProgress {
+pub(super) struct PassProgress {
     mark: SweepMark,
     /// It has no bits for the addresses of a large IPv6 prefix.
     bitmap: SweepBitmap,
@@ -54,7 +54,7 @@ pub(super) struct SweepProgress {
     pub(super) defers_marks: bool,
 }
 
-impl SweepProgress {
+impl PassProgress {
     pub(super) fn resume(
         context: &TaskContext,
         row: &UnitRow,
@@ -67,7 +67,7 @@ impl SweepProgress {
             passes: initial_mark(context, row, started_at)?,
             ..SweepMark::default()
         };
-        Ok(SweepProgress {
+        Ok(PassProgress {
             mark,
             bitmap,
             hosts: Vec::new(),
