@@ -140,14 +140,16 @@ impl RangeRules<'_> {
 
         // Where printers have access lists, every node searches in every sweep. A printer that ignores only a few nodes may
         // have been off when they probed it, so only those search, and seldom. If they searched at each request, they would
-        // use up the turns of the other nodes. A node that all printers ignore is probably behind a firewall, and only samples.
+        // use up the turns of the other nodes. A node that gets no answer at all is probably behind a firewall, and only samples.
         let hearing = RangeReach::of(groups).hearing;
+        let mut own_results = groups.iter().filter_map(|group| result_of(&group.nodes, self.me));
+        let gets_answers = own_results.any(|result| result.answers || result.other_device);
         let has_access_list = |group: &PrinterGroup| {
             2 * hearing.iter().filter(|node| is_silent_for(group, **node)).count() >= hearing.len().max(1)
         };
         let since_ms = if groups.iter().any(has_access_list) {
             self.sweep.started_at_ms
-        } else if hearing.contains(&self.me) && groups.iter().any(|group| is_silent_for(group, self.me)) {
+        } else if gets_answers && groups.iter().any(|group| is_silent_for(group, self.me)) {
             self.sweep.started_at_ms.saturating_sub(SEARCH_VALID_MS).max(1)
         } else {
             return None;

@@ -218,3 +218,18 @@ fn finished_ranges_are_reopened_for_a_pinned_owner_but_not_for_one_that_is_drain
     assert!(reopened(|unit| unit.nodes[0].is_pinned = true));
     assert!(!reopened(|unit| unit.nodes.retain(|node| node.id != 1)));
 }
+
+#[test]
+fn node_that_finds_other_printers_at_the_known_addresses_searches_but_one_without_answers_only_samples() {
+    for (other_device, depth) in [(true, Search), (false, SurveyDepth::Gateways)] {
+        let mut unit = TestUnit::range(SMALL, 2);
+        let nodes = vec![
+            NodeReach { node: 1, answers: true, ..NodeReach::default() },
+            NodeReach { node: 2, other_device, ..NodeReach::default() },
+        ];
+        unit.row.devices = 1;
+        unit.row.printers = vec![PrinterGroup { hosts: vec![5].into(), nodes }];
+
+        assert_eq!(unit.surveys(0), [(2, depth)]);
+    }
+}
