@@ -25,6 +25,10 @@ const USAGE: &str = "<ProductUsageDyn><PrinterSubunit><TotalImpressions>1000</To
     <MonochromeImpressions>600</MonochromeImpressions><ColorImpressions>400</ColorImpressions>\
     </PrinterSubunit></ProductUsageDyn>";
 
+/// The built-in rule would wait four hours for the drained nodes.
+const LOST_METERS_RULE: &str =
+    "[[alert]]\nname = 'meters lost'\nwhen = 'device.lost_meters != \"\"'\nnotify = ['upstream']\n";
+
 /// The listed devices at an address that were read after `since`.
 fn read_since(site: &RoutedSite, address: Ipv4Addr, since: Timestamp) -> Result<Vec<Value>> {
     let is_recent = |row: &Value| text(row, "metered_at").parse().is_ok_and(|at: Timestamp| at >= since);
@@ -45,7 +49,8 @@ pub(super) fn node_without_web_ports() -> Result<Duration> {
     site.add_rule("n3", "ip daddr 10.77.0.0/16 ip protocol tcp drop")?;
 
     site.cluster.form(&NODES[..2])?;
-    site.cluster.apply(&format!("{}ports = [{}]\n", settings(&["10.77.0.0/26"], 161, RATE), pages.port()))?;
+    let text = settings(&["10.77.0.0/26"], 161, RATE);
+    site.cluster.apply(&format!("{text}ports = [{}]\n{LOST_METERS_RULE}", pages.port()))?;
     let await_reading = |site: &RoutedSite, is_complete: bool| {
         let since = Timestamp::now();
         poll("a new reading of the printer with pages", || {
