@@ -12,7 +12,7 @@ pub enum ProblemFile {
     Backup,
     /// `--secret`, `--settings` or `--connect` does not work.
     Template,
-    /// The node's last process ended with an error. Whoever locks the directory next deletes the file.
+    /// The node's last process ended with an error. The next process that locks the directory deletes the file.
     Start,
 }
 
