@@ -44,7 +44,7 @@ pub mod reading_wire {
     include!(concat!(env!("OUT_DIR"), "/quire.reading.v1.rs"));
 }
 
-/// Commands, outcomes and rows (`schema/store.proto`).
+/// Commands, outcomes and rows (`schema/store.proto` and the files that it imports).
 #[allow(clippy::all)]
 pub mod store {
     include!(concat!(env!("OUT_DIR"), "/quire.store.v1.rs"));

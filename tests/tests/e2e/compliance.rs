@@ -17,8 +17,11 @@ fn read(path: &str) -> String {
 
 /// The type and name of every field, by message.
 fn messages() -> BTreeMap<String, Vec<(String, String)>> {
-    let files =
-        ["reading", "store", "upstream", "report"].map(|name| read(&format!("proto/schema/{name}.proto")));
+    let schema = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto/schema")).unwrap();
+    let names = schema.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    // Only nodes send each other the messages of that file.
+    let names = names.filter(|name| name != "cluster.proto");
+    let files = Vec::from_iter(names.map(|name| read(&format!("proto/schema/{name}"))));
     let code = files.iter().flat_map(|file| file.lines()).map(|line| line.split("//").next().unwrap());
     let code = code.collect::<Vec<_>>().join(" ");
 
