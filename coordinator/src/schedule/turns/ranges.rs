@@ -251,8 +251,11 @@ impl RangeRules<'_> {
     fn first_search(&self) -> Option<DueSurvey> {
         let row = self.turns.unit.row;
         let grown_at_ms = self.log.grown_at_ms().unwrap_or(0);
-        let reason = if self.has_printers() && self.sweep.finished && self.searched_at_ms < grown_at_ms.max(1)
-        {
+        // If the range moved during this node's sweep, it has not sent all probes itself.
+        let was_continued = !search_log::entry(row, self.me).continued_by.is_empty();
+        let has_searched = self.searched_at_ms >= grown_at_ms.max(1) + u64::from(was_continued);
+
+        let reason = if self.has_printers() && self.sweep.finished && !has_searched {
             SearchReason::BesidePrinters
         } else if self.owes_empty_network() {
             SearchReason::NoPrinters

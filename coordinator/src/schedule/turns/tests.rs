@@ -233,3 +233,18 @@ fn node_that_finds_other_printers_at_the_known_addresses_searches_but_one_withou
         assert_eq!(unit.surveys(0), [(2, depth)]);
     }
 }
+
+#[test]
+fn node_whose_sweep_another_has_finished_searches_beside_a_new_printer_like_all_others() {
+    let mut unit = TestUnit::range(SMALL, 2);
+    unit.row.devices = 1;
+    unit.log().grown_at_ms = START;
+    unit.set_searched(2, START);
+    assert_eq!(unit.surveys(0), []);
+
+    unit.entry(1).continued_by = vec![2];
+    assert_eq!(unit.surveys(0), [(1, Search)]);
+
+    unit.log().grown_at_ms = START - 1;
+    assert_eq!(unit.surveys(0), [], "the printer was found in an earlier sweep");
+}
