@@ -68,4 +68,5 @@ pub const VERSION_16: u32 = 16;
 /// A network's first answer repeats its silent ranges (`SearchLog::best_answer`).
 /// Adds the counts of each node's packets.
 /// Adds `DeviceRow::former_addresses`.
+/// A successful SNMPv3 login may be repeated in its sweep (`Tried::accepted`).
 pub const VERSION_17: u32 = 17;

@@ -114,7 +114,17 @@ pub fn outcome_at(unit: &UnitRow, ip: IpAddr) -> Option<(AddressOutcome, &str)> 
     Some((run.outcome, run.reason))
 }
 
-/// The same for all addresses of a unit, without the reasons.
+/// Like [`outcome_at`], but only from the sweep that began at `started_at_ms`.
+pub fn outcome_in_sweep(unit: &UnitRow, started_at_ms: u64, ip: IpAddr) -> Option<(AddressOutcome, &str)> {
+    let prefix = unit.prefix.parse().ok()?;
+    let mark = unit.sweep.as_ref().filter(|mark| mark.started_at_ms == started_at_ms)?;
+    let result = if mark.finished { &unit.last_sweep } else { &mark.result };
+
+    let run = runs(result.as_ref()?, prefix).find(|run| run.addresses().any(|address| address == ip))?;
+    Some((run.outcome, run.reason))
+}
+
+/// The latest outcomes of all addresses of a unit, without the reasons.
 pub(crate) fn latest_outcomes(unit: &UnitRow) -> BTreeMap<IpAddr, AddressOutcome> {
     let Ok(prefix) = unit.prefix.parse() else { return BTreeMap::new() };
     let running = unit.sweep.as_ref().and_then(|mark| mark.result.as_ref());
@@ -145,7 +155,7 @@ impl UnitOutcomes {
     fn add_stored(&mut self, result: &SweepResult, prefix: IpNet) {
         for run in runs(result, prefix) {
             for ip in run.addresses() {
-                // A resumed sweep does not try a rejected user again, so it must not overwrite the rejection.
+                // Releases up to 0.9.0 report this when they resume a sweep, and do not try a rejected user again.
                 let hides_rejection = self.get(ip) == Some(AddressOutcome::Rejected)
                     && run.outcome == AddressOutcome::NeedsCredentials;
                 if !hides_rejection {

@@ -11,9 +11,9 @@
 //! devices are queried restart the sweep. The mark also says whether the unfinished addresses have had their first
 //! probe ([`pass_to_run`]).
 //!
-//! Invariant: an SNMPv3 user is tried at most once per device and sweep. Attempts are counted separately, and
-//! `Command::Trial` is committed under the grant in force before the packet is sent (`apply_trial`). An
-//! interrupted attempt is not repeated in that sweep: losing one is better than locking the user out.
+//! Invariant: a login with an SNMPv3 user fails at most once per device and sweep. Attempts are counted separately, and
+//! `Command::Trial` is committed under the grant in force before the packet is sent (`apply_trial`). Only an attempt
+//! that is known to have succeeded is repeated in that sweep: losing one is better than locking the user out.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -29,7 +29,7 @@ use crate::store::outcome::refuse;
 use crate::store::rows::{self, address_key};
 use crate::store::search_log;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
-use crate::version::VERSION_15;
+use crate::version::{VERSION_15, VERSION_17};
 
 /// A mark is due after this many addresses. So a /24 has about six, and a take-over repeats at most this many
 /// finished addresses, besides those in progress and those whose mark waits for its batch.
@@ -137,14 +137,13 @@ pub fn pass_to_run(latest: &SweepMark, started_at_ms: u64, settings_index: u64) 
     }
 }
 
-/// How many of the configured SNMPv3 users any node has tried at the address with this `offset`, in the sweep that
-/// began at `started_at_ms` under these settings. The last attempt may have been interrupted; even so it is not
-/// repeated.
-pub fn users_tried(row: &UnitRow, started_at_ms: u64, settings_index: u64, offset: u32) -> u32 {
+/// The SNMPv3 users that any node has tried at the address with this `offset`, in the sweep that began at
+/// `started_at_ms` under these settings.
+pub fn users_tried(row: &UnitRow, started_at_ms: u64, settings_index: u64, offset: u32) -> Tried {
     if (row.tried_at_ms, row.tried_under) != (started_at_ms, settings_index) {
-        return 0;
+        return Tried::default();
     }
-    row.tried.iter().find(|tried| tried.address == offset).map_or(0, |tried| tried.users)
+    row.tried.iter().find(|tried| tried.address == offset).copied().unwrap_or_default()
 }
 
 /// Records attempts with SNMPv3 users before they are made. Only the node whose command commits may make
@@ -155,6 +154,12 @@ pub(crate) fn apply_trial(tables: &mut Overlay<'_>, trial: &Trial) -> Result<Ans
         return Ok(refuse(format!("no address range `{}`", trial.unit)));
     };
     let meta = rows::meta(tables)?;
+
+    if meta.cluster_version >= VERSION_17 && !trial.successes.is_empty() {
+        record_successes(&mut unit, trial);
+        tables.put(Table::Units, trial.unit.as_bytes(), &unit);
+        return Ok(Answer::Done(true));
+    }
 
     // Another node must not bring back an earlier sweep, which would clear the attempts of the present one.
     let is_present = trial.started_at_ms >= unit.tried_at_ms || search_log::of(&unit).guest == trial.node;
@@ -175,18 +180,33 @@ pub(crate) fn apply_trial(tables: &mut Overlay<'_>, trial: &Trial) -> Result<Ans
 
     for tried in &trial.tried {
         match unit.tried.iter_mut().find(|known| known.address == tried.address) {
+            Some(known) if known.accepted == tried.users => known.accepted = 0,
             // The command was proposed again because its outcome was unknown. The proposer has not made the attempt
             // yet, but another node might.
             Some(known) if known.users >= tried.users => {
                 return Ok(refuse(format!("address {} of {} was tried already", tried.address, trial.unit)));
             }
             Some(known) => known.users = tried.users,
-            None => unit.tried.push(Tried { address: tried.address, users: tried.users }),
+            None => unit.tried.push(Tried { accepted: 0, ..*tried }),
         }
     }
 
     tables.put(Table::Units, trial.unit.as_bytes(), &unit);
     Ok(Answer::Done(true))
+}
+
+/// Lets each user that has logged in be tried once more, in case the read that follows is interrupted. This needs no
+/// grant, because the unit may have moved during the login.
+fn record_successes(unit: &mut UnitRow, trial: &Trial) {
+    if (unit.tried_at_ms, unit.tried_under) != (trial.started_at_ms, trial.settings_index) {
+        return;
+    }
+
+    for success in &trial.successes {
+        if let Some(known) = unit.tried.iter_mut().find(|known| known.address == success.address) {
+            known.accepted = success.accepted;
+        }
+    }
 }
 
 /// How many addresses of a unit get a `needs-credentials` event within the events' retention time: all of a /24, and

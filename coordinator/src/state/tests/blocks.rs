@@ -279,7 +279,7 @@ fn reading_or_login_gives_a_range_a_row_under_the_blocks_grant() {
     assert!(!site.state.devices()[0].is_reading_late);
 
     let UnitRow { unit, epoch, node, .. } = site.range("10.1.9.0/24");
-    let tried = vec![Tried { address: 4, users: 1 }];
+    let tried = vec![Tried { address: 4, users: 1, accepted: 0 }];
     let trial = Trial { unit, epoch, node, tried, ..Trial::default() };
     site.state.apply_ok(Kind::Trial(trial.clone()));
 

@@ -223,7 +223,7 @@ fn nodes_share_the_limit_on_logins_and_cannot_return_to_an_earlier_sweep() {
     let row = site.rows().remove(0);
     let settings_index = rows::meta(&site.state.tables).unwrap().settings_index;
     let trial = |node: u64, started_at_ms: u64| {
-        let tried = vec![Tried { address: 4, users: 1 }];
+        let tried = vec![Tried { address: 4, users: 1, accepted: 0 }];
         Kind::Trial(Trial {
             unit: row.unit.clone(),
             epoch: row.epoch,
@@ -231,6 +231,7 @@ fn nodes_share_the_limit_on_logins_and_cannot_return_to_an_earlier_sweep() {
             started_at_ms,
             settings_index,
             tried,
+            successes: Vec::new(),
         })
     };
 

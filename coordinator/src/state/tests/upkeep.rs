@@ -580,11 +580,11 @@ fn snmpv3_user_is_tried_once_per_address_and_sweep_across_owners() {
     let mut state = StateFixture::new();
     let epoch = state.unit().epoch;
     let trial = |node, epoch, started_at_ms, users| {
-        let tried = vec![Tried { address: 5, users }];
+        let tried = vec![Tried { address: 5, users, accepted: 0 }];
         let unit = UNIT.into();
-        Kind::Trial(Trial { node, unit, epoch, started_at_ms, settings_index: 0, tried })
+        Kind::Trial(Trial { node, unit, epoch, started_at_ms, settings_index: 0, tried, ..Trial::default() })
     };
-    let tried = |state: &StateFixture, at| sweep_marks::users_tried(&state.unit(), at, 0, 5);
+    let tried = |state: &StateFixture, at| sweep_marks::users_tried(&state.unit(), at, 0, 5).users;
 
     state.apply_ok(trial(1, epoch, 100, 1));
     assert_eq!((tried(&state, 100), tried(&state, 101)), (1, 0));
@@ -603,6 +603,37 @@ fn snmpv3_user_is_tried_once_per_address_and_sweep_across_owners() {
 
     state.apply_ok(Kind::PutSettings(PutSettings::default()));
     assert!(state.apply_rejected(trial(2, moved, 200, 2)).contains("settings"));
+}
+
+#[test]
+fn successful_snmpv3_login_can_be_repeated_once_by_the_next_owner() {
+    let mut state = StateFixture::new();
+    let base = Trial {
+        node: 1,
+        unit: UNIT.into(),
+        epoch: state.unit().epoch,
+        started_at_ms: 100,
+        ..Trial::default()
+    };
+    let attempt = |base: &Trial, users| {
+        Kind::Trial(Trial { tried: vec![Tried { address: 5, users, accepted: 0 }], ..base.clone() })
+    };
+    let success = |started_at_ms| {
+        let successes = vec![Tried { address: 5, users: 0, accepted: 1 }];
+        Kind::Trial(Trial { successes, started_at_ms, ..base.clone() })
+    };
+    state.apply_ok(attempt(&base, 1));
+
+    let moved = Trial { node: 2, epoch: state.grant(2), ..base.clone() };
+    state.apply_ok(attempt(&moved, 2));
+    state.apply_ok(success(99));
+    assert!(state.apply_rejected(attempt(&moved, 1)).contains("tried already"), "that was another sweep");
+
+    state.apply_ok(success(100));
+    assert!(state.apply_rejected(attempt(&moved, 2)).contains("tried already"));
+    state.apply_ok(attempt(&moved, 1));
+    assert!(state.apply_rejected(attempt(&moved, 1)).contains("tried already"));
+    assert_eq!(state.unit().tried, [Tried { address: 5, users: 2, accepted: 0 }]);
 }
 
 #[test]

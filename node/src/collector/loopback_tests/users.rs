@@ -1,7 +1,8 @@
 //! Tests of which SNMPv3 users are sent to a known device, which locks a user after a few wrong passwords.
 
+use quire_coordinator::discovery::sweep_result;
 use quire_coordinator::planner::prober::ProbeResult;
-use quire_proto::store::{AddressOutcome, Ask, Tried, ask};
+use quire_proto::store::{AddressOutcome, Ask, Trial, Tried, ask};
 
 use super::*;
 
@@ -135,7 +136,7 @@ async fn outdated_snmpv3_password_is_sent_once_and_then_the_next_user_is_tried()
             users.len() == 2 || rejections(&fixture) == ["user meter: was let in before, and is refused now"]
         );
 
-        let tried = Tried { address: 1, users: u32::try_from(users.len()).unwrap() };
+        let tried = Tried { address: 1, users: u32::try_from(users.len()).unwrap(), accepted: 0 };
         assert_eq!(fixture.unit_row().tried, [tried]);
         let events: Vec<EventRow> = fixture.cluster.view().all(Table::Events, &[]).unwrap();
         assert!(events.iter().any(|event| event.kind == "needs-credentials"), "{events:?}");
@@ -349,4 +350,48 @@ async fn reach_probe_of_an_snmpv3_printer_checks_its_engine_id_without_a_login()
 
     drop(collector);
     fixture.shutdown().await;
+}
+
+/// The former owner committed its attempt with the right user, and died before it learned the result.
+#[tokio::test(flavor = "multi_thread")]
+async fn device_whose_login_was_interrupted_is_shown_as_incomplete_and_not_as_rejected() {
+    for (net, users) in [(27, vec!["right password"]), (28, vec!["right password", "other password"])] {
+        let V3Setup { mut fixture, agent, _answering, .. } =
+            known_v3_device([127, 77, net], &users, "right password").await;
+        let reporter = fixture.start_reporter();
+        fixture.wait_until("known and swept", is_swept).await;
+        let mut collector = fixture.new_collector(reporter).await;
+        collector.sync().unwrap();
+
+        let started_at = clock::now();
+        let epoch = fixture.unit_row().epoch;
+        let trial = Trial {
+            node: 1,
+            unit: fixture.unit.to_string(),
+            epoch,
+            started_at_ms: started_at.0,
+            settings_index: fixture.settings_index(),
+            tried: vec![Tried { address: 1, users: 1, accepted: 0 }],
+            ..Trial::default()
+        };
+        fixture.propose(Kind::Trial(trial)).await;
+
+        let context = &collector.work.context;
+        let bitmap = SweepBitmap::new(fixture.unit.prefix().unwrap());
+        let sweep =
+            sweep::UnitSweep::new(context, fixture.unit_row(), Epoch(epoch), started_at, bitmap).unwrap();
+        sweep.run(context, &CancellationToken::new()).await;
+
+        let outcome =
+            |row: &UnitRow| sweep_result::outcome_at(row, [127, 77, net, 1].into()).map(|(it, _)| it);
+        fixture
+            .wait_until("it has an outcome", |row| outcome(row).is_some_and(sweep_result::is_failure))
+            .await;
+        assert_eq!(outcome(&fixture.unit_row()), Some(AddressOutcome::Incomplete), "{users:?}");
+        assert!(fixture.unit_row().refused.is_empty(), "no event says that it needs credentials");
+        assert_eq!(attempts_and_refusals(&agent).1 as usize, users.len() - 1);
+
+        drop(collector);
+        fixture.shutdown().await;
+    }
 }

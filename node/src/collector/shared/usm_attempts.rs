@@ -1,10 +1,13 @@
 //! SNMPv3 user attempts during sweeps and reads, limited because devices lock users out.
 //!
-//! Invariant: in one sweep, each user is tried at most once at a device, in the whole cluster. The sweep's
+//! Invariant: in one sweep, each user fails at most once at a device, in the whole cluster. The sweep's
 //! probe only finds that an SNMPv3 engine is there. The attempt is then committed (`Trial`) under the grant
 //! in force, and only after that is the packet sent. `snmp::exchange` sends each password once, or twice
 //! where packets get lost. If the owner dies in between, the next owner goes on with the next user: it is
-//! better to lose an attempt than to lock the user out.
+//! better to lose an attempt than to lock the user out. A success is committed too, so that the next owner can
+//! repeat that login if the read is interrupted.
+//!
+//! Invariant: a device is reported as rejecting the login only by a run that has seen it reject every user.
 //!
 //! A read offers a known device only the user that it accepted last (`read`). If that user is refused or
 //! ignored, or the settings have replaced it, the read goes on with the users that the latest sweep has not
@@ -22,10 +25,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quire_cluster::clock;
 use quire_coordinator::calendar::Schedule;
+use quire_coordinator::discovery::sweep_result;
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::schedule::sweep_marks::{self, SweepBitmap};
 use quire_coordinator::schedule::usm_refusals;
+use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
+use quire_coordinator::version::VERSION_17;
 use quire_device::{RefusalExchange, UsmRejection, UsmRound};
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::command::Kind;
@@ -52,6 +58,7 @@ pub(crate) fn round_start(schedule: &Schedule, asked_at_ms: u64, now: Millis) ->
 }
 
 /// One attempt of an SNMPv3 user at an address.
+#[derive(Clone)]
 pub(crate) struct UserAttempt {
     pub(crate) peer: SocketAddr,
     pub(crate) engine_id: Bytes,
@@ -62,6 +69,10 @@ pub(crate) struct UserAttempt {
     pub(crate) user: Arc<Credential>,
     /// The most informative rejection at this address so far, and the name of the user that it was for.
     rejection: Option<(UsmRejection, String)>,
+    /// The users that this run has not seen rejected at this address.
+    open_users: usize,
+    /// This run has repeated a successful login at this address, which it does only once.
+    has_repeated: bool,
 }
 
 impl UserAttempt {
@@ -87,6 +98,12 @@ impl UserAttempt {
 
     /// Records why the user was rejected, unless an earlier reason is more informative.
     pub(crate) fn record_rejection(&mut self, why: UsmRejection) {
+        // Lost packets say nothing about the user.
+        let is_unanswered = matches!(&why, UsmRejection::NoAnswer(why) if why != IGNORED_IN_READS);
+        if !is_unanswered {
+            self.open_users = self.open_users.saturating_sub(1);
+        }
+
         let user = self.user.user().unwrap_or_default().to_owned();
         self.rejection = self.rejection.take().max(Some((why, user)));
     }
@@ -99,11 +116,11 @@ impl UserAttempt {
     /// The sweep's outcome if no further user is tried, and its reason. That names no address, so that equal
     /// reasons form one group.
     pub(crate) fn outcome(&self) -> (AddressOutcome, String) {
+        if self.open_users > 0 {
+            return (AddressOutcome::Incomplete, String::new());
+        }
+
         match &self.rejection {
-            // Lost packets say nothing about the user.
-            Some((UsmRejection::NoAnswer(why), _)) if why != IGNORED_IN_READS => {
-                (AddressOutcome::Incomplete, String::new())
-            }
             Some((UsmRejection::AtOtherAddress(why), user)) => {
                 let cause = why.splitn(3, ": ").last().unwrap_or(why);
                 (
@@ -280,15 +297,31 @@ impl UsmAttempts {
     fn has_untried_user(&self, bitmap: &SweepBitmap, peer: SocketAddr) -> bool {
         bitmap
             .offset_of(peer.ip())
-            .is_some_and(|offset| (self.users_tried(offset) as usize) < self.users.len())
+            .is_some_and(|offset| (self.users_tried(offset).users as usize) < self.users.len())
     }
 
-    /// How many users had been tried at an offset when `row` was read.
-    fn users_tried(&self, offset: u32) -> u32 {
+    /// The users that had been tried at an offset when `row` was read.
+    fn users_tried(&self, offset: u32) -> Tried {
         sweep_marks::users_tried(&self.row, self.started_at.0, self.settings_index, offset)
     }
 
-    /// Queues the first untried user for the SNMPv3 engine at `peer`. False if this sweep has no user left
+    /// Reads the unit's row again, because the former owner's last logins may be recorded after this run has begun.
+    pub(crate) fn refresh(&mut self, context: &TaskContext) {
+        // An outdated row is safe: the commit of an attempt that was made already is refused.
+        if let Ok(Some(row)) = context.host.view().row(Table::Units, self.row.unit.as_bytes()) {
+            self.row = row;
+        }
+    }
+
+    /// The outcome at an address where other runs of this sweep have made all attempts. Only they know the results.
+    pub(crate) fn outcome_of_other_runs(&self, peer: SocketAddr) -> (AddressOutcome, String) {
+        match sweep_result::outcome_in_sweep(&self.row, self.started_at.0, peer.ip()) {
+            None | Some((AddressOutcome::Silent, _)) => (AddressOutcome::Incomplete, String::new()),
+            Some((outcome, reason)) => (outcome, reason.to_owned()),
+        }
+    }
+
+    /// Queues the user that has logged in, or else the first untried one, for the SNMPv3 engine at `peer`. False if this sweep has no user left
     /// for it.
     pub(crate) fn enqueue_first(&mut self, bitmap: &SweepBitmap, peer: SocketAddr, engine_id: Bytes) -> bool {
         let Some(offset) = bitmap.offset_of(peer.ip()) else { return false };
@@ -296,30 +329,37 @@ impl UsmAttempts {
         if *self.peers_by_offset.entry(offset).or_insert(peer) != peer {
             return false;
         }
-        self.enqueue(peer, engine_id, offset, self.users_tried(offset), None)
+        let Some(user) = self.users.first().cloned() else { return false };
+
+        self.enqueue(UserAttempt {
+            peer,
+            engine_id,
+            offset,
+            user_index: 0,
+            user,
+            rejection: None,
+            open_users: self.users.len(),
+            has_repeated: false,
+        })
     }
 
     /// Queues the next user after a refusal. False if there is none.
     pub(crate) fn enqueue_next(&mut self, rejected: &UserAttempt) -> bool {
-        let engine_id = rejected.engine_id.clone();
-        let rejection = rejected.rejection.clone();
-        self.enqueue(rejected.peer, engine_id, rejected.offset, rejected.user_index + 1, rejection)
+        self.enqueue(UserAttempt { user_index: rejected.user_index + 1, ..rejected.clone() })
     }
 
-    fn enqueue(
-        &mut self,
-        peer: SocketAddr,
-        engine_id: Bytes,
-        offset: u32,
-        user_index: u32,
-        rejection: Option<(UsmRejection, String)>,
-    ) -> bool {
+    /// Queues an attempt with the user that has logged in, or else with the first untried one from its own on.
+    fn enqueue(&mut self, attempt: UserAttempt) -> bool {
+        let tried = self.users_tried(attempt.offset);
+        let accepted_index = tried.accepted.checked_sub(1).filter(|_| !attempt.has_repeated);
+        let user_index = accepted_index.unwrap_or(attempt.user_index.max(tried.users));
         let Some(user) = self.users.get(user_index as usize).cloned() else { return false };
 
         if self.queued.is_empty() {
             self.ready_at = clock::monotonic() + BATCH_DELAY;
         }
-        self.queued.push(UserAttempt { peer, engine_id, offset, user_index, user, rejection });
+        let has_repeated = attempt.has_repeated || accepted_index.is_some();
+        self.queued.push(UserAttempt { user_index, user, has_repeated, ..attempt });
         true
     }
 
@@ -340,16 +380,13 @@ impl UsmAttempts {
         epoch: Epoch,
     ) -> impl Future<Output = Option<Vec<UserAttempt>>> + Send + use<> {
         let attempts = std::mem::take(&mut self.queued);
-        let tried =
-            attempts.iter().map(|attempt| Tried { address: attempt.offset, users: attempt.user_index + 1 });
-        let command = Kind::Trial(Trial {
-            node: context.host.me().id.0,
-            unit: self.row.unit.clone(),
-            epoch: epoch.0,
-            started_at_ms: self.started_at.0,
-            settings_index: self.settings_index,
-            tried: tried.collect(),
+        let tried = attempts.iter().map(|attempt| Tried {
+            address: attempt.offset,
+            users: attempt.user_index + 1,
+            accepted: 0,
         });
+        let command =
+            Kind::Trial(Trial { epoch: epoch.0, tried: tried.collect(), ..self.empty_trial(context) });
 
         let host = context.host.clone();
         async move {
@@ -367,6 +404,32 @@ impl UsmAttempts {
             }
         }
     }
+
+    /// Records that an attempt has succeeded. The commit goes on if this run is stopped.
+    pub(crate) fn commit_success(&self, context: &TaskContext, attempt: &UserAttempt) {
+        if !rows::meta(&context.host.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_17) {
+            return;
+        }
+
+        let success = Tried { address: attempt.offset, users: 0, accepted: attempt.user_index + 1 };
+        let command = Kind::Trial(Trial { successes: vec![success], ..self.empty_trial(context) });
+        let host = context.host.clone();
+        tasks::spawn(async move {
+            if let Err(error) = host.propose(command, COMMIT_TIMEOUT).await {
+                tracing::debug!(%error, "if this read is interrupted, the printer waits for the next sweep");
+            }
+        });
+    }
+
+    fn empty_trial(&self, context: &TaskContext) -> Trial {
+        Trial {
+            node: context.host.me().id.0,
+            unit: self.row.unit.clone(),
+            started_at_ms: self.started_at.0,
+            settings_index: self.settings_index,
+            ..Trial::default()
+        }
+    }
 }
 
 #[cfg(test)]
@@ -380,8 +443,25 @@ mod tests {
         let user = |name| Arc::new(Credential::v3(UsmConfig { user: name, ..UsmConfig::default() }).unwrap());
         let peer = SocketAddr::from(([10, 0, 0, 5], 161));
         let engine_id = Bytes::new();
-        let mut attempt =
-            UserAttempt { peer, engine_id, offset: 5, user_index: 0, user: user("meter"), rejection: None };
+        let mut attempt = UserAttempt {
+            peer,
+            engine_id,
+            offset: 5,
+            user_index: 0,
+            user: user("meter"),
+            rejection: None,
+            open_users: 1,
+            has_repeated: false,
+        };
+
+        let mut one_of_two = UserAttempt { open_users: 2, ..attempt.clone() };
+        one_of_two.record_rejection(UsmRejection::NoAnswer("no answer".to_owned()));
+        one_of_two.record_rejection(UsmRejection::UnknownUser("unknown user".to_owned()));
+        assert_eq!(
+            one_of_two.outcome().0,
+            AddressOutcome::Incomplete,
+            "the unanswered user may be the right one"
+        );
 
         attempt.record_rejection(UsmRejection::NoAnswer("no answer".to_owned()));
         assert_eq!(attempt.outcome(), (AddressOutcome::Incomplete, String::new()));

@@ -242,8 +242,16 @@ fn guest_of_an_open_sweep_may_try_logins_even_after_a_sweep_with_a_wrong_clock()
     site.state.put_unit(&row);
 
     let settings_index = rows::meta(&site.state.tables).unwrap().settings_index;
-    let tried = vec![Tried { address: 4, users: 1 }];
-    let trial = Trial { unit: row.unit, epoch: row.epoch, node: 2, started_at_ms: 20, settings_index, tried };
+    let tried = vec![Tried { address: 4, users: 1, accepted: 0 }];
+    let trial = Trial {
+        unit: row.unit,
+        epoch: row.epoch,
+        node: 2,
+        started_at_ms: 20,
+        settings_index,
+        tried,
+        ..Trial::default()
+    };
 
     site.state.apply_rejected(Kind::Trial(Trial { node: 3, ..trial.clone() }));
     site.state.apply_ok(Kind::Trial(trial));

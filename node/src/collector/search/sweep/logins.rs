@@ -8,6 +8,7 @@ use quire_coordinator::schedule::sweep_marks::SweepBitmap;
 use quire_device::{RequestMiss, UsmRejection};
 use quire_proto::store::observation::What;
 use quire_proto::store::{AddressOutcome, Observation, Refusal};
+use quire_snmp::SnmpAnswer;
 
 use super::probe::{SweepStep, UnitProbe};
 use crate::collector::shared::context::TaskContext;
@@ -22,19 +23,25 @@ impl UnitProbe {
         engine_id: Bytes,
     ) {
         self.responders += 1;
-        self.outcomes.set(peer.ip(), AddressOutcome::NeedsCredentials, "");
-
-        let offsets = SweepBitmap::new(self.unit.prefix().unwrap_or_default());
-        if self.attempts.enqueue_first(&offsets, peer, engine_id.clone()) {
-            self.busy.insert(peer);
-        } else if !self.attempts.has_users() {
+        if !self.attempts.has_users() {
             tracing::info!(
                 %peer,
                 "a device needs an SNMPv3 user, and the settings have none: if it is a printer, add its \
                  user under [[snmp]]"
             );
+            self.outcomes.set(peer.ip(), AddressOutcome::NeedsCredentials, "");
             let reason = "needs credentials".to_owned();
-            self.report(context, peer, What::Refusal(Refusal { reason, engine_id, in_read: false }));
+            return self.report(context, peer, What::Refusal(Refusal { reason, engine_id, in_read: false }));
+        }
+
+        self.attempts.refresh(context);
+        let offsets = SweepBitmap::new(self.unit.prefix().unwrap_or_default());
+        if self.attempts.enqueue_first(&offsets, peer, engine_id) {
+            // The login sets the outcome.
+            self.busy.insert(peer);
+        } else {
+            let (outcome, reason) = self.attempts.outcome_of_other_runs(peer);
+            self.outcomes.set(peer.ip(), outcome, &reason);
         }
     }
 
@@ -47,6 +54,19 @@ impl UnitProbe {
                 let result = attempt.run(&context, round).await;
                 SweepStep::UserTried(Box::new(attempt), result)
             });
+        }
+    }
+
+    /// Handles an accepted user, whose answer is that to a probe.
+    pub(super) fn handle_login(&mut self, context: &TaskContext, attempt: &UserAttempt, answer: &SnmpAnswer) {
+        let peer = attempt.peer;
+        self.handle_answer(context, peer, attempt.user.clone(), &answer.response.varbinds);
+
+        // The reads of a known printer use its own user without an attempt.
+        let number = context.credential_number(&attempt.user);
+        let is_own_user = self.known.get(&peer).is_some_and(|occupant| occupant.credential == number);
+        if self.busy.contains(&peer) && !is_own_user {
+            self.attempts.commit_success(context, attempt);
         }
     }
 
@@ -80,21 +100,26 @@ impl UnitProbe {
         // For a printer that answered until now, its reads will tell lost packets from a changed password.
         let may_be_packet_loss = ignores_own_user && occupant.is_some_and(|occupant| occupant.is_answering);
 
-        attempt.record_rejection(reason);
+        attempt.record_rejection(if may_be_packet_loss {
+            UsmRejection::NoAnswer(reason.to_string())
+        } else {
+            reason
+        });
+        self.attempts.refresh(context);
         if self.attempts.enqueue_next(&attempt) {
             return;
         }
 
-        let (outcome, why) =
-            if may_be_packet_loss { (AddressOutcome::Incomplete, String::new()) } else { attempt.outcome() };
+        let (outcome, why) = attempt.outcome();
         self.outcomes.set(peer.ip(), outcome, &why);
         self.failed_logins += 1;
 
-        let refusal = Refusal { reason: attempt.reason(), engine_id: attempt.engine_id, in_read: false };
-        let observation = self.observation(context, peer, What::Refusal(refusal));
-        context
-            .reporter
-            .report(Observation { credential: self.revoked_credential(context, peer), ..observation });
+        let credential = self.revoked_credential(context, peer);
+        if outcome == AddressOutcome::Rejected || credential != 0 {
+            let refusal = Refusal { reason: attempt.reason(), engine_id: attempt.engine_id, in_read: false };
+            let observation = self.observation(context, peer, What::Refusal(refusal));
+            context.reporter.report(Observation { credential, ..observation });
+        }
         self.handle_no_snmp(context, peer);
     }
 

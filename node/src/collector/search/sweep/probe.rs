@@ -254,7 +254,7 @@ impl UnitProbe {
     }
 
     /// Handles an answer to a probe. Reads a printer that is unknown or was not read recently.
-    fn handle_answer(
+    pub(super) fn handle_answer(
         &mut self,
         context: &TaskContext,
         peer: SocketAddr,
@@ -421,9 +421,7 @@ impl UnitProbe {
             SweepStep::Panicked(peer) => self.finish_address(peer, AddressOutcome::Incomplete),
             SweepStep::AttemptsCommitted(None) => return false,
             SweepStep::AttemptsCommitted(Some(attempts)) => self.start_attempts(context, attempts),
-            SweepStep::UserTried(attempt, Ok(answer)) => {
-                self.handle_answer(context, attempt.peer, attempt.user, &answer.response.varbinds);
-            }
+            SweepStep::UserTried(attempt, Ok(answer)) => self.handle_login(context, &attempt, &answer),
             SweepStep::UserTried(attempt, Err(reason)) => self.handle_rejection(context, *attempt, reason),
         }
         true
