@@ -21,12 +21,13 @@ use quire_proto::store::{AuditRow, CreateToken, Enroll, Join, Member, PutSetting
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::checks::readers;
+use super::checks::{answers, meters, readers};
 use super::disk::{DiskImage, SimDisk};
 use super::node::upstream::identity;
 use super::node::{NodeSetup, SimNode, member, members};
 use super::plan::{self, ZONES};
 use super::runtime::{elapsed, sleep_ms, spawn_in, wall_clock_ms};
+use super::site::SiteStage;
 use super::world::SimWorld;
 use super::{faults, partial};
 
@@ -52,6 +53,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn run(world: SimWorld) {
     let mut rng = SmallRng::seed_from_u64(world.params.seed);
     spawn_in(None, monitor_ownership(world.clone()));
+    spawn_in(None, answers::monitor(world.clone()));
+    spawn_in(None, meters::monitor(world.clone()));
 
     if !bootstrap_cluster(&world).await {
         return world.checks.report_violation("the first node does not come up".to_owned());
@@ -74,16 +77,22 @@ pub async fn run(world: SimWorld) {
 /// Injects faults with random pauses for the planned time, and until there has been one per minute.
 async fn inject_faults(world: &SimWorld, rng: &mut SmallRng) {
     if world.params.seconds == 0 {
-        return faults::inject_next(world, rng).await;
+        return change_site(world, rng).await;
     }
 
     let end = elapsed() + Duration::from_secs(world.params.seconds);
+    let change_at = elapsed() + Duration::from_secs(rng.random_range(0..=world.params.seconds / 2));
     // A short run may draw only operator actions, which are not faults.
     let lacks_faults =
         || world.checks.counts().get("faults").copied().unwrap_or(0) < world.params.seconds / 60;
+    let is_unchanged = || !world.site.has_reached(SiteStage::DuringFaults);
 
-    while (elapsed() < end || lacks_faults()) && world.checks.violation().is_none() {
-        faults::inject_next(world, rng).await;
+    while (elapsed() < end || lacks_faults() || is_unchanged()) && world.checks.violation().is_none() {
+        if elapsed() >= change_at && is_unchanged() {
+            change_site(world, rng).await;
+        } else {
+            faults::inject_next(world, rng).await;
+        }
 
         let pause_ms = match rng.random_range(0..10) {
             // Now and then long enough for everything to settle.
@@ -93,6 +102,17 @@ async fn inject_faults(world: &SimWorld, rng: &mut SmallRng) {
         };
         sleep_ms(pause_ms).await;
     }
+}
+
+/// Switches ranges on and installs firewalls, and injects a fault into the sweep that follows.
+async fn change_site(world: &SimWorld, rng: &mut SmallRng) {
+    world.checks.count("sites changed during the faults");
+    world.checks.log(|| "ranges are switched on, and firewalls installed".to_owned());
+    world.site.advance_to(SiteStage::DuringFaults);
+
+    faults::sweep_all(world, rng).await;
+    sleep_ms(rng.random_range(0..3_000)).await;
+    faults::inject_next(world, rng).await;
 }
 
 /// Starts the first node and enrols the cluster with the Web Admin. Returns whether that succeeded.
@@ -373,7 +393,10 @@ async fn heal_and_check(world: &SimWorld, rng: &mut SmallRng) {
         return world.checks.report_violation(format!("not whole after everything was mended: {pending:?}"));
     }
 
-    readers::check_rule(world, rng).await;
+    answers::check_after_faults(world).await;
+    if world.checks.violation().is_none() {
+        readers::check_rule(world, rng).await;
+    }
     if world.checks.violation().is_none() {
         partial::check_rule(world, rng).await;
     }

@@ -1,13 +1,11 @@
 //! The site's address ranges and printers, and the table of which node reaches them, over how many hops.
 //!
-//! All of it follows from the seed. The only change during a run is that the hosts of some *late* ranges are switched on
-//! when the faults have ended, so that a healthy cluster has printers to find.
+//! All of it follows from the seed, and changes only by [`SiteStage`]: some ranges are switched on and some firewalls are
+//! installed during the faults, and the *late* ranges are switched on after them, so that a healthy cluster has printers to find.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net};
 use parking_lot::Mutex;
@@ -73,12 +71,18 @@ pub struct SimPrinter {
     has_second_source: bool,
 }
 
+/// The stages of a site, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SiteStage {
+    Initial,
+    DuringFaults,
+    AfterFaults,
+}
+
 pub struct SimSite {
     seed: u64,
     pub printers: BTreeMap<Ipv4Addr, SimPrinter>,
-    are_late_ranges_on: AtomicBool,
-    /// When each printer of a late range has first answered any node.
-    first_answers: Mutex<BTreeMap<Ipv4Addr, Duration>>,
+    stage: Mutex<SiteStage>,
 }
 
 #[must_use]
@@ -103,8 +107,13 @@ fn ranges() -> impl Iterator<Item = Ipv4Net> {
     (1..=SMALL_NETWORKS).map(small_network).chain(large)
 }
 
-fn is_late(seed: u64, ip: Ipv4Addr) -> bool {
-    digest(&(seed, host_beside(ip, 0), "late")).is_multiple_of(3)
+/// The stage at which the hosts in the range of `ip` are switched on.
+fn first_stage(seed: u64, ip: Ipv4Addr) -> SiteStage {
+    match digest(&(seed, host_beside(ip, 0), "late")) % 3 {
+        0 => SiteStage::AfterFaults,
+        1 => SiteStage::DuringFaults,
+        _ => SiteStage::Initial,
+    }
 }
 
 /// The address with this last octet in the range of `ip`.
@@ -128,34 +137,35 @@ impl SimSite {
                     continue;
                 }
 
+                let is_initial = first_stage(seed, ip) == SiteStage::Initial;
                 let printer = SimPrinter {
                     serial: format!("SIM{:08X}", ip.to_bits()),
                     user: (host == PRINTER_HOSTS[2]).then(|| draw("user") as usize % USERS.len()),
-                    is_selective: draw("selective").is_multiple_of(if is_late(seed, ip) { 3 } else { 8 }),
-                    has_second_source: is_late(seed, ip) && draw("second source").is_multiple_of(2),
+                    is_selective: draw("selective").is_multiple_of(if is_initial { 8 } else { 3 }),
+                    has_second_source: draw("second source").is_multiple_of(if is_initial { 4 } else { 2 }),
                 };
                 printers.insert(ip, printer);
             }
         }
-        SimSite {
-            seed,
-            printers,
-            are_late_ranges_on: AtomicBool::new(false),
-            first_answers: Mutex::default(),
-        }
+        SimSite { seed, printers, stage: Mutex::new(SiteStage::Initial) }
     }
 
-    pub fn switch_on_late_ranges(&self) {
-        self.are_late_ranges_on.store(true, Ordering::Relaxed);
+    pub fn advance_to(&self, stage: SiteStage) {
+        *self.stage.lock() = stage;
+    }
+
+    #[must_use]
+    pub fn has_reached(&self, stage: SiteStage) -> bool {
+        *self.stage.lock() >= stage
     }
 
     #[must_use]
     pub fn is_late(&self, ip: Ipv4Addr) -> bool {
-        is_late(self.seed, ip)
+        first_stage(self.seed, ip) == SiteStage::AfterFaults
     }
 
     fn is_on(&self, ip: Ipv4Addr) -> bool {
-        !self.is_late(ip) || self.are_late_ranges_on.load(Ordering::Relaxed)
+        self.has_reached(first_stage(self.seed, ip))
     }
 
     /// The printer at an address, if it is switched on.
@@ -171,19 +181,8 @@ impl SimSite {
         !has_second_source || digest(&(self.seed, node, ip, "source")).is_multiple_of(2)
     }
 
-    pub fn record_answer(&self, ip: Ipv4Addr) {
-        if self.is_late(ip) {
-            self.first_answers.lock().entry(ip).or_insert_with(elapsed);
-        }
-    }
-
-    #[must_use]
-    pub fn first_answers(&self) -> BTreeMap<Ipv4Addr, Duration> {
-        self.first_answers.lock().clone()
-    }
-
     /// The path from the node with this name to an address. Half of the ranges have a firewall, which stops half of the
-    /// nodes outside.
+    /// nodes outside. Half of the firewalls are installed during the faults.
     #[must_use]
     pub fn path(&self, node: &str, ip: Ipv4Addr) -> SimPath {
         let range = host_beside(ip, 0);
@@ -197,7 +196,11 @@ impl SimSite {
             3 => PathFilter::PassesOnlyPing,
             _ => PathFilter::Open,
         };
-        if firewall != PathFilter::Open && hops > 0 && draw("stopped").is_multiple_of(2) {
+        let is_added =
+            firewall != PathFilter::NoRoute && digest(&(self.seed, range, "added")).is_multiple_of(2);
+        let is_installed =
+            firewall != PathFilter::Open && (!is_added || self.has_reached(SiteStage::DuringFaults));
+        if is_installed && hops > 0 && draw("stopped").is_multiple_of(2) {
             return SimPath { hops, filter: firewall };
         }
 

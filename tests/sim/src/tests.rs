@@ -1,4 +1,4 @@
-//! The simulation as part of `make test-full`.
+//! The simulation as part of CI and of `make test-full`.
 //!
 //! `make sim` runs seeds by the thousand, and these tests a few. A seed takes another course with every change of the code, so
 //! it is no regression test: a fault that it finds gets a directed test.
@@ -12,14 +12,26 @@ use rand::rngs::SmallRng;
 
 use crate::checks::{heartbeat, readers, slow_storage};
 use crate::partial::PartialFault;
+use crate::site::SiteStage;
 use crate::{SimReport, faults, plan, run, run_all, run_scenario, runtime, scenario, total_counts};
 
-/// Seeds and their minutes of faults, which CI runs.
-const FEW_SEEDS: [(u64, u64); 6] = [(7, 1), (14, 3), (23, 3), (85, 0), (653, 1), (2069, 1)];
-
-/// Further seeds. Both lists together must cover [`REQUIRED_EVENTS`]; `make sim` prints the events of any other seed.
-const MORE_SEEDS: [(u64, u64); 8] =
-    [(2, 5), (5, 5), (6, 5), (20, 0), (101, 4), (214, 4), (7043, 1), (10027, 4)];
+/// Seeds and their minutes of faults. They must cover [`REQUIRED_EVENTS`]; `make sim` prints the events of any other seed.
+const SEEDS: [(u64, u64); 14] = [
+    (2, 5),
+    (5, 5),
+    (6, 5),
+    (7, 1),
+    (14, 3),
+    (20, 0),
+    (23, 3),
+    (85, 0),
+    (101, 4),
+    (214, 4),
+    (653, 1),
+    (2069, 1),
+    (7043, 1),
+    (10027, 4),
+];
 
 /// Events that must occur at least once over all seeds.
 const REQUIRED_EVENTS: &[&str] = &[
@@ -53,6 +65,10 @@ const REQUIRED_EVENTS: &[&str] = &[
     "logs kept for a snapshot",
     "trials",
     "failed logins",
+    "successful logins",
+    "sites changed during the faults",
+    "answers listed",
+    "lost meters with an alert",
     "marks of blocks",
     "readings of stand-ins",
     "printers in blocks with one reader",
@@ -112,6 +128,7 @@ fn printers_reach_the_nearest_node_that_gets_their_meters_only_from_cluster_vers
                 faults::upgrade(&world, &mut rng).await;
             }
 
+            world.site.advance_to(SiteStage::DuringFaults);
             scenario::apply_settings(&world, plan::settings(&mut rng)).await;
             runtime::sleep_ms(60_000).await;
             readers::check_rule(&world, &mut rng).await;
@@ -173,15 +190,9 @@ fn two_slow_writes_a_minute_hardly_raise_the_traffic_of_a_branch() {
 
 #[test]
 #[ignore = "full tier"]
-fn cluster_simulation_keeps_its_invariants_for_a_few_seeds() {
-    assert_eq!(run_and_check(FEW_SEEDS.into_iter()).len(), FEW_SEEDS.len());
-}
-
-#[test]
-#[ignore = "full tier"]
 fn cluster_simulation_keeps_its_invariants_under_all_faults_for_fixed_seeds() {
-    let reports = run_and_check(FEW_SEEDS.into_iter().chain(MORE_SEEDS));
-    assert_eq!(reports.len(), FEW_SEEDS.len() + MORE_SEEDS.len());
+    let reports = run_and_check(SEEDS.into_iter());
+    assert_eq!(reports.len(), SEEDS.len());
 
     let counts = total_counts(&reports);
     let missing: Vec<&str> = REQUIRED_EVENTS

@@ -10,6 +10,7 @@ use rand::RngExt as _;
 use tokio_util::sync::CancellationToken;
 
 use super::checks::Checks;
+use super::checks::answers::AnswerLedger;
 use super::disk::{DiskImage, SimDisk};
 use super::net::SimNetwork;
 use super::node::liveness;
@@ -27,6 +28,7 @@ pub struct SimWorld {
     pub params: Arc<RunParams>,
     pub admin: SimAdmin,
     pub site: Arc<SimSite>,
+    pub answers: Arc<AnswerLedger>,
     /// Cancelled when the run is about to end, which stops the collectors.
     pub quiet: CancellationToken,
     inner: Arc<Mutex<Inner>>,
@@ -62,6 +64,7 @@ impl SimWorld {
             checks,
             net,
             site: Arc::new(SimSite::new(params.seed)),
+            answers: Arc::default(),
             quiet: CancellationToken::new(),
             params: Arc::new(params),
             inner: Arc::default(),

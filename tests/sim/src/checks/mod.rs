@@ -4,12 +4,14 @@
 //! only observes, and never influences a process. Each invariant is one `check_` function, and the first violation
 //! ends the run.
 //!
-//! The submodule `fence` checks that sweeps under an old epoch have no effect, and `readers` that the nearest node
-//! reads each printer. `heartbeat` and `slow_storage` are fixed scenarios, which check that Raft's timing follows the
-//! speed of the disks.
+//! The submodule `fence` checks that sweeps under an old epoch have no effect, `answers` that no answer of a printer is
+//! dropped, `meters` that no meter is lost without an alert, and `readers` that the nearest node reads each printer.
+//! `heartbeat` and `slow_storage` are fixed scenarios, which check that Raft's timing follows the speed of the disks.
 
+pub mod answers;
 pub mod fence;
 pub mod heartbeat;
+pub mod meters;
 pub mod readers;
 pub mod slow_storage;
 
@@ -76,6 +78,7 @@ struct Ledger {
     /// The committed attempts with SNMPv3 users, and whether a printer has refused each.
     user_attempts: BTreeMap<UserAttempt, bool>,
     zones: BTreeMap<String, ZoneRate>,
+    meters: meters::MeterLedger,
 }
 
 /// An attempt with one SNMPv3 user at one address in one sweep.
@@ -297,7 +300,10 @@ impl Checks {
             Some(Kind::Trial(trial)) if !refused => self.on_trial(&trial),
             Some(Kind::Release(_)) if !refused => self.count("units let go of"),
             Some(Kind::PutSettings(_)) => self.count("settings"),
-            Some(Kind::Upgrade(_)) if !refused => self.count("cluster versions raised"),
+            Some(Kind::Upgrade(_)) if !refused => {
+                self.count("cluster versions raised");
+                self.0.lock().meters.restart_counts();
+            }
             _ => {}
         }
     }
@@ -381,6 +387,7 @@ impl Checks {
         let prefix = trial.unit.parse().ok().and_then(|unit: UnitId| unit.prefix());
         let Some(IpAddr::V4(first)) = prefix.map(|prefix| prefix.network()) else { return };
 
+        trial.successes.iter().for_each(|_| self.count("successful logins"));
         for tried in &trial.tried {
             self.count("trials");
             let attempt = UserAttempt {
@@ -418,6 +425,7 @@ impl Checks {
             if matches!(observation.what, Some(What::Reading(_))) && !observation.facts_only {
                 let id = reading_id(CLUSTER_ID, NodeId(record.node), observation.seq, observation.at_ms);
                 ledger.readings.insert(id, None);
+                ledger.meters.record(&observation);
                 *ledger.counts.entry("readings committed").or_default() += 1;
             }
         }

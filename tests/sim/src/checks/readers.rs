@@ -5,27 +5,27 @@
 //! 1. A printer that has answered any node is listed within a minute.
 //! 2. That sweep finds a printer that answers every node which hears a known printer of its /16.
 //! 3. A day later, every printer beside a known one is listed.
-//! 4. A sweep for each node finds the rest. A printer with a known meter is read by a node that gets it.
+//! 4. A sweep for each node finds the rest. A printer whose meter was ever read is read by a node that gets it.
+//! 5. That stays so for two more read intervals.
 //!
 //! The expected readers come from the site's own table, and the actual ones from what reaches the Web Admin.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::Ipv4Net;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_coordinator::version::VERSION_16;
 use quire_proto::address;
-use quire_proto::store::{DeviceRow, UnitRow};
+use quire_proto::store::DeviceRow;
 use rand::rngs::SmallRng;
 
 use crate::faults;
 use crate::node::SimNode;
 use crate::runtime::{elapsed, skip_wall_time, sleep_ms, wall_clock_ms};
 use crate::scenario::leader;
-use crate::site::{LARGE_NETWORK, PathFilter, host_beside};
+use crate::site::{LARGE_NETWORK, PathFilter, SiteStage, host_beside};
 use crate::world::SimWorld;
 
 /// The event of a packet to an address without a printer.
@@ -33,11 +33,13 @@ pub const SEARCH_PACKETS: &str = "packets of searches";
 
 /// A sweep and its surveys have ended once no node has searched for this long.
 const IDLE_SECONDS: u64 = 15;
-const MAX_SWEEP_SECONDS: u64 = 180;
+pub(super) const MAX_SWEEP_SECONDS: u64 = 180;
 /// The time from finding a printer until the nearest node has it.
 const MOVE_SECONDS: u64 = 300;
 /// The time from a printer's first answer until it is listed. It includes the logins with SNMPv3.
 const LISTED_WITHIN: std::time::Duration = std::time::Duration::from_secs(60);
+/// The read intervals for which the readers must stay the right ones.
+const STEADY_READS: u64 = 2;
 /// Just under a day.
 const SKIPPED_MS: u64 = 23 * 3_600_000;
 
@@ -64,21 +66,13 @@ pub fn readable_printers(world: &SimWorld, settings: &Settings) -> BTreeMap<Ipv4
 }
 
 /// The devices that a node has in its tables.
-fn listed(node: &SimNode) -> BTreeMap<Ipv4Addr, DeviceRow> {
+pub(super) fn listed(node: &SimNode) -> BTreeMap<Ipv4Addr, DeviceRow> {
     let devices: Vec<DeviceRow> = node.setup.disk.all(Table::Devices, &[]).unwrap_or_default();
     let with_address = |row: DeviceRow| match address::socket(&row.address)?.ip() {
         IpAddr::V4(ip) => Some((ip, row)),
         IpAddr::V6(_) => None,
     };
     devices.into_iter().filter_map(with_address).collect()
-}
-
-/// Whether a printer is shown as having rejected the login. If its range moves between a successful login and the read, the
-/// limit on logins leaves only the other user for that sweep.
-fn is_rejected(node: &SimNode, ip: Ipv4Addr) -> bool {
-    let is_around = |unit: &UnitRow| unit.prefix.parse().is_ok_and(|prefix: Ipv4Net| prefix.contains(&ip));
-    let units = rows::units(&node.setup.disk).unwrap_or_default();
-    units.iter().any(|unit| is_around(unit) && unit.refused.contains(&ip.octets()[3].into()))
 }
 
 /// Checks what one sweep must find, and then what a day must. Returns the first problem.
@@ -88,14 +82,11 @@ async fn check_late_ranges(
     printers: &BTreeMap<Ipv4Addr, PossibleReaders>,
     rng: &mut SmallRng,
 ) -> Option<String> {
-    let is_missing = |known: &BTreeMap<Ipv4Addr, DeviceRow>, ip: &Ipv4Addr| {
-        !known.contains_key(ip) && !is_rejected(first, *ip)
-    };
+    let is_missing = |known: &BTreeMap<Ipv4Addr, DeviceRow>, ip: &Ipv4Addr| !known.contains_key(ip);
     let dropped_answer = || {
         let known = listed(first);
-        let answers = world.site.first_answers();
-        let (ip, _) =
-            answers.iter().find(|(ip, at)| elapsed() > **at + LISTED_WITHIN && is_missing(&known, ip))?;
+        let mut answered = world.answers.answered_before(elapsed().saturating_sub(LISTED_WITHIN)).into_iter();
+        let ip = answered.find(|ip| world.site.is_late(*ip) && is_missing(&known, ip))?;
         Some(format!("printer {ip} has answered, but is not listed"))
     };
     let unwitnessed = || {
@@ -142,9 +133,9 @@ async fn check_late_ranges(
 pub async fn check_rule(world: &SimWorld, rng: &mut SmallRng) {
     let Some(first) = leader(world) else { return };
     let (_, settings) = first.settings();
-    let printers = readable_printers(world, &settings);
 
-    world.site.switch_on_late_ranges();
+    world.site.advance_to(SiteStage::AfterFaults);
+    let printers = readable_printers(world, &settings);
     if first.meta().cluster_version >= VERSION_16
         && let Some(problem) = check_late_ranges(world, &first, &printers, rng).await
     {
@@ -158,9 +149,8 @@ pub async fn check_rule(world: &SimWorld, rng: &mut SmallRng) {
         Some(format!("printer {ip} is not found; nodes and their hops: {readers:?}"))
     };
     let misplaced = || {
-        let known = listed(&first);
         printers.iter().find_map(|(ip, readers)| {
-            let readers = best_readers(world, *ip, readers, known.get(ip)?);
+            let readers = best_readers(world, *ip, readers);
             let reader = world.admin.reader_since(*ip, since_ms);
             let is_nearest = reader.and_then(|node| readers.get(&node)) == readers.values().min();
             (!is_nearest)
@@ -179,42 +169,37 @@ pub async fn check_rule(world: &SimWorld, rng: &mut SmallRng) {
 
     // Each node may read a printer twice before it is known to lack its meter.
     let reads = 1 + 2 * world.nodes().len() as u64;
-    let seconds = MOVE_SECONDS + reads * settings.metering.every_ms / 1_000;
-    if let Some(problem) = lasting_problem(seconds, || unfound().or_else(misplaced)).await {
+    let read_seconds = settings.metering.every_ms / 1_000;
+    let problem = || unfound().or_else(misplaced);
+    if let Some(problem) =
+        recurring_problem(MOVE_SECONDS + reads * read_seconds, STEADY_READS * read_seconds, problem).await
+    {
         return report(world, &first, problem);
     }
 
-    let known = listed(&first);
     for (ip, readers) in &printers {
         world.checks.count("printers read by the nearest");
         if readers.len() == 1 && LARGE_NETWORK.contains(ip) {
             world.checks.count("printers in blocks with one reader");
         }
-        if known.get(ip).is_some_and(|row| {
-            best_readers(world, *ip, readers, row).values().min() != readers.values().min()
-        }) {
+        if best_readers(world, *ip, readers).values().min() != readers.values().min() {
             world.checks.count("meters kept from a nearer node");
         }
     }
 }
 
-/// Those of a printer's possible readers that get its meter, if that is known and any does.
-fn best_readers(
-    world: &SimWorld,
-    ip: Ipv4Addr,
-    readers: &PossibleReaders,
-    row: &DeviceRow,
-) -> PossibleReaders {
+/// Those of a printer's possible readers that get its meter, if any does. No node can miss a meter that was never read.
+fn best_readers(world: &SimWorld, ip: Ipv4Addr, readers: &PossibleReaders) -> PossibleReaders {
     let nodes = world.nodes();
     let gets_meter =
         |id: u64| nodes.iter().any(|node| node.setup.me == id && world.site.gets_meter(&node.setup.name, ip));
 
     let mut best = readers.clone();
     best.retain(|node, _| gets_meter(*node));
-    if row.meters.is_empty() || best.is_empty() { readers.clone() } else { best }
+    if !world.checks.was_meter_read(ip) || best.is_empty() { readers.clone() } else { best }
 }
 
-fn report(world: &SimWorld, first: &SimNode, problem: String) {
+pub(super) fn report(world: &SimWorld, first: &SimNode, problem: String) {
     for unit in rows::units(&first.setup.disk).unwrap_or_default() {
         world.checks.log(|| format!("{unit:?}"));
     }
@@ -238,10 +223,29 @@ async fn await_sweep(world: &SimWorld, is_all_found: impl Fn() -> bool) {
 }
 
 /// Waits until there is no problem, for at most `seconds`, and returns the one that is left.
-async fn lasting_problem(seconds: u64, problem: impl Fn() -> Option<String>) -> Option<String> {
+pub(super) async fn lasting_problem(seconds: u64, problem: impl Fn() -> Option<String>) -> Option<String> {
     for _ in 0..seconds {
         problem()?;
         sleep_ms(1_000).await;
     }
     problem()
+}
+
+/// Waits until there has been no problem for `steady_seconds`. Returns any problem that occurs after `seconds`.
+async fn recurring_problem(
+    seconds: u64,
+    steady_seconds: u64,
+    problem: impl Fn() -> Option<String>,
+) -> Option<String> {
+    let mut last_problem_at = 0;
+    for second in 0..=seconds + steady_seconds {
+        match problem() {
+            Some(problem) if second > seconds => return Some(problem),
+            Some(_) => last_problem_at = second,
+            None if second >= last_problem_at + steady_seconds => break,
+            None => {}
+        }
+        sleep_ms(1_000).await;
+    }
+    None
 }

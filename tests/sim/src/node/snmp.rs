@@ -157,7 +157,8 @@ impl Wire {
                 };
 
                 let reply = printer.answer(datagram, site.gets_meter(&self.node.setup.name, ip))?;
-                site.record_answer(ip);
+                self.node.checks.log(|| format!("{ip} answers node {}", self.node.setup.me));
+                self.node.world.answers.record(ip, &self.node.process);
                 if reply.is_failed_login {
                     let other_user = u32::from(printer.user == Some(0));
                     self.node.checks.check_failed_login(self.node.setup.me, ip, other_user);
