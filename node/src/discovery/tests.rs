@@ -344,3 +344,59 @@ async fn discover_lists_a_printer_that_falls_silent_in_its_script_without_counte
     let device = device.unwrap();
     assert_eq!((device.get("counters"), &device["incomplete"]), (None, &Value::from(true)));
 }
+
+/// Answers as a printer whose tables take minutes to walk: each request gets one row, after half a second.
+async fn answer_slowly(socket: UdpSocket) {
+    let rows = (1..=200).flat_map(|row| {
+        ["11.1.1.6", "11.1.1.9", "8.2.1.10", "18.1.1.8"]
+            .map(|column| format!("1.3.6.1.2.1.43.{column}.1.{row}|2|1\n"))
+    });
+    let printer = MemoryResponder::parse(&format!(
+        "1.3.6.1.2.1.43.5.1.1.17.1|4|SLOW1001\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n{}",
+        String::from_iter(rows)
+    ));
+    let one_row = |request: &SnmpRequest| match request {
+        SnmpRequest::GetBulk { oids, .. } => Some(printer.answer(&SnmpRequest::GetNext(oids.clone()))),
+        request => Some(printer.answer(request)),
+    };
+
+    let mut datagram = [0; 2048];
+    loop {
+        let (length, from) = socket.recv_from(&mut datagram).await.unwrap();
+        if let Some(answer) = serve(&datagram[..length], one_row) {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            socket.send_to(&answer, from).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "full tier"]
+async fn discover_names_a_slow_printer_and_then_lists_the_others_without_waiting_for_it() {
+    let fast = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let slow = UdpSocket::bind("127.0.0.2:0").await.unwrap();
+    let addresses = [&fast, &slow].map(|socket| socket.local_addr().unwrap());
+    let targets = addresses.map(|at| ScanTarget::Host(at.ip(), Some(at.port())));
+    let mut answering = JoinSet::new();
+    answering.spawn(answer_as_hp(fast, "CNB1001", 0));
+    answering.spawn(answer_slowly(slow));
+
+    let (sender, mut events) = mpsc::channel(1_000);
+    let options = DiscoverOptions { retries: 2, ..options(targets.to_vec()) };
+    run(options, sender, CancellationToken::new()).await.unwrap();
+
+    let mut devices = Vec::new();
+    let mut waiting = Vec::new();
+    while let Some(event) = events.recv().await {
+        match event {
+            DiscoverEvent::Device(device) => devices.push(device),
+            DiscoverEvent::Waiting(text) => waiting.push(text),
+            _ => {}
+        }
+    }
+
+    assert_eq!(waiting, ["Still reading 127.0.0.2. Ctrl-C is safe: it lists the other printers now."]);
+    let [fast, slow] = &devices[..] else { panic!("{devices:?}") };
+    assert_eq!((&fast["counters"]["total"], fast.get("incomplete")), (&Value::from(900), None));
+    assert_eq!((slow.get("counters"), &slow["incomplete"]), (None, &Value::from(true)));
+}
