@@ -27,3 +27,18 @@ jobs:
           path: |
             target/nextest/default/junit.xml
             target/cargo-timings/
+
+  trials:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    container:
+      image: rust:1.95.0-bookworm
+      options: --privileged --init
+    env:
+      # A trial that would be skipped fails.
+      QUIRE_REQUIRE_ALL: 1
+    steps:
+      - uses: actions/checkout@v7
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # Without --trial, every trial follows the rounds of random faults.
+      - run: make accidents ACCIDENTS="--seed $GITHUB_RUN_NUMBER"

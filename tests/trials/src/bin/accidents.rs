@@ -3,7 +3,7 @@
 //! It injects a seeded schedule of faults into a cluster of real processes in network namespaces for a given
 //! time, and checks the invariants.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 use quire_tests::process::exit_code_of;
 use quire_trials::accidents::{AccidentOptions, run, trials};
@@ -40,10 +40,21 @@ fn run_selected(arguments: &Arguments) -> Result<()> {
 
     let is_selected =
         |name: &&str| arguments.trial.is_empty() || arguments.trial.iter().any(|trial| trial == name);
+    let mut failed = Vec::new();
     for name in trials::names().filter(is_selected) {
-        let result = trials::run(name)?.map_or("skipped".to_owned(), |took| format!("held after {took:.1?}"));
+        let result = match trials::run(name) {
+            Ok(Some(took)) => format!("held after {took:.1?}"),
+            Ok(None) => "skipped".to_owned(),
+            // The other trials still run, so that one log shows every fault.
+            Err(error) => {
+                failed.push(name);
+                format!("FAILED: {error:#}")
+            }
+        };
         writeln!(std::io::stdout(), "{name}: {result}").context("print")?;
     }
+
+    ensure!(failed.is_empty(), "these trials failed: {}", failed.join(" "));
     Ok(())
 }
 

@@ -104,3 +104,9 @@ fn nearer_node_without_the_web_ports_loses_no_meter() -> Result<()> {
 fn printers_of_two_places_with_one_prefix_are_all_read() -> Result<()> {
     trials::run("two-places").map(drop)
 }
+
+#[test]
+#[ignore = "full tier"]
+fn printers_that_each_admit_one_node_are_all_found_in_a_large_network() -> Result<()> {
+    trials::run("access-lists-in-blocks").map(drop)
+}

@@ -1,8 +1,8 @@
 //! Trials of the fail-over rule with real processes. Each builds a site and injects one lasting fault. Readings of all
 //! printers must reach the Web Admin during the fault, or an alert must say why they do not.
 //!
-//! `make accidents` runs all of them, `make bench` times [`TIMED`], and `make test-full` runs some. With `QUIRE_TRIAL_STEADY=1`,
-//! each fault waits until the cluster is steady.
+//! `make accidents` and the nightly workflow run all of them, `make bench` times [`TIMED`], and `make test-full` runs some. With
+//! `QUIRE_TRIAL_STEADY=1`, each fault waits until the cluster is steady.
 
 mod idle;
 mod layouts;
