@@ -16,16 +16,18 @@ use crate::site::SiteStage;
 use crate::{SimReport, faults, plan, run, run_all, run_scenario, runtime, scenario, total_counts};
 
 /// Seeds and their minutes of faults. They must cover [`REQUIRED_EVENTS`]; `make sim` prints the events of any other seed.
-const SEEDS: [(u64, u64); 14] = [
+const SEEDS: [(u64, u64); 16] = [
     (2, 5),
     (5, 5),
     (6, 5),
     (7, 1),
     (14, 3),
-    (20, 0),
     (23, 3),
+    (47, 1),
+    (82, 0),
     (85, 0),
     (101, 4),
+    (199, 0),
     (214, 4),
     (653, 1),
     (2069, 1),
