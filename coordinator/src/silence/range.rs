@@ -48,8 +48,12 @@ pub(super) fn summarize(
     }
 
     let witness = typical(&offline)?;
-    let is_alike =
-        |printer: &&&SilentPrinter| printer.kind() == witness.kind() || printer.cause() == Cause::Unprobed;
+    let is_alike = |printer: &&&SilentPrinter| match printer.cause() {
+        Cause::Unprobed => true,
+        // Routers limit their errors, and the printer's next probe may be many read intervals away.
+        Cause::Unexplained if witness.cause() == Cause::SwitchedOff => true,
+        _ => printer.kind() == witness.kind(),
+    };
     let alike = Vec::from_iter(offline.iter().filter(is_alike));
     let probe = witness.silence.probe.clone().unwrap_or_default();
     Some(RangeDiagnosis {

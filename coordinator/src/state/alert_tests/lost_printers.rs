@@ -207,6 +207,19 @@ fn rotated_community_is_one_alert_from_the_second_missed_read_until_the_printers
 }
 
 #[test]
+fn printer_whose_probe_got_no_error_is_counted_with_its_neighbours_that_are_switched_off() {
+    let mut site = Site::new();
+    site.now += HOUR;
+    (0..2).for_each(|_| site.miss(ALL));
+    assert_eq!(site.probe(&reply(Reply::NoHost)).len(), 5);
+    assert_eq!(site.probe(&reply(Reply::Nothing)).len(), 1);
+    site.review();
+
+    let diagnosis = site.state.unit().diagnosis.unwrap();
+    assert_eq!((diagnosis.cause(), diagnosis.missed), (Cause::SwitchedOff, 6));
+}
+
+#[test]
 fn loss_that_doubles_is_notified_once_more_when_it_has_stopped_growing() {
     let mut site = Site::new();
     site.read(16..36);
