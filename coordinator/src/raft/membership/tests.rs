@@ -294,10 +294,13 @@ proptest! {
             apply(&mut view, change);
         }
 
-        // A removed node has lost its vote, if a majority was alive to decide that.
+        // A removed node has lost its vote, if a majority was alive to decide that. The other two of three voters
+        // keep theirs until its replacement is ready.
         let known = view.voters.iter().all(|id| members.contains_key(id));
         let alive = view.voters.iter().filter(|id| members.get(id).is_some_and(|m| m.alive)).count();
-        prop_assert!(known || alive * 2 <= view.voters.len(), "{:?}", view);
+        let by_id = members.iter().map(|(id, member)| (*id, member)).collect();
+        let is_waiting = awaits_replacement(&view) && desired_voters(&view, &by_id).len() == 1;
+        prop_assert!(known || is_waiting || alive * 2 <= view.voters.len(), "{:?}", view);
     }
 }
 
