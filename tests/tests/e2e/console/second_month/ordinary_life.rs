@@ -69,8 +69,9 @@ fn restart_the_router_at_night(site: &Site, cluster: &TestCluster, plant: &Lan) 
         "5 printers in 10.61.5.0/26 no longer answer. They are switched off",
     )?;
 
+    // Once the probes have found no route, `coverage` says so in their words, or in those of a sweep that has found none either.
     site.namespaces.ip("router", "addr flush dev plant")?;
-    site.run_until_printed(cluster, "coverage", "has no route")?;
+    site.run_until_printed(cluster, "coverage", "no route")?;
     site.namespaces.ip("router", "addr add 10.61.5.1/26 dev plant")?;
 
     site.run_until_printed(
