@@ -1,9 +1,12 @@
 //! Losses that are large, spread out or without any reply, and evenings that only look like one.
 
-use anyhow::Result;
-use quire_tests::cluster::TestCluster;
+use std::time::Duration;
 
-use super::site::{Lan, Site};
+use anyhow::{Result, ensure};
+use quire_tests::cluster::TestCluster;
+use quire_tests::process::wait;
+
+use super::site::{Lan, Site, TIMEOUT};
 
 #[test]
 #[ignore = "full tier"]
@@ -58,7 +61,20 @@ fn rotate(site: &mut Site, lans: &[Lan], words: &[&str]) -> Result<()> {
 
 fn add_the_community(site: &mut Site, cluster: &TestCluster) -> Result<()> {
     cluster.apply(&format!("{}\n[[snmp]]\nversion = '2c'\ncommunity = 'rotated'", site.settings()))?;
+    wait_for_the_sweep_of_lost_printers(cluster)?;
     site.read_clearing_mails(&["all 26 answer again", "all 8 answer again"])
+}
+
+/// The clock does not step meanwhile. The leader would take a step between two answers for an hour without any, and end the loss
+/// before the sweep has reached its last printers.
+fn wait_for_the_sweep_of_lost_printers(cluster: &TestCluster) -> Result<()> {
+    wait("the sweep with the new community", TIMEOUT, || {
+        std::thread::sleep(Duration::from_secs(1));
+        let status = cluster.quire("n2", &["status"])?.ok()?;
+        let coverage = cluster.quire("n2", &["coverage"])?.ok()?;
+        ensure!(status.contains("none due") || !coverage.contains("Printers lost"), "{status}{coverage}");
+        Ok(())
+    })
 }
 
 fn restart_the_router_at_night(site: &Site, cluster: &TestCluster, plant: &Lan) -> Result<()> {

@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const FIRST_HOST: usize = 10;
-const TIMEOUT: Duration = Duration::from_secs(400);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(400);
 /// The clock's steps are rare, because a leader that meets one while it compares the clocks hands over, and ends its probes.
 const STEP_MINUTES: u64 = 60;
 const STEP_INTERVAL: Duration = Duration::from_secs(20);
