@@ -6,8 +6,8 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# The commits of releases 0.1.0 to 0.9.0.
-releases=(3c79560 51115114 2a4f7002 bd52ea1d dfe1c882 e1419770 a4a1345e a77a0c37 57571ffb)
+# The commits of releases 0.1.0 to 0.10.0.
+releases=(3c79560 51115114 2a4f7002 bd52ea1d dfe1c882 e1419770 a4a1345e a77a0c37 57571ffb 87b42e78)
 work=$PWD/target/upgrade-test
 
 build_release() {

@@ -70,3 +70,6 @@ pub const VERSION_16: u32 = 16;
 /// Adds `DeviceRow::former_addresses`.
 /// A successful SNMPv3 login may be repeated in its sweep (`Tried::accepted`).
 pub const VERSION_17: u32 = 17;
+
+/// Release 0.11.0.
+pub const VERSION_18: u32 = 18;

@@ -6,4 +6,4 @@ quire:
     vm3: {ansible_host: 192.0.2.13}
   vars:
     quire_cluster: Acme Berlin
-    quire_package: ../../target/dist/quire_0.10.0_amd64.deb
+    quire_package: ../../target/dist/quire_0.11.0_amd64.deb

@@ -49,7 +49,7 @@ runcmd:
   # In an image that has the package, the node already runs without these files.
   - if command -v quire >/dev/null; then systemctl try-restart quire; fi
   # On RHEL 9, name the rpm here. The server may still be starting.
-  - package_url='https://files.example.org/quire_0.10.0_amd64.deb'
+  - package_url='https://files.example.org/quire_0.11.0_amd64.deb'
   - case $package_url in *.rpm*) package=/run/quire.rpm ;; *) package=/run/quire.deb ;; esac
   - curl --fail --location --retry 60 --retry-delay 10 --retry-all-errors --output "$package" "$package_url"
   # The first boot's own updates may hold the package manager's lock.

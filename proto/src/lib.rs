@@ -68,4 +68,4 @@ pub const WIRE_VERSION: u32 = 1;
 
 /// The latest cluster version that this program knows. It is raised by every release that adds commands, log fields or
 /// rules of `apply`. A cluster switches to it once all members know it (`quire_coordinator::raft::upgrade`).
-pub const CLUSTER_VERSION: u32 = 17;
+pub const CLUSTER_VERSION: u32 = 18;
