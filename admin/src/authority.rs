@@ -141,7 +141,7 @@ impl AdminCa {
     pub fn server_config(&self, dir: &Path, now: Millis) -> anyhow::Result<Arc<ServerConfig>> {
         let (chain, key) = self.server_certificate(dir, now).context("make the server certificate")?;
 
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(quire_proto::tls::provider());
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.clone()).context("add the Web Admin's CA to the trusted roots")?;
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))

@@ -35,6 +35,8 @@ pub mod router_report;
 pub mod shared;
 mod sweep_outcome;
 pub mod text;
+#[cfg(feature = "tls")]
+pub mod tls;
 pub mod usm;
 pub mod why_cause;
 

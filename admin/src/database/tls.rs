@@ -205,7 +205,7 @@ fn read_certificates(name: &str, file: &Path) -> Result<Vec<CertificateDer<'stat
 }
 
 fn client_config(url: &Url, root_file: Option<&Path>, checks_name: bool) -> Result<ClientConfig, Error> {
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = quire_proto::tls::provider();
     let listed =
         root_file.map(|file| read_certificates("sslrootcert", file)).transpose()?.unwrap_or_default();
     let mut roots = RootCertStore::empty();

@@ -47,8 +47,7 @@ pub async fn mail_now(store: &AdminStore, to: &str, subject: &str, text: &str) -
         tx.commit().await?;
     }
 
-    // Fails only if the process has installed a provider already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    quire_proto::tls::install_provider();
 
     let id = secret::random_word(26).map_err(AdminStoreError::Random)?;
     let mail = OutgoingMail { to, id, subject: subject.to_owned(), text: text.to_owned() };

@@ -59,8 +59,7 @@ pub async fn run(
     feed_dir: Option<PathBuf>,
     stop: CancellationToken,
 ) -> (&'static str, anyhow::Result<()>) {
-    // Fails only if the process has installed a provider already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    quire_proto::tls::install_provider();
 
     let holder = match secret::random_word(16) {
         Ok(holder) => holder,

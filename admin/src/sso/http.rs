@@ -41,8 +41,7 @@ fn is_local(url: &Url) -> bool {
 
 impl ProviderHttp {
     fn new(issuer: &Url) -> reqwest::Result<Self> {
-        // This fails only if the process has already installed a crypto provider.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        quire_proto::tls::install_provider();
 
         let is_local = is_local(issuer);
         let builder = webhook::client_builder();

@@ -56,7 +56,7 @@ async fn imports_of_hostile_or_large_files_stay_within_the_memory_cap() {
         .spawn()
         .unwrap();
 
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    quire_proto::tls::install_provider();
     let client = reqwest::Client::builder()
         .no_proxy()
         // The server closes a connection that is idle while the files are made.

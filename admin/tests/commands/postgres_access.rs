@@ -47,7 +47,7 @@ async fn start_tls_server(
     certificate: CertificateDer<'static>,
     key: PrivateKeyDer<'static>,
 ) -> (u16, String) {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(quire_proto::tls::provider());
     let certified =
         CertifiedKey::new(vec![certificate], provider.key_provider.load_private_key(key).unwrap());
     let config =

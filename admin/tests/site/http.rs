@@ -40,7 +40,7 @@ pub struct ConsoleClient {
 impl ConsoleClient {
     /// A client without credentials.
     pub fn new(admin: &AdminFixture) -> Self {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        quire_proto::tls::install_provider();
         let client = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
         let client = client.tls_certs_only([]).build().unwrap();
         ConsoleClient { client, base: format!("http://{}", admin.console), headers: Vec::new() }

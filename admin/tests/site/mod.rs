@@ -147,7 +147,7 @@ impl ServerCertVerifier for PinnedVerifier {
         roots.add(ca.clone().into_owned())?;
         let verifier = rustls::client::WebPkiServerVerifier::builder_with_provider(
             Arc::new(roots),
-            Arc::new(rustls::crypto::ring::default_provider()),
+            Arc::new(quire_proto::tls::provider()),
         );
         let verifier = verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
         verifier.verify_server_cert(leaf, chain, name, ocsp, now)
@@ -168,17 +168,17 @@ impl ServerCertVerifier for PinnedVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+        let algorithms = quire_proto::tls::provider().signature_verification_algorithms;
         rustls::crypto::verify_tls13_signature(message, certificate, signature, &algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        rustls::crypto::ring::default_provider().signature_verification_algorithms.supported_schemes()
+        quire_proto::tls::provider().signature_verification_algorithms.supported_schemes()
     }
 }
 
 fn client_config(pin: &str) -> rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert> {
-    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    ClientConfig::builder_with_provider(Arc::new(quire_proto::tls::provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .dangerous()

@@ -209,8 +209,7 @@ async fn site_keeps_its_readings_through_reenrollment_rename_and_change_of_custo
 async fn log_in_over_tls(server: &Server, certificate: &CertificateDer<'static>) -> std::io::Result<String> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certificate.clone()).unwrap();
-    let config =
-        rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let config = rustls::ClientConfig::builder_with_provider(Arc::new(quire_proto::tls::provider()));
     let config = config
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -71,7 +71,7 @@ fn invalid_material(what: &'static str, reason: impl fmt::Display) -> TlsError {
 }
 
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(quire_proto::tls::provider())
 }
 
 /// SHA-256 of a certificate's DER. Join tokens carry it, and operators compare it.

@@ -249,7 +249,7 @@ mod tests {
 
     #[tokio::test]
     async fn smtp_relay_without_starttls_gets_no_login_or_mail() {
-        drop(rustls::crypto::ring::default_provider().install_default());
+        quire_proto::tls::install_provider();
         let smtp = SmtpMock::start("127.0.0.1:0").unwrap();
 
         let why = send(&route(), &relay(smtp.port, MailTls::StartTls), test_mail()).await.unwrap_err();
@@ -272,7 +272,7 @@ mod tests {
 
     #[tokio::test]
     async fn smtp_relay_without_tls_gets_mail_only_after_the_remedy_of_the_error() {
-        drop(rustls::crypto::ring::default_provider().install_default());
+        quire_proto::tls::install_provider();
         let smtp = SmtpMock::start("127.0.0.1:0").unwrap();
         let without_login = |tls| MailSettings { login: None, ..relay(smtp.port, tls) };
 

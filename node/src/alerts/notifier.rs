@@ -599,7 +599,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn settings_change_clears_the_retry_backoff_of_a_failing_alert_recipient() {
-        drop(rustls::crypto::ring::default_provider().install_default());
+        quire_proto::tls::install_provider();
         let dir = tempfile::TempDir::new().unwrap();
         let cluster = quire_cluster::test_support::init(&dir, "n1").await;
         let mut notifier = Notifier::new(cluster.clone(), String::new(), Epoch(1));

@@ -80,7 +80,7 @@ async fn no_leader_alert_is_sent_after_five_minutes_and_cleared_once_across_a_re
     use no_leader::NoLeaderAlert;
     use quire_proto::id::Millis;
 
-    drop(rustls::crypto::ring::default_provider().install_default());
+    quire_proto::tls::install_provider();
     let dir = tempfile::tempdir().unwrap();
     let cluster = init(&dir, "n1").await;
     let (address, keys) = start_webhook(1).await;
@@ -110,7 +110,7 @@ async fn no_leader_alert_is_sent_after_five_minutes_and_cleared_once_across_a_re
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refused_alert_webhook_is_retried_with_the_same_id_and_an_accepted_one_is_not() {
-    drop(rustls::crypto::ring::default_provider().install_default());
+    quire_proto::tls::install_provider();
     let dir = tempfile::TempDir::new().unwrap();
     let cluster = init(&dir, "n1").await;
     let (address, keys) = start_webhook(1).await;
@@ -149,7 +149,7 @@ async fn refused_alert_webhook_is_retried_with_the_same_id_and_an_accepted_one_i
 
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_mail_relay_does_not_delay_webhooks() {
-    drop(rustls::crypto::ring::default_provider().install_default());
+    quire_proto::tls::install_provider();
     let dir = tempfile::TempDir::new().unwrap();
     let cluster = init(&dir, "n1").await;
     let (hook, _) = start_webhook(0).await;
@@ -185,7 +185,7 @@ async fn silent_mail_relay_does_not_delay_webhooks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn test_message_reports_the_result_of_each_target_without_its_secret() {
-    drop(rustls::crypto::ring::default_provider().install_default());
+    quire_proto::tls::install_provider();
     let dir = tempfile::TempDir::new().unwrap();
     let cluster = init(&dir, "n1").await;
     let (hook, keys) = start_webhook(1).await;
@@ -209,10 +209,12 @@ async fn test_message_reports_the_result_of_each_target_without_its_secret() {
 /// Starts a server with a self-signed certificate. Its task returns whether a client sent data after the
 /// handshake.
 pub(super) async fn untrusted_tls_server() -> (SocketAddr, tokio::task::JoinHandle<bool>) {
-    drop(rustls::crypto::ring::default_provider().install_default());
+    quire_proto::tls::install_provider();
     let certified = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
     let key = PrivatePkcs8KeyDer::from(certified.signing_key.serialize_der());
-    let config = rustls::ServerConfig::builder()
+    let config = rustls::ServerConfig::builder_with_provider(quire_proto::tls::provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_no_client_auth()
         .with_single_cert(vec![certified.cert.der().clone()], key.into())
         .unwrap();

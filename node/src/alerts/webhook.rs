@@ -228,7 +228,7 @@ mod tests {
 
     #[tokio::test]
     async fn webhook_post_sends_the_idempotency_key_and_succeeds_only_on_2xx() {
-        drop(rustls::crypto::ring::default_provider().install_default());
+        quire_proto::tls::install_provider();
         let received: Arc<Mutex<Vec<(String, String)>>> = Arc::default();
         let log = Arc::clone(&received);
         let handler = move |headers: HeaderMap, body: String| async move {

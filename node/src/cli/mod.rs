@@ -93,8 +93,7 @@ fn exit_status(error: &anyhow::Error) -> u8 {
 }
 
 fn run(arguments: Arguments) -> anyhow::Result<()> {
-    // If a provider is already installed, as in tests, it stays.
-    drop(rustls::crypto::ring::default_provider().install_default());
+    quire_proto::tls::install_provider();
 
     let Arguments { data_dir, format, log_format, command } = arguments;
     match command {

@@ -673,7 +673,7 @@ mod tests {
 
     #[tokio::test]
     async fn cli_request_to_a_hung_node_times_out_and_control_socket_errors_give_advice() {
-        drop(rustls::crypto::ring::default_provider().install_default());
+        quire_proto::tls::install_provider();
         let dir = tempfile::tempdir().unwrap();
         let listener = std::os::unix::net::UnixListener::bind(dir.path().join(CONTROL_SOCKET)).unwrap();
         let node =

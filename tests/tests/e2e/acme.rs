@@ -28,7 +28,7 @@ fn web_admin_orders_keeps_and_renews_its_acme_certificate() -> Result<()> {
         return Ok(());
     }
 
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    quire_proto::tls::install_provider();
     let dir = tempfile::tempdir()?;
     let path = |name: &str| dir.path().join(name).display().to_string();
     let port = || free_tcp_port(Ipv4Addr::LOCALHOST.into());

@@ -312,8 +312,7 @@ pub fn main() -> ExitCode {
     let cli = AdminCli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
 
     start_log(cli.log_format);
-    // This fails only if a provider is installed already, which serves as well.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    quire_proto::tls::install_provider();
 
     if let Command::Manual(manual) = &cli.command {
         return exit_code(manual.run(AdminCli::command()).map_err(Into::into));

@@ -54,7 +54,7 @@ impl ConsoleTlsFiles {
         let key = PrivateKeyDer::from_pem_slice(&key_pem).ok();
         let key = key.with_context(|| format!("--tls-key: {key_file} has no unencrypted PEM private key"))?;
 
-        CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
+        CertifiedKey::from_der(chain, key, &quire_proto::tls::provider())
             .with_context(|| format!("the key in {key_file} does not fit the certificate in {certificate}"))
     }
 }
@@ -130,11 +130,10 @@ impl HttpsListener {
         listener: LimitedListener,
         certificate: Arc<ReloadingCertificate>,
     ) -> anyhow::Result<Self> {
-        let mut config =
-            ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                .with_safe_default_protocol_versions()?
-                .with_no_client_auth()
-                .with_cert_resolver(certificate);
+        let mut config = ServerConfig::builder_with_provider(Arc::new(quire_proto::tls::provider()))
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_cert_resolver(certificate);
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(HttpsListener { listener, acceptor: Arc::new(config).into(), handshakes: JoinSet::new() })
     }

@@ -218,7 +218,7 @@ fn is_exempt(url: &str, no_proxy: &str) -> bool {
         })
         .collect();
 
-    let matcher = Matcher::builder().all("http://proxy").no(entries.join(",").to_lowercase()).build();
+    let matcher = Matcher::builder().all("http://proxy").no(entries.join(",").to_lowercase()).build_lossy();
     entries.contains(&"*") || matcher.intercept(&uri).is_none()
 }
 

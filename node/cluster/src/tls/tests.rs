@@ -56,8 +56,7 @@ async fn server_accepts_tls_1_3_and_refuses_tls_1_2() {
     let is_accepted = async |version| {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(one.ca.clone().into()).unwrap();
-        let config =
-            rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+        let config = rustls::ClientConfig::builder_with_provider(quire_proto::tls::provider().into());
         let config = config.with_protocol_versions(&[version]).unwrap().with_root_certificates(roots);
         let client = tokio_rustls::TlsConnector::from(Arc::new(config.with_no_client_auth()));
 

@@ -314,7 +314,7 @@ impl Drop for Cupsd {
 #[tokio::test]
 #[ignore = "full tier"]
 async fn real_cups_yields_only_the_queues_of_attached_printers() {
-    drop(rustls::crypto::ring::default_provider().install_default());
+    quire_proto::tls::install_provider();
     let Some(cups) = Cupsd::start() else { return skip(Need::Tool, "cupsd is not installed") };
     cups.add("front", "usb://HP/LaserJet%20P2015%20Series?serial=00CNCJP12345");
     cups.add("back", "hp:/usb/DeskJet_3700_series?serial=TH87A4N0ZZ");

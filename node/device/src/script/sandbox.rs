@@ -292,7 +292,6 @@ fn base_engine() -> Engine {
 }
 
 /// Measures all variables periodically, and ends the script if they hold too much.
-#[expect(deprecated, reason = "not deprecated, its authors mark it as likely to change")]
 fn limit_memory(engine: &mut Engine) {
     let uses = AtomicUsize::new(0);
     engine.on_var(move |_, _, context| {

@@ -15,7 +15,7 @@ fn login_flood_takes_bounded_memory_and_a_known_browser_can_still_log_in() -> Re
     dealer.add_admin()?;
     let server = dealer.serve("admin.log")?;
 
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    quire_proto::tls::install_provider();
     let client = reqwest::Client::builder()
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())

@@ -31,7 +31,7 @@ impl TokenClient {
 
     /// Returns the response's status and text. A body that begins with a brace is sent as JSON, any other as a form.
     fn post(&self, path: &str, body: &str) -> Result<(u16, String)> {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        quire_proto::tls::install_provider();
         let client = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
 
         let content_type =

@@ -348,7 +348,7 @@ struct AdminClient {
 
 impl AdminClient {
     fn new(cluster: &TestCluster) -> Result<AdminClient> {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        quire_proto::tls::install_provider();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).timeout(TIMEOUT).build()?;
 

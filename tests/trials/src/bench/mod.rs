@@ -114,7 +114,7 @@ pub fn discover(
 
 /// A client that uses no proxy and follows no redirects.
 fn http_client() -> Result<reqwest::Client> {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    quire_proto::tls::install_provider();
     let builder = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
     Ok(builder.tls_certs_only([]).read_timeout(COMMAND_TIMEOUT).build()?)
 }

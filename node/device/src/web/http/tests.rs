@@ -180,13 +180,12 @@ fn new_acceptor() -> (TlsAcceptor, Fingerprint) {
     let fingerprint = Fingerprint(digest.as_ref().try_into().unwrap());
     let key = rustls_pki_types::PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
 
-    let config =
-        rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![certified.cert.der().clone()], key)
-            .unwrap();
+    let config = rustls::ServerConfig::builder_with_provider(Arc::new(quire_proto::tls::provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certified.cert.der().clone()], key)
+        .unwrap();
 
     (TlsAcceptor::from(Arc::new(config)), fingerprint)
 }

@@ -120,7 +120,7 @@ pub(super) fn config(
     new_cert: &NewCertSlot,
     required_cert: Option<Fingerprint>,
 ) -> Result<ClientConfig, Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(quire_proto::tls::provider());
     let (algorithms, versions) = match new_cert.has_short_key() {
         true => (SHORT_RSA, vec![&rustls::version::TLS12]),
         false => (
@@ -228,7 +228,7 @@ mod tests {
     fn unparsable_certificate_is_not_recorded_and_never_matches_a_pin() {
         let cert = CertificateDer::from(vec![1, 2, 3]);
         let check = |required_cert| {
-            let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+            let algorithms = quire_proto::tls::provider().signature_verification_algorithms;
             let recorder =
                 RecordingVerifier { new_cert: NewCertSlot::with_pin(None), required_cert, algorithms };
             let unparsable = Err(Error::InvalidCertificate(CertificateError::BadEncoding));

@@ -325,7 +325,8 @@ impl SiteCertifier {
             CertificateDer::from(self.authority.sign(&self.request, site_id, Millis(now_ms()))?);
         let key = PrivatePkcs8KeyDer::from(self.key.serialize_der());
 
-        Ok(ClientConfig::builder()
+        Ok(ClientConfig::builder_with_provider(quire_proto::tls::provider().into())
+            .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_client_auth_cert(vec![certificate], key.into())?)
     }
@@ -343,7 +344,9 @@ async fn register(
 
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(admin.data.join("ca.pem")).context("read the CA")?)?;
-    let tls = ClientConfig::builder().with_root_certificates(roots);
+    let tls = ClientConfig::builder_with_provider(quire_proto::tls::provider().into())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots);
 
     let key = rcgen::KeyPair::generate()?;
     let csr_der = rcgen::CertificateParams::default().serialize_request(&key)?.der().to_vec().into();
