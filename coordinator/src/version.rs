@@ -72,4 +72,5 @@ pub const VERSION_16: u32 = 16;
 pub const VERSION_17: u32 = 17;
 
 /// Release 0.11.0.
+/// Adds `privacy.send_display`.
 pub const VERSION_18: u32 = 18;

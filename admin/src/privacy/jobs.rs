@@ -39,12 +39,12 @@ pub(super) async fn forget_input(
 
 /// Call this when a job ends. At a site with a mask, it removes the job's options, such as a name that a user typed.
 /// It also removes the argument if the job is older than the mask, because the forgetting had to skip the job while it
-/// was open.
+/// was open. The bits up to 15 are the words of the mask.
 pub(crate) async fn forget_closed(tx: &mut Transaction<'_, Any>, id: &str) -> Result<(), sqlx::Error> {
     let row = sqlx::query_as(
         "SELECT j.key, j.site, j.kind, substr(j.argument, 1, 100), j.created_at_ms, p.since_ms
          FROM jobs j JOIN privacy p ON p.site = j.site
-         WHERE j.id = $1 AND p.mask <> 0 AND j.kind NOT IN ('update', 'service-mode', 'script', 'profile', 'settings', 'bundle')",
+         WHERE j.id = $1 AND (p.mask & 15) <> 0 AND j.kind NOT IN ('update', 'service-mode', 'script', 'profile', 'settings', 'bundle')",
     );
     let row: Option<(i64, SiteKey, String, String, i64, i64)> =
         row.bind(id).fetch_optional(&mut **tx).await?;

@@ -15,7 +15,7 @@ pub mod tables;
 
 use std::time::Duration;
 
-use quire_coordinator::privacy::PrivacyMask;
+use quire_coordinator::privacy::{DISPLAY_BIT, PrivacyMask};
 use quire_proto::id::Millis;
 use sqlx::{Any, Transaction};
 use tokio_util::sync::CancellationToken;
@@ -78,17 +78,23 @@ pub(crate) async fn record_mask(
     now: Millis,
 ) -> Result<(), AdminStoreError> {
     let mask = i64::from(PrivacyMask::from_bits(mask).bits());
-    let known: Vec<(SiteKey, i64, i64)> = sqlx::query_as(
-        "SELECT s.key, coalesce(p.mask, 0), coalesce(p.forget, 0) FROM sites s LEFT JOIN privacy p ON p.site = s.key
+    let known: Vec<(SiteKey, i64, i64, i64)> = sqlx::query_as(
+        "SELECT s.key, coalesce(p.mask, 0), coalesce(p.forget, 0), s.reading_count
+         FROM sites s LEFT JOIN privacy p ON p.site = s.key
          WHERE s.cluster_id = (SELECT cluster_id FROM sites WHERE key = $1)",
     )
     .bind(site)
     .fetch_all(&mut **tx)
     .await?;
 
-    for (key, old_mask, old_forget) in known.into_iter().filter(|(_, old_mask, _)| *old_mask != mask) {
+    for (key, old_mask, old_forget, readings) in known.into_iter().filter(|known| known.1 != mask) {
         let added = mask & !old_mask;
-        let forget = (old_forget | added) & mask;
+        let mut forget = (old_forget | added) & mask;
+        if readings == 0 {
+            // Every new site withholds panel texts, and forgetting ends with a rewrite of SQLite's file.
+            forget &= !i64::from(DISPLAY_BIT);
+        }
+
         if added == 0 {
             let update = sqlx::query("UPDATE privacy SET mask = $1, forget = $2 WHERE site = $3");
             update.bind(mask).bind(forget).bind(key).execute(&mut **tx).await?;
@@ -99,7 +105,9 @@ pub(crate) async fn record_mask(
                      since_ms = excluded.since_ms, step = 0, after_key = 0, after_id = ''",
             );
             restart.bind(mask).bind(forget).bind(key).bind(int(now.0)?).execute(&mut **tx).await?;
-            tables::drop_report(tx, key).await?;
+            if !stored_mask(added).is_empty() {
+                tables::drop_report(tx, key).await?;
+            }
         }
     }
     Ok(())
@@ -127,7 +135,7 @@ async fn forget_batch(store: &AdminStore) -> Result<bool, AdminStoreError> {
     let next: Option<(SiteKey, i64)> = next.fetch_optional(&store.streams).await?;
     let Some((site, step)) = next else { return Ok(false) };
     if usize::try_from(step).is_ok_and(|step| step >= STEPS.len()) {
-        return finish_forgetting(store, site, step).await;
+        return finish_forgetting(store, step).await;
     }
 
     let mut tx = store.begin().await?;
@@ -168,17 +176,21 @@ async fn forget_batch(store: &AdminStore) -> Result<bool, AdminStoreError> {
     Ok(true)
 }
 
-/// Erases the old rows from the database's files, and ends the forgetting. Returns false while a reader still needs
-/// them.
-async fn finish_forgetting(store: &AdminStore, site: SiteKey, step: i64) -> Result<bool, AdminStoreError> {
+/// Erases the old rows from the database's files, and ends the forgetting of all sites that are past the last step.
+/// Returns false while a reader still needs the rows.
+async fn finish_forgetting(store: &AdminStore, step: i64) -> Result<bool, AdminStoreError> {
+    let sites = sqlx::query_scalar("SELECT site FROM privacy WHERE forget <> 0 AND step = $1").bind(step);
+    let sites: Vec<SiteKey> = sites.fetch_all(&store.streams).await?;
     if !store.erase_old_rows().await? {
         tokio::time::sleep(READER_PAUSE).await;
         return Ok(false);
     }
 
-    let done = sqlx::query("UPDATE privacy SET forget = 0 WHERE site = $1 AND step = $2");
-    store.execute(done.bind(site).bind(step)).await?;
-    tracing::info!(site = site.0, "privacy cleanup finished: the fields that a site masks are forgotten");
+    for site in sites {
+        let done = sqlx::query("UPDATE privacy SET forget = 0 WHERE site = $1 AND step = $2");
+        store.execute(done.bind(site).bind(step)).await?;
+        tracing::info!(site = site.0, "privacy cleanup finished: the fields that a site masks are forgotten");
+    }
     store.notify_changed();
     Ok(true)
 }

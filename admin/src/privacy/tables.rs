@@ -149,6 +149,14 @@ pub(super) struct Forgetting<'t> {
 
 impl Forgetting<'_> {
     pub(super) async fn run(mut self, step: ForgetStep) -> BatchEnd {
+        let has_panel_texts = matches!(
+            step,
+            ForgetStep::Devices | ForgetStep::Alerts | ForgetStep::Conflicts | ForgetStep::Readings
+        );
+        if self.mask.is_empty() && !has_panel_texts {
+            return Ok(None);
+        }
+
         match step {
             ForgetStep::Bundles => self.delete_bundles().await,
             ForgetStep::Jobs => self.clear_jobs().await,
@@ -267,7 +275,9 @@ impl Forgetting<'_> {
             }
             let update = update.bind(row.unit).bind(address).bind(sort_key).bind(search);
 
-            supplies::forget_names(self.tx, self.site, &id).await?;
+            if !self.mask.is_empty() {
+                supplies::forget_names(self.tx, self.site, &id).await?;
+            }
             update.bind(row.reading.to_vec()).bind(self.site).bind(id).execute(&mut **self.tx).await?;
         }
 
@@ -403,6 +413,7 @@ impl Forgetting<'_> {
             let mut entry = OutboxEntry::decode(stored.as_slice()).unwrap_or_default();
             mask_entry(&MaskedValues::new(self.mask), &mut entry);
             if let Some(row) = entry.row.as_mut()
+                && !self.mask.is_empty()
                 && !faces::is_opaque(&row.face)
             {
                 row.face.clear();

@@ -23,7 +23,7 @@ use quire_proto::upstream::Hello;
 
 use crate::site::{AdminFixture, database};
 
-const ALL: PrivacyMask = PrivacyMask { name: true, location: true, address: true, mac: true };
+const ALL: PrivacyMask = PrivacyMask { name: true, location: true, address: true, mac: true, display: true };
 /// More readings than the server forgets in one batch.
 const READINGS: u64 = 230;
 const MASKED: [&[u8]; 7] = [
@@ -257,4 +257,41 @@ async fn privacy_mask_erases_only_the_masked_field_and_only_for_its_own_site() {
     let search = DeviceQuery { text: Some("linden".to_owned()), limit: 10, ..DeviceQuery::default() };
     assert_eq!(admin.store.count_devices(&search).await.unwrap(), 1);
     admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn upgraded_site_makes_the_server_erase_its_panel_texts_and_nothing_else() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = crate::site::open(dir.path()).await;
+    let site = EnrolledSite::new(&store, "acme", &[7; 16], at("2023-12-05")).await.unwrap();
+    let stream = open(&site, PrivacyMask::default(), "2023-12-05").await;
+
+    let with_panel_text = |n| {
+        let mut entry = reading(7, n);
+        let row = entry.row.as_mut().unwrap();
+        let display = Some("412 typed-by-hand.docx".to_owned());
+        row.reading = convert::encode(&Reading { display, ..convert::decode(&row.reading).unwrap() });
+        entry
+    };
+    let what = "M404: idle, display 412 former-room.docx".to_owned();
+    let alert =
+        AlertNews { id: "a".into(), rule: "Panel".into(), device: "d0".into(), what, ..Default::default() };
+    let alert = OutboxEntry { alert: Some(alert), ..OutboxEntry::default() };
+    let next =
+        send(&stream, 1, (0..READINGS).map(with_panel_text).chain([alert]).collect(), "2023-12-30").await;
+    database::execute(dir.path(), "UPDATE history SET compacted_through = 1000000").await;
+    let december = usage(&store, "2023-12-01", "2024-01-01").await;
+    assert_eq!(stored_values(dir.path()).await, MASKED);
+
+    let stream = open(&site, PrivacyMask { display: true, ..PrivacyMask::default() }, "2023-12-30").await;
+    let admin = AdminFixture::start(dir.path()).await;
+    wait_until_forgotten(&admin).await;
+
+    let kept: Vec<&[u8]> = [&MASKED[..2], &MASKED[4..]].concat();
+    assert_eq!(stored_values(dir.path()).await, kept);
+    assert_eq!(usage(&store, "2023-12-01", "2024-01-01").await, december);
+
+    // The site sends an unacknowledged reading again, now without the text.
+    send(&stream, next, vec![reading(7, READINGS - 1)], "2023-12-30").await;
+    assert_eq!(store.count_readings(None).await.unwrap(), READINGS);
 }

@@ -116,7 +116,7 @@ macro_rules! fields {
                 match self { $($(Field::$scope($of::$field) => $since,)*)* }
             }
 
-            /// The words of `[privacy] mask` whose values a condition on this field can reveal.
+            /// The words of `[privacy] mask` whose values a condition on this field can reveal; `display` for the panel's text.
             pub(crate) fn masks(self) -> &'static [&'static str] {
                 match self { $($(Field::$scope($of::$field) => &$masks,)*)* }
             }
@@ -155,7 +155,7 @@ fields! {
         /// The problems that it reports, such as a paper jam.
         Conditions = "conditions", Words, MIN_CLUSTER_VERSION, [];
         /// The text on its panel, which may show a user, a document or the printer's address.
-        Display = "display", Text, MIN_CLUSTER_VERSION, ["name", "address"];
+        Display = "display", Text, MIN_CLUSTER_VERSION, ["display", "name", "address"];
         /// All pages that the print engine produced.
         Total = "counters.total", Number, MIN_CLUSTER_VERSION, [];
         /// The black-only part of the total.

@@ -12,6 +12,7 @@ pub(crate) fn set_mask(
     meta: &mut Meta,
     settings: &PutSettings,
 ) -> Result<(), TableError> {
+    meta.sends_display = settings.sends_display;
     if settings.mask == meta.mask {
         return Ok(());
     }

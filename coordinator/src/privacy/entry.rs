@@ -53,16 +53,8 @@ impl<'a, T: TableRead> EntryMasker<'a, T> {
 
     /// Masks an encoded outbox entry for sending.
     pub fn encoded(&mut self, hash: KeyedHash<'_>, encoded: Bytes) -> Result<Bytes, TableError> {
-        let was_never_masked = self.meta.mask == 0 && self.meta.pseudonym_key.is_empty();
-        if was_never_masked && self.meta.hide.is_empty() {
-            return Ok(encoded);
-        }
-
-        let clear = OutboxEntry::decode(encoded.clone())
+        let clear = OutboxEntry::decode(encoded)
             .map_err(|reason| TableError::Damaged { table: Table::Outbox, reason })?;
-        if was_never_masked && clear.alert.is_none() {
-            return Ok(encoded);
-        }
         Ok(self.entry(hash, clear)?.encode_to_vec().into())
     }
 
@@ -86,7 +78,8 @@ impl<'a, T: TableRead> EntryMasker<'a, T> {
     }
 
     fn entry(&mut self, hash: KeyedHash<'_>, mut entry: OutboxEntry) -> Result<OutboxEntry, TableError> {
-        if let Some(alert) = &mut entry.alert {
+        let has_private_settings = self.meta.mask != 0 || !self.meta.hide.is_empty();
+        if let Some(alert) = entry.alert.as_mut().filter(|_| has_private_settings) {
             self.redact_settings_in(alert)?;
         }
         mask_outgoing(self.tables, self.meta, hash, entry)
@@ -126,12 +119,13 @@ fn mask_outgoing(
     hash: KeyedHash<'_>,
     mut entry: OutboxEntry,
 ) -> Result<OutboxEntry, TableError> {
+    let mut values = MaskedValues::new(PrivacyMask::of_site(meta));
     if meta.mask == 0 && meta.pseudonym_key.is_empty() {
+        mask_entry(&values, &mut entry);
         return Ok(entry);
     }
 
     let device: Option<DeviceRow> = tables.row(Table::Devices, device_id(&entry).as_bytes())?;
-    let mut values = MaskedValues::new(PrivacyMask::from_bits(meta.mask));
     if let Some(device) = &device {
         add_device(&mut values, device);
     }
@@ -220,14 +214,10 @@ fn find_anchors(
 
 /// Masks everything in an entry except its faces. `values` are the masked values of its device.
 pub fn mask_entry(values: &MaskedValues, entry: &mut OutboxEntry) {
-    if values.mask().is_empty() {
-        return;
-    }
-
     if let Some(row) = &mut entry.row {
         mask_row(values, row);
     }
-    if let Some(news) = &mut entry.news {
+    if let Some(news) = entry.news.as_mut().filter(|_| !values.mask().is_empty()) {
         let mut values = values.clone();
         values.add_typed(&news.typed);
         news.typed.retain(|typed| !values.mask().covers(&typed.field));
@@ -247,6 +237,13 @@ pub fn mask_entry(values: &MaskedValues, entry: &mut OutboxEntry) {
 
 /// Masks a reading with its address and unit.
 pub fn mask_row(values: &MaskedValues, row: &mut ReadingRow) {
+    if values.mask().is_empty() {
+        if values.mask().display {
+            remove_display(row);
+        }
+        return;
+    }
+
     let mut values = values.clone();
     values.add_address(&row.address);
     row.reading = mask_reading(values.clone(), &row.reading);
@@ -256,6 +253,15 @@ pub fn mask_row(values: &MaskedValues, row: &mut ReadingRow) {
         if let Some((zone, _)) = row.unit.split_once(':') {
             row.unit = format!("{zone}:{MASK_PLACEHOLDER}");
         }
+    }
+}
+
+/// Removes only the panel's text. A reading without one stays as it is, byte for byte.
+fn remove_display(row: &mut ReadingRow) {
+    if let Ok(mut reading) = reading_wire::Reading::decode(row.reading.clone())
+        && reading.display.take().is_some()
+    {
+        row.reading = reading.encode_to_vec().into();
     }
 }
 

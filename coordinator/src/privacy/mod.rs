@@ -1,4 +1,4 @@
-//! `[privacy] mask`: removal of names, locations, addresses and MAC addresses from what the Web Admin gets.
+//! `[privacy]`: removal of panel texts, names, locations, addresses and MAC addresses from what the Web Admin gets.
 //!
 //! `text` and `addresses` find masked values in free text, and `settings` classifies the keys of the settings. `entry`
 //! masks outbox entries, `site` masks reports and settings with the values of all devices, and `apply` stores the mask.
@@ -22,6 +22,8 @@ pub mod text;
 mod settings_tests;
 #[cfg(test)]
 mod tests;
+
+use quire_proto::store::Meta;
 
 /// Replaces a masked value in a reading or an alert.
 pub const MASK_PLACEHOLDER: &str = "…";
@@ -58,23 +60,34 @@ pub struct PrivacyMask {
     /// IP addresses and prefixes.
     pub address: bool,
     pub mac: bool,
+    /// The panel's text, which stays on site by default. It is no word of `mask`, and withholds nothing else.
+    pub display: bool,
 }
 
+/// The bit of [`PrivacyMask::display`] in the stored form.
+pub const DISPLAY_BIT: u32 = 16;
+
 impl PrivacyMask {
+    /// What a site withholds.
+    pub fn of_site(meta: &Meta) -> Self {
+        PrivacyMask { display: !meta.sends_display, ..PrivacyMask::from_bits(meta.mask) }
+    }
+
     /// The stored form.
     pub fn bits(self) -> u32 {
-        self.flags().iter().rev().fold(0, |bits, flag| bits << 1 | u32::from(*flag))
+        let words = self.flags().iter().rev().fold(0, |bits, flag| bits << 1 | u32::from(*flag));
+        if self.display { words | DISPLAY_BIT } else { words }
     }
 
     /// Reads the stored form, and ignores bits of later versions.
     pub fn from_bits(bits: u32) -> Self {
-        let [name, location, address, mac] = [1, 2, 4, 8].map(|bit| bits & bit != 0);
-        PrivacyMask { name, location, address, mac }
+        let [name, location, address, mac, display] = [1, 2, 4, 8, DISPLAY_BIT].map(|bit| bits & bit != 0);
+        PrivacyMask { name, location, address, mac, display }
     }
 
-    /// Whether nothing is masked.
+    /// Whether it has no word of `mask`. The panel's text may still be withheld.
     pub fn is_empty(self) -> bool {
-        self == PrivacyMask::default()
+        !self.flags().contains(&true)
     }
 
     /// The masked fields as the settings spell them.
@@ -89,7 +102,7 @@ impl PrivacyMask {
 
     /// Whether the field of this name is masked.
     pub fn covers(self, field: &str) -> bool {
-        self.words().contains(&field) || (self.name && field == "display")
+        self.words().contains(&field) || (field == "display" && (self.display || self.name))
     }
 
     fn flags(self) -> [bool; 4] {

@@ -59,7 +59,7 @@ pub(super) const KEYS: &[(&str, KeyClass, &[&str])] = &[
     ("mail", KeyClass::Text, &["from", "user", "client_id"]),
     ("upstream", KeyClass::Text, &["mode", "check_in"]),
     ("remote", KeyClass::Text, &["deny", "may_lift", "private_targets"]),
-    ("privacy", KeyClass::Text, &["mask", "send_exposure"]),
+    ("privacy", KeyClass::Text, &["mask", "send_display", "send_exposure"]),
     ("update", KeyClass::Text, &["window", "rate"]),
     ("exposure", KeyClass::Text, &["check"]),
     ("cluster", KeyClass::Text, &["remove_after"]),

@@ -1,15 +1,17 @@
 //! Tests of masking in texts, readings, alerts and settings.
 
+use prost::Message as _;
 use quire_proto::convert;
 use quire_proto::reading::{Facts, Reading};
-use quire_proto::store::{AlertNews, ReadingRow};
+use quire_proto::store::{AlertNews, Meta, OutboxEntry, ReadingRow};
 
 use super::PrivacyMask;
-use super::entry::{mask_alert, mask_row};
+use super::entry::{EntryMasker, mask_alert, mask_row};
 use super::text::MaskedValues;
 use crate::identity::controller::is_controller;
+use crate::store::tables::MemoryTables;
 
-const ALL: PrivacyMask = PrivacyMask { name: true, location: true, address: true, mac: true };
+const ALL: PrivacyMask = PrivacyMask { name: true, location: true, address: true, mac: true, display: true };
 
 fn facts() -> Facts {
     let text = |text: &str| Some(text.to_owned());
@@ -55,7 +57,7 @@ fn masked(mask: PrivacyMask, facts: Facts) -> (ReadingRow, Reading) {
 fn privacy_mask_round_trips_through_its_stored_bits() {
     assert_eq!(PrivacyMask::from_bits(1 | 4).words(), ["name", "address"]);
     assert_eq!(PrivacyMask::from_bits(2 | 8).words(), ["location", "mac"]);
-    assert!((0..16).all(|bits| PrivacyMask::from_bits(bits).bits() == bits));
+    assert!((0..32).all(|bits| PrivacyMask::from_bits(bits).bits() == bits));
 }
 
 #[test]
@@ -152,4 +154,28 @@ fn privacy_mask_covers_the_name_of_a_rule_unless_it_is_built_in() {
         mask_alert(&values, &mut alert);
         assert_eq!(alert.rule, expected);
     }
+}
+
+#[test]
+fn site_without_privacy_settings_sends_everything_but_the_panels_text() {
+    let sent = |meta: &Meta, entry: &OutboxEntry| {
+        let tables = MemoryTables::default();
+        let masked =
+            EntryMasker::new(&tables, meta).encoded(&|_| String::new(), entry.encode_to_vec().into());
+        OutboxEntry::decode(masked.unwrap()).unwrap()
+    };
+    let entry = |display: Option<&str>| {
+        let facts = Facts { uuid: Some("e3248000-80ce-11db-8000-001ba9123456".to_owned()), ..facts() };
+        let reading =
+            Reading { facts: facts.into(), display: display.map(str::to_owned), ..Reading::default() };
+        let row =
+            ReadingRow { face: "sn:1".into(), reading: convert::encode(&reading), ..ReadingRow::default() };
+        let what = format!("Ward 3 at 10.1.2.3: idle, display {}", display.unwrap_or("…"));
+        let alert = AlertNews { what, ..AlertNews::default() };
+        OutboxEntry { row: Some(row), alert: Some(alert), ..OutboxEntry::default() }
+    };
+    let with_text = entry(Some("412 jsmith, Dismissal.docx"));
+
+    assert_eq!(sent(&Meta::default(), &with_text), entry(None));
+    assert_eq!(sent(&Meta { sends_display: true, ..Meta::default() }, &with_text), with_text);
 }

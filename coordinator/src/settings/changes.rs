@@ -291,9 +291,10 @@ fn diff_update(old: &UpdateSettings, new: &UpdateSettings, changes: &mut Vec<Str
 
 fn diff_privacy(old: &PrivacySettings, new: &PrivacySettings, changes: &mut Vec<String>) {
     // `words` covers the ignored fields.
-    let PrivacySettings { send_exposure, name: _, location: _, address: _, mac: _ } = new;
+    let PrivacySettings { send_display, send_exposure, name: _, location: _, address: _, mac: _ } = new;
 
     diff_value("privacy.mask", word_list(&old.words()), word_list(&new.words()), changes);
+    diff_value("privacy.send_display", old.send_display, send_display, changes);
     diff_value("privacy.send_exposure", old.send_exposure, send_exposure, changes);
 }
 

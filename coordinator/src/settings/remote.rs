@@ -5,7 +5,7 @@ use quire_proto::job_type::JobType;
 use super::form::{TomlField, TomlTable};
 use crate::calendar::hours::WorkingHours;
 use crate::calendar::local_time::SiteTimeZone;
-use crate::version::{VERSION_9, VERSION_10, VERSION_11};
+use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_18};
 
 /// The sections that settings from the Web Admin never change.
 pub(super) const SITE_SECTIONS: [&str; 5] = ["remote", "privacy", "update", "exposure", "cluster"];
@@ -61,6 +61,8 @@ pub struct PrivacySettings {
     /// The IP address.
     pub address: bool,
     pub mac: bool,
+    /// Whether the text on a printer's panel, which may name a user or a document, is sent to the Web Admin.
+    pub send_display: bool,
     /// Whether the findings of the exposure report are sent to the Web Admin.
     pub send_exposure: bool,
 }
@@ -69,6 +71,13 @@ impl PrivacySettings {
     /// The words of `mask`.
     pub fn words(&self) -> Vec<&'static str> {
         selected(&MASKABLE_FIELDS, &[self.name, self.location, self.address, self.mac])
+    }
+
+    /// The words of `mask`, and `display` if the panel's text stays on site.
+    pub(super) fn withheld(&self) -> Vec<&'static str> {
+        let mut words = self.words();
+        words.extend((!self.send_display).then_some("display"));
+        words
     }
 }
 
@@ -157,10 +166,12 @@ pub(super) fn privacy(mut table: TomlTable<'_>) -> PrivacySettings {
     let mask = read_words(table.take("mask").as_ref(), &MASKABLE_FIELDS);
     let send_exposure =
         table.take_since(VERSION_11, "send_exposure").and_then(|field| field.boolean()) == Some(true);
-    table.finish(&["mask", "send_exposure"]);
+    let send_display =
+        table.take_since(VERSION_18, "send_display").and_then(|field| field.boolean()) == Some(true);
+    table.finish(&["mask", "send_display", "send_exposure"]);
 
     let [name, location, address, mac] = MASKABLE_FIELDS.map(|field| mask.contains(&field));
-    PrivacySettings { name, location, address, mac, send_exposure }
+    PrivacySettings { name, location, address, mac, send_display, send_exposure }
 }
 
 /// Reads a list of words from `known`, and returns them in that order. Case does not matter, and `_` or a

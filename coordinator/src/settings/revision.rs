@@ -198,7 +198,7 @@ impl SettingsInForce<'_> {
 
     /// Refuses a new condition on a masked field: whether it raises an alert would reveal the value.
     fn check_masked_conditions(&self, next: &Settings) -> Result<(), RevisionError> {
-        let mask = self.settings.privacy.words();
+        let mask = self.settings.privacy.withheld();
         let is_new =
             |rule: &&AlertRule| self.settings.alerts.iter().all(|old| old.condition != rule.condition);
 

@@ -18,7 +18,7 @@ use crate::{alert, network};
 
 /// A command with the values that `apply` needs from the settings themselves. The proposer fills in the rest.
 pub fn derived_fields(settings: &Settings, cluster_version: u32) -> PutSettings {
-    let PrivacySettings { name, location, address, mac, send_exposure: _ } = settings.privacy;
+    let PrivacySettings { name, location, address, mac, send_display, send_exposure: _ } = settings.privacy;
     let to_strings = |prefixes: &[IpNet]| prefixes.iter().map(ToString::to_string).collect::<Vec<_>>();
 
     PutSettings {
@@ -26,7 +26,8 @@ pub fn derived_fields(settings: &Settings, cluster_version: u32) -> PutSettings 
         exclude: to_strings(&settings.discovery.exclude),
         expire_after_ms: settings.metering.expire_after_ms + settings.metering.hours.longest_pause_ms(),
         waits: alert::timer_hashes(settings, cluster_version),
-        mask: PrivacyMask { name, location, address, mac }.bits(),
+        mask: PrivacyMask { name, location, address, mac, display: false }.bits(),
+        sends_display: send_display,
         ..PutSettings::default()
     }
 }

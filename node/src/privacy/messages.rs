@@ -4,7 +4,7 @@
 //! decided here whether it can hold a masked value.
 
 use quire_coordinator::privacy::entry::FACE_PSEUDONYM_PREFIX;
-use quire_coordinator::privacy::has_token;
+use quire_coordinator::privacy::{PrivacyMask, has_token};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::message;
@@ -25,7 +25,12 @@ pub(crate) struct OutboundMask {
 
 impl OutboundMask {
     pub(crate) fn new(meta: &Meta) -> Self {
-        OutboundMask { bits: meta.mask }
+        OutboundMask { bits: PrivacyMask::of_site(meta).bits() }
+    }
+
+    /// Whether the site still has this mask.
+    pub(crate) fn is_current(&self, meta: &Meta) -> bool {
+        self.bits == PrivacyMask::of_site(meta).bits()
     }
 
     /// Masks a message with the mask in force.

@@ -26,6 +26,8 @@ use utoipa::ToSchema;
 pub(crate) struct PrivacySummary {
     /// The fields that stay on site.
     pub(crate) mask: Vec<&'static str>,
+    /// Whether the text on printers' panels is sent.
+    pub(crate) sends_display: bool,
     /// Without a Web Admin nothing is sent.
     pub(crate) enrolled: bool,
     /// Bytes that the cluster sent to the Web Admin, with TLS and HTTP/2.
@@ -41,6 +43,7 @@ impl PrivacySummary {
     pub(crate) fn of(meta: &Meta) -> Self {
         PrivacySummary {
             mask: PrivacyMask::from_bits(meta.mask).words(),
+            sends_display: !PrivacyMask::of_site(meta).covers("display"),
             enrolled: meta.upstream.is_some(),
             sent_bytes: traffic::sent_by_cluster(meta),
             sent_since: (meta.sent_since_ms > 0).then(|| Millis(meta.sent_since_ms).rfc3339()),

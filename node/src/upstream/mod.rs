@@ -143,7 +143,7 @@ async fn wait_for_next_attempt(cluster: &Cluster, pause: Duration) {
         let check_in = session::settings(cluster).upstream.check_in_ms;
         let members: Vec<u64> =
             rows::members(&tables).into_iter().flatten().map(|member| member.id).collect();
-        let enrolled = rows::meta(&tables).ok().map(|meta| (meta.upstream, meta.mask));
+        let enrolled = rows::meta(&tables).ok().map(|meta| (meta.upstream, meta.mask, meta.sends_display));
         let update = update::status(cluster).ok().flatten().map(|status| (status.enabled, status.state));
         (session::mode(cluster), enrolled, proxy_version(cluster), check_in, members, update)
     };

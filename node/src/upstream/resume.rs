@@ -74,7 +74,7 @@ pub(super) async fn replay(
     cluster: &Cluster,
     request: &Replay,
     epoch: Epoch,
-    mask: u32,
+    mask: &privacy::OutboundMask,
     up: &mpsc::Sender<FromSite>,
     down: &mut Streaming<ToSite>,
 ) -> anyhow::Result<UpstreamSessionEnd> {
@@ -87,7 +87,7 @@ pub(super) async fn replay(
             let tables = cluster.view();
             let meta = rows::meta(&tables)?;
             let mut page = replay.next_page(&tables)?;
-            if meta.mask != mask {
+            if !mask.is_current(&meta) {
                 return Ok(UpstreamSessionEnd::Changed);
             }
             for entry in &mut page.entries {

@@ -214,7 +214,7 @@ impl UpstreamSession {
 
         address::handle_welcome(&self.cluster, &self.enroll.url).await?;
         if let Some(request) = &welcome.replay {
-            return resume::replay(&self.cluster, request, self.epoch, mask.bits, &up, &mut down).await;
+            return resume::replay(&self.cluster, request, self.epoch, &mask, &up, &mut down).await;
         }
         self.exchange_notes(&welcome, &up).await?;
 
@@ -404,7 +404,7 @@ impl ActiveSession {
     async fn send_batches(&mut self) -> anyhow::Result<()> {
         let tables = self.session.cluster.view();
         let meta = rows::meta(&tables)?;
-        if meta.mask != self.mask.bits {
+        if !self.mask.is_current(&meta) {
             // The next stream's hello must announce the new mask first.
             return Ok(());
         }
@@ -439,7 +439,7 @@ impl ActiveSession {
         let current_mode = mode(&self.session.cluster);
         let meta = rows::meta(&self.session.cluster.view())?;
         let is_unchanged =
-            meta.upstream.as_ref() == Some(&self.session.enroll) && meta.mask == self.mask.bits;
+            meta.upstream.as_ref() == Some(&self.session.enroll) && self.mask.is_current(&meta);
         if current_mode != self.session.mode || !is_unchanged {
             self.send(Up::Goodbye(Goodbye {})).await?;
             return Ok(Some(UpstreamSessionEnd::Changed));
@@ -476,7 +476,7 @@ impl ActiveSession {
             }
             Some(Down::Resend(resend)) => {
                 // Under a new mask this stream is about to end, and the next one sends the entries.
-                if rows::meta(&self.session.cluster.view())?.mask == self.mask.bits
+                if self.mask.is_current(&rows::meta(&self.session.cluster.view())?)
                     && let Some(batch) = self.deltas.handle_resend(resend.first_seq)
                 {
                     self.send(Up::Batch(batch)).await?;

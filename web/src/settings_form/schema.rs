@@ -576,6 +576,13 @@ const PRIVACY: SectionSpec = SectionSpec {
     rows: None,
     fields: &[
         field("mask", "Never send to the Web Admin", Set(MASKS), "").doc("What [stays on site](privacy.md)."),
+        field(
+            "send_display",
+            "Send the text on printers' panels to the Web Admin",
+            Flag,
+            "It can name a user or a document.",
+        )
+        .doc("Send [the text on printers' panels](privacy.md#panel-texts) to the Web Admin."),
         field("send_exposure", "Send the exposure report to the Web Admin", Flag, "")
             .doc("Send the findings of the [exposure report](exposure.md) to the Web Admin."),
     ],

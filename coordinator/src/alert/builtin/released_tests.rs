@@ -102,7 +102,7 @@ fn released_fields_keep_their_cluster_version_and_masks() {
         "device.name 8 name+mac",
         "device.location 8 location",
         "device.lost_meters 16",
-        "display 8 name+address",
+        "display 8 display+name+address",
         "counters.large_mono 9",
         "counters.large_color 9",
         "unit.id 8 address",
