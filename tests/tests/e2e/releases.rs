@@ -92,11 +92,18 @@ const V16: Release = Release {
     portal_time: "2027-02-07T06:05:40Z",
     period: ["2027-01-03", "2027-01-05"],
 };
+const V17: Release = Release {
+    folder: "v17",
+    time: "2027-01-04T22:45:20Z",
+    postgres_time: "2027-01-04T22:46:20Z",
+    portal_time: "2027-02-07T22:46:20Z",
+    period: ["2027-01-03", "2027-01-05"],
+};
 /// Shortly after the last entry in the folder `history` of [`V13`].
 const HISTORY_TIME: &str = "2027-01-09T14:02:00Z";
-const RELEASES: [Release; 9] = [V8, V9, V10, V11, V12, V13, V14, V15, V16];
+const RELEASES: [Release; 10] = [V8, V9, V10, V11, V12, V13, V14, V15, V16, V17];
 /// The releases whose Web Admin makes backups.
-const RELEASES_WITH_BACKUPS: [Release; 7] = [V10, V11, V12, V13, V14, V15, V16];
+const RELEASES_WITH_BACKUPS: [Release; 8] = [V10, V11, V12, V13, V14, V15, V16, V17];
 
 const ADMIN_CONSOLE: &str = "127.0.0.1:8480";
 const NODES: [&str; 3] = ["n1", "n2", "n3"];

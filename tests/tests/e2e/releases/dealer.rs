@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    ADMIN_CONSOLE, FixtureSite, RELEASES_WITH_BACKUPS, V9, V10, V11, V12, V13, V14, V15, V16, contains,
+    ADMIN_CONSOLE, FixtureSite, RELEASES_WITH_BACKUPS, V9, V10, V11, V12, V13, V14, V15, V16, V17, contains,
     restore_into_both_databases,
 };
 
@@ -50,7 +50,7 @@ struct Facts {
 
 #[test]
 fn dealer_data_of_earlier_releases_opens_in_sqlite_without_loss() -> Result<()> {
-    for release in [V9, V10, V11, V12, V13, V14, V15, V16] {
+    for release in [V9, V10, V11, V12, V13, V14, V15, V16, V17] {
         let Some(mut site) = FixtureSite::unpack(release)? else { return Ok(()) };
         site.set_time(release.portal_time)?;
         site.extract("portal/data.tar.xz", "portal")?;
