@@ -486,11 +486,8 @@ impl JobRunner {
         }
 
         let text = zeroize::Zeroizing::new(restore_withheld(&self.cluster, &text)?.map_err(refusal)?);
-        let text = if job.base_version.is_some() && !job.merge {
-            zeroize::Zeroizing::new(keep_comments(&redact(&stored), &text))
-        } else {
-            text
-        };
+        let text =
+            if job.merge { text } else { zeroize::Zeroizing::new(keep_comments(&redact(&stored), &text)) };
 
         let change = SettingsChange {
             job: id,

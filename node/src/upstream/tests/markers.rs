@@ -183,6 +183,10 @@ async fn act_as_web_admin(cluster: &Cluster, stream: Stream) -> Vec<u8> {
     let unchanged = admin.send_settings("1", &reported).await;
     assert!(unchanged.ok, "{unchanged:?}");
     assert_eq!(stored(), before);
+    assert!(
+        settings_text::toml(&cluster.view()).unwrap().contains(&format!("# {NEVER_SENT}")),
+        "the site's comment"
+    );
 
     let unknown = admin.send_settings("2", "discovery.exclude = ['masked-0123abcd']").await;
     assert!(!unknown.ok && unknown.detail.contains("stands for no value in this place"), "{unknown:?}");
