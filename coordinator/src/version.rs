@@ -73,4 +73,5 @@ pub const VERSION_17: u32 = 17;
 
 /// Release 0.11.0.
 /// Adds `privacy.send_display`.
+/// Profiles are judged by their printers (`PrinterResults`), and their errors name the printer.
 pub const VERSION_18: u32 = 18;

@@ -1,6 +1,7 @@
 //! Template access to the JSON objects of `docs/api.md`: lookup by dotted path, and display formatting.
 
 use quire_proto::id::ANY_ZONE;
+use quire_proto::profile_mark::{PROFILE_PREFIX, TRIAL_PREFIX};
 use quire_proto::reading::{
     CHECKED_SPLIT_DOES_NOT_FIT, CounterField, EXTRA_COUNTERS, LIFE_COUNT_STANDS, SNMP_TOTAL_STANDS,
 };
@@ -47,7 +48,11 @@ fn protocol_names(via: &str) -> String {
 
 /// A key of `sources` in words: `counters.mono` is `Monochrome`.
 fn field_label(field: &str) -> String {
-    let key = field.trim_start_matches("counters.");
+    if let Some(name) = field.strip_prefix(PROFILE_PREFIX) {
+        return format!("Version of the profile “{name}”");
+    }
+
+    let key = field.trim_start_matches("counters.").trim_start_matches(TRIAL_PREFIX);
     if let Some(counter) = CounterField::from_name(key) {
         return counter.label().to_owned();
     }

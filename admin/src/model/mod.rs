@@ -17,6 +17,7 @@ mod key;
 pub mod legacy_messages;
 pub(crate) mod packed_reading;
 pub mod period;
+pub(crate) mod profile_pages;
 pub(crate) mod reading_id;
 mod restored_count;
 pub(crate) mod serial;

@@ -10,7 +10,7 @@ use quire_proto::reading::{Counters, LARGE_ONCE, LARGE_TWICE, Reading};
 use quire_proto::store::{Meter, Meters, Stand, Tally};
 
 use crate::model::units::{self, UsageByUnit};
-use crate::model::{period, restored_count, split_state};
+use crate::model::{period, profile_pages, restored_count, split_state};
 
 /// `Stand::counter` of the total.
 pub(crate) const TOTAL: u32 = 0;
@@ -60,8 +60,9 @@ pub(crate) fn advance(meters: &mut Vec<Meter>, last: &Tally, reading: &Reading, 
             unit: large_unit.filter(|_| counter == LARGE).unwrap_or(&confirmed.unit).to_owned(),
         })
     };
-    let mut tally = Tally { at_ms, stands: meters.iter().filter_map(to_stand).collect(), split: None };
+    let mut tally = Tally { at_ms, stands: meters.iter().filter_map(to_stand).collect(), ..Tally::default() };
     tally.split = split_state::advance(&tally, last, reading, meters, &events);
+    tally.profiles = profile_pages::advance(&tally, last, reading, &events);
 
     units::book(&mut tally, last);
     units::book_mono(&mut tally, last, reading);
@@ -356,7 +357,7 @@ mod tests {
     fn billed_page_counts_are_divided_among_devices_without_loss() {
         let tally = |used: [u64; 2]| {
             let stand = |(counter, used)| Stand { counter, used, ..Stand::default() };
-            Tally { at_ms: HOUR, stands: (0..).zip(used).map(stand).collect(), split: None }
+            Tally { at_ms: HOUR, stands: (0..).zip(used).map(stand).collect(), ..Tally::default() }
         };
         let uses = |tally: &Tally| -> Vec<u64> { tally.stands.iter().map(|stand| stand.used).collect() };
         let mut billed = tally([100, 9]);

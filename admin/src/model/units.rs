@@ -295,7 +295,7 @@ mod tests {
     fn page_counts_stored_by_the_first_release_keep_their_billed_totals() {
         let stored = |used, unit: &str| {
             let stands = vec![Stand { used, unit: unit.to_owned(), ..Stand::default() }];
-            tally::decode(&Tally { at_ms: 1, split: None, stands }.encode_to_vec())
+            tally::decode(&Tally { at_ms: 1, stands, ..Tally::default() }.encode_to_vec())
         };
 
         for (from, to, by_unit) in [
@@ -308,7 +308,8 @@ mod tests {
             assert_eq!(line(&stored(100, from), &stored(250, to)), (Some(150), by_unit), "{from} to {to}");
         }
 
-        let mut next = Tally { at_ms: 2, split: None, stands: vec![Stand { used: 130, ..Stand::default() }] };
+        let mut next =
+            Tally { at_ms: 2, stands: vec![Stand { used: 130, ..Stand::default() }], ..Tally::default() };
         book(&mut next, &stored(100, SHEETS));
         assert_eq!(line(&stored(40, SHEETS), &next), (Some(90), json!({"impressions": 30, "sheets": 60})));
     }
@@ -316,7 +317,8 @@ mod tests {
     #[test]
     fn late_reading_splits_sheet_and_impression_usage_between_adjacent_intervals() {
         let all = tallies(&[(500, SHEETS), (600, SHEETS), (9_000, ""), (9_150, "")]);
-        let mut late = Tally { at_ms: 2, split: None, stands: vec![Stand { used: 120, ..Stand::default() }] };
+        let mut late =
+            Tally { at_ms: 2, stands: vec![Stand { used: 120, ..Stand::default() }], ..Tally::default() };
 
         book_between(&mut late, &all[0], &all[3]);
 

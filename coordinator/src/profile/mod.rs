@@ -2,28 +2,31 @@
 //!
 //! This module applies the commands that put and remove profiles and report their runs. Every node runs the
 //! same source, identified by hash, after a trial on one node. The proposer checks that a source compiles;
-//! nothing here knows the language. `rollout` has the rules for when and how a trial ends.
+//! nothing here knows the language. `rollout` has the rules for when and how a trial ends, `printers` the results that
+//! they use, and `host` the choice of the trial's node.
 //!
 //! Invariant: a trial is decided in `state::apply`, from run counts that the nodes commit. No node's clock or
 //! memory decides alone.
 
+mod host;
+pub mod printers;
 pub mod rollout;
-
-use std::collections::BTreeMap;
 
 use quire_proto::id::NodeId;
 use quire_proto::message::{self, CodedMessage, SiteMessage};
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{
-    Meta, Outcome, ProfileMatches, PutScript, RemoveScript, ReportScripts, ScriptCount, ScriptRow,
-    ScriptRuns, ScriptTrial, ScriptVerdict, ScriptVersion,
+    Outcome, PutScript, RemoveScript, ReportScripts, ScriptCount, ScriptRow, ScriptRuns, ScriptTrial,
+    ScriptVerdict, ScriptVersion,
 };
 
 use crate::store::outcome::{audit, changed, refuse, rejected, storable_code};
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
-use crate::version::VERSION_11;
-use rollout::{RolloutVerdict, RunCounts};
+use crate::version::{VERSION_11, VERSION_18};
+use host::{choose_new_host, choose_node, matching_devices};
+use printers::PrinterSample;
+use rollout::{RolloutVerdict, RunCounts, VersionResults};
 
 /// The most profiles in a cluster. With three versions of 64 KB each that is at most 48 MB; in practice a few hundred
 /// KB.
@@ -31,10 +34,9 @@ pub const MAX_PROFILES: usize = 256;
 /// Size limit of a source. A device family's profile has 2 to 5 KB.
 pub const MAX_SOURCE_BYTES: usize = 64 * 1024;
 
-/// The version that a node must run: the one on trial if this node hosts the trial, or else the active one.
-pub fn version_for_node(row: &ScriptRow, node: NodeId) -> Option<ScriptVersion> {
-    let on_trial = row.trial.as_ref().filter(|trial| trial.node == node.0);
-    on_trial.and_then(|trial| trial.version.clone()).or_else(|| active_version(row))
+/// The version on trial, if this node hosts the trial. The node runs it beside the active one, and stores none of its values.
+pub fn trial_version(row: &ScriptRow, node: NodeId) -> Option<ScriptVersion> {
+    row.trial.as_ref().filter(|trial| trial.node == node.0)?.version.clone()
 }
 
 /// The active version; `None` while the first version is on trial, or after it was rolled back.
@@ -47,11 +49,13 @@ pub fn active_version(row: &ScriptRow) -> Option<ScriptVersion> {
         by: row.by.clone(),
         index: row.index,
         counts: row.counts.clone(),
+        printers: row.printers.clone(),
     })
 }
 
 fn set_active_version(row: &mut ScriptRow, version: Option<ScriptVersion>) {
-    let ScriptVersion { version, source, sha256, put_at_ms, by, index, counts } = version.unwrap_or_default();
+    let ScriptVersion { version, source, sha256, put_at_ms, by, index, counts, printers } =
+        version.unwrap_or_default();
     row.version = version;
     row.source = source;
     row.sha256 = sha256;
@@ -59,6 +63,7 @@ fn set_active_version(row: &mut ScriptRow, version: Option<ScriptVersion>) {
     row.by = by;
     row.index = index;
     row.counts = counts;
+    row.printers = printers;
 }
 
 /// The runs of a version, summed over all nodes.
@@ -68,9 +73,10 @@ pub fn total_runs(counts: &[ScriptCount]) -> RunCounts {
 }
 
 /// The error of a version's failed run, from the node that reported last. Empty if no run failed.
-fn last_error(counts: &[ScriptCount]) -> String {
+fn last_error(counts: &[ScriptCount]) -> RunError {
     let failed = counts.iter().filter(|count| !count.error.is_empty());
-    failed.max_by_key(|count| count.serial).map(|count| count.error.clone()).unwrap_or_default()
+    let last = failed.max_by_key(|count| count.serial);
+    last.map(|count| RunError { text: count.error.clone(), ip: count.error_ip.clone() }).unwrap_or_default()
 }
 
 /// Stores a new version. It goes on trial, unless `put.now` is set or no node can host a trial.
@@ -112,6 +118,7 @@ pub(crate) fn put(
         by: put.by.clone(),
         index,
         counts: Vec::new(),
+        printers: None,
     };
     row.refused = None;
     let replaced = active_version(&row).map(|old| format!(" over {}", old.version)).unwrap_or_default();
@@ -178,7 +185,7 @@ pub(crate) fn report(
     for runs in &report.runs {
         let Some(mut row) = tables.row::<ScriptRow>(Table::Scripts, runs.name.as_bytes())? else { continue };
         let was_untested = is_waiting_for_run(&row);
-        add_runs(&mut row, report, runs);
+        add_runs(&mut row, report, runs, counts_printers(tables)?);
         if was_untested
             && !is_waiting_for_run(&row)
             && let Some(trial) = &mut row.trial
@@ -221,12 +228,17 @@ fn supports_matches(tables: &Overlay<'_>) -> Result<bool, TableError> {
     Ok(rows::meta(tables)?.cluster_version >= VERSION_11)
 }
 
+/// Whether the cluster version stores the results of each printer.
+fn counts_printers(tables: &Overlay<'_>) -> Result<bool, TableError> {
+    Ok(rows::meta(tables)?.cluster_version >= VERSION_18)
+}
+
 /// Adds reported runs to the reporting node's count. A repeated report is recognised by its serial and ignored.
-fn add_runs(row: &mut ScriptRow, report: &ReportScripts, runs: &ScriptRuns) {
+fn add_runs(row: &mut ScriptRow, report: &ReportScripts, runs: &ScriptRuns, counts_printers: bool) {
     let on_trial = row.trial.as_mut().and_then(|trial| trial.version.as_mut());
-    let counts = match on_trial.filter(|version| version.sha256 == runs.sha256) {
-        Some(version) => &mut version.counts,
-        None if row.sha256 == runs.sha256 => &mut row.counts,
+    let (counts, printers) = match on_trial.filter(|version| version.sha256 == runs.sha256) {
+        Some(version) => (&mut version.counts, &mut version.printers),
+        None if row.sha256 == runs.sha256 => (&mut row.counts, &mut row.printers),
         // The runs are of a version that is gone.
         None => return,
     };
@@ -237,13 +249,22 @@ fn add_runs(row: &mut ScriptRow, report: &ReportScripts, runs: &ScriptRuns) {
     });
     let count = &mut counts[at];
 
-    if report.serial > count.serial {
-        count.serial = report.serial;
-        count.runs = count.runs.saturating_add(runs.runs);
-        count.failures = count.failures.saturating_add(runs.failures.min(runs.runs));
-        if !runs.error.is_empty() {
-            count.error.clone_from(&runs.error);
-        }
+    if report.serial <= count.serial {
+        return;
+    }
+
+    count.serial = report.serial;
+    count.runs = count.runs.saturating_add(runs.runs);
+    count.failures = count.failures.saturating_add(runs.failures.min(runs.runs));
+    if !runs.error.is_empty() {
+        count.error.clone_from(&runs.error);
+        count.error_ip = if counts_printers { runs.error_ip.clone() } else { String::new() };
+    }
+
+    if let Some(reported) = runs.printers.as_ref().filter(|_| counts_printers) {
+        let mut sample = PrinterSample::of(printers.as_ref());
+        sample.add(reported);
+        *printers = Some(sample.to_results(reported.replaces_built_in));
     }
 }
 
@@ -268,14 +289,22 @@ fn evaluate_rollout(
     row: &mut ScriptRow,
     at_ms: u64,
 ) -> Result<Option<String>, TableError> {
-    let Some(trial) = row.trial.clone() else { return Ok(roll_back_if_failing(row, at_ms)) };
+    let counts_printers = counts_printers(tables)?;
+    let Some(trial) = row.trial.clone() else { return Ok(roll_back_if_failing(row, counts_printers, at_ms)) };
     let version = trial.version.unwrap_or_default();
+    let active = active_version(row);
     let new = total_runs(&version.counts);
-    let old = total_runs(&row.counts);
     let age_ms = at_ms.saturating_sub(trial.since_ms);
 
     let is_untested = is_waiting_for_run(row) && age_ms < rollout::MAX_UNTESTED_MS;
-    let verdict = if is_untested { RolloutVerdict::Wait } else { rollout::evaluate_trial(new, old, age_ms) };
+    let verdict = if is_untested {
+        RolloutVerdict::Wait
+    } else if counts_printers {
+        results_of(&version, active.as_ref())
+            .judge_trial(matching_devices(&trial.matches, trial.node), age_ms)
+    } else {
+        rollout::evaluate_trial(new, total_runs(&row.counts), age_ms)
+    };
 
     let name = row.name.clone();
     let number = version.version.clone();
@@ -288,7 +317,8 @@ fn evaluate_rollout(
         }
         RolloutVerdict::RollBack => {
             row.trial = None;
-            Ok(Some(record_rollback(row, &version, old, at_ms)))
+            let why = rollback_reason(&version, active.as_ref(), counts_printers);
+            Ok(Some(withdraw(row, &version, why, at_ms).text))
         }
         RolloutVerdict::Wait => {
             let matches = trial.matches;
@@ -301,44 +331,38 @@ fn evaluate_rollout(
     }
 }
 
-/// The id and name of the node that a running trial must move to. `None` if it stays on `host`.
-fn choose_new_host(
-    tables: &Overlay<'_>,
-    host: u64,
-    matches: &[ProfileMatches],
-    has_run: bool,
-) -> Result<Option<(u64, String)>, TableError> {
-    let can_host = can_host_trial(tables, host)?;
-    // A node that reads no matching device cannot test the version, but another node may.
-    let can_test = if has_run {
-        true
-    } else if matches.is_empty() {
-        devices_per_node(tables)?.get(&host).is_some_and(|devices| *devices > 0)
-    } else {
-        matching_devices(matches, host) > 0
-    };
-    if can_host && can_test {
-        return Ok(None);
-    }
+fn results_of(version: &ScriptVersion, before: Option<&ScriptVersion>) -> VersionResults {
+    let replaces_built_in = version.printers.as_ref().is_some_and(|printers| printers.replaces_built_in);
+    let uploaded = before.map(|before| PrinterSample::of(before.printers.as_ref()));
 
-    let excluded = if can_host { None } else { Some(host) };
-    let best = choose_node(tables, matches, excluded)?;
-    Ok(best.filter(|(node, _)| *node != host))
+    VersionResults {
+        runs: total_runs(&version.counts),
+        printers: PrinterSample::of(version.printers.as_ref()),
+        before: uploaded.or_else(|| replaces_built_in.then(PrinterSample::default)),
+    }
 }
 
-/// Rolls back the active version if it fails more often than its predecessor.
-fn roll_back_if_failing(row: &mut ScriptRow, at_ms: u64) -> Option<String> {
+/// Rolls back the active version if it is worse than its predecessor.
+fn roll_back_if_failing(row: &mut ScriptRow, counts_printers: bool, at_ms: u64) -> Option<String> {
     let version = active_version(row)?;
-    let old = row.before.as_ref().map(|before| total_runs(&before.counts)).unwrap_or_default();
-
-    match rollout::evaluate_active(total_runs(&version.counts), old) {
-        RolloutVerdict::RollBack => {
-            let before = row.before.take();
-            set_active_version(row, before);
-            Some(record_rollback(row, &version, old, at_ms))
-        }
-        RolloutVerdict::Wait | RolloutVerdict::Keep => None,
+    let is_failing = if counts_printers {
+        results_of(&version, row.before.as_ref()).needs_rollback()
+    } else {
+        rollout::evaluate_active(total_runs(&version.counts), runs_of(row.before.as_ref()))
+            == RolloutVerdict::RollBack
+    };
+    if !is_failing {
+        return None;
     }
+
+    let before = row.before.take();
+    let why = rollback_reason(&version, before.as_ref(), counts_printers);
+    set_active_version(row, before);
+    Some(withdraw(row, &version, why, at_ms).text)
+}
+
+fn runs_of(version: Option<&ScriptVersion>) -> RunCounts {
+    version.map(|version| total_runs(&version.counts)).unwrap_or_default()
 }
 
 fn promote(row: &mut ScriptRow, version: ScriptVersion) {
@@ -346,16 +370,27 @@ fn promote(row: &mut ScriptRow, version: ScriptVersion) {
     set_active_version(row, Some(version));
 }
 
-fn record_rollback(row: &mut ScriptRow, version: &ScriptVersion, old: RunCounts, at_ms: u64) -> String {
-    let RunCounts { runs, failures } = total_runs(&version.counts);
-    let why = message::profile_failing(failures, runs, old.failures, old.runs);
-    withdraw(row, version, why, at_ms).text
+fn rollback_reason(
+    version: &ScriptVersion,
+    before: Option<&ScriptVersion>,
+    counts_printers: bool,
+) -> SiteMessage {
+    let printers = PrinterSample::of(version.printers.as_ref());
+    // A trial may have had all its runs before the cluster was upgraded.
+    if counts_printers && printers.count() > 0 {
+        return message::profile_failing_printers(printers.failing(), printers.count());
+    }
+
+    let new = total_runs(&version.counts);
+    let old = runs_of(before);
+    message::profile_failing(new.failures, new.runs, old.failures, old.runs)
 }
 
 /// Records that a version is no longer used. Returns the text for the audit.
 fn withdraw(row: &mut ScriptRow, version: &ScriptVersion, why: SiteMessage, at_ms: u64) -> SiteMessage {
     let RunCounts { runs, failures } = total_runs(&version.counts);
     let what = message::profile_taken_back(&row.name, &version.version, &why);
+    let error = last_error(&version.counts);
     row.refused = Some(ScriptVerdict {
         version: version.version.clone(),
         sha256: version.sha256.clone(),
@@ -364,57 +399,10 @@ fn withdraw(row: &mut ScriptRow, version: &ScriptVersion, why: SiteMessage, at_m
         at_ms,
         runs,
         failures,
-        error: last_error(&version.counts),
+        error: error.text,
+        error_ip: error.ip,
     });
     what
-}
-
-/// True if the node is alive, and neither a witness nor draining.
-fn can_host_trial(tables: &Overlay<'_>, node: u64) -> Result<bool, TableError> {
-    let meta = rows::meta(tables)?;
-    let member = rows::member(tables, NodeId(node))?;
-    Ok(member.is_some_and(|member| !member.witness && !member.draining && is_heard(&meta, node)))
-}
-
-/// Whether the leader hears from the node, according to its claim. Until a claim has listed any node, all count as
-/// heard.
-fn is_heard(meta: &Meta, node: u64) -> bool {
-    meta.heard.is_empty() || rows::node_liveness(meta, node).is_some()
-}
-
-/// How many devices each node reads.
-fn devices_per_node(tables: &Overlay<'_>) -> Result<BTreeMap<u64, u64>, TableError> {
-    let mut devices = BTreeMap::new();
-    for unit in rows::units(tables)? {
-        *devices.entry(unit.node).or_default() += u64::from(unit.devices);
-    }
-    Ok(devices)
-}
-
-fn matching_devices(matches: &[ProfileMatches], node: u64) -> u64 {
-    matches.iter().find(|matches| matches.node == node).map_or(0, |matches| matches.devices)
-}
-
-/// The id and name of the best node for a trial: the one with the most matching devices, then the one with the most
-/// devices, then the oldest.
-fn choose_node(
-    tables: &Overlay<'_>,
-    matches: &[ProfileMatches],
-    excluded: Option<u64>,
-) -> Result<Option<(u64, String)>, TableError> {
-    let devices = devices_per_node(tables)?;
-    let meta = rows::meta(tables)?;
-    let members = rows::members(tables)?;
-
-    let candidates = members.into_iter().filter(|member| {
-        !member.witness && !member.draining && Some(member.id) != excluded && is_heard(&meta, member.id)
-    });
-    let best = candidates.max_by_key(|member| {
-        let device_count = devices.get(&member.id).copied().unwrap_or(0);
-        (matching_devices(matches, member.id), device_count, std::cmp::Reverse(member.id))
-    });
-
-    Ok(best.map(|member| (member.id, member.name)))
 }
 
 fn save(tables: &mut Overlay<'_>, mut row: ScriptRow) -> Result<(), TableError> {
@@ -463,7 +451,8 @@ pub fn list_versions(row: &ScriptRow) -> Vec<ListedVersion> {
         listed.extend(trial.version.clone().map(|version| entry("trial", Some(NodeId(trial.node)), version)));
     }
     if let Some(refused) = &row.refused {
-        let ScriptVerdict { version, sha256, why, at_ms, runs, failures, error, coded } = refused.clone();
+        let ScriptVerdict { version, sha256, why, at_ms, runs, failures, error, error_ip, coded } =
+            refused.clone();
         let version = ScriptVersion { version, sha256, put_at_ms: at_ms, ..ScriptVersion::default() };
         let counts = RunCounts { runs, failures };
         listed.push(ListedVersion {
@@ -473,7 +462,7 @@ pub fn list_versions(row: &ScriptRow) -> Vec<ListedVersion> {
             counts,
             why: Some(why),
             coded,
-            error,
+            error: RunError { text: error, ip: error_ip },
         });
     }
     listed
@@ -495,7 +484,15 @@ pub struct ListedVersion {
     /// The code of `why`.
     pub coded: Option<CodedMessage>,
     /// The error of its last failed run; empty if none failed.
-    pub error: String,
+    pub error: RunError,
+}
+
+/// The error of a run. Its text may quote any value of the printer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RunError {
+    pub text: String,
+    /// The printer's address; empty if the error was stored below cluster version 18.
+    pub ip: String,
 }
 
 #[cfg(test)]

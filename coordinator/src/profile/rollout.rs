@@ -1,7 +1,11 @@
-//! Canary rules for a new profile version: run counts in, a verdict out.
+//! Canary rules for a new profile version: its results in, a verdict out.
 //!
-//! A version is first tried on one node. It becomes active everywhere once it has run often enough without
-//! failing more than its predecessor. It is rolled back, during the trial or later, if it fails more.
+//! A version is first tried on one node, where its values are not stored. It becomes active everywhere unless it is worse
+//! than its predecessor. An active version is rolled back only if most printers gain by that.
+//!
+//! Below cluster version 18, [`evaluate_trial`] and [`evaluate_active`] judge by runs in place of printers.
+
+use super::printers::PrinterSample;
 
 /// How often a version ran, and how often it failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,7 +27,7 @@ pub const MAX_TRIAL_MS: u64 = 2 * 3_600_000;
 /// How long a trial waits for its first run if devices match. They are not read outside working hours, and a page
 /// reader runs only where SNMP leaves gaps.
 pub const MAX_UNTESTED_MS: u64 = 7 * 24 * 3_600_000;
-/// One failure in this many runs is not held against a version: devices answer badly now and then.
+/// One failure in this many printers or runs is not held against a version: devices answer badly now and then.
 const FAILURE_MARGIN: u64 = 20;
 
 /// What to do with a version.
@@ -60,6 +64,52 @@ impl RunCounts {
         let other_rate = other_failures.saturating_mul(runs).saturating_mul(margin);
         let tolerance = runs.saturating_mul(other_runs);
         rate > other_rate.saturating_add(tolerance)
+    }
+}
+
+/// The results of a version, beside those of its predecessor.
+pub(super) struct VersionResults {
+    pub(super) runs: RunCounts,
+    pub(super) printers: PrinterSample,
+    /// `None` without a predecessor. Empty for a built-in one, whose runs are not reported.
+    pub(super) before: Option<PrinterSample>,
+}
+
+impl VersionResults {
+    /// The verdict `age_ms` after the trial began, on a node that reads `matching` printers of the profile.
+    pub(super) fn judge_trial(&self, matching: u64, age_ms: u64) -> RolloutVerdict {
+        let (is_worse, is_conclusive) = match &self.before {
+            Some(before) => {
+                (self.printers.newly_failing(before) * FAILURE_MARGIN > self.printers.count(), true)
+            }
+            // A first version takes nothing from a printer on which it fails, so it is enough that it works on another.
+            None => (self.has_never_worked(), self.printers.count() >= matching.min(2)),
+        };
+
+        let timed_out = age_ms >= MAX_TRIAL_MS;
+        if is_worse {
+            let is_proven = is_conclusive && self.runs.failures >= MIN_ROLLBACK_FAILURES;
+            return if timed_out || is_proven { RolloutVerdict::RollBack } else { RolloutVerdict::Wait };
+        }
+
+        let enough = self.runs.runs >= MIN_TRIAL_RUNS && age_ms >= MIN_TRIAL_MS;
+        if timed_out || enough { RolloutVerdict::Keep } else { RolloutVerdict::Wait }
+    }
+
+    /// Whether the active version must be rolled back.
+    pub(super) fn needs_rollback(&self) -> bool {
+        if self.runs.failures < MIN_ROLLBACK_FAILURES {
+            return false;
+        }
+        let Some(before) = &self.before else { return self.has_never_worked() && self.printers.count() > 1 };
+
+        // The other printers may not have been read with this version yet. One decides only if it is known to be alone.
+        let printers = if before.count() == 0 { 2 } else { before.count() }.max(self.printers.count());
+        self.printers.newly_failing(before) * 2 > printers
+    }
+
+    fn has_never_worked(&self) -> bool {
+        self.runs.runs > 0 && self.runs.failures == self.runs.runs
     }
 }
 

@@ -1,8 +1,13 @@
 //! Tests of profile trials, activation and rollback, on in-memory tables.
 
+use std::net::Ipv4Addr;
+use std::ops::Range;
+
 use proptest::prelude::*;
 use quire_proto::store::command::Kind;
-use quire_proto::store::{Bootstrap, Claim, Command, Heard, Member, TrialMatches, UnitRow, UpdateMember};
+use quire_proto::store::{
+    Bootstrap, Claim, Command, Heard, Member, Meta, ProfileMatches, TrialMatches, UnitRow, UpdateMember,
+};
 
 use super::*;
 use crate::profile::rollout::{MAX_TRIAL_MS, MAX_UNTESTED_MS, MIN_TRIAL_MS};
@@ -49,7 +54,8 @@ impl ProfileFixture {
     fn report(&mut self, node: u64, serial: u64, version: &str, runs: u64, failures: u64) {
         let sha256 = script("a", version).sha256;
         let error = if failures > 0 { format!("failed on {node}") } else { String::new() };
-        let runs = vec![ScriptRuns { name: "a".to_owned(), sha256, runs, failures, error }];
+        let runs =
+            vec![ScriptRuns { name: "a".to_owned(), sha256, runs, failures, error, ..ScriptRuns::default() }];
         self.apply(Kind::ReportScripts(ReportScripts { node, serial, runs, trials: Vec::new() }));
     }
 
@@ -64,9 +70,50 @@ impl ProfileFixture {
         self.tables.row(Table::Scripts, b"a").unwrap().unwrap()
     }
 
-    /// The version that each of the three nodes runs.
+    /// The newest version that each of the three nodes runs.
     fn running(&self) -> [String; 3] {
-        [1, 2, 3].map(|id| version_for_node(&self.row(), NodeId(id)).map(|v| v.version).unwrap_or_default())
+        let newest = |id| trial_version(&self.row(), NodeId(id)).or_else(|| active_version(&self.row()));
+        [1, 2, 3].map(|id| newest(id).map(|version| version.version).unwrap_or_default())
+    }
+
+    fn at_version_18() -> ProfileFixture {
+        let mut cluster = ProfileFixture::new();
+        let meta = Meta { cluster_version: VERSION_18, ..rows::meta(&cluster.tables).unwrap() };
+        cluster.tables.change(|tables| rows::put_meta(tables, &meta));
+        cluster
+    }
+
+    /// Reports one run of a version on each of these printers, of which the first `failing` fail.
+    fn read(&mut self, node: u64, version: &str, printers: Range<u32>, failing: u32) {
+        self.read_as(node, version, printers, failing, false);
+    }
+
+    fn read_as(
+        &mut self,
+        node: u64,
+        version: &str,
+        printers: Range<u32>,
+        failing: u32,
+        replaces_built_in: bool,
+    ) {
+        let mut sample = PrinterSample::default();
+        for n in printers.clone() {
+            sample.record(Ipv4Addr::from(0x0a00_0001 + n).into(), n < printers.start + failing);
+        }
+
+        let runs = vec![ScriptRuns {
+            name: "a".to_owned(),
+            sha256: script("a", version).sha256,
+            runs: printers.len() as u64,
+            failures: failing.into(),
+            printers: Some(sample.to_results(replaces_built_in)),
+            ..ScriptRuns::default()
+        }];
+        self.apply(Kind::ReportScripts(ReportScripts { node, serial: self.index, runs, trials: Vec::new() }));
+    }
+
+    fn active(&self) -> String {
+        self.row().version
     }
 }
 
@@ -193,7 +240,7 @@ fn profile_version_that_fails_its_trial_is_rolled_back() {
     // The error stays listed although a successful run followed it.
     cluster.report(2, 2, "1", 1, 0);
     let listed = list_versions(&cluster.row());
-    let errors: Vec<_> = listed.iter().map(|listed| (listed.state, listed.error.as_str())).collect();
+    let errors: Vec<_> = listed.iter().map(|listed| (listed.state, listed.error.text.as_str())).collect();
     assert_eq!(errors, [("active", "failed on 2"), ("taken-back", "failed on 1")]);
 }
 
@@ -209,6 +256,93 @@ fn active_profile_version_that_fails_is_rolled_back_on_all_nodes() {
     assert_eq!(cluster.running(), ["1", "1", "1"]);
     // The restored version keeps its earlier run counts.
     assert_eq!(total_runs(&cluster.row().counts), RunCounts { runs: 50, failures: 0 });
+}
+
+#[test]
+fn one_failing_printer_withdraws_no_profile_from_the_others_however_often_any_node_reads_it() {
+    for has_predecessor in [false, true] {
+        let mut cluster = ProfileFixture::at_version_18();
+        if has_predecessor {
+            cluster.put("1", true);
+            cluster.read(1, "1", 0..3, 0);
+        }
+        cluster.put("2", true);
+
+        // First before the others were read with this version, and then after.
+        for _ in 0..2 {
+            for node in [1, 2, 3, 1, 2, 3] {
+                cluster.read(node, "2", 0..1, 1);
+            }
+            assert_eq!(cluster.active(), "2", "with a predecessor: {has_predecessor}");
+            cluster.read(1, "2", 1..3, 0);
+        }
+    }
+}
+
+#[test]
+fn active_version_is_rolled_back_only_if_most_printers_did_better_before() {
+    for (printers, failed_before, failing, kept) in [
+        (1, 0, 1, "1"),
+        (3, 0, 2, "1"),
+        (20, 0, 10, "2"),
+        (3, 3, 3, "2"),
+        (5_000, 0, 1_500, "2"),
+        (5_000, 0, 3_500, "1"),
+    ] {
+        let mut cluster = ProfileFixture::at_version_18();
+        cluster.put("1", true);
+        cluster.read(1, "1", 0..printers, 0);
+        cluster.read(1, "1", 0..printers, failed_before);
+
+        cluster.put("2", true);
+        (0..3).for_each(|_| cluster.read(2, "2", 0..printers, failing));
+        assert_eq!(cluster.active(), kept, "{failing} of {printers}, and {failed_before} before");
+    }
+}
+
+#[test]
+fn first_version_stays_once_it_has_worked_and_goes_if_it_never_has() {
+    let mut cluster = ProfileFixture::at_version_18();
+    cluster.put("1", true);
+    cluster.read(1, "1", 0..3, 0);
+    cluster.read(1, "1", 0..3, 3);
+    assert_eq!(cluster.active(), "1");
+
+    let mut cluster = ProfileFixture::at_version_18();
+    cluster.put("1", true);
+    cluster.read(1, "1", 0..3, 3);
+    assert_eq!(cluster.active(), "");
+    assert_eq!(cluster.row().refused.unwrap().why, "it failed on 3 of 3 printers");
+}
+
+#[test]
+fn trial_of_a_first_version_passes_despite_one_failing_printer_unless_it_replaces_a_built_in_one() {
+    for (replaces_built_in, active) in [(false, "1"), (true, "")] {
+        let mut cluster = ProfileFixture::at_version_18();
+        let matches = vec![ProfileMatches { node: 1, devices: 3 }];
+        cluster.apply(Kind::PutScript(PutScript { matches, ..script("a", "1") }));
+
+        (0..4).for_each(|_| cluster.read_as(1, "1", 0..1, 1, replaces_built_in));
+        cluster.at_ms += MIN_TRIAL_MS;
+        (0..2).for_each(|_| cluster.read_as(1, "1", 0..3, 1, replaces_built_in));
+
+        assert_eq!((cluster.active().as_str(), cluster.row().trial), (active, None));
+    }
+}
+
+#[test]
+fn trial_fails_only_for_a_printer_that_the_active_version_reads() {
+    for (failed_before, active) in [(0, "1"), (1, "2")] {
+        let mut cluster = ProfileFixture::at_version_18();
+        cluster.put("1", true);
+        cluster.read(1, "1", 0..3, failed_before);
+
+        cluster.put("2", false);
+        cluster.at_ms += MIN_TRIAL_MS;
+        (0..4).for_each(|_| cluster.read(1, "2", 0..3, 1));
+
+        assert_eq!((cluster.active().as_str(), cluster.row().trial), (active, None));
+    }
 }
 
 #[test]

@@ -94,7 +94,7 @@ fn version_object(name: &str, listed: &ListedVersion, nodes: &NodeNames) -> Prof
         sha256: HEXLOWER.encode(&version.sha256),
         node: listed.node.map(|node| nodes.get(&node.0).cloned().unwrap_or_else(|| node.to_string())),
         why: listed.why.clone(),
-        error: non_empty(&listed.error),
+        error: non_empty(&listed.error.text),
         by: has_source.then(|| version.by.clone()),
         source: non_empty(&version.source),
         priority: profile.map(|profile| profile.priority),

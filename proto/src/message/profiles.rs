@@ -35,4 +35,6 @@ catalogue! {
         "{failures} of {runs} runs failed, of the one before {old_failures} of {old_runs}"
         => Text("{failures} of {runs} runs failed. With the version before, it was {old_failures} of \
                  {old_runs}.");
+    profile_failing_printers(failing, printers): "it failed on {failing} of {printers} printers"
+        => Text("It failed on {failing} of {printers} printers.");
 }

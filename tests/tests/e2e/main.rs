@@ -18,6 +18,7 @@ mod compliance;
 mod console;
 mod containers;
 mod coverage;
+mod dealer_view;
 mod demo;
 mod devices;
 mod discover;

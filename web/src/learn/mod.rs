@@ -71,7 +71,7 @@ pub enum LearnStep {
     Waiting,
     /// The site is asked to use the meters.
     Applying,
-    /// The profile, and the button that begins its trial.
+    /// The profile, and the button that puts it in use.
     Preview(Box<LearnResult>),
 }
 

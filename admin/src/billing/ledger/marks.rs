@@ -261,7 +261,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = AdminStore::open(dir.path(), None).await.unwrap();
         add_site(&store, "acme", Millis(1)).await.unwrap();
-        let meter = |at_ms| Tally { at_ms, split: None, stands: Vec::new() };
+        let meter = |at_ms| Tally { at_ms, stands: Vec::new(), ..Tally::default() };
 
         let mut tx = store.begin().await.unwrap();
         put(&mut tx, SiteKey(1), "reported", &meter(5), false).await.unwrap();

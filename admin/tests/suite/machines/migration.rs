@@ -26,7 +26,7 @@ fn rows(blob: impl Fn(&[u8]) -> String) -> String {
     let january = ms("2024-01-01");
     let tally = |day: &str, value: u64| {
         let stands = vec![Stand { used: value - 1_000, value, epoch: 1, ..Stand::default() }];
-        blob(&Tally { at_ms: ms(day), split: None, stands }.encode_to_vec())
+        blob(&Tally { at_ms: ms(day), stands, ..Tally::default() }.encode_to_vec())
     };
     let reading = |total| {
         blob(&convert::encode(&Reading {

@@ -153,6 +153,11 @@ fn parse_counter_name(word: &str) -> Result<&'static str, String> {
 }
 
 impl FamilyObjects {
+    /// Whether it names objects for the counter with this short name.
+    pub(crate) fn names_counter(&self, name: &str) -> bool {
+        self.counters.contains_key(name)
+    }
+
     /// Parses one header line. Returns false if its key is not one that lists vendor objects.
     ///
     /// # Errors

@@ -5,11 +5,12 @@
 //! the browser. All requests go to the one address that the run was started for.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quire_coordinator::privacy::MASK_PLACEHOLDER;
 use quire_proto::reading::{Reading, Via};
 use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpRequest, SnmpResponse};
 use tokio::runtime::Handle;
@@ -20,9 +21,10 @@ use tokio_util::sync::CancellationToken;
 use super::sandbox::{self, ScriptBudget, ScriptFailure, ScriptRun};
 use super::unread_counters::counters_of;
 use super::{
-    PriorAnswers, Profile, ProfileRegistry, Recording, RenderedScriptPage, ScriptDevice, ScriptPage,
-    ScriptPageError, WebPath, apply_run,
+    PriorAnswers, Profile, ProfileRegistry, ProfileSet, Recording, RenderedScriptPage, ScriptDevice,
+    ScriptPage, ScriptPageError, WebPath, apply_run,
 };
+use super::{marks, trial};
 use crate::mib::color_split;
 use crate::read::driver;
 use crate::web::browser::BrowserWait;
@@ -41,6 +43,8 @@ const MAX_PAGE_BYTES_WITHOUT_SNMP: usize = 250 * 1024;
 /// that profile, and `profile_failed` is set. If the device stops answering or a script runs out of time, the
 /// outcome becomes incomplete, unless [`WebReadOptions::skips_stalled_profiles`] applies.
 ///
+/// If a version on trial matches, the device is then read again with it, without any effect on the outcome's values.
+///
 /// Returns the findings about the device's web server, which the caller stores.
 pub async fn apply_profiles(
     registry: &ProfileRegistry,
@@ -50,27 +54,57 @@ pub async fn apply_profiles(
     options: &WebReadOptions,
     finished: &mut ReadOutcome,
 ) -> WebFindings {
+    let agent = ScriptAgent { snmp: snmp.clone(), peer, credential: Arc::clone(credential) };
+    let mut findings = run_matching(registry, &registry.profiles(), &agent, options, finished).await;
+
+    let on_trial = registry.trial();
+    if finished.complete && on_trial.versions.iter().any(|version| version.matches(&finished.subject)) {
+        let options = options.after(&findings);
+        let read = driver::read(snmp, peer, credential, None, RetryPolicy::Normal, on_trial.all.clone());
+        let mut tried = Box::pin(read).await;
+        let tried_findings =
+            Box::pin(run_matching(registry, &on_trial.all, &agent, &options, &mut tried)).await;
+
+        trial::keep_login_findings(&mut findings, &tried_findings);
+        if let (Some(reading), Some(tried)) = (&mut finished.reading, &tried.reading) {
+            trial::note_counters(reading, tried);
+        }
+    }
+    findings
+}
+
+/// Runs the matching profiles of one set.
+async fn run_matching(
+    registry: &ProfileRegistry,
+    profiles: &ProfileSet,
+    agent: &ScriptAgent,
+    options: &WebReadOptions,
+    finished: &mut ReadOutcome,
+) -> WebFindings {
     let mut findings = WebFindings::default();
     // Profiles do not run on an incomplete reading.
     let Some(mut reading) = finished.reading.take_if(|_| finished.complete) else { return findings };
 
-    let credential = driver::credential_for_context(credential, &finished.plan);
-    for profile in registry.matching(&finished.subject) {
+    let ip = agent.peer.ip();
+    let credential = driver::credential_for_context(&agent.credential, &finished.plan);
+    for profile in profiles.matching(&finished.subject) {
+        marks::add(&mut reading, &profile);
+
         // A split that does not fit is no failed run: a rollback would take it from the model's other printers, too.
         if let Some(check) = &profile.family.split_check
             && let Err(why) = check.apply(&mut reading)
         {
-            log_failure(registry, &profile, finished.subject.family(), &peer, &why);
+            log_failure(registry, &profile, finished.subject.family(), ip, &why);
         }
 
         if !profile.has_code {
             // The standard read has already requested the OIDs in this profile's header.
-            registry.count_run(&profile, None);
+            registry.count_run(&profile, ip, None);
             continue;
         }
 
         let access = ScriptSnmpAccess {
-            agent: ScriptAgent { snmp: snmp.clone(), peer, credential: Arc::clone(&credential) },
+            agent: ScriptAgent { credential: Arc::clone(&credential), ..agent.clone() },
             prior: PriorAnswers::of(finished),
         };
         let attempt = Box::pin(run_with_retry(registry, &profile, &reading, access, options, &mut findings));
@@ -78,12 +112,12 @@ pub async fn apply_profiles(
 
         match &live.run.result {
             _ if matches!(stall, Some(ReadInterruption::WebServer | ReadInterruption::Browser)) => {}
-            Ok(_) => registry.count_run(&profile, None),
+            Ok(_) => registry.count_run(&profile, ip, None),
             // Not the profile's fault, so it is not counted.
             Err(why) if live.browser_busy || matches!(why, ScriptFailure::Unanswered(_)) => {
-                tracing::debug!(profile = %profile.name, device = %peer, %why, "a profile got no answer");
+                tracing::debug!(profile = %profile.name, device = %ip, %why, "a profile got no answer");
             }
-            Err(why) => report_failure(registry, &profile, finished.subject.family(), &peer, why),
+            Err(why) => report_failure(registry, &profile, finished.subject.family(), ip, &reading, why),
         }
 
         if stall.is_some() {
@@ -278,28 +312,36 @@ async fn run_time_elapsed(
     }
 }
 
+/// Counts and logs a failed run on `reading`.
 pub(super) fn report_failure(
     registry: &ProfileRegistry,
     profile: &Profile,
     family: &str,
-    peer: &dyn fmt::Display,
+    ip: IpAddr,
+    reading: &Reading,
     why: &ScriptFailure,
 ) {
-    registry.count_run(profile, Some(why));
-    log_failure(registry, profile, family, peer, why);
+    // The error reaches the Web Admin, and may quote the panel's text, which must not.
+    let mut error = why.to_string();
+    if let Some(display) = &reading.display {
+        error = error.replace(display, MASK_PLACEHOLDER);
+    }
+
+    registry.count_run(profile, ip, Some(&error));
+    log_failure(registry, profile, family, ip, &error);
 }
 
 fn log_failure(
     registry: &ProfileRegistry,
     profile: &Profile,
     family: &str,
-    peer: &dyn fmt::Display,
+    ip: IpAddr,
     why: &dyn fmt::Display,
 ) {
     metrics::counter!("quire_script_failures_total", "profile" => profile.name.clone()).increment(1);
 
     if registry.count_failure(profile, family) {
-        tracing::warn!(profile = %profile.name, version = %profile.version, family, device = %peer, %why,
+        tracing::warn!(profile = %profile.name, version = %profile.version, family, device = %ip, %why,
             "a profile failed, so its values are missing from the reading; further failures are only \
              counted");
     }

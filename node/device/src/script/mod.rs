@@ -18,6 +18,7 @@
 pub(super) mod fuzz;
 mod host;
 mod live;
+pub(crate) mod marks;
 mod matching_devices;
 pub(crate) mod page_readers;
 mod pages;
@@ -27,6 +28,7 @@ mod recording;
 mod sandbox;
 mod scripts;
 mod supply_map;
+mod trial;
 mod unread_counters;
 
 #[cfg(test)]

@@ -13,10 +13,12 @@ use std::sync::{Arc, LazyLock};
 use quire_proto::reading::Reading;
 
 use super::live::{report_failure, run_live};
-use super::{MatchSubject, Profile, ProfileRegistry, ScriptFailure, ScriptPageError};
+use super::{
+    MatchSubject, Profile, ProfileRegistry, ProfileSet, ScriptFailure, ScriptPageError, marks, trial,
+};
 use crate::mib::color_split;
 use crate::mib::vendor::VENDORS;
-use crate::web::{DevicePages, WebFindings, WebReadOptions, ews};
+use crate::web::{DevicePages, SplitSearch, WebFindings, WebReadOptions, ews};
 
 static BUILT_IN: LazyLock<ProfileRegistry> = LazyLock::new(ProfileRegistry::built_in);
 
@@ -79,11 +81,68 @@ pub(crate) async fn apply_matching(
     options: &WebReadOptions,
     findings: &mut WebFindings,
 ) {
-    let matching = registry(options).matching(&MatchSubject::of_facts(&reading.facts));
+    let on_trial = registry(options).trial();
+    let subject = MatchSubject::of_facts(&reading.facts);
+    let is_tried =
+        on_trial.versions.iter().any(|version| version.matches(&subject) && requests_pages(version));
+    let mut tried = is_tried.then(|| reading.clone());
+
+    apply_set(&registry(options).profiles(), reading, ip, options, findings).await;
+
+    if let Some(tried) = &mut tried {
+        let (options, _) = options.after(findings).with_new_log();
+        let mut tried_findings = WebFindings::default();
+        Box::pin(apply_set(&on_trial.all, tried, ip, &options, &mut tried_findings)).await;
+
+        trial::keep_login_findings(findings, &tried_findings);
+        trial::note_counters(reading, tried);
+    }
+}
+
+async fn apply_set(
+    profiles: &ProfileSet,
+    reading: &mut Reading,
+    ip: IpAddr,
+    options: &WebReadOptions,
+    findings: &mut WebFindings,
+) {
+    let matching = profiles.matching(&MatchSubject::of_facts(&reading.facts));
     for profile in matching.iter().filter(|profile| requests_pages(profile)) {
         match run(profile, reading, ip, &options.after(findings), findings).await {
-            Ok(improved) => *reading = improved,
+            Ok(improved) => {
+                *reading = improved;
+                marks::add(reading, profile);
+            }
             Err(_) => findings.profile_failed = true,
+        }
+    }
+}
+
+/// Runs the page readers on trial after a visit that ended with `reading`. Their values fill no gap.
+pub(crate) async fn try_versions(
+    reading: &mut Reading,
+    ip: IpAddr,
+    options: &WebReadOptions,
+    findings: &mut WebFindings,
+) {
+    for reader in registry(options).trial().versions.iter().filter(|version| !version.pages.is_empty()) {
+        let vendor = reading.facts.vendor.as_deref();
+        if !vendor.map_or(options.try_all_families, |vendor| is_for(reader, vendor)) {
+            continue;
+        }
+
+        let (options, _) = options.after(findings).with_new_log();
+        let mut tried_findings = WebFindings::default();
+        let tried = Box::pin(read(reader, ip, &options, &mut tried_findings)).await;
+        trial::keep_login_findings(findings, &tried_findings);
+
+        if let Ok(tried) = tried {
+            trial::note_counters(reading, &tried);
+            // The pages have data after all, so the next visit must not be put off for long.
+            findings.has_no_data = false;
+            if findings.split_search == Some(SplitSearch::Absent) {
+                findings.split_search = Some(SplitSearch::Unanswered);
+            }
         }
     }
 }
@@ -117,9 +176,9 @@ async fn run(
     }
 
     match (live.run.result, live.web.miss) {
-        (Ok(reading), _) => {
-            profiles.count_run(profile, None);
-            Ok(reading)
+        (Ok(improved), _) => {
+            profiles.count_run(profile, ip, None);
+            Ok(improved)
         }
         (Err(_), Some(ScriptPageError::NoAnswer)) => Err(PageReaderMiss::NoAnswer),
         (Err(_), Some(ScriptPageError::OffDevice | ScriptPageError::TooLong)) => Err(PageReaderMiss::NoData),
@@ -127,7 +186,7 @@ async fn run(
             findings.profile_failed = true;
             if !live.browser_busy {
                 let family = profile.pages.first().map_or("other", String::as_str);
-                report_failure(profiles, profile, family, &ip, &failure);
+                report_failure(profiles, profile, family, ip, reading, &failure);
             }
             Err(PageReaderMiss::NoData)
         }

@@ -62,7 +62,8 @@ pub async fn precheck_profile(
         source,
         sha256: profile.sha256.to_vec().into(),
         by: by.to_owned(),
-        now,
+        // A learned profile cannot fail, so a trial would only delay it.
+        now: now || profile.is_learned(),
         matches: Vec::new(),
     };
 

@@ -223,6 +223,11 @@ impl Profile {
         })
     }
 
+    /// Whether *Learn the meters* wrote it. Such a profile has no code, and is compared with the total at every read.
+    pub(super) fn is_learned(&self) -> bool {
+        !self.has_code && self.family.split_check.as_ref().is_some_and(|check| check.learned.is_some())
+    }
+
     /// Whether any `match` line holds for this device.
     pub fn matches(&self, subject: &MatchSubject) -> bool {
         self.rules.iter().any(|terms| terms.iter().all(|term| term.holds(subject)))

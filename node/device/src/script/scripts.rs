@@ -3,15 +3,17 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 
 use parking_lot::{Mutex, RwLock};
+use quire_coordinator::profile::printers::PrinterSample;
 use quire_proto::text::sanitize;
 use quire_snmp::VarBind;
 use tokio::sync::Semaphore;
 
-use super::{MatchSubject, Profile, ScriptFailure, ScriptLimits};
+use super::{MatchSubject, Profile, ScriptLimits};
 use crate::ReadPlan;
 use crate::mib::family::FamilyObjects;
 use crate::prefetch::ModelHints;
@@ -86,6 +88,11 @@ impl ProfileSet {
         ProfileSet(Arc::new(profiles))
     }
 
+    /// The profiles that match this device, in the order in which they run.
+    pub(super) fn matching(&self, subject: &MatchSubject) -> Vec<Arc<Profile>> {
+        self.0.iter().filter(|profile| profile.matches(subject)).cloned().collect()
+    }
+
     /// The objects that the headers of all profiles name.
     pub(crate) fn families(&self) -> impl Iterator<Item = &FamilyObjects> {
         self.0.iter().map(|profile| &*profile.family)
@@ -99,6 +106,14 @@ impl ProfileSet {
         matching.sort_by_key(|profile| (Reverse(profile.priority), profile.family_rank(subject)));
         matching.into_iter().map(|profile| Arc::clone(&profile.family)).collect()
     }
+}
+
+/// The versions whose trial this node hosts.
+#[derive(Clone, Default)]
+pub(super) struct TrialProfiles {
+    pub(super) versions: Vec<Arc<Profile>>,
+    /// The active profiles as they would be with these versions.
+    pub(super) all: ProfileSet,
 }
 
 /// Scripts that may run at once on a node, not counting those that wait for a browser. Each holds one of
@@ -117,27 +132,21 @@ type VersionKey = (String, [u8; 32]);
 
 struct Inner {
     active: RwLock<ProfileSet>,
+    trial: RwLock<TrialProfiles>,
     /// How often each version failed in each device family. Its size is bounded by profiles times families.
     failures: Mutex<BTreeMap<FailureKey, u64>>,
     running: Arc<Semaphore>,
     limits: ScriptLimits,
     /// The runs of each version since the last `take_runs`.
-    runs: Mutex<BTreeMap<VersionKey, RunCounts>>,
+    runs: Mutex<BTreeMap<VersionKey, ProfileRunStats>>,
     /// The folder of recordings on which new versions are prechecked.
     recordings: Option<PathBuf>,
     /// Reset whenever the profiles change, because the hints request the profiles' objects.
     model_hints: RwLock<ModelHints>,
 }
 
-#[derive(Default)]
-struct RunCounts {
-    runs: u64,
-    failures: u64,
-    last_error: String,
-}
-
 /// Run statistics of one profile version.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProfileRunStats {
     pub name: String,
     /// The hash of the profile's source.
@@ -145,8 +154,9 @@ pub struct ProfileRunStats {
     pub runs: u64,
     /// How many of the runs failed.
     pub failures: u64,
-    /// The error of the last failed run.
-    pub error: String,
+    /// The error of the last failed run, and the address of its printer.
+    pub error: Option<(String, IpAddr)>,
+    pub printers: PrinterSample,
 }
 
 /// The built-in profiles, with `profiles` added or replacing those of the same names.
@@ -176,6 +186,7 @@ impl ProfileRegistry {
     pub(crate) fn new(recordings: Option<PathBuf>, limits: ScriptLimits) -> ProfileRegistry {
         let inner = Inner {
             active: RwLock::new(ProfileSet::default()),
+            trial: RwLock::default(),
             failures: Mutex::default(),
             running: Arc::new(Semaphore::new(MAX_RUNNING_SCRIPTS)),
             limits,
@@ -191,11 +202,31 @@ impl ProfileRegistry {
         &PARSED
     }
 
-    /// Activates `profiles` in addition to the built-in ones, replacing those of the same names.
+    /// Activates `profiles` in addition to the built-in ones, replacing those of the same names. Ends all trials.
     pub fn set_overrides(&self, profiles: Vec<Profile>) {
-        let active = ProfileSet::of(override_built_in(profiles));
-        *self.0.active.write() = active;
+        self.set_versions(profiles, Vec::new());
+    }
+
+    /// Like [`Self::set_overrides`], with the versions that this node tries beside them.
+    pub fn set_versions(&self, active: Vec<Profile>, on_trial: Vec<Profile>) {
+        let active = override_built_in(active);
+        let versions: Vec<Arc<Profile>> = on_trial.into_iter().map(Arc::new).collect();
+        let others =
+            active.iter().filter(|profile| versions.iter().all(|version| version.name != profile.name));
+        let all = ProfileSet::of(others.chain(&versions).cloned().collect());
+
+        *self.0.trial.write() = TrialProfiles { versions, all };
+        *self.0.active.write() = ProfileSet::of(active);
         *self.0.model_hints.write() = ModelHints::default();
+    }
+
+    pub(super) fn trial(&self) -> TrialProfiles {
+        self.0.trial.read().clone()
+    }
+
+    /// Whether this node runs the version with this hash, as the active one or on trial.
+    pub fn has_version(&self, sha256: &[u8]) -> bool {
+        self.active().iter().chain(&self.trial().versions).any(|profile| profile.sha256 == sha256)
     }
 
     /// Plans the first read of a device that has just answered a probe. The read uses what earlier reads have learnt
@@ -218,32 +249,29 @@ impl ProfileRegistry {
 
     /// The profiles that match this device, in the order in which they run. The last one takes precedence.
     pub fn matching(&self, subject: &MatchSubject) -> Vec<Arc<Profile>> {
-        self.active().into_iter().filter(|profile| profile.matches(subject)).collect()
+        self.profiles().matching(subject)
     }
 
-    /// Counts one run, and stores its error if it failed.
-    pub(super) fn count_run(&self, profile: &Profile, failure: Option<&ScriptFailure>) {
+    /// Counts one run on the printer at `ip`, and stores its error if it failed.
+    pub(super) fn count_run(&self, profile: &Profile, ip: IpAddr, error: Option<&str>) {
         let mut runs = self.0.runs.lock();
-        let counts = runs.entry((profile.name.clone(), profile.sha256)).or_default();
-        counts.runs += 1;
-        if let Some(failure) = failure {
-            counts.failures += 1;
-            counts.last_error = sanitize(&failure.to_string());
+        let stats = runs.entry((profile.name.clone(), profile.sha256)).or_insert_with(|| ProfileRunStats {
+            name: profile.name.clone(),
+            sha256: profile.sha256,
+            ..ProfileRunStats::default()
+        });
+
+        stats.runs += 1;
+        stats.printers.record(ip, error.is_some());
+        if let Some(error) = error {
+            stats.failures += 1;
+            stats.error = Some((sanitize(error), ip));
         }
     }
 
     /// Returns the statistics of each version since the last call, and resets them.
     pub fn take_runs(&self) -> Vec<ProfileRunStats> {
-        let runs = std::mem::take(&mut *self.0.runs.lock());
-        runs.into_iter()
-            .map(|((name, sha256), counts)| ProfileRunStats {
-                name,
-                sha256,
-                runs: counts.runs,
-                failures: counts.failures,
-                error: counts.last_error,
-            })
-            .collect()
+        std::mem::take(&mut *self.0.runs.lock()).into_values().collect()
     }
 
     pub(super) fn recordings(&self) -> Option<PathBuf> {
@@ -253,8 +281,7 @@ impl ProfileRegistry {
     /// Counts a failure. Returns true if it is the first of this version in this family.
     pub(super) fn count_failure(&self, profile: &Profile, family: &str) -> bool {
         let mut failures = self.0.failures.lock();
-        let active = self.active();
-        failures.retain(|(_, sha256, _), _| active.iter().any(|profile| profile.sha256 == *sha256));
+        failures.retain(|(_, sha256, _), _| self.has_version(sha256));
 
         let count = failures.entry((profile.name.clone(), profile.sha256, family.to_owned())).or_insert(0);
         *count += 1;

@@ -317,6 +317,7 @@ async fn visit_once(
     }
 
     let (mut reading, mut findings) = visit.finish();
+    page_readers::try_versions(&mut reading, ip, options, &mut findings).await;
     if standard.is_none() && findings.found {
         page_readers::apply_matching(&mut reading, ip, options, &mut findings).await;
         color_split::complete(&mut reading);

@@ -16,8 +16,8 @@ use super::memory::{WebMemory, WebSource};
 use super::merge::{fill_from, fill_split, has_gaps, lacks_essentials, lacks_split, merge};
 use super::request_log::{RequestCounts, RequestLog};
 use super::{SplitSearch, WebFindings, WebReadOptions, ipp, open_session, record_findings};
-use crate::script::Profile;
 use crate::script::page_readers::{self, PageReaderMiss};
+use crate::script::{Profile, marks};
 
 /// Size limit of a page that is parsed here. Captured pages have up to 21,000 bytes, and a parser's work
 /// grows with the size.
@@ -81,6 +81,8 @@ pub(super) struct WebVisit<'a> {
     /// What the sources gave that were asked only for the split.
     for_split: Vec<Reading>,
     has_sought_split: bool,
+    /// The page readers that gave data.
+    readers: Vec<Arc<Profile>>,
     findings: WebFindings,
     /// The port whose pages had data.
     page_port: Option<u16>,
@@ -105,6 +107,7 @@ impl<'a> WebVisit<'a> {
             attributes: Reading::default(),
             for_split: Vec::new(),
             has_sought_split: false,
+            readers: Vec::new(),
             findings: WebFindings::default(),
             page_port: None,
             silent_ports: Vec::new(),
@@ -113,7 +116,9 @@ impl<'a> WebVisit<'a> {
 
     /// Returns the merged reading and the findings.
     pub(super) fn finish(self) -> (Reading, WebFindings) {
-        let reading = self.merged();
+        let mut reading = self.merged();
+        self.readers.iter().for_each(|reader| marks::add(&mut reading, reader));
+
         let mut findings = self.findings;
         findings.memory = Some(Arc::new(self.memory));
 
@@ -287,6 +292,7 @@ impl<'a> WebVisit<'a> {
                     }
                     self.page_port = Some(port);
                     self.memory.record_useful(port, source);
+                    self.readers.push(Arc::clone(&reader));
                 }
                 Err(PageReaderMiss::NoAnswer) => {
                     *missed = true;

@@ -54,7 +54,7 @@ pub(crate) async fn read_known(
     }
 
     if is_requested {
-        super::scripts::wait_for_trial_versions(&context.host, &context.scripts).await;
+        super::scripts::wait_for_versions(&context.host, &context.scripts).await;
     }
 
     let has_web_findings = !device.web_problem.is_empty() || !device.web_ports.is_empty();

@@ -5,14 +5,16 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use quire_cluster::{Cluster, DbView, clock};
 use quire_coordinator::profile;
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_11;
-use quire_device::script::{Profile, ProfileRegistry, matching_devices};
+use quire_coordinator::version::{VERSION_11, VERSION_18};
+use quire_device::script::{Profile, ProfileRegistry, ProfileRunStats, matching_devices};
+use quire_proto::id::NodeId;
 use quire_proto::store::command::Kind;
-use quire_proto::store::{ReportScripts, ScriptRuns, TrialMatches};
+use quire_proto::store::{ReportScripts, ScriptRow, ScriptRuns, ScriptVersion, TrialMatches};
 use tokio_util::sync::CancellationToken;
 
 use crate::collector::host::Host;
@@ -30,30 +32,68 @@ const MATCH_INTERVAL: Duration = Duration::from_secs(60);
 /// The longest that a read waits for a profile, which may not compile on this node.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Waits until this node runs the versions whose trial it hosts, so that a read that was requested after an upload
-/// uses them.
-pub(super) async fn wait_for_trial_versions(host: &Host, scripts: &ProfileRegistry) {
+/// The versions that this node must run, each with its profile's name.
+#[derive(Default)]
+struct WantedVersions {
+    active: Vec<(String, ScriptVersion)>,
+    on_trial: Vec<(String, ScriptVersion)>,
+}
+
+impl WantedVersions {
+    fn of(committed: Vec<ScriptRow>, node: NodeId) -> Self {
+        let mut wanted = WantedVersions::default();
+        for row in committed {
+            wanted.active.extend(profile::active_version(&row).map(|version| (row.name.clone(), version)));
+            wanted.on_trial.extend(profile::trial_version(&row, node).map(|version| (row.name, version)));
+        }
+        wanted
+    }
+
+    /// The hashes of the active versions, and of those on trial.
+    fn hashes(&self) -> [Vec<Bytes>; 2] {
+        [&self.active, &self.on_trial]
+            .map(|list| list.iter().map(|(_, version)| version.sha256.clone()).collect())
+    }
+}
+
+/// Waits until this node runs the committed versions, so that a read that was requested after an upload uses them.
+pub(super) async fn wait_for_versions(host: &Host, scripts: &ProfileRegistry) {
     // `ProfileSync` reports tables that cannot be read.
     let committed = rows::scripts(&host.view()).unwrap_or_default();
-    let hosted =
-        committed.into_iter().filter_map(|row| row.trial).filter(|trial| trial.node == host.me().id.0);
-    let hashes: Vec<bytes::Bytes> = hosted.filter_map(|trial| Some(trial.version?.sha256)).collect();
+    let [active, on_trial] = WantedVersions::of(committed, host.me().id).hashes();
+    let is_loaded = || {
+        let is_active = |hash: &Bytes| scripts.active().iter().any(|profile| hash.as_ref() == profile.sha256);
+        active.iter().all(is_active) && on_trial.iter().all(|hash| scripts.has_version(hash))
+    };
 
     let deadline = clock::monotonic() + LOAD_TIMEOUT;
-    for hash in hashes {
-        let is_loaded = || scripts.active().iter().any(|profile| hash.as_ref() == profile.sha256);
-        while !is_loaded() && clock::monotonic() < deadline {
-            clock::sleep(POLL_INTERVAL / 5).await;
-        }
+    while !is_loaded() && clock::monotonic() < deadline {
+        clock::sleep(POLL_INTERVAL / 5).await;
     }
+}
+
+/// Compiles versions. A source that fails to compile, because it was written for a newer release, is left out.
+fn compile(versions: &[(String, ScriptVersion)]) -> Vec<Profile> {
+    let compiled = versions.iter().filter_map(|(name, version)| match Profile::parse(&version.source) {
+        Ok(profile) => Some(profile),
+        Err(error) => {
+            tracing::warn!(
+                profile = %name, version = %version.version, %error,
+                "a profile does not compile on this node, which does not use it: upgrade this node, \
+                 or correct the profile"
+            );
+            None
+        }
+    });
+    compiled.collect()
 }
 
 /// The task that loads the committed profiles and reports their runs.
 pub(crate) struct ProfileSync {
     cluster: Cluster,
     scripts: ProfileRegistry,
-    /// Name and hash of the committed profiles that this node runs.
-    loaded: Vec<(String, bytes::Bytes)>,
+    /// [`WantedVersions::hashes`] of what this node runs.
+    loaded: [Vec<Bytes>; 2],
     /// A report that is not known to be committed.
     unsent: Option<ReportScripts>,
     /// The serial number of the last report.
@@ -68,7 +108,7 @@ impl ProfileSync {
         ProfileSync {
             cluster,
             scripts,
-            loaded: Vec::new(),
+            loaded: Default::default(),
             unsent: None,
             serial: 0,
             reported_at: clock::monotonic(),
@@ -102,34 +142,13 @@ impl ProfileSync {
         }
     }
 
-    /// Compiles this node's profile versions if they changed. A source that fails to compile, because it was written
-    /// for a newer release, is left out.
+    /// Compiles this node's profile versions if they changed.
     fn sync(&mut self, tables: &DbView) -> anyhow::Result<()> {
-        let me = self.cluster.me().id;
-        let versions: Vec<_> = rows::scripts(tables)?
-            .into_iter()
-            .filter_map(|row| Some((profile::version_for_node(&row, me)?, row.name)))
-            .collect();
-        let wanted: Vec<_> =
-            versions.iter().map(|(version, name)| (name.clone(), version.sha256.clone())).collect();
-        if wanted == self.loaded {
-            return Ok(());
+        let wanted = WantedVersions::of(rows::scripts(tables)?, self.cluster.me().id);
+        if wanted.hashes() != self.loaded {
+            self.loaded = wanted.hashes();
+            self.scripts.set_versions(compile(&wanted.active), compile(&wanted.on_trial));
         }
-        self.loaded = wanted;
-
-        let compiled = versions.iter().filter_map(|(row, name)| match Profile::parse(&row.source) {
-            Ok(profile) => Some(profile),
-            Err(error) => {
-                let version = &row.version;
-                tracing::warn!(
-                    profile = %name, version = %version, %error,
-                    "a profile does not compile on this node, which does not use it: upgrade this node, \
-                     or correct the profile"
-                );
-                None
-            }
-        });
-        self.scripts.set_overrides(compiled.collect());
         Ok(())
     }
 
@@ -147,7 +166,8 @@ impl ProfileSync {
 
         if self.unsent.is_none() {
             let trials = self.changed_matches().await?;
-            self.unsent = self.next_report(trials);
+            let cluster_version = rows::meta(&self.cluster.view())?.cluster_version;
+            self.unsent = self.next_report(trials, cluster_version);
         }
         let Some(report) = &self.unsent else { return Ok(()) };
 
@@ -188,20 +208,11 @@ impl ProfileSync {
         Ok(changed)
     }
 
-    fn next_report(&mut self, trials: Vec<TrialMatches>) -> Option<ReportScripts> {
-        let runs: Vec<ScriptRuns> = self
-            .scripts
-            .take_runs()
-            .into_iter()
-            .filter(|run| self.loaded.iter().any(|(_, sha256)| sha256.as_ref() == run.sha256))
-            .map(|run| ScriptRuns {
-                name: run.name,
-                sha256: run.sha256.to_vec().into(),
-                runs: run.runs,
-                failures: run.failures,
-                error: run.error,
-            })
-            .collect();
+    fn next_report(&mut self, trials: Vec<TrialMatches>, cluster_version: u32) -> Option<ReportScripts> {
+        let mut stats = self.scripts.take_runs();
+        stats.retain(|run| self.loaded.iter().flatten().any(|sha256| sha256.as_ref() == run.sha256));
+        let runs: Vec<ScriptRuns> =
+            stats.into_iter().map(|run| to_script_runs(run, cluster_version)).collect();
         if runs.is_empty() && trials.is_empty() {
             return None;
         }
@@ -210,4 +221,23 @@ impl ProfileSync {
         self.serial = clock::now().0.max(self.serial + 1);
         Some(ReportScripts { node: self.cluster.me().id.0, serial: self.serial, runs, trials })
     }
+}
+
+fn to_script_runs(stats: ProfileRunStats, cluster_version: u32) -> ScriptRuns {
+    let replaces_built_in = ProfileRegistry::shipped().iter().any(|shipped| shipped.name == stats.name);
+    let (error, error_ip) = stats.error.unzip();
+    let mut runs = ScriptRuns {
+        name: stats.name,
+        sha256: stats.sha256.to_vec().into(),
+        runs: stats.runs,
+        failures: stats.failures,
+        error: error.unwrap_or_default(),
+        ..ScriptRuns::default()
+    };
+
+    if cluster_version >= VERSION_18 {
+        runs.error_ip = error_ip.map(|ip| ip.to_string()).unwrap_or_default();
+        runs.printers = Some(stats.printers.to_results(replaces_built_in));
+    }
+    runs
 }

@@ -54,7 +54,7 @@ pub(super) fn write<W: Write>(
         bundle.add_text("metrics.txt", "the counters of /metrics", metrics)?;
     }
 
-    bundle.add_text("log.txt", "the last lines of this process' log", &(input.log.join("\n") + "\n"))?;
+    bundle.add_text("log.txt", "the last lines of this process' log", &scrubber.visible_log(&input.log))?;
     bundle.add_other_logs()?;
 
     let settings = scrubber.withhold_settings(mask::settings(&input.sealed_settings()?));
@@ -125,7 +125,11 @@ impl<W: Write> BundleWriter<'_, W> {
             match log {
                 Ok(lines) => {
                     let description = format!("the last lines of node {node}'s log");
-                    self.add_text(&format!("logs/{node}.txt"), &description, &(lines.join("\n") + "\n"))?;
+                    self.add_text(
+                        &format!("logs/{node}.txt"),
+                        &description,
+                        &self.scrubber.visible_log(lines),
+                    )?;
                 }
                 Err(why) => missing.push((node.as_str(), why)),
             }

@@ -132,6 +132,12 @@ impl Scrubber {
         }
     }
 
+    /// Joins the lines of a log. One that names a hidden address is left out, because it may quote that printer's values.
+    pub(super) fn visible_log(&self, lines: &[String]) -> String {
+        let visible = lines.iter().filter(|line| !self.hidden.has_address_in(line));
+        visible.flat_map(|line| [line.as_str(), "\n"]).collect()
+    }
+
     /// Scrubs every string in `value`, but not its keys.
     pub(super) fn scrub_json(&self, value: &mut Value) {
         match value {

@@ -1,4 +1,4 @@
-//! "Learn the meters" of one device: the form, the wait, the preview, and the start of the profile's trial.
+//! "Learn the meters" of one device: the form, the wait, the preview, and the use of the profile.
 //!
 //! An attempt is kept in the memory of the node whose console started it.
 
@@ -29,7 +29,7 @@ use super::devices::{as_json, find, not_found};
 use super::{Operator, PageHeader, PageResult, render_form, render_page, sentence, show_result};
 use crate::console::ConsoleState;
 use crate::console::control::{ApiError, bad_request};
-use crate::learn::{LearnTarget, prefer_owner};
+use crate::learn::LearnTarget;
 use crate::read_now::{self, READ_TIMEOUT};
 
 /// The latest attempts. A further one replaces the oldest.
@@ -192,19 +192,16 @@ async fn submit_trial(
     })
 }
 
-/// Puts the profile on trial on the device's owner, and reads the device.
+/// Puts the profile in use, and reads the device.
 async fn try_profile(state: &ConsoleState, learned: &LearnResult, by: &str) -> Result<Notice, ApiError> {
     let cluster = &state.cluster;
     let committed = rows::scripts(&cluster.view())?;
     let checked =
         script::precheck_profile(&state.scripts, &committed, learned.source.clone(), by, false).await;
-    let (mut put, _) = checked.map_err(|refused| bad_request(refused.to_string()))?;
+    let (put, _) = checked.map_err(|refused| bad_request(refused.to_string()))?;
 
-    put.matches = script::matching_devices(cluster.view(), &put.source).await?;
-    prefer_owner(cluster, &learned.device, &mut put.matches)?;
     cluster.propose(Kind::PutScript(put), LONG_COMMIT_TIMEOUT).await?;
-    let saved =
-        format!("The profile “{}” is saved. All nodes use it once it has passed its trial.", learned.name);
+    let saved = format!("The profile “{}” is saved, and all nodes use it.", learned.name);
 
     let Ok(row) = read_now::read_and_wait(cluster, &learned.device, by, READ_TIMEOUT).await?.into_result()
     else {

@@ -11,7 +11,8 @@ use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_device::learn::PanelMeters;
 use quire_proto::convert;
 use quire_proto::message::{self, SiteMessage};
-use quire_proto::reading::Counters;
+use quire_proto::profile_mark::TRIAL_PREFIX;
+use quire_proto::reading::{Counters, Reading};
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Ask, DeviceRow};
@@ -83,8 +84,11 @@ impl PendingReads {
         let cluster = self.cluster.clone();
         let id = job.to_owned();
         self.tasks.spawn(async move {
-            let (message, read) = match wait_for_meters(&cluster, &device, asked.index).await {
-                Ok((summary, read)) => (summary, Some(read)),
+            let (message, read) = match wait_for_reading(&cluster, &device, asked.index).await {
+                Ok((row, reading)) => {
+                    let (summary, read) = describe_reading(row, &reading);
+                    (summary, Some(read))
+                }
                 Err(why) => (why, None),
             };
             JobResult {
@@ -113,8 +117,12 @@ impl PendingReads {
         let cluster = self.cluster.clone();
         let id = job.to_owned();
         self.tasks.spawn(async move {
-            let (outcome, read) = match wait_for_meters(&cluster, &device, asked.index).await {
-                Ok((summary, read)) => (summary, Some(read)),
+            let (outcome, read) = match wait_for_reading(&cluster, &device, asked.index).await {
+                Ok((row, mut reading)) => {
+                    use_trial_counters(&mut reading);
+                    let (summary, read) = describe_reading(row, &reading);
+                    (summary, Some(read))
+                }
                 Err(why) => (why, None),
             };
             let message = uploaded.followed_by(&format!("; {outcome}"));
@@ -179,12 +187,12 @@ async fn learn_unless_hidden(
     visible.and(learned)
 }
 
-/// Waits for the read that was requested at log index `asked_index`. Returns a summary and the meters.
-async fn wait_for_meters(
+/// Waits for the read that was requested at log index `asked_index`.
+async fn wait_for_reading(
     cluster: &Cluster,
     device: &str,
     asked_index: u64,
-) -> Result<(SiteMessage, ReadResult), SiteMessage> {
+) -> Result<(DeviceRow, Reading), SiteMessage> {
     let outcome = read_now::wait_for_read(cluster, device, asked_index, READ_TIMEOUT)
         .await
         .map_err(|error| error.to_string())?;
@@ -200,6 +208,21 @@ async fn wait_for_meters(
 
     let row = outcome.into_result()?;
     let reading = convert::decode(&row.reading).map_err(|error| error.to_string())?;
+    Ok((row, reading))
+}
+
+/// Puts the counters that a version on trial would give in the place of the reading's own.
+fn use_trial_counters(reading: &mut Reading) {
+    for other in &reading.others {
+        let name = other.field.strip_prefix(TRIAL_PREFIX);
+        if let Some(counter) = name.and_then(|name| reading.counters.named_mut(name)) {
+            *counter = Some(other.value);
+        }
+    }
+}
+
+/// A summary of a reading, and its meters.
+fn describe_reading(row: DeviceRow, reading: &Reading) -> (SiteMessage, ReadResult) {
     let serial =
         reading.facts.serial.as_ref().map(|serial| format!(" (serial {serial})")).unwrap_or_default();
     let detail = match describe_meters(&reading.counters).as_str() {
@@ -207,7 +230,7 @@ async fn wait_for_meters(
         meters => format!("read device {}{serial}: {meters}", row.id).into(),
     };
     let counters = known_counters(&reading.counters).map(|(name, count)| (name.to_owned(), count)).collect();
-    Ok((detail, ReadResult { device: row.id, at_ms: row.metered_at_ms, counters }))
+    (detail, ReadResult { device: row.id, at_ms: row.metered_at_ms, counters })
 }
 
 /// The counters that have a value, by name.

@@ -11,6 +11,7 @@ use quire_coordinator::exposure;
 use quire_coordinator::privacy::anonymous_actor;
 use quire_coordinator::privacy::hidden::HiddenNetworks;
 use quire_coordinator::profile;
+use quire_coordinator::profile::RunError;
 use quire_coordinator::schedule::progress;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::{DiscoverySettings, history, pause};
@@ -20,6 +21,7 @@ use quire_coordinator::store::{rows, settings_text};
 use quire_coordinator::version::VERSION_14;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::message::{self, SiteMessage};
+use quire_proto::profile_mark::version_mark;
 use quire_proto::store::{AddressOutcome, DecisionRow, Member, Meta, ReviewRow, SearchPause, UnitRow};
 use quire_proto::upstream::{
     ReportedChecks, ReportedDecision, ReportedDoubt, ReportedDuplicate, ReportedExposure,
@@ -443,6 +445,7 @@ fn profiles(
             let (why, coded) = hidden.redact_message(listed.why.unwrap_or_default(), listed.coded);
             reported.push(ReportedProfile {
                 name: row.name.clone(),
+                mark: version_mark(&listed.version.version, &listed.version.sha256),
                 version: listed.version.version,
                 state: listed.state.to_owned(),
                 node: listed.node.and_then(name_of).unwrap_or_default(),
@@ -450,12 +453,19 @@ fn profiles(
                 failures: listed.counts.failures,
                 why,
                 coded,
-                error: hidden.redact(&listed.error),
+                error: visible_error(hidden, &listed.error),
                 put_at: timestamp(listed.version.put_at_ms),
             });
         }
     }
     Ok(reported)
+}
+
+/// A run's error, unless its printer is hidden or may be.
+fn visible_error(hidden: &HiddenNetworks, error: &RunError) -> String {
+    let may_be_hidden =
+        if error.ip.is_empty() { !hidden.prefixes().is_empty() } else { hidden.covers_network(&error.ip) };
+    if may_be_hidden { String::new() } else { hidden.redact(&error.text) }
 }
 
 #[cfg(test)]

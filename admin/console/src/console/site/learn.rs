@@ -1,4 +1,4 @@
-//! "Learn the meters" of one device. A `learn` job finds them, and a `script` job begins the trial of its profile.
+//! "Learn the meters" of one device. A `learn` job finds them, and a `script` job puts its profile in use.
 //!
 //! The page's query has the job that it follows, the typed meters, and the list of checks that led here.
 

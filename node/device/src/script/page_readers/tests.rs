@@ -562,3 +562,26 @@ async fn hp_json_counters_split_the_total_from_snmp() {
     let counters = fill_gaps(reading, HOST, &options).await.0.counters;
     assert_eq!([counters.mono, counters.color], [Some(647), Some(722)]);
 }
+
+#[tokio::test]
+async fn profile_on_trial_runs_on_web_pages_but_gives_no_counter_until_it_is_in_use() {
+    for header in ["match: family hp", "pages: hp\n//! priority: 9"] {
+        let options = serve_pages(&[("/acme", "7"), (HP_USAGE, &hp_mono_usage())]).await;
+        let source = format!(
+            "//! name: mine\n//! version: 1\n//! {header}\nmeter(`total`, count(http_get(`/acme`).body), `/acme`);"
+        );
+        let profile = || vec![Profile::parse(&source).unwrap()];
+
+        registry(&options).set_versions(Vec::new(), profile());
+        let reading = read_without_snmp(HOST, &options).await.0.unwrap();
+        let noted = reading.others.iter().find(|other| other.field == "trial.total").map(|other| other.value);
+        assert_eq!((reading.counters.total, noted), (Some(1234), Some(7)), "{header}");
+        assert!(!reading.sources.contains_key("profile.mine"));
+        assert!(registry(&options).take_runs().iter().any(|run| run.name == "mine" && run.runs == 1));
+
+        registry(&options).set_overrides(profile());
+        let reading = read_without_snmp(HOST, &options).await.0.unwrap();
+        assert_eq!(reading.counters.total, Some(7), "{header}");
+        assert!(reading.sources["profile.mine"].starts_with("1 ("));
+    }
+}
