@@ -84,7 +84,10 @@ impl Site {
 
     fn read(&self, serial: &str) -> Result<()> {
         self.cluster.quire("n1", &["read", serial])?.ok()?;
-        self.cluster.await_upstream().map(drop)
+        wait("the upload", TRANSITION_TIMEOUT, || {
+            ensure!(self.cluster.status()?.upstream.pending == 0);
+            Ok(())
+        })
     }
 
     fn put(&self, source: &str, options: &[&str]) -> Result<()> {
