@@ -1,17 +1,20 @@
 //! The state of the delivery queue: leases, the times of digests and retries, results, and size limits.
 //!
 //! Any failure pauses its destination. A message that was refused also moves behind the others, so that it does
-//! not block them. A webhook that answers 410 stays paused until an admin saves, tests or retries it.
+//! not block them. A webhook that answers 410 stays paused until an admin saves, tests or retries it. A refused address
+//! is no failure of its destination while the others get the mail.
 
 use jiff::ToSpan as _;
 use jiff::tz::TimeZone;
 use quire_web::outgoing::SendFailure;
 use quire_web::outgoing::mail::MAX_RELAY_CONNECTIONS;
+use quire_web::outgoing::receipt::MailReceipt;
 use sqlx::AssertSqlSafe;
 
 use crate::database::{AdminStoreError, strip_nul};
 use crate::delivery::destinations::DestinationLine;
 use crate::delivery::message::{QueuedRow, batches_alerts, due_sql};
+use crate::delivery::recipients::{MessageRows, refusal_error};
 use crate::model::DeliveryKind;
 use crate::store::AdminStore;
 
@@ -184,23 +187,26 @@ impl RetryDelays {
     fn after_attempt(
         destination: &DestinationLine,
         rows: &[QueuedRow],
-        result: &Result<(), SendFailure>,
+        result: &Result<MailReceipt, SendFailure>,
         failures: i64,
         now_ms: i64,
     ) -> Self {
         let pause = |pause_ms: i64| RetryDelays { pause_ms, retry_at_ms: None };
+        let attempts = rows.iter().map(|row| row.attempts + 1).max().unwrap_or(1);
+        let retry_at_ms = now_ms + backoff_ms(attempts);
+
         match result {
-            Ok(()) => {
+            Ok(receipt) => {
                 let is_batch = batches_alerts(destination) && rows.iter().any(QueuedRow::is_alert);
-                pause(if is_batch { SHORT_PAUSE_MS } else { 0 })
-            }
-            Err(SendFailure::Refused(_)) => {
-                let attempts = rows.iter().map(|row| row.attempts + 1).max().unwrap_or(1);
                 RetryDelays {
-                    pause_ms: backoff_ms(failures).min(SHORT_PAUSE_MS),
-                    retry_at_ms: Some(now_ms + backoff_ms(attempts)),
+                    pause_ms: if is_batch && !receipt.has_reached_nobody() { SHORT_PAUSE_MS } else { 0 },
+                    retry_at_ms: receipt.needs_retry().then_some(retry_at_ms),
                 }
             }
+            Err(SendFailure::Refused(_)) => RetryDelays {
+                pause_ms: backoff_ms(failures).min(SHORT_PAUSE_MS),
+                retry_at_ms: Some(retry_at_ms),
+            },
             Err(SendFailure::Unreachable(_)) => pause(backoff_ms(failures)),
             Err(SendFailure::Throttled(_, retry_after)) => {
                 let asked_ms = i64::try_from(retry_after.as_millis()).unwrap_or(MAX_RETRY_MS);
@@ -212,30 +218,33 @@ impl RetryDelays {
 }
 
 /// The value of `deliveries.state` after an attempt. A test message is never retried.
-fn state_after_attempt(rows: &[QueuedRow], result: &Result<(), SendFailure>) -> &'static str {
+fn state_after_attempt(rows: &[QueuedRow], result: &Result<MailReceipt, SendFailure>) -> &'static str {
+    let is_test = rows.iter().any(|row| row.is(DeliveryKind::Test));
     match result {
-        Ok(()) => "sent",
-        Err(_) if rows.iter().any(|row| row.is(DeliveryKind::Test)) => "failed",
+        Ok(receipt) if receipt.needs_retry() && !is_test => "pending",
+        Ok(_) => "sent",
+        Err(_) if is_test => "failed",
         Err(SendFailure::Gone(_)) => "failed",
         Err(_) => "pending",
     }
 }
 
-/// Records the result of sending `rows` as one message, and extends the lease. Returns whether the holder may send the
+/// Records the result of sending a message, and extends the lease. Returns whether the holder may send the
 /// next message at once.
 pub(super) async fn record_attempt(
     store: &AdminStore,
     holder: &str,
     destination: &DestinationLine,
-    rows: &[QueuedRow],
-    result: &Result<(), SendFailure>,
+    message: &MessageRows,
+    result: &Result<MailReceipt, SendFailure>,
     now_ms: i64,
 ) -> Result<bool, AdminStoreError> {
+    let rows = &message.rows;
     let failures = if result.is_ok() { 0 } else { destination.failures + 1 };
     let RetryDelays { pause_ms, retry_at_ms } =
         RetryDelays::after_attempt(destination, rows, result, failures, now_ms);
     let state = state_after_attempt(rows, result);
-    let error = result.as_ref().err().map(SendFailure::reason);
+    let error = result.as_ref().map_or_else(|failure| Some(failure.reason().to_owned()), refusal_error);
     let error = error.map(|reason| strip_nul(&reason[..reason.floor_char_boundary(MAX_ERROR_BYTES)]));
 
     let mut tx = store.begin().await?;
@@ -246,7 +255,7 @@ pub(super) async fn record_attempt(
     )
     .bind(failures)
     .bind(error.clone())
-    .bind(result.is_ok().then_some(now_ms))
+    .bind(result.as_ref().is_ok_and(|receipt| !receipt.has_reached_nobody()).then_some(now_ms))
     .bind(now_ms + pause_ms)
     .bind(now_ms + LEASE_MS)
     .bind(&destination.id)
@@ -256,7 +265,7 @@ pub(super) async fn record_attempt(
 
     sqlx::query(AssertSqlSafe(format!(
         "UPDATE deliveries SET state = $1, attempts = attempts + 1, last_error = $2, closed_at_ms = $3,
-             due_ms = coalesce($4, due_ms), failing_ms = coalesce(failing_ms, $5)
+             due_ms = coalesce($4, due_ms), failing_ms = coalesce(failing_ms, $5), sent_to = coalesce($6, sent_to)
          WHERE key IN ({}) AND state <> 'sent'",
         key_list(rows)
     )))
@@ -264,7 +273,8 @@ pub(super) async fn record_attempt(
     .bind(error.clone())
     .bind((state != "pending").then_some(now_ms))
     .bind(retry_at_ms)
-    .bind(result.is_err().then_some(now_ms))
+    .bind((state != "sent").then_some(now_ms))
+    .bind(result.as_ref().ok().and_then(|receipt| message.sent_to(receipt)))
     .execute(&mut *tx)
     .await?;
 

@@ -104,7 +104,7 @@ pub struct DestinationLine {
     /// RFC 3339.
     #[schema(format = DateTime)]
     pub last_sent_at: Option<String>,
-    /// Why the last attempt failed; left out if it succeeded.
+    /// Why the last attempt failed, or which addresses the relay refused; left out if all got the message.
     pub last_error: Option<String>,
     #[serde(skip)]
     pub(super) webhook: EncryptedWebhook,
@@ -129,6 +129,11 @@ impl DestinationLine {
     /// The defaults of a new destination.
     pub fn empty(sends: DeliveryTopic) -> Self {
         DestinationLine { sends, cleared: true, ..DestinationLine::default() }
+    }
+
+    /// Whether `last_error` is about single addresses, while the others get their mail.
+    pub fn works_in_part(&self) -> bool {
+        self.last_error.is_some() && self.failures == 0
     }
 
     /// Describes what the destination receives and when.
@@ -602,7 +607,9 @@ pub(super) async fn write_destination(
              all_customers = excluded.all_customers, send_cleared = excluded.send_cleared,
              digest_hour = excluded.digest_hour, format = excluded.format, layout = excluded.layout,
              delimiter = excluded.delimiter, payload = excluded.payload, not_before_ms = 0,
-             by_limited_user = excluded.by_limited_user",
+             by_limited_user = excluded.by_limited_user,
+             last_error = CASE WHEN destinations.failures > 0 OR destinations.address = excluded.address
+                 THEN destinations.last_error END",
     )
     .bind(&line.id)
     .bind(&line.name)

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use quire_web::outgoing::catch_panic;
 use quire_web::outgoing::mail::OutgoingMail;
 
 use crate::authority::AdminCa;
 use crate::database::AdminStoreError;
 use crate::delivery::quota::take_manual;
 use crate::delivery::relay::{checked_mailbox, stored_relay};
-use crate::delivery::transport::{NO_RELAY, send_through_relay};
+use crate::delivery::transport::{NO_RELAY, RelayMail, send_through_relay};
 use crate::jobs::ServerJobKey;
 use crate::model::ActionError;
 use crate::store::AdminStore;
@@ -51,9 +52,9 @@ pub async fn mail_now(store: &AdminStore, to: &str, subject: &str, text: &str) -
 
     let id = secret::random_word(26).map_err(AdminStoreError::Random)?;
     let mail = OutgoingMail { to, id, subject: subject.to_owned(), text: text.to_owned() };
+    let mail = RelayMail { mail, attachment: None, served: &[], timeout: DIRECT_TIMEOUT };
     let dealer = store.dealer().await?;
-    let sent =
-        send_through_relay(store, &ServerJobKey::of(&authority), &relay, &dealer, mail, None, DIRECT_TIMEOUT)
-            .await;
-    sent.map_err(|failure| ActionError::conflict(failure.reason().to_owned()))
+    let key = ServerJobKey::of(&authority);
+    let sent = catch_panic(send_through_relay(store, &key, &relay, &dealer, mail)).await;
+    sent.map(drop).map_err(|failure| ActionError::conflict(failure.reason().to_owned()))
 }

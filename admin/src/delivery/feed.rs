@@ -25,6 +25,13 @@ use crate::store::{AdminStore, recovery};
 
 /// Queues a feed, or makes the pending one due now. The caller has locked the destination's row.
 async fn queue_feed(tx: &mut Transaction<'_, Any>, id: &str, now_ms: i64) -> Result<(), sqlx::Error> {
+    // A feed that waits only for a refused address is closed, or the other addresses would not get this one.
+    let close = sqlx::query(
+        "UPDATE deliveries SET state = 'sent', closed_at_ms = $2
+         WHERE destination = $1 AND state = 'pending' AND kind = 'meters' AND sent_to IS NOT NULL",
+    );
+    close.bind(id).bind(now_ms).execute(&mut **tx).await?;
+
     let make_due = sqlx::query(
         "UPDATE deliveries SET due_ms = $2 WHERE destination = $1 AND state = 'pending' AND kind = 'meters'",
     );
@@ -99,12 +106,19 @@ struct SentFeed {
     events: BTreeSet<u64>,
 }
 
-async fn last_sent_feed(store: &AdminStore, destination_id: &str) -> Result<Option<SentFeed>, sqlx::Error> {
+/// The last feed that any address has received, other than the delivery `key`.
+async fn last_sent_feed(
+    store: &AdminStore,
+    destination_id: &str,
+    key: i64,
+) -> Result<Option<SentFeed>, sqlx::Error> {
     let row: Option<(i64, i64, Vec<u8>)> = sqlx::query_as(
-        "SELECT key, at_ms, feed_events FROM deliveries WHERE destination = $1 AND state = 'sent' AND feed_events IS NOT NULL
+        "SELECT key, at_ms, feed_events FROM deliveries WHERE destination = $1 AND key <> $2
+             AND (state = 'sent' OR sent_to IS NOT NULL) AND feed_events IS NOT NULL
          ORDER BY key DESC LIMIT 1",
     )
     .bind(destination_id)
+    .bind(key)
     .fetch_optional(&store.read)
     .await?;
 
@@ -130,7 +144,7 @@ pub(super) async fn feed_message(
     let max_age_days = destination.feed.clone().unwrap_or_default().max_age_days;
     let style = destination.style(store).await?.or_columns(FEED_COLUMNS);
 
-    let previous = last_sent_feed(store, &destination.id).await?;
+    let previous = last_sent_feed(store, &destination.id, key).await?;
     let previous_key = previous.as_ref().map_or(0, |feed| feed.key);
     let sent = previous.map(|feed| (feed.at, feed.events));
     let (export, outcome) =
@@ -138,10 +152,12 @@ pub(super) async fn feed_message(
 
     let fits = destination.kind != DestinationKind::Mail || export.bytes <= MAX_ATTACHMENT_BYTES;
     if fits {
-        // Stores this feed's events, and clears those of all other feeds except the previous one.
+        // Stores this feed's events, and clears those of all other feeds except the previous one. A retry for a refused
+        // address stores none, because the other addresses do not get the rows that are new in it.
         let record = sqlx::query(
             "UPDATE deliveries SET feed_events = CASE WHEN key = $2 THEN $3 END
-         WHERE destination = $1 AND (key = $2 OR feed_events IS NOT NULL AND key <> $4)",
+         WHERE destination = $1 AND (key = $2 OR feed_events IS NOT NULL AND key <> $4)
+             AND NOT EXISTS (SELECT 1 FROM deliveries retried WHERE retried.key = $2 AND retried.sent_to IS NOT NULL)",
         );
         let events: Vec<u8> = outcome.events.into_iter().flat_map(u64::to_be_bytes).collect();
         store.execute(record.bind(&destination.id).bind(key).bind(events).bind(previous_key)).await?;

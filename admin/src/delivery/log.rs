@@ -73,7 +73,7 @@ pub struct DeliveryLine {
     /// When it was sent or given up, in RFC 3339.
     #[schema(format = DateTime)]
     pub closed_at: Option<String>,
-    /// Why it is not sent.
+    /// Why it is not sent, or not to all addresses.
     pub error: Option<String>,
 }
 
@@ -215,8 +215,8 @@ async fn queue_test(store: &AdminStore, destination: &DestinationLine) -> Result
     Ok(key)
 }
 
-/// Makes a destination's failed and failing messages due at once, or only the one with the id `delivery`. Returns
-/// their number.
+/// Makes a destination's failed and failing messages due at once, or only the one with the id `delivery`. That may
+/// also be a mail which some addresses lack. Returns their number.
 pub async fn retry_deliveries(
     store: &AdminStore,
     wanted: &str,
@@ -229,7 +229,7 @@ pub async fn retry_deliveries(
 
     let update = sqlx::query(
         "UPDATE deliveries SET state = 'pending', due_ms = $1, failing_ms = NULL, closed_at_ms = NULL
-         WHERE destination = $2 AND kind <> 'test' AND state <> 'sent'
+         WHERE destination = $2 AND kind <> 'test' AND (state <> 'sent' OR key = $3 AND last_error IS NOT NULL)
              AND (key = $3 OR ($3 IS NULL AND (state = 'failed' OR attempts > 0 OR due_ms <= $1)))",
     );
     let count =

@@ -4,6 +4,7 @@
 //! - `store::delivery_queue` adds a message in the same transaction as its cause. `sender` is the task that drains the
 //!   queue, `attempts` records the results, and `log` lists them.
 //! - `message` composes an `outgoing` message, `transport` sends it, and `webhook_url` decides which URLs a webhook may have.
+//! - `recipients` remembers who has a mail of which the relay refused some addresses.
 //! - `feed` schedules meter feeds by their `feed_settings`, and `folder` writes them to disk.
 //! - `statement` and `meter_requests` are mail for customers.
 //! - `direct` sends single mails without the queue, for `install_links`, `invitation` and `totp_notice`.
@@ -31,6 +32,7 @@ pub mod meter_requests;
 mod outgoing;
 mod pacing;
 mod quota;
+mod recipients;
 pub mod relay;
 pub mod sender;
 pub mod statement;

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use quire_web::outgoing::SendFailure;
+use quire_web::outgoing::receipt::MailReceipt;
 use sqlx::{AnyConnection, AssertSqlSafe};
 
 use crate::database::uint;
@@ -111,8 +112,8 @@ pub(super) async fn admit_sending(
 pub(super) async fn send_within_quota(
     store: &AdminStore,
     destination: &DestinationLine,
-    send: impl Future<Output = Result<(), SendFailure>>,
-) -> Result<(), SendFailure> {
+    send: impl Future<Output = Result<MailReceipt, SendFailure>>,
+) -> Result<MailReceipt, SendFailure> {
     if !destination.by_limited_user {
         return send.await;
     }
@@ -129,9 +130,14 @@ pub(super) async fn send_within_quota(
     };
 
     let sent = send.await;
-    // Refunds the mails, so that retries during an outage of the relay do not use up the quota.
-    if matches!(sent, Err(SendFailure::Unreachable(_))) {
-        drop(take_automatic(store, &[customer], -mails).await);
+    // Refunds the mails, so that retries during an outage of the relay or of one mailbox do not use up the quota.
+    let refund = match &sent {
+        Ok(receipt) => mails - receipt.accepted.len() as i64,
+        Err(SendFailure::Unreachable(_)) => mails,
+        Err(_) => 0,
+    };
+    if refund > 0 {
+        drop(take_automatic(store, &[customer], -refund).await);
     }
     sent
 }

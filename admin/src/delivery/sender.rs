@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_web::outgoing::SendFailure;
+use quire_web::outgoing::receipt::MailReceipt;
+use quire_web::outgoing::{SendFailure, catch_panic};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -22,6 +23,7 @@ use crate::delivery::folder::send_to_folder;
 use crate::delivery::message::{QueuedRow, compose_message, next_message_rows};
 use crate::delivery::meter_requests;
 use crate::delivery::quota::send_within_quota;
+use crate::delivery::recipients::MessageRows;
 use crate::delivery::relay::stored_relay;
 use crate::delivery::transport::{WebhookTarget, send_mail};
 use crate::jobs::ServerJobKey;
@@ -143,8 +145,9 @@ impl DeliverySender {
                 continue;
             }
 
-            let sent =
-                tokio::time::timeout(MESSAGE_TIMEOUT, self.send(&destination, &rows, &mut webhook)).await;
+            let rows = MessageRows::of(&self.store, &destination, rows).await?;
+            let sending = catch_panic(self.send(&destination, &rows, &mut webhook));
+            let sent = tokio::time::timeout(MESSAGE_TIMEOUT, sending).await;
             let result =
                 sent.unwrap_or_else(|_| Err(SendFailure::Refused("sending took too long".to_owned())));
 
@@ -157,6 +160,15 @@ impl DeliverySender {
                     destination = destination.name,
                     why = failure.reason(),
                     "a message was not delivered: see `quire-admin deliveries`"
+                );
+            }
+            if let Some(why) = result.as_ref().ok().and_then(MailReceipt::refusals)
+                && destination.last_error.replace(why.clone()).is_none()
+            {
+                tracing::warn!(
+                    destination = destination.name,
+                    why,
+                    "the mail relay refuses some addresses of a destination: correct or remove them"
                 );
             }
 
@@ -172,9 +184,9 @@ impl DeliverySender {
     async fn send(
         &self,
         destination: &DestinationLine,
-        rows: &[QueuedRow],
+        MessageRows { rows, served }: &MessageRows,
         webhook: &mut Option<WebhookTarget>,
-    ) -> Result<(), SendFailure> {
+    ) -> Result<MailReceipt, SendFailure> {
         // The cause may name files and tables, which a customer's admin must not read in the delivery log.
         let hide_cause = |error: anyhow::Error| {
             tracing::error!(
@@ -190,14 +202,15 @@ impl DeliverySender {
         let message = compose_message(&self.store, destination, rows, now_ms()).await.map_err(hide_cause)?;
 
         if destination.kind == DestinationKind::Folder {
-            return send_to_folder(self.feed_dir.clone(), &destination.address, message).await;
+            send_to_folder(self.feed_dir.clone(), &destination.address, message).await?;
+            return Ok(MailReceipt::default());
         }
 
         if destination.kind == DestinationKind::Mail {
             let relay = stored_relay(&self.store).await.map_err(|error| hide_cause(error.into()))?;
             let dealer = self.store.dealer().await.map_err(|error| hide_cause(error.into()))?;
-            let send =
-                Box::pin(send_mail(&self.store, &self.key, relay, &dealer, &destination.address, message));
+            let to = &destination.address;
+            let send = Box::pin(send_mail(&self.store, &self.key, relay, &dealer, to, served, message));
             return send_within_quota(&self.store, destination, send).await;
         }
 
@@ -205,15 +218,16 @@ impl DeliverySender {
             Some(target) => target,
             None => WebhookTarget::open(&self.key, destination).await?,
         };
-        webhook.insert(target).post(message).await
+        webhook.insert(target).post(message).await?;
+        Ok(MailReceipt::default())
     }
 
     /// Calls [`record_attempt`], and retries if the database fails.
     async fn record(
         &self,
         destination: &DestinationLine,
-        rows: &[QueuedRow],
-        result: &Result<(), SendFailure>,
+        rows: &MessageRows,
+        result: &Result<MailReceipt, SendFailure>,
     ) -> Result<bool, AdminStoreError> {
         for _ in 1..RECORD_ATTEMPTS {
             if let Ok(may_continue) =

@@ -9,6 +9,7 @@ use std::time::Duration;
 use quire_web::outgoing::chat::WebhookPayload;
 use quire_web::outgoing::mail::{MailAttachment, OutgoingMail, SmtpRelay};
 use quire_web::outgoing::oauth::ClientCredentials;
+use quire_web::outgoing::receipt::MailReceipt;
 use quire_web::outgoing::{SendFailure, root_cause, webhook};
 use reqwest::header::{CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
 use reqwest::{Body, Client, RequestBuilder, Url};
@@ -47,14 +48,16 @@ fn unreadable(error: io::Error) -> SendFailure {
     SendFailure::Refused(format!("the export cannot be read: {error}"))
 }
 
+/// Mails a message to the addresses in `to` that are not in `served`.
 pub(super) async fn send_mail(
     store: &AdminStore,
     key: &ServerJobKey,
     relay: Option<RelayLine>,
     dealer: &DealerProfile,
     to: &str,
+    served: &[String],
     message: OutgoingMessage,
-) -> Result<(), SendFailure> {
+) -> Result<MailReceipt, SendFailure> {
     let relay = relay.ok_or_else(|| SendFailure::Unreachable(NO_RELAY.to_owned()))?;
 
     let mut attachment = None;
@@ -66,7 +69,17 @@ pub(super) async fn send_mail(
 
     let mail =
         OutgoingMail { to: to.to_owned(), id: message.id, subject: message.subject, text: message.text };
-    send_through_relay(store, key, &relay, dealer, mail, attachment, TRANSFER_TIMEOUT).await
+    let mail = RelayMail { mail, attachment, served, timeout: TRANSFER_TIMEOUT };
+    send_through_relay(store, key, &relay, dealer, mail).await
+}
+
+/// A mail, and how it is sent.
+pub(super) struct RelayMail<'a> {
+    pub(super) mail: OutgoingMail,
+    pub(super) attachment: Option<MailAttachment>,
+    /// The recipients that have it already.
+    pub(super) served: &'a [String],
+    pub(super) timeout: Duration,
 }
 
 pub(super) async fn send_through_relay(
@@ -74,10 +87,8 @@ pub(super) async fn send_through_relay(
     key: &ServerJobKey,
     relay: &RelayLine,
     dealer: &DealerProfile,
-    mail: OutgoingMail,
-    attachment: Option<MailAttachment>,
-    timeout: Duration,
-) -> Result<(), SendFailure> {
+    RelayMail { mail, attachment, served, timeout }: RelayMail<'_>,
+) -> Result<MailReceipt, SendFailure> {
     let password = login_secret(key, relay).await?;
 
     let unresolved =
@@ -99,7 +110,7 @@ pub(super) async fn send_through_relay(
     };
 
     wait_for_turn(store, relay).await?;
-    let sent = smtp.send(mail, attachment).await;
+    let sent = smtp.send(mail, attachment, served).await;
     sent.map_err(|failure| {
         failure.explained("the mail relay refused the mail: ", "the mail relay cannot be used: ")
     })

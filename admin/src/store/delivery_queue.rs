@@ -29,13 +29,13 @@ pub(crate) fn now_ms() -> i64 {
     i64::try_from(clock::now().0).unwrap_or(i64::MAX)
 }
 
-/// Counts the destinations in scope with messages that await a retry, and the messages that failed for good in the
-/// last day.
+/// Counts the destinations in scope with a refused address or with messages that await a retry, and the messages that
+/// failed for good in the last day.
 pub async fn count_delivery_failures(store: &AdminStore) -> Result<(i64, i64), AdminStoreError> {
     const DAY_MS: i64 = 86_400_000;
 
     let query = sqlx::query_as(store.scoped(
-        "SELECT (SELECT count(*) FROM destinations d WHERE EXISTS
+        "SELECT (SELECT count(*) FROM destinations d WHERE d.failures = 0 AND d.last_error IS NOT NULL OR EXISTS
                     (SELECT 1 FROM deliveries m WHERE m.destination = d.id AND m.state = 'pending' AND m.last_error IS NOT NULL)),
                 (SELECT count(*) FROM destinations d JOIN deliveries m ON m.destination = d.id
                  WHERE m.state = 'failed' AND m.kind <> 'test' AND m.closed_at_ms > $1)",

@@ -163,7 +163,7 @@ impl MockTokenEndpoint {
 /// Demands a login with [`RELAY_PASSWORD`] or [`ACCESS_TOKEN`], and refuses the recipient `unknown@example.com`.
 pub struct MockRelay {
     pub port: u16,
-    smtp: SmtpMock,
+    pub smtp: SmtpMock,
 }
 
 impl MockRelay {

@@ -15,6 +15,7 @@ use quire_proto::text::leading_count;
 pub(super) use quire_web::outgoing::mail::OutgoingMail;
 use quire_web::outgoing::mail::{LOSS_HAS_GROWN, RelaySecurity, SmtpRelay, subject_with_printers};
 use quire_web::outgoing::oauth::ClientCredentials;
+use quire_web::outgoing::{SendFailure, catch_panic};
 use zeroize::Zeroizing;
 
 use super::notifier::OutgoingAlert;
@@ -40,7 +41,9 @@ pub(super) async fn send(
     settings: &MailSettings,
     mail: OutgoingMail,
 ) -> Result<(), String> {
-    send_within(SEND_TIMEOUT, route, settings, mail).await
+    let sending =
+        async { send_within(SEND_TIMEOUT, route, settings, mail).await.map_err(SendFailure::Refused) };
+    catch_panic(sending).await.map_err(|failure| failure.reason().to_owned())
 }
 
 /// Returns the password, or fetches an OAuth access token.
@@ -87,7 +90,7 @@ async fn send_within(
         timeout,
     };
 
-    relay.send(mail, None).await.map_err(|failure| {
+    relay.send(mail, None, &[]).await.map(drop).map_err(|failure| {
         dns::report_failure(host);
         failure.reason().to_owned()
     })
@@ -282,6 +285,67 @@ mod tests {
         }
         send(&route(), &without_login(MailTls::Plain), test_mail()).await.unwrap();
 
+        assert_eq!(smtp.mails().len(), 1);
+    }
+
+    #[tokio::test]
+    async fn smtp_relay_with_a_blank_line_in_its_ehlo_reply_gets_the_mail() {
+        let smtp = SmtpMock::start("127.0.0.1:0").unwrap();
+        smtp.answer("EHLO", "250-relay\r\n250-   \r\n250 AUTH PLAIN");
+
+        send(&route(), &relay(smtp.port, MailTls::Plain), test_mail()).await.unwrap();
+
+        assert_eq!(smtp.mails().len(), 1);
+    }
+
+    #[tokio::test]
+    async fn smtp_replies_that_precede_the_tls_handshake_fail_the_mail() {
+        quire_proto::tls::install_provider();
+        let smtp = SmtpMock::start("127.0.0.1:0").unwrap();
+        smtp.answer("EHLO", "250-relay\r\n250 STARTTLS");
+        smtp.answer("STARTTLS", "220 go on\r\n250 relay\r\n250 ok\r\n250 ok\r\n354 go on\r\n250 taken");
+
+        let why = send(&route(), &relay(smtp.port, MailTls::StartTls), test_mail()).await.unwrap_err();
+
+        assert!(why.contains("unexpected data after the STARTTLS reply"), "{why}");
+    }
+
+    #[tokio::test]
+    async fn smtp_relay_may_offer_starttls_in_lower_case() {
+        quire_proto::tls::install_provider();
+        let smtp = SmtpMock::start("127.0.0.1:0").unwrap();
+        smtp.answer("EHLO", "250-relay\r\n250 starttls");
+        smtp.answer("STARTTLS", "454 the certificate is missing");
+
+        let why = send(&route(), &relay(smtp.port, MailTls::StartTls), test_mail()).await.unwrap_err();
+
+        assert!(why.contains("the certificate is missing"), "{why}");
+    }
+
+    #[tokio::test]
+    async fn mail_is_not_sent_if_the_relay_accepts_it_without_asking_for_its_text() {
+        let smtp = SmtpMock::start("127.0.0.1:0").unwrap();
+        smtp.answer("DATA", "250 ok");
+
+        let why = send(&route(), &relay(smtp.port, MailTls::Plain), test_mail()).await.unwrap_err();
+
+        assert!(why.contains("250"), "{why}");
+    }
+
+    #[test]
+    fn panic_while_sending_fails_only_that_mail() {
+        let smtp = SmtpMock::start("127.0.0.1:0").unwrap();
+        let relay = relay(smtp.port, MailTls::Plain);
+        // Tokio panics when a runtime without I/O opens a socket.
+        let without_io = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+
+        // More than the relay has connections, so a permit that was not returned would stop the last mail.
+        for _ in 0..4 {
+            let why = without_io.block_on(send(&route(), &relay, test_mail())).unwrap_err();
+            assert!(why.contains("a fault in Quire"), "{why}");
+        }
+
+        tokio::runtime::Runtime::new().unwrap().block_on(send(&route(), &relay, test_mail())).unwrap();
         assert_eq!(smtp.mails().len(), 1);
     }
 }

@@ -32,6 +32,7 @@ use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{AlertDelivery, AlertRow, AlertTold, AlertsTold, DeviceRow};
+use quire_web::outgoing::catch_panic;
 use quire_web::outgoing::chat::WebhookPayload;
 use quire_web::outgoing::mail::MAX_RELAY_CONNECTIONS;
 use tokio::sync::Semaphore;
@@ -390,14 +391,20 @@ pub(super) async fn send_to_target(
     let http = client.map(|client| client.restricted(public_only).with_proxy(proxy));
 
     let cluster_name = &cluster.me().cluster_name;
-    match target {
-        NotifyTarget::Webhook { url, .. } => post_to_webhook(&http, cluster_name, url, alerts).await,
-        NotifyTarget::Mail(to) => {
-            let route = RelayRoute { http, public_only };
-            send_mail(&route, settings.mail.as_ref(), cluster_name, to, alerts).await
-        }
-        NotifyTarget::Upstream => DeliveryResult::default(),
-    }
+    let rows = Vec::from_iter(alerts.iter().map(|alert| alert.stored.clone()));
+    let sending = async {
+        Ok(match target {
+            NotifyTarget::Webhook { url, .. } => post_to_webhook(&http, cluster_name, url, alerts).await,
+            NotifyTarget::Mail(to) => {
+                let route = RelayRoute { http, public_only };
+                send_mail(&route, settings.mail.as_ref(), cluster_name, to, alerts).await
+            }
+            NotifyTarget::Upstream => DeliveryResult::default(),
+        })
+    };
+
+    // Each request catches its own panic. This one would come from writing a text.
+    catch_panic(sending).await.unwrap_or_else(|failure| DeliveryResult::failure(rows, failure.reason()))
 }
 
 /// Posts one message with several alerts to a chat. Other webhooks get one request per alert, up to [`WEBHOOK_BATCH`].

@@ -206,6 +206,32 @@ async fn test_message_reports_the_result_of_each_target_without_its_secret() {
     cluster.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn stale_mailbox_stops_no_other_alert_mail() {
+    quire_proto::tls::install_provider();
+    let dir = tempfile::TempDir::new().unwrap();
+    let cluster = init(&dir, "n1").await;
+    let smtp = quire_test_support::smtp::SmtpMock::start("127.0.0.1:0").unwrap();
+    let text = format!(
+        "[alerts]\nnotify = ['mailto:unknown@example.org', 'mailto:desk@example.org']\n\
+         [mail]\nrelay = 'smtp+insecure://127.0.0.1:{}'\nfrom = 'quire@example.org'\n",
+        smtp.port
+    );
+    cluster.put_settings(&text, "test", "", Duration::from_secs(20)).await.unwrap();
+
+    let result = send_test_message(cluster.clone(), String::new()).await.unwrap_err();
+
+    assert!(
+        result.starts_with("not sent to mailto:unknown@") && result.contains("no such mailbox"),
+        "{result}"
+    );
+    assert_eq!(
+        Vec::from_iter(smtp.mails().into_iter().flat_map(|mail| mail.recipients)),
+        ["desk@example.org"]
+    );
+    cluster.shutdown().await;
+}
+
 /// Starts a server with a self-signed certificate. Its task returns whether a client sent data after the
 /// handshake.
 pub(super) async fn untrusted_tls_server() -> (SocketAddr, tokio::task::JoinHandle<bool>) {

@@ -22,7 +22,8 @@ impl SmtpMail {
     }
 }
 
-/// A relay that serves until the test's process ends. It refuses recipients named `unknown`.
+/// A relay that serves until the test's process ends. It refuses recipients named `unknown` for good, and those named
+/// `full` until [`SmtpMock::empty_mailboxes`].
 #[derive(Clone)]
 pub struct SmtpMock {
     pub port: u16,
@@ -34,6 +35,9 @@ pub struct SmtpMock {
 struct Received {
     commands: Vec<String>,
     mails: Vec<SmtpMail>,
+    has_room: bool,
+    /// Commands with the replies that replace the usual ones.
+    replies: Vec<(&'static str, &'static str)>,
 }
 
 impl SmtpMock {
@@ -68,6 +72,16 @@ impl SmtpMock {
         self.received().mails.clone()
     }
 
+    /// Accepts the recipients named `full` from now on.
+    pub fn empty_mailboxes(&self) {
+        self.received().has_room = true;
+    }
+
+    /// Answers a command, such as `EHLO`, with these lines from now on.
+    pub fn answer(&self, command: &'static str, reply: &'static str) {
+        self.received().replies.push((command, reply));
+    }
+
     fn received(&self) -> MutexGuard<'_, Received> {
         self.received.lock()
     }
@@ -82,12 +96,21 @@ impl SmtpMock {
             is_logged_in |= self.accepted_logins.contains(&command);
             self.received().commands.push(command.clone());
 
-            let reply = match command.split(' ').next().unwrap_or_default() {
+            let verb = command.split(' ').next().unwrap_or_default();
+            let replaced = self.received().replies.iter().rfind(|(known, _)| *known == verb).copied();
+            if let Some((_, reply)) = replaced {
+                stream.write_all(format!("{reply}\r\n").as_bytes())?;
+                continue;
+            }
+
+            let has_room = self.received().has_room;
+            let reply = match verb {
                 "EHLO" => "250-relay\r\n250 AUTH PLAIN XOAUTH2",
                 "QUIT" => "221 bye",
                 _ if !is_logged_in => "535 wrong login",
                 "AUTH" => "235 welcome",
                 "RCPT" if command.contains("<unknown@") => "550 no such mailbox",
+                "RCPT" if command.contains("<full@") && !has_room => "452 mailbox full",
                 "RCPT" => {
                     mail.recipients.extend(command.split(['<', '>']).nth(1).map(str::to_owned));
                     "250 ok"

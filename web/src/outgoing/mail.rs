@@ -7,18 +7,21 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lettre::Message;
 use lettre::message::header::{self, ContentType, HeaderName, HeaderValue};
 use lettre::message::{Attachment, Mailbox, Mailboxes, MultiPart, SinglePart};
 use lettre::transport::smtp::Error as SmtpError;
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS, Mechanism};
 use lettre::transport::smtp::client::{AsyncSmtpConnection, TlsParameters};
-use lettre::transport::smtp::extension::ClientId;
+use lettre::transport::smtp::commands::{Data, Mail, Rcpt};
+use lettre::transport::smtp::extension::{ClientId, Extension, MailBodyParameter, MailParameter};
+use lettre::transport::smtp::response::{Response, Severity};
+use lettre::{Address, Message};
 use parking_lot::Mutex;
 use quire_proto::text::strip_bidi;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
+use super::receipt::{MailReceipt, RefusedRecipient};
 use super::{SendFailure, fqdn, oauth};
 
 /// Timeout for connecting to one of the relay's addresses.
@@ -115,29 +118,111 @@ pub struct MailAttachment {
 }
 
 impl SmtpRelay<'_> {
-    /// Sends a mail, and returns once the relay has accepted it. An error contains the relay's reply.
-    pub async fn send(&self, mail: OutgoingMail, file: Option<MailAttachment>) -> Result<(), SendFailure> {
+    /// Sends a mail to each recipient that the relay accepts, except those in `served`, who have it already. It fails if
+    /// nobody has the mail afterwards. An error contains the relay's reply.
+    pub async fn send(
+        &self,
+        mail: OutgoingMail,
+        file: Option<MailAttachment>,
+        served: &[String],
+    ) -> Result<MailReceipt, SendFailure> {
         let message = self.build_message(mail, file).map_err(SendFailure::Refused)?;
-        let permits = self.permits();
+        let mut seen = BTreeSet::from_iter(served.iter().map(|address| address.to_lowercase()));
+        let is_new = |address: &&Address| seen.insert(address.to_string().to_lowercase());
+        let recipients = Vec::from_iter(message.envelope().to().iter().filter(is_new));
+        if recipients.is_empty() {
+            return Ok(MailReceipt::default());
+        }
 
+        let permits = self.permits();
         let session = async {
             // The semaphore is never closed.
             let permit = permits.acquire().await;
             let mut relay = self.connect(&message).await.map_err(SendFailure::Unreachable)?;
-            match relay.send(message.envelope(), &message.formatted()).await {
-                Ok(_) => Ok((permit, relay)),
-                Err(error) if error.is_permanent() => Err(SendFailure::Refused(self.explain(&error))),
-                Err(error) => Err(SendFailure::Unreachable(self.explain(&error))),
-            }
+            let receipt = self.transfer(&mut relay, &message, &recipients).await;
+            Ok((permit, relay, receipt))
         };
 
         let timed_out = |_| format!("the relay did not take it within {} s", self.timeout.as_secs());
         let outcome = tokio::time::timeout(self.timeout, session).await.map_err(timed_out);
-        let (_permit, mut relay) = outcome.map_err(SendFailure::Unreachable)??;
+        let (_permit, mut relay, receipt) = outcome.map_err(SendFailure::Unreachable)??;
 
-        // The relay has the mail, whatever it answers to QUIT.
+        // The result stands, whatever the relay answers to QUIT.
         drop(tokio::time::timeout(QUIT_TIMEOUT, relay.quit()).await);
-        Ok(())
+
+        let receipt = receipt?;
+        match receipt.refusals().filter(|_| served.is_empty() && receipt.has_reached_nobody()) {
+            Some(why) if receipt.needs_retry() => Err(SendFailure::Unreachable(why)),
+            Some(why) => Err(SendFailure::Refused(why)),
+            None => Ok(receipt),
+        }
+    }
+
+    /// Runs the mail transaction. That of `lettre` cannot tell which recipients were refused.
+    async fn transfer(
+        &self,
+        relay: &mut AsyncSmtpConnection,
+        message: &Message,
+        recipients: &[&Address],
+    ) -> Result<MailReceipt, SendFailure> {
+        let data = message.formatted();
+        let sender = message.envelope().from();
+        let offers = |extension| relay.server_info().supports_feature(extension);
+        let has_utf8 = offers(Extension::SmtpUtfEight);
+        let is_ascii = |address: &Address| address.to_string().is_ascii();
+
+        let mut parameters = Vec::new();
+        if has_utf8 && !recipients.iter().copied().chain(sender).all(is_ascii) {
+            parameters.push(MailParameter::SmtpUtfEight);
+        }
+        if !data.is_ascii() && offers(Extension::EightBitMime) {
+            parameters.push(MailParameter::Body(MailBodyParameter::EightBitMime));
+        }
+        self.check(
+            relay.command(Mail::new(sender.cloned(), parameters)).await,
+            Severity::PositiveCompletion,
+        )?;
+
+        let mut receipt = MailReceipt::default();
+        for &recipient in recipients {
+            let address = recipient.to_string();
+            if !has_utf8 && !address.is_ascii() {
+                let why = "the relay takes only addresses in ASCII".to_owned();
+                receipt.refused.push(RefusedRecipient { address, why, is_temporary: false });
+                continue;
+            }
+
+            match relay.command(Rcpt::new(recipient.clone(), Vec::new())).await {
+                Err(error) if error.is_permanent() || error.is_transient() => {
+                    let is_temporary = error.is_transient();
+                    receipt.refused.push(RefusedRecipient {
+                        address,
+                        why: self.explain(&error),
+                        is_temporary,
+                    });
+                }
+                reply => {
+                    self.check(reply, Severity::PositiveCompletion)?;
+                    receipt.accepted.push(address);
+                }
+            }
+        }
+
+        if !receipt.accepted.is_empty() {
+            self.check(relay.command(Data).await, Severity::PositiveIntermediate)?;
+            self.check(relay.message(&data).await, Severity::PositiveCompletion)?;
+        }
+        Ok(receipt)
+    }
+
+    /// Accepts only a reply of the expected class.
+    fn check(&self, reply: Result<Response, SmtpError>, expected: Severity) -> Result<(), SendFailure> {
+        match reply {
+            Ok(reply) if reply.code().severity == expected => Ok(()),
+            Ok(reply) => Err(SendFailure::Unreachable(format!("unexpected reply {}", reply.code()))),
+            Err(error) if error.is_permanent() => Err(SendFailure::Refused(self.explain(&error))),
+            Err(error) => Err(SendFailure::Unreachable(self.explain(&error))),
+        }
     }
 
     /// The semaphore that limits connections to this relay. Drops the semaphores that are no longer in use.

@@ -6,10 +6,14 @@ pub mod chat;
 mod fqdn;
 pub mod mail;
 pub mod oauth;
+pub mod receipt;
 pub mod webhook;
 
 use std::net::IpAddr;
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
+
+use futures::FutureExt as _;
 
 /// Why a receiver did not accept a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +43,15 @@ impl SendFailure {
         }
         self
     }
+}
+
+/// Turns a panic into the failure of one message. Libraries parse what a receiver answers, so any receiver might
+/// otherwise end the program at each retry.
+pub async fn catch_panic<T>(sending: impl Future<Output = Result<T, SendFailure>>) -> Result<T, SendFailure> {
+    // The panic's own text may quote a secret, so only the panic hook prints it.
+    let why = "sending ended with a fault in Quire: please report it, with the log";
+    let caught = AssertUnwindSafe(Box::pin(sending)).catch_unwind().await;
+    caught.unwrap_or_else(|_| Err(SendFailure::Refused(why.to_owned())))
 }
 
 /// The message of an error's innermost source.

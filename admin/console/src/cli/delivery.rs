@@ -276,7 +276,10 @@ pub(super) async fn run_destination(store: &AdminStore, command: &DestinationCom
         DestinationCommand::Test { destination } => {
             let line = test_destination(store, destination).await.map_err(explain)?;
             match line.state {
-                DeliveryState::Sent => format!("sent a test message to {}", line.destination),
+                DeliveryState::Sent => {
+                    let refusals = line.error.map(|why| format!("; {why}")).unwrap_or_default();
+                    format!("sent a test message to {}{refusals}", line.destination)
+                }
                 DeliveryState::Failed => bail!(
                     "the test message to {} failed: {}",
                     line.destination,

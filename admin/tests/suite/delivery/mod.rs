@@ -7,6 +7,7 @@ mod limited_users;
 mod meter_requests;
 mod packing;
 mod providers;
+mod recipients;
 mod settings;
 mod statements;
 

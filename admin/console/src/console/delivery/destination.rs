@@ -223,9 +223,10 @@ async fn test(caller: AdminCaller, Path(id_or_name): Path<String>) -> FormResult
     };
 
     let notice = match line.state {
-        DeliveryState::Sent => {
-            Notice::success(format!("The test message to {} was accepted.", line.destination))
-        }
+        DeliveryState::Sent => match &line.error {
+            None => Notice::success(format!("The test message to {} was accepted.", line.destination)),
+            Some(why) => Notice::warning(sentence(why)),
+        },
         DeliveryState::Failed => {
             Notice::error(sentence(&format!("the test failed: {}", line.error.unwrap_or_default())))
         }
