@@ -145,7 +145,7 @@ async fn http_client(url: &Url, allow_internal: bool) -> Result<Client, SendFail
         let addresses = webhook_url::public_addresses(url).await.map_err(SendFailure::Unreachable)?;
         client = client.resolve_to_addrs(url.host_str().unwrap_or_default(), &addresses);
     }
-    if webhook_url::is_loopback(url) {
+    if webhook_url::is_loopback(url) || webhook::is_exempt_from_proxy(url) {
         client = client.no_proxy();
     }
     if url.scheme() == "http" {

@@ -15,6 +15,7 @@ use quire_proto::store::{Meta, SetUpstreamProxy, UpstreamProxy};
 use tokio_util::sync::CancellationToken;
 
 use super::{Cluster, ClusterKeys};
+use crate::net::fault::LOGIN_HELD_BACK;
 use crate::net::proxy::{self, HttpProxy};
 use crate::net::{dns, host_of, route};
 use crate::tls::{Connector, TrustStore};
@@ -32,12 +33,20 @@ fn open_proxy(meta: &Meta, keys: &ClusterKeys) -> anyhow::Result<Option<HttpProx
         let opened = keys.open(&stored.credentials_sealed, PROXY_PURPOSE);
         proxy.credentials = Some(opened.context("open the proxy's credentials")?);
     }
-    Ok(Some(proxy))
+    Ok(Some(proxy.stored_at(stored.index)))
 }
 
 /// Tests this node's route to the Web Admin, without a client certificate. It passes if the site is not enrolled.
 pub(super) async fn test_web_admin(meta: &Meta, keys: &ClusterKeys) -> anyhow::Result<()> {
     let Some(enroll) = &meta.upstream else { return Ok(()) };
+
+    // All nodes have the same login, and their refusals would add up at the proxy's directory.
+    if let Some(link) = meta.link.as_ref().filter(|link| link.detail.contains(LOGIN_HELD_BACK))
+        && meta.upstream_proxy.is_some()
+    {
+        anyhow::bail!("{}", link.detail);
+    }
+
     let connector = Connector::new(None, TrustStore::new(&[&enroll.ca_certificate_der])?);
     route::test(&enroll.url, &connector, open_proxy(meta, keys)?.as_ref()).await
 }

@@ -51,14 +51,17 @@ async fn login_secret(route: &RelayRoute, settings: &MailSettings) -> Result<Zer
     let secret = settings.login.as_ref().map_or("", |(_, secret)| secret.expose());
     let Some(oauth) = &settings.oauth else { return Ok(Zeroizing::new(secret.to_owned())) };
 
-    let client = route.http.as_ref()?.client_for(&oauth.token_url).await?;
+    let routed = route.http.as_ref()?.client_for(&oauth.token_url).await?;
     let credentials = ClientCredentials {
         token_url: &oauth.token_url,
         client_id: &oauth.client_id,
         client_secret: secret,
         scope: oauth.scope.as_deref(),
     };
-    credentials.access_token(&client).await.map_err(|failure| failure.reason().to_owned())
+    credentials
+        .access_token(&routed.client)
+        .await
+        .map_err(|failure| routed.explain(failure).reason().to_owned())
 }
 
 async fn send_within(

@@ -5,14 +5,15 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quire_cluster::net::{dns, proxy};
+use quire_cluster::net::dns;
+use quire_cluster::net::proxy::{self, NotificationProxies};
 use quire_coordinator::alert::notification_id;
 use quire_coordinator::settings::Secret;
 use quire_proto::id::Millis;
 pub(super) use quire_web::outgoing::SendFailure as WebhookError;
 use quire_web::outgoing::chat::{WebhookPayload, entries_that_fit};
 use quire_web::outgoing::mail::subject_with_printers;
-use quire_web::outgoing::{is_public, root_cause, webhook};
+use quire_web::outgoing::{catch_panic, is_public, root_cause, webhook};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Client, Url};
 use serde_json::{Value, json};
@@ -20,12 +21,14 @@ use serde_json::{Value, json};
 use super::mail::{has_grown, headline, mail_paragraph, state, titles};
 use super::notifier::OutgoingAlert;
 
-/// Posts to webhooks: directly to this machine, and to other hosts through the cluster's proxy, or else the
-/// environment's.
+/// Domains that only a site's own DNS can know.
+const INTERNAL_DOMAINS: [&str; 9] =
+    [".local", ".localhost", ".localdomain", ".internal", ".intranet", ".lan", ".corp", ".home", ".arpa"];
+
+/// Posts to webhooks: through the cluster's proxy, or else the environment's, or else directly.
 #[derive(Clone)]
 pub(super) struct WebhookClient {
     direct: Client,
-    proxied: Client,
     stored_proxy: Option<proxy::HttpProxy>,
     /// Refuses private addresses. Set for servers that the Web Admin named.
     public_only: bool,
@@ -34,9 +37,7 @@ pub(super) struct WebhookClient {
 impl WebhookClient {
     /// Fails if this machine has no root certificates.
     pub(super) fn new() -> Result<WebhookClient, String> {
-        let direct = build(builder().no_proxy())?;
-        let proxied = build(builder())?;
-        Ok(WebhookClient { direct, proxied, stored_proxy: None, public_only: false })
+        Ok(WebhookClient { direct: build(builder())?, stored_proxy: None, public_only: false })
     }
 
     /// The same client, which with `public_only` refuses private addresses.
@@ -50,43 +51,103 @@ impl WebhookClient {
     }
 
     /// The HTTP client for a URL.
-    pub(super) async fn client_for(&self, url: &str) -> Result<Client, String> {
+    pub(super) async fn client_for(&self, url: &str) -> Result<RoutedClient, String> {
         let url: Url = url.parse().map_err(|_| "the address is not a valid URL".to_owned())?;
         let host = url.host_str().unwrap_or_default();
-        let public_addresses = if self.public_only { Some(resolve(host, 0, true).await?) } else { None };
+        let proxies = NotificationProxies::of(&url, self.stored_proxy.as_ref());
 
-        if let Some(stored) = &self.stored_proxy
-            && let Some(proxy) = stored.for_request(&url).await
-        {
-            return build(builder().proxy(proxy));
+        let mut public_addresses = None;
+        if self.public_only {
+            match resolve(host, 0, true).await {
+                Ok(addresses) => public_addresses = Some(addresses),
+                Err(why) if proxies.first().is_none() => return Err(why),
+                Err(_) => return client_for_unresolved(&url, &proxies).await,
+            }
         }
 
-        let client = if let Some(addresses) = public_addresses {
-            // The request goes to the checked addresses, whatever a second lookup would return.
-            build(builder().resolve_to_addrs(host, &addresses))?
-        } else if url.scheme() == "http" {
-            self.direct.clone()
-        } else {
-            self.proxied.clone()
+        let proxy_error = match proxies.choose(&url).await {
+            Ok(Some(proxy)) => return RoutedClient::through(proxy),
+            Ok(None) => None,
+            Err(why) => Some(why),
         };
+        let client = match public_addresses {
+            // The request goes to the checked addresses, whatever a second lookup would return.
+            Some(addresses) => build(builder().resolve_to_addrs(host, &addresses))?,
+            None => self.direct.clone(),
+        };
+        let routed = RoutedClient { client, proxy_error };
 
-        // Resolves the first hop before the request, so that a slow first lookup does not count against its timeouts.
-        dns::resolve(&proxy::first_hop(url.as_str()).unwrap_or_default())
-            .await
-            .map_err(|error| error.to_string())?;
-        Ok(client)
+        // Resolves the host before the request, so that a slow first lookup does not count against its timeouts.
+        match dns::resolve(host).await {
+            Ok(_) => Ok(routed),
+            Err(error) => {
+                Err(routed.explain(WebhookError::Unreachable(error.to_string())).reason().to_owned())
+            }
+        }
     }
 
     /// Posts `body`, and returns once the receiver has accepted it. A repeated notification has the same `id`. The
     /// error text does not contain the URL.
     pub(super) async fn post(&self, url: &Secret, id: &str, body: &Value) -> Result<(), WebhookError> {
-        let client = self.client_for(url.expose()).await.map_err(WebhookError::Unreachable)?;
-        let posted = webhook::post(client.post(url.expose()).json(body), id).await;
-        if matches!(posted, Err(WebhookError::Unreachable(_))) {
-            dns::report_failure(&proxy::first_hop(url.expose()).unwrap_or_default());
-        }
-        posted
+        catch_panic(async {
+            let routed = self.client_for(url.expose()).await.map_err(WebhookError::Unreachable)?;
+            let posted = webhook::post(routed.client.post(url.expose()).json(body), id).await;
+            if matches!(posted, Err(WebhookError::Unreachable(_))) {
+                dns::report_failure(&proxy::first_hop(url.expose()).unwrap_or_default());
+            }
+            posted.map_err(|failure| routed.explain(failure))
+        })
+        .await
     }
+}
+
+/// An HTTP client for one URL.
+pub(super) struct RoutedClient {
+    pub(super) client: Client,
+    /// Why the client connects directly, although there is a proxy.
+    proxy_error: Option<String>,
+}
+
+impl RoutedClient {
+    fn through(proxy: reqwest::Proxy) -> Result<RoutedClient, String> {
+        Ok(RoutedClient { client: build(builder().proxy(proxy))?, proxy_error: None })
+    }
+
+    /// Adds the proxy's answer to the failure of a direct connection.
+    pub(super) fn explain(&self, failure: WebhookError) -> WebhookError {
+        match &self.proxy_error {
+            Some(why) => failure.explained("", &format!("{why}; without a proxy: ")),
+            None => failure,
+        }
+    }
+}
+
+/// The client for a server that the Web Admin named, and of which this node knows no public address. A site without
+/// outside DNS still resolves its own names, so an unknown name is left to the proxy.
+///
+/// All failures have one error, so that the Web Admin does not learn which names exist.
+async fn client_for_unresolved(url: &Url, proxies: &NotificationProxies) -> Result<RoutedClient, String> {
+    let host = url.host_str().unwrap_or_default();
+    let name = host.trim_end_matches('.');
+    let is_internal = !name.contains('.') || INTERNAL_DOMAINS.iter().any(|domain| name.ends_with(domain));
+
+    // Other ports would let the Web Admin search the networks behind the proxy.
+    if !is_internal && url.port().is_none() && dns::resolve(host).await.is_err() {
+        match proxies.choose(url).await {
+            Ok(Some(proxy)) => return RoutedClient::through(proxy),
+            Ok(None) => {}
+            Err(why) => {
+                tracing::warn!(why, "a server that the Web Admin named is not reached: check the proxy")
+            }
+        }
+    }
+
+    let proxy = proxies.first().map(ToString::to_string).unwrap_or_default();
+    Err(format!(
+        "the Web Admin named this server, and it does not resolve to a public address, or the proxy {proxy} refuses \
+         it (see the node's log). An internal server, or an unknown name with a port other than 443, needs [remote] \
+         private_targets = true"
+    ))
 }
 
 /// Resolves a host. With `public_only`, an unknown name gets the same error as a private one, so that the Web Admin
@@ -104,7 +165,7 @@ pub(super) async fn resolve(host: &str, port: u16, public_only: bool) -> Result<
 }
 
 fn builder() -> reqwest::ClientBuilder {
-    webhook::client_builder().dns_resolver(Arc::new(CachedResolver))
+    webhook::client_builder().no_proxy().dns_resolver(Arc::new(CachedResolver))
 }
 
 fn build(client: reqwest::ClientBuilder) -> Result<Client, String> {
@@ -224,6 +285,7 @@ mod tests {
     use axum::http::{HeaderMap, StatusCode};
     use axum::routing::post;
     use quire_proto::store::AlertRow;
+    use quire_test_support::proxy::ProxyMock;
     use std::sync::Mutex;
 
     #[tokio::test]
@@ -284,5 +346,62 @@ mod tests {
         assert_eq!(card["alerts"].as_array().unwrap().len(), count);
         assert!(card["attachments"].to_string().contains(&rows[count - 1].shown.what), "{card}");
         assert_eq!(teams_card("demo", &rows[..1]).0["what"], "tray 0 is empty");
+    }
+
+    #[test]
+    fn panic_while_sending_fails_only_that_webhook_request() {
+        quire_proto::tls::install_provider();
+        let client = WebhookClient::new().unwrap();
+        // Tokio panics when a runtime without I/O opens a socket.
+        let without_io = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let receiver = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = Secret::new(format!("http://{}/secret", receiver.local_addr().unwrap()));
+
+        let why = without_io.block_on(client.post(&url, "a-7", &json!({}))).unwrap_err();
+
+        assert!(matches!(&why, WebhookError::Refused(why) if why.contains("a fault in Quire")), "{why:?}");
+    }
+
+    /// Posts through a stored proxy, and returns the error.
+    async fn error_through(proxy: &ProxyMock, url: &str, public_only: bool) -> String {
+        quire_proto::tls::install_provider();
+        let stored = proxy::HttpProxy::parse(&proxy.address.to_string()).unwrap();
+        let client = WebhookClient::new().unwrap().restricted(public_only).with_proxy(Some(stored));
+        client.post(&Secret::new(url), "a-7", &json!({})).await.unwrap_err().reason().to_owned()
+    }
+
+    #[tokio::test]
+    async fn webhook_error_names_the_proxy_that_refused_and_its_status() {
+        let proxy = ProxyMock::start("127.0.0.1:0", |_| Err(403)).unwrap();
+
+        let why = error_through(&proxy, "https://hooks.invalid/secret", false).await;
+
+        assert!(why.starts_with(&format!("the proxy http://{} answers 403", proxy.address)), "{why}");
+        assert!(why.contains("DNS lookup") && !why.contains("secret"), "{why}");
+    }
+
+    #[tokio::test]
+    async fn web_admins_webhook_goes_to_the_proxy_if_only_that_resolves_its_name() {
+        // It closes each connection, so the request ends in the TLS handshake.
+        let receiver = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = receiver.local_addr().unwrap();
+        std::thread::spawn(move || receiver.incoming().for_each(drop));
+        let proxy = ProxyMock::start("127.0.0.1:0", move |_| Ok(address)).unwrap();
+
+        let why = error_through(&proxy, "https://dealer.invalid/secret", true).await;
+
+        assert_eq!(proxy.targets(), ["dealer.invalid:443"; 2], "the test tunnel and the request: {why}");
+    }
+
+    #[tokio::test]
+    async fn web_admins_webhook_reaches_no_internal_server_through_the_proxy_and_reveals_no_name() {
+        let proxy = ProxyMock::start("127.0.0.1:0", |_| Err(503)).unwrap();
+        let unknown = error_through(&proxy, "https://unknown.invalid/", true).await;
+        assert!(unknown.contains(&proxy.address.to_string()), "{unknown}");
+
+        for host in ["localhost", "127.0.0.1", "unknown.invalid:8443"] {
+            assert_eq!(error_through(&proxy, &format!("https://{host}/"), true).await, unknown);
+        }
+        assert_eq!(proxy.targets(), ["unknown.invalid:443"]);
     }
 }

@@ -314,6 +314,12 @@ async fn run_session(
         if has_failed && let Some(server) = server {
             dns::demote(server);
         }
+        match ended {
+            // Every restart of the Web Admin ends a session so, and its name is what a proxy is sure to allow.
+            Ok(UpstreamSessionEnd::Lost) => route::prefer_name(),
+            _ if has_failed => route::prefer_next_address(),
+            _ => {}
+        }
         ended
     };
     let proxy_changed = async {

@@ -1,6 +1,7 @@
 //! Tests of the upstream link, with a one-node cluster and a mock Web Admin that each test scripts.
 
 mod markers;
+mod proxy;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

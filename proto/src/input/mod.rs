@@ -10,6 +10,7 @@ mod date;
 mod duration;
 mod host_port;
 mod network_list;
+mod no_proxy;
 mod notify_target;
 mod snmp_names;
 mod targets;
@@ -25,6 +26,7 @@ pub use host_port::HostPort;
 pub use network_list::{
     ListedNetwork, MAX_LABEL_CHARS, NetworkList, SkippedRow, clean_label, parse_network_list,
 };
+pub use no_proxy::no_proxy_lists;
 pub use notify_target::NotifyKind;
 pub use snmp_names::{parse_auth_protocol, parse_key_extension, parse_priv_protocol, parse_snmp_version};
 pub use targets::{

@@ -4,6 +4,7 @@ mod ability;
 pub mod memory;
 mod own_process;
 mod postgres;
+pub mod proxy;
 mod skip;
 pub mod smtp;
 

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
+use quire_proto::input::no_proxy_lists;
 use reqwest::header::{DATE, HeaderMap, RETRY_AFTER};
 use reqwest::redirect::Policy;
-use reqwest::{Client, ClientBuilder, RequestBuilder, StatusCode};
+use reqwest::{Client, ClientBuilder, RequestBuilder, StatusCode, Url};
 
 use super::{SendFailure, root_cause};
 
@@ -26,6 +27,14 @@ pub fn client_builder() -> ClientBuilder {
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(REQUEST_TIMEOUT)
         .user_agent(concat!("quire/", env!("CARGO_PKG_VERSION")))
+}
+
+/// Whether `NO_PROXY` lists the URL's host. `reqwest` knows only some of that variable's forms.
+pub fn is_exempt_from_proxy(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default();
+    let port = url.port_or_known_default().unwrap_or_default();
+    let mut lists = ["NO_PROXY", "no_proxy"].into_iter().filter_map(|name| std::env::var(name).ok());
+    lists.find(|list| !list.trim().is_empty()).is_some_and(|list| no_proxy_lists(&list, host, port))
 }
 
 /// Sends a request, and returns once the receiver has accepted it. `id` must stay the same when a message is retried.

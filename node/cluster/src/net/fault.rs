@@ -7,6 +7,9 @@ pub(super) const PINNED_CA: &str = "pinned CA";
 /// Stands before the proxy's URL.
 pub(super) const THE_PROXY: &str = "the proxy";
 
+/// Follows the proxy's answer while its login is held back.
+pub(crate) const LOGIN_HELD_BACK: &str = "Quire tries them every 30 minutes";
+
 /// The words of rustls. A test of `route` compares them with its errors.
 const EXPIRED: &str = "certificate expired";
 const UNTRUSTED: [&str; 3] = ["invalid peer certificate", "UnknownIssuer", "BadSignature"];
@@ -22,6 +25,20 @@ pub enum RouteFault {
     /// The certificate is not from the pinned CA.
     ForeignCa,
     Other,
+}
+
+/// Why a connection to a server failed.
+#[derive(Debug)]
+pub(super) struct ConnectFailure {
+    pub(super) why: String,
+    /// Whether another server of the same name may be reached on the same route.
+    pub(super) may_be_one_server: bool,
+}
+
+impl ConnectFailure {
+    pub(super) fn of_route(why: String) -> Self {
+        ConnectFailure { why, may_be_one_server: false }
+    }
 }
 
 impl RouteFault {

@@ -1,13 +1,14 @@
 //! Outgoing TCP connections to peers, the Web Admin, webhooks and mail relays. Devices are not reached here.
 //!
 //! `dns` caches host names, `proxy` speaks HTTP CONNECT, and `route` opens TLS to the Web Admin directly or
-//! through a proxy. `fault` classifies the errors of `route`.
+//! through a proxy. `fault` classifies the errors of `route`, and `login_limit` holds back a password that a proxy refuses.
 //!
 //! Invariant: no name lookup runs inside a connect timeout. glibc waits 5 s for a silent name server, which
 //! is longer than those timeouts.
 
 pub mod dns;
 pub mod fault;
+mod login_limit;
 pub mod proxy;
 pub mod route;
 pub mod traffic;

@@ -5,18 +5,22 @@
 use std::fmt;
 use std::time::Duration;
 
-use hyper_util::client::proxy::matcher::Matcher;
 use percent_encoding::percent_decode_str;
-use quire_proto::input::HostPort;
+use quire_proto::input::{HostPort, no_proxy_lists};
+use reqwest::Url;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tonic::transport::Uri;
 use zeroize::Zeroizing;
 
-use super::fault::THE_PROXY;
+use super::dns;
+use super::fault::{ConnectFailure, THE_PROXY};
+use super::login_limit::{LOGIN_LIMIT, LoginSource, ProxyLogin};
+use crate::clock;
 
 /// Timeout for the reply to CONNECT. It includes the proxy's own DNS lookup and connection.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for connecting, and again for the reply, of the tunnel that tests a proxy before a notification.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size limit of the reply's status line and headers.
 const MAX_REPLY_BYTES: usize = 16 << 10;
 
@@ -27,6 +31,8 @@ pub struct HttpProxy {
     address: String,
     /// `USER:PASSWORD` for Basic authentication.
     pub credentials: Option<Zeroizing<Vec<u8>>>,
+    /// `None` for a proxy that an operator has just typed, whose login is never held back.
+    source: Option<LoginSource>,
 }
 
 impl fmt::Display for HttpProxy {
@@ -72,51 +78,98 @@ impl HttpProxy {
             }
             decoded
         });
-        Ok(HttpProxy { address, credentials })
+        Ok(HttpProxy { address, credentials, source: None })
+    }
+
+    /// Parses a value of `HTTPS_PROXY`.
+    pub(super) fn of_environment(text: &str) -> Result<HttpProxy, &'static str> {
+        Ok(HttpProxy { source: Some(LoginSource::Environment), ..HttpProxy::parse(text)? })
+    }
+
+    /// The same proxy, as the cluster has stored it at this log index.
+    pub(crate) fn stored_at(self, index: u64) -> HttpProxy {
+        HttpProxy { source: Some(LoginSource::Stored(index)), ..self }
     }
 
     pub fn host(&self) -> &str {
         super::host_of(&self.address)
     }
 
-    /// Returns this proxy for an HTTPS request to `url`. `None` if `NO_PROXY` exempts the URL, or a test tunnel to it
-    /// fails.
-    pub async fn for_request(&self, url: &reqwest::Url) -> Option<reqwest::Proxy> {
-        const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-        if url.scheme() != "https" || is_exempt(url.as_str(), &env_var("NO_PROXY").unwrap_or_default()) {
-            return None;
-        }
+    /// This proxy in the form of `reqwest`, if it opens a test tunnel to the URL's host. `reqwest` would report neither
+    /// the proxy's status nor a refused login.
+    async fn tested_for(&self, url: &Url) -> Result<reqwest::Proxy, String> {
+        let host = url.host_str().unwrap_or_default();
+        let target = format!("{host}:{}", url.port_or_known_default().unwrap_or_default());
+        self.tunnel_within(&target, PROBE_TIMEOUT, PROBE_TIMEOUT).await.map_err(|failure| failure.why)?;
 
-        let target = format!("{}:{}", url.host_str()?, url.port_or_known_default()?);
-        let probe = tokio::time::timeout(PROBE_TIMEOUT, self.tunnel(&target, PROBE_TIMEOUT));
-        if !matches!(probe.await, Ok(Ok(_))) {
-            tracing::info!("the cluster's proxy opens no tunnel for a notification; trying without it");
-            return None;
-        }
-
-        let proxy = reqwest::Proxy::https(self.to_string()).ok()?;
-        let Some(credentials) = &self.credentials else { return Some(proxy) };
+        let invalid = || format!("{THE_PROXY} {self} is not valid");
+        let proxy = reqwest::Proxy::https(self.to_string()).map_err(|_| invalid())?;
+        let Some(credentials) = &self.credentials else { return Ok(proxy) };
         let mut login: reqwest::header::HeaderValue =
-            format!("Basic {}", data_encoding::BASE64.encode(credentials)).parse().ok()?;
+            format!("Basic {}", data_encoding::BASE64.encode(credentials)).parse().map_err(|_| invalid())?;
         login.set_sensitive(true);
-        Some(proxy.custom_http_auth(login))
+        Ok(proxy.custom_http_auth(login))
     }
 
     /// Opens a tunnel to `target`, a `HOST:PORT` that the proxy resolves.
-    pub(crate) async fn tunnel(&self, target: &str, connect_timeout: Duration) -> Result<TcpStream, String> {
-        let connected = super::connect(&self.address, connect_timeout).await;
-        let mut stream =
-            connected.map_err(|error| format!("{THE_PROXY} {self} cannot be reached: {error}"))?;
+    pub(super) async fn tunnel(
+        &self,
+        target: &str,
+        connect_timeout: Duration,
+    ) -> Result<TcpStream, ConnectFailure> {
+        self.tunnel_within(target, connect_timeout, REPLY_TIMEOUT).await
+    }
 
-        let reply = match tokio::time::timeout(REPLY_TIMEOUT, self.send_connect(&mut stream, target)).await {
-            Ok(Ok(reply)) => self.check_reply(&reply, target),
-            Ok(Err(error)) => Err(format!("ended the connection without a reply to CONNECT ({error})")),
-            Err(_) => Err(format!("did not reply to CONNECT within {} s", REPLY_TIMEOUT.as_secs())),
+    async fn tunnel_within(
+        &self,
+        target: &str,
+        connect_timeout: Duration,
+        reply_timeout: Duration,
+    ) -> Result<TcpStream, ConnectFailure> {
+        if let Some(why) = self.held_back() {
+            return Err(ConnectFailure::of_route(why));
+        }
+
+        let explain = |why: String| format!("{THE_PROXY} {self} {why}");
+        let connected = super::connect(&self.address, connect_timeout).await;
+        let mut stream = connected
+            .map_err(|error| ConnectFailure::of_route(explain(format!("cannot be reached: {error}"))))?;
+        let peer = stream.peer_addr();
+
+        let head = match tokio::time::timeout(reply_timeout, self.send_connect(&mut stream, target)).await {
+            Ok(reply) => {
+                reply.map_err(|error| format!("ended the connection without a reply to CONNECT ({error})"))
+            }
+            Err(_) => Err(format!("did not reply to CONNECT within {} s", reply_timeout.as_secs())),
         };
-        reply.map(|()| stream).map_err(|why| {
-            super::dns::report_failure(self.host());
-            format!("{THE_PROXY} {self} {why}")
-        })
+        let status = head.as_deref().ok().and_then(status_of);
+        let may_be_one_server = head.is_err() || status >= Some(500);
+        let reply = head.and_then(|head| self.check_reply(&head, target)).map_err(explain);
+
+        match (self.limited_login(), &reply) {
+            (Some(login), Ok(())) => LOGIN_LIMIT.lock().record_success(&login),
+            (Some(login), Err(why)) if matches!(status, Some(401 | 407)) => {
+                LOGIN_LIMIT.lock().record_refusal(&login, why, clock::monotonic());
+            }
+            _ => {}
+        }
+
+        let Err(why) = reply else { return Ok(stream) };
+        if let Ok(peer) = peer {
+            dns::demote(peer.ip());
+        }
+        dns::report_failure(self.host());
+        Err(ConnectFailure { why: self.held_back().unwrap_or(why), may_be_one_server })
+    }
+
+    /// `None` if refusals are not counted. Without a login, no account can be locked.
+    fn limited_login(&self) -> Option<ProxyLogin> {
+        let source = self.source.filter(|_| self.credentials.is_some())?;
+        Some((self.address.clone(), source))
+    }
+
+    fn held_back(&self) -> Option<String> {
+        LOGIN_LIMIT.lock().held_back(&self.limited_login()?, clock::monotonic())
     }
 
     /// Sends the request and returns the reply's head.
@@ -143,8 +196,7 @@ impl HttpProxy {
     /// Accepts a 2xx reply, and explains any other. The proxy's own text is left out, because it may repeat the
     /// credentials.
     fn check_reply(&self, head: &str, target: &str) -> Result<(), String> {
-        let status = head.strip_prefix("http/").and_then(|rest| rest.split_whitespace().nth(1)?.parse().ok());
-        let Some::<u16>(status) = status else {
+        let Some(status) = status_of(head) else {
             return Err("does not speak HTTP: check its port".to_owned());
         };
 
@@ -175,6 +227,10 @@ impl HttpProxy {
     }
 }
 
+fn status_of(head: &str) -> Option<u16> {
+    head.strip_prefix("http/")?.split_whitespace().nth(1)?.parse().ok()
+}
+
 /// Validates `HOST[:PORT]`, and returns it as `HOST:PORT`. The default port is 80.
 fn parse_authority(text: &str) -> Option<String> {
     let HostPort { host, port } = HostPort::split(text);
@@ -184,7 +240,7 @@ fn parse_authority(text: &str) -> Option<String> {
     };
 
     let is_name = host.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_'));
-    let is_ipv6 = host.starts_with('[') && host.ends_with(']') && super::dns::literal(host).is_some();
+    let is_ipv6 = host.starts_with('[') && host.ends_with(']') && dns::literal(host).is_some();
     (!host.is_empty() && (is_name || is_ipv6)).then(|| format!("{host}:{port}"))
 }
 
@@ -196,30 +252,64 @@ fn env_var(name: &str) -> Option<String> {
 
 /// The value of `HTTPS_PROXY`, unless `NO_PROXY` exempts `url`. Both may also be in lower case.
 pub fn from_environment(url: &str) -> Option<String> {
-    env_var("HTTPS_PROXY").filter(|_| !is_exempt(url, &env_var("NO_PROXY").unwrap_or_default()))
+    env_var("HTTPS_PROXY").filter(|_| url.parse().is_ok_and(|url| may_use_proxy(&url)))
 }
 
-/// The host that `reqwest` connects to for `url`: the environment's proxy, or the URL's own host.
+fn may_use_proxy(url: &Url) -> bool {
+    let list = env_var("NO_PROXY").unwrap_or_default();
+    let host = url.host_str().unwrap_or_default();
+    url.scheme() == "https" && !no_proxy_lists(&list, host, url.port().unwrap_or(443))
+}
+
+/// The host that a notification to `url` connects to without a stored proxy: the environment's proxy, or the URL's own.
 pub fn first_hop(url: &str) -> Option<String> {
-    let uri: Uri = url.parse().ok()?;
-    let proxy = Matcher::from_env().intercept(&uri).filter(|_| uri.scheme_str() == Some("https"));
-    proxy.as_ref().map_or(&uri, |proxy| proxy.uri()).host().map(str::to_owned)
+    let url: Url = url.parse().ok()?;
+    let proxies = NotificationProxies::of(&url, None);
+    proxies.first().map(HttpProxy::host).or(url.host_str()).map(str::to_owned)
 }
 
-fn is_exempt(url: &str, no_proxy: &str) -> bool {
-    let Ok(uri) = url.parse::<Uri>() else { return false };
+/// The proxies that a webhook or OAuth request may use.
+#[derive(Default)]
+pub struct NotificationProxies {
+    /// The cluster's, and then the environment's.
+    plain: Vec<HttpProxy>,
+    /// The environment's, if only `reqwest` can speak to it, such as one with `https://`.
+    other: Option<String>,
+}
 
-    let port = format!(":{}", uri.port_u16().unwrap_or(443));
-    // The matcher knows domains, addresses and prefixes, but not `*.DOMAIN` or `HOST:PORT`.
-    let entries = no_proxy.split([',', ';', ' ']).filter(|entry| !entry.is_empty());
-    let entries: Vec<&str> = entries
-        .map(|entry| {
-            entry.strip_suffix(&port).unwrap_or(entry).trim_start_matches("*.").trim_matches(['[', ']'])
-        })
-        .collect();
+impl NotificationProxies {
+    pub fn of(url: &Url, stored: Option<&HttpProxy>) -> NotificationProxies {
+        if !may_use_proxy(url) {
+            return NotificationProxies::default();
+        }
 
-    let matcher = Matcher::builder().all("http://proxy").no(entries.join(",").to_lowercase()).build_lossy();
-    entries.contains(&"*") || matcher.intercept(&uri).is_none()
+        let variable = env_var("HTTPS_PROXY").or_else(|| env_var("ALL_PROXY"));
+        let parsed = variable.as_deref().and_then(|text| HttpProxy::of_environment(text).ok());
+        let other = variable.filter(|_| parsed.is_none());
+        NotificationProxies { plain: stored.cloned().into_iter().chain(parsed).collect(), other }
+    }
+
+    pub fn first(&self) -> Option<&HttpProxy> {
+        self.plain.first()
+    }
+
+    /// The first proxy that opens a tunnel to `url`; `None` if there are no proxies. The error has the answer of each.
+    pub async fn choose(&self, url: &Url) -> Result<Option<reqwest::Proxy>, String> {
+        let mut failures = Vec::new();
+        for proxy in &self.plain {
+            match proxy.tested_for(url).await {
+                Ok(proxy) => return Ok(Some(proxy)),
+                Err(why) => failures.push(why),
+            }
+        }
+
+        match self.other.as_deref().map(reqwest::Proxy::https) {
+            Some(Ok(proxy)) => return Ok(Some(proxy)),
+            Some(Err(_)) => failures.push("HTTPS_PROXY is not a valid URL".to_owned()),
+            None => {}
+        }
+        if failures.is_empty() { Ok(None) } else { Err(failures.join("; ")) }
+    }
 }
 
 #[cfg(test)]
@@ -251,17 +341,6 @@ mod tests {
         ] {
             assert!(HttpProxy::parse(bad).is_err(), "{bad}");
         }
-    }
-
-    #[test]
-    fn no_proxy_variable_matches_wildcards_domains_ports_and_prefixes() {
-        for list in ["*", "example.org", "a, .EXAMPLE.org", "*.example.org", "admin.example.org:8443"] {
-            assert!(is_exempt("https://admin.example.org:8443", list), "{list}");
-        }
-        for list in ["", "ample.org", "admin.example.org:443", "10.0.0.0/8"] {
-            assert!(!is_exempt("https://admin.example.org:8443", list), "{list}");
-        }
-        assert!(is_exempt("https://10.1.2.3", "10.0.0.0/8") && is_exempt("https://10.1.2.3", "*"));
     }
 
     #[test]

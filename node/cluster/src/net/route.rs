@@ -2,9 +2,13 @@
 //!
 //! A proxy that the cluster stores is the only route. Otherwise `HTTPS_PROXY` is tried first and the direct
 //! route second, because a machine may have that variable for other programs.
+//!
+//! A proxy resolves the Web Admin's name itself, and may always choose the same server. If that one fails, the node asks
+//! the proxy for each address of the name.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -16,7 +20,7 @@ use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::{ServiceExt as _, service_fn};
 
-use super::fault::{INTERCEPTION, PINNED_CA};
+use super::fault::{ConnectFailure, INTERCEPTION, PINNED_CA};
 use super::proxy::{self, HttpProxy};
 use super::traffic::CountedStream;
 use crate::tls::{Connector, TlsError};
@@ -38,6 +42,14 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Several full packets, and half of the server's limit on headers.
 const TEST_PADDING_BYTES: usize = 8_000;
 
+/// The longest wait for the Web Admin's addresses behind a proxy, where the site may have no outside DNS.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most addresses that one attempt asks a proxy for.
+const MAX_PROXIED_ADDRESSES: usize = 8;
+
+/// Sessions that have failed after their handshake. A proxy is asked first for the address with this number.
+static FAILED_SESSIONS: AtomicUsize = AtomicUsize::new(0);
+
 /// The Web Admin's `HOST:PORT`.
 pub fn authority_of(url: &str) -> Option<String> {
     let uri: Uri = url.parse().ok()?;
@@ -58,7 +70,7 @@ pub async fn open(
         return open_tls(&target, connector, proxy).await;
     };
 
-    let proxied = match HttpProxy::parse(&env_proxy) {
+    let proxied = match HttpProxy::of_environment(&env_proxy) {
         Ok(proxy) => open_tls(&target, connector, Some(&proxy)).await,
         Err(why) => Err(why.to_owned()),
     };
@@ -83,6 +95,17 @@ pub async fn dial(url: &str, connector: &Connector, proxy: Option<&HttpProxy>) -
 pub fn peer_of(stream: &TlsStream<CountedStream<TcpStream>>) -> Option<IpAddr> {
     let (CountedStream(tcp), _) = stream.get_ref();
     tcp.peer_addr().ok().map(|peer| peer.ip())
+}
+
+/// Makes the next connection through a proxy go to another address of the Web Admin, because a server has completed
+/// the handshake and then failed.
+pub fn prefer_next_address() {
+    FAILED_SESSIONS.fetch_add(1, Ordering::Relaxed);
+}
+
+/// Lets a proxy choose the Web Admin's server again.
+pub fn prefer_name() {
+    FAILED_SESSIONS.store(0, Ordering::Relaxed);
 }
 
 /// Opens a gRPC channel over a connection from [`open`].
@@ -127,14 +150,16 @@ pub async fn has_server(url: &str, proxy: Option<&HttpProxy>) -> bool {
     };
 
     let env_proxy = if proxy.is_none() { proxy::from_environment(url) } else { None };
-    let env_proxy = env_proxy.and_then(|text| HttpProxy::parse(&text).ok());
+    let env_proxy = env_proxy.and_then(|text| HttpProxy::of_environment(&text).ok());
     answers(proxy).await.is_some() || (env_proxy.is_some() && answers(env_proxy.as_ref()).await.is_some())
 }
 
-async fn open_tcp(target: &str, proxy: Option<&HttpProxy>) -> Result<TcpStream, String> {
+async fn open_tcp(target: &str, proxy: Option<&HttpProxy>) -> Result<TcpStream, ConnectFailure> {
     match proxy {
         Some(proxy) => proxy.tunnel(target, CONNECT_TIMEOUT).await,
-        None => super::connect(target, CONNECT_TIMEOUT).await.map_err(|error| error.to_string()),
+        None => super::connect(target, CONNECT_TIMEOUT)
+            .await
+            .map_err(|error| ConnectFailure::of_route(error.to_string())),
     }
 }
 
@@ -152,12 +177,63 @@ async fn open_tls(
     connector: &Connector,
     proxy: Option<&HttpProxy>,
 ) -> Result<TlsStream<CountedStream<TcpStream>>, String> {
-    let stream = open_tcp(target, proxy).await?;
+    let failed_sessions = FAILED_SESSIONS.load(Ordering::Relaxed);
+    if failed_sessions > 0
+        && let Some(stream) = open_by_address(target, connector, proxy, failed_sessions).await
+    {
+        return Ok(stream);
+    }
+
+    match handshake_at(target, target, connector, proxy).await {
+        Err(failure) if failure.may_be_one_server && failed_sessions == 0 => {
+            open_by_address(target, connector, proxy, 0).await.ok_or(failure.why)
+        }
+        by_name => by_name.map_err(|failure| failure.why),
+    }
+}
+
+/// Asks the proxy for each address of `target`, from the one with the number `first` on. `None` without a proxy, if this
+/// node does not know several addresses, or if none works.
+async fn open_by_address(
+    target: &str,
+    connector: &Connector,
+    proxy: Option<&HttpProxy>,
+    first: usize,
+) -> Option<TlsStream<CountedStream<TcpStream>>> {
+    let proxy = proxy?;
+    let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, super::socket_addresses(target));
+    let mut addresses: Vec<SocketAddr> = lookup.await.ok()?.ok().filter(|all| all.len() > 1)?;
+
+    // Round-robin DNS must not change the numbers.
+    addresses.sort();
+    let first = first % addresses.len();
+    addresses.rotate_left(first);
+
+    for address in addresses.into_iter().take(MAX_PROXIED_ADDRESSES) {
+        match handshake_at(&address.to_string(), target, connector, Some(proxy)).await {
+            Ok(stream) => return Some(stream),
+            Err(failure) if failure.may_be_one_server => {}
+            // Many proxies allow only names.
+            Err(_) => break,
+        }
+    }
+    None
+}
+
+/// Opens TLS to the Web Admin `target` over a connection to `address`. Both are `HOST:PORT`.
+async fn handshake_at(
+    address: &str,
+    target: &str,
+    connector: &Connector,
+    proxy: Option<&HttpProxy>,
+) -> Result<TlsStream<CountedStream<TcpStream>>, ConnectFailure> {
+    let failed = |error: io::Error| ConnectFailure::of_route(error.to_string());
+    let stream = open_tcp(address, proxy).await?;
     stream
         .set_nodelay(true)
         .and_then(|()| quire_platform::tcp::limit_unsent_bytes(&stream, MAX_UNSENT_BYTES))
-        .map_err(|error| error.to_string())?;
-    let peer = stream.peer_addr().map_err(|error| error.to_string())?;
+        .map_err(failed)?;
+    let peer = stream.peer_addr().map_err(failed)?;
 
     let host = super::host_of(target);
     let handshake =
@@ -170,7 +246,7 @@ async fn open_tls(
 
     super::dns::demote(peer.ip());
     super::dns::report_failure(proxy.map_or(host, HttpProxy::host));
-    Err(why)
+    Err(ConnectFailure { why, may_be_one_server: true })
 }
 
 fn explain_handshake(error: &TlsError, host: &str, proxy: Option<&HttpProxy>) -> String {
@@ -243,7 +319,7 @@ mod tests {
         let proxy = HttpProxy::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
         tokio::spawn(async move { drop(listener.accept().await) });
 
-        let message = open_tcp("admin:443", Some(&proxy)).await.unwrap_err();
+        let message = open_tcp("admin:443", Some(&proxy)).await.unwrap_err().why;
 
         assert_eq!(RouteFault::of(&message), RouteFault::Proxy, "{message}");
     }

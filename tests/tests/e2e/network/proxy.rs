@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, ensure};
 use quire_cluster::tls::{Acceptor, CertNames, ClusterCa, TlsIdentity, TlsKeyPair, TrustStore};
+use quire_test_support::proxy::ProxyMock;
 use quire_tests::cluster::{
     COMMAND_TIMEOUT, Ports, ProgramPlacement, TRANSITION_TIMEOUT, TestCluster, unique_loopback,
 };
@@ -218,6 +219,36 @@ fn webhooks_use_the_stored_proxy_unless_it_refuses() -> Result<()> {
 
     ensure!(proxy.tunnels() >= 2, "probe and request: {}", proxy.process.tail());
     ensure!(!fs::read_to_string(cluster.log_of("n1"))?.contains("s3cret"));
+    cluster.finish()
+}
+
+#[test]
+#[ignore = "full tier"]
+fn webhooks_obey_no_proxy_as_the_link_does_and_stop_sending_a_refused_password() -> Result<()> {
+    let host = unique_loopback();
+    let proxy = ProxyMock::start((host, 0), |_| Err(407))?;
+    let exempt = TcpListener::bind((host, 0))?;
+    let exempt_address = exempt.local_addr()?;
+    std::thread::spawn(move || exempt.incoming().for_each(drop));
+
+    let mut cluster = TestCluster::empty(host, Ports::Free)?;
+    let environment = [
+        ("HTTPS_PROXY", format!("http://ann:{PASSWORD}@{}", proxy.address)),
+        ("NO_PROXY", format!("a.example; *.corp.invalid {exempt_address}")),
+    ];
+    let environment = environment.into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect();
+    cluster.set_placement("n1", ProgramPlacement { host, namespace: None, environment });
+    cluster.init("n1")?;
+    let hosts = [&exempt_address.to_string(), "hooks.corp.invalid", "outside.invalid"];
+    let targets = hosts.map(|host| format!("webhook:https://{host}/"));
+    cluster.apply(&format!("{BASE_SETTINGS}[alerts]\nnotify = {targets:?}\n"))?;
+
+    for _ in 0..4 {
+        let output = cluster.quire_any(&["alerts", "test"])?;
+        assert_fails(&output, &[&format!("the proxy http://{} answers 407", proxy.address)]);
+    }
+
+    ensure!(proxy.targets() == ["outside.invalid:443"; 2], "{:?}", proxy.targets());
     cluster.finish()
 }
 
