@@ -21,6 +21,7 @@ pub(crate) mod update;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quire_coordinator::settings::Settings;
 use quire_proto::id::Millis;
 use quire_proto::job_type::JobType;
 use quire_proto::message::CodedMessage;
@@ -241,6 +242,17 @@ impl From<ListedJob> for JobLine {
     }
 }
 
+/// Refuses settings that were decoded in a code page. A site of an earlier release would apply them.
+async fn check_encoding(store: &AdminStore, site: SiteKey, text: &str) -> Result<(), ActionError> {
+    if Settings::check_encoding(text, "").is_ok() {
+        return Ok(());
+    }
+
+    let reported = site_status(store, site).await?.and_then(|status| status.report?.settings);
+    let in_force = reported.as_ref().map_or("", |settings| settings.toml.as_str());
+    Settings::check_encoding(text, in_force).map_err(|bad| ActionError::invalid(bad.to_string()))
+}
+
 /// Adds a job for a site (by key) and returns its id. The job is added even if the site denies its kind: the site
 /// decides, and records the refusal.
 ///
@@ -261,8 +273,10 @@ pub async fn add_job(
     let id = secret::random_word(16).map_err(AdminStoreError::Random)?;
     let settings = match kind {
         JobKind::Settings(update) => {
+            check_encoding(store, site, &update.text).await?;
+
             // A site of an earlier release reads only the canonical spellings.
-            let text = quire_coordinator::settings::normalize(&update.text);
+            let text = Settings::with_canonical_masks(&quire_coordinator::settings::normalize(&update.text));
             Some(encrypt_settings(store, &available, &id, &text).await?)
         }
         _ => None,

@@ -6,7 +6,11 @@
 //!    is valid only for that version, and is never stored.
 //! 3. The other keys of its entry: the version of a community, the user, the segment, the rule's name.
 //!
+//! The mask is `…`. Commands print it as TOML's escape `\u2026`, which no code page garbles, and users may type `...`.
+//!
 //! Invariant: a secret is never guessed, and never moves to another key or to another webhook host.
+
+mod garbled;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -19,12 +23,18 @@ use super::form::ProblemCollector;
 use super::secrets::{REDACTED, SecretSpan, apply_edits, quoted, redact, secrets};
 use super::{BadSettings, Settings, history, syntax_error};
 
+pub(super) use garbled::garbled_text_warnings;
+
 const MARKER_START: &str = " # secret ";
 const MARKER_MIDDLE: &str = " of version ";
 
-/// The mask as users retype it, and as a Windows shell or editor decodes its UTF-8 in the code pages 1252, 850 and
-/// 437.
-const MASK_VARIANTS: [&str; 4] = ["...", "â€¦", "ÔÇª", "ΓÇª"];
+/// The mask as users type it.
+const TYPED_MASK: &str = "...";
+/// The mask as commands print it.
+const ESCAPED_MASK: &str = r"\u2026";
+
+/// The garbled forms of `…` that earlier releases accept as the mask: those of the code pages 1252, 850 and 437.
+const ACCEPTED_GARBLED_MASKS: [&str; 3] = ["â€¦", "ÔÇª", "ΓÇª"];
 
 /// The number of sets of keys that [`identity`] compares.
 const MATCH_PASSES: usize = 3;
@@ -64,8 +74,35 @@ pub fn show(meta: &Meta, toml: &str) -> String {
     apply_edits(&text, all.iter().filter(needs_marker).filter_map(marker).collect())
 }
 
+impl Settings {
+    /// Masked settings as a command prints them.
+    pub fn with_ascii_masks(text: &str) -> String {
+        respell_masks(text, ESCAPED_MASK)
+    }
+
+    /// A text with the one mask that sites of every release know, however its author wrote that.
+    pub fn with_canonical_masks(text: &str) -> Zeroizing<String> {
+        Zeroizing::new(respell_masks(text, REDACTED))
+    }
+}
+
+/// Writes each mask as `mask`. A text that is not TOML stays as it is.
+fn respell_masks(text: &str, mask: &str) -> String {
+    let Ok(root) = DeTable::parse(text) else { return text.to_owned() };
+
+    let masked = secrets(root.get_ref()).into_iter().filter(|secret| is_masked(secret.value));
+    let respell = |secret: SecretSpan<'_>| {
+        let place = after_mask(secret.value).unwrap_or_default();
+        (secret.span, quoted(&format!("{}{REDACTED}{place}", secret.open)).replace(REDACTED, mask))
+    };
+    apply_edits(text, masked.map(respell).collect())
+}
+
 /// Like [`Settings::parse_new`], but accepts masked secrets and only checks.
 pub fn check_masked(text: &str) -> Result<(), BadSettings> {
+    // Only the settings in force can tell whether any other garbled text is new.
+    Settings::check_encoding(text, text)?;
+
     let text = super::normalize(text);
     let root = DeTable::parse(&text).map_err(|error| syntax_error(&text, &error))?;
 
@@ -141,7 +178,13 @@ fn is_masked(value: &str) -> bool {
 
 /// What follows the mask at the start of a value.
 fn after_mask(value: &str) -> Option<&str> {
-    if MASK_VARIANTS.contains(&value) { Some("") } else { value.strip_prefix(REDACTED) }
+    if ACCEPTED_GARBLED_MASKS.contains(&value) {
+        return Some("");
+    }
+
+    // A password may begin with dots, too.
+    let is_place = |rest: &&str| rest.is_empty() || rest.starts_with('@') && rest.contains("].");
+    value.strip_prefix(TYPED_MASK).filter(is_place).or(value.strip_prefix(REDACTED))
 }
 
 /// Matches the masked secrets of `text` to stored ones, and collects the edits that restore them.
@@ -299,3 +342,6 @@ fn rest_of_line(text: &str, secret: &SecretSpan<'_>) -> Option<Range<usize>> {
         matches!(rest.trim_start_matches([' ', '\t']).chars().next(), None | Some('#' | '\r' | '\n'));
     is_last.then(|| secret.span.end..secret.span.end + rest.lines().next().map_or(0, str::len))
 }
+
+#[cfg(test)]
+mod tests;

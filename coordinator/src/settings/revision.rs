@@ -12,7 +12,7 @@ use toml::de::DeTable;
 use toml_edit::DocumentMut;
 use zeroize::Zeroizing;
 
-use super::masked::{UnmaskedText, unmask};
+use super::masked::{UnmaskedText, garbled_text_warnings, unmask};
 use super::merge::{is_blank, merge, only_sections, parse_document};
 use super::origins::{Provenance, SettingsOrigin, SiteChoices, secret_paths, subtract};
 use super::remote::SITE_SECTIONS;
@@ -92,6 +92,7 @@ impl SettingsInForce<'_> {
             )));
         }
         super::check_size(file.text)?;
+        Settings::check_encoding(file.text, self.text)?;
 
         let unmasked = unmask(file.text, self.text, self.version)?;
         self.check_single_author(file, unmasked.has_kept)?;
@@ -108,6 +109,7 @@ impl SettingsInForce<'_> {
         self.check_site_passwords(file, &next.settings)?;
 
         next.warnings.extend(super::literal_secret_warnings(file.text));
+        next.warnings.extend(garbled_text_warnings(&next.text));
         next.warnings.extend(removal_warnings(self.settings, &next.settings));
         Ok(next)
     }

@@ -50,6 +50,9 @@ pub(crate) struct Arguments {
     /// Output format of listings
     #[arg(long, global = true, value_enum, default_value_t)]
     pub(crate) format: OutputFormat,
+    /// Write the result to this file as UTF-8, instead of standard output; `>` garbles it in Windows PowerShell
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) output: Option<PathBuf>,
     /// Format of the log on stderr; RUST_LOG sets the level
     #[arg(long, global = true, value_enum, default_value_t)]
     pub(crate) log_format: LogFormat,

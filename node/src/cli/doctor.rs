@@ -3,7 +3,7 @@
 //! Both query the running node. If no node answers, they read its data directory and change nothing in it.
 
 use std::fs::File;
-use std::io::{self, IsTerminal as _};
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -37,7 +37,7 @@ pub(super) async fn run(data_dir: &Path, format: OutputFormat) -> anyhow::Result
     };
     found.sort_by_key(|finding| (finding["state"] == "ok", finding["state"] != "problem"));
 
-    if format == OutputFormat::Table && io::stdout().is_terminal() {
+    if format == OutputFormat::Table && output::ResultStream::is_terminal() {
         print_for_person(&found)?;
     } else {
         output::list(format, FINDINGS, &found)?;

@@ -32,7 +32,7 @@ mod targets;
 mod template;
 mod time;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
@@ -95,7 +95,7 @@ fn exit_status(error: &anyhow::Error) -> u8 {
 fn run(arguments: Arguments) -> anyhow::Result<()> {
     quire_proto::tls::install_provider();
 
-    let Arguments { data_dir, format, log_format, command } = arguments;
+    let Arguments { data_dir, format, output, log_format, command } = arguments;
     match command {
         CliCommand::Service { command } => service::run(command, log_format),
         CliCommand::Node(node) => {
@@ -112,7 +112,22 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
                 become_owner(dir, LOCK, false)?;
             }
 
-            runtime()?.block_on(dispatch(data_dir, format, command))
+            let runtime = runtime()?;
+            match output.filter(|path| path != Path::new("-")) {
+                None => runtime.block_on(dispatch(data_dir, format, command)),
+                Some(_) if matches!(command, CliCommand::Manual(_)) => {
+                    Err(args::UsageError("this command takes no --output: redirect it with >".to_owned())
+                        .into())
+                }
+                Some(path) => {
+                    let has_result_on_failure = matches!(
+                        command,
+                        CliCommand::Doctor | CliCommand::OkToStop { .. } | CliCommand::Discover(_)
+                    );
+                    let run = || runtime.block_on(dispatch(data_dir, format, command));
+                    output::into_file(&path, has_result_on_failure, run)
+                }
+            }
         }
     }
 }
@@ -146,12 +161,9 @@ async fn dispatch(
     format: output::OutputFormat,
     command: CliCommand,
 ) -> anyhow::Result<()> {
-    let has_node = || data_dir.as_deref().and_then(quire_cluster::is_data_dir_locked) == Some(true);
     match command {
-        CliCommand::Settings { command: settings::SettingsCommand::Validate { args, skip_secrets } }
-            if skip_secrets || !has_node() =>
-        {
-            args.validate_without_node(skip_secrets)
+        CliCommand::Settings { command: settings::SettingsCommand::Validate { args, skip_secrets } } => {
+            args.validate(data_dir.as_deref(), skip_secrets).await
         }
         CliCommand::Secret { command } => template::run(data_dir, command).await,
         CliCommand::Manual(manual) => Ok(manual.run(help::program())?),

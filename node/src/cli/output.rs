@@ -1,9 +1,13 @@
-//! Output formatting: tables, JSON lines or CSV on stdout; errors and warnings on stderr.
+//! Output formatting: tables, JSON lines or CSV on stdout or in the file of `--output`; errors and warnings on stderr.
 //!
 //! `quire_web::listing` writes the listings. This file supplies the text of their cells.
 
-use std::io::{self, Write as _};
+use std::fs::{self, File};
+use std::io::{self, IsTerminal as _, Write};
+use std::path::Path;
 
+use parking_lot::Mutex;
+use quire_platform::owner::as_caller;
 pub(crate) use quire_web::columns::Column;
 pub(crate) use quire_web::format_duration;
 use quire_web::list::cell_at;
@@ -12,8 +16,59 @@ use quire_web::listing::{ListingSink, ListingStyle, TerminalFit};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::file::AtomicFile;
+
 /// Table rows that are laid out together: about 300 KB.
 const BLOCK_ROWS: usize = 1_000;
+
+/// The file of `--output`, while its command runs.
+static OUTPUT_FILE: Mutex<Option<File>> = Mutex::new(None);
+
+/// Where a command's result goes: stdout, or the file of `--output`.
+pub(crate) struct ResultStream;
+
+impl ResultStream {
+    pub(crate) fn is_terminal() -> bool {
+        OUTPUT_FILE.lock().is_none() && io::stdout().is_terminal()
+    }
+}
+
+impl Write for ResultStream {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match OUTPUT_FILE.lock().as_mut() {
+            Some(file) => file.write(bytes),
+            None => io::stdout().write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        // The file has no buffer.
+        io::stdout().flush()
+    }
+}
+
+/// Runs a command, and replaces the file at `path` with its result. A command that fails leaves the file as it is, unless
+/// it `has_result_on_failure` and has printed one.
+pub(super) fn into_file(
+    path: &Path,
+    has_result_on_failure: bool,
+    command: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    // Renaming would replace a device or a link itself.
+    let is_special = as_caller(path, || fs::symlink_metadata(path)).is_ok_and(|found| !found.is_file());
+    anyhow::ensure!(!is_special, "{} is not a regular file: name another for --output", path.display());
+
+    let target = AtomicFile::new(path, true)?.for_user();
+    *OUTPUT_FILE.lock() = Some(target.create()?);
+    let outcome = command();
+    let has_printed =
+        OUTPUT_FILE.lock().take().is_some_and(|file| file.metadata().is_ok_and(|file| file.len() > 0));
+
+    if outcome.is_ok() || has_result_on_failure && has_printed {
+        target.persist()?;
+    }
+    outcome
+}
 
 /// Prints a listing whose rows are in memory.
 pub(crate) fn list(
@@ -27,17 +82,17 @@ pub(crate) fn list(
 }
 
 /// Prints a listing of any length as its rows arrive.
-pub(crate) struct ListingPrinter(ListingSink<io::BufWriter<io::Stdout>>);
+pub(crate) struct ListingPrinter(ListingSink<io::BufWriter<ResultStream>>);
 
 impl ListingPrinter {
     pub(crate) fn new(format: OutputFormat, columns: &'static [Column]) -> io::Result<ListingPrinter> {
-        let out = io::BufWriter::new(io::stdout());
+        let out = io::BufWriter::new(ResultStream);
         ListingSink::new(format, columns, listing_style(), out).map(ListingPrinter)
     }
 
     /// On a terminal, leaves out a table's empty columns, and the `optional` ones that do not fit.
     pub(crate) fn fit_terminal(&mut self, optional: &'static [&'static str]) {
-        if let Some(fit) = TerminalFit::of_stdout(optional) {
+        if let Some(fit) = TerminalFit::of_stdout(optional).filter(|_| ResultStream::is_terminal()) {
             self.0.fit_to(fit);
         }
     }
@@ -108,7 +163,7 @@ fn print_fields_as_csv(object: &Value) -> io::Result<()> {
 
     // `flatten` has made the cells' text already.
     let style = ListingStyle { csv_cell: cell_at, ..listing_style() };
-    let mut sink = ListingSink::new(OutputFormat::Csv, COLUMNS, style, io::stdout())?;
+    let mut sink = ListingSink::new(OutputFormat::Csv, COLUMNS, style, ResultStream)?;
     for [name, value] in fields {
         sink.write_value(&json!({"name": name, "value": value}))?;
     }
@@ -142,7 +197,7 @@ pub(crate) fn pluralize(number: u64, singular: &str) -> String {
 
 /// Prints a line of text on stdout.
 pub(crate) fn line(text: &str) -> io::Result<()> {
-    writeln!(io::stdout().lock(), "{text}")
+    ResultStream.write_all(format!("{text}\n").as_bytes())
 }
 
 /// True if the only failure is that the reader of stdout has closed it.

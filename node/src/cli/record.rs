@@ -1,6 +1,6 @@
 //! The `quire record` command: turns flags into options, and prints the recording of one device.
 
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::net::SocketAddr;
 
 use quire_proto::address::has_hosts;
@@ -15,7 +15,7 @@ pub(super) async fn run(args: RecordArgs) -> anyhow::Result<()> {
     let options = RecordOptions { keep: args.keep, ..options(&args.target, args.walk)? };
     let outcome = recorder::run(options).await?;
 
-    let mut stdout = io::stdout().lock();
+    let mut stdout = output::ResultStream;
     stdout.write_all(outcome.text.as_bytes())?;
     stdout.flush()?;
 

@@ -636,7 +636,7 @@ impl NodeClient {
         let path = if is_plain { "control/api-token" } else { "control/api-token/with-options" };
 
         let ApiTokenReply { token } = self.post(path, &options).await?;
-        if std::io::stdout().is_terminal() {
+        if output::ResultStream::is_terminal() {
             output::line("Keep this secret; it is not shown again:")?;
         }
         Ok(output::line(&token)?)

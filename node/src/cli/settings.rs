@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use quire_cluster::SettingsOutcome;
-use quire_coordinator::settings::{self, MAX_SETTINGS_BYTES, SecretSource, is_blank};
+use quire_coordinator::settings::{self, MAX_SETTINGS_BYTES, SecretSource, Settings, is_blank};
 use serde::de::IgnoredAny;
 use zeroize::Zeroizing;
 
@@ -17,7 +17,7 @@ const HISTORY: &[Column] = &[("VERSION", "version"), ("AT", "at"), ("BY", "by"),
 /// `quire settings`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SettingsCommand {
-    /// Print the current settings, with "…" for each secret; the output can be edited and applied
+    /// Print the current settings, with "\u2026" for each secret; the output can be edited and applied
     Show,
     /// Check and apply a settings file; a file with an error changes nothing
     Apply(SettingsFileArgs),
@@ -44,7 +44,7 @@ pub(crate) enum SettingsCommand {
 /// The file of `quire settings apply` and `validate`.
 #[derive(Debug, Args)]
 pub(crate) struct SettingsFileArgs {
-    /// The settings as TOML; a secret that is "…" keeps its stored value
+    /// The settings as TOML; a secret that is "\u2026" or "..." keeps its stored value
     file: PathBuf,
     /// Add to the current settings instead of replacing them
     #[arg(long)]
@@ -68,16 +68,12 @@ pub(super) async fn run(
                 );
                 return Ok(());
             }
-            Ok(output::line(text.trim_end())?)
+            Ok(output::line(Settings::with_ascii_masks(&text).trim_end())?)
         }
         SettingsCommand::Apply(args) => {
             print_outcome(&args.send(node, "control/settings").await?, None, "no change")
         }
-        SettingsCommand::Validate { args, .. } => print_outcome(
-            &args.send(node, "control/settings/validate").await?,
-            Some("valid; nothing was changed. `settings apply` would mean:"),
-            "valid; `settings apply` would change nothing",
-        ),
+        SettingsCommand::Validate { args, .. } => args.validate_with(node).await,
         SettingsCommand::History => node.list_control("control/settings/history", HISTORY, format).await,
         SettingsCommand::Rollback { version } => {
             let outcome = node.post(&format!("control/settings/rollback/{version}"), &()).await?;
@@ -124,17 +120,51 @@ pub(super) fn read_with_secrets(file: &Path, skip_secrets: bool) -> anyhow::Resu
 }
 
 impl SettingsFileArgs {
+    /// Checks the file against the settings of the node on `data_dir`, or by itself if no node can compare it.
+    pub(super) async fn validate(&self, data_dir: Option<&Path>, skip_secrets: bool) -> anyhow::Result<()> {
+        let has_process = |dir: &&Path| !skip_secrets && quire_cluster::is_data_dir_locked(dir) == Some(true);
+        let Some(data_dir) = data_dir.filter(has_process) else {
+            return self.validate_without_node(skip_secrets);
+        };
+
+        // A node that waits for its set-up or its cluster holds the directory, but does not answer.
+        let answering = async {
+            let node = NodeClient::new(data_dir)?;
+            node.get_text("control/settings").await?;
+            anyhow::Ok(node)
+        };
+        match answering.await {
+            Ok(node) => self.validate_with(&node).await,
+            Err(why) => {
+                output::print_note(&format!("only the file itself is checked, because {why:#}"));
+                self.validate_without_node(false)
+            }
+        }
+    }
+
+    async fn validate_with(&self, node: &NodeClient) -> anyhow::Result<()> {
+        print_outcome(
+            &self.send(node, "control/settings/validate").await?,
+            Some("valid; nothing was changed. `settings apply` would mean:"),
+            "valid; `settings apply` would change nothing",
+        )
+    }
+
     /// Checks the file by itself, as this release would in a new cluster.
-    pub(super) fn validate_without_node(&self, skip_secrets: bool) -> anyhow::Result<()> {
+    fn validate_without_node(&self, skip_secrets: bool) -> anyhow::Result<()> {
         let text = read_with_secrets(&self.file, skip_secrets)?;
         anyhow::ensure!(
             self.force || !is_blank(&text),
             "{} is empty: check that it is the right one, or add --force",
             self.file.display()
         );
-        settings::check_masked(&text).map_err(|bad| rejected_file_error(&self.file, &bad.into()))?;
+        let checked = Settings::check_encoding(&text, "").and_then(|()| settings::check_masked(&text));
+        checked.map_err(|bad| rejected_file_error(&self.file, &bad.into()))?;
 
         settings::literal_secret_warnings(&text).iter().for_each(|warning| output::warn(warning));
+        output::print_note(
+            "not checked: what it would change, whether each mask has a stored secret, and whether all nodes know its keys",
+        );
         Ok(output::line("valid; it was not compared with the settings of a running node")?)
     }
 

@@ -232,7 +232,7 @@ pub(super) async fn create_token(node: &NodeClient, ttl: Duration, only_line: bo
     if only_line {
         return Ok(output::line(&line.text_with(SUDO))?);
     }
-    if io::stdout().is_terminal() {
+    if output::ResultStream::is_terminal() {
         let advice = "Run this on the new machine, or paste it into its set-up page. Keep it secret; it is not shown again:";
         return Ok(output::line(&format!(
             "{advice}\n{}\nOn Windows, in PowerShell as administrator:\n{}",

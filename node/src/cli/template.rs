@@ -101,7 +101,8 @@ fn read_template(name: String, peers: &[String], secret: &str) -> anyhow::Result
 
 fn read_settings(path: &Path) -> anyhow::Result<Zeroizing<String>> {
     let text = settings::read_with_secrets(path, false)?;
-    Settings::parse_new(&text).with_context(|| path.display().to_string())?;
+    let checked = Settings::check_encoding(&text, "").and_then(|()| Settings::parse_new(&text));
+    checked.with_context(|| path.display().to_string())?;
     Ok(text)
 }
 

@@ -5,6 +5,7 @@
 //! Invariant: a spelling is accepted only if it has one meaning. An ambiguous one is refused, and the message names
 //! the form to use.
 
+mod code_page;
 mod count;
 mod date;
 mod duration;
@@ -19,6 +20,7 @@ pub mod toml_size;
 mod url;
 mod week;
 
+pub use code_page::{is_garbled, is_garbled_ellipsis};
 pub use count::parse_count;
 pub use date::{DateInput, parse_date};
 pub use duration::{format_duration_ms, is_compact_duration, parse_duration, parse_duration_ms};

@@ -91,7 +91,7 @@ fn an_alert_is_raised_and_cleared_once_although_the_leader_dies() -> Result<()> 
     let changes = cluster.apply(&rule("supply.kind == \"toner\" && supply.percent < 15"))?;
     ensure!(changes.contains("alert added: low toner"), "{changes}");
     let shown = cluster.quire_any(&["settings", "show"])?.ok()?;
-    ensure!(!shown.contains("T0ken") && shown.contains(&format!("webhook:http://{hook}/…")), "{shown}");
+    ensure!(!shown.contains("T0ken") && shown.contains(&format!("webhook:http://{hook}/\\u2026")), "{shown}");
 
     wait("the printer to be read", SWEEP_TIMEOUT, || {
         ensure!(

@@ -127,8 +127,8 @@ fn settings_survive_an_empty_file_mangled_secret_placeholders_and_a_restore() ->
 
     let text = show_settings(&cluster)?;
     ensure!(text.contains("# head office") && !text.contains("second") && !text.contains("token"), "{text}");
-    for mask in ["...", "â€¦", "ÔÇª", "ΓÇª"] {
-        ensure_in_force(&cluster, &text.replace('…', mask))?;
+    for mask in ["…", "...", "â€¦", "ÔÇª", "ΓÇª"] {
+        ensure_in_force(&cluster, &text.replace(r"\u2026", mask))?;
     }
 
     let (before, rest) = text.split_once("[[snmp]]").context("an entry")?;
@@ -351,5 +351,46 @@ fn outside_working_hours_a_printer_is_read_only_on_request_and_is_not_silent() -
         ensure!(cluster.list(&["readings"])?.len() > readings, "none yet");
         Ok(())
     })?;
+    cluster.finish()
+}
+
+#[test]
+#[ignore = "full tier"]
+fn settings_and_listings_survive_a_shell_that_decodes_in_a_code_page() -> Result<()> {
+    let mut cluster = TestCluster::start(&["n1"])?;
+    let network = "[discovery]\nlocal = false\nsegments = [{ prefix = '127.93.9.1/32', name = 'Büro' }]\n";
+    let text = [network, &community("hush")].concat();
+    cluster.apply(&text)?;
+    cluster.start_admin()?;
+    cluster.enroll("acme")?;
+
+    let reported =
+        wait("the site's report", TRANSITION_TIMEOUT, || cluster.quire_admin(&["settings", "acme"])?.ok())?;
+    for shown in [&show_settings(&cluster)?, &reported] {
+        ensure!(shown.contains(r#"community = "\u2026""#), "{shown}");
+    }
+
+    let file = cluster.scratch("output").display().to_string();
+    for command in [&["settings", "show"][..], &["settings", "history", "--format=csv"]] {
+        let output = cluster.quire_any(&[command, &["--output", &file]].concat())?;
+        ensure!(output.code == 0 && output.stdout.is_empty(), "{output:?}");
+        ensure!(std::fs::read_to_string(&file)? == cluster.quire_any(command)?.stdout);
+    }
+    let before = std::fs::read(&file)?;
+    let failed = cluster.quire_any(&["settings", "rollback", "99", "--output", &file])?;
+    ensure!(failed.code == 1 && std::fs::read(&file)? == before, "{failed:?}");
+
+    for garbled in [reported.replace(r"\u2026", "ÔÇŽ"), reported.replace('ü', "├╝")] {
+        let path = write_change_file(&cluster, &garbled)?;
+        for output in [
+            cluster.quire_any(&["settings", "apply", &path])?,
+            cluster.programs().quire(&["settings", "validate", &path])?,
+            cluster.quire_admin(&["job", "acme", "settings", &path])?,
+        ] {
+            ensure!(output.code == 1 && output.stderr.contains("code page"), "{output:?}");
+        }
+    }
+    job(&cluster, &reported.replace(r"\u2026", "...@snmp[1].community"), &[], "done")?;
+    ensure_in_force(&cluster, &text)?;
     cluster.finish()
 }

@@ -322,3 +322,24 @@ fn status_and_doctor_repeat_why_the_last_start_failed_until_one_succeeds() -> Re
     ensure!(stopped.stderr.contains("no node runs") && !stopped.stderr.contains("last start"), "{stopped:?}");
     site.cluster.finish()
 }
+
+#[test]
+#[ignore = "full tier"]
+fn settings_are_validated_on_a_node_that_waits_for_its_cluster_or_its_setup() -> Result<()> {
+    let mut site = TemplateSite::new()?;
+    site.boot("n1")?;
+    site.await_waiting("n1", "only when all of --peers run")?;
+    site.cluster.start_setup("n4")?;
+    let valid = site.write("valid.toml", "[metering]\nevery = '2h'\n")?;
+    let invalid = site.write("invalid.toml", "[metering]\nevery = 'often'\n")?;
+
+    for (name, reason) in [("n1", "waits for its cluster"), ("n4", "not set up yet")] {
+        let output = site.cluster.quire(name, &["settings", "validate", &valid])?;
+        ensure!(output.code == 0 && output.stdout.starts_with("valid; it was not compared"), "{output:?}");
+        ensure!(output.stderr.contains(reason), "{output:?}");
+
+        let output = site.cluster.quire(name, &["settings", "validate", &invalid])?;
+        ensure!(output.code == 1 && output.stderr.contains("line 2: metering.every"), "{output:?}");
+    }
+    site.cluster.finish()
+}

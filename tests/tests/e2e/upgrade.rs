@@ -171,7 +171,8 @@ fn a_cluster_with_5000_named_networks_is_upgraded_node_by_node() -> Result<()> {
     let networks: String = (0..5_000).map(network).collect();
     site.cluster.apply(&site.settings.replace("segments = [", &format!("segments = [{networks}")))?;
     site.await_settings("n1", "127.219.135.0/24")?;
-    let before = site.cluster.quire("n1", &["settings", "show"])?.ok()?;
+    // Up to 0.10.0, the mask was not ASCII.
+    let before = site.cluster.quire("n1", &["settings", "show"])?.ok()?.replace('…', r"\u2026");
 
     for name in NODES {
         site.upgrade(name)?;

@@ -21,6 +21,8 @@ use zeroize::Zeroizing;
 use super::default_community::DEFAULT_COMMUNITY;
 
 pub(super) const MASK: &str = "…";
+/// The mask in a text that was pasted from a command's output.
+const ASCII_MASK: &str = "...";
 pub(super) const WEBHOOK: &str = "webhook:";
 /// Only this much of a key is examined, because that is repeated for each of its values.
 const MAX_KEY_BYTES: usize = 64;
@@ -47,7 +49,13 @@ impl TypedSecrets {
 
     /// Holds every secret of a text, and returns the text with placeholders.
     pub(super) fn hold_all(&mut self, text: &str) -> String {
-        rewrite(text, |token| Some(quoted(&self.hold_value(token.public_part()?, token.raw.to_owned()))))
+        rewrite(text, |token| {
+            let public = token.public_part()?;
+            match token.content[public.len()..].strip_prefix(ASCII_MASK) {
+                Some("") => Some(quoted(&format!("{public}{MASK}"))),
+                _ => Some(quoted(&self.hold_value(public, token.raw.to_owned()))),
+            }
+        })
     }
 
     fn hold_value(&mut self, public: &str, toml: String) -> String {

@@ -259,6 +259,17 @@ fn secrets_typed_in_the_settings_form_survive_every_step_and_appear_in_no_page()
 }
 
 #[test]
+fn settings_editor_takes_the_mask_of_a_commands_output_for_the_stored_secret() {
+    let editor = SettingsEditor { owner: "pasted", ..EDITOR };
+    let shown = editor.show(&EditorQuery { view: "text".to_owned() });
+    let edited = STORED.replace("1_000", "50");
+
+    let pasted = draft(editor.submit(fields(&shown, &[("text", &edited.replace('…', "..."))])));
+
+    assert_eq!(pasted.text(), edited);
+}
+
+#[test]
 fn settings_editor_masks_secrets_in_invalid_toml_and_keeps_them_in_the_draft() {
     let editor = SettingsEditor { owner: "text", ..EDITOR };
     let shown = editor.show(&EditorQuery { view: "text".to_owned() });

@@ -15,6 +15,7 @@ use quire_admin::link::connect_string::PublicAddress;
 use quire_admin::list::writer::print_line;
 use quire_admin::model::{JobState, SiteKey};
 use quire_admin::store::AdminStore;
+use quire_coordinator::settings::Settings;
 use quire_proto::input::{parse_count, parse_duration};
 use quire_web::input_file::read_text;
 use quire_web::learn::review;
@@ -353,7 +354,7 @@ pub(super) async fn print_settings(store: &AdminStore, site: &str) -> anyhow::Re
         version => format!("version {version}, as of {}", status.last_contact.as_deref().unwrap_or("now")),
     };
     print_line(io::stderr(), &note);
-    print_line(io::stdout(), settings.toml.trim_end());
+    print_line(io::stdout(), Settings::with_ascii_masks(&settings.toml).trim_end());
     Ok(())
 }
 
