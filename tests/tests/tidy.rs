@@ -71,10 +71,10 @@ const ADMIN_CONSOLE_LAYERS: &[&[&str]] = &[&["console"], &["server"], &["cli", "
 /// Layers of `admin/src/billing`, lowest first, by file. A file imports only from lower layers.
 const BILLING_LAYERS: &[&[&str]] = &[
     // Values and rules.
-    &["money", "percent", "adjustments/rows", "machine/links", "machine/own_meters"],
+    &["money", "percent", "adjustments/rows", "checks/kind", "machine/links", "machine/own_meters"],
     &["pages"],
     &["calendar", "typed_input"],
-    &["machine/placement", "prices/terms"],
+    &["checks/unnamed", "machine/placement", "prices/terms"],
     // The ledger.
     &["ledger/typed_chain", "prices/lookup", "typed_time"],
     &["ledger/history"],
@@ -84,7 +84,7 @@ const BILLING_LAYERS: &[&[&str]] = &[
     &["machine/family", "typed_meters/opening", "usage"],
     &["ledger/accounts", "ledger/sums", "prices/bill", "split/history", "split/review", "typed_meters"],
     // Machines.
-    &["machine/notes", "machine/sources", "manual_devices", "unread"],
+    &["machine/notes", "machine/sources", "manual_devices", "prices/overcharge", "unread"],
     &["merges"],
     &["machine/refresh", "replacements/reported"],
     // Reports.
@@ -92,7 +92,7 @@ const BILLING_LAYERS: &[&[&str]] = &[
     &["feed", "lost_meters", "prices/book"],
     &["checks", "effect", "statement"],
     // Changes, and final bills.
-    &["adjustments", "changes", "contracts", "month_end", "prices/plans", "split/correction"],
+    &["adjustments", "changes", "contracts", "holds", "month_end", "prices/plans", "split/correction"],
     &["bills", "prices/cost_centres", "replacements/confirm"],
     &["schedule"],
 ];

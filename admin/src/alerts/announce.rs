@@ -12,6 +12,7 @@ use crate::database::{AdminStoreError, int};
 use crate::model::SiteKey;
 use crate::store::AdminStore;
 use crate::store::delivery_queue::{AlertEvent, queue_alert};
+use crate::store::device_query::whereabouts::holder_elsewhere_sql;
 use crate::store::sites::lock_site_keeping_sums;
 
 /// Values of `announced`.
@@ -51,7 +52,7 @@ pub(crate) async fn handle_report(
     if raises > seen_raises {
         // A site does not say when an alert opened again.
         let raised_at_ms = if seen_raises == 0 { Some(int(alert.raised_at_ms)?) } else { None };
-        let due_ms = if alert.open {
+        let due_ms = if alert.open && !is_silent_after_move(tx, site, alert).await? {
             opening_due_ms(tx, site, &alert.device, raised_at_ms, now_ms).await?
         } else {
             None
@@ -101,6 +102,20 @@ async fn handle_growth(
     );
     let update = update.bind(site).bind(&alert.id).bind(OPENING_SENT).bind(OPENING_DUE).bind(GROWTH_DUE);
     update.execute(&mut **tx).await.map(drop)
+}
+
+/// Whether an alert only says that a printer is silent whose machine another site reads now. That needs nobody.
+async fn is_silent_after_move(
+    tx: &mut Transaction<'_, Any>,
+    site: SiteKey,
+    alert: &AlertNews,
+) -> Result<bool, sqlx::Error> {
+    if !alert.rule.starts_with("printer silent") {
+        return Ok(false);
+    }
+
+    let moved = sqlx::query(concat!("SELECT 1 ", holder_elsewhere_sql!("$1", "$2")));
+    Ok(moved.bind(site).bind(alert.device.replace('\0', "")).fetch_optional(&mut **tx).await?.is_some())
 }
 
 /// When an opening is to be sent. `None` if its device is not managed, or if the alert opened before the site

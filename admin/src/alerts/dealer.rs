@@ -12,6 +12,10 @@ use crate::model::SiteKey;
 use crate::store::AdminStore;
 use crate::store::sites::lock_site_keeping_sums;
 
+pub(crate) const BILLING_ON_HOLD: &str = "billing on hold";
+/// How the cause of that alert begins if findings hold the bills, and not a restore.
+pub(crate) const FINDINGS_CAUSE: &str = "findings-";
+
 /// A condition that waits for an admin.
 pub struct DealerAlert {
     /// Distinguishes this alert from earlier ones of the same rule, such as `rollout-3-17`.
@@ -49,10 +53,34 @@ pub(crate) async fn set_dealer_alert(
         store.notify_changed();
     }
 
-    match current {
-        Some(alert) if kept.is_none() => raise(store, rule, &alert, now_ms).await,
-        _ => Ok(()),
+    match (current, kept) {
+        (Some(alert), None) => raise(store, rule, &alert, now_ms).await,
+        (Some(alert), Some((site, id))) => update_text(store, site, &id, &alert.what).await,
+        (None, _) => Ok(()),
     }
+}
+
+/// The cause of the open alert of a rule, and when it was raised.
+pub(crate) async fn open_cause(store: &AdminStore, rule: &str) -> Result<Option<(String, i64)>, sqlx::Error> {
+    let open = sqlx::query_as(
+        "SELECT id, raised_at_ms FROM alerts WHERE own = 1 AND open = 1 AND name = $1 ORDER BY site, id",
+    );
+    let open: Option<(String, i64)> = open.bind(rule).fetch_optional(&store.read).await?;
+
+    Ok(open.and_then(|(id, raised_at_ms)| Some((id.rsplit_once('-')?.0.to_owned(), raised_at_ms))))
+}
+
+/// Keeps an open alert's text current, without a further message.
+async fn update_text(store: &AdminStore, site: SiteKey, id: &str, what: &str) -> Result<(), AdminStoreError> {
+    let outdated = sqlx::query("SELECT 1 FROM alerts WHERE site = $1 AND id = $2 AND what <> $3");
+    if outdated.bind(site).bind(id).bind(strip_nul(what)).fetch_optional(&store.read).await?.is_none() {
+        return Ok(());
+    }
+
+    let update = sqlx::query("UPDATE alerts SET what = $3 WHERE site = $1 AND id = $2");
+    store.execute(update.bind(site).bind(id).bind(strip_nul(what))).await?;
+    store.notify_changed();
+    Ok(())
 }
 
 async fn raise(

@@ -13,6 +13,7 @@ use crate::database::{AdminStoreError, SqlConditions, int, uint};
 use crate::list::{ListPage, ManagedFilter, SUMMARY_ROWS, limit_sql};
 use crate::model::format_time;
 use crate::model::supply_level::{PresentLevel, level_text};
+use crate::store::device_query::whereabouts::{ADDRESS_TAKEN_SQL, NOW_AT_SQL};
 use crate::store::{AdminStore, ListScope};
 
 const PRINTERS_LOST: &str = "printers lost";
@@ -77,6 +78,9 @@ pub struct AlertLine {
     /// The device's id in the dealer's accounting system.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub equipment_id: Option<String>,
+    /// Of an open `printer silent`: the site that the machine has moved to, or the printer that has taken its address, in words.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub whereabouts: Option<String>,
     /// False for an alert about a device that is not managed.
     pub managed: bool,
     /// Of an open alert: `todo`, `acknowledged` or `snoozed`.
@@ -258,6 +262,7 @@ impl AlertFilter {
                     a.raises, a.raised_at_ms, a.cleared_at_ms, a.acknowledged_at_ms, a.snoozed_until_ms, a.handled_by,
                     {notes} AS notes, d.vendor, d.model, d.serial, nullif(coalesce(t.location, d.location), '') AS location,
                     e.equipment_id, coalesce(e.managed, 1) AS managed, {ordered} AS ordered_at_ms,
+                    CASE WHEN a.open = 1 AND a.name LIKE 'printer silent%' THEN coalesce({NOW_AT_SQL}, {ADDRESS_TAKEN_SQL}) END AS whereabouts,
                     v.name AS supply, v.kind, v.color, v.percent, v.fills, v.state AS supply_state
              FROM (SELECT a.* FROM alerts a {JOINS} WHERE {state} AND {condition}
                    ORDER BY {order} {page}) a {JOINS}
@@ -295,6 +300,7 @@ struct AlertDbRow {
     serial: Option<String>,
     location: Option<String>,
     equipment_id: Option<String>,
+    whereabouts: Option<String>,
     managed: i64,
     ordered_at_ms: Option<i64>,
     supply: Option<String>,
@@ -350,6 +356,7 @@ fn alert_line(store: &AdminStore, row: AlertDbRow, now_ms: i64) -> AlertLine {
         serial: row.serial,
         location: row.location,
         equipment_id: row.equipment_id,
+        whereabouts: row.whereabouts,
         managed: row.managed == 1,
         work: open.then_some(work),
         acknowledged_at: is_acknowledged.then(|| format_time(row.acknowledged_at_ms)),

@@ -8,6 +8,7 @@ use quire_proto::reading::{Condition, SupplyKind};
 use quire_web::JsonRow;
 
 use crate::alerts::AlertLine;
+use crate::alerts::dealer::{BILLING_ON_HOLD, FINDINGS_CAUSE};
 use crate::model::href::percent_encode;
 use crate::model::period::local_time;
 
@@ -140,8 +141,13 @@ impl AlertLine {
         shortened().unwrap_or_else(|| text.to_owned())
     }
 
-    /// The link to the open alerts of the same device, or of the site if the alert has no device.
+    /// The link to the open alerts of the same device, or of the site if the alert has no device. For bills on hold, it leads
+    /// to their findings.
     pub fn href(&self) -> String {
+        if self.name == BILLING_ON_HOLD && self.id.starts_with(FINDINGS_CAUSE) {
+            return "/usage/checks".to_owned();
+        }
+
         let device = if self.device.is_empty() {
             String::new()
         } else {

@@ -1,9 +1,9 @@
-//! Bills of final periods: each device's usage as it was known four days after the period's end.
+//! Bills of final periods: each device's usage as it was known four days after the period's end, or when its hold ended.
 //!
 //! Invariant: a bill's lines never change, and all lines of a customer's period are stored in one transaction.
 //! The database, not the clock, records that a period is final, so it stays final if the clock goes back.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use prost::Message as _;
@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::billing::calendar::{SiteBilling, SitePeriod, lock_billing, site_billing};
 use crate::billing::contracts::archive_ended;
+use crate::billing::holds::{find_holds, store_holds};
 use crate::billing::ledger::rows::{DeviceLabels, LedgerRow, all_rows};
 use crate::billing::ledger::{accounts, marks, sums};
 use crate::billing::machine::refresh::{begin_due_terms, refresh_and_record};
@@ -118,9 +119,10 @@ pub async fn finalize_month(store: &AdminStore, now: Millis) -> Result<bool, Adm
     archive_ended(store, now).await?;
 
     let mut sites = site_billing(store, &mut *store.read.acquire().await?, None).await?;
-    let holds = BillingHolds::load(&mut *store.read.acquire().await?).await?;
+    let holds = RestoreHolds::load(&mut *store.read.acquire().await?).await?;
     sites.retain(|site| holds.due_period(site, now, u64::MAX).is_some());
     if sites.is_empty() {
+        store_holds(store, &BTreeMap::new(), now).await?;
         return Ok(false);
     }
 
@@ -131,12 +133,19 @@ pub async fn finalize_month(store: &AdminStore, now: Millis) -> Result<bool, Adm
     .fetch_one(&store.read)
     .await?;
     let last_read_ms = uint(last_read_ms.unwrap_or(0));
-    let due = sites.iter().filter_map(|site| holds.due_period(site, now, last_read_ms));
-    let customers: BTreeSet<CustomerKey> = due.map(|due| due.customer_key).collect();
+    let due = Vec::from_iter(sites.iter().filter_map(|site| holds.due_period(site, now, last_read_ms)));
+
+    let held = Box::pin(find_holds(store, &due, now)).await?;
+    store_holds(store, &held, now).await?;
+
+    let mut customers = BTreeMap::<CustomerKey, Vec<SitePeriod>>::new();
+    for open in due.into_iter().filter(|open| !held.contains_key(&open.customer_key)) {
+        customers.entry(open.customer_key).or_default().push(open);
+    }
 
     let mut has_stored = false;
-    for customer in customers {
-        if Box::pin(store_bills(store, customer, now, last_read_ms)).await? {
+    for (customer, checked) in customers {
+        if Box::pin(store_bills(store, customer, &checked, now, last_read_ms)).await? {
             store.bill_queued.notify_one();
             has_stored = true;
         }
@@ -147,15 +156,15 @@ pub async fn finalize_month(store: &AdminStore, now: Millis) -> Result<bool, Adm
 }
 
 /// The holds that keep periods from becoming final after a restore from a backup.
-struct BillingHolds {
+struct RestoreHolds {
     /// Sites that wait for readings.
     sites: BTreeSet<SiteKey>,
     restored_at: Option<Millis>,
 }
 
-impl BillingHolds {
+impl RestoreHolds {
     async fn load(db: &mut AnyConnection) -> Result<Self, sqlx::Error> {
-        Ok(BillingHolds {
+        Ok(RestoreHolds {
             sites: recovery::held_sites(db).await?,
             restored_at: recovery::undecided_since(db).await?,
         })
@@ -189,7 +198,7 @@ impl BillingHolds {
 pub(crate) async fn customers_to_review(store: &AdminStore) -> Result<Vec<String>, sqlx::Error> {
     let mut db = store.read.acquire().await?;
     let holds =
-        BillingHolds { sites: BTreeSet::new(), restored_at: recovery::undecided_since(&mut db).await? };
+        RestoreHolds { sites: BTreeSet::new(), restored_at: recovery::undecided_since(&mut db).await? };
     if holds.restored_at.is_none() {
         return Ok(Vec::new());
     }
@@ -201,12 +210,16 @@ pub(crate) async fn customers_to_review(store: &AdminStore) -> Result<Vec<String
 }
 
 /// Stores the bills of a customer's earliest due period, and queues their delivery. Returns false if none is due.
+/// `checked` are its periods as they were when no finding held them.
 async fn store_bills(
     store: &AdminStore,
     customer: CustomerKey,
+    checked: &[SitePeriod],
     now: Millis,
     last_read_ms: u64,
 ) -> Result<bool, AdminStoreError> {
+    // Other reports may wait for the locks below, so the permit for this one is taken first.
+    let permit = store.report_permit().await?;
     let mut tx = store.begin().await?;
     lock_billing(&mut tx).await?;
     for site in site_billing(store, &mut tx, Some(customer)).await? {
@@ -215,7 +228,7 @@ async fn store_bills(
 
     // Another server may have been quicker, or the schedule may have changed.
     let sites = site_billing(store, &mut tx, Some(customer)).await?;
-    let holds = BillingHolds::load(&mut tx).await?;
+    let holds = RestoreHolds::load(&mut tx).await?;
     let mut due: Vec<SitePeriod> =
         sites.iter().filter_map(|site| holds.due_period(site, now, last_read_ms)).collect();
     due.retain(|open| open.customer_key == customer);
@@ -230,6 +243,19 @@ async fn store_bills(
         |site: &SiteBilling| site.open_period_of(customer).is_some_and(|open| open.period.to == earliest.to);
     if sites.iter().filter(|site| belongs_on_bill(site)).count() > due.len() {
         return Ok(false);
+    }
+
+    // A site or a user may have caused a finding since the check. The lock above has raised each revision by one.
+    let is_unchanged = |open: &SitePeriod| {
+        checked
+            .iter()
+            .any(|before| before.site.key == open.site.key && before.site.revision + 1 == open.site.revision)
+    };
+    if !due.iter().all(is_unchanged) {
+        let locked = store.with_snapshot(permit).await?;
+        if !Box::pin(find_holds(&locked, &due, now)).await?.is_empty() {
+            return Ok(false);
+        }
     }
 
     let is_held = due.iter().any(|open| holds.needs_review(open));
@@ -338,6 +364,7 @@ async fn store_site_bills(
     end.bind(until_ms).bind(own_zone).bind(site).execute(&mut **tx).await?;
     typed_meters::lock_through(tx, site, until_ms).await?;
     checks::clear_accepted(tx, site).await?;
+    checks::unnamed::record_billed(tx, site_period).await?;
     Ok(recipients)
 }
 

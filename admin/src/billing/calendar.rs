@@ -68,6 +68,7 @@ pub(super) struct PayerRow {
     billing_meters: i64,
     ends_ms: Option<i64>,
     end_entered_ms: Option<i64>,
+    held_until_ms: Option<i64>,
 }
 
 /// A customer as the payer of one site, for the time in which it has that site.
@@ -91,6 +92,8 @@ pub struct SitePayer {
     /// The times in which the customer had no contract.
     gaps: Vec<Period>,
     pub(super) has_plans: bool,
+    /// The end of the period whose bill is on hold.
+    held_until: Option<Millis>,
 }
 
 /// A stored time zone; `None` is the Web Admin's.
@@ -113,6 +116,7 @@ impl PayerRow {
             is_dated: true,
             gaps: Vec::new(),
             has_plans: false,
+            held_until: self.held_until_ms.map(|until| Millis(uint(until))),
         }
     }
 }
@@ -193,6 +197,18 @@ impl SitePeriod {
         self.has_plans && !self.is_final && self.final_at.is_some()
     }
 
+    /// Whether the checks cover it. Of a revoked site, they cover only the priced periods in which it still reported.
+    pub(super) fn is_checked(&self) -> bool {
+        self.site
+            .revoked_at_ms
+            .is_none_or(|revoked_ms| self.has_plans && uint(revoked_ms) > self.period.from.0)
+    }
+
+    /// Whether findings keep it, or an earlier period of its customer, from becoming final.
+    fn is_held(&self) -> bool {
+        self.site.payer_after(self.period.from).held_until.is_some_and(|until| until <= self.period.to)
+    }
+
     /// Whether its customer has sold the site since.
     pub(crate) fn is_sold(&self) -> bool {
         self.customer_key != self.site.customer_key && self.site.is_paid_by(self.customer_key)
@@ -220,6 +236,9 @@ impl SitePeriod {
         let finality = match self.final_at {
             _ if self.is_final => "final".to_owned(),
             None => "not final: these days are not a billing period".to_owned(),
+            Some(at) if at <= now && self.is_held() => {
+                "not final yet: on hold until its findings are settled".to_owned()
+            }
             Some(at) if at <= now => "not final yet: waiting for readings".to_owned(),
             Some(at) if now < self.period.to => {
                 format!("still running, final on {}", period::long_day(at, &self.zone))
@@ -639,6 +658,7 @@ mod tests {
                     zone: TimeZone::UTC,
                     own_zone: None,
                     has_plans: false,
+                    held_until: None,
                     meters: BillingMeters::default(),
                     rescheduled_ms: at(changed).0.cast_signed(),
                     until: None,

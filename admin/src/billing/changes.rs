@@ -6,6 +6,7 @@ use serde::Deserialize;
 use sqlx::{Any, AssertSqlSafe, Transaction};
 use utoipa::ToSchema;
 
+use crate::billing::adjustments::rows::{self as adjustment_rows, AdjustmentRow};
 use crate::billing::calendar::SiteBilling;
 use crate::billing::effect::{BillChange, BillEffect};
 use crate::billing::ledger::load::shown_meters;
@@ -16,7 +17,7 @@ use crate::billing::machine::{links, own_meters};
 use crate::billing::manual_devices::{NewManualDevice, put_manual_device};
 use crate::billing::pages::BillingMeters;
 use crate::billing::percent::ColorPercent;
-use crate::billing::replacements::reported::SUCCESSORS_SQL;
+use crate::billing::replacements::reported::{ReplacementProposal, SUCCESSORS_SQL, reported_replacements};
 use crate::billing::typed_input::{TypedCounts, parse_count};
 use crate::billing::typed_meters::{
     MeteredDevice, NewTypedMeter, billed_site, find_metered_device, mark_arrival, metered_device, put_meter,
@@ -96,6 +97,10 @@ pub struct MachineChange {
     #[arg(long, value_name = "0..100")]
     #[schema(value_type = Option<f64>, minimum = 0, maximum = 100)]
     pub unclassified_color_percent: Option<ColorPercent>,
+    /// Do not credit what final bills have charged since a replacement that the site reported
+    #[arg(long)]
+    #[serde(default)]
+    pub no_credit: bool,
     /// Store a meter although it looks like a typo
     #[arg(long)]
     #[serde(default)]
@@ -145,6 +150,13 @@ pub async fn change_machine(
     }
 
     let mut writer = ChangeWriter { store, tx: &mut bills.tx, change, day, now };
+    if !change.no_credit
+        && let Some(site) = bills.sites.iter().find(|site| site.key == device.site.key)
+        && let Some(proposal) = Box::pin(writer.settled_proposal(site, &device)).await?
+    {
+        writer.credit(site, &device, &proposal).await?;
+    }
+
     let what = match change.kind {
         MachineChangeKind::Managed => {
             links::link_return(writer.tx, device.site.customer_key, device.site.key, &device.id, day).await?;
@@ -163,18 +175,20 @@ pub async fn change_machine(
     Ok(bills.finish(change.preview).await?)
 }
 
-/// Records the change *Replaced by* without typed meters. The caller has locked the sites, and refreshed the machines.
+/// Records a proposal as the change *Replaced by* without typed meters, and gives its credit. The caller has locked the sites, and
+/// refreshed the machines.
 pub(super) async fn record_replacement(
     store: &AdminStore,
     tx: &mut Transaction<'static, Any>,
     old: &MeteredDevice,
     new: &MeteredDevice,
-    day: Date,
+    proposal: &ReplacementProposal,
     now: Millis,
 ) -> Result<(), ActionError> {
     let change = &MachineChange::default();
-    let mut writer = ChangeWriter { store, tx, change, day, now };
+    let mut writer = ChangeWriter { store, tx, change, day: proposal.date, now };
 
+    writer.credit(&old.site, old, proposal).await?;
     writer.begin_successor(old, new).await?;
     let what = writer.end_predecessor(old, new).await?;
     writer.audit(old, &what).await
@@ -190,6 +204,55 @@ impl ChangeWriter<'_> {
         let detail = format!("device {} on {}: {what}", device.id, self.day);
         self.store.audit_site_in(self.tx, device.site.key, "machine.change", &detail).await?;
         Ok(())
+    }
+
+    /// The reported replacement of a device, if this change ends its contract as proposed.
+    async fn settled_proposal(
+        &mut self,
+        site: &SiteBilling,
+        device: &MeteredDevice,
+    ) -> Result<Option<ReplacementProposal>, ActionError> {
+        let new = match (self.change.kind, &self.change.new_serial) {
+            (MachineChangeKind::Removed, _) => None,
+            (MachineChangeKind::Replaced, Some(serial)) => {
+                // An error in the serial number is reported by the change itself.
+                let Ok(Some(new)) = find_metered_device(self.tx, site, serial).await else { return Ok(None) };
+                Some(new.id)
+            }
+            _ => return Ok(None),
+        };
+
+        let periods = Vec::from_iter(site.open_period());
+        let of_site = reported_replacements(self.store, self.tx, &periods, self.now).await?;
+        let proposal = of_site
+            .into_iter()
+            .find(|reported| reported.device == device.id)
+            .map(|reported| reported.proposal);
+        Ok(proposal
+            .filter(|proposal| proposal.date == self.day && new.is_none_or(|id| id == proposal.new_device)))
+    }
+
+    /// Puts a proposal's credit, if it has one, on the old machine's line in the open period.
+    async fn credit(
+        &mut self,
+        site: &SiteBilling,
+        old: &MeteredDevice,
+        proposal: &ReplacementProposal,
+    ) -> Result<(), ActionError> {
+        let Some((credit, open)) = proposal.credit.as_ref().zip(site.open_period()) else { return Ok(()) };
+
+        let reason =
+            &format!("Billed after its replacement on {}", quire_web::date::civil(proposal.replaced_on));
+        let row = AdjustmentRow {
+            period_ms: int(open.period.from.0)?,
+            amount: credit.amount.negated().0,
+            reason,
+            ..AdjustmentRow::default()
+        };
+        adjustment_rows::insert(self.tx, site.key, &old.id, &row).await?;
+
+        let detail = format!("device {}: credit of {}, {reason}", old.id, credit.shown());
+        Ok(self.store.audit_site_in(self.tx, site.key, "billing.adjust", &detail).await?)
     }
 
     /// The time of the change: when the device showed the typed total. Without a total, a contract begins or ends at midnight,
@@ -520,4 +583,29 @@ pub async fn change_equipment(
 
     let (edited_lines, _) = equipment::checked_edit(store, devices, &edit).await?;
     Ok((edited_lines, effects))
+}
+
+/// Answers for unnamed printers whether they are the dealer's, for all their open periods. Each is a site's name and a device's id.
+pub async fn answer_unnamed(
+    store: &AdminStore,
+    devices: &[(String, String)],
+    is_ours: bool,
+    now: Millis,
+) -> Result<(), ActionError> {
+    let edit = EquipmentEdit { managed: Some(is_ours), equipment_id: None };
+    let mut devices = devices.to_vec();
+    devices.sort();
+
+    for of_site in devices.chunk_by(|one, next| one.0 == next.0) {
+        let open = billed_site(store, &of_site[0].0).await?.open_period();
+        // Without a day, the flag would spare the closing bill of a site's former customer.
+        if let Some(closing) = open.filter(|open| open.is_sold() && open.customer.is_some()) {
+            let first_day = closing.first_day.to_string();
+            let date = ChangeDate { from: Some(&first_day), preview: false, now };
+            Box::pin(change_equipment(store, of_site, &edit, date)).await?;
+        } else {
+            equipment::set_equipment(store, of_site, &edit).await?;
+        }
+    }
+    Ok(())
 }

@@ -4,6 +4,7 @@
 use sqlx::{Any, Transaction};
 
 use crate::billing::adjustments::rows as adjustment_rows;
+use crate::billing::checks::unnamed::record_added;
 use crate::billing::ledger::marks;
 use crate::billing::machine::notes;
 use crate::billing::machine::sources::{join_sources, separate_sources};
@@ -56,6 +57,7 @@ async fn adopt(
     hand_over(tx, site, manual, reported).await?;
     marks::adopt(tx, site, manual, reported).await?;
     equipment::follow_readings(tx, site, manual, None, reported, None).await?;
+    record_added(tx, site, reported).await?;
     Ok(true)
 }
 

@@ -16,6 +16,7 @@ use crate::list::SUMMARY_ROWS;
 use crate::model::period::DAY_MS;
 use crate::model::{SiteKey, format_time};
 use crate::store::AdminStore;
+use crate::store::device_query::whereabouts::ADDRESS_TAKEN_SQL;
 
 /// A meter is missing if the last reading is older than this at the period's end, or now if that is earlier.
 const MAX_READING_AGE_MS: u64 = 3 * DAY_MS;
@@ -43,6 +44,8 @@ pub struct MissingMeter {
     /// Of its latest meter, read or typed.
     #[schema(format = DateTime)]
     pub last_at: Option<String>,
+    /// The printer that has taken its address, in words.
+    pub whereabouts: Option<String>,
 }
 
 #[derive(sqlx::FromRow)]
@@ -53,6 +56,7 @@ pub(super) struct MissingRow {
     model: Option<String>,
     pub(super) serial: Option<String>,
     pub(super) equipment_id: Option<String>,
+    pub(super) whereabouts: Option<String>,
     read_ms: i64,
     typed_ms: Option<i64>,
     found: i64,
@@ -74,7 +78,7 @@ impl MissingRow {
 ///
 /// `$1` is the maximum age of a reading, `$2` that of a typed meter, `$3` the present time, and `$4` 1 to include accepted findings.
 /// `$5` is the limit. `SILENT` is replaced by the condition that a device has not been heard for `$1`, `EXPECTED` by
-/// [`expected_sql`], and `SUCCESSORS` by [`SUCCESSORS_SQL`].
+/// [`expected_sql`], `SUCCESSORS` by [`SUCCESSORS_SQL`], and `TAKEN` by [`ADDRESS_TAKEN_SQL`].
 const MISSING_SQL: &str = "unread AS (
          SELECT l.site, l.id, l.metered_at_ms AS read_ms, p.cutoff FROM p JOIN device_list l ON l.site = p.site
          WHERE SILENT AND l.managed = 1 AND l.metered_at_ms < p.cutoff - $1
@@ -91,7 +95,7 @@ const MISSING_SQL: &str = "unread AS (
              AND NOT EXISTS (SELECT 1 FROM accepted_checks a WHERE a.site = u.site AND a.device = u.id
                                  AND a.kind = 'missing' AND $4 = 0))
      SELECT x.site, x.id, d.vendor, coalesce(d.model, m.model) AS model, coalesce(d.serial, m.serial) AS serial,
-            e.equipment_id, x.read_ms, (SELECT count(*) FROM missing) AS found,
+            e.equipment_id, x.read_ms, (SELECT count(*) FROM missing) AS found, TAKEN AS whereabouts,
             (SELECT max(t.at_ms) FROM typed_meters t WHERE t.site = x.site AND t.device = x.id) AS typed_ms
      FROM (SELECT * FROM missing ORDER BY site, id LIMIT $5) x
      LEFT JOIN devices d ON d.site = x.site AND d.id = x.id
@@ -111,6 +115,7 @@ pub async fn meters_missing(store: &AdminStore, now: Millis) -> Result<MissingMe
         id: row.id.clone(),
         title: row.title(),
         serial: row.serial.clone(),
+        whereabouts: row.whereabouts.clone(),
         last_at: row.last_ms().map(format_time),
     };
     Ok(MissingMeters {
@@ -152,7 +157,8 @@ pub(super) async fn missing_rows(
     let missing = MISSING_SQL
         .replace("SILENT", &store.kind.heard_before_sql("l", "$3 - $1"))
         .replace("EXPECTED", &expected_sql("p.from_ms"))
-        .replace("SUCCESSORS", SUCCESSORS_SQL);
+        .replace("SUCCESSORS", SUCCESSORS_SQL)
+        .replace("TAKEN", ADDRESS_TAKEN_SQL);
     let sql = format!("WITH p (site, from_ms, cutoff, due_ms) AS (VALUES {}), {missing}", values.join(", "));
 
     // The statement's text contains the present time, so caching it is useless.

@@ -10,7 +10,8 @@
 //! - `changes`, `adjustments`: what users record about a machine. `effect` previews any change.
 //! - `replacements/`: the successors that sites report, and their confirmation.
 //! - `split/`: mono and colour meters that are unproven or were wrong, and the correction of their pages.
-//! - `checks`, `missing_meters`, `lost_meters`, `unread`, `month_end`: what users review before and after a period becomes final.
+//! - `checks/`, `missing_meters`, `lost_meters`, `unread`, `month_end`: what users review before and after a period becomes final.
+//!   `holds`: the priced periods that stay open until their findings are settled.
 //!
 //! Bills, statements, checks, previews and the feed are views of the ledger's entries, and each reads one snapshot.
 //! Users' changes run in a `BillChange`, which a preview rolls back. Placements are stored, because old readings are
@@ -32,6 +33,7 @@ pub mod checks;
 pub mod contracts;
 pub mod effect;
 pub mod feed;
+pub(crate) mod holds;
 pub(crate) mod ledger;
 mod lost_meters;
 pub mod machine;

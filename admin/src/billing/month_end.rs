@@ -78,6 +78,8 @@ pub struct MonthEndLine {
     pub overdue_sites: u64,
     pub missing_equipment_ids: u64,
     pub bill: BillState,
+    /// The bill is open beyond its day, until its findings are settled.
+    pub on_hold: bool,
     /// Absent without prices, and if its bills have several currencies.
     pub amount: Option<Money>,
     pub currency: Option<String>,
@@ -175,6 +177,7 @@ pub async fn month_end(
             && let Some(line) = lines.get_mut(&check.customer)
         {
             line.open_checks += u64::from(check.accepted_by.is_none());
+            line.on_hold |= check.on_hold;
             line.accepted_checks += u64::from(check.accepted_by.is_some());
         }
     }

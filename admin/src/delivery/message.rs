@@ -12,6 +12,7 @@ use quire_web::outgoing::chat::{WebhookPayload, entries_that_fit};
 use quire_web::outgoing::mail::{LOSS_HAS_GROWN, subject_with_printers};
 use serde_json::{Value, json};
 
+use crate::alerts::dealer::{BILLING_ON_HOLD, FINDINGS_CAUSE};
 use crate::alerts::{for_dealer, ordered_sql, who_acts};
 use crate::billing::report::{UsagePeriod, UsageQuery, UsageReport, usage_report};
 use crate::billing::usage::UsageLine;
@@ -122,7 +123,17 @@ impl QueuedRow {
         self.customer.is_some() && (self.alert.is_some() || !self.is_alert())
     }
 
+    /// Whether the alert is about bills that wait for their findings. It concerns more than the site that it is listed under.
+    fn is_about_findings(&self) -> bool {
+        self.rule.as_deref() == Some(BILLING_ON_HOLD)
+            && self.alert.as_ref().is_some_and(|id| id.starts_with(FINDINGS_CAUSE))
+    }
+
     fn link(&self, console: &str) -> String {
+        if self.is_about_findings() {
+            return format!("{console}/usage/checks");
+        }
+
         let site = self.site.as_deref().unwrap_or_default();
         match self.device.as_deref().filter(|device| !device.is_empty()) {
             Some(device) => format!("{console}{}", device_href(site, device)),
@@ -178,6 +189,10 @@ impl QueuedRow {
             (_, Some(0)) => "Opened and cleared",
             _ => "Open",
         };
+        if self.is_about_findings() {
+            return format!("{state}: {BILLING_ON_HOLD}");
+        }
+
         let title = self.shown_title().map(|title| format!(" - {title}")).unwrap_or_default();
         format!("{state}: {} at {}{title}", one_line(&self.rule), self.place())
     }
@@ -194,6 +209,11 @@ impl QueuedRow {
 
     /// The alert's text, in the dealer's words unless it may quote a device.
     fn text(&self) -> String {
+        // The stored text would say that the last of these bills still waits.
+        if self.is_about_findings() && self.is(DeliveryKind::Cleared) {
+            return "Bills were waiting for their findings under Billing > Checks".to_owned();
+        }
+
         let what = one_line(&self.what);
         let text = if one_line(&self.device).is_empty() { for_dealer(&what) } else { what };
         if self.has_grown() { format!("{text} {LOSS_HAS_GROWN}") } else { text }
@@ -201,7 +221,12 @@ impl QueuedRow {
 
     /// `None` once the alert has cleared, and for a site's own rule.
     fn who_acts(&self) -> Option<&'static str> {
-        who_acts(self.rule.as_deref()?).filter(|_| self.is(DeliveryKind::Open) && self.open == Some(1))
+        let who = if self.is_about_findings() {
+            Some("The dealer's billing staff.")
+        } else {
+            who_acts(self.rule.as_deref()?)
+        };
+        who.filter(|_| self.is(DeliveryKind::Open) && self.open == Some(1))
     }
 
     /// `LaserJet M605 (CNB1234)`. `None` if the alert is about no printer, or neither value is known.

@@ -50,6 +50,9 @@ pub struct EquipmentLine {
     /// True if it left the reports, or its machine went to another site.
     #[serde(skip)]
     pub(crate) is_expired: bool,
+    /// It is managed only by default: nobody has set its flag.
+    #[serde(skip)]
+    pub(crate) is_default: bool,
 }
 
 impl EquipmentLine {
@@ -64,6 +67,7 @@ impl EquipmentLine {
             equipment_id: None,
             site_key,
             is_expired: false,
+            is_default: false,
         }
     }
 }
@@ -89,11 +93,12 @@ pub struct EquipmentEdit {
 }
 
 impl EquipmentEdit {
-    /// The same edit without the values that `line` has already.
+    /// The same edit without the values that `line` has already. A flag that confirms the default stays, because it answers
+    /// whether the printer is the dealer's.
     pub(crate) fn differences(&self, line: &EquipmentLine) -> EquipmentEdit {
         let stored = line.equipment_id.as_deref().unwrap_or_default();
         EquipmentEdit {
-            managed: self.managed.filter(|managed| *managed != line.managed),
+            managed: self.managed.filter(|managed| *managed != line.managed || line.is_default),
             equipment_id: self.equipment_id.clone().filter(|id| id != stored),
         }
     }
@@ -132,7 +137,7 @@ pub async fn equipment(
     scope: &ListScope,
     query: &EquipmentQuery,
 ) -> Result<Vec<EquipmentLine>, AdminStoreError> {
-    type Row = (SiteKey, String, String, Option<String>, Option<String>, i64, i64, Option<String>);
+    type Row = (SiteKey, String, String, Option<String>, Option<String>, i64, i64, Option<String>, i64);
 
     let mut conditions = scope.conditions("d.site", "coalesce(e.managed, 1)");
     conditions.and_if("d.id = ?", query.device.as_deref());
@@ -145,7 +150,8 @@ pub async fn equipment(
 
     let rows: Vec<Row> = conditions.query(scope.store.scoped(format!(
         "SELECT d.site, s.name, d.id, d.serial, d.model, d.expired_at_ms + (SELECT count(*) FROM machine_sources m
-                    WHERE m.site = d.site AND m.device = d.id AND m.role = 1), coalesce(e.managed, 1), e.equipment_id
+                    WHERE m.site = d.site AND m.device = d.id AND m.role = 1), coalesce(e.managed, 1), e.equipment_id,
+                (SELECT count(*) FROM contract_terms t WHERE t.site = d.site AND t.device = d.id) + coalesce(e.flagged_ms, 0)
          FROM (SELECT site, id, serial, model, expired_at_ms FROM devices WHERE replaced_at_ms = 0 OR NOT EXISTS
                    (SELECT 1 FROM machine_sources m WHERE m.site = devices.site AND m.device = devices.id AND m.role = 1)
                UNION ALL SELECT site, id, serial, model, retired_at_ms FROM manual_devices) d
@@ -154,10 +160,11 @@ pub async fn equipment(
          WHERE {} AND {CURRENT_SITES_SQL} ORDER BY d.site, d.id {page}", conditions.sql()))).fetch_all(&scope.store.read)
     .await?;
 
-    let line = |(site_key, site, device, serial, model, expired_ms, managed, equipment_id): Row| {
+    let line = |(site_key, site, device, serial, model, expired_ms, managed, equipment_id, flagged): Row| {
         let managed = managed != 0;
         let is_expired = expired_ms != 0;
-        EquipmentLine { site, device, serial, model, managed, equipment_id, site_key, is_expired }
+        let is_default = managed && flagged == 0;
+        EquipmentLine { site, device, serial, model, managed, equipment_id, site_key, is_expired, is_default }
     };
     Ok(rows.into_iter().map(line).collect())
 }

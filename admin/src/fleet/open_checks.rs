@@ -31,6 +31,8 @@ pub struct OpenCheckCount {
     pub count: u64,
     /// When the first of their periods becomes final, in RFC 3339.
     pub final_at: String,
+    /// One of them keeps a bill open beyond that time.
+    pub on_hold: bool,
 }
 
 /// The open findings in a scope.
@@ -45,7 +47,8 @@ impl OpenChecks {
         let of_kind = |kind| {
             let open = lines.iter().filter(|line| line.kind == kind && line.accepted_by.is_none());
             let final_at = open.clone().map(|line| &line.final_at).min()?.clone();
-            Some(OpenCheckCount { kind, count: open.count() as u64, final_at })
+            let on_hold = open.clone().any(|line| line.on_hold);
+            Some(OpenCheckCount { kind, count: open.count() as u64, final_at, on_hold })
         };
         OpenChecks { kinds: CheckKind::ALL.into_iter().filter_map(of_kind).collect(), counted_at }
     }

@@ -9,11 +9,16 @@ use crate::model::{DeviceLine, SiteLine, SiteState};
 
 /// The cause and what to do about it; `None` for a device that reports, or was replaced.
 pub fn why_silent(device: &DeviceLine, site: &SiteLine, zone: &TimeZone) -> Option<String> {
-    if device.replaced_by.is_some() {
-        return None;
-    }
-
-    let cause = site_cause(site, zone).or_else(|| device_cause(device, site))?;
+    let cause = match &device.whereabouts {
+        Some(place) if device.has_moved => {
+            format!("{place}: the machine has moved, and nothing is to be done here.")
+        }
+        _ if device.replaced_by.is_some() => return None,
+        Some(taken) => format!(
+            "{taken}. If this machine is gone, record it as removed on its Contract tab. If it has another address, a sweep finds it."
+        ),
+        None => site_cause(site, zone).or_else(|| device_cause(device, site))?,
+    };
     Some(format!("No reading since {}. {cause}", local_time(&device.metered_at, zone)))
 }
 

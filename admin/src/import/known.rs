@@ -80,6 +80,7 @@ impl DeviceRow {
                 serial: self.serial,
                 model: self.model,
                 managed: self.managed == 1,
+                is_default: false,
                 equipment_id: self.equipment_id,
                 site_key: self.site,
                 is_expired: self.away != 0,

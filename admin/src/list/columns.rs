@@ -36,6 +36,7 @@ pub const MONTH_END_COLUMNS: &[Column] = &[
     ("OVERDUE SITES", "overdue_sites"),
     ("MISSING EQUIPMENT IDS", "missing_equipment_ids"),
     ("BILL", "bill"),
+    ("ON HOLD", "on_hold"),
 ];
 pub const CHECK_COLUMNS: &[Column] = &[
     ("KIND", "kind"),
@@ -47,6 +48,7 @@ pub const CHECK_COLUMNS: &[Column] = &[
     ("MONTH", "month"),
     ("ACCEPTED BY", "accepted_by"),
     ("WHAT", "what"),
+    ("HOLDS BILL", "holds_bill"),
 ];
 pub const TYPED_METER_COLUMNS: &[Column] = &[
     ("CUSTOMER", "customer"),

@@ -71,11 +71,16 @@ pub struct DeviceLine {
     /// When that printer was first seen there.
     #[schema(format = DateTime)]
     pub replaced_at: Option<String>,
+    /// The site that its machine has moved to, or else the known printer that has taken its address, in words.
+    pub whereabouts: Option<String>,
+    /// Its machine is now at another site.
+    #[serde(skip)]
+    pub has_moved: bool,
     pub site: String,
     pub customer: String,
     pub managed: bool,
     pub equipment_id: Option<String>,
-    /// Offline, or not read for three days, at a site that is not revoked. A replaced printer is not silent.
+    /// Offline, or not read for three days, at a site that is not revoked. A replaced or moved printer is not silent.
     pub silent: bool,
     /// First seen in the last seven days.
     pub new: bool,

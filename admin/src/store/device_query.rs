@@ -4,6 +4,8 @@
 //! are rendered again on every change. So one site's page must not scan the devices of all sites, and the next page
 //! of a listing by id must not scan the earlier ones.
 
+pub(crate) mod whereabouts;
+
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
@@ -16,6 +18,7 @@ use crate::list::{ListPage, ManagedFilter, limit_sql};
 use crate::model::device::{address_sort_key, new_after, silent_before};
 use crate::model::{CustomerKey, SiteKey};
 use crate::store::AdminStore;
+use crate::store::device_query::whereabouts::{ADDRESS_TAKEN_SQL, NOW_AT_SQL, holder_elsewhere_sql};
 use crate::store::sites::CURRENT_SITES_SQL;
 
 /// Consecutive addresses.
@@ -110,9 +113,12 @@ impl DeviceOrder {
     }
 }
 
-/// The condition that no new printer has taken the place of the `device_list` row `x`. A replaced printer is not silent.
-pub(super) const NOT_REPLACED_SQL: &str =
-    "(SELECT o.successor FROM devices o WHERE o.site = x.site AND o.id = x.id) IS NULL";
+/// The condition that the `device_list` row `x` is neither replaced nor at another site now. Only such a printer can be silent.
+pub(super) const STILL_HERE_SQL: &str = concat!(
+    "(SELECT o.successor FROM devices o WHERE o.site = x.site AND o.id = x.id) IS NULL AND (SELECT h.site ",
+    holder_elsewhere_sql!("x.site", "x.id"),
+    " LIMIT 1) IS NULL"
+);
 
 /// The number of `replaced` devices of each `site` that its `device_count` includes.
 pub(super) const REPLACED_COUNTS_SQL: &str = "SELECT site, count(*) AS replaced FROM devices WHERE successor IS NOT NULL AND expired_at_ms = 0 GROUP BY site";
@@ -183,7 +189,7 @@ impl<'q> DeviceSql<'q> {
             conditions.and(address_condition(spans));
         }
         query.managed.narrow(conditions, "x.managed");
-        let is_silent = format!("{} AND {NOT_REPLACED_SQL}", self.kind.heard_before_sql("x", "?"));
+        let is_silent = format!("{} AND {STILL_HERE_SQL}", self.kind.heard_before_sql("x", "?"));
         conditions.and_if(&is_silent, query.silent.then(|| silent_before(now)));
         conditions.and_if("x.first_seen_ms > ?", query.new.then(|| new_after(now)));
     }
@@ -231,10 +237,8 @@ impl<'q> DeviceSql<'q> {
         let statuses = Status::ALL.iter().map(|status| status.word()).filter(|word| word.contains(term));
         alternatives.extend(statuses.map(|word| format!("x.status = '{word}'")));
         match term {
-            "silent" => alternatives.push(format!(
-                "(x.heard_ms < {} AND {NOT_REPLACED_SQL})",
-                conditions.bind(silent_before(now))
-            )),
+            "silent" => alternatives
+                .push(format!("(x.heard_ms < {} AND {STILL_HERE_SQL})", conditions.bind(silent_before(now)))),
             "new" => alternatives.push(format!("x.first_seen_ms > {}", conditions.bind(new_after(now)))),
             search::NOT_MANAGED => alternatives.push("x.managed = 0".to_owned()),
             search::NOT_REPORTED => alternatives.push("x.status IS NULL".to_owned()),
@@ -257,7 +261,9 @@ impl<'q> DeviceSql<'q> {
         if query.order == DeviceOrder::Id {
             let chosen =
                 format!("SELECT x.site, x.id FROM device_list x WHERE {conditions} ORDER BY {by_id} {page}");
-            let sql = format!("{DEVICES_SELECT} FROM ({chosen}) x {DEVICES_JOIN} ORDER BY {by_id}");
+            let sql = format!(
+                "{DEVICES_SELECT}, {NOW_AT_SQL} AS now_at, {ADDRESS_TAKEN_SQL} AS address_taken FROM ({chosen}) x {DEVICES_JOIN} ORDER BY {by_id}"
+            );
             return (sql, self.conditions);
         }
 
@@ -280,7 +286,12 @@ impl<'q> DeviceSql<'q> {
             "SELECT x.site, x.id, {sort_column} AS place, {title} AS shown FROM device_list x {name_joins}
              WHERE {conditions} {order} {page}"
         );
-        (format!("{DEVICES_SELECT} FROM ({chosen}) x {DEVICES_JOIN} {order}"), self.conditions)
+        (
+            format!(
+                "{DEVICES_SELECT}, {NOW_AT_SQL} AS now_at, {ADDRESS_TAKEN_SQL} AS address_taken FROM ({chosen}) x {DEVICES_JOIN} {order}"
+            ),
+            self.conditions,
+        )
     }
 
     /// The statement that counts the devices, ignoring the limit.

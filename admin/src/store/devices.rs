@@ -33,6 +33,8 @@ struct DeviceDbRow {
     status: Option<String>,
     successor: Option<String>,
     succeeded_at_ms: Option<i64>,
+    now_at: Option<String>,
+    address_taken: Option<String>,
     reading: Vec<u8>,
     meters: Vec<u8>,
     typed_name: Option<String>,
@@ -59,8 +61,9 @@ fn device_line(row: DeviceDbRow, now: Millis) -> DeviceLine {
     let restarted = meters.iter().filter(|meter| meter.epoch > 1 || meter.wraps > 0);
 
     let is_offline = row.status.as_deref() == Some(Status::Offline.word());
-    let is_expected = row.revoked_at_ms.is_none() && row.successor.is_none();
-    let silent = is_expected && (is_offline || row.metered_at_ms < silent_before(now));
+    let is_unheard = is_offline || row.metered_at_ms < silent_before(now);
+    let is_expected = row.revoked_at_ms.is_none() && row.successor.is_none() && row.now_at.is_none();
+    let silent = is_expected && is_unheard;
     let addresses = if row.address.is_empty() { Vec::new() } else { vec![row.address.clone()] };
 
     // Values that an operator typed in override those of the reading.
@@ -111,6 +114,8 @@ fn device_line(row: DeviceDbRow, now: Millis) -> DeviceLine {
         expired_at: (row.expired_at_ms > 0).then(|| format_time(row.expired_at_ms)),
         replaced_by: row.successor,
         replaced_at: row.succeeded_at_ms.map(format_time),
+        has_moved: row.now_at.is_some(),
+        whereabouts: row.now_at.or(row.address_taken),
         customer: row.customer,
         managed: row.managed != 0,
         equipment_id: row.equipment_id,

@@ -12,7 +12,7 @@ use crate::model::period::DAY_MS;
 use crate::model::site::SiteFault;
 use crate::model::{ActionError, SiteKey, SiteLine, SiteState, format_time};
 use crate::store::AdminStore;
-use crate::store::device_query::{NOT_REPLACED_SQL, REPLACED_COUNTS_SQL};
+use crate::store::device_query::{REPLACED_COUNTS_SQL, STILL_HERE_SQL};
 use crate::store::recovery::AWAITED_SQL;
 use crate::store::removals::Removal;
 
@@ -236,7 +236,7 @@ impl AdminStore {
         let is_all = name.is_none() && self.is_unrestricted();
         let of_sites =
             if is_all { "" } else { "AND site IN (SELECT key FROM sites WHERE $1 IS NULL OR folded = $1)" };
-        let is_silent = format!("{} AND {NOT_REPLACED_SQL}", self.kind.heard_before_sql("x", "$2"));
+        let is_silent = format!("{} AND {STILL_HERE_SQL}", self.kind.heard_before_sql("x", "$2"));
 
         let sql = format!(
             "SELECT s.key, s.id, s.name, s.folded, s.created_at_ms, s.cluster_name, s.enrolled_at_ms,

@@ -55,7 +55,7 @@ impl BillingFixture {
         admin
     }
 
-    async fn store_entry(&mut self, now: &str, entry: OutboxEntry) {
+    pub(super) async fn store_entry(&mut self, now: &str, entry: OutboxEntry) {
         let entry = Bytes::from(OutboxEntry { seq: self.next_seq, ..entry }.encode_to_vec());
         assert_eq!(self.stream.store_batch(self.next_seq, &[entry], at(now)).await.unwrap(), self.next_seq);
         self.next_seq += 1;

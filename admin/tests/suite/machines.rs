@@ -2,6 +2,7 @@
 
 mod final_bills;
 mod forms;
+mod holds;
 mod ledger;
 mod lost_meters;
 mod migration;
@@ -10,7 +11,9 @@ mod opening;
 mod prices;
 mod replacements;
 mod splits;
+mod unnamed;
 mod unpriced;
+mod whereabouts;
 
 use quire_admin::billing::adjustments::{NewAdjustment, adjust};
 use quire_admin::billing::changes::{

@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::Result;
 use quire_admin::billing::bills::finalize_month;
+use quire_admin::billing::checks::{CheckAcceptance, accept_check, billing_checks};
 use quire_admin::sim::{self, EnrolledSite};
 use quire_admin::store::AdminStore;
 use quire_admin::supplies::refresh_supplies;
@@ -132,7 +133,27 @@ pub async fn load_demo(
         known.filter(|printer| printer.latest.facts.location.as_deref() != Some(NEW_AT)).collect();
     import_contracts(store, &known).await?;
 
-    while finalize_month(store, now).await? {}
+    close_past_months(store, now).await?;
     refresh_supplies(store, now).await?;
     Ok(head_office)
+}
+
+/// Finalises the months that are due, and accepts the findings that hold them, as a clerk would have done.
+async fn close_past_months(store: &AdminStore, now: Millis) -> Result<()> {
+    loop {
+        for line in billing_checks(store, None, None, now).await?.into_iter().filter(|line| line.on_hold) {
+            let acceptance = CheckAcceptance {
+                site: line.site,
+                device: line.device,
+                kind: line.kind,
+                undo: false,
+                payer: None,
+            };
+            accept_check(store, &acceptance).await?;
+        }
+
+        if !finalize_month(store, now).await? {
+            return Ok(());
+        }
+    }
 }

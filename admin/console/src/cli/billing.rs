@@ -132,6 +132,7 @@ pub(super) async fn run(mut store: AdminStore, options: &BillingOptions) -> anyh
             match acceptance.kind {
                 _ if acceptance.undo => "the finding is open again",
                 CheckKind::Replaced => "noted that it was no replacement: the old machine stays on the bill",
+                CheckKind::Unnamed => "noted that the printer is yours: it is billed from its first reading",
                 _ => "accepted",
             }
             .to_owned()
@@ -266,7 +267,12 @@ fn replacement_text(outcome: &ReplacementOutcome, is_preview: bool) -> String {
     let describe =
         |state: &str, line: &ReplacementLine| format!("{state}: {}. {}", line.name(), line.details());
     let state = if is_preview { "would confirm" } else { "confirmed" };
-    let confirmed = outcome.confirmed.iter().map(|line| describe(state, line));
+    let confirmed = outcome.confirmed.iter().map(|line| match &line.replacement.credit {
+        Some(credit) => {
+            format!("{} The next bill gets a credit of {}.", describe(state, line), credit.shown())
+        }
+        None => describe(state, line),
+    });
     let left = outcome.left.iter().map(|line| describe("left open, unless --device names it", line));
 
     let summary = match outcome.confirmed.is_empty() {

@@ -9,7 +9,7 @@ use quire_admin::alerts::count_open_alerts;
 use quire_admin::clock;
 use quire_admin::data_dir::DataDiskSpace;
 use quire_admin::releases::rollout::stopped_version;
-use quire_admin::sites::billing_hold::billing_hold;
+use quire_admin::sites::billing_hold::restore_hold;
 use quire_admin::store::delivery_queue::count_delivery_failures;
 
 use crate::console::{AdminCaller, PageError};
@@ -81,7 +81,7 @@ pub(super) async fn show(caller: AdminCaller) -> Result<Response, PageError> {
 
     let text = if store.is_unrestricted() {
         let stopped = stopped_version(store).await?;
-        let hold = billing_hold(store).await?;
+        let hold = restore_hold(store).await?;
 
         set_gauges();
         metrics::gauge!("quire_admin_rollout_stopped").set(u8::from(stopped.is_some()));

@@ -62,6 +62,21 @@ pub(crate) async fn moved_after_bill(
     rows.bind(period.from.0.cast_signed()).bind(period.to.0.cast_signed()).fetch_all(db).await
 }
 
+/// The money that a device is credited on the bills from `since_ms` on, apart from corrections of its meters.
+pub(crate) async fn credited_since(
+    db: &mut AnyConnection,
+    site: SiteKey,
+    device: &str,
+    since_ms: i64,
+) -> Result<i64, sqlx::Error> {
+    let sum = sqlx::query_scalar(
+        "SELECT CAST(coalesce(-sum(amount), 0) AS BIGINT) FROM adjustments
+         WHERE site = $1 AND device = $2 AND period_ms >= $3 AND corrected_ms IS NULL",
+    );
+    let credited: i64 = sum.bind(site).bind(device).bind(since_ms).fetch_one(db).await?;
+    Ok(credited.max(0))
+}
+
 /// Moves the adjustments of the deleted device `from` to `to`, which took its place.
 pub(crate) async fn hand_over(
     db: &mut AnyConnection,

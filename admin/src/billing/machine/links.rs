@@ -47,6 +47,13 @@ impl MachineLinks {
         Ok(links)
     }
 
+    /// Adds a replacement that is not stored, to find out what it would change.
+    pub(crate) fn assume_replacement(&mut self, machine: &str, predecessor: &str, day: Date) {
+        let link =
+            MachineLink { key: i64::MAX - 1, predecessor: predecessor.to_owned(), first_day: Some(day) };
+        self.0.entry(machine.to_owned()).or_default().push(link);
+    }
+
     /// A machine and its predecessors on a day, the nearest first. Only those links of a predecessor count that it had when it was
     /// replaced.
     pub(crate) fn chain<'a>(&'a self, mut machine: &'a str, day: Date) -> Vec<LinkedMachine<'a>> {

@@ -100,22 +100,6 @@ impl BilledLine {
         }
         Ok(lines)
     }
-
-    /// The priced mono and colour pages of the line's own period or, with `late_period`, its late pages of that
-    /// period.
-    fn pages(&self, late_period: Option<&str>) -> [i64; 3] {
-        let of_period =
-            self.price.charges.iter().filter(|charge| charge.late_period.as_deref() == late_period);
-        let sum = |kinds: [ChargeKind; 2]| {
-            of_period.clone().filter(|charge| kinds.contains(&charge.kind)).map(|charge| charge.pages).sum()
-        };
-
-        [
-            sum([ChargeKind::MonoIncluded, ChargeKind::Mono]),
-            sum([ChargeKind::ColorIncluded, ChargeKind::Color]),
-            0,
-        ]
-    }
 }
 
 /// The machine of each device of some sites, also of those that were merged into another.
@@ -185,9 +169,9 @@ impl BillPricing<'_> {
         for line in self.billed.iter().filter(|line| line.until > late.period.from) {
             let machine = self.machines.machine_of(line.site, &line.device);
             if let Some(days) = line.price.billed_days().filter(|days| days.first <= late.last_day) {
-                own.push(RatedLine { machine: machine.clone(), days, pages: line.pages(None) });
+                own.push(RatedLine { machine: machine.clone(), days, pages: line.price.pages(None) });
             }
-            later.push((machine, line.pages(Some(&period_name))));
+            later.push((machine, line.price.pages(Some(&period_name))));
         }
         if own.is_empty() {
             return own;
@@ -333,7 +317,7 @@ pub(crate) async fn price_of_correction(
     let mut rated = Vec::from_iter(lines.iter().map(|line| RatedLine {
         machine: machines.machine_of(line.site, &line.device),
         days: line.price.billed_days().unwrap_or(LineDays::none_on(billed.first_day)),
-        pages: line.pages(None),
+        pages: line.price.pages(None),
     }));
     let move_pages = |line: &mut RatedLine, to_color: i64| {
         line.pages[0] -= to_color;

@@ -2,6 +2,7 @@
 //!
 //! `rating` prices a bill, by the plans that `lookup` finds for each machine and day. `plans` and `cost_centres` store what users enter.
 //! `bill` collects a bill's lines from the ledger, and stores the prices of final ones. `book` has the prices of a report, and their sums.
+//! `overcharge` prices final lines again, for a replacement that was recorded late.
 //!
 //! Invariant: a bill's charges add up to its lines, and its lines to every sum, whatever a report selects.
 //!
@@ -11,6 +12,7 @@ pub(crate) mod bill;
 pub mod book;
 pub mod cost_centres;
 pub(crate) mod lookup;
+pub mod overcharge;
 pub mod plans;
 pub mod rating;
 pub mod terms;

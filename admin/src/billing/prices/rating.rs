@@ -93,6 +93,21 @@ impl LinePrice {
         Some(LineDays { first: self.first_day.parse().ok()?, count: self.days })
     }
 
+    /// The priced mono and colour pages of the line's own period or, with `late_period`, its late pages of that
+    /// period.
+    pub(super) fn pages(&self, late_period: Option<&str>) -> [i64; 3] {
+        let of_period = self.charges.iter().filter(|charge| charge.late_period.as_deref() == late_period);
+        let sum = |kinds: [ChargeKind; 2]| {
+            of_period.clone().filter(|charge| kinds.contains(&charge.kind)).map(|charge| charge.pages).sum()
+        };
+
+        [
+            sum([ChargeKind::MonoIncluded, ChargeKind::Mono]),
+            sum([ChargeKind::ColorIncluded, ChargeKind::Color]),
+            0,
+        ]
+    }
+
     /// The pages that have no price, and so are not in the amount.
     pub(crate) fn unpriced_pages(&self) -> i64 {
         self.charges

@@ -48,6 +48,10 @@ pub struct ReplacementConfirmation {
     #[arg(long = "device", value_name = "DEVICE", requires = "site")]
     #[serde(default)]
     pub devices: Vec<String>,
+    /// Do not credit what final bills have charged since a replacement
+    #[arg(long)]
+    #[serde(default)]
+    pub no_credit: bool,
     /// Only show the effect on the bills
     #[arg(long)]
     #[serde(default)]
@@ -67,7 +71,7 @@ pub struct ReplacementLine {
     pub replacement: ReplacementProposal,
     /// The old machine's last meter up to the day to record.
     pub last_meter: Option<CounterSnapshot>,
-    /// The new machine's first meter from that day on.
+    /// The new machine's first meter from the day of the replacement on.
     pub first_meter: Option<CounterSnapshot>,
     /// It differs once anything that a user has reviewed does.
     #[serde(skip)]
@@ -144,7 +148,8 @@ async fn line_of(
     let (old, new) = both_devices(tx, site, &reported).await?;
     let day = period::whole_day(reported.proposal.date, site.zone());
     let last_meter = surrounding_meters(tx, &old, int(day.to.0)?).await?.previous.map(snapshot_of);
-    let first_meter = surrounding_meters(tx, &new, int(day.from.0)? - 1).await?.next.map(snapshot_of);
+    let arrival = period::midnight(reported.proposal.replaced_on, site.zone());
+    let first_meter = surrounding_meters(tx, &new, int(arrival.0)? - 1).await?.next.map(snapshot_of);
 
     let last_text = meter_sentence("Last meter of the old one", last_meter.as_ref(), site);
     let first_text = meter_sentence("First meter of the new one", first_meter.as_ref(), site);
@@ -205,7 +210,7 @@ pub async fn proposed_replacement(
     }
 }
 
-/// Records all of these proposals, or none.
+/// Records all of these proposals, or none. It gives the credit that each line has, so a caller declines one by removing it.
 ///
 /// # Errors
 /// [`ActionError::Conflict`] if one is not proposed like this any more.
@@ -224,19 +229,20 @@ pub async fn record_replacements(
     refresh_in(&mut bills.tx, now).await?;
 
     // Another user, a reading or a final bill may have come between the proposal and the locks.
-    let keys: BTreeSet<&str> = lines.iter().map(|line| line.key.as_str()).collect();
+    let proposals = BTreeMap::from_iter(lines.iter().map(|line| (line.key.as_str(), &line.replacement)));
     let periods: Vec<SitePeriod> = bills.sites.iter().filter_map(SiteBilling::open_period).collect();
     let mut current = reported_replacements(store, &mut bills.tx, &periods, now).await?;
-    current.retain(|reported| reported.denied_by.is_none() && keys.contains(reported.key().as_str()));
-    if current.len() != keys.len() {
+    current
+        .retain(|reported| reported.denied_by.is_none() && proposals.contains_key(reported.key().as_str()));
+    if current.len() != proposals.len() {
         return Err(ActionError::conflict(OUTDATED));
     }
 
     for open in &periods {
         for reported in current.iter().filter(|reported| reported.site == open.site.key) {
             let (old, new) = both_devices(&mut bills.tx, &open.site, reported).await?;
-            Box::pin(record_replacement(store, &mut bills.tx, &old, &new, reported.proposal.date, now))
-                .await?;
+            let proposal = proposals[reported.key().as_str()];
+            Box::pin(record_replacement(store, &mut bills.tx, &old, &new, proposal, now)).await?;
         }
     }
     Ok(bills.finish(is_preview).await?)
@@ -251,7 +257,7 @@ pub async fn confirm_replacements(
     confirmation: &ReplacementConfirmation,
     now: Millis,
 ) -> Result<ReplacementOutcome, ActionError> {
-    let ReplacementConfirmation { customer, site, devices, preview } = confirmation;
+    let ReplacementConfirmation { customer, site, devices, no_credit, preview } = confirmation;
     let lines = proposed_replacements(store, site.clone(), customer.clone(), now).await?;
 
     let mut named = BTreeSet::new();
@@ -268,7 +274,10 @@ pub async fn confirm_replacements(
         true => line.replacement.doubt.is_none(),
         false => named.contains(&line.device),
     };
-    let (confirmed, left): (Vec<_>, Vec<_>) = lines.into_iter().partition(is_chosen);
+    let (mut confirmed, left): (Vec<_>, Vec<_>) = lines.into_iter().partition(is_chosen);
+    if *no_credit {
+        confirmed.iter_mut().for_each(|line| line.replacement.credit = None);
+    }
 
     let effects = match confirmed.is_empty() {
         true => Vec::new(),

@@ -11,9 +11,12 @@ use serde::Serialize;
 use sqlx::AnyConnection;
 use utoipa::ToSchema;
 
+use crate::billing::adjustments::rows::credited_since;
 use crate::billing::calendar::SitePeriod;
+use crate::billing::checks::unnamed::unnamed_devices;
 use crate::billing::ledger::rows::expected_sql;
 use crate::billing::machine::placement::derived_id;
+use crate::billing::prices::overcharge::{LateReplacement, Overcharge, overcharge};
 use crate::billing::usage::device_title;
 use crate::database::{AdminStoreError, uint};
 use crate::equipment::terms::ContractState;
@@ -23,6 +26,10 @@ use crate::store::AdminStore;
 
 /// A new machine whose first meter is older than this at the replacement was not delivered for it.
 const MAX_DELIVERY_MS: u64 = 35 * DAY_MS;
+
+const UNNAMED_DOUBT: &str =
+    "No import has the old machine, and confirming bills both. First answer whether it is yours.";
+const CREDITED_DOUBT: &str = "The old machine has another credit since then. If that was for these days, confirm without a further one.";
 
 /// The devices `d` with their successors `n`, which may have been merged since. `denial` is a user's word that this was no replacement.
 pub(crate) const SUCCESSORS_SQL: &str = "devices d
@@ -114,6 +121,8 @@ pub struct ReplacementProposal {
     pub date: Date,
     /// Why it is confirmed only if it is named.
     pub doubt: Option<String>,
+    /// What final bills have charged too much since `replaced_on`. Confirming credits it on the next bill.
+    pub credit: Option<Overcharge>,
 }
 
 fn day_text<S: serde::Serializer>(day: &Date, serializer: S) -> Result<S::Ok, S::Error> {
@@ -136,9 +145,12 @@ impl ReplacementProposal {
     /// Says why the day to record is not that of the replacement, if it is not.
     pub(crate) fn closed_remark(&self) -> Option<String> {
         let first = date::civil(self.date);
+        let credit = self.credit.as_ref().map(|credit| {
+            format!(" They charged {} too much, which you can credit as you confirm.", credit.shown())
+        });
 
         (self.date != self.replaced_on).then(|| {
-            format!("Bills before {first} are closed, so it counts from then. Credit earlier base fees with an adjustment.")
+            format!("Bills before {first} are closed, so it counts from then.{}", credit.unwrap_or_default())
         })
     }
 }
@@ -154,6 +166,8 @@ pub(crate) struct ReportedReplacement {
     pub(crate) last_read_at: Millis,
     /// It is a finding: see [`due_before`].
     pub(crate) is_due: bool,
+    /// It happened before the end of the open period, whose bill therefore has both machines.
+    pub(crate) changes_bill: bool,
     /// The user who says that it was no replacement.
     pub(crate) denied_by: Option<String>,
     pub(crate) proposal: ReplacementProposal,
@@ -162,8 +176,8 @@ pub(crate) struct ReportedReplacement {
 impl ReportedReplacement {
     /// Identifies all that a user confirms. It is short, so that a form can hold those of a whole fleet.
     pub(crate) fn key(&self) -> String {
-        let ReplacementProposal { new_device, date, doubt, .. } = &self.proposal;
-        derived_id(&format!("{} {} {new_device} {date} {doubt:?}", self.site, self.device))
+        let ReplacementProposal { new_device, date, doubt, credit, .. } = &self.proposal;
+        derived_id(&format!("{} {} {new_device} {date} {doubt:?} {credit:?}", self.site, self.device))
     }
 }
 
@@ -183,7 +197,8 @@ pub(crate) async fn reported_replacements(
     sites: &[SitePeriod],
     now: Millis,
 ) -> Result<Vec<ReportedReplacement>, AdminStoreError> {
-    let sites: BTreeMap<SiteKey, &SitePeriod> = sites.iter().map(|open| (open.site.key, open)).collect();
+    let sites: BTreeMap<SiteKey, &SitePeriod> =
+        sites.iter().filter(|open| open.is_checked()).map(|open| (open.site.key, open)).collect();
     let expected = expected_sql("coalesce(s.ended_ms, 0)");
     let sql = format!(
         "SELECT {COLUMNS_SQL} FROM {SUCCESSORS_SQL}
@@ -191,10 +206,10 @@ pub(crate) async fn reported_replacements(
          JOIN device_list l ON l.site = d.site AND l.id = d.id
          LEFT JOIN machine_sources m ON m.site = d.site AND m.device = d.id
          LEFT JOIN machine_sources o ON o.site = n.site AND o.device = n.id
-         WHERE d.successor IS NOT NULL AND s.revoked_at_ms IS NULL AND l.managed = 1 AND coalesce(m.role, 0) = 0 AND {expected}
+         WHERE d.successor IS NOT NULL AND l.managed = 1 AND coalesce(m.role, 0) = 0 AND {expected}
          ORDER BY d.site, d.succeeded_at_ms, d.id"
     );
-    let rows: Vec<ReplacementRow> = sqlx::query_as(store.scoped(sql)).fetch_all(db).await?;
+    let rows: Vec<ReplacementRow> = sqlx::query_as(store.scoped(sql)).fetch_all(&mut *db).await?;
 
     let mut successors = BTreeSet::new();
     let replacement = |row: ReplacementRow| {
@@ -215,6 +230,7 @@ pub(crate) async fn reported_replacements(
             replaced_on,
             date,
             doubt: doubt.map(str::to_owned),
+            credit: None,
         };
 
         let fallback = row.serial.as_ref().unwrap_or(&row.id);
@@ -226,9 +242,58 @@ pub(crate) async fn reported_replacements(
             equipment_id: row.equipment_id,
             last_read_at: Millis(uint(row.metered_at_ms)),
             is_due: replaced_at < due_before(open, now),
+            changes_bill: replaced_at < open.period.to,
             denied_by: row.denied_by.map(|by| store.shown_author(by)),
             proposal,
         })
     };
-    Ok(rows.into_iter().filter_map(replacement).collect())
+    let mut replacements = Vec::from_iter(rows.into_iter().filter_map(replacement));
+
+    for of_site in replacements.chunk_by_mut(|one, next| one.site == next.site) {
+        let open = sites[&of_site[0].site];
+        let unnamed = unnamed_devices(db, open).await?;
+        // A successor is named by its own replacement, so a chain has no doubt.
+        let successors =
+            BTreeSet::from_iter(of_site.iter().map(|reported| reported.proposal.new_device.clone()));
+
+        for reported in of_site.iter_mut().filter(|reported| reported.denied_by.is_none()) {
+            Box::pin(add_credit(db, open, reported)).await?;
+            if unnamed.get(&reported.device) == Some(&false) && !successors.contains(&reported.device) {
+                reported.proposal.doubt = Some(UNNAMED_DOUBT.to_owned());
+            }
+        }
+    }
+    Ok(replacements)
+}
+
+/// Proposes the credit for a replacement in a final period, unless a user has given exactly that.
+async fn add_credit(
+    db: &mut AnyConnection,
+    open: &SitePeriod,
+    reported: &mut ReportedReplacement,
+) -> Result<(), AdminStoreError> {
+    let proposal = &mut reported.proposal;
+    if proposal.date == proposal.replaced_on || open.customer.is_none() {
+        return Ok(());
+    }
+
+    let late = LateReplacement {
+        old_device: &reported.device,
+        new_device: &proposal.new_device,
+        day: proposal.replaced_on,
+        inherits: proposal.doubt.is_none(),
+    };
+    let Some(credit) = overcharge(db, open, late).await? else { return Ok(()) };
+
+    let since_ms = period::midnight(proposal.replaced_on, &open.zone).0.cast_signed();
+    let credited = credited_since(db, reported.site, &reported.device, since_ms).await?;
+    if credited == credit.amount.0 {
+        return Ok(());
+    }
+
+    if credited > 0 {
+        proposal.doubt.get_or_insert_with(|| CREDITED_DOUBT.to_owned());
+    }
+    proposal.credit = Some(credit);
+    Ok(())
 }

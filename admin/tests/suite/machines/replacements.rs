@@ -9,9 +9,10 @@ use quire_admin::billing::replacements::confirm::{
 };
 use quire_admin::model::ActionError;
 use quire_admin::store::accounts::AdminRole;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::prices::{amounts, client, save_plan};
+use crate::site::AdminFixture;
 use crate::site::http::ConsoleClient;
 use crate::suite::bills::{BillingFixture, at};
 
@@ -24,14 +25,14 @@ impl BillingFixture {
     }
 
     /// The kind and the device of each open finding.
-    async fn open_findings(&self, now: &str) -> String {
+    pub(super) async fn open_findings(&self, now: &str) -> String {
         let lines = billing_checks(&self.store, None, None, at(now)).await.unwrap();
         let open = lines.iter().filter(|line| line.accepted_by.is_none());
         Vec::from_iter(open.map(|line| format!("{} {}", line.kind.word(), line.device))).join(", ")
     }
 
     /// Confirms the named replacements, or all. Returns the devices that were confirmed, and those that were left.
-    async fn confirm(&self, now: &str, devices: &[&str]) -> [String; 2] {
+    pub(super) async fn confirm(&self, now: &str, devices: &[&str]) -> [String; 2] {
         let confirmation = ReplacementConfirmation {
             site: Some("acme".to_owned()),
             devices: devices.iter().map(|device| (*device).to_owned()).collect(),
@@ -129,22 +130,89 @@ async fn chain_of_replacements_is_confirmed_in_any_order() {
     }
 }
 
-#[apply(test_on_both)]
-async fn retired_printer_on_a_final_bill_is_replaced_from_the_first_open_day() {
-    let mut world = BillingFixture::with_machine().await;
-    world.plug_in("2023-12-11", "d", "n").await;
-    world.send_successor("2023-12-11T12:00", "d", "n", true).await;
+/// `n` replaced `d` on 11 December, but the site reports that only once December is final with both base fees.
+async fn replaced_before_a_final_bill(plans: &[Value]) -> (BillingFixture, AdminFixture, ConsoleClient) {
+    let mut world = BillingFixture::new().await;
+    world.read_mono("2023-12-01T09:00", "d", 1_000).await;
+    world.read_mono("2023-12-10T09:00", "d", 1_400).await;
+    world.read_mono("2023-12-11T12:00", "n", 50).await;
     let admin = world.serve().await;
     let clerk = client(&admin, &[]).await;
-    save_plan(&clerk, "31").await;
-    assert!(world.end_month("2024-01-05").await);
-    assert_eq!(amounts(&clerk, "month=2024-01").await, "62.00");
+    for plan in plans {
+        clerk.expect(201, "POST /api/v1/billing/prices", &plan.to_string()).await;
+    }
 
-    let outcome = clerk.expect(200, "POST /api/v1/billing/replacements", "{}").await;
-    let proposal = &outcome["confirmed"][0]["replacement"];
-    assert_eq!(json!([proposal["replaced_on"], proposal["date"]]), json!(["2023-12-11", "2024-01-01"]));
-    assert_eq!(amounts(&clerk, "month=2023-12").await, "47.00");
-    assert_eq!(amounts(&clerk, "month=2024-01").await, "31.00");
+    assert!(world.end_month("2024-01-05").await);
+    world.read_mono("2024-01-06", "n", 50).await;
+    world.send_successor("2023-12-11T12:00", "d", "n", true).await;
+    (world, admin, clerk)
+}
+
+/// A plan from December on, in which a further page costs 0.01.
+fn plan(base_fee: &str, included: u32, is_shared: bool, machine: Option<&str>) -> Value {
+    let mono = json!({"included": included, "steps": [{"price": "0.01"}]});
+    let terms = json!({"currency": "EUR", "base_fee": base_fee, "shared": is_shared, "mono": mono});
+    json!({"customer": "Default", "machine": machine, "first_day": "2023-12-01", "terms": terms})
+}
+
+#[apply(test_on_both)]
+async fn late_replacement_credits_what_the_final_bill_had_too_much() {
+    let usual = plan("31", 0, false, None);
+    for (plans, december, credit, january) in [
+        (vec![usual.clone()], "56.00", json!("21.00"), "10.00"),
+        // The 21 days also had an allowance, without which 210 more pages cost 2.10.
+        (vec![plan("31", 310, false, None)], "52.90", json!("18.90"), "12.10"),
+        // The new machine inherits the dearer plan.
+        (vec![usual.clone(), plan("62", 0, false, Some("D"))], "87.00", json!("21.00"), "41.00"),
+        (vec![plan("31", 0, true, None)], "35.00", Value::Null, "31.00"),
+    ] {
+        let (_world, admin, clerk) = replaced_before_a_final_bill(&plans).await;
+
+        let outcome = clerk.expect(200, "POST /api/v1/billing/replacements", "{}").await;
+        let line = &outcome["confirmed"][0];
+        let proposal = &line["replacement"];
+        assert_eq!(json!([proposal["replaced_on"], proposal["date"]]), json!(["2023-12-11", "2024-01-01"]));
+        assert_eq!(proposal["credit"]["amount"], credit, "{plans:?}");
+        assert!(line["first_meter"]["at"].as_str().unwrap().starts_with("2023-12-11"), "{line}");
+        assert_eq!(amounts(&clerk, "month=2023-12").await, december);
+        assert_eq!(amounts(&clerk, "month=2024-01").await, january);
+        admin.stop().await;
+    }
+}
+
+#[apply(test_on_both)]
+async fn each_way_to_confirm_a_late_replacement_offers_the_credit_which_can_be_declined() {
+    let change = "POST /sites/acme/devices/d/change";
+    for (line, body, january) in [
+        ("POST /usage/replacements", "", "10.00"),
+        ("POST /usage/replacements", "no_credit=true", "31.00"),
+        (change, "kind=replaced&date=2024-01-01&new_serial=N&preview=true", "10.00"),
+        (change, "kind=replaced&date=2024-01-01&new_serial=N&preview=true&no_credit=true", "31.00"),
+        (change, "kind=removed&date=2024-01-01&preview=true", "10.00"),
+    ] {
+        let (_world, admin, clerk) = replaced_before_a_final_bill(&[plan("31", 0, false, None)]).await;
+
+        let preview = clerk.send(line, body).await.text;
+        assert!(preview.contains("21.00 EUR too much"), "{body}: {preview}");
+        clerk.expect(303, line, &confirming_body(&preview)).await;
+        assert_eq!(amounts(&clerk, "month=2024-01").await, january, "{body}");
+        admin.stop().await;
+    }
+}
+
+#[apply(test_on_both)]
+async fn late_credit_has_the_billed_fee_after_a_change_of_the_plan_and_is_not_given_twice_unasked() {
+    let (world, admin, clerk) = replaced_before_a_final_bill(&[plan("31", 0, false, None)]).await;
+    clerk.expect(201, "POST /api/v1/billing/prices", &plan("93", 0, false, None).to_string()).await;
+    let checks = clerk.expect(200, "GET /api/v1/billing/checks", "").await;
+    assert_eq!(checks[0]["replacement"]["credit"]["amount"], "21.00");
+
+    clerk.expect(303, "POST /sites/acme/devices/d/adjust", "amount=20&reason=Replaced").await;
+    assert_eq!(world.confirm("2024-01-08", &[]).await, ["", "d"]);
+
+    clerk.expect(303, "POST /sites/acme/devices/d/adjust", "amount=1&reason=Rest").await;
+    assert_eq!(world.confirm("2024-01-08", &[]).await, ["d", ""]);
+    assert_eq!(amounts(&clerk, "month=2024-01").await, "72.00");
     admin.stop().await;
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use askama::Template;
 use axum::extract::{Form, State};
 use jiff::tz::TimeZone;
+use quire_admin::billing::changes::answer_unnamed;
 use quire_admin::billing::checks::{
     CheckAcceptance, CheckKind, CheckLine, PriceRemedy, accept_check, billing_checks,
 };
@@ -31,6 +32,11 @@ use crate::console::{AdminCaller, AdminConsoleState, PageFrame, RouteAccess, Rou
 /// line list all.
 const MAX_FINDINGS: usize = 20_000;
 
+/// The value of the filter `kind` for the findings that hold a bill.
+const HOLDING: &str = "holding";
+/// The banner names this many customers whose bills are on hold.
+const MAX_NAMED_CUSTOMERS: usize = 5;
+
 const COLUMNS: &[TableColumn] = &[
     ("title", "Device", ""),
     ("customer", "Customer", "extra"),
@@ -55,6 +61,10 @@ struct ChecksPage {
     customers: Vec<(String, String)>,
     /// For each kind, the number of findings that are not accepted.
     open: Vec<(CheckKind, u64)>,
+    /// The number of findings that hold a bill.
+    holding: u64,
+    /// The customers whose bills are on hold.
+    held_customers: BTreeSet<String>,
     /// There are more than [`MAX_FINDINGS`].
     is_cut: bool,
     /// The months of the open periods, and of the findings.
@@ -79,8 +89,26 @@ impl ChecksPage {
         }
     }
 
+    fn count_of(&self, wanted: CheckKind) -> u64 {
+        self.open.iter().find(|(kind, _)| *kind == wanted).map_or(0, |(_, count)| *count)
+    }
+
     fn replaced_count(&self) -> u64 {
-        self.open.iter().find(|(kind, _)| *kind == CheckKind::Replaced).map_or(0, |(_, count)| *count)
+        self.count_of(CheckKind::Replaced)
+    }
+
+    fn unnamed_count(&self) -> u64 {
+        self.count_of(CheckKind::Unnamed)
+    }
+
+    /// `2 bills are on hold: Acme, Bolt`.
+    fn hold_summary(&self) -> String {
+        let count = self.held_customers.len();
+        let verb = if count == 1 { "is" } else { "are" };
+        let named = Vec::from_iter(self.held_customers.iter().take(MAX_NAMED_CUSTOMERS).map(String::as_str));
+        let more = if count > named.len() { " and others" } else { "" };
+
+        format!("{} {verb} on hold: {}{more}", counted(&(count as u64), "bill"), named.join(", "))
     }
 
     fn kinds(&self) -> Vec<(&'static str, String)> {
@@ -88,7 +116,8 @@ impl ChecksPage {
             .open
             .iter()
             .map(|(kind, count)| (kind.word(), format!("{} ({})", kind.label(), grouped(count))));
-        [("", "All findings".to_owned())].into_iter().chain(kinds).collect()
+        let holding = format!("Those that hold a bill ({})", grouped(&self.holding));
+        [("", "All findings".to_owned()), (HOLDING, holding)].into_iter().chain(kinds).collect()
     }
 
     /// The label and the link of each remedy for pages without a price, the best first. Each leads back to this page.
@@ -138,13 +167,19 @@ async fn show(
     let count_open =
         |kind| lines.iter().filter(|line| line.kind == kind && line.accepted_by.is_none()).count() as u64;
     let open = CheckKind::ALL.map(|kind| (kind, count_open(kind))).into();
+    let holding = lines.iter().filter(|line| line.holds_bill).count() as u64;
+    let held_customers = lines.iter().filter(|line| line.on_hold).map(|line| line.customer.clone()).collect();
 
     let schedules = billing_schedules(list.store(), now).await?;
     let months = schedules.iter().map(|line| &line.month).chain(lines.iter().map(|line| &line.month));
     let months: BTreeSet<Month> = months.filter_map(|month| month.parse().ok()).collect();
 
     let chosen_kind = list.address.value("kind");
-    lines.retain(|line| chosen_kind.is_empty() || chosen_kind == line.kind.word());
+    lines.retain(|line| {
+        chosen_kind.is_empty()
+            || chosen_kind == line.kind.word()
+            || (chosen_kind == HOLDING && line.holds_bill)
+    });
     let is_cut = lines.len() > MAX_FINDINGS;
     lines.truncate(MAX_FINDINGS);
 
@@ -168,6 +203,8 @@ async fn show(
         zone: store.zone(),
         customers,
         open,
+        holding,
+        held_customers,
         is_cut,
         months,
         usage_href,
@@ -196,10 +233,59 @@ fn acceptances(fields: &PostedFields) -> Result<Vec<CheckAcceptance>, ActionErro
     findings.into_iter().map(parse).collect()
 }
 
+/// The unnamed printers that a form answers for, each as its site and id. With `all_unnamed`, those are all of the list that it
+/// was posted from.
+async fn unnamed_printers(
+    caller: &AdminCaller,
+    fields: &PostedFields,
+) -> Result<Vec<(String, String)>, ActionError> {
+    let shown_count = field(fields, "all_unnamed");
+    if shown_count.is_empty() {
+        let selected = acceptances(fields)?;
+        if selected.iter().any(|finding| finding.kind != CheckKind::Unnamed) {
+            return Err(ActionError::invalid(
+                "Not ours is only for printers that are not in the import: select only those",
+            ));
+        }
+        return Ok(selected.into_iter().map(|finding| (finding.site, finding.device)).collect());
+    }
+
+    let filter = |name| Some(field(fields, name).to_owned()).filter(|value| !value.is_empty());
+    let mut lines = billing_checks(&caller.store, filter("site"), filter("customer"), clock::now()).await?;
+    lines.retain(|line| line.kind == CheckKind::Unnamed && line.accepted_by.is_none());
+    if shown_count != lines.len().to_string() {
+        return Err(ActionError::conflict(
+            "the list has changed meanwhile, so nothing is saved: review it again",
+        ));
+    }
+    Ok(lines.into_iter().map(|line| (line.site, line.device)).collect())
+}
+
+/// Answers for unnamed printers, and returns the notice.
+async fn answer(caller: &AdminCaller, fields: &PostedFields, is_ours: bool) -> Result<String, ActionError> {
+    let printers = Box::pin(unnamed_printers(caller, fields)).await?;
+    Box::pin(answer_unnamed(&caller.store, &printers, is_ours, clock::now())).await?;
+
+    let count = counted(&(printers.len() as u64), "printer");
+    Ok(match is_ours {
+        true => format!("Marked {count} as managed, and billed from the first reading."),
+        false => format!(
+            "Marked {count} as not managed, and not billed. To undo that, mark them as managed under Devices."
+        ),
+    })
+}
+
 async fn accept(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormResult {
     let back = return_href(field(&fields, "back")).unwrap_or("/usage/checks");
-    let acceptances = acceptances(&fields)?;
+    let is_ours = field(&fields, "not_ours") != "true";
+    if !is_ours || !field(&fields, "all_unnamed").is_empty() {
+        return match answer(&caller, &fields, is_ours).await {
+            Ok(message) => Ok(Notice::success(message).redirect(back)),
+            Err(error) => refuse_at(back, error),
+        };
+    }
 
+    let acceptances = acceptances(&fields)?;
     for (accepted, acceptance) in (0..).zip(&acceptances) {
         match accept_check(&caller.store, acceptance).await {
             Ok(()) => {}
@@ -220,6 +306,9 @@ async fn accept(caller: AdminCaller, Form(fields): Form<PostedFields>) -> FormRe
         }
         [CheckAcceptance { kind: CheckKind::Replaced, .. }] => {
             "Noted that it was no replacement. The old machine stays on the bill.".to_owned()
+        }
+        [CheckAcceptance { kind: CheckKind::Unnamed, .. }] => {
+            "The printer is billed from its first reading.".to_owned()
         }
         [_] => "Accepted. The device is billed with the meters that it has.".to_owned(),
         _ => {

@@ -76,7 +76,7 @@ async fn end_or_resume(caller: AdminCaller, Path(name): Path<String>, mut input:
         true => ("Resume", "Billing goes on without a break."),
         false => (
             "End",
-            "The last bill becomes final four days later. Then the customer is archived, and its sites are revoked.",
+            "The last bill becomes final four days later, unless it is on hold. Then the customer is archived, and its sites are revoked.",
         ),
     };
     let fields =

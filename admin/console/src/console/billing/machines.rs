@@ -22,6 +22,7 @@ use quire_admin::model::{ActionError, period, units};
 use quire_admin::store::AdminStore;
 use quire_proto::id::Millis;
 
+use crate::console::billing::replacements::credit_field;
 use crate::console::billing::{MANAGED, count_text, local_time, machine_href, meter_fields};
 use crate::console::change_form::{ChangeField, ChangeForm, ChangeInput};
 use crate::console::equipment::{EquipmentForm, equipment_form};
@@ -262,6 +263,7 @@ async fn apply_change(
         large_twice: input.flag("large_twice"),
         unclassified_as_mono: input.flag("unclassified_as_mono"),
         unclassified_color_percent: input.percent("color_percent")?,
+        no_credit: input.flag("no_credit") == Some(true),
         confirm: input.flag("confirm") == Some(true),
         preview: input.is_preview,
     };
@@ -288,11 +290,13 @@ async fn change(
     let device = metered_device(store, &site, &id).await?;
     let kind = parse_choice("kind", input.text("kind").unwrap_or_default())?.unwrap_or_default();
     let reported = match kind {
-        MachineChangeKind::Replaced => Box::pin(proposed_replacement(store, &device, now)).await?,
+        MachineChangeKind::Replaced | MachineChangeKind::Removed => {
+            Box::pin(proposed_replacement(store, &device, now)).await?
+        }
         _ => None,
     };
 
-    if let Some(line) = reported.as_ref().filter(|_| input.is_new) {
+    if let Some(line) = reported.as_ref().filter(|_| input.is_new && kind == MachineChangeKind::Replaced) {
         suggest_successor(&mut input, line);
     }
     input.suggest("date", period::local(now, device.site.zone()).date());
@@ -310,7 +314,14 @@ async fn change(
     if let Some(line) = reported {
         form.about +=
             &format!(" Its site names {} as the successor. {}", line.replacement.new_name(), line.facts());
-        let warnings = Vec::from_iter(line.replacement.doubt.into_iter().chain(form.warning.take()));
+        if line.replacement.credit.is_some() {
+            input.suggest("no_credit", false);
+            form.fields.push(credit_field());
+        }
+
+        // Most doubts advise to record the machine as removed.
+        let doubt = line.replacement.doubt.filter(|_| kind == MachineChangeKind::Replaced);
+        let warnings = Vec::from_iter(doubt.into_iter().chain(form.warning.take()));
         form.warning = (!warnings.is_empty()).then(|| warnings.join(" "));
     }
     form.respond(caller.frame(), input, outcome)

@@ -7,7 +7,7 @@ use quire_admin::clock;
 use quire_admin::model::ActionError;
 use quire_web::{counted, grouped};
 
-use crate::console::change_form::{ChangeForm, ChangeInput, ChangePick, PICK};
+use crate::console::change_form::{ChangeField, ChangeForm, ChangeInput, ChangePick, PICK};
 use crate::console::job_view::return_href;
 use crate::console::pages::{FormResult, refuse_at};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
@@ -25,6 +25,12 @@ const ABOUT: &str = "Each old machine is billed up to its last meter, and its ba
 
 pub(super) fn routes() -> RouteTable {
     RouteTable::default().get(PATH, RouteAccess::Operator, confirm).post(PATH, RouteAccess::Operator, confirm)
+}
+
+/// The choice whether to give the credits of late replacements.
+pub(super) fn credit_field() -> ChangeField {
+    let choices = [("false", "Credit it on the next bill"), ("true", "Do not credit it")];
+    ChangeField::select("no_credit", "What final bills charged too much", choices)
 }
 
 fn replacements(count: usize) -> String {
@@ -87,6 +93,15 @@ async fn confirm(caller: AdminCaller, mut input: ChangeInput) -> FormResult {
     let chosen: Vec<ReplacementLine> =
         lines.iter().filter(|line| input.is_picked(&line.key)).cloned().collect();
     let mut form = form_of(&lines, &chosen, more);
+    if lines.iter().any(|line| line.replacement.credit.is_some()) {
+        input.suggest("no_credit", false);
+        form.fields.push(credit_field());
+    }
+
+    let mut to_record = chosen.clone();
+    if input.flag("no_credit") == Some(true) {
+        to_record.iter_mut().for_each(|line| line.replacement.credit = None);
+    }
 
     let outcome = if input.is_new || is_first && chosen.is_empty() {
         None
@@ -95,7 +110,7 @@ async fn confirm(caller: AdminCaller, mut input: ChangeInput) -> FormResult {
     } else if chosen.is_empty() {
         Some(Err(ActionError::invalid("select at least one replacement")))
     } else {
-        Some(Box::pin(record_replacements(&caller.store, &chosen, input.is_preview, now)).await)
+        Some(Box::pin(record_replacements(&caller.store, &to_record, input.is_preview, now)).await)
     };
 
     if matches!(outcome, Some(Ok(_))) {

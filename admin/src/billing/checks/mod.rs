@@ -1,7 +1,10 @@
 //! Checks of the open period: what a user should settle before it becomes final. Only managed devices are checked.
 //!
 //! Findings are computed on request. Only a user's acceptance is stored. It lasts until the period is final, except
-//! that one about large pages, changed meters or a successor is permanent.
+//! that one about large pages, changed meters, a successor or an unnamed printer is permanent.
+
+mod kind;
+pub(crate) mod unnamed;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use sqlx::AnyConnection;
 use utoipa::ToSchema;
 
+pub use self::kind::CheckKind;
 use crate::billing::calendar::SitePeriod;
 use crate::billing::lost_meters;
 use crate::billing::machine::placement::GapPayer;
@@ -30,89 +34,6 @@ use crate::database::{AdminStoreError, fold_case, strip_nul, uint};
 use crate::jobs::site_status;
 use crate::model::{ActionError, SiteKey, period, tally, units};
 use crate::store::{AdminStore, tallies};
-
-/// What a check found.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema, clap::ValueEnum,
-)]
-#[serde(rename_all = "lowercase")]
-pub enum CheckKind {
-    /// Its site names a successor. Accepting this says that it was no replacement.
-    Replaced,
-    /// No recent meter.
-    Missing,
-    /// A counter started over.
-    Reset,
-    /// The total rose by an unusual amount, or is below a typed meter that was billed.
-    Jump,
-    /// The printer may be billed twice.
-    Duplicate,
-    /// Pages between two placements that no site read, or implausibly many after a typed meter.
-    Unread,
-    /// It printed after it was recorded as removed.
-    Removed,
-    /// Large pages are billed twice, and the machine may count them twice itself.
-    Large,
-    /// The customer has prices, but none for some of its pages.
-    Unpriced,
-    /// Its mono and colour meters are learned, and may be swapped.
-    Unproven,
-    /// Its mono and colour meters were exchanged or learned again, so earlier pages may be wrong.
-    Relearned,
-    /// It is read, but without a billed meter that it had.
-    Lost,
-}
-
-impl CheckKind {
-    pub const ALL: [CheckKind; 12] = [
-        Self::Replaced,
-        Self::Missing,
-        Self::Reset,
-        Self::Jump,
-        Self::Duplicate,
-        Self::Unread,
-        Self::Removed,
-        Self::Large,
-        Self::Unpriced,
-        Self::Unproven,
-        Self::Relearned,
-        Self::Lost,
-    ];
-
-    pub fn word(self) -> &'static str {
-        [
-            "replaced",
-            "missing",
-            "reset",
-            "jump",
-            "duplicate",
-            "unread",
-            "removed",
-            "large",
-            "unpriced",
-            "unproven",
-            "relearned",
-            "lost",
-        ][self as usize]
-    }
-
-    pub fn label(self) -> &'static str {
-        [
-            "Replaced",
-            "Missing meter",
-            "Counter reset",
-            "Jump",
-            "Possible duplicate",
-            "Unread pages",
-            "Used after removal",
-            "A3 count unknown",
-            "Pages without a price",
-            "Unproven meters",
-            "Meters changed",
-            "Lost meter",
-        ][self as usize]
-    }
-}
 
 /// What a user should do first about pages without a price.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,6 +80,10 @@ pub struct CheckLine {
     /// When the period becomes final.
     #[schema(format = DateTime)]
     pub final_at: String,
+    /// The period does not become final until this finding is settled.
+    pub holds_bill: bool,
+    /// It holds the bill, and `final_at` has passed.
+    pub on_hold: bool,
     /// The user who accepted it.
     pub accepted_by: Option<String>,
     /// The site lists it among its own duplicates.
@@ -171,6 +96,20 @@ pub struct CheckLine {
     pub remedy: Option<PriceRemedy>,
     /// Set for a replaced machine.
     pub replacement: Option<ReplacementProposal>,
+    /// Of a missing meter: the printer that has taken its address, in words.
+    pub whereabouts: Option<String>,
+    #[serde(skip)]
+    pub(super) site_key: SiteKey,
+}
+
+impl CheckLine {
+    /// Sets whether this finding, which concerns the amount of the period `open`, holds its bill.
+    fn with_hold(self, open: &SitePeriod, now: Millis) -> Self {
+        let holds_bill = self.kind.holds_bill() && open.has_plans && self.accepted_by.is_none();
+        let on_hold = holds_bill && open.final_at.is_some_and(|at| at <= now);
+
+        CheckLine { holds_bill, on_hold, ..self }
+    }
 }
 
 /// The acceptance of a finding.
@@ -200,12 +139,17 @@ const SHARED_SERIALS_SQL: &str = "SELECT x.serial FROM (
      JOIN machine_sources m ON m.site = x.site AND m.device = x.id AND m.role = 0
      JOIN sites s ON s.key = x.site WHERE s.revoked_at_ms IS NULL GROUP BY x.serial HAVING min(x.site) < max(x.site)";
 
+/// The revoked sites whose name now means another site. Nobody could settle their findings.
+const NAME_TAKEN_SQL: &str = "SELECT old.key FROM sites old JOIN sites later ON later.folded = old.folded
+     WHERE old.revoked_at_ms IS NOT NULL AND (later.revoked_at_ms IS NULL OR later.key > old.key)";
+
 /// The user who accepted each finding, by site, device and kind.
 async fn load_acceptances(
     store: &AdminStore,
 ) -> Result<BTreeMap<(SiteKey, String, String), String>, sqlx::Error> {
     let rows: Vec<(SiteKey, String, String, String)> = sqlx::query_as(store.scoped(
-        "SELECT a.site, a.device, a.kind, a.accepted_by FROM accepted_checks a JOIN sites s ON s.key = a.site",
+        "SELECT a.site, a.device, a.kind, a.accepted_by FROM accepted_checks a JOIN sites s ON s.key = a.site
+         WHERE a.kind <> 'added'",
     ))
     .fetch_all(&store.read)
     .await?;
@@ -216,7 +160,8 @@ async fn load_acceptances(
         .collect())
 }
 
-/// All findings in the open periods of the sites in scope, or of one site or customer. Accepted ones come last.
+/// All findings in the open periods of the sites in scope, or of one site or customer. Those that hold a bill come first, and
+/// accepted ones last.
 ///
 /// # Errors
 /// [`ActionError::NotFound`] for an unknown site or customer.
@@ -227,10 +172,19 @@ pub async fn billing_checks(
     now: Millis,
 ) -> Result<Vec<CheckLine>, ActionError> {
     let query = UsageQuery { site, customer, ..UsageQuery::new(UsagePeriod::Open) };
-    let mut report = usage_report(store, &query, now).await?;
+    Box::pin(report_checks(store, usage_report(store, &query, now).await?, now)).await
+}
+
+/// The findings of a report of open periods.
+pub(super) async fn report_checks(
+    store: &AdminStore,
+    mut report: UsageReport,
+    now: Millis,
+) -> Result<Vec<CheckLine>, ActionError> {
     let sites: BTreeMap<SiteKey, SitePeriod> =
         report.sites.iter().map(|open| (open.site.key, open.clone())).collect();
-    report.sites.retain(|open| open.site.revoked_at_ms.is_none());
+    let nameless: Vec<SiteKey> = sqlx::query_scalar(NAME_TAKEN_SQL).fetch_all(&store.read).await?;
+    report.sites.retain(|open| open.is_checked() && !nameless.contains(&open.site.key));
     let accepted = load_acceptances(store).await?;
 
     let mut findings = usage_findings(store, &report).await?;
@@ -242,11 +196,23 @@ pub async fn billing_checks(
         reported_replacements(store, &mut *store.read.acquire().await?, &report.sites, now).await?;
     findings.extend(lost_meter_findings(store, &report.sites, now).await?);
 
+    // The confirmation of a replacement also answers for its new machine.
+    let pending = replaced.iter().filter(|reported| reported.denied_by.is_none() && reported.changes_bill);
+    let successors =
+        BTreeSet::from_iter(pending.map(|reported| (reported.site, &reported.proposal.new_device)));
+    findings.retain(|finding| {
+        finding.kind != CheckKind::Unnamed || !successors.contains(&(finding.site, &finding.device))
+    });
+
     let line = |finding: BillingFinding| {
         let BillingFinding { site, device, kind, .. } = &finding;
         let open = sites.get(site)?;
-        Some(CheckLine {
+        let line = CheckLine {
             accepted_by: accepted.get(&(*site, device.clone(), kind.word().to_owned())).cloned(),
+            site_key: *site,
+            holds_bill: false,
+            on_hold: false,
+            whereabouts: finding.whereabouts,
             kind: finding.kind,
             customer: open.customer.clone()?,
             site: open.site.name.clone(),
@@ -264,20 +230,27 @@ pub async fn billing_checks(
             is_site_case: finding.is_site_case,
             other_site: finding.other_site,
             replacement: None,
-        })
+        };
+        Some(if finding.is_billed_as_read { line } else { line.with_hold(open, now) })
     };
 
     let mut lines: Vec<CheckLine> = findings.into_iter().filter_map(line).collect();
     let due = replaced.into_iter().filter(|reported| reported.is_due);
-    lines.extend(due.filter_map(|reported| replaced_line(sites.get(&reported.site)?, reported)));
+    lines.extend(due.filter_map(|reported| replaced_line(sites.get(&reported.site)?, reported, now)));
     lines.sort_by_cached_key(|line| {
-        (line.accepted_by.is_some(), line.final_at.clone(), fold_case(&line.site), line.kind)
+        (
+            line.accepted_by.is_some(),
+            !line.holds_bill,
+            line.final_at.clone(),
+            fold_case(&line.site),
+            line.kind,
+        )
     });
     Ok(lines)
 }
 
 /// The finding belongs to the first open bill that lacks readings of the old machine, which may follow that of `open`.
-fn replaced_line(open: &SitePeriod, reported: ReportedReplacement) -> Option<CheckLine> {
+fn replaced_line(open: &SitePeriod, reported: ReportedReplacement, now: Millis) -> Option<CheckLine> {
     let of_customer = open.site.upcoming().take_while(|later| later.customer_key == open.customer_key);
     let affected = of_customer.take(2).find(|later| reported.last_read_at < later.period.to);
     let affected = affected.as_ref().unwrap_or(open);
@@ -292,7 +265,11 @@ fn replaced_line(open: &SitePeriod, reported: ReportedReplacement) -> Option<Che
         sentences.extend(proposal.doubt.clone());
     }
 
-    Some(CheckLine {
+    let line = CheckLine {
+        site_key: reported.site,
+        holds_bill: false,
+        on_hold: false,
+        whereabouts: None,
         kind: CheckKind::Replaced,
         customer: affected.customer.clone()?,
         site: affected.site.name.clone(),
@@ -308,29 +285,31 @@ fn replaced_line(open: &SitePeriod, reported: ReportedReplacement) -> Option<Che
         other_site: None,
         remedy: None,
         replacement: Some(proposal),
-    })
+    };
+    Some(if reported.changes_bill { line.with_hold(open, now) } else { line })
 }
 
 fn missing_finding(store: &AdminStore, row: MissingRow) -> BillingFinding {
     let day = |at_ms| period::long_day(Millis(uint(at_ms)), &store.zone());
-    let what = match row.last_ms() {
+    let mut what = match row.last_ms() {
         Some(at_ms) => {
             format!("The last meter is from {}. Pages since then go on a later bill.", day(at_ms))
         }
         None => "No meter was typed in yet. Pages count from the first one on.".to_owned(),
     };
 
+    if let Some(whereabouts) = &row.whereabouts {
+        what = format!("{whereabouts}. {what} If it is gone, record it as removed: it is billed until then.");
+    }
+
     BillingFinding {
         title: row.title(),
-        site: row.site,
+        whereabouts: row.whereabouts,
         device: row.id,
         serial: row.serial,
         equipment_id: row.equipment_id,
-        kind: CheckKind::Missing,
         what,
-        is_site_case: false,
-        other_site: None,
-        remedy: None,
+        ..BillingFinding::new(row.site, CheckKind::Missing)
     }
 }
 
@@ -364,15 +343,11 @@ fn placement_finding(store: &AdminStore, open: OpenPlacement) -> BillingFinding 
             open.model.as_deref(),
             open.serial.as_ref().unwrap_or(&open.device),
         ),
-        site: open.site,
         device: open.device,
         serial: open.serial,
-        equipment_id: None,
-        kind,
         what,
-        is_site_case: false,
         other_site: Some(open.other_site),
-        remedy: None,
+        ..BillingFinding::new(open.site, kind)
     }
 }
 
@@ -385,16 +360,12 @@ async fn lost_meter_findings(
     for open in sites {
         let lost = lost_meters::findings(store, open, now).await?;
         findings.extend(lost.into_iter().map(|lost| BillingFinding {
-            site: open.site.key,
             device: lost.device,
             title: lost.title,
             serial: lost.serial,
             equipment_id: lost.equipment_id,
-            kind: CheckKind::Lost,
             what: lost.what,
-            is_site_case: false,
-            other_site: None,
-            remedy: None,
+            ..BillingFinding::new(open.site.key, CheckKind::Lost)
         }));
     }
     Ok(findings)
@@ -445,8 +416,11 @@ async fn usage_findings(
     let prices = PriceBook::load(report).await?;
 
     let mut splits = BTreeMap::new();
+    let mut unnamed_by_site = BTreeMap::new();
     for open in &report.sites {
-        splits.insert(open.site.key, review::load(&mut *report.store.reader().await?, open.site.key).await?);
+        let mut db = report.store.reader().await?;
+        splits.insert(open.site.key, review::load(&mut db, open.site.key).await?);
+        unnamed_by_site.insert(open.site.key, unnamed::unnamed_devices(&mut db, open).await?);
     }
 
     let mut findings = Vec::<BillingFinding>::new();
@@ -469,21 +443,23 @@ async fn usage_findings(
             of_device.any(|finding| finding.kind == kind && finding.site == line.key)
         };
         let split = splits.get(&line.key).and_then(|devices| devices.get(&line.id));
-        let of_machine = machine_findings(&line, split).chain(price_finding);
+        let is_unnamed = unnamed_by_site.get(&line.key).is_some_and(|devices| devices.contains_key(&line.id));
+        let name_finding =
+            (is_unnamed && line.managed).then(|| (CheckKind::Unnamed, unnamed::FINDING.to_owned()));
+        let of_machine = machine_findings(&line, split).chain(price_finding).chain(name_finding);
         let of_machine: Vec<_> = of_machine.filter(|(kind, _)| !is_known(*kind)).collect();
 
         for (kind, what) in counter_finding(&line).into_iter().chain(duplicate).chain(of_machine) {
             findings.push(BillingFinding {
-                site: line.key,
                 device: line.id.clone(),
                 title: line.title(),
                 serial: line.serial.clone(),
                 equipment_id: line.equipment_id.clone(),
-                kind,
                 what,
                 is_site_case,
-                other_site: None,
+                is_billed_as_read: kind == CheckKind::Jump && unbilled_jump(&line).is_none(),
                 remedy: unpriced.filter(|_| kind == CheckKind::Unpriced).map(|(_, remedy)| remedy),
+                ..BillingFinding::new(line.key, kind)
             });
         }
         Ok::<(), AdminStoreError>(())
@@ -549,6 +525,29 @@ struct BillingFinding {
     is_site_case: bool,
     other_site: Option<String>,
     remedy: Option<PriceRemedy>,
+    whereabouts: Option<String>,
+    /// No page is left off the bills, so it holds none, whatever its kind.
+    is_billed_as_read: bool,
+}
+
+impl BillingFinding {
+    /// A finding without a device and a text.
+    fn new(site: SiteKey, kind: CheckKind) -> Self {
+        BillingFinding {
+            site,
+            device: String::new(),
+            title: String::new(),
+            serial: None,
+            equipment_id: None,
+            kind,
+            what: String::new(),
+            is_site_case: false,
+            other_site: None,
+            remedy: None,
+            whereabouts: None,
+            is_billed_as_read: false,
+        }
+    }
 }
 
 /// The findings that concern a line's machine as a whole: withheld pages, an unknown count of large pages, and its split.
@@ -618,13 +617,22 @@ async fn skip_known_meters(store: &AdminStore, findings: &mut [BillingFinding]) 
     Ok(())
 }
 
-/// Deletes a site's acceptances when its period becomes final. Those about large pages and successors stay.
+/// Deletes a site's acceptances when its period becomes final. Those about large pages, successors and names stay.
 pub(super) async fn clear_accepted(db: &mut AnyConnection, site: SiteKey) -> Result<(), sqlx::Error> {
-    sqlx::query("DELETE FROM accepted_checks WHERE site = $1 AND kind NOT IN ('large', 'replaced')")
+    sqlx::query("DELETE FROM accepted_checks WHERE site = $1 AND kind NOT IN ('large', 'replaced', 'unnamed', 'added')")
         .bind(site)
         .execute(db)
         .await
         .map(drop)
+}
+
+/// The pages by which a line's total has jumped, and which are not billed.
+fn unbilled_jump(line: &UsageLine) -> Option<u64> {
+    let rise = line.end.counters.total?.saturating_sub(line.start.counters.total?);
+    let unbilled = rise.saturating_sub(line.counted.total?);
+    let is_same_unit = line.start.counters.unit == line.end.counters.unit;
+
+    (line.resets > 0 && unbilled > 0 && is_same_unit).then_some(unbilled)
 }
 
 /// Reports the first anomaly of a line's counters, if any.
@@ -632,8 +640,6 @@ fn counter_finding(line: &UsageLine) -> Option<(CheckKind, String)> {
     let start = line.start.counters.total?;
     let end = line.end.counters.total?;
     let used = line.counted.total?;
-    let unbilled = end.saturating_sub(start).saturating_sub(used);
-    let is_same_unit = line.start.counters.unit == line.end.counters.unit;
 
     let from = grouped(&start);
     let to = grouped(&end);
@@ -645,7 +651,7 @@ fn counter_finding(line: &UsageLine) -> Option<(CheckKind, String)> {
         );
         return Some((CheckKind::Removed, what));
     }
-    if line.resets > 0 && unbilled > 0 && is_same_unit {
+    if let Some(unbilled) = unbilled_jump(line) {
         let what = format!(
             "The total went from {from} to {to}. {} of these pages are not billed: the device is unlikely to \
              have printed them.",
