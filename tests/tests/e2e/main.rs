@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 
+mod absent_clerk;
 mod accounts;
 mod acme;
 mod alerts;
