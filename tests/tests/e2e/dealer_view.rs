@@ -152,6 +152,9 @@ fn profile_on_trial_bills_no_pages_and_those_of_a_withdrawn_version_are_a_findin
         ensure!(finding["serial"] == SERIALS[0] && what.contains("300 colour"), "{finding}");
         Ok(())
     })?;
+
+    site.cluster.quire_admin(&["billing", "accept", SITE, SERIALS[0], "withdrawn"])?.ok()?;
+    ensure!(site.admin(&["billing", "checks"])?.iter().all(|finding| finding["kind"] != "withdrawn"));
     site.cluster.finish()
 }
 

@@ -21,8 +21,8 @@ use zeroize::Zeroizing;
 use super::default_community::DEFAULT_COMMUNITY;
 
 pub(super) const MASK: &str = "…";
-/// The mask in a text that was pasted from a command's output.
-const ASCII_MASK: &str = "...";
+/// The mask as users type it.
+const TYPED_MASK: &str = "...";
 pub(super) const WEBHOOK: &str = "webhook:";
 /// Only this much of a key is examined, because that is repeated for each of its values.
 const MAX_KEY_BYTES: usize = 64;
@@ -51,7 +51,7 @@ impl TypedSecrets {
     pub(super) fn hold_all(&mut self, text: &str) -> String {
         rewrite(text, |token| {
             let public = token.public_part()?;
-            match token.content[public.len()..].strip_prefix(ASCII_MASK) {
+            match token.content[public.len()..].strip_prefix(TYPED_MASK) {
                 Some("") => Some(quoted(&format!("{public}{MASK}"))),
                 _ => Some(quoted(&self.hold_value(public, token.raw.to_owned()))),
             }

@@ -259,7 +259,7 @@ fn secrets_typed_in_the_settings_form_survive_every_step_and_appear_in_no_page()
 }
 
 #[test]
-fn settings_editor_takes_the_mask_of_a_commands_output_for_the_stored_secret() {
+fn settings_editor_takes_three_dots_for_the_stored_secret() {
     let editor = SettingsEditor { owner: "pasted", ..EDITOR };
     let shown = editor.show(&EditorQuery { view: "text".to_owned() });
     let edited = STORED.replace("1_000", "50");

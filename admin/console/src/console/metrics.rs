@@ -29,7 +29,7 @@ const METRICS: [(&str, &str); 21] = [
     ("quire_admin_refused_total", "Site connections that were refused"),
     ("quire_admin_alerts_open", "Open alerts of all sites"),
     ("quire_admin_time_seconds", "The Web Admin's clock"),
-    ("quire_admin_destinations_failing", "Destinations whose messages wait after a failed attempt"),
+    ("quire_admin_destinations_failing", "Destinations with a refused address, or a message to retry"),
     ("quire_admin_deliveries_given_up", "Alerts and bills that were given up in the last 24 hours"),
     ("quire_admin_disk_free_bytes", "Free space on the data directory's disk"),
     ("quire_admin_disk_low", "1 while the data directory's disk is nearly full"),

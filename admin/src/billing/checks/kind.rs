@@ -35,10 +35,12 @@ pub enum CheckKind {
     Lost,
     /// Its customer has imported machines, and nobody has named this one. Accepting this says that it is billed.
     Unnamed,
+    /// A version of a profile has counted some of its pages, and is no longer in use.
+    Withdrawn,
 }
 
 impl CheckKind {
-    pub const ALL: [CheckKind; 13] = [
+    pub const ALL: [CheckKind; 14] = [
         Self::Replaced,
         Self::Missing,
         Self::Reset,
@@ -52,6 +54,7 @@ impl CheckKind {
         Self::Relearned,
         Self::Lost,
         Self::Unnamed,
+        Self::Withdrawn,
     ];
 
     /// Whether such a finding keeps the bill of a customer with prices from becoming final: it is known to change the amount, and
@@ -75,6 +78,7 @@ impl CheckKind {
             "relearned",
             "lost",
             "unnamed",
+            "withdrawn",
         ][self as usize]
     }
 
@@ -93,6 +97,7 @@ impl CheckKind {
             "Meters changed",
             "Lost meter",
             "Not in the import",
+            "Profile withdrawn",
         ][self as usize]
     }
 }

@@ -1,7 +1,7 @@
 //! Checks of the open period: what a user should settle before it becomes final. Only managed devices are checked.
 //!
 //! Findings are computed on request. Only a user's acceptance is stored. It lasts until the period is final, except
-//! that one about large pages, changed meters, a successor or an unnamed printer is permanent.
+//! that one about large pages, changed meters, a withdrawn profile, a successor or an unnamed printer is permanent.
 
 mod kind;
 pub(crate) mod unnamed;
@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::civil::Date;
 use quire_proto::id::Millis;
+use quire_proto::upstream::ReportedProfile;
 use quire_web::grouped;
 use serde::{Deserialize, Serialize};
 use sqlx::AnyConnection;
@@ -371,16 +372,26 @@ async fn lost_meter_findings(
     Ok(findings)
 }
 
-/// The ids of the devices that each site of a report lists as possible duplicates, by site key.
-async fn site_duplicates(
+/// What the checks use of a site's own report.
+struct ReportedBySite {
+    /// The ids of the devices that it lists as possible duplicates.
+    duplicates: BTreeSet<String>,
+    profiles: Option<Vec<ReportedProfile>>,
+}
+
+async fn reported_by_sites(
     store: &AdminStore,
     report: &UsageReport,
-) -> Result<BTreeMap<SiteKey, BTreeSet<String>>, AdminStoreError> {
-    let mut by_site = BTreeMap::<SiteKey, BTreeSet<String>>::new();
+) -> Result<BTreeMap<SiteKey, ReportedBySite>, AdminStoreError> {
+    let mut by_site = BTreeMap::new();
     for open in &report.sites {
-        let reported = site_status(store, open.site.key).await?.and_then(|status| status.report);
-        let devices = reported.into_iter().flat_map(|report| report.duplicates).flat_map(|case| case.devices);
-        by_site.insert(open.site.key, devices.collect());
+        if let Some(report) = site_status(store, open.site.key).await?.and_then(|status| status.report) {
+            let duplicates = report.duplicates.iter().flat_map(|case| case.devices.clone()).collect();
+            by_site.insert(
+                open.site.key,
+                ReportedBySite { duplicates, profiles: review::reported_profiles(report) },
+            );
+        }
     }
     Ok(by_site)
 }
@@ -412,7 +423,7 @@ async fn usage_findings(
     let shared_serials: Vec<String> =
         sqlx::query_scalar(store.scoped(SHARED_SERIALS_SQL)).fetch_all(&store.read).await?;
     let shared_serials: BTreeSet<String> = shared_serials.iter().map(|serial| fold_case(serial)).collect();
-    let duplicates = site_duplicates(store, report).await?;
+    let reported = reported_by_sites(store, report).await?;
     let prices = PriceBook::load(report).await?;
 
     let mut splits = BTreeMap::new();
@@ -429,7 +440,8 @@ async fn usage_findings(
             return Ok(());
         }
 
-        let is_site_case = duplicates.get(&line.key).is_some_and(|devices| devices.contains(&line.id));
+        let of_site = reported.get(&line.key);
+        let is_site_case = of_site.is_some_and(|site| site.duplicates.contains(&line.id));
         let duplicate = duplicate_finding(&line, is_site_case, &shared_serials);
         let unpriced = unpriced_pages(&line, &prices);
         let price_finding = unpriced.map(|(pages, _)| {
@@ -443,10 +455,11 @@ async fn usage_findings(
             of_device.any(|finding| finding.kind == kind && finding.site == line.key)
         };
         let split = splits.get(&line.key).and_then(|devices| devices.get(&line.id));
+        let profiles = of_site.and_then(|site| site.profiles.as_deref());
         let is_unnamed = unnamed_by_site.get(&line.key).is_some_and(|devices| devices.contains_key(&line.id));
         let name_finding =
             (is_unnamed && line.managed).then(|| (CheckKind::Unnamed, unnamed::FINDING.to_owned()));
-        let of_machine = machine_findings(&line, split).chain(price_finding).chain(name_finding);
+        let of_machine = machine_findings(&line, split, profiles).chain(price_finding).chain(name_finding);
         let of_machine: Vec<_> = of_machine.filter(|(kind, _)| !is_known(*kind)).collect();
 
         for (kind, what) in counter_finding(&line).into_iter().chain(duplicate).chain(of_machine) {
@@ -492,6 +505,10 @@ pub async fn accept_check(store: &AdminStore, acceptance: &CheckAcceptance) -> R
         let (latest, _) = tallies::neighbours(&mut tx, device.site.key, &device.id, i64::MAX).await?;
         let state = latest.and_then(|tally| tally.split).filter(|_| !acceptance.undo).unwrap_or_default();
         review::settle(&mut tx, device.site.key, &device.id, state.relearned_ms).await?;
+    } else if acceptance.kind == CheckKind::Withdrawn {
+        let (latest, _) = tallies::neighbours(&mut tx, device.site.key, &device.id, i64::MAX).await?;
+        let until_ms = latest.filter(|_| !acceptance.undo).map_or(0, |tally| tally.at_ms);
+        review::settle_withdrawn(&mut tx, device.site.key, &device.id, until_ms).await?;
     } else if !acceptance.undo {
         let insert = sqlx::query(
             "INSERT INTO accepted_checks (site, device, kind, accepted_by, successor)
@@ -550,10 +567,11 @@ impl BillingFinding {
     }
 }
 
-/// The findings that concern a line's machine as a whole: withheld pages, an unknown count of large pages, and its split.
+/// The findings that concern a line's machine as a whole: withheld pages, an unknown count of large pages, and its meters.
 fn machine_findings(
     line: &UsageLine,
     split: Option<&DeviceSplit>,
+    profiles: Option<&[ReportedProfile]>,
 ) -> impl Iterator<Item = (CheckKind, String)> {
     let withheld = line.basis.withheld.filter(|_| line.managed).map(|withheld| {
         let day = period::long_day(Millis(withheld.at_ms), &line.zone);
@@ -576,8 +594,10 @@ fn machine_findings(
     let split = split.filter(|_| line.managed);
     let unproven = split.and_then(|split| Some((CheckKind::Unproven, split.unproven_finding(line)?)));
     let relearned = split.and_then(|split| Some((CheckKind::Relearned, split.relearned_finding(line)?)));
+    let withdrawn =
+        split.and_then(|split| Some((CheckKind::Withdrawn, split.withdrawn_finding(line, profiles)?)));
 
-    [withheld, large, unproven, relearned].into_iter().flatten()
+    [withheld, large, unproven, relearned, withdrawn].into_iter().flatten()
 }
 
 /// The pages of a line that have no price although its customer has plans, and the remedy.
