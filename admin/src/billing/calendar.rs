@@ -204,6 +204,11 @@ impl SitePeriod {
             .is_none_or(|revoked_ms| self.has_plans && uint(revoked_ms) > self.period.from.0)
     }
 
+    /// Whether its customer's contract ends with it, so that no later bill can make up for it.
+    pub(super) fn ends_contract(&self) -> bool {
+        self.site.payer.until == Some(self.period.to)
+    }
+
     /// Whether findings keep it, or an earlier period of its customer, from becoming final.
     fn is_held(&self) -> bool {
         self.site.payer_after(self.period.from).held_until.is_some_and(|until| until <= self.period.to)

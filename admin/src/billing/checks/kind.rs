@@ -59,8 +59,12 @@ impl CheckKind {
 
     /// Whether such a finding keeps the bill of a customer with prices from becoming final: it is known to change the amount, and
     /// no later bill makes up for that.
-    pub(super) fn holds_bill(self) -> bool {
-        matches!(self, Self::Replaced | Self::Jump | Self::Duplicate | Self::Unpriced | Self::Unnamed)
+    pub(super) fn holds_bill(self, is_last_bill: bool) -> bool {
+        match self {
+            Self::Replaced | Self::Jump | Self::Duplicate | Self::Unpriced | Self::Unnamed => true,
+            Self::Missing | Self::Lost | Self::Unread | Self::Relearned | Self::Withdrawn => is_last_bill,
+            Self::Reset | Self::Removed | Self::Large | Self::Unproven => false,
+        }
     }
 
     pub fn word(self) -> &'static str {

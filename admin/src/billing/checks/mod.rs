@@ -106,7 +106,8 @@ pub struct CheckLine {
 impl CheckLine {
     /// Sets whether this finding, which concerns the amount of the period `open`, holds its bill.
     fn with_hold(self, open: &SitePeriod, now: Millis) -> Self {
-        let holds_bill = self.kind.holds_bill() && open.has_plans && self.accepted_by.is_none();
+        let holds_bill =
+            self.kind.holds_bill(open.ends_contract()) && open.has_plans && self.accepted_by.is_none();
         let on_hold = holds_bill && open.final_at.is_some_and(|at| at <= now);
 
         CheckLine { holds_bill, on_hold, ..self }
@@ -190,7 +191,9 @@ pub(super) async fn report_checks(
 
     let mut findings = usage_findings(store, &report).await?;
     let missing = missing_rows(store, &report.sites, now, true, i64::MAX).await?;
-    findings.extend(missing.into_iter().map(|row| missing_finding(store, row)));
+    findings.extend(
+        missing.into_iter().filter_map(|row| Some(missing_finding(store, sites.get(&row.site)?, row))),
+    );
     let placements = unread::open_placements(store, &mut *store.read.acquire().await?).await?;
     findings.extend(placements.into_iter().map(|open| placement_finding(store, open)));
     let replaced =
@@ -290,9 +293,15 @@ fn replaced_line(open: &SitePeriod, reported: ReportedReplacement, now: Millis) 
     Some(if reported.changes_bill { line.with_hold(open, now) } else { line })
 }
 
-fn missing_finding(store: &AdminStore, row: MissingRow) -> BillingFinding {
+fn missing_finding(store: &AdminStore, open: &SitePeriod, row: MissingRow) -> BillingFinding {
     let day = |at_ms| period::long_day(Millis(uint(at_ms)), &store.zone());
     let mut what = match row.last_ms() {
+        Some(at_ms) if open.ends_contract() => {
+            format!(
+                "The last meter is from {}. Pages since then go on no bill, because this is the last.",
+                day(at_ms)
+            )
+        }
         Some(at_ms) => {
             format!("The last meter is from {}. Pages since then go on a later bill.", day(at_ms))
         }

@@ -168,6 +168,24 @@ async fn last_bill_of_a_contract_or_a_revoked_site_waits_too() {
 }
 
 #[apply(test_on_both)]
+async fn missing_meter_holds_only_the_last_bill_of_a_contract() {
+    for ends in [false, true] {
+        let mut world = BillingFixture::priced().await;
+        world.add_plan("Bolt").await;
+        let mut paris = world.enrol("paris", "Bolt", "2023-12-06").await;
+        world.swap_stream(&mut paris);
+        world.read_mono("2023-12-06", "p", 500).await;
+        world.read_mono("2023-12-10", "p", 600).await;
+        if ends {
+            let end = ContractEnd { last_day: Some("2023-12-31".to_owned()), ..ContractEnd::default() };
+            end_contract(&world.store, "Bolt", &end, at("2024-01-01")).await.unwrap();
+        }
+
+        assert_eq!(world.closes_december("Bolt", "2024-01-20").await, !ends);
+    }
+}
+
+#[apply(test_on_both)]
 async fn one_alert_covers_the_bills_of_a_week_and_a_later_bill_raises_another() {
     let mut world = BillingFixture::priced().await;
     world.read_all(&[("2023-12-20", 1_500)]).await;
