@@ -1,12 +1,13 @@
 //! How the console reads credentials, addresses and redirect targets from a request.
 
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, HeaderValue};
 use quire_admin_console::console::{
     MAX_REDIRECT_BYTES, client_address, presented_secret, safe_redirect_target,
 };
 
 fn headers(lines: &[(&'static str, &str)]) -> HeaderMap {
-    lines.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+    let value_of = |text: &str| HeaderValue::from_bytes(text.as_bytes()).unwrap();
+    lines.iter().map(|(name, value)| (name.parse().unwrap(), value_of(value))).collect()
 }
 
 #[test]
