@@ -72,7 +72,8 @@ pub(super) fn open_connection(
 /// Splits `url` into one URL per host. It must give no port, one port for all hosts, or one for each.
 pub(super) fn each_host(url: &Url) -> Result<Vec<Url>, Error> {
     let names = ["host", "hostaddr", "port"];
-    let values = names.map(|name| parameter(url, name).unwrap_or_default());
+    let values = [parameter(url, "host"), setting(url, "hostaddr"), parameter(url, "port")]
+        .map(Option::unwrap_or_default);
     let lists = values.each_ref().map(|value| split_list(value));
 
     let [hosts, addresses, ports] = &lists;
@@ -115,6 +116,15 @@ fn driver_options(url: &Url) -> Result<PgConnectOptions, Error> {
         .clear()
         .extend_pairs(url.query_pairs().filter(|(name, _)| DRIVER_PARAMETERS.contains(&&**name)));
 
+    // With `hostaddr`, the host only names the certificate. Without a name, the driver would prefer its default socket to
+    // the address, or expect a certificate for `localhost`.
+    let named = parameter(url, "host").or_else(|| url.host_str().map(str::to_owned));
+    let has_name = named.is_some_and(|host| !host.is_empty())
+        || setting(url, "host").is_some_and(|host| !host.starts_with('/'));
+    if let Some(address) = parameter(url, "hostaddr").filter(|_| !has_name) {
+        known.query_pairs_mut().append_pair("host", &address);
+    }
+
     // PgBouncer refuses `extra_float_digits` as a startup parameter. PostgreSQL 12 and later print floats exactly without it.
     Ok(PgConnectOptions::from_url(&known)?.extra_float_digits(None))
 }
@@ -156,7 +166,8 @@ impl PostgresHost {
     }
 
     pub(super) fn name(&self) -> String {
-        format!("{}:{}", self.options.get_host(), self.options.get_port())
+        let address = parameter(&self.url, "hostaddr");
+        format!("{}:{}", address.as_deref().unwrap_or(self.options.get_host()), self.options.get_port())
     }
 
     pub(super) fn connect<T: Send + 'static>(

@@ -156,9 +156,8 @@ async fn handshake(
     let config = client_config(url, root_file, matches!(options.get_ssl_mode(), PgSslMode::VerifyFull))?;
 
     // With `hostaddr`, the host only names the certificate.
-    let address = parameter(url, "hostaddr").unwrap_or_else(|| options.get_host().to_owned());
-    let host = parameter(url, "host").or_else(|| url.host_str().map(str::to_owned));
-    let host = host.filter(|host| !host.is_empty()).unwrap_or_else(|| address.clone());
+    let host = options.get_host();
+    let address = parameter(url, "hostaddr").unwrap_or_else(|| host.to_owned());
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(tls_error)?;
 
     let mut stream = TcpStream::connect((address.trim_matches(['[', ']']), options.get_port())).await?;

@@ -239,9 +239,9 @@ pub(super) fn parameter(url: &Url, name: &str) -> Option<String> {
 /// The host or hosts that the driver connects to. `None` means this machine.
 fn host(options: &AnyConnectOptions, variable: impl Fn(&str) -> Option<String>) -> Option<String> {
     parameter(&options.database_url, "hostaddr")
+        .or_else(|| variable("PGHOSTADDR").filter(|address| !address.is_empty()))
         .or_else(|| parameter(&options.database_url, "host"))
         .or_else(|| options.database_url.host_str().filter(|host| !host.is_empty()).map(str::to_owned))
-        .or_else(|| variable("PGHOSTADDR"))
         .or_else(|| variable("PGHOST"))
 }
 
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn postgres_url_without_a_host_uses_pghostaddr_or_pghost() {
+    fn postgres_host_is_pghostaddr_or_the_urls_or_pghost() {
         let host_of = |url: &str, environment: &[(&str, &str)]| {
             let variable =
                 |name: &str| environment.iter().find(|pair| pair.0 == name).map(|pair| pair.1.to_owned());
@@ -293,7 +293,8 @@ mod tests {
 
         assert_eq!(host_of("postgres:///quire", &both).unwrap(), "192.0.2.1");
         assert_eq!(host_of("postgres:///quire", &both[..1]).unwrap(), "db.example");
-        assert_eq!(host_of("postgres://localhost/quire", &both).unwrap(), "localhost");
+        assert_eq!(host_of("postgres://localhost/quire", &both).unwrap(), "192.0.2.1");
+        assert_eq!(host_of("postgres://localhost/quire", &both[..1]).unwrap(), "localhost");
         assert_eq!(host_of("postgres:///quire", &[]), None);
     }
 

@@ -240,3 +240,73 @@ async fn migrations_are_exempt_from_the_database_timeouts() {
     let (succeeded, stderr) = run_on(dir.path(), &database::url(dir.path()), "site list").await;
     assert!(succeeded, "{stderr}");
 }
+
+/// Forwards connections from a free port of `host` to the test's database. `None` if this machine lacks that address.
+async fn start_forwarder(dir: &Path, host: &str) -> Option<u16> {
+    let real: PgConnectOptions = database::url(dir).parse().unwrap();
+    let socket = real.get_socket().unwrap().join(".s.PGSQL.5432");
+    let listener = TcpListener::bind((host, 0)).await.ok()?;
+    let port = listener.local_addr().unwrap().port();
+
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            client.set_nodelay(true).unwrap();
+            let mut server = UnixStream::connect(&socket).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
+        }
+    });
+    Some(port)
+}
+
+#[apply(test_on_postgres)]
+async fn postgres_url_may_have_an_ipv6_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(port) = start_forwarder(dir.path(), "::1").await else {
+        return quire_test_support::skip(quire_test_support::Need::Ipv6, "there is no address ::1");
+    };
+    let url = database::url(dir.path());
+    let name = url.rsplit('/').next().unwrap();
+
+    for hosts in [format!("[::1]:{port}"), format!("[::1]:1,[::1]:{port}")] {
+        let (succeeded, stderr) =
+            run_on(dir.path(), &format!("postgres://quire@{hosts}/{name}"), "site list").await;
+        assert!(succeeded, "{hosts}: {stderr}");
+    }
+}
+
+#[apply(test_on_postgres)]
+async fn postgres_url_without_a_user_logs_in_as_the_system_user() {
+    let dir = tempfile::tempdir().unwrap();
+    let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).unwrap().unwrap().name;
+    let create = format!(
+        "DO $$ BEGIN CREATE ROLE \"{user}\" LOGIN SUPERUSER; EXCEPTION WHEN duplicate_object THEN NULL; END $$"
+    );
+    database::execute(dir.path(), &create).await;
+
+    let (succeeded, stderr) =
+        run_on(dir.path(), &database::url(dir.path()).replace("quire@", ""), "site list").await;
+    assert!(succeeded, "{stderr}");
+}
+
+#[apply(test_on_postgres)]
+async fn hostaddr_is_used_in_place_of_a_default_socket_and_named_in_errors() {
+    let dir = tempfile::tempdir().unwrap();
+    let port = start_forwarder(dir.path(), "127.0.0.1").await.unwrap();
+    let url = database::url(dir.path());
+    let url = format!("postgres:///{}?user=quire", url.rsplit('/').next().unwrap());
+    let list = async |query: &str, variables: &[(&str, &str)]| {
+        let mut command = command(dir.path(), "site list");
+        command.env("QUIRE_DATABASE", format!("{url}&{query}")).envs(variables.iter().copied());
+        let output = command.output().await.unwrap();
+        (output.status.success(), String::from_utf8(output.stderr).unwrap())
+    };
+
+    let socket = ("PGHOST", "/no/socket");
+    let (succeeded, stderr) = list(&format!("hostaddr=127.0.0.1&port={port}"), &[socket]).await;
+    assert!(succeeded, "{stderr}");
+    let (succeeded, stderr) = list(&format!("port={port}"), &[socket, ("PGHOSTADDR", "127.0.0.1")]).await;
+    assert!(succeeded, "{stderr}");
+
+    let (_, stderr) = list("hostaddr=127.0.0.2,127.0.0.3&port=1", &[]).await;
+    assert!(stderr.contains("127.0.0.2:1") && stderr.contains("127.0.0.3:1"), "{stderr}");
+}
