@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use sqlx::Connection as _;
 
 use crate::authority;
 use crate::database::{self, AdminStoreError, DatabaseUrl, migrations};
@@ -90,7 +89,7 @@ pub async fn check_no_data_is_left_behind(dir: &Path, server: Option<&DatabaseUr
 
 /// Whether a database of any release has a site or a user.
 async fn is_used(file: &Path, server: Option<&DatabaseUrl>) -> Result<bool, AdminStoreError> {
-    let (kind, mut connection) = database::connect(file, server).await?;
+    let (kind, mut connection, lock) = database::connect(file, server).await?;
     let sql = match migrations::schema_version(kind, &mut connection).await? {
         None => "SELECT CAST(0 AS BIGINT)",
         Some(1) => "SELECT count(*) FROM sites",
@@ -98,7 +97,7 @@ async fn is_used(file: &Path, server: Option<&DatabaseUrl>) -> Result<bool, Admi
     };
 
     let count: i64 = sqlx::query_scalar(sql).fetch_one(&mut connection).await?;
-    connection.close().await?;
+    lock.close(connection).await?;
     Ok(count > 0)
 }
 

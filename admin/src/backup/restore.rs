@@ -58,7 +58,7 @@ pub async fn restore(
     let staged = staging.path().join(SQLITE_FILE);
     authority::open_private(&staged)?;
 
-    let (kind, mut connection) = database::connect(&staged, server).await?;
+    let (kind, mut connection, schema_lock) = database::connect(&staged, server).await?;
     ensure!(
         migrations::schema_version(kind, &mut connection).await?.is_none(),
         "the PostgreSQL database has a Web Admin's tables: make an empty one with `createdb`, and give it as --database"
@@ -78,7 +78,7 @@ pub async fn restore(
     write_file(dir, UNFINISHED_RESTORE_MARKER, "")?;
     write_files(dir, &manifest)?;
     tx.commit().await?;
-    connection.close().await?;
+    schema_lock.close(connection).await?;
     match kind {
         DatabaseKind::Sqlite => fs::rename(&staged, dir.join(SQLITE_FILE))?,
         DatabaseKind::Postgres => write_file(dir, EXTERNAL_DATABASE_MARKER, "")?,

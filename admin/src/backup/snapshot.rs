@@ -10,7 +10,7 @@ use futures::TryStreamExt as _;
 use prost::Message as _;
 use quire_proto::id::Millis;
 use sqlx::any::AnyRow;
-use sqlx::{AnyConnection, AssertSqlSafe, Connection as _, Executor as _, Row as _};
+use sqlx::{AnyConnection, AssertSqlSafe, Executor as _, Row as _};
 
 use crate::authority::AdminCa;
 use crate::backup::file::{
@@ -20,7 +20,7 @@ use crate::backup::schema::{self, BackupColumnType, BackupTable};
 use crate::clock;
 use crate::data_dir::{CA_FILE, SETTINGS_FILE, SQLITE_FILE};
 use crate::database::migrations::{self, PROGRESS_INTERVAL};
-use crate::database::{self, AdminStoreError, DatabaseKind, DatabaseUrl};
+use crate::database::{self, AdminStoreError, DatabaseKind, DatabaseUrl, SchemaLock};
 
 /// The files of the data directory that a backup holds, where they exist.
 pub(super) const SAVED_FILES: [&str; 4] = [CA_FILE, "server.key", "public-address", SETTINGS_FILE];
@@ -37,13 +37,18 @@ pub async fn back_up(
     let snapshot = DatabaseSnapshot::begin(dir, server).await?;
     let missing =
         || format!("{} has no Web Admin's database: check --data-dir and --database", dir.display());
-    snapshot.with_context(missing)?.save(dir, path, passphrase).await
+    let mut snapshot = snapshot.with_context(missing)?;
+
+    // Commands and other servers must not wait for a backup.
+    snapshot.lock.release(&mut snapshot.connection).await?;
+    snapshot.save(dir, path, passphrase).await
 }
 
 /// An open read transaction, on a connection of its own.
 pub(super) struct DatabaseSnapshot {
     kind: DatabaseKind,
     connection: AnyConnection,
+    lock: SchemaLock,
     at: Millis,
     pub(super) schema_version: i64,
 }
@@ -59,7 +64,7 @@ impl DatabaseSnapshot {
             return Ok(None);
         }
 
-        let (kind, mut connection) = database::connect(&file, server).await?;
+        let (kind, mut connection, lock) = database::connect(&file, server).await?;
         let at = clock::now();
         let begin = match kind {
             DatabaseKind::Sqlite => "BEGIN",
@@ -72,15 +77,15 @@ impl DatabaseSnapshot {
 
         let version = migrations::schema_version(kind, &mut connection).await?;
         let Some(schema_version) = version else {
-            connection.close().await?;
+            lock.close(connection).await?;
             return Ok(None);
         };
-        Ok(Some(DatabaseSnapshot { kind, connection, at, schema_version }))
+        Ok(Some(DatabaseSnapshot { kind, connection, lock, at, schema_version }))
     }
 
     pub(super) async fn close(mut self) -> Result<(), sqlx::Error> {
         self.connection.execute("ROLLBACK").await?;
-        self.connection.close().await
+        self.lock.close(self.connection).await
     }
 
     pub(super) async fn save(

@@ -10,6 +10,7 @@ mod hosts;
 mod keepalive;
 pub(crate) mod migrations;
 mod postgres_driver;
+mod schema_lock;
 mod tls;
 mod url;
 pub(crate) mod values;
@@ -24,6 +25,7 @@ use sqlx::{AnyConnection, AnyPool, ConnectOptions as _, Connection as _, Executo
 pub(crate) use self::conditions::{SqlConditions, SqlValue};
 pub use self::error::AdminStoreError;
 pub(crate) use self::hosts::{PostgresRole, connect_postgres};
+pub(crate) use self::schema_lock::SchemaLock;
 pub use self::url::DatabaseUrl;
 pub use self::values::{fold_case, strip_nul};
 pub(crate) use self::values::{insert_all, int, search_text, uint, union_all, value_rows};
@@ -86,9 +88,9 @@ pub(crate) async fn open(
     let (kind, options) = connect_options(file, server)?;
 
     // A single connection reports an error at once, whereas a pool would retry until its timeout.
-    let mut connection = connect_with(kind, &options).await?;
+    let (mut connection, lock) = connect_with(kind, file, &options).await?;
     migrations::migrate(kind, &mut connection).await?;
-    connection.close().await?;
+    lock.close(connection).await?;
 
     let write_options = match kind {
         DatabaseKind::Sqlite => pool_options(kind, 1, Some(SQLITE_WRITER)),
@@ -107,13 +109,15 @@ pub(crate) async fn open(
     Ok(DatabasePools { kind, write, read, streams, snapshots })
 }
 
-/// Opens one connection to `server`, or to the SQLite `file` if there is none, without migrating.
+/// Opens one connection to `server`, or to the SQLite `file` if there is none, without migrating. No other process
+/// can open the database while the lock lasts.
 pub(crate) async fn connect(
     file: &Path,
     server: Option<&DatabaseUrl>,
-) -> Result<(DatabaseKind, AnyConnection), AdminStoreError> {
+) -> Result<(DatabaseKind, AnyConnection, SchemaLock), AdminStoreError> {
     let (kind, options) = connect_options(file, server)?;
-    Ok((kind, connect_with(kind, &options).await?))
+    let (connection, lock) = connect_with(kind, file, &options).await?;
+    Ok((kind, connection, lock))
 }
 
 /// A new, empty SQLite database.
@@ -134,22 +138,27 @@ fn connect_options(
     })
 }
 
-/// A connection outside the pools, without the server's time limits.
+/// A connection outside the pools, without the server's time limits, and the lock on the schema.
 async fn connect_with(
     kind: DatabaseKind,
+    file: &Path,
     options: &AnyConnectOptions,
-) -> Result<AnyConnection, AdminStoreError> {
+) -> Result<(AnyConnection, SchemaLock), AdminStoreError> {
+    // SQLite is locked first, because the switch of a new file to WAL fails at once if another process reads it.
+    if kind == DatabaseKind::Sqlite {
+        let lock = SchemaLock::on_sqlite(file).await.map_err(sqlx::Error::Io)?;
+        let mut connection = options.connect().await?;
+        connection.execute(SQLITE_SESSION).await?;
+        return Ok((connection, lock));
+    }
+
     let mut connection = options.connect().await.map_err(|error| connect_error(options, error))?;
-    if kind == DatabaseKind::Postgres {
-        require_own_session(&mut connection, options).await?;
-    }
+    require_own_session(&mut connection, options).await?;
+    connection.execute(POSTGRES_SESSION).await?;
+    connection.execute(POSTGRES_NO_TIME_LIMITS).await?;
 
-    connection.execute(kind.session_sql()).await?;
-    if kind == DatabaseKind::Postgres {
-        connection.execute(POSTGRES_NO_TIME_LIMITS).await?;
-    }
-
-    Ok(connection)
+    let lock = SchemaLock::on_postgres(&mut connection).await?;
+    Ok((connection, lock))
 }
 
 /// Refuses a pooler that gives one session to several connections. Settings, locks and prepared statements would get mixed up.

@@ -386,3 +386,24 @@ async fn failed_daily_backup_is_shown_on_the_overview_and_in_metrics() {
     }
     admin.stop().await;
 }
+
+#[apply(test_on_both)]
+async fn first_starts_at_once_all_succeed_and_back_up_nothing() {
+    let scratch = scratch();
+    let new = Installation::new(scratch.path(), "new").await;
+    fs::create_dir(&new.dir).unwrap();
+    let url = database::url_for(&new.dir).await;
+
+    // Each begins at another stage of the first one's migration.
+    let start = async |turn: u32| {
+        tokio::time::sleep(std::time::Duration::from_millis(15) * turn * turn).await;
+        quire_admin::backup::back_up_before_migration(&new.dir, url.as_ref()).await.unwrap();
+        quire_admin::store::AdminStore::open(&new.dir, url.as_ref()).await.unwrap().close().await;
+    };
+    let server = AdminFixture::start_on(&new.dir, url.clone());
+    let (admin, _) = tokio::join!(server, futures::future::join_all([0, 0, 1, 2, 3, 4, 5].map(start)));
+
+    let names: Vec<_> = fs::read_dir(&new.dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert!(!format!("{names:?}").contains("before-upgrade"), "{names:?}");
+    admin.stop().await;
+}
