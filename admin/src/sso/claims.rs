@@ -49,7 +49,7 @@ pub(super) fn check_overage(settings: &SsoSettings, claims: &Value) -> Result<()
 
 /// The claim with this name, or at this path, such as Keycloak's `realm_access.roles`. A name or a path segment may
 /// itself contain dots.
-fn find_claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
+pub(super) fn find_claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
     claims.get(name).or_else(|| {
         name.match_indices('.').find_map(|(at, _)| find_claim(claims.get(&name[..at])?, &name[at + 1..]))
     })
@@ -57,9 +57,8 @@ fn find_claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
 
 /// The highest role that the claim names. The claim is a text or a list of texts.
 fn read_role(settings: &SsoSettings, claims: &Value) -> ClaimedRole {
-    let Some(name) = &settings.role_claim else { return ClaimedRole::NotUsed };
-    // Keycloak writes a dot within a path segment as `\.`.
-    let Some(claim) = find_claim(claims, &name.replace("\\.", ".")) else { return ClaimedRole::Missing };
+    let Some(path) = settings.role_path() else { return ClaimedRole::NotUsed };
+    let Some(claim) = find_claim(claims, &path) else { return ClaimedRole::Missing };
 
     let values = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
     let found =

@@ -2,10 +2,13 @@
 
 use std::sync::OnceLock;
 
-use openidconnect::core::{CoreAuthPrompt, CoreAuthenticationFlow, CoreClient, CoreClientAuthMethod};
+use openidconnect::core::{
+    CoreAuthPrompt, CoreAuthenticationFlow, CoreClient, CoreClientAuthMethod, CoreProviderMetadata,
+};
 use openidconnect::{
     AuthType, AuthorizationCode, ClientId, ClientSecret, CsrfToken, EndpointMaybeSet, EndpointNotSet,
-    EndpointSet, Nonce, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, RequestTokenError, Scope,
+    EndpointSet, Nonce, OAuth2TokenResponse as _, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl,
+    RequestTokenError, Scope,
 };
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +19,7 @@ use crate::sso::claims::{check_overage, read_identity};
 use crate::sso::http::{DiscoveredProvider, TokenRequestHttp, discover};
 use crate::sso::id_token::IdTokenCheck;
 use crate::sso::settings::SsoProvider;
+use crate::sso::user_info::add_missing_claims;
 use crate::store::AdminStore;
 use crate::store::accounts::identities::ProviderIdentity;
 
@@ -79,12 +83,26 @@ impl SsoProvider {
         Ok((client, provider))
     }
 
+    /// The scopes besides `openid`.
+    fn scopes(&self, metadata: &CoreProviderMetadata) -> Vec<Scope> {
+        // Okta and Authelia send the claim `groups` only with its scope. A provider that lacks that scope may refuse it.
+        let has_groups_scope = metadata
+            .scopes_supported()
+            .is_none_or(|scopes| scopes.iter().any(|scope| scope.as_str() == "groups"));
+        let default =
+            self.settings.role_claim.as_deref().filter(|claim| *claim == "groups" && has_groups_scope);
+
+        let further = self.settings.scopes.as_deref().or(default).unwrap_or_default().split_whitespace();
+        let further = further.filter(|scope| !["openid", "email", "profile"].contains(scope));
+        ["email", "profile"].into_iter().chain(further).map(|scope| Scope::new(scope.to_owned())).collect()
+    }
+
     /// Returns the provider's URL to which the browser is redirected, and the secrets that the callback needs.
     pub async fn begin_login(
         &self,
         console_url: &str,
     ) -> Result<(String, AuthorizationSecrets), ActionError> {
-        let (client, _) = self.client(None, console_url).await?;
+        let (client, provider) = self.client(None, console_url).await?;
         let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
         let mut request = client
             .authorize_url(
@@ -92,7 +110,7 @@ impl SsoProvider {
                 CsrfToken::new_random,
                 Nonce::new_random,
             )
-            .add_scopes(["email", "profile"].map(|scope| Scope::new(scope.to_owned())))
+            .add_scopes(self.scopes(&provider.metadata))
             .set_pkce_challenge(challenge);
         // Google and Entra ID would otherwise use whichever account the browser is logged in to. Other providers may
         // refuse the parameter.
@@ -128,7 +146,7 @@ impl SsoProvider {
             .exchange_code(AuthorizationCode::new(code))
             .map_err(|error| invalid(&error.to_string()))?;
         let request = request.set_pkce_verifier(PkceCodeVerifier::new(secrets.verifier));
-        request.request_async(&http).await.map_err(|error| match error {
+        let tokens = request.request_async(&http).await.map_err(|error| match error {
             RequestTokenError::ServerResponse(refusal) => provider_error(
                 "the provider refused the Web Admin, whose client secret may be wrong or expired",
                 &refusal.to_string().replace(&secret, "…"),
@@ -145,9 +163,12 @@ impl SsoProvider {
         let nonce = &Nonce::new(secrets.nonce);
         let check =
             IdTokenCheck { settings: &self.settings, metadata: &metadata, client_secret: &secret, nonce };
-        let claims = check.verified_claims(token).map_err(|why| invalid(&why))?;
+        let mut claims = check.verified_claims(token).map_err(|why| invalid(&why))?;
 
         check_overage(&self.settings, &claims)?;
+        let added = add_missing_claims(&check, &http.http, tokens.access_token().secret(), &mut claims).await;
+        added.map_err(|why| provider_error("your role cannot be read from the provider's UserInfo", &why))?;
+
         read_identity(&self.settings, &claims).ok_or_else(|| invalid("no subject"))
     }
 }

@@ -57,7 +57,7 @@ impl ProviderHttp {
         }
     }
 
-    async fn send(&self, request: HttpRequest) -> io::Result<HttpResponse> {
+    pub(super) async fn send(&self, request: HttpRequest) -> io::Result<HttpResponse> {
         let to_io_error = |error: reqwest::Error| io::Error::other(root_cause(&error.without_url()));
         let request = reqwest::Request::try_from(request).map_err(to_io_error)?;
         self.check_scheme(request.url())?;

@@ -38,11 +38,10 @@ fn decode_json(part: &str) -> Result<Value, &'static str> {
 impl IdTokenCheck<'_> {
     /// The claims of a token with the right signature, issuer, audience, expiry and nonce.
     pub(super) fn verified_claims(&self, token: &str) -> Result<Value, String> {
-        let (signed, signature) = token.rsplit_once('.').ok_or(MALFORMED)?;
-        let (header, payload) = signed.split_once('.').ok_or(MALFORMED)?;
-        self.check_signature(&decode_json(header)?, signed, &decode(signature).ok_or(MALFORMED)?)?;
+        let claims = self.signed_claims(token)?;
+        self.check_further_audiences(&claims)?;
 
-        let claims = decode_json(payload)?;
+        let (header, _) = token.split_once('.').ok_or(MALFORMED)?;
         let reduced = BASE64URL_NOPAD.encode(protocol_claims(self.settings, &claims).to_string().as_bytes());
         // The parser's own message can quote the token.
         let copy = format!("{header}.{reduced}.").parse::<CoreIdToken>();
@@ -52,10 +51,41 @@ impl IdTokenCheck<'_> {
             ClientId::new(self.settings.client_id.clone()),
             self.metadata.issuer().clone(),
             self.metadata.jwks().clone(),
-        );
+        )
+        .set_other_audience_verifier_fn(|_| true);
         copy.claims(&verifier.insecure_disable_signature_check(), self.nonce)
             .map_err(|error| root_cause(&error))?;
         Ok(claims)
+    }
+
+    /// The claims of a token that the provider has signed.
+    pub(super) fn signed_claims(&self, token: &str) -> Result<Value, &'static str> {
+        let (signed, signature) = token.rsplit_once('.').ok_or(MALFORMED)?;
+        let (header, payload) = signed.split_once('.').ok_or(MALFORMED)?;
+        self.check_signature(&decode_json(header)?, signed, &decode(signature).ok_or(MALFORMED)?)?;
+        decode_json(payload)
+    }
+
+    /// Another audience could pass on a token that was issued to it. So a token with several must say that it was issued
+    /// to this client (`azp`), as Zitadel's do. If it does not say, an admin must have listed the others.
+    fn check_further_audiences(&self, claims: &Value) -> Result<(), String> {
+        let client_id = self.settings.client_id.as_str();
+        let audiences = claims["aud"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let further: Vec<&str> = audiences.filter(|audience| *audience != client_id).collect();
+        if further.is_empty() || claims["azp"] == client_id {
+            return Ok(());
+        }
+        if !claims["azp"].is_null() {
+            return Err("the ID token was issued to another client".to_owned());
+        }
+
+        let listed: Vec<&str> = self.settings.audiences.as_deref().unwrap_or_default().split(' ').collect();
+        match further.iter().find(|audience| !listed.contains(audience)) {
+            Some(audience) => Err(format!(
+                "`{audience}` is not a trusted audience: an admin can add it to the further audiences of single sign-on"
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Verification with a key fails for an algorithm of another key type, and for `none`.

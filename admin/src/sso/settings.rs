@@ -36,7 +36,7 @@ pub struct SsoSettings {
         help = "A file that holds the client secret, or @- for standard input"
     )]
     pub client_secret: Option<String>,
-    /// The claim of the ID token that decides the role at each login; without it, admins set roles
+    /// The claim that decides the role at each login; without it, admins set roles
     #[arg(long, value_name = "NAME")]
     pub role_claim: Option<String>,
     /// The claim's value for admins, if not `admin`
@@ -48,6 +48,12 @@ pub struct SsoSettings {
     /// The claim's value for viewers, if not `viewer`
     #[arg(long, value_name = "TEXT")]
     pub viewer_value: Option<String>,
+    /// Scopes to ask for besides openid, email and profile, separated by spaces [default: groups, for that role claim]
+    #[arg(long, value_name = "NAMES")]
+    pub scopes: Option<String>,
+    /// Audiences that an ID token may name besides the client ID, separated by spaces; not needed if its azp is that ID
+    #[arg(long, value_name = "IDS")]
+    pub audiences: Option<String>,
     /// Add everybody who has a role at their first login, for all customers
     #[arg(long)]
     #[serde(default)]
@@ -70,6 +76,13 @@ fn checked_field(field: &str, label: &str, text: Option<&str>) -> Result<Option<
     Ok((!text.is_empty()).then(|| text.to_owned()))
 }
 
+/// Checks a list whose items are separated by spaces or commas, and returns it with single spaces. `None` if it is empty.
+fn checked_list(field: &str, text: Option<&str>) -> Result<Option<String>, ActionError> {
+    let text = checked_field(field, &format!("list of {field}"), text)?.unwrap_or_default();
+    let items: Vec<&str> = text.split([' ', ',']).filter(|item| !item.is_empty()).collect();
+    Ok((!items.is_empty()).then(|| items.join(" ")))
+}
+
 impl SsoSettings {
     pub(super) fn is_google(&self) -> bool {
         self.issuer == GOOGLE_ISSUER
@@ -77,6 +90,11 @@ impl SsoSettings {
 
     pub(super) fn is_entra(&self) -> bool {
         self.issuer.starts_with(ENTRA_PREFIX)
+    }
+
+    /// The role claim's name or path. Keycloak writes a dot within a path segment as `\.`.
+    pub(super) fn role_path(&self) -> Option<String> {
+        self.role_claim.as_ref().map(|name| name.replace("\\.", "."))
     }
 
     /// Each role with the claim's value for it, the highest first.
@@ -106,8 +124,16 @@ impl SsoSettings {
                 self.operator_value.as_deref(),
             )?,
             viewer_value: checked_field("viewer_value", "value for viewers", self.viewer_value.as_deref())?,
+            scopes: checked_list("scopes", self.scopes.as_deref())?,
+            audiences: checked_list("audiences", self.audiences.as_deref())?,
             add_users: self.add_users,
         };
+
+        // RFC 6749 section 3.3.
+        if settings.scopes.as_ref().is_some_and(|scopes| !scopes.is_ascii() || scopes.contains(['"', '\\'])) {
+            let why = "a scope is one word of ASCII without quotes or backslashes, such as groups";
+            return Err(ActionError::invalid_field("scopes", why));
+        }
 
         if !Url::parse(&issuer).is_ok_and(|url| url.has_host()) || issuer.contains(['@', '?', '#']) {
             let why = format!("the issuer URL is written like {GOOGLE_ISSUER}");

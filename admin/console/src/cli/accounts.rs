@@ -108,7 +108,7 @@ pub(super) enum UserCommand {
 #[derive(Debug, Subcommand)]
 pub(super) enum SsoCommand {
     /// Set the OpenID Connect provider
-    Set(SsoSettings),
+    Set(Box<SsoSettings>),
     /// Print the settings as JSON, without the client secret
     Show,
     /// Turn single sign-on off, and log its users out
@@ -302,7 +302,7 @@ pub(super) async fn run_sso(store: &AdminStore, command: &SsoCommand) -> anyhow:
         SsoCommand::Set(settings) => {
             let client_secret =
                 delivery::read_secret_option("client-secret", settings.client_secret.as_deref())?;
-            set_provider(store, &SsoSettings { client_secret, ..settings.clone() }).await?;
+            set_provider(store, &SsoSettings { client_secret, ..SsoSettings::clone(settings) }).await?;
 
             let url = store.console_url().await?;
             print_line(

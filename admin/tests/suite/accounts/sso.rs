@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::routing::{get, post};
 use axum::{Form, Json, Router};
 use data_encoding::BASE64URL_NOPAD;
@@ -39,8 +39,20 @@ async fn exchange(Form(form): Form<HashMap<String, String>>) -> (StatusCode, Jso
     }
     (
         StatusCode::OK,
-        Json(json!({ "access_token": "unused", "token_type": "Bearer", "id_token": form["code"] })),
+        Json(json!({ "access_token": form["code"], "token_type": "Bearer", "id_token": form["code"] })),
     )
+}
+
+/// The UserInfo endpoint. It returns the access token's claim `test_user_info`, or else its subject.
+async fn user_info(headers: HeaderMap) -> (StatusCode, Json<Value>) {
+    let payload = headers["authorization"].to_str().unwrap().split('.').nth(1).unwrap();
+    let claims: Value = serde_json::from_slice(&BASE64URL_NOPAD.decode(payload.as_bytes()).unwrap()).unwrap();
+
+    match &claims["test_user_info"] {
+        Value::Null => (StatusCode::OK, Json(json!({ "sub": claims["sub"] }))),
+        Value::String(_) => (StatusCode::SERVICE_UNAVAILABLE, Json(json!({}))),
+        info => (StatusCode::OK, Json(info.clone())),
+    }
 }
 
 /// A provider, and a Web Admin whose only user is the admin Ann.
@@ -62,6 +74,7 @@ impl SsoWorld {
             "issuer": issuer, "authorization_endpoint": format!("{issuer}/authorize"), "token_endpoint": format!("{issuer}/token"),
             "jwks_uri": format!("{issuer}/keys"), "response_types_supported": ["code"], "subject_types_supported": ["public"],
             "id_token_signing_alg_values_supported": ["ES256"], "token_endpoint_auth_methods_supported": ["client_secret_post"],
+            "userinfo_endpoint": format!("{issuer}/userinfo"), "scopes_supported": ["openid", "email", "profile", "groups"],
         });
         let public_key = key.public_key().as_ref();
         let x = BASE64URL_NOPAD.encode(&public_key[1..33]);
@@ -71,6 +84,7 @@ impl SsoWorld {
             .route("/other/.well-known/openid-configuration", get(Json(discovery)))
             .route("/large/.well-known/openid-configuration", get(" ".repeat(1 << 20)))
             .route("/keys", get(Json(json!({ "keys": [{ "kty": "EC", "crv": "P-256", "x": x, "y": y }] }))))
+            .route("/userinfo", get(user_info))
             .route("/token", post(exchange));
         tokio::spawn(async move { axum::serve(listener, provider).await });
 
@@ -379,5 +393,68 @@ async fn token_is_suspended_when_its_sso_owner_has_not_logged_in_for_30_days() {
 
     world.log_in(claims).await.unwrap();
     bobs.expect(200, "GET /api/v1/sites", "").await;
+    world.admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn further_audience_is_accepted_if_the_token_was_issued_to_quire_or_an_admin_lists_it() {
+    let world = SsoWorld::new(json!({ "role_claim": "roles", "add_users": true })).await;
+    let claims = |audiences: &[&str], party: Option<&str>| json!({ "sub": "1", "email": "bob@example.com", "roles": "viewer", "aud": audiences, "azp": party });
+
+    world.log_in(claims(&["project", "quire"], Some("quire"))).await.unwrap();
+    world.assert_refused(claims(&["project", "quire"], None), "further audiences").await;
+
+    let form = format!("issuer={}&client_id=quire&role_claim=roles&audiences=api,+project", world.issuer);
+    world.root.expect(303, "POST /sso", &form).await;
+    assert!(world.root.send("GET /sso", "").await.text.contains(r#"value="api project""#));
+
+    world.log_in(claims(&["project", "quire"], None)).await.unwrap();
+    world.assert_refused(claims(&["project", "quire"], Some("project")), "is not valid").await;
+    world.assert_refused(claims(&["project"], Some("quire")), "is not valid").await;
+    world.assert_refused(claims(&["other", "quire"], None), "is not valid").await;
+    world.admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn role_claim_groups_asks_for_its_scope_unless_an_admin_names_the_scopes() {
+    let world = SsoWorld::new(json!({})).await;
+    for (settings, expected) in [
+        (json!({ "role_claim": "roles" }), "openid email profile"),
+        (json!({ "role_claim": "groups" }), "openid email profile groups"),
+        (json!({ "role_claim": "groups", "scopes": "openid, urn:roles" }), "openid email profile urn:roles"),
+    ] {
+        world.configure(200, &settings).await;
+
+        let begun = world.anonymous.send("POST /login/sso", "").await;
+        let url =
+            reqwest::Url::parse(&begun.headers["refresh"].to_str().unwrap()["0; url=".len()..]).unwrap();
+        assert_eq!(url.query_pairs().find(|(name, _)| name == "scope").unwrap().1, expected);
+    }
+
+    assert!(world.configure(400, &json!({ "scopes": "grüppe" })).await.to_string().contains("scope"));
+    world.admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn claim_that_the_id_token_lacks_comes_from_user_info() {
+    let world = SsoWorld::new(json!({ "role_claim": "groups" })).await;
+    world.invite("bob@example.com").await;
+    let with_info = |info: Value| json!({ "sub": "1", "test_user_info": info });
+
+    let info = json!({ "sub": "1", "email": "bob@example.com", "email_verified": true, "groups": ["admin"] });
+    let other_address = json!({ "sub": "1", "email": "cy@example.com", "test_user_info": info });
+    world.invite("cy@example.com").await;
+    world.assert_refused(other_address, "not connected").await;
+    let bob = world.log_in(with_info(info.clone())).await.unwrap();
+
+    // Neither another user's answer nor a failure changes the role.
+    world.assert_refused(with_info(json!({ "sub": "2", "groups": ["viewer"] })), "UserInfo").await;
+    world.assert_refused(with_info(json!("fails")), "UserInfo").await;
+    assert_eq!(name_and_role(&bob).await, json!(["bob@example.com", "admin"]));
+
+    for info in [info, json!("fails")] {
+        world.log_in(json!({ "sub": "1", "groups": ["viewer"], "test_user_info": info })).await.unwrap();
+        assert_eq!(name_and_role(&bob).await, json!(["bob@example.com", "viewer"]));
+    }
     world.admin.stop().await;
 }

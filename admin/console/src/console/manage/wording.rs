@@ -158,6 +158,8 @@ fn sso_words(json: &str) -> String {
         ("admin_value", "admins"),
         ("operator_value", "operators"),
         ("viewer_value", "viewers"),
+        ("scopes", "scopes"),
+        ("audiences", "audiences"),
     ];
 
     let mut parts = Vec::new();
