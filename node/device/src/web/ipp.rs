@@ -4,11 +4,12 @@
 //! CUPS' marker attributes. CUPS-Get-Printers, which lists the node's own print queues, is here too.
 //!
 //! Sans-IO: [`attributes_request`] builds the only request that devices get, and [`read`] parses the
-//! response. `counters` has the page counters, which few devices report. The codec is the `ipp`
-//! crate's. Devices send values that make it reject the whole message or panic, so it gets only the wanted,
-//! well-formed attributes.
+//! response. `counters` has the page counters, which few devices report, and `reasons` the conditions.
+//! The codec is the `ipp` crate's. Devices send values that make it reject the whole message or panic, so it
+//! gets only the wanted, well-formed attributes.
 
 mod counters;
+mod reasons;
 
 use std::io::Cursor;
 
@@ -19,12 +20,13 @@ use ipp::prelude::{IppAttribute, IppRequestResponse, IppValue};
 use quire_proto::reading::{Condition, Reading, Status, Supply, SupplyKind, SupplyState, Via, percent};
 use quire_proto::shared::SharedStr;
 
+use self::reasons::condition;
 use super::ews::{brand_of_model, is_message};
 use crate::mib::vendor::{VENDORS, maker_name};
 use crate::mib::{supply, text};
 
 /// The attributes that are requested. The others are capabilities, which take 10 to 100 times as much space.
-const WANTED: [&str; 26] = [
+const WANTED: [&str; 27] = [
     "printer-make-and-model",
     "printer-device-id",
     "printer-serial-number",
@@ -51,6 +53,7 @@ const WANTED: [&str; 26] = [
     "color-supported",
     counters::IMPRESSIONS,
     counters::IMPRESSIONS_BY_COLOR,
+    counters::SHEETS,
 ];
 
 /// Markers of one device beyond this number are left out.
@@ -308,6 +311,8 @@ impl PrinterAttrs<'_> {
         self.read_markers(&mut reading);
         if reading.supplies.is_empty() {
             self.read_supplies(&mut reading);
+        } else {
+            self.fill_marker_levels(&mut reading);
         }
         apply_waste_reasons(&mut reading);
 
@@ -424,7 +429,25 @@ impl PrinterAttrs<'_> {
         }
     }
 
-    /// Reads printer-supply (PWG 5100.13 section 5.6.39), for devices without marker attributes.
+    /// Gives each marker without a level that of its row in printer-supply. The two lists may differ in their order.
+    fn fill_marker_levels(&self, reading: &mut Reading) {
+        let mut rows = Reading::default();
+        self.read_supplies(&mut rows);
+        let markers = reading.supplies.clone();
+
+        for (n, marker) in markers.iter().enumerate() {
+            let lacks_level = matches!(marker.state, SupplyState::Unknown | SupplyState::Some);
+            let row = matching_row(marker, &markers, &rows.supplies);
+            let Some(row) = row.filter(|row| lacks_level && row.percent.is_some()) else { continue };
+
+            let supply = &mut reading.supplies[n];
+            supply.percent = row.percent;
+            supply.state = row.state;
+            self.set_source(reading, &format!("supplies.{}.percent", marker.index), "printer-supply");
+        }
+    }
+
+    /// Reads printer-supply (PWG 5100.13 section 5.6.39).
     fn read_supplies(&self, reading: &mut Reading) {
         let names = self.texts("printer-supply-description");
         let mut without_capacity = Vec::new();
@@ -466,6 +489,17 @@ impl PrinterAttrs<'_> {
 
         supply::discard_zero_levels(reading, &without_capacity);
     }
+}
+
+/// The row with the marker's name, or else with its kind and colour, if each list has only one such supply.
+fn matching_row<'a>(marker: &Supply, markers: &[Supply], rows: &'a [Supply]) -> Option<&'a Supply> {
+    let only_match = |is_alike: &dyn Fn(&Supply) -> bool| {
+        let count = |supplies: &[Supply]| supplies.iter().filter(|supply| is_alike(supply)).count();
+        rows.iter().find(|row| is_alike(row)).filter(|_| count(markers) == 1 && count(rows) == 1)
+    };
+
+    only_match(&|other| other.name == marker.name && other.kind == marker.kind)
+        .or_else(|| only_match(&|other| other.kind == marker.kind && other.color == marker.color))
 }
 
 fn with_length_or_empty<T>(list: Vec<T>, length: usize) -> Vec<T> {
@@ -576,35 +610,6 @@ fn color_of(name: &str, hex: &str) -> Option<String> {
     };
 
     supply::color_word(name).or_else(by_code).or_else(by_hex).map(str::to_owned)
-}
-
-/// The condition for a state reason (RFC 8011 section 5.4.12): a keyword with the suffix `-report`, `-warning` or
-/// `-error`. One without a suffix is an error. Only an error stops the printer, so any other empty tray is one of
-/// several.
-fn condition(reason: &str) -> Option<Condition> {
-    let suffixes = ["-report", "-warning", "-error"];
-    let word = suffixes.iter().find_map(|suffix| reason.strip_suffix(suffix)).unwrap_or(reason);
-    let is_error = !reason.ends_with("-report") && !reason.ends_with("-warning");
-
-    Some(match word {
-        "media-low" => Condition::LowPaper,
-        "media-empty" | "media-needed" if is_error => Condition::NoPaper,
-        "media-empty" | "media-needed" => Condition::InputTrayEmpty,
-        "toner-low" | "marker-supply-low" => Condition::LowToner,
-        "toner-empty" | "marker-supply-empty" => Condition::NoToner,
-        "cover-open" | "door-open" | "interlock-open" => Condition::DoorOpen,
-        "media-jam" => Condition::Jammed,
-        "input-tray-missing" => Condition::InputTrayMissing,
-        "output-tray-missing" => Condition::OutputTrayMissing,
-        "marker-supply-missing" => Condition::MarkerSupplyMissing,
-        "output-area-almost-full" => Condition::OutputNearFull,
-        "output-area-full" => Condition::OutputFull,
-        "marker-waste-almost-full" => Condition::WasteNearFull,
-        "marker-waste-full" => Condition::WasteFull,
-        "opc-near-eol" => Condition::DrumNearEnd,
-        "opc-life-over" => Condition::DrumEnd,
-        _ => return None,
-    })
 }
 
 #[cfg(test)]

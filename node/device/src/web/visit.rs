@@ -141,7 +141,10 @@ impl<'a> WebVisit<'a> {
     /// What the next source is asked for; `None` if there is no reason to ask one.
     fn next_need(&mut self) -> Option<Need> {
         let reading = self.merged();
-        if lacks_essentials(&reading) {
+        // IPP's sheets are the last resort, because a page may count impressions.
+        let has_only_ipp_sheets = self.attributes.counters.unit.is_some()
+            && self.standard.counters.total.or(self.web.counters.total).is_none();
+        if lacks_essentials(&reading) || has_only_ipp_sheets {
             return Some(Need::Essentials);
         }
 

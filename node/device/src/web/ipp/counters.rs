@@ -1,4 +1,5 @@
-//! The page counters of IPP: printer-impressions-completed and its collection by colour (PWG 5100.22).
+//! The page counters of IPP: printer-impressions-completed and its collection by colour, or else the sheets
+//! (PWG 5100.22).
 
 use ipp::prelude::IppValue;
 use quire_proto::reading::Reading;
@@ -11,15 +12,19 @@ use crate::mib::color_split;
 
 pub(super) const IMPRESSIONS: &str = "printer-impressions-completed";
 pub(super) const IMPRESSIONS_BY_COLOR: &str = "printer-impressions-completed-col";
+pub(super) const SHEETS: &str = "printer-media-sheets-completed";
+
+/// Stands for a member whose value is no integer, such as `unknown` (RFC 8010 section 3.5.2).
+const UNKNOWN_COUNT: [u8; 4] = (-1_i32).to_be_bytes();
 
 /// The members of the collection. Each also exists with the suffix `-two-sided`.
 const KINDS: [&str; 4] = ["monochrome", "full-color", "highlight-color", "blank"];
 
-/// Appends the integers of the collection (RFC 8010 section 3.1.6) to `kept`, as attributes named `COLLECTION.MEMBER`.
+/// Appends the members of the collection (RFC 8010 section 3.1.6) to `kept`, as attributes named `COLLECTION.MEMBER`.
 /// Returns the bytes after the collection. A truncated collection appends nothing.
 pub(super) fn flatten_collection<'a>(mut rest: &'a [u8], kept: &mut Vec<u8>) -> Option<&'a [u8]> {
     let mut members = Vec::new();
-    let mut member = None;
+    let mut member: Option<&str> = None;
     let mut depth = 1_usize;
 
     while let Some((tag, after)) = rest.split_first() {
@@ -27,20 +32,22 @@ pub(super) fn flatten_collection<'a>(mut rest: &'a [u8], kept: &mut Vec<u8>) -> 
         let Some((value, after)) = value else { break };
         rest = after;
 
-        match (*tag, member.take()) {
-            (BEGIN_COLLECTION, _) => depth += 1,
-            (END_COLLECTION, _) if depth == 1 => {
+        if let Some(member) = member.take() {
+            let name = format!("{IMPRESSIONS_BY_COLOR}.{member}");
+            let count = if *tag == INTEGER && value.len() == 4 { value } else { &UNKNOWN_COUNT };
+            push_attribute(&mut members, INTEGER, name.as_bytes(), count)?;
+        }
+
+        match *tag {
+            BEGIN_COLLECTION => depth += 1,
+            END_COLLECTION if depth == 1 => {
                 kept.append(&mut members);
                 return Some(rest);
             }
-            (END_COLLECTION, _) => depth -= 1,
-            (MEMBER_NAME, _) if depth == 1 => {
+            END_COLLECTION => depth -= 1,
+            MEMBER_NAME if depth == 1 => {
                 let is_known = |name: &&str| KINDS.contains(&name.strip_suffix("-two-sided").unwrap_or(name));
                 member = std::str::from_utf8(value).ok().filter(is_known);
-            }
-            (INTEGER, Some(member)) if value.len() == 4 => {
-                let name = format!("{IMPRESSIONS_BY_COLOR}.{member}");
-                push_attribute(&mut members, INTEGER, name.as_bytes(), value)?;
             }
             _ => {}
         }
@@ -54,16 +61,27 @@ impl PrinterAttrs<'_> {
         self.integers(name).first().and_then(|count| u64::try_from(*count).ok())
     }
 
-    /// The sum of the members that exist, for each of `kinds` with each of `suffixes`. `None` if one of them exceeds
-    /// the total.
-    fn sum_members(&self, kinds: &[&str], suffixes: &[&str]) -> Option<u64> {
+    /// The counts of the members that exist, for each of `kinds` with each of `suffixes`. `None` for one that is unknown.
+    fn members(&self, kinds: &[&str], suffixes: &[&str]) -> Vec<Option<u64>> {
         let names = kinds.iter().flat_map(|kind| {
             suffixes.iter().map(move |suffix| format!("{IMPRESSIONS_BY_COLOR}.{kind}{suffix}"))
         });
-        let counts: Vec<u64> = names.filter_map(|name| self.count(&name)).collect();
+        names.filter(|name| self.printer.get(name).is_some()).map(|name| self.count(&name)).collect()
+    }
+
+    /// The sum of those members. `None` if one of them is unknown, or exceeds the total.
+    fn sum_members(&self, kinds: &[&str], suffixes: &[&str]) -> Option<u64> {
+        let counts: Vec<u64> = self.members(kinds, suffixes).into_iter().collect::<Option<_>>()?;
 
         let largest = *counts.iter().max()?;
         self.count(IMPRESSIONS).is_none_or(|total| largest <= total).then(|| counts.iter().sum())
+    }
+
+    fn read_sheets(&self, reading: &mut Reading) {
+        let Some(sheets) = self.count(SHEETS) else { return };
+        reading.counters.total = Some(sheets);
+        reading.counters.unit = Some("sheets".to_owned());
+        self.set_source(reading, "counters.total", SHEETS);
     }
 
     pub(super) fn read_counters(&self, reading: &mut Reading) {
@@ -72,6 +90,10 @@ impl PrinterAttrs<'_> {
         }
 
         let total = self.count(IMPRESSIONS);
+        if total.is_none() && self.members(&KINDS, &["", "-two-sided"]).iter().all(Option::is_none) {
+            return self.read_sheets(reading);
+        }
+
         // The two-sided members are added to the others, unless those alone add up to the total.
         let includes_two_sided = total.is_some() && self.sum_members(&KINDS, &[""]) == total;
         let suffixes: &[&str] = if includes_two_sided { &[""] } else { &["", "-two-sided"] };

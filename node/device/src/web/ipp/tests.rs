@@ -314,3 +314,113 @@ fn ipp_value_that_is_no_count_leaves_the_others() {
     let members = [("monochrome", 70), ("full-color", 30), ("blank", i32::MAX)];
     assert_eq!(counters_of(Some(100), &members), [Some(100), Some(70), Some(30), None]);
 }
+
+#[test]
+fn ipp_collection_with_an_unknown_member_gives_no_sum_of_the_others() {
+    let counters = |member: &str, tag: u8, value: &[u8]| {
+        let attributes = [
+            MODEL,
+            (BEGIN_COLLECTION, "printer-impressions-completed-col", b""),
+            (MEMBER_NAME, "", b"monochrome"),
+            (INTEGER, "", &[0, 0, 3, 232]),
+            (MEMBER_NAME, "", b"highlight-color"),
+            (INTEGER, "", &[0, 0, 0, 7]),
+            (MEMBER_NAME, "", member.as_bytes()),
+            (tag, "", value),
+            (END_COLLECTION, "", b""),
+            (INTEGER, "printer-media-sheets-completed", &[0, 0, 3, 0]),
+        ];
+        let reading = read(&response(0, &attributes), "ipp:/x").unwrap();
+        let counters = crate::merge(Reading::default(), Reading::default(), reading).counters;
+        [counters.total, counters.mono, counters.color]
+    };
+
+    // `unknown`, `no-value`, a negative count, and a text.
+    for (tag, value) in [(0x12, &b""[..]), (0x13, b""), (INTEGER, &[255, 255, 255, 254]), (TEXT, b"5000")] {
+        assert_eq!(counters("full-color", tag, value), [None, Some(1000), None], "{tag}");
+        assert_eq!(counters("monochrome-two-sided", tag, value), [None, None, Some(7)], "{tag}");
+    }
+}
+
+#[test]
+fn ipp_printer_supply_fills_the_levels_that_markers_lack() {
+    let attributes = [
+        MODEL,
+        (NAME, "marker-names", b"Black"),
+        (NAME, "", b"Cyan"),
+        (NAME, "", b"Yellow"),
+        (KEYWORD, "marker-types", b"toner"),
+        (KEYWORD, "", b"toner"),
+        (KEYWORD, "", b"toner"),
+        (INTEGER, "marker-levels", &[255, 255, 255, 254]),
+        (INTEGER, "", &[0, 0, 0, 70]),
+        (INTEGER, "", &[255, 255, 255, 254]),
+        (OCTET_STRING, "printer-supply", b"type=toner;maxcapacity=100;level=60;colorantname=cyan;"),
+        (OCTET_STRING, "", b"type=toner;maxcapacity=100;level=40;colorantname=black;"),
+    ];
+
+    let reading = read(&response(0, &attributes), "ipp:/x").unwrap();
+
+    let percents: Vec<_> = reading.supplies.iter().map(|supply| supply.percent).collect();
+    assert_eq!(percents, [Some(40), Some(70), None]);
+    assert_eq!(reading.supplies[0].state, SupplyState::Ok);
+    assert_eq!(reading.sources["supplies.1.percent"], "ipp:/x#printer-supply");
+}
+
+#[test]
+fn ipp_reasons_of_the_printer_mibs_alerts_yield_conditions() {
+    for (reason, expected) in [
+        ("marker-toner-empty-error", Some(Condition::NoToner)),
+        ("marker-ink-almost-empty-warning", Some(Condition::LowToner)),
+        ("marker-toner-cartridge-missing", Some(Condition::MarkerSupplyMissing)),
+        ("marker-waste-toner-receptacle-almost-full-report", Some(Condition::WasteNearFull)),
+        ("marker-waste-ink-receptacle-full-error", Some(Condition::WasteFull)),
+        ("marker-opc-life-over-error", Some(Condition::DrumEnd)),
+        ("input-media-supply-empty-error", Some(Condition::NoPaper)),
+        ("input-media-supply-empty-warning", Some(Condition::InputTrayEmpty)),
+        ("output-media-tray-full-error", Some(Condition::OutputFull)),
+        ("stapler-jam-error", Some(Condition::Jammed)),
+        ("stacker-cover-open-warning", Some(Condition::DoorOpen)),
+        ("marker-fuser-over-temperature-error", Some(Condition::ServiceRequested)),
+        ("marker-fuser-under-temperature-report", None),
+        ("stapler-cover-closed-report", None),
+    ] {
+        assert_eq!(condition(reason), expected, "{reason}");
+    }
+}
+
+const SHEETS: (u8, &str, &[u8]) = (INTEGER, "printer-media-sheets-completed", &[0, 0, 0, 60]);
+
+#[test]
+fn ipp_sheets_are_the_total_of_a_printer_without_impressions() {
+    let request = attributes_request("ipp://127.0.0.1:631/ipp/print").unwrap();
+    assert!(String::from_utf8_lossy(&request).contains(SHEETS.1));
+
+    let reading = read(&response(0, &[MODEL, SHEETS]), "ipp:/x").unwrap();
+    assert_eq!((reading.counters.total, reading.counters.unit.as_deref()), (Some(60), Some("sheets")));
+    assert_eq!(reading.sources["counters.total"], "ipp:/x#printer-media-sheets-completed");
+
+    let impressions = (INTEGER, "printer-impressions-completed", &[0, 0, 0, 90][..]);
+    let counters = read(&response(0, &[MODEL, SHEETS, impressions]), "ipp:/x").unwrap().counters;
+    assert_eq!((counters.total, counters.unit), (Some(90), None));
+}
+
+#[tokio::test]
+async fn impressions_of_a_web_page_take_precedence_over_ipp_sheets() {
+    use axum::response::IntoResponse as _;
+
+    let serial = (TEXT, "printer-serial-number", &b"CNDCJ9P3Q1"[..]);
+    let toner = (OCTET_STRING, "printer-supply", &b"type=toner;maxcapacity=100;level=40;"[..]);
+    let attributes = response(0, &[MODEL, serial, toner, SHEETS]);
+    let page = "<ProductUsageDyn><PrinterSubunit><TotalImpressions>90</TotalImpressions></PrinterSubunit></ProductUsageDyn>";
+    let port = crate::web::http::tests::serve(move |request| match request.uri().path() {
+        "/ipp/print" => attributes.clone().into_response(),
+        "/DevMgmt/ProductUsageDyn.xml" => page.into_response(),
+        _ => axum::http::StatusCode::NOT_FOUND.into_response(),
+    })
+    .await;
+
+    let options = crate::web::WebReadOptions { ports: vec![port], ipp: true, ..Default::default() };
+    let counters = crate::web::read_without_snmp([127, 0, 0, 1].into(), &options).await.0.unwrap().counters;
+    assert_eq!((counters.total, counters.unit), (Some(90), None));
+}
