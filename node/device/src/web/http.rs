@@ -6,8 +6,9 @@
 //!
 //! Invariant: a session is confined. Every URL, redirects included, passes one check (this address, a
 //! permitted port), and the only requests are GET and IPP's Get-Printer-Attributes. A login is offered once.
-//! Scripts and the browser use this client, too; there is no second one. `tls` describes how the login is
-//! protected, `repeat` sends a dropped request again, and `client` sets up the HTTP library and interprets its errors.
+//! Scripts and the browser use this client, too; there is no second one. `upgrade` moves the login to TLS, and `tls`
+//! describes how it is protected there. `repeat` sends a dropped request again, and `client` sets up the HTTP library and
+//! interprets its errors.
 
 mod charset;
 mod client;
@@ -17,6 +18,7 @@ mod hello;
 mod ports;
 mod repeat;
 mod tls;
+mod upgrade;
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -35,6 +37,7 @@ use super::{RequestLog, RequestPacer};
 use client::classify_error;
 use digest::AuthChallenge;
 use repeat::Unanswered;
+use upgrade::TlsUpgrade;
 
 /// Size limit of one page. The largest captured page has 120 KB.
 const MAX_PAGE_BYTES: usize = 1024 * 1024;
@@ -186,6 +189,7 @@ pub struct HttpSession {
     cookies: Vec<(String, String)>,
     login: LoginState,
     login_withheld: bool,
+    upgrade: TlsUpgrade,
     requests_left: u32,
     bytes_left: usize,
     /// Size limit of one page.
@@ -233,6 +237,7 @@ impl HttpSession {
             cookies: Vec::new(),
             login: LoginState::Untried,
             login_withheld: false,
+            upgrade: TlsUpgrade::Untried,
             requests_left: MAX_REQUESTS,
             bytes_left: MAX_SESSION_BYTES,
             max_page_bytes: MAX_PAGE_BYTES,
@@ -262,7 +267,7 @@ impl HttpSession {
 
     /// Why a TLS handshake of this session failed, and what to change at the device.
     pub(super) fn tls_problem(&self) -> Option<String> {
-        self.tls_problem.clone()
+        self.upgrade.problem().or_else(|| self.tls_problem.clone())
     }
 
     /// True once the device has given an HTTP response.
@@ -399,6 +404,7 @@ impl HttpSession {
         let mut url = self.url(origin, path)?;
         for _ in 0..=MAX_REDIRECTS {
             let response = self.send_with_repeat(&url, request).await?;
+            url = self.upgrade.apply(&url);
             if response.status.is_success() {
                 self.remember_origin(&url);
             }
@@ -413,8 +419,8 @@ impl HttpSession {
         Err(WebError::LimitExceeded)
     }
 
-    /// Sends a request, and repeats it with the login if the response is 401.
-    async fn send_with_login(&mut self, url: &Url, request: &Request<'_>) -> Result<RawResponse, WebError> {
+    /// Sends a request to exactly this URL, and repeats it with the login if the response is 401.
+    async fn answer_challenge(&mut self, url: &Url, request: &Request<'_>) -> Result<RawResponse, WebError> {
         let authorization = self.authorize(url, request);
         let has_sent_login = authorization.is_some();
         let response = self.send_once(url, request, authorization).await?;
@@ -429,6 +435,12 @@ impl HttpSession {
             return Err(WebError::WantsLogin);
         }
         let challenge = digest::challenge(&response.headers).ok_or(WebError::WantsLogin)?;
+
+        if !self.is_https(url)
+            && let Some(port) = self.find_tls_port(url).await
+        {
+            return Box::pin(self.send_upgraded(url, port, request)).await;
+        }
 
         self.require_certificate(url)?;
         if !self.may_send_login(url) {
@@ -454,10 +466,14 @@ impl HttpSession {
 
     /// Whether the login may be sent to `url`. If the device has ever presented a certificate, the login is sent only
     /// over TLS with that certificate, verified on each connection. Otherwise an impostor at its address could just
-    /// omit TLS.
+    /// omit TLS. Without a certificate, it is sent in clear only once no port was found to speak TLS.
     fn may_send_login(&self, url: &Url) -> bool {
         let has_certificate = self.access.pin.or(self.new_cert.get()).is_some();
-        !has_certificate || (self.required_cert.is_some() && self.is_https(url))
+        if self.is_https(url) {
+            !has_certificate || self.required_cert.is_some()
+        } else {
+            !has_certificate && self.upgrade == TlsUpgrade::Unavailable
+        }
     }
 
     /// From now on, completes TLS handshakes only with a server that has the device's certificate. Does nothing if a
@@ -701,5 +717,7 @@ fn schemes(port: u16, has_spoken_only_tls: bool) -> Vec<bool> {
     }
 }
 
+#[cfg(test)]
+mod login_tests;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -10,7 +10,7 @@
 //! responses to others. The device then ignores those pages, and has not just stopped answering. It is
 //! also used if both attempts got responses, ran out of time, and found the same values.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -68,6 +68,8 @@ struct LogState {
     expected_servers: BTreeSet<WebServer>,
     /// The ports that have not responded since a request to them was repeated.
     repeated_ports: BTreeSet<u16>,
+    /// The ports that were probed for a login, and whether they speak TLS.
+    tls_probes: BTreeMap<u16, bool>,
     gap: Duration,
     last_response: Option<Instant>,
     extra_time: Duration,
@@ -148,6 +150,17 @@ impl RequestLog {
             state.servers.contains(&server) || state.expected_servers.contains(&server)
         };
         speaks(true) && !speaks(false)
+    }
+
+    /// Whether this port speaks TLS, if this read has shown that.
+    pub(super) fn probed_tls(&self, port: u16) -> Option<bool> {
+        let state = self.lock();
+        let has_responded = state.servers.contains(&WebServer { is_secure: true, port });
+        if has_responded { Some(true) } else { state.tls_probes.get(&port).copied() }
+    }
+
+    pub(super) fn record_tls_probe(&self, port: u16, speaks_tls: bool) {
+        self.lock().tls_probes.insert(port, speaks_tls);
     }
 
     /// Records a miss by its URL or path.

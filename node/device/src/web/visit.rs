@@ -310,10 +310,14 @@ impl<'a> WebVisit<'a> {
 
     /// Remembers that a source has no data, if the device has answered it since the log had the counts `before`.
     fn record_empty(&mut self, port: u16, source: WebSource, before: RequestCounts) {
-        // A withheld login is sent as soon as the operator clears the pinned certificate.
-        if self.log.has_answered_all_since(before) && !self.findings.login_withheld {
+        if self.log.has_answered_all_since(before) && !self.may_withhold_login() {
             self.memory.record_empty(port, source);
         }
+    }
+
+    /// A withheld login is sent as soon as the operator clears the pinned certificate, or mends the device's TLS.
+    fn may_withhold_login(&self) -> bool {
+        self.findings.login_withheld || self.options.login.is_some() && self.findings.tls_problem.is_some()
     }
 
     /// Fetches those pages of a family that exist. An error means that no other family needs to be tried on this port.
@@ -371,7 +375,7 @@ impl<'a> WebVisit<'a> {
             }
         }
 
-        fetched.is_whole = self.log.has_answered_all_since(at_start) && !self.findings.login_withheld;
+        fetched.is_whole = self.log.has_answered_all_since(at_start) && !self.may_withhold_login();
         Ok(fetched)
     }
 
@@ -413,7 +417,10 @@ impl<'a> WebVisit<'a> {
         if !is_printer_port {
             options.login = None;
         }
-        let mut session = open_session(self.ip, &options, &[port], port).ok()?;
+        // The login may move to one of the web ports, for its TLS.
+        let web_ports = options.ports.iter().copied().filter(|_| options.login.is_some());
+        let ports: Vec<u16> = [port].into_iter().chain(web_ports).collect();
+        let mut session = open_session(self.ip, &options, &ports, port).ok()?;
 
         for path in IPP_PATHS.into_iter().filter(|path| is_printer_port || *path != "/") {
             let source = WebSource::Ipp(path);

@@ -12,8 +12,8 @@ use super::{Fingerprint, WebError, is_secure, tls};
 use crate::web::connections;
 
 /// Timeout of one response. A sleeping LaserJet needs 2 to 5 seconds to wake.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Builds a client that accepts any certificate, or only `required_cert` if that is set.
 pub(super) fn build(

@@ -9,11 +9,13 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+use super::client::{CONNECT_TIMEOUT, RESPONSE_TIMEOUT};
 use crate::web::{RequestPacer, connections};
 
 const TLS_1_0: u16 = 0x0301;
 const TLS_1_2: u16 = 0x0303;
 
+const ALERT_RECORD: u8 = 21;
 const HANDSHAKE_RECORD: u8 = 22;
 const CLIENT_HELLO: u8 = 1;
 const SERVER_HELLO: u8 = 2;
@@ -81,6 +83,32 @@ pub(super) async fn probe(peer: SocketAddr, pacer: Option<&dyn RequestPacer>) ->
         }
     }
     None
+}
+
+/// Whether a server answers a hello with any TLS record. The offers go on only while it hangs up without a word, as an
+/// old server does, and one that is waking.
+pub(super) async fn speaks_tls(peer: SocketAddr, pacer: Option<&dyn RequestPacer>) -> bool {
+    for (version, suites) in OFFERS {
+        if let Some(pacer) = pacer {
+            pacer.wait().await;
+        }
+
+        connections::count_attempt();
+        let Ok(Ok(mut stream)) = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(peer)).await else {
+            return false;
+        };
+
+        let first_bytes = async {
+            stream.write_all(&client_hello(version, suites)).await?;
+            stream.read_u16().await.map(u16::to_be_bytes)
+        };
+        match tokio::time::timeout(RESPONSE_TIMEOUT, first_bytes).await {
+            Ok(Ok(bytes)) => return matches!(bytes, [ALERT_RECORD | HANDSHAKE_RECORD, 3]),
+            Ok(Err(_)) => {}
+            Err(_) => return false,
+        }
+    }
+    false
 }
 
 /// Prefixes `body` with its length, which takes `width` bytes.

@@ -174,7 +174,7 @@ async fn device_web_login_is_not_sent_again_after_a_refusal() {
 }
 
 /// A TLS acceptor with a new certificate, and that certificate's fingerprint.
-fn new_acceptor() -> (TlsAcceptor, Fingerprint) {
+pub(super) fn new_acceptor() -> (TlsAcceptor, Fingerprint) {
     let certified = rcgen::generate_simple_self_signed(vec!["printer".to_owned()]).unwrap();
     let digest = ring::digest::digest(&ring::digest::SHA256, certified.cert.der());
     let fingerprint = Fingerprint(digest.as_ref().try_into().unwrap());
