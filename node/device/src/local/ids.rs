@@ -27,6 +27,8 @@ pub(super) struct LocalPrinterId {
     pub(super) serial: Option<String>,
     /// Where these values were found, for `Reading::sources`.
     pub(super) source: String,
+    /// Whether its USB descriptors offer IPP over USB; `None` if they cannot be read.
+    pub(super) offers_ipp: Option<bool>,
     usb: Option<UsbStrings>,
 }
 
@@ -46,7 +48,7 @@ impl LocalPrinterId {
             model: field(&["MDL", "MODEL"]),
             serial: ipp::serial_in(id),
             source,
-            usb: None,
+            ..LocalPrinterId::default()
         }
     }
 
@@ -144,10 +146,32 @@ fn from_interface(bus: &Path, name: &str) -> Option<LocalPrinterId> {
         serial: ieee1284.serial.or_else(|| parse_serial(maker.as_deref(), &usb.serial)),
         maker,
         source: ieee1284.source,
+        offers_ipp: offers_ipp(&bus.join(device)),
         usb: Some(usb),
     };
 
     id.model.is_some().then_some(id)
+}
+
+/// Whether a device has an interface for IPP over USB. That is often an alternate setting, which only the raw
+/// descriptors show (USB 2.0 section 9.6.5).
+fn offers_ipp(device: &Path) -> Option<bool> {
+    const INTERFACE: u8 = 4;
+    /// Class, subclass and protocol: the standard's, and those of some HP models.
+    const IPP_INTERFACES: [[u8; 3]; 2] = [[7, 1, 4], [255, 9, 1]];
+
+    let descriptors = std::fs::read(device.join("descriptors")).ok()?;
+    let mut rest = descriptors.as_slice();
+    while let Some(&length) = rest.first() {
+        let (descriptor, after) = rest.split_at_checked(usize::from(length)).filter(|_| length > 0)?;
+        if let [_, INTERFACE, _, _, _, class, subclass, protocol, ..] = *descriptor
+            && IPP_INTERFACES.contains(&[class, subclass, protocol])
+        {
+            return Some(true);
+        }
+        rest = after;
+    }
+    Some(false)
 }
 
 /// Decodes a bare serial number as if it were part of the maker's IEEE 1284 id.
@@ -155,9 +179,9 @@ fn parse_serial(maker: Option<&str>, serial: &str) -> Option<String> {
     ipp::serial_in(&format!("MFG:{};SN:{serial}", maker.unwrap_or_default()))
 }
 
-/// The port on which ipp-usb serves an attached printer. Printers that it served earlier may have used the same port.
-pub(super) fn ipp_usb_port(folder: &Path, id: &LocalPrinterId) -> Option<u16> {
-    let usb = id.usb.as_ref()?;
+/// The ports that ipp-usb has recorded for an attached printer. It may have given them to other printers since.
+pub(super) fn ipp_usb_ports(folder: &Path, id: &LocalPrinterId) -> Vec<u16> {
+    let Some(usb) = id.usb.as_ref().filter(|_| id.offers_ipp != Some(false)) else { return Vec::new() };
 
     // A state file's name has the vendor id, the serial number and the product, sometimes with more in between.
     let sanitize = |text: &str| text.replace(|c: char| !(c.is_ascii_alphanumeric() || c == '_'), "-");
@@ -175,7 +199,7 @@ pub(super) fn ipp_usb_port(folder: &Path, id: &LocalPrinterId) -> Option<u16> {
         ports.next()?.trim().parse::<u16>().ok().filter(|port| *port >= 1024)
     };
 
-    sorted_names(folder).into_iter().filter(is_state_of_printer).find_map(read_port)
+    sorted_names(folder).into_iter().filter(is_state_of_printer).filter_map(read_port).collect()
 }
 
 /// The printer that a queue's device URI names, or `None` if the queue prints to a network, a file or a program.
@@ -192,7 +216,13 @@ pub(super) fn from_device_uri(uri: &str) -> Option<LocalPrinterId> {
     let id = |maker: Option<&String>, model: Option<String>| {
         // CUPS copies the serial number from the IEEE 1284 id.
         let serial = serial.as_deref().and_then(|serial| parse_serial(maker.map(String::as_str), serial));
-        Some(LocalPrinterId { maker: maker.cloned(), model, serial, source: source.clone(), usb: None })
+        Some(LocalPrinterId {
+            maker: maker.cloned(),
+            model,
+            serial,
+            source: source.clone(),
+            ..LocalPrinterId::default()
+        })
     };
 
     match (scheme, segments.as_slice()) {

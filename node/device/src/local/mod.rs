@@ -7,18 +7,14 @@
 
 mod cups;
 mod ids;
+mod ipp_usb;
 mod spooler;
 
-use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
-use quire_proto::reading::{Reading, Via};
+use quire_proto::reading::Reading;
 
-use crate::has_gaps;
 use crate::merge;
-use crate::web::http::{HttpAccess, HttpSession};
-use crate::web::ipp;
-use crate::web::{self, WebReadOptions};
 
 /// Maximum number of printers attached to one node. A machine with more uses a print server.
 const MAX_PRINTERS: usize = 64;
@@ -65,21 +61,18 @@ pub async fn find(sources: &LocalSources) -> Vec<LocalPrinter> {
     }
 
     let queues = cups::queues(sources).await;
-    let mut attached = Vec::new();
-    for id in ids::kernel_printers(&sources.root).into_iter().take(MAX_PRINTERS) {
-        let from_kernel = id.reading();
-        let from_printer = match ids::ipp_usb_port(&sources.ipp_usb, &id) {
-            Some(port) => read_over_ipp_usb(port).await,
-            None => None,
-        };
-        let reading = match from_printer {
-            Some(from_printer) => merge_kernel_id(from_printer, from_kernel),
-            None => from_kernel,
-        };
-        attached.push(LocalPrinter { key: id.source, reading });
-    }
+    let mut ids = ids::kernel_printers(&sources.root);
+    ids.truncate(MAX_PRINTERS);
+    let from_printers = ipp_usb::read_all(&sources.ipp_usb, &ids).await;
 
-    merge_queues(attached, queues)
+    let attached = ids.into_iter().zip(from_printers).map(|(id, from_printer)| {
+        let reading = match from_printer {
+            Some(from_printer) => merge_kernel_id(from_printer, id.reading()),
+            None => id.reading(),
+        };
+        LocalPrinter { key: id.source, reading }
+    });
+    merge_queues(attached.collect(), queues)
 }
 
 /// Merges what a printer reports through ipp-usb with what the kernel reports about it. The kernel's serial
@@ -91,22 +84,6 @@ fn merge_kernel_id(mut from_printer: Reading, from_kernel: Reading) -> Reading {
         from_printer.sources.extend(source.map(|source| ("serial".to_owned(), source.clone())));
     }
     merge(from_printer, from_kernel, Reading::default())
-}
-
-/// Reads the printer behind an ipp-usb port, which forwards to the printer's own web server over USB.
-async fn read_over_ipp_usb(port: u16) -> Option<Reading> {
-    let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    let access = HttpAccess { ip, ports: vec![port], login: None, pin: None };
-    let bytes = HttpSession::new(access, port).ok()?.get_printer_attributes("/ipp/print").await.ok()?;
-    let mut reading = ipp::read(&bytes, &format!("ipp-usb:{port}/ipp/print"))?;
-    reading.via = vec![Via::Ipp, Via::Usb];
-
-    if has_gaps(&reading) {
-        let options =
-            WebReadOptions { ports: vec![port], try_all_families: true, ..WebReadOptions::default() };
-        reading = web::fill_gaps(reading, ip, &options).await.0;
-    }
-    Some(reading)
 }
 
 /// An attached printer and the keys of its queues. Several queues may print to one printer.
@@ -160,13 +137,13 @@ fn position_of_printer(known: &[PrinterWithQueues], queue: &LocalPrinter) -> Opt
 }
 
 /// The serial number in a form for comparison. Some sources pad it with leading zeros.
-fn normalized_serial(printer: &LocalPrinter) -> Option<String> {
-    printer.reading.facts.serial.as_deref().map(|text| text.trim_start_matches('0').to_lowercase())
+fn normalized_serial(reading: &Reading) -> Option<String> {
+    reading.facts.serial.as_deref().map(|text| text.trim_start_matches('0').to_lowercase())
 }
 
 /// The model in a form for comparison: without the vendor, the word "series", spaces and punctuation.
-fn normalized_model(printer: &LocalPrinter) -> Option<String> {
-    let facts = &printer.reading.facts;
+fn normalized_model(reading: &Reading) -> Option<String> {
+    let facts = &reading.facts;
     let model = facts.model.as_deref()?.to_lowercase();
     let vendor = facts.vendor.as_deref().unwrap_or_default().to_lowercase();
     let bare = model.strip_prefix(&vendor).unwrap_or(&model).replace("series", "");
@@ -174,18 +151,18 @@ fn normalized_model(printer: &LocalPrinter) -> Option<String> {
 }
 
 fn has_same_serial(one: &LocalPrinter, other: &LocalPrinter) -> bool {
-    let serial = normalized_serial(one);
-    serial.is_some() && serial == normalized_serial(other)
+    let serial = normalized_serial(&one.reading);
+    serial.is_some() && serial == normalized_serial(&other.reading)
 }
 
 /// Whether both are the same model and at least one of them reports no serial number.
 fn may_be_same(one: &LocalPrinter, other: &LocalPrinter) -> bool {
-    if normalized_serial(one).is_some() && normalized_serial(other).is_some() {
+    if normalized_serial(&one.reading).is_some() && normalized_serial(&other.reading).is_some() {
         return false;
     }
 
-    let model = normalized_model(one);
-    model.is_some() && model == normalized_model(other)
+    let model = normalized_model(&one.reading);
+    model.is_some() && model == normalized_model(&other.reading)
 }
 
 #[cfg(test)]

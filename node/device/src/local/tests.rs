@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use quire_proto::reading::{Facts, Status};
+use quire_proto::reading::{Facts, Status, Via};
 use quire_test_support::{Need, skip};
 
 use super::*;
@@ -143,7 +143,7 @@ fn kernel_serial_number_wins_over_the_ipp_usb_one() {
 /// ipp-usb forwards to the printer's own web server. The mock here answers IPP as a captured printer would.
 #[tokio::test]
 async fn ipp_usb_printer_is_read_on_its_port_and_merged_with_the_kernel_entry() {
-    let answer = printer_answer();
+    let answer = printer_answer("VCF9192281", 4711);
     let router = axum::Router::new().route(
         "/ipp/print",
         axum::routing::post(move || {
@@ -186,8 +186,101 @@ async fn ipp_usb_printer_is_read_on_its_port_and_merged_with_the_kernel_entry() 
     assert_eq!(reading.supplies[0].percent, Some(40));
 }
 
+/// A machine with printers of one model on USB, and ipp-usb.
+struct UsbMachine(tempfile::TempDir);
+
+impl UsbMachine {
+    const IPP_OVER_USB: u8 = 4;
+    const CLASSIC: u8 = 2;
+
+    fn new() -> Self {
+        UsbMachine(tempfile::tempdir().unwrap())
+    }
+
+    /// Attaches a printer whose interface has `protocol` in its second setting.
+    fn plug(&self, device: &str, serial: &str, protocol: u8) {
+        let usb = self.0.path().join("root/sys/bus/usb/devices");
+        write(&usb.join(format!("{device}:1.0/bInterfaceClass")), "07\n");
+        for (name, text) in [("idVendor", "03f0"), ("product", "OfficeJet Pro 8730"), ("serial", serial)] {
+            write(&usb.join(device).join(name), text);
+        }
+
+        let interfaces = [[9, 4, 0, 0, 2, 7, 1, Self::CLASSIC, 0], [9, 4, 0, 1, 2, 7, 1, protocol, 0]];
+        std::fs::write(usb.join(device).join("descriptors"), interfaces.concat()).unwrap();
+    }
+
+    /// Serves a printer that reports this serial number and total, and names its port in the state files of `claimants`.
+    async fn serve(&self, serial: &str, total: i32, claimants: &[&str]) {
+        use axum::response::IntoResponse as _;
+
+        let answer = printer_answer(serial, total);
+        let port = crate::web::http::tests::serve(move |_| answer.clone().into_response()).await;
+        for serial in claimants {
+            let name = format!("ipp-usb/03f0-0c2a-{serial}-HP-OfficeJet-Pro-8730.state");
+            write(&self.0.path().join(name), &format!("[device]\nhttp-port = {port}\n"));
+        }
+    }
+
+    async fn totals(&self) -> Vec<Option<u64>> {
+        let folder = self.0.path();
+        let sources = LocalSources {
+            ipp_usb: folder.join("ipp-usb"),
+            root: folder.join("root"),
+            ..empty_sources(folder)
+        };
+        find(&sources).await.iter().map(|found| found.reading.counters.total).collect()
+    }
+}
+
+#[tokio::test]
+async fn stale_ipp_usb_state_file_does_not_give_a_printer_its_neighbours_meter() {
+    for (protocol, reported_serial, expected) in [
+        (UsbMachine::CLASSIC, "", [None, Some(90_210)]),
+        (UsbMachine::IPP_OVER_USB, "PHBQD90577", [None, Some(90_210)]),
+        (UsbMachine::IPP_OVER_USB, "", [None, None]),
+    ] {
+        let machine = UsbMachine::new();
+        machine.plug("1-1", "PHBQD48213", protocol);
+        machine.plug("1-2", "PHBQD90577", UsbMachine::IPP_OVER_USB);
+        machine.serve(reported_serial, 90_210, &["PHBQD48213", "PHBQD90577"]).await;
+
+        assert_eq!(machine.totals().await, expected, "{protocol} {reported_serial}");
+    }
+}
+
+#[tokio::test]
+async fn usb_twins_without_serial_numbers_share_no_meter_and_pass_none_to_a_third_printer() {
+    let machine = UsbMachine::new();
+    machine.plug("1-1", "", UsbMachine::IPP_OVER_USB);
+    machine.serve("", 222, &[""]).await;
+    assert_eq!(machine.totals().await, [Some(222)]);
+
+    machine.plug("1-2", "", UsbMachine::IPP_OVER_USB);
+    assert_eq!(machine.totals().await, [None, None]);
+
+    // The twins' one state file does not name the port of the first.
+    machine.plug("1-3", "PHBQD48213", UsbMachine::IPP_OVER_USB);
+    machine.serve("", 111, &["PHBQD48213"]).await;
+    assert_eq!(machine.totals().await, [None, None, None]);
+}
+
+#[tokio::test]
+async fn usb_printers_keep_their_own_meters_whatever_their_serial_strings() {
+    let machine = UsbMachine::new();
+    for (device, usb_serial, ipp_serial, total) in [
+        ("1-1", "92B81B", "KMTA04711", 1),
+        ("1-2", "000000000Q80E182PR1a", "Q80E182", 2),
+        ("1-3", "PHB482", "", 3),
+    ] {
+        machine.plug(device, usb_serial, UsbMachine::IPP_OVER_USB);
+        machine.serve(ipp_serial, total, &[usb_serial, "UNPLUGGED"]).await;
+    }
+
+    assert_eq!(machine.totals().await, [Some(1), Some(2), Some(3)]);
+}
+
 /// A Get-Printer-Attributes response of a printer with one cartridge, encoded as in RFC 8010.
-fn printer_answer() -> Vec<u8> {
+fn printer_answer(serial: &str, total: i32) -> Vec<u8> {
     fn put(bytes: &mut Vec<u8>, tag: u8, name: &str, value: &[u8]) {
         bytes.push(tag);
         for part in [name.as_bytes(), value] {
@@ -204,7 +297,9 @@ fn printer_answer() -> Vec<u8> {
     // The printer attributes.
     bytes.push(0x04);
     put(&mut bytes, 0x41, "printer-make-and-model", b"HP OfficeJet Pro 8730");
-    put(&mut bytes, 0x41, "printer-device-id", b"MFG:HP;MDL:OfficeJet Pro 8730;SN:VCF9192281;");
+    let device_id = format!("MFG:HP;MDL:OfficeJet Pro 8730;SN:{serial};");
+    put(&mut bytes, 0x41, "printer-device-id", device_id.as_bytes());
+    put(&mut bytes, 0x21, "printer-impressions-completed", &total.to_be_bytes());
     put(&mut bytes, 0x23, "printer-state", &3i32.to_be_bytes());
     put(&mut bytes, 0x42, "marker-names", b"black cartridge");
     put(&mut bytes, 0x44, "marker-types", b"ink-cartridge");
