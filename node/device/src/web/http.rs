@@ -541,13 +541,14 @@ impl HttpSession {
         if !self.cookies.is_empty() {
             let cookies: Vec<String> =
                 self.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
-            builder = builder.header(header::COOKIE, cookies.join("; "));
+            builder = builder.header(header::COOKIE, cookies.join("; ").into_bytes());
         }
         if let Some(referer) = request.referer.and_then(|path| url.join(path).ok()) {
             builder = builder.header(header::REFERER, referer.as_str());
         }
         if let Some(authorization) = authorization {
-            builder = builder.header(header::AUTHORIZATION, authorization);
+            // As bytes, because Digest has the user's name in clear, and a text must be ASCII.
+            builder = builder.header(header::AUTHORIZATION, authorization.into_bytes());
         }
 
         builder = match &request.body {

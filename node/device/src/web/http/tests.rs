@@ -161,6 +161,20 @@ async fn device_login_is_sent_in_answer_to_a_basic_or_digest_challenge() {
 }
 
 #[tokio::test]
+async fn digest_login_may_have_a_user_name_that_is_not_ascii() {
+    let port = serve(|request| match request.headers().get(header::AUTHORIZATION) {
+        Some(offered) => offered.as_bytes().to_vec().into_response(),
+        None => (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Digest realm=x, nonce=a")])
+            .into_response(),
+    })
+    .await;
+
+    let mut session = with_login(port);
+    session.access.login = Some(Arc::new(DeviceLogin::new("jörg", "top secret")));
+    assert!(session.get("/", None).await.unwrap().text.contains("jörg"));
+}
+
+#[tokio::test]
 async fn device_web_login_is_not_sent_again_after_a_refusal() {
     let (port, offers) = serve_with_login("Basic realm=\"x\"", |_| false).await;
     let mut session = with_login(port);
