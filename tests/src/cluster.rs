@@ -19,7 +19,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
@@ -503,8 +503,10 @@ impl TestCluster {
         let args = ["serve", "--data-dir", &data_arg, "--listen", &listen_arg, "--console", &console_arg];
         let program = self.programs_of("admin").path("quire-admin");
         let command = netns_command(self.namespace_of("admin"), &program, &args);
+        // The tests and the demo's visitors read without a login, also once they have added a user.
+        let open = [("QUIRE_LOGIN", Path::new("0"))];
         let mut process =
-            ChildProcess::start("admin", &command.program, &command.args, &self.log_of("admin"))?;
+            ChildProcess::start_with("admin", &command.program, &command.args, &self.log_of("admin"), &open)?;
 
         wait("the Web Admin to answer", TRANSITION_TIMEOUT, || {
             process.ensure_running()?;

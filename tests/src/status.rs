@@ -106,7 +106,7 @@ pub(crate) fn query_control_socket(data: &Path, path: &str, timeout: Duration) -
     Ok(get_rows(stream, path)?.1)
 }
 
-/// Fetches all pages of a listing from a Web Admin whose console is on a loopback address, where reading needs no login.
+/// Fetches all pages of a listing from a Web Admin whose console needs no login for reading.
 pub(crate) fn query_admin(console: SocketAddr, listing: &str, timeout: Duration) -> Result<Vec<Value>> {
     let mut all_rows = Vec::new();
     let mut query = String::new();

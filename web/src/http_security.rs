@@ -31,7 +31,7 @@ pub const SECURITY_HEADERS: [(&str, &str); 4] = [
 ///
 /// Such a request can name this machine as its host, as a local user's does, so a console that needs no
 /// token from local users must still demand one here. A proxy that speaks HTTP/1.1 and adds no header, as
-/// nginx 1.30 does by default, cannot be recognised: only `--login` protects a console behind it.
+/// nginx 1.30 does by default, cannot be recognised here, so each console has a further rule.
 pub fn is_proxied<'h>(http_1_0: bool, headers: impl IntoIterator<Item = &'h str>) -> bool {
     let is_proxy_header =
         |name: &str| matches!(name, "forwarded" | "via" | "x-real-ip") || name.starts_with("x-forwarded-");

@@ -74,7 +74,7 @@ pub use http_security::{
 };
 pub use notice::Notice;
 pub use notice::form_error::{FormError, render_marked};
-pub use options::with_environment;
+pub use options::{is_turned_off, with_environment};
 pub use quire_platform::conn_limit::{ConnLimit, LimitedListener, LimitedStream};
 pub use quire_proto::text::{counted, format_duration, grouped};
 pub use reading_pager::ReadingPager;

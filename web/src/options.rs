@@ -62,6 +62,11 @@ fn flag_from_env(arg: Arg, variable: String, value: &str) -> Arg {
     arg.env(variable).hide_env(true).value_parser(parser)
 }
 
+/// Whether a flag's variable says no, as opposed to being unset.
+pub fn is_turned_off(variable: &str) -> bool {
+    std::env::var(variable).is_ok_and(|value| yes_or_no(&value) == Some(false))
+}
+
 /// Parses the value of a flag's variable.
 fn yes_or_no(text: &str) -> Option<bool> {
     match text.to_lowercase().as_str() {

@@ -71,8 +71,8 @@ pub struct ServerOptions {
     pub public_address: Option<connect_string::PublicAddress>,
     /// The address of the console, for browsers and the API.
     pub console: SocketAddr,
-    /// Whether the console requires a login even on a loopback address.
-    pub login: bool,
+    /// When a console on a loopback address requires a login.
+    pub login: console::LoginRequirement,
     /// The console's URL and certificate.
     pub web: console::ConsoleOptions,
     /// The billing time zone to store; `None` keeps the stored one.

@@ -116,12 +116,14 @@ async fn expire_restored_codes(dir: &Path, server: Option<&DatabaseUrl>) -> anyh
 }
 
 fn write_files(dir: &Path, manifest: &BackupManifest) -> anyhow::Result<()> {
-    let names =
-        SAVED_FILES.map(|name| (name, name)).into_iter().chain([(SETTINGS_FILE, RESTORED_SETTINGS_FILE)]);
-    for (saved_name, restored_name) in names {
-        if let Some(text) = manifest.files.get(saved_name) {
-            write_file(dir, restored_name, text)?;
+    for name in SAVED_FILES {
+        if let Some(text) = manifest.files.get(name) {
+            write_file(dir, name, text)?;
         }
+    }
+    if let Some(settings) = manifest.files.get(SETTINGS_FILE) {
+        // Releases up to 0.10.0 wrote this line for a server without `--login`. In `admin.env`, it would turn the login off.
+        write_file(dir, RESTORED_SETTINGS_FILE, &settings.replace("QUIRE_LOGIN=false\n", ""))?;
     }
 
     write_file(dir, RESTORED_MARKER, &manifest.at_ms.to_string())

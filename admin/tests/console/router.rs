@@ -10,7 +10,7 @@ use quire_admin::store::AdminStore;
 use quire_admin::store::accounts::tokens::NewApiToken;
 use quire_admin::store::accounts::{AccountRights, AdminRole};
 use quire_admin::{clock, sim};
-use quire_admin_console::console::{AdminConsoleState, ConsoleOptions, recorder, router};
+use quire_admin_console::console::{AdminConsoleState, ConsoleOptions, LoginRequirement, recorder, router};
 use quire_proto::id::Millis;
 use tokio_util::sync::CancellationToken;
 
@@ -22,8 +22,9 @@ async fn viewer_token(store: &AdminStore) -> String {
 async fn console(open: bool) -> (tempfile::TempDir, AdminStore, Router) {
     let dir = tempfile::tempdir().unwrap();
     let store = AdminStore::open(dir.path(), None).await.unwrap();
+    let login = if open { LoginRequirement::default() } else { LoginRequirement::Always };
     let console =
-        AdminConsoleState::new(store.clone(), open, ConsoleOptions::default(), CancellationToken::new());
+        AdminConsoleState::new(store.clone(), login, ConsoleOptions::default(), CancellationToken::new());
     (dir, store, router(console))
 }
 

@@ -40,10 +40,14 @@ pub struct ConsoleClient {
 impl ConsoleClient {
     /// A client without credentials.
     pub fn new(admin: &AdminFixture) -> Self {
+        Self::at(admin.console)
+    }
+
+    pub fn at(console: std::net::SocketAddr) -> Self {
         quire_proto::tls::install_provider();
         let client = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
         let client = client.tls_certs_only([]).build().unwrap();
-        ConsoleClient { client, base: format!("http://{}", admin.console), headers: Vec::new() }
+        ConsoleClient { client, base: format!("http://{console}"), headers: Vec::new() }
     }
 
     pub fn with(&self, name: &'static str, value: &str) -> Self {

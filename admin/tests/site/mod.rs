@@ -100,7 +100,7 @@ pub fn options(dir: &Path, database: Option<DatabaseUrl>) -> ServerOptions {
         listen: any_port,
         public_address: None,
         console: any_port,
-        login: false,
+        login: Default::default(),
         web: Default::default(),
         time_zone: None,
         backups: Default::default(),

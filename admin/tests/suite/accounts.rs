@@ -3,6 +3,7 @@
 mod bodies;
 mod credentials;
 mod grants;
+mod open_console;
 mod sso;
 
 use std::sync::Arc;

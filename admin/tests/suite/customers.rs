@@ -98,9 +98,9 @@ async fn session_and_event_stream_follow_changes_of_the_users_rights() {
 #[apply(test_on_both)]
 async fn proxy_that_rewrites_the_host_allows_login_but_no_changes() {
     let (_dir, admin, _) = enrolled().await;
-    admin.add_user("ann@example.com", AdminRole::Admin, &[]).await;
     let direct = ConsoleClient::new(&admin);
     direct.with("authorization", "Basic eDp5").expect(200, "GET /api/v1/sites", "").await;
+    admin.add_user("ann@example.com", AdminRole::Admin, &[]).await;
 
     let proxied = direct.with("x-forwarded-for", "192.0.2.7").with("origin", "http://quire.example");
     proxied.expect(200, "GET /readyz", "").await;
@@ -117,7 +117,7 @@ async fn without_a_public_address_the_connection_string_names_the_browsers_host(
     let dir = tempfile::tempdir().unwrap();
     let mut options = options(dir.path(), database::url_for(dir.path()).await);
     options.listen = ([0, 0, 0, 0], 0).into();
-    options.login = true;
+    options.login = quire_admin_console::console::LoginRequirement::Always;
     let stop = CancellationToken::new();
     let server = Server::start(&options, stop.clone()).await.unwrap();
     let new = NewApiToken { name: None, rights: rights(AdminRole::Admin, &[]), ttl: None };

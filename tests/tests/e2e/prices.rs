@@ -34,7 +34,7 @@ fn options(dir: &Path) -> ServerOptions {
         listen: free,
         public_address: None,
         console: free,
-        login: false,
+        login: Default::default(),
         web: Default::default(),
         time_zone: None,
         backups: Default::default(),

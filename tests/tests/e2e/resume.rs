@@ -12,7 +12,9 @@ use quire_test_support::Postgres;
 use quire_tests::browser::TestBrowser;
 use quire_tests::cluster::{ProgramPlacement, TestCluster, settings, unique_loopback};
 use quire_tests::fleet::{Fleet, FleetSpec};
-use quire_tests::process::{ChildProcess, copy, faketime, free_tcp_port, free_udp_port, http_get, run, wait};
+use quire_tests::process::{
+    ChildProcess, copy, faketime, free_tcp_port, free_udp_port, http_get, http_get_with_token, run, wait,
+};
 use serde_json::{Value, json};
 
 /// Allows for several of a site's longest delays between retries.
@@ -162,7 +164,7 @@ impl Dealer {
     }
 
     fn ensure_page_has(&self, path: &str, texts: &[&str]) -> Result<()> {
-        let (_, page) = http_get(self.console, path)?;
+        let (_, page) = http_get_with_token(self.console, path, Some(&self.token))?;
         ensure!(texts.iter().all(|text| page.contains(text)), "{path} lacks one of {texts:?}: {page}");
         Ok(())
     }

@@ -60,6 +60,11 @@ pub(super) fn server_settings(matches: &ArgMatches) -> String {
 
     let env_line = |option: &clap::Arg| {
         let id = option.get_id().as_str();
+        // Unlike other flags, this one means something else if it is turned off than if it is left out.
+        if id == "login" && !given.get_flag(id) {
+            return quire_web::is_turned_off("QUIRE_LOGIN").then(|| "QUIRE_LOGIN=0\n".to_owned());
+        }
+
         let value = given.get_raw(id)?.map(|value| value.to_string_lossy()).collect::<Vec<_>>().join(",");
         Some(format!("QUIRE_{}={value}\n", option.get_long()?.replace('-', "_").to_uppercase()))
     };

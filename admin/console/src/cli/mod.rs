@@ -47,7 +47,7 @@ use quire_web::columns::{Column, READINGS};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
-use crate::console::{AcmeOptions, ConsoleOptions, ConsoleTlsFiles};
+use crate::console::{AcmeOptions, ConsoleOptions, ConsoleTlsFiles, LoginRequirement};
 use crate::server::{self, ServerOptions};
 
 #[derive(Debug, Parser)]
@@ -234,10 +234,10 @@ struct Serve {
     /// The address that sites connect to, for new connection strings [default: that of --listen, or this host's name]
     #[arg(long, value_name = "HOST[:PORT]")]
     public_address: Option<connect_string::PublicAddress>,
-    /// The address of the console and the API; on a loopback address, reading needs no login
+    /// The address of the console and the API; on a loopback address, reading needs no login until there is a user
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:8480")]
     console: SocketAddr,
-    /// Require a login on a loopback address, too; needed behind a reverse proxy
+    /// Require a login even before there is a user. QUIRE_LOGIN=0 lets anybody read a loopback console
     #[arg(long)]
     login: bool,
     /// A reverse proxy whose X-Forwarded-For names the client; may be repeated, and implies --login
@@ -272,6 +272,18 @@ struct Serve {
     feed_dir: Option<PathBuf>,
     #[command(flatten)]
     zone: Zone,
+}
+
+impl Serve {
+    fn login_requirement(&self) -> LoginRequirement {
+        if self.login {
+            LoginRequirement::Always
+        } else if quire_web::is_turned_off("QUIRE_LOGIN") {
+            LoginRequirement::Never
+        } else {
+            LoginRequirement::OnceUsersExist
+        }
+    }
 }
 
 #[derive(Args, Debug)]
@@ -532,7 +544,7 @@ async fn serve(location: StoreLocation<'_>, options: &Serve, settings: String) -
         listen: options.listen,
         public_address: options.public_address.clone(),
         console: options.console,
-        login: options.login,
+        login: options.login_requirement(),
         web: ConsoleOptions {
             trusted_proxies: options.trusted_proxy.clone(),
             acme,

@@ -40,10 +40,10 @@ mod supplies;
 mod upload;
 
 pub(crate) use self::access::AdminCaller;
-pub use self::access::AdminConsoleState;
 pub use self::access::client::{client_address, presented_secret};
 pub(crate) use self::access::routes::RouteTable;
 pub use self::access::routes::{RouteAccess, RouteInfo};
+pub use self::access::{AdminConsoleState, LoginRequirement};
 pub use self::acme::AcmeOptions;
 pub(crate) use self::acme::AcmeRenewal;
 pub(crate) use self::error::{PageError, sentence};

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::console::access::bodies::MAX_BODY_BYTES;
 use crate::console::access::routes::{RouteAccess, RouteInfo, RouteTable};
-use crate::console::access::{AdminConsoleState, login};
+use crate::console::access::{AdminConsoleState, LoginRequirement, is_proxied, login};
 use crate::console::error::{AdminApiError, is_api};
 use crate::console::https::{ConsoleOptions, HttpsListener, ReloadingCertificate};
 use crate::console::{
@@ -27,13 +27,13 @@ use crate::console::{
 
 /// Loads the certificate, and stores the console's URL. The returned future serves until `stop`.
 ///
-/// With `login`, a loopback address needs a login too. `link_port` is the port that sites connect to, and is set only if
-/// the host name that they use is not known.
+/// `login` applies to a loopback address; any other always needs a login. `link_port` is the port that sites connect to,
+/// and is set only if the host name that they use is not known.
 pub(crate) async fn start(
     listener: TcpListener,
     store: AdminStore,
     options: &ConsoleOptions,
-    login: bool,
+    login: LoginRequirement,
     link_port: Option<u16>,
     stop: CancellationToken,
 ) -> anyhow::Result<impl Future<Output = anyhow::Result<()>> + use<>> {
@@ -42,15 +42,19 @@ pub(crate) async fn start(
     let url = options.url.clone().unwrap_or_else(|| default_url(address, certificate.is_some()));
     store.set_console_url(&url).await?;
 
-    let open = !login && options.trusted_proxies.is_empty() && address.ip().is_loopback();
-    if open {
+    let is_local = options.trusted_proxies.is_empty() && address.ip().is_loopback();
+    let login = if is_local { login } else { LoginRequirement::Always };
+    let mut console = AdminConsoleState::new(store, login, options.clone(), stop.clone());
+    console.link_port = link_port;
+
+    if console.is_open().await? {
+        let remedy =
+            if login == LoginRequirement::Never { "set QUIRE_LOGIN=1" } else { "add the first user" };
         tracing::warn!(
-            "the console can be read without a login by local users and through a reverse proxy: start with --login"
+            "the console can be read without a login by local users and through a reverse proxy: {remedy}"
         );
     }
 
-    let mut console = AdminConsoleState::new(store, open, options.clone(), stop.clone());
-    console.link_port = link_port;
     let router = router(console);
     let listener = LimitedListener::new(listener, MAX_CONSOLE_CONNECTIONS);
 
@@ -148,7 +152,8 @@ async fn check_host(State(console): State<AdminConsoleState>, mut request: Reque
     }
 
     let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
-    let mut response = if console.is_open_to(&request) && !host.is_some_and(quire_web::is_loopback_host) {
+    let is_foreign = !is_proxied(&request) && !host.is_some_and(quire_web::is_loopback_host);
+    let mut response = if is_foreign && console.is_open().await.unwrap_or(true) {
         let message = "this console answers only as localhost: `serve --login` allows other host names\n";
         (StatusCode::MISDIRECTED_REQUEST, message).into_response()
     } else {

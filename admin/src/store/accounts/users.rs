@@ -150,6 +150,12 @@ impl AdminStore {
         self.find_users(None).await
     }
 
+    /// Whether a user exists, or ever did.
+    pub async fn has_had_user(&self) -> Result<bool, AdminStoreError> {
+        let query = sqlx::query("SELECT one FROM console WHERE has_had_user = 1");
+        Ok(query.fetch_optional(&self.read).await?.is_some())
+    }
+
     /// A user in scope, by email address in any letter case.
     pub async fn user(&self, email: &str) -> Result<UserLine, ActionError> {
         let user = self.find_user(email).await?;
@@ -237,6 +243,7 @@ impl AdminStore {
             format!("a user `{target}` exists already"),
         )))?;
         put_customers(tx, key, concerns).await?;
+        sqlx::query("UPDATE console SET has_had_user = 1").execute(&mut **tx).await?;
 
         if count_admins(tx).await? > 0 {
             sqlx::query("DELETE FROM password_links WHERE owner IS NULL").execute(&mut **tx).await?;

@@ -229,7 +229,8 @@ async fn every_console_route_requires_its_role_and_refuses_cross_site_posts() {
     let before = snapshot(&world).await;
     for probe in PROBES {
         let mut refused: Vec<(&ConsoleClient, u16)> = match probe.access {
-            RouteAccess::Public | RouteAccess::Viewer => Vec::new(),
+            RouteAccess::Public => Vec::new(),
+            RouteAccess::Viewer => vec![(anonymous, 401)],
             RouteAccess::User => vec![(anonymous, 401), (&operator, 403)],
             RouteAccess::Operator => vec![(anonymous, 401), (&viewer, 403), (&earlier, 403)],
             RouteAccess::Admin => vec![(anonymous, 401), (&viewer, 403), (&earlier, 403), (&operator, 403)],
@@ -260,9 +261,7 @@ async fn every_console_route_requires_its_role_and_refuses_cross_site_posts() {
     }
     assert_eq!(snapshot(&world).await, before);
 
-    for reader in [anonymous, &earlier] {
-        assert_eq!(reader.expect(200, "GET /api/v1/links", "").await.as_array().unwrap().len(), 2);
-    }
+    assert_eq!(earlier.expect(200, "GET /api/v1/links", "").await.as_array().unwrap().len(), 2);
     operator.expect(202, "POST /api/v1/jobs", r#"{"site": "ours-new", "kind": "sweep"}"#).await;
     world.admin.stop().await;
 }

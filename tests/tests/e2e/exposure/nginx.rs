@@ -147,6 +147,8 @@ fn new_web_admin_behind_nginx_needs_a_login_and_trusts_only_named_proxies() -> R
 
     let existing = admin.start(&["serve"], "")?;
     ensure!(http_get(admin.console, "/devices")?.0 == 200 && existing.log().contains(WARNING));
+    admin.command(&["user", "add", "ann@example.com", "--role", "admin"])?.ok()?;
+    ensure!(http_get(admin.proxy_address, "/customers")?.0 == 401, "a visitor needs no login");
     drop(existing);
     admin.cluster.finish()
 }

@@ -67,7 +67,7 @@ impl FromRequestParts<AdminConsoleState> for HttpClient {
             console_url: console.options.url.clone().unwrap_or_else(own_url),
             path: parts.uri.path().to_owned(),
             is_https,
-            is_console_open: console.open,
+            is_console_open: console.was_open(),
         })
     }
 }

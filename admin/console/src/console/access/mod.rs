@@ -8,7 +8,7 @@
 //! Invariant: only this module holds the unrestricted store. A handler gets the store from [`AdminCaller`],
 //! restricted to the caller's customers.
 //!
-//! On a loopback address, a direct request without credentials may read everything, unless `--login` is given.
+//! While [`LoginRequirement`] leaves a loopback console open, a direct request without credentials may read everything.
 //! A request with credentials is judged by them alone, there too.
 
 pub(super) mod bodies;
@@ -23,6 +23,7 @@ pub(super) mod routes;
 mod sso_login;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::RequestExt as _;
 use axum::extract::{FromRequestParts, RawPathParams, Request, State};
@@ -53,12 +54,23 @@ use crate::console::error::{AdminApiError, is_api, is_browser, refusal};
 use crate::console::frame::PageFrame;
 use crate::console::https::ConsoleOptions;
 
+/// When reading needs a login.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LoginRequirement {
+    Always,
+    /// From the first user on. A plain reverse proxy's requests cannot be told from those of a local user.
+    #[default]
+    OnceUsersExist,
+    Never,
+}
+
 /// State shared by all handlers of the console.
 #[derive(Clone)]
 pub struct AdminConsoleState {
     store: AdminStore,
-    /// True on a loopback address without `--login`.
-    open: bool,
+    login: LoginRequirement,
+    /// Set once reading is known to need a login, which it then does for good.
+    is_closed: Arc<AtomicBool>,
     options: Arc<ConsoleOptions>,
     throttle: Arc<LoginThrottle>,
     bodies: Arc<BodyBudget>,
@@ -71,10 +83,16 @@ pub struct AdminConsoleState {
 }
 
 impl AdminConsoleState {
-    pub fn new(store: AdminStore, open: bool, options: ConsoleOptions, stop: CancellationToken) -> Self {
+    pub fn new(
+        store: AdminStore,
+        login: LoginRequirement,
+        options: ConsoleOptions,
+        stop: CancellationToken,
+    ) -> Self {
         AdminConsoleState {
             store,
-            open,
+            login,
+            is_closed: Arc::new(AtomicBool::new(login == LoginRequirement::Always)),
             options: Arc::new(options),
             throttle: Arc::default(),
             bodies: Arc::default(),
@@ -94,10 +112,19 @@ impl AdminConsoleState {
         self.store.unready_reason().await
     }
 
-    /// Whether a request may read without credentials. A proxied request may not: its `Host` can name this machine,
-    /// just as a local user's does.
-    pub(super) fn is_open_to(&self, request: &Request) -> bool {
-        self.open && !is_proxied(request)
+    /// Whether a direct request may read without credentials. Each call asks the database until there is a user, because
+    /// a command or another server may add the first one.
+    pub(super) async fn is_open(&self) -> Result<bool, AdminStoreError> {
+        let awaits_user = self.login == LoginRequirement::OnceUsersExist && self.was_open();
+        if awaits_user && self.store.has_had_user().await? {
+            self.is_closed.store(true, Ordering::Relaxed);
+        }
+        Ok(self.was_open())
+    }
+
+    /// The last result of [`Self::is_open`].
+    fn was_open(&self) -> bool {
+        !self.is_closed.load(Ordering::Relaxed)
     }
 
     /// Looks up the account that a session secret or an API token belongs to.
@@ -108,9 +135,10 @@ impl AdminConsoleState {
         }
     }
 
-    /// Reloads the caller with the account's current rights. Returns `None` once its session or token has ended.
+    /// Reloads the caller with the account's current rights. Returns `None` once its session or token has ended, or
+    /// the console needs one.
     pub(super) async fn refresh(&self, caller: &AdminCaller) -> Result<Option<AdminCaller>, AdminStoreError> {
-        let Some(secret) = &caller.secret else { return Ok(Some(caller.clone())) };
+        let Some(secret) = &caller.secret else { return Ok(self.is_open().await?.then(|| caller.clone())) };
 
         let principal = self.find_principal(secret).await?;
         Ok(principal
@@ -224,7 +252,9 @@ impl<S: Sync> FromRequestParts<S> for AdminCaller {
     }
 }
 
-fn is_proxied(request: &Request) -> bool {
+/// Whether a request is known to come from a proxy. It may not read without credentials: its `Host` can name this
+/// machine, just as a local user's does.
+pub(super) fn is_proxied(request: &Request) -> bool {
     let headers = request.headers().keys().map(header::HeaderName::as_str);
     quire_web::is_proxied(request.version() == Version::HTTP_10, headers)
 }
@@ -249,10 +279,14 @@ async fn guard(
     let uri = request.uri().clone();
     let refuse = |error: ActionError| refusal(&uri, error);
 
+    let is_open = match console.is_open().await {
+        Ok(is_open) => is_open && !is_proxied(&request),
+        Err(error) => return refuse(error.into()),
+    };
+
     let Ok(client) = request.extract_parts_with_state::<HttpClient, _>(&console).await;
     let secret = client::presented_secret(request.headers());
-    let may_read =
-        access == RouteAccess::Viewer && request.method().is_safe() && console.is_open_to(&request);
+    let may_read = access == RouteAccess::Viewer && request.method().is_safe() && is_open;
     let principal = match &secret {
         Some(secret) => console.find_principal(secret).await,
         None => Ok(may_read.then(local_reader)),
