@@ -95,8 +95,7 @@ struct StartedNode {
     console_address: SocketAddr,
     /// The socket of the set-up page, if that was served. The console takes it over.
     console_socket: Option<tokio::net::TcpListener>,
-    /// The console needs no login.
-    is_open: bool,
+    local_viewers: console::guard::LocalViewers,
     signals: StopSignals,
 }
 
@@ -113,7 +112,7 @@ struct CollectionHandles {
 /// Fails if the node cannot start, or a task ends unexpectedly.
 pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     let Some(started) = start_node(options.clone()).await? else { return Ok(AfterStop::Exit) };
-    let StartedNode { cluster, data_dir, console_address, console_socket, is_open, signals } = started;
+    let StartedNode { cluster, data_dir, console_address, console_socket, local_viewers, signals } = started;
     // The data directory remembers this, so later starts need no flag.
     let witness = cluster.me().witness;
 
@@ -153,7 +152,7 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
             data_dir: data_dir.clone(),
             console: console_address,
         },
-        is_open,
+        local_viewers,
         stop: stop.clone(),
         recover: recover.clone(),
     });
@@ -252,7 +251,7 @@ async fn start_node(options: NodeOptions) -> anyhow::Result<Option<StartedNode>>
     let data_dir = options.data_dir.clone();
     console::check_socket_path(&data_dir)?;
     let console_address = config::console_address(&data_dir, options.console)?;
-    let is_open = console_address.ip().is_loopback() && !options.login;
+    let local_viewers = console::guard::LocalViewers::of(console_address, options.login);
     net::dns::persist_in(&data_dir);
 
     // A set-up or a join can wait for a long time. A service manager or container must be able to stop it.
@@ -271,7 +270,7 @@ async fn start_node(options: NodeOptions) -> anyhow::Result<Option<StartedNode>>
     config::store_console_address(&data_dir, console_address)?;
     let me = cluster.me();
     tracing::info!(node = %me.name, id = %me.id, cluster = %me.cluster_name, "started");
-    Ok(Some(StartedNode { cluster, data_dir, console_address, console_socket, is_open, signals }))
+    Ok(Some(StartedNode { cluster, data_dir, console_address, console_socket, local_viewers, signals }))
 }
 
 /// Spawns the tasks that a witness does not run. `stop_collecting` ends the collector and the exposure check early, so

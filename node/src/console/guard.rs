@@ -1,10 +1,12 @@
 //! Authentication of console requests: roles, API tokens, sessions and the loopback check.
 //!
-//! Pages can be viewed without a login only if the console listens on loopback without `--login`; there, a request that
-//! names another host is refused. Acting needs an operator's login everywhere, and the API always needs a login.
+//! Only the [`LocalViewers`] can view pages without a login, and their requests are refused if they name another host.
+//! Acting needs an operator's login everywhere, and the API always needs a login.
 
 mod session_files;
 pub(super) mod sessions;
+
+use std::net::SocketAddr;
 
 use axum::http::HeaderMap;
 use quire_cluster::clock;
@@ -41,6 +43,38 @@ impl TokenRole {
         [TokenRole::Viewer, TokenRole::Operator, TokenRole::Admin]
             .into_iter()
             .find(|role| role.word() == word)
+    }
+}
+
+/// Who may view pages without a login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LocalViewers {
+    Nobody,
+    /// Root and the node's own user, who can read its data directory anyway. A plain reverse proxy differs from a local
+    /// browser only in the user that it runs as.
+    OwnUser,
+    Everybody,
+}
+
+impl LocalViewers {
+    pub(crate) fn of(console: SocketAddr, requires_login: bool) -> Self {
+        if requires_login || !console.ip().is_loopback() {
+            LocalViewers::Nobody
+        } else if quire_web::is_turned_off("QUIRE_LOGIN") {
+            LocalViewers::Everybody
+        } else {
+            LocalViewers::OwnUser
+        }
+    }
+
+    pub(super) fn include(self, client: Option<SocketAddr>, console: SocketAddr) -> bool {
+        match self {
+            LocalViewers::Nobody => false,
+            LocalViewers::OwnUser => {
+                client.is_some_and(|client| quire_platform::tcp::is_opened_by_own_user(client, console))
+            }
+            LocalViewers::Everybody => true,
+        }
     }
 }
 

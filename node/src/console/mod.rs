@@ -19,7 +19,7 @@ mod device_index;
 mod device_metrics;
 mod devices;
 mod explain;
-mod guard;
+pub(crate) mod guard;
 mod listing;
 mod members;
 mod metrics;
@@ -78,8 +78,7 @@ pub(crate) struct ConsoleState {
     pub(crate) only_readers: OnlyReaderCache,
     /// What the doctor's checks inspect.
     pub(crate) doctor: CheckContext,
-    /// True where the console listens on loopback without `--login`, so that viewing pages needs no login.
-    pub(crate) is_open: bool,
+    pub(crate) local_viewers: guard::LocalViewers,
     pub(crate) stop: CancellationToken,
     /// Cancelled when an operator asks this node to recover, that is, to continue as the only member.
     pub(crate) recover: CancellationToken,
@@ -115,9 +114,14 @@ pub(crate) async fn serve(
     };
 
     tracing::info!(%address, "console");
-    if state.is_open {
+    let viewers = match state.local_viewers {
+        guard::LocalViewers::Nobody => None,
+        guard::LocalViewers::OwnUser => Some("root and the node's own user"),
+        guard::LocalViewers::Everybody => Some("local users"),
+    };
+    if let Some(viewers) = viewers {
         tracing::warn!(
-            "the console can be read without a login by local users and through a reverse proxy: start with --login"
+            "the console can be read without a login by {viewers}, and through a reverse proxy of theirs: start with --login"
         );
     }
 

@@ -51,7 +51,7 @@ async fn console_state(dir: &TempDir, is_open: bool) -> Arc<ConsoleState> {
         }),
         test_alerts: Box::new(|| Box::pin(async { Err("nobody to notify".to_owned()) })),
         doctor,
-        is_open,
+        local_viewers: if is_open { guard::LocalViewers::Everybody } else { guard::LocalViewers::Nobody },
         stop: CancellationToken::new(),
         recover: CancellationToken::new(),
     })

@@ -43,3 +43,9 @@ pub async fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 pub fn limit_unsent_bytes(_stream: &TcpStream, _bytes: u32) -> io::Result<()> {
     Ok(())
 }
+
+/// The owner of a connection is not looked up here, so the answer is always yes. The installer makes the console
+/// require a login.
+pub fn is_opened_by_own_user(_client: SocketAddr, _server: SocketAddr) -> bool {
+    true
+}

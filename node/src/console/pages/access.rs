@@ -76,7 +76,7 @@ fn page(state: &ConsoleState, head: PageHeader, caller: &Caller) -> Result<Acces
     Ok(AccessPage {
         head,
         now,
-        is_open: state.is_open,
+        is_open: state.local_viewers != crate::console::guard::LocalViewers::Nobody,
         new_token: String::new(),
         fields: NewTokenForm { role: "viewer".to_owned(), name: String::new(), days: 0 },
         error: String::new(),

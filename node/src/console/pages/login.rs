@@ -1,10 +1,11 @@
 //! Logging in by token or by link, logging out, and the checks of who may see a page or send a form.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use askama::Template;
 use axum::Router;
-use axum::extract::{DefaultBodyLimit, Form, FromRequestParts, Query, Request, State};
+use axum::extract::{ConnectInfo, DefaultBodyLimit, Form, FromRequestParts, Query, Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, Uri, Version, header};
 use axum::middleware::Next;
@@ -43,14 +44,13 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
 /// A request to a console on loopback names another host, as with DNS rebinding.
 pub(super) struct ForeignHost;
 
-/// Finds out who sent a request. A local user is a viewer even without a login, but not through a proxy.
-pub(super) fn identify(
-    state: &ConsoleState,
-    version: Version,
-    headers: &HeaderMap,
-) -> Result<Option<Caller>, ForeignHost> {
+/// Finds out who sent a request. A local viewer needs no login, but does through a proxy.
+pub(super) fn identify(state: &ConsoleState, request: &Request) -> Result<Option<Caller>, ForeignHost> {
+    let headers = request.headers();
     let names = headers.keys().map(header::HeaderName::as_str);
-    let local = state.is_open && !quire_web::is_proxied(version == Version::HTTP_10, names);
+    let client = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|client| client.0);
+    let local = !quire_web::is_proxied(request.version() == Version::HTTP_10, names)
+        && state.local_viewers.include(client, state.doctor.console);
     if local && !guard::is_loopback_host(headers) {
         return Err(ForeignHost);
     }
@@ -72,7 +72,7 @@ pub(super) async fn require_login(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let caller = match identify(&state, request.version(), request.headers()) {
+    let caller = match identify(&state, &request) {
         Ok(Some(caller)) => caller,
         Ok(None) => {
             let to = requested_page(request.method(), request.uri(), request.headers());

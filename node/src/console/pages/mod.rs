@@ -241,7 +241,7 @@ impl MessagePage<'_> {
 }
 
 async fn unknown_path(State(state): State<Arc<ConsoleState>>, request: Request) -> Response {
-    let caller = login::identify(&state, request.version(), request.headers()).ok().flatten();
+    let caller = login::identify(&state, &request).ok().flatten();
     let head = PageHeader { tab: "", ..PageHeader::new(&state, caller.as_ref(), "") };
     let text = "This console has no page at this address. Check the link.";
     MessagePage { head, title: "Page not found", text, href: "/", button: "Go to the start page" }

@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use nix::unistd::{Uid, geteuid, setfsuid};
 use quire_test_support::{Need, skip};
 use quire_tests::cluster::{Ports, TRANSITION_TIMEOUT, TestCluster, unique_loopback};
 use quire_tests::process::{ChildProcess, CommandOutput, free_tcp_port, http_get, run, wait};
@@ -121,6 +122,37 @@ fn new_node_behind_nginx_needs_a_login_and_an_existing_one_logs_a_warning() -> R
     let existing = node.start(&["node"], "")?;
     ensure!(http_get(node.console, "/devices")?.0 == 200 && existing.log().contains(WARNING));
     drop(existing);
+    node.cluster.finish()
+}
+
+#[test]
+#[ignore = "full tier"]
+fn node_without_options_needs_a_login_from_another_users_process() -> Result<()> {
+    const NOBODY: u32 = 65_534;
+    if !geteuid().is_root() {
+        skip(Need::Root, "only root can act as another user");
+        return Ok(());
+    }
+    let Some(node) = Proxied::new("quire")? else { return Ok(()) };
+
+    // The workers of a packaged nginx have a user of their own. A socket belongs to its thread's file system user.
+    let console = node.console;
+    let status_for_nobody = || {
+        let request = std::thread::spawn(move || {
+            setfsuid(Uid::from_raw(NOBODY));
+            http_get(console, "/devices")
+        });
+        anyhow::Ok(request.join().ok().context("the request panicked")??.0)
+    };
+
+    let default = node.start(&["node", "--init", "acme"], "")?;
+    ensure!(status_for_nobody()? == 303, "another user needs no login");
+    ensure!(http_get(console, "/devices")?.0 == 200);
+    drop(default);
+
+    let open = node.start(&["node"], "QUIRE_LOGIN=0")?;
+    ensure!(status_for_nobody()? == 200);
+    drop(open);
     node.cluster.finish()
 }
 
