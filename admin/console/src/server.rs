@@ -120,6 +120,7 @@ impl Server {
         let tls_config = authority.server_config(dir, clock::now())?;
         let link_listener = bind(options.listen).await?;
         let links = Arc::new(LinkRegistry::new(Arc::clone(&authority), store.clone(), stop.clone()));
+        links.check_for_restore().await.context("look for signs of a restore")?;
         let console_listener = bind(options.console).await?;
         let listen = link_listener.local_addr()?;
         let console = console_listener.local_addr()?;

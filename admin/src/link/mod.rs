@@ -120,8 +120,9 @@ impl LinkRegistry {
         }
     }
 
-    /// Runs before the first stream, so that a restore is recorded before any site catches up.
-    async fn check_for_restore(&self) -> Result<(), AdminStoreError> {
+    /// Runs before the first stream and the first page, so that a restore is recorded before any site catches up or an
+    /// ended session is used.
+    pub async fn check_for_restore(&self) -> Result<(), AdminStoreError> {
         self.restore_checked.get_or_try_init(|| restore_signs::check(&self.store)).await.copied()
     }
 
@@ -214,7 +215,8 @@ impl link_server::Link for LinkService {
         };
 
         self.0.check_for_restore().await.map_err(unavailable)?;
-        let Some(site) = self.0.store.authorized_site(&identity.site).await.map_err(unavailable)? else {
+        let Some(site) = resume::admitted_site(&self.0.store, &identity.site).await.map_err(unavailable)?
+        else {
             let refusal = resume::refuse_site(&self.0, &identity.site, request.into_inner()).await;
             return Err(refusal.unwrap_or_else(unavailable));
         };

@@ -9,12 +9,13 @@ use ring::hmac;
 
 use crate::authority::AdminCa;
 use crate::database::AdminStoreError;
+use crate::model::SiteKey;
 use crate::sites::unknown::SiteTicket;
 use crate::store::AdminStore;
-use crate::store::removals::put_removal;
+use crate::store::removals::{Removal, put_removal};
 
-/// How many of the latest removals the sites keep.
-const MAX_REMOVALS: i64 = 256;
+/// How many of the latest removals the sites keep. With its padding and its seal, the list must fit into their 8 KB.
+const MAX_REMOVALS: i64 = 448;
 /// The size of one removal: a fingerprint and a time.
 const REMOVAL_BYTES: usize = 16;
 /// The list is padded to a multiple of this, so that its length does not reveal the number of removals.
@@ -89,7 +90,8 @@ pub(super) async fn removals(store: &AdminStore, authority: &AdminCa) -> Result<
     Ok(seal(authority, REMOVALS_PURPOSE, content).unwrap_or_default())
 }
 
-/// Stores the removals from a site's list that this database lacks. A list that fails authentication counts as empty.
+/// Stores the removals from a site's list that this database lacks, and ends the access that they had ended. A list
+/// that fails authentication counts as empty.
 pub(super) async fn merge_removals(
     store: &AdminStore,
     authority: &AdminCa,
@@ -107,11 +109,20 @@ pub(super) async fn merge_removals(
         return Ok(());
     }
 
-    // Sorted, so that all streams lock the rows in the same order.
-    missing.sort_unstable();
-    let mut tx = store.begin().await?;
-    for (fingerprint, at_ms) in missing {
+    let mut tx = store.begin_account_change().await?;
+    for &(fingerprint, at_ms) in &missing {
         put_removal(&mut tx, fingerprint, at_ms).await?;
+    }
+    store.repeat_removals(&mut tx).await?;
+
+    // A revoked site may have connected first. Its stream ends with its row.
+    let connected = sqlx::query_as("SELECT s.key, s.id FROM links l JOIN sites s ON s.key = l.site");
+    let connected: Vec<(SiteKey, String)> = connected.fetch_all(&mut *tx).await?;
+    for (site, id) in connected {
+        let revocation = Removal::Site(&id).fingerprint();
+        if missing.iter().any(|(fingerprint, _)| *fingerprint == revocation) {
+            sqlx::query("DELETE FROM links WHERE site = $1").bind(site).execute(&mut *tx).await?;
+        }
     }
 
     tx.commit().await?;

@@ -27,15 +27,13 @@ pub(super) async fn check(store: &AdminStore) -> Result<(), AdminStoreError> {
         None if recorded_time.is_some() && changed_time.is_some() => Some(RestoreSign::CopiedFile),
         None => None,
     };
+    let mut tx = store.begin_account_change().await?;
     if let Some(sign) = sign {
-        let mut tx = store.begin().await?;
         notice_restore(store, &mut tx, sign, clock::now()).await?;
-        if marker.is_some() {
-            // A session may have been ended after the backup.
-            sqlx::query("DELETE FROM sessions").execute(&mut *tx).await?;
-        }
-        tx.commit().await?;
     }
+    // The restore may have been made under an earlier release, which left such users their access.
+    store.repeat_removals(&mut tx).await?;
+    tx.commit().await?;
 
     let removed = marker.map_or(Ok(()), |_| fs::remove_file(&marker_file)).map_err(anyhow::Error::from);
     let written = changed_time.map_or(Ok(()), |time| write_private(&created_file, &time));

@@ -11,11 +11,25 @@ use crate::database::{AdminStoreError, int};
 use crate::intake::store_history;
 use crate::model::LinkRefusal;
 use crate::sites::unknown::{self, SiteTicket};
+use crate::store::AdminStore;
 use crate::store::links::AdmittedLink;
+use crate::store::removals::Removal;
+use crate::store::sites::AuthorizedSite;
 use crate::{clock, secret};
 
 const UNKNOWN_SITE_MESSAGE: &str =
     "the Web Admin was restored from a backup that lacks this site, and its admin must accept the site";
+
+/// The enrolled site with this id, unless a restore has undone its revocation.
+pub(super) async fn admitted_site(
+    store: &AdminStore,
+    id: &str,
+) -> Result<Option<AuthorizedSite>, AdminStoreError> {
+    if Removal::Site(id).is_in_force(&store.streams).await? {
+        return Ok(None);
+    }
+    store.authorized_site(id).await
+}
 
 /// The refusal for a certificate whose site is not enrolled here. Unless the site was revoked, it is listed for an
 /// admin to accept.

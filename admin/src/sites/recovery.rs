@@ -1,7 +1,5 @@
 //! The state of the recovery from a restore, and an admin's decisions in it.
 
-use std::collections::HashMap;
-
 use quire_proto::id::Millis;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -11,9 +9,11 @@ use crate::model::{ActionError, SiteLine, format_time};
 use crate::sites::revoke_site;
 use crate::sites::unknown::{self, UnknownSiteLine};
 use crate::store::AdminStore;
+use crate::store::accounts::restored::withholding_removals;
+use crate::store::accounts::users::UserLine;
 use crate::store::audit::AuditEvent;
 use crate::store::delivery_queue::send_held_bills;
-use crate::store::removals::Removal;
+use crate::store::removals::{Removal, RemovalRecords};
 use crate::store::scope::CustomerScope;
 
 /// What is left to do after a restore. Empty for a caller that sees only some customers.
@@ -34,24 +34,23 @@ pub struct RecoveryState {
     pub catching_up: Vec<String>,
     /// Sites that were enrolled after the backup.
     pub unknown_sites: Vec<UnknownSiteLine>,
-    /// What was removed or revoked after the backup, and works again.
+    /// What lost its access after the backup, and is in the database again. It has no access until `keep`.
     pub came_back: Vec<ReturnedLine>,
 }
 
 /// A user, token or site that a restore has brought back.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct ReturnedLine {
-    /// `user`, `disabled user`, `token` or `site`.
+    /// `user`, `disabled user`, `limited user` (who lost customers), `login` (a user who needs a reset link), `token` or
+    /// `site`.
     pub kind: &'static str,
     /// A user's email address, or the id of a token or site.
     pub id: String,
     /// Its display name.
     pub name: String,
-    /// When it was removed or revoked.
+    /// When it was removed, revoked or changed.
     #[schema(format = DateTime)]
     pub removed_at: String,
-    #[serde(skip)]
-    fingerprint: i64,
 }
 
 /// `accept` and `reject` decide on an unknown site. `remove` and `keep` decide on what came back. `release` lets
@@ -127,35 +126,49 @@ async fn came_back(
     sites: &[SiteLine],
     now: Millis,
 ) -> Result<Vec<ReturnedLine>, ActionError> {
-    let removed = sqlx::query_as("SELECT fingerprint, at_ms FROM removals WHERE kept = 0");
-    let removed: HashMap<i64, i64> = removed.fetch_all(&store.read).await?.into_iter().collect();
-    let users = store.users().await?;
-    let tokens = store.api_tokens(now).await?;
-
-    let mut lines = Vec::new();
-    let mut add_if_removed = |kind: &'static str, fingerprint: i64, id: &str, name: String| {
-        if let Some(at_ms) = removed.get(&fingerprint) {
-            let removed_at = format_time(*at_ms);
-            lines.push(ReturnedLine { kind, id: id.to_owned(), name, removed_at, fingerprint });
-        }
+    let records = RemovalRecords::load(&mut *store.read.acquire().await?).await?;
+    let line = |kind: &'static str, id: &str, name: String, at_ms: i64| ReturnedLine {
+        kind,
+        id: id.to_owned(),
+        name,
+        removed_at: format_time(at_ms),
     };
 
-    for user in &users {
-        add_if_removed("user", Removal::User(user).fingerprint(), &user.email, user.email.clone());
+    let mut lines = Vec::new();
+    for user in store.users().await? {
+        let returned = returned_user(&user, &records);
+        lines.extend(returned.map(|(kind, at_ms)| line(kind, &user.email, user.email.clone(), at_ms)));
     }
-    for user in &users {
-        if !user.is_disabled() && !removed.contains_key(&Removal::User(user).fingerprint()) {
-            let fingerprint = Removal::DisabledUser(user).fingerprint();
-            add_if_removed("disabled user", fingerprint, &user.email, user.email.clone());
-        }
-    }
-    for token in &tokens {
-        add_if_removed("token", Removal::Token(&token.id).fingerprint(), &token.id, token.label());
+    for token in store.api_tokens(now).await? {
+        let revoked_at = records.in_force(Removal::Token(&token.id));
+        lines.extend(revoked_at.map(|at_ms| line("token", &token.id, token.label(), at_ms)));
     }
     for site in sites {
-        add_if_removed("site", Removal::Site(&site.id).fingerprint(), &site.id, site.name.clone());
+        let revoked_at = records.in_force(Removal::Site(&site.id));
+        lines.extend(revoked_at.map(|at_ms| line("site", &site.id, site.name.clone(), at_ms)));
     }
     Ok(lines)
+}
+
+/// The kind and the time of the gravest change to a user that awaits a decision.
+fn returned_user(user: &UserLine, records: &RemovalRecords) -> Option<(&'static str, i64)> {
+    if let Some(at_ms) = records.in_force(Removal::User(user)) {
+        return Some(("user", at_ms));
+    }
+    if user.is_disabled() && !user.is_withheld {
+        return None;
+    }
+    if let Some(at_ms) = records.in_force(Removal::DisabledUser(user)) {
+        return Some(("disabled user", at_ms));
+    }
+
+    if user.is_withheld {
+        // The user stays listed while an admin corrects the customers, or if a site reports late that it was enabled.
+        let limited = records.time_of(Removal::Customers(user)).map(|at_ms| ("limited user", at_ms));
+        return limited
+            .or(records.time_of(Removal::DisabledUser(user)).map(|at_ms| ("disabled user", at_ms)));
+    }
+    records.in_force(Removal::Login(user)).map(|at_ms| ("login", at_ms))
 }
 
 /// The trimmed text of a field, unless that is empty.
@@ -182,13 +195,7 @@ pub async fn decide(
         }
         RecoveryAction::Reject => format!("Rejected {}.", unknown::reject(store, id?, now).await?),
         RecoveryAction::Remove => remove_again(store, id?, now).await?,
-        RecoveryAction::Keep => {
-            let line = find_returned(store, id?, now).await?;
-            let keep =
-                sqlx::query("UPDATE removals SET kept = 1 WHERE fingerprint = $1").bind(line.fingerprint);
-            execute_audited(store, keep, "recovery.keep", &line.name).await?;
-            format!("Kept {}.", line.name)
-        }
+        RecoveryAction::Keep => keep(store, id?, now).await?,
         RecoveryAction::Release => {
             let release = sqlx::query("UPDATE recovery SET released = 1 WHERE released = 0");
             execute_audited(store, release, "recovery.release", "Web Admin").await?;
@@ -209,14 +216,59 @@ async fn remove_again(store: &AdminStore, id: &str, now: Millis) -> Result<Strin
     let line = find_returned(store, id, now).await?;
     match line.kind {
         "user" => store.remove_user(&line.id, false).await?,
-        "disabled user" => {
-            store.set_user_disabled(&line.id, true, now).await?;
+        "disabled user" | "limited user" => {
+            let user = store.set_user_disabled(&line.id, true, now).await?;
+            let confirm = sqlx::query("UPDATE users SET withheld = 0 WHERE key = $1").bind(user.key);
+            execute_audited(store, confirm, "recovery.confirm", &line.name).await?;
             return Ok(format!("Disabled {} again.", line.name));
+        }
+        "login" => {
+            settle(store, &[Removal::Login(&store.user(&line.id).await?)], "recovery.confirm", &line).await?;
+            return Ok(format!("{} stays without a login until you send a link.", line.name));
         }
         "token" => store.revoke_api_token(&line.id, now).await?,
         _ => revoke_site(store, &line.name, now).await.map(drop)?,
     }
     Ok(format!("Removed {} again.", line.name))
+}
+
+/// Gives back the access that the backup has, and returns the result in words.
+async fn keep(store: &AdminStore, id: &str, now: Millis) -> Result<String, ActionError> {
+    const ACTION: &str = "recovery.keep";
+    let line = find_returned(store, id, now).await?;
+
+    match line.kind {
+        "token" => settle(store, &[Removal::Token(id)], ACTION, &line).await?,
+        "site" => settle(store, &[Removal::Site(id)], ACTION, &line).await?,
+        "login" => return Err(ActionError::conflict("the former login is erased: send the user a link")),
+        _ => {
+            let user = store.user(id).await?;
+            settle(store, &withholding_removals(&user), ACTION, &line).await?;
+            if user.is_withheld {
+                store.set_user_disabled(id, false, now).await?;
+            }
+        }
+    }
+    Ok(format!("Kept {}.", line.name))
+}
+
+/// Takes the records of an entry out of force, and audits that as `action`.
+async fn settle(
+    store: &AdminStore,
+    removals: &[Removal<'_>],
+    action: &str,
+    line: &ReturnedLine,
+) -> Result<(), ActionError> {
+    let mut tx = store.begin().await?;
+    for removal in removals {
+        removal.settle(&mut tx).await?;
+    }
+
+    let event = AuditEvent { action, target: &line.name, detail: "", concerns: &CustomerScope::All };
+    store.audit_in(&mut tx, event).await?;
+    tx.commit().await?;
+    store.notify_changed();
+    Ok(())
 }
 
 async fn find_returned(store: &AdminStore, id: &str, now: Millis) -> Result<ReturnedLine, ActionError> {

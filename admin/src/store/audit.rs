@@ -86,6 +86,8 @@ const ACTION_LABELS: &[(&str, &str)] = &[
     ("site.dismiss", "Dismissed a site's notices"),
     ("recovery.notice", "Noticed a restore"),
     ("recovery.reject", "Rejected an unknown site"),
+    ("recovery.repeat", "Ended access that a restore brought back"),
+    ("recovery.confirm", "Confirmed what was ended after a restore"),
     ("recovery.keep", "Kept what a restore brought back"),
     ("recovery.release", "Let billing go on after a restore"),
     ("recovery.close", "Finished a recovery"),

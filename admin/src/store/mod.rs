@@ -40,6 +40,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::tz::TimeZone;
+use quire_proto::id::Millis;
 use sqlx::AnyPool;
 use tokio::sync::{Notify, watch};
 
@@ -65,6 +66,8 @@ pub struct AdminStore {
     report_owner: Arc<snapshot::ReportOwner>,
     /// The data directory.
     pub dir: PathBuf,
+    /// When this process opened the database.
+    opened_at: Millis,
     /// The directory of support bundles.
     pub(crate) bundles: PathBuf,
     /// The time zone in which months begin.
@@ -113,6 +116,7 @@ impl AdminStore {
             report_capacity: Arc::default(),
             report_owner: Arc::new(snapshot::ReportOwner::Server),
             dir: dir.to_owned(),
+            opened_at: crate::clock::now(),
             bundles: dir.join("bundles"),
             zone: watch::Sender::new(TimeZone::UTC),
             customer_view: None,

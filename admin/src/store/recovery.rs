@@ -77,6 +77,14 @@ pub(crate) async fn notice_restore(
         end_restored_links(tx, now).await?;
     }
 
+    // A session may have been ended after the backup. One that began while this server ran is not from the backup.
+    let is_at_start = matches!(sign, RestoreSign::Command(_) | RestoreSign::CopiedFile);
+    let began_by_ms = if is_at_start { i64::MAX } else { int(store.opened_at.0)? };
+    sqlx::query("DELETE FROM sessions WHERE created_at_ms <= $1")
+        .bind(began_by_ms)
+        .execute(&mut **tx)
+        .await?;
+
     tracing::warn!(?sign, "the database was restored: billing periods wait until the sites have caught up");
     let server = store.acting_as("Web Admin");
     let action = "recovery.notice";

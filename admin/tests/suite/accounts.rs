@@ -4,6 +4,7 @@ mod bodies;
 mod credentials;
 mod grants;
 mod open_console;
+mod restored;
 mod sso;
 
 use std::sync::Arc;

@@ -149,6 +149,11 @@ impl AdminStore {
                 .await?;
         }
 
+        // The last admin's password stays valid, so a restore need not erase it.
+        if !keeps_password || user.sso {
+            user.record_new_login(tx).await?;
+        }
+
         user.end_sessions_and_links(tx).await?;
         self.acting_as(&user.email).audit_user_in(tx, user, "user.sso-connect", &identity.issuer).await?;
         Ok(keeps_password)

@@ -1,8 +1,8 @@
 //! Accounts: who may use the console and its API, in which role, and for which customers.
 //!
 //! `users` and `tokens` store the two kinds of account. `sessions`, `password`, `totp`, `recovery_codes`, `identities`
-//! and `links` implement a user's login. `grantor` revokes what an account has issued when it loses its rights. This
-//! file has what they share: roles, and the grant of customers.
+//! and `links` implement a user's login. `grantor` revokes what an account has issued when it loses its rights, and
+//! `restored` what a restore has brought back. This file has what they share: roles, and the grant of customers.
 //!
 //! Invariant: a handle grants only customers in its own scope. Secrets are stored as hashes, except for TOTP
 //! secrets, which the server needs to compute codes, and which `cipher` encrypts.
@@ -13,6 +13,7 @@ pub(crate) mod identities;
 pub(crate) mod links;
 pub mod password;
 mod recovery_codes;
+pub(crate) mod restored;
 pub mod sessions;
 pub mod tokens;
 pub(crate) mod totp;

@@ -7,6 +7,7 @@ use crate::model::ActionError;
 use crate::secret;
 use crate::store::AdminStore;
 use crate::store::accounts::users::UserLine;
+use crate::store::removals::Removal;
 
 const CODES_PER_USER: usize = 10;
 /// 100 bits, enough for a fast hash to protect them.
@@ -20,12 +21,21 @@ pub(super) async fn delete_codes(tx: &mut Transaction<'_, Any>, user: &UserLine)
         .map(drop)
 }
 
+/// Records that codes which a backup may hold are no longer valid.
+pub(super) async fn record_ended_codes(
+    tx: &mut Transaction<'_, Any>,
+    user: &UserLine,
+) -> Result<(), AdminStoreError> {
+    Removal::RecoveryCodes(user).record(tx, crate::clock::now()).await
+}
+
 /// Replaces a user's codes, and returns the new ones.
 pub(super) async fn replace_codes(
     tx: &mut Transaction<'_, Any>,
     user: &UserLine,
 ) -> Result<Vec<String>, AdminStoreError> {
     delete_codes(tx, user).await?;
+    record_ended_codes(tx, user).await?;
 
     let mut codes = Vec::new();
     for _ in 0..CODES_PER_USER {
@@ -65,6 +75,7 @@ impl AdminStore {
         let is_valid = delete.execute(&mut *tx).await?.rows_affected() == 1;
 
         if is_valid {
+            record_ended_codes(&mut tx, user).await?;
             self.acting_as(&user.email).audit_user_in(&mut tx, user, "login.recovery-code", "").await?;
         }
         tx.commit().await?;

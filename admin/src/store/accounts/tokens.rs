@@ -70,7 +70,7 @@ pub struct TokenLine {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
     /// True while its owner is removed, disabled, no admin of its customers, or has not used single sign-on for
-    /// 30 days and has no password. It is refused then.
+    /// 30 days and has no password; also if it was revoked after the backup that was restored. It is refused then.
     pub suspended: bool,
     #[serde(skip)]
     owner_key: Option<i64>,
@@ -204,7 +204,12 @@ impl AdminStore {
             owner_key: row.owner,
             secret_sha256: row.secret_sha256,
         };
-        Ok(rows.into_iter().map(line).collect())
+        let mut tokens: Vec<TokenLine> = rows.into_iter().map(line).collect();
+
+        for token in &mut tokens {
+            token.suspended |= Removal::Token(&token.id).is_in_force(&self.read).await?;
+        }
+        Ok(tokens)
     }
 
     /// Revokes a token in scope, and with it every login that was made with it.

@@ -11,7 +11,7 @@ use crate::model::ActionError;
 use crate::model::href::percent_encode;
 use crate::store::AdminStore;
 use crate::store::accounts::cipher::AccountCipher;
-use crate::store::accounts::recovery_codes::{delete_codes, replace_codes};
+use crate::store::accounts::recovery_codes::{delete_codes, record_ended_codes, replace_codes};
 use crate::store::accounts::users::UserLine;
 
 /// The length of a secret. An encrypted one is longer, which distinguishes it from one that release 0.2.0 stored in
@@ -133,6 +133,7 @@ impl AdminStore {
         let update = "UPDATE users SET totp_secret = $1, totp_pending = NULL, totp_step = $2 WHERE key = $3";
         sqlx::query(update).bind(encrypted).bind(int(step)?).bind(user.key).execute(&mut *tx).await?;
         let codes = replace_codes(&mut tx, user).await?;
+        user.record_new_login(&mut tx).await?;
         self.audit_user_in(&mut tx, user, "user.totp-on", "").await?;
         tx.commit().await?;
         Ok(codes)
@@ -176,6 +177,7 @@ impl AdminStore {
         let update = sqlx::query("UPDATE users SET totp_secret = NULL, totp_pending = NULL WHERE key = $1");
         update.bind(user.key).execute(&mut **tx).await?;
         delete_codes(tx, user).await?;
+        record_ended_codes(tx, user).await?;
         self.audit_user_in(tx, user, "user.totp-off", "").await
     }
 }

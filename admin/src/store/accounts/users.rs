@@ -8,11 +8,13 @@ use serde::Serialize;
 use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
+use crate::clock;
 use crate::database::{AdminStoreError, fold_case, int};
 use crate::model::{ActionError, UserState, format_time};
 use crate::store::AdminStore;
 use crate::store::accounts::grantor::end_lapsed_grants;
 use crate::store::accounts::password::HashedPassword;
+use crate::store::accounts::restored::withholding_removals;
 use crate::store::accounts::{AccountRights, AdminRole, GrantedCustomers, take_grant};
 use crate::store::audit::AuditEvent;
 use crate::store::removals::Removal;
@@ -51,11 +53,30 @@ pub struct UserLine {
     /// `None` while invited, and with single sign-on.
     #[serde(skip)]
     pub password: Option<HashedPassword>,
+    /// The Web Admin has disabled the user after a restore, and no admin has decided on that yet.
+    #[serde(skip)]
+    pub(crate) is_withheld: bool,
 }
 
 impl UserLine {
     pub fn is_disabled(&self) -> bool {
         self.state == UserState::Disabled
+    }
+
+    pub(crate) fn has_login(&self) -> bool {
+        self.password.is_some() || self.sso
+    }
+
+    /// Records that the user's login is replaced. A first login replaces nothing, unless a restore has erased the former.
+    pub(super) async fn record_new_login(
+        &self,
+        tx: &mut Transaction<'_, Any>,
+    ) -> Result<(), AdminStoreError> {
+        if self.has_login() {
+            Removal::Login(self).record(tx, clock::now()).await
+        } else {
+            Ok(Removal::Login(self).settle(tx).await?)
+        }
     }
 
     /// Whether [`COUNT_ADMINS_SQL`] counts this user.
@@ -90,6 +111,7 @@ struct UserRow {
     last_login_ms: Option<i64>,
     disabled_at_ms: Option<i64>,
     sso_subject: Option<String>,
+    withheld: i64,
 }
 
 /// Checks the form of an email address.
@@ -187,6 +209,7 @@ impl AdminStore {
             created_at: format_time(row.created_at_ms),
             last_login: row.last_login_ms.map(format_time),
             key: row.key,
+            is_withheld: row.withheld != 0,
             password: row.password_hash.map(HashedPassword),
         };
         Ok(rows.into_iter().map(line).collect())
@@ -275,6 +298,13 @@ impl AdminStore {
             return Err(last_admin_error(&user));
         }
 
+        if rights.role != user.role {
+            Removal::Role(&user, rights.role).record(&mut tx, clock::now()).await?;
+        }
+        if granted.scope().union(&user.granted.scope()) != granted.scope() {
+            Removal::Customers(&user).record(&mut tx, clock::now()).await?;
+        }
+
         end_lapsed_grants(&mut tx).await?;
         // An open password link would give the user's new rights to the admin who created it.
         sqlx::query("DELETE FROM password_links WHERE owner = $1").bind(user.key).execute(&mut *tx).await?;
@@ -302,7 +332,7 @@ impl AdminStore {
 
         let mut tx = self.begin_account_change().await?;
         let admins = count_admins(&mut tx).await?;
-        let update = sqlx::query("UPDATE users SET disabled_at_ms = $1 WHERE key = $2");
+        let update = sqlx::query("UPDATE users SET disabled_at_ms = $1, withheld = 0 WHERE key = $2");
         update.bind(disabled.then_some(int(now.0)?)).bind(user.key).execute(&mut *tx).await?;
         if admins > 0 && count_admins(&mut tx).await? == 0 {
             return Err(last_admin_error(&user));
@@ -313,8 +343,10 @@ impl AdminStore {
             end_lapsed_grants(&mut tx).await?;
             Removal::DisabledUser(&user).record(&mut tx, now).await?;
         } else {
-            let keep = sqlx::query("UPDATE removals SET kept = 1 WHERE fingerprint = $1");
-            keep.bind(Removal::DisabledUser(&user).fingerprint()).execute(&mut *tx).await?;
+            for removal in withholding_removals(&user) {
+                removal.settle(&mut tx).await?;
+            }
+            Removal::EnabledUser(&user).record(&mut tx, now).await?;
         }
 
         self.audit_user_in(&mut tx, &user, if disabled { "user.disable" } else { "user.enable" }, "").await?;
@@ -345,7 +377,7 @@ impl AdminStore {
         }
 
         end_lapsed_grants(&mut tx).await?;
-        Removal::User(&user).record(&mut tx, crate::clock::now()).await?;
+        Removal::User(&user).record(&mut tx, clock::now()).await?;
         self.audit_user_in(&mut tx, &user, "user.remove", "").await?;
         Ok(tx.commit().await?)
     }
@@ -360,6 +392,7 @@ impl AdminStore {
     ) -> Result<(), AdminStoreError> {
         let update = sqlx::query("UPDATE users SET password_hash = $1 WHERE key = $2");
         update.bind(&password.0).bind(user.key).execute(&mut **tx).await?;
+        user.record_new_login(tx).await?;
 
         sqlx::query("DELETE FROM password_links WHERE owner = $1").bind(user.key).execute(&mut **tx).await?;
         let delete_others = sqlx::query("DELETE FROM sessions WHERE owner = $1 AND id <> $2");
