@@ -112,10 +112,10 @@ pub struct ExposureEvaluator<'s> {
 
 impl<'s> ExposureEvaluator<'s> {
     pub fn new(meta: &Meta, settings: &'s Settings, now: Millis) -> Self {
-        let numbers = settings::credential_numbers(meta, settings);
-        let public = (settings.snmp.iter().zip(numbers))
-            .filter(|(credential, _)| credential.community().is_some_and(|it| it.expose() == "public"))
-            .map(|(_, number)| number);
+        let public = settings::tried_credentials(meta, settings)
+            .into_iter()
+            .filter(|tried| tried.credential.community().is_some_and(|it| it.expose() == "public"))
+            .map(|tried| tried.number);
 
         ExposureEvaluator {
             public: public.collect(),

@@ -43,6 +43,7 @@ pub(super) const KEYS: &[(&str, KeyClass, &[&str])] = &[
     ("metering", KeyClass::Text, &["every", "expire_after", "hours", "status_every"]),
     ("snmp", KeyClass::Secret, &["community", "auth_pass", "priv_pass"]),
     ("snmp", KeyClass::Text, &["version", "user", "context", "auth", "priv", "priv_extension", "permission"]),
+    ("snmp", KeyClass::Text, &["only_this_version"]),
     ("http", KeyClass::Text, &["ports", "chromium"]),
     ("http_login", KeyClass::Addresses, &["segment"]),
     ("http_login", KeyClass::Secret, &["password"]),

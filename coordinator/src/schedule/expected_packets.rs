@@ -7,15 +7,16 @@ use std::collections::BTreeMap;
 use std::iter::Sum;
 
 use ipnet::IpNet;
-use quire_proto::store::UnitRow;
+use quire_proto::store::{Meta, UnitRow};
 
 use super::search_tally::SearchTally;
 use super::turns::{BETWEEN_SWEEPS_MS, SurveySettings};
 use crate::discovery::order::MAX_UNORDERED_ADDRESSES;
 use crate::network::block::Block;
-use crate::settings::{DiscoverySettings, Settings, SnmpCredential};
+use crate::settings::{DiscoverySettings, Settings, tried_credentials};
 use crate::store::rows::DAY_MS;
 use crate::store::search_log;
+use crate::version::VERSION_18;
 
 const RANGE_ADDRESSES: u64 = 256;
 const GATEWAYS_PER_RANGE: f64 = 2.0;
@@ -99,10 +100,11 @@ impl SweepProbes {
         }
     }
 
+    /// The probes once all nodes are upgraded.
     pub fn of(settings: &Settings) -> SweepProbes {
-        let users =
-            settings.snmp.iter().filter(|credential| matches!(credential, SnmpCredential::V3(_))).count();
-        SweepProbes::new(settings.snmp.len() - users, users > 0)
+        let tried = tried_credentials(&Meta { cluster_version: VERSION_18, ..Meta::default() }, settings);
+        let communities = tried.iter().filter(|tried| tried.credential.community().is_some()).count();
+        SweepProbes::new(communities, communities < tried.len())
     }
 }
 

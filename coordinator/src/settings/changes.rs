@@ -33,7 +33,7 @@ impl Settings {
         let before = &self.discovery;
         let after = &new.discovery;
 
-        let adds_credential = new.snmp.iter().any(|credential| !self.snmp.contains(credential));
+        let adds_credential = new.snmp.iter().any(|new| !self.snmp.iter().any(|old| old.includes(new)));
         // A read offers a device only the user that it last accepted. If that user is gone, only a sweep can find
         // another one.
         let is_user = |credential: &SnmpCredential| credential.community().is_none();
@@ -337,6 +337,7 @@ fn describe(credential: &SnmpCredential) -> String {
     match credential {
         SnmpCredential::V1(_) => "v1 community".to_owned(),
         SnmpCredential::V2c(_) => "v2c community".to_owned(),
+        SnmpCredential::OnlyV2c(_) => "v2c community without v1".to_owned(),
         SnmpCredential::V3(user) => {
             let auth = user.auth.as_ref().map_or("no authentication", |(kind, _)| kind.word());
             let privacy = user.privacy.as_ref().map_or("no privacy", |(kind, _)| kind.word());

@@ -3,6 +3,8 @@
 //! Rows refer to an SNMP credential by number (`Meta.credentials`), so that a device's next owner begins with the one
 //! that worked. A number reveals nothing about the credential, stays the same while the credential is unchanged, and
 //! is never reused. A device therefore keeps its working user when the settings change.
+//!
+//! An entry for SNMPv2c also stands for its community in SNMPv1. [`tried_credentials`] lists what is really sent.
 
 use std::net::IpAddr;
 
@@ -16,14 +18,20 @@ use super::Settings;
 use super::form::{TomlField, TomlTable};
 use super::secrets::{REDACTED, SEALED_PREFIX, Secret};
 use super::segments::parse_prefix;
+use crate::version::VERSION_18;
+
+/// The bit that turns the number of an SNMPv2c entry into that of its community in SNMPv1.
+const V1_FALLBACK_BIT: u32 = 1 << 31;
 
 /// One `[[snmp]]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnmpCredential {
     /// SNMPv1 with a community (RFC 1157).
     V1(Secret),
-    /// SNMPv2c with a community (RFC 1901).
+    /// SNMPv2c with a community (RFC 1901), and SNMPv1 where that gets no answer.
     V2c(Secret),
+    /// SNMPv2c with `only_this_version`.
+    OnlyV2c(Secret),
     /// SNMPv3 with a user of the User-based Security Model (RFC 3414).
     V3(V3User),
 }
@@ -32,10 +40,36 @@ impl SnmpCredential {
     /// The community of v1 and v2c.
     pub fn community(&self) -> Option<&Secret> {
         match self {
-            SnmpCredential::V1(community) | SnmpCredential::V2c(community) => Some(community),
+            SnmpCredential::V1(community)
+            | SnmpCredential::V2c(community)
+            | SnmpCredential::OnlyV2c(community) => Some(community),
             SnmpCredential::V3(_) => None,
         }
     }
+
+    /// The credential in the version that its entry names.
+    fn without_fallback(&self) -> SnmpCredential {
+        match self {
+            SnmpCredential::V2c(community) => SnmpCredential::OnlyV2c(community.clone()),
+            other => other.clone(),
+        }
+    }
+
+    /// Whether this entry sends all that `other` does.
+    pub(super) fn includes(&self, other: &SnmpCredential) -> bool {
+        self == other || self.without_fallback() == *other
+    }
+}
+
+/// A credential in one SNMP version, as it is sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TriedCredential {
+    /// Never [`SnmpCredential::V2c`], which stands for two.
+    pub credential: SnmpCredential,
+    /// The number by which rows refer to it.
+    pub number: u32,
+    /// The position of its entry in `Settings::snmp`.
+    pub index: usize,
 }
 
 /// A user of the User-based Security Model. Privacy never comes without authentication.
@@ -94,11 +128,45 @@ pub fn credential_numbers(meta: &Meta, settings: &Settings) -> Vec<u32> {
     }
 }
 
+/// All that the settings let a node send: the entries for SNMPv2c, v1 and v3, and then in SNMPv1 each community that has only
+/// an entry for SNMPv2c.
+///
+/// Those come last, because a router's row has the position of its user in this list. They wait for cluster version 18,
+/// because an older node could not read the printers that they find.
+pub fn tried_credentials(meta: &Meta, settings: &Settings) -> Vec<TriedCredential> {
+    let numbers = credential_numbers(meta, settings).into_iter().chain(std::iter::repeat(0));
+    let entries = Vec::from_iter(settings.snmp.iter().zip(numbers).enumerate());
+
+    let mut tried = Vec::from_iter(entries.iter().map(|&(index, (credential, number))| TriedCredential {
+        credential: credential.without_fallback(),
+        number,
+        index,
+    }));
+    tried.sort_by_key(|tried| match tried.credential {
+        SnmpCredential::V2c(_) | SnmpCredential::OnlyV2c(_) => 0,
+        SnmpCredential::V1(_) => 1,
+        SnmpCredential::V3(_) => 2,
+    });
+    if meta.cluster_version < VERSION_18 {
+        return tried;
+    }
+
+    for (index, (entry, number)) in entries {
+        let SnmpCredential::V2c(community) = entry else { continue };
+        let credential = SnmpCredential::V1(community.clone());
+        if tried.iter().all(|other| other.credential != credential) {
+            tried.push(TriedCredential { credential, number: number | V1_FALLBACK_BIT, index });
+        }
+    }
+    tried
+}
+
 /// The value of `PutSettings.credentials`: for each credential in `new`, the number that it had in `before`,
 /// or 0 if it is new.
 pub fn kept_credential_numbers(numbers: &[u32], before: &Settings, new: &Settings) -> Vec<u32> {
     let old_number = |credential: &SnmpCredential| {
-        let index = before.snmp.iter().position(|before| before == credential)?;
+        let credential = credential.without_fallback();
+        let index = before.snmp.iter().position(|before| before.without_fallback() == credential)?;
         numbers.get(index).copied()
     };
     new.snmp.iter().map(|credential| old_number(credential).unwrap_or(0)).collect()
@@ -168,10 +236,16 @@ pub(super) fn snmp(item: &TomlField<'_>) -> Option<SnmpCredential> {
     }
 
     let community = table.require("community", "write community = \"public\"");
-    table.finish(&["version", "community"]);
+    let is_only =
+        table.take_since(VERSION_18, "only_this_version").map_or(Some(false), |field| field.boolean());
+    table.finish(&["version", "community", "only_this_version"]);
 
     let community = read_community(&community?)?;
-    Some(if version == "1" { SnmpCredential::V1(community) } else { SnmpCredential::V2c(community) })
+    Some(match (version, is_only?) {
+        ("1", _) => SnmpCredential::V1(community),
+        (_, true) => SnmpCredential::OnlyV2c(community),
+        (_, false) => SnmpCredential::V2c(community),
+    })
 }
 
 /// Checks the name of a user or a context.
@@ -312,6 +386,52 @@ pub(super) fn http_login(item: &TomlField<'_>) -> Option<HttpLogin> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::version::VERSION_17;
+
+    const USER: &str = "[[snmp]]\nversion = '3'\nuser = 'meter'\npermission = 'p'\n";
+    const ONLY: &str = "only_this_version = true\n";
+
+    fn entry(version: &str, community: &str) -> String {
+        format!("[[snmp]]\nversion = '{version}'\ncommunity = '{community}'\n")
+    }
+
+    /// The version, the community and the number of each credential that is sent.
+    fn tried(cluster_version: u32, text: &str) -> Vec<String> {
+        let meta = Meta { cluster_version, ..Meta::default() };
+        let describe = |tried: TriedCredential| match tried.credential {
+            SnmpCredential::V1(community) => format!("1 {} {:x}", community.expose(), tried.number),
+            SnmpCredential::OnlyV2c(community) => format!("2c {} {:x}", community.expose(), tried.number),
+            SnmpCredential::V3(_) => format!("3 {:x}", tried.number),
+            SnmpCredential::V2c(_) => unreachable!(),
+        };
+        tried_credentials(&meta, &Settings::parse(text).unwrap()).into_iter().map(describe).collect()
+    }
+
+    #[test]
+    fn snmpv2c_community_is_also_tried_once_by_snmpv1_and_moves_no_other_credential() {
+        let text =
+            [USER, &entry("1", "a"), &entry("2c", "a"), &entry("2c", "b"), &entry("2c", "c"), ONLY].concat();
+        let before = ["2c a 3", "2c b 4", "2c c 5", "1 a 2", "3 1"];
+
+        assert_eq!(tried(VERSION_17, &text), before);
+        assert_eq!(tried(VERSION_18, &text), [&before[..], &["1 b 80000004"]].concat());
+        assert_eq!(tried(VERSION_18, ""), ["2c public 1", "1 public 2"]);
+    }
+
+    #[test]
+    fn only_this_version_needs_cluster_version_18_and_keeps_the_credentials_number() {
+        let text = entry("2c", "a") + ONLY;
+        assert!(Settings::parse_new_at(&text, VERSION_17).is_err());
+        assert!(Settings::parse(&text.replace("true", "'at times'")).is_err());
+
+        let both = Settings::parse(&entry("2c", "a")).unwrap();
+        let only = Settings::parse_new_at(&text, VERSION_18).unwrap();
+        assert_eq!(kept_credential_numbers(&[7], &both, &only), [7]);
+        assert!(only.needs_resweep(&both) && !both.needs_resweep(&only));
+
+        let merged = crate::settings::merge(&entry("2c", "a"), &text).unwrap();
+        assert_eq!(Settings::parse(&merged).unwrap().snmp, only.snmp);
+    }
 
     #[test]
     fn credential_numbers_are_stable_and_never_reused() {

@@ -319,7 +319,7 @@ fn entry_identity(list: &str, entry: &Table) -> String {
         "http_login" | "placement" => {
             network_identity(text_field(entry, "segment"), text_field(entry, "zone"))
         }
-        _ => table_content(entry, |key| key != "permission"),
+        _ => table_content(entry, |key| !["permission", "only_this_version"].contains(&key)),
     }
 }
 

@@ -55,7 +55,10 @@ use crate::calendar::hours::WorkingHours;
 use crate::calendar::local_time::SiteTimeZone;
 use crate::version::{VERSION_9, VERSION_10, VERSION_12, VERSION_13, VERSION_14, VERSION_15, VERSION_16};
 pub use alerts::{AlertRule, BuiltinRule, MailOAuth, MailSettings, MailTls, NotifyTarget};
-pub use credentials::{HttpLogin, SnmpCredential, V3User, credential_numbers, kept_credential_numbers};
+pub use credentials::{
+    HttpLogin, SnmpCredential, TriedCredential, V3User, credential_numbers, kept_credential_numbers,
+    tried_credentials,
+};
 pub(crate) use credentials::{assign_credential_numbers, date_credentials};
 pub use form::SettingsProblem;
 use form::{ProblemCollector, TomlField, TomlTable};
@@ -86,7 +89,7 @@ pub struct Settings {
     pub discovery: DiscoverySettings,
     /// How often to read them.
     pub metering: MeteringSettings,
-    /// Credentials, in the order in which they are tried.
+    /// The entries of `[[snmp]]`. [`tried_credentials`] says what is sent.
     pub snmp: Vec<SnmpCredential>,
     /// Web pages and IPP.
     pub http: HttpSettings,

@@ -301,9 +301,11 @@ impl Settings {
     pub fn is_site_credential(&self, index: usize) -> bool {
         let is_site = |key| self.is_site_secret(&format!("snmp[{}].{key}", index + 1));
         match self.snmp.get(index) {
-            Some(SnmpCredential::V1(community) | SnmpCredential::V2c(community)) => {
-                community.expose() != "public" && is_site("community")
-            }
+            Some(
+                SnmpCredential::V1(community)
+                | SnmpCredential::V2c(community)
+                | SnmpCredential::OnlyV2c(community),
+            ) => community.expose() != "public" && is_site("community"),
             Some(SnmpCredential::V3(user)) => {
                 user.auth.is_some() && is_site("auth_pass") || user.privacy.is_some() && is_site("priv_pass")
             }

@@ -21,6 +21,7 @@ use quire_coordinator::schedule::scheduler::OwnedUnit;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
+use quire_coordinator::version::VERSION_18;
 use quire_proto::id::{DeviceId, UnitId};
 use quire_proto::store::{DeviceRow, Meta, UnitRow};
 
@@ -61,7 +62,11 @@ impl Collector {
         self.synced_at = clock::monotonic();
         let tables = self.work.host.view();
         let meta = rows::meta(&tables)?;
-        self.work.cluster_version = meta.cluster_version;
+        let version_before = std::mem::replace(&mut self.work.cluster_version, meta.cluster_version);
+        if version_before < VERSION_18 && meta.cluster_version >= VERSION_18 {
+            // The same settings now give further credentials, so they are loaded again.
+            self.settings_index = 0;
+        }
 
         let has_new_settings =
             meta.settings_index != self.settings_index && self.sync_settings(&tables, &meta);

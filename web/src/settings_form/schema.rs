@@ -89,6 +89,10 @@ pub(super) const SNMP: SectionSpec = SectionSpec {
         field("community", "Community", Secret, "")
             .doc("Required for v1 and v2c: 1 to 255 bytes.")
             .when(Community),
+        field("only_this_version", "Use only this SNMP version", Flag, "Otherwise a v2c community is also tried by v1, for older printers.")
+            .doc("Keeps a `\"2c\"` community from being tried by v1.")
+            .when(Community)
+            .advanced(),
         field("user", "User", Text, "").doc("Required for v3: 1 to 32 bytes.").when(Usm),
         field("auth", "Authentication", Choice(AUTH), "").doc("Needs `auth_pass`.").when(Usm),
         field("auth_pass", "Authentication password", Secret, "At least 8 characters.")

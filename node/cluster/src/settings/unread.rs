@@ -2,7 +2,7 @@
 
 use quire_coordinator::discovery::segments;
 use quire_coordinator::settings::read_scope::{self, ReadScope};
-use quire_coordinator::settings::{Settings, SettingsOrigin, SnmpCredential, V3User, credential_numbers};
+use quire_coordinator::settings::{Settings, SettingsOrigin, SnmpCredential, V3User, tried_credentials};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_proto::address;
@@ -65,8 +65,10 @@ fn scopes(tables: &DbView, settings: [&Settings; 2]) -> Result<[ReadScope; 2], T
 
 /// The numbers of the credentials that `new` removes.
 fn removed_credentials(meta: &Meta, old: &Settings, new: &Settings) -> Vec<u32> {
-    let numbered = old.snmp.iter().zip(credential_numbers(meta, old));
-    numbered.filter(|(credential, _)| !is_among(credential, &new.snmp)).map(|(_, number)| number).collect()
+    let remaining = Vec::from_iter(tried_credentials(meta, new).into_iter().map(|tried| tried.credential));
+    let removed =
+        tried_credentials(meta, old).into_iter().filter(|old| !is_among(&old.credential, &remaining));
+    removed.map(|old| old.number).collect()
 }
 
 /// Whether a list has a credential that is the same to a printer, which never sees who has permitted a user.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use quire_coordinator::discovery::credential_scope::CredentialScope;
 use quire_coordinator::settings::{self, Settings, SnmpCredential, V3User};
+use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::address;
 use quire_proto::store::{DeviceRow, Meta};
@@ -19,23 +20,12 @@ use quire_snmp::{Credential, UsmConfig};
 use super::context::TaskContext;
 use crate::collector::host::CollectorHost;
 
-/// Returns the credentials in the order in which they are tried, with the number of each: all v2c, then v1,
-/// then v3.
+/// Returns the credentials of [`settings::tried_credentials`], with the number of each.
 pub(crate) fn numbered(settings: &Settings, meta: &Meta) -> (Vec<Arc<Credential>>, Vec<u32>) {
-    let rank = |credential: &SnmpCredential| match credential {
-        SnmpCredential::V2c(_) => 0,
-        SnmpCredential::V1(_) => 1,
-        SnmpCredential::V3(_) => 2,
-    };
-
-    let numbers = settings::credential_numbers(meta, settings).into_iter().chain(std::iter::repeat(0));
-    let mut configured: Vec<(&SnmpCredential, u32)> = settings.snmp.iter().zip(numbers).collect();
-    configured.sort_by_key(|(credential, _)| rank(credential));
-
-    configured
+    settings::tried_credentials(meta, settings)
         .into_iter()
-        .filter_map(|(credential, number)| match convert(credential) {
-            Ok(credential) => Some((Arc::new(credential), number)),
+        .filter_map(|tried| match convert(&tried.credential) {
+            Ok(credential) => Some((Arc::new(credential), tried.number)),
             Err(error) => {
                 // Settings are checked before they are committed, so a newer version must have written these.
                 tracing::warn!(%error, "this node cannot use an SNMP credential of the settings, and skips it: upgrade this node");
@@ -56,11 +46,10 @@ pub(crate) struct RestrictedAccess {
 impl RestrictedAccess {
     /// Leaves out the site's credentials from `all` and `numbers`, which are the result of [`numbered`].
     pub(crate) fn new(settings: &Settings, meta: &Meta, all: &[Arc<Credential>], numbers: &[u32]) -> Self {
-        let allowed_numbers: Vec<u32> = settings::credential_numbers(meta, settings)
+        let allowed_numbers: Vec<u32> = settings::tried_credentials(meta, settings)
             .into_iter()
-            .enumerate()
-            .filter(|(index, _)| !settings.is_site_credential(*index))
-            .map(|(_, number)| number)
+            .filter(|tried| !settings.is_site_credential(tried.index))
+            .map(|tried| tried.number)
             .collect();
 
         let pairs = all.iter().cloned().zip(numbers.iter().copied());
@@ -107,6 +96,8 @@ impl TaskContext {
 #[derive(Clone, Default)]
 pub(crate) struct ScopedCredentials {
     all: Vec<Arc<Credential>>,
+    /// The number of each of `all`.
+    numbers: Vec<u32>,
     restricted: Vec<Arc<Credential>>,
     scope: Arc<CredentialScope>,
 }
@@ -115,7 +106,7 @@ impl ScopedCredentials {
     /// Credentials that may be offered anywhere.
     #[cfg(test)]
     pub(crate) fn everywhere(all: Vec<Arc<Credential>>) -> Self {
-        ScopedCredentials { all, ..ScopedCredentials::default() }
+        ScopedCredentials { numbers: (1..).take(all.len()).collect(), all, ..ScopedCredentials::default() }
     }
 
     /// Splits peers into those inside and outside the scope, each group with the credentials that it may be offered.
@@ -125,6 +116,14 @@ impl ScopedCredentials {
     ) -> [(Vec<SocketAddr>, Vec<Arc<Credential>>); 2] {
         let (inside, outside) = peers.into_iter().partition(|peer| self.scope.allows(*peer));
         [(inside, self.all), (outside, self.restricted)]
+    }
+
+    /// The credential with this number, if the settings still have it and `peer` may be offered it.
+    pub(crate) fn numbered_for(&self, peer: SocketAddr, number: u32) -> Option<Arc<Credential>> {
+        let credential = &self.all[self.numbers.iter().position(|other| *other == number)?];
+        let is_allowed =
+            self.scope.allows(peer) || self.restricted.iter().any(|other| Arc::ptr_eq(other, credential));
+        is_allowed.then(|| credential.clone())
     }
 
     /// The credentials that a router may be offered.
@@ -144,21 +143,25 @@ impl CredentialCache {
         host: &dyn CollectorHost,
         settings: &Arc<Settings>,
     ) -> Result<ScopedCredentials, TableError> {
-        let scope = Arc::new(CredentialScope::read(&host.view(), settings, &host.me().zone)?);
-        Ok(ScopedCredentials { scope, ..self.converted(settings) })
+        let tables = host.view();
+        let scope = Arc::new(CredentialScope::read(&tables, settings, &host.me().zone)?);
+        Ok(ScopedCredentials { scope, ..self.converted(settings, &rows::meta(&tables)?) })
     }
 
-    fn converted(&mut self, settings: &Arc<Settings>) -> ScopedCredentials {
+    fn converted(&mut self, settings: &Arc<Settings>, meta: &Meta) -> ScopedCredentials {
         if let Some((cached_settings, cached)) = &self.0
             && Arc::ptr_eq(cached_settings, settings)
+            && settings::tried_credentials(meta, settings)
+                .iter()
+                .map(|tried| &tried.number)
+                .eq(&cached.numbers)
         {
             return cached.clone();
         }
 
-        let (all, numbers) = numbered(settings, &Meta::default());
-        let restricted =
-            RestrictedAccess::new(settings, &Meta::default(), &all, &numbers).credentials.to_vec();
-        let converted = ScopedCredentials { all, restricted, scope: Arc::default() };
+        let (all, numbers) = numbered(settings, meta);
+        let restricted = RestrictedAccess::new(settings, meta, &all, &numbers).credentials.to_vec();
+        let converted = ScopedCredentials { all, numbers, restricted, scope: Arc::default() };
 
         self.0 = Some((settings.clone(), converted.clone()));
         converted
@@ -168,7 +171,9 @@ impl CredentialCache {
 fn convert(credential: &SnmpCredential) -> Result<Credential, quire_snmp::BadCredential> {
     match credential {
         SnmpCredential::V1(community) => Credential::v1(community.expose()),
-        SnmpCredential::V2c(community) => Credential::v2c(community.expose()),
+        SnmpCredential::V2c(community) | SnmpCredential::OnlyV2c(community) => {
+            Credential::v2c(community.expose())
+        }
         SnmpCredential::V3(user) => convert_v3(user),
     }
 }
@@ -209,10 +214,10 @@ mod tests {
         let old = settings("a");
         let new = settings("b");
 
-        let first = cache.converted(&old).all;
-        assert!(Arc::ptr_eq(&first[0], &cache.converted(&old).all[0]));
+        let first = cache.converted(&old, &Meta::default()).all;
+        assert!(Arc::ptr_eq(&first[0], &cache.converted(&old, &Meta::default()).all[0]));
 
-        let changed = cache.converted(&new).all;
+        let changed = cache.converted(&new, &Meta::default()).all;
         assert!(matches!(&*changed[0], Credential::V2c(community) if community.as_bytes() == b"b"));
     }
 

@@ -185,11 +185,12 @@ impl Workload {
     /// Loads the credentials of new settings. The context must still have the old settings.
     fn apply_credentials(&mut self, settings: &Settings, meta: &Meta) {
         let (credentials, numbers) = credentials::numbered(settings, meta);
+        let has_same_count = numbers.len() == self.context.credential_numbers.len();
         self.context.credential_numbers = Arc::new(numbers);
         let old = &self.context.settings;
         let has_same_scope = old.discovery.segments == settings.discovery.segments
             && old.discovery.exclude == settings.discovery.exclude;
-        if !self.context.has_settings || !old.queries_like(settings) || !has_same_scope {
+        if !self.context.has_settings || !old.queries_like(settings) || !has_same_scope || !has_same_count {
             self.context.credentials = Arc::new(credentials);
             // Reads under way keep the old cache: their results say nothing about the new credentials.
             self.context.access = AccessCache::default();

@@ -80,7 +80,7 @@ fn render(
     for (number, credential) in (1..).zip(&settings.snmp) {
         let what = match credential {
             SnmpCredential::V1(_) => "SNMPv1 community".to_owned(),
-            SnmpCredential::V2c(_) => "SNMPv2c community".to_owned(),
+            SnmpCredential::V2c(_) | SnmpCredential::OnlyV2c(_) => "SNMPv2c community".to_owned(),
             SnmpCredential::V3(user) => format!("SNMPv3 user {}", user.user),
         };
         choices.push((format!("saved-{number}"), format!("Saved credential {number}: {what}")));
@@ -110,11 +110,12 @@ async fn run_test(state: &ConsoleState, fields: &TestForm, by: &str) -> Result<S
     let peer =
         parse_peer(&fields.address, settings.discovery.port).map_err(|why| FormError::new("address", why))?;
     let saved = fields.credential.strip_prefix("saved-");
-    let credential = match saved {
+    let (credential, fallback) = match saved {
         Some(number) => saved_credential(state, &settings, number, peer)
             .map_err(|why| FormError::new("credential", why))?,
         None => {
-            typed_credential(fields).map_err(|error| FormError { text: sentence(&error.text), ..error })?
+            let typed = typed_credential(fields);
+            (typed.map_err(|error| FormError { text: sentence(&error.text), ..error })?, None)
         }
     };
 
@@ -122,7 +123,12 @@ async fn run_test(state: &ConsoleState, fields: &TestForm, by: &str) -> Result<S
         by, %peer, version = credential.version(),
         "a console user tests an SNMP credential at a device"
     );
-    probe::run(state, &settings, peer, credential).await.map_err(|error| match error.field.as_deref() {
+    let mut result = probe::run(state, &settings, peer, credential).await;
+    if let Some(fallback) = fallback.filter(|_| result.is_err()) {
+        result = probe::run(state, &settings, peer, fallback).await.or(result);
+    }
+
+    result.map_err(|error| match error.field.as_deref() {
         // The form does not show the parts of a saved credential.
         Some(field) if saved.is_some() && field != "address" => FormError::new("credential", error.text),
         _ => error,
@@ -140,13 +146,13 @@ fn parse_peer(text: &str, default_port: u16) -> Result<SocketAddr, String> {
 }
 
 /// Returns a credential of the settings, but only for a `peer` that a sweep could send it to. Otherwise a test could
-/// reveal a stored secret.
+/// reveal a stored secret. Also returns its community in SNMPv1, if a sweep would try that next.
 fn saved_credential(
     state: &ConsoleState,
     settings: &Settings,
     number: &str,
     peer: SocketAddr,
-) -> Result<Credential, String> {
+) -> Result<(Credential, Option<Credential>), String> {
     let index = number.parse::<usize>().ok().and_then(|number| number.checked_sub(1));
     let index = index.filter(|index| *index < settings.snmp.len());
     let index = index.ok_or("This credential is no longer in the settings. Choose another one.")?;
@@ -169,7 +175,12 @@ fn saved_credential(
         ));
     }
 
-    probe::from_settings(&settings.snmp[index]).map_err(|error| sentence(&error.to_string()))
+    let entry = &settings.snmp[index];
+    let fallback = match entry {
+        SnmpCredential::V2c(community) => Credential::v1(community.expose()).ok(),
+        SnmpCredential::V1(_) | SnmpCredential::OnlyV2c(_) | SnmpCredential::V3(_) => None,
+    };
+    Ok((probe::from_settings(entry).map_err(|error| sentence(&error.to_string()))?, fallback))
 }
 
 /// Builds the credential that the operator entered in the form.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quire_coordinator::settings::{Settings, SnmpCredential, credential_numbers};
+use quire_coordinator::settings::{Settings, SnmpCredential, credential_numbers, tried_credentials};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::id::Millis;
@@ -26,6 +26,7 @@ pub(in crate::console::pages) fn list(
 }
 
 fn summarize(meta: &Meta, settings: &Settings, printers: &BTreeMap<u32, u64>) -> Vec<CredentialUse> {
+    let tried = tried_credentials(meta, settings);
     let mut lines: Vec<(&SnmpCredential, CredentialUse)> = Vec::new();
     for (position, (credential, number)) in
         settings.snmp.iter().zip(credential_numbers(meta, settings)).enumerate()
@@ -45,7 +46,8 @@ fn summarize(meta: &Meta, settings: &Settings, printers: &BTreeMap<u32, u64>) ->
 
         let line = &mut lines[index].1;
         line.positions.push(position + 1);
-        line.printers += printers.get(&number).copied().unwrap_or(0);
+        let versions = tried.iter().filter(|tried| tried.index == position);
+        line.printers += versions.filter_map(|tried| printers.get(&tried.number)).sum::<u64>();
     }
     lines.into_iter().map(|(_, line)| line).collect()
 }

@@ -35,7 +35,9 @@ pub(super) async fn current_settings(state: &ConsoleState) -> Result<Arc<Setting
 pub(super) fn from_settings(credential: &SnmpCredential) -> Result<Credential, BadCredential> {
     match credential {
         SnmpCredential::V1(community) => Credential::v1(community.expose()),
-        SnmpCredential::V2c(community) => Credential::v2c(community.expose()),
+        SnmpCredential::V2c(community) | SnmpCredential::OnlyV2c(community) => {
+            Credential::v2c(community.expose())
+        }
         SnmpCredential::V3(user) => Credential::v3(UsmConfig {
             user: &user.user,
             auth: user.auth.as_ref().map(|(protocol, password)| (*protocol, password.expose())),
