@@ -29,7 +29,7 @@ use quire_coordinator::network::ip_set::{self, IpSet};
 use quire_device::local::{self, LocalSources};
 use quire_device::script::ProfileRegistry;
 use quire_device::web::{WebFindings, WebReadOptions};
-use quire_device::{DeviceClass, LockoutGuard, UsmLoginOutcome, UsmRound};
+use quire_device::{DeviceClass, LockoutGuard, UsmLoginOutcome, UsmRejection, UsmRound};
 use quire_platform::advice;
 use quire_proto::address::{self, ScanTarget};
 use quire_snmp::{Credential, SearchPolicy, Snmp, SnmpAnswer, Sweep, SweepEvent, SweepPass, SweepPasses};
@@ -305,7 +305,8 @@ struct Scan {
     target_hosts: IpSet,
     hop_result: hops::HopResult,
     scripts: ProfileRegistry,
-    /// The SNMPv3 users among the credentials.
+    credentials: Vec<Arc<Credential>>,
+    /// The SNMPv3 users among them.
     users: Vec<Arc<Credential>>,
     lockout_guard: LockoutGuard,
     /// The addresses that are being read.
@@ -318,8 +319,16 @@ type ReadTasks = JoinSet<TaskOutcome>;
 
 /// The result of a task for an address that responded.
 enum TaskOutcome {
-    Read { peer: SocketAddr, printers: Vec<ScannedPrinter>, findings: WebFindings },
-    UsersTried { peer: SocketAddr, login: UsmLoginOutcome },
+    Read {
+        peer: SocketAddr,
+        printers: Vec<ScannedPrinter>,
+        findings: WebFindings,
+        refused: Vec<(String, UsmRejection)>,
+    },
+    UsersTried {
+        peer: SocketAddr,
+        login: UsmLoginOutcome,
+    },
 }
 
 impl Scan {
@@ -350,6 +359,7 @@ impl Scan {
             target_hosts: IpSet::default(),
             hop_result: hops::HopResult::default(),
             scripts: ProfileRegistry::built_in(),
+            credentials: options.credentials.clone(),
             users: users.cloned().collect(),
             lockout_guard: LockoutGuard::default(),
             reading: BTreeSet::new(),
@@ -428,7 +438,7 @@ impl Scan {
         let (addresses, _) = count_addresses(&options.targets, options);
         let pass =
             if options.packets_in_rounds(addresses).is_some() { SweepPass::Rounds } else { SweepPass::Both };
-        let passes = SweepPasses { pass, live, thorough: options.thorough, alternate: false };
+        let passes = SweepPasses { pass, live, thorough: options.thorough, ..SweepPasses::default() };
 
         let ordered = OrderedTargets::of(&options.targets, options);
         let peers = Box::new(peers(options, singles, ordered.as_ref()));
@@ -500,8 +510,9 @@ impl Scan {
 
     async fn handle_outcome(&mut self, snmp: &Snmp, outcome: TaskOutcome, reads: &mut ReadTasks) {
         match outcome {
-            TaskOutcome::Read { peer, printers, findings } => {
+            TaskOutcome::Read { peer, printers, findings, refused } => {
                 self.reading.remove(&peer);
+                self.emit_refusals(peer, refused).await;
                 self.add_web_problem(peer.ip(), findings).await;
                 for printer in printers {
                     self.add_sighting(peer, printer);
@@ -567,7 +578,11 @@ impl Scan {
         if let Some((credential, answer)) = login.accepted {
             self.on_responder(snmp, peer, credential, answer, reads);
         }
-        for (user, reason) in login.refused {
+        self.emit_refusals(peer, login.refused).await;
+    }
+
+    async fn emit_refusals(&self, peer: SocketAddr, refused: Vec<(String, UsmRejection)>) {
+        for (user, reason) in refused {
             self.emit(DiscoverEvent::Remark(format!("{}: user {user}: {reason}", peer.ip()))).await;
         }
     }
@@ -600,10 +615,13 @@ impl Scan {
         // The default options read no pages.
         let web_options =
             if self.multi_port.contains(peer.ip()) { Arc::default() } else { self.web_options.clone() };
-        let read = ResponderRead {
+        let mut read = ResponderRead {
             snmp: snmp.clone(),
             peer,
             credential,
+            others: if self.read { self.credentials.clone() } else { Vec::new() },
+            lockout_guard: self.lockout_guard.clone(),
+            refused: Vec::new(),
             scripts: self.scripts.clone(),
             web_options,
             visits: self.visits.clone(),
@@ -612,7 +630,7 @@ impl Scan {
         self.reading.insert(peer);
         reads.spawn(async move {
             let (printers, findings) = read.run(&answer.response.varbinds).await;
-            TaskOutcome::Read { peer, printers, findings }
+            TaskOutcome::Read { peer, printers, findings, refused: read.refused }
         });
     }
 

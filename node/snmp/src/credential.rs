@@ -111,6 +111,16 @@ impl Credential {
         }
     }
 
+    /// Whether both are the same community, in any versions.
+    pub fn shares_community(&self, other: &Credential) -> bool {
+        match (self, other) {
+            (Credential::V1(own) | Credential::V2c(own), Credential::V1(other) | Credential::V2c(other)) => {
+                own.as_bytes() == other.as_bytes()
+            }
+            _ => false,
+        }
+    }
+
     /// An SNMPv3 credential. Hashes a megabyte per password: 2 to 30 milliseconds, so not on a hot path.
     pub fn v3(config: UsmConfig<'_>) -> Result<Credential, BadCredential> {
         if config.user.is_empty() || config.user.len() > 32 {

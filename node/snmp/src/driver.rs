@@ -186,6 +186,20 @@ impl Snmp {
         self.start_sweep(sweep, Some(Box::new(steps)), passes)
     }
 
+    /// The ID of the SNMPv3 engine at an address, if one answers. No user and no community is sent.
+    pub async fn discover_engine(&self, peer: SocketAddr) -> Option<bytes::Bytes> {
+        let peers = Box::new(std::iter::once(peer));
+        let mut events = self.sweep(Sweep { peers, credentials: Vec::new(), oids: Vec::new() });
+
+        let mut found = None;
+        while let Some(event) = events.recv().await {
+            if let SweepEvent::NeedsCredentials { engine_id, .. } = event {
+                found = Some(engine_id);
+            }
+        }
+        found
+    }
+
     fn start_sweep(
         &self,
         sweep: Sweep,

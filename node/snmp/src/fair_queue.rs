@@ -96,7 +96,10 @@ impl EngineCore {
         }
 
         if !probe.is_first_pass
-            && self.sweeps.get(&sweep).is_some_and(|it| it.stages.light.start.is_none())
+            && self
+                .sweeps
+                .get(&sweep)
+                .is_some_and(|it| it.stages.light.start.is_none() && !it.stages.has_own_order(peer))
             && let Some(refused) = self.refused_communities.get(peer).and_then(Option::take)
             && let Some(active_sweep) = self.sweeps.get(&sweep).filter(|it| it.pass != SweepPass::Single)
             && active_sweep.stages.fingerprint == refused

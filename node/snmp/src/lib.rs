@@ -276,6 +276,9 @@ pub struct SweepPasses {
     pub thorough: bool,
     /// Probe silent /24s in the other order, which finds the sleeping devices that the usual order misses.
     pub alternate: bool,
+    /// The credential of each known device. Its address gets no other community while that one is answered. For an SNMPv3
+    /// user, engine discovery comes first.
+    pub known: BTreeMap<SocketAddr, Arc<Credential>>,
 }
 
 /// The work of a sweep in two passes, for its progress and time left.

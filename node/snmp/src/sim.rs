@@ -331,13 +331,30 @@ impl V3TestAgent {
     }
 }
 
-/// Answers an SNMPv2c datagram with what `answer` returns, for tests of other crates.
+/// Answers an SNMPv2c datagram that has the community `public` with what `answer` returns, for tests of other crates.
 pub fn serve(datagram: &[u8], answer: impl FnOnce(&SnmpRequest) -> Option<SnmpResponse>) -> Option<Vec<u8>> {
-    const COMMUNITY: &[u8] = b"public";
+    community_of(datagram).filter(|(is_v1, community)| !is_v1 && *community == "public")?;
+    serve_any_community(datagram, answer)
+}
+
+/// Whether a datagram is of SNMPv1, and its community. `None` for SNMPv3.
+pub fn community_of(datagram: &[u8]) -> Option<(bool, &str)> {
+    let mut message = AsnReader::from_bytes(AsnReader::from_bytes(datagram).read_raw(ber::SEQUENCE).ok()?);
+    let version = message.read_asn_integer().ok().filter(|version| *version < 2)?;
+    Some((version == 0, std::str::from_utf8(message.read_asn_octetstring().ok()?).ok()?))
+}
+
+/// Like [`serve`], in the version and with the community of the datagram.
+pub fn serve_any_community(
+    datagram: &[u8],
+    answer: impl FnOnce(&SnmpRequest) -> Option<SnmpResponse>,
+) -> Option<Vec<u8>> {
+    let (is_v1, community) = community_of(datagram)?;
+    let community = community.as_bytes();
 
     // A request has the layout of a response, so it parses as one once its tag is replaced.
     let mut retagged = datagram.to_vec();
-    let tag_at = retagged.windows(COMMUNITY.len()).position(|bytes| bytes == COMMUNITY)? + COMMUNITY.len();
+    let tag_at = retagged.windows(community.len()).position(|bytes| bytes == community)? + community.len();
     let tag = std::mem::replace(&mut retagged[tag_at], 0xa2);
     let Ok(ParsedMessage::Community { pdu: request_pdu, .. }) = message::parse(&retagged) else {
         return None;
@@ -357,7 +374,7 @@ pub fn serve(datagram: &[u8], answer: impl FnOnce(&SnmpRequest) -> Option<SnmpRe
 
     let answer = answer(&request)?;
     let pdu = pdu(false, request_pdu.id, answer.error_status, &encode(&answer.varbinds));
-    Some(community_message(false, COMMUNITY, &pdu))
+    Some(community_message(is_v1, community, &pdu))
 }
 
 /// Loss, duplication, delay and capacity of the simulated network.

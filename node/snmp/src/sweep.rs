@@ -148,6 +148,7 @@ impl ActiveSweep {
         is_unlimited: bool,
     ) -> ActiveSweep {
         let mut stages = StageTable::new(&sweep.credentials, sweep.oids, options, passes.alternate);
+        stages.plan_known(&passes.known);
         if let SweepPass::Light { seed } | SweepPass::LightSecond { seed } = passes.pass {
             stages.plan_light(seed, !passes.pass.is_second());
         }
@@ -273,6 +274,7 @@ impl ActiveSweep {
     }
 
     fn begin_sequence(&mut self, peer: SocketAddr, sequence: Sequence) -> Option<NextProbe> {
+        let sequence = self.stages.sequence_for(peer, sequence);
         let stage = sequence.start?;
         self.outstanding += 1;
         self.work.packets_begun += u64::from(sequence.packets);

@@ -39,6 +39,7 @@ use super::shared::{credentials, usm_attempts};
 use super::*;
 
 mod blocks;
+mod communities;
 mod cut_short;
 mod displaced;
 mod follow;
@@ -684,7 +685,7 @@ async fn unanswered_sweep_of_an_address_range_with_recent_devices_ends_as_silent
     collector.sync().unwrap();
 
     let started_at = clock::now();
-    for (outcome, packets) in [(TaskOutcome::FirstPass, 1), (TaskOutcome::Silent, 3)] {
+    for (outcome, packets) in [(TaskOutcome::FirstPass, 1), (TaskOutcome::Silent, 5)] {
         let row = fixture.unit_row();
         let bitmap = SweepBitmap::new(fixture.unit.prefix().unwrap());
         let epoch = Epoch(row.epoch);

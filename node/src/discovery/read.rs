@@ -1,15 +1,18 @@
 //! The read of one responder in a scan: SNMP and profiles, then web pages, then further printers behind it.
 //!
-//! A step that is cut short is retried once. No later step supplies the meters that it would have given.
+//! A step that is cut short is retried once. No later step supplies the meters that it would have given. A printer
+//! without a total is read with the other credentials too, because the first may see only a part of it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quire_device::script::{self, ProfileRegistry};
 use quire_device::web::{self, WebFindings, WebReadOptions};
-use quire_device::{InterruptionHistory, ReadOutcome, ReadPlan, RequestMiss};
+use quire_device::{
+    InterruptionHistory, LockoutGuard, ReadOutcome, ReadPlan, RequestMiss, UsmRejection, UsmRound,
+};
 use quire_proto::reading::Reading;
-use quire_snmp::{Credential, RetryPolicy, Snmp, VarBind};
+use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpAnswer, SnmpRequest, VarBind};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -26,6 +29,11 @@ pub(super) struct ResponderRead {
     pub(super) snmp: Snmp,
     pub(super) peer: SocketAddr,
     pub(super) credential: Arc<Credential>,
+    /// The credentials that are tried if that one gives no total.
+    pub(super) others: Vec<Arc<Credential>>,
+    pub(super) lockout_guard: LockoutGuard,
+    /// The users among them that the device has rejected, and why.
+    pub(super) refused: Vec<(String, UsmRejection)>,
     pub(super) scripts: ProfileRegistry,
     pub(super) web_options: Arc<WebReadOptions>,
     /// Permits for visits to web pages.
@@ -34,12 +42,18 @@ pub(super) struct ResponderRead {
     pub(super) give_up: CancellationToken,
 }
 
+fn has_total(outcome: &ReadOutcome) -> bool {
+    outcome.reading.as_ref().is_some_and(|reading| reading.counters.total.is_some())
+}
+
 impl ResponderRead {
     /// The printers at the address: none, one, or a print server's.
-    pub(super) async fn run(self, probe: &[VarBind]) -> (Vec<ScannedPrinter>, WebFindings) {
+    pub(super) async fn run(&mut self, probe: &[VarBind]) -> (Vec<ScannedPrinter>, WebFindings) {
         let mut findings = WebFindings::default();
-        let read = self.give_up.run_until_cancelled(self.read_with_retries(probe, &mut findings)).await;
-        let Some((outcome, omits_alerts)) = read else {
+        let give_up = self.give_up.clone();
+        let read =
+            give_up.run_until_cancelled(self.read_with_retries(&self.credential, probe, &mut findings)).await;
+        let Some(mut read) = read else {
             let reading =
                 quire_device::reading_from_probe(quire_device::protocol_of(&self.credential), probe);
             let printer = reading.map(|reading| ScannedPrinter {
@@ -49,6 +63,12 @@ impl ResponderRead {
             });
             return (Vec::from_iter(printer), findings);
         };
+        if read.0.complete && read.0.reading.is_some() && !has_total(&read.0) {
+            let other = give_up.run_until_cancelled(Box::pin(self.read_with_others(&mut findings))).await;
+            read = other.flatten().unwrap_or(read);
+        }
+
+        let (outcome, omits_alerts) = read;
         let Some(reading) = outcome.reading else { return (Vec::new(), findings) };
 
         // Even an incomplete read may get its serial number from the pages.
@@ -68,12 +88,56 @@ impl ResponderRead {
         (printers, findings)
     }
 
+    /// The first read with one of the other credentials that has a total. The responder then keeps that credential.
+    async fn read_with_others(&mut self, findings: &mut WebFindings) -> Option<(ReadOutcome, bool)> {
+        let mut answered = vec![self.credential.clone()];
+        for credential in std::mem::take(&mut self.others) {
+            if answered
+                .iter()
+                .any(|other| Arc::ptr_eq(other, &credential) || other.shares_community(&credential))
+            {
+                continue;
+            }
+            let Some(answer) = self.probe(&credential).await else { continue };
+
+            let read = self.read_with_retries(&credential, &answer.response.varbinds, findings).await;
+            if read.0.complete && has_total(&read.0) {
+                self.credential = credential;
+                return Some(read);
+            }
+            answered.push(credential);
+        }
+        None
+    }
+
+    /// The answer to a probe with another credential. An engine gets a wrong user only once.
+    async fn probe(&mut self, credential: &Arc<Credential>) -> Option<SnmpAnswer> {
+        if credential.user().is_none() {
+            let request = SnmpRequest::Get(quire_device::probe_oids());
+            return self.snmp.request(self.peer, credential, request, RetryPolicy::Normal).await.ok();
+        }
+
+        // `discover` takes one user, so its number is the same as in the sweep's logins.
+        let users = std::slice::from_ref(credential);
+        let engine_id = self.snmp.discover_engine(self.peer).await?;
+        let login =
+            self.lockout_guard.try_users(&self.snmp, UsmRound::default(), self.peer, &engine_id, users).await;
+        self.refused.extend(login.refused);
+        login.accepted.map(|(_, answer)| answer)
+    }
+
     /// Reads the first printer, and retries if that is cut short. Returns the complete outcome, or else the first
     /// one, and whether the last attempt left out the alerts.
-    async fn read_with_retries(&self, probe: &[VarBind], findings: &mut WebFindings) -> (ReadOutcome, bool) {
+    async fn read_with_retries(
+        &self,
+        credential: &Arc<Credential>,
+        probe: &[VarBind],
+        findings: &mut WebFindings,
+    ) -> (ReadOutcome, bool) {
         let mut history = InterruptionHistory::default();
         let mut omits_alerts = false;
-        let mut outcome = self.read_first(self.scripts.first_read_plan(probe), &mut history, findings).await;
+        let mut outcome =
+            self.read_first(credential, self.scripts.first_read_plan(probe), &mut history, findings).await;
 
         for attempt in [2, 3] {
             // A third attempt is made only to leave out the alerts.
@@ -83,7 +147,8 @@ impl ResponderRead {
             }
 
             omits_alerts = history.omits_alerts();
-            let retry = self.read_first(ReadPlan::from_probe(probe), &mut history, findings).await;
+            let retry =
+                self.read_first(credential, ReadPlan::from_probe(probe), &mut history, findings).await;
             if retry.usm_rejection.is_some() {
                 break;
             }
@@ -97,11 +162,12 @@ impl ResponderRead {
     /// One attempt to read the first printer at the address, with its profiles.
     async fn read_first(
         &self,
+        credential: &Arc<Credential>,
         plan: ReadPlan,
         history: &mut InterruptionHistory,
         findings: &mut WebFindings,
     ) -> ReadOutcome {
-        let ResponderRead { snmp, peer, credential, scripts, .. } = self;
+        let ResponderRead { snmp, peer, scripts, .. } = self;
         let plan = history.adjust(plan);
         let mut outcome =
             quire_device::read(snmp, *peer, credential, Some(plan), RetryPolicy::Normal, scripts.profiles())

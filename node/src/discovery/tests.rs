@@ -3,7 +3,8 @@
 use quire_coordinator::discovery::routers::RouterView;
 use quire_coordinator::schedule::expected_packets::{SweepProbes, rounded};
 use quire_device::responder::MemoryResponder;
-use quire_snmp::sim::serve;
+use quire_snmp::sim::{community_of, serve, serve_any_community};
+use quire_snmp::simulated::{MibAgent, MibValue};
 use quire_snmp::{RangeStep, SnmpOptions, SnmpRequest, StepAnswers, StepSource as _, UsmConfig};
 use tokio::net::UdpSocket;
 
@@ -399,4 +400,59 @@ async fn discover_names_a_slow_printer_and_then_lists_the_others_without_waiting
     let [fast, slow] = &devices[..] else { panic!("{devices:?}") };
     assert_eq!((&fast["counters"]["total"], fast.get("incomplete")), (&Value::from(900), None));
     assert_eq!((slow.get("counters"), &slow["incomplete"]), (None, &Value::from(true)));
+}
+
+/// Answers as a printer that shows `public` only its system group, and everything to `fleet` and to `user`.
+async fn answer_with_small_public_view(socket: UdpSocket, user: Arc<Credential>) {
+    const DESCRIPTION: &str = "HP LaserJet 4250";
+    let system = format!("1.3.6.1.2.1.1.1.0|4|{DESCRIPTION}\n");
+    let small = MemoryResponder::parse(&system);
+    let full = MemoryResponder::parse(&format!("{system}1.3.6.1.2.1.43.10.2.1.4.1.1|65|900\n"));
+    let objects = [
+        ("1.3.6.1.2.1.1.1.0".parse().unwrap(), MibValue::Text(DESCRIPTION.to_owned())),
+        ("1.3.6.1.2.1.43.10.2.1.4.1.1".parse().unwrap(), MibValue::Counter(900)),
+    ];
+    let engine = MibAgent { objects: &objects, user: Some(&user), engine_id: b"engine", uptime_seconds: 9 };
+
+    let mut buffer = [0; 2048];
+    loop {
+        let (length, from) = socket.recv_from(&mut buffer).await.unwrap();
+        let datagram = &buffer[..length];
+        let answer = match community_of(datagram) {
+            Some((_, "public")) => serve_any_community(datagram, |request| Some(small.answer(request))),
+            Some((_, "fleet")) => serve_any_community(datagram, |request| Some(full.answer(request))),
+            Some(_) => None,
+            None => engine.answer(datagram).map(|reply| reply.datagram),
+        };
+        if let Some(answer) = answer {
+            socket.send_to(&answer, from).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn discover_tries_the_other_credentials_at_a_printer_without_a_total() {
+    let community = |name| Arc::new(Credential::v2c(name).unwrap());
+    let user = Arc::new(Credential::v3(UsmConfig { user: "meter", ..UsmConfig::default() }).unwrap());
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let at = socket.local_addr().unwrap();
+    let mut answering = JoinSet::new();
+    answering.spawn(answer_with_small_public_view(socket, user.clone()));
+
+    for (others, total) in [(vec![], None), (vec![community("fleet")], Some(900)), (vec![user], Some(900))] {
+        let credentials = [vec![community("public"), community("wrong")], others].concat();
+        let targets = vec![ScanTarget::Host(at.ip(), Some(at.port()))];
+        let (sender, mut events) = mpsc::channel(1_000);
+        run(DiscoverOptions { credentials, ..options(targets) }, sender, CancellationToken::new())
+            .await
+            .unwrap();
+
+        let mut totals = Vec::new();
+        while let Some(event) = events.recv().await {
+            if let DiscoverEvent::Device(device) = event {
+                totals.push(device["counters"]["total"].as_u64());
+            }
+        }
+        assert_eq!(totals, [total]);
+    }
 }

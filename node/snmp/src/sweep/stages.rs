@@ -2,13 +2,16 @@
 //!
 //! A *method* is a community with a version, or SNMPv3 engine discovery. The methods are ordered by preference, and a
 //! device is reported under the first one that it answers. A *stage* is one or more transmissions of one method; the
-//! next stage of its sequence follows if the address stays silent.
+//! next stage of its sequence follows if the address stays silent. A known device has an order of its own, because
+//! some devices stop answering after a wrong community.
 //!
 //! A silent network gets one packet for each method. A sleeping printer drops the packet that wakes it, and the first
 //! probe may have been hours ago, so two methods miss it in each sweep. The alternate order sends those two after the
 //! wake-up.
 
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher as _};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use zeroize::Zeroizing;
@@ -21,6 +24,9 @@ use crate::credential::Credential;
 use crate::in_flight::MAX_RETRIES;
 use crate::rate::pacing::SplitMix64;
 use crate::{Oid, SnmpOptions};
+
+/// No known device gets stages of its own beyond this number, so that every index fits into 16 bits.
+const MAX_STAGES: usize = 32_768;
 
 /// What a stage sends.
 pub(crate) enum ProbeKind {
@@ -61,8 +67,10 @@ impl StageRole {
 /// The transmissions of one method within a sequence.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SweepStage {
-    /// Index of the method; 0 is the preferred one.
+    /// The method's place in the order of its address; 0 is the preferred one.
     pub(crate) method: usize,
+    /// Its index among the sweep's methods. That differs from `method` only at a known device.
+    probe: usize,
     pub(crate) role: StageRole,
     /// Transmissions of this method in the whole sweep.
     pub(crate) tries: u8,
@@ -89,6 +97,14 @@ pub(crate) struct Sequence {
     pub(crate) packets: u32,
 }
 
+/// The sequences of the known devices that prefer the same methods. The fields are as in [`StageTable`].
+#[derive(Clone, Copy)]
+struct KnownSequences {
+    first: Sequence,
+    after_first: Sequence,
+    full: Sequence,
+}
+
 /// The methods and sequences of one sweep.
 pub(crate) struct StageTable {
     methods: Vec<ProbeKind>,
@@ -112,6 +128,8 @@ pub(crate) struct StageTable {
     pub(crate) after_early_round: Sequence,
     /// All that a light pass sends. Empty in other passes.
     pub(crate) light: Sequence,
+    /// The known devices whose order is not the usual one.
+    known: BTreeMap<SocketAddr, KnownSequences>,
     /// The methods before this index can lead to a read. The other one only reports that a device needs credentials.
     usable_methods: usize,
     /// A hash of the probes with a community.
@@ -190,6 +208,7 @@ impl StageTable {
             rounds,
             after_early_round,
             light: Sequence::default(),
+            known: BTreeMap::new(),
             usable_methods: last + usize::from(!only_reports),
             fingerprint,
         }
@@ -202,6 +221,58 @@ impl StageTable {
 
         let planned = order.map(|method| PlannedStage { method, tries: 1, spent: 0 });
         self.light = push_sequence(&mut self.stages, StageRole::Light, planned);
+    }
+
+    /// Adds the sequences of known devices, in which their own credentials come first.
+    pub(crate) fn plan_known(&mut self, known: &BTreeMap<SocketAddr, Arc<Credential>>) {
+        let mut by_order: BTreeMap<Vec<usize>, KnownSequences> = BTreeMap::new();
+        for (peer, own) in known {
+            let mut order = Vec::from_iter(0..self.methods.len());
+            order.sort_by_key(|method| match &self.methods[*method] {
+                ProbeKind::Community { credential, .. } => !credential.shares_community(own),
+                ProbeKind::Discover => own.user().is_none(),
+            });
+            if order.is_sorted() || self.stages.len() > MAX_STAGES {
+                continue;
+            }
+
+            let sequences = *by_order.entry(order).or_insert_with_key(|order| KnownSequences {
+                first: self.push_reordered(self.first, order, 0),
+                after_first: self.push_reordered(self.full, order, 1),
+                full: self.push_reordered(self.full, order, 0),
+            });
+            self.known.insert(*peer, sequences);
+        }
+    }
+
+    /// Appends a copy of a sequence that sends the methods in this order. The first of them has had `spent` packets.
+    fn push_reordered(&mut self, usual: Sequence, order: &[usize], spent: u8) -> Sequence {
+        let Some(start) = usual.start.map(usize::from) else { return usual };
+        let role = self.stages[start].role;
+        let length = if role == StageRole::First { 1 } else { order.len() };
+        let planned = self.stages[start..start + length].iter().enumerate().map(|(method, stage)| {
+            PlannedStage { method, tries: stage.tries, spent: if method == 0 { spent } else { 0 } }
+        });
+        let planned = Vec::from_iter(planned);
+
+        let copy_start = self.stages.len();
+        let copy = push_sequence(&mut self.stages, role, planned.into_iter());
+        self.stages[copy_start..].iter_mut().for_each(|stage| stage.probe = order[stage.method]);
+        copy
+    }
+
+    /// What an address gets in place of the `usual` sequence. No packets are saved at a known device with its own order.
+    pub(crate) fn sequence_for(&self, peer: SocketAddr, usual: Sequence) -> Sequence {
+        match self.known.get(&peer) {
+            None => usual,
+            Some(known) if usual.start == self.first.start => known.first,
+            Some(known) if usual.start == self.after_first.start => known.after_first,
+            Some(known) => known.full,
+        }
+    }
+
+    pub(crate) fn has_own_order(&self, peer: SocketAddr) -> bool {
+        self.known.contains_key(&peer)
     }
 
     /// The method that follows `first` in a light pass. A sleeping printer answers only this one, so `first` is a candidate too,
@@ -238,7 +309,8 @@ impl StageTable {
             self.after_early_round,
             self.light,
         ];
-        let begun = all.into_iter().filter(|sequence| sequence.start <= Some(stage));
+        let known = self.known.values().flat_map(|known| [known.first, known.after_first, known.full]);
+        let begun = all.into_iter().chain(known).filter(|sequence| sequence.start <= Some(stage));
         begun.max_by_key(|sequence| sequence.start).unwrap_or(self.full)
     }
 
@@ -260,7 +332,7 @@ impl StageTable {
     }
 
     pub(crate) fn probe(&self, stage: u16) -> &ProbeKind {
-        &self.methods[self.get(stage).method]
+        &self.methods[self.get(stage).probe]
     }
 }
 
@@ -329,7 +401,15 @@ fn push_rounds(stages: &mut Vec<SweepStage>, has_users: bool) -> Sequence {
     for (round, method) in (0..).zip(methods.iter().copied()) {
         let role = StageRole::Round(round);
         let spent = u8::from(round >= EARLY_ROUNDS);
-        stages.push(SweepStage { method, role, tries: 1 + spent, spent, is_first: true, is_last: true });
+        stages.push(SweepStage {
+            method,
+            probe: method,
+            role,
+            tries: 1 + spent,
+            spent,
+            is_first: true,
+            is_last: true,
+        });
     }
     Sequence { start, packets: methods.len() as u32 }
 }
@@ -343,7 +423,15 @@ fn push_sequence(
     let start = stages.len();
     let mut packets = 0;
     for PlannedStage { method, tries, spent } in planned.filter(|stage| stage.tries > stage.spent) {
-        stages.push(SweepStage { method, role, tries, spent, is_first: packets == 0, is_last: false });
+        stages.push(SweepStage {
+            method,
+            probe: method,
+            role,
+            tries,
+            spent,
+            is_first: packets == 0,
+            is_last: false,
+        });
         packets += u32::from(tries - spent);
     }
 

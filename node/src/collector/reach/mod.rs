@@ -43,7 +43,7 @@ use quire_coordinator::version::VERSION_15;
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Reach, ReachRow, ReportReach};
-use quire_snmp::{Snmp, Sweep};
+use quire_snmp::{Credential, Snmp, Sweep};
 use tokio_util::sync::CancellationToken;
 
 use self::path_stats::{NetworkPathStats, ReportedPaths};
@@ -241,7 +241,8 @@ impl ReachMonitor {
         settings: &Arc<Settings>,
         now: Instant,
     ) -> anyhow::Result<DistanceMeasurement> {
-        let devices = self.first_devices(segment, &settings.discovery)?;
+        let numbers = self.first_devices(segment, &settings.discovery)?;
+        let devices = Vec::from_iter(numbers.iter().map(|(peer, _)| *peer));
 
         let has_router_hops = targets.router_hops.get(&segment).is_some_and(Option::is_some);
         let exclude = [settings.discovery.exclude.as_slice(), &targets.refused].concat();
@@ -258,23 +259,29 @@ impl ReachMonitor {
         };
 
         let credentials = self.credentials.get(&*self.host, settings)?;
+        let to_probe = numbers
+            .into_iter()
+            .filter(|(peer, _)| to_probe.contains(peer))
+            .filter_map(|(peer, number)| Some((peer, credentials.numbered_for(peer, number)?)))
+            .collect();
+
         let by_datagrams =
             self.host.measure_hops(datagram_targets, self.snmp.clone(), self.stop_measuring.clone());
-        Ok(DistanceMeasurement { by_datagrams, devices, to_probe, snmp: self.snmp.clone(), credentials })
+        Ok(DistanceMeasurement { by_datagrams, devices, to_probe, snmp: self.snmp.clone() })
     }
 
-    /// The first [`ADDRESSES_PER_SEGMENT`] known devices of a segment.
+    /// The first [`ADDRESSES_PER_SEGMENT`] known devices of a segment, with the numbers of their credentials.
     fn first_devices(
         &self,
         segment: IpNet,
         discovery: &DiscoverySettings,
-    ) -> anyhow::Result<Vec<SocketAddr>> {
+    ) -> anyhow::Result<Vec<(SocketAddr, u32)>> {
         let zone = &self.host.me().zone;
 
         let mut devices = Vec::new();
-        planner::known_devices(&self.host.view(), zone, segment, discovery, |peer, _| {
+        planner::known_devices(&self.host.view(), zone, segment, discovery, |peer, device| {
             if devices.len() < ADDRESSES_PER_SEGMENT {
-                devices.push(peer);
+                devices.push((peer, device.credential));
             }
             devices.len() < ADDRESSES_PER_SEGMENT
         })?;
@@ -391,17 +398,16 @@ struct DistanceMeasurement {
     devices: Vec<SocketAddr>,
     /// Those of `devices` that are probed now, even if the datagrams succeed. Where this node reads no device, only
     /// their answers give the path's round-trip time and loss.
-    to_probe: Vec<SocketAddr>,
+    to_probe: Vec<(SocketAddr, Arc<Credential>)>,
     snmp: Snmp,
-    credentials: credentials::ScopedCredentials,
 }
 
 impl DistanceMeasurement {
     /// Returns the number of routers between this node and the segment.
     async fn run(self) -> Option<u32> {
-        let DistanceMeasurement { by_datagrams, devices, to_probe, snmp, credentials } = self;
+        let DistanceMeasurement { by_datagrams, devices, to_probe, snmp } = self;
 
-        let (measured, ()) = tokio::join!(by_datagrams, sample_path(&snmp, credentials, to_probe));
+        let (measured, ()) = tokio::join!(by_datagrams, sample_path(&snmp, to_probe));
         let measured = measured.inspect_err(|error| tracing::debug!(%error, "distance not measured"));
 
         let by_answers = match devices.is_empty() {
@@ -412,17 +418,15 @@ impl DistanceMeasurement {
     }
 }
 
-/// Probes devices, so that the engine has statistics of the path to them.
-async fn sample_path(snmp: &Snmp, credentials: credentials::ScopedCredentials, devices: Vec<SocketAddr>) {
-    for (peers, credentials) in credentials.partition(devices) {
-        if peers.is_empty() || credentials.is_empty() {
-            continue;
-        }
-
-        let peers = Box::new(peers.into_iter());
-        let mut events = snmp.sweep(Sweep { peers, credentials, oids: quire_device::probe_oids() });
+/// Probes each device with its own credential, so that the engine has statistics of the path to them.
+async fn sample_path(snmp: &Snmp, devices: Vec<(SocketAddr, Arc<Credential>)>) {
+    let probes = devices.into_iter().map(|(peer, credential)| async move {
+        let peers = Box::new(std::iter::once(peer));
+        let mut events =
+            snmp.sweep(Sweep { peers, credentials: vec![credential], oids: quire_device::probe_oids() });
         while events.recv().await.is_some() {}
-    }
+    });
+    futures::future::join_all(probes).await;
 }
 
 /// The segments whose paths this node must know.

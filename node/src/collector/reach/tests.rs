@@ -90,9 +90,8 @@ async fn hop_count_comes_from_snmp_answers_when_traceroute_gives_none() {
     let measurement = DistanceMeasurement {
         by_datagrams: Box::pin(async { Ok(None) }),
         devices: vec![at],
-        to_probe: vec![at],
+        to_probe: vec![(at, public)],
         snmp,
-        credentials: credentials::ScopedCredentials::everywhere(vec![public]),
     };
 
     tokio::select! {

@@ -1,8 +1,11 @@
 //! Reads of known devices.
 //!
-//! A read uses the credential that worked last, or else the other communities of the same protocol. The
-//! device's row has that credential's number, so a new owner begins with the right one. For printers behind
-//! one agent, the row of the one read last counts. A read that an operator asked for is always in full.
+//! A read uses the credential that worked last. The device's row has that credential's number, so a new owner begins with
+//! the right one. For printers behind one agent, the row of the one read last counts. A read that an operator asked for is
+//! always in full.
+//!
+//! The search for a lost printer finds a changed community. That search may be paused, or run on a node that the printer
+//! ignores, so the reads of a silent printer also try the other communities of its protocol, at growing intervals.
 //!
 //! Invariant: because devices lock users out, a read offers only the SNMPv3 user that the device accepted
 //! last, from whichever node, and has not refused since. A refusal removes the user from the row. All other
@@ -28,6 +31,7 @@ use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpRequest};
 
 use crate::collector::shared::access::{DeviceAccess, MAX_READ_ATTEMPTS};
 use crate::collector::shared::context::{PreviousRead, TaskContext};
+use crate::collector::shared::credential_trial::{CredentialRead, CredentialTrial, ExpectedMeters};
 use crate::collector::shared::devices::last_facts;
 use crate::collector::shared::multi_device::{self, AgentLocation};
 use crate::collector::shared::report::RunningRead;
@@ -69,7 +73,7 @@ pub(crate) async fn read_known(
     if may_be_elsewhere && !usm_attempts::engine_matches(context, device, peer).await {
         return TaskOutcome::Silent;
     }
-    KnownDeviceRead { context, device, peer, epoch }.run(may_be_elsewhere).await
+    KnownDeviceRead { context, device, peer, epoch, may_be_elsewhere }.run().await
 }
 
 /// One SNMP read of a known device.
@@ -79,6 +83,7 @@ struct KnownDeviceRead<'a> {
     peer: SocketAddr,
     /// The epoch of the grant of the device's unit.
     epoch: Epoch,
+    may_be_elsewhere: bool,
 }
 
 /// A credential that a device rejected, rather than being silent altogether.
@@ -89,8 +94,8 @@ struct RejectedUser {
 
 impl KnownDeviceRead<'_> {
     /// Tries the credentials that may be right, then the remaining SNMPv3 users, until one gives a result.
-    async fn run(&self, may_be_elsewhere: bool) -> TaskOutcome {
-        let KnownDeviceRead { context, device, peer, epoch } = *self;
+    async fn run(&self) -> TaskOutcome {
+        let KnownDeviceRead { context, device, peer, epoch, may_be_elsewhere } = *self;
 
         let candidates = access_candidates(context, device, peer, may_be_elsewhere);
         let has_no_candidate = candidates.is_empty();
@@ -151,6 +156,8 @@ impl KnownDeviceRead<'_> {
         let mut pin = web::CertPin::from_stored(&device.certificate);
         let running = context.reporter.begin_read(peer);
         let outcome = self.read_with_retries(&credential, plan, &facts, &mut pin).await;
+        let CredentialRead { credential, outcome } =
+            Box::pin(self.improve(CredentialRead { credential, outcome }, &facts, &mut pin)).await;
         let Some(reading) = outcome.reading else {
             let why = outcome.usm_rejection.unwrap_or(RequestMiss::Silent);
             return Err(self.record_miss(&credential, why));
@@ -177,6 +184,28 @@ impl KnownDeviceRead<'_> {
         self.report_reading(running, &reading, &credential, &pin, read_method);
         multi_device::discover(context, self.agent(), &credential, &additional_indices).await;
         Ok(TaskOutcome::Done)
+    }
+
+    /// Tries the other credentials if the read lacks meters, unless another device may have answered.
+    async fn improve(
+        &self,
+        read: CredentialRead,
+        facts: &Shared<Facts>,
+        pin: &mut web::CertPin,
+    ) -> CredentialRead {
+        if self.may_be_elsewhere {
+            return read;
+        }
+
+        let trial = CredentialTrial {
+            context: self.context,
+            agent: self.agent(),
+            expected: &ExpectedMeters::of(self.device),
+            facts,
+            sweep_started_at: None,
+            is_forced: self.device.asked_at_ms > self.device.metered_at_ms,
+        };
+        trial.improve(read, pin).await
     }
 
     /// Repeats a read that is cut short, up to [`MAX_READ_ATTEMPTS`] in all, and returns the last outcome.
@@ -311,7 +340,7 @@ async fn verify_user(snmp: &Snmp, peer: SocketAddr, access: &DeviceAccess) -> Re
 }
 
 /// The credentials and plans that a read tries, in order: the cached access alone, or else those of
-/// [`credentials_to_try`] that the device has neither refused nor recently ignored.
+/// [`credentials_to_try`] that the device has neither refused nor recently ignored. Usually that is only its own.
 fn access_candidates(
     context: &TaskContext,
     device: &DeviceRow,
@@ -331,7 +360,16 @@ fn access_candidates(
     let via = convert::decode(&last_read.reading).map(|reading| reading.via).unwrap_or_default();
     let has_last_protocol = |credential: &Credential| via.contains(&quire_device::protocol_of(credential));
 
-    credentials_to_try(&context.credentials, context.credential(last_read.credential), has_last_protocol)
+    let own = context.credential(last_read.credential);
+    let mut credentials = credentials_to_try(&context.credentials, own, has_last_protocol);
+    if own.is_some()
+        && credentials.len() > 1
+        && !context.access.take_other_communities(peer, clock::monotonic())
+    {
+        credentials.retain(|credential| own.is_some_and(|own| Arc::ptr_eq(own, credential)));
+    }
+
+    credentials
         .into_iter()
         .filter(|credential| !context.access.is_refused(peer, credential))
         .filter(|credential| !context.access.is_backing_off(peer, credential, clock::monotonic()))

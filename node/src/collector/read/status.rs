@@ -94,7 +94,7 @@ impl StatusRequests {
         let context = work.context.for_read(&row, false);
         let usable = context
             .credential(row.credential)
-            .filter(|credential| context.access.may_ask_status(peer, credential));
+            .filter(|credential| context.access.is_expected_to_work(peer, credential));
         let Some(credential) = usable.cloned() else { return Ok(()) };
 
         let reading = convert::decode(&row.reading).unwrap_or_default();

@@ -9,11 +9,12 @@ use anyhow::Context as _;
 use quire_cluster::{Cluster, PeerDiagnoseRequest};
 use quire_device::DeviceClass;
 use quire_proto::cluster::{AddressEvidence, DiagnoseReply, DiagnoseRequest};
+use quire_proto::id::ANY_ZONE;
 use quire_snmp::{AddressDiagnosis, Snmp};
 use tokio_util::sync::CancellationToken;
 
 use crate::collector::shared::credentials::CredentialCache;
-use crate::collector::shared::devices::is_excluded;
+use crate::collector::shared::devices::{candidate_devices, is_excluded};
 
 /// Serves one request at a time, because they would share a router's limit on ICMP errors.
 pub(crate) async fn serve_diagnoses(
@@ -58,7 +59,13 @@ async fn diagnose(
     let mut peers = Vec::new();
     for address in &request.addresses {
         let peer = SocketAddr::new(address.parse()?, settings.discovery.port);
-        for (group, allowed) in credentials.clone().partition([peer]) {
+        let known = candidate_devices(&cluster.view(), &cluster.me().zone, ANY_ZONE, peer.ip().into())?;
+        let printer = known.iter().rfind(|device| device.expired_at_ms == 0 && device.credential > 0);
+        let own = printer.and_then(|device| credentials.numbered_for(peer, device.credential));
+
+        for (group, mut allowed) in credentials.clone().partition([peer]) {
+            // A silent printer is diagnosed in every read interval. Other communities would keep one that they lock silent.
+            allowed.retain(|other| own.as_ref().is_none_or(|own| own.shares_community(other)));
             peers.extend(group.first().map(|peer| (*peer, allowed)));
         }
     }

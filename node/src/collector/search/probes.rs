@@ -45,8 +45,11 @@ impl ScopedPeers {
         &self.context
     }
 
-    pub(super) fn retain(&mut self, keep: impl FnMut(&SocketAddr) -> bool) {
-        self.peers.retain(keep);
+    pub(super) fn filtered(&self, keep: impl FnMut(&SocketAddr) -> bool) -> ScopedPeers {
+        ScopedPeers {
+            context: self.context.clone(),
+            peers: self.peers.iter().copied().filter(keep).collect(),
+        }
     }
 
     /// Probes the peers with all their credentials.

@@ -1,6 +1,6 @@
 //! The cache of the credential and read plan that worked at each address, and of the SNMPv3 users that did not.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -58,6 +58,24 @@ fn user_backoff(reads: u32) -> Duration {
     }
 }
 
+/// How long the reads of a silent device offer only its own community. It doubles each time that they offer the others,
+/// because some devices stay silent for a while after every wrong one.
+const INITIAL_COMMUNITY_BACKOFF_MS: u64 = 30 * 60_000;
+const MAX_COMMUNITY_BACKOFF_MS: u64 = 12 * 3_600_000;
+
+/// When the reads of a silent device may next offer other communities than its own.
+struct CommunityBackoff {
+    offers: u32,
+    until: Instant,
+}
+
+impl CommunityBackoff {
+    fn after(offers: u32, now: Instant) -> Self {
+        let pause_ms = doubled_ms(INITIAL_COMMUNITY_BACKOFF_MS, offers, MAX_COMMUNITY_BACKOFF_MS);
+        CommunityBackoff { offers, until: now + Duration::from_millis(pause_ms) }
+    }
+}
+
 /// [`DeviceAccess`] by address. Credentials are shared, so one costs about 16 bytes for each owned device.
 #[derive(Clone, Default)]
 pub(crate) struct AccessCache(Arc<Mutex<AccessState>>);
@@ -69,6 +87,9 @@ struct AccessState {
     /// SNMPv3 users that known devices refused. Each user is listed at most once for a device.
     refused: HashMap<SocketAddr, Vec<Arc<Credential>>>,
     ignored: HashMap<SocketAddr, IgnoredUser>,
+    other_communities: HashMap<SocketAddr, CommunityBackoff>,
+    /// The printers that lack meters, and have had the other credentials since their last sweep began.
+    in_trial: HashSet<SocketAddr>,
     /// Has entries only for devices whose last attempt was interrupted.
     interruptions: HashMap<SocketAddr, InterruptionHistory>,
 }
@@ -111,6 +132,7 @@ impl AccessCache {
         state.credentials.insert(peer, access.credential);
         state.refused.remove(&peer);
         state.ignored.remove(&peer);
+        state.other_communities.remove(&peer);
 
         if state.plans.len() < MAX_CACHED_PLANS || state.plans.get(peer).is_some() {
             state.plans.insert(peer, access.plan);
@@ -208,10 +230,28 @@ impl AccessCache {
         refused.push(user.clone());
     }
 
-    /// Lets a new sweep of a prefix try all users there.
+    /// Whether this read of a device that may be silent to its own community may go on with the others.
+    pub(crate) fn take_other_communities(&self, peer: SocketAddr, now: Instant) -> bool {
+        let mut state = self.lock();
+        let backoff = state.other_communities.entry(peer).or_insert_with(|| CommunityBackoff::after(0, now));
+        if now < backoff.until {
+            return false;
+        }
+
+        *backoff = CommunityBackoff::after(backoff.offers + 1, now);
+        true
+    }
+
+    /// Records that a printer that lacks meters gets the other credentials. True for the first time since its sweep began.
+    pub(crate) fn record_trial(&self, peer: SocketAddr) -> bool {
+        self.lock().in_trial.insert(peer)
+    }
+
+    /// Lets a new sweep of a prefix try all credentials there.
     pub(crate) fn reset_refusals(&self, prefix: IpNet) {
         let mut state = self.lock();
         state.refused.retain(|peer, _| !prefix.contains(&peer.ip()));
+        state.in_trial.retain(|peer| !prefix.contains(&peer.ip()));
 
         // The backoff ends, but the count of ignored reads stays. So a device that ignores the user again soon gets a
         // long backoff.
@@ -231,9 +271,9 @@ impl AccessCache {
             .is_some_and(|refused| refused.iter().any(|other| Arc::ptr_eq(other, credential)))
     }
 
-    /// Whether a credential may be used for a status request: the device has not refused it, nor ignored any user,
+    /// Whether a device's own credential is still expected to work: the device has not refused it, nor ignored any user,
     /// since its last read.
-    pub(crate) fn may_ask_status(&self, peer: SocketAddr, credential: &Arc<Credential>) -> bool {
+    pub(crate) fn is_expected_to_work(&self, peer: SocketAddr, credential: &Arc<Credential>) -> bool {
         !self.is_refused(peer, credential) && !self.lock().ignored.contains_key(&peer)
     }
 
@@ -244,6 +284,8 @@ impl AccessCache {
         state.plans.retain(&keep);
         state.refused.retain(|peer, _| keep(*peer));
         state.ignored.retain(|peer, _| keep(*peer));
+        state.other_communities.retain(|peer, _| keep(*peer));
+        state.in_trial.retain(|peer| keep(*peer));
         state.interruptions.retain(|peer, _| keep(*peer));
     }
 }
@@ -286,6 +328,17 @@ mod tests {
         assert!(!cache.is_refused(peer, &meter));
         assert_eq!(cache.record_miss(peer, &meter, RequestMiss::Refused, now), RequestMiss::Refused);
         assert!(cache.is_refused(peer, &meter));
+    }
+
+    #[test]
+    fn reads_of_a_silent_device_offer_other_communities_ever_more_rarely() {
+        let cache = AccessCache::default();
+        let peer = SocketAddr::from(([10, 0, 0, 5], 161));
+        let start = clock::monotonic();
+
+        let offers =
+            |minute: &u64| cache.take_other_communities(peer, start + Duration::from_secs(60 * minute));
+        assert_eq!(Vec::from_iter((0..2_400).filter(offers)), [30, 90, 210, 450, 930, 1_650, 2_370]);
     }
 
     #[test]

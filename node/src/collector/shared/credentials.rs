@@ -103,12 +103,6 @@ pub(crate) struct ScopedCredentials {
 }
 
 impl ScopedCredentials {
-    /// Credentials that may be offered anywhere.
-    #[cfg(test)]
-    pub(crate) fn everywhere(all: Vec<Arc<Credential>>) -> Self {
-        ScopedCredentials { numbers: (1..).take(all.len()).collect(), all, ..ScopedCredentials::default() }
-    }
-
     /// Splits peers into those inside and outside the scope, each group with the credentials that it may be offered.
     pub(crate) fn partition(
         self,

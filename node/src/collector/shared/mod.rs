@@ -3,6 +3,7 @@
 pub(super) mod access;
 mod addresses;
 pub(super) mod context;
+pub(super) mod credential_trial;
 pub(super) mod credentials;
 pub(super) mod devices;
 pub(super) mod handover;

@@ -11,7 +11,8 @@
 //!
 //! A read offers a known device only the user that it accepted last (`read`). If that user is refused or
 //! ignored, or the settings have replaced it, the read goes on with the users that the latest sweep has not
-//! tried there ([`try_remaining_users`]). The device may have been away then, or have a new password.
+//! tried there ([`try_remaining_users`]). The device may have been away then, or have a new password. A printer that lacks
+//! meters gets the untried users in the same way (`credential_trial`).
 //!
 //! A device with many addresses, such as a router, is recognised by its engine ID. A user that it refused
 //! definitively at one address is not tried at the others (`quire_device::read::usm_lockout`), and the other
@@ -35,8 +36,8 @@ use quire_coordinator::version::VERSION_17;
 use quire_device::{RefusalExchange, UsmRejection, UsmRound};
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::command::Kind;
-use quire_proto::store::{AddressOutcome, DeviceRow, EngineRefusal, Trial, Tried, UnitRow};
-use quire_snmp::{Credential, SnmpAnswer, Sweep, SweepEvent};
+use quire_proto::store::{AddressOutcome, DeviceRow, EngineRefusal, SweepMark, Trial, Tried, UnitRow};
+use quire_snmp::{Credential, SnmpAnswer};
 
 use super::context::TaskContext;
 use super::devices::last_facts;
@@ -150,82 +151,34 @@ pub(crate) async fn try_remaining_users(
     epoch: Epoch,
     peer: SocketAddr,
 ) -> RemainingUsers {
-    let row: UnitRow = match context.host.view().row(Table::Units, unit.as_bytes()) {
-        Ok(Some(row)) => row,
-        Ok(None) => return RemainingUsers::Exhausted,
-        Err(fault) => {
-            tracing::error!(
-                %unit, %fault,
-                "cannot load an address range from the database, so no further SNMPv3 user is tried there \
-                 now: check this node's disk"
-            );
-            return RemainingUsers::Exhausted;
-        }
+    let mut attempts = match UsmAttempts::load(context, unit, None) {
+        Ok(attempts) => attempts,
+        Err(result) => return result,
     };
-
-    let Some(sweep) = row.sweep.as_ref().filter(|sweep| sweep.finished) else {
-        return RemainingUsers::SweepPending;
-    };
-    if row.asked_at_ms > sweep.started_at_ms {
-        return RemainingUsers::SweepPending;
-    }
-
-    // If the clock was ahead, the attempts are recorded under a later time than the finished sweep has.
-    let started_at = Millis(sweep.started_at_ms.max(row.tried_at_ms));
-    let mut attempts = UsmAttempts::new(context, &row, started_at);
-    let bitmap = SweepBitmap::new(row.prefix.parse().unwrap_or_default());
-    // If the sweep ran under other settings, it is unknown which of the current users it tried.
-    if sweep.settings_index != context.settings_index || !attempts.has_untried_user(&bitmap, peer) {
+    if !attempts.has_untried_user(&attempts.bitmap(), peer) {
         return RemainingUsers::Exhausted;
     }
 
-    let Some(engine_id) = discover_engine_id(context, &attempts.users, peer).await else {
+    let Some(engine_id) = context.snmp.for_checks().discover_engine(peer).await else {
         return RemainingUsers::Exhausted;
     };
 
-    attempts.enqueue_first(&bitmap, peer, engine_id);
-    while attempts.has_queued() {
-        for mut attempt in attempts.commit(context, epoch).await.unwrap_or_default() {
-            match attempt.run(context, attempts.round).await {
-                Ok(_) => return RemainingUsers::Accepted(attempt.user),
-                Err(why) => attempt.record_rejection(why),
-            }
-            attempts.enqueue_next(&attempt);
-        }
+    attempts.enqueue_first(&attempts.bitmap(), peer, engine_id);
+    match attempts.next_accepted(context, epoch, &[]).await {
+        Some((attempt, _)) => RemainingUsers::Accepted(attempt.user),
+        None => RemainingUsers::Exhausted,
     }
-    RemainingUsers::Exhausted
 }
 
 /// Whether the engine at `peer` is that of a device that may be elsewhere. Another device there would count a
 /// wrong password. Always true for a device that is not read with an SNMPv3 user.
 pub(crate) async fn engine_matches(context: &TaskContext, device: &DeviceRow, peer: SocketAddr) -> bool {
-    let user = context.credential(device.credential).filter(|user| matches!(***user, Credential::V3(_)));
-    let Some(user) = user else { return true };
-
-    let engine_id = discover_engine_id(context, std::slice::from_ref(user), peer).await;
-    engine_id.is_some_and(|id| last_facts(device).engine_id.as_deref() == Some(&*id))
-}
-
-/// The SNMPv3 engine at an address, if one answers.
-async fn discover_engine_id(
-    context: &TaskContext,
-    users: &[Arc<Credential>],
-    peer: SocketAddr,
-) -> Option<Bytes> {
-    let peers = Box::new(std::iter::once(peer));
-    let mut events = context.snmp.for_checks().sweep(Sweep {
-        peers,
-        credentials: users.to_vec(),
-        oids: quire_device::probe_oids(),
-    });
-
-    let mut found = None;
-    while let Some(event) = events.recv().await {
-        if let SweepEvent::NeedsCredentials { engine_id, .. } = event {
-            found = Some(engine_id);
-        }
+    if context.credential(device.credential).is_none_or(|credential| credential.user().is_none()) {
+        return true;
     }
-    found
+
+    let engine_id = context.snmp.for_checks().discover_engine(peer).await;
+    engine_id.is_some_and(|id| last_facts(device).engine_id.as_deref() == Some(&*id))
 }
 
 /// Shares engines' refusals, through the log, with the other nodes of this zone, which try the same users.
@@ -286,6 +239,71 @@ impl UsmAttempts {
             peers_by_offset: BTreeMap::new(),
             queued: Vec::new(),
             ready_at: clock::monotonic(),
+        }
+    }
+
+    /// The attempts of a unit's sweep that began at `started_at`, or else of its latest one, which must have finished. The
+    /// error says why no user may be tried now.
+    pub(crate) fn load(
+        context: &TaskContext,
+        unit: &str,
+        started_at: Option<Millis>,
+    ) -> Result<Self, RemainingUsers> {
+        let row: UnitRow = match context.host.view().row(Table::Units, unit.as_bytes()) {
+            Ok(Some(row)) => row,
+            Ok(None) => return Err(RemainingUsers::Exhausted),
+            Err(fault) => {
+                tracing::error!(
+                    %unit, %fault,
+                    "cannot load an address range from the database, so no further SNMPv3 user is tried there \
+                     now: check this node's disk"
+                );
+                return Err(RemainingUsers::Exhausted);
+            }
+        };
+        if let Some(started_at) = started_at {
+            return Ok(UsmAttempts::new(context, &row, started_at));
+        }
+
+        let is_latest = |sweep: &&SweepMark| sweep.finished && row.asked_at_ms <= sweep.started_at_ms;
+        let sweep = row.sweep.as_ref().filter(is_latest).ok_or(RemainingUsers::SweepPending)?;
+        // If the sweep ran under other settings, it is unknown which of the current users it tried.
+        if sweep.settings_index != context.settings_index {
+            return Err(RemainingUsers::Exhausted);
+        }
+
+        // If the clock was ahead, the attempts are recorded under a later time than the finished sweep has.
+        Ok(UsmAttempts::new(context, &row, Millis(sweep.started_at_ms.max(row.tried_at_ms))))
+    }
+
+    pub(crate) fn bitmap(&self) -> SweepBitmap {
+        SweepBitmap::new(self.row.prefix.parse().unwrap_or_default())
+    }
+
+    /// Commits and makes the attempts at the one queued address, until a user is accepted. Leaves out the `skipped` users.
+    pub(crate) async fn next_accepted(
+        &mut self,
+        context: &TaskContext,
+        epoch: Epoch,
+        skipped: &[Arc<Credential>],
+    ) -> Option<(UserAttempt, SnmpAnswer)> {
+        loop {
+            let user = &self.queued.last()?.user;
+            if skipped.iter().any(|other| Arc::ptr_eq(other, user)) {
+                let attempt = self.queued.pop()?;
+                self.enqueue_next(&attempt);
+                continue;
+            }
+
+            let attempt = self.commit(context, epoch).await?.pop()?;
+            match attempt.run(context, self.round).await {
+                Ok(answer) => return Some((attempt, answer)),
+                Err(why) => tracing::warn!(
+                    peer = %attempt.peer, user = attempt.user.user().unwrap_or_default(), reason = %why,
+                    "a device refused the SNMPv3 user; if it accepts no other, check [[snmp]] in the settings"
+                ),
+            }
+            self.enqueue_next(&attempt);
         }
     }
 

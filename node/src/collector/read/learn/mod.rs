@@ -109,7 +109,7 @@ async fn wake(
     peer: SocketAddr,
 ) -> Result<Arc<Credential>, &'static str> {
     let credential = context.credential(device.credential).ok_or(NO_CREDENTIAL)?;
-    if !context.access.may_ask_status(peer, credential) {
+    if !context.access.is_expected_to_work(peer, credential) {
         return Err(NO_CREDENTIAL);
     }
 

@@ -181,9 +181,9 @@ async fn second_pass(context: &TaskContext, step: &BlockStep, peers: Vec<SocketA
     };
     let passes = SweepPasses {
         pass,
-        live: Vec::new(),
         thorough: has_closed_port || !neighbours.is_empty(),
         alternate: step.alternate,
+        ..SweepPasses::default()
     };
 
     let open = peers.iter().copied().filter(|peer| !step.closed.contains(split_address(*peer).1));

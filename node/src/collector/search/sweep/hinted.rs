@@ -36,14 +36,22 @@ impl UnitProbe {
     }
 
     /// A range gets one probe for each credential, and other addresses one with all of them.
-    async fn probe_hinted(&mut self, mut group: ScopedPeers) {
+    async fn probe_hinted(&mut self, group: ScopedPeers) {
         let RunPurpose::LostPrinters(numbers) = &self.purpose else {
-            self.follow_beside_sweeps(group.context(), group.probe(passes_of(SweepPass::Single))).await;
+            let events = self.start(&group, passes_of(SweepPass::Single));
+            self.follow_beside_sweeps(group.context(), events).await;
             return;
         };
 
         for number in numbers.clone() {
-            group.retain(|peer| !self.finished.contains(peer));
+            // A printer that is silent for a while must not get the community of another one that is lost.
+            let has_other = |peer: &SocketAddr| {
+                let own =
+                    self.known.get(peer).and_then(|occupant| group.context().credential(occupant.credential));
+                let sought = group.context().credential(number).filter(|sought| sought.user().is_none());
+                own.zip(sought).is_some_and(|(own, sought)| !own.shares_community(sought))
+            };
+            let group = group.filtered(|peer| !self.finished.contains(peer) && !has_other(peer));
             if let Some(events) = group.probe_with(number, passes_of(SweepPass::First)) {
                 self.follow_beside_sweeps(group.context(), events).await;
             }

@@ -1,6 +1,7 @@
 //! A sweep's handling of agents that need an SNMPv3 user: it queues the attempts, runs them and reports rejections.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quire_cluster::clock;
@@ -8,10 +9,11 @@ use quire_coordinator::schedule::sweep_marks::SweepBitmap;
 use quire_device::{RequestMiss, UsmRejection};
 use quire_proto::store::observation::What;
 use quire_proto::store::{AddressOutcome, Observation, Refusal};
-use quire_snmp::SnmpAnswer;
+use quire_snmp::{Credential, SnmpAnswer};
 
 use super::probe::{SweepStep, UnitProbe};
 use crate::collector::shared::context::TaskContext;
+use crate::collector::shared::credential_trial;
 use crate::collector::shared::usm_attempts::UserAttempt;
 
 impl UnitProbe {
@@ -110,6 +112,43 @@ impl UnitProbe {
             return;
         }
 
+        if attempt.outcome().0 == AddressOutcome::Rejected && self.user_first.remove(&peer) {
+            return self.try_communities(context, attempt);
+        }
+        self.report_rejection(context, attempt);
+    }
+
+    /// Starts a subtask that sends the communities which the probe has left out: the device may use one by now.
+    fn try_communities(&mut self, context: &TaskContext, attempt: UserAttempt) {
+        let context = context.clone();
+        self.subtasks.spawn(async move {
+            for community in context.credentials.iter().filter(|credential| credential.user().is_none()) {
+                if let Ok(answer) = credential_trial::probe(&context, attempt.peer, community).await {
+                    return SweepStep::CommunitiesTried(Box::new(attempt), Some((community.clone(), answer)));
+                }
+            }
+            SweepStep::CommunitiesTried(Box::new(attempt), None)
+        });
+    }
+
+    /// Handles the answer to a community, from a known device that has rejected all users.
+    pub(super) fn handle_community(
+        &mut self,
+        context: &TaskContext,
+        peer: SocketAddr,
+        community: Arc<Credential>,
+        answer: &SnmpAnswer,
+    ) {
+        // Its read must not offer the rejected user again.
+        self.known.entry(peer).and_modify(|occupant| occupant.expected.credential = 0);
+        // The device was counted when it answered engine discovery.
+        self.responders -= 1;
+        self.handle_answer(context, peer, community, &answer.response.varbinds);
+    }
+
+    /// Finishes an address at which no user is left.
+    pub(super) fn report_rejection(&mut self, context: &TaskContext, attempt: UserAttempt) {
+        let peer = attempt.peer;
         let (outcome, why) = attempt.outcome();
         self.outcomes.set(peer.ip(), outcome, &why);
         self.failed_logins += 1;

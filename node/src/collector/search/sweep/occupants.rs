@@ -11,6 +11,7 @@ use quire_proto::shared::Shared;
 use quire_proto::store::Meter;
 
 use crate::collector::shared::context::PreviousRead;
+use crate::collector::shared::credential_trial::ExpectedMeters;
 use crate::collector::shared::devices::{candidate_devices, last_facts};
 use crate::collector::shared::web::CertPin;
 use crate::collector::shared::without_snmp;
@@ -25,6 +26,7 @@ pub(super) struct KnownOccupant {
     pub(super) credential: u32,
     pub(super) pin: CertPin,
     pub(super) meters: Vec<Meter>,
+    pub(super) expected: ExpectedMeters,
     /// The facts of its last reading.
     pub(super) facts: Shared<Facts>,
     /// Its last reading came by SNMP.
@@ -79,6 +81,7 @@ pub(super) fn known_occupants(
             facts: last_facts(&device),
             has_snmp: !without_snmp::was_read_without_snmp(&device),
             is_answering: device.misses == 0 && device.expired_at_ms == 0 && device.metered_at_ms > 0,
+            expected: ExpectedMeters::of(&device),
             meters: device.meters,
         };
         known.insert(peer, occupant);
@@ -102,6 +105,7 @@ mod tests {
             credential,
             pin: CertPin::default(),
             meters: Vec::new(),
+            expected: ExpectedMeters::default(),
             facts: Shared::default(),
             has_snmp: true,
             is_answering: true,
@@ -124,6 +128,7 @@ mod tests {
             credential: 1,
             pin: CertPin::default(),
             meters: Vec::new(),
+            expected: ExpectedMeters::default(),
             facts: reading_with(Some("S1")).facts,
             has_snmp: true,
             is_answering: true,

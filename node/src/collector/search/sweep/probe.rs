@@ -22,14 +22,15 @@ use quire_proto::id::{ANY_ZONE, Epoch, Millis, UnitId};
 use quire_proto::router_report::RouterReport;
 use quire_proto::store::observation::What;
 use quire_proto::store::{AddressOutcome, Observation, UnitRow};
-use quire_snmp::{Credential, RetryPolicy, SnmpAnswer, SweepCounts, SweepEvent};
+use quire_snmp::{Credential, RetryPolicy, SnmpAnswer, SweepCounts, SweepEvent, SweepPasses};
 use tokio::sync::mpsc;
 
 use super::occupants::{KnownOccupant, known_occupants};
 use super::purpose::RunPurpose;
-use crate::collector::search::probes::report_routers;
+use crate::collector::search::probes::{ScopedPeers, report_routers};
 use crate::collector::shared::access::{DeviceAccess, MAX_READ_ATTEMPTS};
 use crate::collector::shared::context::TaskContext;
+use crate::collector::shared::credential_trial::{self, CredentialRead, CredentialTrial};
 use crate::collector::shared::devices::is_excluded;
 use crate::collector::shared::multi_device::{self, AgentLocation};
 use crate::collector::shared::report::RunningRead;
@@ -52,6 +53,8 @@ pub(in crate::collector) struct UnitProbe {
     pub(super) purpose: RunPurpose,
     /// The unit's known devices.
     pub(super) known: BTreeMap<SocketAddr, KnownOccupant>,
+    /// The known devices that get engine discovery before any community, because they are read with an SNMPv3 user.
+    pub(super) user_first: BTreeSet<SocketAddr>,
     /// Addresses with a read or an SNMPv3 attempt that is queued or under way.
     pub(super) busy: BTreeSet<SocketAddr>,
     /// Addresses at which this run has nothing left to do.
@@ -105,6 +108,8 @@ pub(super) enum SweepStep {
     AttemptsCommitted(Option<Vec<UserAttempt>>),
     /// A user was tried at a device, or skipped because of an earlier rejection.
     UserTried(Box<UserAttempt>, Result<SnmpAnswer, UsmRejection>),
+    /// The communities were tried at a known device that has rejected all users. Has the one that was answered.
+    CommunitiesTried(Box<UserAttempt>, Option<(Arc<Credential>, SnmpAnswer)>),
 }
 
 /// One SNMP read of a responder.
@@ -138,6 +143,7 @@ impl UnitProbe {
             started_at,
             purpose,
             known,
+            user_first: BTreeSet::new(),
             busy: BTreeSet::new(),
             finished: BTreeSet::new(),
             outcomes: UnitOutcomes::default(),
@@ -146,6 +152,27 @@ impl UnitProbe {
             failed_logins: 0,
             subtasks: TaskSet::new(),
         })
+    }
+
+    /// Starts a sweep of the engine, in which each known device gets its own credential first.
+    pub(super) fn start(
+        &mut self,
+        group: &ScopedPeers,
+        mut passes: SweepPasses,
+    ) -> mpsc::Receiver<SweepEvent> {
+        let context = group.context();
+        for (peer, occupant) in &self.known {
+            let own = context.credential(occupant.credential);
+            let Some(own) = own.filter(|own| context.access.is_expected_to_work(*peer, own)) else {
+                continue;
+            };
+
+            passes.known.insert(*peer, own.clone());
+            if own.user().is_some() {
+                self.user_first.insert(*peer);
+            }
+        }
+        group.probe(passes)
     }
 
     /// Handles the events of one sweep of the engine and the subtasks' results until none is left, and calls `on_progress`
@@ -253,7 +280,8 @@ impl UnitProbe {
             && segment.is_some_and(|segment| segment.contains(&from.ip()))
     }
 
-    /// Handles an answer to a probe. Reads a printer that is unknown or was not read recently.
+    /// Handles an answer to a probe. Reads a printer that is unknown, was not read recently, or lacks meters that another
+    /// credential may give.
     pub(super) fn handle_answer(
         &mut self,
         context: &TaskContext,
@@ -270,7 +298,14 @@ impl UnitProbe {
             return self.finish_address(peer, AddressOutcome::OtherDevice);
         }
         let number = context.credential_number(&credential);
-        if self.known.get(&peer).is_some_and(|occupant| occupant.needs_no_read(number)) {
+        let may_get_more = |occupant: &KnownOccupant| {
+            occupant.expected.are_missing && credential_trial::has_others(context, &credential)
+        };
+        if self
+            .known
+            .get(&peer)
+            .is_some_and(|occupant| occupant.needs_no_read(number) && !may_get_more(occupant))
+        {
             return self.finish_address(peer, AddressOutcome::Printer);
         }
 
@@ -288,6 +323,9 @@ impl UnitProbe {
         attempts: u32,
     ) {
         self.busy.insert(peer);
+        if self.attempts.has_users() {
+            self.follow_grant(context);
+        }
 
         let context = context.clone();
         let occupant = self.known.get(&peer).cloned().unwrap_or_default();
@@ -296,13 +334,26 @@ impl UnitProbe {
         let unit = self.unit.clone();
         let epoch = self.epoch;
         let hops = self.row.hops;
+        let started_at = self.started_at;
+        let is_pass = self.purpose.is_pass();
 
         let read = async move {
             // This cannot fail, because the semaphore is never closed.
             let _permit = context.sweep_reads.acquire().await;
             let running = context.reporter.begin_read(peer);
-            let mut outcome =
-                context.read(peer, &credential, Some(plan), RetryPolicy::Normal, &mut pin).await;
+            let outcome = context.read(peer, &credential, Some(plan), RetryPolicy::Normal, &mut pin).await;
+
+            let agent = AgentLocation { unit: unit.as_str(), epoch, hops, peer };
+            let trial = CredentialTrial {
+                context: &context,
+                agent,
+                expected: &occupant.expected,
+                facts: &occupant.facts,
+                sweep_started_at: Some(started_at),
+                is_forced: is_pass,
+            };
+            let CredentialRead { credential, mut outcome } =
+                trial.improve(CredentialRead { credential, outcome }, &mut pin).await;
 
             if outcome.complete
                 && let Some(reading) = outcome.reading.take()
@@ -314,7 +365,6 @@ impl UnitProbe {
                     context.complete_reading(*reading, previous, failed, peer.ip(), origin, &mut pin).await;
                 outcome.reading = Some(Box::new(completed));
 
-                let agent = AgentLocation { unit: unit.as_str(), epoch, hops, peer };
                 multi_device::discover(&context, agent, &credential, outcome.plan.additional_indices()).await;
             }
             SweepStep::Read(Box::new(SweepRead { peer, credential, outcome, pin, attempts, running }))
@@ -423,6 +473,10 @@ impl UnitProbe {
             SweepStep::AttemptsCommitted(Some(attempts)) => self.start_attempts(context, attempts),
             SweepStep::UserTried(attempt, Ok(answer)) => self.handle_login(context, &attempt, &answer),
             SweepStep::UserTried(attempt, Err(reason)) => self.handle_rejection(context, *attempt, reason),
+            SweepStep::CommunitiesTried(attempt, Some((community, answer))) => {
+                self.handle_community(context, attempt.peer, community, &answer);
+            }
+            SweepStep::CommunitiesTried(attempt, None) => self.report_rejection(context, *attempt),
         }
         true
     }

@@ -146,7 +146,12 @@ impl PassProgress {
     /// Adds to `pass` what the mark knows of the range.
     pub(super) fn engine_passes(&self, pass: SweepPass) -> SweepPasses {
         let passes = self.mark.passes.unwrap_or_default();
-        SweepPasses { pass, live: Vec::new(), thorough: passes.populated, alternate: passes.alternate }
+        SweepPasses {
+            pass,
+            thorough: passes.populated,
+            alternate: passes.alternate,
+            ..SweepPasses::default()
+        }
     }
 
     /// Records the end of a run. True if addresses are left for a second pass.

@@ -42,7 +42,8 @@ impl UnitProbe {
         let pass = survey_pass(due, signs);
         if let Some(pass) = pass {
             for group in ScopedPeers::split(context, peers) {
-                self.follow_beside_sweeps(group.context(), group.probe(passes_of(pass))).await?;
+                let events = self.start(&group, passes_of(pass));
+                self.follow_beside_sweeps(group.context(), events).await?;
             }
         }
 
