@@ -594,6 +594,9 @@ impl EngineCore {
         self.paths.on_response(peer.ip(), PathSample { rtt: measured, lost, asked_at, ttl: self.ttl }, now);
         if let Some(lost) = lost.filter(|_| asked_at.is_some()) {
             self.guard.on_request_answered(lost > 0);
+            if lost > 0 {
+                self.sweeps.values_mut().for_each(ActiveSweep::on_late_answer);
+            }
         }
 
         let Some(rtt) = measured else { return elapsed };

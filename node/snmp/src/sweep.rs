@@ -33,7 +33,7 @@ use crate::rate::retransmit;
 use crate::timer_wheel::SlotRef;
 use crate::{SnmpOptions, Sweep, SweepCounts, SweepEvent, SweepPass, SweepPasses, SweepWork};
 use networks::{HostBitmap, NetworkTable, SweptNetwork};
-use rounds::EARLY_ROUNDS;
+use rounds::{EARLY_ROUNDS, RoundQueue};
 pub(crate) use stages::{ProbeKind, StageRole, SweepStage};
 use stages::{Sequence, StageTable};
 pub use steps::{RangeStep, StepAnswers, StepSource};
@@ -97,8 +97,7 @@ pub(crate) struct ActiveSweep {
     /// Empty in a single or light pass.
     networks: NetworkTable,
     current: Option<CurrentNetwork>,
-    /// The addresses that wait for their next round, with its stage. Each is there at most once.
-    due_rounds: VecDeque<(SocketAddr, u16)>,
+    rounds: RoundQueue,
     /// Everything else is done, so silent networks are given up.
     is_ending: bool,
     work: SweepWork,
@@ -176,7 +175,7 @@ impl ActiveSweep {
             start_delay: 0,
             networks: NetworkTable::new(&passes.live),
             current: None,
-            due_rounds: VecDeque::new(),
+            rounds: RoundQueue::default(),
             is_ending: false,
             work: SweepWork::default(),
             fresh: VecDeque::new(),
@@ -228,7 +227,11 @@ impl ActiveSweep {
             let next = match (self.has_open(), self.exhausted) {
                 (true, _) => self.next_open(now),
                 (false, false) => self.next_new(),
-                (false, true) => self.next_in_round(),
+                (false, true) if now < self.rounds.next_at => {
+                    self.held_until = self.held_until.max(self.rounds.next_at);
+                    return None;
+                }
+                (false, true) => self.next_in_round(now),
             };
             if next.is_some() {
                 return next;
@@ -399,7 +402,7 @@ impl ActiveSweep {
 
     fn has_waiting(&self) -> bool {
         let is_stalled = self.steps.as_ref().is_some_and(|steps| steps.is_stalled);
-        !self.exhausted && !is_stalled || self.has_open() || !self.due_rounds.is_empty()
+        !self.exhausted && !is_stalled || self.has_open() || !self.rounds.due.is_empty()
     }
 
     /// True if a network's open addresses are due.
@@ -482,6 +485,7 @@ impl ActiveSweep {
     /// Records silence to the last stage of a sequence.
     pub(crate) fn on_silence(&mut self, peer: SocketAddr, stage: u16, now: u64) {
         match self.stages.get(stage).role {
+            StageRole::Full if self.pass == SweepPass::Rounds => self.end_retries(peer, stage, now),
             StageRole::Full | StageRole::Light => self.finish_one(peer, now),
             StageRole::First | StageRole::Round(_) if self.pass == SweepPass::Rounds => {
                 if !self.continue_rounds(peer, stage, now) {
@@ -574,6 +578,7 @@ impl ActiveSweep {
         }
 
         self.report_progress_if_due(now);
+        self.end_rounds_if_due(now);
         self.finish_if_done();
     }
 

@@ -332,6 +332,12 @@ fn describe_estimate(estimate: &DiscoverEstimate, options: &DiscoverOptions) -> 
         "SNMP packets to a silent address: {}, or {} where its whole /24 is silent\n",
         estimate.packets_per_silent_address, estimate.packets_per_address_of_silent_network
     );
+    let slow_pass = match estimate.is_in_rounds {
+        true => {
+            "if two printers answer only a repeated packet: up to three slow passes on top, of half a minute each\n"
+        }
+        false => "",
+    };
     let order = describe_order(estimate, options);
     let tcp = describe_tcp_requests(estimate, options);
     let load = &estimate.load;
@@ -350,7 +356,7 @@ fn describe_estimate(estimate: &DiscoverEstimate, options: &DiscoverOptions) -> 
     };
 
     format!(
-        "{exploration}{local}{} addresses ({} excluded){more}\n{} to {} packets to find responders; reading a device takes a few more\n{per_address}{order}{tcp}{load}{first_pass}{time}\nnothing was sent",
+        "{exploration}{local}{} addresses ({} excluded){more}\n{} to {} packets to find responders; reading a device takes a few more\n{per_address}{slow_pass}{order}{tcp}{load}{first_pass}{time}\nnothing was sent",
         estimate.addresses, estimate.excluded, estimate.packets_at_least, estimate.packets_at_most,
     )
 }

@@ -28,6 +28,9 @@ pub(crate) struct DiscoverEstimate {
     /// SNMP packets to an address that does not answer, and to one of a /24 in which none does.
     pub(crate) packets_per_silent_address: u32,
     pub(crate) packets_per_address_of_silent_network: u32,
+    /// Whether the addresses are searched in rounds. Late answers then add slow passes to the figures above.
+    #[serde(skip)]
+    pub(crate) is_in_rounds: bool,
     /// Whether likely addresses are probed first.
     pub(crate) likely_first: bool,
     /// ICMP echo requests to the first samples of each /24. `packets_at_most` includes them.
@@ -111,6 +114,7 @@ pub(super) fn explain_from(
         packets_at_most: snmp_packets.saturating_add(tcp_packets),
         packets_at_least: addresses,
         first_pass_seconds: sending_seconds(addresses.saturating_add(pings), rate),
+        is_in_rounds: in_rounds.is_some(),
         likely_first: ordered.is_some(),
         pings_at_most: pings,
         packets_per_silent_address,

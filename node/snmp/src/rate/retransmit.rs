@@ -284,6 +284,10 @@ impl EngineCore {
             let is_on_time = spent > 0 || retries_on_time(index);
             let timely =
                 !is_unlimited || is_on_time || !active_sweep.has_more() || active_sweep.pace.is_throttled();
+            if lost + spent > 0 {
+                active_sweep.on_late_answer();
+            }
+
             // In rounds, no retry comes before a sleeping printer is awake. Only the reads can tell loss from sleep.
             let may_have_slept = active_sweep.pass == SweepPass::Rounds
                 && !self.guard.loses_requests()

@@ -250,7 +250,8 @@ fn rounds_report_each_device_under_its_best_snmp_version() {
         [AgentVersion::V1AndV2c, AgentVersion::V1, AgentVersion::V2c, v3]
     };
 
-    for (users, asleep_v3, packets) in [(0, "-", 5), (1, "3", 6)] {
+    // Without a user, the sleeping SNMPv3 engine is found by the first slow pass, so a second follows.
+    for (users, packets, in_slow_passes) in [(0, 5, 6), (1, 6, 4)] {
         let mut sim = sim_with_printers(500, 0, []);
         let asleep = kinds().map(|kind| SimAgent { asleep_at: Some(Duration::ZERO), ..SimAgent::new(kind) });
         sim.devices.extend((0..8).map(peer).zip(kinds().map(SimAgent::new).into_iter().chain(asleep)));
@@ -263,8 +264,8 @@ fn rounds_report_each_device_under_its_best_snmp_version() {
 
         let found = found(&mut sim, sweep);
         let versions = Vec::from_iter((0..8).map(|n| found.get(&peer(n)).copied().unwrap_or("-")));
-        assert_eq!(versions, ["2c", "1", "2c", "3", "2c", "1", "2c", asleep_v3]);
-        assert_eq!(packets_to(&sim, 100), packets as usize);
+        assert_eq!(versions, ["2c", "1", "2c", "3", "2c", "1", "2c", "3"]);
+        assert_eq!(packets_to(&sim, 100), packets as usize + in_slow_passes);
     }
 }
 

@@ -25,18 +25,27 @@ fn packets_to(site: &RoutedSite, octet: u8) -> usize {
     site.sent.iter().filter(|packet| packet.to == host(octet) && packet.port == 0).count()
 }
 
+/// A range with awake printers of all versions at both ends and in the middle, and so many that sleep.
+fn site_with_sleepers(sleepers: usize) -> RoutedSite {
+    let mut site = empty_site();
+    site.populate(RANGE, 1);
+
+    let kinds = || [AgentVersion::V1AndV2c, AgentVersion::V1, AgentVersion::V2c];
+    let mut asleep = Vec::new();
+    for first in [2, 90, 170, 248] {
+        site.printers.extend((first..=254).map(host).zip(kinds().map(SimAgent::new)));
+        asleep.extend((first + 3..=254).map(host).zip(kinds()));
+    }
+
+    let sleeping = |(ip, kind)| (ip, SimAgent { asleep_at: Some(Duration::ZERO), ..SimAgent::new(kind) });
+    site.printers.extend(asleep.into_iter().take(sleepers).map(sleeping));
+    site
+}
+
 #[test]
-fn range_in_rounds_ends_within_15_seconds_with_old_and_sleeping_printers() {
+fn range_in_rounds_ends_within_15_seconds_with_old_printers_and_one_that_sleeps() {
     for reports_absent_hosts in [false, true] {
-        let mut site = empty_site();
-        site.populate(RANGE, 1);
-        for first in [2, 90, 170, 248] {
-            let kinds = || [AgentVersion::V1AndV2c, AgentVersion::V1, AgentVersion::V2c];
-            let asleep =
-                kinds().map(|kind| SimAgent { asleep_at: Some(Duration::ZERO), ..SimAgent::new(kind) });
-            site.printers
-                .extend((first..=254).map(host).zip(kinds().map(SimAgent::new).into_iter().chain(asleep)));
-        }
+        let mut site = site_with_sleepers(1);
         if reports_absent_hosts {
             site.errors.push((net(RANGE), IcmpError::NoHost, secs(3)));
             site.icmp_limit = Some(TokenBucket::new(1, 6));
@@ -47,6 +56,16 @@ fn range_in_rounds_ends_within_15_seconds_with_old_and_sleeping_printers() {
         assert_eq!([1, 20, 247].map(|octet| packets_to(&site, octet)), [1, 5, 5]);
         assert!(site.peak_rate(RANGE, 0) <= 115, "{}", site.peak_rate(RANGE, 0));
     }
+}
+
+#[test]
+fn several_sleeping_printers_add_one_slow_pass_to_the_rounds() {
+    let mut site = site_with_sleepers(12);
+    site.search_in(SweepPass::Rounds, RANGE, 40);
+
+    assert_eq!((site.found.len(), site.finished), (site.printers.len(), 256));
+    assert_eq!([1, 20, 247].map(|octet| packets_to(&site, octet)), [1, 8, 8]);
+    assert!(site.peak_rate(RANGE, 0) <= 115, "{}", site.peak_rate(RANGE, 0));
 }
 
 #[test]
@@ -102,4 +121,27 @@ fn rounds_miss_no_printer_behind_an_arp_policer_at_the_rate_of_a_link() {
         site.search_in(SweepPass::Rounds, &range, 600);
         assert_eq!(site.found.len(), 5, "{range}");
     }
+}
+
+#[test]
+fn rounds_miss_no_printer_behind_a_slow_arp_policer() {
+    let versions = [|| AgentVersion::V1AndV2c, || AgentVersion::V1, || AgentVersion::V2c];
+    let mut missed = Vec::new();
+    for (third, (rate, printers)) in
+        [40, 50, 60].into_iter().flat_map(|rate| [(rate, 80), (rate, 200)]).enumerate()
+    {
+        for (second, version) in versions.into_iter().enumerate() {
+            let range = format!("10.{second}.{third}.0/24");
+            let mut site = empty_site();
+            site.populate(&range, printers);
+            site.printers.values_mut().for_each(|printer| printer.version = version());
+            site.arp_policer = Some(TokenBucket::new(rate, 20));
+            site.search_in(SweepPass::Rounds, &range, 600);
+
+            assert_eq!(site.finished, 256, "{range}");
+            missed.push(printers - site.found.len());
+        }
+    }
+
+    assert_eq!(missed, [0; 18]);
 }
