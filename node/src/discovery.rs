@@ -10,6 +10,7 @@ mod doubts;
 mod estimate;
 mod hops;
 mod load;
+mod multi_port;
 mod ordered;
 mod progress;
 mod read;
@@ -45,6 +46,7 @@ use browser::ScanBrowser;
 use dedup::AddressSighting;
 use doubts::SearchDoubts;
 pub(crate) use estimate::{DiscoverEstimate, explain};
+use multi_port::MultiPortHosts;
 use ordered::{OrderedSearch, OrderedTargets};
 pub(crate) use progress::DiscoverProgress;
 use read::{ResponderRead, ScannedPrinter};
@@ -103,26 +105,6 @@ impl DiscoverOptions {
             find_engines: self.find_engines,
             ..quire_snmp::SnmpOptions::default()
         }
-    }
-}
-
-/// Addresses that are scanned on several ports. Each port has its own device, so the one web server cannot be
-/// attributed to any of them.
-#[derive(Default)]
-struct MultiPortHosts(Vec<IpSet>);
-
-impl MultiPortHosts {
-    fn of(targets: &[ScanTarget], default_port: u16) -> MultiPortHosts {
-        let mut by_port: BTreeMap<u16, IpSet> = BTreeMap::new();
-        for target in targets {
-            by_port.entry(target.port().unwrap_or(default_port)).or_default().insert_hosts(target);
-        }
-
-        MultiPortHosts(if by_port.len() > 1 { by_port.into_values().collect() } else { Vec::new() })
-    }
-
-    fn contains(&self, ip: IpAddr) -> bool {
-        self.0.iter().filter(|hosts| hosts.contains(ip)).take(2).count() > 1
     }
 }
 
