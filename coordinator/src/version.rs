@@ -74,4 +74,6 @@ pub const VERSION_17: u32 = 17;
 /// Release 0.11.0.
 /// Adds `privacy.send_display`.
 /// Profiles are judged by their printers (`PrinterResults`), and their errors name the printer.
+/// An SNMPv2c community is also tried by SNMPv1, under a number of its own (`settings::tried_credentials`).
+/// Adds the setting `only_this_version`.
 pub const VERSION_18: u32 = 18;

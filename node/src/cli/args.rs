@@ -579,7 +579,7 @@ pub(crate) struct NodeArgs {
     /// The address of the console and the HTTP API [default: 127.0.0.1:7480]
     #[arg(long, value_name = "ADDR:PORT")]
     console: Option<SocketAddr>,
-    /// Require a login on a loopback address, too; needed at every start behind a reverse proxy
+    /// Require a login on a loopback address from root and the node's own user, too. QUIRE_LOGIN=0 lets all local users read
     #[arg(long)]
     login: bool,
     /// The options of this command as TOML: name, zone, listen, advertise, console, login, setup, vote, cluster, peers,

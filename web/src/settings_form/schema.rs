@@ -390,7 +390,7 @@ const WEB_LOGINS: SectionSpec = SectionSpec {
     group: CardGroup::Credentials,
     title: "Web logins",
     intro: "For printers whose pages ask for a login. Use an account that can only read. A printer gets the first \
-            login that fits. Put 443 first in the web ports, so that passwords travel encrypted.",
+            login that fits, and only over HTTPS if it offers that on one of the web ports.",
     path: "http_login",
     rows: Some(RowsSpec { noun: "Login", add: "Add a web login", empty: "No web logins.", presets: &[] }),
     fields: &[
