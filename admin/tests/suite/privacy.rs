@@ -283,7 +283,8 @@ async fn upgraded_site_makes_the_server_erase_its_panel_texts_and_nothing_else()
     let december = usage(&store, "2023-12-01", "2024-01-01").await;
     assert_eq!(stored_values(dir.path()).await, MASKED);
 
-    let stream = open(&site, PrivacyMask { display: true, ..PrivacyMask::default() }, "2023-12-30").await;
+    let by_default = PrivacyMask { display: true, ..PrivacyMask::default() };
+    open(&site, by_default, "2023-12-30").await;
     let admin = AdminFixture::start(dir.path()).await;
     wait_until_forgotten(&admin).await;
 
@@ -292,6 +293,7 @@ async fn upgraded_site_makes_the_server_erase_its_panel_texts_and_nothing_else()
     assert_eq!(usage(&store, "2023-12-01", "2024-01-01").await, december);
 
     // The site sends an unacknowledged reading again, now without the text.
+    let stream = open(&site, by_default, "2023-12-30").await;
     send(&stream, next, vec![reading(7, READINGS - 1)], "2023-12-30").await;
     assert_eq!(store.count_readings(None).await.unwrap(), READINGS);
 }

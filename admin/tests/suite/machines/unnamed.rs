@@ -134,7 +134,7 @@ async fn upgrade_counts_the_printers_on_final_bills_as_answered() {
 
     let migration = std::fs::read_to_string(concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/../migrations/sqlite/0041_bill_holds.sql"
+        "/../migrations/sqlite/0043_bill_holds.sql"
     ));
     crate::site::database::execute(world.dir.path(), migration.unwrap().lines().last().unwrap()).await;
     assert_eq!(world.open_findings("2024-02-01").await, "unnamed f");

@@ -283,11 +283,20 @@ fn web_admin_cannot_add_an_alert_rule_on_a_privacy_masked_field() {
     assert!(site.merge(WebAdmin, &rule("guess", "location")).unwrap_err().contains("keeps private"));
     site.merge(WebAdmin, &rule("open", "name")).unwrap();
 
-    // The mask of names also withholds the panel's text.
+    // The panel's text stays on site by default, and with the mask of names.
     let on_display = rule("guess", "display").replace("device.", "");
-    let mut masks_names = TestSite::new("[privacy]\nmask = ['name']\n");
-    assert!(masks_names.merge(WebAdmin, &on_display).unwrap_err().contains("uses display, which"));
-    site.merge(WebAdmin, &on_display).unwrap();
+    let allowed = "[privacy]\nsend_display = true\n";
+    for (privacy, is_refused) in
+        [("[privacy]".to_owned(), true), (format!("{allowed}mask = ['name']"), true), (allowed.into(), false)]
+    {
+        let mut site = TestSite::new("[privacy]");
+        let meta = Meta { cluster_version: crate::version::VERSION_18, ..site.meta() };
+        site.tables.change(|tables| rows::put_meta(tables, &meta));
+        site.merge(Site, &privacy).unwrap();
+
+        let refusal = site.merge(WebAdmin, &on_display).err();
+        assert_eq!(refusal.is_some_and(|why| why.contains("uses display, which")), is_refused, "{privacy}");
+    }
 }
 
 #[test]

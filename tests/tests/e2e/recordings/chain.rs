@@ -128,11 +128,12 @@ impl RecordedFleet {
         self.agents.keys().cloned().collect()
     }
 
-    /// One segment for each address, and no web pages.
+    /// One segment for each address, no web pages, and the panels' texts at the Web Admin.
     fn settings(&self) -> String {
         format!(
             "[discovery]\nsegments = {:?}\nlocal = false\nrate = 2000\nport = {}\n[metering]\nevery = \"24h\"\n\
-             [[snmp]]\nversion = \"2c\"\ncommunity = \"public\"\n[http]\nports = []\nchromium = false\n",
+             [[snmp]]\nversion = \"2c\"\ncommunity = \"public\"\n[http]\nports = []\nchromium = false\n\
+             [privacy]\nsend_display = true\n",
             self.addresses(),
             self.port
         )
