@@ -142,7 +142,10 @@ pub(super) fn compare_progress(site: &FixtureSite, data: &str) -> Result<()> {
     let old = stored_status(site)?;
     let new = status(site, data)?;
     ensure!(new["units"] == old["units"] && new["sweeps"]["units"] != 0, "was {old}\nis {new}");
-    ensure!(addresses_left(&new)? <= addresses_left(&old)?, "was {old}\nis {new}");
+
+    // The fixtures' community is now also tried by SNMPv1, so a first probe is a third of an address's packets, and no longer half.
+    let done = old["sweeps"]["done"].as_u64().context("no search was under way")?;
+    ensure!(addresses_left(&new)? <= addresses_left(&old)? + done / 3, "was {old}\nis {new}");
     Ok(())
 }
 
