@@ -23,7 +23,8 @@ pub async fn run(world: SimWorld, nodes: usize, sync_ms: u64) -> Result<(), Stri
         join(&world).await;
     }
     apply_settings(&world, plan::settings(&mut SmallRng::seed_from_u64(world.params.seed))).await;
-    sleep_ms(120_000).await;
+    // The first search must have ended, because the printers that it finds change the plan.
+    sleep_ms(240_000).await;
 
     let first = leader(&world).ok_or("no leader")?;
     let state = || (first.raft_status().term, first.meta().claim_epoch, first.meta().plan_epoch);
