@@ -53,7 +53,7 @@ fn enroll_in_mid_period(cluster: &TestCluster) -> Result<()> {
 }
 
 /// A site whose node `n2` reads the printer [`SERIAL`], which has printed since it was found. `n1` reads two others of
-/// its model, so it would get an ordinary trial.
+/// its model.
 struct Site {
     cluster: TestCluster,
     settings: String,
@@ -240,7 +240,7 @@ fn dealer_gets_from_pages_without_a_price_to_a_read_split() -> Result<()> {
     browser.wait_for_text("10 pages have no price");
     browser.click("Learn the meters");
     learn_in_browser(&browser, "admin")?;
-    browser.wait_for_text("Collector n2 tries the profile");
+    browser.wait_for_text("The site has the profile");
 
     let printer_page = browser.link("Show the printer");
     browser.click("Open the checks");
