@@ -69,7 +69,8 @@ fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()
         VERSION_13 => "0.6.0",
         VERSION_14 => "0.7.0",
         VERSION_15 => "0.8.0",
-        _ => "0.9.0",
+        16 => "0.9.0",
+        _ => "0.10.0",
     };
     print_stderr(&format!("upgrading from release {old_release}"));
 
