@@ -27,7 +27,6 @@ pub mod learn;
 pub mod message;
 pub mod oid;
 pub mod origin;
-pub mod profile_mark;
 pub mod reading;
 mod release;
 #[cfg(feature = "grpc")]

@@ -3,6 +3,7 @@
 //! These types serialise to the JSON described in `docs/api.md`: an unknown value is left out.
 
 mod counter_field;
+pub mod profile_mark;
 
 use serde::Serialize;
 

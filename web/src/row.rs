@@ -1,7 +1,7 @@
 //! Template access to the JSON objects of `docs/api.md`: lookup by dotted path, and display formatting.
 
 use quire_proto::id::ANY_ZONE;
-use quire_proto::profile_mark::{PROFILE_PREFIX, TRIAL_PREFIX};
+use quire_proto::reading::profile_mark::{PROFILE_PREFIX, TRIAL_PREFIX};
 use quire_proto::reading::{
     CHECKED_SPLIT_DOES_NOT_FIT, CounterField, EXTRA_COUNTERS, LIFE_COUNT_STANDS, SNMP_TOTAL_STANDS,
 };

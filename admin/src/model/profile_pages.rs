@@ -2,7 +2,7 @@
 //!
 //! A version's entry ends when a reading without it continues its meters: its pages were then right.
 
-use quire_proto::profile_mark::PROFILE_PREFIX;
+use quire_proto::reading::profile_mark::PROFILE_PREFIX;
 use quire_proto::reading::{CounterField, Counters, Reading};
 use quire_proto::store::{EventRow, ProfilePages, Tally};
 

@@ -1,7 +1,7 @@
 //! The mark of an uploaded profile in a reading, by which the Web Admin finds the pages of a version that is withdrawn.
 
-use quire_proto::profile_mark::{PROFILE_PREFIX, version_mark};
 use quire_proto::reading::Reading;
+use quire_proto::reading::profile_mark::{PROFILE_PREFIX, version_mark};
 
 use super::unread_counters::counters_of;
 use super::{Profile, ProfileRegistry};

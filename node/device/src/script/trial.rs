@@ -1,6 +1,6 @@
 //! What a run of a version on trial leaves behind. Its counters are only shown, so no meter and no bill depends on them.
 
-use quire_proto::profile_mark::TRIAL_PREFIX;
+use quire_proto::reading::profile_mark::TRIAL_PREFIX;
 use quire_proto::reading::{AlternativeValue, CounterField, Reading};
 
 use crate::web::WebFindings;

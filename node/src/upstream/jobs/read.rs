@@ -11,7 +11,7 @@ use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_device::learn::PanelMeters;
 use quire_proto::convert;
 use quire_proto::message::{self, SiteMessage};
-use quire_proto::profile_mark::TRIAL_PREFIX;
+use quire_proto::reading::profile_mark::TRIAL_PREFIX;
 use quire_proto::reading::{Counters, Reading};
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;

@@ -21,7 +21,7 @@ use quire_coordinator::store::{rows, settings_text};
 use quire_coordinator::version::VERSION_14;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::message::{self, SiteMessage};
-use quire_proto::profile_mark::version_mark;
+use quire_proto::reading::profile_mark::version_mark;
 use quire_proto::store::{AddressOutcome, DecisionRow, Member, Meta, ReviewRow, SearchPause, UnitRow};
 use quire_proto::upstream::{
     ReportedChecks, ReportedDecision, ReportedDoubt, ReportedDuplicate, ReportedExposure,
