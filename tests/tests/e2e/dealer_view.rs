@@ -90,6 +90,16 @@ impl Site {
         })
     }
 
+    /// Reads the first printer until a profile shows in its row.
+    fn read_until(&self, has_profile: impl Fn(&Value) -> bool) -> Result<()> {
+        wait("a read with the profile", TRANSITION_TIMEOUT, || {
+            self.read(SERIALS[0])?;
+            let device = self.cluster.list(&["device", "show", SERIALS[0]])?.remove(0);
+            ensure!(has_profile(&device), "{device}");
+            Ok(())
+        })
+    }
+
     fn put(&self, source: &str, options: &[&str]) -> Result<()> {
         let file = self.cluster.scratch("acme.rhai").display().to_string();
         std::fs::write(&file, source)?;
@@ -128,7 +138,8 @@ fn profile_on_trial_bills_no_pages_and_those_of_a_withdrawn_version_are_a_findin
     let mut site = Site::start(1)?;
 
     site.put(DRUM_PROFILE, &[])?;
-    site.read(SERIALS[0])?;
+    site.read_until(|device| device.to_string().contains("32473.2.3.0"))?;
+    site.change_first(50, "65|3050")?;
     site.change_first(100, "65|3100")?;
     let line = site.usage_of_first(100)?;
     ensure!(line["used"]["color"].as_u64().unwrap_or(0) == 0, "the trial is billed: {line}");
@@ -139,7 +150,7 @@ fn profile_on_trial_bills_no_pages_and_those_of_a_withdrawn_version_are_a_findin
     );
 
     site.put(DRUM_PROFILE, &["--now"])?;
-    site.read(SERIALS[0])?;
+    site.read_until(|device| device["counters"]["color"] == 9_300)?;
     site.change_first(200, "65|3200")?;
     ensure!(site.usage_of_first(200)?["used"]["color"] == 300);
 
