@@ -104,7 +104,7 @@ async fn handle_growth(
     update.execute(&mut **tx).await.map(drop)
 }
 
-/// Whether an alert only says that a printer is silent whose machine another site reads now. That needs nobody.
+/// Whether an alert only says that a printer is silent whose machine another site reads now. Staff need not act on it.
 async fn is_silent_after_move(
     tx: &mut Transaction<'_, Any>,
     site: SiteKey,

@@ -33,7 +33,7 @@ impl MessageRows {
         Ok(MessageRows { rows, served })
     }
 
-    /// The value of `deliveries.sent_to` after an attempt. `None` if everybody got the message at once.
+    /// The value of `deliveries.sent_to` after an attempt. `None` if the relay accepted all recipients in the first attempt.
     pub(super) fn sent_to(&self, receipt: &MailReceipt) -> Option<String> {
         let is_partial = !self.served.is_empty() || !receipt.refused.is_empty();
         is_partial.then(|| [self.served.as_slice(), &receipt.accepted].concat().join(","))

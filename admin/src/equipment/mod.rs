@@ -50,7 +50,7 @@ pub struct EquipmentLine {
     /// True if it left the reports, or its machine went to another site.
     #[serde(skip)]
     pub(crate) is_expired: bool,
-    /// It is managed only by default: nobody has set its flag.
+    /// It is managed only by default: no user or import has set its managed flag.
     #[serde(skip)]
     pub(crate) is_default: bool,
 }

@@ -33,7 +33,7 @@ pub enum CheckKind {
     Relearned,
     /// It is read, but without a billed meter that it had.
     Lost,
-    /// Its customer has imported machines, and nobody has named this one. Accepting this says that it is billed.
+    /// Its customer has imported machines, and no import or user has assigned this one to the dealer. Accepting this says that it is billed.
     Unnamed,
     /// A version of a profile has counted some of its pages, and is no longer in use.
     Withdrawn,

@@ -141,7 +141,7 @@ const SHARED_SERIALS_SQL: &str = "SELECT x.serial FROM (
      JOIN machine_sources m ON m.site = x.site AND m.device = x.id AND m.role = 0
      JOIN sites s ON s.key = x.site WHERE s.revoked_at_ms IS NULL GROUP BY x.serial HAVING min(x.site) < max(x.site)";
 
-/// The revoked sites whose name now means another site. Nobody could settle their findings.
+/// The revoked sites whose name now means another site. Users select a site by name, so they cannot settle these sites' findings.
 const NAME_TAKEN_SQL: &str = "SELECT old.key FROM sites old JOIN sites later ON later.folded = old.folded
      WHERE old.revoked_at_ms IS NOT NULL AND (later.revoked_at_ms IS NULL OR later.key > old.key)";
 

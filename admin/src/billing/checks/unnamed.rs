@@ -1,4 +1,4 @@
-//! Found printers that nobody has named. Once a customer's fleet is imported, any other printer may be the customer's own.
+//! The finding for printers that no import or user has assigned to the dealer. Once a customer's fleet is imported, any other printer may be the customer's own.
 //!
 //! A machine is named at any of its sources: by an import, as a manual device, by an equipment ID, by a change of its contract or
 //! its managed flag, or by accepting the finding. So is one that was billed before its customer had imported machines.

@@ -3,7 +3,7 @@
 //! A lower role is repeated exactly, and replaced credentials are erased. A user who was removed, was disabled or lost
 //! customers is *withheld*: disabled until an admin decides under *Recovery*.
 //!
-//! Invariant: no right is ever added here. The last admin is no exception, because whoever restores can run commands.
+//! Invariant: this module only removes access, even the last admin's. The operator who restores has a shell, and can add a user.
 
 use clap::ValueEnum as _;
 use sqlx::{Any, Transaction};
