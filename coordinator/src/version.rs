@@ -76,4 +76,5 @@ pub const VERSION_17: u32 = 17;
 /// Profiles are judged by their printers (`PrinterResults`), and their errors name the printer.
 /// An SNMPv2c community is also tried by SNMPv1, under a number of its own (`settings::tried_credentials`).
 /// Adds the setting `only_this_version`.
+/// Adds `segments` and `zone` of `[[snmp]]`, and `RouterTrial::accepted_number`.
 pub const VERSION_18: u32 = 18;

@@ -29,6 +29,8 @@ pub(super) enum DoubtCause {
     /// With the reason for the rejection.
     RejectedLogin(String),
     NoCredentials,
+    /// No entry of `[[snmp]]` applies there.
+    OutsideScopes,
     IncompleteRead,
     NoSnmp,
     /// With the node's name.
@@ -60,7 +62,9 @@ impl DoubtCause {
             | Self::NoWitness
             | Self::SilentPrinters
             | Self::SilentNetwork => DoubtReason::Unconfirmed,
-            Self::RejectedLogin(_) | Self::NoCredentials => DoubtReason::NeedsCredentials,
+            Self::RejectedLogin(_) | Self::NoCredentials | Self::OutsideScopes => {
+                DoubtReason::NeedsCredentials
+            }
             Self::IncompleteRead => DoubtReason::Incomplete,
             Self::NoSnmp => DoubtReason::NoSnmp,
             Self::OneNode(_) => DoubtReason::OneNode,
@@ -74,6 +78,7 @@ impl DoubtCause {
             Self::Lost(_) => "Printers silent",
             Self::CutOff(_) => "Not reached by every node",
             Self::RejectedLogin(_) => "Login rejected",
+            Self::OutsideScopes => "No credential applies",
             _ => "",
         }
     }
@@ -83,7 +88,7 @@ impl DoubtCause {
         match self {
             Self::Unassigned | Self::TwoPlaces(_) | Self::RejectedLogin(_) => true,
             Self::Lost(loss) => loss.is_problem(),
-            Self::Router(_) => devices > 0,
+            Self::Router(_) | Self::OutsideScopes => devices > 0,
             _ => false,
         }
     }
@@ -99,6 +104,11 @@ impl DoubtCause {
             Self::Lost(_) | Self::SilentPrinters => message::printers_lost(evidence),
             _ => message::network_doubt(evidence),
         }
+    }
+
+    /// Whether it is all that a search can see where it sends no credential.
+    pub(super) fn may_lack_credential(&self) -> bool {
+        matches!(self, Self::SilentPrinters | Self::SilentNetwork | Self::NoCredentials | Self::NoSnmp)
     }
 
     /// Whether a firewall rule may be the remedy.
@@ -153,6 +163,16 @@ impl DoubtCause {
             Self::SilentNetwork => "Nothing answered SNMP, so the probes may not arrive.".to_owned(),
             Self::RejectedLogin(reason) => format!("{} rejected the login ({reason}).", agents()),
             Self::NoCredentials => format!("{} with SNMP accepted none of the credentials.", agents()),
+            Self::OutsideScopes if devices > 0 => {
+                format!(
+                    "Every SNMP credential is limited to other networks or zones, so Quire no longer reads {} here.",
+                    printers()
+                )
+            }
+            Self::OutsideScopes => {
+                "Every SNMP credential is limited to other networks or zones, so none is sent here."
+                    .to_owned()
+            }
             Self::IncompleteRead => format!("{} could not be read to the end.", agents()),
             Self::NoSnmp => {
                 "It has had a sign of life, if only from its gateway, but nothing answers SNMP.".to_owned()
@@ -183,6 +203,7 @@ impl DoubtCause {
             }
             Self::RejectedLogin(reason) => outcome_remedy(AddressOutcome::Rejected, reason, false),
             Self::NoCredentials => outcome_remedy(AddressOutcome::NeedsCredentials, "", false),
+            Self::OutsideScopes => "If it has printers, add it to the networks of their credential.",
             Self::IncompleteRead => "If this stays, check for packet loss, or lower the packet rate.",
             Self::NoSnmp => {
                 "If it has printers, add their community, turn their SNMP on, or have the firewall allow SNMP."

@@ -1,13 +1,14 @@
 //! The coverage of the search: its totals, and the doubts about networks in which printers may be missing.
 //!
 //! `ranges` collects the evidence, `network` turns it into doubts, and `cause` has their words. `marks` stores the networks
-//! that have no printers.
+//! that have no printers, and `credentials` finds the parts to which no SNMP credential applies.
 //!
 //! Invariant: doubts are the one verdict on a network. *Networks*, *Coverage*, `doctor` and the Web Admin all show them.
 //!
 //! Invariant: doubts are derived, and nothing is planned by them. The work follows the units, not the devices.
 
 mod cause;
+mod credentials;
 pub mod marks;
 mod network;
 mod ranges;
@@ -170,8 +171,9 @@ impl SiteCoverage {
                 hide: &hidden,
                 now: Millis(meta.claim_renewed_at_ms),
             };
-            let found = inputs.doubts_in(&network).into_iter();
-            doubts.extend(found.map(|doubt| Doubt { searched: network.name.clone(), ..doubt }));
+            let mut found = inputs.doubts_in(&network);
+            inputs.add_parts_without_credential(settings, &network, &mut found);
+            doubts.extend(found.into_iter().map(|doubt| Doubt { searched: network.name.clone(), ..doubt }));
         }
         doubts.sort_by_cached_key(|doubt| {
             let weight = Reverse((doubt.devices, doubt.is_live));

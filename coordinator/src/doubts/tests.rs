@@ -291,3 +291,44 @@ fn range_with_a_hidden_address_has_no_doubt_and_no_sign_of_life() {
     assert_eq!(lines(&coverage), ["10.4.8.0/23 refused"]);
     assert_eq!([coverage.totals.printers, coverage.totals.live_networks], [1, 1]);
 }
+
+fn scoped(scope: &str) -> Settings {
+    Settings::parse(&format!("[[snmp]]\nversion = '2c'\ncommunity = 'a'\n{scope}")).unwrap()
+}
+
+#[test]
+fn part_to_which_no_credential_applies_is_one_doubt_until_it_is_marked() {
+    let in_network = |row: UnitRow| UnitRow { segment: "10.0.0.0/14".into(), ..row };
+    // 10.2.0.0/16 is excluded, and has no row.
+    let units = [block(0, &[]), block(1, &[3]), block(3, &[7, 9])].map(in_network);
+    let mut tables = MemoryTables::default();
+    tables.change(|tables| rows::put_meta(tables, &Meta { cluster_version: VERSION_15, ..Meta::default() }));
+    let assess = |tables: &MemoryTables, hide: &[IpNet]| {
+        lines(&SiteCoverage::assess(tables, &scoped("segments = ['10.0.0.0/15']"), &units, hide).unwrap())
+    };
+
+    assert_eq!(assess(&tables, &[]), ["10.2.0.0/15 needs-credentials", "10.1.3.0/24 no-snmp"]);
+    assert_eq!(assess(&tables, &["10.3.0.0/16".parse().unwrap()]), ["10.1.3.0/24 no-snmp"]);
+
+    assert!(mark(&mut tables, "10.2.0.0/15", "any", false));
+    assert_eq!(assess(&tables, &[]), ["10.1.3.0/24 no-snmp"]);
+}
+
+#[test]
+fn printers_whose_node_is_outside_the_credentials_zone_are_a_problem() {
+    let mut tables = MemoryTables::default();
+    for (id, zone) in [(1, "lyon"), (2, "paris")] {
+        let member = Member { id, zone: zone.into(), ..Member::default() };
+        tables.change(|tables| tables.put(Table::Members, &rows::number_key(id), &member));
+    }
+    let units = [(1, "10.0.1.0/24"), (2, "10.0.2.0/24")].map(|(node, prefix)| UnitRow {
+        node,
+        devices: 2,
+        ..swept(prefix)
+    });
+
+    let coverage = SiteCoverage::assess(&tables, &scoped("zone = 'lyon'"), &units, &[]).unwrap();
+
+    let problems = coverage.doubts.iter().filter(|doubt| doubt.is_problem());
+    assert_eq!(Vec::from_iter(problems.map(|doubt| (&*doubt.network, doubt.devices))), [("10.0.2.0/24", 2)]);
+}

@@ -118,7 +118,7 @@ pub fn explain_displaced(
 /// the settings. A read offers no other user.
 fn has_no_working_user(meta: &Meta, settings: &Settings, device: &DeviceRow) -> bool {
     // Without SNMPv3 users in the settings, communities are tried.
-    let has_users = settings.snmp.iter().any(|credential| credential.community().is_none());
+    let has_users = settings.snmp.iter().any(|entry| entry.credential.community().is_none());
 
     has_users
         && !settings::credential_numbers(meta, settings).contains(&device.credential)

@@ -45,6 +45,8 @@ pub(super) const KEYS: &[(&str, KeyClass, &[&str])] = &[
     ("snmp", KeyClass::Text, &["version", "user", "context", "auth", "priv", "priv_extension", "permission"]),
     ("snmp", KeyClass::Text, &["only_this_version"]),
     ("http", KeyClass::Text, &["ports", "chromium"]),
+    ("snmp", KeyClass::Addresses, &["segments"]),
+    ("snmp", KeyClass::Text, &["zone"]),
     ("http_login", KeyClass::Addresses, &["segment"]),
     ("http_login", KeyClass::Secret, &["password"]),
     ("http_login", KeyClass::Text, &["zone", "user"]),

@@ -22,7 +22,8 @@ use quire_proto::message::settings_note::{
 use super::{
     AcceptPolicy, AlertRule, DiscoverySettings, ExposureSettings, HintSettings, HttpLogin, HttpSettings,
     KeyExtension, MailSettings, MeteringSettings, NotifyTarget, Placement, PrivacySettings, RemoteSettings,
-    Segment, Settings, SnmpCredential, UpdateSettings, UpstreamMode, UpstreamSettings, format_duration_ms,
+    Segment, Settings, SnmpCredential, SnmpEntry, UpdateSettings, UpstreamMode, UpstreamSettings,
+    format_duration_ms,
 };
 use crate::network::ip_set::IpSet;
 
@@ -33,17 +34,23 @@ impl Settings {
         let before = &self.discovery;
         let after = &new.discovery;
 
-        let adds_credential = new.snmp.iter().any(|new| !self.snmp.iter().any(|old| old.includes(new)));
-        // A read offers a device only the user that it last accepted. If that user is gone, only a sweep can find
+        let adds_credential = new.snmp.iter().any(|entry| !self.sends_all_of(entry));
+        // A read offers a device only the user that it last accepted. If that user is gone there, only a sweep can find
         // another one.
-        let is_user = |credential: &SnmpCredential| credential.community().is_none();
-        let removes_user = self.snmp.iter().any(|old| is_user(old) && !new.snmp.contains(old));
+        let is_user = |entry: &SnmpEntry| entry.credential.community().is_none();
+        let removes_user = self.snmp.iter().any(|old| is_user(old) && !new.sends_all_of(old));
         let needs_other_user = removes_user && new.snmp.iter().any(is_user);
 
         let adds_web_port = new.http.ports.iter().any(|port| !self.http.ports.contains(port));
         let adds_web_probes = after.without_snmp && (!before.without_snmp || adds_web_port);
 
         adds_credential || needs_other_user || adds_web_probes || before.port != after.port
+    }
+
+    /// Whether these settings send an entry's credential wherever the entry does.
+    fn sends_all_of(&self, entry: &SnmpEntry) -> bool {
+        let same = self.snmp.iter().filter(|own| own.credential.includes(&entry.credential));
+        entry.scope.is_within(same.map(|own| &own.scope))
     }
 
     /// The addresses that a sweep of the same segments probes under `new`, but not under these settings.
@@ -332,8 +339,13 @@ fn diff_sets(what: &str, old: &BTreeSet<String>, new: &BTreeSet<String>, changes
     changes.extend(old.difference(new).map(|item| format!("{what} {REMOVED}: {item}")));
 }
 
-/// Describes a credential without its secrets.
-fn describe(credential: &SnmpCredential) -> String {
+/// Describes an entry without its secrets.
+fn describe(entry: &SnmpEntry) -> String {
+    let credential = describe_credential(&entry.credential);
+    if entry.scope.is_limited() { format!("{credential} for {}", entry.scope) } else { credential }
+}
+
+fn describe_credential(credential: &SnmpCredential) -> String {
     match credential {
         SnmpCredential::V1(_) => "v1 community".to_owned(),
         SnmpCredential::V2c(_) => "v2c community".to_owned(),
@@ -351,11 +363,11 @@ fn describe(credential: &SnmpCredential) -> String {
     }
 }
 
-fn diff_credentials(old: &[SnmpCredential], new: &[SnmpCredential], changes: &mut Vec<String>) {
+fn diff_credentials(old: &[SnmpEntry], new: &[SnmpEntry], changes: &mut Vec<String>) {
     // No one set the default credentials, so they count as none.
     let by_default = super::credentials::defaults();
-    let old: &[SnmpCredential] = if old == by_default { &[] } else { old };
-    let new: &[SnmpCredential] = if new == by_default { &[] } else { new };
+    let old: &[SnmpEntry] = if old == by_default { &[] } else { old };
+    let new: &[SnmpEntry] = if new == by_default { &[] } else { new };
 
     for n in 0..old.len().max(new.len()) {
         let number = n + 1;

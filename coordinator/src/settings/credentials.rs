@@ -1,10 +1,13 @@
 //! The `[[snmp]]` and `[[http_login]]` sections: SNMP communities, SNMPv3 users, and logins for web pages.
 //!
 //! Rows refer to an SNMP credential by number (`Meta.credentials`), so that a device's next owner begins with the one
-//! that worked. A number reveals nothing about the credential, stays the same while the credential is unchanged, and
-//! is never reused. A device therefore keeps its working user when the settings change.
+//! that worked. A number reveals nothing about the credential, stays the same while the credential is unchanged,
+//! whatever its scope, and is never reused. A device therefore keeps its working user when the settings change.
 //!
 //! An entry for SNMPv2c also stands for its community in SNMPv1. [`tried_credentials`] lists what is really sent.
+
+mod checks;
+mod scope;
 
 use std::net::IpAddr;
 
@@ -14,16 +17,26 @@ use quire_proto::input::{parse_auth_protocol, parse_key_extension, parse_priv_pr
 use quire_proto::store::Meta;
 use quire_proto::usm::{AuthProtocol, KeyExtension, PrivProtocol};
 
+pub use self::checks::ScopeWarning;
+pub use self::scope::SnmpScope;
 use super::Settings;
 use super::form::{TomlField, TomlTable};
 use super::secrets::{REDACTED, SEALED_PREFIX, Secret};
 use super::segments::parse_prefix;
+use crate::network::ip_set::IpSet;
 use crate::version::VERSION_18;
 
 /// The bit that turns the number of an SNMPv2c entry into that of its community in SNMPv1.
 const V1_FALLBACK_BIT: u32 = 1 << 31;
 
 /// One `[[snmp]]`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SnmpEntry {
+    pub credential: SnmpCredential,
+    pub scope: SnmpScope,
+}
+
+/// What an entry of `[[snmp]]` sends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnmpCredential {
     /// SNMPv1 with a community (RFC 1157).
@@ -45,6 +58,22 @@ impl SnmpCredential {
             | SnmpCredential::OnlyV2c(community) => Some(community),
             SnmpCredential::V3(_) => None,
         }
+    }
+
+    /// Whether both are one community, in any version, or one user.
+    pub fn has_same_secret(&self, other: &SnmpCredential) -> bool {
+        self == other || self.community().is_some() && self.community() == other.community()
+    }
+
+    /// Its community or pass phrases, each with its key.
+    pub(super) fn secrets(&self) -> Vec<(&'static str, &Secret)> {
+        let SnmpCredential::V3(user) = self else {
+            return Vec::from_iter(self.community().map(|community| ("community", community)));
+        };
+
+        let auth = user.auth.as_ref().map(|(_, pass)| ("auth_pass", pass));
+        let privacy = user.privacy.as_ref().map(|(_, pass)| ("priv_pass", pass));
+        auth.into_iter().chain(privacy).collect()
     }
 
     /// The credential in the version that its entry names.
@@ -70,6 +99,15 @@ pub struct TriedCredential {
     pub number: u32,
     /// The position of its entry in `Settings::snmp`.
     pub index: usize,
+    /// The scopes of all entries that stand for it.
+    pub scopes: Vec<SnmpScope>,
+}
+
+impl TriedCredential {
+    /// The addresses to which the settings let a node of `zone` send it.
+    pub fn addresses(&self, zone: &str) -> IpSet {
+        SnmpScope::addresses(&self.scopes, zone)
+    }
 }
 
 /// A user of the User-based Security Model. Privacy never comes without authentication.
@@ -115,9 +153,10 @@ impl HttpLogin {
 }
 
 /// The credentials that are tried if the settings name none.
-pub(super) fn defaults() -> Vec<SnmpCredential> {
+pub(super) fn defaults() -> Vec<SnmpEntry> {
     let public = || Secret::new("public");
-    vec![SnmpCredential::V2c(public()), SnmpCredential::V1(public())]
+    let everywhere = |credential| SnmpEntry { credential, scope: SnmpScope::default() };
+    vec![everywhere(SnmpCredential::V2c(public())), everywhere(SnmpCredential::V1(public()))]
 }
 
 /// The numbers by which rows refer to the current credentials, in the order of the settings.
@@ -131,16 +170,18 @@ pub fn credential_numbers(meta: &Meta, settings: &Settings) -> Vec<u32> {
 /// All that the settings let a node send: the entries for SNMPv2c, v1 and v3, and then in SNMPv1 each community that has only
 /// an entry for SNMPv2c.
 ///
-/// Those come last, because a router's row has the position of its user in this list. They wait for cluster version 18,
-/// because an older node could not read the printers that they find.
+/// Those come last, because a router's row of an older cluster has the position of its user in this list. They wait for
+/// cluster version 18, because an older node could not read the printers that they find. From that version on, entries that
+/// differ only in their scopes are one credential, with the number of the first.
 pub fn tried_credentials(meta: &Meta, settings: &Settings) -> Vec<TriedCredential> {
     let numbers = credential_numbers(meta, settings).into_iter().chain(std::iter::repeat(0));
     let entries = Vec::from_iter(settings.snmp.iter().zip(numbers).enumerate());
 
-    let mut tried = Vec::from_iter(entries.iter().map(|&(index, (credential, number))| TriedCredential {
-        credential: credential.without_fallback(),
+    let mut tried = Vec::from_iter(entries.iter().map(|&(index, (entry, number))| TriedCredential {
+        credential: entry.credential.without_fallback(),
         number,
         index,
+        scopes: vec![entry.scope.clone()],
     }));
     tried.sort_by_key(|tried| match tried.credential {
         SnmpCredential::V2c(_) | SnmpCredential::OnlyV2c(_) => 0,
@@ -152,24 +193,32 @@ pub fn tried_credentials(meta: &Meta, settings: &Settings) -> Vec<TriedCredentia
     }
 
     for (index, (entry, number)) in entries {
-        let SnmpCredential::V2c(community) = entry else { continue };
+        let SnmpCredential::V2c(community) = &entry.credential else { continue };
         let credential = SnmpCredential::V1(community.clone());
-        if tried.iter().all(|other| other.credential != credential) {
-            tried.push(TriedCredential { credential, number: number | V1_FALLBACK_BIT, index });
+        let scopes = vec![entry.scope.clone()];
+        tried.push(TriedCredential { credential, number: number | V1_FALLBACK_BIT, index, scopes });
+    }
+
+    let mut distinct: Vec<TriedCredential> = Vec::new();
+    for next in tried {
+        match distinct.iter_mut().find(|earlier| earlier.credential == next.credential) {
+            Some(earlier) => earlier.scopes.extend(next.scopes),
+            None => distinct.push(next),
         }
     }
-    tried
+    distinct
 }
 
 /// The value of `PutSettings.credentials`: for each credential in `new`, the number that it had in `before`,
 /// or 0 if it is new.
 pub fn kept_credential_numbers(numbers: &[u32], before: &Settings, new: &Settings) -> Vec<u32> {
-    let old_number = |credential: &SnmpCredential| {
-        let credential = credential.without_fallback();
-        let index = before.snmp.iter().position(|before| before.without_fallback() == credential)?;
+    let old_number = |entry: &SnmpEntry| {
+        let credential = entry.credential.without_fallback();
+        let index =
+            before.snmp.iter().position(|before| before.credential.without_fallback() == credential)?;
         numbers.get(index).copied()
     };
-    new.snmp.iter().map(|credential| old_number(credential).unwrap_or(0)).collect()
+    new.snmp.iter().map(|entry| old_number(entry).unwrap_or(0)).collect()
 }
 
 /// Gives each new credential a number that was never used before.
@@ -227,8 +276,13 @@ fn read_community(field: &TomlField<'_>) -> Option<Secret> {
     read_secret(field, 1)
 }
 
-pub(super) fn snmp(item: &TomlField<'_>) -> Option<SnmpCredential> {
+pub(super) fn snmp(item: &TomlField<'_>) -> Option<SnmpEntry> {
     let mut table = item.table()?;
+    let scope = scope::read(&mut table);
+    Some(SnmpEntry { credential: read_credential(table)?, scope: scope? })
+}
+
+fn read_credential(mut table: TomlTable<'_>) -> Option<SnmpCredential> {
     let version = table.require("version", "write version = \"2c\"")?;
     let version = version.parsed("\"2c\"", parse_snmp_version)?;
     if version == "3" {
@@ -238,7 +292,7 @@ pub(super) fn snmp(item: &TomlField<'_>) -> Option<SnmpCredential> {
     let community = table.require("community", "write community = \"public\"");
     let is_only =
         table.take_since(VERSION_18, "only_this_version").map_or(Some(false), |field| field.boolean());
-    table.finish(&["version", "community", "only_this_version"]);
+    table.finish(&["version", "community", "only_this_version", "segments", "zone"]);
 
     let community = read_community(&community?)?;
     Some(match (version, is_only?) {
@@ -289,6 +343,8 @@ fn read_v3_user(mut table: TomlTable<'_>) -> Option<V3User> {
         "priv_pass",
         "priv_extension",
         "permission",
+        "segments",
+        "zone",
     ];
     table.finish(&known);
 
@@ -461,5 +517,93 @@ mod tests {
         }
 
         assert_eq!(credential_numbers(&Meta::default(), &before), [1, 2], "by position if none are stored");
+    }
+
+    fn scoped(community: &str, segments: &str) -> String {
+        entry("2c", community) + &format!("segments = [{segments}]\n")
+    }
+
+    #[test]
+    fn credential_applies_where_segments_and_zone_of_any_of_its_entries_fit() {
+        let text = scoped("a", "'10.1.0.0/16', '10.2.0.8-10.2.0.9'")
+            + "zone = 'lyon'\n"
+            + &scoped("a", "'10.3.0.7'");
+        let meta = Meta { cluster_version: VERSION_18, ..Meta::default() };
+        let both = tried_credentials(&meta, &Settings::parse_new(&text).unwrap());
+
+        assert_eq!(tried(VERSION_18, &text), ["2c a 1", "1 a 80000001"]);
+        for credential in both {
+            let hosts = ["10.1.9.9", "10.2.0.9", "10.2.0.10", "10.3.0.7", "fd00::1"];
+            let applies = |zone| hosts.map(|host| credential.addresses(zone).contains(host.parse().unwrap()));
+            assert_eq!(applies("lyon"), [true, true, false, true, false]);
+            assert_eq!(applies("paris"), [false, false, false, true, false]);
+        }
+    }
+
+    #[test]
+    fn bad_scope_is_refused_with_its_key() {
+        for (scope, key) in [
+            ("segments = []", "snmp[1].segments"),
+            ("segments = 7", "snmp[1].segments"),
+            ("segments = ['10.1.0.0/16', '10.2.0.5/16']", "snmp[1].segments[2]"),
+            ("segments = ['lyon']", "snmp[1].segments[1]"),
+            ("zone = ''", "snmp[1].zone"),
+        ] {
+            let bad = Settings::parse_new(&(entry("2c", "a") + scope)).unwrap_err();
+            assert_eq!(bad.problems[0].key, key, "{scope}: {bad}");
+        }
+
+        assert!(Settings::parse_new_at(&scoped("a", "'10.1.0.0/16'"), VERSION_17).is_err());
+        assert!(Settings::parse_new_at(&format!("{USER}zone = 'lyon'"), VERSION_17).is_err());
+        assert!(Settings::parse_new_at(&format!("{USER}zone = 'lyon'"), VERSION_18).is_ok());
+    }
+
+    #[test]
+    fn changed_scope_keeps_the_number_and_only_a_wider_one_needs_a_sweep() {
+        let wide = Settings::parse(&entry("2c", "a")).unwrap();
+        let narrow = Settings::parse(&scoped("a", "'10.1.0.0/16'")).unwrap();
+
+        assert_eq!(kept_credential_numbers(&[7], &wide, &narrow), [7]);
+        assert!(narrow.needs_resweep(&wide) && !wide.needs_resweep(&narrow));
+        assert!(!wide.queries_like(&narrow), "running sweeps must end");
+        assert_eq!(wide.changes(&narrow), ["snmp[1]: v2c community -> v2c community for 10.1.0.0/16"]);
+    }
+
+    #[test]
+    fn merged_scope_replaces_the_unlimited_entry_and_adds_to_a_limited_one() {
+        let merge = |current: &str, addition: &str| crate::settings::merge(current, addition).unwrap();
+        let entries = |text: &str| Settings::parse(text).unwrap().snmp;
+        let addition = scoped("a", "'10.1.0.0/16'") + &scoped("a", "'10.2.0.0/16'");
+
+        let merged = merge(&entry("2c", "a"), &addition);
+
+        assert_eq!(entries(&merged), entries(&addition));
+        assert_eq!(merge(&merged, &addition), merged);
+    }
+
+    #[test]
+    fn scope_that_is_probably_a_mistake_gets_a_warning() {
+        let text = [
+            "[discovery]\nsegments = ['10.0.0.0/14']\nexclude = ['10.1.5.0/24']\n",
+            &scoped("a", "'10.0.0.0/15'"),
+            &scoped("b", "'10.1.0.0/16', '10.1.5.0/25', '10.9.0.0/16'"),
+            &scoped("a", "'10.1.0.0/16'"),
+            "zone = 'lyno'\n",
+        ];
+        let settings = Settings::parse(&text.concat()).unwrap();
+
+        let warnings = settings.scope_warnings(Some(&["lyon".to_owned()].into()));
+
+        let expected = [
+            "snmp[2]: no address in 10.1.5.0/25, 10.9.0.0/16",
+            "snmp[3]: no node is in its zone lyno",
+            "snmp[3]: its scope has no effect, because snmp[1]",
+        ];
+        assert_eq!(warnings.len(), expected.len());
+        for (warning, start) in warnings.iter().zip(expected) {
+            assert!(warning.to_string().starts_with(start), "{warning}");
+        }
+        assert!(settings.networks_without_credential_warning().unwrap().contains("applies to 10.2.0.0/15,"));
+        assert_eq!(Settings::default().networks_without_credential_warning(), None);
     }
 }

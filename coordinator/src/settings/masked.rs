@@ -4,7 +4,7 @@
 //! 1. A reference to its path, `…@snmp[2].community`. The forms write these.
 //! 2. The comment that [`show`] adds where entries differ only in their secrets, `# secret 2 of version 7`. It
 //!    is valid only for that version, and is never stored.
-//! 3. The other keys of its entry: the version of a community, the user, the segment, the rule's name.
+//! 3. The other keys of its entry: the scope and version of a community, the user, the segment, the rule's name.
 //!
 //! The mask is `…`. Commands print it as TOML's escape `\u2026`, which no code page garbles, and users may type `...`.
 //!
@@ -37,7 +37,11 @@ const ESCAPED_MASK: &str = r"\u2026";
 const ACCEPTED_GARBLED_MASKS: [&str; 3] = ["â€¦", "ÔÇª", "ΓÇª"];
 
 /// The number of sets of keys that [`identity`] compares.
-const MATCH_PASSES: usize = 3;
+const MATCH_PASSES: usize = 4;
+/// The first pass, which matches only SNMP credentials with a scope, so that no secret moves to another's networks.
+const SCOPE_PASS: usize = 0;
+/// The pass that compares all keys but the scope. An edit may change that.
+const FULL_PASS: usize = 1;
 
 const NOTHING_TO_KEEP: &str =
     "is masked, and the settings in force have no such secret to keep: write the secret itself";
@@ -59,11 +63,11 @@ pub fn show(meta: &Meta, toml: &str) -> String {
 
     // Secrets whose entries have the same identity get a marker that tells them apart.
     let mut counts: BTreeMap<Vec<&str>, usize> = BTreeMap::new();
-    for key in all.iter().filter_map(|secret| identity(secret, 0)) {
+    for key in all.iter().filter_map(|secret| identity(secret, FULL_PASS)) {
         *counts.entry(key).or_default() += 1;
     }
     let needs_marker = |secret: &&SecretSpan<'_>| {
-        !secret.is_webhook() && identity(secret, 0).is_some_and(|key| counts[&key] > 1)
+        !secret.is_webhook() && identity(secret, FULL_PASS).is_some_and(|key| counts[&key] > 1)
     };
 
     let version = history::current_version(meta);
@@ -100,6 +104,18 @@ fn respell_masks(text: &str, mask: &str) -> String {
 
 /// Like [`Settings::parse_new`], but accepts masked secrets and only checks.
 pub fn check_masked(text: &str) -> Result<(), BadSettings> {
+    parse_masked(text).map(drop)
+}
+
+/// The warnings about the scopes in a valid text, as far as they can be found without a cluster.
+pub fn scope_warnings_in(text: &str) -> Vec<String> {
+    let Ok(settings) = parse_masked(text) else { return Vec::new() };
+    let warnings = settings.scope_warnings(None).into_iter().map(|warning| warning.to_string());
+    warnings.chain(settings.networks_without_credential_warning()).collect()
+}
+
+/// Each masked secret becomes a placeholder of its own.
+fn parse_masked(text: &str) -> Result<Settings, BadSettings> {
     // Only the settings in force can tell whether any other garbled text is new.
     Settings::check_encoding(text, text)?;
 
@@ -107,8 +123,9 @@ pub fn check_masked(text: &str) -> Result<(), BadSettings> {
     let root = DeTable::parse(&text).map_err(|error| syntax_error(&text, &error))?;
 
     let masked = secrets(root.get_ref()).into_iter().filter(|secret| is_masked(secret.value));
-    let edits = masked.map(|secret| (secret.span, quoted(&format!("{}placeholder", secret.open))));
-    Settings::parse_new(&apply_edits(&text, edits.collect())).map(drop)
+    let edits =
+        masked.map(|secret| (secret.span, quoted(&format!("{}placeholder{}", secret.open, secret.number))));
+    Settings::parse_new(&apply_edits(&text, edits.collect()))
 }
 
 /// A text whose masked secrets were replaced by the stored ones. Its lines keep their numbers.
@@ -281,7 +298,8 @@ impl SecretMatcher<'_, '_> {
             for (secret, index) in group.iter().zip(available.into_iter().cycle()) {
                 self.keep(secret, index);
             }
-        } else if group.len() == available.len() && (pass == 0 || is_webhook && pass == 1) {
+        } else if group.len() == available.len() && (pass <= FULL_PASS || is_webhook && pass == FULL_PASS + 1)
+        {
             // The entries differ only in their secrets, so all are kept.
             for (secret, index) in group.iter().zip(available) {
                 self.keep(secret, index);
@@ -311,7 +329,19 @@ fn identity<'a>(secret: &SecretSpan<'a>, pass: usize) -> Option<Vec<&'a str>> {
     };
 
     let place = [secret.section, secret.key, secret.open];
-    Some(place.into_iter().chain(passes.get(pass)?.iter().map(value)).collect())
+    let keys = passes.get(pass.saturating_sub(FULL_PASS))?;
+    let scope = if pass == SCOPE_PASS { written_scope(secret)? } else { Vec::new() };
+    Some(place.into_iter().chain(keys.iter().map(value)).chain(scope).collect())
+}
+
+/// The texts in `zone` and `segments` of an SNMP credential; `None` if it has neither.
+fn written_scope<'a>(secret: &SecretSpan<'a>) -> Option<Vec<&'a str>> {
+    let zone = secret.entry.get("zone");
+    let segments = secret.entry.get("segments").and_then(|list| list.get_ref().as_array());
+
+    let values = zone.into_iter().chain(segments.into_iter().flat_map(|list| list.iter()));
+    let texts = Vec::from_iter(values.filter_map(|value| value.get_ref().as_str()));
+    (secret.section == "snmp" && !texts.is_empty()).then_some(texts)
 }
 
 /// The comment that [`show`] adds to a secret's line.

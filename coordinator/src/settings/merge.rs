@@ -2,12 +2,12 @@
 //!
 //! A single value is replaced. A list gains the items that it lacks, and a network takes its new name and location. An
 //! entry such as `[[alert]]` replaces the entry with the same identity, or is added. So merging a file twice is the
-//! same as merging it once.
+//! same as merging it once. An SNMP credential with a scope also replaces the same one without, which would make it useless.
 //!
 //! If the settings leave a list out, the new items are added to its default. Otherwise adding one community would stop
 //! the use of `public`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use toml::de::DeTable;
@@ -259,6 +259,7 @@ fn merge_entries(list: &str, stored: ArrayOfTables, added: ArrayOfTables, end: i
     let mut by_identity: BTreeMap<String, SortKey> = BTreeMap::new();
     let mut by_network: BTreeMap<(IpNet, String), SortKey> = BTreeMap::new();
     let first_added = stored.len();
+    let added_identities = BTreeSet::from_iter(added.iter().map(|entry| entry_identity(list, entry)));
 
     for (number, mut entry) in stored.into_iter().chain(added).enumerate() {
         let identity = entry_identity(list, &entry);
@@ -267,6 +268,14 @@ fn merge_entries(list: &str, stored: ArrayOfTables, added: ArrayOfTables, end: i
         let mut key = vec![number, usize::MAX];
 
         if number >= first_added {
+            let without_scope = (list == "snmp").then(|| credential_identity(&entry));
+            if let Some(without_scope) = without_scope.filter(|other| !added_identities.contains(other))
+                && !by_identity.contains_key(&identity)
+                && let Some(key) = by_identity.remove(&without_scope)
+            {
+                by_identity.insert(identity.clone(), key);
+            }
+
             if let Some(same) = by_identity.get(&identity).and_then(|key| merged.get_mut(key)) {
                 replace_entry(same, entry, end);
                 continue;
@@ -321,6 +330,11 @@ fn entry_identity(list: &str, entry: &Table) -> String {
         }
         _ => table_content(entry, |key| !["permission", "only_this_version"].contains(&key)),
     }
+}
+
+/// The identity that an entry of `[[snmp]]` would have without its scope.
+fn credential_identity(entry: &Table) -> String {
+    table_content(entry, |key| !["permission", "only_this_version", "segments", "zone"].contains(&key))
 }
 
 /// The key that identifies a list item: items with the same key mean the same.

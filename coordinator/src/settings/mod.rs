@@ -56,8 +56,8 @@ use crate::calendar::local_time::SiteTimeZone;
 use crate::version::{VERSION_9, VERSION_10, VERSION_12, VERSION_13, VERSION_14, VERSION_15, VERSION_16};
 pub use alerts::{AlertRule, BuiltinRule, MailOAuth, MailSettings, MailTls, NotifyTarget};
 pub use credentials::{
-    HttpLogin, SnmpCredential, TriedCredential, V3User, credential_numbers, kept_credential_numbers,
-    tried_credentials,
+    HttpLogin, ScopeWarning, SnmpCredential, SnmpEntry, SnmpScope, TriedCredential, V3User,
+    credential_numbers, kept_credential_numbers, tried_credentials,
 };
 pub(crate) use credentials::{assign_credential_numbers, date_credentials};
 pub use form::SettingsProblem;
@@ -65,7 +65,7 @@ use form::{ProblemCollector, TomlField, TomlTable};
 pub use hints::HintSettings;
 pub use import::{ImportEffect, NetworkImport, segments_key};
 pub use labels::{NetworkLabel, NetworkLabels, written_labels};
-pub use masked::{check_masked, show};
+pub use masked::{check_masked, scope_warnings_in, show};
 pub use merge::{is_blank, merge, without_alert_rule};
 pub use normalize::normalize;
 pub use origins::{Provenance, SettingsOrigin};
@@ -90,7 +90,7 @@ pub struct Settings {
     /// How often to read them.
     pub metering: MeteringSettings,
     /// The entries of `[[snmp]]`. [`tried_credentials`] says what is sent.
-    pub snmp: Vec<SnmpCredential>,
+    pub snmp: Vec<SnmpEntry>,
     /// Web pages and IPP.
     pub http: HttpSettings,
     /// Logins for devices' web pages.

@@ -51,6 +51,7 @@ const KEYS: &[(&str, &str, Shape)] = &[
     ("discovery", "trap_port", Shape::Bare(number)),
     ("metering", "expire_after", Shape::Text(duration)),
     ("snmp", "version", Shape::Text(|text| Some(input::parse_snmp_version(text).ok()?.to_owned()))),
+    ("snmp", "segments", Shape::Targets),
     ("snmp", "only_this_version", Shape::Bare(boolean)),
     ("snmp", "auth", Shape::Text(|text| Some(input::parse_auth_protocol(text).ok()?.word().to_owned()))),
     ("snmp", "priv", Shape::Text(|text| Some(input::parse_priv_protocol(text).ok()?.word().to_owned()))),

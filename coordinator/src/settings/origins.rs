@@ -282,7 +282,7 @@ impl Settings {
     /// Whether a sweep under `new` may find devices because a credential is no longer withheld from them.
     pub fn withholds_more_than(&self, new: &Settings) -> bool {
         let stops_being_site_credential = |index: usize| {
-            let new_index = new.snmp.iter().position(|credential| *credential == self.snmp[index]);
+            let new_index = new.snmp.iter().position(|entry| entry.credential == self.snmp[index].credential);
             self.is_site_credential(index)
                 && new_index.is_some_and(|new_index| !new.is_site_credential(new_index))
         };
@@ -300,7 +300,7 @@ impl Settings {
     /// Whether `snmp[index]` has a secret that was entered on site. The default community is no secret.
     pub fn is_site_credential(&self, index: usize) -> bool {
         let is_site = |key| self.is_site_secret(&format!("snmp[{}].{key}", index + 1));
-        match self.snmp.get(index) {
+        match self.snmp.get(index).map(|entry| &entry.credential) {
             Some(
                 SnmpCredential::V1(community)
                 | SnmpCredential::V2c(community)

@@ -2,7 +2,7 @@
 //! what the Web Admin may change.
 //!
 //! Invariant: settings from the Web Admin leave `[remote]` and `[privacy]` as they are, and never move a
-//! password that was entered on site to another segment or mail relay.
+//! password or community that was entered on site to another segment, zone or mail relay.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ use super::secrets::secrets;
 use super::targets::RemotePositions;
 use super::{
     AlertRule, BadSettings, HttpLogin, MAX_LISTED_PROBLEMS, MailSettings, MailTls, NotifyTarget, Settings,
-    SettingsProblem, credentials, pause,
+    SettingsProblem, SnmpEntry, credentials, pause,
 };
 use crate::condition::field::Field;
 use crate::settings;
@@ -107,6 +107,9 @@ impl SettingsInForce<'_> {
 
         next.settings.provenance = Some(self.provenance_after(file, &unmasked, &next)?);
         self.check_site_passwords(file, &next.settings)?;
+        if file.origin == SettingsOrigin::WebAdmin {
+            self.check_site_scopes(&next.settings)?;
+        }
 
         next.warnings.extend(super::literal_secret_warnings(file.text));
         next.warnings.extend(garbled_text_warnings(&next.text));
@@ -372,6 +375,28 @@ impl SettingsInForce<'_> {
                  zone: write the password itself",
                 index + 1
             )));
+        }
+        Ok(())
+    }
+
+    /// Refuses settings that would send an SNMP secret from the site beyond the scopes that it has now.
+    fn check_site_scopes(&self, next: &Settings) -> Result<(), RevisionError> {
+        for (index, entry) in next.snmp.iter().enumerate() {
+            // Each secret is checked alone, because the mask can put it into an entry with other keys.
+            for (key, secret) in entry.credential.secrets() {
+                let path = format!("snmp[{}].{key}", index + 1);
+                let has_secret = |before: &&SnmpEntry| before.credential.secrets().contains(&(key, secret));
+                let scopes = self.settings.snmp.iter().filter(has_secret).map(|before| &before.scope);
+
+                if next.is_site_credential(index)
+                    && next.is_site_secret(&path)
+                    && !entry.scope.is_within(scopes)
+                {
+                    return Err(RevisionError::Denied(format!(
+                        "{path} was entered on site, and is not offered in another network or zone: write the secret itself"
+                    )));
+                }
+            }
         }
         Ok(())
     }

@@ -250,7 +250,7 @@ mod tests {
         assert_eq!(Settings::parse(&opened).unwrap(), Settings::parse(TEXT).unwrap());
 
         let settings = Settings::parse(&sealed).unwrap();
-        assert!(settings.snmp[0].community().unwrap().expose().starts_with(SEALED_PREFIX));
+        assert!(settings.snmp[0].credential.community().unwrap().expose().starts_with(SEALED_PREFIX));
     }
 
     #[test]

@@ -64,7 +64,8 @@ fn full_settings_example_parses_to_its_discovery_metering_and_snmp_values() {
         }
     );
 
-    let [SnmpCredential::V2c(public), SnmpCredential::V3(meter)] = &settings.snmp[..] else { panic!() };
+    let credentials = Vec::from_iter(settings.snmp.iter().map(|entry| &entry.credential));
+    let [SnmpCredential::V2c(public), SnmpCredential::V3(meter)] = credentials[..] else { panic!() };
     assert_eq!(public.expose(), "public");
     assert_eq!(meter.auth, Some((AuthProtocol::Sha256, Secret::new("correct horse"))));
     assert_eq!(meter.privacy, Some((PrivProtocol::Aes128, Secret::new("battery staple"))));
@@ -319,7 +320,7 @@ fn incomplete_or_invalid_snmpv3_credentials_are_refused_in_settings() {
         ))
     };
     let reeder = Settings::parse(&extended("aes192", "reeder")).unwrap();
-    let SnmpCredential::V3(user) = &reeder.snmp[0] else { panic!("{reeder:?}") };
+    let SnmpCredential::V3(user) = &reeder.snmp[0].credential else { panic!("{reeder:?}") };
     assert_eq!(user.extension, KeyExtension::Reeder);
     let usual = Settings::parse(&extended("aes192", "blumenthal")).unwrap();
     assert_eq!(

@@ -162,6 +162,10 @@ impl SettingsFileArgs {
         checked.map_err(|bad| rejected_file_error(&self.file, &bad.into()))?;
 
         settings::literal_secret_warnings(&text).iter().for_each(|warning| output::warn(warning));
+        if !self.merge && !skip_secrets {
+            // A part lacks the networks in force, and skipped secrets all look alike.
+            settings::scope_warnings_in(&text).iter().for_each(|warning| output::warn(warning));
+        }
         output::print_note(
             "not checked: what it would change, whether each mask has a stored secret, and whether all nodes know its keys",
         );

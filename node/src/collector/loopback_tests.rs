@@ -46,6 +46,7 @@ mod follow;
 mod multi_device;
 mod pause;
 mod readers;
+mod scopes;
 mod turns;
 mod users;
 

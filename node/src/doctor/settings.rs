@@ -66,6 +66,9 @@ impl ClusterNames {
 fn lint(settings: &Settings, site: &ClusterNames) -> Vec<DoctorFinding> {
     let mut found = lint_discovery(settings, site);
     found.extend(lint_credentials(settings));
+    for warning in settings.scope_warnings(Some(&site.zones)) {
+        found.push(DoctorFinding::note(CHECK, warning.what, warning.fix).about(warning.about));
+    }
     found.extend(lint_placements(settings, site));
 
     if found.is_empty() {
@@ -121,8 +124,8 @@ fn lint_discovery(settings: &Settings, site: &ClusterNames) -> Vec<DoctorFinding
 
 fn lint_credentials(settings: &Settings) -> Vec<DoctorFinding> {
     let mut found = Vec::new();
-    for (n, credential) in settings.snmp.iter().enumerate() {
-        found.extend(describe_weak_usm(credential).map(|why| {
+    for (n, entry) in settings.snmp.iter().enumerate() {
+        found.extend(describe_weak_usm(&entry.credential).map(|why| {
             let fix = "use sha256 and aes where the devices support them";
             DoctorFinding::note(CHECK, why, fix).about(format!("snmp[{}]", n + 1))
         }));

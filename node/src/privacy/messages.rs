@@ -83,6 +83,7 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
         activity,
         timeline,
         doubts,
+        snmp_uses,
     } = report;
 
     for label in networks.iter_mut().flat_map(|network| [&mut network.name, &mut network.location]) {
@@ -98,6 +99,9 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
         }
     }
 
+    for network in snmp_uses.iter_mut().flat_map(|line| &mut line.networks) {
+        *network = masker.text(network);
+    }
     for doubt in doubts {
         doubt.network = masker.text(&doubt.network);
         doubt.name = masker.label(&doubt.name);

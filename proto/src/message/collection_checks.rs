@@ -202,6 +202,26 @@ catalogue! {
             "It uses {protocols}.",
             Customer("Change the printers to SHA-256 and AES where they support it."),
         );
+    credential_zone_unused(zone): "no node is in its zone {zone}, so this SNMP credential is never sent"
+        => Finding(
+            "An SNMP credential is not used",
+            "No collector is in its zone, {zone}.",
+            Dealer("Correct the credential's zone in the site's settings."),
+        );
+    credential_network_unused(networks):
+        "no address in {networks} is searched, so this SNMP credential is not sent there"
+        => Finding(
+            "An SNMP credential is limited to a network that is not searched",
+            "No address in {networks} is searched.",
+            Dealer("Correct the credential's networks in the site's settings."),
+        );
+    credential_scope_useless(number):
+        "its scope has no effect, because snmp[{number}] sends the same credential to more addresses"
+        => Finding(
+            "The limit on an SNMP credential has no effect",
+            "Credential {number} is the same, and is sent to more addresses.",
+            Customer("Limit that credential too, or remove it."),
+        );
     web_login_unused(network): "no network that is searched lies in {network}"
         => Finding(
             "The web login for {network} is not used",

@@ -1,6 +1,7 @@
 //! End-to-end test of the settings forms in Chromium: in a node's console, and at a Web Admin for that site.
 
 mod default_community;
+mod scopes;
 mod words;
 
 use anyhow::{Context, Result, ensure};
@@ -182,7 +183,8 @@ fn check_foreign_forms_are_refused(browser: &TestBrowser, cluster: &TestCluster)
     Ok(())
 }
 
-fn edit_at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
+/// Logs in as a new operator, and opens the site's settings. Returns their URL.
+fn log_in_at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result<String> {
     let console = format!("http://{}", cluster.admin().context("no Web Admin")?.console);
     let file = cluster.scratch("password");
     std::fs::write(&file, PASSWORD)?;
@@ -196,7 +198,13 @@ fn edit_at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result
     browser.fill("Password", PASSWORD);
     browser.click("Log in");
 
-    browser.goto(&format!("{console}{SITE_PATH}"));
+    let page = format!("{console}{SITE_PATH}");
+    browser.goto(&page);
+    Ok(page)
+}
+
+fn edit_at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
+    let page = log_in_at_the_web_admin(browser, cluster)?;
     browser.open_group("privacy");
     browser.wait_for_text("Only the site can change this.");
     browser.open_group("readings");
@@ -250,7 +258,7 @@ fn edit_at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result
     browser.inspect("node-settings-adopt");
     browser.confirm("Use them there");
     browser.wait_for_text("are now used there");
-    browser.goto(&format!("{console}{SITE_PATH}"));
+    browser.goto(&page);
     wait_for_report(browser, cluster)?;
     Ok(())
 }

@@ -7,6 +7,7 @@
 //! a limited time and for the login that made them.
 
 mod changes;
+mod credential_use;
 mod default_community;
 mod diff;
 mod edit;
@@ -27,6 +28,7 @@ use askama::Template;
 use axum::http::StatusCode;
 use data_encoding::BASE64URL_NOPAD;
 use quire_proto::input::{NotifyKind, toml_size};
+use quire_proto::upstream::SnmpEntryUse;
 use serde::Deserialize;
 use toml_edit::DocumentMut;
 use zeroize::Zeroizing;
@@ -187,39 +189,8 @@ pub struct SettingsEditor<'a> {
     pub read_only: bool,
     /// Rewrites typed spellings as they will be stored, so that the review shows what takes effect.
     pub normalize: fn(&str) -> Zeroizing<String>,
-    /// Only a site knows these.
-    pub credential_uses: &'a [CredentialUse],
-}
-
-/// A stored SNMP credential, which may have a row for each version.
-#[derive(Clone, Debug, Default)]
-pub struct CredentialUse {
-    pub kind: &'static str,
-    /// Its rows in the stored settings, from 1.
-    pub positions: Vec<usize>,
-    /// In RFC 3339; empty if it is not known.
-    pub added_at: String,
-    /// The printers that have answered it in their latest read.
-    pub printers: u64,
-}
-
-impl CredentialUse {
-    /// Its rows as a form with these space-separated ids numbers them. `None` if the form has none of them.
-    fn rows_among(&self, ids: &str) -> Option<String> {
-        let is_own = |id: &str| id.parse().is_ok_and(|position| self.positions.contains(&position));
-        let own = ids.split(' ').zip(1_usize..).filter(|(id, _)| is_own(id));
-        let numbers = Vec::from_iter(own.map(|(_, number)| number.to_string()));
-
-        let plural = if numbers.len() > 1 { "s" } else { "" };
-        (!numbers.is_empty()).then(|| format!("Credential{plural} {}", numbers.join(" and ")))
-    }
-
-    fn users(&self) -> String {
-        match self.printers {
-            0 => "No printer answers it".to_owned(),
-            printers => format!("Used by {}", crate::counted(&printers, "printer")),
-        }
-    }
+    /// Where the stored SNMP credentials are in use. Empty if that is not known.
+    pub credential_uses: &'a [SnmpEntryUse],
 }
 
 /// What a page of the editor shows beside the input.
@@ -382,6 +353,13 @@ impl SettingsEditor<'_> {
         match &mut state.input {
             FormInput::Text(text) => *text = state.typed.hold_all(&field("text").replace("\r\n", "\n")),
             FormInput::Forms(values) => new_row = self.update_forms(values, posted, &mut state.typed),
+        }
+
+        // The rows of another version may be other credentials.
+        if let FormInput::Forms(values) = &mut state.input
+            && version == self.version
+        {
+            credential_use::narrow(values, self.credential_uses, field("narrow"));
         }
 
         let stays_in_editor = secrets_expired || posted.contains_key("add") || posted.contains_key("remove");

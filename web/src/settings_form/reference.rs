@@ -46,7 +46,8 @@ fn describe_key(field: &FieldSpec) -> String {
 
 fn default_as_toml(field: &FieldSpec) -> Option<String> {
     match (field.kind, field.default) {
-        _ if field.is_required => None,
+        // An empty list would not mean the same as no key.
+        _ if field.is_required || field.kind == FieldKind::Lines && !field.empty_means.is_empty() => None,
         (FieldKind::Flag, default) => Some((default == "true").to_string()),
         (FieldKind::Lines | FieldKind::Names | FieldKind::Numbers | FieldKind::Set(_), items) => {
             Some(format!("[{items}]"))

@@ -3,7 +3,7 @@
 
 mod snmp;
 
-pub(super) use self::snmp::SNMP;
+pub(super) use self::snmp::{SCOPE, SNMP};
 use super::spec::FieldCondition::{Filled, FilledWithout};
 use super::spec::FieldKind::{
     Choice, Duration, Flag, Lines, Mailboxes, Names, Number, Numbers, Secret, Set, Text, TimeZone, Webhooks,

@@ -342,7 +342,7 @@ fn communities(draft: &SettingsDraft) -> Vec<String> {
 
 #[test]
 fn default_community_is_a_row_with_its_printers_and_stays_beside_a_first_credential() {
-    let uses = [CredentialUse { positions: vec![1, 2], printers: 24, ..CredentialUse::default() }];
+    let uses = [SnmpEntryUse { positions: vec![1, 2], printers: 24, ..SnmpEntryUse::default() }];
     for mode in [EditorMode::Site, EditorMode::Remote] {
         let editor = SettingsEditor { mode, credential_uses: &uses, ..WITH_DEFAULT };
         assert!(page(edit(editor, &[("add", "snmp.")])).contains("Used by 24 printers"));
@@ -436,4 +436,29 @@ fn settings_page_has_eight_groups_and_every_released_fragment() {
     for id in released.split(' ') {
         assert_eq!(html.matches(&format!(" id=\"{id}\"")).count(), 1, "{id}");
     }
+}
+
+#[test]
+fn one_button_limits_a_credential_to_the_networks_of_its_printers() {
+    let networks = vec!["10.1.0.0/16".to_owned(), "10.9.0.0/24".to_owned()];
+    let uses =
+        [SnmpEntryUse { positions: vec![1, 2], networks, can_narrow: true, ..SnmpEntryUse::default() }];
+    for mode in [EditorMode::Site, EditorMode::Remote] {
+        let editor = SettingsEditor { mode, credential_uses: &uses, ..EDITOR };
+        assert!(editor.show(&EditorQuery::default()).contains(r#"name="narrow" value="1""#));
+
+        let narrowed = draft(edit(editor, &[("narrow", "1")]));
+
+        assert_eq!(changed_lines(&narrowed), "+segments = [\"10.1.0.0/16\", \"10.9.0.0/24\"]\n".repeat(2));
+        assert!(page(edit(editor, &[("narrow", "3")])).contains("Nothing was changed."));
+    }
+}
+
+#[test]
+fn emptying_a_credentials_networks_and_zone_removes_their_keys() {
+    let current = "[[snmp]]\nversion = '2c'\ncommunity = '…'\nsegments = ['10.1.0.0/16']\nzone = 'lyon'\n";
+    let edited =
+        draft(edit(SettingsEditor { current, ..EDITOR }, &[("snmp.1.segments", ""), ("snmp.1.zone", "")]));
+
+    assert_eq!(changed_lines(&edited), "-segments = ['10.1.0.0/16']\n-zone = 'lyon'\n");
 }

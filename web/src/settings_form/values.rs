@@ -155,7 +155,7 @@ impl FormValues {
         self.fields.get(&format!("{prefix}.{name}")).map_or("", String::as_str)
     }
 
-    fn set(&mut self, prefix: &str, field: &FieldSpec, value: String) {
+    pub(super) fn set(&mut self, prefix: &str, field: &FieldSpec, value: String) {
         self.fields.insert(field_name(prefix, field), value);
     }
 

@@ -224,6 +224,7 @@ fn put_router(
         tried_round_ms: before.tried_round_ms,
         tried_under: before.tried_under,
         accepted: before.accepted,
+        accepted_number: before.accepted_number,
     };
     tables.put(Table::Routers, &key, &row);
     Ok(())
@@ -252,9 +253,10 @@ pub(crate) fn apply_router_trial(
     let row = before.unwrap_or(new);
 
     // The node reports which user the router accepted.
-    if trial.accepted > 0 {
+    if trial.accepted > 0 || trial.accepted_number > 0 {
         if row.tried_under == trial.settings_index {
-            tables.put(Table::Routers, &key, &RouterRow { accepted: trial.accepted, ..row });
+            let row = RouterRow { accepted: trial.accepted, accepted_number: trial.accepted_number, ..row };
+            tables.put(Table::Routers, &key, &row);
         }
         return Ok(Answer::Done(true));
     }
@@ -266,7 +268,13 @@ pub(crate) fn apply_router_trial(
     if was_tried && row.tried_under == trial.settings_index {
         return Ok(refuse(format!("the users were tried at router {} in this round", trial.address)));
     }
-    let row = RouterRow { tried_round_ms: round_ms, tried_under: trial.settings_index, accepted: 0, ..row };
+    let row = RouterRow {
+        tried_round_ms: round_ms,
+        tried_under: trial.settings_index,
+        accepted: 0,
+        accepted_number: 0,
+        ..row
+    };
     tables.put(Table::Routers, &key, &row);
     Ok(Answer::Done(true))
 }

@@ -427,7 +427,7 @@ fn snmpv3_users_are_tried_at_a_router_once_per_zone_and_round() {
     let mut world = World::new();
     let trial = |node, round_ms, settings_index| {
         let address = "10.0.0.1".to_owned();
-        Kind::RouterTrial(RouterTrial { node, address, round_ms, settings_index, accepted: 0 })
+        Kind::RouterTrial(RouterTrial { node, address, round_ms, settings_index, ..RouterTrial::default() })
     };
 
     assert_eq!(world.apply(trial(1, 50, 0)), Answer::Done(true));

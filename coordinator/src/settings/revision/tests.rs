@@ -10,6 +10,7 @@ use crate::settings::{NotifyTarget, check_masked, history, show};
 use crate::state::put_settings::put_settings;
 use crate::store::tables::{MemoryTables, Table};
 use crate::store::{rows, settings_text};
+use crate::version::VERSION_18;
 
 const NETWORK: &str = "[discovery]\nsegments = [\"10.1.0.0/16\"] # head office\nexclude = [\"10.1.0.5\"]\n";
 const LOGIN: &str =
@@ -35,9 +36,13 @@ struct TestSite {
 
 impl TestSite {
     fn new(text: &str) -> TestSite {
+        TestSite::at_version(VERSION_9, text)
+    }
+
+    fn at_version(cluster_version: u32, text: &str) -> TestSite {
         let mut site = TestSite { tables: MemoryTables::default(), settings: Settings::default() };
         site.tables.change(|tables| {
-            rows::put_meta(tables, &Meta { cluster_version: VERSION_9, ..Meta::default() });
+            rows::put_meta(tables, &Meta { cluster_version, ..Meta::default() });
             tables.put(
                 Table::Members,
                 &rows::number_key(1),
@@ -98,7 +103,7 @@ impl TestSite {
     }
 
     fn communities(&self) -> Vec<&str> {
-        self.settings.snmp.iter().filter_map(|credential| Some(credential.community()?.expose())).collect()
+        self.settings.snmp.iter().filter_map(|entry| Some(entry.credential.community()?.expose())).collect()
     }
 
     fn webhooks(&self) -> Vec<&str> {
@@ -549,4 +554,46 @@ fn authors_of_version_9_alert_targets_are_recovered_from_the_settings_history() 
     }
 
     assert_eq!(restrictions(&settings), [(false, false), (true, true), (false, false)]);
+}
+
+#[test]
+fn web_admin_can_narrow_the_scope_of_a_site_secret_but_not_widen_it() {
+    const SCOPE: &str = "segments = [\"10.1.0.0/20\"]\nzone = \"hq\"\n";
+    let user = "[[snmp]]\nversion = \"3\"\nuser = \"u\"\nauth = \"sha\"\nauth_pass = \"pass phrase\"\npermission = \"p\"\n";
+
+    for credential in [&community("site secret"), user] {
+        let mut site = TestSite::at_version(VERSION_18, &format!("{NETWORK}{credential}{SCOPE}"));
+        for (from, to) in [
+            (SCOPE, ""),
+            ("/20", "/19"),
+            ("10.1.0.0/20", "10.1.16.0/20"),
+            ("zone = \"hq\"", ""),
+            ("\"hq\"", "\"lyon\""),
+        ] {
+            let error = site.edit(WebAdmin, from, to).unwrap_err();
+            assert!(error.contains("is not offered in another network or zone"), "{to}: {error}");
+        }
+
+        let copy =
+            credential.replace("site secret", "…").replace("pass phrase", "…").replace("\"u\"", "\"v\"");
+        assert!(site.merge(WebAdmin, &copy.replace("…", "…@snmp[1].auth_pass")).is_err());
+        assert!(site.merge(WebAdmin, &copy).is_err());
+
+        site.edit(WebAdmin, "/20", "/24").unwrap();
+        site.edit(Site, "/24", "/16").unwrap();
+        site.merge(WebAdmin, &community("the dealer's own")).unwrap();
+    }
+}
+
+#[test]
+fn masked_communities_follow_their_scopes_when_entries_are_reordered() {
+    let scoped =
+        |secret: &str, third: u8| community(secret) + &format!("segments = [\"10.1.{third}.0/24\"]\n");
+    let mut site = TestSite::at_version(VERSION_18, &[NETWORK, &scoped("a", 1), &scoped("b", 2)].concat());
+
+    site.apply(Site, &[NETWORK, &scoped("…", 2), &scoped("…", 1)].concat()).unwrap();
+    assert_eq!(site.communities(), ["b", "a"]);
+
+    site.apply(Site, &[NETWORK, &scoped("…", 3), &scoped("…", 4)].concat()).unwrap();
+    assert_eq!(site.communities(), ["b", "a"]);
 }

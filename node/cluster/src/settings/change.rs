@@ -355,6 +355,14 @@ impl Cluster {
         let file = SettingsFile { text: &text, origin, merge, force, is_edit: change.base_version.is_some() };
         let mut next = in_force.revise(file)?;
         next.warnings.extend(unread::warnings(&base.tables, &base.settings, &next.settings, origin)?);
+
+        let zones = rows::members(&base.tables)?
+            .into_iter()
+            .filter(|member| !member.witness)
+            .map(|member| member.zone);
+        next.warnings
+            .extend(next.settings.scope_warnings(Some(&zones.collect())).iter().map(ToString::to_string));
+        next.warnings.extend(next.settings.networks_without_credential_warning());
         self.build_command(base, next, change.by, None)
     }
 

@@ -1,8 +1,13 @@
 //! The count of the printers whose reads a change of the settings ends.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
 use quire_coordinator::discovery::segments;
 use quire_coordinator::settings::read_scope::{self, ReadScope};
-use quire_coordinator::settings::{Settings, SettingsOrigin, SnmpCredential, V3User, tried_credentials};
+use quire_coordinator::settings::{
+    Settings, SettingsOrigin, SnmpCredential, SnmpScope, V3User, tried_credentials,
+};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_proto::address;
@@ -20,11 +25,20 @@ pub(super) fn warnings(
 ) -> Result<Vec<String>, TableError> {
     let meta = rows::meta(tables)?;
     let [before, after] = scopes(tables, [old, new])?;
-    let removed = removed_credentials(&meta, old, new);
+    let changed = changed_scopes(&meta, old, new);
     // A credential that is added probably replaces the one that the silent printers had.
-    let adds_credential = new.snmp.iter().any(|credential| !is_among(credential, &old.snmp));
-    let loses_credential =
-        |device: &DeviceRow| removed.contains(&device.credential) && (device.misses == 0 || !adds_credential);
+    let is_new = |credential| old.snmp.iter().all(|old| !is_same(credential, &old.credential));
+    let adds_credential = new.snmp.iter().any(|entry| is_new(&entry.credential));
+
+    let mut addresses = BTreeMap::new();
+    let mut loses_credential = |device: &DeviceRow, ip: IpAddr| {
+        let Some(scopes) = changed.get(&device.credential) else { return false };
+        let [before, after] =
+            addresses.entry((device.credential, device.zone.clone())).or_insert_with(|| {
+                scopes.each_ref().map(|scopes| SnmpScope::addresses_in_network(scopes, &device.zone))
+            });
+        before.contains(ip) && !after.contains(ip) && (device.misses == 0 || !adds_credential)
+    };
 
     let mut unread = 0;
     let mut without_credential = 0;
@@ -33,12 +47,12 @@ pub(super) fn warnings(
         let counts = device.expired_at_ms == 0 && !device.unasked && !is_hidden;
         match address::socket(&device.address).filter(|_| counts) {
             Some(peer) if before.loses(&after, &device.zone, peer.ip()) => unread += 1,
-            Some(_) if loses_credential(&device) => without_credential += 1,
+            Some(peer) if loses_credential(&device, peer.ip()) => without_credential += 1,
             _ => {}
         }
         true
     };
-    if before != after || !removed.is_empty() {
+    if before != after || !changed.is_empty() {
         tables.each(Table::Devices, &[], count)?;
     }
 
@@ -63,20 +77,27 @@ fn scopes(tables: &DbView, settings: [&Settings; 2]) -> Result<[ReadScope; 2], T
     }))
 }
 
-/// The numbers of the credentials that `new` removes.
-fn removed_credentials(meta: &Meta, old: &Settings, new: &Settings) -> Vec<u32> {
-    let remaining = Vec::from_iter(tried_credentials(meta, new).into_iter().map(|tried| tried.credential));
-    let removed =
-        tried_credentials(meta, old).into_iter().filter(|old| !is_among(&old.credential, &remaining));
-    removed.map(|old| old.number).collect()
+/// The old and the new scopes of the credentials that `new` removes or moves, by number.
+fn changed_scopes(meta: &Meta, old: &Settings, new: &Settings) -> BTreeMap<u32, [Vec<SnmpScope>; 2]> {
+    let remaining = tried_credentials(meta, new);
+
+    let mut changed = BTreeMap::new();
+    for old in tried_credentials(meta, old) {
+        let same = remaining.iter().filter(|new| is_same(&new.credential, &old.credential));
+        let scopes = Vec::from_iter(same.flat_map(|new| new.scopes.clone()));
+        if scopes != old.scopes {
+            changed.insert(old.number, [old.scopes, scopes]);
+        }
+    }
+    changed
 }
 
-/// Whether a list has a credential that is the same to a printer, which never sees who has permitted a user.
-fn is_among(credential: &SnmpCredential, list: &[SnmpCredential]) -> bool {
-    list.iter().any(|other| match (credential, other) {
+/// Whether two credentials are the same to a printer, which never sees who has permitted a user.
+fn is_same(credential: &SnmpCredential, other: &SnmpCredential) -> bool {
+    match (credential, other) {
         (SnmpCredential::V3(user), SnmpCredential::V3(other)) => {
             *user == V3User { permission: user.permission.clone(), ..other.clone() }
         }
         _ => credential == other,
-    })
+    }
 }

@@ -66,7 +66,7 @@ async fn drive(nodes: &[&Cluster], what: &str, done: impl Fn(&Cluster) -> bool) 
 
 fn community(cluster: &Cluster) -> Option<String> {
     let settings = cluster.settings().ok()??;
-    Some(settings.snmp[0].community()?.expose().to_owned())
+    Some(settings.snmp[0].credential.community()?.expose().to_owned())
 }
 
 fn settings_with_community(word: &str) -> String {

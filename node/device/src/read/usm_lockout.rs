@@ -48,6 +48,8 @@ pub struct LockoutGuard {
     /// Keyed by the log index of the settings and the snmpEngineID.
     engines: Arc<Mutex<HashMap<(u64, Bytes), SharedEngineState>>>,
     exchange: Option<Arc<dyn RefusalExchange>>,
+    /// The position in the settings of each user that this handle is given. Empty if it is given all.
+    user_positions: Arc<[u32]>,
 }
 
 type SharedEngineState = Arc<sync::Mutex<EngineState>>;
@@ -136,6 +138,13 @@ impl LockoutGuard {
         LockoutGuard { exchange: Some(exchange), ..LockoutGuard::default() }
     }
 
+    /// A handle for an address to which only the users at these positions of the settings apply. Another address of the same
+    /// engine may have other users, so a number in one list says nothing about the other list.
+    #[must_use]
+    pub fn for_users(&self, positions: &[u32]) -> LockoutGuard {
+        LockoutGuard { user_positions: positions.into(), ..self.clone() }
+    }
+
     /// Waits for exclusive access to an engine's state. If the holder is cancelled, the next waiter gets it.
     async fn lock_engine(&self, round: UsmRound, engine_id: &Bytes) -> OwnedMutexGuard<EngineState> {
         let engine = {
@@ -164,6 +173,7 @@ impl LockoutGuard {
         number: u32,
         user: &Arc<Credential>,
     ) -> Result<SnmpAnswer, UsmRejection> {
+        let number = self.user_positions.get(number as usize).copied().unwrap_or(number);
         let send_probe = || snmp.request(peer, user, SnmpRequest::Get(probe_oids()), RetryPolicy::Normal);
         let check_access = |answer: SnmpAnswer| {
             user.access_denied_hint(&answer)

@@ -262,7 +262,7 @@ impl ReachMonitor {
         let to_probe = numbers
             .into_iter()
             .filter(|(peer, _)| to_probe.contains(peer))
-            .filter_map(|(peer, number)| Some((peer, credentials.numbered_for(peer, number)?)))
+            .filter_map(|(peer, number)| Some((peer, credentials.for_host(peer).numbered(number)?)))
             .collect();
 
         let by_datagrams =

@@ -226,7 +226,7 @@ async fn render_for_peer(context: &TaskContext, page: &ShowRequest) -> ShowReply
         return refused("the other node has no browser, or does not search this address");
     }
 
-    let context = context.restricted_unless(context.scope.allows_address(ip));
+    let context = context.for_web_pages(ip);
     let mut options =
         context.web.script_options(&context.settings, ip, &CertPin::from_stored(&page.certificate));
     options.remote_renderer = None;

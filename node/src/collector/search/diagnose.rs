@@ -61,13 +61,13 @@ async fn diagnose(
         let peer = SocketAddr::new(address.parse()?, settings.discovery.port);
         let known = candidate_devices(&cluster.view(), &cluster.me().zone, ANY_ZONE, peer.ip().into())?;
         let printer = known.iter().rfind(|device| device.expired_at_ms == 0 && device.credential > 0);
-        let own = printer.and_then(|device| credentials.numbered_for(peer, device.credential));
+        let offered = credentials.for_host(peer);
+        let own = printer.and_then(|device| offered.numbered(device.credential));
 
-        for (group, mut allowed) in credentials.clone().partition([peer]) {
-            // A silent printer is diagnosed in every read interval. Other communities would keep one that they lock silent.
-            allowed.retain(|other| own.as_ref().is_none_or(|own| own.shares_community(other)));
-            peers.extend(group.first().map(|peer| (*peer, allowed)));
-        }
+        // A silent printer is diagnosed in every read interval. Other communities would keep one that they lock silent.
+        let mut allowed = offered.credentials;
+        allowed.retain(|other| own.as_ref().is_none_or(|own| own.shares_community(other)));
+        peers.push((peer, allowed));
     }
 
     let cluster = cluster.clone();

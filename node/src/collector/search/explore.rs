@@ -41,7 +41,7 @@ use crate::collector::shared::usm_attempts::round_start;
 use crate::collector::tasks::catch_panic;
 use crate::routes;
 
-pub(super) use login::RouterLogin;
+pub(in crate::collector) use login::RouterLogin;
 
 /// How often the tables and the kernel are polled. Reading the kernel's tables takes about 100 microseconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -228,7 +228,7 @@ impl RouterExplorer {
             snmp: self.snmp.clone(),
             lockout_guard: self.lockout_guard.clone(),
             peer,
-            credentials: credentials.for_router(peer),
+            offered: credentials.for_router(peer),
             round: UsmRound { settings_index, began: state.round },
         };
 

@@ -17,6 +17,7 @@ use quire_snmp::{Credential, RangeStep, StepSource, Sweep, SweepEvent, SweepPass
 use tokio::sync::mpsc;
 
 use crate::collector::shared::context::TaskContext;
+use crate::collector::shared::credentials::CredentialOffer;
 use crate::collector::shared::safeguards::has_version_15;
 
 /// Addresses that may be offered the same credentials.
@@ -26,18 +27,18 @@ pub(super) struct ScopedPeers {
 }
 
 impl ScopedPeers {
-    /// Splits peers into those inside the scope of the site's credentials and those outside. Leaves out an empty group.
+    /// Groups peers by the credentials that apply to them.
     pub(super) fn split(
         context: &TaskContext,
         peers: impl IntoIterator<Item = SocketAddr>,
     ) -> Vec<ScopedPeers> {
-        let (inside, outside): (Vec<_>, Vec<_>) =
-            peers.into_iter().partition(|peer| context.scope.allows(*peer));
+        let mut groups: BTreeMap<CredentialOffer, Vec<SocketAddr>> = BTreeMap::new();
+        for peer in peers {
+            groups.entry(context.offer_at(peer)).or_default().push(peer);
+        }
 
-        let groups = [(inside, true), (outside, false)].into_iter().filter(|(peers, _)| !peers.is_empty());
-        groups
-            .map(|(peers, is_allowed)| ScopedPeers { context: context.restricted_unless(is_allowed), peers })
-            .collect()
+        let scoped = |(offer, peers)| ScopedPeers { context: context.with_offer(&offer), peers };
+        groups.into_iter().map(scoped).collect()
     }
 
     /// The context for whatever follows an answer of these peers.

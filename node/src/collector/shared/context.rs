@@ -42,14 +42,15 @@ pub(crate) struct TaskContext {
     pub(crate) settings: Arc<Settings>,
     /// Log index of the settings that sweeps and SNMPv3 attempts run under: see [`rows::query_settings_index`].
     pub(crate) settings_index: u64,
+    /// All credentials, until the context is narrowed to an address by [`TaskContext::with_offer`].
     pub(crate) credentials: Arc<Vec<Arc<Credential>>>,
     /// For each entry of `credentials`, the number that identifies it in the tables.
     pub(crate) credential_numbers: Arc<Vec<u32>>,
     /// Where the credentials that were entered on site may be offered.
     pub(crate) scope: Arc<CredentialScope>,
-    /// The replacements for `settings`, `credentials` and `credential_numbers` outside `scope`.
-    pub(crate) restricted: Arc<credentials::RestrictedAccess>,
-    /// Whether this context uses those replacements.
+    /// All credentials, each with the addresses to which it applies.
+    pub(crate) configured: Arc<credentials::ConfiguredCredentials>,
+    /// Whether anything is withheld from this context.
     pub(crate) is_restricted: bool,
     pub(crate) scripts: ProfileRegistry,
     /// [`MAX_SWEEP_READS`] permits.
@@ -80,7 +81,7 @@ impl TaskContext {
             credentials: Arc::default(),
             credential_numbers: Arc::default(),
             scope: Arc::default(),
-            restricted: Arc::default(),
+            configured: Arc::default(),
             is_restricted: false,
             scripts,
             sweep_reads: Arc::new(Semaphore::new(MAX_SWEEP_READS)),

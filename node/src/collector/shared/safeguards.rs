@@ -147,11 +147,12 @@ fn known_agents(context: &TaskContext) -> Result<Vec<KnownAgent>, TableError> {
     let tables = context.host.view();
     let discovery = &context.settings.discovery;
 
+    let credentials = context.scoped_credentials();
     let mut agents = Vec::new();
     planner::known_devices(&tables, &me.zone, Ipv4Net::default().into(), discovery, |peer, device| {
         let has_answered = device.node == me.id.0 && device.misses == 0 && !was_read_without_snmp(&device);
-        if has_answered && let Some(credential) = context.credential(device.credential) {
-            agents.push(KnownAgent { peer, credential: credential.clone() });
+        if has_answered && let Some(credential) = credentials.for_host(peer).numbered(device.credential) {
+            agents.push(KnownAgent { peer, credential });
         }
         agents.len() < MAX_KNOWN_AGENTS
     })?;
@@ -174,11 +175,9 @@ fn canary_filter(work: &Workload) -> CanaryFilter {
 
     let networks = IpSet::of(&networks);
     let port = settings.discovery.port;
-    let scope = context.scope.clone();
-    let inside = context.credentials.clone();
-    let outside = context.restricted_unless(false).credentials.clone();
+    let credentials = context.scoped_credentials();
     Box::new(move |ip, community| {
-        let allowed = if scope.allows(SocketAddr::new(ip, port)) { &inside } else { &outside };
+        let allowed = credentials.for_host(SocketAddr::new(ip, port)).credentials;
         networks.contains(ip)
             && community
                 .is_none_or(|community| allowed.iter().any(|other| other.is_same_community(community)))

@@ -225,13 +225,16 @@ pub(crate) struct UsmAttempts {
     ready_at: Instant,
 }
 
+fn users_of(context: &TaskContext) -> Vec<Arc<Credential>> {
+    context.credentials.iter().filter(|credential| credential.user().is_some()).cloned().collect()
+}
+
 impl UsmAttempts {
     /// The attempts of the sweep that began at `started_at`. `row` records which users it has tried already.
     pub(crate) fn new(context: &TaskContext, row: &UnitRow, started_at: Millis) -> Self {
-        let v3 = context.credentials.iter().filter(|credential| matches!(***credential, Credential::V3(_)));
         let began = round_start(&context.settings.discovery.schedule, row.asked_at_ms, started_at);
         UsmAttempts {
-            users: v3.cloned().collect(),
+            users: users_of(context),
             row: row.clone(),
             started_at,
             round: UsmRound { settings_index: context.settings_index, began },
@@ -240,6 +243,11 @@ impl UsmAttempts {
             queued: Vec::new(),
             ready_at: clock::monotonic(),
         }
+    }
+
+    /// Continues at addresses that may be offered the users of `context`.
+    pub(crate) fn use_users_of(&mut self, context: &TaskContext) {
+        self.users = users_of(context);
     }
 
     /// The attempts of a unit's sweep that began at `started_at`, or else of its latest one, which must have finished. The

@@ -196,13 +196,14 @@ impl Workload {
             self.context.access = AccessCache::default();
         }
 
-        let restricted = credentials::RestrictedAccess::new(
+        let configured = credentials::ConfiguredCredentials::new(
             settings,
             meta,
+            &self.host.me().zone,
             &self.context.credentials,
             &self.context.credential_numbers,
         );
-        self.context.restricted = Arc::new(restricted);
+        self.context.configured = Arc::new(configured);
     }
 
     /// The unit in which this node reads a device. `None` if there is none, or the operator refused the device's network.

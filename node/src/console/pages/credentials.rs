@@ -1,6 +1,5 @@
 //! The form that tests one SNMP credential against one address.
 
-pub(super) mod in_use;
 mod probe;
 
 use std::net::{IpAddr, SocketAddr};
@@ -12,7 +11,7 @@ use axum::extract::{Form, State};
 use axum::response::Response;
 use quire_coordinator::discovery::credential_scope::CredentialScope;
 use quire_coordinator::planner::unit_index;
-use quire_coordinator::settings::{Settings, SnmpCredential};
+use quire_coordinator::settings::{Settings, SnmpCredential, SnmpScope};
 use quire_proto::input::{parse_auth_protocol, parse_key_extension, parse_priv_protocol};
 use quire_snmp::{BadCredential, Credential, KeyExtension, UsmConfig};
 use quire_web::FormError;
@@ -77,8 +76,8 @@ fn render(
     let mut choices: Vec<_> = manual.map(|(value, label)| (value.to_owned(), label.to_owned())).into();
 
     let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
-    for (number, credential) in (1..).zip(&settings.snmp) {
-        let what = match credential {
+    for (number, entry) in (1..).zip(&settings.snmp) {
+        let what = match &entry.credential {
             SnmpCredential::V1(_) => "SNMPv1 community".to_owned(),
             SnmpCredential::V2c(_) | SnmpCredential::OnlyV2c(_) => "SNMPv2c community".to_owned(),
             SnmpCredential::V3(user) => format!("SNMPv3 user {}", user.user),
@@ -176,11 +175,20 @@ fn saved_credential(
     }
 
     let entry = &settings.snmp[index];
-    let fallback = match entry {
+    if !SnmpScope::addresses([&entry.scope], zone).contains(peer.ip()) {
+        return Err(format!(
+            "Nothing was sent: this credential is limited to {}, and this node would send it to {} from zone {zone}. Enter the \
+             credential here to test it anyway.",
+            entry.scope,
+            peer.ip()
+        ));
+    }
+
+    let fallback = match &entry.credential {
         SnmpCredential::V2c(community) => Credential::v1(community.expose()).ok(),
         SnmpCredential::V1(_) | SnmpCredential::OnlyV2c(_) | SnmpCredential::V3(_) => None,
     };
-    Ok((probe::from_settings(entry).map_err(|error| sentence(&error.to_string()))?, fallback))
+    Ok((probe::from_settings(&entry.credential).map_err(|error| sentence(&error.to_string()))?, fallback))
 }
 
 /// Builds the credential that the operator entered in the form.

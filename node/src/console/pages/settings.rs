@@ -11,6 +11,7 @@ use quire_cluster::{
     DbView, PutSettingsError, SettingsChange, SettingsError, SettingsOrigin, SettingsOutcome,
 };
 use quire_coordinator::discovery::credential_scope;
+use quire_coordinator::discovery::credential_use::{self, UseAudience};
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::settings::{self, history};
 use quire_coordinator::store::tables::TableError;
@@ -18,11 +19,11 @@ use quire_coordinator::store::{rows, settings_text};
 use quire_coordinator::version::VERSION_9;
 use quire_proto::id::Millis;
 use quire_proto::store::{Meta, SettingsVersion};
+use quire_proto::upstream::SnmpEntryUse;
 use quire_web::Notice;
 use quire_web::routing::{get, post};
 use quire_web::settings_form::{
-    self, CredentialUse, EditorMode, EditorQuery, EditorStep, FormProblem, ReviewNotes, SettingsDraft,
-    SettingsEditor,
+    self, EditorMode, EditorQuery, EditorStep, FormProblem, ReviewNotes, SettingsDraft, SettingsEditor,
 };
 use serde::Deserialize;
 
@@ -61,7 +62,7 @@ fn new_editor<'a>(
     by: &'a str,
     current: &'a str,
     version: u64,
-    credential_uses: &'a [CredentialUse],
+    credential_uses: &'a [SnmpEntryUse],
 ) -> SettingsEditor<'a> {
     SettingsEditor {
         action: EDITOR_PATH,
@@ -92,9 +93,10 @@ async fn count_credential_uses(
     state: &ConsoleState,
     tables: DbView,
     meta: &Meta,
-) -> Result<Vec<CredentialUse>, ApiError> {
+) -> Result<Vec<SnmpEntryUse>, ApiError> {
     let settings = state.cluster.settings_of(&tables, meta).ok().flatten().unwrap_or_default();
-    let counting = tokio::task::spawn_blocking(move || super::credentials::in_use::list(&tables, &settings));
+    let count = move || credential_use::list(&tables, &settings, &rows::units(&tables)?, UseAudience::Site);
+    let counting = tokio::task::spawn_blocking(count);
     Ok(counting.await.map_err(ApiError::internal)??)
 }
 

@@ -21,7 +21,7 @@ use quire_coordinator::identity::lookup;
 use quire_coordinator::network::printer_reach;
 use quire_coordinator::planner::{ExplainedReader, ReaderExplainer};
 use quire_coordinator::schedule::progress;
-use quire_coordinator::settings::Settings;
+use quire_coordinator::settings::{Settings, SnmpScope};
 use quire_coordinator::silence::address::{NeighbourEvidence, SilenceCause};
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_coordinator::store::{ranges, rows};
@@ -258,7 +258,27 @@ impl<'a, T: TableRead> AddressExplainer<'a, T> {
         }
 
         let answer = with_router_report(answer, row, ip);
-        Ok(with_probes(answer, unit, ip, device.map_or(0, |device| device.last_seen_ms)))
+        let answer = with_probes(answer, unit, ip, device.map_or(0, |device| device.last_seen_ms));
+        Ok(self.with_missing_credential(answer, &unit.zone, ip))
+    }
+
+    /// Explains silence by the credentials' scopes, if these leave the address out. No probe can say more then.
+    fn with_missing_credential(&self, answer: AddressAnswer, zone: &str, ip: IpAddr) -> AddressAnswer {
+        let scopes = self.settings.snmp.iter().map(|entry| &entry.scope);
+        let is_unexplained = matches!(answer.outcome, WhyOutcome::Silent | WhyOutcome::NeedsCredentials);
+        if !is_unexplained
+            || self.settings.snmp.is_empty()
+            || SnmpScope::addresses_in_network(scopes, zone).contains(ip)
+        {
+            return answer;
+        }
+
+        AddressAnswer {
+            cause: None,
+            what: "No SNMP credential applies to this address, so none is sent to it.".to_owned(),
+            remedy: "Add its network to the networks of the printer's credential, under Settings.".to_owned(),
+            ..answer
+        }
     }
 
     /// Whether an operator made the device expire. Once that event is deleted, it counts as expired.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_cluster::{Cluster, SettingsError, clock};
+use quire_coordinator::discovery::credential_use::{self, UseAudience};
 use quire_coordinator::discovery::networks::{self, AddressScope};
 use quire_coordinator::discovery::routers::SegmentVerdict;
 use quire_coordinator::discovery::segments::{self, SegmentState};
@@ -78,6 +79,7 @@ pub(super) fn build(
         None
     };
 
+    let snmp_uses = credential_use::list(&tables, &settings_in_force, &units, UseAudience::WebAdmin)?;
     let coverage = SiteCoverage::assess(&tables, &settings_in_force, &units, hidden.prefixes())?;
     let doubts = coverage.doubts.iter().map(|doubt| reported_doubt(doubt, discovery, &hidden)).collect();
 
@@ -129,6 +131,7 @@ pub(super) fn build(
         decisions: bounded("decisions", decisions(&tables, &meta, &hidden)?, &mut truncated),
         profiles: bounded("profiles", profiles(&tables, &hidden, &members)?, &mut truncated),
         settings: reported_settings,
+        snmp_uses: bounded("snmp_uses", snmp_uses, &mut truncated),
         update: crate::update::status(cluster)?,
         exposure,
         failure_tolerance: Some(cluster.failure_tolerance()),

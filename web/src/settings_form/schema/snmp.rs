@@ -1,8 +1,9 @@
 //! The keys of `[[snmp]]`.
 
+use super::ZONE;
 use crate::settings_form::spec::FieldCondition::{Community, Usm, UsmAndFilled};
-use crate::settings_form::spec::FieldKind::{Choice, Flag, Secret, Text};
-use crate::settings_form::spec::{CardGroup, Options, RowsSpec, SectionSpec, field};
+use crate::settings_form::spec::FieldKind::{Choice, Flag, Lines, Secret, Text};
+use crate::settings_form::spec::{CardGroup, FieldSpec, Options, RowsSpec, SectionSpec, field};
 
 const SNMP_VERSIONS: Options =
     &[("2c", "v2c (community)"), ("1", "v1 (community)"), ("3", "v3 (user and passwords)")];
@@ -20,12 +21,22 @@ const PRIVACY_PROTOCOLS: Options =
 const KEY_EXTENSIONS: Options =
     &[("", "Default"), ("blumenthal", "Blumenthal"), ("reeder", "Reeder (Cisco)")];
 
+pub(in crate::settings_form) const SCOPE: FieldSpec = field(
+    "segments",
+    "Only in these networks",
+    Lines,
+    "One on each line. No other address is sent this credential.",
+)
+.empty_means("all networks")
+.if_empty("All")
+.doc("The networks, of any size, [to which it is sent](#credential-scopes). With `zone`, both must fit.");
+
 pub(in crate::settings_form) const SNMP: SectionSpec = SectionSpec {
     id: "snmp",
     group: CardGroup::Credentials,
     title: "SNMP credentials",
     intro: "How Quire identifies itself to printers. It only reads, and tries only what is listed here. \
-            A community is sent unencrypted to every address that is searched.",
+            A community is sent unencrypted to the addresses that are searched, unless you limit it to its networks.",
     path: "snmp",
     rows: Some(RowsSpec {
         noun: "Credential",
@@ -61,6 +72,8 @@ pub(in crate::settings_form) const SNMP: SectionSpec = SectionSpec {
         )
         .doc("Required for v3: who allowed this user, which devices lock after wrong passwords.")
         .when(Usm),
+        SCOPE,
+        FieldSpec { is_advanced: false, ..ZONE },
         field("context", "Context name", Text, "Only if the printer's SNMPv3 page shows one.")
             .doc(
                 "The SNMPv3 context, which some printers require. Quire tries `Jetdirect`, `MFP` and `mfpdirect` by itself. \

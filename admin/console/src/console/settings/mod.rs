@@ -122,7 +122,7 @@ impl SettingsTarget {
             mode: if reported.is_some() { EditorMode::Remote } else { EditorMode::Replace },
             read_only: !caller.can_operate() || self.why_refused(reported.is_some()).is_some(),
             normalize: settings::normalize,
-            credential_uses: &[],
+            credential_uses: self.status.report.as_ref().map_or(&[], |report| &report.snmp_uses),
         }
     }
 

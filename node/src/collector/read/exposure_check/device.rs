@@ -9,6 +9,7 @@ use quire_device::web::http::check_port;
 use quire_proto::store::{ExposureCheck, WebPort};
 use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpError, SnmpRequest, Sweep, SweepEvent};
 
+use crate::collector::shared::credentials::OfferedCredentials;
 use crate::collector::shared::web_ports::WebPortLog;
 
 /// What one check needs.
@@ -18,7 +19,7 @@ pub(super) struct DeviceCheck<'c> {
     pub(super) peer: SocketAddr,
     pub(super) ports: &'c [u16],
     /// The credentials that may be offered at this address. Only the communities are tried.
-    pub(super) credentials: Vec<Arc<Credential>>,
+    pub(super) offered: OfferedCredentials,
     /// Called before each port and each community. False cancels the check.
     pub(super) may_continue: &'c (dyn Fn() -> bool + Sync),
 }
@@ -35,17 +36,23 @@ impl DeviceCheck<'_> {
         }
         let web_ports = log.take(self.peer.ip());
 
-        let public = [Arc::new(Credential::v2c("public").ok()?), Arc::new(Credential::v1("public").ok()?)];
+        let mut public =
+            vec![Arc::new(Credential::v2c("public").ok()?), Arc::new(Credential::v1("public").ok()?)];
+        // The operator has kept `public`, or every community, away from this address. The report then says "Not checked".
+        if self.offered.withholds_public || self.offered.credentials.is_empty() {
+            public.clear();
+        }
         let answers_public = self.answers_any(&public).await?;
-        let mut configured = self.credentials.clone();
+        let mut configured = self.offered.credentials.clone();
         configured.retain(|credential| credential.user().is_none());
         let answers_community = answers_public || self.answers_any(&configured).await?;
 
         // A printer that is switched off is silent to every community too.
         let serves_web = |port: &WebPort| port.plain || port.current_tls || !port.old_tls.is_empty();
-        let conclusive = answers_community
-            || web_ports.iter().any(serves_web)
-            || self.has_snmp_engine(Arc::clone(&public[0])).await;
+        let conclusive = !public.is_empty()
+            && (answers_community
+                || web_ports.iter().any(serves_web)
+                || self.has_snmp_engine(Arc::clone(&public[0])).await);
 
         let ports = self.ports.iter().copied().map(u32::from).collect();
         Some((ExposureCheck { at_ms: 0, ports, conclusive, answers_public, answers_community }, web_ports))
@@ -79,5 +86,49 @@ impl DeviceCheck<'_> {
             }
         }
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::net::UdpSocket;
+    use std::time::Duration;
+
+    use quire_snmp::SnmpOptions;
+    use quire_snmp::sim::community_of;
+
+    use super::*;
+    use crate::web_probe::WebProbe;
+
+    /// The communities that a check sends to a silent address.
+    async fn sent_communities(offered: OfferedCredentials) -> Vec<String> {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let snmp = Snmp::bind(SnmpOptions { timeout: Duration::from_millis(20), ..SnmpOptions::default() })
+            .await
+            .unwrap();
+
+        let pacer = WebProbe::at_half_rate(snmp.clone()).pacer();
+        let peer = socket.local_addr().unwrap();
+        let check = DeviceCheck { snmp: &snmp, pacer, peer, ports: &[], offered, may_continue: &|| true };
+        assert!(!check.run().await.unwrap().0.conclusive);
+
+        let mut datagram = [0; 2048];
+        let mut sent = BTreeSet::new();
+        while let Ok(length) = socket.recv(&mut datagram) {
+            sent.extend(community_of(&datagram[..length]).map(|(_, community)| community.to_owned()));
+        }
+        sent.into_iter().collect()
+    }
+
+    #[tokio::test]
+    async fn check_sends_public_only_where_no_scope_keeps_it_away() {
+        let credentials = vec![Arc::new(Credential::v2c("own").unwrap())];
+        let own = OfferedCredentials { credentials, ..OfferedCredentials::default() };
+
+        assert_eq!(sent_communities(own.clone()).await, ["own", "public"]);
+        assert_eq!(sent_communities(OfferedCredentials { withholds_public: true, ..own }).await, ["own"]);
+        assert_eq!(sent_communities(OfferedCredentials::default()).await, [""; 0]);
     }
 }

@@ -168,15 +168,13 @@ impl ExposureChecker {
         credentials: ScopedCredentials,
     ) -> Option<CheckedDevice> {
         let is_current = || self.settings().is_some_and(|current| Arc::ptr_eq(&current, settings));
-        let (_, allowed) =
-            credentials.partition([device.peer]).into_iter().find(|(peers, _)| !peers.is_empty())?;
 
         let check = device::DeviceCheck {
             snmp: &self.snmp,
             pacer: self.web_probe.pacer(),
             peer: device.peer,
             ports: &settings.http.ports,
-            credentials: allowed,
+            offered: credentials.for_host(device.peer),
             may_continue: &is_current,
         };
         let (check, web_ports) = check.run().await?;

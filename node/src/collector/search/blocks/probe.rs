@@ -219,7 +219,7 @@ fn answer_from(peer: SocketAddr) -> StepResult {
 /// The first of these addresses that answers IPP or HTTP as a printer.
 async fn first_web_printer(context: &TaskContext, peers: Vec<SocketAddr>) -> Option<SocketAddr> {
     let probe = |peer: SocketAddr| {
-        let context = context.restricted_unless(context.scope.allows(peer));
+        let context = context.at(peer);
         async move {
             let facts = Facts::default();
             let previous = PreviousRead { facts: &facts, meters: &[], at_ms: 0 };

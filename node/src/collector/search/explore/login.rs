@@ -6,11 +6,13 @@ use std::sync::Arc;
 use quire_cluster::{Cluster, ProposeError};
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_12;
+use quire_coordinator::version::{VERSION_12, VERSION_18};
 use quire_device::{LockoutGuard, RouterOutcome, UsmPermission, UsmRound};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Outcome, RouterRow, RouterTrial};
 use quire_snmp::{Credential, Snmp};
+
+use crate::collector::shared::credentials::OfferedCredentials;
 
 /// One router, and the credentials that may be offered to it.
 pub(in crate::collector) struct RouterLogin {
@@ -18,7 +20,7 @@ pub(in crate::collector) struct RouterLogin {
     pub(in crate::collector) snmp: Snmp,
     pub(in crate::collector) lockout_guard: LockoutGuard,
     pub(in crate::collector) peer: SocketAddr,
-    pub(in crate::collector) credentials: Vec<Arc<Credential>>,
+    pub(in crate::collector) offered: OfferedCredentials,
     pub(in crate::collector) round: UsmRound,
 }
 
@@ -29,9 +31,9 @@ impl RouterLogin {
             return None;
         }
 
-        // `accepted` counts from 1, and is 0 if no user was accepted.
-        let index = (row.accepted as usize).checked_sub(1)?;
-        self.credentials.get(index).cloned()
+        // A row from before cluster version 18 has a position. It counts from 1, and is 0 if no user was accepted.
+        let by_position = || self.offered.credentials.get((row.accepted as usize).checked_sub(1)?).cloned();
+        self.offered.numbered(row.accepted_number).or_else(by_position)
     }
 
     /// Reads the router's tables. Without an `accepted` credential, it searches for one first.
@@ -50,23 +52,20 @@ impl RouterLogin {
     /// Finds the credential, and commits it if it is an SNMPv3 user.
     pub(in crate::collector) async fn find_credential(&self) -> Result<Arc<Credential>, Box<RouterOutcome>> {
         let permission = self.request_attempt();
+        let lockout_guard = self.lockout_guard.for_users(&self.offered.user_positions);
         let found = quire_device::find_router_credential(
             &self.snmp,
             self.peer,
-            &self.credentials,
-            &self.lockout_guard,
+            &self.offered.credentials,
+            &lockout_guard,
             self.round,
             permission,
         )
         .await?;
 
-        let may_commit =
-            rows::meta(&self.cluster.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_12);
-        let position = (1..).zip(&self.credentials).find(|(_, offered)| Arc::ptr_eq(offered, &found));
-        if may_commit
-            && found.user().is_some()
-            && let Some((position, _)) = position
-            && let Err(error) = self.commit_trial(position).await
+        if found.user().is_some()
+            && let Some(accepted) = self.naming(&found)
+            && let Err(error) = self.commit_trial(accepted).await
         {
             tracing::debug!(router = %self.peer.ip(), %error, "other nodes do not learn the router's user");
         }
@@ -77,7 +76,7 @@ impl RouterLogin {
     /// accepted may try them.
     async fn request_attempt(&self) -> UsmPermission {
         let router = self.peer.ip();
-        match self.commit_trial(0).await {
+        match self.commit_trial(RouterTrial::default()).await {
             Ok(_) => UsmPermission::Granted,
             Err(ProposeError::Rejected(why)) => {
                 tracing::info!(%router, %why, "this node tries no SNMPv3 user at the router in this round");
@@ -90,14 +89,29 @@ impl RouterLogin {
         }
     }
 
-    /// Commits an attempt if `accepted` is 0, and otherwise the position, from 1, of the user that was accepted.
-    async fn commit_trial(&self, accepted: u32) -> Result<Outcome, ProposeError> {
+    /// The part of a trial that names the accepted user. `None` if the cluster is too old to store it.
+    fn naming(&self, user: &Arc<Credential>) -> Option<RouterTrial> {
+        let version = rows::meta(&self.cluster.view()).ok()?.cluster_version;
+        let index = self.offered.credentials.iter().position(|offered| Arc::ptr_eq(offered, user))?;
+
+        if version >= VERSION_18 {
+            return Some(RouterTrial {
+                accepted_number: self.offered.numbers[index],
+                ..RouterTrial::default()
+            });
+        }
+        let accepted = u32::try_from(index + 1).ok()?;
+        (version >= VERSION_12).then(|| RouterTrial { accepted, ..RouterTrial::default() })
+    }
+
+    /// Commits the user that `accepted` names, or an attempt if it names none.
+    async fn commit_trial(&self, accepted: RouterTrial) -> Result<Outcome, ProposeError> {
         let trial = RouterTrial {
             node: self.cluster.me().id.0,
             address: self.peer.ip().to_string(),
             round_ms: self.round.began.0,
             settings_index: self.round.settings_index,
-            accepted,
+            ..accepted
         };
         self.cluster.propose(Kind::RouterTrial(trial), COMMIT_TIMEOUT).await
     }

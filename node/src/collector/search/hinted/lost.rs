@@ -105,13 +105,9 @@ impl HintedWork {
             let in_index = unit.prefix().and_then(|prefix| work.unit_index.unit_at(prefix.network()));
             work.units.contains_key(unit) || in_index.as_ref() == Some(unit)
         };
-        let Some((unit, mut credentials)) = due.filter(|(unit, _)| is_ours(unit)) else {
+        let Some((unit, credentials)) = due.filter(|(unit, _)| is_ours(unit)) else {
             return Ok(());
         };
-        // A printer without SNMP has no credential. Its pages are tried after any probe.
-        if credentials.remove(&0) {
-            credentials.extend(work.context.credential_numbers.first());
-        }
 
         let pass =
             self.hinted_probe(work, &work.host.view(), &unit, RunPurpose::LostPrinters(credentials))?;

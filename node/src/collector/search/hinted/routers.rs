@@ -221,13 +221,14 @@ impl NeighbourWatcher {
             snmp: self.snmp.clone(),
             lockout_guard: self.lockout_guard.clone(),
             peer,
-            credentials: self.credentials.get(&self.cluster, settings)?.for_router(peer),
+            offered: self.credentials.get(&self.cluster, settings)?.for_router(peer),
             round: UsmRound { settings_index: rows::query_settings_index(&meta), began },
         };
 
         let mut state = self.routers.remove(&router).unwrap_or_default();
-        let is_offered =
-            |cached: &Arc<Credential>| login.credentials.iter().any(|offered| Arc::ptr_eq(offered, cached));
+        let is_offered = |cached: &Arc<Credential>| {
+            login.offered.credentials.iter().any(|offered| Arc::ptr_eq(offered, cached))
+        };
         state.credential = state.credential.take().filter(is_offered);
         if state.credential.is_none() && state.refused_in != Some(began) {
             let row: Option<RouterRow> = rows::router(&tables, &self.cluster.me().zone, router)?;

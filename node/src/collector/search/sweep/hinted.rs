@@ -43,7 +43,13 @@ impl UnitProbe {
             return;
         };
 
-        for number in numbers.clone() {
+        // A printer without SNMP has no credential. Its pages are tried after any probe.
+        let mut numbers = numbers.clone();
+        if numbers.remove(&0) {
+            numbers.extend(group.context().credential_numbers.first());
+        }
+
+        for number in numbers {
             // A printer that is silent for a while must not get the community of another one that is lost.
             let has_other = |peer: &SocketAddr| {
                 let own =

@@ -183,9 +183,7 @@ impl UnitProbe {
         mut events: mpsc::Receiver<SweepEvent>,
         mut on_progress: impl FnMut(&UnitProbe),
     ) -> Option<SweepCounts> {
-        if context.is_restricted {
-            self.attempts = UsmAttempts::new(context, &self.row, self.started_at);
-        }
+        self.attempts.use_users_of(context);
 
         let mut is_probing = true;
         let mut final_counts = None;
