@@ -161,7 +161,8 @@ impl EnrolledSite {
         epoch: u64,
         now: Millis,
     ) -> Result<(SiteStream, u64), LinkError> {
-        let (link, welcome) = admit(&self.store, &self.site, hello, epoch, now).await?;
+        let resume = hello.resume.clone().unwrap_or_default();
+        let (link, welcome) = admit(&self.store, &self.site, hello, &resume, epoch, now).await?;
         Ok((SiteStream { store: self.store.clone(), link }, welcome.through))
     }
 }

@@ -28,7 +28,6 @@ pub mod message;
 pub mod oid;
 pub mod origin;
 pub mod reading;
-mod release;
 #[cfg(feature = "grpc")]
 pub mod report_delta;
 pub mod router_report;

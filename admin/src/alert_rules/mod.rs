@@ -125,11 +125,6 @@ impl ReportedRules {
     }
 }
 
-/// Why the site does not accept changes to its rules, or `None` if it does.
-fn refusal_reason(status: &SiteStatus) -> Option<String> {
-    status.jobs.why_not("settings").or_else(|| status.jobs.why_no_merge())
-}
-
 /// Which sites a change is for.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(required = true)]
@@ -268,7 +263,7 @@ pub async fn send_alert_rule(
             notify.push(UPSTREAM.to_owned());
         }
 
-        let text = match refusal_reason(&status) {
+        let text = match status.jobs.why_not("settings") {
             Some(reason) => Err(reason),
             None => draft.to_toml(&notify).map_err(|why| why.text),
         };
@@ -299,7 +294,7 @@ pub async fn remove_alert_rule(
         };
 
         let jobs = settings_jobs(&store.with_past(), Some(&site.name), PAGE_ROWS).await?;
-        let text = if let Some(reason) = refusal_reason(&status) {
+        let text = if let Some(reason) = status.jobs.why_not("settings") {
             Err(reason)
         } else if jobs.iter().any(JobLine::is_open) {
             Err("An earlier change of its settings still waits. Remove the rule when that one is done."

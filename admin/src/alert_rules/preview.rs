@@ -13,7 +13,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::alert_rules::draft::AlertRuleDraft;
-use crate::alert_rules::{AlertRuleSites, ReportedRules, chosen_sites, refusal_reason, rule_site_status};
+use crate::alert_rules::{AlertRuleSites, ReportedRules, chosen_sites, rule_site_status};
 use crate::database::uint;
 use crate::model::{ActionError, SiteLine};
 use crate::store::AdminStore;
@@ -140,7 +140,7 @@ pub async fn preview_alert_rule(
     let mut remarks = std::collections::BTreeMap::<String, Vec<String>>::new();
     for site in chosen_sites(store, choice, now).await? {
         let status = rule_site_status(store, &site).await?;
-        if let Some(why) = refusal_reason(&status) {
+        if let Some(why) = status.jobs.why_not("settings") {
             remarks.entry(format!("Not sent. {why}")).or_default().push(site.name);
             continue;
         }

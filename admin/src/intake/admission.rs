@@ -2,12 +2,12 @@
 
 use quire_coordinator::raft::history::base_of;
 use quire_proto::id::Millis;
-use quire_proto::upstream::{CheckIn, Hello, Welcome};
+use quire_proto::upstream::{CheckIn, Hello, ResumeState, Welcome};
 use sqlx::{Any, Transaction};
 
 use crate::database::{int, strip_nul, uint};
 use crate::intake::{alerts, copies, resume};
-use crate::jobs::put_job_support;
+use crate::jobs::{assumed_support, put_job_support};
 use crate::model::error::malformed;
 use crate::model::{LinkError, LinkRefusal, SiteKey};
 use crate::privacy;
@@ -69,13 +69,14 @@ pub(crate) async fn admit(
     store: &AdminStore,
     site: &AuthorizedSite,
     hello: &Hello,
+    state: &ResumeState,
     epoch: u64,
     now: Millis,
 ) -> Result<(AdmittedLink, Welcome), LinkError> {
-    copies::detect(store, site.key, hello, now).await?;
+    copies::detect(store, site.key, hello.node, state.instance, now).await?;
 
     let mut tx = store.begin().await?;
-    record_hello(&mut tx, site.key, hello, now).await?;
+    record_hello(&mut tx, site.key, hello, state, now).await?;
 
     let fence = load_fence(&mut tx, site.key, site.enrolment).await?;
     let is_dropped = check_node(&mut tx, site.key, hello.node).await?;
@@ -89,9 +90,8 @@ pub(crate) async fn admit(
     }
 
     privacy::record_mask(&mut tx, site.key, hello.mask, now).await?;
-    let replay = resume::request_replay(store, &mut tx, site.key, &fence, hello, now).await?;
-    let may_skip =
-        hello.resume.is_none() && (fence.may_skip == 1 || resume::allow_skip(&mut tx, site.key).await?);
+    let replay =
+        resume::request_replay(store, &mut tx, site.key, &fence, hello.outbox_base, state, now).await?;
 
     // A recovered cluster numbers its outbox from `outbox_base`. Readings that it resends are recognized by their ids.
     let through = fence.through.map(|through| uint(through).max(hello.outbox_base.saturating_sub(1)));
@@ -107,10 +107,11 @@ pub(crate) async fn admit(
     let link = AdmittedLink { site: site.key, enrolment: site.enrolment, connection, epoch };
     replace_link(&mut tx, link, hello, now).await?;
 
-    let report_sha256 = put_job_support(&mut tx, site.key, hello.jobs.as_ref()).await?.into();
+    let support = hello.jobs.clone().unwrap_or_else(assumed_support);
+    let report_sha256 = put_job_support(&mut tx, site.key, &support).await?.into();
     let open_alerts = alerts::digest_of_open(&mut tx, site.key).await?.into();
     put_node(&mut tx, site.key, hello.node, &hello.node_name).await?;
-    copies::record_instance(&mut tx, site.key, hello).await?;
+    copies::record_instance(&mut tx, site.key, hello.node, state.instance).await?;
 
     tx.commit().await?;
     store.notify_changed();
@@ -118,7 +119,7 @@ pub(crate) async fn admit(
     // The mark of a copy that has recovered since says nothing about this cluster's outbox.
     let through = through.filter(|through| base_of(*through + 1) <= hello.outbox_base.max(epoch));
     let welcome = Welcome {
-        through: if may_skip { 0 } else { through.unwrap_or(0) },
+        through: through.unwrap_or(0),
         site: site.name.clone(),
         open_alerts,
         accepts_reports: true,
@@ -137,10 +138,9 @@ async fn record_hello(
     tx: &mut Transaction<'_, Any>,
     site: SiteKey,
     hello: &Hello,
+    state: &ResumeState,
     now: Millis,
 ) -> Result<(), LinkError> {
-    let (url, next_url) = hello.resume.as_ref().map_or(("", ""), |resume| (&resume.url, &resume.next_url));
-
     // Either side may still refuse the stream, so the time of the last contact moves only with a stored message.
     sqlx::query(
         "UPDATE sites SET version = $1, check_in_ms = $3, link_url = nullif($5, ''),
@@ -148,12 +148,12 @@ async fn record_hello(
              last_message_ms = coalesce(last_message_ms, $2)
          WHERE key = $4",
     )
-    .bind(hello.release())
+    .bind(&hello.version)
     .bind(int(now.0)?)
     .bind(int(hello.check_in_ms)?)
     .bind(site)
-    .bind(strip_nul(url))
-    .bind(strip_nul(next_url))
+    .bind(strip_nul(&state.url))
+    .bind(strip_nul(&state.next_url))
     .execute(&mut **tx)
     .await?;
     Ok(())

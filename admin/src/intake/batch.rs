@@ -15,7 +15,6 @@ use crate::model::error::malformed;
 use crate::model::{LinkError, LinkRefusal, SiteKey};
 use crate::store::AdminStore;
 use crate::store::links::{AdmittedLink, LinkFence};
-use crate::store::recovery::{RestoreSign, notice_restore};
 
 /// 5,000 entries of about 1 KiB are 5 MiB, within the link's message limit.
 pub(crate) const MAX_BATCH_ENTRIES: usize = 5000;
@@ -84,10 +83,7 @@ pub(super) async fn store_decoded(
     // A cluster that this server has never heard from starts where its outbox starts.
     let expected = fence.through.map_or(first_seq, |through| uint(through).saturating_add(1));
     if first_seq > expected {
-        if fence.may_skip == 0 {
-            return Err(LinkRefusal::Gap { expected, got: first_seq }.into());
-        }
-        notice_restore(store, &mut tx, RestoreSign::LostEntries(link.site), now).await?;
+        return Err(LinkRefusal::Gap { expected, got: first_seq }.into());
     }
 
     let mark = uint(fence.through.unwrap_or(0));
@@ -171,8 +167,7 @@ async fn advance_mark(
 ) -> Result<(), LinkError> {
     let through = match (source, last) {
         (BatchSource::Outbox { .. }, Some(last)) => {
-            // With `may_skip`, this batch itself may have revealed the restore, after `is_behind` was read.
-            if fence.is_behind == 1 || fence.may_skip == 1 {
+            if fence.is_behind == 1 {
                 resume::record_progress(tx, site, last.through).await?;
             }
             last.through
@@ -189,7 +184,7 @@ async fn advance_mark(
     let through = int(through)?;
     let mark = through.max(fence.through.unwrap_or(0));
     sqlx::query(
-        "UPDATE clusters SET through = $1, last_through = $2, replay_from_ms = NULL, may_skip = 0 WHERE cluster_id = $3",
+        "UPDATE clusters SET through = $1, last_through = $2, replay_from_ms = NULL WHERE cluster_id = $3",
     )
     .bind(mark)
     .bind(through)

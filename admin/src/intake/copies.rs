@@ -4,7 +4,6 @@
 //! then deleted, no running node has the highest accepted epoch.
 
 use quire_proto::id::Millis;
-use quire_proto::upstream::Hello;
 use sqlx::{Any, Transaction};
 
 use crate::database::{AdminStoreError, int};
@@ -22,15 +21,14 @@ pub(super) const COPY_TIMEOUT_MS: u64 = 60_000;
 pub(super) async fn detect(
     store: &AdminStore,
     site: SiteKey,
-    hello: &Hello,
+    node: u64,
+    instance: u64,
     now: Millis,
 ) -> Result<(), AdminStoreError> {
-    let Some(resume) = &hello.resume else { return Ok(()) };
-
     let query = sqlx::query("SELECT node FROM nodes WHERE site = $1 AND node = $2 AND former_instance = $3")
         .bind(site)
-        .bind(int(hello.node)?)
-        .bind(resume.instance.cast_signed());
+        .bind(int(node)?)
+        .bind(instance.cast_signed());
     let was_replaced = query.fetch_optional(&store.streams).await?.is_some();
 
     if was_replaced {
@@ -44,15 +42,14 @@ pub(super) async fn detect(
 pub(super) async fn record_instance(
     tx: &mut Transaction<'_, Any>,
     site: SiteKey,
-    hello: &Hello,
+    node: u64,
+    instance: u64,
 ) -> Result<(), AdminStoreError> {
-    let Some(resume) = &hello.resume else { return Ok(()) };
-
     let update = sqlx::query(
         "UPDATE nodes SET former_instance = instance, instance = $3
          WHERE site = $1 AND node = $2 AND (instance IS NULL OR instance <> $3)",
     );
-    update.bind(site).bind(int(hello.node)?).bind(resume.instance.cast_signed()).execute(&mut **tx).await?;
+    update.bind(site).bind(int(node)?).bind(instance.cast_signed()).execute(&mut **tx).await?;
     Ok(())
 }
 

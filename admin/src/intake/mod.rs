@@ -34,5 +34,5 @@ pub(crate) use self::alerts::reconcile_alerts;
 pub(crate) use self::batch::store_batch;
 pub(crate) use self::delta::delta_bases;
 pub use self::history::compact;
-pub use self::preview::{DecisionEffect, preview_merge, preview_split, preview_undo};
+pub use self::preview::{DecisionEffect, decision_code, preview_merge, preview_split, preview_undo};
 pub(crate) use self::resume::store_history;

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use quire_proto::id::Millis;
+use quire_proto::message::{self, CodedMessage};
 use quire_proto::store::DeviceNews;
 use quire_proto::upstream::ReportedDecision;
 
@@ -14,7 +15,6 @@ use crate::billing::typed_meters::{MeteredDevice, metered_device};
 use crate::database::uint;
 use crate::intake::identity::reassign_faces;
 use crate::jobs::{DevicePart, device_parts};
-use crate::model::legacy_messages::code_of;
 use crate::model::{ActionError, LinkError};
 use crate::store::AdminStore;
 use crate::store::reading_origins::of_device_sql;
@@ -140,8 +140,28 @@ pub async fn preview_split(
     preview_move(store, &device, faces, &id, now).await
 }
 
-/// The effect of undoing one of the `decisions` in a site's report. Only a decision's text gives its kind, and every
-/// release uses the same wording.
+/// The kind and the arguments of a decision. One that a site stored before cluster version 11 has only its text.
+pub fn decision_code(decision: &ReportedDecision) -> CodedMessage {
+    let from_text = || {
+        let (verb, rest) = decision.what.split_once(' ')?;
+        match verb {
+            "merged" => {
+                let (into, from) = rest.strip_prefix("devices ")?.split_once(" and ")?;
+                message::devices_merged(into, from).coded
+            }
+            "split" => {
+                let (evidence, device) = rest.rsplit_once(" from device ")?;
+                message::device_split(evidence, device).coded
+            }
+            "settled" => message::case_settled(rest.strip_suffix(" as it stands")?).coded,
+            _ => None,
+        }
+    };
+
+    decision.coded.clone().or_else(from_text).unwrap_or_default()
+}
+
+/// The effect of undoing one of the `decisions` in a site's report.
 pub async fn preview_undo(
     store: &AdminStore,
     site: &str,
@@ -149,15 +169,12 @@ pub async fn preview_undo(
     decisions: &[ReportedDecision],
     now: Millis,
 ) -> Result<DecisionEffect, ActionError> {
-    let code = |reported: &ReportedDecision| {
-        code_of("", &reported.what, reported.coded.as_ref()).unwrap_or_default()
-    };
-    let is_settled = |reported: &ReportedDecision| code(reported).code == "case_settled";
+    let is_settled = |reported: &ReportedDecision| decision_code(reported).code == "case_settled";
     if is_settled(decision) {
         return Ok(DecisionEffect::Known(Vec::new()));
     }
 
-    let coded = code(decision);
+    let coded = decision_code(decision);
     let argument = |name: &str| coded.arguments.get(name).map(String::as_str);
     let merged = argument("into").zip(argument("from"));
     let mut devices = decision.devices.clone();

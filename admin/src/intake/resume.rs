@@ -5,7 +5,7 @@
 //! requested again, from the time of its last reading.
 
 use quire_proto::id::Millis;
-use quire_proto::upstream::{Hello, HistoryPage, Replay};
+use quire_proto::upstream::{HistoryPage, Replay, ResumeState};
 use sqlx::{Any, Transaction};
 
 use crate::database::{int, uint};
@@ -17,10 +17,6 @@ use crate::store::AdminStore;
 use crate::store::links::{AdmittedLink, LinkFence};
 use crate::store::recovery::{RestoreSign, notice_restore};
 
-/// A site older than release 0.3.0 closes its stream without a message if the mark here is below its own. After this
-/// many such streams, it may continue without the lost readings.
-const MAX_EMPTY_STREAMS: i64 = 3;
-
 /// The replay that must precede the site's outbox, if the site holds acknowledgements for entries that are missing
 /// here.
 pub(super) async fn request_replay(
@@ -28,17 +24,17 @@ pub(super) async fn request_replay(
     tx: &mut Transaction<'_, Any>,
     site: SiteKey,
     fence: &LinkFence,
-    hello: &Hello,
+    outbox_base: u64,
+    resume: &ResumeState,
     now: Millis,
 ) -> Result<Option<Replay>, LinkError> {
-    let Some(resume) = &hello.resume else { return Ok(None) };
     let set_target = sqlx::query("UPDATE sites SET catch_up_through = $1 WHERE key = $2");
     set_target.bind(int(resume.last)?).bind(site).execute(&mut **tx).await?;
 
     let after = fence.last_through.or(fence.through).map(uint).max(resume.enrolled_after);
     let Some(after) = after else { return Ok(None) };
     // A recovered cluster skips the numbers below its base, so they are not missing.
-    let has_lost_entries = resume.acked > after && resume.acked >= hello.outbox_base;
+    let has_lost_entries = resume.acked > after && resume.acked >= outbox_base;
     if !has_lost_entries {
         return Ok(None);
     }
@@ -59,16 +55,6 @@ pub(super) async fn request_replay(
     );
     let from_ms = query.bind(&fence.cluster_id).bind(site).fetch_one(&mut **tx).await?;
     Ok(Some(Replay { after, from_ms: uint(from_ms) }))
-}
-
-/// Decides whether a site that cannot replay may continue wherever its outbox begins. If so, its next batch may leave
-/// a gap.
-pub(super) async fn allow_skip(tx: &mut Transaction<'_, Any>, site: SiteKey) -> Result<bool, sqlx::Error> {
-    let update = sqlx::query(
-        "UPDATE clusters SET may_skip = 1 WHERE cluster_id = (SELECT s.cluster_id FROM sites s
-             WHERE s.key = $1 AND (s.empty_streams >= $2 OR s.caught_up < (SELECT number FROM recovery)))",
-    );
-    Ok(update.bind(site).bind(MAX_EMPTY_STREAMS).execute(&mut **tx).await?.rows_affected() > 0)
 }
 
 /// Stores a page of the replay of the entries through `acked`.
@@ -101,7 +87,7 @@ pub(super) async fn record_progress(
     Ok(())
 }
 
-/// [`record_progress`] for a check-in, which also sets the number to reach if the `Hello` did not.
+/// [`record_progress`] for a check-in, which also sets the number to reach if the restore was noticed after the `Hello`.
 pub(super) async fn record_pending(
     tx: &mut Transaction<'_, Any>,
     site: SiteKey,

@@ -1,14 +1,15 @@
 //! The link's side of jobs: taking the pending ones for a stream, and storing their results.
 
 use quire_proto::id::Millis;
-use quire_proto::upstream::{Job, JobResult, SettingsJob, job, settings_job};
+use quire_proto::upstream::{Job, JobResult, settings_job};
+use quire_web::learn::review::NO_PROOF;
 
 use crate::database::{AdminStoreError, int, strip_nul};
 use crate::jobs::encryption::{ServerJobKey, TO_SERVER};
 use crate::jobs::signal::commit_and_signal;
 use crate::jobs::status::job_availability;
 use crate::jobs::update::attach_manifests;
-use crate::jobs::{JobAvailability, JobKind, JobMeters, MAX_SCRIPT_BYTES, SettingsUpdate};
+use crate::jobs::{JobAvailability, JobKind, JobMeters, MAX_SCRIPT_BYTES};
 use crate::model::{LinkError, SiteKey};
 use crate::privacy::jobs;
 use crate::store::AdminStore;
@@ -74,7 +75,7 @@ impl PendingJob {
                 } else {
                     settings_job::Text::Encrypted(encrypted.into())
                 };
-                settings_into_wire(&update, text)
+                update.into_wire(text)
             }
             (JobKind::Settings(_), None) if self.options.is_some() => {
                 return Err("the settings of this job are missing: send them again".to_owned());
@@ -84,18 +85,6 @@ impl PendingJob {
 
         let by = self.created_by.filter(|by| !by.starts_with(COMMAND_LINE_ACTOR)).unwrap_or_default();
         Ok(Job { id: self.id, what: Some(what), by, force })
-    }
-}
-
-/// Uses the plain `SettingsToml` message if the text is not encrypted and the update needs no options.
-fn settings_into_wire(update: &SettingsUpdate, text: settings_job::Text) -> job::What {
-    match text {
-        settings_job::Text::Toml(toml) if !update.needs_options() => job::What::SettingsToml(toml),
-        text => job::What::Settings(SettingsJob {
-            text: Some(text),
-            merge: update.merge,
-            base_version: update.base_version,
-        }),
     }
 }
 
@@ -193,6 +182,10 @@ pub(crate) async fn close_job(
     result: &JobResult,
     now: Millis,
 ) -> Result<bool, LinkError> {
+    let lacks_proof = result.learned.as_ref().is_some_and(|learned| learned.proof.is_empty());
+    let refusal = JobResult { id: result.id.clone(), detail: NO_PROOF.to_owned(), ..JobResult::default() };
+    let result = if lacks_proof { &refusal } else { result };
+
     let (result_json, device) = storable_result(result, now).unwrap_or_default();
     let coded = result.coded.as_ref().and_then(|coded| serde_json::to_string(coded).ok());
     let coded = coded.filter(|json| json.len() <= MAX_DETAIL_BYTES).unwrap_or_default();

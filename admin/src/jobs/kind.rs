@@ -4,8 +4,8 @@ use quire_coordinator::privacy::has_token;
 use quire_coordinator::settings::{self, BadSettings};
 use quire_proto::job_type::JobType;
 use quire_proto::upstream::{
-    DeviceJob, IdentityJob, LearnJob, MergeDevices, NodeJob, ProfileJob, SegmentJob, SplitDevice, TrialJob,
-    UpdateJob, identity_job, job,
+    DeviceJob, IdentityJob, LearnJob, MergeDevices, NodeJob, ProfileJob, SegmentJob, SettingsJob,
+    SplitDevice, TrialJob, UpdateJob, identity_job, job, settings_job,
 };
 use serde::{Deserialize, Serialize};
 
@@ -16,8 +16,7 @@ pub const MAX_SCRIPT_BYTES: usize = 64 << 10;
 /// Size limit of the arguments of any other job. The site applies its own, lower limits.
 const MAX_ARGUMENT_BYTES: usize = 128 << 10;
 
-/// The `argument` column of a settings job. It is not TOML, so if a server of the first release still runs on
-/// the same database and sends it, the site refuses it.
+/// The `argument` column of a settings job.
 pub(super) const ENCRYPTED_ARGUMENT: &str = "(encrypted)";
 
 /// What a site can be asked for.
@@ -81,9 +80,13 @@ impl std::fmt::Debug for SettingsUpdate {
 }
 
 impl SettingsUpdate {
-    /// Whether the update needs options that a site of the first release does not know.
-    pub(super) fn needs_options(&self) -> bool {
-        self.merge || self.base_version.is_some()
+    /// Converts to the wire form, with the text as the site is to get it.
+    pub(super) fn into_wire(self, text: settings_job::Text) -> job::What {
+        job::What::Settings(SettingsJob {
+            text: Some(text),
+            merge: self.merge,
+            base_version: self.base_version,
+        })
     }
 }
 
@@ -279,12 +282,15 @@ impl JobKind {
         }
     }
 
-    /// Converts to the wire form. Settings use the first release's form, which has no options.
+    /// Converts to the wire form.
     pub(super) fn into_wire(self) -> job::What {
         match self {
             JobKind::Sweep(segment) => job::What::SweepSegment(segment),
             JobKind::Read(device) => job::What::ReadDevice(device),
-            JobKind::Settings(update) => job::What::SettingsToml(update.text),
+            JobKind::Settings(update) => {
+                let text = settings_job::Text::Toml(update.text.clone());
+                update.into_wire(text)
+            }
             JobKind::Script(source) => job::What::ScriptSource(source),
             JobKind::Trial { source, device } => job::What::Trial(TrialJob { device, source }),
             JobKind::Learn { device, mono, color, test_page } => {

@@ -47,7 +47,7 @@ pub use self::kind::{
 };
 pub(crate) use self::signal::commit_and_signal;
 pub use self::status::{DevicePart, JobAvailability, SiteStatus, device_parts, job_label, site_status};
-pub(crate) use self::status::{put_job_support, put_report_delta, put_status};
+pub(crate) use self::status::{assumed_support, put_job_support, put_report_delta, put_status};
 
 /// The bounds of the polling interval while a caller waits for a job's result.
 const MIN_WAIT_PAUSE: Duration = Duration::from_millis(10);
@@ -85,7 +85,7 @@ pub struct JobLine {
     pub coded: Option<CodedMessage>,
     /// The user or token that created it.
     pub by: Option<String>,
-    /// The meters of a read that is done. A site of the first release reports none.
+    /// The meters of a read that is done.
     pub result: Option<JobMeters>,
     /// The profile of a `learn` job that is done.
     pub learned: Option<LearnResult>,

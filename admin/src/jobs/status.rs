@@ -1,7 +1,6 @@
 //! What each site reports about itself: the jobs that it accepts, and its latest report.
 
 use prost::Message as _;
-use quire_coordinator::version::MIN_CLUSTER_VERSION;
 use quire_proto::convert;
 use quire_proto::id::Millis;
 use quire_proto::job_type::JobType;
@@ -32,13 +31,13 @@ const MAX_DEVICE_PARTS: i64 = 50;
 /// Which jobs a site takes, as of its last contact.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct JobAvailability {
-    /// The kinds of job that it knows. All of them while it has never connected.
+    /// The kinds of job that it knows. All of them until it has said which.
     pub kinds: Vec<String>,
     /// The kinds that its `[remote] deny` lists.
     pub denied: Vec<String>,
     /// Whether its settings jobs may have `merge` and `base_version`.
     pub merge: bool,
-    /// Whether its leader runs the first release.
+    /// Whether it last connected with release 0.1.0, which is now refused.
     pub earlier_release: bool,
     #[serde(skip)]
     public_key: Vec<u8>,
@@ -49,14 +48,7 @@ impl JobAvailability {
         let reported = support.and_then(|support| JobSupport::decode(support).ok());
         let earlier_release = has_connected && reported.is_none();
 
-        let support = reported.unwrap_or_else(|| {
-            let version = if has_connected { MIN_CLUSTER_VERSION } else { quire_proto::CLUSTER_VERSION };
-            JobSupport {
-                kinds: JobType::words_at(version),
-                settings_options: !has_connected,
-                ..JobSupport::default()
-            }
-        });
+        let support = reported.unwrap_or_else(assumed_support);
 
         JobAvailability {
             kinds: support.kinds,
@@ -70,7 +62,7 @@ impl JobAvailability {
     /// Why a job of this kind would fail: the site does not know it, or denies it.
     pub fn why_not(&self, kind: &str) -> Option<String> {
         if !self.kinds.iter().any(|known| known == kind) {
-            return Some(self.too_old(&format!("does not support {} from here", job_label(kind))));
+            return Some(too_old(&format!("does not support {} from here", job_label(kind))));
         }
 
         let kind = JobType::from_word(kind)?;
@@ -85,37 +77,34 @@ impl JobAvailability {
         ))
     }
 
-    /// Why a settings job with `merge` or `base_version` would fail.
-    pub fn why_no_merge(&self) -> Option<String> {
-        if self.merge {
-            return None;
-        }
-        Some(self.too_old("can only replace its settings, without a merge or a version check"))
-    }
-
     /// Why the site would not understand a job.
     pub(super) fn why_unknown(&self, job: &JobKind) -> Option<String> {
         if !job.job_type().is_in(&self.kinds) {
             return self.why_not(job.word());
         }
 
-        match job {
-            JobKind::Settings(update) if update.needs_options() => self.why_no_merge(),
-            JobKind::Trial { .. } if !JobType::Learn.is_in(&self.kinds) => {
-                Some(self.too_old("cannot try a profile on a chosen device"))
-            }
-            _ => None,
-        }
-    }
-
-    fn too_old(&self, limit: &str) -> String {
-        let who = if self.earlier_release { "This site runs" } else { "Some collectors of this site run" };
-        format!("{who} an earlier release of Quire, which {limit}. Upgrade all its collectors first.")
+        let is_unknown_trial = matches!(job, JobKind::Trial { .. }) && !JobType::Learn.is_in(&self.kinds);
+        is_unknown_trial.then(|| too_old("cannot try a profile on a chosen device"))
     }
 
     pub(super) fn public_key(&self) -> &[u8] {
         &self.public_key
     }
+}
+
+/// What a site is taken to support until it says otherwise.
+pub(crate) fn assumed_support() -> JobSupport {
+    JobSupport {
+        kinds: JobType::ALL.map(|kind| kind.to_string()).into(),
+        settings_options: true,
+        ..JobSupport::default()
+    }
+}
+
+fn too_old(limit: &str) -> String {
+    format!(
+        "Some collectors of this site run an earlier release of Quire, which {limit}. Upgrade all its collectors first."
+    )
 }
 
 /// Names a kind of job so that it fits as the object of a sentence.
@@ -146,7 +135,7 @@ pub struct SiteStatus {
     pub reported_at: Option<String>,
     /// Which jobs it takes.
     pub jobs: JobAvailability,
-    /// Absent if the site has never connected, or runs the first release.
+    /// Absent until the site has sent one.
     pub report: Option<SiteReport>,
 }
 
@@ -155,10 +144,6 @@ impl SiteStatus {
     pub fn why_no_report(&self) -> &'static str {
         match self.version {
             None => "This site has not connected yet.",
-            Some(_) if self.jobs.earlier_release => {
-                "This site runs an earlier release of Quire, which reports neither its state nor its settings. \
-                 Upgrade its collectors to see them here."
-            }
             Some(_) => "This site has not sent its report yet. It does so when it next connects.",
         }
     }
@@ -307,17 +292,12 @@ pub async fn device_parts(
     Ok(rows.into_iter().map(part).collect())
 }
 
-/// Stores the jobs that a site accepts, and returns the hash of its stored report. A leader of the first release sends
-/// no `support` and would let the report go stale, so both are deleted in that case.
+/// Stores the jobs that a site accepts, and returns the hash of its stored report.
 pub(crate) async fn put_job_support(
     tx: &mut Transaction<'_, Any>,
     site: SiteKey,
-    support: Option<&JobSupport>,
+    support: &JobSupport,
 ) -> Result<Vec<u8>, LinkError> {
-    let Some(support) = support else {
-        sqlx::query("DELETE FROM site_reports WHERE site = $1").bind(site).execute(&mut **tx).await?;
-        return Ok(Vec::new());
-    };
     if support.encoded_len() > MAX_SUPPORT_BYTES {
         return Err(malformed("the list of the site's jobs is too long"));
     }
@@ -384,16 +364,16 @@ pub(crate) async fn put_status(
     status: &StatusUpdate,
     now: Millis,
 ) -> Result<(), LinkError> {
-    let received = status.report.as_ref().map(SiteReport::encode_to_vec);
-    if received.as_ref().is_some_and(|bytes| bytes.len() > MAX_REPORT_BYTES) {
+    if status.report.as_ref().is_some_and(|report| report.encoded_len() > MAX_REPORT_BYTES) {
         return Err(malformed(format!("the site's report has more than {MAX_REPORT_BYTES} bytes")));
     }
 
     let (mut tx, _) = store.begin_fenced(holder, now).await?;
-    if status.jobs.is_some() {
-        put_job_support(&mut tx, holder.site, status.jobs.as_ref()).await?;
+    if let Some(support) = &status.jobs {
+        put_job_support(&mut tx, holder.site, support).await?;
     }
-    if let Some((received, report)) = received.zip(status.report.clone().map(SiteReport::with_releases)) {
+    if let Some(report) = &status.report {
+        let encoded = report.encode_to_vec();
         if let Some(settings) = &report.settings {
             record_settings_version(&mut tx, holder.site, settings.version, now).await?;
         }
@@ -402,12 +382,12 @@ pub(crate) async fn put_status(
                  not_collecting = $6
              WHERE site = $4",
         )
-        .bind(secret::sha256(&received))
-        .bind(report.encode_to_vec())
+        .bind(secret::sha256(&encoded))
+        .bind(encoded)
         .bind(int(now.0)?)
         .bind(holder.site)
-        .bind(node_versions(&report))
-        .bind(i64::from(is_not_collecting(&report)))
+        .bind(node_versions(report))
+        .bind(i64::from(is_not_collecting(report)))
         .execute(&mut *tx)
         .await?;
     }

@@ -32,7 +32,8 @@ use prost::bytes::Bytes;
 use quire_proto::WIRE_VERSION;
 use quire_proto::upstream::{
     Batch, CertificateRequest, DeltaBatch, FromSite, Hello, IssuedCertificate, JobResult, Received, Refused,
-    ReleaseChunk, ReleaseRequest, Resend, SignRequest, Signed, ToSite, from_site, link_server, to_site,
+    ReleaseChunk, ReleaseRequest, Resend, ResumeState, SignRequest, Signed, ToSite, from_site, link_server,
+    to_site,
 };
 use tokio::sync::{Notify, OnceCell, Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -231,7 +232,6 @@ impl link_server::Link for LinkService {
             removals: self.0.removals.subscribe(),
             kept_removals: None,
             replay_through: None,
-            may_be_behind: false,
         };
 
         tokio::spawn(session.run());
@@ -247,6 +247,19 @@ enum StreamEnd {
     Stopping,
     Refused(LinkRefusal),
     Failed(AdminStoreError),
+}
+
+impl StreamEnd {
+    /// The word to record as the site's failure, if this end is one.
+    fn failure(&self) -> Option<&'static str> {
+        match self {
+            StreamEnd::Gone(_)
+            | StreamEnd::Stopping
+            | StreamEnd::Refused(LinkRefusal::Replaced { .. } | LinkRefusal::Revoked) => None,
+            StreamEnd::Refused(refusal) => Some(refusal.word()),
+            StreamEnd::Failed(_) => Some("database"),
+        }
+    }
 }
 
 impl From<LinkError> for StreamEnd {
@@ -287,8 +300,6 @@ struct LinkSession {
     kept_removals: Option<Bytes>,
     /// On a stream that carries a replay and nothing else: the last number that was lost.
     replay_through: Option<u64>,
-    /// The site's release cannot report that the database is behind it, and the site has sent nothing but its `Hello`.
-    may_be_behind: bool,
 }
 
 impl LinkSession {
@@ -302,7 +313,8 @@ impl LinkSession {
             Err(end) => (end, false),
         };
 
-        if let Some(attempt) = self.failed_attempt(&end, was_admitted) {
+        if let Some(word) = end.failure() {
+            let attempt = FailedAttempt { word, was_admitted };
             let record = failures::record(&self.registry.store, self.site.key, attempt, clock::now());
             if !matches!(tokio::time::timeout(QUICK_QUERY_TIMEOUT, record).await, Ok(Ok(()))) {
                 tracing::debug!(site = self.site.name, "cannot record a site's failed connection");
@@ -312,35 +324,18 @@ impl LinkSession {
         self.close(end).await;
     }
 
-    /// The failure to record for a stream that ended with `end`, if it is one.
-    fn failed_attempt(&self, end: &StreamEnd, was_admitted: bool) -> Option<FailedAttempt> {
-        match end {
-            StreamEnd::Stopping | StreamEnd::Refused(LinkRefusal::Replaced { .. } | LinkRefusal::Revoked) => {
-                None
-            }
-            StreamEnd::Refused(refusal) => {
-                Some(FailedAttempt::Refused { word: refusal.word(), was_admitted })
-            }
-            StreamEnd::Failed(_) => Some(FailedAttempt::Refused { word: "database", was_admitted }),
-            StreamEnd::Gone(_) => self.may_be_behind.then_some(FailedAttempt::Empty),
-        }
-    }
-
     /// Waits for the `Hello`, makes this the site's only stream, and sends the `Welcome`.
     async fn admit(&mut self) -> Result<RegisteredLink, StreamEnd> {
         let first = self.first_message().await?;
         let Some(from_site::What::Hello(hello)) = first.what else {
             return Err(malformed("the first message is not a Hello"));
         };
-        self.check_hello(&hello).map_err(StreamEnd::Refused)?;
+        let resume = self.check_hello(&hello).map_err(StreamEnd::Refused)?;
 
-        let admitted = admit(&self.registry.store, &self.site, &hello, first.epoch, clock::now());
+        let admitted = admit(&self.registry.store, &self.site, &hello, resume, first.epoch, clock::now());
         let (link, mut welcome) = with_timeout(async { Ok(admitted.await?) }).await?;
-        self.may_be_behind = hello.resume.is_none() && welcome.through > 0;
 
-        if let Some(resume) = &hello.resume
-            && let Err(end) = with_timeout(self.compare_notes(resume, &mut welcome)).await
-        {
+        if let Err(end) = with_timeout(self.compare_notes(resume, &mut welcome)).await {
             self.registry.unregister(link).await;
             return Err(end);
         }
@@ -382,7 +377,8 @@ impl LinkSession {
         }
     }
 
-    fn check_hello(&self, hello: &Hello) -> Result<(), LinkRefusal> {
+    /// Validates a `Hello`, and returns its `resume`, which every release from 0.3.0 on sends.
+    fn check_hello<'h>(&self, hello: &'h Hello) -> Result<&'h ResumeState, LinkRefusal> {
         if hello.wire_version > WIRE_VERSION {
             return Err(LinkRefusal::Version);
         }
@@ -392,18 +388,15 @@ impl LinkSession {
         if hello.node != self.identity.node {
             return Err(LinkRefusal::Node);
         }
+        let resume = hello.resume.as_ref().ok_or(LinkRefusal::Outdated)?;
 
         if [&hello.node_name, &hello.mode, &hello.version].iter().any(|word| word.len() > MAX_NAME_BYTES) {
             return Err(LinkRefusal::Malformed("a name in the Hello is too long".to_owned()));
         }
-        if hello
-            .resume
-            .as_ref()
-            .is_some_and(|resume| resume.url.len().max(resume.next_url.len()) > 2 * MAX_NAME_BYTES)
-        {
+        if resume.url.len().max(resume.next_url.len()) > 2 * MAX_NAME_BYTES {
             return Err(LinkRefusal::Malformed("an address in the Hello is too long".to_owned()));
         }
-        Ok(())
+        Ok(resume)
     }
 
     /// Handles the site's messages and the registry's wake-ups until the stream ends.
@@ -450,7 +443,6 @@ impl LinkSession {
         }
 
         let what = message.what.ok_or_else(|| malformed("a message without content"))?;
-        self.may_be_behind = false;
 
         match what {
             from_site::What::History(page) => self.receive_history(link, &page).await,

@@ -206,6 +206,12 @@ pub enum LinkRefusal {
     /// The site uses a newer wire version.
     #[error("version: this server speaks wire version {}", quire_proto::WIRE_VERSION)]
     Version,
+    /// The site's leader runs a release that cannot resend readings after a restore.
+    #[error(
+        "outdated: the Web Admin no longer accepts releases before 0.3.0. Install release 0.10.0 on all nodes first. \
+         The site keeps its billable readings, and uploads them then"
+    )]
+    Outdated,
     /// A message that no correct site sends.
     #[error("malformed: {0}")]
     Malformed(String),
@@ -231,6 +237,7 @@ impl LinkRefusal {
             LinkRefusal::Removed => "removed",
             LinkRefusal::Revoked => "revoked",
             LinkRefusal::Version => "version",
+            LinkRefusal::Outdated => "outdated",
             LinkRefusal::Malformed(_) => "malformed",
         }
     }

@@ -7,14 +7,12 @@
 //! - `href`: the URLs of pages.
 //! - `choice`: the words for enums.
 //! - `error`: the reasons for refusing a user or a site.
-//! - `legacy_messages`: the codes for the texts of earlier releases.
 
 pub mod choice;
 pub mod device;
 pub mod error;
 pub mod href;
 mod key;
-pub mod legacy_messages;
 pub(crate) mod packed_reading;
 pub mod period;
 pub(crate) mod profile_pages;

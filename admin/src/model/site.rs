@@ -17,6 +17,8 @@ pub enum SiteFault {
     Superseded,
     /// Refused, because it runs a release that this Web Admin does not understand.
     NewerRelease,
+    /// Refused, because it runs a release before 0.3.0.
+    OlderRelease,
     /// Refused, because the certificate is that of another cluster, another node or a removed one.
     WrongCertificate,
     /// Refused, because a message is invalid.
@@ -35,7 +37,11 @@ impl SiteFault {
     fn label(self) -> &'static str {
         match self {
             Self::CertificateExpired => "certificate expired",
-            Self::Superseded | Self::NewerRelease | Self::WrongCertificate | Self::BadData => "refused",
+            Self::Superseded
+            | Self::NewerRelease
+            | Self::OlderRelease
+            | Self::WrongCertificate
+            | Self::BadData => "refused",
             Self::NotStored | Self::Stuck | Self::NotCollecting => "stuck",
             Self::NoNetworks => "no networks",
         }
@@ -101,7 +107,7 @@ pub struct SiteLine {
     /// The number of nodes that run each version, where the site reports that.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub node_versions: BTreeMap<String, u64>,
-    /// Whether its leader runs the first release.
+    /// Whether it last connected with release 0.1.0, which is now refused.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub earlier_release: bool,
     /// What needs attention, in words. Empty if nothing does.
@@ -118,7 +124,7 @@ pub struct SiteLine {
     /// When it reported older settings than before, until that is dismissed.
     #[schema(format = DateTime)]
     pub settings_lost_at: Option<String>,
-    /// Where it reaches the Web Admin. Sites report it from release 0.3.0 on.
+    /// Where it reaches the Web Admin.
     pub web_admin_address: Option<String>,
     /// The address to which it moves once that works.
     pub next_web_admin_address: Option<String>,

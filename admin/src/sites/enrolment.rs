@@ -55,7 +55,7 @@ async fn clear_enrolment(
         "UPDATE sites SET id = $2, created_at_ms = $3, enrolment = enrolment + 1, revision = revision + 1, revoked_at_ms = NULL,
              request_sha256 = NULL, cluster_id = NULL, cluster_name = NULL, enrolled_at_ms = NULL, certified_at_ms = NULL,
              last_message_ms = NULL, check_in_ms = NULL, version = NULL, members = NULL, alive = NULL, devices = NULL, units = NULL,
-             pending = NULL, clock_off_ms = NULL, caught_up = 0, catch_up_through = NULL, empty_streams = 0, refusal = NULL,
+             pending = NULL, clock_off_ms = NULL, caught_up = 0, catch_up_through = NULL, refusal = NULL,
              refused_since_ms = NULL, waiting_since_ms = NULL, stuck = 0, copies_at_ms = NULL, settings_lost_at_ms = NULL,
              link_url = NULL, link_next_url = NULL
          WHERE key = $1",

@@ -36,8 +36,6 @@ pub(crate) struct LinkFence {
     pub(crate) last_through: Option<i64>,
     /// During a replay: the time of the last reading that it has delivered.
     pub(crate) replay_from_ms: Option<i64>,
-    /// 1 if the site's next batch may leave a gap.
-    pub(crate) may_skip: i64,
     /// 1 if the site has not caught up with the latest restore.
     pub(crate) is_behind: i64,
 }
@@ -45,7 +43,7 @@ pub(crate) struct LinkFence {
 /// The columns of a [`LinkFence`] and its tables, for the enrolment `$2` of site `$1`.
 macro_rules! fence_sql {
     () => {
-        "c.cluster_id, s.revoked_at_ms, l.connection, c.epoch, c.epoch_node, c.through, c.last_through, c.replay_from_ms, c.may_skip,
+        "c.cluster_id, s.revoked_at_ms, l.connection, c.epoch, c.epoch_node, c.through, c.last_through, c.replay_from_ms,
              (SELECT count(*) FROM recovery WHERE s.caught_up < number) AS is_behind
          FROM sites s JOIN clusters c ON c.cluster_id = s.cluster_id LEFT JOIN links l ON l.site = s.key
          WHERE s.key = $1 AND s.enrolment = $2"
@@ -55,7 +53,11 @@ macro_rules! fence_sql {
 /// Records the time `$1` of a message of site `$2`.
 macro_rules! message_sql {
     ($more:literal) => {
-        concat!("UPDATE sites SET last_message_ms = $1, refusal = NULL, refused_since_ms = NULL, empty_streams = 0", $more, " WHERE key = $2")
+        concat!(
+            "UPDATE sites SET last_message_ms = $1, refusal = NULL, refused_since_ms = NULL",
+            $more,
+            " WHERE key = $2"
+        )
     };
 }
 

@@ -105,6 +105,7 @@ impl SiteRow {
         Some(match self.refusal.as_deref() {
             Some("epoch") => SiteFault::Superseded,
             Some("version") => SiteFault::NewerRelease,
+            Some("outdated") => SiteFault::OlderRelease,
             Some("database") => SiteFault::NotStored,
             Some("gap" | "malformed") => SiteFault::BadData,
             Some(_) => SiteFault::WrongCertificate,

@@ -19,12 +19,13 @@ use quire_admin::database::DatabaseUrl;
 use quire_admin::model::SiteKey;
 use quire_admin::store::AdminStore;
 use quire_admin_console::server::{Server, ServerOptions};
+use quire_proto::job_type::JobType;
 use quire_proto::reading::{Counters, Facts, Reading, Status, Supply, SupplyKind, SupplyState, Via};
 use quire_proto::upstream::enrollment_client::EnrollmentClient;
 use quire_proto::upstream::link_client::LinkClient;
 use quire_proto::upstream::{
-    Batch, CertificateRequest, CheckIn, FromSite, Hello, RegisterReply, RegisterRequest, ToSite, from_site,
-    to_site,
+    Batch, CertificateRequest, CheckIn, FromSite, Hello, JobSupport, RegisterReply, RegisterRequest,
+    ResumeState, ToSite, from_site, to_site,
 };
 use quire_proto::{convert, store as wire};
 use rcgen::{CertificateParams, KeyPair};
@@ -284,12 +285,16 @@ impl MockSiteCluster {
             node_name: format!("n{node}"),
             mode: "service".to_owned(),
             wire_version: quire_proto::WIRE_VERSION,
-            version: "0.1.0".to_owned(),
+            version: "0.3.0".to_owned(),
             outbox_base: 0,
             check_in_ms: 0,
             mask: 0,
-            jobs: None,
-            resume: None,
+            jobs: Some(JobSupport {
+                kinds: JobType::ALL.map(|kind| kind.to_string()).into(),
+                settings_options: true,
+                ..JobSupport::default()
+            }),
+            resume: Some(ResumeState::default()),
         })
     }
 

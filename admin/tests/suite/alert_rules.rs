@@ -7,7 +7,7 @@ use quire_proto::upstream::{
 };
 use serde_json::{Value, json};
 
-use super::site_jobs::{SITE_SEED, connect, next_job};
+use super::site_jobs::{SITE_SEED, connect, connect_knowing, next_job};
 use crate::site::http::ConsoleClient;
 use crate::site::{MockSiteCluster, MockSiteLink, database, enrolled, entries, received};
 
@@ -36,7 +36,7 @@ async fn alert_rule_is_previewed_sent_listed_and_removed() {
     let (dir, admin, cluster) = enrolled().await;
     let mut old = MockSiteCluster::new(8, 1);
     old.enroll(&admin, &admin.add_site("old").await).await;
-    let _old_link = old.welcomed(admin.listen, 1, 5).await;
+    let _old_link = connect_knowing(&admin, &old, &["read"]).await;
     let (mut link, _) = connect(&admin, &cluster, 5).await;
 
     let report = SiteReport {

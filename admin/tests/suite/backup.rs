@@ -179,7 +179,7 @@ async fn backup_during_uploads_is_consistent_and_the_site_resumes_after_the_rest
     assert_eq!(sessions().fetch_one(&mut new.connect().await).await.unwrap(), 0, "a restore ends them");
 
     let (mut link, welcomed_through) = cluster.welcomed(admin.listen, 1, 6).await;
-    assert_eq!(welcomed_through, 0, "a site that cannot replay continues where its outbox begins");
+    assert_eq!(welcomed_through, through);
     assert!(through >= 100);
     assert_eq!(admin.store.count_readings(None).await.unwrap(), through, "all tables are of one moment");
     assert_eq!(received(link.batch(6, through + 1, entries(through + 1, sent + 5)).await), sent + 5);

@@ -274,10 +274,7 @@ async fn home_and_site_list_show_what_needs_attention() {
     }
 
     let sites = fleet.page("/sites").await;
-    assert_shows(
-        &sites,
-        &[">0.10.0: 1 site", ">0.1.0 (first release): 1 site", "0.10.0<small>2 collectors<"],
-    );
+    assert_shows(&sites, &[">0.10.0: 1 site", ">0.3.0: 2 sites", "0.10.0<small>2 collectors<"]);
     for query in ["version=0.10.0", "q=0.10+zenith"] {
         let page = fleet.page(&format!("/sites?{query}")).await;
         assert!(page.contains("Berlin") && !page.contains("Oslo"), "{query}: {page}");

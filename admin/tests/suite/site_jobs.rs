@@ -12,8 +12,8 @@ use quire_admin::store::ListScope;
 use quire_proto::job_cipher;
 use quire_proto::job_type::JobType;
 use quire_proto::upstream::{
-    Hello, Job, JobResult, JobSupport, ReadResult, SiteReport, StatusUpdate, Welcome, from_site, job,
-    settings_job, to_site,
+    Hello, Job, JobResult, JobSupport, ReadResult, SettingsJob, SiteReport, StatusUpdate, Welcome, from_site,
+    job, settings_job, to_site,
 };
 
 use crate::site::{
@@ -72,6 +72,28 @@ pub(super) async fn connect_denying(
     (link, welcome)
 }
 
+/// Connects as a site that knows only these kinds of job, and sends no report.
+pub(super) async fn connect_knowing(
+    admin: &AdminFixture,
+    cluster: &MockSiteCluster,
+    kinds: &[&str],
+) -> MockSiteLink {
+    let from_site::What::Hello(hello) = cluster.hello(1) else { unreachable!() };
+    let kinds = kinds.iter().map(|kind| (*kind).to_owned()).collect();
+    let jobs = Some(JobSupport { kinds, settings_options: true, ..JobSupport::default() });
+
+    let mut link = cluster.link(admin.listen, 1).await;
+    link.send(5, from_site::What::Hello(Hello { jobs, ..hello })).await;
+    assert!(matches!(link.next().await, Some(to_site::What::Welcome(_))));
+    link
+}
+
+/// The job that replaces the settings of a site without a key.
+pub(super) fn plain_settings(text: String) -> Option<job::What> {
+    let text = Some(settings_job::Text::Toml(text));
+    Some(job::What::Settings(SettingsJob { text, ..SettingsJob::default() }))
+}
+
 /// Asserts that no row has the secret, nor does any file of SQLite.
 async fn assert_no_secret(dir: &std::path::Path) {
     if database::url_for(dir).await.is_some() {
@@ -87,9 +109,9 @@ async fn assert_no_secret(dir: &std::path::Path) {
 }
 
 #[apply(test_on_both)]
-async fn site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
+async fn site_gets_only_the_jobs_that_it_knows() {
     let (dir, admin, cluster) = enrolled().await;
-    let unknown = [settings(true, None), settings(false, Some(3)), rename(), JobKind::Drain("n1".into())];
+    let unknown = [rename(), JobKind::Drain("n1".into())];
     // Its release is not known before it connects.
     let mut waiting = Vec::new();
     for kind in &unknown {
@@ -98,9 +120,9 @@ async fn site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
     let plain = add_job(&admin.store, first_site_key(), &settings(false, None), now()).await.unwrap();
     assert_no_secret(dir.path()).await;
 
-    let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+    let mut link = connect_knowing(&admin, &cluster, &["settings"]).await;
     let sent = next_job(&mut link).await;
-    assert_eq!((sent.id, sent.what), (plain, Some(job::What::SettingsToml(settings_text()))));
+    assert_eq!((sent.id, sent.what), (plain, plain_settings(settings_text())));
 
     for (id, kind) in waiting.iter().zip(&unknown) {
         let job = quire_admin::jobs::job(&admin.store, id).await.unwrap().unwrap();
@@ -108,10 +130,6 @@ async fn site_of_the_first_release_gets_only_the_jobs_that_it_knows() {
         let refused = add_job(&admin.store, first_site_key(), kind, now()).await;
         assert!(matches!(&refused, Err(ActionError::Conflict(why)) if why.text.contains("earlier release")));
     }
-
-    let status = site_status(&admin.store, first_site_key()).await.unwrap().unwrap();
-    assert!(status.report.is_none() && status.why_no_report().contains("earlier release"));
-    assert!(status.jobs.why_not("read").is_none() && status.jobs.why_no_merge().is_some());
     admin.stop().await;
 }
 
@@ -141,7 +159,7 @@ async fn plaintext_settings_jobs_of_the_first_release_are_encrypted_at_server_st
     let admin = AdminFixture::start(dir.path()).await;
     assert_no_secret(dir.path()).await;
     let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
-    assert_eq!(next_job(&mut link).await.what, Some(job::What::SettingsToml(format!("x = \"{SECRET}\""))));
+    assert_eq!(next_job(&mut link).await.what, plain_settings(format!("x = \"{SECRET}\"")));
     admin.stop().await;
 }
 
@@ -214,7 +232,7 @@ async fn report_delta_is_stored_if_it_fits_and_otherwise_the_report_is_requested
 }
 
 #[apply(test_on_both)]
-async fn site_report_is_kept_until_a_leader_of_the_first_release_connects() {
+async fn site_report_is_kept_across_links_and_limited_in_size() {
     let (_dir, admin, cluster) = enrolled().await;
     let (mut link, welcome) = connect(&admin, &cluster, 5).await;
     assert!(welcome.accepts_reports && welcome.report_sha256.is_empty());
@@ -235,10 +253,6 @@ async fn site_report_is_kept_until_a_leader_of_the_first_release_connects() {
     let huge = SiteReport { cluster: "x".repeat(3 << 20), ..SiteReport::default() };
     link.send(6, from_site::What::Status(StatusUpdate { jobs: None, report: Some(huge) })).await;
     assert!(link.refused().await.0.starts_with("malformed"));
-
-    let _old = cluster.welcomed(admin.listen, 2, 7).await;
-    let status = site_status(&admin.store, first_site_key()).await.unwrap().unwrap();
-    assert!(status.report.is_none() && status.jobs.earlier_release, "{status:?}");
     admin.stop().await;
 }
 

@@ -3,12 +3,13 @@
 use quire_admin::jobs::{JobKind, add_job, jobs, wait_for_job};
 use quire_admin::store::ListScope;
 use quire_admin::store::accounts::AdminRole;
+use quire_proto::message::{self, SiteMessage};
 use quire_proto::upstream::{
     JobResult, JobSupport, LearnJob, LearnResult, ReportedChecks, ReportedFinding, ReportedNode, SiteReport,
     StatusUpdate, TrialJob, from_site, job,
 };
 
-use super::site_jobs::{connect, connect_denying, next_job};
+use super::site_jobs::{connect, connect_denying, connect_knowing, next_job};
 use crate::site::http::ConsoleClient;
 use crate::site::{database, enrolled, entries, first_site_key, now, received};
 
@@ -64,18 +65,18 @@ async fn queued_site_job_shows_when_it_will_start_and_can_be_cancelled() {
 }
 
 #[apply(test_on_both)]
-async fn pages_explain_what_a_site_of_the_first_release_cannot_do() {
+async fn pages_explain_what_a_site_of_an_earlier_release_cannot_do() {
     let (_dir, admin, cluster) = enrolled().await;
-    let (mut link, _) = cluster.welcomed(admin.listen, 1, 5).await;
+    let mut link = connect_knowing(&admin, &cluster, &["sweep", "read"]).await;
     assert_eq!(received(link.batch(5, 1, entries(1, 3)).await), 3);
     let client =
         ConsoleClient::new(&admin).with_token(&admin.add_token("ann", AdminRole::Operator, &[]).await);
     let get = async |path: &str| client.send(&format!("GET {SITE}{path}"), "").await;
 
     for tab in ["", "/networks", "/duplicates", "/profiles"] {
-        assert_has(&get(tab).await.text, &["runs an earlier release of Quire"]);
+        assert_has(&get(tab).await.text, &["has not sent its report yet"]);
     }
-    assert_has(&get("").await.text, &["<button>Sweep all networks<", "Sweep this network"]);
+    assert_has(&get("").await.text, &["<button>Sweep all networks<"]);
     let page = get("/devices/d1").await.text;
     assert_has(&page, &["primary\">Read now<", "<button disabled>Edit<", "does not support editing devices"]);
 
@@ -127,34 +128,30 @@ async fn site_messages_are_reworded_on_pages_and_unchanged_in_the_api() {
     let client =
         ConsoleClient::new(&admin).with_token(&admin.add_token("ann", AdminRole::Operator, &[]).await);
 
-    for detail in [
-        "took back 1293: merged devices 0tdhqn95xjare and 27ftvr5f3amt9",
-        "device 0tdhqn95xjare does not answer at 10.1.0.5: check it. Its last reading is of 2026-11-30T23:58:00Z",
-        "something <new> failed: `quire doctor` says why",
+    for SiteMessage { text: detail, coded } in [
+        message::merge_undone(1293, "merged devices 0tdhqn95xjare and 27ftvr5f3amt9"),
+        message::device_silent_since("0tdhqn95xjare", "10.1.0.5", "2026-11-30T23:58:00Z"),
+        "something <new> failed: `quire doctor` says why".into(),
     ] {
         add_job(&admin.store, first_site_key(), &JobKind::Read("0tdhqn95xjare".into()), now()).await.unwrap();
-        let result = JobResult {
-            id: next_job(&mut link).await.id,
-            ok: false,
-            detail: detail.into(),
-            ..JobResult::default()
-        };
+        let result =
+            JobResult { id: next_job(&mut link).await.id, ok: false, detail, coded, ..JobResult::default() };
         link.send(5, from_site::What::JobResult(result)).await;
     }
 
     let findings = [
-        ("size", "1 of 1 votes: the loss of one that votes stops the cluster"),
-        ("reach", "10.1.0.2:7440: connection refused"),
-        ("members", "the leader does not hear it (zone default)"),
-        ("later", "the fan is loud; `quire fan` stops it"),
+        ("size", message::single_node()),
+        ("reach", message::node_unreachable("10.1.0.2:7440", "connection refused")),
+        ("members", message::node_offline("default")),
+        ("later", "the fan is loud; `quire fan` stops it".into()),
     ]
     .map(|(check, what)| ReportedFinding {
         check: check.into(),
         about: "n{1}".into(),
         state: "problem".into(),
-        what: what.into(),
+        what: what.text,
         fix: "a `--witness` will do".into(),
-        coded: None,
+        coded: what.coded,
     });
 
     let report = SiteReport {
@@ -181,6 +178,24 @@ async fn site_messages_are_reworded_on_pages_and_unchanged_in_the_api() {
         assert!(!page.contains(raw), "{raw} is in {page}");
     }
     assert_has(&client.send(&format!("GET /api/v1{SITE}/report"), "").await.text, &["1 of 1 votes"]);
+    admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn learn_job_fails_if_its_result_has_no_proof_field() {
+    let (_dir, admin, cluster) = enrolled().await;
+    let (mut link, _) = connect_denying(&admin, &cluster, 5, "bundle").await;
+    let learn = JobKind::Learn { device: "d1".into(), mono: 7_000, color: 3_000, test_page: None };
+    add_job(&admin.store, first_site_key(), &learn, now()).await.unwrap();
+
+    let id = next_job(&mut link).await.id;
+    let learned = Some(LearnResult { device: "d1".into(), ..LearnResult::default() });
+    let result = JobResult { id: id.clone(), ok: true, learned, ..JobResult::default() };
+    link.send(5, from_site::What::JobResult(result)).await;
+    wait_for_job(&admin.store, &id, std::time::Duration::from_secs(60)).await.unwrap();
+
+    let job = quire_admin::jobs::job(&admin.store, &id).await.unwrap().unwrap();
+    assert!(job.learned.is_none() && job.detail.unwrap().contains("Install release 0.10.0"));
     admin.stop().await;
 }
 

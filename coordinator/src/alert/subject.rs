@@ -258,7 +258,7 @@ fn node_value<'a>(member: &'a Member, meta: &'a Meta, is_new: bool, field: NodeF
             FieldValue::text(Some(heard.map_or("", |heard| describe_stall(shown_stall(heard)))))
         }
         NodeField::Draining => FieldValue::Truth(member.draining),
-        NodeField::Version => FieldValue::text(Some(member.release())),
+        NodeField::Version => FieldValue::text(Some(&member.version)),
         NodeField::BackupError => problem(ProblemKind::Backup),
         NodeField::TemplateError => problem(ProblemKind::Template),
         NodeField::JoinError => problem(ProblemKind::Join),

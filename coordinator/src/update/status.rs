@@ -127,7 +127,7 @@ impl UpdateView<'_> {
             name: member.name.clone(),
             enabled: !report.platform.is_empty(),
             platform: report.platform,
-            version: member.release().to_owned(),
+            version: member.version.clone(),
             state: state.as_str().to_owned(),
             detail: if state == UpdateState::None { String::new() } else { report.detail },
         }

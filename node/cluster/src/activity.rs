@@ -33,7 +33,7 @@ impl Cluster {
             leader: leader == Some(NodeId(member.id)),
             alive: self.is_alive(meta, NodeId(member.id)),
             draining: member.draining,
-            version: member.release().to_owned(),
+            version: member.version.clone(),
             trouble: member_problem(member, meta).to_owned(),
             catching_up: self.backlog_of(member, meta).map(|backlog| backlog.to_string()).unwrap_or_default(),
             backup_at: if backup_at_ms > 0 { Millis(backup_at_ms).rfc3339() } else { String::new() },

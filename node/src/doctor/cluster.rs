@@ -155,9 +155,9 @@ fn explain_unreachable(at: &str, error: &io::Error) -> (SiteMessage, String) {
 }
 
 fn check_versions(members: &[&Member]) -> Vec<DoctorFinding> {
-    let versions: BTreeSet<&str> = members.iter().map(|member| member.release()).collect();
+    let versions: BTreeSet<&str> = members.iter().map(|member| member.version.as_str()).collect();
     let describe = |version: &str| {
-        let names = members.iter().filter(|member| member.release() == version);
+        let names = members.iter().filter(|member| member.version == version);
         format!("{version} ({})", names.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", "))
     };
     let listed: Vec<String> = versions.iter().map(|version| describe(version)).collect();
@@ -696,12 +696,6 @@ mod tests {
 
         members[1].version = "2".into();
         assert_eq!(check_versions(&members.each_ref())[0].what, "1 (n1, n3); 2 (n2)");
-
-        for (member, cluster_version) in members.iter_mut().zip([8, 9, 9]) {
-            member.version = "0.1.0".into();
-            member.cluster_version = cluster_version;
-        }
-        assert_eq!(check_versions(&members.each_ref())[0].what, "0.1.0 (n1); 0.2.0 (n2, n3)");
     }
 
     #[test]

@@ -76,18 +76,10 @@ pub enum LearnStep {
 }
 
 impl LearnStep {
-    /// The preview of a site's result. Release 0.7.0 does not name the present split, so the device's last reading does.
-    pub fn preview(mut found: LearnResult, device: &JsonRow) -> LearnStep {
-        let counter = |path: &str| device.text(path).parse::<u64>().ok();
-
-        if found.proof.is_empty()
-            && let Some((mono, color)) = counter("counters.mono").zip(counter("counters.color"))
-        {
-            let printed = counter("counters.total").map_or(0, |total| total.abs_diff(found.total));
-            if mono.abs_diff(found.mono).saturating_add(color.abs_diff(found.color)) > printed {
-                found.present_mono = Some(mono);
-                found.present_color = Some(color);
-            }
+    /// The preview of a site's result. One of release 0.7.0 says neither what proves it nor what it replaces.
+    pub fn preview(found: LearnResult) -> LearnStep {
+        if found.proof.is_empty() {
+            return LearnStep::Unavailable(format!("{}.", review::NO_PROOF));
         }
         LearnStep::Preview(Box::new(found))
     }
@@ -164,16 +156,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn result_of_an_old_site_needs_a_confirmation_if_the_last_reading_has_another_split() {
-        let device = JsonRow(json!({"counters": {"total": 1000, "mono": 700, "color": 300}}));
-        let needs_confirmation = |mono, color| {
-            let found = LearnResult { total: 1010, mono, color, ..LearnResult::default() };
-            let LearnStep::Preview(found) = LearnStep::preview(found, &device) else { unreachable!() };
-            !PreviewChoice::default().may_use(&found)
-        };
+    fn learned_meters_without_a_proof_field_cannot_be_used() {
+        let step =
+            |proof: &str| LearnStep::preview(LearnResult { proof: proof.into(), ..LearnResult::default() });
 
-        assert!(!needs_confirmation(707, 303));
-        assert!(needs_confirmation(303, 707));
+        assert!(matches!(step(""), LearnStep::Unavailable(why) if why.contains("0.10.0")));
+        assert!(matches!(step("none"), LearnStep::Preview(_)));
     }
 
     #[test]

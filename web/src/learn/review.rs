@@ -14,6 +14,10 @@ pub fn color_share(mono: u64, color: u64) -> String {
     format!("{} %", (percent * 10.0).round() / 10.0)
 }
 
+/// Why a result without `proof` is refused.
+pub const NO_PROOF: &str = "The site's release cannot check which meter is colour. Install release 0.10.0 on all its \
+                            collectors first, and learn the meters again";
+
 /// What confirms which meter is colour, or what a test page showed instead.
 pub fn describe_proof(found: &LearnResult) -> Option<&'static str> {
     Some(match found.proof.as_str() {
@@ -72,7 +76,7 @@ pub fn gap_warning(found: &LearnResult) -> Option<String> {
 /// All warnings, for a command whose option `--test-page` gives the proof.
 pub fn command_warnings(found: &LearnResult) -> Vec<String> {
     let mut unproven = unproven_warning(found);
-    if let Some(text) = unproven.as_mut().filter(|_| !found.proof.is_empty()) {
+    if let Some(text) = unproven.as_mut() {
         *text += &format!(
             " To prove them, save the profile as FILE, print one colour page, and run this command with \
              `--mono {} --color {} --test-page FILE`.",

@@ -58,8 +58,6 @@ pub fn heading(doubt: &ReportedDoubt) -> &str {
 pub fn tone(doubt: &ReportedDoubt) -> &'static str {
     match DoubtReason::parse(&doubt.reason) {
         _ if doubt.is_problem => "bad",
-        // Sites before release 0.9.0 mark no doubt as a problem.
-        Some(DoubtReason::Unassigned) => "bad",
         Some(DoubtReason::OneNode) => "off",
         _ => "warn",
     }

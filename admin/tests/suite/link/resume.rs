@@ -103,23 +103,26 @@ async fn restore_holds_billing_until_an_admin_of_all_customers_releases_it() {
 }
 
 #[apply(test_on_both)]
-async fn site_of_an_earlier_release_resumes_uploads_without_readings_lost_in_a_restore() {
+async fn site_before_release_0_3_is_refused_on_both_sides_and_continues_after_its_upgrade() {
     let (_dir, admin, cluster) = enrolled().await;
-    received(cluster.welcomed(admin.listen, 1, EPOCH).await.0.batch(EPOCH, 1, entries(1, 3)).await);
+    let (mut link, _) = cluster.welcomed(admin.listen, 1, EPOCH).await;
+    received(link.batch(EPOCH, 1, entries(1, 3)).await);
+    drop(link);
+    eventually("the end of the link", async || (!site(&admin).await.connected).then_some(())).await;
 
-    // Such a site closes the stream if the welcome's mark is below its own. It accepts a mark of 0.
-    let mut link = eventually("a welcome without a mark", async || {
-        let (link, through) = cluster.welcomed(admin.listen, 1, EPOCH).await;
-        (through == 0).then_some(link)
-    })
-    .await;
-    assert_eq!(received(link.batch(EPOCH, 20, entries(20, 21)).await), 21);
-    assert!(site(&admin).await.catching_up);
+    let from_site::What::Hello(hello) = cluster.hello(1) else { unreachable!() };
+    let mut link = cluster.link(admin.listen, 1).await;
+    link.send(EPOCH + 1, from_site::What::Hello(Hello { resume: None, ..hello })).await;
+    let (reason, epoch) = link.refused().await;
+    assert!(reason.contains("Install release 0.10.0") && epoch == 0, "{reason}");
+    assert_eq!(site(&admin).await.fault, Some(SiteFault::OlderRelease));
+    assert!(admin.get("/sites/acme-berlin").await.contains("Please install release 0.10.0"));
 
-    link.check_in(EPOCH).await;
-    received(link.batch(EPOCH, 22, entries(22, 28)).await);
-    assert!(!site(&admin).await.catching_up);
-    assert!(matches!(link.batch(EPOCH, 40, entries(40, 41)).await, Some(to_site::What::Refused(_))));
+    let (mut link, through) = cluster.welcomed(admin.listen, 1, EPOCH + 2).await;
+    assert_eq!(through, 3);
+    received(link.batch(EPOCH + 2, 4, entries(4, 6)).await);
+    let upgraded = site(&admin).await;
+    assert_eq!((upgraded.readings, upgraded.fault), (6, None));
     admin.stop().await;
 }
 

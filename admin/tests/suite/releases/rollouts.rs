@@ -19,7 +19,7 @@ use super::{DAY_MS, PLATFORM, install_links, release_directory, start_with_relea
 use crate::site::http::ConsoleClient;
 use crate::site::receivers::eventually;
 use crate::site::{AdminFixture, MockSiteCluster, MockSiteLink, database, entry, now, reading, received};
-use crate::suite::site_jobs::next_job;
+use crate::suite::site_jobs::{connect_knowing, next_job};
 
 const EPOCH: u64 = 5;
 
@@ -118,11 +118,11 @@ impl RolloutWorld {
         RolloutWorld { dir, admin, root }
     }
 
-    /// A site of the first release.
+    /// A site that cannot update itself.
     async fn old_site(&self, name: &str) -> UpdatingSite {
         let mut cluster = MockSiteCluster::new(name.as_bytes()[0], 1);
         cluster.enroll(&self.admin, &self.admin.add_site(name).await).await;
-        let (link, _) = cluster.welcomed(self.admin.listen, 1, EPOCH).await;
+        let link = connect_knowing(&self.admin, &cluster, &["read"]).await;
         UpdatingSite {
             link,
             seq: 0,

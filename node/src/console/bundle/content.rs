@@ -242,7 +242,7 @@ fn count_rows(view: &DbView, table: Table) -> Result<usize, TableError> {
 
 fn render_member(member: &Member) -> Value {
     json!({ "id": member.id, "name": member.name, "zone": member.zone, "address": member.address,
-        "version": member.release(), "witness": member.witness, "draining": member.draining,
+        "version": member.version, "witness": member.witness, "draining": member.draining,
         "capabilities": member.capabilities, "enrolled": !member.upstream_certificate_der.is_empty() })
 }
 

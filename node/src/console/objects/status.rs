@@ -436,7 +436,7 @@ fn member_object(
         devices: owned.devices,
         // Without a quorum, what the last leader reported is stale.
         lag: heard.filter(|_| raft.quorum).map(|heard| heard.lag),
-        version: member.release().to_owned(),
+        version: member.version.clone(),
         draining: member.draining,
         capabilities: member
             .capabilities

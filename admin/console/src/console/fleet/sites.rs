@@ -57,9 +57,8 @@ struct SiteOnPage {
 impl SiteOnPage {
     fn new(line: SiteLine) -> SiteOnPage {
         let mut versions: BTreeSet<String> = line.node_versions.keys().cloned().collect();
-        let note = if line.earlier_release { " (first release)" } else { "" };
         if let Some(version) = line.version.as_ref().filter(|version| !version.is_empty()) {
-            versions.insert(format!("{version}{note}"));
+            versions.insert(version.clone());
         }
         let mut version: Vec<String> = versions.into_iter().collect();
         version.sort_by_cached_key(|version| natural_key(version));

@@ -16,7 +16,7 @@ use utoipa::ToSchema;
 
 use crate::console::error::AdminApiError;
 use crate::console::settings::several::send_to_all;
-use crate::console::settings::{SettingsTarget, check_for_sites};
+use crate::console::settings::{SettingsTarget, check_for_sites, check_text};
 use crate::console::{AdminCaller, RouteAccess, RouteTable};
 
 /// The most sites in one request.
@@ -187,13 +187,8 @@ async fn change_site_settings(
         );
         return Err(ActionError::conflict(why).into());
     }
-    if (merge || base_version.is_some())
-        && let Some(why) = target.status.jobs.why_no_merge()
-    {
-        return Err(ActionError::conflict(why).into());
-    }
 
-    target.check(&text, merge).map_err(invalid)?;
+    check_text(&text, merge).map_err(invalid)?;
 
     let id = target.send(&caller.store, SettingsUpdate { text, merge, force, base_version }).await?;
     let job = jobs::job(&caller.store, &id)
@@ -255,7 +250,7 @@ async fn preview_settings(
             true => target.merged(&body.toml).map(|(before, after)| unified_diff(before, &after)),
             false => target.reported().map(|before| unified_diff(&before.toml, &body.toml)),
         };
-        let error = if body.merge { target.why_not_merged(&body.toml) } else { target.why_refused(false) };
+        let error = if body.merge { target.why_not_merged(&body.toml) } else { target.why_refused() };
         results.push(SiteSettingsResult { error, site: target.site.name, diff, job: None });
     }
 

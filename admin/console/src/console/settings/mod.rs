@@ -26,8 +26,7 @@ use quire_admin::jobs::{
 use quire_admin::model::href::site_href;
 use quire_admin::model::{ActionError, JobState, SiteLine, SiteState};
 use quire_admin::store::AdminStore;
-use quire_coordinator::settings::{self, BadSettings, Settings, SettingsProblem};
-use quire_coordinator::version::VERSION_9;
+use quire_coordinator::settings::{self, BadSettings, SettingsProblem};
 use quire_proto::id::Millis;
 use quire_proto::upstream::ReportedSettings;
 use quire_web::Notice;
@@ -83,26 +82,13 @@ impl SettingsTarget {
         }
     }
 
-    /// Why the site would refuse a settings job. `is_edit` means a merge or a change of the reported settings, both of
-    /// which need a site that can merge.
-    fn why_refused(&self, is_edit: bool) -> Option<String> {
+    /// Why the site would refuse a settings job.
+    fn why_refused(&self) -> Option<String> {
         if self.site.state == SiteState::Revoked {
             return Some("This site is revoked, and takes no jobs.".to_owned());
         }
 
-        match self.status.jobs.why_not("settings") {
-            None if is_edit => self.status.jobs.why_no_merge(),
-            why => why,
-        }
-    }
-
-    /// Validates settings as far as that is possible without the site.
-    fn check(&self, text: &str, merge: bool) -> Result<(), BadSettings> {
-        if self.status.jobs.merge {
-            check_text(text, merge)
-        } else {
-            Settings::parse_new_at(text, VERSION_9 - 1).map(drop)
-        }
+        self.status.jobs.why_not("settings")
     }
 
     /// Creates the job, and returns its id. The text is normalised here, because a site on the earlier release knows
@@ -120,7 +106,7 @@ impl SettingsTarget {
             current: reported.map_or("", |settings| &settings.toml),
             version: reported.map_or(0, |settings| settings.version),
             mode: if reported.is_some() { EditorMode::Remote } else { EditorMode::Replace },
-            read_only: !caller.can_operate() || self.why_refused(reported.is_some()).is_some(),
+            read_only: !caller.can_operate() || self.why_refused().is_some(),
             normalize: settings::normalize,
             credential_uses: self.status.report.as_ref().map_or(&[], |report| &report.snmp_uses),
         }
@@ -193,7 +179,7 @@ async fn render(
     editor: String,
 ) -> Result<Html<String>, PageError> {
     let changes = settings_jobs(&caller.store, Some(&target.site.name), LISTED_CHANGES).await?;
-    let refusal = target.why_refused(target.reported().is_some());
+    let refusal = target.why_refused();
 
     let page =
         SiteSettingsPage { frame: caller.frame(), now: clock::now(), target, refusal, changes, editor };
@@ -227,7 +213,7 @@ async fn submit(
         |draft, problems: &[FormProblem]| (StatusCode::UNPROCESSABLE_ENTITY, editor.reject(draft, problems));
     let (status, html) = match editor.submit(fields) {
         EditorStep::Page(status, html) => (status, html),
-        EditorStep::Check(draft) => match target.check(draft.text(), false) {
+        EditorStep::Check(draft) => match check_text(draft.text(), false) {
             Ok(()) => {
                 let warnings = warnings(&caller.store, &target, &draft).await?;
                 (StatusCode::OK, editor.review(draft, &ReviewNotes { warnings, ..ReviewNotes::default() }))

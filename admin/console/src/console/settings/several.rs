@@ -233,7 +233,7 @@ pub(super) async fn send_to_all(
 impl SettingsTarget {
     /// Why the site would refuse a merge, judging by its report.
     pub(super) fn why_not_merged(&self, addition: &str) -> Option<String> {
-        if let Some(why) = self.why_refused(true) {
+        if let Some(why) = self.why_refused() {
             return Some(why);
         }
 

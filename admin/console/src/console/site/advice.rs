@@ -90,6 +90,11 @@ fn cause_and_request(fault: Option<SiteFault>) -> (&'static str, Option<&'static
         Some(SiteFault::NewerRelease) => {
             ("The collector is refused, because it runs a newer release. Upgrade the Web Admin.", None)
         }
+        Some(SiteFault::OlderRelease) => (
+            "The collector is refused, because it runs a release before 0.3.0. It needs release 0.10.0 first, and keeps \
+             its billable readings until then.",
+            Some("Please install release 0.10.0 of Quire on every collector's machine."),
+        ),
         Some(SiteFault::BadData) => (
             "The Web Admin refuses what the collector sends. The Web Admin's log has the reason, under \"link refused\".",
             Some(

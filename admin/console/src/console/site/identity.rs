@@ -3,6 +3,7 @@
 
 use askama::Template;
 use axum::extract::{Path, Query};
+use quire_admin::intake::decision_code;
 use quire_admin::jobs::{DevicePart, device_parts};
 use quire_admin::list::{ListPage, PAGE_ROWS};
 use quire_admin::store::device_query::{DeviceOrder, DeviceQuery};
@@ -78,7 +79,8 @@ pub(super) async fn show_duplicates(
 
     if !list.address.is_csv() {
         for decision in &mut decisions {
-            decision.what = reword(&decision.what, decision.coded.take().as_ref());
+            decision.what = reword(&decision.what, Some(&decision_code(decision)));
+            decision.coded = None;
         }
     }
     let table = TableView::new(decisions, &list, DECISION_COLUMNS).await?;

@@ -74,7 +74,7 @@ impl LearnPage {
         let is_search = job.job_type() == Some(JobType::Learn) && job.argument == device;
 
         if let Some(learned) = job.learned.as_ref().filter(|learned| learned.device == device) {
-            self.learn.step = LearnStep::preview(learned.clone(), &self.device);
+            self.learn.step = LearnStep::preview(learned.clone());
         } else if is_trial && job.state == JobState::Done {
             self.is_uploaded = true;
             self.head.followed = Some(view);

@@ -4,7 +4,6 @@
 //! show the dealer's text for the message's code. If the code is unknown, they show the site's text without its
 //! command-line advice.
 
-use quire_admin::model::legacy_messages::code_of;
 use quire_proto::id::Millis;
 use quire_proto::message::{self, CodedMessage, DealerText, FindingRemedy};
 use quire_proto::upstream::{ReportedFinding, ReportedTakeover};
@@ -13,8 +12,8 @@ use crate::console::sentence;
 
 /// A job's result, or a reason from a site's report, as one or more sentences.
 pub(crate) fn reword(text: &str, coded: Option<&CodedMessage>) -> String {
-    let known = code_of("", text, coded).and_then(|coded| match coded.dealer_text()? {
-        DealerText::Text(template) => fill(template, &coded),
+    let known = coded.and_then(|coded| match coded.dealer_text()? {
+        DealerText::Text(template) => fill(template, coded),
         DealerText::Finding(..) => None,
     });
     known.unwrap_or_else(|| without_commands(text))
@@ -59,7 +58,7 @@ impl FindingOnPage {
         let about =
             if finding.about.is_empty() { "the site" } else { finding.about.trim_start_matches("mailto:") };
 
-        let known = code_of(&finding.check, &finding.what, finding.coded.as_ref()).and_then(|mut coded| {
+        let known = finding.coded.clone().and_then(|mut coded| {
             let DealerText::Finding(title, meaning, remedy) = coded.dealer_text()? else { return None };
             coded.arguments.insert("about".to_owned(), about.to_owned());
             Some((fill(title, &coded)?, fill(meaning, &coded)?, remedy))

@@ -17,7 +17,9 @@ use quire_proto::upstream::enrollment_client::EnrollmentClient;
 use quire_proto::upstream::from_site::What as SiteMessage;
 use quire_proto::upstream::link_client::LinkClient;
 use quire_proto::upstream::to_site::What as AdminMessage;
-use quire_proto::upstream::{Batch, CertificateRequest, CheckIn, FromSite, Hello, RegisterRequest, ToSite};
+use quire_proto::upstream::{
+    Batch, CertificateRequest, CheckIn, FromSite, Hello, RegisterRequest, ResumeState, ToSite,
+};
 use quire_proto::{WIRE_VERSION, convert, delta};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -275,6 +277,7 @@ impl SimulatedSite {
             mode: "service".to_owned(),
             wire_version: WIRE_VERSION,
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            resume: Some(ResumeState::default()),
             ..Hello::default()
         };
         to_admin.send(FromSite { epoch: EPOCH, what: Some(SiteMessage::Hello(hello)) }).await?;
