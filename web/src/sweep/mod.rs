@@ -48,22 +48,6 @@ pub fn summary(outcomes: &[ReportedOutcome], devices: &u64) -> String {
     parts.collect::<Vec<_>>().join(", ")
 }
 
-/// The state that a network's worst outcome gives it, and its CSS class, for a site that sends no doubt with its networks.
-/// `None` if nothing needs attention.
-pub fn state(outcomes: &[ReportedOutcome]) -> Option<(&'static str, &'static str)> {
-    let has_printers = outcomes.iter().any(|entry| entry.is(AddressOutcome::Printer));
-    outcomes.iter().filter(|entry| !entry.fix.is_empty()).find_map(|entry| {
-        match AddressOutcome::parse(&entry.outcome) {
-            Some(AddressOutcome::Rejected) => Some(("Login rejected", "bad")),
-            Some(AddressOutcome::Incomplete) => Some(("Incomplete reads", "warn")),
-            // Beside printers, these are usually switches.
-            Some(AddressOutcome::NeedsCredentials) if !has_printers => Some(("Needs credentials", "warn")),
-            Some(AddressOutcome::Silent) => Some(("No answer", "warn")),
-            _ => None,
-        }
-    })
-}
-
 /// The listed addresses, and how many more there are.
 pub fn addresses(outcome: &ReportedOutcome) -> String {
     match (outcome.addresses.join(", "), outcome.unlisted) {
@@ -116,8 +100,5 @@ mod tests {
         );
         assert_eq!(summary(&all[3..], &64), "9 without an answer");
         assert_eq!(summary(&all[3..], &0), "9 without an answer");
-
-        let states = [&all[..], &all[2..], &all[2..3]].map(|some| state(some).map(|(words, _)| words));
-        assert_eq!(states, [Some("Login rejected"), None, Some("Needs credentials")]);
     }
 }

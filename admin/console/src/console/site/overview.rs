@@ -10,7 +10,6 @@ use quire_admin::model::href::site_href;
 use quire_admin::store::ListScope;
 use quire_admin::store::device_query::{DeviceOrder, DeviceQuery};
 use quire_coordinator::network::MIN_V4_PREFIX_LEN;
-use quire_coordinator::version::VERSION_15;
 use quire_proto::doubt::DoubtReason;
 use quire_proto::upstream::{
     ReportedDoubt, ReportedNetwork, ReportedNode, ReportedPause, ReportedSweep, ReportedTakeover, SiteReport,
@@ -84,13 +83,10 @@ impl NetworkOnPage {
     fn all(head: &SiteHeader) -> Vec<NetworkOnPage> {
         let networks = head.report().map_or(&[][..], |report| &report.networks);
         let shows_zone = head.has_several_zones();
-        let sends_doubts = head
-            .report()
-            .is_some_and(|report| report.cluster_version >= quire_coordinator::version::VERSION_16);
-        networks.iter().map(|line| NetworkOnPage::new(line, shows_zone, sends_doubts)).collect()
+        networks.iter().map(|line| NetworkOnPage::new(line, shows_zone)).collect()
     }
 
-    fn new(line: &ReportedNetwork, shows_zone: bool, sends_doubts: bool) -> NetworkOnPage {
+    fn new(line: &ReportedNetwork, shows_zone: bool) -> NetworkOnPage {
         let by_state = match line.state.as_str() {
             "proposed" => ("To decide", "warn"),
             "refused" => ("Refused", "off"),
@@ -98,11 +94,7 @@ impl NetworkOnPage {
             "automatic" => ("Found", "good"),
             _ => ("Configured", "good"),
         };
-        let by_doubt = match &line.doubt {
-            Some(doubt) => Some((coverage::heading(doubt), coverage::tone(doubt))),
-            None if sends_doubts => None,
-            None => quire_web::sweep::state(&line.last_sweep),
-        };
+        let by_doubt = line.doubt.as_ref().map(|doubt| (coverage::heading(doubt), coverage::tone(doubt)));
         let (label, tone) = by_doubt.unwrap_or(by_state);
         let label = label.replace(" node", " collector");
 
@@ -188,10 +180,6 @@ impl SiteHeader {
 
     fn pause(&self) -> Option<&ReportedPause> {
         self.report()?.pause.as_ref()
-    }
-
-    fn can_pause(&self) -> bool {
-        self.report().is_some_and(|report| report.cluster_version >= VERSION_15)
     }
 
     /// The progress of the sweep in words.
