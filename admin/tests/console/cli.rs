@@ -34,14 +34,3 @@ fn default_log_filter_hides_slow_statement_warnings() {
     let logged = std::fs::read_to_string(file.path()).unwrap();
     assert!(logged.contains("serving") && !logged.contains("slow"), "{logged}");
 }
-
-#[test]
-fn log_filter_accepts_the_released_module_names() {
-    for (given, expected) in [
-        ("quire_admin::console::access=debug", "quire_admin_console::console::access=debug"),
-        ("quire_admin::server=warn", "quire_admin_console::server=warn"),
-        ("quire_admin::link=debug", "quire_admin::link=debug"),
-    ] {
-        assert_eq!(log_filter(Some(given)).to_string(), expected);
-    }
-}

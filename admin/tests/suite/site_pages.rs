@@ -90,7 +90,6 @@ async fn pages_explain_what_a_site_of_an_earlier_release_cannot_do() {
     assert_has(&post_form(&client, &edit, "name=hall+&shown_name=hall").await, &["Nothing was changed."]);
     assert!(jobs(&ListScope::new(&admin.store, None)).await.unwrap().is_empty());
 
-    assert_eq!(get("?q=d1&page=0").await.headers["location"], "/sites/acme-berlin/devices?q=d1&page=0");
     let devices = admin.store.sites(now()).await.unwrap()[0].devices;
     assert_eq!(get("/devices?format=csv").await.text.lines().count() as u64, 1 + devices);
     admin.stop().await;

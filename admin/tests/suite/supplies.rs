@@ -295,7 +295,7 @@ async fn supplies_of_a_large_fleet_are_paged_and_counted_up_to_a_limit() {
     assert_eq!(listed(&client, "?after=2098&limit=3").await, "x2099.1 x2100.1 a.1");
     assert_eq!(listed(&client, "/cartridges?limit=2").await, "x2100.1 x2099.1");
 
-    let page = client.send("GET /supplies?after=100", "").await.text;
+    let page = client.send("GET /supplies?page=1", "").await.text;
     for text in
         ["2\u{202f}102 supplies", "\"/supplies?page=0\" rel=\"prev\"", "\"/supplies?page=2\" rel=\"next\""]
     {

@@ -160,11 +160,9 @@ impl ListAddress {
         TableHead { label, class, href: self.href(&[("sort", key), ("desc", next_desc)]), sorted }
     }
 
-    /// The rows that the parameter `page` selects, counting from 0. Links of release 0.2.0 have an offset in `after`
-    /// instead.
+    /// The rows that the parameter `page` selects, counting from 0.
     pub fn page(&self) -> ListPage {
-        let number = |key| self.value(key).parse::<u32>().ok();
-        let page = number("page").or(number("after").map(|offset| offset / PAGE_ROWS)).unwrap_or(0);
+        let page = self.value("page").parse::<u32>().unwrap_or(0);
         ListPage { limit: PAGE_ROWS, offset: page.saturating_mul(PAGE_ROWS) }
     }
 

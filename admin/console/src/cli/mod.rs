@@ -391,14 +391,9 @@ fn is_literal_on_command_line(matches: &ArgMatches, option: &str) -> bool {
 /// The log filter unless `RUST_LOG` is set. It keeps sqlx's slow-statement warnings out of listings.
 const DEFAULT_LOG_FILTER: &str = "info,sqlx=error";
 
-/// The filter for a value of `RUST_LOG`. It may name this crate's modules as released: below `quire_admin`.
+/// The filter for a value of `RUST_LOG`.
 pub fn log_filter(directives: Option<&str>) -> EnvFilter {
-    let mut directives = directives.unwrap_or(DEFAULT_LOG_FILTER).to_owned();
-    for module in ["cli", "console", "server"] {
-        directives =
-            directives.replace(&format!("quire_admin::{module}"), &format!("quire_admin_console::{module}"));
-    }
-
+    let directives = directives.unwrap_or(DEFAULT_LOG_FILTER);
     EnvFilter::try_new(directives).unwrap_or_else(|_| EnvFilter::new(DEFAULT_LOG_FILTER))
 }
 

@@ -1,12 +1,10 @@
 //! A site's own page, and the full list of its networks.
 
 use askama::Template;
-use axum::extract::{Path, Query, RawQuery};
-use axum::response::{IntoResponse as _, Redirect};
+use axum::extract::{Path, Query};
 use quire_admin::bundles::bundles;
 use quire_admin::jobs::{JobFilter, job_label, recent_jobs};
 use quire_admin::list::{ListPage, SUMMARY_ROWS};
-use quire_admin::model::href::site_href;
 use quire_admin::store::ListScope;
 use quire_admin::store::device_query::{DeviceOrder, DeviceQuery};
 use quire_coordinator::network::MIN_V4_PREFIX_LEN;
@@ -272,14 +270,7 @@ pub(super) async fn show(
     caller: AdminCaller,
     Path(site): Path<String>,
     Query(followed): Query<FollowedJob>,
-    RawQuery(query): RawQuery,
 ) -> SiteResult {
-    // Release 0.1.0 had the device list here, and bookmarks still have its parameters.
-    let is_for_list = |pair: &str| ["q=", "sort=", "page="].iter().any(|key| pair.starts_with(key));
-    if let Some(query) = query.filter(|query| query.is_ascii() && query.split('&').any(is_for_list)) {
-        return Ok(Redirect::to(&format!("{}/devices?{query}", site_href(&site))).into_response());
-    }
-
     let head = SiteHeader::load(&caller, &site, "", &followed).await?;
     let name = head.site.name.as_str();
 
