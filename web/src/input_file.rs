@@ -47,12 +47,6 @@ pub fn read_text(path: &Path, max_bytes: usize) -> io::Result<String> {
     let read = || {
         let bytes = read_bytes(path, max_bytes)?;
         let text = decode_text(&bytes).map_err(io::Error::other)?;
-        if str::from_utf8(&bytes).is_err() && !bytes.contains(&0) {
-            tracing::warn!(
-                "{} is not UTF-8, and is read as Windows-1252: if letters look wrong, save it as UTF-8",
-                display_name(path)
-            );
-        }
         if text.len() > max_bytes { Err(too_large(max_bytes)) } else { Ok(text) }
     };
     read().map_err(|error| io::Error::new(error.kind(), format!("read {}: {error}", display_name(path))))

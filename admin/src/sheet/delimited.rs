@@ -4,21 +4,10 @@ use quire_web::sheet::DelimitedText;
 
 use crate::sheet::collector::RowCollector;
 
-pub(super) fn read(file: &[u8], collector: &mut RowCollector<'_>) -> Result<(), String> {
-    let text = DelimitedText::decode(file)?;
-    let outcome = read_text(&text, collector);
-
-    match text.binary_error {
-        Some(error) if outcome.is_err() || !collector.has_header => {
-            collector.file.headings.clear();
-            Err(error)
-        }
-        _ => outcome,
-    }
-}
-
 /// Tries each delimiter. `best` receives the first attempt that finds a header, or else the one with the most headings.
-fn read_text(text: &DelimitedText, best: &mut RowCollector<'_>) -> Result<(), String> {
+pub(super) fn read(file: &[u8], best: &mut RowCollector<'_>) -> Result<(), String> {
+    let text = DelimitedText::decode(file)?;
+
     let mut first_error = Ok(());
     for delimiter in text.delimiters() {
         let mut collector = RowCollector::new(best.rules);

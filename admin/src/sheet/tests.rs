@@ -28,10 +28,9 @@ fn csv_import_reads_the_same_rows_with_every_delimiter_and_encoding() {
 
     for delimiter in [",", ";", "\t", "|"] {
         let text = template.replace('~', delimiter).replace('\n', "\r\n");
-        let files: [Vec<u8>; 4] = [
+        let files: [Vec<u8>; 3] = [
             format!("\u{feff}sep={delimiter}\r\n{text}").into_bytes(),
             format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
-            text.chars().map(|c| u8::try_from(c).unwrap()).collect(),
             text.into_bytes(),
         ];
         for file in files {
@@ -96,7 +95,12 @@ fn unusable_import_file_is_refused_with_an_explanation() {
         (b"serial,managed,note\nA,yes,\"5 inch\nB,no,\n", "row 2: a quote is not closed"),
         (b"\xd0\xcf\x11\xe0\xa1\xb1", "an .xls file"),
         (b"PK\x03\x04 cut off", "not an .xlsx workbook"),
-        (b"%PDF-1.7\n\0", "not plain text"),
+        (b"%PDF-1.7\n\0stream", "line 2: this is not plain text"),
+        // `Księgowość` in Windows-1250.
+        (
+            b"serial;equipment id\r\nA;1\r\nB;Ksi\xeagowo\x9c\xe6\r\n",
+            "line 3: this is not UTF-8: save the file as text in UTF-8 (\"CSV UTF-8\" in Excel), or as .xlsx",
+        ),
     ] {
         let error = read_equipment(file).unwrap_err();
         assert!(error.contains(wanted), "{error}");

@@ -14,8 +14,8 @@ use quire_coordinator::profile::MAX_SOURCE_BYTES;
 use quire_device::script::{
     DryRunReport, MAX_RECORDING_BYTES, Profile, ProfileRegistry, Recording, ScriptLimits, dry_run,
 };
+use quire_device::web::http::decode_page;
 use quire_device::{DeviceListingInfo, device_json};
-use quire_proto::input::decode_text;
 use quire_proto::reading::Reading;
 use quire_web::input_file;
 use serde_json::{Map, Value, json};
@@ -220,11 +220,8 @@ fn load_pages(folder: &Path) -> anyhow::Result<BTreeMap<String, String>> {
                 folders.push(path);
             } else if kind.is_file() && entry.metadata().is_ok_and(|meta| meta.len() <= MAX_PAGE_BYTES) {
                 let bytes = std::fs::read(&path).with_context(|| format!("read {}", path.display()))?;
-                // The folder may also hold images, which are not valid text.
-                let text =
-                    decode_text(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
                 let relative = path.strip_prefix(folder).unwrap_or(&path).to_string_lossy();
-                pages.insert(format!("/{relative}"), text);
+                pages.insert(format!("/{relative}"), decode_page(&bytes, None));
             }
         }
     }

@@ -265,8 +265,7 @@ mod tests {
         std::fs::write(&settings, text).unwrap();
 
         let utf16: Vec<u8> = "\u{feff} grün \r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let files: [&[u8]; 4] =
-            [" grün ".as_bytes(), "\u{feff}\n grün \r\n \n".as_bytes(), b" gr\xfcn \n", &utf16];
+        let files: [&[u8]; 3] = [" grün ".as_bytes(), "\u{feff}\n grün \r\n \n".as_bytes(), &utf16];
         for bytes in files {
             std::fs::write(&secret, bytes).unwrap();
 
@@ -277,6 +276,9 @@ mod tests {
                 "[[snmp]]\nauth_pass = \" grün \"\npriv_pass = \" grün \"\ncommunity = \"grün\""
             );
         }
+
+        std::fs::write(&secret, b"gr\xfcn\n").unwrap();
+        assert!(read_with_secrets(&settings, false).unwrap_err().to_string().contains("not UTF-8"));
 
         std::fs::write(&secret, " \n").unwrap();
         assert!(read_with_secrets(&settings, false).unwrap_err().to_string().contains("the file is empty"));

@@ -103,7 +103,7 @@ pub fn is_garbled_ellipsis(text: &str) -> bool {
         _ => text.chars().all(|c| SUBSTITUTES.contains(&c)),
     };
 
-    // A file that was then saved in an ANSI code page is read as Windows-1252. That code page has `G` for the `Γ` of 437.
+    // A file that was then saved in an ANSI code page, and read as Windows-1252. That code page has `G` for the `Γ` of 437.
     let saved = encode(WINDOWS_1252, text).filter(|_| length == 3).unwrap_or_default();
     let was_saved_in = |page: &&'static Encoding| {
         single_byte_originals(&page.decode_without_bom_handling(&saved).0).any(|original| original == "…")

@@ -35,8 +35,8 @@ pub use targets::{
     BadTargetList, TargetKind, TypedTarget, canonical_target, continues_target, parse_targets,
 };
 pub use text::{
-    BadText, csv_text, csv_unguarded, decode_secret, decode_text, fold_word, is_invisible, normalize_name,
-    same_name, text_lines,
+    BadText, csv_text, csv_unguarded, decode_secret, decode_table, decode_text, fold_word, is_invisible,
+    normalize_name, same_name, text_lines,
 };
 pub use url::UrlRanges;
 pub use week::{parse_time_of_day, parse_weekdays, split_days};

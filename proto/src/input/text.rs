@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use encoding_rs::{UTF_16BE, UTF_16LE, WINDOWS_1252};
+use encoding_rs::{Encoding, UTF_8};
 use unicode_normalization::UnicodeNormalization as _;
 
 use crate::text::{is_bidi_control, strip_bidi};
@@ -17,7 +17,10 @@ pub enum BadText {
     /// A NUL byte in the line with this number.
     #[error("line {0}: this is not plain text: save the file as text in UTF-8")]
     Binary(usize),
-    /// UTF-16 with an odd length or an unpaired surrogate, or UTF-32.
+    /// Bytes that are not UTF-8 in the line with this number. Nothing tells which code page they are in.
+    #[error("line {0}: this is not UTF-8: save the file as text in UTF-8")]
+    CodePage(usize),
+    /// UTF-16 with an odd length or an unpaired surrogate.
     #[error("this is damaged UTF-16, or another encoding: save the file as text in UTF-8")]
     Encoding,
     /// Several lines where one secret was expected.
@@ -29,22 +32,14 @@ fn count_word(count: usize) -> String {
     if count == 2 { "two".to_owned() } else { count.to_string() }
 }
 
-/// Converts UTF-16 to UTF-8, and leaves other bytes unchanged. Without a byte order mark, UTF-16 is recognised by the
-/// zero bytes of its ASCII characters.
+/// Converts a file with the byte order mark of UTF-16 to UTF-8, and leaves any other unchanged.
 fn without_utf16(bytes: &[u8]) -> Result<Cow<'_, [u8]>, BadText> {
-    let zeros = |first: usize| bytes.iter().skip(first).step_by(2).filter(|byte| **byte == 0).count();
-    let dominates = |these: usize, others: usize| these * 4 > bytes.len() && others * 8 < these;
-    let (encoding, body) = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(BadText::Encoding),
-        [0xff, 0xfe, body @ ..] => (UTF_16LE, body),
-        [0xfe, 0xff, body @ ..] => (UTF_16BE, body),
-        _ if dominates(zeros(1), zeros(0)) => (UTF_16LE, bytes),
-        _ if dominates(zeros(0), zeros(1)) => (UTF_16BE, bytes),
-        _ => return Ok(Cow::Borrowed(bytes)),
-    };
+    if Encoding::for_bom(bytes).is_none_or(|(encoding, _)| encoding == UTF_8) {
+        return Ok(Cow::Borrowed(bytes));
+    }
 
-    let text = encoding.decode_without_bom_handling_and_without_replacement(body);
-    Ok(Cow::Owned(text.ok_or(BadText::Encoding)?.into_owned().into_bytes()))
+    let (text, _, is_damaged) = UTF_8.decode(bytes);
+    if is_damaged { Err(BadText::Encoding) } else { Ok(Cow::Owned(text.into_owned().into_bytes())) }
 }
 
 /// The lines of a file, without byte order marks and line ends (LF, CRLF or CR). UTF-16 becomes UTF-8; other bytes
@@ -76,17 +71,32 @@ pub fn text_lines(bytes: &[u8]) -> Result<Vec<Vec<u8>>, BadText> {
     Ok(lines)
 }
 
-/// The text of a file, with LF line ends. A line that is not UTF-8 is read as Windows-1252.
+/// The text of a file, with LF line ends. It is UTF-8, unless a byte order mark says UTF-16.
 pub fn decode_text(bytes: &[u8]) -> Result<String, BadText> {
-    let decode = |(index, line): (usize, Vec<u8>)| match String::from_utf8(line) {
-        Ok(line) if line.contains('\0') => Err(BadText::Binary(index + 1)),
-        Ok(line) => Ok(line),
-        Err(error) if error.as_bytes().contains(&0) => Err(BadText::Binary(index + 1)),
-        Err(error) => Ok(WINDOWS_1252.decode_without_bom_handling(error.as_bytes()).0.into_owned()),
+    join_lines(text_lines(bytes)?)
+}
+
+/// [`decode_text`] for a CSV file, whose cells a fixed-width export may have padded with NULs.
+pub fn decode_table(bytes: &[u8]) -> Result<String, BadText> {
+    let mut lines = text_lines(bytes)?;
+    for line in &mut lines {
+        // Padding ends a cell. A NUL before a letter is binary data, or UTF-16 without a byte order mark.
+        if !line.windows(2).any(|pair| pair[0] == 0 && pair[1].is_ascii_alphanumeric()) {
+            line.retain(|byte| *byte != 0);
+        }
+    }
+    join_lines(lines)
+}
+
+fn join_lines(lines: Vec<Vec<u8>>) -> Result<String, BadText> {
+    let decode = |(number, line): (usize, Vec<u8>)| {
+        if line.contains(&0) {
+            return Err(BadText::Binary(number));
+        }
+        String::from_utf8(line).map_err(|_| BadText::CodePage(number))
     };
 
-    let lines = text_lines(bytes)?.into_iter().enumerate().map(decode);
-    Ok(lines.collect::<Result<Vec<_>, _>>()?.join("\n"))
+    Ok((1..).zip(lines).map(decode).collect::<Result<Vec<_>, _>>()?.join("\n"))
 }
 
 /// The secret in a file: its only line that is not blank, without the spaces around it.
@@ -191,20 +201,30 @@ mod tests {
         for end in ["\n", "\r\n", "\r", "\r\r\n"] {
             let text = expected.replace('\n', end);
             let marked = format!("\u{feff}{text}");
-            let mut files =
-                vec![WINDOWS_1252.encode(&text).0.into_owned(), format!("{text}\x1a").into_bytes()];
-            for text in [&text, &marked] {
-                files.push(text.clone().into_bytes());
-                files.push(text.encode_utf16().flat_map(u16::to_le_bytes).collect());
-                files.push(text.encode_utf16().flat_map(u16::to_be_bytes).collect());
-            }
+            let files: [Vec<u8>; 5] = [
+                format!("{text}\x1a").into_bytes(),
+                text.into_bytes(),
+                marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+                marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+                marked.into_bytes(),
+            ];
 
             for file in files {
                 assert_eq!(decode_text(&file).as_deref(), Ok(expected), "{file:?}");
             }
         }
+    }
 
-        assert_eq!(decode_text(b"\xc3\xbc\n\xfc").as_deref(), Ok("ü\nü"), "edited in two encodings");
+    #[test]
+    fn text_file_in_an_undeclared_encoding_is_refused_with_its_line() {
+        let polish = encoding_rs::WINDOWS_1250.encode("Klient\r\nKsięgowość Łódź\r\n").0;
+        let unmarked: Vec<u8> = "Dział".encode_utf16().flat_map(u16::to_le_bytes).collect();
+
+        for decode in [decode_text, decode_table] {
+            assert_eq!(decode(&polish), Err(BadText::CodePage(2)));
+            assert_eq!(decode(&unmarked), Err(BadText::Binary(1)));
+            assert_eq!(decode(b"\xff\xfe\0\0a\0\0\0b\0\0\0"), Err(BadText::Binary(1)), "UTF-32");
+        }
     }
 
     #[test]

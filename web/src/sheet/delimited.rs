@@ -2,15 +2,13 @@
 
 use std::io::Read as _;
 
-use quire_proto::input::{BadText, csv_unguarded, decode_text};
+use quire_proto::input::{csv_unguarded, decode_table};
 
 use crate::sheet::RowSink;
 use crate::sheet::cells::text_cell;
 
 /// Limit on lines, including empty ones: the decoder allocates for each.
 const MAX_LINES: usize = 500_000;
-/// Limit on the non-ASCII bytes of a file that is not UTF-8. Each may become three bytes in UTF-8.
-const MAX_RECODED_BYTES: usize = 4 << 20;
 /// Size limit of a row: the parser allocates for each of its cells.
 const MAX_ROW_BYTES: u64 = 256 << 10;
 
@@ -29,28 +27,17 @@ pub struct DelimitedText {
     text: String,
     /// The delimiter that such a line names.
     declared: Option<u8>,
-    /// Set if NUL bytes were removed, with which fixed-width exports pad their texts: the error to give unless the rest
-    /// is a table.
-    pub binary_error: Option<String>,
 }
 
 impl DelimitedText {
     pub fn decode(file: &[u8]) -> Result<Self, String> {
-        check_decoding_limits(file)?;
-
-        let error = match decode_text(file) {
-            Ok(text) => return Ok(DelimitedText::new(text, None)),
-            Err(error) => error,
-        };
-
-        let message = format!("{error}, as CSV, or as .xlsx");
-        match decode_text(&file.iter().copied().filter(|byte| *byte != 0).collect::<Vec<u8>>()) {
-            Ok(text) if matches!(error, BadText::Binary(_)) => Ok(DelimitedText::new(text, Some(message))),
-            _ => Err(message),
+        let count = |end: u8| file.iter().filter(|byte| **byte == end).count();
+        if count(b'\n').max(count(b'\r')) > MAX_LINES {
+            return Err("the file has too many lines: remove the empty ones, or split it".to_owned());
         }
-    }
 
-    fn new(mut text: String, binary_error: Option<String>) -> Self {
+        let mut text =
+            decode_table(file).map_err(|error| format!("{error} (\"CSV UTF-8\" in Excel), or as .xlsx"))?;
         let first_line = text.split('\n').next().unwrap_or_default();
         let declared = match first_line.trim_matches('"').as_bytes().split_at_checked(4) {
             Some((key, [delimiter, ..])) if key.eq_ignore_ascii_case(b"sep=") && delimiter.is_ascii() => {
@@ -63,7 +50,7 @@ impl DelimitedText {
             let end = text.len().min(first_line.len() + 1);
             text.replace_range(..end, "");
         }
-        DelimitedText { text, declared, binary_error }
+        Ok(DelimitedText { text, declared })
     }
 
     /// The delimiters to try, the likeliest first.
@@ -76,23 +63,6 @@ impl DelimitedText {
         let rows_before = u32::from(self.declared.is_some() && sink.counts_lines());
         read_rows(&self.text, delimiter, rows_before, sink)
     }
-}
-
-/// Refuses a file that would take too much memory to decode.
-fn check_decoding_limits(file: &[u8]) -> Result<(), String> {
-    let mut byte_counts = [0_usize; 256];
-    file.iter().for_each(|byte| byte_counts[usize::from(*byte)] += 1);
-
-    let lines = byte_counts[usize::from(b'\n')].max(byte_counts[usize::from(b'\r')]);
-    if lines > MAX_LINES {
-        return Err("the file has too many lines: remove the empty ones, or split it".to_owned());
-    }
-
-    let non_ascii: usize = byte_counts[128..].iter().sum();
-    if non_ascii > MAX_RECODED_BYTES && str::from_utf8(file).is_err() {
-        return Err("this is not text in UTF-8: save the file as CSV in UTF-8, or as .xlsx".to_owned());
-    }
-    Ok(())
 }
 
 fn read_rows(text: &str, delimiter: u8, rows_before: u32, sink: &mut dyn RowSink) -> Result<(), String> {

@@ -49,7 +49,7 @@ impl Recording {
         Recording { objects: Arc::new(objects), pages: Arc::default() }
     }
 
-    /// Reads a file in any encoding and with any line ends. The bytes of a text value are kept as they are, so
+    /// Reads a file with any line ends, also one in UTF-16 with a byte order mark. The bytes of a text value are kept as they are, so
     /// that they are decoded like those of a live device.
     ///
     /// # Errors

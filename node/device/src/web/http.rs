@@ -34,6 +34,7 @@ pub(super) use repeat::is_busy;
 pub use tls::Fingerprint;
 
 use super::{RequestLog, RequestPacer};
+pub use charset::decode as decode_page;
 use client::classify_error;
 use digest::AuthChallenge;
 use repeat::Unanswered;

@@ -190,10 +190,7 @@ impl PrinterList {
 
         let text = DelimitedText::decode(file)?;
         text.read(choose_delimiter(&text), &mut reader)?;
-        match text.binary_error {
-            Some(error) if reader.roles.is_empty() => Err(error),
-            _ => reader.finish(),
-        }
+        reader.finish()
     }
 }
 

@@ -7,7 +7,7 @@ const HEAD_BYTES: usize = 1024;
 
 /// Decodes a body with the charset of the header, or else the one that the page declares. Without either, it uses
 /// UTF-8 if the body is valid UTF-8, and otherwise Windows-1252, which is how browsers treat Latin-1.
-pub(super) fn decode(bytes: &[u8], content_type: Option<&str>) -> String {
+pub fn decode(bytes: &[u8], content_type: Option<&str>) -> String {
     let declared = content_type.and_then(charset).or_else(|| declared_in_page(bytes));
     match (declared, std::str::from_utf8(bytes)) {
         (Some(encoding), _) if encoding != encoding_rs::UTF_8 => encoding.decode(bytes).0.into_owned(),
