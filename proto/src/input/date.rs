@@ -8,20 +8,10 @@ use super::text::plain;
 use super::week::parse_time_of_day;
 use crate::id::Millis;
 
-const MONTH_NAMES: [&str; 12] = [
-    "january",
-    "february",
-    "march",
-    "april",
-    "may",
-    "june",
-    "july",
-    "august",
-    "september",
-    "october",
-    "november",
-    "december",
-];
+/// The forms of a day that leave no doubt about the order, with the parts joined by dashes.
+const DAY_FORMATS: [&str; 5] = ["%Y-%m-%d", "%Y%m%d", "%d-%b-%Y", "%b-%d-%Y", "%Y-%b-%d"];
+/// The forms of a month, with its first day appended.
+const MONTH_FORMATS: [&str; 4] = ["%Y-%m-%d", "%m-%Y-%d", "%b-%Y-%d", "%Y-%b-%d"];
 
 /// A point in time as it was typed. All but an instant depend on a time zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,55 +120,44 @@ enum DateProblem {
 
 /// Parses a day or a month from lower-case text.
 fn parse_calendar_date(text: &str) -> Result<DateInput, DateProblem> {
-    let mut parts: Vec<&str> =
-        text.split([' ', '-', '/', '.', ',']).filter(|part| !part.is_empty()).collect();
-
-    // A month name is taken out of the parts and converted to its number.
-    let month_of = |part: &str| MONTH_NAMES.iter().position(|name| part.len() >= 3 && name.starts_with(part));
-    let named = parts.iter().enumerate().find_map(|(at, part)| Some((at, (month_of(part)? + 1).to_string())));
-    if let Some((at, _)) = &named {
-        parts.remove(*at);
-    }
-    let named_month = named.as_ref().map(|(_, month)| month.as_str());
-
-    let (year, month, day) = match (named_month, &parts[..]) {
-        (None, ["today"]) => return Ok(DateInput::DaysAgo(0)),
-        (None, ["yesterday"]) => return Ok(DateInput::DaysAgo(1)),
-        (Some(month), &[year]) => (year, month, None),
-        (Some(month), &[year, day] | &[day, year]) if is_year(year) => (year, month, Some(day)),
-        (None, &[digits]) if digits.len() == 8 && digits.is_ascii() => {
-            (&digits[..4], &digits[4..6], Some(&digits[6..]))
-        }
-        (None, &[year, month] | &[month, year]) if is_year(year) => (year, month, None),
-        (None, &[year, month, day]) if is_year(year) => (year, month, Some(day)),
-        (None, &[first, second, year]) if is_year(year) => {
-            match (first.parse::<u8>(), second.parse::<u8>()) {
-                // Where dots are used, the day comes first.
-                (Ok(a), Ok(b)) if text.contains('.') || a > 12 || a == b => (year, second, Some(first)),
-                (Ok(_), Ok(13..)) => (year, first, Some(second)),
-                (Ok(_), Ok(_)) => return Err(DateProblem::Order),
-                _ => return Err(DateProblem::Form),
-            }
-        }
-        _ => return Err(DateProblem::Form),
-    };
-
-    let date = build_date(year, month, day.unwrap_or("1")).ok_or(DateProblem::Form)?;
-    Ok(if day.is_some() { DateInput::Local(date.into()) } else { DateInput::Month(date) })
-}
-
-fn is_year(part: &str) -> bool {
-    part.len() == 4 && part.bytes().all(|byte| byte.is_ascii_digit())
-}
-
-/// Builds a date from its parts. The day may be an ordinal, such as `18th`.
-fn build_date(year: &str, month: &str, day: &str) -> Option<Date> {
-    if !is_year(year) {
-        return None;
+    match text {
+        "today" => return Ok(DateInput::DaysAgo(0)),
+        "yesterday" => return Ok(DateInput::DaysAgo(1)),
+        _ => {}
     }
 
-    let day = ["st", "nd", "rd", "th"].iter().find_map(|suffix| day.strip_suffix(suffix)).unwrap_or(day);
-    Date::new(year.parse().ok()?, month.parse().ok()?, day.parse().ok()?).ok()
+    let parts: Vec<&str> =
+        text.split([' ', '-', '/', '.', ',']).filter(|part| !part.is_empty()).map(short_part).collect();
+    // `%Y` would also take the `26` of `1.2.26`.
+    if !parts.iter().any(|part| part.len() == 4 || (part.len() == 8 && parts.len() == 1)) {
+        return Err(DateProblem::Form);
+    }
+
+    let joined = parts.join("-");
+    let first_day = format!("{joined}-1");
+    if let Some(month) = MONTH_FORMATS.iter().find_map(|format| Date::strptime(format, &first_day).ok()) {
+        return Ok(DateInput::Month(month));
+    }
+
+    let parse = |format: &str| Date::strptime(format, &joined).ok();
+    let day_first = parse("%d-%m-%Y");
+    // Where dots are used, the day comes first.
+    let month_first = parse("%m-%d-%Y").filter(|_| !text.contains('.'));
+    if day_first.zip(month_first).is_some_and(|(one, other)| one != other) {
+        return Err(DateProblem::Order);
+    }
+
+    let day = day_first.or(month_first).or_else(|| DAY_FORMATS.into_iter().find_map(parse));
+    day.map(|day| DateInput::Local(day.into())).ok_or(DateProblem::Form)
+}
+
+/// A month's name as its first three letters, and an ordinal such as `18th` as its number.
+fn short_part(part: &str) -> &str {
+    if part.starts_with(|c: char| c.is_ascii_digit()) {
+        ["st", "nd", "rd", "th"].iter().find_map(|suffix| part.strip_suffix(suffix)).unwrap_or(part)
+    } else {
+        part.get(..3).unwrap_or(part)
+    }
 }
 
 #[cfg(test)]
@@ -197,7 +176,15 @@ mod tests {
             ),
             (
                 "2026-12-17T23:00:00.000Z",
-                &["2026/12/18", "12/18/2026", "18/12/2026", "December 18th, 2026", "yesterday"],
+                &[
+                    "2026/12/18",
+                    "12/18/2026",
+                    "18/12/2026",
+                    "December 18th, 2026",
+                    "18 Dec 2026",
+                    "2026 Dec 18",
+                    "yesterday",
+                ],
             ),
             ("2026-12-18T07:00:00.000Z", &["2026-12-18 08:00", "2026-12-18T08:00:00", "18-Dec-2026 8:00 AM"]),
             (
@@ -225,6 +212,10 @@ mod tests {
             "2026-02-30",
             "1.2.26",
             "Dec 18",
+            "12.18.2026",
+            "202612",
+            "2026121",
+            "18/12/26",
             "2026-12-18 08:00 CET",
             "2026-12 08:00",
             "äöüä",
