@@ -1,90 +1,41 @@
-//! HTTP digest (RFC 7616, MD5 and SHA-256) and basic (RFC 7617) authentication.
+//! HTTP digest (RFC 7616) and basic (RFC 7617) authentication.
 //!
 //! Builds the Authorization header from the challenge of a 401 response. Passwords are never logged or
 //! stored.
 
-use md5::{Digest as _, Md5};
+use http_auth::digest::{Algorithm, DigestClient, Qop};
+use http_auth::{ChallengeRef, ParamValue, PasswordParams};
 use reqwest::header::{HeaderMap, WWW_AUTHENTICATE};
-use sha2::Sha256;
+
+/// The algorithms in the only letter case that `http_auth` accepts.
+const ALGORITHMS: [&str; 4] = ["MD5", "MD5-sess", "SHA-256", "SHA-256-sess"];
 
 /// A challenge of a supported kind.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) enum AuthChallenge {
     Basic,
-    Digest(DigestChallenge),
-}
-
-/// A digest challenge, and the number of requests that have answered it.
-#[derive(Clone, Debug, Default)]
-pub(super) struct DigestChallenge {
-    realm: String,
-    nonce: String,
-    opaque: Option<String>,
-    algorithm: Algorithm,
-    /// The algorithm is a `-sess` variant.
-    session: bool,
-    /// `qop=auth` was offered. Without it, the response has the older form of RFC 2069.
-    auth: bool,
-    stale: bool,
-    count: u32,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Algorithm {
-    #[default]
-    Md5,
-    Sha256,
-}
-
-impl Algorithm {
-    fn name(self, session: bool) -> &'static str {
-        match (self, session) {
-            (Algorithm::Md5, false) => "MD5",
-            (Algorithm::Md5, true) => "MD5-sess",
-            (Algorithm::Sha256, false) => "SHA-256",
-            (Algorithm::Sha256, true) => "SHA-256-sess",
-        }
-    }
-
-    fn hash(self, text: &str) -> String {
-        match self {
-            Algorithm::Md5 => data_encoding::HEXLOWER.encode(&Md5::digest(text)),
-            Algorithm::Sha256 => data_encoding::HEXLOWER.encode(&Sha256::digest(text)),
-        }
-    }
+    Digest(DigestClient),
 }
 
 /// The strongest supported challenge of a response.
 pub(super) fn challenge(headers: &HeaderMap) -> Option<AuthChallenge> {
     let texts = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
-    let offers: Vec<Offer> = texts.flat_map(parse_offers).collect();
+    let offers: Vec<ChallengeRef<'_>> = texts.flat_map(parse_offers).collect();
 
-    let digests = offers.iter().filter(|offer| offer.scheme == "digest").filter_map(parse_digest);
-    if let Some(strongest) = digests.max_by_key(|digest| digest.algorithm) {
+    // `auth-int` alone is not supported.
+    let digests = offers.iter().filter_map(|offer| DigestClient::try_from(offer).ok());
+    let digests = digests.filter(|digest| digest.qop() & Qop::Auth);
+    if let Some(strongest) = digests.max_by_key(|digest| digest.algorithm() != Algorithm::Md5) {
         return Some(AuthChallenge::Digest(strongest));
     }
 
-    offers.iter().any(|offer| offer.scheme == "basic").then_some(AuthChallenge::Basic)
-}
-
-/// An authentication scheme that a server offers. The scheme and the field names are in lower case.
-struct Offer {
-    scheme: String,
-    fields: Vec<(String, String)>,
-}
-
-impl Offer {
-    fn new(scheme: &str) -> Offer {
-        Offer { scheme: scheme.to_ascii_lowercase(), fields: Vec::new() }
-    }
-
-    fn field(&self, name: &str) -> Option<&str> {
-        self.fields.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
-    }
+    offers.iter().any(|offer| offer.scheme.eq_ignore_ascii_case("basic")).then_some(AuthChallenge::Basic)
 }
 
 /// Parses a `WWW-Authenticate` header, which may offer several schemes (RFC 9110 section 11.6.1).
-fn parse_offers(text: &str) -> Vec<Offer> {
+///
+/// The parser of `http_auth` refuses a whole header for one value that lacks its quotes, which browsers accept.
+fn parse_offers(text: &str) -> Vec<ChallengeRef<'_>> {
     let mut offers = Vec::new();
     for part in split_at_commas(text) {
         let (head, value) = match part.split_once('=') {
@@ -94,21 +45,25 @@ fn parse_offers(text: &str) -> Vec<Offer> {
         let mut words = head.split_whitespace();
         let first = words.next().unwrap_or_default();
         let Some(value) = value else {
-            offers.push(Offer::new(first));
+            offers.push(ChallengeRef::new(first));
             continue;
         };
 
         let name = match words.next() {
             // `Digest realm="x"` starts a scheme and has its first field.
             Some(second) => {
-                offers.push(Offer::new(first));
+                offers.push(ChallengeRef::new(first));
                 second
             }
             None => first,
         };
-        let value = value.trim().trim_matches('"').replace("\\\"", "\"");
-        if let Some(offer) = offers.last_mut() {
-            offer.fields.push((name.to_ascii_lowercase(), value));
+        let value = value.trim().trim_matches('"');
+        let value = ALGORITHMS
+            .into_iter()
+            .find(|known| name.eq_ignore_ascii_case("algorithm") && known.eq_ignore_ascii_case(value))
+            .unwrap_or(value);
+        if let Some((offer, value)) = offers.last_mut().zip(ParamValue::try_from_escaped(value).ok()) {
+            offer.params.push((name, value));
         }
     }
     offers
@@ -124,41 +79,13 @@ fn split_at_commas(text: &str) -> Vec<&str> {
     split.map(str::trim).filter(|part| !part.is_empty()).collect()
 }
 
-fn parse_digest(offer: &Offer) -> Option<DigestChallenge> {
-    let full_name = offer.field("algorithm").unwrap_or("MD5").to_ascii_lowercase();
-    let session = full_name.ends_with("-sess");
-    let algorithm = match full_name.strip_suffix("-sess").unwrap_or(full_name.as_str()) {
-        "md5" => Algorithm::Md5,
-        "sha-256" => Algorithm::Sha256,
-        _ => return None,
-    };
-
-    let qop = offer.field("qop");
-    let auth = qop.is_some_and(|qop| qop.split(',').any(|word| word.trim().eq_ignore_ascii_case("auth")));
-    // Only auth-int is offered, which is not supported.
-    if qop.is_some() && !auth {
-        return None;
-    }
-
-    Some(DigestChallenge {
-        realm: offer.field("realm")?.to_owned(),
-        nonce: offer.field("nonce")?.to_owned(),
-        opaque: offer.field("opaque").map(str::to_owned),
-        algorithm,
-        session,
-        auth,
-        stale: offer.field("stale").is_some_and(|stale| stale.eq_ignore_ascii_case("true")),
-        count: 0,
-    })
-}
-
 impl AuthChallenge {
     /// True if the login was right and only the nonce had expired.
     pub(super) fn is_stale(&self) -> bool {
-        matches!(self, AuthChallenge::Digest(digest) if digest.stale)
+        matches!(self, AuthChallenge::Digest(digest) if digest.stale())
     }
 
-    /// The `Authorization` header of one request. Returns `None` if the system's random number generator fails.
+    /// The `Authorization` header of one request. Returns `None` if a header cannot hold the `uri`.
     pub(super) fn answer(&mut self, user: &str, password: &str, method: &str, uri: &str) -> Option<String> {
         match self {
             AuthChallenge::Basic => {
@@ -166,47 +93,19 @@ impl AuthChallenge {
                 Some(format!("Basic {pair}"))
             }
             AuthChallenge::Digest(digest) => {
-                let mut bytes = [0; 16];
-                getrandom::fill(&mut bytes).ok()?;
-                digest.count += 1;
-                let cnonce = data_encoding::HEXLOWER.encode(&bytes);
-                Some(digest.answer(user, password, method, uri, &cnonce))
+                let login = PasswordParams { username: user, password, uri, method, body: None };
+                digest.respond(&login).ok().map(|header| with_plain_user(header, user))
             }
         }
     }
 }
 
-impl DigestChallenge {
-    /// RFC 7616 section 3.4.
-    fn answer(&self, user: &str, password: &str, method: &str, uri: &str, cnonce: &str) -> String {
-        let hash = |text: String| self.algorithm.hash(&text);
-        let DigestChallenge { realm, nonce, .. } = self;
-
-        let mut a1 = hash(format!("{user}:{realm}:{password}"));
-        if self.session {
-            a1 = hash(format!("{a1}:{nonce}:{cnonce}"));
-        }
-        let a2 = hash(format!("{method}:{uri}"));
-        let count = format!("{:08x}", self.count);
-        let response = match self.auth {
-            true => hash(format!("{a1}:{nonce}:{count}:{cnonce}:auth:{a2}")),
-            false => hash(format!("{a1}:{nonce}:{a2}")),
-        };
-
-        let quote = |text: &str| text.replace('"', "\\\"");
-        let mut header = format!(
-            "Digest username=\"{}\", realm=\"{}\", nonce=\"{nonce}\", uri=\"{uri}\", response=\"{response}\", algorithm={}",
-            quote(user),
-            quote(realm),
-            self.algorithm.name(self.session),
-        );
-        if self.auth {
-            header += &format!(", qop=auth, nc={count}, cnonce=\"{cnonce}\"");
-        }
-        if let Some(opaque) = &self.opaque {
-            header += &format!(", opaque=\"{opaque}\"");
-        }
-        header
+/// Sends a user name that is not ASCII as it is, like browsers. `http_auth` encodes it as `username*`, which servers
+/// from before RFC 7616 do not know.
+fn with_plain_user(header: String, user: &str) -> String {
+    match header.strip_prefix("Digest username*=").and_then(|rest| rest.split_once(", ")) {
+        Some((_, rest)) => format!("Digest username=\"{}\", {rest}", user.replace('"', "\\\"")),
+        None => header,
     }
 }
 
@@ -237,17 +136,35 @@ mod tests {
             let Some(AuthChallenge::Digest(mut digest)) = challenge(&headers(offer)) else {
                 panic!("no digest")
             };
-            digest.count = 1;
-            let header = digest.answer("Mufasa", "Circle of Life", "GET", "/dir/index.html", cnonce);
+            let login = PasswordParams {
+                username: "Mufasa",
+                password: "Circle of Life",
+                uri: "/dir/index.html",
+                method: "GET",
+                body: None,
+            };
+            let header = digest.respond_with_testing_cnonce(&login, cnonce).unwrap();
             assert!(header.contains(&format!("response=\"{response}\"")), "{header}");
         }
+    }
+
+    #[test]
+    fn challenge_with_unquoted_values_or_a_lower_case_algorithm_is_answered() {
+        let mut digest =
+            challenge(&headers(&["digest realm=My Printer, nonce=a/b==, algorithm=md5"])).unwrap();
+        let header = digest.answer("ann", "secret", "GET", "/").unwrap();
+        assert!(header.contains(r#"realm="My Printer""#) && header.contains(r#"nonce="a/b==""#), "{header}");
+
+        assert!(matches!(challenge(&headers(&["Negotiate a==, Basic"])), Some(AuthChallenge::Basic)));
     }
 
     #[test]
     fn strongest_supported_http_authentication_challenge_is_chosen() {
         let both = headers(&["Basic realm=\"a, b\", Digest realm=\"c\", nonce=\"n\", stale=TRUE"]);
         let chosen = challenge(&both).unwrap();
-        assert!(matches!(&chosen, AuthChallenge::Digest(digest) if digest.realm == "c") && chosen.is_stale());
+        assert!(
+            matches!(&chosen, AuthChallenge::Digest(digest) if digest.realm() == "c") && chosen.is_stale()
+        );
 
         assert!(matches!(challenge(&headers(&["Basic realm=x"])), Some(AuthChallenge::Basic)));
         assert!(challenge(&headers(&["Negotiate"])).is_none());
