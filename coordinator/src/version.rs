@@ -1,12 +1,18 @@
 //! The cluster versions of the releases. `raft::upgrade` raises the committed one.
 
-/// The oldest version that a cluster may have: that of the first release.
+/// The oldest version whose data opens: that of the first release.
 ///
 /// A feature of a later version gets a constant here, and the code that proposes or applies it compares the committed
 /// version with that constant. Settings validation does the same for each new key, because a node that cannot read the
-/// settings keeps the previous ones, and would contact addresses that only the new ones exclude. `Upgrade` fills in
+/// settings keeps the previous ones, and would contact addresses that only the new ones exclude. `migrate` fills in
 /// the row fields that the version adds, because an upgrade does not reapply the settings.
 pub const MIN_CLUSTER_VERSION: u32 = 8;
+
+/// The oldest version at which a cluster works: that of the previous release. Outside `apply`, no code asks for this or an
+/// earlier one.
+pub const MIN_WORKING_VERSION: u32 = VERSION_17;
+/// The release of [`MIN_WORKING_VERSION`].
+pub const MIN_WORKING_RELEASE: &str = "0.10.0";
 
 /// Release 0.2.0. Adds meters and alert fields for `large_mono` and `large_color`, a device's `web_problem`, the
 /// identity rules for print controllers, discovery without SNMP, and sweeps in two passes.

@@ -10,8 +10,8 @@ fail() { echo "manifest.sh: $*" >&2; exit 1; }
 
 [[ $# == [45] && -n ${RELEASE_KEY:-} ]] || { echo "usage: RELEASE_KEY=FILE $0 VERSION PLATFORM OUT PROGRAM [INSTALLER]" >&2; exit 2; }
 version=$1 platform=$2 out=$3 program=$4 installer=${5:-}
-# 0.3.0 is the first release with an updater.
-days=${RELEASE_DAYS:-365} oldest=${RELEASE_UPGRADES_FROM:-0.3.0}
+# A cluster upgrades node by node only from the previous release.
+days=${RELEASE_DAYS:-365} oldest=${RELEASE_UPGRADES_FROM:-0.10.0}
 [[ $days =~ ^[1-9][0-9]{0,3}$ ]] || fail "RELEASE_DAYS must be a number from 1 to 9999"
 for text in "$version" "$oldest"; do
     [[ $text =~ ^[0-9]+\.[0-9]+\.[0-9]+([-+][-+.0-9A-Za-z]+)?$ ]] || fail "the version $text is not of the form X.Y.Z"

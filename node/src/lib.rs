@@ -203,8 +203,10 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     tasks.spawn("outage alert", alerts::run_no_leader_alert(cluster.clone(), data_dir.clone(), stop.clone()));
     tasks.spawn("dns", cluster.clone().prefetch_host_names(stop.clone()));
     let packets = collector::PacketReporter::new(cluster.clone(), snmp.clone());
-    tasks.spawn("packets", packets.run(stop_collecting.clone(), stop.clone()));
-    tasks.spawn("hints", hints::run(cluster.clone(), snmp.clone(), stop.clone()));
+    let packets = packets.run(stop_collecting.clone(), stop.clone());
+    tasks.spawn("packets", after_upgrade(cluster.clone(), stop.clone(), packets));
+    let hints = hints::run(cluster.clone(), snmp.clone(), stop.clone());
+    tasks.spawn("hints", after_upgrade(cluster.clone(), stop.clone(), hints));
     tasks.spawn("proposer", proposer.run(stop.clone()));
     tasks.spawn("console", console::serve(Arc::clone(&console_state), console_address, console_socket));
     tasks.spawn("control", console::serve_control(console_state, data_dir.clone()));
@@ -297,8 +299,10 @@ fn spawn_collection_tasks(
     tasks.spawn("diagnoses", after_catch_up(cluster.clone(), stop.clone(), diagnoses));
     let capabilities = collector::publish_capabilities(cluster.clone(), stop.clone());
     tasks.spawn("capabilities", after_catch_up(cluster.clone(), stop.clone(), capabilities));
-    tasks.spawn("local", LocalPrinters::new(cluster.clone(), reporter).run(stop.clone()));
-    tasks.spawn("scripts", ProfileSync::new(cluster.clone(), scripts).run(stop.clone()));
+    let local = LocalPrinters::new(cluster.clone(), reporter).run(stop.clone());
+    tasks.spawn("local", after_upgrade(cluster.clone(), stop.clone(), local));
+    let profiles = ProfileSync::new(cluster.clone(), scripts).run(stop.clone());
+    tasks.spawn("scripts", after_upgrade(cluster.clone(), stop.clone(), profiles));
     let reachability = ReachMonitor::new(Arc::new(cluster.clone()), snmp).run(stop.clone());
     tasks.spawn("reachability", after_catch_up(cluster, stop.clone(), reachability));
 }
@@ -321,8 +325,18 @@ async fn after_catch_up(
     stop: CancellationToken,
     task: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
-    // If `stop` ends the wait, the task still runs, and sees the cancellation itself.
     stop.run_until_cancelled(cluster.wait_caught_up()).await;
+    after_upgrade(cluster, stop, task).await
+}
+
+/// Delays a task until the cluster's version allows work. The leader's tasks need no delay, because they wait for its claim.
+async fn after_upgrade(
+    cluster: Cluster,
+    stop: CancellationToken,
+    task: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
+    // If `stop` ends the wait, the task still runs, and sees the cancellation itself.
+    stop.run_until_cancelled(cluster.wait_upgraded()).await;
     task.await
 }
 

@@ -17,6 +17,7 @@ use super::{HealthView, NodeHealth};
 use crate::backoff::doubled_ms;
 use crate::raft::deadlines::NO_PATH_AFTER_MS;
 use crate::raft::membership::{MAX_CAUGHT_UP_LAG, is_fit_to_lead};
+use crate::raft::upgrade;
 use crate::settings::UpstreamMode;
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS, MAX_BATCH_INTERVAL_MS};
 use crate::store::upstream_state::UpstreamState;
@@ -223,7 +224,8 @@ impl NodeHealth {
             watch.other_retry = RetryTimer::default();
         }
 
-        let is_stuck = view.leader == Some(view.me) && !view.has_claim;
+        // No leader has a claim before a required upgrade.
+        let is_stuck = view.leader == Some(view.me) && !view.has_claim && !upgrade::is_required(&view.meta);
         let stuck_ms = watch.without_claim.track(is_stuck.then_some(view.term), now);
 
         let heard_voters = view.voters.iter().filter(|voter| view.lags.contains_key(voter)).count();

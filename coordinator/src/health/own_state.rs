@@ -11,6 +11,7 @@ use crate::raft::deadlines::{LEASE_MS, PULL_AFTER_MS, RENEW_EVERY_MS};
 use crate::raft::membership::{MemberView, VoterLinks};
 use crate::raft::readiness::{NotReady, OwnState, QuorumView};
 use crate::raft::timing::max_silence_ms;
+use crate::raft::upgrade;
 use crate::store::rows;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -142,6 +143,11 @@ impl NodeHealth {
         is_lone_founder: bool,
         now: Millis,
     ) -> Result<(), NotReady> {
+        // A node that replays a long log passes through old versions too.
+        let is_replaying = view.leader.is_some() && self.is_catching_up(now);
+        if upgrade::is_required(&view.meta) && !is_replaying {
+            return Err(NotReady::AwaitsUpgrade);
+        }
         if view.leader.is_some() && self.own_backlog(now).is_some() {
             return Err(NotReady::CatchingUp);
         }

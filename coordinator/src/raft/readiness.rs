@@ -42,6 +42,8 @@ pub struct OwnState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotReady {
     NoQuorum,
+    /// The cluster's version is too old for any work (`upgrade::is_required`).
+    AwaitsUpgrade,
     /// It is a learner that has only just started.
     Starting,
     CatchingUp,
@@ -56,6 +58,7 @@ impl fmt::Display for NotReady {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             NotReady::NoQuorum => "no quorum",
+            NotReady::AwaitsUpgrade => "waiting until all nodes run this release",
             NotReady::Starting => "starting",
             NotReady::CatchingUp => "catching up",
             NotReady::LoneFounder => "waiting for the other peers to join",

@@ -7,14 +7,56 @@
 //! the committed version says that every member knows it. A program that is too old for the cluster is
 //! refused when it joins or starts. Clusters from before the first release ([`MIN_CLUSTER_VERSION`]) are
 //! refused, so `apply` has no older rules.
+//!
+//! Invariant: below [`MIN_WORKING_VERSION`], a node runs only Raft. It searches, reads and uploads nothing until the `Upgrade`
+//! entry. So only `apply` needs the rules of earlier versions, for the entries that a stored log still has.
 
+use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{Member, Meta, Upgrade};
 
 use crate::store::outcome::{audit, refuse};
 use crate::store::tables::{Overlay, TableError};
 use crate::store::{rows, settings_text};
-use crate::version::MIN_CLUSTER_VERSION;
+use crate::version::{MIN_CLUSTER_VERSION, MIN_WORKING_RELEASE, MIN_WORKING_VERSION};
+
+/// Whether the cluster does no work until its version rises. A node that has just joined knows no version yet.
+pub fn is_required(meta: &Meta) -> bool {
+    meta.cluster_version < MIN_WORKING_VERSION && !meta.cluster_id.is_empty()
+}
+
+/// Whether a node may propose this command while an upgrade [`is_required`].
+pub fn is_allowed_before(command: &Kind) -> bool {
+    matches!(
+        command,
+        Kind::UpdateMember(_)
+            | Kind::RemoveMember(_)
+            | Kind::SelfUpdate(_)
+            | Kind::Recover(_)
+            | Kind::Upgrade(_)
+    )
+}
+
+/// Whether a required upgrade waits for this member, which has not announced a later release.
+pub fn awaits(member: &Member) -> bool {
+    member.cluster_version < MIN_WORKING_VERSION
+}
+
+/// What a required upgrade waits for and what the operator must do, as node `me` sees it.
+pub fn describe_wait(members: &[Member], me: u64) -> String {
+    // Without a quorum, this node cannot announce its own release.
+    let awaited = members.iter().filter(|member| member.id != me && awaits(member));
+    let names: Vec<&str> = awaited.map(|member| member.name.as_str()).collect();
+    if names.is_empty() {
+        return "the cluster upgrades its data".to_owned();
+    }
+
+    format!(
+        "waiting for {}: a cluster from before release {MIN_WORKING_RELEASE} does no work until all its nodes run this \
+         release. Start it on each, or remove a lost node with `quire remove NAME`",
+        names.join(", ")
+    )
+}
 
 /// The latest version that all members know, if that is later than the cluster's.
 pub fn next_version(meta: &Meta, members: &[Member]) -> Option<u32> {
@@ -99,6 +141,23 @@ mod tests {
             None
         );
         assert_eq!(next_version(&meta_at(MIN_CLUSTER_VERSION), &[]), None);
+    }
+
+    #[test]
+    fn cluster_from_before_the_previous_release_waits_for_its_other_old_members() {
+        assert!(is_required(&meta_at(MIN_WORKING_VERSION - 1)));
+        assert!(!is_required(&meta_at(MIN_WORKING_VERSION)) && !is_required(&Meta::default()));
+
+        let versions = [MIN_CLUSTER_VERSION, MIN_WORKING_VERSION, MIN_WORKING_VERSION - 1];
+        let members = versions
+            .into_iter()
+            .zip(1..)
+            .map(|(cluster_version, id)| Member { id, ..member(&format!("n{id}"), cluster_version) });
+        let members: Vec<Member> = members.collect();
+
+        assert!(describe_wait(&members, 2).starts_with("waiting for n1, n3: "));
+        assert!(describe_wait(&members, 1).starts_with("waiting for n3: "));
+        assert_eq!(describe_wait(&members[..2], 1), "the cluster upgrades its data");
     }
 
     #[test]

@@ -75,6 +75,7 @@ use bytes::Bytes;
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, RaftError};
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
+use quire_coordinator::raft::upgrade;
 use quire_coordinator::raft::{history, rotation};
 use quire_coordinator::store::rows;
 use quire_proto::cluster::GreetingNode;
@@ -351,8 +352,26 @@ impl Cluster {
     /// Whether a member is alive, as far as this node knows. This node always is. Another member is alive if the
     /// leader's last claim renewal lists it and there is a quorum. Without a quorum, the leader cannot renew that list.
     pub fn is_alive(&self, meta: &Meta, member: NodeId) -> bool {
-        let is_in_last_renewal = || rows::node_liveness(meta, member.0).is_some();
-        member == self.me().id || (self.watch_status().borrow().quorum && is_in_last_renewal())
+        member == self.me().id || (self.watch_status().borrow().quorum && self.was_heard(meta, member))
+    }
+
+    /// Whether the last renewal of the claim lists this member. There are no renewals before a required upgrade, so a member
+    /// then counts once it has announced its new release.
+    pub fn was_heard(&self, meta: &Meta, member: NodeId) -> bool {
+        if !upgrade::is_required(meta) {
+            return rows::node_liveness(meta, member.0).is_some();
+        }
+        rows::member(&self.view(), member).is_ok_and(|row| row.is_some_and(|row| !upgrade::awaits(&row)))
+    }
+
+    /// What the cluster waits for, if its version is too old for any work.
+    pub fn upgrade_wait(&self) -> Option<String> {
+        self.proposer().upgrade_wait()
+    }
+
+    /// Waits until the cluster's version allows work.
+    pub async fn wait_upgraded(&self) {
+        self.proposer().wait_upgraded().await;
     }
 
     /// A consistent view of this node's tables.

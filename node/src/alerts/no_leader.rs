@@ -127,7 +127,7 @@ impl NoLeaderAlert {
                     "no working leader: nothing is uploaded; start the nodes that are \
                      down, and run `quire doctor`"
                 );
-                let waiting = waiting.map(|problem| problem.what);
+                let waiting = waiting.map(|problem| problem.what).or_else(|| self.cluster.upgrade_wait());
                 self.outage = Some(Outage { raised_at_ms: now.0, waiting, ..Outage::default() });
             }
             _ => {}

@@ -211,7 +211,7 @@ pub(super) async fn remove(state: &ConsoleState, name: &str, by: &str) -> Result
     if live_members.len() == 1 {
         return Err(bad_request("the last node cannot be removed: to end the cluster, stop this node"));
     }
-    live_members.retain(|member| rows::node_liveness(&meta, member.id).is_some());
+    live_members.retain(|member| state.cluster.was_heard(&meta, NodeId(member.id)));
     let alive = live_members.iter().map(|member| NodeId(member.id)).collect();
     if !majority_without(id, &status.voters, &alive) {
         return Err(bad_request(explain_refused_removal(name, id, &status, &live_members)));

@@ -207,6 +207,12 @@ fn check_tables(
         restore_wait(cluster)
             .unwrap_or_else(|| quorum_advice(me, cluster.me().address.as_str(), &members, probes))
     }));
+    if let Some(wait) = cluster.upgrade_wait() {
+        // The other checks rest on the leader's last claim, which is from before the nodes stopped.
+        found.push(DoctorFinding::problem("version", "this cluster awaits its upgrade", wait));
+        return Ok(found);
+    }
+
     found.push(check_timing(cluster.timing().heartbeat.beat_ms(), cluster.timing().own_measurements()));
     if status.quorum {
         found.extend(check_liveness(&members, &meta.heard, me));

@@ -168,6 +168,9 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
 
         // Withdraws an expired claim before anything here waits for a commit.
         self.publish_claim();
+        if term.is_some() && upgrade::is_required(&self.host.read(rows::meta)?) {
+            return self.upgrade(&self.host.read(rows::members)?).await;
+        }
         self.renew_claim().await?;
 
         match self.publish_claim() {

@@ -7,12 +7,14 @@
 mod dealer;
 mod losses;
 mod search;
+mod upgrade_wait;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use quire_proto::CLUSTER_VERSION;
 use quire_test_support::{Need, Postgres, skip};
 use quire_tests::cluster::{COMMAND_TIMEOUT, Programs, TRANSITION_TIMEOUT};
 use quire_tests::lab::DirectLab;
@@ -214,7 +216,7 @@ fn settings_can_be_rolled_back_to_a_version_stored_by_an_earlier_release() -> Re
 
         let file = site.lab.scratch("other.toml").display().to_string();
         fs::write(&file, "[remote]\n")?;
-        wait("the cluster to be upgraded", TRANSITION_TIMEOUT, || quire(&["settings", "apply", &file]))?;
+        quire(&["settings", "apply", &file])?;
         quire(&["rotate", "key"])?;
         ensure!(site.rows("quire", "r1", &["settings", "history"])?[0] == before[0]);
 
@@ -451,6 +453,7 @@ impl FixtureSite {
         wait(&format!("{node} to have a quorum"), TRANSITION_TIMEOUT, || {
             let status = self.rows("quire", node, &["status"]).with_context(|| self.log(node))?;
             ensure!(status[0]["quorum"] == true && status[0]["unassigned"] == 0, "{}", status[0]);
+            ensure!(status[0]["cluster_version"] == CLUSTER_VERSION, "{}", status[0]);
             Ok(())
         })
     }

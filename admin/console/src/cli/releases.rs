@@ -79,7 +79,7 @@ pub(super) enum PublisherCommand {
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u16).range(1..=9999))]
         days: u16,
         /// The oldest version that may take the release
-        #[arg(long, value_name = "VERSION", default_value = "0.3.0")]
+        #[arg(long, value_name = "VERSION", default_value = "0.10.0")]
         upgrades_from: Version,
     },
 }

@@ -59,6 +59,9 @@ impl Cluster {
                 _ if readiness == before => {}
                 Ok(()) => tracing::info!("{} is ready", self.me().name),
                 Err(NotReady::Starting) => {}
+                Err(NotReady::AwaitsUpgrade) => {
+                    tracing::info!("{}", self.upgrade_wait().unwrap_or_default());
+                }
                 Err(why) => tracing::info!("{} is not ready: {why}", self.me().name),
             }
         }

@@ -6,6 +6,8 @@
 //!
 //! Slow disks lengthen every timeout here.
 //!
+//! While an upgrade is required (`raft::upgrade`), only the commands that lead to it are proposed.
+//!
 //! The leader stamps each command that it accepts with its time (`led_at_ms`), which bounds the times of
 //! all other nodes. If the other clocks show that its own is wrong, it stamps theirs.
 
@@ -16,6 +18,8 @@ use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use prost::Message;
+use quire_coordinator::raft::upgrade;
+use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt};
 use quire_proto::cluster::propose_reply;
 use quire_proto::id::{Millis, NodeId};
@@ -33,6 +37,7 @@ use crate::storage::db::NodeDb;
 pub const MAX_PROPOSAL_BYTES: usize = 4 << 20;
 /// Pause between attempts while there is no leader: a tenth of an election.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Redirects that are followed without a pause. During a leadership transfer two nodes name each other, and a
 /// command may be [`MAX_PROPOSAL_BYTES`] long.
@@ -46,6 +51,9 @@ pub enum ProposeError {
         "no quorum: a majority of the voters cannot be reached; check `quire status` and the links between nodes"
     )]
     NoQuorum,
+    /// The cluster's version is too old for this command, which was not accepted. The text says what to do.
+    #[error("{0}")]
+    AwaitsUpgrade(String),
     /// The command was sent, and may or may not be applied.
     #[error("no answer from the leader in time; the change may still take effect")]
     Timeout,
@@ -164,6 +172,12 @@ impl Proposer {
         kind: command::Kind,
         timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
+        if !upgrade::is_allowed_before(&kind) {
+            // Once all nodes are started, the upgrade takes only a moment.
+            let upgraded = tokio::time::timeout(timeout, self.wait_upgraded()).await;
+            upgraded.or_else(|_| self.check_upgraded())?;
+        }
+
         let id = dedup_id(&kind);
         let observation = single_observation(&kind);
         let command = match encode(kind, &id, clock::now()) {
@@ -197,7 +211,30 @@ impl Proposer {
         kind: command::Kind,
         timeout: Duration,
     ) -> Result<Outcome, ProposeError> {
+        if !upgrade::is_allowed_before(&kind) {
+            self.check_upgraded()?;
+        }
         self.propose_encoded(&encode(kind, job, self.cluster_time())?, timeout).await
+    }
+
+    /// What a required upgrade waits for, if there is one. Other code stops the node if its tables cannot be read.
+    pub(crate) fn upgrade_wait(&self) -> Option<String> {
+        let tables = self.store.view().ok()?;
+        if !upgrade::is_required(&rows::meta(&tables).ok()?) {
+            return None;
+        }
+        Some(upgrade::describe_wait(&rows::members(&tables).ok()?, self.me))
+    }
+
+    /// Waits until no upgrade is required.
+    pub(crate) async fn wait_upgraded(&self) {
+        while self.upgrade_wait().is_some() {
+            tokio::time::sleep(UPGRADE_POLL_INTERVAL).await;
+        }
+    }
+
+    fn check_upgraded(&self) -> Result<(), ProposeError> {
+        self.upgrade_wait().map_or(Ok(()), |wait| Err(ProposeError::AwaitsUpgrade(wait)))
     }
 
     fn cluster_time(&self) -> Millis {

@@ -1,7 +1,7 @@
 //! Tests with several nodes: joins, failover, leadership transfer, removal, changed addresses, snapshots and
 //! cluster versions.
 
-use quire_coordinator::version::MIN_CLUSTER_VERSION;
+use quire_coordinator::version::MIN_WORKING_VERSION;
 
 use super::rotation::{envelope, forged_identity, stolen_ca};
 use super::*;
@@ -464,10 +464,10 @@ async fn cluster_version_can_be_raised_once_all_members_support_it_and_then_bars
     let knows = |cluster_version| RaftTuning { cluster_version, ..RaftTuning::default() };
     let raise = |version| command::Kind::Upgrade(quire_proto::store::Upgrade { version });
     let dir = TempDir::new().unwrap();
-    let later = MIN_CLUSTER_VERSION + 1;
-    let one = init_tuned(&dir, "n1", knows(MIN_CLUSTER_VERSION)).await;
+    let later = MIN_WORKING_VERSION + 1;
+    let one = init_tuned(&dir, "n1", knows(MIN_WORKING_VERSION)).await;
     let two = join_tuned(&dir, "n2", &one, knows(later)).await;
-    assert_eq!(meta(&one).cluster_version, MIN_CLUSTER_VERSION);
+    assert_eq!(meta(&one).cluster_version, MIN_WORKING_VERSION);
 
     let refused = one.propose(raise(later), TIMEOUT).await.unwrap_err().to_string();
     assert!(refused.contains(&format!("node `n1` does not know cluster version {later}")), "{refused}");
@@ -487,7 +487,7 @@ async fn cluster_version_can_be_raised_once_all_members_support_it_and_then_bars
         start_options(dir.path(), "n3"),
         &one.me().address,
         &token,
-        knows(MIN_CLUSTER_VERSION),
+        knows(MIN_WORKING_VERSION),
     )
     .await;
     let late = late.err().expect("an older program joined").to_string();
@@ -496,22 +496,46 @@ async fn cluster_version_can_be_raised_once_all_members_support_it_and_then_bars
     one.shutdown().await;
     two.shutdown().await;
     let older =
-        crate::lifecycle::start::open(restart_options(dir.path(), "n1"), knows(MIN_CLUSTER_VERSION)).await;
+        crate::lifecycle::start::open(restart_options(dir.path(), "n1"), knows(MIN_WORKING_VERSION)).await;
     let older = older.err().expect("an older program started").to_string();
     let too_old = format!(
-        "this program knows cluster versions up to {MIN_CLUSTER_VERSION}, and the cluster is at {later}"
+        "this program knows cluster versions up to {MIN_WORKING_VERSION}, and the cluster is at {later}"
     );
     assert!(older.starts_with(&too_old), "{older}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_from_before_the_previous_release_commits_only_what_leads_to_its_upgrade() {
+    let dir = TempDir::new().unwrap();
+    let tuning = RaftTuning { cluster_version: MIN_WORKING_VERSION - 1, ..RaftTuning::default() };
+    init_tuned(&dir, "n1", tuning).await.shutdown().await;
+    let reopened = crate::lifecycle::start::open(restart_options(dir.path(), "n1"), RaftTuning::default());
+    let one = Cluster::from_running(reopened.await.unwrap());
+
+    let version = quire_proto::CLUSTER_VERSION;
+    wait_until("n1 to say what it knows", || members(&one)[0].cluster_version == version).await;
+    let forwarded = one.propose(set_mode("service"), Duration::from_millis(50)).await;
+    let own = one.propose_as_leader(set_mode("service"), TIMEOUT).await;
+    for refused in [forwarded, own] {
+        assert!(matches!(refused, Err(ProposeError::AwaitsUpgrade(_))), "{refused:?}");
+    }
+
+    // A proposal that is made just before the upgrade waits for it.
+    let upgrade = command::Kind::Upgrade(quire_proto::store::Upgrade { version });
+    let (early, upgraded) =
+        tokio::join!(one.propose(set_mode("service"), TIMEOUT), one.propose(upgrade, TIMEOUT));
+    assert!(early.unwrap().index > upgraded.unwrap().index);
+    one.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_stops_before_applying_an_unknown_cluster_version() {
     let knows = |cluster_version| RaftTuning { cluster_version, ..RaftTuning::default() };
     let dir = TempDir::new().unwrap();
-    let one = init_tuned(&dir, "n1", knows(MIN_CLUSTER_VERSION)).await;
+    let one = init_tuned(&dir, "n1", knows(MIN_WORKING_VERSION)).await;
 
     // As if a later release had run here, and its tables were behind its log.
-    let later = MIN_CLUSTER_VERSION + 1;
+    let later = MIN_WORKING_VERSION + 1;
     let update =
         quire_proto::store::UpdateMember { id: 1, cluster_version: Some(later), ..Default::default() };
     one.propose(command::Kind::UpdateMember(update), TIMEOUT).await.unwrap();
@@ -524,7 +548,7 @@ async fn node_stops_before_applying_an_unknown_cluster_version() {
     let status = wait_for_status(&one, "stop", |now| now.failed.is_some()).await;
     let why = status.failed.unwrap_or_default();
     let too_old =
-        format!("up to {MIN_CLUSTER_VERSION}, and the cluster is at {later}: install a later release");
+        format!("up to {MIN_WORKING_VERSION}, and the cluster is at {later}: install a later release");
     assert!(why.contains(&too_old), "{why}");
     assert_eq!((one.view().meta(crate::storage::db::key::APPLIED).unwrap(), rows(&one)), (applied, before));
     one.shutdown().await;

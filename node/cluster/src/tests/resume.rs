@@ -10,10 +10,9 @@ use super::members::{member, raft_client_for, wait_applied};
 use super::rotation::{envelope, forged_identity, stolen_ca};
 use super::*;
 
-/// Total size of the rows, which carry their segment in key and value, and the bytes after which the
-/// connection breaks. The data in flight at that point (the stream's 4 MiB window, four batches, the kernel's
-/// buffers) is less than half of that, so a stream that started again is detected.
-const ROW_BYTES: u64 = 400 * 2 * 60_000;
+/// Total size of the rows, and the bytes after which the connection breaks. The data in flight at that point (the stream's
+/// 4 MiB window, four batches, the kernel's buffers) is less than half of that, so a stream that started again is detected.
+const ROW_BYTES: u64 = 400 * 120_000;
 const BREAKS_AFTER: u64 = 30 << 20;
 
 /// A TCP proxy in front of a node. The first connection that carries more than [`BREAKS_AFTER`] bytes to the node stalls
@@ -78,12 +77,16 @@ impl Relay {
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_snapshot_resumes_and_the_log_is_kept_meanwhile() {
     let dir = TempDir::new().unwrap();
-    // Cluster version 12 does not compress, so the relay can count the rows.
-    let tuning =
-        RaftTuning { snapshot_entries: 20, keep_entries: 0, cluster_version: 12, ..RaftTuning::default() };
+    let tuning = RaftTuning { snapshot_entries: 20, keep_entries: 0, ..RaftTuning::default() };
     let one = init_tuned(&dir, "n1", tuning).await;
-    for n in 0..400_u64 {
-        let reaches = vec![Reach { segment: format!("{n:060000}"), ..Reach::default() }];
+    for n in 0..400 {
+        // Compression saves only an eighth of random ASCII, so the relay's count follows the rows.
+        let mut ascii = vec![0_u8; 120_000];
+        rand::fill(&mut ascii[..]);
+        ascii.iter_mut().for_each(|byte| *byte >>= 1);
+
+        let links = vec![String::from_utf8(ascii).unwrap()];
+        let reaches = vec![Reach { segment: n.to_string(), links, ..Reach::default() }];
         let report = command::Kind::ReportReach(ReportReach { node: 1, reaches });
         one.propose(report, TIMEOUT).await.unwrap();
     }

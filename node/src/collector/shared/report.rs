@@ -153,7 +153,7 @@ impl SpoolCommitter {
         let proposed = self.host.propose(Kind::Record(record), COMMIT_TIMEOUT).await;
 
         // Without a quorum, the time says nothing about the link.
-        if !matches!(proposed, Err(ProposeError::NoQuorum)) {
+        if !matches!(proposed, Err(ProposeError::NoQuorum | ProposeError::AwaitsUpgrade(_))) {
             let disk_delay = self.host.commit_delay();
             self.sizer.record_commit(bytes, (clock::monotonic() - started_at).saturating_sub(disk_delay));
         }

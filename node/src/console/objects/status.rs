@@ -294,6 +294,7 @@ pub(crate) fn why_not_ready(cluster: &Cluster) -> Option<String> {
 
     match (cluster.readiness(), backlog) {
         (Err(why @ NotReady::NoQuorum), _) => Some(why.to_string()),
+        (Err(why @ NotReady::AwaitsUpgrade), _) => cluster.upgrade_wait().or(Some(why.to_string())),
         _ if is_disk_short => Some("the disk is nearly full".to_owned()),
         (Err(why @ NotReady::CatchingUp), Some(backlog)) => Some(format!("{why}: {backlog}")),
         (Err(why), _) => Some(why.to_string()),
@@ -431,7 +432,7 @@ fn member_object(
         address: member.address.clone(),
         zone: member.zone.clone(),
         role: cluster.role_of(member).to_owned(),
-        alive: id == cluster.me().id || (raft.quorum && heard.is_some()),
+        alive: id == cluster.me().id || (raft.quorum && cluster.was_heard(meta, id)),
         units: owned.units,
         devices: owned.devices,
         // Without a quorum, what the last leader reported is stale.

@@ -114,7 +114,7 @@ impl From<ProposeError> for JobFailure {
         let why = error.to_string();
         match error {
             ProposeError::Rejected(why) => refusal(why),
-            ProposeError::TooLong(_) => refusal(why),
+            ProposeError::TooLong(_) | ProposeError::AwaitsUpgrade(_) => refusal(why),
             ProposeError::NoQuorum | ProposeError::Timeout | ProposeError::Stopped(_) => {
                 JobFailure::Unknown(why)
             }

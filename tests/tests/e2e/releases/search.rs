@@ -26,7 +26,7 @@ pub(super) struct SearchFixture {
 }
 
 const RUNNING: SearchFixture = SearchFixture { release: V14, time: "2027-01-01T23:16:20Z" };
-const PAUSED: SearchFixture = SearchFixture { release: V15, time: "2027-01-02T22:05:20Z" };
+pub(super) const PAUSED: SearchFixture = SearchFixture { release: V15, time: "2027-01-02T22:05:20Z" };
 
 const PROFILES: Listing =
     Listing { command: &["script", "list"], id: &["name"], live: &["node", "runs", "failures"] };
@@ -177,7 +177,7 @@ fn resume(site: &FixtureSite, data: &str, node: &ChildProcess) -> Result<()> {
 }
 
 /// The UDP datagrams that were sent in a process's network namespace.
-fn sent_datagrams(process: &ChildProcess) -> Result<u64> {
+pub(super) fn sent_datagrams(process: &ChildProcess) -> Result<u64> {
     let text = fs::read_to_string(format!("/proc/{}/net/snmp", process.id()))?;
     let mut lines = text.lines().filter(|line| line.starts_with("Udp: "));
     let names = lines.next().context("no names of UDP counters")?.split(' ');
