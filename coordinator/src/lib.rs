@@ -12,7 +12,7 @@
 //! 7. `exposure health identity silence`
 //! 8. `alert hints privacy schedule`
 //! 9. `doubts`
-//! 10. `state`
+//! 10. `state migrate`, which import each other
 //!
 //! `calendar`, `network` and `condition` read no table. `version` lists what each cluster version adds.
 //!
@@ -30,6 +30,7 @@ pub mod health;
 pub mod hints;
 pub mod identity;
 pub mod metering;
+mod migrate;
 pub mod network;
 pub mod planner;
 pub mod privacy;

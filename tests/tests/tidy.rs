@@ -108,7 +108,7 @@ const COORDINATOR_LAYERS: &[&[&str]] = &[
     &["exposure", "health", "identity", "silence"],
     &["alert", "hints", "privacy", "schedule"],
     &["doubts"],
-    &["state", "lib", "slow_tests"],
+    &["state", "migrate", "lib", "slow_tests"],
 ];
 
 /// Imports from axum that any module of the Web Admin may have: the URI parser, and the trait with `LimitedListener::accept`.

@@ -15,7 +15,6 @@
 pub(crate) mod agents;
 pub(crate) mod fast_path;
 mod linked;
-pub(crate) mod relink;
 mod shared_evidence;
 mod sightings;
 pub(crate) mod uuids;

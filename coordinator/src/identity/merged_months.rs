@@ -150,7 +150,7 @@ pub(super) fn restore_after_undo(before: &DeviceRow, now: &DeviceRow) -> Vec<Mon
 
 /// Gives each of a device's several faces its own months. Before cluster version 14, a face had a copy of its device's months
 /// as of its latest reading, and a merge kept the months of only one face. The device gets the others back.
-pub(super) fn upgrade(tables: &mut Overlay<'_>) -> Result<(), TableError> {
+pub(crate) fn upgrade(tables: &mut Overlay<'_>) -> Result<(), TableError> {
     let mut ids = Vec::new();
     tables.each(Table::Devices, &[], |id, device: DeviceFacesView| {
         if device.faces.len() > 1 {

@@ -43,7 +43,7 @@ pub mod evidence;
 pub(crate) mod faces;
 pub mod lookup;
 pub(crate) mod merged_meters;
-mod merged_months;
+pub(crate) mod merged_months;
 pub(crate) mod observation;
 pub mod overrides;
 pub(crate) mod review;

@@ -62,6 +62,6 @@ pub(super) fn bit(cause: Cause) -> u32 {
 }
 
 /// The cause in the name of an alert's subject.
-pub(super) fn word(cause: Cause) -> String {
+pub(crate) fn word(cause: Cause) -> String {
     cause.as_str_name().to_lowercase().replace('_', "-")
 }

@@ -19,7 +19,6 @@ pub mod losses;
 pub mod probes;
 pub mod range;
 pub mod site;
-pub(crate) mod upgrade;
 pub mod wording;
 
 #[cfg(test)]

@@ -100,7 +100,7 @@ pub(super) fn entries_of_range(block_row: &UnitRow, octet: u8, is_probed: bool) 
 }
 
 /// Divides the sweep that one node has made so far. That node, and those that have continued it, are credited with all progress.
-pub(super) fn divide(row: &mut UnitRow) {
+pub(crate) fn divide(row: &mut UnitRow) {
     let Some(block) = Block::of(row) else { return };
     let began_at_ms = search_log::began_at_ms(row);
     let has_progress = |octet: &u8| !block.states.get(*octet).search.probed_hosts().is_empty();

@@ -34,7 +34,7 @@
 //! operator is waiting for the result, and the next scheduled sweep may be days away.
 
 mod blocks;
-mod divided_sweeps;
+pub(crate) mod divided_sweeps;
 mod first_answer;
 pub(crate) mod job_dedup;
 pub mod logins;
@@ -48,7 +48,7 @@ pub(crate) mod record;
 mod record_dedup;
 pub mod recover;
 mod retire;
-mod searches;
+pub(crate) mod searches;
 mod sweep_requests;
 pub mod timeline;
 pub(crate) mod tokens;
@@ -78,9 +78,9 @@ use crate::store::events::{self, IdAllocator};
 use crate::store::outcome::{audit, audit_with_subject, changed, refuse, rejected};
 use crate::store::rows::{self, number_key};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt};
-use crate::store::{address_index, expired_count, retention};
+use crate::store::{address_index, retention};
 use crate::upstream::{alert_updates, device_updates, outbox, resume};
-use crate::{alert, profile};
+use crate::{alert, migrate, profile};
 
 /// How far a claim is raised above the one that the Web Admin prefers. A clone's next claims, one higher at
 /// each of its starts, stay below it. If two clones had the same claim, neither would be refused.
@@ -230,15 +230,7 @@ fn apply_upgrade(
 
     let old_version = rows::meta(tables)?.cluster_version;
     let answer = upgrade::apply(tables, index, at_ms, to)?;
-    printer_reach::after_upgrade(tables, old_version)?;
-    crate::identity::faces::relink::after_upgrade(tables, &mut IdAllocator::new(index, at_ms), old_version)?;
-
-    // The count must come after the changes of the relinked devices, or it would include those twice.
-    address_index::update(tables)?;
-    expired_count::after_upgrade(tables, old_version)?;
-    crate::store::silent_count::after_upgrade(tables, old_version)?;
-    crate::silence::upgrade::after_upgrade(tables, old_version, at_ms)?;
-    searches::after_upgrade(tables, old_version, at_ms)?;
+    migrate::run(tables, index, at_ms, old_version)?;
     Ok(answer)
 }
 

@@ -210,19 +210,6 @@ pub(super) fn follow_routes(
     Ok(())
 }
 
-/// Removes the results of `ReportProbes` when the cluster reaches version 15, because no node updates them any more.
-pub(super) fn after_upgrade(tables: &mut Overlay<'_>, old_version: u32) -> Result<(), TableError> {
-    if old_version >= VERSION_15 || rows::meta(tables)?.cluster_version < VERSION_15 {
-        return Ok(());
-    }
-
-    for mut unit in rows::units(tables)?.into_iter().filter(|unit| !unit.probes.is_empty()) {
-        unit.probes.clear();
-        tables.put(Table::Units, unit.unit.as_bytes(), &unit);
-    }
-    Ok(())
-}
-
 /// Stores the probe results of a node of release 0.7.0 or earlier. Only a unit's owner can report `Silent` or `Blocked`.
 pub(super) fn apply_unit_probes(
     tables: &mut Overlay<'_>,

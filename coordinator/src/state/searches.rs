@@ -21,11 +21,11 @@ const MAX_ABSENT_NODES: usize = 8;
 
 /// The node that reports, and when.
 #[derive(Clone, Copy)]
-pub(super) struct MarkOrigin {
-    pub(super) node: u64,
+pub(crate) struct MarkOrigin {
+    pub(crate) node: u64,
     /// The mark was made under the unit's present grant.
-    pub(super) is_current: bool,
-    pub(super) at_ms: u64,
+    pub(crate) is_current: bool,
+    pub(crate) at_ms: u64,
 }
 
 impl MarkOrigin {
@@ -43,7 +43,7 @@ impl MarkOrigin {
 }
 
 /// Records that a node has begun a sweep, which is its turn and includes its survey.
-pub(super) fn begin_sweep(meta: &Meta, row: &mut UnitRow, origin: MarkOrigin, started_at_ms: u64) {
+pub(crate) fn begin_sweep(meta: &Meta, row: &mut UnitRow, origin: MarkOrigin, started_at_ms: u64) {
     let log = row.search.get_or_insert_default();
     if log.nodes.len() > meta.heard.len() + MAX_ABSENT_NODES {
         log.nodes.retain(|entry| rows::node_liveness(meta, entry.node).is_some());
@@ -214,7 +214,7 @@ pub(super) fn log_of_range(block_row: &UnitRow, octet: u8, is_probed: bool) -> O
 
 /// Brings the times of a block without an open sweep up to date. A request that has waited becomes due. Otherwise the
 /// owner's latest survey counts as the sweep of its slot.
-pub(super) fn settle_block(row: &mut UnitRow, at_ms: u64) {
+pub(crate) fn settle_block(row: &mut UnitRow, at_ms: u64) {
     let began_at_ms = search_log::began_at_ms(row);
     let Some(sweep) = row.sweep.as_mut().filter(|sweep| sweep.finished) else { return };
     let Some(log) = &mut row.search else { return };
@@ -293,35 +293,4 @@ fn record_life(row: &mut UnitRow, octets: &[u32]) {
         }
     }
     block.write_to(row);
-}
-
-/// Credits the sweeps so far to the units' owners when the cluster reaches version 15, and divides those of blocks at 17.
-pub(super) fn after_upgrade(
-    tables: &mut Overlay<'_>,
-    old_version: u32,
-    at_ms: u64,
-) -> Result<(), TableError> {
-    let meta = rows::meta(tables)?;
-    let reaches = |version: u32| old_version < version && version <= meta.cluster_version;
-
-    for mut row in rows::units(tables)?.into_iter().filter(|row| row.node > 0) {
-        let Some(started_at_ms) = row.sweep.as_ref().map(|sweep| sweep.started_at_ms) else { continue };
-        let is_divided = reaches(VERSION_17) && row.block.is_some();
-
-        if reaches(VERSION_15) {
-            let origin = MarkOrigin { node: row.node, is_current: true, at_ms };
-            begin_sweep(&meta, &mut row, origin, started_at_ms);
-            if row.block.is_some() {
-                settle_block(&mut row, at_ms);
-            }
-        }
-        if is_divided {
-            divided_sweeps::divide(&mut row);
-        }
-
-        if reaches(VERSION_15) || is_divided {
-            tables.put(Table::Units, row.unit.as_bytes(), &row);
-        }
-    }
-    Ok(())
 }

@@ -2,9 +2,6 @@
 //!
 //! `UnitRow.devices` includes them, because the unit's owner still looks for them. Users see the difference.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
 use quire_proto::store::UnitRow;
 
 use crate::store::projection::DeviceAddressView;
@@ -25,29 +22,6 @@ pub(super) fn adjust(
     if let Some(mut row) = tables.row::<UnitRow>(Table::Units, &device.unit)? {
         row.expired = row.expired.saturating_add_signed(delta);
         tables.put(Table::Units, &device.unit, &row);
-    }
-    Ok(())
-}
-
-/// Counts the devices that expired before the cluster kept these numbers.
-pub(crate) fn after_upgrade(tables: &mut Overlay<'_>, old_version: u32) -> Result<(), TableError> {
-    let meta = rows::meta(tables)?;
-    if old_version >= VERSION_14 || meta.cluster_version < VERSION_14 || meta.expired == 0 {
-        return Ok(());
-    }
-
-    let mut counts: BTreeMap<Bytes, u32> = BTreeMap::new();
-    tables.each(Table::Devices, &[], |_, device: DeviceAddressView| {
-        if device.expired_at_ms > 0 {
-            *counts.entry(device.unit).or_default() += 1;
-        }
-        true
-    })?;
-
-    for (unit, expired) in counts {
-        if let Some(row) = tables.row::<UnitRow>(Table::Units, &unit)? {
-            tables.put(Table::Units, &unit, &UnitRow { expired, ..row });
-        }
     }
     Ok(())
 }

@@ -182,12 +182,8 @@ fn adjust_unit(
     Ok(())
 }
 
-/// Counts the devices that fell silent before the cluster kept these numbers.
-pub(crate) fn after_upgrade(tables: &mut Overlay<'_>, old_version: u32) -> Result<(), TableError> {
-    if old_version >= VERSION_16 || rows::meta(tables)?.cluster_version < VERSION_16 {
-        return Ok(());
-    }
-
+/// Counts the silent devices of the site and of each unit from the devices' rows.
+pub(crate) fn recount(tables: &mut Overlay<'_>) -> Result<(), TableError> {
     let none = SilentCounts::default();
     let mut site = none;
     let mut by_unit: BTreeMap<Bytes, SilentCounts> = BTreeMap::new();

@@ -465,10 +465,7 @@ fn open_loss_of_the_previous_release_keeps_its_alert_through_the_upgrade() {
     let before = site.only_alert();
 
     site.state.edit_meta(|meta| meta.cluster_version = VERSION_17);
-    site.state
-        .tables
-        .change(|tables| crate::silence::upgrade::after_upgrade(tables, VERSION_16, site.now))
-        .unwrap();
+    site.state.tables.change(|tables| crate::migrate::losses::create(tables, site.now)).unwrap();
     for _ in 0..3 {
         let after = site.only_alert();
         assert!(

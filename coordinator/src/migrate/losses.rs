@@ -2,25 +2,16 @@
 
 use quire_proto::store::{AlertRow, DeviceRow, LossList, LossRow, PrinterSilence, RangeDiagnosis, UnitRow};
 
-use super::cause;
-use super::range::fault_at_version_16;
 use crate::network::ip_set::IpSet;
+use crate::silence::cause;
+use crate::silence::range::fault_at_version_16;
 use crate::store::alert_keys::{HIDDEN_SUFFIX, NETWORKS, OPEN};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 use crate::store::{loss_list, rows};
-use crate::version::VERSION_17;
 
 /// Gives each silent printer its silence, and each open `printers lost` a loss. The leader's next review fills in the extents.
-pub(crate) fn after_upgrade(
-    tables: &mut Overlay<'_>,
-    old_version: u32,
-    at_ms: u64,
-) -> Result<(), TableError> {
+pub(crate) fn create(tables: &mut Overlay<'_>, at_ms: u64) -> Result<(), TableError> {
     let meta = rows::meta(tables)?;
-    if old_version >= VERSION_17 || meta.cluster_version < VERSION_17 {
-        return Ok(());
-    }
-
     let open: Vec<AlertRow> = tables.all(Table::Alerts, &[OPEN, NETWORKS.as_bytes()].concat())?;
     let mut silent = Vec::new();
     tables.each(Table::Devices, &[], |_, device: DeviceRow| {

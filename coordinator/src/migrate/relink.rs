@@ -1,46 +1,29 @@
 //! Joins devices that are stored under two forms of one serial number or under two vendors, once the cluster version links
 //! them.
-//!
-//! Upgraded nodes report the right form at once, so such a device is listed twice until the last node is upgraded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_proto::store::FaceRow;
 
-use super::resolve_around;
-use crate::identity::{epson, merged_months, serial_suffix};
+use crate::identity::faces::resolve_around;
+use crate::identity::{epson, serial_suffix};
 use crate::store::events::IdAllocator;
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
-use crate::version::{VERSION_9, VERSION_12, VERSION_14, VERSION_16};
 
-/// Applies the rules of each version that the cluster has reached since version `before` to the stored devices.
-pub(crate) fn after_upgrade(
-    tables: &mut Overlay<'_>,
-    ids: &mut IdAllocator,
-    before: u32,
-) -> Result<(), TableError> {
-    let reached = before + 1..=rows::meta(tables)?.cluster_version;
+/// Resolves again each Epson serial number that is stored in two forms.
+pub(super) fn epson_serials(tables: &mut Overlay<'_>, ids: &mut IdAllocator) -> Result<(), TableError> {
+    let prefix = format!("{}|", epson::VENDOR);
+    relink(tables, ids, &prefix, |serial| epson::related_keys(Some(epson::VENDOR), serial))
+}
 
-    // This comes first, because relinking already follows the rules of the new version.
-    if reached.contains(&VERSION_14) {
-        merged_months::upgrade(tables)?;
-    }
-    if reached.contains(&VERSION_9) {
-        let prefix = format!("{}|", epson::VENDOR);
-        relink(tables, ids, &prefix, |serial| epson::related_keys(Some(epson::VENDOR), serial))?;
-    }
-    if reached.contains(&VERSION_12) {
-        relink(tables, ids, "", |serial| serial_suffix::base_key(serial).into_iter().collect())?;
-    }
-    if reached.contains(&VERSION_16) {
-        relink_vendors(tables, ids)?;
-    }
-    Ok(())
+/// Resolves again each serial number that is stored with and without a suffix.
+pub(super) fn serial_suffixes(tables: &mut Overlay<'_>, ids: &mut IdAllocator) -> Result<(), TableError> {
+    relink(tables, ids, "", |serial| serial_suffix::base_key(serial).into_iter().collect())
 }
 
 /// Resolves again each serial number that is stored under several vendors.
-fn relink_vendors(tables: &mut Overlay<'_>, ids: &mut IdAllocator) -> Result<(), TableError> {
+pub(super) fn vendors(tables: &mut Overlay<'_>, ids: &mut IdAllocator) -> Result<(), TableError> {
     let mut by_serial: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
     tables.each(Table::Faces, b"", |_, face: FaceRow| {
         if let (Some(serial), Some(vendor)) = (face.serial, face.vendor) {
