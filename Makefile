@@ -57,7 +57,7 @@ storage-test: ## the storage and crash tests, on the RocksDB and the heap that r
 	@deploy/setup.sh test-full
 	QUIRE_STATIC_ROCKSDB=1 QUIRE_JEMALLOC=1 NEXTEST_PROFILE=storage tests/run.sh
 
-upgrade-test: ## upgrade a cluster of each release node by node, with its real programs; the first run builds them
+upgrade-test: ## upgrade a cluster of the previous release node by node, with its real programs; the first run builds them
 	@deploy/setup.sh build
 	@exec tests/upgrade-test.sh
 

@@ -31,8 +31,6 @@ use super::site::SiteStage;
 use super::world::SimWorld;
 use super::{faults, partial};
 
-const PREVIOUS_VERSION: u32 = quire_proto::CLUSTER_VERSION - 1;
-
 /// Once a majority has been healthy for this long, every unit has an owner and a leader holds the claim.
 const OWNERSHIP_DEADLINE: Duration = Duration::from_secs(20);
 /// Time from healing all faults until only work in progress is left. A lost voter takes longest: at the
@@ -117,12 +115,7 @@ async fn change_site(world: &SimWorld, rng: &mut SmallRng) {
 
 /// Starts the first node and enrols the cluster with the Web Admin. Returns whether that succeeded.
 pub async fn bootstrap_cluster(world: &SimWorld) -> bool {
-    bootstrap_cluster_at(world, PREVIOUS_VERSION).await
-}
-
-/// Like [`bootstrap_cluster`], with a first node that supports only this cluster version.
-pub async fn bootstrap_cluster_at(world: &SimWorld, founding_version: u32) -> bool {
-    world.install(NodeSetup { founding_version, ..new_setup(world, 1, world.next_machine(), true) });
+    world.install(new_setup(world, 1, world.next_machine(), true));
     world.start(1);
     let Some(first) = eventually(60_000, || leader(world)).await else { return false };
 
@@ -145,7 +138,6 @@ fn new_setup(world: &SimWorld, me: u64, machine: usize, bootstraps: bool) -> Nod
         incarnation: world.params.seed.rotate_left(7) ^ machine as u64,
         disk: SimDisk::new(DiskImage::default()),
         bootstraps,
-        founding_version: PREVIOUS_VERSION,
         just_joined: !bootstraps,
         genuine: true,
     }

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use quire_coordinator::raft::timing::{MAX_BEAT_MS, MAX_VOTE_BEAT_MS, MIN_BEAT_MS};
-use quire_coordinator::version::VERSION_15;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
@@ -117,32 +116,24 @@ fn simulation_trace_is_equal_for_the_same_seed_and_differs_for_another() {
 
 #[test]
 #[ignore = "full tier"]
-fn printers_reach_the_nearest_node_that_gets_their_meters_only_from_cluster_version_16() {
-    let [before, after] = [false, true].map(|upgrades| {
-        run_scenario(11, |world| async move {
-            let mut rng = SmallRng::seed_from_u64(world.params.seed);
-            scenario::bootstrap_cluster_at(&world, VERSION_15).await;
-            for _ in 0..2 {
-                assert!(scenario::join(&world).await);
-            }
-            runtime::sleep_ms(5_000).await;
-            if upgrades {
-                faults::upgrade(&world, &mut rng).await;
-            }
+fn printers_reach_the_nearest_node_that_gets_their_meters() {
+    let violation = run_scenario(11, |world| async move {
+        let mut rng = SmallRng::seed_from_u64(world.params.seed);
+        scenario::bootstrap_cluster(&world).await;
+        for _ in 0..2 {
+            assert!(scenario::join(&world).await);
+        }
+        runtime::sleep_ms(5_000).await;
+        faults::upgrade(&world, &mut rng).await;
 
-            world.site.advance_to(SiteStage::DuringFaults);
-            scenario::apply_settings(&world, plan::settings(&mut rng)).await;
-            runtime::sleep_ms(60_000).await;
-            readers::check_rule(&world, &mut rng).await;
-            world.checks.violation()
-        })
+        world.site.advance_to(SiteStage::DuringFaults);
+        scenario::apply_settings(&world, plan::settings(&mut rng)).await;
+        runtime::sleep_ms(60_000).await;
+        readers::check_rule(&world, &mut rng).await;
+        world.checks.violation()
     });
 
-    assert!(
-        before.as_ref().is_some_and(|violation| violation.contains("nodes and their hops")),
-        "{before:?}"
-    );
-    assert_eq!(after, None);
+    assert_eq!(violation, None);
 }
 
 #[test]

@@ -1,15 +1,13 @@
-//! A rolling upgrade from the real programs of a release to this build.
+//! A rolling upgrade from the real programs of the previous release to this build.
 //!
-//! `make upgrade-test` builds the programs of each release and runs these tests. `QUIRE_OLD_PROGRAMS` names their directory.
-//! Releases 0.1.0 and 0.2.0 both report "0.1.0", so the test tells them apart by the version of the cluster that they
-//! form.
+//! `make upgrade-test` builds those programs and runs these tests. `QUIRE_OLD_PROGRAMS` names their directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, ensure};
-use quire_coordinator::version::{VERSION_9, VERSION_10, VERSION_12, VERSION_13, VERSION_14, VERSION_15};
+use quire_coordinator::version::{MIN_WORKING_RELEASE, MIN_WORKING_VERSION};
 use quire_proto::CLUSTER_VERSION;
 use quire_tests::cluster::{Ports, Programs, TRANSITION_TIMEOUT, TestCluster, settings, unique_loopback};
 use quire_tests::fleet::{Fleet, FleetSpec};
@@ -19,12 +17,10 @@ use serde_json::Value;
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const SITE: &str = "site";
 const PRINTERS: usize = 6;
-/// Settings that release 0.1.0 cannot parse.
-const NEW_KEYS: [NewKey; 4] = [
-    NewKey { section: "[discovery]\n", line: "without_snmp = true\n" },
-    NewKey { section: "[discovery]\n", line: "time_zone = \"Europe/Berlin\"\n" },
-    NewKey { section: "[privacy]\n", line: "mask = [\"location\"]\n" },
-    NewKey { section: "[remote]\n", line: "deny = [\"sweep\"]\n" },
+/// Settings that the previous release cannot parse.
+const NEW_KEYS: [NewKey; 2] = [
+    NewKey { section: "[discovery]\n", line: "search_hours = \"00:00-23:59\"\n" },
+    NewKey { section: "[privacy]\n", line: "send_display = true\n" },
 ];
 
 #[derive(Clone, Copy, Debug)]
@@ -59,26 +55,11 @@ fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()
     let mut site = UpgradedSite { cluster, settings, serial, rate: 500, readings: BTreeSet::new() };
     site.check("all programs are old")?;
 
-    let old_version = site.cluster_version()?;
-    let old_release = match old_version {
-        ..VERSION_9 => "0.1.0",
-        VERSION_9 => "0.2.0",
-        VERSION_10 => "0.3.0",
-        11 => "0.4.0",
-        VERSION_12 => "0.5.0",
-        VERSION_13 => "0.6.0",
-        VERSION_14 => "0.7.0",
-        VERSION_15 => "0.8.0",
-        16 => "0.9.0",
-        _ => "0.10.0",
-    };
-    print_stderr(&format!("upgrading from release {old_release}"));
-
     site.cluster.kill_admin()?;
     site.cluster.set_programs("admin", Programs::find()?);
     site.cluster.start_admin()?;
     site.check("the Web Admin is new")?;
-    site.await_release_at_admin(old_release)?;
+    site.await_release_at_admin(MIN_WORKING_RELEASE)?;
 
     let leader = site.cluster.leader()?;
     let followers: Vec<&str> = NODES.into_iter().filter(|name| *name != leader).collect();
@@ -87,21 +68,19 @@ fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()
         site.check_new_features_are_refused(name)?;
         let members = site.cluster.quire(name, &["members", "--format", "json"])?.json()?;
         let old = members.iter().find(|member| member["name"] == leader.as_str()).context("no leader")?;
-        ensure!(old["version"] == old_release, "{old}");
+        ensure!(old["version"] == MIN_WORKING_RELEASE, "{old}");
         site.check(&format!("{name} is new"))?;
     }
 
-    if old_version >= VERSION_12 {
-        site.roll_back(followers[0])?;
-        site.check("a node is rolled back")?;
-        site.upgrade(followers[0])?;
-    }
+    site.roll_back(followers[0])?;
+    site.check("a node is rolled back")?;
+    site.upgrade(followers[0])?;
 
     site.cluster.quire(&leader, &["transfer-leader", followers[0]])?.ok()?;
     site.check_new_features_are_refused(followers[0])?;
     site.check("a new node leads an old one")?;
     site.cluster.quire(&leader, &["transfer-leader", &leader])?.ok()?;
-    ensure!(site.cluster_version()? == old_version, "the version rose beside an old node");
+    ensure!(site.cluster_version()? == MIN_WORKING_VERSION, "the version rose beside an old node");
 
     site.upgrade(&leader)?;
     wait("the cluster version of this build", TRANSITION_TIMEOUT, || {
@@ -112,24 +91,6 @@ fn a_cluster_and_its_web_admin_are_upgraded_one_program_at_a_time() -> Result<()
     site.await_release_at_admin(env!("CARGO_PKG_VERSION"))?;
     site.check_new_features_work()?;
     site.cluster.finish()
-}
-
-#[test]
-#[ignore = "needs the programs of a release: run `make upgrade-test`"]
-fn a_new_node_enrols_at_an_old_web_admin_by_its_host_name() -> Result<()> {
-    let mut cluster = TestCluster::empty(Ipv4Addr::LOCALHOST.into(), Ports::Free)?;
-    cluster.set_programs("admin", old_programs()?);
-    cluster.init("n1")?;
-    cluster.start_admin()?;
-
-    let printed = cluster.quire_admin(&["site", "add", SITE])?.ok()?;
-    let pin = printed.lines().find_map(|line| line.strip_prefix("pin: ")).context("no pin")?;
-    let url = format!("https://localhost:{}", cluster.admin().context("no Web Admin")?.listen.port());
-    cluster.quire_any(&["enroll", "--upstream", &url, "--code", &printed, "--pin", pin])?.ok()?;
-
-    let job = cluster.job(SITE, &["bundle"])?;
-    ensure!(job["state"] == "done", "{job}");
-    cluster.finish()
 }
 
 #[test]
@@ -159,15 +120,9 @@ fn a_cluster_with_5000_named_networks_is_upgraded_node_by_node() -> Result<()> {
         UpgradedSite { cluster, settings, serial: String::new(), rate: 50, readings: BTreeSet::new() };
     site.check_readings()?;
 
-    // Earlier releases have no names for networks.
-    let has_names = site.cluster_version()? >= VERSION_12;
     let network = |number: u32| {
-        let prefix = format!("\"127.{}.{}.0/24\"", 200 + number / 256, number % 256);
-        if has_names {
-            format!("{{ prefix = {prefix}, name = \"Floor {number}\" }},\n")
-        } else {
-            prefix + ",\n"
-        }
+        let prefix = format!("127.{}.{}.0/24", 200 + number / 256, number % 256);
+        format!("{{ prefix = \"{prefix}\", name = \"Floor {number}\" }},\n")
     };
     let networks: String = (0..5_000).map(network).collect();
     site.cluster.apply(&site.settings.replace("segments = [", &format!("segments = [{networks}")))?;
@@ -322,13 +277,8 @@ impl UpgradedSite {
         NODES.into_iter().try_for_each(|name| self.await_settings(name, &rate))
     }
 
-    /// New settings are refused while a node of release 0.1.0 is a member. This build has no setting or job that
-    /// release 0.2.0 lacks.
+    /// New settings are refused while a node of the previous release is a member.
     fn check_new_features_are_refused(&self, new_node: &str) -> Result<()> {
-        if self.cluster_version()? >= VERSION_9 {
-            return Ok(());
-        }
-
         let is_refusal = |output: &CommandOutput| output.code == 1 && output.stderr.contains("upgrade");
         for key in NEW_KEYS {
             let file = self.write(&with_key(&self.settings, key))?;
@@ -339,24 +289,16 @@ impl UpgradedSite {
         let job =
             self.cluster.job(SITE, &["settings", &self.write(&with_key(&self.settings, NEW_KEYS[0]))?])?;
         ensure!(job["state"] == "failed", "{job}");
-
-        let output = self.cluster.quire(new_node, &["proxy", "set", "http://127.0.0.1:9", "--force"])?;
-        ensure!(is_refusal(&output), "{output:?}");
         Ok(())
     }
 
     fn check_new_features_work(&self) -> Result<()> {
         let settings = NEW_KEYS.into_iter().fold(self.settings.clone(), |text, key| with_key(&text, key));
         self.cluster.apply(&settings)?;
-        NODES.into_iter().try_for_each(|name| self.await_settings(name, "Europe/Berlin"))?;
+        NODES.into_iter().try_for_each(|name| self.await_settings(name, "send_display"))?;
 
-        let denied = self.cluster.quire_admin(&["job", SITE, "sweep", "--wait"])?;
-        ensure!(denied.code == 1 && format!("{denied:?}").contains("deny"), "{denied:?}");
         let shown = self.cluster.quire_admin(&["settings", SITE])?.ok()?;
         ensure!(shown.contains("127.91.0.0/28"), "{shown}");
-
-        self.cluster.quire_any(&["proxy", "set", "http://127.0.0.1:9", "--force"])?.ok()?;
-        self.cluster.quire_any(&["proxy", "remove"])?.ok()?;
         self.cluster.quire_admin(&["job", SITE, "read", &self.serial, "--wait"])?.ok().map(drop)
     }
 

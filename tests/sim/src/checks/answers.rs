@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use quire_coordinator::discovery::sweep_result;
 use quire_coordinator::doubts::SiteCoverage;
 use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_17;
 use quire_proto::store::{AddressOutcome, UnitRow};
 
 use super::readers::{MAX_SWEEP_SECONDS, lasting_problem, listed, readable_printers, report};
@@ -86,7 +85,7 @@ fn is_shown_as_rejected(unit: &UnitRow, ip: Ipv4Addr) -> bool {
 
 /// Checks the other rules, on a cluster that has just been healed.
 pub async fn check_after_faults(world: &SimWorld) {
-    let Some(node) = leader(world).filter(|node| node.meta().cluster_version >= VERSION_17) else { return };
+    let Some(node) = leader(world) else { return };
     let answered = world.answers.answered_before(elapsed());
 
     let problem = || dropped_answer(world, &node, &answered).or_else(|| undoubted_silence(&node));

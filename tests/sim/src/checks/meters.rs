@@ -61,7 +61,7 @@ impl Checks {
 pub async fn monitor(world: SimWorld) {
     loop {
         sleep_ms(CHECK_EVERY_MS).await;
-        let Some(node) = leader(&world).filter(|node| node.meta().cluster_version >= VERSION_17) else {
+        let Some(node) = leader(&world) else {
             continue;
         };
         // The ledger is ahead of a leader that was cut off.

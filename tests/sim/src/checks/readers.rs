@@ -16,7 +16,6 @@ use std::net::{IpAddr, Ipv4Addr};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
-use quire_coordinator::version::VERSION_16;
 use quire_proto::address;
 use quire_proto::store::DeviceRow;
 use rand::rngs::SmallRng;
@@ -136,9 +135,7 @@ pub async fn check_rule(world: &SimWorld, rng: &mut SmallRng) {
 
     world.site.advance_to(SiteStage::AfterFaults);
     let printers = readable_printers(world, &settings);
-    if first.meta().cluster_version >= VERSION_16
-        && let Some(problem) = check_late_ranges(world, &first, &printers, rng).await
-    {
+    if let Some(problem) = check_late_ranges(world, &first, &printers, rng).await {
         return report(world, &first, problem);
     }
     let since_ms = wall_clock_ms() - settings.metering.every_ms;

@@ -39,6 +39,7 @@ use quire_coordinator::raft::divergence;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::tables::{MemoryTables, Table, TableRead as _};
 use quire_coordinator::store::{rows, settings_text};
+use quire_coordinator::version::MIN_WORKING_VERSION;
 use quire_node::sim::{
     AdmissionReplies, AdmissionState, ChangeFeed, check_introduction, followed_beat_ms, raft_config,
     run_health, should_remember,
@@ -82,8 +83,6 @@ pub struct NodeSetup {
     pub disk: SimDisk,
     /// This node creates the cluster.
     pub bootstraps: bool,
-    /// The cluster version that it supports when it creates the cluster.
-    pub founding_version: u32,
     /// It has just joined, so no peer can know a newer state of it.
     pub just_joined: bool,
     /// Its data directory is neither rolled back nor a clone.
@@ -539,7 +538,7 @@ pub fn member(setup: &NodeSetup) -> Member {
         address: format!("machine-{}:7440", setup.machine),
         version: "simulated".to_owned(),
         // An operator's action upgrades the first nodes.
-        cluster_version: if setup.bootstraps { setup.founding_version } else { quire_proto::CLUSTER_VERSION },
+        cluster_version: if setup.bootstraps { MIN_WORKING_VERSION } else { quire_proto::CLUSTER_VERSION },
         incarnation: Bytes::copy_from_slice(&setup.incarnation.to_be_bytes()),
         upstream_csr_der: Bytes::from_static(b"request"),
         ..Member::default()

@@ -7,7 +7,6 @@ use prost::Message as _;
 use quire_cluster::sim::{SpoolStart, SpoolStore};
 use quire_cluster::{MAX_SPOOLED_OBSERVATIONS, Spool, SpoolError};
 use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_15;
 use quire_proto::id::NodeId;
 use quire_proto::store::Observation;
 
@@ -71,8 +70,7 @@ impl SpoolStore for SimSpoolStore {
     }
 
     fn new_run(&self) -> u32 {
-        let knows_runs = rows::meta(&self.setup.disk).is_ok_and(|meta| meta.cluster_version >= VERSION_15);
-        if knows_runs { pick(1..u32::MAX.into()) as u32 } else { 0 }
+        pick(1..u32::MAX.into()) as u32
     }
 
     fn cluster_time_ms(&self) -> u64 {
