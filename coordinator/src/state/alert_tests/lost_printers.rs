@@ -521,7 +521,7 @@ fn upgrade_counts_the_silent_printers_and_finds_earlier_successors() {
     assert_eq!((site.state.unit().silent, site.device(10).replaced_at_ms), (None, 0));
 
     site.state.edit_meta(|meta| meta.cluster_version = VERSION_16);
-    site.state.tables.change(|tables| crate::store::silent_count::after_upgrade(tables, VERSION_15)).unwrap();
+    site.state.tables.change(crate::store::silent_count::recount).unwrap();
     site.apply(Kind::Claim(Claim { node: 1, renews: site.state.claim, ..Claim::default() }));
 
     assert_eq!((site.device(10).replaced_by, site.answering()), (site.device(50).id, [3, 6, 1]));
