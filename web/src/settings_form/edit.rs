@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, RawString, Table, TableLike, Value};
 
-use super::schema::{SECTIONS, SEGMENTS, SNMP};
+use super::schema::{SCOPE, SECTIONS, SEGMENTS, SNMP};
 use super::secrets::{self, WEBHOOK};
 use super::spec::{FieldCondition, FieldKind, FieldSpec, SectionSpec};
 use super::values::{FormValues, MAILTO, is_option, row_prefix, scalar, split_list, webhooks};
@@ -186,7 +186,9 @@ impl FormChange<'_> {
                 FieldCondition::UsmAndFilled(name) => is_usm && is_filled(name),
             };
 
-            if !applies {
+            // The settings refuse an empty scope, which could mean all networks or none.
+            let is_empty_scope = section.path == SNMP.path && field.key == SCOPE.key && value.is_empty();
+            if !applies || is_empty_scope {
                 table.remove(field.key);
             } else if value != self.before.get(prefix, field) || is_forced(field) {
                 write_field(table, field, value);

@@ -94,6 +94,7 @@ impl ScopedSite {
 }
 
 #[tokio::test]
+#[ignore = "full tier"]
 async fn sweep_sends_each_community_only_within_its_scope_and_none_where_none_applies() {
     let site = ScopedSite::swept(1, &[("low", "0/29"), ("high", "8/30")]).await;
 
@@ -102,6 +103,7 @@ async fn sweep_sends_each_community_only_within_its_scope_and_none_where_none_ap
 }
 
 #[tokio::test]
+#[ignore = "full tier"]
 async fn known_printer_keeps_its_credentials_number_in_scope_and_is_not_sent_it_outside() {
     let site = ScopedSite::swept(2, &[("low", "0/29")]).await;
     let number = site.fixture.device().credential;
