@@ -33,7 +33,10 @@ use quire_device::web::{WebFindings, WebReadOptions};
 use quire_device::{DeviceClass, LockoutGuard, UsmLoginOutcome, UsmRejection, UsmRound};
 use quire_platform::advice;
 use quire_proto::address::{self, ScanTarget};
-use quire_snmp::{Credential, SearchPolicy, Snmp, SnmpAnswer, Sweep, SweepEvent, SweepPass, SweepPasses};
+use quire_snmp::{
+    CommunityMap, CommunityPolicy, Credential, SearchPolicy, Snmp, SnmpAnswer, Sweep, SweepEvent, SweepPass,
+    SweepPasses,
+};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -63,7 +66,7 @@ pub(crate) struct DiscoverOptions {
     pub(crate) retries: u8,
     /// Every address gets all retries: also in a silent or unreachable /24, and in a small search.
     pub(crate) thorough: bool,
-    /// A search that takes likely addresses first also pings its first samples.
+    /// A search that takes likely addresses first also pings its first samples. With several credentials, every address is pinged.
     pub(crate) ping: bool,
     /// Also sends SNMPv3's engine discovery to silent addresses when no user is given, and reports those that need
     /// one.
@@ -288,6 +291,8 @@ struct Scan {
     hop_result: hops::HopResult,
     scripts: ProfileRegistry,
     credentials: Vec<Arc<Credential>>,
+    /// Which of them the printers use.
+    communities: CommunityMap,
     /// The SNMPv3 users among them.
     users: Vec<Arc<Credential>>,
     lockout_guard: LockoutGuard,
@@ -342,6 +347,7 @@ impl Scan {
             hop_result: hops::HopResult::default(),
             scripts: ProfileRegistry::built_in(),
             credentials: options.credentials.clone(),
+            communities: CommunityMap::default(),
             users: users.cloned().collect(),
             lockout_guard: LockoutGuard::default(),
             reading: BTreeSet::new(),
@@ -420,7 +426,10 @@ impl Scan {
         let (addresses, _) = count_addresses(&options.targets, options);
         let pass =
             if options.packets_in_rounds(addresses).is_some() { SweepPass::Rounds } else { SweepPass::Both };
-        let passes = SweepPasses { pass, live, thorough: options.thorough, ..SweepPasses::default() };
+        let communities =
+            Some(CommunityPolicy { map: self.communities.clone(), ..options.community_policy() });
+        let passes =
+            SweepPasses { pass, live, thorough: options.thorough, communities, ..SweepPasses::default() };
 
         let ordered = OrderedTargets::of(&options.targets, options);
         let peers = Box::new(peers(options, singles, ordered.as_ref()));
@@ -582,8 +591,10 @@ impl Scan {
         self.responders.insert(peer);
         self.answered.insert(peer.ip());
 
-        if quire_device::classify_probe(&answer.response.varbinds) == DeviceClass::NotPrinter {
-            return;
+        match quire_device::classify_probe(&answer.response.varbinds) {
+            DeviceClass::NotPrinter => return,
+            DeviceClass::Printer => self.communities.set_printer(peer.ip(), &credential),
+            DeviceClass::Undecided => {}
         }
         if !self.read
             && let Some(reading) = quire_device::reading_from_probe(
@@ -610,8 +621,12 @@ impl Scan {
             give_up: self.give_up.clone(),
         };
         self.reading.insert(peer);
+        let communities = self.communities.clone();
         reads.spawn(async move {
             let (printers, findings) = read.run(&answer.response.varbinds).await;
+            if !printers.is_empty() {
+                communities.set_printer(peer.ip(), &read.credential);
+            }
             TaskOutcome::Read { peer, printers, findings, refused: read.refused }
         });
     }
@@ -732,5 +747,7 @@ impl Scan {
     }
 }
 
+#[cfg(test)]
+mod community_tests;
 #[cfg(test)]
 mod tests;

@@ -77,14 +77,14 @@ impl BerRequest {
 
     /// Decodes `packet` into `self`. Returns `None` unless it is an SNMPv1 or v2c message.
     pub fn read(&mut self, packet: &[u8]) -> Option<()> {
-        let mut message = Reader { rest: packet }.enter(tag::SEQUENCE)?;
+        let mut message = TlvReader { rest: packet }.enter(tag::SEQUENCE)?;
         self.version = u8::try_from(message.integer()?).ok().filter(|v| *v <= V2C)?;
         self.community.clear();
         self.community.extend_from_slice(message.take(tag::OCTET_STRING)?);
 
         let (kind, body) = message.next_tlv()?;
         self.kind = kind;
-        let mut body = Reader { rest: body };
+        let mut body = TlvReader { rest: body };
         self.id = body.integer()?;
         self.non_repeaters = body.integer()?;
         self.max_repetitions = body.integer()?;
@@ -114,17 +114,21 @@ pub fn is_v3(packet: &[u8]) -> bool {
 /// The version field of a message: 0 for SNMPv1, 1 for SNMPv2c, 3 for SNMPv3.
 #[must_use]
 pub fn version(packet: &[u8]) -> Option<i64> {
-    Reader { rest: packet }.enter(tag::SEQUENCE)?.integer()
+    TlvReader { rest: packet }.enter(tag::SEQUENCE)?.integer()
 }
 
 /// Reads the TLVs of one nesting level in turn.
-struct Reader<'a> {
+pub(crate) struct TlvReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> TlvReader<'a> {
+    pub(crate) fn new(rest: &'a [u8]) -> TlvReader<'a> {
+        TlvReader { rest }
+    }
+
     /// The tag and content of the next TLV.
-    fn next_tlv(&mut self) -> Option<(u8, &'a [u8])> {
+    pub(crate) fn next_tlv(&mut self) -> Option<(u8, &'a [u8])> {
         let (&tag, rest) = self.rest.split_first()?;
         let (&first, mut rest) = rest.split_first()?;
 
@@ -148,16 +152,16 @@ impl<'a> Reader<'a> {
     }
 
     /// The content of the next TLV, if it has the `wanted` tag.
-    fn take(&mut self, wanted: u8) -> Option<&'a [u8]> {
+    pub(crate) fn take(&mut self, wanted: u8) -> Option<&'a [u8]> {
         self.next_tlv().filter(|(tag, _)| *tag == wanted).map(|(_, value)| value)
     }
 
     /// A reader for the content of the next TLV, if it has the `wanted` tag.
-    fn enter(&mut self, wanted: u8) -> Option<Reader<'a>> {
-        self.take(wanted).map(|rest| Reader { rest })
+    pub(crate) fn enter(&mut self, wanted: u8) -> Option<TlvReader<'a>> {
+        self.take(wanted).map(|rest| TlvReader { rest })
     }
 
-    fn integer(&mut self) -> Option<i64> {
+    pub(crate) fn integer(&mut self) -> Option<i64> {
         let octets = self.take(tag::INTEGER)?;
         if octets.is_empty() || octets.len() > 5 {
             return None;
@@ -233,7 +237,7 @@ const fn tlv_size(length: usize) -> usize {
     }
 }
 
-fn push_tlv(out: &mut Vec<u8>, tag: u8, content: &[u8]) {
+pub(crate) fn push_tlv(out: &mut Vec<u8>, tag: u8, content: &[u8]) {
     out.push(tag);
     push_length(out, content.len());
     out.extend_from_slice(content);
@@ -253,7 +257,7 @@ pub enum BerValue<'a> {
 }
 
 /// Appends the TLV of an INTEGER or of an unsigned type.
-fn push_integer(out: &mut Vec<u8>, tag: u8, value: i128) {
+pub(crate) fn push_integer(out: &mut Vec<u8>, tag: u8, value: i128) {
     let fits_in = |octets: u32| {
         let limit = 1i128 << (8 * octets - 1);
         (-limit..limit).contains(&value)
@@ -363,7 +367,7 @@ pub struct BerVarbind {
 /// Decodes the response to a request from [`write_request`].
 #[must_use]
 pub fn read_response(packet: &[u8]) -> Option<BerResponse> {
-    let mut message = Reader { rest: packet }.enter(tag::SEQUENCE)?;
+    let mut message = TlvReader { rest: packet }.enter(tag::SEQUENCE)?;
     let _version = message.integer()?;
     let _community = message.take(tag::OCTET_STRING)?;
 

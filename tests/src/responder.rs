@@ -14,6 +14,9 @@
 //!
 //! API: [`ResponderSpec`], [`NetworkResponder::bind`], [`NetworkResponder::serve`], [`ResponderStats`].
 
+mod no_auth;
+
+use self::no_auth::NoAuthRequest;
 use crate::ber::{self, BerRequest, pdu};
 use crate::models::{LevelKind, PRINTERS, PrinterModel, SupplyModel, VendorValue};
 use crate::printer::{Behaviour, CommonDeviceConfig, DeviceReply, FleetDevice, PacketClass, PrinterTables};
@@ -82,6 +85,26 @@ pub struct ResponderSpec {
     pub record: bool,
     /// Seeds packet loss, serials, counters and levels.
     pub seed: u64,
+    #[serde(default)]
+    pub access: ResponderAccess,
+}
+
+/// The credentials that the devices accept.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ResponderAccess {
+    /// The community `public`.
+    #[default]
+    Public,
+    /// Consecutive /16s have so many of [`region_community`] in turn.
+    Regions(u8),
+    /// One device in this many accepts only SNMPv3 without authentication, and the others `public`.
+    UserAtEvery(u32),
+}
+
+/// The community of a region of [`ResponderAccess::Regions`].
+#[must_use]
+pub fn region_community(region: u8) -> String {
+    format!("region-{region}")
 }
 
 impl ResponderSpec {
@@ -100,6 +123,19 @@ impl ResponderSpec {
         let offset = u32::from(address).checked_sub(u32::from(self.address(0)))?;
         let n = offset / self.every;
         (offset.is_multiple_of(self.every) && n < self.devices && offset < self.addresses).then_some(n)
+    }
+
+    fn has_user(&self, n: u32) -> bool {
+        matches!(self.access, ResponderAccess::UserAtEvery(every) if n.is_multiple_of(every))
+    }
+
+    /// The community of the n-th device. No client has that of a device with a user.
+    fn community(&self, n: u32) -> String {
+        match self.access {
+            ResponderAccess::Regions(regions) => region_community(self.address(n).octets()[1] % regions),
+            _ if self.has_user(n) => "only-for-snmpv3".to_owned(),
+            ResponderAccess::Public | ResponderAccess::UserAtEvery(_) => "public".to_owned(),
+        }
     }
 
     fn contains(&self, address: Ipv4Addr) -> bool {
@@ -253,7 +289,8 @@ impl Devices {
         slots.entry(n).or_insert_with(|| {
             let index = n as usize % tables.len();
             let model = single_model.as_ref().unwrap_or(&PRINTERS[index]);
-            let config = CommonDeviceConfig { community: "public", seed: spec.seed };
+            let community = spec.community(n);
+            let config = CommonDeviceConfig { community: &community, seed: spec.seed };
             let device =
                 FleetDevice::printer(spec.address(n), model, &tables[index], Behaviour::default(), &config);
             Slot { device, unanswered: Vec::new(), free_at: Duration::ZERO }
@@ -437,7 +474,7 @@ impl NetworkResponder {
     }
 
     /// Counts a received packet. Returns the index of the device that gets it, unless the address has no device or
-    /// the packet is lost or is SNMPv3.
+    /// the packet is lost, or is SNMPv3 for a device without a user.
     fn admit_packet(
         &mut self,
         packet: &[u8],
@@ -459,7 +496,7 @@ impl NetworkResponder {
             stats.lost += 1;
             return None;
         }
-        if ber::is_v3(packet) {
+        if ber::is_v3(packet) && !self.spec.has_user(device) {
             stats.engines += 1;
             return None;
         }
@@ -479,15 +516,23 @@ impl NetworkResponder {
         stats.devices += u64::from(!self.devices.slots.contains_key(&device));
         let slot = self.devices.get(device);
 
+        let address = self.spec.address(device);
+        let v3 = NoAuthRequest::read(packet);
+        let translated = v3.as_ref().map(|request| request.with_community(&self.spec.community(device)));
+
         let mut response = Vec::new();
+        let packet = translated.as_deref().unwrap_or(packet);
         let (class, reply) = slot.device.answer(packet, now, &mut self.request, &mut response);
         match class {
             PacketClass::Request => {}
             PacketClass::Foreign => stats.foreign += 1,
             PacketClass::Set => stats.sets += 1,
         }
-        if reply == DeviceReply::Silence {
-            return;
+        match (v3.as_ref().and_then(|request| request.report(address)), v3) {
+            (Some(report), _) => response = report,
+            _ if reply == DeviceReply::Silence => return,
+            (None, Some(request)) => response = request.response(address, &response).unwrap_or_default(),
+            (None, None) => {}
         }
 
         let is_probe = is_get_of(&self.request, &self.probe_names) || asks_for_identity(&self.request);

@@ -15,6 +15,7 @@
 //!
 //! Invariant: what a router reports is only a proposal, until the setting `accept` or an operator accepts it.
 
+pub mod communities;
 pub mod credential_scope;
 pub mod credential_use;
 pub mod networks;

@@ -30,6 +30,11 @@ use likelihood::{KnownNetworks, Likelihood, SECOND_PASS_SCORE};
 /// Networks with more addresses than this, a /16, are searched in this order.
 pub const MAX_UNORDERED_ADDRESSES: u64 = 1 << 16;
 
+/// Whether a network is above a /16. With several communities, its silent ranges get only one secret in each search.
+pub fn is_large_network(network: IpNet) -> bool {
+    matches!(network, IpNet::V4(network) if 1 << (32 - network.prefix_len()) > MAX_UNORDERED_ADDRESSES)
+}
+
 /// The packets of a range's second pass with the default credentials and retries. It only sizes batches.
 const SECOND_PASS_PACKETS: u32 = 5 * 256;
 

@@ -6,14 +6,16 @@
 use std::collections::BTreeMap;
 use std::iter::Sum;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
+use quire_proto::id::ANY_ZONE;
 use quire_proto::store::{Meta, UnitRow};
 
 use super::search_tally::SearchTally;
 use super::turns::{BETWEEN_SWEEPS_MS, SurveySettings};
+use crate::discovery::communities::{CredentialCounts, ZoneCredentials};
 use crate::discovery::order::MAX_UNORDERED_ADDRESSES;
 use crate::network::block::Block;
-use crate::settings::{DiscoverySettings, Settings, tried_credentials};
+use crate::settings::{DiscoverySettings, Settings};
 use crate::store::rows::DAY_MS;
 use crate::store::search_log;
 use crate::version::VERSION_18;
@@ -47,7 +49,7 @@ impl SearchedSpace {
     }
 
     /// The networks of these units: those up to a /16, and the larger ones. IPv6 links count only with their sweeps' addresses.
-    pub fn of_units(units: &[UnitRow]) -> Vec<SearchedSpace> {
+    pub fn of_units<'u>(units: impl IntoIterator<Item = &'u UnitRow>) -> Vec<SearchedSpace> {
         let mut spaces = BTreeMap::new();
         for row in units {
             let (addresses, live_addresses) = if Block::of(row).is_some() {
@@ -79,33 +81,45 @@ fn range_addresses(row: &UnitRow) -> u64 {
     swept.or(in_prefix).unwrap_or(0)
 }
 
-/// The packets of one sweep to an unused address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The SNMP packets of one scheduled sweep to an unused address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SweepProbes {
     pub in_live_range: u32,
     pub in_silent_range: u32,
+    /// In a silent range of a network above a /16.
+    pub in_large_network: u32,
+    /// There are several credentials, so a ping comes on top.
+    pub has_ping: bool,
 }
 
 impl SweepProbes {
-    /// A community that is tried with both SNMP versions counts twice.
-    pub fn new(communities: usize, has_users: bool) -> SweepProbes {
-        let communities = u32::try_from(communities).unwrap_or(u32::MAX);
+    /// With several communities, it assumes that the printers of a /16 have the same one.
+    pub fn new(counts: CredentialCounts) -> SweepProbes {
+        let CredentialCounts { communities, community_versions, has_users } = counts;
+        let all = u32::try_from(community_versions).unwrap_or(u32::MAX);
+        let of_one = u32::try_from(community_versions.div_ceil(communities.max(1))).unwrap_or(u32::MAX);
+
         // Engine discovery follows the communities. It is repeated only if a user could log in, or nothing else is sent.
         let discoveries = if has_users || communities == 0 { 2 } else { 1 };
+        // The first method gets one retry more than the others. A further community gets none.
+        let in_turn = if communities > 1 { of_one } else { 0 };
 
-        // The first method gets one retry more than the others.
         SweepProbes {
-            in_live_range: communities.saturating_mul(2).saturating_add(discoveries + 1),
-            in_silent_range: communities.saturating_add(1),
+            in_live_range: 2 * of_one + 1 + in_turn + discoveries,
+            in_silent_range: all.saturating_add(1),
+            in_large_network: all.min(2) + 1,
+            has_ping: communities > 0 && communities + usize::from(has_users) > 1,
         }
     }
 
-    /// The probes once all nodes are upgraded.
+    /// The probes where all credentials apply, once all nodes are upgraded.
     pub fn of(settings: &Settings) -> SweepProbes {
-        let tried = tried_credentials(&Meta { cluster_version: VERSION_18, ..Meta::default() }, settings);
-        let communities = tried.iter().filter(|tried| tried.credential.community().is_some()).count();
-        SweepProbes::new(communities, communities < tried.len())
+        SweepProbes::new(upgraded_credentials(settings, ANY_ZONE).count_in(Ipv4Net::default().into()))
     }
+}
+
+fn upgraded_credentials(settings: &Settings, zone: &str) -> ZoneCredentials {
+    ZoneCredentials::new(&Meta { cluster_version: VERSION_18, ..Meta::default() }, settings, zone)
 }
 
 /// The packets of one week.
@@ -131,6 +145,26 @@ impl Sum for WeeklyPackets {
     }
 }
 
+/// What a cluster sends to these units in a week, each with the credentials that apply there.
+pub fn weekly_packets_of_units(units: &[UnitRow], settings: &Settings, nodes: usize) -> WeeklyPackets {
+    let mut by_zone = BTreeMap::new();
+    let mut by_probes: BTreeMap<SweepProbes, Vec<&UnitRow>> = BTreeMap::new();
+    for row in units {
+        let Ok(prefix) = row.prefix.parse() else { continue };
+        let credentials =
+            by_zone.entry(&row.zone).or_insert_with(|| upgraded_credentials(settings, &row.zone));
+        by_probes.entry(SweepProbes::new(credentials.count_in(prefix))).or_default().push(row);
+    }
+
+    let of_group = |(probes, units): (SweepProbes, Vec<&UnitRow>)| {
+        let spaces = SearchedSpace::of_units(units).into_iter();
+        spaces
+            .map(move |space| weekly_packets(space, &settings.discovery, probes, nodes))
+            .sum::<WeeklyPackets>()
+    };
+    by_probes.into_iter().map(of_group).sum()
+}
+
 /// What a cluster sends to `space` in a week, if so many of its `nodes` search there.
 pub fn weekly_packets(
     space: SearchedSpace,
@@ -154,12 +188,14 @@ pub fn weekly_packets(
 
     // The probes between sweeps rotate among the nodes. Without them, a second node has its turn in each period.
     let second_nodes = if nodes > 1 && !discovery.between_sweeps { 1.0 } else { 0.0 };
-    let live_sweep = live_addresses * f64::from(probes.in_live_range);
+    let pings = u32::from(probes.has_ping && discovery.ping);
+    let live_sweep = live_addresses * f64::from(probes.in_live_range + pings);
     let to_live = live_sweep * (sweeps_a_week + second_nodes * periods_a_week);
 
     // At the schedule's times, the paced ranges get only a sample.
     let samples_a_week = if paced_every_ms.is_some() { sweeps_a_week * (1.0 + second_nodes) } else { 0.0 };
-    let silent_sweep = silent_addresses as f64 * f64::from(probes.in_silent_range);
+    let in_silent_range = if space.is_large { probes.in_large_network } else { probes.in_silent_range };
+    let silent_sweep = silent_addresses as f64 * f64::from(in_silent_range.saturating_add(pings));
     let to_silent = silent_sweep * periods_a_week + gateway_sample * samples_a_week;
 
     let rounds_a_week = if discovery.between_sweeps { PROBES_BETWEEN_SWEEPS_A_WEEK } else { 0.0 };
@@ -190,6 +226,22 @@ mod tests {
         weekly_packets(space, &settings.discovery, SweepProbes::of(&settings), nodes)
     }
 
+    fn secrets(count: u32, scope: &str) -> String {
+        (0..count).map(|n| format!("[[snmp]]\nversion = '2c'\ncommunity = 'secret-{n}'\n{scope}\n")).collect()
+    }
+
+    #[test]
+    fn expected_packets_count_only_the_communities_that_apply_to_a_range() {
+        let sweeps = |scope: &str| {
+            let text = format!("[[snmp]]\nversion = '2c'\ncommunity = 'public'\n{}", secrets(2, scope));
+            let range = UnitRow { prefix: "10.1.0.0/24".into(), ..UnitRow::default() };
+            weekly_packets_of_units(&[range], &Settings::parse(&text).unwrap(), 1).sweeps
+        };
+
+        assert_eq!(sweeps(""), 256 * 8 * 2, "three communities in two versions, engine discovery and ping");
+        assert_eq!(sweeps("segments = ['10.2.0.0/16']"), 256 * 3 * 2);
+    }
+
     #[test]
     fn compliance_page_has_the_expected_packets_of_a_week() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/compliance.md");
@@ -203,7 +255,14 @@ mod tests {
                 grouped(&packets).replace('\u{202f}', ",")
             };
             let off = "between_sweeps = false";
-            format!("| {name} | {} | {} | {} |", cell("", 3), cell(off, 1), cell(off, 3))
+            let twelve = secrets(12, "");
+            format!(
+                "| {name} | {} | {} | {} | {} |",
+                cell("", 3),
+                cell(off, 1),
+                cell(off, 3),
+                cell(&twelve, 3)
+            )
         };
         let networks = [
             ("an empty /24", "10.0.0.0/24", 0),

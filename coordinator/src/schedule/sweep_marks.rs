@@ -137,6 +137,12 @@ pub fn pass_to_run(latest: &SweepMark, started_at_ms: u64, settings_index: u64) 
     }
 }
 
+/// The `PassMark.turn` of the sweep that continues or follows the `latest` one.
+pub fn turn_to_run(latest: &SweepMark, settings_index: u64) -> u32 {
+    let previous = latest.passes.filter(|_| latest.settings_index == settings_index);
+    previous.map_or(0, |passes| passes.turn.saturating_add(latest.finished.into()))
+}
+
 /// The SNMPv3 users that any node has tried at the address with this `offset`, in the sweep that began at
 /// `started_at_ms` under these settings.
 pub fn users_tried(row: &UnitRow, started_at_ms: u64, settings_index: u64, offset: u32) -> Tried {

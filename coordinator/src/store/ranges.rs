@@ -132,6 +132,7 @@ fn mark_of_range(sweep: &SweepMark, block: &Block, octet: u8) -> SweepMark {
         populated: search.life.is_live(),
         alternate: sweep.passes.is_some_and(|passes| passes.alternate),
         work_ms: block.range_work_ms,
+        turn: 0,
     };
 
     SweepMark {

@@ -111,6 +111,17 @@ impl Credential {
         }
     }
 
+    /// Whether it is the community `public`, which is no secret.
+    pub fn is_public(&self) -> bool {
+        matches!(self, Credential::V1(community) | Credential::V2c(community) if community.as_bytes() == b"public")
+    }
+
+    /// Whether these have a community, and beside it another one or a user.
+    pub fn are_several(credentials: &[Arc<Credential>]) -> bool {
+        let community = credentials.iter().find(|credential| credential.user().is_none());
+        community.is_some_and(|community| credentials.iter().any(|other| !other.shares_community(community)))
+    }
+
     /// Whether both are the same community, in any versions.
     pub fn shares_community(&self, other: &Credential) -> bool {
         match (self, other) {

@@ -99,6 +99,13 @@ struct SweepCommand {
     events: mpsc::Sender<SweepEvent>,
 }
 
+impl SweepCommand {
+    fn may_ping(&self) -> bool {
+        let has_pings = self.passes.communities.as_ref().is_some_and(|policy| policy.ping);
+        self.steps.is_some() || has_pings && Credential::are_several(&self.sweep.credentials)
+    }
+}
+
 impl Snmp {
     /// Opens the sockets, on ports that the kernel chooses, and starts the engine on the current tokio runtime.
     pub async fn bind(mut options: SnmpOptions) -> io::Result<Snmp> {
@@ -553,7 +560,7 @@ impl Driver {
     }
 
     fn handle_command(&mut self, command: Command) {
-        if matches!(&command, Command::Sweep(sweep) if sweep.steps.is_some()) && self.ping.is_none() {
+        if matches!(&command, Command::Sweep(sweep) if sweep.may_ping()) && self.ping.is_none() {
             self.ping = PingSocket::open(self.core.options.receive_buffer).ok();
             self.core.can_ping = self.ping.is_some();
         }

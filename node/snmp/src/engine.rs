@@ -173,7 +173,8 @@ impl EngineCore {
         passes: &SweepPasses,
     ) -> u32 {
         self.next_sweep += 1;
-        let active_sweep = ActiveSweep::new(sweep, steps, passes, &self.options, self.limiter.is_unlimited());
+        let active_sweep =
+            ActiveSweep::new(sweep, steps, passes, &self.options, self.limiter.is_unlimited(), self.can_ping);
         self.sweeps.insert(self.next_sweep, active_sweep);
         self.next_sweep
     }
@@ -443,7 +444,7 @@ impl EngineCore {
             }
             SlotWork::Probe { sweep, stage } => {
                 let Some(probe) =
-                    self.sweeps.get(sweep).map(|active_sweep| active_sweep.stages.probe(*stage))
+                    self.sweeps.get(sweep).map(|active_sweep| active_sweep.stages.probe(*stage, slot.sends))
                 else {
                     self.close_slot(index);
                     return false;
@@ -500,12 +501,12 @@ impl EngineCore {
         let slot = self.table.slot(index);
         let credential = match &slot.work {
             SlotWork::Exchange(exchange) => Some(exchange.credential.clone()),
-            SlotWork::Probe { sweep, stage } => {
-                self.sweeps.get(sweep).and_then(|active_sweep| match active_sweep.stages.probe(*stage) {
+            SlotWork::Probe { sweep, stage } => self.sweeps.get(sweep).and_then(|active_sweep| {
+                match active_sweep.stages.probe(*stage, transmission) {
                     ProbeKind::Community { credential, .. } => Some(credential.clone()),
                     ProbeKind::Discover => None,
-                })
-            }
+                }
+            }),
             SlotWork::Vacant => None,
         };
 
@@ -551,7 +552,7 @@ impl EngineCore {
         };
         self.counters.undecodable.add(u64::from(undecodable));
 
-        if self.restart_if_out_of_order(index) {
+        if self.restart_if_out_of_order(index, transmission) {
             return;
         }
 
@@ -610,11 +611,13 @@ impl EngineCore {
     }
 
     /// Records the answer to a probe. Returns true if its address is probed again, starting with the preferred method.
-    pub(crate) fn restart_if_out_of_order(&mut self, index: u32) -> bool {
+    pub(crate) fn restart_if_out_of_order(&mut self, index: u32, transmission: u8) -> bool {
         let slot = self.table.slot(index);
         let SlotWork::Probe { sweep, stage } = &mut slot.work else { return false };
-        let Some(start) =
-            self.sweeps.get_mut(sweep).and_then(|active_sweep| active_sweep.on_answer(slot.peer, *stage))
+        let Some(start) = self
+            .sweeps
+            .get_mut(sweep)
+            .and_then(|active_sweep| active_sweep.on_answer(slot.peer, *stage, transmission))
         else {
             return false;
         };

@@ -367,7 +367,10 @@ impl EngineCore {
                 None => return self.counters.mismatched.add(1),
             },
             SlotWork::Probe { sweep, stage } => {
-                let stage = self.sweeps.get(sweep).map(|active_sweep| active_sweep.stages.probe(*stage));
+                let stage = self
+                    .sweeps
+                    .get(sweep)
+                    .map(|active_sweep| active_sweep.stages.probe(*stage, transmission));
                 if !matches!(stage, Some(ProbeKind::Discover)) {
                     return self.counters.mismatched.add(1);
                 }
@@ -425,7 +428,7 @@ impl EngineCore {
         if from.ip() == peer.ip() {
             self.add_canary(index, || CanaryKind::Engine, now);
         }
-        if self.restart_if_out_of_order(index) {
+        if self.restart_if_out_of_order(index, transmission) {
             return;
         }
         if let SlotWork::Probe { sweep, .. } = self.table.slot(index).work {

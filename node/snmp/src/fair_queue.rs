@@ -112,6 +112,10 @@ impl EngineCore {
         slot.begun_at = now;
         slot.repeats = repeats;
         slot.ping = ping;
+        if ping && self.sweeps.get(&sweep).is_some_and(|active_sweep| active_sweep.follows_ping(stage)) {
+            // `defer_if_peer_busy` holds the probe until then.
+            slot.deadline = now + crate::rate::retransmit::WAKE_DELAY_MICROS;
+        }
     }
 
     /// True while there is room for another probe.

@@ -98,7 +98,7 @@ pub use guard::{
 pub use packet_kind::{PacketKind, PacketsByKind};
 pub use rate::path_stats::PathStats;
 pub use stats::Stats;
-pub use sweep::{RangeStep, StepAnswers, StepSource};
+pub use sweep::{CommunityMap, CommunityPolicy, RangeStep, StepAnswers, StepSource};
 pub use trap::{SnmpNotification, parse_notification, sample_notifications};
 
 /// Configuration of an engine.
@@ -279,6 +279,8 @@ pub struct SweepPasses {
     /// The credential of each known device. Its address gets no other community while that one is answered. For an SNMPv3
     /// user, engine discovery comes first.
     pub known: BTreeMap<SocketAddr, Arc<Credential>>,
+    /// Which of several credentials an address gets. Without it, each gets all of them in their order.
+    pub communities: Option<CommunityPolicy>,
 }
 
 /// The work of a sweep in two passes, for its progress and time left.

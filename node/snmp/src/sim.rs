@@ -232,6 +232,7 @@ pub(crate) struct SimAgent {
     pub(crate) ttl: u8,
     /// It ignores every request with sysDescr in it.
     pub(crate) ignores_descr: bool,
+    pub(crate) community: String,
 }
 
 impl SimAgent {
@@ -244,6 +245,7 @@ impl SimAgent {
             error_status: 0,
             ttl: 64,
             ignores_descr: false,
+            community: "public".to_owned(),
         }
     }
 
@@ -277,7 +279,7 @@ impl SimAgent {
         };
 
         let community = message.read_asn_octetstring().unwrap();
-        if community != b"public" {
+        if community != self.community.as_bytes() {
             return None;
         }
 
@@ -401,10 +403,12 @@ struct SimDatagram {
 }
 
 /// One transmission of the core.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct SentPacket {
     pub(crate) at: Duration,
     pub(crate) peer: SocketAddr,
+    /// As from [`community_of`].
+    pub(crate) community: Option<(bool, String)>,
 }
 
 /// An engine core, its network, the agents, and a clock that jumps from event to event.
@@ -515,7 +519,8 @@ impl SnmpSim {
             }
 
             let Some(peer) = self.core.poll_transmit(self.instant(), |_| true, &mut packet) else { return };
-            self.sent.push(SentPacket { at: self.now, peer });
+            let community = community_of(&packet).map(|(is_v1, community)| (is_v1, community.to_owned()));
+            self.sent.push(SentPacket { at: self.now, peer, community });
             self.last_datagram.clone_from(&packet);
             self.transmit(peer, Some(peer), &packet);
         }

@@ -11,6 +11,9 @@
 //! down, silence to a single packet proves nothing, so every open address gets all retries. Silent networks are
 //! therefore given up last.
 
+mod community_map;
+mod community_order;
+mod learning;
 mod networks;
 mod rounds;
 mod stages;
@@ -32,6 +35,9 @@ use crate::rate::pacing::RttEstimator;
 use crate::rate::retransmit;
 use crate::timer_wheel::SlotRef;
 use crate::{SnmpOptions, Sweep, SweepCounts, SweepEvent, SweepPass, SweepPasses, SweepWork};
+pub use community_map::CommunityMap;
+pub use community_order::CommunityPolicy;
+use learning::SweepLearning;
 use networks::{HostBitmap, NetworkTable, SweptNetwork};
 use rounds::{EARLY_ROUNDS, RoundQueue};
 pub(crate) use stages::{ProbeKind, StageRole, SweepStage};
@@ -87,6 +93,8 @@ pub(crate) struct ActiveSweep {
     /// `peers` and `steps` have ended.
     exhausted: bool,
     pub(crate) stages: StageTable,
+    /// Only with several credentials.
+    learning: Option<SweepLearning>,
     pub(crate) pass: SweepPass,
     pub(crate) kind: crate::PacketKind,
     /// As in [`SweepPasses`].
@@ -145,6 +153,7 @@ impl ActiveSweep {
         passes: &SweepPasses,
         options: &SnmpOptions,
         is_unlimited: bool,
+        can_ping: bool,
     ) -> ActiveSweep {
         let mut stages = StageTable::new(&sweep.credentials, sweep.oids, options, passes.alternate);
         stages.plan_known(&passes.known);
@@ -168,6 +177,7 @@ impl ActiveSweep {
             steps: steps.map(StepQueue::new),
             exhausted: false,
             thorough,
+            learning: SweepLearning::new(passes, &stages, can_ping),
             stages,
             pass,
             kind: crate::PacketKind::Search,
@@ -225,6 +235,7 @@ impl ActiveSweep {
 
         while self.has_more() {
             let next = match (self.has_open(), self.exhausted) {
+                _ if self.has_repeats() => self.next_repeat(),
                 (true, _) => self.next_open(now),
                 (false, false) => self.next_new(),
                 (false, true) if now < self.rounds.next_at => {
@@ -250,7 +261,9 @@ impl ActiveSweep {
 
         match self.steps.as_mut().map_or(StepWork::End, StepQueue::next_work) {
             StepWork::Probe { peer, ping } => {
-                return self.begin_address(peer, true).map(|probe| NextProbe { ping, ..probe });
+                return self
+                    .begin_address(peer, true)
+                    .map(|probe| NextProbe { ping: ping || probe.ping, ..probe });
             }
             StepWork::SecondPass(range) => self.networks.queue_if_ready(range),
             StepWork::Pending => {}
@@ -277,11 +290,15 @@ impl ActiveSweep {
     }
 
     fn begin_sequence(&mut self, peer: SocketAddr, sequence: Sequence) -> Option<NextProbe> {
-        let sequence = self.stages.sequence_for(peer, sequence);
+        let learned = self.learned_sequence(peer, sequence);
+        let sequence = learned.unwrap_or_else(|| self.stages.sequence_for(peer, sequence));
         let stage = sequence.start?;
         self.outstanding += 1;
         self.work.packets_begun += u64::from(sequence.packets);
-        Some(self.probe_from(peer, stage, sequence.packets))
+        Some(NextProbe {
+            ping: self.begin_ping(peer, stage),
+            ..self.probe_from(peer, stage, sequence.packets)
+        })
     }
 
     fn probe_from(&self, peer: SocketAddr, stage: u16, packets: u32) -> NextProbe {
@@ -309,9 +326,14 @@ impl ActiveSweep {
             steps.set_unrouted(peer, false);
         }
 
-        let sequence = self.stages.sequence_of(stage);
+        let sequence = match self.stages.get(stage).role {
+            StageRole::Host => self.first_sequence_again(peer),
+            _ => self.stages.sequence_of(stage),
+        };
+        let start = sequence.start.unwrap_or(stage);
+        self.begin_ping(peer, start);
         self.work.packets_begun += u64::from(sequence.packets);
-        self.probe_from(peer, sequence.start.unwrap_or(stage), sequence.packets)
+        self.probe_from(peer, start, sequence.packets)
     }
 
     /// The next open address of the current network. Without one, decides what the next ready network gets.
@@ -402,7 +424,7 @@ impl ActiveSweep {
 
     fn has_waiting(&self) -> bool {
         let is_stalled = self.steps.as_ref().is_some_and(|steps| steps.is_stalled);
-        !self.exhausted && !is_stalled || self.has_open() || !self.rounds.due.is_empty()
+        !self.exhausted && !is_stalled || self.has_open() || !self.rounds.due.is_empty() || self.has_repeats()
     }
 
     /// True if a network's open addresses are due.
@@ -412,9 +434,12 @@ impl ActiveSweep {
 
     /// Records an answer. Returns a stage if the address must be probed again from there: a device that answers a less
     /// preferred method first may also answer a preferred one.
-    pub(crate) fn on_answer(&mut self, peer: SocketAddr, stage: u16) -> Option<u16> {
+    pub(crate) fn on_answer(&mut self, peer: SocketAddr, stage: u16, transmission: u8) -> Option<u16> {
         if let Some(steps) = &mut self.steps {
             steps.on_snmp(peer);
+        }
+        if self.is_learning_at(peer) {
+            return self.on_learned_answer(peer, stage, transmission);
         }
 
         let stage = self.stages.get(stage);
@@ -431,7 +456,14 @@ impl ActiveSweep {
             // An answer to the preferred method then counts the first probe as lost.
             (StageRole::Sparse, 1..) => return self.stages.after_first.start,
             (StageRole::Round(0..EARLY_ROUNDS), _) => return self.stages.after_early_round.start,
-            (StageRole::Sparse | StageRole::Full | StageRole::Round(_) | StageRole::Light, _) => {}
+            (
+                StageRole::Sparse
+                | StageRole::Full
+                | StageRole::Round(_)
+                | StageRole::Light
+                | StageRole::Host,
+                _,
+            ) => {}
         }
         None
     }
@@ -450,6 +482,7 @@ impl ActiveSweep {
         if let Some(steps) = &mut self.steps {
             steps.on_echo_reply(from);
         }
+        self.record_host(from);
     }
 
     /// Records a router's report that the address is in an unreachable network.
@@ -492,7 +525,11 @@ impl ActiveSweep {
                     self.release_slot(peer, true, now);
                 }
             }
-            StageRole::First | StageRole::Sparse | StageRole::Round(_) => self.release_slot(peer, true, now),
+            StageRole::Host if self.stages.light.start.is_some() => self.finish_one(peer, now),
+            StageRole::First if self.repeat_if_missed(peer) => {}
+            StageRole::First | StageRole::Sparse | StageRole::Round(_) | StageRole::Host => {
+                self.release_slot(peer, true, now)
+            }
         }
     }
 
@@ -573,6 +610,7 @@ impl ActiveSweep {
     fn release_slot(&mut self, peer: SocketAddr, stays_open: bool, now: u64) {
         self.outstanding -= 1;
         self.networks.end(peer, stays_open);
+        self.learning.iter_mut().for_each(|learning| learning.forget(peer));
         if let Some(steps) = &mut self.steps {
             steps.on_probe_end(peer);
         }
@@ -599,9 +637,10 @@ impl ActiveSweep {
 
         let of_network = |network: &SweptNetwork| {
             let hosts = network.open.len() + if network.has_second { 0 } else { network.active.into() };
-            u64::from(hosts * self.next_sequence(network).packets)
+            u64::from(hosts * self.expected_packets(self.next_sequence(network)))
         };
-        let current = self.current.map_or(0, |current| current.hosts.len() * current.sequence.packets);
+        let current =
+            self.current.map_or(0, |current| current.hosts.len() * self.expected_packets(current.sequence));
         self.networks.iter().map(of_network).sum::<u64>() + u64::from(current)
     }
 

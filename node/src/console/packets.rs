@@ -6,7 +6,8 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use quire_cluster::{Cluster, clock};
-use quire_coordinator::schedule::expected_packets::{self, SearchedSpace, SweepProbes, WeeklyPackets};
+use quire_coordinator::discovery::communities::has_several_communities;
+use quire_coordinator::schedule::expected_packets::{self, SearchedSpace};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows::{self, DAY_MS};
 use quire_coordinator::store::sent_packets::{self, KEPT_DAYS, day_of};
@@ -160,7 +161,7 @@ impl PacketReport {
             rate: discovery.rate,
             rate_per: discovery.rate_per.as_str(),
             ports: contacted_ports(settings),
-            expected_search_packets_per_week: expected_per_week(settings, &spaces, &members),
+            expected_search_packets_per_week: expected_per_week(settings, &units, &members),
             counting: meta.cluster_version >= VERSION_17,
             sent,
             days,
@@ -175,16 +176,13 @@ pub(super) fn next_sweep(settings: &Settings, units: &[UnitRow], now: Millis) ->
     (!discovery.paused && !units.is_empty()).then(|| discovery.schedule.next_slot(now))
 }
 
-fn expected_per_week(settings: &Settings, spaces: &[SearchedSpace], members: &[Member]) -> u64 {
+fn expected_per_week(settings: &Settings, units: &[UnitRow], members: &[Member]) -> u64 {
     if settings.discovery.paused {
         return 0;
     }
 
     let nodes = members.iter().filter(|member| !member.witness).count();
-    let probes = SweepProbes::of(settings);
-    let weekly =
-        |space: &SearchedSpace| expected_packets::weekly_packets(*space, &settings.discovery, probes, nodes);
-    expected_packets::rounded(spaces.iter().map(weekly).sum::<WeeklyPackets>().total())
+    expected_packets::rounded(expected_packets::weekly_packets_of_units(units, settings, nodes).total())
 }
 
 fn contacted_ports(settings: &Settings) -> Vec<ContactedPort> {
@@ -193,11 +191,13 @@ fn contacted_ports(settings: &Settings) -> Vec<ContactedPort> {
     let mut add =
         |protocol, ports: Option<String>, what| contacted.push(ContactedPort { protocol, ports, what });
 
-    add(
-        "udp",
-        Some(discovery.port.to_string()),
-        "SNMP to every searched address, and to routers. It only reads.",
-    );
+    let snmp_use = match has_several_communities(settings) {
+        true => {
+            "SNMP to every searched address, and to routers. It only reads. Communities go in clear: all that apply to a live range or a network up to a /16, but only “public” and one other in each search to a silent range of a larger network."
+        }
+        false => "SNMP to every searched address, and to routers. It only reads.",
+    };
+    add("udp", Some(discovery.port.to_string()), snmp_use);
 
     let mut tcp_ports = [&settings.http.ports[..], &IPP_PORTS].concat();
     tcp_ports.sort_unstable();
@@ -211,8 +211,14 @@ fn contacted_ports(settings: &Settings) -> Vec<ContactedPort> {
         add("tcp", Some(tcp_ports.join(", ")), tcp_use);
     }
 
+    let ping_use = match expected_packets::SweepProbes::of(settings).has_ping {
+        true => {
+            "Ping to every searched address to which several credentials apply, and to likely gateways. A host that answers gets every community that applies to it, in clear."
+        }
+        false => "Ping to likely gateways, and to addresses whose silence is examined.",
+    };
     if discovery.ping {
-        add("icmp", None, "Ping to likely gateways, and to addresses whose silence is examined.");
+        add("icmp", None, ping_use);
     }
     let traceroute = "Traceroute to two addresses of each network, and a test of silent addresses. Windows traces by ping.";
     add("udp", Some("33434-33467".to_owned()), traceroute);

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use ipnet::IpNet;
+use quire_coordinator::discovery::order::MAX_UNORDERED_ADDRESSES;
 use quire_coordinator::discovery::routers::RouterView;
-use quire_snmp::Sweep;
+use quire_snmp::{CommunityPolicy, Credential, Sweep};
 use serde::Serialize;
 
 use super::load::{self, NetworkLoad};
@@ -33,7 +35,7 @@ pub(crate) struct DiscoverEstimate {
     pub(crate) is_in_rounds: bool,
     /// Whether likely addresses are probed first.
     pub(crate) likely_first: bool,
-    /// ICMP echo requests to the first samples of each /24. `packets_at_most` includes them.
+    /// ICMP echo requests to the first samples of each /24, or with several credentials to all addresses. `packets_at_most` includes them.
     pub(crate) pings_at_most: u64,
     /// Addresses of the targets that are excluded.
     pub(crate) excluded: u64,
@@ -52,6 +54,13 @@ pub(crate) struct DiscoverEstimate {
 }
 
 impl DiscoverOptions {
+    /// Which of several communities an address gets.
+    pub(super) fn community_policy(&self) -> CommunityPolicy {
+        let large = self.targets.iter().filter(|target| target.count() > MAX_UNORDERED_ADDRESSES);
+        let large_networks = large.flat_map(ordered::prefixes_of).map(IpNet::V4).collect();
+        CommunityPolicy { ping: self.ping, large_networks, ..CommunityPolicy::default() }
+    }
+
     /// How long the scan waits for the last silent address after that address's second pass has begun.
     pub(crate) fn final_wait(&self) -> Duration {
         let (addresses, _) = count_addresses(&self.targets, self);
@@ -87,10 +96,15 @@ pub(super) fn explain_from(
     let in_rounds = options.packets_in_rounds(addresses);
     let packets_per_silent_address =
         in_rounds.unwrap_or_else(|| Sweep::packets_when_silent(&options.credentials, &engine));
-    let packets_in_silent_network = Sweep::packets_in_silent_network(&options.credentials, &engine, false);
+    let is_large = targets.iter().all(|target| target.count() > MAX_UNORDERED_ADDRESSES);
+    let packets_in_silent_network = match is_large {
+        true => Sweep::packets_in_large_network(&options.credentials, &engine),
+        false => Sweep::packets_in_silent_network(&options.credentials, &engine, false),
+    };
     let ordered = OrderedTargets::of(targets, options);
-    let pinged = ordered.as_ref().filter(|_| options.ping && ordered::may_ping());
-    let pings = pinged.map_or(0, OrderedTargets::max_pings);
+    let pings_all = in_rounds.is_none() && Credential::are_several(&options.credentials);
+    let pings = if pings_all { addresses } else { ordered.as_ref().map_or(0, OrderedTargets::max_pings) };
+    let pings = if pings > 0 && options.ping && ordered::may_ping() { pings } else { 0 };
     let snmp_packets = addresses.saturating_mul(u64::from(packets_per_silent_address)).saturating_add(pings);
 
     // The last address times out after its last packet. Without a rate limit, each window of addresses does.

@@ -2,14 +2,16 @@
 
 use std::fmt;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use ipnet::IpNet;
+use quire_coordinator::discovery::communities::CredentialCounts;
 use quire_coordinator::discovery::order::MAX_UNORDERED_ADDRESSES;
 use quire_coordinator::network::ip_set::IpSet;
 use quire_coordinator::schedule::expected_packets::{self, SearchedSpace, SweepProbes};
 use quire_coordinator::settings::{DiscoverySettings, Settings};
 use quire_proto::address::ScanTarget;
-use quire_snmp::{LINK_SHARE, SnmpOptions, Sweep};
+use quire_snmp::{Credential, LINK_SHARE, SnmpOptions, Sweep};
 use serde::Serialize;
 
 use super::{DiscoverOptions, count_addresses};
@@ -67,8 +69,7 @@ impl NetworkLoad {
 
 /// The packets a week of a cluster with these credentials: to the targets if they are empty, and to one /24 in use.
 fn cluster_packets(targets: &[ScanTarget], options: &DiscoverOptions) -> (u64, u64) {
-    let users = options.credentials.iter().filter(|credential| credential.user().is_some()).count();
-    let probes = SweepProbes::new(options.credentials.len() - users, users > 0);
+    let probes = SweepProbes::new(count_credentials(&options.credentials));
     let discovery = DiscoverySettings { ping: options.ping, ..Settings::default().discovery };
     let weekly = |space| expected_packets::weekly_packets(space, &discovery, probes, 1).total();
 
@@ -84,6 +85,18 @@ fn cluster_packets(targets: &[ScanTarget], options: &DiscoverOptions) -> (u64, u
     let empty = |addresses, is_large| weekly(SearchedSpace { addresses, live_addresses: 0, is_large });
     let live_range = SearchedSpace { addresses: 256, live_addresses: 256, is_large: false };
     (empty(in_large, true).saturating_add(empty(in_small, false)), weekly(live_range))
+}
+
+pub(super) fn count_credentials(credentials: &[Arc<Credential>]) -> CredentialCounts {
+    let versions = Vec::from_iter(credentials.iter().filter(|credential| credential.user().is_none()));
+    let is_new =
+        |index: &usize| !versions[..*index].iter().any(|earlier| earlier.shares_community(versions[*index]));
+
+    CredentialCounts {
+        communities: (0..versions.len()).filter(is_new).count(),
+        community_versions: versions.len(),
+        has_users: versions.len() < credentials.len(),
+    }
 }
 
 impl fmt::Display for NetworkLoad {

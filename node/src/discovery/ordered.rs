@@ -51,11 +51,10 @@ impl OrderedTargets {
     pub(super) fn of(targets: &[ScanTarget], options: &DiscoverOptions) -> Option<OrderedTargets> {
         let mut by_port: BTreeMap<u16, (IpSet, Vec<Ipv4Net>)> = BTreeMap::new();
         for target in targets {
-            let prefixes = match *target {
-                ScanTarget::Prefix(IpNet::V4(net), _) => vec![net],
-                ScanTarget::Range(first, last, _) => Ipv4Subnets::new(first, last, 0).collect(),
-                ScanTarget::Prefix(IpNet::V6(_), _) | ScanTarget::Host(..) => continue,
-            };
+            let prefixes = prefixes_of(target);
+            if prefixes.is_empty() {
+                continue;
+            }
 
             let (port_hosts, port_prefixes) =
                 by_port.entry(target.port().unwrap_or(options.port)).or_default();
@@ -103,6 +102,15 @@ impl OrderedTargets {
         let sampled =
             self.ranges().into_iter().flat_map(|range| PINGED_HOSTS.map(|host| address(range, host)));
         sampled.filter(|ip| self.hosts.contains(*ip) && !self.exclude.contains(*ip)).count() as u64
+    }
+}
+
+/// An IPv4 prefix or range as prefixes. Empty for other targets.
+pub(super) fn prefixes_of(target: &ScanTarget) -> Vec<Ipv4Net> {
+    match *target {
+        ScanTarget::Prefix(IpNet::V4(net), _) => vec![net],
+        ScanTarget::Range(first, last, _) => Ipv4Subnets::new(first, last, 0).collect(),
+        ScanTarget::Prefix(IpNet::V6(_), _) | ScanTarget::Host(..) => Vec::new(),
     }
 }
 

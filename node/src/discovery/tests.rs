@@ -37,7 +37,7 @@ async fn answer_as_hp(socket: UdpSocket, serial: &str, mut silences: usize) {
 }
 
 /// The options for a scan of these targets, without a rate limit or retries.
-fn options(targets: Vec<ScanTarget>) -> DiscoverOptions {
+pub(super) fn options(targets: Vec<ScanTarget>) -> DiscoverOptions {
     DiscoverOptions {
         targets,
         port: 161,
@@ -94,16 +94,23 @@ fn expected_probes_of_an_address_are_those_of_the_engine() {
         || UsmConfig { user: "meter", auth: None, privacy: None, extension: Default::default(), context: "" };
     let engine = SnmpOptions::default();
 
-    for (communities, has_users) in [(0, false), (0, true), (1, false), (2, false), (2, true), (5, true)] {
-        let credentials = (0..communities).map(|number| Credential::v2c(format!("c{number}")));
+    for (communities, has_users) in [(0, false), (0, true), (1, false), (1, true), (2, false), (5, true)] {
+        let names = (0..communities).map(|number| format!("c{number}"));
+        let credentials = names.flat_map(|name| [Credential::v2c(&name), Credential::v1(&name)]);
         let credentials = credentials.chain(has_users.then(|| Credential::v3(user())));
         let credentials: Vec<_> = credentials.map(|credential| Arc::new(credential.unwrap())).collect();
 
+        // A live range gets its own community with retries, and one more in both versions.
+        let is_own = |it: &&Arc<Credential>| it.user().is_some() || it.shares_community(&credentials[0]);
+        let own = Vec::from_iter(credentials.iter().filter(is_own).cloned());
         let of_engine = SweepProbes {
-            in_live_range: Sweep::packets_when_silent(&credentials, &engine),
+            in_live_range: Sweep::packets_when_silent(&own, &engine) + if communities > 1 { 2 } else { 0 },
             in_silent_range: Sweep::packets_in_silent_network(&credentials, &engine, false),
+            in_large_network: Sweep::packets_in_large_network(&credentials, &engine),
+            has_ping: Credential::are_several(&credentials),
         };
-        assert_eq!(SweepProbes::new(communities, has_users), of_engine, "{communities}, {has_users}");
+        let expected = SweepProbes::new(load::count_credentials(&credentials));
+        assert_eq!(expected, of_engine, "{communities}, {has_users}");
     }
 }
 

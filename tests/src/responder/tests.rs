@@ -21,6 +21,7 @@ fn spec() -> ResponderSpec {
         supplies: 0,
         record: false,
         seed: 1,
+        access: ResponderAccess::Public,
     }
 }
 

@@ -80,6 +80,7 @@ impl PacedBlock {
             ),
             segment: self.segment.into(),
             alternate: (own_periods + self.turn) % 2 == 1,
+            turn: slot / self.period_ms,
             is_light: false,
             closed: OctetSet::default(),
             block: self.id.clone(),

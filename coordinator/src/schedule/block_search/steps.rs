@@ -12,6 +12,7 @@ use crate::discovery::order::{OrderStep, SearchOrder, StepAction};
 use crate::network::V4_UNIT_PREFIX_LEN;
 use crate::network::block::{self, MIN_BLOCK_PREFIX_LEN, OctetSet};
 use crate::network::search_progress::{RangeLife, RangeProgress, RangeSigns};
+use crate::store::search_log;
 
 /// The work that a step belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +31,8 @@ pub struct BlockStep {
     pub segment: IpNet,
     /// As in `PassMark`.
     pub alternate: bool,
+    /// Chooses the communities that take turns. 0 in a first or requested sweep, and one more in each later search.
+    pub turn: u64,
     /// It is one of the probes between sweeps, so a second pass sends only one packet to an address.
     pub is_light: bool,
     /// The hosts that are known to need no further probe.
@@ -88,6 +91,7 @@ struct OpenBlock {
     id: UnitId,
     segment: Ipv4Net,
     alternate: bool,
+    turn: u64,
     ranges: OctetSet,
 }
 
@@ -111,7 +115,9 @@ impl OpenRanges {
         stored: impl Fn(u8) -> RangeProgress,
     ) -> OctetSet {
         let block = &known.block;
-        let open = OpenBlock { id: known.id.clone(), segment: block.segment, alternate, ranges };
+        let division = search_log::of(&known.row).division.filter(|division| !division.is_requested);
+        let turn = division.map_or(0, |division| division.number.into());
+        let open = OpenBlock { id: known.id.clone(), segment: block.segment, alternate, turn, ranges };
         let before = self.blocks.insert(block.prefix, open).map(|open| open.ranges).unwrap_or_default();
         self.end(block.prefix, before.without(ranges));
 
@@ -160,6 +166,8 @@ impl OpenRanges {
                 order,
                 segment: open.segment.into(),
                 alternate: open.alternate,
+                // A survey goes to the likely ranges, which probably have the nearest printers' community.
+                turn: if kind == StepKind::Sweep { open.turn } else { 0 },
                 is_light: false,
                 closed: self.closed.get(&order.range).copied().unwrap_or_default(),
                 block: open.id.clone(),

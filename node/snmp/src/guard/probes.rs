@@ -518,7 +518,7 @@ impl EngineCore {
 
     /// Without `find_engines`, a closed port is asked like any address, so that no other SNMP version is sent.
     fn community_instead_of_discovery(&self, kind: &CanaryKind) -> Option<&Credential> {
-        match self.sweeps.values().find(|sweep| sweep.is_guarded)?.stages.probe(0) {
+        match self.sweeps.values().find(|sweep| sweep.is_guarded)?.stages.probe(0, 0) {
             ProbeKind::Community { credential, .. } if !self.options.find_engines && !kind.is_agent() => {
                 Some(credential)
             }

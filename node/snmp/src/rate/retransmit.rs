@@ -23,11 +23,13 @@ const MIN_PACED_PROBE_TIMEOUT: u64 = 500_000;
 /// Longest random addition to a timeout in rounds, in microseconds. It changes the order of the addresses, so that a policer
 /// does not drop the same ones in each round.
 const ROUND_JITTER: u64 = 100_000;
+/// Microseconds between the methods that a host gets at once.
+const HOST_METHOD_INTERVAL: u64 = 100_000;
 /// Time from the first to the last transmission of a `WakeSleeping` request, and of the preferred method in a
 /// rate-limited sweep; also the pause after the packet that wakes a silent network. A LaserJet takes 2 to 5 s to wake.
 pub(crate) const WAKE_DELAY: Duration = Duration::from_secs(6);
 /// The same in microseconds.
-const WAKE_DELAY_MICROS: u64 = WAKE_DELAY.as_micros() as u64;
+pub(crate) const WAKE_DELAY_MICROS: u64 = WAKE_DELAY.as_micros() as u64;
 
 /// The position of a transmission among those of its message.
 #[derive(Clone, Copy)]
@@ -111,6 +113,7 @@ impl EngineCore {
     fn next_probe_timeout(&self, sweep: u32, stage: u16, attempt: SendAttempt) -> u64 {
         let is_unlimited = self.limiter.is_unlimited();
         let Some(active_sweep) = self.sweeps.get(&sweep) else { return 0 };
+        let follows_ping = active_sweep.follows_ping(stage);
         let stage = active_sweep.stages.get(stage);
 
         // Without a rate limit, `expire` decides how long a first probe waits, when more is known.
@@ -121,6 +124,9 @@ impl EngineCore {
         // A probe with only one retry is retried soon, or loss would never show.
         let waits_for_wake = match stage.role {
             StageRole::First => false,
+            StageRole::Host => return if attempt.is_last() { wait } else { HOST_METHOD_INTERVAL },
+            // A host that answers the ping in its sleep is awake when it gets the other methods.
+            StageRole::Light if follows_ping => true,
             StageRole::Light => return if stage.is_last { wait } else { wait.max(attempt.until_awake) },
             StageRole::Round(round) => {
                 return active_sweep.round_timeout(round, self.options.timeout).as_micros() as u64;
@@ -209,6 +215,10 @@ impl EngineCore {
             self.table.slot(index).work = SlotWork::Probe { sweep, stage: stage + 1 };
             return self.restart_slot(index);
         }
+        if let Some(stage) = self.host_stage(index, sweep, stage) {
+            self.table.slot(index).work = SlotWork::Probe { sweep, stage };
+            return self.restart_slot(index);
+        }
         if self.submit_unanswered(index, false, now) {
             return;
         }
@@ -217,6 +227,17 @@ impl EngineCore {
             active_sweep.on_silence(self.table.slot(index).peer, stage, now);
         }
         self.close_slot(index);
+    }
+
+    /// The stage with the other credentials for a host that has answered its ping. An agent that has refused them is spared.
+    fn host_stage(&mut self, index: u32, sweep: u32, stage: u16) -> Option<u16> {
+        let peer = self.table.slot(index).peer;
+        let active_sweep = self.sweeps.get_mut(&sweep)?;
+        let refused = self.refused_communities.get(peer).and_then(|refused| *refused);
+        if refused == Some(active_sweep.stages.fingerprint) {
+            return None;
+        }
+        active_sweep.host_stage(peer, stage)
     }
 
     /// A probe got a short timeout because a retry was expected. If none follows after all, this extends its deadline to
@@ -271,6 +292,15 @@ impl EngineCore {
         let is_unverified =
             matches!(&slot.work, SlotWork::Exchange(exchange) if exchange.has_unverified_password());
         let lost = transmission.checked_sub(slot.voided)?.saturating_sub(u8::from(is_unverified));
+        // Each transmission to such a host has another method, so none was lost.
+        let is_host = |sweep: &u32, stage| {
+            self.sweeps.get(sweep).is_some_and(|it| it.stages.get(stage).role == StageRole::Host)
+        };
+        let lost = if matches!(&slot.work, SlotWork::Probe { sweep, stage } if is_host(sweep, *stage)) {
+            0
+        } else {
+            lost
+        };
         let last_sent = slot.last_sent;
         let waited_for_wake = transmission + 1 == tries && last_sent >= slot.first_sent + WAKE_DELAY_MICROS;
         let slept = slot.voided == 0 && waited_for_wake;

@@ -25,6 +25,10 @@ impl HostBitmap {
         self.0[usize::from(host / 64)] &= !(1 << (host % 64));
     }
 
+    pub(super) fn contains(&self, host: u8) -> bool {
+        self.0[usize::from(host / 64)] & (1 << (host % 64)) != 0
+    }
+
     pub(super) fn len(&self) -> u32 {
         self.0.iter().map(|word| word.count_ones()).sum()
     }
@@ -63,9 +67,17 @@ pub(super) struct SweptNetwork {
     pub(super) has_second: bool,
     /// Further steps may add addresses, so `probed` is not its size.
     pub(super) is_sampled: bool,
+    /// The first method that a host has answered in place of its first probe.
+    pub(super) answered_method: Option<u8>,
 }
 
 impl SweptNetwork {
+    /// Makes an open address active again.
+    pub(super) fn reopen(&mut self, peer: SocketAddr) {
+        self.open.remove(split(peer).1);
+        self.active += 1;
+    }
+
     /// Whether its silent addresses get all retries.
     pub(super) fn is_populated(&self) -> bool {
         self.has_life || self.probed <= MAX_SMALL_NETWORK && !self.is_sampled

@@ -3,7 +3,7 @@
 //! A *method* is a community with a version, or SNMPv3 engine discovery. The methods are ordered by preference, and a
 //! device is reported under the first one that it answers. A *stage* is one or more transmissions of one method; the
 //! next stage of its sequence follows if the address stays silent. A known device has an order of its own, because
-//! some devices stop answering after a wrong community.
+//! some devices stop answering after a wrong community. With several credentials, other addresses have theirs too (`learning`).
 //!
 //! A silent network gets one packet for each method. A sleeping printer drops the packet that wakes it, and the first
 //! probe may have been hours ago, so two methods miss it in each sweep. The alternate order sends those two after the
@@ -28,6 +28,12 @@ use crate::{Oid, SnmpOptions};
 /// No known device gets stages of its own beyond this number, so that every index fits into 16 bits.
 const MAX_STAGES: usize = 32_768;
 
+/// The stages above [`MAX_STAGES`] are for sequences of at most this length, which keep secrets from an address.
+const MAX_SHORT_SEQUENCE: usize = 4;
+
+/// The methods in one [`StageRole::Host`] stage. Each takes one of the ids of the stage's transmissions.
+const MAX_HOST_METHODS: usize = 14;
+
 /// What a stage sends.
 pub(crate) enum ProbeKind {
     /// A prebuilt message, in which only the request-id is replaced.
@@ -43,7 +49,7 @@ pub(crate) enum ProbeKind {
 }
 
 /// The purpose of a stage.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StageRole {
     /// The one packet of the first pass.
     First,
@@ -55,12 +61,15 @@ pub(crate) enum StageRole {
     Round(u8),
     /// The one packet of a method in a light pass. Silence to the last one finishes the address.
     Light,
+    /// The other methods for a host that has answered a ping. Each transmission has another one, so that they can follow
+    /// each other closely, and a slow answer to any of them still counts.
+    Host,
 }
 
 impl StageRole {
     /// Whether further packets follow in any case, so that silence to this stage proves nothing yet.
     pub(crate) fn is_preliminary(self) -> bool {
-        matches!(self, StageRole::First | StageRole::Round(0))
+        matches!(self, StageRole::First | StageRole::Round(0) | StageRole::Host)
     }
 }
 
@@ -69,7 +78,7 @@ impl StageRole {
 pub(crate) struct SweepStage {
     /// The method's place in the order of its address; 0 is the preferred one.
     pub(crate) method: usize,
-    /// Its index among the sweep's methods. That differs from `method` only at a known device.
+    /// Its index among the sweep's methods. In a [`StageRole::Host`] stage, where its methods begin in `host_methods`.
     probe: usize,
     pub(crate) role: StageRole,
     /// Transmissions of this method in the whole sweep.
@@ -79,6 +88,27 @@ pub(crate) struct SweepStage {
     /// Its position in its sequence.
     pub(crate) is_first: bool,
     pub(crate) is_last: bool,
+    /// Its sequence leaves out some communities.
+    pub(crate) is_partial: bool,
+}
+
+/// A stage of a sequence that is made for some addresses. The fields are as in [`SweepStage`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PlannedProbe {
+    /// The method's index among those of the sweep.
+    pub(super) probe: usize,
+    /// Its place in the order of the address.
+    pub(super) rank: usize,
+    pub(super) tries: u8,
+    pub(super) spent: u8,
+    pub(super) is_partial: bool,
+}
+
+impl PlannedProbe {
+    /// One packet of a method that is not the preferred one.
+    pub(super) fn once(probe: usize) -> PlannedProbe {
+        PlannedProbe { probe, rank: 1, tries: 1, spent: 0, is_partial: false }
+    }
 }
 
 /// A stage before it has a place in a sequence. The fields are as in [`SweepStage`].
@@ -130,6 +160,12 @@ pub(crate) struct StageTable {
     pub(crate) light: Sequence,
     /// The known devices whose order is not the usual one.
     known: BTreeMap<SocketAddr, KnownSequences>,
+    /// The sequences of [`Self::own_sequence`] and [`Self::host_sequence`], by what they send.
+    own: BTreeMap<(StageRole, Vec<PlannedProbe>), Sequence>,
+    /// The methods of all [`StageRole::Host`] stages.
+    host_methods: Vec<usize>,
+    retries: u8,
+    pub(super) has_users: bool,
     /// The methods before this index can lead to a read. The other one only reports that a device needs credentials.
     usable_methods: usize,
     /// A hash of the probes with a community.
@@ -153,11 +189,7 @@ impl StageTable {
 
         let last = methods.len() - 1;
         let retries = options.retries.min(MAX_RETRIES);
-        let tries = |method: usize| match method {
-            0 => 1 + retries,
-            _ if method == last && only_reports => 1,
-            _ => 1 + retries.min(1),
-        };
+        let tries = |method: usize| tries_at(method, method == last && only_reports, retries);
         let first_method = usize::from(alternate && last > 1 && retries > 0);
         let sparse_methods = sparse_order(first_method, last, alternate, only_reports);
 
@@ -209,6 +241,10 @@ impl StageTable {
             after_early_round,
             light: Sequence::default(),
             known: BTreeMap::new(),
+            own: BTreeMap::new(),
+            host_methods: Vec::new(),
+            retries,
+            has_users,
             usable_methods: last + usize::from(!only_reports),
             fingerprint,
         }
@@ -261,6 +297,68 @@ impl StageTable {
         copy
     }
 
+    pub(super) fn methods(&self) -> &[ProbeKind] {
+        &self.methods
+    }
+
+    /// These methods in this order, each with its retries. `spent` has had a packet.
+    pub(super) fn with_retries(&self, methods: &[usize], spent: Option<usize>) -> Vec<PlannedProbe> {
+        let planned = |(rank, &probe): (usize, &usize)| PlannedProbe {
+            rank,
+            tries: tries_at(rank, probe >= self.usable_methods, self.retries),
+            spent: u8::from(Some(probe) == spent),
+            ..PlannedProbe::once(probe)
+        };
+        methods.iter().enumerate().map(planned).collect()
+    }
+
+    /// The sequence of these stages, which is added if it is new. `None` if the table is full.
+    pub(super) fn own_sequence(
+        &mut self,
+        role: StageRole,
+        mut planned: Vec<PlannedProbe>,
+    ) -> Option<Sequence> {
+        // An address that has begun a pass must get a packet, because only its silence ends the pass.
+        if planned.iter().all(|probe| probe.tries <= probe.spent) {
+            planned.iter_mut().for_each(|probe| probe.spent = 0);
+        }
+        planned.retain(|probe| probe.tries > probe.spent);
+
+        let key = (role, planned);
+        if let Some(sequence) = self.own.get(&key) {
+            return Some(*sequence);
+        }
+        let limit = if key.1.len() <= MAX_SHORT_SEQUENCE { u16::MAX.into() } else { MAX_STAGES };
+        if self.stages.len() + key.1.len() > limit {
+            return None;
+        }
+
+        let start = self.stages.len();
+        let stages =
+            key.1.iter().map(|it| PlannedStage { method: it.rank, tries: it.tries, spent: it.spent });
+        let sequence = push_sequence(&mut self.stages, role, stages);
+        for (stage, planned) in self.stages[start..].iter_mut().zip(&key.1) {
+            stage.probe = planned.probe;
+            stage.is_partial = planned.is_partial;
+        }
+        self.own.insert(key, sequence);
+        Some(sequence)
+    }
+
+    /// One packet for each of these methods, in [`StageRole::Host`] stages. `None` if the table is full.
+    pub(super) fn host_sequence(&mut self, methods: &[usize]) -> Option<Sequence> {
+        let known_at = self.host_methods.windows(methods.len()).position(|known| known == methods);
+        let start = known_at.unwrap_or_else(|| {
+            self.host_methods.extend(methods);
+            self.host_methods.len() - methods.len()
+        });
+
+        let chunks = (start..).step_by(MAX_HOST_METHODS).zip(methods.chunks(MAX_HOST_METHODS));
+        let planned =
+            chunks.map(|(at, chunk)| PlannedProbe { tries: chunk.len() as u8, ..PlannedProbe::once(at) });
+        self.own_sequence(StageRole::Host, planned.collect())
+    }
+
     /// What an address gets in place of the `usual` sequence. No packets are saved at a known device with its own order.
     pub(crate) fn sequence_for(&self, peer: SocketAddr, usual: Sequence) -> Sequence {
         match self.known.get(&peer) {
@@ -277,7 +375,7 @@ impl StageTable {
 
     /// The method that follows `first` in a light pass. A sleeping printer answers only this one, so `first` is a candidate too,
     /// unless another method has its community. The choice is random, because a cycle could coincide with the hour of the day.
-    fn further_method(&self, first: usize, seed: u64) -> usize {
+    pub(super) fn further_method(&self, first: usize, seed: u64) -> usize {
         let community = |method: usize| match &self.methods[method] {
             ProbeKind::Community { credential, .. } => match &**credential {
                 Credential::V1(community) | Credential::V2c(community) => Some(community.as_bytes()),
@@ -295,23 +393,12 @@ impl StageTable {
 
     /// The sequence that a stage is part of.
     pub(crate) fn sequence_of(&self, stage: u16) -> Sequence {
-        if matches!(self.get(stage).role, StageRole::Round(_)) {
-            return Sequence { start: Some(stage), packets: 1 };
-        }
+        let start = (0..=stage).rev().find(|earlier| self.get(*earlier).is_first).unwrap_or(stage);
 
-        let all = [
-            self.full,
-            self.first,
-            self.sparse,
-            self.after_first,
-            self.after_sparse,
-            self.after_refusal,
-            self.after_early_round,
-            self.light,
-        ];
-        let known = self.known.values().flat_map(|known| [known.first, known.after_first, known.full]);
-        let begun = all.into_iter().chain(known).filter(|sequence| sequence.start <= Some(stage));
-        begun.max_by_key(|sequence| sequence.start).unwrap_or(self.full)
+        let rest = &self.stages[usize::from(start)..];
+        let length = rest.iter().position(|stage| stage.is_last).map_or(rest.len(), |last| last + 1);
+        let packets = rest[..length].iter().map(|stage| u32::from(stage.tries - stage.spent)).sum();
+        Sequence { start: Some(start), packets }
     }
 
     /// The stage of a round; `None` after the last one.
@@ -331,8 +418,26 @@ impl StageTable {
         self.stages[usize::from(stage)]
     }
 
-    pub(crate) fn probe(&self, stage: u16) -> &ProbeKind {
-        &self.methods[self.get(stage).probe]
+    /// What a transmission of a stage sends, as an index among the sweep's methods.
+    pub(super) fn method_at(&self, stage: u16, transmission: u8) -> usize {
+        let stage = self.get(stage);
+        match stage.role {
+            StageRole::Host => self.host_methods[stage.probe + usize::from(transmission % stage.tries)],
+            _ => stage.probe,
+        }
+    }
+
+    pub(crate) fn probe(&self, stage: u16, transmission: u8) -> &ProbeKind {
+        &self.methods[self.method_at(stage, transmission)]
+    }
+}
+
+/// The transmissions of the method with this place in an address's order.
+fn tries_at(rank: usize, only_reports: bool, retries: u8) -> u8 {
+    match rank {
+        0 => 1 + retries,
+        _ if only_reports => 1,
+        _ => 1 + retries.min(1),
     }
 }
 
@@ -409,6 +514,7 @@ fn push_rounds(stages: &mut Vec<SweepStage>, has_users: bool) -> Sequence {
             spent,
             is_first: true,
             is_last: true,
+            is_partial: false,
         });
     }
     Sequence { start, packets: methods.len() as u32 }
@@ -431,6 +537,7 @@ fn push_sequence(
             spent,
             is_first: packets == 0,
             is_last: false,
+            is_partial: false,
         });
         packets += u32::from(tries - spent);
     }

@@ -1,7 +1,7 @@
 //! A sweep in steps: the caller chooses the next addresses, a /24 at a time, and learns what answered there.
 //!
-//! The signs of life are an SNMP answer, an echo reply, and a port unreachable from the probed address itself. An echo
-//! reply is only reported: it changes nothing that the sweep sends.
+//! The signs of life are an SNMP answer, an echo reply, and a port unreachable from the probed address itself. With one
+//! credential, an echo reply is only reported: it changes nothing that the sweep sends.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -147,6 +147,13 @@ impl StepQueue {
         let on_any_port = SocketAddrV4::new(range, 0)..=SocketAddrV4::new(range, u16::MAX);
         for (_, step) in self.running.range_mut(on_any_port) {
             step.icmp_hosts.insert(host);
+        }
+    }
+
+    /// Lets the running step of an address's /24 wait for a further probe of it.
+    pub(super) fn prolong(&mut self, peer: SocketAddr) {
+        if let Some((step, host)) = self.containing(peer) {
+            step.pending.insert(host);
         }
     }
 

@@ -126,9 +126,12 @@ async fn live_ranges(context: &TaskContext, ranges: &[Ipv4Net]) -> BTreeSet<Ipv4
         known.into_iter().map(|ip| block::range_around(ip).network()).collect();
     let peers = unknown.into_iter().map(|ip| SocketAddr::from((ip, discovery.port)));
 
-    for group in ScopedPeers::split(context, peers.filter(|peer| !is_excluded(peer.ip(), &discovery.exclude)))
-    {
-        let mut events = group.probe_in_steps(false, |_| true, Vec::into_iter);
+    let groups =
+        ScopedPeers::split(context, peers.filter(|peer| !is_excluded(peer.ip(), &discovery.exclude)));
+    let sweeps = Vec::from_iter(
+        groups.iter().map(|group| group.probe_in_steps(false, None, |_| true, Vec::into_iter)),
+    );
+    for mut events in sweeps {
         while let Some(event) = events.recv().await {
             match event {
                 SweepEvent::Answered { peer, .. } | SweepEvent::NeedsCredentials { peer, .. } => {

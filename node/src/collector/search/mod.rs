@@ -1,6 +1,7 @@
 //! The part that finds printers: it sweeps ranges, searches blocks, and follows hints. `explore` asks routers for networks.
 
 mod blocks;
+mod communities;
 pub(super) mod diagnose;
 pub(super) mod explore;
 mod gateways;
@@ -28,6 +29,7 @@ use quire_proto::store::{DeviceRow, Meta, UnitRow};
 use tokio_util::sync::CancellationToken;
 
 use self::blocks::BlockWork;
+use self::communities::PrinterCommunities;
 use self::gateways::GatewaySamples;
 use self::hinted::HintedWork;
 use self::surveys::RangeSurveys;
@@ -66,6 +68,7 @@ pub(super) struct Searcher {
     surveys: RangeSurveys,
     twins: TwinReads,
     gateways: GatewaySamples,
+    communities: PrinterCommunities,
     had_quorum: bool,
     /// When the neighbour tables were last matched with the node's units.
     neighbours_read_at: Option<Instant>,
@@ -82,6 +85,7 @@ impl Searcher {
             surveys: RangeSurveys::default(),
             twins: TwinReads::default(),
             gateways: GatewaySamples::default(),
+            communities: PrinterCommunities::default(),
             had_quorum: false,
             neighbours_read_at: None,
         }
@@ -123,6 +127,7 @@ impl Searcher {
     /// Starts the work that the scheduler does not time.
     pub(super) fn advance(&mut self, work: &mut Workload) -> Result<(), TableError> {
         self.follow_quorum(work);
+        self.communities.reload_if_due(&work.context)?;
         self.hinted.start_hinted(work, &self.sweeps)?;
         self.blocks.search_blocks(work, &self.sweeps, self.turns.line_users());
         self.twins.start_due(work)?;
@@ -266,6 +271,7 @@ impl Searcher {
         tables: &HostTables,
         row: &DeviceRow,
     ) -> Result<(), TableError> {
+        self.communities.follow_device(&work.context, row);
         self.hinted.follow_lost(work, tables, row)
     }
 

@@ -13,7 +13,9 @@ use quire_coordinator::store::rows;
 use quire_proto::id::{Epoch, UnitId};
 use quire_proto::router_report::RouterReport;
 use quire_proto::store::observation::What;
-use quire_snmp::{Credential, RangeStep, StepSource, Sweep, SweepEvent, SweepPass, SweepPasses};
+use quire_snmp::{
+    CommunityPolicy, Credential, RangeStep, StepSource, Sweep, SweepEvent, SweepPass, SweepPasses,
+};
 use tokio::sync::mpsc;
 
 use crate::collector::shared::context::TaskContext;
@@ -53,10 +55,29 @@ impl ScopedPeers {
         }
     }
 
-    /// Probes the peers with all their credentials.
-    pub(super) fn probe(&self, passes: SweepPasses) -> mpsc::Receiver<SweepEvent> {
+    /// Probes the peers with their credentials: all of them, unless `passes.communities` limits those.
+    pub(super) fn probe(&self, mut passes: SweepPasses) -> mpsc::Receiver<SweepEvent> {
+        passes.communities = Some(self.complete(passes.communities.unwrap_or_default()));
+
         let sweep = sweep_of(self.peers.clone(), self.context.credentials.to_vec());
         self.context.snmp.sweep_in_passes(sweep, passes)
+    }
+
+    /// Adds to a policy what this node has learned, and what the settings say.
+    fn complete(&self, policy: CommunityPolicy) -> CommunityPolicy {
+        let context = &self.context;
+        let is_named = |credential: &&Arc<Credential>| {
+            let number = context.credential_number(credential);
+            self.peers.iter().any(|peer| context.is_given_to(number, peer.ip()))
+        };
+        let has_limit = !policy.large_networks.is_empty() && Credential::are_several(&context.credentials);
+
+        CommunityPolicy {
+            map: context.communities.clone(),
+            ping: context.settings.discovery.ping,
+            named: context.credentials.iter().filter(|_| has_limit).filter(is_named).cloned().collect(),
+            ..policy
+        }
     }
 
     /// Probes them with the credential of this number; `None` if they may not be offered it.
@@ -66,25 +87,36 @@ impl ScopedPeers {
     }
 
     /// Sends the first probes of IPv4 peers, with one step for each /24. `pings` gets its first address. `queue` hands the
-    /// steps to the engine.
+    /// steps to the engine. Without a `policy`, only signs of life count, so a host gets no further credential.
     pub(super) fn probe_in_steps<Steps: StepSource + 'static>(
         &self,
         alternate: bool,
+        policy: Option<CommunityPolicy>,
         pings: impl Fn(Ipv4Addr) -> bool,
         queue: impl FnOnce(Vec<RangeStep>) -> Steps,
     ) -> mpsc::Receiver<SweepEvent> {
+        let for_signs =
+            CommunityPolicy { map: self.context.communities.clone(), ..CommunityPolicy::default() };
+        let policy = policy.map_or(for_signs, |policy| self.complete(policy));
+        let pings_all = policy.ping && Credential::are_several(&self.context.credentials);
+
         let step = |peers: &[SocketAddr]| {
             let (range, _) = split_address(peers[0]);
             RangeStep::FirstPass {
                 range: SocketAddrV4::new(range, peers[0].port()),
                 hosts: peers.iter().map(|peer| split_address(*peer).1).collect(),
-                ping: self.context.settings.discovery.ping && pings(range),
+                ping: pings_all || self.context.settings.discovery.ping && pings(range),
             }
         };
         let ranges = self.peers.chunk_by(|one, next| split_address(*one).0 == split_address(*next).0);
 
         let sweep = sweep_of(Vec::new(), self.context.credentials.to_vec());
-        let passes = SweepPasses { pass: SweepPass::First, alternate, ..SweepPasses::default() };
+        let passes = SweepPasses {
+            pass: SweepPass::First,
+            alternate,
+            communities: Some(policy),
+            ..SweepPasses::default()
+        };
         self.context.snmp.sweep_in_steps(sweep, queue(ranges.map(step).collect()), passes)
     }
 }

@@ -152,7 +152,7 @@ impl UnitSweep {
         let mut all_counts = Vec::new();
         for group in ScopedPeers::split(context, peers) {
             let context = group.context();
-            let passes = self.progress.engine_passes(pass(self));
+            let passes = self.progress.engine_passes(pass(self), &self.probe.row);
             let events = self.probe.start(&group, passes);
             let on_progress = |probe: &UnitProbe| self.progress.report_if_due(context, probe);
             let counts = self.probe.follow(context, events, on_progress).await?;

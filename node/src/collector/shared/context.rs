@@ -15,7 +15,7 @@ use quire_device::{LockoutGuard, ReadOutcome, ReadPlan};
 use quire_proto::id::fnv1a;
 use quire_proto::reading::{Facts, Reading};
 use quire_proto::store::Meter;
-use quire_snmp::{Credential, RetryPolicy, Snmp};
+use quire_snmp::{CommunityMap, Credential, RetryPolicy, Snmp};
 use tokio::sync::Semaphore;
 
 use super::access::AccessCache;
@@ -52,6 +52,8 @@ pub(crate) struct TaskContext {
     pub(crate) configured: Arc<credentials::ConfiguredCredentials>,
     /// Whether anything is withheld from this context.
     pub(crate) is_restricted: bool,
+    /// Which credentials the printers use.
+    pub(crate) communities: CommunityMap,
     pub(crate) scripts: ProfileRegistry,
     /// [`MAX_SWEEP_READS`] permits.
     pub(crate) sweep_reads: Arc<Semaphore>,
@@ -83,6 +85,7 @@ impl TaskContext {
             scope: Arc::default(),
             configured: Arc::default(),
             is_restricted: false,
+            communities: CommunityMap::default(),
             scripts,
             sweep_reads: Arc::new(Semaphore::new(MAX_SWEEP_READS)),
         }

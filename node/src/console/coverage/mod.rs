@@ -10,6 +10,7 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use quire_cluster::Cluster;
+use quire_coordinator::discovery::communities::{has_several_communities, ranges_lacking_communities};
 use quire_coordinator::doubts::SiteCoverage;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
@@ -18,8 +19,8 @@ use quire_proto::input::HostPort;
 use quire_proto::store::Member;
 use quire_proto::upstream::ReportedDoubt;
 use quire_web::columns::Column;
-use quire_web::routes;
 use quire_web::sweep::coverage::headline;
+use quire_web::{counted, routes};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -57,6 +58,8 @@ pub(crate) struct CoverageSummary {
     live_networks: u64,
     /// The networks with a doubt.
     doubtful_networks: u64,
+    /// The address ranges to which several communities apply, and whose latest search has not sent all of them.
+    ranges_lacking_communities: u64,
     /// Whether a sweep is due or running.
     pub(crate) searching: bool,
 }
@@ -68,9 +71,10 @@ pub(super) struct MissingFirewallRule {
     source: String,
     /// A prefix.
     destination: String,
-    /// `udp`.
+    /// `udp`, or `icmp` for the pings that a search with several communities needs.
     protocol: &'static str,
-    port: u16,
+    /// Null for `icmp`.
+    port: Option<u16>,
     node: String,
     /// That of the doubt.
     reason: &'static str,
@@ -82,6 +86,7 @@ pub(super) struct CoverageView {
     pub(super) settings: Arc<Settings>,
     pub(super) status: StatusObject,
     members: Vec<Member>,
+    ranges_lacking_communities: u64,
 }
 
 impl CoverageView {
@@ -98,9 +103,17 @@ impl CoverageView {
         let settings = cluster.settings().ok().flatten().unwrap_or_default();
         let tables = cluster.view();
 
-        let coverage = SiteCoverage::assess(&tables, &settings, &rows::units(&tables)?, &[])?;
+        let units = rows::units(&tables)?;
+        let coverage = SiteCoverage::assess(&tables, &settings, &units, &[])?;
+        let ranges_lacking_communities = ranges_lacking_communities(&tables, &settings, &units)?;
         status.sweeps = status.sweeps.with_totals(&coverage.totals, status.quorum);
-        Ok(CoverageView { coverage, settings, status, members: rows::members(&tables)? })
+        Ok(CoverageView {
+            coverage,
+            settings,
+            status,
+            members: rows::members(&tables)?,
+            ranges_lacking_communities,
+        })
     }
 
     pub(super) fn summary(&self) -> CoverageSummary {
@@ -111,13 +124,32 @@ impl CoverageView {
             summary: if self.status.units == 0 {
                 "No network is searched yet.".to_owned()
             } else {
-                format!("{}{}", headline(totals, searching), self.search_times())
+                format!(
+                    "{}{}{}",
+                    headline(totals, searching),
+                    self.lacking_communities(),
+                    self.search_times()
+                )
             },
             printers: totals.printers,
             live_networks: totals.live_networks,
             doubtful_networks: totals.doubtful_networks,
+            ranges_lacking_communities: self.ranges_lacking_communities,
             searching,
         }
+    }
+
+    /// Warns of the printers that have another community than their range has had. Empty if all ranges have had all.
+    fn lacking_communities(&self) -> String {
+        let ranges = match self.ranges_lacking_communities {
+            0 => return String::new(),
+            1 => "1 address range has".to_owned(),
+            ranges => format!("{} have", counted(&ranges, "address range")),
+        };
+        format!(
+            " {ranges} not had all communities, so a printer there that ignores ping may be missing. \
+             A sweep that you request for a network up to a /16 sends them all."
+        )
     }
 
     /// Warns of the printers that a search at fixed times misses. Empty while it goes round the clock.
@@ -142,18 +174,24 @@ impl CoverageView {
             }
         }
 
-        let rules = paths.into_iter().filter_map(|((destination, node), reason)| {
-            let member = self.members.iter().find(|member| member.id == node.0)?;
-            Some(MissingFirewallRule {
+        // With several communities, a range that does not answer ping may not get its own.
+        let discovery = &self.settings.discovery;
+        let needs_ping = discovery.ping && has_several_communities(&self.settings);
+        let traffic = [("udp", Some(discovery.port))].into_iter().chain(needs_ping.then_some(("icmp", None)));
+
+        let mut rules = Vec::new();
+        for ((destination, node), reason) in paths {
+            let Some(member) = self.members.iter().find(|member| member.id == node.0) else { continue };
+            rules.extend(traffic.clone().map(|(protocol, port)| MissingFirewallRule {
                 source: HostPort::split(&member.address).bare_host().to_owned(),
                 destination: destination.to_string(),
-                protocol: "udp",
-                port: self.settings.discovery.port,
+                protocol,
+                port,
                 node: member.name.clone(),
                 reason: reason.as_str(),
-            })
-        });
-        rules.collect()
+            }));
+        }
+        rules
     }
 }
 

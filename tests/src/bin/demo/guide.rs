@@ -81,7 +81,7 @@ impl Guide<'_> {
         let console = self.console;
 
         format!(
-            "The cluster searches all of 127.0.0.0/8 for the printers of the branches.\n\
+            "The cluster searches all of 127.0.0.0/8 for the printers of the branches, with two communities.\n\
              The map fills as it goes: http://{console}/map\n\
              Only {ADMITTED_NODE} reaches the warehouse, as this page says: http://{console}/coverage\n"
         )

@@ -337,7 +337,7 @@ fn search_branches(cluster: &TestCluster, head_office: &Fleet, warehouse: &Wareh
 
     let file = cluster.scratch("branches.toml");
     let text = format!("[discovery]\nsegments = [{}, {}]\n", branches::SEGMENT, warehouse.segment());
-    std::fs::write(&file, text).context("write the settings")?;
+    std::fs::write(&file, text + branches::credentials().as_str()).context("write the settings")?;
 
     let _supervision = Supervision::begin();
     let command = ["settings", "apply", "--merge", &file.display().to_string()];

@@ -19,7 +19,7 @@ use quire_tests::cluster::{
 use quire_tests::disk::SmallDisk;
 use quire_tests::lab::ResponderProcess;
 use quire_tests::process::{faketime, wait};
-use quire_tests::responder::ResponderSpec;
+use quire_tests::responder::{ResponderAccess, ResponderSpec};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
@@ -41,6 +41,7 @@ const SPEC: ResponderSpec = ResponderSpec {
     supplies: 0,
     record: true,
     seed: 1,
+    access: ResponderAccess::Public,
 };
 /// Packets per second of the whole cluster.
 pub const RATE: u32 = 1_000;

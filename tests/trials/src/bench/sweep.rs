@@ -4,7 +4,7 @@ use super::peers::{self, PeerSweep};
 use super::{BenchRow, discover, goal_at_least, goal_at_most, median, number, with_commas};
 use anyhow::{Result, ensure};
 use quire_tests::lab::{DirectLab, ResponderProcess};
-use quire_tests::responder::ResponderSpec;
+use quire_tests::responder::{ResponderAccess, ResponderSpec};
 use std::net::Ipv4Addr;
 
 const WHAT: &str = "sweep of a /16";
@@ -34,6 +34,7 @@ pub fn sparse(addresses: u32, delay: u64, loss: u32) -> ResponderSpec {
         supplies: 0,
         record: false,
         seed: 1,
+        access: ResponderAccess::Public,
     }
 }
 

@@ -24,7 +24,7 @@ use quire_coordinator::store::rows;
 use quire_proto::id::{ANY_ZONE, Millis, NodeId, UnitId};
 use quire_proto::store::observation::What;
 use quire_proto::store::{Meta, UnitRow};
-use quire_snmp::{LINK_SHARE, SnmpOptions, Sweep};
+use quire_snmp::{Credential, LINK_SHARE, SnmpOptions, Sweep};
 
 use self::backlog::ProbeBacklog;
 use super::RunningSweeps;
@@ -375,9 +375,13 @@ fn report_marks(work: &Workload, reports: Vec<BlockReport>, is_urgent: bool) {
 
     let context = &work.context;
     let options = SnmpOptions::default();
-    let packets_per_address = Sweep::packets_in_silent_network(&context.credentials, &options, false);
-    let waiting =
-        Sweep::duration_when_silent(&context.credentials, &options).div_f64(MAX_CONCURRENT_SWEEPS as f64);
+    let has_several = Credential::are_several(&context.credentials);
+    let pings = u32::from(has_several && context.settings.discovery.ping);
+    let packets_per_address = Sweep::packets_in_large_network(&context.credentials, &options) + pings;
+
+    // A silent range waits as long as with one community in both versions.
+    let waited_for = if has_several { &context.credentials[..2] } else { &context.credentials[..] };
+    let waiting = Sweep::duration_when_silent(waited_for, &options).div_f64(MAX_CONCURRENT_SWEEPS as f64);
     let sending = context.snmp.interval().saturating_mul(256 * packets_per_address);
     let range_work_ms = u32::try_from(waiting.max(sending).as_millis()).unwrap_or(u32::MAX);
 

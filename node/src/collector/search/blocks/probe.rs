@@ -10,13 +10,15 @@ use quire_cluster::clock;
 use quire_coordinator::discovery::order::StepAction;
 use quire_coordinator::network::block;
 use quire_coordinator::network::search_progress::RangeLife;
-use quire_coordinator::schedule::block_search::{BlockStep, StepResult};
+use quire_coordinator::schedule::block_search::{BlockStep, StepKind, StepResult};
+use quire_device::DeviceClass;
 use quire_proto::id::UnitId;
 use quire_proto::reading::Facts;
 use quire_proto::router_report::{RouterReason, RouterReport};
-use quire_snmp::{SweepEvent, SweepPass, SweepPasses};
+use quire_snmp::{CommunityPolicy, SweepEvent, SweepPass, SweepPasses};
 
 use super::backlog::ProbeBacklog;
+use crate::collector::search::communities::policy_in;
 use crate::collector::search::probes::{ScopedPeers, report_routers, report_unconfirmed, split_address};
 use crate::collector::shared::context::{PreviousRead, TaskContext};
 use crate::collector::shared::devices::is_excluded;
@@ -95,15 +97,26 @@ async fn first_probes(
     let pinged: BTreeSet<Ipv4Addr> = steps.iter().filter(pings).map(|step| step.order.range).collect();
 
     // One sweep of the engine has one order of credentials.
-    for alternate in [false, true] {
-        let same_order = steps.iter().filter(|step| step.alternate == alternate);
-        let groups =
-            ScopedPeers::split(context, same_order.flat_map(|step| peers_of(context, step, routers)));
-        for group in groups {
-            let mut events =
-                group.probe_in_steps(alternate, |range| pinged.contains(&range), |steps| backlog.add(steps));
-            while record_event(&mut findings, events.recv().await?) {}
+    let mut by_order: BTreeMap<_, Vec<&BlockStep>> = BTreeMap::new();
+    for step in steps {
+        by_order.entry((step.alternate, step.turn)).or_default().push(step);
+    }
+
+    // All sweeps start at once, because each ends a timeout after its last packet.
+    let mut sweeps = Vec::new();
+    for ((alternate, turn), steps) in by_order {
+        let policy = CommunityPolicy { turn, ..policy_in(steps.iter().map(|step| step.segment)) };
+        for group in
+            ScopedPeers::split(context, steps.iter().flat_map(|step| peers_of(context, step, routers)))
+        {
+            let pings = |range| pinged.contains(&range);
+            sweeps.push(
+                group.probe_in_steps(alternate, Some(policy.clone()), pings, |steps| backlog.add(steps)),
+            );
         }
+    }
+    for mut events in sweeps {
+        while record_event(&mut findings, learn_from(context, events.recv().await?)) {}
     }
 
     findings.results.retain(|range, _| !findings.unconfirmed.contains(&block::range_around(*range).into()));
@@ -144,6 +157,16 @@ fn use_router_reports(context: &TaskContext, steps: &[BlockStep], findings: &mut
     by_block.iter().for_each(|(block, searched)| report_routers(context, block, searched));
 }
 
+/// Lets the next probes use the community of a printer that has answered, before that has a row.
+fn learn_from(context: &TaskContext, event: SweepEvent) -> SweepEvent {
+    if let SweepEvent::Answered { peer, credential, answer } = &event
+        && quire_device::classify_probe(&answer.response.varbinds) == DeviceClass::Printer
+    {
+        context.communities.set_printer(peer.ip(), credential);
+    }
+    event
+}
+
 /// Adds an event to the results. False after the last one.
 fn record_event(findings: &mut BatchFindings, event: SweepEvent) -> bool {
     let results = &mut findings.results;
@@ -179,8 +202,15 @@ async fn second_pass(context: &TaskContext, step: &BlockStep, peers: Vec<SocketA
         true => SweepPass::LightSecond { seed: clock::now().0 },
         false => SweepPass::Second { responders: 0 },
     };
+    let policy = CommunityPolicy {
+        has_hosts: step.order.before.life != RangeLife::Silent,
+        is_routine: step.kind != StepKind::Sweep || step.turn > 0,
+        turn: step.turn,
+        ..policy_in([step.segment])
+    };
     let passes = SweepPasses {
         pass,
+        communities: Some(policy),
         thorough: has_closed_port || !neighbours.is_empty(),
         alternate: step.alternate,
         ..SweepPasses::default()
@@ -190,7 +220,7 @@ async fn second_pass(context: &TaskContext, step: &BlockStep, peers: Vec<SocketA
     for group in ScopedPeers::split(context, open) {
         let mut events = group.probe(passes.clone());
         loop {
-            match events.recv().await? {
+            match learn_from(context, events.recv().await?) {
                 SweepEvent::Answered { peer, .. } | SweepEvent::NeedsCredentials { peer, .. } => {
                     return Some(answer_from(peer));
                 }

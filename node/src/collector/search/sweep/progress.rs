@@ -11,14 +11,15 @@ use quire_coordinator::network::block::OctetSet;
 use quire_coordinator::schedule::sweep_marks::{self, SweepBitmap};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
-use quire_coordinator::version::VERSION_9;
+use quire_coordinator::version::{VERSION_9, VERSION_18};
 use quire_proto::id::Millis;
 use quire_proto::router_report::RouterReason;
 use quire_proto::store::observation::What;
 use quire_proto::store::{PassMark, SweepMark, UnitRow};
-use quire_snmp::{SnmpOptions, Sweep, SweepCounts, SweepPass, SweepPasses};
+use quire_snmp::{Credential, SnmpOptions, Sweep, SweepCounts, SweepPass, SweepPasses};
 
 use super::UnitProbe;
+use crate::collector::search::communities::policy_of_range;
 use crate::collector::search::probes::has_host;
 use crate::collector::shared::context::TaskContext;
 use crate::collector::shared::workload::MAX_CONCURRENT_SWEEPS;
@@ -32,12 +33,17 @@ fn initial_mark(
     // In an IPv6 unit that is too large to sweep, only addresses from neighbour tables are probed, and the mark has no
     // bits for them.
     let is_neighbours_only = row.prefix.parse().is_ok_and(network::is_neighbours_only);
-    if is_neighbours_only || rows::meta(&context.host.view())?.cluster_version < VERSION_9 {
+    let version = rows::meta(&context.host.view())?.cluster_version;
+    if is_neighbours_only || version < VERSION_9 {
         return Ok(None);
     }
 
     let latest = row.sweep.clone().unwrap_or_default();
-    Ok(Some(sweep_marks::pass_to_run(&latest, started_at.0, context.settings_index)))
+    let mut passes = sweep_marks::pass_to_run(&latest, started_at.0, context.settings_index);
+    if version >= VERSION_18 && Credential::are_several(&context.credentials) {
+        passes.turn = sweep_marks::turn_to_run(&latest, context.settings_index);
+    }
+    Ok(Some(passes))
 }
 
 pub(super) struct PassProgress {
@@ -144,12 +150,13 @@ impl PassProgress {
     }
 
     /// Adds to `pass` what the mark knows of the range.
-    pub(super) fn engine_passes(&self, pass: SweepPass) -> SweepPasses {
+    pub(super) fn engine_passes(&self, pass: SweepPass, row: &UnitRow) -> SweepPasses {
         let passes = self.mark.passes.unwrap_or_default();
         SweepPasses {
             pass,
             thorough: passes.populated,
             alternate: passes.alternate,
+            communities: Some(policy_of_range(row, passes.turn)),
             ..SweepPasses::default()
         }
     }

@@ -11,9 +11,10 @@ use quire_coordinator::schedule::turns::{DueSurvey, SearchReason, SurveyDepth};
 use quire_coordinator::store::search_log;
 use quire_proto::store::SurveyMark;
 use quire_proto::store::observation::What;
-use quire_snmp::{SweepEvent, SweepPass};
+use quire_snmp::{CommunityPolicy, SweepEvent, SweepPass, SweepPasses};
 
 use super::UnitProbe;
+use crate::collector::search::communities::policy_of_range;
 use crate::collector::search::probes::{ScopedPeers, has_host, passes_of, split_address};
 use crate::collector::shared::context::TaskContext;
 
@@ -42,7 +43,10 @@ impl UnitProbe {
         let pass = survey_pass(due, signs);
         if let Some(pass) = pass {
             for group in ScopedPeers::split(context, peers) {
-                let events = self.start(&group, passes_of(pass));
+                let events = self.start(
+                    &group,
+                    SweepPasses { communities: Some(self.survey_policy(due)), ..passes_of(pass) },
+                );
                 self.follow_beside_sweeps(group.context(), events).await?;
             }
         }
@@ -51,6 +55,16 @@ impl UnitProbe {
         let reporter = context.reporter.deferred(context.settings.metering.every_ms);
         reporter.report(reporter.unit_observation(self.unit.as_str(), self.epoch, what));
         Some(())
+    }
+
+    /// A survey that only repeats a sweep sends the same communities. Any other may be the first search that reaches the range.
+    fn survey_policy(&self, due: DueSurvey) -> CommunityPolicy {
+        let turn = self.row.sweep.as_ref().and_then(|sweep| sweep.passes).map_or(0, |passes| passes.turn);
+        match due.reason {
+            SearchReason::Requested => CommunityPolicy::default(),
+            SearchReason::Turn | SearchReason::NodesDiffer => policy_of_range(&self.row, turn),
+            _ => policy_of_range(&self.row, 0),
+        }
     }
 }
 
@@ -108,7 +122,7 @@ async fn sample_gateways(context: &TaskContext, peers: &[SocketAddr]) -> Option<
     let mut has_udp_error = false;
     let mut is_confirmed = true;
     for group in ScopedPeers::split(context, gateways) {
-        let mut events = group.probe_in_steps(false, |_| true, Vec::into_iter);
+        let mut events = group.probe_in_steps(false, None, |_| true, Vec::into_iter);
         loop {
             match events.recv().await? {
                 SweepEvent::Answered { .. } | SweepEvent::NeedsCredentials { .. } => {

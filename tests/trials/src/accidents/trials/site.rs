@@ -12,7 +12,7 @@ use crate::accidents::wires::{CutDirection, DEVICES, PORTS, SwitchedNetwork};
 use quire_tests::cluster::{TestCluster, settings, unique_loopback};
 use quire_tests::lab::ResponderProcess;
 use quire_tests::process::wait;
-use quire_tests::responder::ResponderSpec;
+use quire_tests::responder::{ResponderAccess, ResponderSpec};
 
 pub(super) const RANGES: [&str; 3] = ["10.76.0.0/24", "10.76.1.0/24", "10.76.2.0/24"];
 const SPEC: ResponderSpec = ResponderSpec {
@@ -27,6 +27,7 @@ const SPEC: ResponderSpec = ResponderSpec {
     supplies: 0,
     record: false,
     seed: 1,
+    access: ResponderAccess::Public,
 };
 const RATE: u32 = 2_000;
 const TIMEOUT: Duration = Duration::from_secs(150);

@@ -3,6 +3,7 @@
 //! A search runs at a multiple of the default rate, but its timers do not run faster. Each row therefore has two estimates
 //! for the default rate. The one by packets assumes that no node ever waits. The one by the clock multiplies every wait, too.
 
+mod credentials;
 mod plan;
 mod plot;
 mod site;
@@ -10,6 +11,7 @@ mod site;
 use super::{BenchRow, with_commas};
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
+use credentials::CredentialCase;
 use plan::{FIRST_ADDRESS, NETWORK, SparsePlan};
 use quire_tests::cluster::{Ports, Programs, TestCluster, unique_loopback};
 use quire_tests::netns::netns_command;
@@ -33,6 +35,9 @@ pub struct SparseSearchOptions {
     /// The clusters that search it.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = ClusterCase::value_variants().to_vec())]
     search_clusters: Vec<ClusterCase>,
+    /// The credentials of its printers. Only one node searches with more than one community.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = CredentialCase::value_variants().to_vec())]
+    search_credentials: Vec<CredentialCase>,
     /// The SVG file into which part `sparse` draws its searches.
     #[arg(long)]
     plot: Option<PathBuf>,
@@ -102,32 +107,39 @@ struct SearchSample {
     seconds: f64,
 }
 
-/// Runs `quire discover` with and without hosts that answer ping, and draws both beside a search in address order.
+/// Runs `quire discover` with each set of credentials, and once without hosts that answer ping. Draws some of them beside a search in address order.
 pub fn discover_rows(options: &SparseSearchOptions) -> Result<Vec<BenchRow>> {
     let plan = SparsePlan::new();
     let mut rows = Vec::new();
     let mut curves = Vec::new();
 
-    for (who, hosts_answer, rate) in [
-        ("Quire, hosts answer ping", true, SearchRate::shared(options.search_rate)),
-        ("Quire, only printers answer", false, SearchRate::shared(3 * options.search_rate)),
-    ] {
-        let Some(mut site) = SparseSite::start(&plan)? else {
+    let with_ping = options.search_credentials.iter().map(|credentials| (*credentials, true));
+    let without_ping =
+        options.search_credentials.contains(&CredentialCase::One).then_some((CredentialCase::One, false));
+    for (credentials, hosts_answer) in with_ping.chain(without_ping) {
+        let Some(mut site) = SparseSite::start(&plan, credentials)? else {
             return Ok(vec![BenchRow::absent(WHAT, "quire discover", "needs root")]);
         };
         if !hosts_answer {
             site.ignore_pings()?;
         }
 
-        let samples = search_once(&mut site, &plan, rate)?;
-        rows.push(search_row(who, &plan, rate, &samples)?);
-        curves.push((who, samples));
+        let (who, rate) = match hosts_answer {
+            true => (format!("Quire, hosts answer ping{}", credentials.label()), options.search_rate),
+            false => ("Quire, only printers answer".to_owned(), 3 * options.search_rate),
+        };
+        let rate = SearchRate::shared(rate);
+        let samples = search_once(&mut site, &plan, rate, credentials)?;
+        rows.push(search_row(&who, &plan, rate, &samples)?);
+        if matches!(credentials, CredentialCase::One | CredentialCase::Twelve) {
+            curves.push((who, samples));
+        }
     }
 
     let who = "address order, one packet each (calculated)";
     let samples = search_in_address_order(&plan);
     rows.push(search_row(who, &plan, SearchRate::shared(DEFAULT_RATE as u32), &samples)?);
-    curves.push((who, samples));
+    curves.push((who.to_owned(), samples));
 
     if let Some(file) = &options.plot {
         rows.push(plot::draw_search(file, &curves, plan.printers.len())?);
@@ -139,10 +151,15 @@ pub fn discover_rows(options: &SparseSearchOptions) -> Result<Vec<BenchRow>> {
 pub fn cluster_rows(options: &SparseSearchOptions) -> Result<Vec<BenchRow>> {
     let mut rows = Vec::new();
     let mut times = Vec::new();
-    for &case in &options.search_clusters {
+    let searches = options.search_credentials.iter().flat_map(|credentials| {
+        let is_wanted =
+            |case: &&ClusterCase| **case == ClusterCase::One || *credentials == CredentialCase::One;
+        options.search_clusters.iter().filter(is_wanted).map(|case| (*case, *credentials))
+    });
+    for (case, credentials) in searches {
         let is_segmented = case == ClusterCase::Segmented;
         let plan = if is_segmented { SparsePlan::new().with_all_gateways() } else { SparsePlan::new() };
-        let Some(mut site) = SparseSite::start(&plan)? else {
+        let Some(mut site) = SparseSite::start(&plan, credentials)? else {
             return Ok(vec![BenchRow::absent(WHAT, "clusters", "needs root")]);
         };
 
@@ -152,14 +169,18 @@ pub fn cluster_rows(options: &SparseSearchOptions) -> Result<Vec<BenchRow>> {
         }
 
         let rate = case.rate(options.search_rate);
-        cluster.apply(&settings(rate))?;
+        cluster.apply(&(settings(rate) + credentials.settings().as_str()))?;
         let samples = watch_search(&site, &plan, rate, || Ok(cluster.status()?.devices as usize))?;
 
-        let who = format!("cluster of {}{}", case.nodes(), if is_segmented { ", segmented" } else { "" });
+        let who = format!(
+            "cluster of {}{}",
+            case.nodes(),
+            if is_segmented { ", segmented" } else { credentials.label() }
+        );
         rows.push(search_row(&who, &plan, rate, &samples)?);
         cluster.finish()?;
 
-        if let Some(last) = samples.last().filter(|_| !is_segmented) {
+        if let Some(last) = samples.last().filter(|_| !is_segmented && credentials == CredentialCase::One) {
             let minutes = rate.default_minutes(last.packets / f64::from(rate.total));
             times.push(plot::ClusterTime {
                 nodes: case.nodes(),
@@ -194,10 +215,17 @@ fn settings(rate: SearchRate) -> String {
     )
 }
 
-fn search_once(site: &mut SparseSite, plan: &SparsePlan, rate: SearchRate) -> Result<Vec<SearchSample>> {
+fn search_once(
+    site: &mut SparseSite,
+    plan: &SparsePlan,
+    rate: SearchRate,
+    credentials: CredentialCase,
+) -> Result<Vec<SearchSample>> {
     let machine = site.add_machine("n1")?;
     let rate_arg = rate.setting.to_string();
-    let args = ["discover", NETWORK, "--rate", &rate_arg, "--no-http", "--no-ipp", "--progress"];
+    let credentials = credentials.arguments();
+    let mut args = vec!["discover", NETWORK, "--rate", &rate_arg, "--no-http", "--no-ipp", "--progress"];
+    args.extend(credentials.iter().map(String::as_str));
     let command = netns_command(machine.namespace.as_deref(), &Programs::find()?.path("quire"), &args);
 
     let mut search = ChildProcess::start("discover", &command.program, &command.args, &site.scratch("log"))?;

@@ -17,7 +17,7 @@ pub(super) struct ClusterTime {
 /// Draws printers over time: a line for each titled curve, of a site with so many `printers`.
 pub(super) fn draw_search(
     file: &Path,
-    curves: &[(&str, Vec<SearchSample>)],
+    curves: &[(String, Vec<SearchSample>)],
     printers: usize,
 ) -> Result<BenchRow> {
     let mut data = String::new();

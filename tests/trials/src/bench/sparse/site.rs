@@ -5,6 +5,7 @@
 //! n2 192.168.2.2 ---+--- router: has the plan's addresses, and drops all other packets to the /8
 //! ```
 
+use super::credentials::CredentialCase;
 use super::plan::{FIRST_ADDRESS, NETWORK, SparsePlan};
 use crate::bench::{number, sweep};
 use anyhow::{Context, Result};
@@ -26,7 +27,7 @@ pub(super) struct SparseSite {
 
 impl SparseSite {
     /// Starts the router and the plan's hosts. Returns `None` without network namespaces.
-    pub(super) fn start(plan: &SparsePlan) -> Result<Option<SparseSite>> {
+    pub(super) fn start(plan: &SparsePlan, credentials: CredentialCase) -> Result<Option<SparseSite>> {
         let Ok(namespaces) = NamespaceSet::create("sparse", ROUTER) else { return Ok(None) };
         let dir = tempfile::tempdir().context("make a directory")?;
 
@@ -43,6 +44,7 @@ impl SparseSite {
             first: FIRST_ADDRESS,
             every: 2,
             devices: 1 << 23,
+            access: credentials.access(),
             ..sweep::sparse(1 << 24, 20, 0)
         };
         let responder =
@@ -53,6 +55,10 @@ impl SparseSite {
         site.nft("add table ip site { chain acl { type filter hook prerouting priority 0 ; } ; }")?;
         site.nft("add counter ip site sent")?;
         site.nft(&format!("add rule ip site acl ip daddr {NETWORK} counter name sent"))?;
+        if credentials == CredentialCase::TwelveSomeIgnorePing {
+            let printers = Vec::from_iter(plan.printers.iter().step_by(5).map(ToString::to_string)).join(",");
+            site.nft(&format!("add rule ip site acl ip protocol icmp ip daddr {{ {printers} }} drop"))?;
+        }
         Ok(Some(site))
     }
 
