@@ -84,4 +84,5 @@ pub const VERSION_17: u32 = 17;
 /// An SNMPv2c community is also tried by SNMPv1, under a number of its own (`settings::tried_credentials`).
 /// Adds the setting `only_this_version`.
 /// Adds `segments` and `zone` of `[[snmp]]`, and `RouterTrial::accepted_number`.
+/// Adds `search_hours`, `[[zone]]`, and the `time_zone` and `rate` of a network.
 pub const VERSION_18: u32 = 18;

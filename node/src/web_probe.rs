@@ -16,7 +16,7 @@ use quire_coordinator::settings::PRINTING_PORTS;
 use quire_device::web::{self, RequestPacer, WebFindings, WebReadOptions};
 use quire_proto::reading::{Reading, Via};
 use quire_snmp::Snmp;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 /// The ports of IPP (RFC 8010 section 3) and of IPP over HTTPS.
@@ -27,6 +27,12 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Packets charged for one attempt (three SYNs, or SYN, ACK and FIN) and for one request.
 pub(crate) const PACKETS_PER_ATTEMPT: u32 = 3;
+
+/// The packets of a request with a connection of its own, as a network's rate counts them.
+const PACKETS_PER_REQUEST: u32 = 6;
+
+/// The longest wait of a request for its network's rate, because a read has a time limit. SNMP then waits for the rest.
+const MAX_NETWORK_WAIT: Duration = Duration::from_millis(1_500);
 
 /// Addresses probed at a time, with one socket each. Further ones wait.
 pub(crate) const MAX_CONCURRENT_PROBES: usize = 256;
@@ -85,6 +91,37 @@ impl RequestPacer for TcpPacer {
     }
 }
 
+/// Spaces the requests to one device by the rate of its network, if that has its own.
+#[derive(Debug)]
+pub(crate) struct NetworkPacer {
+    snmp: Snmp,
+    ip: IpAddr,
+    /// The pacer of the node's own rate, where that applies too.
+    node: Option<Arc<TcpPacer>>,
+}
+
+impl NetworkPacer {
+    /// `None` unless the address is in such a network.
+    pub(crate) fn for_address(snmp: &Snmp, ip: IpAddr) -> Option<Arc<dyn RequestPacer>> {
+        let is_limited = !snmp.network_interval(ip).is_zero();
+        is_limited.then(|| Arc::new(NetworkPacer { snmp: snmp.clone(), ip, node: None }) as _)
+    }
+}
+
+impl RequestPacer for NetworkPacer {
+    fn wait(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let wait = self.snmp.charge_network(self.ip, PACKETS_PER_REQUEST);
+            if !wait.is_zero() {
+                tokio::time::sleep(wait.min(MAX_NETWORK_WAIT)).await;
+            }
+            if let Some(node) = &self.node {
+                node.wait().await;
+            }
+        })
+    }
+}
+
 /// The limits that all probes of one process share.
 #[derive(Debug)]
 pub(crate) struct WebProbe {
@@ -118,14 +155,19 @@ impl WebProbe {
     }
 
     /// The pacer, for other requests that share this probe's part of the packet rate.
-    pub(crate) fn pacer(&self) -> Arc<dyn RequestPacer> {
-        self.pacer.clone()
+    pub(crate) fn pacer(&self, ip: IpAddr) -> Arc<dyn RequestPacer> {
+        Arc::new(NetworkPacer { snmp: self.pacer.snmp.clone(), ip, node: Some(self.pacer.clone()) })
+    }
+
+    /// A place among the probes. One in a slow network would keep it from others, and that network's rate bounds them anyway.
+    async fn probe_permit(&self, ip: IpAddr) -> Option<SemaphorePermit<'_>> {
+        if self.pacer.snmp.network_interval(ip).is_zero() { self.probes.acquire().await.ok() } else { None }
     }
 
     /// Reads the printer at `ip`. The reading is `None` if no port is open, or if the device is not a printer.
     pub(crate) async fn read(&self, ip: IpAddr, options: &WebReadOptions) -> (Option<Reading>, WebFindings) {
         // The semaphores are never closed. The permit is held until the read starts, which bounds the waiting reads.
-        let probe_permit = self.probes.acquire().await;
+        let probe_permit = self.probe_permit(ip).await;
         let mut open_ports = Vec::new();
         for port in probed_ports(options) {
             if self.is_open(SocketAddr::new(ip, port)).await {
@@ -140,14 +182,14 @@ impl WebProbe {
         let _read_permits = self.reads.acquire_many(weight).await;
         drop(probe_permit);
 
-        let mut options = WebReadOptions { pacer: Some(self.pacer.clone()), ..options.clone() };
+        let mut options = WebReadOptions { pacer: Some(self.pacer(ip)), ..options.clone() };
         options.ports.retain(|port| open_ports.contains(port));
         web::read_without_snmp(ip, &options).await
     }
 
     /// Whether one of the ports that [`Self::read`] tries is open.
     pub(crate) async fn has_open_port(&self, ip: IpAddr, options: &WebReadOptions) -> bool {
-        let _permit = self.probes.acquire().await;
+        let _permit = self.probe_permit(ip).await;
         for port in probed_ports(options) {
             if self.is_open(SocketAddr::new(ip, port)).await {
                 return true;
@@ -157,6 +199,7 @@ impl WebProbe {
     }
 
     async fn is_open(&self, peer: SocketAddr) -> bool {
+        self.pacer.snmp.wait_for_network(peer.ip(), PACKETS_PER_ATTEMPT).await;
         let turn = self.attempt_queue.lock().await;
         self.pacer.wait().await;
         drop(turn);

@@ -118,8 +118,10 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         // No answer is expected from a printer that was replaced or excluded.
         let is_unread = row.replaced_at_ms > 0 || (row.unasked && !row.address.is_empty());
         let idle_ms = if is_unread { 0 } else { expiry::idle_ms(self.tables, &self.meta, &row)? };
-        let silent_ms =
-            self.settings.metering.hours.working_ms(idle_ms, Millis(self.meta.claim_renewed_at_ms));
+        let network = self.settings.discovery.rules.of_device(self.tables, &row)?;
+        let silent_ms = network
+            .read_hours(&self.settings.metering.hours)
+            .working_ms(idle_ms, Millis(self.meta.claim_renewed_at_ms));
         let node = self.node_names.get(&row.node).map(String::as_str);
         let losses = MeterLosses {
             tables: self.tables,

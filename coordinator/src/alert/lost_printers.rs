@@ -9,6 +9,7 @@ use quire_proto::store::{AddressOutcome, AlertRow, DeviceRow, LossRow, UnitRow};
 
 use super::evaluate::{RuleEvaluator, RuleResult, forced_clear};
 use super::subject::AlertSubject;
+use crate::calendar::hours::WorkingHours;
 use crate::condition::field::{Field, NetworkField};
 use crate::discovery::networks::SearchedNetwork;
 use crate::discovery::sweep_result;
@@ -172,11 +173,13 @@ impl<T: TableRead + ?Sized> RuleEvaluator<'_, T> {
 
         let is_builtin =
             self.rules.iter().any(|rule| rule.name == result.change.rule && rule.builtin.is_some());
+        let network = self.settings.discovery.rules.of_device(self.tables, device)?;
         let must_wait = if is_builtin {
-            !self.has_missed_its_days(device)
+            !self.has_missed_its_days(device, &network.read_hours(&self.settings.metering.hours))
         } else {
             self.rules.iter().any(is_about_loss)
                 && !self.settings.discovery.paused
+                && network.is_open(Millis(self.meta.claim_renewed_at_ms))
                 && range::awaits_probe(&unit, device)
         };
         if must_wait && !result.open {
@@ -203,10 +206,10 @@ impl<T: TableRead + ?Sized> RuleEvaluator<'_, T> {
             .any(|loss| loss.id == silence.loss && loss.ended_at_ms == 0 && is_in_force(field_of(loss))))
     }
 
-    fn has_missed_its_days(&self, device: &DeviceRow) -> bool {
+    fn has_missed_its_days(&self, device: &DeviceRow, hours: &WorkingHours) -> bool {
         let now = Millis(self.meta.claim_renewed_at_ms);
         let since_ms = device.silence.as_ref().map_or(device.last_seen_ms, |silence| silence.since_ms);
-        let unread = WeekHours::outside(&self.settings.metering.hours, now);
+        let unread = WeekHours::outside(hours, now);
 
         let counted_from_ms = device.silence.as_ref().map_or(since_ms, habit::counted_from_ms);
         let overdue = Habit::of(device, since_ms, &unread).overdue(counted_from_ms..now.0);

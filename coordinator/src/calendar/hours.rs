@@ -54,6 +54,24 @@ impl WorkingHours {
         Ok(WorkingHours { periods, zone: zone.clone() })
     }
 
+    /// The same days and times in another time zone.
+    #[must_use]
+    pub fn in_time_zone(&self, zone: &SiteTimeZone) -> WorkingHours {
+        WorkingHours { periods: self.periods.clone(), zone: zone.clone() }
+    }
+
+    pub fn is_always(&self) -> bool {
+        self.periods.is_empty()
+    }
+
+    /// The working time that contains `at`, or else the next one. Adjoining periods are joined. `None` for `always`.
+    pub fn next_window(&self, at: Millis) -> Option<std::ops::Range<Millis>> {
+        let mut intervals = self.intervals(at, -1, 15).skip_while(|(_, end)| *end <= at);
+        let (start, first_end) = intervals.next()?;
+        let end = intervals.fold(first_end, |end, (from, to)| if from <= end { end.max(to) } else { end });
+        Some(start..end)
+    }
+
     /// Whether `now` is within the working hours.
     pub fn contains(&self, now: Millis) -> bool {
         self.next_working_time(now) == now

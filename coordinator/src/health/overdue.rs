@@ -185,9 +185,14 @@ impl WorkWatch {
             let unread_ms = expiry::idle_ms(tables, meta, &device)?.min(watched_ms);
             let is_expected =
                 device.misses == 0 && device.expired_at_ms == 0 && rows::status_override(&device).is_none();
-            if is_expected
-                && unread_ms > limit_ms
-                && settings.metering.hours.working_ms(unread_ms, wall_now) > limit_ms
+            if !is_expected || unread_ms <= limit_ms {
+                continue;
+            }
+
+            // A network's own rate may not allow all reads in time. That is the operator's choice, and no fault of a node.
+            let network = settings.discovery.rules.of_device(tables, &device)?;
+            if network.rate.is_none()
+                && network.read_hours(&settings.metering.hours).working_ms(unread_ms, wall_now) > limit_ms
                 && tables.get(Table::Units, device.unit.as_bytes())?.is_some()
             {
                 self.overdue_so_far += 1;

@@ -205,7 +205,12 @@ impl HintQueue {
         }
     }
 
-    /// Forgets a released hint whose address belongs to another node.
+    /// Whether so many hints wait that further ones would delay new ones.
+    pub fn is_crowded(&self) -> bool {
+        self.lanes.iter().any(|lane| lane.waiting.len() as u64 >= BURST / 2)
+    }
+
+    /// Forgets a released hint, such as one whose address belongs to another node.
     pub fn give_up(&mut self, hint: Hint) {
         if self.entries.remove(&hint.ip).is_some() {
             self.lanes[HintLane::of(hint.source) as usize].running -= 1;

@@ -79,7 +79,10 @@ pub struct ReachProber {
 #[derive(Debug, PartialEq)]
 struct Basis {
     settings_index: u64,
-    is_working_time: bool,
+    /// This node's zone.
+    zone: String,
+    /// For each place with rules of its own, whether it is within `metering.hours`.
+    read_times: Vec<bool>,
     /// The collecting members, and the placements.
     view: PlanView,
 }
@@ -432,7 +435,9 @@ impl RangeState {
             round.changes.insert(key, gone);
         }
 
-        let may_probe = basis.is_working_time && turn.nodes > 1;
+        let is_read_time =
+            context.settings.read_hours_at(&basis.zone, spec.prefix).contains(context.wall_now);
+        let may_probe = is_read_time && turn.nodes > 1;
         let is_recheck =
             may_probe && self.take_recheck(rendezvous_weight(&unit.unit, context.me), turn, context.now);
         let share = ProbeShare::of(unit, context.me);
@@ -495,9 +500,17 @@ impl<T: TableRead> ProbeContext<'_, T> {
             return Ok(None);
         }
 
+        let zone =
+            nodes.iter().find(|node| node.id == self.me).map(|node| node.zone.clone()).unwrap_or_default();
+        let places = self.settings.discovery.rules.all(&zone);
+        let read_times = places
+            .map(|rules| rules.read_hours(&self.settings.metering.hours).contains(self.wall_now))
+            .collect();
+
         Ok(Some(Basis {
             settings_index: meta.settings_index,
-            is_working_time: self.settings.metering.hours.contains(self.wall_now),
+            zone,
+            read_times,
             view: PlanView { nodes, placements: placements(self.settings, &members), ..PlanView::default() },
         }))
     }

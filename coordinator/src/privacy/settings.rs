@@ -33,13 +33,14 @@ pub(super) enum KeyClass {
 
 /// Every key, by table and class.
 pub(super) const KEYS: &[(&str, KeyClass, &[&str])] = &[
-    ("discovery", KeyClass::Text, &["paused", "between_sweeps", "silent_every"]),
+    ("discovery", KeyClass::Text, &["paused", "between_sweeps", "silent_every", "search_hours"]),
     ("discovery", KeyClass::Addresses, &["segments", "exclude", "hide", "routers"]),
     ("discovery", KeyClass::Text, &["hops", "accept", "schedule", "time_zone", "rate", "rate_per"]),
     ("discovery", KeyClass::Text, &["local", "port", "without_snmp", "ping", "dscp", "hints", "trap_port"]),
     ("discovery.segments", KeyClass::Addresses, &["prefix"]),
     ("discovery.segments", KeyClass::Label, &["name", "location"]),
-    ("discovery.segments", KeyClass::Text, &["zone", "confirm_large"]),
+    ("discovery.segments", KeyClass::Text, &["zone", "confirm_large", "search_hours", "time_zone", "rate"]),
+    ("zone", KeyClass::Text, &["name", "search_hours", "time_zone", "rate"]),
     ("metering", KeyClass::Text, &["every", "expire_after", "hours", "status_every"]),
     ("snmp", KeyClass::Secret, &["community", "auth_pass", "priv_pass"]),
     ("snmp", KeyClass::Text, &["version", "user", "context", "auth", "priv", "priv_extension", "permission"]),

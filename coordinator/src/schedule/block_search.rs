@@ -30,6 +30,7 @@ pub use self::steps::{BlockStep, StepKind, StepResult};
 use self::surveys::BlockSurveys;
 use self::sweeps::BlockSweeps;
 use super::evidence::UnitEvidence;
+use super::local_hours::LocalHours;
 use super::scheduler::SWEEP_RETRY_AFTER_MS;
 use super::turns::{RangeShare, SurveySettings, UnitTurns, ranges_where};
 use crate::calendar::Schedule;
@@ -55,6 +56,40 @@ pub struct SearchRules {
     pub surveys: SurveySettings,
     /// The settings under which sweeps run.
     pub settings_index: u64,
+    pub hours: LocalHours,
+}
+
+impl SearchRules {
+    fn is_like(&self, other: &SearchRules) -> bool {
+        self.schedule == other.schedule
+            && self.surveys == other.surveys
+            && self.settings_index == other.settings_index
+            && self.hours.is_like(&other.hours)
+    }
+
+    /// The time around `now` in which the schedule has no slot in any time zone.
+    fn between_slots(&self, now: Millis) -> std::ops::Range<Millis> {
+        let schedules = Vec::from_iter(self.hours.all_rules().map(|rules| rules.schedule(&self.schedule)));
+        let latest = schedules.iter().filter_map(|schedule| schedule.last_slot(now)).max();
+        let next = schedules.iter().map(|schedule| schedule.next_slot(now)).min();
+        latest.unwrap_or_default()..next.unwrap_or_default()
+    }
+
+    /// The schedule's latest slot in a block's time zone.
+    fn last_slot(&self, block: &Block, now: Millis) -> Millis {
+        let schedule = self.hours.rules_at(Some(block.prefix.into())).schedule(&self.schedule);
+        schedule.last_slot(now).unwrap_or_default()
+    }
+
+    fn is_within_hours(&self, block: &Block) -> bool {
+        let has = |inner: IpNet| {
+            let IpNet::V4(inner) = inner else { return false };
+            let mut touched = OctetSet::default();
+            touched.insert_touched(inner);
+            block.ranges.without(touched) != block.ranges
+        };
+        self.hours.is_block_open(block.prefix.into(), has)
+    }
 }
 
 /// A block that this node may search.
@@ -110,7 +145,7 @@ pub struct BlockSearch {
     me: u64,
     rules: SearchRules,
     leader_time: Millis,
-    /// The schedule's latest slot, and its next one.
+    /// The latest slot of the schedule in any time zone, and the next one.
     slots: std::ops::Range<Millis>,
     blocks: BTreeMap<UnitId, KnownBlock>,
     restarts: BTreeMap<UnitId, Proposal>,
@@ -135,7 +170,7 @@ impl BlockSearch {
     /// Sets the rules and the leader's time. An open sweep goes on: settings with which it could find more request a new one.
     pub fn follow(&mut self, rules: &SearchRules, leader_time: Millis) {
         self.leader_time = leader_time;
-        if self.rules == *rules && self.slots.contains(&leader_time) {
+        if self.rules.is_like(rules) && self.slots.contains(&leader_time) {
             let due = self.later_surveys.extract_if(.., |_, at| *at <= leader_time);
             for (id, _) in Vec::from_iter(due) {
                 self.assign(&id);
@@ -144,9 +179,13 @@ impl BlockSearch {
         }
 
         self.rules = rules.clone();
-        self.slots =
-            rules.schedule.last_slot(leader_time).unwrap_or_default()..rules.schedule.next_slot(leader_time);
+        self.slots = rules.between_slots(leader_time);
         self.assign_all();
+    }
+
+    /// Opens and closes the work in the blocks whose search hours have begun or ended. No step may be under way.
+    pub fn follow_hours(&mut self, hours: &LocalHours) {
+        self.follow(&SearchRules { hours: hours.clone(), ..self.rules.clone() }, self.leader_time);
     }
 
     /// Adds or updates a block. Returns true if steps under way may belong to a sweep that is replaced or another node's.
@@ -196,6 +235,14 @@ impl BlockSearch {
     /// Opens and closes this node's work in a block. Returns true if it has left an unfinished sweep.
     fn assign(&mut self, id: &UnitId) -> bool {
         let Some(known) = self.blocks.get(id) else { return false };
+        if !self.rules.is_within_hours(&known.block) {
+            self.restarts.remove(id);
+            self.surveys.close(known);
+            self.urgent.extend(self.silent.take_progress(known));
+            self.silent.close(known);
+            return self.assign_sweep(id, &[]);
+        }
+
         let turns = known.turns();
         let is_open = search_log::open_sweep(&known.row).is_some();
         let needs_sweep = !is_open && self.needs_sweep(known);
@@ -210,7 +257,8 @@ impl BlockSearch {
             self.restarts.remove(id);
         }
 
-        let survey = turns.block_survey(self.me, self.slots.start, self.rules.surveys);
+        let last_slot = self.rules.last_slot(&known.block, self.leader_time);
+        let survey = turns.block_survey(self.me, last_slot, self.rules.surveys);
         let later = survey.and_then(|due| due.not_before).filter(|at| *at > self.leader_time);
         match later {
             Some(at) => self.later_surveys.insert(id.clone(), at),
@@ -223,7 +271,10 @@ impl BlockSearch {
         }
 
         match self.rules.surveys.silent_every_ms.filter(|_| !is_open && !needs_sweep) {
-            Some(period_ms) => self.silent.follow(known, self.me, period_ms, self.leader_time),
+            Some(period_ms) => {
+                let hours = self.rules.hours.rules_at(Some(known.block.prefix.into())).search_hours();
+                self.silent.follow(known, self.me, period_ms, &hours, self.leader_time);
+            }
             None => self.silent.close(known),
         }
 
@@ -263,7 +314,8 @@ impl BlockSearch {
     /// Whether a block without an open sweep needs one.
     fn needs_sweep(&self, known: &KnownBlock) -> bool {
         let began_at_ms = search_log::began_at_ms(&known.row);
-        let is_scheduled = self.rules.surveys.silent_every_ms.is_none() && began_at_ms < self.slots.start.0;
+        let is_scheduled = self.rules.surveys.silent_every_ms.is_none()
+            && began_at_ms < self.rules.last_slot(&known.block, self.leader_time).0;
         // The leader's clock was ahead when the sweep began. The next slot would be too late.
         let is_from_future = known.started_at_ms() > self.leader_time.0 + DAY_MS;
 

@@ -15,29 +15,35 @@
 //! its next turn is rescheduled from now, and what this node did meanwhile counts as done now. A request with a future
 //! timestamp is served once, and once more when that time has come.
 //!
+//! Work outside the hours of its network is in no queue. All work is queued anew when any hours begin or end.
+//!
 //! Memory: only what scheduling needs, about 130 bytes a device (13 MB for 100,000). The node fetches a
 //! device's row when it reads the device.
 //!
 //! Invariant: there are never two tasks at once for one device or unit, and none for another node's work.
 
+mod clock_steps;
 mod device_entry;
+mod slow_networks;
 mod sweep_queue;
 mod unit_entry;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use ipnet::IpNet;
 use quire_proto::id::{DeviceId, Epoch, Millis, UnitId};
 use quire_proto::store::{DeviceRow, UnitRow};
 
 use crate::calendar::Schedule;
-use crate::calendar::hours::WorkingHours;
 use crate::metering::levels;
 use crate::network::printer_reach;
+use crate::schedule::local_hours::LocalHours;
 use crate::schedule::sweep_state::LatestSweep;
 use crate::store::rows::CLOCK_TOLERANCE_MS;
 use crate::store::search_log;
 use device_entry::DeviceEntry;
+use slow_networks::SlowTasks;
 use sweep_queue::SweepQueue;
 use unit_entry::{FinishedPass, UnitEntry};
 
@@ -157,7 +163,7 @@ pub struct Scheduler {
     every_ms: u64,
     /// Added to every device's moment in the period.
     phase_shift_ms: u64,
-    hours: WorkingHours,
+    hours: LocalHours,
     limits: TaskLimits,
     is_sweeping_allowed: bool,
     /// No second pass starts while this many sweeps run.
@@ -171,8 +177,12 @@ pub struct Scheduler {
     /// Units whose sweep is another node's turn.
     swept_elsewhere: BTreeSet<UnitId>,
     running_sweeps: BTreeSet<UnitId>,
+    /// Those of them that do not count towards `limits`.
+    slow_sweeps: SlowTasks<UnitId>,
     /// Interned unit ids. Every device refers to a unit, and a number is smaller than an id.
     unit_numbers: BTreeMap<UnitId, u32>,
+    /// The prefix of each number.
+    unit_prefixes: Vec<Option<IpNet>>,
     /// The numbers of the units that this node owns.
     owned_units: BTreeSet<u32>,
 
@@ -183,6 +193,7 @@ pub struct Scheduler {
     /// The queue of reads: each entry is a due time and a slot.
     reads: BTreeSet<(Millis, u32)>,
     running_reads: BTreeSet<DeviceId>,
+    slow_reads: SlowTasks<DeviceId>,
 }
 
 impl Scheduler {
@@ -192,7 +203,7 @@ impl Scheduler {
             schedule,
             every_ms: every_ms.max(1),
             phase_shift_ms: 0,
-            hours: WorkingHours::default(),
+            hours: LocalHours::default(),
             limits,
             is_sweeping_allowed: true,
             second_pass_limit: limits.sweeps,
@@ -202,13 +213,16 @@ impl Scheduler {
             live_units: BTreeSet::new(),
             swept_elsewhere: BTreeSet::new(),
             running_sweeps: BTreeSet::new(),
+            slow_sweeps: SlowTasks::default(),
             unit_numbers: BTreeMap::new(),
+            unit_prefixes: Vec::new(),
             owned_units: BTreeSet::new(),
             devices: Vec::new(),
             free_slots: Vec::new(),
             device_slots: BTreeMap::new(),
             reads: BTreeSet::new(),
             running_reads: BTreeSet::new(),
+            slow_reads: SlowTasks::default(),
         }
     }
 
@@ -225,9 +239,11 @@ impl Scheduler {
         self.queue_all_reads();
     }
 
-    /// Outside these hours only requested reads begin.
-    pub fn set_working_hours(&mut self, hours: WorkingHours) {
-        self.hours = hours;
+    /// Outside a network's search hours no sweep begins there, and outside its working hours only requested reads do.
+    pub fn set_hours(&mut self, hours: LocalHours) {
+        if !self.hours.has_same_rules(&hours) {
+            self.hours = hours;
+        }
     }
 
     /// Shifts all reads within the period. Nodes that may read the same devices then never do so at the same time.
@@ -295,7 +311,9 @@ impl Scheduler {
     /// Records a change to a unit's row. `row` is set if another node of this zone owns the unit: this node's second
     /// passes then wait while that unit's first pass runs.
     pub fn set_foreign_unit(&mut self, unit: &UnitId, row: Option<&UnitRow>, now: Millis) {
-        self.sweeps.set_foreign(unit, row, now);
+        // A slow first pass would hold all other networks up.
+        let is_fast = |_: &&UnitRow| self.hours.rules_at(unit.prefix()).rate.is_none();
+        self.sweeps.set_foreign(unit, row.filter(is_fast), now);
     }
 
     /// Leaves the sweeps of a unit to another node, or takes them back.
@@ -354,8 +372,10 @@ impl Scheduler {
             None => self.add_device(row, unit == FOREIGN_UNIT, now),
         };
 
+        let range = self.intern_unit(&row.unit);
         if let Some(device) = &mut self.devices[slot as usize] {
             device.unit = unit;
+            device.range = range;
             device.misses = u16::try_from(row.misses).unwrap_or(u16::MAX);
             device.metered_at = row.metered_at;
             device.asked_at = row.asked_at;
@@ -389,6 +409,13 @@ impl Scheduler {
     /// Whether this node reads a device.
     pub fn has_device(&self, id: &DeviceId) -> bool {
         self.device_slots.contains_key(id)
+    }
+
+    /// Whether a device is within the working hours of its network.
+    pub fn is_read_time(&self, id: &DeviceId) -> bool {
+        let device = self.device_slots.get(id).and_then(|slot| self.devices[*slot as usize].as_ref());
+        let range = device.and_then(|device| *self.unit_prefixes.get(device.range as usize)?);
+        self.hours.is_read_time(range)
     }
 
     /// The next device in id order; the first device if `previous` is `None`.
@@ -430,6 +457,10 @@ impl Scheduler {
             self.handle_clock_set_back(now);
         }
         self.last_poll = now;
+        if self.hours.advance(now) {
+            self.queue_all_sweeps();
+            self.queue_all_reads();
+        }
 
         self.clamp_future_reads(now);
         self.clamp_future_sweeps(now);
@@ -437,61 +468,14 @@ impl Scheduler {
         self.poll_sweep(now).or_else(|| self.poll_read(now))
     }
 
-    /// Reschedules from now the reads that are due later than their next turn. Such times come from a wall clock that was
-    /// ahead, this node's or an earlier leader's. Otherwise nothing would be read until that time had come.
-    fn clamp_future_reads(&mut self, now: Millis) {
-        let latest_now_ms = now.0.saturating_add(CLOCK_TOLERANCE_MS);
-        let latest_due =
-            Millis(latest_now_ms.saturating_add(self.every_ms).saturating_add(self.every_ms / 10));
-
-        while let Some((due, slot)) = self.reads.last().copied().filter(|(due, _)| *due > latest_due) {
-            self.reads.remove(&(due, slot));
-            let Some(device) = self.devices[slot as usize].as_mut() else { continue };
-            for time in [&mut device.metered_at, &mut device.attempted_at, &mut device.asked_at] {
-                *time = now.min(*time);
-            }
-            self.queue_read(slot);
-        }
-    }
-
-    /// Like `clamp_future_reads`, for the sweeps that are due later than the schedule's next slot.
-    fn clamp_future_sweeps(&mut self, now: Millis) {
-        let latest_now = Millis(now.0.saturating_add(CLOCK_TOLERANCE_MS));
-        let latest_due = self.schedule.next_slot(latest_now).max(sweep_retry_at(now));
-
-        while let Some((lane, unit)) = self.sweeps.pop_later_than(latest_due) {
-            let Some(entry) = self.units.get_mut(&unit) else { continue };
-            entry.due = self.schedule.next_slot(now);
-            self.sweeps.insert(lane, entry.due, &unit);
-        }
-    }
-
-    /// Handles the correction of this node's wall clock, which was ahead. The work done meanwhile counts as done now,
-    /// so that later requests are newer.
-    fn handle_clock_set_back(&mut self, now: Millis) {
-        let retry_at = sweep_retry_at(now);
-        for entry in self.units.values_mut() {
-            entry.last_finished = entry.last_finished.map(|started_at| started_at.min(now));
-            entry.not_before = entry.not_before.min(retry_at);
-            if let Some(pass) = &mut entry.first_pass {
-                pass.retry_at = pass.retry_at.min(retry_at);
-            }
-        }
-        self.sweeps.forget_foreign();
-        self.queue_all_sweeps();
-
-        for device in self.devices.iter_mut().flatten() {
-            device.attempted_at = device.attempted_at.min(now);
-        }
-        self.queue_all_reads();
-    }
-
     fn poll_sweep(&mut self, now: Millis) -> Option<Task> {
         if !self.may_sweep() {
             return None;
         }
 
-        let unit = self.sweeps.pop_due(now, self.may_start_second_pass())?;
+        let may_start_second = self.may_start_second_pass();
+        let mut due = std::iter::from_fn(|| self.sweeps.pop_due(now, may_start_second));
+        let unit = due.find(|unit| self.slow_sweeps.admit(unit, self.hours.rules_at(unit.prefix()).rate))?;
         let entry = self.units.get_mut(&unit)?;
 
         // A requested sweep must not start before the time of the request, or the rows would show the request as still
@@ -508,11 +492,15 @@ impl Scheduler {
     }
 
     fn may_sweep(&self) -> bool {
-        self.is_sweeping_allowed && self.running_sweeps.len() < self.limits.sweeps
+        self.is_sweeping_allowed && self.counted_sweeps() < self.limits.sweeps
+    }
+
+    fn counted_sweeps(&self) -> usize {
+        self.running_sweeps.len().saturating_sub(self.slow_sweeps.running())
     }
 
     fn may_start_second_pass(&self) -> bool {
-        self.running_sweeps.len() < self.second_pass_limit
+        self.counted_sweeps() < self.second_pass_limit
     }
 
     fn may_read(&self) -> bool {
@@ -524,11 +512,15 @@ impl Scheduler {
             return None;
         }
 
-        let (due, slot) = *self.reads.first()?;
-        if self.read_start(due, now) > now {
-            return None;
-        }
-        self.reads.remove(&(due, slot));
+        let (due, slot) = loop {
+            self.reads.first().filter(|(due, _)| *due <= now)?;
+            let (due, slot) = self.reads.pop_first()?;
+            let device = self.devices[slot as usize].as_ref()?;
+            let range = self.unit_prefixes.get(device.range as usize).copied().flatten();
+            if self.slow_reads.admit(&device.id, self.hours.rules_at(range).rate) {
+                break (due, slot);
+            }
+        };
 
         let device = self.devices[slot as usize].as_mut()?;
         device.served_request = device.asked_at;
@@ -577,7 +569,7 @@ impl Scheduler {
     /// Records that a sweep has finished its first pass. Its silent addresses now wait for the second.
     pub fn handle_first_pass(&mut self, task: &Task, now: Millis) {
         let Task::Sweep { unit, epoch, started_at } = task else { return };
-        self.running_sweeps.remove(unit);
+        self.release_sweep(unit);
 
         if let Some(entry) = self.units.get_mut(unit) {
             entry.first_pass = Some(FinishedPass {
@@ -597,7 +589,7 @@ impl Scheduler {
         match task {
             Task::Read { device } => self.end_read(device, true, now),
             Task::Sweep { unit, .. } => {
-                self.running_sweeps.remove(unit);
+                self.release_sweep(unit);
                 if let Some(entry) = self.units.get_mut(unit) {
                     entry.not_before = sweep_retry_at(now);
                     entry.served_request = Millis(0);
@@ -612,7 +604,7 @@ impl Scheduler {
     pub fn handle_stopped(&mut self, task: &Task) {
         match task {
             Task::Read { device } => {
-                self.running_reads.remove(device);
+                self.release_read(device);
                 let Some(slot) = self.device_slots.get(device).copied() else { return };
                 if let Some(device) = &mut self.devices[slot as usize] {
                     device.served_request = Millis(0);
@@ -620,7 +612,7 @@ impl Scheduler {
                 self.queue_read(slot);
             }
             Task::Sweep { unit, .. } => {
-                self.running_sweeps.remove(unit);
+                self.release_sweep(unit);
                 if let Some(entry) = self.units.get_mut(unit) {
                     entry.served_request = Millis(0);
                 }
@@ -633,22 +625,26 @@ impl Scheduler {
     pub fn poll_timeout(&self) -> Option<Millis> {
         let next_sweep = self.sweeps.next_start(self.may_start_second_pass()).filter(|_| self.may_sweep());
 
-        let next_read = match self.reads.first() {
-            Some((due, _)) if self.may_read() => Some(self.read_start(*due, self.last_poll)),
-            _ => None,
-        };
+        let next_read = self.reads.first().map(|(due, _)| *due).filter(|_| self.may_read());
 
-        next_sweep.into_iter().chain(next_read).min()
+        [next_sweep, next_read, self.hours.next_opening()].into_iter().flatten().min()
     }
 
-    /// When a read that is due at `due` may begin. Only requested reads ignore the working hours.
-    fn read_start(&self, due: Millis, now: Millis) -> Millis {
-        let start = self.hours.next_working_time(due.max(now));
-        if due == DUE_REQUESTED || start == now { due } else { start }
+    /// Frees the place of a sweep that no longer runs.
+    fn release_sweep(&mut self, unit: &UnitId) {
+        self.running_sweeps.remove(unit);
+        self.slow_sweeps.end(unit).iter().for_each(|waiting| self.queue_sweep(waiting));
+    }
+
+    fn release_read(&mut self, id: &DeviceId) {
+        self.running_reads.remove(id);
+        for waiting in self.slow_reads.end(id) {
+            self.device_slots.get(&waiting).copied().into_iter().for_each(|slot| self.queue_read(slot));
+        }
     }
 
     fn end_read(&mut self, id: &DeviceId, has_failed: bool, now: Millis) {
-        self.running_reads.remove(id);
+        self.release_read(id);
         let Some(slot) = self.device_slots.get(id).copied() else { return };
         if let Some(device) = &mut self.devices[slot as usize] {
             device.attempted_at = now;
@@ -665,7 +661,7 @@ impl Scheduler {
         was_answered: bool,
         now: Millis,
     ) {
-        self.running_sweeps.remove(unit);
+        self.release_sweep(unit);
         let Some(entry) = self.units.get_mut(unit) else { return };
         entry.first_pass = None;
 
@@ -702,8 +698,13 @@ impl Scheduler {
         self.sweeps.remove(entry.lane, entry.due, unit);
 
         let is_live = self.live_units.contains(unit);
-        (entry.lane, entry.due) = entry.next_pass(&self.schedule, is_live, self.last_poll);
-        if !self.running_sweeps.contains(unit) && !self.swept_elsewhere.contains(unit) {
+        let range = unit.prefix();
+        let schedule = self.hours.rules_at(range).schedule(&self.schedule);
+        (entry.lane, entry.due) = entry.next_pass(&schedule, is_live, self.last_poll);
+        if !self.running_sweeps.contains(unit)
+            && !self.swept_elsewhere.contains(unit)
+            && self.hours.is_open(range)
+        {
             self.sweeps.insert(entry.lane, entry.due, unit);
         }
     }
@@ -715,6 +716,7 @@ impl Scheduler {
 
         let number = u32::try_from(self.unit_numbers.len()).unwrap_or(u32::MAX);
         self.unit_numbers.insert(unit.clone(), number);
+        self.unit_prefixes.push(unit.prefix());
         number
     }
 
@@ -724,6 +726,7 @@ impl Scheduler {
         let device = DeviceEntry {
             id: row.id.clone(),
             unit: 0,
+            range: 0,
             misses: 0,
             failures: 0,
             extra_reads: None,
@@ -764,7 +767,10 @@ impl Scheduler {
         let is_ours = device.unit == FOREIGN_UNIT || self.owned_units.contains(&device.unit);
         if is_ours && !self.running_reads.contains(&device.id) {
             device.due = device.next_read(self.every_ms, self.phase_shift_ms);
-            self.reads.insert((device.due, slot));
+            let range = self.unit_prefixes.get(device.range as usize).copied().flatten();
+            if device.due == DUE_REQUESTED || self.hours.is_read_time(range) {
+                self.reads.insert((device.due, slot));
+            }
         }
     }
 }

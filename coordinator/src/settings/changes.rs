@@ -198,6 +198,7 @@ fn diff_discovery(old: &DiscoverySettings, new: &DiscoverySettings, changes: &mu
     let DiscoverySettings {
         segments,
         labels,
+        rules,
         hops,
         accept,
         exclude,
@@ -218,6 +219,7 @@ fn diff_discovery(old: &DiscoverySettings, new: &DiscoverySettings, changes: &mu
 
     diff_sets(phrase::SEGMENT, &segment_labels(&old.segments), &segment_labels(segments), changes);
     changes.extend(old.labels.changes(labels));
+    changes.extend(old.rules.changes(rules));
 
     let limit = |hops: Option<u32>| hops.map_or_else(|| "unset".to_owned(), |hops| hops.to_string());
     diff_value("discovery.hops", limit(old.hops), limit(*hops), changes);

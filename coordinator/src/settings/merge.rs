@@ -1,6 +1,6 @@
 //! Merging of a partial settings file into the settings in force, keeping the comments of both.
 //!
-//! A single value is replaced. A list gains the items that it lacks, and a network takes its new name and location. An
+//! A single value is replaced. A list gains the items that it lacks, and a network takes the keys that it is given. An
 //! entry such as `[[alert]]` replaces the entry with the same identity, or is added. So merging a file twice is the
 //! same as merging it once. An SNMP credential with a scope also replaces the same one without, which would make it useless.
 //!
@@ -14,6 +14,7 @@ use toml::de::DeTable;
 use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Key, RawString, Table, Value};
 
 use super::labels::LABEL_KEYS;
+use super::segments::rules::RULE_KEYS;
 use super::segments::{parse_prefix, parse_prefixes};
 use super::{BadSettings, Settings, SettingsProblem, syntax_error};
 
@@ -207,9 +208,9 @@ fn extend_list(list: &mut Array, added: &Array) {
     }
 }
 
-/// Gives a stored network the name and the location that `added` has.
+/// Gives a stored network the name, location, hours, time zone and rate that `added` has.
 fn relabel(stored: &mut Value, added: &Value) {
-    for key in LABEL_KEYS {
+    for key in LABEL_KEYS.into_iter().chain(RULE_KEYS) {
         let field = |item: &Value| item.as_inline_table()?.get(key).map(content);
         let Some(value) = added.as_inline_table().and_then(|added| added.get(key)) else { continue };
         if field(stored) == field(added) {
@@ -277,7 +278,12 @@ fn merge_entries(list: &str, stored: ArrayOfTables, added: ArrayOfTables, end: i
             }
 
             if let Some(same) = by_identity.get(&identity).and_then(|key| merged.get_mut(key)) {
-                replace_entry(same, entry, end);
+                // A zone's keys are single values, which a partial file leaves alone unless it has them.
+                if list == "zone" {
+                    merge_section(same, &entry);
+                } else {
+                    replace_entry(same, entry, end);
+                }
                 continue;
             }
 
@@ -324,7 +330,7 @@ fn replace_entry(stored: &mut Table, entry: Table, end: isize) {
 /// The key that identifies an entry: an added entry replaces the stored one with the same key.
 fn entry_identity(list: &str, entry: &Table) -> String {
     match list {
-        "alert" => text_field(entry, "name").trim().to_owned(),
+        "alert" | "zone" => text_field(entry, "name").trim().to_owned(),
         "http_login" | "placement" => {
             network_identity(text_field(entry, "segment"), text_field(entry, "zone"))
         }

@@ -53,7 +53,9 @@ mod targets;
 use crate::calendar::Schedule;
 use crate::calendar::hours::WorkingHours;
 use crate::calendar::local_time::SiteTimeZone;
-use crate::version::{VERSION_9, VERSION_10, VERSION_12, VERSION_13, VERSION_14, VERSION_15, VERSION_16};
+use crate::version::{
+    VERSION_9, VERSION_10, VERSION_12, VERSION_13, VERSION_14, VERSION_15, VERSION_16, VERSION_18,
+};
 pub use alerts::{AlertRule, BuiltinRule, MailOAuth, MailSettings, MailTls, NotifyTarget};
 pub use credentials::{
     HttpLogin, ScopeWarning, SnmpCredential, SnmpEntry, SnmpScope, TriedCredential, V3User,
@@ -79,6 +81,7 @@ pub use revision::{
 };
 pub use secret_sources::{SecretSource, literal_secret_warnings, resolve_secret_sources};
 pub use secrets::{Secret, open_secrets, redact, seal_secrets};
+pub use segments::rules::{AppliedRules, NetworkRate, NetworkRules};
 pub use segments::{AcceptPolicy, Segment};
 pub use syntax_hint::syntax_hint;
 
@@ -131,6 +134,8 @@ pub struct DiscoverySettings {
     pub segments: Vec<Segment>,
     /// Their names and locations.
     pub labels: NetworkLabels,
+    /// `search_hours`, and the keys that networks and `[[zone]]` have of their own.
+    pub rules: NetworkRules,
     /// How many routers away from each node's own links to search. `None` searches only `segments`.
     pub hops: Option<u32>,
     /// Which discovered segments are searched without an operator's approval.
@@ -147,7 +152,7 @@ pub struct DiscoverySettings {
     pub between_sweeps: bool,
     /// The period in which the silent ranges of networks above a /16 are probed; `None` for every sweep.
     pub silent_every_ms: Option<u64>,
-    /// Packets per second; 0 is unlimited.
+    /// Packets per second; 0 is unlimited. A zone may have its own: see [`DiscoverySettings::rate_in`].
     pub rate: u32,
     /// What `rate` limits.
     pub rate_per: RatePer,
@@ -310,6 +315,7 @@ impl Default for Settings {
             discovery: DiscoverySettings {
                 segments: Vec::new(),
                 labels: NetworkLabels::default(),
+                rules: NetworkRules::default(),
                 hops: None,
                 accept: AcceptPolicy::default(),
                 exclude: Vec::new(),
@@ -370,6 +376,9 @@ fn read_settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Se
     if let Some(table) = root.section("discovery") {
         read_discovery(table, &mut settings.discovery, problems);
     }
+    if let Some(entries) = root.take_since(VERSION_18, "zone") {
+        settings.discovery.rules.read_zones(&entries);
+    }
     if let Some(table) = root.section("metering") {
         read_metering(table, &mut settings.metering, settings.discovery.schedule.time_zone(), problems);
     }
@@ -424,6 +433,7 @@ fn read_settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Se
 
     root.finish(&[
         "[discovery]",
+        "[[zone]]",
         "[metering]",
         "[[snmp]]",
         "[http]",
@@ -453,7 +463,7 @@ fn read_discovery(mut table: TomlTable<'_>, into: &mut DiscoverySettings, proble
     into.hints = hints::read(&mut table);
     problems.has_hints.set(!into.hints.sources.is_empty());
     if let Some(list) = table.take("segments") {
-        (into.segments, into.labels) = segments::read(&list, problems);
+        (into.segments, into.labels) = segments::read(&list, &mut into.rules, problems);
     }
 
     into.hops = table.take("hops").and_then(|field| field.number(0..=MAX_HOPS));
@@ -478,6 +488,9 @@ fn read_discovery(mut table: TomlTable<'_>, into: &mut DiscoverySettings, proble
     if let Some(zone) = zone.and_then(|field| field.parsed("\"Europe/Berlin\"", SiteTimeZone::parse)) {
         into.schedule.set_time_zone(zone);
     }
+    let search_hours = table.take_since(VERSION_18, "search_hours");
+    let search_hours = search_hours.and_then(|field| segments::rules::read_search_hours(&field));
+    into.rules.set_defaults(search_hours.unwrap_or_default(), into.schedule.time_zone());
 
     set_if_some(&mut into.rate, table.take("rate").and_then(|field| field.number(0..=MAX_RATE)));
     let rate_per = table.take_since(VERSION_10, "rate_per");
@@ -505,6 +518,7 @@ fn read_discovery(mut table: TomlTable<'_>, into: &mut DiscoverySettings, proble
         "hide",
         "paused",
         "schedule",
+        "search_hours",
         "between_sweeps",
         "silent_every",
         "time_zone",

@@ -46,6 +46,7 @@ const KEYS: &[(&str, &str, Shape)] = &[
     ("discovery", "without_snmp", Shape::Bare(boolean)),
     ("discovery", "paused", Shape::Bare(boolean)),
     ("discovery", "ping", Shape::Bare(boolean)),
+    ("zone", "rate", Shape::Bare(number)),
     ("metering", "every", Shape::Text(duration)),
     ("metering", "status_every", Shape::Text(duration)),
     ("discovery", "trap_port", Shape::Bare(number)),

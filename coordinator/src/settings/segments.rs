@@ -1,5 +1,7 @@
 //! The `segments` list, and the three notations for addresses: a prefix, a single address, or a range.
 
+pub(super) mod rules;
+
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
@@ -8,6 +10,7 @@ use quire_proto::address::{BadTarget, MIN_V6_PREFIX, ScanTarget, canonical, has_
 use quire_proto::id::ANY_ZONE;
 use quire_proto::input::{TargetKind, parse_targets};
 
+use self::rules::{NetworkRules, OwnRules};
 use super::form::{ProblemCollector, TomlField};
 use super::labels::{self, NetworkLabel, NetworkLabels};
 use super::{DiscoverySettings, parse_zone};
@@ -81,13 +84,17 @@ fn is_shadowed(parts: &[Segment], zoned: &IpSet) -> bool {
     parts.iter().all(|part| part.zone == ANY_ZONE && zoned.covers(part.prefix))
 }
 
-/// Reads all items of the list. Invalid ones are reported and left out.
-pub(super) fn read(list: &TomlField<'_>, problems: &ProblemCollector) -> (Vec<Segment>, NetworkLabels) {
+/// Reads all items of the list. Invalid ones are reported and left out. Their own keys go into `rules`.
+pub(super) fn read(
+    list: &TomlField<'_>,
+    rules: &mut NetworkRules,
+    problems: &ProblemCollector,
+) -> (Vec<Segment>, NetworkLabels) {
     let mut labels = NetworkLabels::default();
     let mut first_seen = BTreeMap::new();
     let mut named = Vec::new();
     for item in list.list("a list of prefixes") {
-        let Some((parts, label)) = read_segment(&item) else { continue };
+        let Some((parts, label, own_rules)) = read_segment(&item) else { continue };
         if problems.is_new
             && let Some(why) = parts.iter().find_map(|part| has_hosts(part.prefix).err())
         {
@@ -108,6 +115,7 @@ pub(super) fn read(list: &TomlField<'_>, problems: &ProblemCollector) -> (Vec<Se
             None => {
                 first_seen.insert(first.clone(), item.at);
                 labels.insert(&parts, label);
+                rules.add_network(&parts, own_rules);
                 named.push((item, parts));
             }
         }
@@ -176,13 +184,13 @@ fn refuse_shadowed(named: &[(TomlField<'_>, Vec<Segment>)], problems: &ProblemCo
     }
 }
 
-/// One item: a prefix or the parts of a range, with its name and location.
-fn read_segment(item: &TomlField<'_>) -> Option<(Vec<Segment>, NetworkLabel)> {
+/// One item: a prefix or the parts of a range, with its name and location, and its own keys.
+fn read_segment(item: &TomlField<'_>) -> Option<(Vec<Segment>, NetworkLabel, OwnRules)> {
     let example = "\"10.1.0.0/16\"";
     if !item.is_table() {
         let parts =
             read_target(item, example, parse_segments).filter(|parts| check_size(item, parts, false))?;
-        return Some((parts, NetworkLabel::default()));
+        return Some((parts, NetworkLabel::default(), OwnRules::default()));
     }
 
     let mut table = item.table()?;
@@ -191,11 +199,21 @@ fn read_segment(item: &TomlField<'_>) -> Option<(Vec<Segment>, NetworkLabel)> {
     let zone = table.take("zone").map(|field| field.parsed("\"hq\"", parse_zone));
     let confirmed = table.take("confirm_large").and_then(|field| field.boolean()).unwrap_or(false);
     let label = labels::read(&mut table);
-    table.finish(&["prefix", "name", "location", "zone", "confirm_large"]);
+    let own_rules = OwnRules::read(&mut table);
+    table.finish(&[
+        "prefix",
+        "name",
+        "location",
+        "zone",
+        "confirm_large",
+        "search_hours",
+        "time_zone",
+        "rate",
+    ]);
 
     let parts = parts.filter(|parts| check_size(item, parts, confirmed))?;
     let zone = zone.unwrap_or_else(|| Some(ANY_ZONE.to_owned()))?;
-    Some((parts.into_iter().map(|part| Segment { zone: zone.clone(), ..part }).collect(), label))
+    Some((parts.into_iter().map(|part| Segment { zone: zone.clone(), ..part }).collect(), label, own_rules))
 }
 
 /// The shortest IPv6 prefix that is accepted with hints: that of a whole site.

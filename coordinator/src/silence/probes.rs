@@ -135,11 +135,8 @@ fn only_reader_answered(range: &SilentRange, printer: &SilentPrinter) -> bool {
 
 /// The printers of the next round, ordered by range.
 fn choose<'s>(site: &'s SiteSilence<'_>, excluded: &IpSet) -> Vec<&'s SilentPrinter> {
-    if site.settings.discovery.paused || !site.settings.metering.hours.contains(site.now) {
-        return Vec::new();
-    }
-
-    let ranges = site.ranges.iter().filter(|range| range.row.node > 0);
+    let ranges =
+        site.ranges.iter().filter(|range| range.row.node > 0 && !range.is_paused && range.is_read_time);
     let mut due = Vec::from_iter(ranges.flat_map(|range| due_in(site, range, excluded)));
     due.sort_by_key(|(reason, printer)| (*reason, probed_at_ms(printer)));
 

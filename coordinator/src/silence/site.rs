@@ -12,8 +12,8 @@ use super::cause::{self, Cause, CauseKind};
 use super::habit::{self, HOUR_MS, Habit, Overdue, SILENT_DAYS, WeekHours};
 use crate::discovery::sweep_result;
 use crate::network::ip_set::IpSet;
-use crate::settings::Settings;
 use crate::settings::builtin_rules::PRINTER_SILENT;
+use crate::settings::{AppliedRules, Settings};
 use crate::store::silent_count::{self, AnsweringPrinters};
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use crate::store::{alert_keys, loss_list, rows};
@@ -50,6 +50,10 @@ pub struct SilentRange {
     /// The positions of its printers in [`SiteSilence::printers`].
     pub printers: std::ops::Range<usize>,
     pub(super) is_hidden: bool,
+    /// A pause or the search hours keep probes out of it.
+    pub(super) is_paused: bool,
+    /// It is within `metering.hours`.
+    pub(super) is_read_time: bool,
 }
 
 pub struct SiteSilence<'a> {
@@ -144,10 +148,14 @@ impl<'a> SiteSilence<'a> {
             true
         })?;
 
-        let unread = WeekHours::outside(&settings.metering.hours, now);
+        let mut unread_by_time_zone = BTreeMap::new();
         let hidden = IpSet::of(&settings.discovery.hide);
         for row in units {
-            site.add_range(tables, row, &unread, &hidden)?;
+            let rules = settings.discovery.rules.of_unit(tables, &row)?;
+            let unread = unread_by_time_zone
+                .entry(rules.time_zone.name())
+                .or_insert_with(|| WeekHours::outside(&rules.read_hours(&settings.metering.hours), now));
+            site.add_range(tables, row, rules, unread, &hidden)?;
         }
         Ok(site)
     }
@@ -156,13 +164,15 @@ impl<'a> SiteSilence<'a> {
         &mut self,
         tables: &(impl TableRead + ?Sized),
         row: UnitRow,
+        rules: AppliedRules<'_>,
         unread: &WeekHours,
         hidden: &IpSet,
     ) -> Result<(), TableError> {
         let Ok(prefix) = row.prefix.parse() else { return Ok(()) };
+        let is_paused = self.settings.discovery.paused || !rules.is_open(self.now);
         let mut printers = Vec::new();
         rows::devices_in(tables, &row.zone, prefix, |device| {
-            printers.extend(self.silent_printer(device, &row, unread));
+            printers.extend(self.silent_printer(device, &row, unread, is_paused));
             true
         })?;
 
@@ -179,11 +189,19 @@ impl<'a> SiteSilence<'a> {
             row,
             printers: first..self.printers.len(),
             is_hidden: hidden.touches(prefix),
+            is_paused,
+            is_read_time: rules.read_hours(&self.settings.metering.hours).contains(self.now),
         });
         Ok(())
     }
 
-    fn silent_printer(&self, device: DeviceRow, row: &UnitRow, unread: &WeekHours) -> Option<SilentPrinter> {
+    fn silent_printer(
+        &self,
+        device: DeviceRow,
+        row: &UnitRow,
+        unread: &WeekHours,
+        is_paused: bool,
+    ) -> Option<SilentPrinter> {
         let is_silent =
             device.misses > 0 && device.unit == row.unit && device.expired_at_ms == 0 && !device.unasked;
         let since_ms = device.silence.as_ref().filter(|_| is_silent)?.since_ms;
@@ -216,10 +234,7 @@ impl<'a> SiteSilence<'a> {
         // During a pause, a fault may have begun since the latest probe.
         let is_outdated =
             |probe: &SilenceProbe| probe.at_ms + self.onset_slack_ms() < printer.silence.missed_at_ms;
-        if self.settings.discovery.paused
-            && printer.is_overdue()
-            && printer.silence.probe.as_ref().is_some_and(is_outdated)
-        {
+        if is_paused && printer.is_overdue() && printer.silence.probe.as_ref().is_some_and(is_outdated) {
             printer.likelier_cause = Some(Cause::Unprobed);
         }
 
@@ -284,7 +299,7 @@ impl<'a> SiteSilence<'a> {
         let is_current =
             |probe: &SilenceProbe| probe.is_confirmed && probe.at_ms >= printer.overdue.latest_since_ms;
         let is_confirmed = printer.silence.probe.as_ref().is_none_or(is_current);
-        let needs_no_probe = printer.cause() == Cause::SwitchedOff || self.settings.discovery.paused;
+        let needs_no_probe = printer.cause() == Cause::SwitchedOff || self.ranges[printer.range].is_paused;
         printer.has_missed_since_cause() && (is_confirmed || needs_no_probe)
     }
 

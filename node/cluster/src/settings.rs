@@ -89,6 +89,13 @@ impl Cluster {
         self.settings().ok().flatten().is_some_and(|settings| settings.discovery.paused)
     }
 
+    /// Whether neither a pause nor the search hours keep this node from probing an address.
+    pub fn may_search(&self, ip: std::net::IpAddr) -> bool {
+        let settings = self.settings().ok().flatten();
+        settings
+            .is_none_or(|settings| settings.discovery.may_search(&self.me().zone, ip, crate::clock::now()))
+    }
+
     /// The settings in force; `None` before the first were applied.
     pub fn settings(&self) -> Result<Option<Arc<Settings>>, SettingsError> {
         let tables = self.view();

@@ -262,14 +262,20 @@ impl AddressDiagnosis {
                 ping.receive(|from| rounds.handle_echo_reply(from.into()));
             }
 
-            match rounds.poll(now, snmp.interval() * LINK_SHARE) {
+            // The rounds time their packets, so they keep the pace of the slowest network themselves.
+            let intervals = self.peers.iter().map(|(peer, _)| snmp.network_interval(peer.ip()));
+            let interval = intervals.fold(snmp.interval() * LINK_SHARE, Duration::max);
+            match rounds.poll(now, interval) {
                 Step::Done => break,
                 Step::Send(index, packet) => {
                     let target = &mut rounds.targets[index];
                     if !(self.may_send)(target.peer.ip()) {
-                        return Err(io::Error::other("the search was paused, or an address was excluded"));
+                        return Err(io::Error::other(
+                            "the search was paused, its hours have ended, or an address was excluded",
+                        ));
                     }
                     snmp.count_external_packet();
+                    snmp.charge_network(target.peer.ip(), 1);
                     if send(target, packet, &sockets, ping.as_ref()) {
                         snmp.count_as(if packet == Packet::Ping {
                             PacketKind::Ping

@@ -25,6 +25,7 @@ use self::check_sockets::CheckSockets;
 use crate::engine::EngineCore;
 use crate::exchange::Exchange;
 use crate::ping::{ECHO_REQUEST, PingSocket};
+use crate::rate::networks::{LimitTable, NetworkLimit};
 use crate::rate::path_stats::PathStats;
 use crate::send_thread::SendThread;
 use crate::socket::{SendBatch, Sockets, UnsentPacket};
@@ -67,6 +68,7 @@ struct HandleInner {
     counters: Arc<SharedStats>,
     /// The time between two packets, in nanoseconds.
     interval: AtomicU64,
+    network_limits: parking_lot::Mutex<Arc<LimitTable>>,
 }
 
 /// Channel for a request's result, in the form that the core returns it ([`super::engine::Completion`]).
@@ -86,6 +88,7 @@ enum Command {
     Exclude(Vec<IpNet>),
     Policy(Box<SearchPolicy>),
     Sharing(Box<LinkSharing>),
+    NetworkLimits(Arc<LimitTable>),
     KnownAgents(Vec<KnownAgent>),
     Limit(Box<LearnedLimit>),
 }
@@ -233,6 +236,30 @@ impl Snmp {
         self.command(Command::Sharing(Box::new(sharing)));
     }
 
+    /// Replaces the limits of single networks.
+    pub fn set_network_limits(&self, limits: Vec<NetworkLimit>) {
+        let mut table = self.inner.network_limits.lock();
+        *table = Arc::new(table.replaced_by(limits));
+        self.command(Command::NetworkLimits(table.clone()));
+    }
+
+    /// The time between two packets to an address; zero unless its network has a limit of its own.
+    pub fn network_interval(&self, ip: std::net::IpAddr) -> Duration {
+        self.inner.network_limits.lock().interval(ip)
+    }
+
+    /// Waits until the limit of an address's network allows packets outside the engine, and charges them to it.
+    pub async fn wait_for_network(&self, ip: std::net::IpAddr, packets: u32) {
+        let table = self.inner.network_limits.lock().clone();
+        table.wait(ip, packets).await;
+    }
+
+    /// Charges packets outside the engine to the limit of their network. Returns how long they should wait.
+    pub fn charge_network(&self, ip: std::net::IpAddr, packets: u32) -> Duration {
+        let now = tokio::time::Instant::now().into_std();
+        self.inner.network_limits.lock().charge(ip, packets, now) - now
+    }
+
     /// Lets the path checks ask these agents, as far as the policy allows.
     pub fn add_known_agents(&self, agents: Vec<KnownAgent>) {
         self.command(Command::KnownAgents(agents));
@@ -368,7 +395,8 @@ impl Callers {
         let counters = Arc::new(SharedStats::default());
         let interval = AtomicU64::new(1_000_000_000_u64.checked_div(options.rate.into()).unwrap_or(0));
 
-        let inner = Arc::new(HandleInner { commands, counters, interval });
+        let inner =
+            Arc::new(HandleInner { commands, counters, interval, network_limits: Default::default() });
         let snmp = Snmp { inner, probe_kind: PacketKind::Search, request_kind: PacketKind::Read };
         (snmp, Callers { commands: receiver, replies: Replies::default(), sweeps: Vec::new() })
     }
@@ -388,6 +416,7 @@ impl Callers {
             Command::Exclude(prefixes) => core.exclude(prefixes),
             Command::Policy(policy) => core.set_policy(*policy),
             Command::Sharing(sharing) => core.set_link_sharing(*sharing),
+            Command::NetworkLimits(table) => core.set_network_limits(table),
             Command::KnownAgents(agents) => core.add_known_agents(agents, now),
             Command::Limit(limit) => core.restore_limit(*limit, now),
             Command::Interval(interval) => core.set_interval(interval, now),

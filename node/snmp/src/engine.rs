@@ -27,6 +27,7 @@ use crate::in_flight::{InFlightTable, KeyedHashBuilder, MAX_RETRIES, SlotWork};
 use crate::peers::{EngineCache, RefusedCommunities, RttCache};
 use crate::ping::ECHO_REQUEST;
 use crate::rate::aimd::CongestionSignal;
+use crate::rate::networks::LimitedNetworks;
 use crate::rate::pacing::{PacketLimiter, SplitMix64};
 use crate::rate::path_stats::{PathSample, PathStats, PathTable, hops_from_ttl};
 use crate::stats::SharedStats;
@@ -50,6 +51,7 @@ pub(crate) struct EngineCore {
     pub(crate) counters: Arc<SharedStats>,
     pub(crate) rng: SplitMix64,
     pub(crate) limiter: PacketLimiter,
+    pub(crate) networks: LimitedNetworks,
     pub(crate) wheel: TimerWheel,
     pub(crate) table: InFlightTable,
     pub(crate) engines: EngineCache,
@@ -91,6 +93,7 @@ impl EngineCore {
         EngineCore {
             began: now,
             limiter: PacketLimiter::new(options.rate),
+            networks: LimitedNetworks::default(),
             counters,
             wheel: TimerWheel::new(),
             table: InFlightTable::default(),
@@ -303,6 +306,7 @@ impl EngineCore {
 
     /// The next address to send an echo request to. Call it before each `poll_transmit`.
     pub(crate) fn poll_ping(&mut self, now: Instant) -> Option<Ipv4Addr> {
+        let sent_at = now;
         let now = self.micros(now);
         while self.pings.front().is_some_and(|ip| self.is_excluded((*ip).into())) {
             self.pings.pop_front();
@@ -314,7 +318,9 @@ impl EngineCore {
         self.counters.pings.add(1);
         self.counters.packets_sent.add(1);
         self.counters.bytes_sent.add(ECHO_REQUEST.len() as u64);
-        self.pings.pop_front()
+        let ip = self.pings.pop_front()?;
+        self.networks.table.charge(ip.into(), 1, sent_at);
+        Some(ip)
     }
 
     /// Writes the next packet into `out` and returns its peer; `None` if there is nothing to send, or not yet. A
@@ -326,6 +332,7 @@ impl EngineCore {
         is_awaited: impl Fn(u64) -> bool,
         out: &mut Vec<u8>,
     ) -> Option<SocketAddr> {
+        let sent_at = now;
         let now = self.micros(now);
         if self.limiter.ready_at() > now || !self.pings.is_empty() {
             return None;
@@ -340,7 +347,10 @@ impl EngineCore {
                 self.fail(next.slot, SnmpError::Closed, now);
                 continue;
             }
-            if self.defer_if_peer_busy(next, now) || self.defer_if_congested(next, now) {
+            if self.defer_if_peer_busy(next, now)
+                || self.defer_if_limited(next, now)
+                || self.defer_if_congested(next, now)
+            {
                 continue;
             }
             if self.expire_if_exhausted(next.slot, now) || self.defer_if_guarded(next, now) {
@@ -351,6 +361,7 @@ impl EngineCore {
             }
 
             self.limiter.try_acquire(now);
+            self.networks.table.charge(self.table.slot(next.slot).peer.ip(), 1, sent_at);
             self.on_sent(next.slot, now);
             let kind = self.packet_kind(next.slot);
             self.counters.by_kind.add(kind);
@@ -399,7 +410,8 @@ impl EngineCore {
             self.sweeps.values().filter_map(|active_sweep| self.sweep_ready_at(active_sweep));
         let has_packet = !self.requests.is_empty() || !self.pings.is_empty() || self.guard.has_check();
         let requests_ready_at = has_packet.then_some(0);
-        let ready_at = sweeps_ready_at.chain(requests_ready_at).chain(self.paths.next_at()).min();
+        let deferred_at = self.paths.next_at().into_iter().chain(self.limited_request_at());
+        let ready_at = sweeps_ready_at.chain(requests_ready_at).chain(deferred_at).min();
         let send_at = ready_at.map(|at| at.max(self.limiter.ready_at()));
 
         let at = deadline.chain(send_at).min()?;

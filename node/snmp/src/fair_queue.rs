@@ -23,7 +23,10 @@ use crate::timer_wheel::SlotRef;
 impl EngineCore {
     /// The next slot to be sent: requests before probes, one sweep after another.
     pub(crate) fn next_to_send(&mut self, now: u64) -> Option<SlotRef> {
-        let request = self.paths.next_waiting(now).or_else(|| self.requests.pop_front());
+        let request = self
+            .next_limited_request(now)
+            .or_else(|| self.paths.next_waiting(now))
+            .or_else(|| self.requests.pop_front());
         if request.is_some() {
             return request;
         }
@@ -82,7 +85,7 @@ impl EngineCore {
             }
 
             // If the peer is busy, the slot waits and the next address is taken: at most `window` times.
-            let probe = self.next_admitted(id, now)?;
+            let probe = self.next_within_limit(id, now)?;
             self.begin_probe(id, probe, now);
         }
     }

@@ -96,6 +96,7 @@ pub use guard::{
     CanaryFilter, KnownAgent, LINK_SHARE, LearnedLimit, LinkSharing, SearchPolicy, Slowdown, SlowdownCause,
 };
 pub use packet_kind::{PacketKind, PacketsByKind};
+pub use rate::networks::NetworkLimit;
 pub use rate::path_stats::PathStats;
 pub use stats::Stats;
 pub use sweep::{CommunityMap, CommunityPolicy, RangeStep, StepAnswers, StepSource};

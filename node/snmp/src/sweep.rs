@@ -119,6 +119,8 @@ pub(crate) struct ActiveSweep {
     pub(crate) waiting: StartQueue,
     /// The link of the next queued slot is busy until then.
     pub(crate) held_until: u64,
+    /// The next address, while its network is at its limit.
+    pub(crate) held: Option<NextProbe>,
     /// The latest report of a router about each network.
     reports: BTreeMap<IpNet, RouterReport>,
     /// The first address of each network for which another host has reported a closed port.
@@ -194,6 +196,7 @@ impl ActiveSweep {
             is_guarded: is_search && !is_unlimited,
             waiting: StartQueue::default(),
             held_until: 0,
+            held: None,
             reports: BTreeMap::new(),
             first_rejected: BTreeMap::new(),
             unconfirmed: BTreeSet::new(),

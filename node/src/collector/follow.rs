@@ -140,7 +140,7 @@ impl Collector {
         self.searcher.interrupt();
 
         self.work.apply_settings(settings, meta);
-        self.searcher.handle_new_settings();
+        self.searcher.handle_new_settings(&self.work);
     }
 
     /// Updates the node's own units. Devices come and go with their units. `peers` are the zone's other nodes.

@@ -188,7 +188,13 @@ impl CollectorHost for Cluster {
         snmp: Snmp,
         stop: CancellationToken,
     ) -> BoxFuture<'static, io::Result<Option<MeasuredHops>>> {
-        let on_send = move || snmp.count_external_packet_as(PacketKind::Check);
+        // The addresses are in one segment. The slowest network among them sets the pace.
+        let slowest = addresses.iter().map(|ip| (snmp.network_interval((*ip).into()), *ip)).max();
+        let on_send = move || {
+            let (network_interval, ip) = slowest.unwrap_or((Duration::ZERO, Ipv4Addr::UNSPECIFIED));
+            snmp.charge_network(ip.into(), 1);
+            snmp.count_external_packet_as(PacketKind::Check).max(network_interval)
+        };
         let measure = move || distance::measure(&addresses, || stop.is_cancelled(), on_send);
         async { tokio::task::spawn_blocking(measure).await? }.boxed()
     }

@@ -193,6 +193,10 @@ impl Collector {
 
     /// Takes the results of finished tasks, and starts the work that is due.
     fn advance(&mut self) -> anyhow::Result<()> {
+        if self.work.hours.advance(clock::now()) {
+            self.searcher.follow_hours(&self.work);
+            self.safeguards.renew_policy();
+        }
         self.searcher.finish_tasks(&mut self.work)?;
         self.reader.finish_tasks(&mut self.work)?;
 

@@ -151,16 +151,19 @@ async fn watch_links(cluster: &Cluster, snmp: &Snmp, protocol: &'static NearbyPr
             .has(protocol.source)
             .then(|| (routes::lan_interfaces(), discovery.segments.clone(), discovery.paused))
     };
-    let listen = async |(interfaces, _networks, is_paused): (Vec<_>, _, bool)| {
+    let listen = async |(interfaces, _networks, _is_paused): (Vec<_>, _, bool)| {
         // A device that answered before may be in a network that is searched only now.
         *answered.lock() = SeenPairs::default();
         let links = nearby::Links::open(protocol, &interfaces)?;
 
         let query = async {
             loop {
-                if !is_paused && settings_of(cluster).metering.hours.contains(clock::now()) {
-                    links.query(|| snmp.count_external_packet_as(PacketKind::Search)).await;
-                }
+                let settings = settings_of(cluster);
+                let may_send = |ip| {
+                    cluster.may_search(ip)
+                        && settings.read_hours_at(&cluster.me().zone, ip).contains(clock::now())
+                };
+                links.query(may_send, || snmp.count_external_packet_as(PacketKind::Search)).await;
                 tokio::time::sleep(QUERY_INTERVAL).await;
             }
         };

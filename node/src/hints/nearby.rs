@@ -114,7 +114,8 @@ struct Link {
 /// The sockets of one protocol on all links.
 pub(super) struct Links {
     protocol: &'static NearbyProtocol,
-    links: Vec<Link>,
+    /// Each with this host's address there.
+    links: Vec<(IpAddr, Link)>,
 }
 
 impl Links {
@@ -124,7 +125,7 @@ impl Links {
         let mut links = Vec::new();
         for &LanInterface { index, address } in interfaces {
             match open_link(protocol, index, address) {
-                Ok(link) => links.push(link),
+                Ok(link) => links.push((address.into(), link)),
                 Err(error) => {
                     failure =
                         io::Error::other(format!("UDP port {} cannot be opened: {error}", protocol.port))
@@ -135,9 +136,9 @@ impl Links {
         if links.is_empty() { Err(failure) } else { Ok(Links { protocol, links }) }
     }
 
-    /// Sends one query on each link. `pace` gives the time to wait before each.
-    pub(super) async fn query(&self, pace: impl Fn() -> Duration) {
-        for link in &self.links {
+    /// Sends one query on each link at whose address `may_send` allows it. `pace` gives the time to wait before each.
+    pub(super) async fn query(&self, may_send: impl Fn(IpAddr) -> bool, pace: impl Fn() -> Duration) {
+        for (_, link) in self.links.iter().filter(|(address, _)| may_send(*address)) {
             tokio::time::sleep(pace()).await;
             if let Err(error) = link.querier.send_to(&(self.protocol.query)(), link.group).await {
                 tracing::debug!(group = %link.group, %error, "a query is not sent");
@@ -150,7 +151,7 @@ impl Links {
         &self,
         on_announcement: &(impl Fn(Announcement) + Sync),
     ) -> io::Result<Infallible> {
-        let sockets = self.links.iter().flat_map(|link| [(&link.member, false), (&link.querier, true)]);
+        let sockets = self.links.iter().flat_map(|(_, link)| [(&link.member, false), (&link.querier, true)]);
         let readers: Vec<_> = sockets
             .map(|(socket, is_answer)| self.read(socket, is_answer, on_announcement).boxed())
             .collect();
@@ -220,7 +221,7 @@ pub(crate) async fn find_nearby() -> io::Result<BTreeSet<IpAddr>> {
     let search = async |protocol| -> io::Result<()> {
         let links = Links::open(protocol, &interfaces)?;
         for _ in 0..2 {
-            links.query(|| Duration::ZERO).await;
+            links.query(|_| true, || Duration::ZERO).await;
             let _ = tokio::time::timeout(ANSWER_WAIT, links.listen(&on_announcement)).await;
         }
         Ok(())

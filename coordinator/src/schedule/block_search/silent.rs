@@ -12,17 +12,19 @@ use quire_proto::store::SurveyMark;
 use quire_proto::store::observation::What;
 
 use super::{BlockReport, BlockStep, KnownBlock, StepKind, StepResult};
+use crate::calendar::hours::WorkingHours;
 use crate::discovery::order::OrderStep;
 use crate::network::block::{self, OctetSet};
 use crate::network::search_progress::RangeProgress;
 use crate::raft::deadlines::MAX_RENEWAL_GAP_MS;
-use crate::store::rows::CLOCK_TOLERANCE_MS;
+use crate::store::rows::{CLOCK_TOLERANCE_MS, DAY_MS};
 use crate::store::unit_view::BlockLog;
 
 /// A slot that is older counts as missed. The leader's time advances with each renewal of its claim.
 const LATE_AFTER_MS: u64 = MAX_RENEWAL_GAP_MS + 5_000;
-/// Missed slots are served at this percentage of the usual pace.
+/// Missed slots are served at this percentage of the pace that covers the period in its search hours.
 const CATCH_UP_PERCENT: u64 = 125;
+const WEEK_MS: u64 = 7 * DAY_MS;
 /// The most ranges under way. Further ones wait, and count as missed.
 const MAX_RUNNING: usize = 32;
 /// The search is behind if ranges have waited for that reason for this long.
@@ -35,6 +37,8 @@ struct PacedBlock {
     segment: Ipv4Net,
     ranges: OctetSet,
     period_ms: u64,
+    /// The part of a period that lies within the search hours.
+    open_ms: u64,
     /// This node's place among those that take turns, and their number.
     turn: u64,
     turns: u64,
@@ -103,7 +107,14 @@ pub(super) struct SilentRanges {
 }
 
 impl SilentRanges {
-    pub(super) fn follow(&mut self, known: &KnownBlock, me: u64, period_ms: u64, now: Millis) {
+    pub(super) fn follow(
+        &mut self,
+        known: &KnownBlock,
+        me: u64,
+        period_ms: u64,
+        hours: &WorkingHours,
+        now: Millis,
+    ) {
         let rotation = known.turns().rotation();
         let stored_ms = known.unit().as_block().and_then(BlockLog::silent_until_ms);
         let turn = rotation.iter().position(|node| *node == me);
@@ -111,12 +122,14 @@ impl SilentRanges {
 
         self.catch_up_at_ms = self.catch_up_at_ms.min(now.0 + period_ms);
         let served_ms = near_now(stored_ms, period_ms, now);
+        let open_share = hours.working_ms(WEEK_MS, now) as f64 / WEEK_MS as f64;
         let mut paced = PacedBlock {
             id: known.id.clone(),
             prefix: known.block.prefix,
             segment: known.block.segment,
             ranges: known.block.rowless(),
             period_ms,
+            open_ms: (period_ms as f64 * open_share) as u64,
             turn: turn as u64,
             turns: rotation.len() as u64,
             begun_ms: served_ms,
@@ -176,14 +189,19 @@ impl SilentRanges {
             let mut due = self.queue.range((from_ms, Ipv4Net::default())..(now.0 + 1, Ipv4Net::default()));
             let Some((&(_, prefix), _)) = due.find(|((_, prefix), _)| !busy.contains(prefix)) else { break };
             if self.running_ranges() >= MAX_RUNNING {
-                self.congested_since.get_or_insert(now);
+                // Short search hours are meant to be crowded.
+                let is_always_open =
+                    |paced: &PacedBlock| paced.running.is_empty() || paced.open_ms == paced.period_ms;
+                if self.blocks.values().all(is_always_open) {
+                    self.congested_since.get_or_insert(now);
+                }
                 break;
             }
 
             let own_ranges = u64::from(self.queue.values().sum::<u32>());
             let Some(mut paced) = self.remove(prefix) else { break };
             if let Some(step) = paced.begin() {
-                let pause_ms = paced.period_ms * 100 / CATCH_UP_PERCENT / own_ranges;
+                let pause_ms = paced.open_ms * 100 / CATCH_UP_PERCENT / own_ranges;
                 self.catch_up_at_ms = self.catch_up_at_ms.clamp(late_ms, now.0 + 4 * pause_ms) + pause_ms;
                 steps.push(step);
             } else {

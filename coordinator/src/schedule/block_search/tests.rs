@@ -18,7 +18,7 @@ const LIVE: RangeProgress = RangeProgress { life: RangeLife::Hosts, ..RangeProgr
 fn rules() -> SearchRules {
     let schedule = Schedule::parse("daily 12:00").unwrap();
     let surveys = SurveySettings { silent_every_ms: Some(120 * MINUTE), ..SurveySettings::default() };
-    SearchRules { schedule, surveys, settings_index: 0 }
+    SearchRules { schedule, surveys, ..SearchRules::default() }
 }
 
 /// The block 10.`second`.0.0/16, with the progress of the owner's sweep in each range.
@@ -333,4 +333,53 @@ fn survey_is_over_once_the_row_shows_it() {
     assert!(search.is_searching());
     search.set_row(&row);
     assert!(!search.is_searching());
+}
+
+/// The rules at `now` of a /8 with these further keys, and of these other networks.
+fn rules_with_hours(keys: &str, others: &str, now: u64) -> SearchRules {
+    let text = format!(
+        "[discovery]\nsegments = [{{ prefix = '10.0.0.0/8', confirm_large = true, {keys} }}, {others}]"
+    );
+    let mut hours = LocalHours::new(&crate::settings::Settings::parse(&text).unwrap(), "default");
+    hours.advance(Millis(now));
+    SearchRules { hours, ..rules() }
+}
+
+#[test]
+fn block_has_no_steps_outside_its_search_hours_or_those_of_a_network_that_it_still_has() {
+    let hours = "search_hours = '01:00-02:00'";
+    let inner = |prefix: &str| format!("{{ prefix = '{prefix}', {hours} }}");
+    let mut search = BlockSearch::with_block(OWNER, &block_row(0, NOW, &[UNPROBED; 2]));
+    let mut has_steps = |keys: &str, others: &str, minutes: u64| {
+        search.follow_hours(&rules_with_hours(keys, others, NOW + minutes * MINUTE).hours);
+        let steps = search.other_steps(100, 1);
+        steps.iter().for_each(|step| search.abandon(step));
+        !steps.is_empty()
+    };
+
+    assert_eq!([59, 60, 120].map(|minutes| has_steps(hours, "", minutes)), [false, true, false]);
+    assert!(!has_steps("name = 'all'", &inner("10.0.1.0/24"), 0), "the plan has yet to cut the network out");
+    assert!(has_steps("name = 'all'", &inner("10.0.2.0/24"), 0));
+}
+
+#[test]
+fn paced_search_covers_its_period_within_the_search_hours() {
+    let mut search = BlockSearch::with_block(OWNER, &block_row(0, NOW, &[RangeProgress::FINISHED; 200]));
+    let mut row = block_row(0, NOW, &[RangeProgress::FINISHED; 200]);
+    let mut ranges = BTreeSet::new();
+
+    // Two days are a period, and the hours are the last three of each day.
+    for now in (NOW..NOW + 2 * DAY_MS).step_by(10_000).filter(|now| now % DAY_MS >= 1_259 * MINUTE) {
+        let mut rules = rules_with_hours("search_hours = '21:00-24:00'", "", now);
+        rules.surveys.silent_every_ms = Some(2 * DAY_MS);
+        search.follow(&rules, Millis(now));
+        ranges.extend(search.run(0, BlockSearch::silent_steps).iter().map(|step| step.order.range));
+
+        for report in search.take_progress() {
+            let What::Survey(mark) = report.what else { continue };
+            row.search.get_or_insert_default().silent_until_ms = mark.silent_until_ms;
+            search.set_row(&row);
+        }
+    }
+    assert!(ranges.len() >= 195, "{} of 200 ranges", ranges.len());
 }

@@ -11,6 +11,8 @@ pub(super) struct DeviceEntry {
     pub(super) id: DeviceId,
     /// The scheduler's number for the device's unit, the address range in which it was last seen.
     pub(super) unit: u32,
+    /// The same number, also if another node owns that unit.
+    pub(super) range: u32,
     /// The number of unanswered reads since the last reading, from the replicated device row.
     pub(super) misses: u16,
     /// The number of consecutive reads that this node could not complete. They are not recorded as misses.

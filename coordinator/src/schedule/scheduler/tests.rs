@@ -1,5 +1,6 @@
 //! Tests of the scheduler: order and limits of sweeps, spreading of reads, take-overs, and wrong clocks.
 
+mod networks;
 mod precedence;
 
 use super::device_entry::next_turn;
@@ -651,7 +652,8 @@ proptest! {
 fn outside_working_hours_only_requested_reads_begin() {
     let mut scheduler = new_scheduler(8);
     scheduler.set_sweeping(false);
-    scheduler.set_working_hours(WorkingHours::parse("Mon-Fri 07:00-19:00", &Default::default()).unwrap());
+    let settings = crate::settings::Settings::parse("[metering]\nhours = 'Mon-Fri 07:00-19:00'").unwrap();
+    scheduler.set_hours(LocalHours::new(&settings, "default"));
     scheduler.set_units(&[swept(0)]);
     let overdue = device(1, 5);
     let asked = OwnedDevice { asked_at: NOW, ..device(2, 5) };

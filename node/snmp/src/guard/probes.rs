@@ -269,7 +269,7 @@ impl EngineCore {
     /// When a sweep may have its next packet; `None` if that depends on another event.
     pub(crate) fn sweep_ready_at(&self, sweep: &ActiveSweep) -> Option<u64> {
         let paced_at = sweep.pace.ready_at().max(sweep.held_until);
-        if sweep.has_queued() {
+        if sweep.has_queued() || (sweep.held.is_some() && self.window_open()) {
             return Some(paced_at);
         }
         if !self.window_open() || !sweep.has_room_for_events() {
@@ -471,11 +471,13 @@ impl EngineCore {
 
     /// Writes the next path check into `out`. Call it before `poll_ping` and `poll_transmit`.
     pub(crate) fn poll_check(&mut self, now: Instant, out: &mut Vec<u8>) -> Option<CheckPacket> {
+        let sent_at = now;
         let now = self.micros(now);
         if self.limiter.ready_at() > now {
             return None;
         }
         let (packet, kind) = self.guard.paths.next_check(|peer| self.active.contains_key(&peer), now)?;
+        self.networks.table.charge(packet.peer.ip(), 1, sent_at);
         if kind.is_agent() && !self.active.contains_key(&packet.peer) {
             self.occupy_agent(packet, now);
         }

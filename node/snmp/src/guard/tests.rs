@@ -1,6 +1,7 @@
 //! Tests of searches behind routers and firewalls, in virtual time.
 
 mod lab;
+mod network_limits;
 mod rounds;
 
 use std::collections::BTreeSet;

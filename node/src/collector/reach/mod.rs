@@ -220,8 +220,14 @@ impl ReachMonitor {
         let queued = std::iter::from_fn(|| self.due.pop_front());
         let mut due = queued.filter(|segment| is_measurement_due(segment, &self.distances, now));
 
-        let next = due
-            .find(|segment| may_be_measured(&links, *segment) && self.routes.has_route(*segment, &is_routed));
+        // A closed network is due again with the next report.
+        let rules = &settings.discovery.rules;
+        let is_open = |segment: IpNet| rules.at(&self.host.me().zone, segment).is_open(clock::now());
+        let next = due.find(|segment| {
+            is_open(*segment)
+                && may_be_measured(&links, *segment)
+                && self.routes.has_route(*segment, &is_routed)
+        });
         let Some(segment) = next else { return Ok(()) };
 
         let measurement = self.prepare_measurement(segment, &targets, &settings, now)?;
@@ -245,18 +251,21 @@ impl ReachMonitor {
         let devices = Vec::from_iter(numbers.iter().map(|(peer, _)| *peer));
 
         let has_router_hops = targets.router_hops.get(&segment).is_some_and(Option::is_some);
-        let exclude = [settings.discovery.exclude.as_slice(), &targets.refused].concat();
+        let zone = &self.host.me().zone;
+        let closed = Vec::from_iter(settings.discovery.rules.closed_inside(zone, segment, clock::now()));
+        let exclude = [settings.discovery.exclude.as_slice(), &targets.refused, &closed].concat();
         let datagram_targets = match segment {
             IpNet::V4(net) if !has_router_hops => datagram_targets(net, &devices, &exclude),
             IpNet::V4(_) | IpNet::V6(_) => Vec::new(),
         };
 
         let devices = if targets.proposed.contains(&segment) { Vec::new() } else { devices };
-        let to_probe = if settings.metering.hours.contains(clock::now()) {
-            take_unprobed(&mut self.recent_probes, &devices, now)
-        } else {
-            Vec::new()
+        let is_allowed = |peer: &SocketAddr| {
+            settings.discovery.may_search(zone, peer.ip(), clock::now())
+                && settings.read_hours_at(zone, peer.ip()).contains(clock::now())
         };
+        let allowed = Vec::from_iter(devices.iter().copied().filter(is_allowed));
+        let to_probe = take_unprobed(&mut self.recent_probes, &allowed, now);
 
         let credentials = self.credentials.get(&*self.host, settings)?;
         let to_probe = numbers

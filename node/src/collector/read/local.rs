@@ -67,7 +67,9 @@ impl LocalPrinters {
                 0
             };
 
-            if settings.discovery.local && (is_due(scanned_at, &settings) || request_ms > served_request_ms) {
+            if settings.discovery.local
+                && (is_due(scanned_at, &settings, &self.cluster.me().zone) || request_ms > served_request_ms)
+            {
                 scanned_at = Some(clock::monotonic());
                 // Scan only once for each request: if the printer is gone, its row never shows it as answered.
                 served_request_ms = served_request_ms.max(request_ms);
@@ -141,10 +143,10 @@ fn last_read_request(tables: &(impl TableRead + ?Sized), me: &LocalNode) -> Resu
     Ok(last)
 }
 
-fn is_due(scanned_at: Option<std::time::Instant>, settings: &Settings) -> bool {
+fn is_due(scanned_at: Option<std::time::Instant>, settings: &Settings, zone: &str) -> bool {
     let every = Duration::from_millis(settings.metering.every_ms);
     scanned_at.is_none_or(|at| clock::monotonic().duration_since(at) >= every)
-        && settings.metering.hours.contains(clock::now())
+        && settings.discovery.rules.of_zone(zone).read_hours(&settings.metering.hours).contains(clock::now())
 }
 
 fn observation(reporter: &Reporter, me: &LocalNode, found: &LocalPrinter) -> Observation {

@@ -85,7 +85,9 @@ impl Reader {
 
     /// Starts the status requests that are due.
     pub(super) fn advance(&mut self, work: &Workload) -> Result<(), TableError> {
-        if !work.may_start() || !work.context.settings.metering.hours.contains(clock::now()) {
+        if !work.may_start()
+            || !work.context.settings.is_read_time_anywhere(&work.host.me().zone, clock::now())
+        {
             return Ok(());
         }
         self.status.start_status_requests(work, |id| self.reads.contains_key(id))

@@ -69,7 +69,9 @@ impl StatusRequests {
             });
             rota.cursor = next.cloned();
 
-            if let Some(id) = rota.cursor.clone().filter(|id| !is_being_read(id)) {
+            if let Some(id) =
+                rota.cursor.clone().filter(|id| !is_being_read(id) && work.scheduler.is_read_time(id))
+            {
                 self.start_status_request(work, id)?;
             }
         }

@@ -1,12 +1,12 @@
 //! This node's part of *Ask it now* and of the diagnosis of lost printers: probes addresses for the member that asks.
 //!
-//! That member chooses the nodes by zones and placements. Exclusions, the pause and the scope of credentials are checked
-//! here.
+//! That member chooses the nodes by zones and placements. Exclusions, the pause, the search hours and the scope of
+//! credentials are checked here.
 
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::Context as _;
-use quire_cluster::{Cluster, PeerDiagnoseRequest};
+use quire_cluster::{Cluster, PeerDiagnoseRequest, clock};
 use quire_device::DeviceClass;
 use quire_proto::cluster::{AddressEvidence, DiagnoseReply, DiagnoseRequest};
 use quire_proto::id::ANY_ZONE;
@@ -85,6 +85,8 @@ async fn diagnose(
 
 fn may_send(cluster: &Cluster, ip: IpAddr) -> bool {
     let settings = cluster.settings().ok().flatten();
-    settings
-        .is_some_and(|settings| !settings.discovery.paused && !is_excluded(ip, &settings.discovery.exclude))
+    settings.is_some_and(|settings| {
+        let discovery = &settings.discovery;
+        discovery.may_search(&cluster.me().zone, ip, clock::now()) && !is_excluded(ip, &discovery.exclude)
+    })
 }

@@ -144,8 +144,9 @@ impl RouterExplorer {
     }
 
     async fn poll(&mut self) -> anyhow::Result<()> {
-        if self.cluster.is_search_paused() {
-            // Dropping the queries aborts them. Their routers are queried again after the pause.
+        if self.cluster.is_search_paused() || !self.busy.iter().all(|router| self.cluster.may_search(*router))
+        {
+            // Dropping the queries aborts them. Their routers are queried again after the pause, or in their search hours.
             self.queries = JoinSet::new();
             self.answers.clear();
             self.busy.clear();
@@ -209,7 +210,7 @@ impl RouterExplorer {
             if self.committed.contains_key(router) || self.busy.len() >= MAX_CONCURRENT_ROUTERS {
                 continue;
             }
-            if self.busy.insert(*router) {
+            if self.cluster.may_search(*router) && self.busy.insert(*router) {
                 self.start_query(state, *router, credentials);
             }
         }

@@ -54,8 +54,13 @@ impl GatewaySamples {
 
     /// Samples this node's new ranges, if `nodes` with as many would need over a minute for them on one link.
     pub(super) fn start(&mut self, work: &Workload, nodes: usize) {
-        let rate = work.context.settings.discovery.rate;
-        let new = work.units.iter().filter(|(id, _)| !self.sampled.contains(*id));
+        let rate = work.zone_rate();
+        // The other ranges wait for the sample, so it leaves slow networks out.
+        let is_wanted = |id: &UnitId| work.may_search(id) && work.network_rate(id).is_none();
+        let new = work
+            .units
+            .iter()
+            .filter(|(id, row)| row.sweep.is_none() && !self.sampled.contains(*id) && is_wanted(id));
         let (ids, ranges): (Vec<_>, Vec<_>) =
             new.filter_map(|(id, row)| Some((id.clone(), unswept_range(id, row)?))).unzip();
 

@@ -6,6 +6,7 @@ pub(super) mod diagnose;
 pub(super) mod explore;
 mod gateways;
 pub(super) mod hinted;
+mod large_networks;
 mod probes;
 mod surveys;
 pub(super) mod sweep;
@@ -28,10 +29,10 @@ use quire_proto::id::{DeviceId, Epoch, Millis, NodeId, UnitId};
 use quire_proto::store::{DeviceRow, Meta, UnitRow};
 use tokio_util::sync::CancellationToken;
 
-use self::blocks::BlockWork;
 use self::communities::PrinterCommunities;
 use self::gateways::GatewaySamples;
 use self::hinted::HintedWork;
+use self::large_networks::LargeNetworks;
 use self::surveys::RangeSurveys;
 use self::sweep::UnitSweep;
 use self::turns::SweepTurns;
@@ -53,6 +54,8 @@ struct RunningSweep {
     measures_cost: bool,
     /// A person has named its range.
     is_urgent: bool,
+    /// Its network has a rate of its own, so nothing else waits for it.
+    is_slow: bool,
 }
 
 type RunningSweeps = BTreeMap<UnitId, RunningSweep>;
@@ -62,7 +65,7 @@ pub(super) struct Searcher {
     sweeps: RunningSweeps,
     /// The tasks of `sweeps`.
     tasks: TaskSet<(Task, TaskOutcome)>,
-    blocks: BlockWork,
+    blocks: LargeNetworks,
     hinted: HintedWork,
     turns: SweepTurns,
     surveys: RangeSurveys,
@@ -79,7 +82,7 @@ impl Searcher {
         Searcher {
             sweeps: RunningSweeps::new(),
             tasks: TaskSet::new(),
-            blocks: BlockWork::new(me),
+            blocks: LargeNetworks::new(me),
             hinted: HintedWork::default(),
             turns: SweepTurns::default(),
             surveys: RangeSurveys::default(),
@@ -91,14 +94,16 @@ impl Searcher {
         }
     }
 
-    /// The searches under way. The backlogs of other work are left to the caller.
+    /// The searches under way. Those in networks with a rate of their own do not count, and the backlogs of other work are
+    /// left to the caller.
     pub(super) fn load(&self, work: &Workload) -> SearchLoad {
+        let sweeps = self.sweeps.values().filter(|running| !running.is_slow);
         SearchLoad {
-            sweeps: self.sweeps.len(),
-            routine_sweeps: self.sweeps.values().filter(|running| !running.is_urgent).count(),
+            sweeps: sweeps.clone().count(),
+            routine_sweeps: sweeps.filter(|running| !running.is_urgent).count(),
             foreground_surveys: self.surveys.foreground_count(),
-            has_block_search: self.blocks.is_busy(),
-            has_block_steps: self.blocks.has_running_steps(),
+            has_block_search: self.blocks.fast().is_busy(),
+            has_block_steps: self.blocks.fast().has_running_steps(),
             has_gateway_sample: self.gateways.holds_others(),
             waits_for_peers: work.scheduler.waits_for_peers(clock::now()),
             is_in_branch: self.turns.line_users().is_some(),
@@ -108,7 +113,7 @@ impl Searcher {
 
     /// Whether the paced search of silent ranges cannot keep its pace.
     pub(super) fn is_behind(&self) -> bool {
-        self.blocks.is_behind()
+        self.blocks.fast().is_behind()
     }
 
     /// The units in which a sweep runs.
@@ -117,17 +122,18 @@ impl Searcher {
     }
 
     pub(super) fn own_blocks(&self) -> impl Iterator<Item = &UnitId> {
-        self.blocks.owned()
+        self.blocks.fast().owned()
     }
 
     pub(super) fn owns_block(&self, id: &UnitId) -> bool {
-        self.blocks.owns(id)
+        self.blocks.fast().owns(id)
     }
 
     /// Starts the work that the scheduler does not time.
     pub(super) fn advance(&mut self, work: &mut Workload) -> Result<(), TableError> {
         self.follow_quorum(work);
         self.communities.reload_if_due(&work.context)?;
+        self.turns.limit_networks(work);
         self.hinted.start_hinted(work, &self.sweeps)?;
         self.blocks.search_blocks(work, &self.sweeps, self.turns.line_users());
         self.twins.start_due(work)?;
@@ -153,7 +159,7 @@ impl Searcher {
         tokio::select! {
             biased;
             () = self.tasks.wait() => {}
-            () = self.blocks.tasks.wait() => {}
+            () = self.blocks.wait() => {}
             () = self.hinted.tasks.wait() => {}
             () = self.surveys.tasks.wait() => {}
             () = self.twins.tasks.wait() => {}
@@ -173,9 +179,7 @@ impl Searcher {
             work.finish_task(&task, outcome);
         }
 
-        while let Some(joined) = self.blocks.tasks.try_join_next() {
-            self.blocks.finish_block_steps(work, joined.context("search a large network")?);
-        }
+        self.blocks.finish_tasks(work)?;
         while let Some(joined) = self.hinted.tasks.try_join_next() {
             self.hinted.finish_hinted(work, joined.context("follow a hint")?);
         }
@@ -215,8 +219,21 @@ impl Searcher {
         self.blocks.interrupt();
     }
 
-    pub(super) fn handle_new_settings(&mut self) {
+    /// Stops the probes in the networks whose search hours have ended, and begins the search of blocks whose hours have begun.
+    pub(super) fn follow_hours(&mut self, work: &Workload) {
+        let closed = self.sweeps.iter().filter(|(unit, _)| !work.may_search(unit));
+        closed.for_each(|(_, running)| running.stop.cancel());
+        self.surveys.follow_hours(work);
+        self.gateways.interrupt();
+        self.neighbours_read_at = None;
+        self.hinted.interrupt();
+        self.blocks.follow_hours(work);
+    }
+
+    pub(super) fn handle_new_settings(&mut self, work: &Workload) {
         self.turns.mark_all_changed();
+        self.surveys.follow_hours(work);
+        self.blocks.follow_rates(work);
     }
 
     pub(super) fn handle_changed_unit(&mut self, id: &UnitId) {
@@ -231,7 +248,7 @@ impl Searcher {
 
     /// Follows a block's row; `None` if the block is not this node's.
     pub(super) fn follow_block(&mut self, work: &mut Workload, id: &UnitId, row: Option<&UnitRow>) {
-        if row.is_none() && self.blocks.owns(id) {
+        if row.is_none() && self.owns_block(id) {
             self.hinted.interrupt();
         }
         self.blocks.follow_block(work, id, row);
@@ -240,7 +257,7 @@ impl Searcher {
     /// Adds this node's blocks to a new index of its units, and derives all turns again.
     pub(super) fn handle_reloaded_units(&mut self, work: &mut Workload) {
         self.turns.mark_all_changed();
-        self.blocks.index_blocks(work);
+        self.blocks.fast().index_blocks(work);
     }
 
     pub(super) fn handle_gained_units(&mut self) {
@@ -260,6 +277,7 @@ impl Searcher {
     ) -> Result<(), TableError> {
         self.blocks.follow_rules(work, meta);
         self.turns.follow(work, tables, meta, &mut self.blocks, &mut self.surveys)?;
+        self.turns.limit_networks(work);
         self.cancel_stale_sweeps(work);
         Ok(())
     }
@@ -294,6 +312,7 @@ impl Searcher {
 
         let load = self.load(work);
         let is_urgent = search_log::is_urgent(&row);
+        let is_slow = work.network_rate(unit).is_some();
         let is_rushed = load.rushes_sweep(is_urgent, search_log::is_in_small_network(&row));
         let defers_marks = work.units.len() > MAX_CONCURRENT_SWEEPS && !is_rushed;
 
@@ -314,7 +333,8 @@ impl Searcher {
             epoch,
             started_at: clock::monotonic(),
             is_urgent,
-            measures_cost: is_from_start && !sweep.is_second_pass() && load.measures_sweep_cost(),
+            is_slow,
+            measures_cost: is_from_start && !is_slow && !sweep.is_second_pass() && load.measures_sweep_cost(),
         };
         self.sweeps.insert(unit.clone(), running);
 
@@ -347,6 +367,7 @@ impl Searcher {
     pub(super) fn sync_live_units(&mut self, work: &mut Workload) {
         let is_waiting = |id: &UnitId| {
             let row = self.turns.row(work, id);
+            let row = row.filter(|_| work.hours.is_open(id.prefix()));
             row.is_some_and(|row| row.sweep.is_none() || self.sweeps.contains_key(id) && row.swept_at_ms == 0)
         };
         if self.gateways.retain(is_waiting) {

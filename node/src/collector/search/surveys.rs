@@ -6,6 +6,7 @@ use quire_cluster::clock;
 use quire_coordinator::schedule::scheduler::SWEEP_RETRY_AFTER_MS;
 use quire_coordinator::schedule::search_load::SearchLoad;
 use quire_coordinator::schedule::turns::{DueSurvey, SearchReason, UnitTurns};
+use quire_coordinator::settings::NetworkRate;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::id::{Millis, UnitId};
@@ -15,6 +16,10 @@ use tokio_util::sync::CancellationToken;
 use super::sweep::{RunPurpose, UnitProbe};
 use crate::collector::shared::workload::{MAX_CONCURRENT_SWEEPS, Workload};
 use crate::collector::tasks::{TaskSet, catch_panic};
+
+/// The surveys that run at a time in a network with a rate of its own, and how long a further one waits.
+const MAX_SLOW_SURVEYS: usize = 2;
+const SLOW_RETRY_MS: u64 = 10_000;
 
 /// Each has a queue and a limit of its own, so that none waits for a less urgent one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,6 +51,8 @@ struct OwedSurvey {
 struct RunningSurvey {
     due: DueSurvey,
     stop: CancellationToken,
+    /// The rate of its network, if that has its own. It then counts towards no other limit.
+    rate: Option<NetworkRate>,
 }
 
 #[derive(Default)]
@@ -67,11 +74,12 @@ impl RangeSurveys {
     }
 
     fn running_count(&self, urgency: Urgency) -> usize {
-        self.running.values().filter(|survey| Urgency::of(survey.due.reason) == urgency).count()
+        let counted = self.running.values().filter(|survey| survey.rate.is_none());
+        counted.filter(|survey| Urgency::of(survey.due.reason) == urgency).count()
     }
 
     pub(super) fn foreground_count(&self) -> usize {
-        self.running.len() - self.running_count(Urgency::Background)
+        self.running_count(Urgency::Answers) + self.running_count(Urgency::Evidence)
     }
 
     /// Queues the survey that a range is owed. One under way goes on while this node may search there.
@@ -118,13 +126,17 @@ impl RangeSurveys {
             && let Some((_, id)) = self.queues[urgency as usize].pop_first()
         {
             let Some(&OwedSurvey { due, hops, .. }) = self.owed.get(&id) else { continue };
+            if self.postpone(work, &id) {
+                continue;
+            }
             let Some(row) = rows::unit(&work.host.view(), &id)? else { continue };
             let survey =
                 UnitProbe::beside_sweeps(&work.context, UnitRow { hops, ..row }, RunPurpose::Survey)?;
 
             let context = work.context.for_search(due.reason == SearchReason::BetweenSweeps);
             let stop = CancellationToken::new();
-            self.running.insert(id.clone(), RunningSurvey { due, stop: stop.clone() });
+            self.running
+                .insert(id.clone(), RunningSurvey { due, stop: stop.clone(), rate: work.network_rate(&id) });
             self.tasks.spawn(async move {
                 let ended =
                     stop.run_until_cancelled(catch_panic(id.clone(), survey.run_survey(&context, due))).await;
@@ -132,6 +144,43 @@ impl RangeSurveys {
             });
         }
         Ok(())
+    }
+
+    /// Takes a survey that is due out of the way of others, if its network is closed or busy. True if it did.
+    fn postpone(&mut self, work: &Workload, id: &UnitId) -> bool {
+        let rate = work.network_rate(id);
+        let beside = self.running.values().filter(|survey| rate.is_some() && survey.rate == rate).count();
+        let start_at = match work.may_search(id) {
+            // `follow_hours` brings it back.
+            false => Millis(u64::MAX),
+            true if beside >= MAX_SLOW_SURVEYS => Millis(clock::now().0 + SLOW_RETRY_MS),
+            true => return false,
+        };
+
+        self.queue_at(id, start_at);
+        true
+    }
+
+    fn queue_at(&mut self, id: &UnitId, start_at: Millis) {
+        let Some(owed) = self.owed.get_mut(id) else { return };
+        let former = std::mem::replace(&mut owed.start_at, start_at);
+
+        let reason = owed.due.reason;
+        let queue = self.queue(reason);
+        queue.remove(&(former, id.clone()));
+        queue.insert((start_at, id.clone()));
+    }
+
+    /// Stops the surveys outside their search hours, and queues those again that have waited for theirs.
+    pub(super) fn follow_hours(&mut self, work: &Workload) {
+        let closed = self.running.iter().filter(|(id, _)| !work.may_search(id));
+        closed.for_each(|(_, survey)| survey.stop.cancel());
+
+        let waiting =
+            self.owed.iter().filter(|(id, owed)| owed.start_at == Millis(u64::MAX) && work.may_search(id));
+        for id in Vec::from_iter(waiting.map(|(id, _)| id.clone())) {
+            self.queue_at(&id, clock::now());
+        }
     }
 
     /// Queues a survey again, for the case that its row will not show it.

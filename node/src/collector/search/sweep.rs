@@ -198,7 +198,9 @@ impl UnitSweep {
     /// counts them as responders. Returns the other addresses.
     fn skip_sleeping(&mut self, context: &TaskContext, peers: Vec<SocketAddr>) -> Vec<SocketAddr> {
         let is_requested = self.probe.row.asked_at_ms > self.probe.row.swept_at_ms;
-        if is_requested || context.settings.metering.hours.contains(clock::now()) {
+        let is_awake =
+            |range| context.settings.read_hours_at(&context.host.me().zone, range).contains(clock::now());
+        if is_requested || self.probe.unit.prefix().is_none_or(is_awake) {
             return peers;
         }
 

@@ -1,12 +1,13 @@
 //! This node's turns in the units of all nodes. `quire_coordinator::schedule::turns` decides them from each unit's row.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quire_cluster::clock;
 use quire_coordinator::network::block;
-use quire_coordinator::planner::{NodeView, Searchers};
+use quire_coordinator::planner::{NodeView, Searchers, rate_share};
 use quire_coordinator::schedule::evidence::ReachEvidence;
+use quire_coordinator::schedule::network_share::NetworkShares;
 use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::scheduler::OwnedUnit;
 use quire_coordinator::schedule::turns::UnitTurns;
@@ -16,9 +17,9 @@ use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_coordinator::store::unit_view::UnitView;
 use quire_proto::id::{ANY_ZONE, UnitId};
 use quire_proto::store::{Meta, UnitRow};
-use quire_snmp::LinkSharing;
+use quire_snmp::{LinkSharing, NetworkLimit};
 
-use super::blocks::BlockWork;
+use super::large_networks::LargeNetworks;
 use super::surveys::RangeSurveys;
 use crate::collector::host::HostTables;
 use crate::collector::shared::workload::Workload;
@@ -44,6 +45,12 @@ pub(super) struct SweepTurns {
     has_new_senders: bool,
     /// As last given to the SNMP engine.
     sharing: LinkSharing,
+    network_limits: Vec<NetworkLimit>,
+    network_shares: NetworkShares,
+    /// The members that may send packets.
+    collectors: usize,
+    /// Whether the node had a quorum when `network_limits` were derived; `None` if they are outdated.
+    limited_with_quorum: Option<bool>,
 }
 
 impl SweepTurns {
@@ -66,7 +73,7 @@ impl SweepTurns {
         work: &mut Workload,
         tables: &HostTables,
         meta: &Meta,
-        blocks: &mut BlockWork,
+        blocks: &mut LargeNetworks,
         surveys: &mut RangeSurveys,
     ) -> Result<(), TableError> {
         let is_due = self.next_read_at.is_none_or(|at| at <= clock::monotonic());
@@ -100,7 +107,7 @@ impl SweepTurns {
     fn mark_every_unit(
         &mut self,
         tables: &HostTables,
-        blocks: &BlockWork,
+        blocks: &LargeNetworks,
         surveys: &RangeSurveys,
     ) -> Result<(), TableError> {
         let known = self.borrowed.keys().chain(&self.lent).chain(self.senders.keys());
@@ -120,7 +127,7 @@ impl SweepTurns {
         &mut self,
         work: &mut Workload,
         tables: &HostTables,
-        blocks: &mut BlockWork,
+        blocks: &mut LargeNetworks,
         surveys: &mut RangeSurveys,
     ) -> Result<(), TableError> {
         let mut returned = Vec::new();
@@ -132,6 +139,7 @@ impl SweepTurns {
             self.evidence.follow(&id, row.as_ref());
 
             let turns = unit.map(|unit| UnitTurns { unit, nodes: &nodes, evidence: &evidence });
+            self.follow_workers(work, &id, turns);
             if id.prefix().is_some_and(block::is_block) {
                 blocks.follow_turns(work, &id, turns);
                 continue;
@@ -157,7 +165,11 @@ impl SweepTurns {
         tables: &HostTables,
         meta: &Meta,
     ) -> Result<bool, TableError> {
-        let nodes = Searchers::working_nodes(&rows::members(tables)?, meta);
+        let members = rows::members(tables)?;
+        self.collectors = members.iter().filter(|member| !member.witness).count();
+        self.limited_with_quorum = None;
+
+        let nodes = Searchers::working_nodes(&members, meta);
         let inputs = (nodes, meta.routes_index, meta.cluster_version);
         if self.next_read_at.is_some() && inputs == self.read_under {
             return Ok(false);
@@ -176,6 +188,45 @@ impl SweepTurns {
         self.has_new_senders |= self.senders.remove(id).unwrap_or_default() != senders;
         if !senders.is_empty() {
             self.senders.insert(id.clone(), senders);
+        }
+    }
+
+    fn follow_workers(&mut self, work: &Workload, id: &UnitId, turns: Option<UnitTurns<'_>>) {
+        // Another zone's range with the same addresses is in another network.
+        let is_in_zone = [work.host.me().zone.as_str(), ANY_ZONE].contains(&id.zone());
+        let rate = work.network_rate(id).filter(|_| is_in_zone);
+
+        self.network_shares
+            .set_unit(id, rate.zip(turns).map(|(rate, turns)| (rate, turns.workers(work.survey_settings()))));
+        self.limited_with_quorum = None;
+    }
+
+    /// Gives the engine this node's share of each network's own rate, if that has changed.
+    pub(super) fn limit_networks(&mut self, work: &Workload) {
+        let has_quorum = work.host.has_quorum();
+        if self.limited_with_quorum.replace(has_quorum) == Some(has_quorum) {
+            return;
+        }
+
+        let me = work.host.me();
+        let mut prefixes: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (prefix, rules) in work.context.settings.discovery.rules.prefixes(&me.zone) {
+            prefixes.entry(rules.rate).or_default().push(prefix);
+        }
+        if prefixes.keys().all(Option::is_none) {
+            prefixes.clear();
+        }
+
+        let limits = Vec::from_iter(prefixes.into_iter().map(|(rate, prefixes)| {
+            let interval = rate.map_or(Duration::ZERO, |rate| {
+                let share = self.network_shares.share(rate, me.id.0, self.collectors, has_quorum);
+                rate_share::packet_interval(rate.packets_per_second, share)
+            });
+            NetworkLimit { prefixes, interval }
+        }));
+        if limits != self.network_limits {
+            self.network_limits.clone_from(&limits);
+            work.context.snmp.set_network_limits(limits);
         }
     }
 

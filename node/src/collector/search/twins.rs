@@ -42,13 +42,15 @@ impl TwinReads {
 
     pub(super) fn start_due(&mut self, work: &Workload) -> Result<(), TableError> {
         let metering = &work.context.settings.metering;
-        if self.read_at.is_empty() || !work.may_start() || !metering.hours.contains(clock::now()) {
+        if self.read_at.is_empty() || !work.may_start() {
             return Ok(());
         }
 
         let now = clock::monotonic_millis();
         let is_due = |(id, at): &(&UnitId, &Option<Millis>)| {
-            at.is_none_or(|at| at.has_lasted(metering.every_ms, now)) && !self.running.contains(*id)
+            at.is_none_or(|at| at.has_lasted(metering.every_ms, now))
+                && !self.running.contains(*id)
+                && work.hours.is_read_time(id.prefix())
         };
         let due = self.read_at.iter().filter(is_due).map(|(id, _)| id.clone());
         let due: Vec<UnitId> = due.take(MAX_CONCURRENT_SWEEPS.saturating_sub(self.running.len())).collect();

@@ -66,8 +66,9 @@ impl TaskContext {
         snmp: Snmp,
         reporter: Reporter,
         scripts: ProfileRegistry,
-        visits: web::WebVisits,
+        mut visits: web::WebVisits,
     ) -> Self {
+        visits.snmp = Some(snmp.clone());
         let refusals = Arc::new(usm_attempts::ReplicatedRefusals(host.clone()));
         TaskContext {
             host,

@@ -33,7 +33,7 @@ impl PacketRate {
         }
 
         let fraction = self.share.fraction(clock::monotonic_millis());
-        let rate = context.settings.discovery.rate;
+        let rate = context.settings.discovery.rate_in(&context.host.me().zone);
         let stats = context.snmp.stats();
         // Web and IPP requests may use only half of the share, so their packets count twice.
         let packets = stats.packets_sent + 2 * stats.external_packets;

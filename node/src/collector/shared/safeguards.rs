@@ -35,7 +35,6 @@ const BEHIND: &str = "the search of silent ranges is too slow to cover them with
 struct PolicyInputs {
     log_indices: [u64; 3],
     units: usize,
-    is_working_time: bool,
 }
 
 #[derive(Default)]
@@ -65,6 +64,11 @@ impl SearchSafeguards {
         self.policy_set = None;
     }
 
+    /// Call when any hours have begun or ended.
+    pub(crate) fn renew_policy(&mut self) {
+        self.policy_set = None;
+    }
+
     /// `log_indices` are those of the settings, the exploration and the plan.
     pub(crate) fn update(&mut self, work: &Workload, log_indices: [u64; 3]) -> Result<(), TableError> {
         let context = &work.context;
@@ -84,8 +88,7 @@ impl SearchSafeguards {
     fn update_policy(&mut self, work: &Workload, log_indices: [u64; 3]) {
         let settings = &work.context.settings;
         let now = clock::monotonic();
-        let is_working_time = settings.metering.hours.contains(clock::now());
-        let inputs = PolicyInputs { log_indices, units: work.units.len(), is_working_time };
+        let inputs = PolicyInputs { log_indices, units: work.units.len() };
         if self.policy_set.is_some_and(|(before, at)| before == inputs && now < at + POLICY_INTERVAL) {
             return;
         }
@@ -94,10 +97,10 @@ impl SearchSafeguards {
         let is_in_zone = |unit: &&UnitId| unit.zone() == ANY_ZONE || unit.zone() == work.host.me().zone;
         let silent_ranges = self.silent_units.iter().filter(is_in_zone).filter_map(UnitId::prefix).collect();
         work.context.snmp.set_policy(SearchPolicy {
-            rate: Some(settings.discovery.rate),
+            rate: Some(work.zone_rate()),
             own_links: work.host.lans(),
             may_ask: Some(canary_filter(work)),
-            spares_agents: !is_working_time,
+            spares_agents: !settings.is_read_time_anywhere(&work.host.me().zone, clock::now()),
             // The sweep of an empty network would never end.
             needs_proof: false,
             silent_ranges: Some(silent_ranges),
@@ -160,12 +163,13 @@ fn known_agents(context: &TaskContext) -> Result<Vec<KnownAgent>, TableError> {
 }
 
 /// Allows the hosts of this node's units, and of its zone's networks unless a placement may forbid them. A community must
-/// still be in the settings, and in scope.
+/// still be in the settings, and in scope. The hours and the rate of a host's network apply.
 fn canary_filter(work: &Workload) -> CanaryFilter {
     let context = &work.context;
     let settings = &context.settings;
 
     let mut networks: Vec<IpNet> = work.units.keys().filter_map(UnitId::prefix).collect();
+    let own_ranges = IpSet::of(&networks);
     if settings.placements.is_empty() {
         let zones = [work.host.me().zone.as_str(), ANY_ZONE];
         let in_zone =
@@ -176,7 +180,18 @@ fn canary_filter(work: &Workload) -> CanaryFilter {
     let networks = IpSet::of(&networks);
     let port = settings.discovery.port;
     let credentials = context.scoped_credentials();
+    let hours = work.hours.clone();
+    // Otherwise `spares_agents` applies, which keeps the agents for the morning.
+    let has_working_network = settings.is_read_time_anywhere(&work.host.me().zone, clock::now());
     Box::new(move |ip, community| {
+        // Where a node has no work, its share of a network's rate is too small for checks.
+        let place = Some(IpNet::from(ip));
+        let is_slow = hours.rules_at(place).rate.is_some() && !own_ranges.contains(ip);
+        let is_asleep = has_working_network && community.is_some() && !hours.is_read_time(place);
+        if is_slow || is_asleep || !hours.is_open(place) {
+            return false;
+        }
+
         let allowed = credentials.for_host(SocketAddr::new(ip, port)).credentials;
         networks.contains(ip)
             && community

@@ -18,6 +18,7 @@
 //! definitively at one address is not tried at the others (`quire_device::read::usm_lockout`), and the other
 //! nodes learn of the refusal through the log ([`ReplicatedRefusals`]).
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -232,7 +233,14 @@ fn users_of(context: &TaskContext) -> Vec<Arc<Credential>> {
 impl UsmAttempts {
     /// The attempts of the sweep that began at `started_at`. `row` records which users it has tried already.
     pub(crate) fn new(context: &TaskContext, row: &UnitRow, started_at: Millis) -> Self {
-        let began = round_start(&context.settings.discovery.schedule, row.asked_at_ms, started_at);
+        let discovery = &context.settings.discovery;
+        let rules = row
+            .prefix
+            .parse::<ipnet::IpNet>()
+            .map(|range| discovery.rules.at(&context.host.me().zone, range));
+        let schedule =
+            rules.map_or(Cow::Borrowed(&discovery.schedule), |rules| rules.schedule(&discovery.schedule));
+        let began = round_start(&schedule, row.asked_at_ms, started_at);
         UsmAttempts {
             users: users_of(context),
             row: row.clone(),

@@ -39,6 +39,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::devices::is_excluded;
 use super::web_ports::WebPortLog;
 use super::workload::MAX_CONCURRENT_READS;
+use crate::web_probe::NetworkPacer;
 
 /// Concurrent visits, each with one connection.
 const MAX_ACTIVE_VISITS: usize = 16;
@@ -264,6 +265,8 @@ pub(crate) struct WebVisits {
     /// `None` means the built-in profiles.
     profiles: Option<ProfileRegistry>,
     renderer: Option<Arc<dyn RemoteRenderer>>,
+    /// The engine, which has the rates of single networks.
+    pub(super) snmp: Option<quire_snmp::Snmp>,
 }
 
 impl WebVisits {
@@ -279,6 +282,7 @@ impl WebVisits {
             zone: zone.to_owned(),
             profiles: None,
             renderer: None,
+            snmp: None,
         }
     }
 
@@ -304,6 +308,7 @@ impl WebVisits {
             zone: self.zone.clone(),
             profiles: self.profiles.clone(),
             renderer: self.renderer.clone(),
+            snmp: self.snmp.clone(),
         }
     }
 
@@ -316,7 +321,8 @@ impl WebVisits {
 
         let browser = settings.http.chromium.then(|| self.browser.clone());
         let profiles = self.profiles.clone();
-        WebReadOptions { browser, profiles, ..visit_options(settings, &self.zone, ip, &state, pin) }
+        let pacer = self.snmp.as_ref().and_then(|snmp| NetworkPacer::for_address(snmp, ip));
+        WebReadOptions { browser, profiles, pacer, ..visit_options(settings, &self.zone, ip, &state, pin) }
     }
 
     /// The options of a read by this node, which may hand a page to another node for rendering.

@@ -8,10 +8,11 @@ use quire_cluster::clock;
 use quire_coordinator::discovery::segments;
 use quire_coordinator::planner::cost::{CostTracker, WorkFrequency};
 use quire_coordinator::planner::unit_index::{self, UnitIndex};
+use quire_coordinator::schedule::local_hours::LocalHours;
 use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::scheduler::{Scheduler, Task, TaskLimits};
 use quire_coordinator::schedule::turns::SurveySettings;
-use quire_coordinator::settings::Settings;
+use quire_coordinator::settings::{NetworkRate, Settings};
 use quire_coordinator::store::tables::{Table, TableError, TableRead as _};
 use quire_device::web::browser::Browser;
 use quire_proto::address;
@@ -62,6 +63,8 @@ pub(crate) struct Workload {
     pub(crate) host: Host,
     pub(crate) context: TaskContext,
     pub(crate) scheduler: Scheduler,
+    /// Which networks are within their hours.
+    pub(crate) hours: LocalHours,
     /// Only the units that this node works on, without blocks.
     pub(crate) units: BTreeMap<UnitId, UnitRow>,
     pub(crate) unit_index: UnitIndex,
@@ -85,6 +88,7 @@ impl Workload {
                 limits,
             ),
             context,
+            hours: LocalHours::default(),
             units: BTreeMap::new(),
             unit_index: UnitIndex::default(),
             readers: OtherReaders::default(),
@@ -104,6 +108,21 @@ impl Workload {
     /// While the search is paused, only known printers get packets.
     pub(crate) fn is_paused(&self) -> bool {
         self.context.settings.discovery.paused
+    }
+
+    /// Whether neither a pause nor its search hours keep probes out of a range.
+    pub(crate) fn may_search(&self, range: &UnitId) -> bool {
+        !self.is_paused() && self.hours.is_open(range.prefix())
+    }
+
+    /// The limit of a unit's network, if that has its own.
+    pub(crate) fn network_rate(&self, unit: &UnitId) -> Option<NetworkRate> {
+        self.hours.rules_at(unit.prefix()).rate
+    }
+
+    /// The packets a second of this node's zone; 0 is unlimited.
+    pub(crate) fn zone_rate(&self) -> u32 {
+        self.context.settings.discovery.rate_in(&self.host.me().zone)
     }
 
     pub(crate) fn survey_settings(&self) -> SurveySettings {
@@ -176,7 +195,9 @@ impl Workload {
         self.apply_credentials(&settings, meta);
         self.context.web = Arc::new(self.context.web.with_empty_cache());
 
-        self.scheduler.set_working_hours(settings.metering.hours.clone());
+        self.hours = LocalHours::new(&settings, &self.host.me().zone);
+        self.scheduler.set_hours(self.hours.clone());
+        self.hours.advance(clock::now());
         self.scheduler.set_settings(settings.discovery.schedule.clone(), settings.metering.every_ms);
         self.context.settings = settings;
         self.context.has_settings = true;

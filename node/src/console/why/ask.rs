@@ -9,6 +9,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use quire_cluster::{Cluster, clock};
 use quire_coordinator::planner::Searchers;
+use quire_coordinator::schedule::search_window::SearchWindow;
 use quire_coordinator::silence::address::SilenceCause;
 use quire_coordinator::silence::batch::{ControlAddresses, DiagnosisTarget};
 use quire_coordinator::store::rows;
@@ -57,7 +58,10 @@ pub(in crate::console) async fn start(
 
     let cluster = state.cluster.clone();
     let planning = tokio::task::spawn_blocking(move || plan(&cluster, &addresses));
-    let mut targets = planning.await.map_err(ApiError::internal)??;
+    let AskPlan { mut targets, closed } = planning.await.map_err(ApiError::internal)??;
+    if let Some(reason) = closed.filter(|_| targets.is_empty()) {
+        return Err(bad_request(reason));
+    }
 
     let waiting = targets.iter().filter(|target| BOARD.lock().is_pending(&target.address)).count();
     let wanted = targets.len();
@@ -73,7 +77,13 @@ pub(in crate::console) async fn start(
     Ok(count)
 }
 
-fn plan(cluster: &Cluster, addresses: &[IpAddr]) -> Result<Vec<Target>, TableError> {
+struct AskPlan {
+    targets: Vec<Target>,
+    /// Why an address is left out, if that is for its search hours.
+    closed: Option<String>,
+}
+
+fn plan(cluster: &Cluster, addresses: &[IpAddr]) -> Result<AskPlan, TableError> {
     let tables = cluster.view();
     let settings = cluster.settings().ok().flatten().unwrap_or_default();
     let explainer = AddressExplainer::new(&tables, &settings)?;
@@ -81,10 +91,17 @@ fn plan(cluster: &Cluster, addresses: &[IpAddr]) -> Result<Vec<Target>, TableErr
     let name_of = |id: u64| explainer.names.get(&id).cloned().unwrap_or_default();
 
     let mut targets = Vec::new();
+    let mut closed = None;
     for &ip in addresses.iter().filter(|ip| explainer.exclusion_of(**ip).is_none()) {
         for (row, unit) in explainer.units_at(ip) {
             let nodes = Vec::from_iter(searchers.of(&unit).iter().map(|node| (node.id, name_of(node.id))));
             if nodes.is_empty() || !is_host(&unit, ip) || !explainer.answer_in(row, &unit, ip)?.searched {
+                continue;
+            }
+
+            let rules = settings.discovery.rules.of_unit(&tables, &unit)?;
+            if let Some(window) = SearchWindow::of(rules, clock::now()).filter(|window| !window.is_open) {
+                closed = Some(format!("{ip} is outside its search hours: ask again {}", window.text));
                 continue;
             }
 
@@ -101,7 +118,7 @@ fn plan(cluster: &Cluster, addresses: &[IpAddr]) -> Result<Vec<Target>, TableErr
 
     targets.sort_by(|one, other| one.address.cmp(&other.address));
     targets.dedup_by(|one, other| one.address == other.address);
-    Ok(targets)
+    Ok(AskPlan { targets, closed })
 }
 
 /// False for the first and the broadcast address of the unit's network.

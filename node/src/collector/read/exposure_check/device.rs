@@ -109,7 +109,7 @@ mod tests {
             .await
             .unwrap();
 
-        let pacer = WebProbe::at_half_rate(snmp.clone()).pacer();
+        let pacer = WebProbe::at_half_rate(snmp.clone()).pacer([127, 0, 0, 1].into());
         let peer = socket.local_addr().unwrap();
         let check = DeviceCheck { snmp: &snmp, pacer, peer, ports: &[], offered, may_continue: &|| true };
         assert!(!check.run().await.unwrap().0.conclusive);

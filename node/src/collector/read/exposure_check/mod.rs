@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use quire_cluster::{ChangeSet, Cluster, DbView, clock};
+use quire_coordinator::calendar::hours::WorkingHours;
 use quire_coordinator::discovery::segments;
 use quire_coordinator::network::printer_reach;
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
@@ -171,7 +172,7 @@ impl ExposureChecker {
 
         let check = device::DeviceCheck {
             snmp: &self.snmp,
-            pacer: self.web_probe.pacer(),
+            pacer: self.web_probe.pacer(device.peer.ip()),
             peer: device.peer,
             ports: &settings.http.ports,
             offered: credentials.for_host(device.peer),
@@ -217,7 +218,9 @@ fn due_devices(cluster: &Cluster, settings: &Settings) -> Result<Vec<DueDevice>,
 /// `None` unless the device's check is due, and is this node's work.
 fn as_due(cluster: &Cluster, tables: &DbView, settings: &Settings, device: DeviceRow) -> Option<DueDevice> {
     let peer = address::socket(&device.address).filter(|peer| peer.port() == settings.discovery.port)?;
-    if !is_due(&device, settings, clock::now()) || is_excluded(peer.ip(), &settings.discovery.exclude) {
+    if !is_due(&device, settings, &settings.read_hours_at(&cluster.me().zone, peer.ip()), clock::now())
+        || is_excluded(peer.ip(), &settings.discovery.exclude)
+    {
         return None;
     }
 
@@ -235,7 +238,7 @@ fn is_requested(device: &DeviceRow, now: Millis) -> bool {
 }
 
 /// "Read now" and a new web port make a check due early. Only "Read now" starts one outside working hours.
-fn is_due(device: &DeviceRow, settings: &Settings, now: Millis) -> bool {
+fn is_due(device: &DeviceRow, settings: &Settings, hours: &WorkingHours, now: Millis) -> bool {
     if device.expired_at_ms > 0 || device.misses > 0 {
         return false;
     }
@@ -243,7 +246,7 @@ fn is_due(device: &DeviceRow, settings: &Settings, now: Millis) -> bool {
         return true;
     }
 
-    let is_working_time = settings.metering.hours.contains(now);
+    let is_working_time = hours.contains(now);
     let Some(last) = &device.exposure_check else { return is_working_time };
     let interval_ms = if last.conclusive { CHECK_INTERVAL_MS } else { RETRY_INTERVAL_MS };
     let has_new_port = settings.http.ports.iter().any(|port| !last.ports.contains(&u32::from(*port)));
@@ -266,8 +269,9 @@ mod tests {
             ..Default::default()
         };
         let checked = DeviceRow { exposure_check: Some(check), ..DeviceRow::default() };
-        let is_due_on =
-            |device: &DeviceRow, day: u64| is_due(device, &Settings::default(), Millis(day * DAY_MS));
+        let is_due_on = |device: &DeviceRow, day: u64| {
+            is_due(device, &Settings::default(), &WorkingHours::default(), Millis(day * DAY_MS))
+        };
 
         assert!(is_due_on(&DeviceRow::default(), 1));
         assert!(!is_due_on(&checked, 7) && is_due_on(&checked, 8));

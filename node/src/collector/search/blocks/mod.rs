@@ -20,6 +20,7 @@ use quire_coordinator::schedule::block_search::{
 };
 use quire_coordinator::schedule::pacing;
 use quire_coordinator::schedule::turns::UnitTurns;
+use quire_coordinator::settings::NetworkRate;
 use quire_coordinator::store::rows;
 use quire_proto::id::{ANY_ZONE, Millis, NodeId, UnitId};
 use quire_proto::store::observation::What;
@@ -36,6 +37,7 @@ use crate::collector::tasks::{TaskSet, catch_panic};
 /// after its last packet, so several are under way at once.
 const BATCH_TIME: Duration = Duration::from_secs(1);
 const MAX_BATCHES: usize = 12;
+const MIN_BATCH_PACKETS: u32 = 4;
 /// Without a rate limit, the batches together take at most the engine's window.
 const MAX_BATCH_PACKETS: u32 = 5_250;
 
@@ -63,6 +65,8 @@ pub(super) struct FinishedSteps {
 #[derive(Default)]
 pub(super) struct BlockWork {
     search: BlockSearch,
+    /// Set if it searches only the network with this rate.
+    rate: Option<NetworkRate>,
     pub(super) tasks: TaskSet<FinishedSteps>,
     /// The blocks that this node owns, even if another node searches them.
     owned: BTreeMap<UnitId, Block>,
@@ -89,6 +93,18 @@ pub(super) struct BlockWork {
 impl BlockWork {
     pub(super) fn new(me: NodeId) -> BlockWork {
         BlockWork { search: BlockSearch::new(me.0), ..BlockWork::default() }
+    }
+
+    /// A search of its own for a network with this rate.
+    pub(super) fn for_slow_network(&self, me: NodeId, rate: NetworkRate) -> BlockWork {
+        BlockWork { rate: Some(rate), owned: self.owned.clone(), ..BlockWork::new(me) }
+    }
+
+    /// Call when any hours have begun or ended. A batch may have probes for several networks, so all are taken again.
+    pub(super) fn follow_hours(&mut self, work: &Workload) {
+        self.interrupt();
+        self.search.follow_hours(&work.hours);
+        self.report_blocks(work);
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -148,6 +164,7 @@ impl BlockWork {
             schedule: discovery.schedule.clone(),
             surveys: work.survey_settings(),
             settings_index: work.context.settings_index,
+            hours: work.hours.clone(),
         };
         self.search.follow(&rules, Millis(meta.claim_renewed_at_ms));
         self.is_waiting &= !self.tasks.is_empty();
@@ -185,7 +202,7 @@ impl BlockWork {
     }
 
     /// Adds this node's blocks to a new index of its units.
-    pub(super) fn index_blocks(&mut self, work: &mut Workload) {
+    pub(super) fn index_blocks(&self, work: &mut Workload) {
         for (id, block) in &self.owned {
             work.unit_index.insert_block(id.zone(), block);
         }
@@ -215,10 +232,11 @@ impl BlockWork {
 
         if !self.search.is_searching() {
             self.idle_since = None;
-            return work.scheduler.set_second_pass_limit(MAX_CONCURRENT_SWEEPS);
+            return self.limit_second_passes(work, MAX_CONCURRENT_SWEEPS);
         }
 
-        let packets = batch_packets(work, line_users);
+        let network_rate = self.rate.map_or(u32::MAX, |rate| rate.packets_per_second.max(MIN_BATCH_PACKETS));
+        let packets = batch_packets(work, line_users).min(network_rate);
         if !self.is_waiting && self.batches < MAX_BATCHES && self.backlog.has_room(packets) {
             let steps = self.choose_steps(packets, sweeps);
             self.is_waiting = steps.is_empty();
@@ -227,7 +245,14 @@ impl BlockWork {
         self.repeat_lost_steps(work);
 
         let limit = if self.has_likely_steps { 0 } else { MAX_CONCURRENT_SWEEPS / 2 };
-        work.scheduler.set_second_pass_limit(limit);
+        self.limit_second_passes(work, limit);
+    }
+
+    /// The ranges of other networks do not wait for a slow one.
+    fn limit_second_passes(&self, work: &mut Workload, limit: usize) {
+        if self.rate.is_none() {
+            work.scheduler.set_second_pass_limit(limit);
+        }
     }
 
     fn report_periodically(&mut self, work: &Workload) {
@@ -284,7 +309,8 @@ impl BlockWork {
         }
 
         // Beside other sweeps, one small batch at a time keeps the search from starving.
-        let has_other_sweeps = !sweeps.is_empty() || self.second_passes > 0;
+        let has_other_sweeps =
+            sweeps.values().any(|sweep| sweep.is_slow == self.rate.is_some()) || self.second_passes > 0;
         match has_other_sweeps {
             true if self.batches > 0 || free == 0 => Vec::new(),
             true => self.search.other_steps(packets / 2, free),
@@ -349,12 +375,13 @@ impl BlockWork {
 
 fn batch_packets(work: &Workload, line_users: Option<u32>) -> u32 {
     let own_rate = BATCH_TIME.div_duration_f64(work.context.snmp.interval());
-    let rate = work.context.settings.discovery.rate;
+    let rate = work.zone_rate();
     let line_rate =
         line_users.filter(|_| rate > 0).map(|users| f64::from(rate) / f64::from(LINK_SHARE * users));
 
-    line_rate.map_or(own_rate, |line_rate| line_rate.min(own_rate)).clamp(4.0, MAX_BATCH_PACKETS.into())
-        as u32
+    line_rate
+        .map_or(own_rate, |line_rate| line_rate.min(own_rate))
+        .clamp(MIN_BATCH_PACKETS.into(), MAX_BATCH_PACKETS.into()) as u32
 }
 
 /// Whether `interval` has passed since `last`, which is then set to now.

@@ -42,7 +42,8 @@ impl HintedWork {
             self.lost.forget(&id);
             return Ok(());
         };
-        if work.is_paused() || !work.context.settings.metering.hours.contains(clock::now()) {
+        let place = Some(last_ip.into());
+        if work.is_paused() || !work.hours.is_open(place) || !work.hours.is_read_time(place) {
             return Ok(());
         }
 
@@ -99,7 +100,16 @@ impl HintedWork {
             return Ok(());
         }
 
-        let is_free = |unit: &UnitId| !sweeps.contains_key(unit);
+        // Slow networks leave half of the passes to the others.
+        let has_room = |unit: &UnitId| {
+            work.network_rate(unit).is_none() || self.running_range_passes < MAX_RANGE_PASSES / 2
+        };
+        let is_free = |unit: &UnitId| {
+            !sweeps.contains_key(unit)
+                && work.may_search(unit)
+                && work.hours.is_read_time(unit.prefix())
+                && has_room(unit)
+        };
         let due = self.lost.poll_pass(&work.unit_index, is_free, clock::monotonic_millis());
         let is_ours = |unit: &UnitId| {
             let in_index = unit.prefix().and_then(|prefix| work.unit_index.unit_at(prefix.network()));

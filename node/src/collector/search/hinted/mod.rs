@@ -1,7 +1,7 @@
 //! The collector's work between sweeps: it acts on hints, and searches for lost printers.
 //!
 //! A known printer is read through the scheduler. Any other address gets the probe of a sweep (`sweep::hinted`), with all its
-//! limits. Nothing here starts outside the working hours, and probes wait while the search is paused.
+//! limits. Nothing here starts outside the working hours, and probes wait during a pause and outside the search hours.
 
 mod lost;
 mod routers;
@@ -64,7 +64,9 @@ impl HintedWork {
         work: &mut Workload,
         sweeps: &RunningSweeps,
     ) -> Result<(), TableError> {
-        if !work.may_start() || !work.context.settings.metering.hours.contains(clock::now()) {
+        if !work.may_start()
+            || !work.context.settings.is_read_time_anywhere(&work.host.me().zone, clock::now())
+        {
             return Ok(());
         }
 
@@ -103,8 +105,12 @@ impl HintedWork {
 
             if is_excluded(hint.ip, &work.context.settings.discovery.exclude) {
                 finish_hint(work, hint, HintOutcome::NoPrinter);
+            } else if !work.hours.is_read_time(unit.prefix()) {
+                postpone_hint(work, hint);
             } else if read_known_printers(work, &tables, &unit, hint)? {
                 finish_hint(work, hint, HintOutcome::Printer);
+            } else if !work.hours.is_open(Some(hint.ip.into())) {
+                postpone_hint(work, hint);
             } else if !work.is_paused() && may_probe(work, sweeps, &unit) {
                 probes.entry(unit).or_default().push(hint);
             } else {
@@ -219,6 +225,17 @@ fn read_known_printers(
         }
     }
     Ok(is_answering)
+}
+
+/// Handles a hint outside the hours of its network. Hints that waited for days would fill the queue, so only a few do. The search
+/// finds the printers of the others.
+fn postpone_hint(work: &Workload, hint: Hint) {
+    let mut queue = work.host.hints().queue();
+    if queue.is_crowded() {
+        queue.give_up(hint);
+    } else {
+        queue.finish(hint.ip, HintOutcome::Deferred, clock::monotonic_millis());
+    }
 }
 
 fn finish_hint(work: &Workload, hint: Hint, outcome: HintOutcome) {

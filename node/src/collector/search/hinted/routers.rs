@@ -122,8 +122,7 @@ impl NeighbourWatcher {
         let is_wanted =
             is_router_source_on || hint_board(&self.cluster).sought().has_any(clock::monotonic_millis());
         let has_quorum = self.cluster.watch_status().borrow().quorum;
-        let is_allowed = !settings.discovery.paused && settings.metering.hours.contains(clock::now());
-        if !is_wanted || !has_quorum || !is_allowed {
+        if !is_wanted || !has_quorum {
             return Ok(());
         }
 
@@ -131,7 +130,11 @@ impl NeighbourWatcher {
             if is_router_source_on { Duration::from_millis(ROUTER_INTERVAL_MS) } else { SEARCH_INTERVAL };
         let due =
             self.routers.iter().filter(|(_, state)| state.read_at.is_none_or(|at| at.elapsed() >= interval));
-        let due: Vec<IpAddr> = due.map(|(router, _)| *router).collect();
+        let zone = &self.cluster.me().zone;
+        let is_allowed = |router: &IpAddr| {
+            self.cluster.may_search(*router) && settings.read_hours_at(zone, *router).contains(clock::now())
+        };
+        let due: Vec<IpAddr> = due.map(|(router, _)| *router).filter(is_allowed).collect();
         if due.is_empty() {
             return Ok(());
         }
@@ -238,7 +241,7 @@ impl NeighbourWatcher {
         Ok(async move {
             let table = tokio::select! {
                 biased;
-                () = wait_for_pause(&login.cluster) => Ok(NeighbourTable::default()),
+                () = wait_for_pause(&login.cluster, router) => Ok(NeighbourTable::default()),
                 table = read_table(&login, &mut state) => table,
             };
             state.read_at = Some(clock::monotonic());
@@ -279,8 +282,9 @@ impl NeighbourWatcher {
     }
 }
 
-async fn wait_for_pause(cluster: &Cluster) {
-    while !cluster.is_search_paused() {
+/// Waits until the search is paused, or the search hours of the router's network end.
+async fn wait_for_pause(cluster: &Cluster, router: IpAddr) {
+    while cluster.may_search(router) {
         clock::sleep(POLL_INTERVAL).await;
     }
 }
