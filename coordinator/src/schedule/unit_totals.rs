@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use quire_proto::id::{Millis, NodeId, fnv1a};
-use quire_proto::store::UnitRow;
+use quire_proto::store::{Member, UnitRow};
 
 use super::progress::{self, SweepProgress, SweepSums};
 use super::search_tally::SearchCounts;
@@ -17,7 +17,7 @@ use super::sweep_state::SweepState;
 use crate::calendar::Schedule;
 use crate::discovery::networks::network_name;
 use crate::network::{block, printer_reach};
-use crate::settings::{DiscoverySettings, Segment};
+use crate::settings::{AppliedRules, DiscoverySettings, NetworkRules, Segment};
 use crate::silence::range::fault_at_version_16;
 use crate::store::{rows, silent_count};
 
@@ -54,6 +54,7 @@ struct UnitShare {
     /// Whether a printer has missed a read, or the range still has a diagnosis.
     has_silent_printers: bool,
     network: Arc<Network>,
+    prefix: Option<IpNet>,
     due_at: Millis,
     sweep: SweepSums,
     stage: SearchStage,
@@ -118,6 +119,9 @@ impl NodeTotals {
 /// The totals under one version of the settings.
 pub struct UnitTotals {
     schedule: Schedule,
+    rules: NetworkRules,
+    /// The zone of each member, if that may decide the rules of a unit without one.
+    member_zones: BTreeMap<NodeId, String>,
     ranges: Vec<Segment>,
     hide: Vec<IpNet>,
     /// By the key of the unit's row.
@@ -133,6 +137,8 @@ impl UnitTotals {
     pub fn new(discovery: &DiscoverySettings, hide: &[IpNet]) -> UnitTotals {
         UnitTotals {
             schedule: discovery.schedule.clone(),
+            rules: discovery.rules.clone(),
+            member_zones: BTreeMap::new(),
             ranges: progress::range_segments(discovery),
             hide: hide.to_vec(),
             units: BTreeMap::new(),
@@ -144,7 +150,49 @@ impl UnitTotals {
 
     /// Whether these settings would give the same totals.
     pub fn is_valid_for(&self, discovery: &DiscoverySettings) -> bool {
-        self.schedule == discovery.schedule && self.ranges == progress::range_segments(discovery)
+        self.schedule == discovery.schedule
+            && self.rules == discovery.rules
+            && self.ranges == progress::range_segments(discovery)
+    }
+
+    /// Call before any unit is added.
+    #[must_use]
+    pub fn with_members(self, members: &[Member]) -> UnitTotals {
+        UnitTotals { member_zones: self.zones_of(members), ..self }
+    }
+
+    /// Whether these members would give the same totals.
+    pub fn is_valid_with(&self, members: &[Member]) -> bool {
+        self.member_zones == self.zones_of(members)
+    }
+
+    fn zones_of(&self, members: &[Member]) -> BTreeMap<NodeId, String> {
+        let has_rules = |member: &&Member| self.rules.zone_names().any(|zone| zone == member.zone);
+        members.iter().filter(has_rules).map(|member| (NodeId(member.id), member.zone.clone())).collect()
+    }
+
+    fn rules_of(&self, zone: &str, owner: NodeId, prefix: Option<IpNet>) -> AppliedRules<'_> {
+        let zone = self.member_zones.get(&owner).map_or(zone, String::as_str);
+        prefix.map_or_else(|| self.rules.of_zone(zone), |prefix| self.rules.at(zone, prefix))
+    }
+
+    /// The rules of the units whose sweep is due, once for each network and owner. Empty if no place has limits.
+    fn rules_of_due(&self, now: Millis) -> Vec<AppliedRules<'_>> {
+        if !self.rules.has_limits() {
+            return Vec::new();
+        }
+
+        let due = self.units.values().filter(|unit| unit.due_at <= now && unit.node != NodeId::UNASSIGNED);
+        let places = BTreeMap::from_iter(due.map(|unit| ((&unit.network, unit.node), unit.prefix)));
+        places
+            .into_iter()
+            .map(|((network, owner), prefix)| self.rules_of(&network.zone, owner, prefix))
+            .collect()
+    }
+
+    /// When the search goes on, if all sweeps that are due wait for their search hours.
+    pub fn waits_until(&self, now: Millis) -> Option<Millis> {
+        self.rules_of_due(now).iter().map(|rules| rules.opens_at(now)).min().filter(|at| *at > now)
     }
 
     #[must_use]
@@ -214,7 +262,14 @@ impl UnitTotals {
     pub fn progress(&self, now: Millis) -> SweepProgress {
         let owners = self.nodes.iter().filter(|(node, _)| **node != NodeId::UNASSIGNED);
         let due = progress::of_nodes(&Vec::from_iter(owners.map(|(_, totals)| totals.due_sweeps(now))));
-        if due.units == 0 { due } else { due.with_finished(self.finished_addresses(now)) }
+        if due.units == 0 {
+            return due;
+        }
+
+        // The estimate knows neither closed hours nor the rates of single networks.
+        let is_held = self.rules_of_due(now).iter().any(|rules| rules.rate.is_some() || !rules.is_open(now));
+        let seconds_left = due.seconds_left.filter(|_| !is_held);
+        SweepProgress { seconds_left, ..due.with_finished(self.finished_addresses(now)) }
     }
 
     /// The addresses that were finished after the oldest open search began.
@@ -257,8 +312,10 @@ impl UnitTotals {
         let readers: Box<[_]> = printer_reach::reader_counts(row).collect();
         let read_by_others = readers.iter().map(|(_, devices)| devices).sum();
 
-        let due_at = SweepState::of(row).next_due(&self.schedule);
-        let stage = match progress::search_began_at(row, &self.schedule) {
+        let prefix = row.prefix.parse().ok();
+        let schedule = self.rules_of(&row.zone, NodeId(row.node), prefix).schedule(&self.schedule);
+        let due_at = SweepState::of(row).next_due(&schedule);
+        let stage = match progress::search_began_at(row, &schedule) {
             _ if row.node == 0 => SearchStage::Unassigned,
             Some(began_at) => SearchStage::Open(began_at),
             None => SearchStage::Finished { at: Millis(row.swept_at_ms), due_at },
@@ -266,6 +323,7 @@ impl UnitTotals {
 
         UnitShare {
             stage,
+            prefix,
             node: NodeId(row.node),
             devices: rows::active_devices_in(row).saturating_sub(read_by_others),
             readers,

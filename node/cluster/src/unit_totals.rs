@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::Settings;
+use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::store::UnitRow;
 
@@ -41,8 +42,11 @@ impl CurrentTotals {
         self.settings.clone_from(&settings);
 
         let settings = settings.unwrap_or_default();
-        if changes.everything || (has_new_settings && !self.totals.is_valid_for(&settings.discovery)) {
-            self.totals = UnitTotals::new(&settings.discovery, &[]);
+        let has_zone_rules = settings.discovery.rules.zone_names().next().is_some();
+        let members = if has_zone_rules { rows::members(tables)? } else { Vec::new() };
+        let is_outdated = has_new_settings && !self.totals.is_valid_for(&settings.discovery);
+        if changes.everything || is_outdated || !self.totals.is_valid_with(&members) {
+            self.totals = UnitTotals::new(&settings.discovery, &[]).with_members(&members);
             return tables.each(Table::Units, &[], |key, row: UnitRow| {
                 self.totals.set(key, Some(&row));
                 true

@@ -178,6 +178,8 @@ const NETWORKS: &[Column] = &[
     ("FOUND", "summary"),
     ("NAME", "name"),
     ("LOCATION", "location"),
+    ("SEARCH WINDOW", "search_window.local"),
+    ("RATE", "rate"),
 ];
 const TIMELINE: &[Column] = &[
     ("AT", "at"),
@@ -277,6 +279,12 @@ fn describe_owner(unit: &ExplainedUnit) -> String {
         format!("{} is in address range {}, which {owner} has had {since}", unit.address, unit.unit);
     if let Some((reader, reason)) = unit.reader.as_ref().zip(unit.reader_reason.as_ref()) {
         text += &format!("\nThe printer there is read by {reader}, because {reason}.");
+    }
+    if let Some(window) = &unit.search_window {
+        text += &format!("\n{}.", window.describe());
+    }
+    if let Some(rate) = unit.rate {
+        text += &format!("\nIts network gets at most {rate} packets a second, from all nodes together.");
     }
     text
 }

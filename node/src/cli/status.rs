@@ -123,6 +123,7 @@ pub(super) fn format_sweeps(sweeps: &SweepsObject, quorum: bool) -> String {
         Some(left) => format!("about {} left", format_duration(left)),
         None if sweeps.paused.is_some() => "paused".to_owned(),
         None if !quorum => "paused: no quorum".to_owned(),
+        None if sweeps.waits_until.is_some() => "waiting for the search hours".to_owned(),
         None => "time left not known yet".to_owned(),
     };
     format!(

@@ -235,7 +235,34 @@ pub(super) async fn request_sweep(state: &ConsoleState, segment: &str, by: &str)
     for name in names {
         commit(state, Kind::Ask(Ask { by: by.to_owned(), what: Some(AskWhat::SweepSegment(name)) })).await?;
     }
-    Ok(summary.text)
+    Ok(match closed_networks(state, segment)? {
+        Some(note) => format!("{}; {note}", summary.text),
+        None => summary.text,
+    })
+}
+
+/// Says which of the networks that a sweep of `segment` covers wait for their search hours, if any do.
+pub(super) fn closed_networks(state: &ConsoleState, segment: &str) -> Result<Option<String>, ApiError> {
+    let tables = state.cluster.view();
+    let settings = state.cluster.settings().ok().flatten().unwrap_or_default();
+    if !settings.discovery.rules.has_limits() {
+        return Ok(None);
+    }
+
+    let segment = lookup::canonical_segment(segment);
+    let mut closed = std::collections::BTreeMap::new();
+    for unit in
+        lookup::units_for(&tables, &segment)?.into_iter().filter(|unit| lookup::unit_matches(unit, &segment))
+    {
+        let window =
+            super::objects::SearchWindowObject::of(settings.discovery.rules.of_unit(&tables, &unit)?);
+        closed.extend(window.filter(|window| !window.open).map(|window| (unit.segment, window.local)));
+    }
+
+    Ok(closed.first_key_value().map(|(network, window)| match closed.len() {
+        1 => format!("{network} waits for its search hours: {window}"),
+        count => format!("{count} networks wait for their search hours, such as {network}: {window}"),
+    }))
 }
 
 /// Responds with the progress of the most recently requested sweep.

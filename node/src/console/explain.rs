@@ -74,7 +74,12 @@ fn explain_units(
             candidates.push(ExplainedNode { searches, ..explained });
         }
 
+        let owner = view.nodes.iter().find(|node| node.id == unit.owner);
+        let rules = settings.discovery.rules.at(owner.map_or(&unit.spec.zone, |node| &node.zone), address);
+
         Ok(ExplainedUnit {
+            search_window: objects::SearchWindowObject::of(rules),
+            rate: rules.rate.map(|rate| rate.packets_per_second),
             address,
             unit: unit.unit.to_string(),
             node: names.get(&unit.owner.0).cloned(),

@@ -11,9 +11,9 @@ use quire_coordinator::schedule::expected_packets::{self, SearchedSpace};
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows::{self, DAY_MS};
 use quire_coordinator::store::sent_packets::{self, KEPT_DAYS, day_of};
-use quire_coordinator::store::tables::TableError;
+use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_coordinator::version::VERSION_17;
-use quire_proto::id::{Millis, NodeId};
+use quire_proto::id::{ANY_ZONE, Millis, NodeId};
 use quire_proto::store::{FoundBy, Member, NodePackets, PacketCounts, UnitRow};
 use quire_web::routes;
 use serde::Serialize;
@@ -46,6 +46,10 @@ pub(super) struct PacketReport {
     /// When sweeps begin, in `time_zone`.
     pub(super) schedule: String,
     pub(super) time_zone: String,
+    /// When probes may be sent, in `time_zone`, or `always`.
+    pub(super) search_hours: String,
+    /// Whether some networks or zones have search hours, a time zone or a rate of their own.
+    pub(super) has_own_rules: bool,
     /// Whether networks also get probes between the sweeps, at any hour.
     pub(super) between_sweeps: bool,
     /// The period of the search of silent ranges, which runs all day. Only with a network above a /16.
@@ -147,10 +151,12 @@ impl PacketReport {
         let is_alive = |member: &Member| cluster.is_alive(&meta, NodeId(member.id));
 
         Ok(PacketReport {
-            next_sweep: next_sweep(settings, &units, now).map(Millis::rfc3339),
+            next_sweep: next_sweep(&tables, settings, &units, now)?.map(Millis::rfc3339),
             paused: discovery.paused,
             schedule: discovery.schedule.to_string(),
             time_zone: discovery.schedule.time_zone().name().to_owned(),
+            search_hours: discovery.rules.of_zone(ANY_ZONE).search_hours().to_string(),
+            has_own_rules: discovery.rules.has_own_keys(),
             between_sweeps: discovery.between_sweeps,
             silent_every_seconds: discovery
                 .silent_every_ms
@@ -170,10 +176,25 @@ impl PacketReport {
     }
 }
 
-/// The schedule's next time, unless nothing will be swept then.
-pub(super) fn next_sweep(settings: &Settings, units: &[UnitRow], now: Millis) -> Option<Millis> {
+/// When the next scheduled sweep of any network begins, in its time zone and its search hours. `None` if none will.
+pub(super) fn next_sweep(
+    tables: &impl TableRead,
+    settings: &Settings,
+    units: &[UnitRow],
+    now: Millis,
+) -> Result<Option<Millis>, TableError> {
     let discovery = &settings.discovery;
-    (!discovery.paused && !units.is_empty()).then(|| discovery.schedule.next_slot(now))
+    if discovery.paused {
+        return Ok(None);
+    }
+
+    let networks = BTreeMap::from_iter(units.iter().map(|unit| ((&unit.zone, &unit.segment), unit)));
+    let mut starts = Vec::new();
+    for unit in networks.into_values() {
+        let rules = discovery.rules.of_unit(tables, unit)?;
+        starts.push(rules.opens_at(rules.schedule(&discovery.schedule).next_slot(now)));
+    }
+    Ok(starts.into_iter().min())
 }
 
 fn expected_per_week(settings: &Settings, units: &[UnitRow], members: &[Member]) -> u64 {

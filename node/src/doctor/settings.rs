@@ -115,7 +115,12 @@ fn lint_discovery(settings: &Settings, site: &ClusterNames) -> Vec<DoctorFinding
         found.push(DoctorFinding::problem(CHECK, what, fix).about(segment.name()));
     }
 
-    if discovery.rate == 0 {
+    for zone in discovery.rules.zone_names().filter(|zone| !site.zones.contains(*zone)) {
+        let fix = "correct the name in [[zone]], or start a node with --zone";
+        found.push(DoctorFinding::problem(CHECK, message::zone_settings_unused(zone), fix));
+    }
+
+    if discovery.rate == 0 || site.zones.iter().any(|zone| discovery.rate_in(zone) == 0) {
         let fix = "set a limit in [discovery] rate, unless the networks can take the load";
         found.push(DoctorFinding::note(CHECK, message::rate_unlimited(), fix));
     }

@@ -171,6 +171,12 @@ catalogue! {
             "It is not searched.",
             Dealer("Remove the network or the exclusion in the site's settings."),
         );
+    zone_settings_unused(zone): "no node stands in the zone {zone}, so its [[zone]] has no effect"
+        => Finding(
+            "The settings of the zone {zone} have no effect",
+            "No collector is in that zone, so its search hours, time zone and rate apply nowhere.",
+            Dealer("Correct the zone's name in the site's settings."),
+        );
     zone_without_node(zone): "no node stands in its zone {zone}"
         => Finding(
             "The network {about} has no collector",

@@ -16,6 +16,20 @@ const ZONE: FieldSpec = field("zone", "Zone", Text, "Only for the nodes that wer
     .doc("Only for the nodes of this [zone](cluster.md#zones).")
     .advanced();
 
+const OWN_SEARCH_HOURS: FieldSpec = field(
+    "search_hours",
+    "Its search hours",
+    Text,
+    "Such as “Sat 08:00-18:00”. Known printers are read at other times, too.",
+)
+.doc("Replaces `search_hours` [there](discovery.md#hours-time-zones-and-rates).")
+.advanced();
+
+/// A text, because a list of all time zones in each row would make the page large.
+const OWN_TIME_ZONE: FieldSpec = field("time_zone", "Its time zone", Text, "Such as America/Chicago.")
+    .doc("The time zone of `search_hours`, `schedule` and `metering.hours` there.")
+    .advanced();
+
 /// The path of the one list whose rows may be plain texts, which then stand for their first field.
 pub(super) const SEGMENTS: &str = "discovery.segments";
 
@@ -36,6 +50,11 @@ pub(super) const NETWORKS: SectionSpec = SectionSpec {
         ZONE,
         field("confirm_large", "Search it even if it has more than a million addresses", Flag, "")
             .doc("Required above the size of a /12. All networks together may have four times a /8.")
+            .advanced(),
+        OWN_SEARCH_HOURS,
+        OWN_TIME_ZONE,
+        field("rate", "Its packets a second", Number, "A further limit, for all nodes together.")
+            .doc("A [further limit](discovery.md#hours-time-zones-and-rates) of packets a second, for all nodes together.")
             .advanced(),
     ],
 };
@@ -75,6 +94,9 @@ const SEARCH: SectionSpec = SectionSpec {
         field("schedule", "Schedule", Text, "Such as “daily 02:00”, “Mon,Thu 02:00” or “every 6h”.").doc("When sweeps begin; also `\"daily 02:00\"`, or `\"every 6h\"` (1 minute to 28 days).")
             .or("Mon,Thu 02:00")
             .suggest(SCHEDULES),
+        field("search_hours", "Search hours", Text, "Such as “20:00-06:00”. At other times, only known printers are read.")
+            .doc("When [probes may be sent](discovery.md#hours-time-zones-and-rates), written like [working hours](#working-hours).")
+            .or("always"),
         field(
             "between_sweeps",
             "Also probe between searches",
@@ -424,6 +446,30 @@ const PLACEMENT: SectionSpec = SectionSpec {
     ],
 };
 
+const ZONES: SectionSpec = SectionSpec {
+    id: "zones",
+    group: CardGroup::Nodes,
+    title: "Zones",
+    intro: "Search hours, time zone and packet rate of a zone. A network's own values go first.",
+    path: "zone",
+    rows: Some(RowsSpec {
+        noun: "Zone",
+        add: "Add a zone",
+        empty: "None, so all zones are searched alike.",
+        presets: &[],
+    }),
+    fields: &[
+        field("name", "Zone name", Text, "As its nodes and networks have it.")
+            .doc("Required: a [zone](cluster.md#zones)."),
+        field("search_hours", "The zone's search hours", Text, "Such as “20:00-06:00”.")
+            .doc("Replaces that of `[discovery]`."),
+        field("time_zone", "The zone's time zone", Text, "Such as Europe/Paris.")
+            .doc("Replaces that of `[discovery]`."),
+        field("rate", "The zone's packets a second", Number, "0 means no limit.")
+            .doc("Replaces that of `[discovery]` for the zone's nodes."),
+    ],
+};
+
 const MODES: Options = &[("service", "Stay connected"), ("normal", "Connect only to check in")];
 
 const UPSTREAM: SectionSpec = SectionSpec {
@@ -548,7 +594,7 @@ const CLUSTER: SectionSpec = SectionSpec {
 };
 
 /// The cards. Each group shows its own in this order.
-pub(super) const SECTIONS: [&SectionSpec; 18] = [
+pub(super) const SECTIONS: [&SectionSpec; 19] = [
     &NETWORKS,
     &EXCLUSIONS,
     &SNMP,
@@ -560,6 +606,7 @@ pub(super) const SECTIONS: [&SectionSpec; 18] = [
     &MAIL,
     &WEB_PAGES,
     &WEB_LOGINS,
+    &ZONES,
     &PLACEMENT,
     &UPSTREAM,
     &REMOTE,

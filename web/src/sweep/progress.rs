@@ -25,6 +25,8 @@ pub enum SearchPhase {
     NoQuorum,
     /// The settings pause the search.
     Paused,
+    /// All sweeps that are due wait for their search hours.
+    OutsideHours,
 }
 
 impl SearchPhase {
@@ -89,6 +91,7 @@ pub fn describe_search(live_networks: u64, printers: u64, phase: SearchPhase) ->
         SearchPhase::Live { networks } => format!("Searching {}.", counted(&networks, "more live network")),
         SearchPhase::Background => "The rest continues in the background.".to_owned(),
         SearchPhase::Paused => "The search is paused.".to_owned(),
+        SearchPhase::OutsideHours => "The rest waits for its search hours.".to_owned(),
         SearchPhase::NoQuorum => "The search is paused: the cluster has no quorum.".to_owned(),
     };
 

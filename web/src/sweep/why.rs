@@ -95,6 +95,17 @@ impl AddressAnswer {
         self
     }
 
+    /// Adjusts the answer if its network is outside its search hours. `window` names the next ones.
+    #[must_use]
+    pub fn outside_hours(mut self, window: &str) -> AddressAnswer {
+        self.sweeping = false;
+        if self.searched && !self.is_listed() {
+            self.remedy
+                .insert_str(0, &format!("Nothing is found there before its next search hours: {window}. "));
+        }
+        self
+    }
+
     /// The answer with an outcome's wording.
     pub fn new(address: IpAddr, outcome: WhyOutcome) -> AddressAnswer {
         AddressAnswer {

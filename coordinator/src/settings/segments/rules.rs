@@ -203,6 +203,18 @@ impl NetworkRules {
         }
     }
 
+    /// Whether any place has search hours or a rate of its own.
+    pub fn has_limits(&self) -> bool {
+        let table = &*self.0;
+        let mut levels = table.networks.iter().map(|network| &network.own).chain(table.zones.values());
+        !table.search_hours.is_always() || levels.any(|own| own.search_hours.is_some() || own.rate.is_some())
+    }
+
+    /// Whether any network or zone has a key of its own.
+    pub fn has_own_keys(&self) -> bool {
+        !self.0.networks.is_empty() || !self.0.zones.is_empty()
+    }
+
     /// The names of `[[zone]]`.
     pub fn zone_names(&self) -> impl Iterator<Item = &str> {
         self.0.zones.keys().map(String::as_str)

@@ -216,6 +216,12 @@ pub(crate) struct ExplainedUnit {
     /// The node that reads the printer at the address, if one is known there.
     pub(crate) reader: Option<String>,
     pub(crate) reader_reason: Option<String>,
+    /// The current or next search hours of its network, if that has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) search_window: Option<crate::console::objects::SearchWindowObject>,
+    /// The packets a second of its network, if that has its own limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rate: Option<u32>,
     pub(crate) candidates: Vec<ExplainedNode>,
     /// The units of other zones that hold the address.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -17,6 +17,8 @@ use quire_web::api::ApiTime;
 
 use crate::console::control::messages::ExplainedSearch;
 
+const SWEEPS_NOW: &str = "sweeps it now";
+
 fn explained(work: &str, reason: SearchReason, not_before: Option<Millis>) -> ExplainedSearch {
     ExplainedSearch {
         work: work.to_owned(),
@@ -30,7 +32,7 @@ fn explained(work: &str, reason: SearchReason, not_before: Option<Millis>) -> Ex
 /// is finished there has the node of the latest one.
 fn sweep_of(turns: UnitTurns<'_>, id: &UnitId) -> (SweepTurn, &'static str) {
     let row = turns.unit.row;
-    let work = if search_log::open_sweep(row).is_some() { "sweeps it now" } else { "makes its next sweep" };
+    let work = if search_log::open_sweep(row).is_some() { SWEEPS_NOW } else { "makes its next sweep" };
     let Some(block) = Block::of(row) else { return (turns.sweep_turn(), work) };
 
     let octet = id.prefix().and_then(block::as_range).map(block::octet_of);
@@ -66,11 +68,17 @@ pub(super) fn of_range(
     let evidence = ReachEvidence::of_rows(&units, cluster_version).around(unit);
     let turns = UnitTurns { unit, nodes: &nodes, evidence: &evidence };
 
+    let rules = settings.discovery.rules.of_unit(tables, row)?;
     let (sweep, work) = sweep_of(turns, id);
+    let work = if work == SWEEPS_NOW && !rules.is_open(clock::now()) {
+        "sweeps it in its search hours"
+    } else {
+        work
+    };
     let mut searches = BTreeMap::from([(sweep.node, vec![explained(work, sweep.reason, None)])]);
 
     let surveys = SurveySettings::of(&settings.discovery, cluster_version);
-    let slot = settings.discovery.schedule.last_slot(clock::now()).unwrap_or_default();
+    let slot = rules.schedule(&settings.discovery.schedule).last_slot(clock::now()).unwrap_or_default();
     for node in &nodes {
         let due = match row.block {
             Some(_) => turns.block_survey(node.id, slot, surveys),
@@ -84,7 +92,8 @@ pub(super) fn of_range(
             SurveyDepth::Search if row.block.is_some() => "searches it if it looks live",
             SurveyDepth::Search => "searches its silent addresses",
         };
-        searches.entry(node.id).or_default().push(explained(work, due.reason, due.not_before));
+        let start = rules.opens_at(due.not_before.unwrap_or_default().max(clock::now()));
+        searches.entry(node.id).or_default().push(explained(work, due.reason, Some(start)));
     }
     Ok(searches)
 }

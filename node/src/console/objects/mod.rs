@@ -26,7 +26,7 @@ pub(super) use devices::{
     DecisionObject, DeviceObject, EventObject, ReadingObject, ReviewCaseObject, apply_overrides, events_of,
 };
 pub(super) use networks::{ReachabilityObject, UnitObject, lost_percent, rtt_ms};
-pub(crate) use searched::NetworkObject;
+pub(crate) use searched::{NetworkObject, SearchWindowObject};
 pub(super) use status::{MemberObject, why_not_ready};
 pub(crate) use status::{StatusObject, SweepsObject, UpstreamObject};
 

@@ -1,15 +1,16 @@
 //! The searched networks, with what their last sweeps found.
 
-use quire_cluster::Cluster;
+use quire_cluster::{Cluster, clock};
 use quire_coordinator::discovery::networks::{self, AddressScope, SearchedNetwork};
 use quire_coordinator::doubts::{Doubt, SiteCoverage};
 use quire_coordinator::schedule::progress;
-use quire_coordinator::settings::{DiscoverySettings, NetworkLabel};
+use quire_coordinator::schedule::search_window::SearchWindow;
+use quire_coordinator::settings::{AppliedRules, DiscoverySettings, NetworkLabel};
 use quire_coordinator::store::rows;
-use quire_coordinator::store::tables::TableError;
+use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::upstream::{ReportedDoubt, ReportedOutcome};
 use quire_web::api::{ApiTime, non_empty};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
@@ -37,6 +38,33 @@ pub(crate) struct NetworkObject {
     pub(crate) last_sweep: Vec<ReportedOutcome>,
     /// The gravest of its doubts. `/api/v1/coverage` has all.
     pub(crate) doubt: Option<ReportedDoubt>,
+    /// Absent if it may always be searched.
+    pub(crate) search_window: Option<SearchWindowObject>,
+    /// Its own limit of packets a second, or that of a network around it.
+    pub(crate) rate: Option<u32>,
+}
+
+/// A network's current or next search hours.
+#[derive(Deserialize, Serialize, ToSchema)]
+#[schema(as = SearchWindow)]
+pub(crate) struct SearchWindowObject {
+    /// They have begun.
+    pub(crate) open: bool,
+    pub(crate) start: ApiTime,
+    pub(crate) end: ApiTime,
+    /// Both times in the network's time zone, such as `Sat 9 Jan, 08:00 to 18:00 (Pacific/Tarawa)`.
+    pub(crate) local: String,
+}
+
+impl SearchWindowObject {
+    pub(crate) fn of(rules: AppliedRules<'_>) -> Option<SearchWindowObject> {
+        let SearchWindow { is_open, start, end, text } = SearchWindow::of(rules, clock::now())?;
+        Some(SearchWindowObject { open: is_open, start: ApiTime(start.0), end: ApiTime(end.0), local: text })
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        format!("{}: {}", if self.open { "Search hours now" } else { "Next search hours" }, self.local)
+    }
 }
 
 impl NetworkObject {
@@ -56,18 +84,20 @@ impl NetworkObject {
 
         let object = |network: &SearchedNetwork<'_>| {
             let label = labels.get(&(network.name.as_str(), network.zone)).copied();
-            NetworkObject::new(network, label, doubt_of(network), &settings.discovery)
+            NetworkObject::new(&tables, network, label, doubt_of(network), &settings.discovery)
         };
-        Ok((searched.iter().take(limit).map(object).collect(), searched.len()))
+        Ok((searched.iter().take(limit).map(object).collect::<Result<_, _>>()?, searched.len()))
     }
 
     /// One network, with its label if the settings name it.
     pub(crate) fn new(
+        tables: &impl TableRead,
         network: &SearchedNetwork<'_>,
         label: Option<&NetworkLabel>,
         doubt: Option<&Doubt>,
         discovery: &DiscoverySettings,
-    ) -> Self {
+    ) -> Result<Self, TableError> {
+        let rules = network.units.first().map(|unit| discovery.rules.of_unit(tables, unit)).transpose()?;
         let last_sweep = network.outcomes(&discovery.exclude, AddressScope::All);
         let devices: u64 = network.units.iter().map(|unit| u64::from(rows::active_devices_in(unit))).sum();
         let state = if network.units.iter().any(|unit| unit.node == 0) {
@@ -78,7 +108,7 @@ impl NetworkObject {
             "sweeping"
         };
 
-        NetworkObject {
+        Ok(NetworkObject {
             network: network.name.clone(),
             zone: network.zone.to_owned(),
             name: label.and_then(|label| non_empty(&label.name)),
@@ -89,7 +119,14 @@ impl NetworkObject {
             summary: quire_web::sweep::summary(&last_sweep, &devices),
             last_sweep,
             doubt: doubt.map(|doubt| doubt.reported(discovery)),
-        }
+            search_window: rules.and_then(SearchWindowObject::of),
+            rate: rules.and_then(|rules| rules.rate).map(|rate| rate.packets_per_second),
+        })
+    }
+
+    /// Whether it is outside its search hours.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.search_window.as_ref().is_some_and(|window| !window.open)
     }
 
     /// The sort key that puts problems first, and then other doubts.

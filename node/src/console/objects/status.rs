@@ -147,6 +147,8 @@ pub(crate) struct SweepsObject {
     pub(crate) seconds_left: Option<u64>,
     /// Absent unless the search is paused.
     pub(crate) paused: Option<PauseObject>,
+    /// Set if all these sweeps wait for their search hours: when the first of them begin.
+    pub(crate) waits_until: Option<ApiTime>,
     /// The address ranges with a sign of life in which every address has had a probe. Only while more than a /16 is due.
     pub(crate) live_networks: Option<u64>,
     /// The progress in words. Only while more than a /16 is due.
@@ -241,7 +243,10 @@ impl StatusObject {
         let devices = rows::active_device_count(&meta);
         let searched_devices = members.iter().map(|member| member.devices).sum::<u64>()
             + totals.of_node(NodeId::UNASSIGNED).devices;
-        let sweeps = SweepsObject::of(totals.progress(clock::now()), &settings, raft.quorum);
+        let sweeps = SweepsObject {
+            waits_until: totals.waits_until(clock::now()).map(|at| ApiTime(at.0)),
+            ..SweepsObject::of(totals.progress(clock::now()), &settings, raft.quorum)
+        };
         let stale_reason = stale_link_reason(raft.quorum, cluster.health().is_claim_stale());
 
         Ok(StatusObject {
@@ -338,6 +343,7 @@ impl SweepsObject {
         let phase = match self.paused {
             Some(_) => SearchPhase::Paused,
             None if !quorum => SearchPhase::NoQuorum,
+            None if self.waits_until.is_some() => SearchPhase::OutsideHours,
             None => SearchPhase::of(totals),
         };
         let summary = describe_totals(totals, phase);

@@ -114,7 +114,7 @@ async fn list(
     let CoverageView { coverage, settings, .. } = &CoverageView::load(&state).await?;
     let tables = state.cluster.view();
     let units = rows::units(&tables)?;
-    let searched = SearchedList::new(&units, coverage, &settings.discovery, address);
+    let searched = SearchedList::new(&tables, &units, coverage, &settings.discovery, address)?;
     if searched.table.address.is_csv() {
         return Ok(searched.download());
     }
@@ -125,7 +125,7 @@ async fn list(
     let show_zones = shows_zones(&rows::members(&tables)?, &units);
 
     let time_zone = &settings.discovery.schedule.time_zone().0;
-    let next_sweep = next_sweep(settings, &units, clock::now());
+    let next_sweep = next_sweep(&tables, settings, &units, clock::now())?;
     let next_sweep = next_sweep.map(|at| quire_web::date::time_and_zone(&at.rfc3339(), time_zone));
 
     Ok(render_page(&NetworksPage {
@@ -179,7 +179,11 @@ async fn sweep(
 ) -> Response {
     let asked = control::request_sweep(&state, &segment, &caller.by).await;
     let what = if segment.is_empty() { "all networks" } else { &segment };
-    show_result("/segments", asked.map(|_| format!("The sweep of {what} has started.")))
+    let started = |_| match control::closed_networks(&state, &segment)? {
+        Some(note) => Ok(format!("The sweep of {what} is requested. {}", sentence(&note))),
+        None => Ok(format!("The sweep of {what} has started.")),
+    };
+    show_result("/segments", asked.and_then(started))
 }
 
 #[derive(Deserialize)]

@@ -8,6 +8,7 @@ use quire_coordinator::discovery::networks::{self, SearchedNetwork};
 use quire_coordinator::doubts::{Doubt, SiteCoverage};
 use quire_coordinator::settings::{DiscoverySettings, NetworkLabel};
 use quire_coordinator::store::rows;
+use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_proto::store::UnitRow;
 use quire_web::columns::Column;
 use quire_web::list::{ListAddress, ListTable, SortKey, TableColumn, csv_response, filter_options};
@@ -23,7 +24,7 @@ const COLUMNS: &[TableColumn] = &[
     ("swept", "State", ""),
 ];
 
-const CSV_COLUMNS: [Column; 8] = [
+const CSV_COLUMNS: [Column; 10] = [
     ("NETWORK", "network"),
     ("NAME", "name"),
     ("LOCATION", "location"),
@@ -32,6 +33,8 @@ const CSV_COLUMNS: [Column; 8] = [
     ("DEVICES", "devices"),
     ("SWEPT", "swept_at"),
     ("FOUND", "summary"),
+    ("SEARCH WINDOW", "search_window.local"),
+    ("RATE", "rate"),
 ];
 
 /// A network with its label, if the settings name it.
@@ -81,11 +84,12 @@ pub(super) struct SearchedList<'u> {
 
 impl<'u> SearchedList<'u> {
     pub(super) fn new(
+        tables: &impl TableRead,
         units: &'u [UnitRow],
         coverage: &'u SiteCoverage,
         discovery: &'u DiscoverySettings,
         address: ListAddress,
-    ) -> Self {
+    ) -> Result<Self, TableError> {
         let verdicts = coverage.verdicts();
         let labels = discovery.labels.by_network();
         let labelled = |network: SearchedNetwork<'u>| {
@@ -111,9 +115,9 @@ impl<'u> SearchedList<'u> {
         let rows = if table.address.is_csv() { table.all_rows() } else { table.rows() };
         let shown = rows
             .iter()
-            .map(|row| NetworkObject::new(&row.network, row.label, row.doubt, discovery))
-            .collect();
-        SearchedList { table, shown, locations, has_any: !units.is_empty() }
+            .map(|row| NetworkObject::new(tables, &row.network, row.label, row.doubt, discovery))
+            .collect::<Result<_, _>>()?;
+        Ok(SearchedList { table, shown, locations, has_any: !units.is_empty() })
     }
 
     pub(super) fn download(self) -> Response {

@@ -101,7 +101,10 @@ fn plan(cluster: &Cluster, addresses: &[IpAddr]) -> Result<AskPlan, TableError> 
 
             let rules = settings.discovery.rules.of_unit(&tables, &unit)?;
             if let Some(window) = SearchWindow::of(rules, clock::now()).filter(|window| !window.is_open) {
-                closed = Some(format!("{ip} is outside its search hours: ask again {}", window.text));
+                closed = Some(format!(
+                    "{ip} gets no probe outside its search hours. The next are {}",
+                    window.text
+                ));
                 continue;
             }
 

@@ -63,7 +63,7 @@ async fn explain_address(
 #[utoipa::path(post, path = "/api/v1/why/{address}/ask", tag = "devices",
     params(("address" = String, Path, description = "An IP address")),
     responses((status = 202, description = "The nodes are asking it", body = AddressAnswer),
-              (status = 400, description = "No node searches this address, or the search is paused", body = ApiErrorBody)))]
+              (status = 400, description = "No node searches this address, the search is paused, or its network is outside its search hours", body = ApiErrorBody)))]
 async fn ask_address(
     State(state): State<Arc<ConsoleState>>,
     caller: Option<Extension<Caller>>,
@@ -181,7 +181,12 @@ impl<'a, T: TableRead> AddressExplainer<'a, T> {
 
         let mut answers = Vec::new();
         for (row, unit) in self.units_at(ip) {
-            let answer = self.answer_in(row, &unit, ip)?;
+            let mut answer = self.answer_in(row, &unit, ip)?;
+            let rules = self.settings.discovery.rules.of_unit(self.tables, &unit)?;
+            if let Some(window) = super::objects::SearchWindowObject::of(rules).filter(|window| !window.open)
+            {
+                answer = answer.outside_hours(&window.local);
+            }
             answers.push(with_network(answer, self.settings, &unit.zone, ip));
         }
         if answers.is_empty() {

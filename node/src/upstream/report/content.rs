@@ -65,8 +65,12 @@ pub(super) fn build(
 
     let now = clock::now();
     let is_due = |unit: &UnitRow| {
+        // The members were just read from the same view, so the lookup does not fail.
+        let rules = discovery.rules.of_unit(&tables, unit);
         unit.node > 0
-            && progress::is_due(unit, &discovery.schedule, now)
+            && rules.is_ok_and(|rules| {
+                rules.is_open(now) && progress::is_due(unit, &rules.schedule(&discovery.schedule), now)
+            })
             && !hidden.covers_network(&unit.prefix)
     };
 
@@ -102,7 +106,7 @@ pub(super) fn build(
         _ => None,
     };
 
-    let visible = UnitTotals::new(discovery, hidden.prefixes()).with_units(&units);
+    let visible = UnitTotals::new(discovery, hidden.prefixes()).with_members(&members).with_units(&units);
     let sweep = visible.progress(now);
     let activity = cluster.activity(&meta, &members, &visible);
     let mut takeovers = timeline::takeovers(&tables, hidden.prefixes())?;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::schedule::search_window::SearchWindow;
-use crate::settings::{Settings, merge};
+use crate::settings::{NetworkImport, Settings, merge, segments_key};
 
 const TEXT: &str = r#"
 [discovery]
@@ -129,4 +129,15 @@ fn partial_file_changes_only_the_keys_that_it_has() {
             format!("zone lyon: {zone}, rate 100 -> {zone}, rate 70")
         ]
     );
+}
+
+#[test]
+fn import_of_a_network_list_keeps_the_keys_of_its_networks() {
+    let table = "network,name\n10.8.4.0/23,Plant\n10.8.9.0/24,Atoll\n10.30.0.0/24,New\n";
+    let import = NetworkImport::of_text(table, TEXT, VERSION_18).unwrap();
+    let addition = format!("[discovery]\n{}", segments_key(&import.segment_items()));
+
+    let merged = Settings::parse_new(&merge(TEXT, &addition).unwrap()).unwrap().discovery;
+    assert_eq!(merged.labels.at("hq", "10.8.4.1".parse().unwrap()).unwrap().name, "Plant");
+    assert_eq!(merged.rules, Settings::parse(TEXT).unwrap().discovery.rules);
 }
