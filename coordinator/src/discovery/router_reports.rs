@@ -78,6 +78,12 @@ pub fn unconfirmed_changes(row: &UnitRow, searched: &BTreeMap<IpNet, bool>) -> O
     })
 }
 
+/// The request to sweep a range again after an outage. The range is unconfirmed until then.
+pub fn sweep_request(range: IpNet) -> RouterReports {
+    let unconfirmed = OctetSet::from_iter([octet_of(range.addr())]).encode();
+    RouterReports { unconfirmed, needs_sweep: true, ..RouterReports::default() }
+}
+
 /// Gives a block what the row of one of its ranges says, before that row is dropped.
 pub(crate) fn copy_range(row: &UnitRow, block: &mut UnitRow, range: IpNet) {
     let reported = changes(block, &[(range, report_at(row, range.addr()))].into());

@@ -28,6 +28,9 @@ const MAX_SEPARATE_PREFIXES: usize = 32;
 /// A node that has lost a range for this long has probably been moved for good.
 const CUT_OFF_SHOWN_MS: u64 = 7 * DAY_MS;
 
+/// A failed path check concerns this many address bits around its hosts.
+const NEARBY_HOST_BITS: u8 = 12;
+
 /// What the doubts depend on, besides the rows.
 pub(super) struct DoubtInputs<'a> {
     pub(super) members: &'a [Member],
@@ -56,6 +59,16 @@ fn add_about_devices(doubts: &mut Vec<Doubt>, doubt: Doubt, network: &SearchedNe
         }
         None => doubts.push(Doubt { network: network.name.clone(), ..doubt }),
     }
+}
+
+/// Whether a doubt about silent printers nearby explains why a range's path check has failed. It then stands for both, because
+/// they have one remedy.
+fn is_explained(range: IpNet, doubts: &[Doubt]) -> bool {
+    let nearby = IpNet::new_assert(range.addr(), range.max_prefix_len() - NEARBY_HOST_BITS).trunc();
+    doubts.iter().any(|doubt| {
+        matches!(doubt.cause, DoubtCause::Lost(_) | DoubtCause::CutOff(_))
+            && doubt.prefixes.iter().any(|prefix| nearby.contains(prefix))
+    })
 }
 
 impl DoubtInputs<'_> {
@@ -105,7 +118,8 @@ impl DoubtInputs<'_> {
             doubts.extend(self.about_silence(network));
         }
         let live = IpSet::of(&live);
-        for ((cause, sources), ranges) in lifeless {
+        for ((cause, sources), mut ranges) in lifeless {
+            ranges.retain(|range| cause != DoubtCause::FailedPathCheck || !is_explained(*range, &doubts));
             let prefixes = IpNet::aggregate(&ranges);
             let is_scattered = prefixes.len() > MAX_SEPARATE_PREFIXES;
             let prefixes = if is_scattered { self.joined(prefixes, &live) } else { prefixes };

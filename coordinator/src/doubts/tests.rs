@@ -152,6 +152,29 @@ fn probes_that_find_the_printers_switched_off_outweigh_a_sweep_that_found_no_rou
 }
 
 #[test]
+fn doubt_about_silent_printers_stands_for_the_unconfirmed_ranges_beside_them() {
+    let answering = UnitRow { devices: 4, last_sweep: None, ..swept("10.0.2.0/24") };
+    let silent = UnitRow {
+        silent: Some(SilentCounts { missed: 4, offline: 4, ..SilentCounts::default() }),
+        diagnosis: Some(RangeDiagnosis {
+            cause: Cause::Unexplained.into(),
+            missed: 4,
+            ..RangeDiagnosis::default()
+        }),
+        ..answering.clone()
+    };
+    let lines_with = |printers: UnitRow| {
+        let [near, far] = ["10.0.3.0/24", "10.0.16.0/24"].map(|range| unconfirmed(swept(range), range));
+        BTreeSet::from_iter(lines_of(&[printers, near, far]))
+    };
+    let expected =
+        |first: &str| BTreeSet::from([first, "10.0.16.0/24"].map(|range| format!("{range} unconfirmed")));
+
+    assert_eq!(lines_with(silent), expected("10.0.2.0/24"));
+    assert_eq!(lines_with(answering), expected("10.0.3.0/24"));
+}
+
+#[test]
 fn small_range_is_not_live_because_it_gets_all_retries() {
     let populated = |prefix, total| {
         let passes = Some(PassMark { populated: true, ..PassMark::default() });

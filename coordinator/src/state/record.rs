@@ -46,14 +46,14 @@ use crate::raft::clock_skew::correct_clock_skew;
 use crate::silence;
 use crate::state::record_dedup::RecordedNumbers;
 use crate::state::searches::{self, MarkOrigin};
-use crate::state::{blocks, prefetch, twins};
+use crate::state::{blocks, prefetch, sweep_requests, twins};
 use crate::store::events::{self, IdAllocator};
 use crate::store::projection::{ReadingView, UnitGrantView};
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS, is_hidden_address};
 use crate::store::sent_packets;
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt};
 use crate::upstream::{device_updates, outbox};
-use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_16, VERSION_17};
+use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_12, VERSION_16, VERSION_17, VERSION_18};
 
 /// An observation that holds a reading, with what is known of it before its device is looked up.
 struct IncomingReading<'a> {
@@ -204,7 +204,11 @@ fn apply_observation(
             None => Ok(()),
         },
         Some(What::Routers(reports)) => {
-            unit_id.map_or(Ok(()), |id| router_reports::apply(tables, id, reports))
+            let Some(id) = unit_id else { return Ok(()) };
+            if reports.needs_sweep && meta.cluster_version >= VERSION_18 {
+                sweep_requests::request_range(tables, meta, ids.at_ms, id)?;
+            }
+            router_reports::apply(tables, id, reports)
         }
         Some(What::Refusal(refusal)) => {
             credentials::clear_refused(tables, ids.at_ms, parsed)?;

@@ -1,12 +1,13 @@
-//! Application of requests for sweeps: by a person, or by settings that add addresses.
+//! Application of requests for sweeps: by a person, by settings that add addresses, or by a node after an outage.
 //!
 //! Invariant: from cluster version 15 on, a person's request discards nothing but the samples of a block's open sweep.
 
 use ipnet::IpNet;
 use quire_proto::id::UnitId;
-use quire_proto::store::UnitRow;
 use quire_proto::store::search_log::Request;
+use quire_proto::store::{Meta, UnitRow};
 
+use super::blocks;
 use super::plan::ensure_row;
 use crate::identity::lookup;
 use crate::network::block::{self, Block, MIN_BLOCK_PREFIX_LEN};
@@ -83,6 +84,25 @@ pub(super) fn request_addresses(
             rows::request_sweep(&mut unit, at_ms);
             tables.put(Table::Units, unit.unit.as_bytes(), &unit);
         }
+    }
+    Ok(())
+}
+
+/// Requests a sweep of one range. If a block stands for it, it gets a row, so that the block keeps its progress.
+pub(super) fn request_range(
+    tables: &mut Overlay<'_>,
+    meta: &mut Meta,
+    at_ms: u64,
+    id: &UnitId,
+) -> Result<(), TableError> {
+    let row = match rows::unit(tables, id)? {
+        Some(row) => Some(row),
+        None => blocks::create_row(tables, meta, id, at_ms)?,
+    };
+
+    if let Some(mut row) = row {
+        rows::request_sweep(&mut row, at_ms);
+        tables.put(Table::Units, id.as_str().as_bytes(), &row);
     }
     Ok(())
 }

@@ -11,6 +11,7 @@
 mod check_sockets;
 pub mod simulated;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -91,6 +92,7 @@ enum Command {
     NetworkLimits(Arc<LimitTable>),
     KnownAgents(Vec<KnownAgent>),
     Limit(Box<LearnedLimit>),
+    CheckLost(BTreeSet<IpNet>),
 }
 
 /// A sweep to start, and the channel for its events.
@@ -288,6 +290,16 @@ impl Snmp {
         self.inner.counters.slowdown()
     }
 
+    /// The /24s whose hosts have stopped answering, and for which the search no longer waits.
+    pub fn lost_ranges(&self) -> BTreeSet<IpNet> {
+        self.inner.counters.lost_ranges.lock().clone()
+    }
+
+    /// Sends a path check to each of these lost ranges, unless it has had one lately. The pause grows with the time of the loss.
+    pub fn check_lost_ranges(&self, ranges: BTreeSet<IpNet>) {
+        self.command(Command::CheckLost(ranges));
+    }
+
     /// Changes the rate limit, given as the time between two packets. Zero means no limit.
     pub fn set_interval(&self, interval: Duration) {
         let nanos = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX);
@@ -418,6 +430,7 @@ impl Callers {
             Command::Sharing(sharing) => core.set_link_sharing(*sharing),
             Command::NetworkLimits(table) => core.set_network_limits(table),
             Command::KnownAgents(agents) => core.add_known_agents(agents, now),
+            Command::CheckLost(ranges) => core.check_lost_ranges(&ranges, now),
             Command::Limit(limit) => core.restore_limit(*limit, now),
             Command::Interval(interval) => core.set_interval(interval, now),
             Command::ExternalPacket => core.count_external_packets(1, now),

@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 pub(crate) use quire_platform::IcmpError;
 
+pub(crate) use self::icmp::MIN_ARP_TIME;
 use crate::codec::message::{self, ParsedMessage, ResponsePdu};
 use crate::exchange::Exchange;
 use crate::exchange::contexts::ContextCache;

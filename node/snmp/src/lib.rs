@@ -318,6 +318,8 @@ pub enum SweepEvent {
         steps: Vec<StepAnswers>,
         /// The /24s in which addresses were given up since the last such event, because the path did not work.
         unconfirmed: BTreeSet<IpNet>,
+        /// The /24s that were silent beside a lost range since the last such event, each with its [`SweepCounts::lost_range`].
+        lost_ranges: BTreeMap<IpNet, IpNet>,
         /// In the last such event: the /24s for which a router has refused probes.
         reports: BTreeMap<IpNet, RouterReport>,
     },
@@ -345,6 +347,9 @@ pub struct SweepCounts {
     pub unreachable: u64,
     /// Addresses whose silence does not count, because the path did not work. They are neither finished nor open.
     pub unconfirmed: u64,
+    /// For a caller that sweeps a single range: a *lost* range nearby, whose hosts had stopped answering. The sweep has not waited for
+    /// them, so it should be repeated once [`Snmp::lost_ranges`] no longer has that range.
+    pub lost_range: Option<IpNet>,
     /// One of the routers' reports, for a caller that sweeps a single range.
     pub router_report: Option<RouterReport>,
     /// After [`SweepPass::First`]: the addresses that are left for a second pass.

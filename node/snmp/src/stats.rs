@@ -22,6 +22,7 @@ macro_rules! counters {
             pub(crate) by_kind: KindCounters,
             slowdown: Mutex<Option<Slowdown>>,
             learned_limit: Mutex<Option<LearnedLimit>>,
+            pub(crate) lost_ranges: Mutex<std::collections::BTreeSet<ipnet::IpNet>>,
             pub(crate) icmp_history: parking_lot::Mutex<crate::icmp_history::IcmpHistory>,
         }
 

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use quire_proto::router_report::RouterReport;
+use quire_proto::router_report::{RouterReason, RouterReport};
 
 use crate::credential::Credential;
 use crate::guard::{StartQueue, range_of};
@@ -127,6 +127,8 @@ pub(crate) struct ActiveSweep {
     first_rejected: BTreeMap<IpNet, IpAddr>,
     /// The networks with addresses that were given up as unconfirmed since the last progress event.
     unconfirmed: BTreeSet<IpNet>,
+    /// The networks that were silent beside a lost range since the last progress event, each with that range.
+    lost_ranges: BTreeMap<IpNet, IpNet>,
     /// The round trips of all responders.
     rtt: RttEstimator,
     rtt_samples: u32,
@@ -200,6 +202,7 @@ impl ActiveSweep {
             reports: BTreeMap::new(),
             first_rejected: BTreeMap::new(),
             unconfirmed: BTreeSet::new(),
+            lost_ranges: BTreeMap::new(),
             rtt: RttEstimator::default(),
             rtt_samples: 0,
             answered_retries: 0,
@@ -498,6 +501,27 @@ impl ActiveSweep {
         }
     }
 
+    /// Withdraws the reports of a missing route to an address's network, which came during an outage.
+    pub(crate) fn on_route_restored(&mut self, peer: SocketAddr) {
+        if let Some(network) = self.networks.containing(peer) {
+            network.unrouted = 0;
+        }
+        if let Some(steps) = &mut self.steps {
+            steps.set_unrouted(peer, false);
+        }
+
+        let range = range_of(peer.ip());
+        if self.reports.get(&range).is_some_and(|report| report.reason != RouterReason::Prohibited) {
+            self.reports.remove(&range);
+        }
+    }
+
+    /// Records that an address was silent while the hosts of `lost` were too.
+    pub(crate) fn on_lost_range(&mut self, peer: SocketAddr, lost: IpNet) {
+        self.counts.lost_range = Some(lost);
+        self.lost_ranges.insert(range_of(peer.ip()), lost);
+    }
+
     pub(crate) fn on_prohibited(&mut self, peer: SocketAddr) {
         if let Some(network) = self.networks.containing(peer) {
             network.prohibited = network.prohibited.saturating_add(1);
@@ -651,6 +675,7 @@ impl ActiveSweep {
         let finished = std::mem::take(&mut self.finished);
         let steps = self.steps.as_mut().map(|steps| std::mem::take(&mut steps.ended)).unwrap_or_default();
         let unconfirmed = std::mem::take(&mut self.unconfirmed);
+        let lost_ranges = std::mem::take(&mut self.lost_ranges);
         let reports = if self.over { std::mem::take(&mut self.reports) } else { BTreeMap::new() };
 
         let work = SweepWork {
@@ -664,6 +689,7 @@ impl ActiveSweep {
             work,
             steps,
             unconfirmed,
+            lost_ranges,
             reports,
         });
     }

@@ -59,6 +59,7 @@ mod recut;
 mod releases;
 mod resume;
 mod rotation;
+mod router;
 mod scripts;
 mod self_update;
 mod settings;

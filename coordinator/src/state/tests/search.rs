@@ -4,6 +4,7 @@ mod by_day;
 mod differences;
 mod first_answer;
 mod marks;
+mod outage;
 mod shares;
 mod site;
 mod slash_8;

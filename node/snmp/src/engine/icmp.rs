@@ -15,7 +15,7 @@ use crate::sweep::StageRole;
 use crate::{RetryPolicy, SnmpError};
 
 /// A host unreachable that takes this many microseconds follows a failed ARP. A prompt one comes from a route.
-const MIN_ARP_TIME: u64 = 900_000;
+pub(crate) const MIN_ARP_TIME: u64 = 900_000;
 
 impl EngineCore {
     /// Handles an ICMP error about a peer. An unreachable host or network is retried; a closed port or a

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use ipnet::IpNet;
 
+use super::lost_groups::LostGroups;
 use super::{HOUR, MINUTE, bits, range_of};
 use crate::Credential;
 
@@ -17,6 +19,9 @@ const MAX_OF_A_KIND: usize = 3;
 const MAX_SKIPPED_GROUPS: usize = 64;
 /// How long a host stays after its last answer. It spans the time between two sweeps.
 const MAX_AGE: u64 = 5 * 24 * HOUR;
+
+/// A local failure concerns the /20 around its group.
+pub(super) const LOCAL_DISTANCE: u128 = 16;
 
 /// How a canary is asked. No SNMPv3 user is ever sent, so a check is never a login.
 #[derive(Clone)]
@@ -42,6 +47,7 @@ impl CanaryKind {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct Canary {
     pub(super) peer: SocketAddr,
     pub(super) kind: CanaryKind,
@@ -82,6 +88,12 @@ impl RangeKey {
         self.number ^ other.number
     }
 
+    /// The ranges within [`LOCAL_DISTANCE`].
+    pub(super) fn neighbourhood(self) -> RangeInclusive<RangeKey> {
+        let first = self.number - self.number % LOCAL_DISTANCE;
+        RangeKey { number: first, ..self }..=RangeKey { number: first + LOCAL_DISTANCE - 1, ..self }
+    }
+
     pub(super) fn prefix(self) -> IpNet {
         range_of(Ipv6Addr::from_bits(self.number << 8).to_canonical())
     }
@@ -99,17 +111,30 @@ pub(super) struct CanaryGroup {
     pub(super) discard_before: u64,
     /// When a router last refused a packet to the range, or had no route.
     pub(super) refused_at: Option<u64>,
+    /// When the search last gave up silence that had waited for these hosts.
+    pub(super) given_up_at: Option<u64>,
 }
 
 impl CanaryGroup {
     pub(super) fn heard_at(&self) -> u64 {
         self.hosts.iter().map(|host| host.heard_at).max().unwrap_or(0)
     }
+
+    /// Whether a router has refused a packet since the last answer.
+    pub(super) fn is_refused(&self) -> bool {
+        self.refused_at.is_some_and(|at| at >= self.heard_at())
+    }
+
+    /// Whether silence was given up since the last answer.
+    pub(super) fn is_given_up(&self) -> bool {
+        self.given_up_at.is_some_and(|at| at >= self.heard_at())
+    }
 }
 
 #[derive(Default)]
 pub(super) struct CanaryTable {
     pub(super) groups: BTreeMap<RangeKey, CanaryGroup>,
+    pub(super) lost: LostGroups,
     /// As in [`super::SearchPolicy`].
     pub(super) spares_agents: bool,
 }
@@ -137,6 +162,7 @@ impl CanaryTable {
     }
 
     pub(super) fn retain(&mut self, is_kept: impl Fn(&Canary) -> bool) {
+        self.lost.retain(&is_kept);
         self.groups.retain(|_, group| {
             group.hosts.retain(&is_kept);
             !group.hosts.is_empty()

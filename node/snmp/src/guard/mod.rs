@@ -3,7 +3,7 @@
 //! They apply to every sweep of a range that has a rate limit, except on loopback. All sweeps of an engine share them, so
 //! what one has learned holds for the next. A request waits at most for its own device's answer to a check.
 //!
-//! - `canaries` keeps hosts that have answered, and `path_check` keeps asking them.
+//! - `canaries` keeps hosts that have answered, and `path_check` keeps asking them. `lost_groups` has those that have stopped.
 //! - `throttle` has the rate that works after a failure of the path.
 //! - `links` limits each link, and `start_queue` holds the addresses that wait for theirs.
 //! - `probes` applies all this to the engine's probes.
@@ -12,6 +12,7 @@
 
 mod canaries;
 mod links;
+mod lost_groups;
 mod path_check;
 mod probes;
 mod start_queue;
@@ -54,7 +55,8 @@ pub struct SearchPolicy {
     /// Silence is unconfirmed while no host at all can be asked. Otherwise it counts then.
     pub needs_proof: bool,
     /// The ranges whose known printers have all stopped answering. If this is set, the search waits neither for them, nor for
-    /// a range that a router refuses: the caller searches them again later.
+    /// a range that a router refuses, nor for any other beyond two minutes. The caller searches the ranges beside them again later:
+    /// see [`crate::SweepCounts::lost_range`].
     pub silent_ranges: Option<Vec<IpNet>>,
     /// The DSCP of all packets (RFC 2474), up to 63.
     pub dscp: u8,

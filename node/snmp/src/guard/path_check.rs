@@ -12,15 +12,18 @@
 //!
 //! A group that is down for a *known cause* ([`super::SearchPolicy::silent_ranges`]) is forgotten, so nothing waits for it. The
 //! exception is a group that falls silent during the search while no other answers, because the search may have caused that.
+//! A forgotten group may be kept in `lost_groups`, so that the silence beside it is not taken for absence.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
 use ipnet::IpNet;
 
-use super::canaries::{Canary, CanaryKind, CanaryTable, MAX_GROUPS, PathClass, RangeKey};
+use super::canaries::{Canary, CanaryKind, CanaryTable, LOCAL_DISTANCE, MAX_GROUPS, PathClass, RangeKey};
+use super::lost_groups::LostGroup;
 use super::throttle::PathFailure;
 use super::{HOUR, MILLISECOND, MINUTE, SECOND, Slowdown, SlowdownCause};
+use crate::engine::MIN_ARP_TIME;
 
 /// The source ports of this many of the latest checks stay open.
 pub(crate) const MAX_CHECK_PORTS: u64 = 64;
@@ -51,8 +54,8 @@ const LONE_HOST_TIMEOUT: u64 = 75 * SECOND;
 /// The same for a group of several, since its last answer, while other groups answer.
 const GROUP_TIMEOUT: u64 = HOUR;
 
-/// A local failure concerns the /20 around its group.
-const LOCAL_DISTANCE: u128 = 16;
+/// One silent host is often just switched off, so it concerns only the /22 around it.
+const LONE_HOST_DISTANCE: u128 = 4;
 /// Silence waits this long for the end of a local failure. Later silence waits for the second time, which paces a caller
 /// that repeats what was unconfirmed.
 const LOCAL_FAILURE_WAIT: u64 = 2 * MINUTE;
@@ -132,6 +135,8 @@ pub(super) struct PathMonitor {
     rounds: BTreeMap<RangeKey, CheckRound>,
     /// Checks that wait for the rate limit, each with whether it uses the open session. At most three for a round.
     queued: VecDeque<(RangeKey, bool)>,
+    /// The lost groups whose check waits for the rate limit.
+    queued_lost: Vec<RangeKey>,
     /// By port number; at most [`MAX_CHECK_PORTS`].
     sent: BTreeMap<u64, SentCheck>,
     last_port: u64,
@@ -151,6 +156,8 @@ pub(super) struct PathMonitor {
     pub(super) stall: Option<Stall>,
     /// No silence to probes that began earlier counts.
     pub(super) discard_before: u64,
+    /// When a group that was down or lost last answered again.
+    pub(super) recovered_at: u64,
     /// Failures that have ended, for the throttle.
     pub(super) ended: Vec<PathFailure>,
     /// As in [`super::SearchPolicy`].
@@ -163,10 +170,17 @@ impl PathMonitor {
         let now = canary.heard_at;
         let is_new = !self.canaries.groups.contains_key(&key);
         let neighbour = if is_new { self.group_for(key, now) } else { None };
-        let inherited = neighbour.map(|neighbour| match self.is_down(neighbour) {
+        let mut inherited = neighbour.map(|neighbour| match self.is_down(neighbour) {
             true => now,
             false => self.canaries.groups[&neighbour].discard_before,
         });
+
+        if let Some(lost) = self.canaries.lost.remove(key) {
+            let may_be_block = u128::from(now.saturating_sub(lost.lost_at)) < Slowdown::MAX_WAIT.as_micros();
+            self.ended.extend(lost.failure.filter(|_| may_be_block));
+            self.recovered_at = now;
+            inherited = Some(now);
+        }
 
         self.first_heard_at.get_or_insert(now);
         self.written_off.remove(&key);
@@ -234,7 +248,25 @@ impl PathMonitor {
         let gives_up = round.is_local_failure(now)
             && now >= round.first_sent_at + LOCAL_FAILURE_WAIT
             && now >= last_sent + MIN_SILENCE_WAIT;
-        Some(if gives_up { SilenceVerdict::Unconfirmed } else { SilenceVerdict::Pending })
+        if !gives_up {
+            return Some(SilenceVerdict::Pending);
+        }
+
+        self.canaries.groups.entry(key).and_modify(|group| group.given_up_at = Some(now));
+        Some(SilenceVerdict::Unconfirmed)
+    }
+
+    /// The lost group that is nearer to a range than the group that vouches for it.
+    pub(super) fn lost_group_beside(&self, range: RangeKey, now: u64) -> Option<RangeKey> {
+        // This is asked for every silent address, and few have a lost group nearby.
+        self.canaries.lost.beside(range, None)?;
+        self.canaries.lost.beside(range, self.group_for(range, now))
+    }
+
+    /// Queues the checks that are due for the lost groups of these ranges.
+    pub(super) fn queue_lost_checks(&mut self, ranges: &BTreeSet<IpNet>, now: u64) {
+        self.canaries.remove_expired(now);
+        self.queued_lost = self.canaries.lost.due(ranges, now);
     }
 
     /// Counts the misses, and queues the checks that are due. `packet_time` is the search's time for one packet.
@@ -259,6 +291,7 @@ impl PathMonitor {
             if self.is_written_off(key, now) {
                 self.write_off(key, now);
             } else if self.is_useless(key, now) {
+                self.keep_as_lost(key, now);
                 self.forget(key, now);
             } else {
                 self.queue_check(key, packet_time, now);
@@ -273,6 +306,7 @@ impl PathMonitor {
     pub(super) fn stop(&mut self, now: u64) {
         self.rounds.clear();
         self.queued.clear();
+        self.queued_lost.clear();
         self.sent.clear();
         self.search_began_at = None;
         self.stall = None;
@@ -301,15 +335,18 @@ impl PathMonitor {
         self.canaries.usable(key).map(|host| host.kind.is_agent()).eq([false])
     }
 
-    /// Whether a router answers for a group's range, or the engine's owner knows that its printers are silent.
+    /// Whether a router answers for a group's range, the engine's owner knows that its printers are silent, or the search has
+    /// waited for it in vain.
     fn has_known_cause(&self, key: RangeKey) -> bool {
         let Some(ranges) = &self.silent_ranges else { return false };
         let Some(group) = self.canaries.groups.get(&key) else { return false };
 
         let is_in_silent_range = |host: &Canary| ranges.iter().any(|range| range.contains(&host.peer.ip()));
         let is_check_refused = self.rounds.get(&key).is_some_and(|round| round.is_refused);
-        let is_probe_refused = group.refused_at.is_some_and(|at| at >= group.heard_at());
-        is_check_refused || is_probe_refused || group.hosts.iter().any(is_in_silent_range)
+        is_check_refused
+            || group.is_refused()
+            || group.is_given_up()
+            || group.hosts.iter().any(is_in_silent_range)
     }
 
     /// Whether a group is down for a known cause, and the search is not to blame.
@@ -320,7 +357,7 @@ impl PathMonitor {
         }
 
         let was_down_before_search =
-            self.search_began_at.is_some_and(|at| self.canaries.groups[&key].heard_at() < at);
+            self.search_began_at.is_some_and(|at| self.canaries.groups[&key].heard_at() <= at);
         let has_outlasted_block =
             u128::from(now.saturating_sub(round.first_sent_at)) >= Slowdown::MAX_WAIT.as_micros();
         was_down_before_search || round.is_local_failure(now) || has_outlasted_block
@@ -332,10 +369,32 @@ impl PathMonitor {
             self.written_off.insert(key);
         }
 
+        self.keep_as_lost(key, now);
         self.forget(key, now);
         if self.stalling_failure(now).is_none() && self.stall.take().is_some() {
             self.discard_before = now;
         }
+    }
+
+    /// Keeps a group that is about to be forgotten, if the engine's owner searches again. Hosts without SNMP are mostly
+    /// computers, which are switched off every day, so they count only if a router refuses the range.
+    fn keep_as_lost(&mut self, key: RangeKey, now: u64) {
+        let Some(group) = self.canaries.groups.get(&key) else { return };
+        let has_agent = group.hosts.iter().any(|host| host.kind.is_agent());
+        if self.silent_ranges.is_none() || !(has_agent || group.is_refused()) {
+            return;
+        }
+
+        let is_lone = group.hosts.len() == 1 && !group.is_refused();
+        let failure = self.failure_of(key, &self.rounds[&key], SlowdownCause::Outage);
+        let lost = LostGroup {
+            hosts: group.hosts.clone(),
+            distance: if is_lone { LONE_HOST_DISTANCE } else { LOCAL_DISTANCE },
+            lost_at: now,
+            checked_at: now,
+            failure: group.is_given_up().then_some(failure),
+        };
+        self.canaries.lost.insert(key, lost);
     }
 
     /// Whether a stall follows from a single range whose cause is known.
@@ -478,7 +537,7 @@ impl PathMonitor {
     }
 
     pub(super) fn has_queued(&self) -> bool {
-        !self.queued.is_empty()
+        !self.queued.is_empty() || !self.queued_lost.is_empty()
     }
 
     /// The next check, which counts as sent, and how its host is asked. Hosts with a request in flight are passed over.
@@ -497,12 +556,34 @@ impl PathMonitor {
             };
             let Some((packet, _)) = &check else { continue };
 
-            self.sent
-                .insert(packet.port, SentCheck { key, peer: packet.peer, sent_at: now, is_in_open_session });
-            self.sent.retain(|port, _| port + MAX_CHECK_PORTS > self.last_port);
+            self.record_check(
+                packet.port,
+                SentCheck { key, peer: packet.peer, sent_at: now, is_in_open_session },
+            );
             return check;
         }
+
+        let spares_agents = self.canaries.spares_agents;
+        let may_ask = |host: &Canary| !(is_busy(host.peer) || spares_agents && host.kind.is_agent());
+        while let Some(key) = self.queued_lost.pop() {
+            let Some(Canary { peer, kind, .. }) = self.canaries.lost.next_host(key, may_ask, now).cloned()
+            else {
+                continue;
+            };
+
+            self.last_port += 1;
+            self.record_check(
+                self.last_port,
+                SentCheck { key, peer, sent_at: now, is_in_open_session: false },
+            );
+            return Some((CheckPacket { port: self.last_port, peer }, kind));
+        }
         None
+    }
+
+    fn record_check(&mut self, port: u64, check: SentCheck) {
+        self.sent.insert(port, check);
+        self.sent.retain(|port, _| port + MAX_CHECK_PORTS > self.last_port);
     }
 
     fn check_in_open_session(&self, key: RangeKey) -> Option<(CheckPacket, CanaryKind)> {
@@ -553,9 +634,14 @@ impl PathMonitor {
     }
 
     /// Records a router's error in reply to a check.
-    pub(super) fn on_refusal(&mut self, port: u64) {
-        if let Some(round) = self.sent.remove(&port).and_then(|check| self.rounds.get_mut(&check.key)) {
-            round.is_refused = true;
+    pub(super) fn on_refusal(&mut self, port: u64, now: u64) {
+        let Some(check) = self.sent.remove(&port) else { return };
+        let Some(round) = self.rounds.get_mut(&check.key) else { return };
+
+        // A failed ARP ends all checks that wait for it, the oldest first. So only the first error's delay shows its cause.
+        let is_first = !std::mem::replace(&mut round.is_refused, true);
+        if is_first && now < check.sent_at + MIN_ARP_TIME {
+            self.on_router_report(check.key, now);
         }
     }
 
@@ -569,6 +655,10 @@ impl PathMonitor {
         let Some(SentCheck { key, peer, sent_at, is_in_open_session }) = self.sent.remove(&port) else {
             return;
         };
+        if let Some(host) = self.canaries.lost.hosts(key).iter().find(|host| host.peer == peer) {
+            return self.add_canary(key, Canary { heard_at: now, unanswered: 0, ..host.clone() });
+        }
+
         let Some(host) = self.canaries.host_mut(key, peer) else { return };
         let was_awake = now < host.heard_at + 2 * MIN_OUTAGE;
         host.unanswered = 0;
@@ -600,6 +690,7 @@ impl PathMonitor {
 
     /// Handles the first answer of a group that was down.
     fn recover(&mut self, key: RangeKey, round: &CheckRound, was_awake: bool, now: u64) {
+        self.recovered_at = now;
         self.canaries.groups.entry(key).and_modify(|group| group.discard_before = now);
 
         if let Some(stall) = self.stall.filter(|stall| stall.is_lasting) {

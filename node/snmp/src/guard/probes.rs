@@ -1,7 +1,10 @@
 //! The safeguards as the engine applies them: when an address may begin, and what becomes of its silence.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
+
+use ipnet::IpNet;
 
 use super::canaries::{Canary, CanaryKind, RangeKey};
 use super::links::{LinkSharing, LinkTable, PacketTimes};
@@ -225,6 +228,26 @@ impl EngineCore {
         let mut canaries = std::mem::take(&mut self.guard.paths.canaries);
         canaries.retain(|host| self.may_ask(host.peer.ip(), &host.kind));
         self.guard.paths.canaries = canaries;
+        self.publish_lost_ranges();
+    }
+
+    fn publish_lost_ranges(&mut self) {
+        if let Some(ranges) = self.guard.paths.canaries.lost.take_ranges() {
+            *self.counters.lost_ranges.lock() = ranges;
+        }
+    }
+
+    /// Asks a host in each of these lost ranges whose check is due, also while nothing is searched.
+    pub(crate) fn check_lost_ranges(&mut self, ranges: &BTreeSet<IpNet>, now: Instant) {
+        let now = self.micros(now);
+        self.guard.paths.queue_lost_checks(ranges, now);
+        self.publish_lost_ranges();
+
+        // The source ports of checks stay open only during a search.
+        if self.guard.has_check() {
+            self.guard.searched_at = now;
+            self.guard.tick_at.get_or_insert(now + MILLISECOND);
+        }
     }
 
     fn may_ask(&self, ip: IpAddr, kind: &CanaryKind) -> bool {
@@ -263,6 +286,7 @@ impl EngineCore {
         self.guard.links.on_host(ip);
         if self.may_ask(ip, &canary.kind) {
             self.guard.paths.add_canary(self.guard.key_of(ip), canary);
+            self.publish_lost_ranges();
         }
     }
 
@@ -405,6 +429,15 @@ impl EngineCore {
             true => SilenceVerdict::Repeat,
             false => self.guard.judge(&probe, sweep.stages.get(stage).role, now),
         };
+        if verdict == SilenceVerdict::Confirmed
+            && let Some(lost) = self.guard.paths.lost_group_beside(self.guard.key_of(peer.ip()), now)
+        {
+            sweep.on_lost_range(peer, lost.prefix());
+        }
+        if verdict == SilenceVerdict::Repeat && probe.begun_at < self.guard.paths.recovered_at {
+            sweep.on_route_restored(peer);
+        }
+
         match verdict {
             SilenceVerdict::Pending => self.guard.pending.push(probe),
             SilenceVerdict::Confirmed if probe.is_rejected => {
@@ -444,6 +477,7 @@ impl EngineCore {
         let packet_time = (SECOND / u64::from(limit.unwrap_or(rate))).max(self.packet_times().own / 1_000);
         self.guard.searched_at = now;
         self.guard.paths.advance(packet_time, now);
+        self.publish_lost_ranges();
         self.throttle_after_failures(now);
 
         if now >= self.guard.judge_at {
@@ -459,6 +493,7 @@ impl EngineCore {
             self.guard.tick_at = None;
             self.guard.pending = Vec::new();
             self.guard.paths.stop(now);
+            self.publish_lost_ranges();
             self.counters.set_slowdown(None);
         }
     }
@@ -538,10 +573,11 @@ impl EngineCore {
         }
 
         if !is_from_host {
-            return self.guard.paths.on_refusal(port);
+            return self.guard.paths.on_refusal(port, now);
         }
 
         self.guard.paths.on_answer(port, now);
+        self.publish_lost_ranges();
         self.throttle_after_failures(now);
         self.guard.judge_at = now;
     }

@@ -1,5 +1,6 @@
 //! Tests of searches behind routers and firewalls, in virtual time.
 
+mod branch_outage;
 mod lab;
 mod network_limits;
 mod rounds;

@@ -7,6 +7,7 @@ pub(super) mod explore;
 mod gateways;
 pub(super) mod hinted;
 mod large_networks;
+mod outages;
 mod probes;
 mod surveys;
 pub(super) mod sweep;
@@ -134,6 +135,7 @@ impl Searcher {
         self.follow_quorum(work);
         self.communities.reload_if_due(&work.context)?;
         self.turns.limit_networks(work);
+        outages::repeat_gaps(work);
         self.hinted.start_hinted(work, &self.sweeps)?;
         self.blocks.search_blocks(work, &self.sweeps, self.turns.line_users());
         self.twins.start_due(work)?;

@@ -68,6 +68,7 @@ impl UnitSweep {
             && let Some(prefix) = probe.unit.prefix()
         {
             context.access.reset_refusals(prefix);
+            context.outage_gaps.lock().remove(&probe.unit);
         }
         Ok(UnitSweep { probe, progress, is_rushed: false })
     }
@@ -170,8 +171,13 @@ impl UnitSweep {
     fn report_path(&self, context: &TaskContext, counts: &SweepCounts) {
         let Some(prefix) = self.probe.unit.prefix() else { return };
 
+        if let Some(lost) = counts.lost_range {
+            context.outage_gaps.lock().insert(self.probe.unit.clone(), lost);
+        }
+
         let is_unconfirmed = counts.unconfirmed > 0;
-        let is_doubtful = is_unconfirmed || self.is_unreachable(context, prefix, counts);
+        let is_doubtful =
+            is_unconfirmed || self.has_gap(context, prefix) || self.is_unreachable(context, prefix, counts);
         report_unconfirmed(context, &self.probe.unit, &[(prefix, is_doubtful)].into());
 
         // A later pass leaves out the addresses that a router has prohibited, so only the first can end a report.
@@ -179,6 +185,18 @@ impl UnitSweep {
         if !is_unconfirmed && (is_whole_range || counts.router_report.is_some()) {
             self.probe.report_router(context, counts.router_report);
         }
+    }
+
+    /// Whether a part of this sweep fell into an outage. Only the next sweep ends that doubt, also if it is requested already.
+    fn has_gap(&self, context: &TaskContext, prefix: IpNet) -> bool {
+        let awaits_repeat = |row: UnitRow| {
+            row.asked_at_ms > self.probe.row.asked_at_ms
+                && router_reports::is_unconfirmed_at(&row, prefix.addr())
+        };
+
+        let is_kept = context.outage_gaps.lock().contains(&self.probe.unit);
+        is_kept
+            || rows::unit(&context.host.view(), &self.probe.unit).ok().flatten().is_some_and(awaits_repeat)
     }
 
     /// Whether the range's printers are offline, and nothing else there has answered this sweep. The sweep does not wait for

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quire_cluster::clock;
 use quire_coordinator::discovery::credential_scope::CredentialScope;
 use quire_coordinator::identity::evidence::DeviceEvidence;
@@ -19,6 +20,7 @@ use quire_snmp::{CommunityMap, Credential, RetryPolicy, Snmp};
 use tokio::sync::Semaphore;
 
 use super::access::AccessCache;
+use super::outage_gaps::OutageGaps;
 use super::report::Reporter;
 use super::{credentials, usm_attempts, web};
 use crate::collector::host::Host;
@@ -57,6 +59,7 @@ pub(crate) struct TaskContext {
     pub(crate) scripts: ProfileRegistry,
     /// [`MAX_SWEEP_READS`] permits.
     pub(crate) sweep_reads: Arc<Semaphore>,
+    pub(crate) outage_gaps: Arc<Mutex<OutageGaps>>,
 }
 
 impl TaskContext {
@@ -89,6 +92,7 @@ impl TaskContext {
             communities: CommunityMap::default(),
             scripts,
             sweep_reads: Arc::new(Semaphore::new(MAX_SWEEP_READS)),
+            outage_gaps: Arc::default(),
         }
     }
 

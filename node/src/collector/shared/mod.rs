@@ -8,6 +8,7 @@ pub(super) mod credentials;
 pub(super) mod devices;
 pub(super) mod handover;
 pub(super) mod multi_device;
+pub(super) mod outage_gaps;
 pub(super) mod rate;
 pub(super) mod readers;
 pub(super) mod report;

@@ -80,7 +80,7 @@ impl SearchSafeguards {
         // With placements, the policy allows no host until this node has its units.
         if !self.has_known_agents && (context.settings.placements.is_empty() || !work.units.is_empty()) {
             self.has_known_agents = true;
-            context.snmp.add_known_agents(known_agents(context)?);
+            context.snmp.add_known_agents(known_agents(context, &self.silent_units)?);
         }
         Ok(())
     }
@@ -144,8 +144,11 @@ fn delay_of(slowdown: Slowdown) -> SearchDelay {
 }
 
 /// The printers whose latest read was this node's, and was answered. Without them, a search that continues after a restart
-/// would have no path checks until the next read.
-fn known_agents(context: &TaskContext) -> Result<Vec<KnownAgent>, TableError> {
+/// would have no path checks until the next read. The printers of `silent_units` are added, because their branch may be down.
+fn known_agents(
+    context: &TaskContext,
+    silent_units: &BTreeSet<UnitId>,
+) -> Result<Vec<KnownAgent>, TableError> {
     let me = context.host.me();
     let tables = context.host.view();
     let discovery = &context.settings.discovery;
@@ -153,8 +156,13 @@ fn known_agents(context: &TaskContext) -> Result<Vec<KnownAgent>, TableError> {
     let credentials = context.scoped_credentials();
     let mut agents = Vec::new();
     planner::known_devices(&tables, &me.zone, Ipv4Net::default().into(), discovery, |peer, device| {
-        let has_answered = device.node == me.id.0 && device.misses == 0 && !was_read_without_snmp(&device);
-        if has_answered && let Some(credential) = credentials.for_host(peer).numbered(device.credential) {
+        let has_answered = device.node == me.id.0 && device.misses == 0;
+        let is_in_silent_unit =
+            device.misses > 0 && device.unit.parse().is_ok_and(|unit: UnitId| silent_units.contains(&unit));
+        if (has_answered || is_in_silent_unit)
+            && !was_read_without_snmp(&device)
+            && let Some(credential) = credentials.for_host(peer).numbered(device.credential)
+        {
             agents.push(KnownAgent { peer, credential });
         }
         agents.len() < MAX_KNOWN_AGENTS

@@ -115,6 +115,7 @@ pub(super) struct RoutedSite {
     pub(super) found: BTreeSet<IpAddr>,
     pub(super) finished: usize,
     pub(super) unconfirmed: BTreeSet<IpNet>,
+    pub(super) lost_ranges: BTreeMap<IpNet, IpNet>,
     pub(super) reports: BTreeMap<IpNet, RouterReport>,
     pub(super) causes: Vec<SlowdownCause>,
 }
@@ -148,6 +149,7 @@ impl RoutedSite {
             found: BTreeSet::new(),
             finished: 0,
             unconfirmed: BTreeSet::new(),
+            lost_ranges: BTreeMap::new(),
             reports: BTreeMap::new(),
             causes: Vec::new(),
         }
@@ -298,7 +300,8 @@ impl RoutedSite {
             while let Some(event) = self.core.poll_sweep_event(sweep) {
                 match event {
                     SweepEvent::Answered { peer, .. } => assert!(self.found.insert(peer.ip())),
-                    SweepEvent::Progress { finished, unconfirmed, reports, .. } => {
+                    SweepEvent::Progress { finished, unconfirmed, lost_ranges, reports, .. } => {
+                        self.lost_ranges.extend(lost_ranges);
                         self.finished += finished.len();
                         self.unconfirmed.extend(unconfirmed);
                         self.reports.extend(reports);

@@ -39,6 +39,7 @@ type StepResults = BTreeMap<Ipv4Addr, StepResult>;
 struct BatchFindings {
     results: StepResults,
     unconfirmed: BTreeSet<IpNet>,
+    lost_ranges: BTreeMap<IpNet, IpNet>,
     reports: BTreeMap<IpNet, RouterReport>,
 }
 
@@ -120,19 +121,35 @@ async fn first_probes(
     }
 
     findings.results.retain(|range, _| !findings.unconfirmed.contains(&block::range_around(*range).into()));
-    report_path_checks(context, steps, &findings.unconfirmed);
+    report_path_checks(context, steps, &findings);
     use_router_reports(context, steps, &mut findings);
     Some(findings.results)
 }
 
-fn report_path_checks(context: &TaskContext, steps: &[BlockStep], unconfirmed: &BTreeSet<IpNet>) {
+fn report_path_checks(context: &TaskContext, steps: &[BlockStep], findings: &BatchFindings) {
     let mut by_block: BTreeMap<&UnitId, BTreeMap<IpNet, bool>> = BTreeMap::new();
     for step in steps {
         let range = IpNet::from(block::range_around(step.order.range));
-        by_block.entry(&step.block).or_default().insert(range, unconfirmed.contains(&range));
+        let has_gap = record_gap(context, step, findings.lost_ranges.get(&range).copied());
+        by_block
+            .entry(&step.block)
+            .or_default()
+            .insert(range, has_gap || findings.unconfirmed.contains(&range));
     }
 
     by_block.iter().for_each(|(block, searched)| report_unconfirmed(context, block, searched));
+}
+
+/// Keeps the range of a step that was silent beside a `lost` range. True if this or an earlier step there has left such a gap.
+fn record_gap(context: &TaskContext, step: &BlockStep, lost: Option<IpNet>) -> bool {
+    let range = UnitId::new(step.block.zone(), block::range_around(step.order.range).into());
+    let mut gaps = context.outage_gaps.lock();
+
+    // The probes between sweeps come again within a day.
+    if let Some(lost) = lost.filter(|_| !step.is_light) {
+        gaps.insert(range.clone(), lost);
+    }
+    gaps.contains(&range)
 }
 
 /// Stores the routers' reports, and spares prohibited ranges their second pass.
@@ -175,7 +192,8 @@ fn record_event(findings: &mut BatchFindings, event: SweepEvent) -> bool {
             let (range, host) = split_address(peer);
             results.entry(range).or_default().answered.insert(host);
         }
-        SweepEvent::Progress { finished, steps, unconfirmed, reports, .. } => {
+        SweepEvent::Progress { finished, steps, unconfirmed, lost_ranges, reports, .. } => {
+            findings.lost_ranges.extend(lost_ranges);
             findings.unconfirmed.extend(unconfirmed);
             findings.reports.extend(reports);
             for (range, host) in finished.into_iter().map(split_address) {
@@ -217,6 +235,7 @@ async fn second_pass(context: &TaskContext, step: &BlockStep, peers: Vec<SocketA
     };
 
     let open = peers.iter().copied().filter(|peer| !step.closed.contains(split_address(*peer).1));
+    let mut lost = None;
     for group in ScopedPeers::split(context, open) {
         let mut events = group.probe(passes.clone());
         loop {
@@ -229,11 +248,14 @@ async fn second_pass(context: &TaskContext, step: &BlockStep, peers: Vec<SocketA
                     report_unconfirmed(context, &step.block, &[(range, true)].into());
                     return None;
                 }
-                SweepEvent::Done(_) => break,
+                SweepEvent::Done(counts) => {
+                    lost = lost.or(counts.lost_range);
+                    break;
+                }
             }
         }
     }
-    report_unconfirmed(context, &step.block, &[(range, false)].into());
+    report_unconfirmed(context, &step.block, &[(range, record_gap(context, step, lost))].into());
 
     let printer =
         if context.settings.discovery.without_snmp { first_web_printer(context, peers).await } else { None };
