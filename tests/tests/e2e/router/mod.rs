@@ -1,5 +1,7 @@
 //! Tests of real nodes that search branches behind one router, `r1` of a [`RoutedLab`]. Its host `h1` has all their addresses.
 
+mod capture;
+mod limits;
 mod outage;
 
 use std::collections::BTreeSet;
