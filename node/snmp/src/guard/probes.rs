@@ -218,7 +218,9 @@ impl EngineCore {
         for KnownAgent { peer, credential } in agents {
             let is_v3 = matches!(*credential, Credential::V3(_));
             let kind = if is_v3 { CanaryKind::Engine } else { CanaryKind::Community(credential) };
-            if !peer.ip().is_loopback() {
+            // Only a new answer ends a loss.
+            let is_lost = !self.guard.paths.canaries.lost.hosts(self.guard.key_of(peer.ip())).is_empty();
+            if !peer.ip().is_loopback() && !is_lost {
                 self.add_live_host(Canary { peer, kind, rtt: 0, heard_at: now, unanswered: 0 });
             }
         }

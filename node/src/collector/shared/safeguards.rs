@@ -67,6 +67,8 @@ impl SearchSafeguards {
     /// Call when any hours have begun or ended.
     pub(crate) fn renew_policy(&mut self) {
         self.policy_set = None;
+        // The engine has forgotten the hosts of a closed network, and the sweep begins before their next read.
+        self.has_known_agents = false;
     }
 
     /// `log_indices` are those of the settings, the exploration and the plan.
