@@ -30,7 +30,7 @@ impl AlertTargets {
             targets.by_name.extend(target_name(target).map(|name| (name, target.clone())));
         }
         // A rule that the cluster is too old for has no alerts, so its entry is never used.
-        for rule in alert::rules_in_force(settings, quire_proto::CLUSTER_VERSION) {
+        for rule in alert::rules_in_force(settings) {
             let names = settings.targets_of(&rule).iter().filter_map(target_name).collect();
             targets.by_rule.insert(rule.name, names);
         }

@@ -7,12 +7,10 @@ use prost::Message as _;
 use quire_cluster::Cluster;
 use quire_coordinator::identity::lookup;
 use quire_coordinator::network::printer_reach;
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_device::learn::PanelMeters;
 use quire_proto::cluster::{LearnRequest, learn_reply};
 use quire_proto::id::NodeId;
-use quire_proto::job_type::JobType;
 use quire_proto::message::{self, SiteMessage};
 use quire_proto::reading::Via;
 use quire_proto::store::command::Kind;
@@ -31,9 +29,6 @@ impl LearnTarget {
     /// Checks the device with this id. The inner error says why it cannot be walked.
     pub(crate) fn find(cluster: &Cluster, id: &str) -> Result<Result<LearnTarget, SiteMessage>, TableError> {
         let tables = cluster.view();
-        if rows::meta(&tables)?.cluster_version < JobType::Learn.cluster_version() {
-            return Ok(Err(message::nodes_outdated()));
-        }
         let Some(row) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? else {
             return Ok(Err(message::device_unknown(id)));
         };

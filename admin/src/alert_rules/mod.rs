@@ -115,12 +115,12 @@ impl ReportedRules {
     }
 
     /// The names of the built-in rules that are in force alongside the site's own rules.
-    fn builtin_names(&self, cluster_version: u32) -> Vec<String> {
+    fn builtin_names(&self) -> Vec<String> {
         let alerts = self.alert.iter().filter_map(|rule| rule.draft().parse().ok()).collect();
         let builtin_alerts = self.alerts.get("builtin").and_then(toml::Value::as_bool) != Some(false);
         let settings = Settings { alerts, builtin_alerts, ..Settings::default() };
 
-        let rules = rules_in_force(&settings, cluster_version);
+        let rules = rules_in_force(&settings);
         rules.into_iter().filter(|rule| rule.builtin.is_some()).map(|rule| rule.name).collect()
     }
 }
@@ -157,7 +157,7 @@ pub async fn alert_rules(store: &AdminStore) -> Result<Vec<AlertRuleLine>, Admin
         let report = report.and_then(|report| SiteReport::decode(report.as_slice()).ok());
         let rules = ReportedRules::from_report(report.as_ref());
 
-        let in_force = rules.builtin_names(report.map_or(0, |report| report.cluster_version));
+        let in_force = rules.builtin_names();
         let is_in_force =
             |name: &str| name == SITE_OVERDUE || in_force.iter().any(|rule| rule.starts_with(name));
         for line in lines.iter_mut().filter(|line| is_in_force(&line.name)) {
@@ -325,6 +325,6 @@ mod tests {
     fn reported_rules_are_read_beside_default_targets() {
         let rules: ReportedRules =
             toml::from_str("[alerts]\nbuiltin = false\nnotify = ['mailto:it@x']").unwrap();
-        assert!(rules.builtin_names(quire_proto::CLUSTER_VERSION).is_empty());
+        assert!(rules.builtin_names().is_empty());
     }
 }

@@ -29,7 +29,6 @@ use crate::settings::{AlertRule, NotifyTarget, Settings};
 use crate::store::alert_keys::{CLEARED, NETWORKS, OPEN, device_subject_name, key};
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _, key_after};
-use crate::version::{VERSION_11, VERSION_17};
 
 /// Limit on running `for` timers: about 2 MB. Further conditions wait for their next evaluation, unless they are
 /// about the cluster or a node.
@@ -109,8 +108,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         let Some(row) = row else {
             return Ok(open.iter().map(|alert| forced_clear(alert, "the device left the reports")).collect());
         };
-        // A leader of an earlier release would raise them again.
-        if row.replaced_at_ms > 0 && self.meta.cluster_version >= VERSION_17 {
+        if row.replaced_at_ms > 0 {
             return Ok(open.iter().map(|alert| forced_clear(alert, "the printer was replaced")).collect());
         }
 
@@ -187,7 +185,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         let hide: Vec<IpNet> = self.meta.hide.iter().filter_map(|prefix| prefix.parse().ok()).collect();
 
         let networks = networks::searched(&units, discovery, &hide);
-        let mut results = self.evaluate_losses(&rules, &units, &open)?;
+        let mut results = self.evaluate_losses(&rules, &open)?;
         let rules = Vec::from_iter(rules.into_iter().filter(|rule| !is_about_loss(rule)));
 
         for network in &networks {
@@ -404,13 +402,12 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
             _ => String::new(),
         };
         let new_text = alert
-            .filter(|_| holds == Some(true) && self.meta.cluster_version >= VERSION_17)
+            .filter(|_| holds == Some(true))
             .filter(|_| has_changing_text(rule, subject))
             .and_then(|alert| Some(describe(rule, subject)).filter(|text| *text != alert.what));
         let what = new_text.unwrap_or(what);
 
-        let waits =
-            if is_open { 0 } else { pending::timer_hash(rule, self.meta.cluster_version).unwrap_or(0) };
+        let waits = if is_open { 0 } else { pending::timer_hash(rule).unwrap_or(0) };
         let change = AlertChange {
             rule: rule.name.clone(),
             subject: name,
@@ -424,13 +421,11 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
         RuleResult { change, holds, open: is_open, for_ms, held_ms: None, clear_after_ms }
     }
 
-    /// Whether the subject is a supply whose level has just dropped sharply, which later readings must confirm. Before
-    /// cluster version 11, a device's row has too few samples to tell.
+    /// Whether the subject is a supply whose level has just dropped sharply, which later readings must confirm.
     fn is_in_dip(&self, subject: AlertSubject<'_>) -> bool {
         let AlertSubject::Supply(device, supply) = subject else { return false };
         let part = device.row.parts.iter().find(|part| part.index == supply.index);
-        self.meta.cluster_version >= VERSION_11
-            && part.is_some_and(|part| part.level.is_some() && levels::is_in_dip(&part.samples))
+        part.is_some_and(|part| part.level.is_some() && levels::is_in_dip(&part.samples))
     }
 
     /// Clears the open alerts that have no result, because their rule or their subject is gone. An alert whose rule

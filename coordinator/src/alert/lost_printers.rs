@@ -20,7 +20,6 @@ use crate::silence::range::{self, fault_at_version_16};
 use crate::silence::wording::{self, LossText};
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use crate::store::{loss_list, rows};
-use crate::version::VERSION_17;
 
 /// A loss, as the subject of a rule.
 #[derive(Clone, Debug)]
@@ -55,7 +54,6 @@ impl<T: TableRead + ?Sized> RuleEvaluator<'_, T> {
     pub(super) fn evaluate_losses(
         &self,
         rules: &[&AlertRule],
-        units: &[UnitRow],
         open: &[AlertRow],
     ) -> Result<Vec<RuleResult>, TableError> {
         let mut results = Vec::new();
@@ -67,9 +65,6 @@ impl<T: TableRead + ?Sized> RuleEvaluator<'_, T> {
             }
         }
 
-        // Until all nodes are upgraded, the alerts of an earlier release's leader stay as they are.
-        let has_earlier_fault = self.meta.cluster_version < VERSION_17
-            && units.iter().any(|row| fault_at_version_16(row).is_some());
         let is_of_loss =
             |alert: &&AlertRow| rules.iter().any(|rule| rule.name == alert.rule && is_about_loss(rule));
         for alert in open.iter().filter(is_of_loss) {
@@ -77,9 +72,7 @@ impl<T: TableRead + ?Sized> RuleEvaluator<'_, T> {
                 result.change.rule == alert.rule && result.change.subject == alert.subject
             };
             if !results.iter().any(is_about_alert) {
-                let mut result = forced_clear(alert, "these printers are no longer lost");
-                result.holds = result.holds.filter(|_| !has_earlier_fault);
-                results.push(result);
+                results.push(forced_clear(alert, "these printers are no longer lost"));
             }
         }
         Ok(results)
@@ -133,9 +126,6 @@ impl<T: TableRead + ?Sized> RuleEvaluator<'_, T> {
         network: &SearchedNetwork<'_>,
     ) -> Result<RejectingPrinters, TableError> {
         let mut rejecting = RejectingPrinters::default();
-        if self.meta.cluster_version < VERSION_17 {
-            return Ok(rejecting);
-        }
 
         for row in network.units.iter().filter(|row| row.last_sweep_has_failures) {
             let Ok(prefix) = row.prefix.parse() else { continue };

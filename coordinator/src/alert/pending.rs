@@ -12,10 +12,6 @@ use crate::settings::{AlertRule, Settings};
 use crate::store::alert_keys::{PENDING, device_subject_name};
 use crate::store::rows;
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
-use crate::version::VERSION_13;
-
-/// Before cluster version 13, shorter timers are not stored: a leader of an earlier release would not stop them.
-const MIN_STORED_FOR_MS: u64 = 3_600_000;
 
 /// No rule waits for more than a week, so an older row belongs to a subject that is gone.
 const MAX_PENDING_AGE_MS: u64 = 8 * rows::DAY_MS;
@@ -24,16 +20,15 @@ const MAX_PENDING_AGE_MS: u64 = 8 * rows::DAY_MS;
 const MAX_PENDING: u64 = 10_000;
 
 /// The hash of a rule's name and condition, which identifies it in rows; `None` if its timers are not stored.
-pub(super) fn timer_hash(rule: &AlertRule, cluster_version: u32) -> Option<u64> {
-    let min_for_ms = if cluster_version >= VERSION_13 { 1 } else { MIN_STORED_FOR_MS };
+pub(super) fn timer_hash(rule: &AlertRule) -> Option<u64> {
     let hash = || fnv1a([rule.name.as_bytes(), &rule.condition.hash().to_be_bytes()].concat());
-    (rule.for_ms >= min_for_ms).then(hash)
+    (rule.for_ms > 0).then(hash)
 }
 
 /// The hashes of the rules whose stored timers continue under these settings, including the built-in ones.
-pub(crate) fn timer_hashes(settings: &Settings, cluster_version: u32) -> Vec<u64> {
-    let rules = rules_in_force(settings, cluster_version);
-    rules.iter().filter_map(|rule| timer_hash(rule, cluster_version)).collect()
+pub(crate) fn timer_hashes(settings: &Settings) -> Vec<u64> {
+    let rules = rules_in_force(settings);
+    rules.iter().filter_map(timer_hash).collect()
 }
 
 /// Drops the timers of all rules except those with these hashes. The other rules are no longer evaluated, and one that

@@ -8,10 +8,6 @@ use std::fmt;
 
 use quire_proto::reading::{Condition, Status, SupplyKind, SupplyState};
 
-use crate::version::{
-    MIN_CLUSTER_VERSION, VERSION_9, VERSION_11, VERSION_13, VERSION_14, VERSION_15, VERSION_16, VERSION_17,
-};
-
 /// The kind of subject for which a rule is evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleScope {
@@ -78,10 +74,10 @@ impl FieldType {
 
 /// Defines one enum of fields for each scope, and [`Field`], which wraps them all.
 ///
-/// A row has the name, the type, the first cluster version, and the masks of [`Field::masks`].
+/// A row has the name, the type, and the masks of [`Field::masks`].
 macro_rules! fields {
     ($($(#[$about:meta])* $scope:ident, $of:ident {
-        $($(#[$doc:meta])* $field:ident = $name:literal, $kind:ident, $since:ident, $masks:expr;)*
+        $($(#[$doc:meta])* $field:ident = $name:literal, $kind:ident,   $masks:expr;)*
     })*) => {
         $(
             $(#[$about])*
@@ -111,10 +107,6 @@ macro_rules! fields {
                 match self { $($(Field::$scope($of::$field) => FieldType::$kind,)*)* }
             }
 
-            /// The first cluster version in which all nodes can parse the field.
-            pub(crate) fn since(self) -> u32 {
-                match self { $($(Field::$scope($of::$field) => $since,)*)* }
-            }
 
             /// The words of `[privacy] mask` whose values a condition on this field can reveal; `display` for the panel's text.
             pub(crate) fn masks(self) -> &'static [&'static str] {
@@ -127,138 +119,138 @@ macro_rules! fields {
 fields! {
     /// A field of a device.
     Device, DeviceField {
-        Id = "device.id", Text, MIN_CLUSTER_VERSION, [];
+        Id = "device.id", Text, [];
         /// The address at which it last answered, without the port.
-        Address = "device.address", Text, MIN_CLUSTER_VERSION, ["address"];
+        Address = "device.address", Text, ["address"];
         /// The zone of that address.
-        Zone = "device.zone", Text, MIN_CLUSTER_VERSION, [];
+        Zone = "device.zone", Text, [];
         /// Name of the node that read it.
-        Node = "device.node", Text, MIN_CLUSTER_VERSION, [];
+        Node = "device.node", Text, [];
         /// Routers between node and device.
-        Hops = "device.hops", Number, MIN_CLUSTER_VERSION, [];
-        Vendor = "device.vendor", Text, MIN_CLUSTER_VERSION, [];
-        Model = "device.model", Text, MIN_CLUSTER_VERSION, [];
-        Serial = "device.serial", Text, MIN_CLUSTER_VERSION, [];
+        Hops = "device.hops", Number, [];
+        Vendor = "device.vendor", Text, [];
+        Model = "device.model", Text, [];
+        Serial = "device.serial", Text, [];
         /// The name that a user entered, or that the device reports. Default host names end with the MAC address.
-        Name = "device.name", Text, MIN_CLUSTER_VERSION, ["name", "mac"];
+        Name = "device.name", Text, ["name", "mac"];
         /// The location that a user entered, or that the device reports.
-        Location = "device.location", Text, MIN_CLUSTER_VERSION, ["location"];
-        Firmware = "device.firmware", Text, MIN_CLUSTER_VERSION, [];
+        Location = "device.location", Text, ["location"];
+        Firmware = "device.firmware", Text, [];
         /// The asset number that a user entered, or that the device reports.
-        Asset = "device.asset", Text, MIN_CLUSTER_VERSION, [];
+        Asset = "device.asset", Text, [];
         /// The time during which it could have been read but was not.
-        SilentFor = "device.silent_for", Span, MIN_CLUSTER_VERSION, [];
+        SilentFor = "device.silent_for", Span, [];
         /// The meters that it had, and that no working node gets any more. Empty if there are none.
-        LostMeters = "device.lost_meters", Text, VERSION_16, [];
+        LostMeters = "device.lost_meters", Text, [];
         /// What it is doing; `offline` after two reads in a row without an answer.
-        Status = "status", Word, MIN_CLUSTER_VERSION, [];
+        Status = "status", Word, [];
         /// The problems that it reports, such as a paper jam.
-        Conditions = "conditions", Words, MIN_CLUSTER_VERSION, [];
+        Conditions = "conditions", Words, [];
         /// The text on its panel, which may show a user, a document or the printer's address.
-        Display = "display", Text, MIN_CLUSTER_VERSION, ["display", "name", "address"];
+        Display = "display", Text, ["display", "name", "address"];
         /// All pages that the print engine produced.
-        Total = "counters.total", Number, MIN_CLUSTER_VERSION, [];
+        Total = "counters.total", Number, [];
         /// The black-only part of the total.
-        Mono = "counters.mono", Number, MIN_CLUSTER_VERSION, [];
+        Mono = "counters.mono", Number, [];
         /// The colour part of the total.
-        Color = "counters.color", Number, MIN_CLUSTER_VERSION, [];
+        Color = "counters.color", Number, [];
         /// Pages from print jobs.
-        Prints = "counters.prints", Number, MIN_CLUSTER_VERSION, [];
+        Prints = "counters.prints", Number, [];
         /// Pages from copying.
-        Copies = "counters.copies", Number, MIN_CLUSTER_VERSION, [];
+        Copies = "counters.copies", Number, [];
         /// Pages from received faxes.
-        Faxes = "counters.faxes", Number, MIN_CLUSTER_VERSION, [];
+        Faxes = "counters.faxes", Number, [];
         /// Scanned images.
-        Scans = "counters.scans", Number, MIN_CLUSTER_VERSION, [];
+        Scans = "counters.scans", Number, [];
         /// Two-sided.
-        Duplex = "counters.duplex", Number, MIN_CLUSTER_VERSION, [];
+        Duplex = "counters.duplex", Number, [];
         /// Large format.
-        Large = "counters.large", Number, MIN_CLUSTER_VERSION, [];
+        Large = "counters.large", Number, [];
         /// Large format in black only.
-        LargeMono = "counters.large_mono", Number, VERSION_9, [];
+        LargeMono = "counters.large_mono", Number, [];
         /// Large format in colour.
-        LargeColor = "counters.large_color", Number, VERSION_9, [];
+        LargeColor = "counters.large_color", Number, [];
     }
     /// A field of one supply of a device.
     Supply, SupplyField {
         /// Its row in the device's table.
-        Index = "supply.index", Number, MIN_CLUSTER_VERSION, [];
+        Index = "supply.index", Number, [];
         /// The name that the device reports for it.
-        Name = "supply.name", Text, MIN_CLUSTER_VERSION, [];
-        Kind = "supply.kind", Word, MIN_CLUSTER_VERSION, [];
-        Color = "supply.color", Text, MIN_CLUSTER_VERSION, [];
+        Name = "supply.name", Text, [];
+        Kind = "supply.kind", Word, [];
+        Color = "supply.color", Text, [];
         /// The remaining amount, in `supply.unit`.
-        Level = "supply.level", Number, MIN_CLUSTER_VERSION, [];
+        Level = "supply.level", Number, [];
         /// The capacity, in `supply.unit`.
-        Max = "supply.max", Number, MIN_CLUSTER_VERSION, [];
+        Max = "supply.max", Number, [];
         /// The remaining amount, in percent.
-        Percent = "supply.percent", Number, MIN_CLUSTER_VERSION, [];
+        Percent = "supply.percent", Number, [];
         /// The unit of `supply.level` and `supply.max`.
-        Unit = "supply.unit", Text, MIN_CLUSTER_VERSION, [];
+        Unit = "supply.unit", Text, [];
         /// The level as a word, such as `low`.
-        State = "supply.state", Word, MIN_CLUSTER_VERSION, [];
+        State = "supply.state", Word, [];
     }
     /// A field of a unit.
     Unit, UnitField {
         /// The id that the `units` command prints.
-        Id = "unit.id", Text, MIN_CLUSTER_VERSION, ["address"];
+        Id = "unit.id", Text, ["address"];
         /// The zone from which it is read.
-        Zone = "unit.zone", Text, MIN_CLUSTER_VERSION, [];
+        Zone = "unit.zone", Text, [];
         /// The unit's own prefix.
-        Segment = "unit.segment", Text, MIN_CLUSTER_VERSION, ["address"];
+        Segment = "unit.segment", Text, ["address"];
         /// Whether a node owns it.
-        Owned = "unit.owned", Truth, MIN_CLUSTER_VERSION, [];
+        Owned = "unit.owned", Truth, [];
     }
     /// A field of a network.
     Network, NetworkField {
         /// Its prefix or range.
-        Name = "network.name", Text, VERSION_11, ["address"];
+        Name = "network.name", Text, ["address"];
         /// Which devices reject the SNMPv3 login, and why; empty if none does.
-        Rejected = "network.rejected", Text, VERSION_11, ["address"];
+        Rejected = "network.rejected", Text, ["address"];
         /// The printers that a fault has silenced, with the cause and the remedy; empty if there are none.
-        Lost = "network.lost", Text, VERSION_16, ["address"];
+        Lost = "network.lost", Text, ["address"];
     }
     /// A field of a node.
     Node, NodeField {
-        Name = "node.name", Text, MIN_CLUSTER_VERSION, [];
-        Zone = "node.zone", Text, MIN_CLUSTER_VERSION, [];
+        Name = "node.name", Text, [];
+        Zone = "node.zone", Text, [];
         /// Whether the leader hears from it.
-        Alive = "node.alive", Truth, MIN_CLUSTER_VERSION, [];
+        Alive = "node.alive", Truth, [];
         /// How many log entries it is behind.
-        Lag = "node.lag", Number, MIN_CLUSTER_VERSION, [];
+        Lag = "node.lag", Number, [];
         /// Whether it is being drained of its work.
-        Draining = "node.draining", Truth, MIN_CLUSTER_VERSION, [];
+        Draining = "node.draining", Truth, [];
         /// The version of its software.
-        Version = "node.version", Text, MIN_CLUSTER_VERSION, [];
+        Version = "node.version", Text, [];
         /// Why it does no work although it answers; empty if it works.
-        Stall = "node.stall", Text, VERSION_11, [];
+        Stall = "node.stall", Text, [];
         /// Why its daily backup failed; empty if it did not.
-        BackupError = "node.backup_error", Text, VERSION_14, ["address"];
+        BackupError = "node.backup_error", Text, ["address"];
         /// Why its template's settings, connection string or secret do not work; empty if they do.
-        TemplateError = "node.template_error", Text, VERSION_14, ["address"];
+        TemplateError = "node.template_error", Text, ["address"];
         /// Why a newcomer cannot join; empty if none fails to.
-        JoinError = "node.join_error", Text, VERSION_14, ["address"];
+        JoinError = "node.join_error", Text, ["address"];
         /// Which peers of its template are missing; empty if none is.
-        PeerError = "node.peer_error", Text, VERSION_14, ["address"];
+        PeerError = "node.peer_error", Text, ["address"];
         /// The choice for which it needs an operator; empty if it needs none.
-        Waiting = "node.waiting", Text, VERSION_14, ["address"];
+        Waiting = "node.waiting", Text, ["address"];
         /// Why its search waits or has slowed down; empty if it has not.
-        SlowSearch = "node.slow_search", Text, VERSION_15, ["address"];
+        SlowSearch = "node.slow_search", Text, ["address"];
     }
     /// A field of the cluster.
     Cluster, ClusterField {
         /// Devices in the reports.
-        Devices = "cluster.devices", Number, MIN_CLUSTER_VERSION, [];
+        Devices = "cluster.devices", Number, [];
         /// Outbox entries that the Web Admin does not have yet.
-        Pending = "cluster.pending", Number, MIN_CLUSTER_VERSION, [];
+        Pending = "cluster.pending", Number, [];
         /// The state of the link to the Web Admin.
-        Upstream = "cluster.upstream", Word, MIN_CLUSTER_VERSION, [];
+        Upstream = "cluster.upstream", Word, [];
         /// Why readings do not reach the leader; empty if they do.
-        Overdue = "cluster.overdue", Text, VERSION_11, [];
+        Overdue = "cluster.overdue", Text, [];
         /// How often a leader took over in the last hour.
-        LeaderChanges = "cluster.leader_changes", Number, VERSION_13, [];
+        LeaderChanges = "cluster.leader_changes", Number, [];
         /// Why the whole search of one or more nodes waits or has slowed down; empty if none has.
-        SlowSearch = "cluster.slow_search", Text, VERSION_17, ["address"];
+        SlowSearch = "cluster.slow_search", Text, ["address"];
     }
 }
 

@@ -190,12 +190,6 @@ impl AlertCondition {
         self.fields.contains(&field)
     }
 
-    /// The first of its fields that a cluster of this version may not use: a member of an earlier release
-    /// could not parse the settings.
-    pub fn field_unknown_at(&self, cluster_version: u32) -> Option<Field> {
-        self.fields.iter().copied().find(|field| cluster_version < field.since())
-    }
-
     /// Evaluates the condition with the field values that `value` returns. `None` means unknown.
     pub fn holds<'v>(&self, value: &dyn Fn(Field) -> FieldValue<'v>) -> Option<bool> {
         evaluate(&self.expr, value)

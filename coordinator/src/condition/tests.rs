@@ -222,11 +222,19 @@ proptest! {
 }
 
 #[test]
-fn alert_conditions_on_large_mono_and_color_counters_need_cluster_version_9() {
-    let unknown =
-        |text: &str, version| AlertCondition::parse(text).unwrap().field_unknown_at(version).map(Field::name);
+fn fields_name_the_masks_whose_values_they_can_reveal() {
+    let revealing = |word: &str| {
+        let fields = Field::ALL.iter().filter(|field| field.masks().contains(&word));
+        Vec::from_iter(fields.map(|field| field.name())).join(" ")
+    };
 
-    assert_eq!(unknown("counters.large > 1 || counters.large_color > 1", 8), Some("counters.large_color"));
-    assert_eq!(unknown("counters.total > counters.large_mono", 8), Some("counters.large_mono"));
-    assert_eq!((unknown("counters.large > 1", 8), unknown("counters.large_mono > 1", 9)), (None, None));
+    assert_eq!(
+        ["name", "mac", "location", "display"].map(revealing),
+        ["device.name display", "device.name", "device.location", "display"]
+    );
+    assert_eq!(
+        revealing("address"),
+        "device.address display unit.id unit.segment network.name network.rejected network.lost node.backup_error \
+         node.template_error node.join_error node.peer_error node.waiting node.slow_search cluster.slow_search"
+    );
 }

@@ -149,7 +149,7 @@ impl SiteCoverage {
         let members = rows::members(tables)?;
         let searchers = Searchers::read(tables, settings)?;
         let meta = rows::meta(tables)?;
-        let evidence = ReachEvidence::of_rows(units, meta.cluster_version);
+        let evidence = ReachEvidence::of_rows(units);
         let readers = OnlyReaders::read(tables, settings)?;
         let only_readers = readers.by_range(tables)?;
         let all_marks = marks::list(tables)?;

@@ -14,7 +14,6 @@ use crate::network::search_progress::{RangeLife, RangeProgress};
 use crate::silence::cause::Cause;
 use crate::store::address_index;
 use crate::store::tables::{MemoryTables, Table};
-use crate::version::VERSION_15;
 
 /// A swept part of 10.0.0.0/8 in which nothing answered.
 fn swept(prefix: &str) -> UnitRow {
@@ -239,7 +238,10 @@ fn assess_two_nodes(units: &[UnitRow], misses: u32) -> SiteCoverage {
     let mut tables = MemoryTables::default();
     tables.change(|tables| {
         let heard = [1, 2].map(|node| Heard { node, ..Heard::default() }).to_vec();
-        rows::put_meta(tables, &Meta { cluster_version: VERSION_15, heard, ..Meta::default() });
+        rows::put_meta(
+            tables,
+            &Meta { cluster_version: quire_proto::CLUSTER_VERSION, heard, ..Meta::default() },
+        );
         for id in [1, 2] {
             let member = Member { id, name: format!("n{id}"), ..Member::default() };
             tables.put(Table::Members, &rows::number_key(id), &member);
@@ -325,7 +327,9 @@ fn part_to_which_no_credential_applies_is_one_doubt_until_it_is_marked() {
     // 10.2.0.0/16 is excluded, and has no row.
     let units = [block(0, &[]), block(1, &[3]), block(3, &[7, 9])].map(in_network);
     let mut tables = MemoryTables::default();
-    tables.change(|tables| rows::put_meta(tables, &Meta { cluster_version: VERSION_15, ..Meta::default() }));
+    tables.change(|tables| {
+        rows::put_meta(tables, &Meta { cluster_version: quire_proto::CLUSTER_VERSION, ..Meta::default() })
+    });
     let assess = |tables: &MemoryTables, hide: &[IpNet]| {
         lines(&SiteCoverage::assess(tables, &scoped("segments = ['10.0.0.0/15']"), &units, hide).unwrap())
     };

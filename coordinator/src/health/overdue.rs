@@ -20,7 +20,6 @@ use crate::settings::Settings;
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _, key_after};
 use crate::update::health::is_linked;
-use crate::version::{VERSION_11, VERSION_12};
 
 /// Devices examined in one step: 100,000 in thirteen minutes.
 const SCAN_BATCH: usize = 256;
@@ -225,15 +224,9 @@ impl WorkWatch {
         meta: &Meta,
         now: Millis,
     ) {
-        if meta.cluster_version < VERSION_11 {
-            return;
-        }
-
         health.amend_heard(&mut claim.heard, members, &self.owners, now);
-        if meta.cluster_version >= VERSION_12 {
-            let is_unheard = |node: &u64| claim.heard.iter().all(|heard| heard.node != *node);
-            claim.stopped = health.stopped.iter().map(|node| node.0).filter(is_unheard).collect();
-        }
+        let is_unheard = |node: &u64| claim.heard.iter().all(|heard| heard.node != *node);
+        claim.stopped = health.stopped.iter().map(|node| node.0).filter(is_unheard).collect();
 
         // Until its first scan, a new leader repeats what is already published.
         if self.plan_epoch.is_none() {

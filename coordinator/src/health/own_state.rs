@@ -109,8 +109,7 @@ impl NodeHealth {
     ) -> QuorumView {
         let member_view = |member: &Member| {
             let heard = rows::node_liveness(&view.meta, member.id);
-            let is_caught_up =
-                heard.is_some_and(|heard| Backlog::of(heard, view.meta.cluster_version).is_none());
+            let is_caught_up = heard.is_some_and(|heard| Backlog::of(heard).is_none());
             MemberView::of(member, heard.is_some(), Millis(0), is_caught_up)
         };
 

@@ -14,7 +14,6 @@ use super::*;
 use crate::settings::Settings;
 use crate::store::rows;
 use crate::store::tables::{MemoryTables, Table};
-use crate::version::VERSION_11;
 
 /// Node 1, which leads voters 1 to 3 and learner 4.
 struct LeaderFixture {
@@ -34,7 +33,7 @@ impl LeaderFixture {
             ..Member::default()
         };
         let meta = Meta {
-            cluster_version: VERSION_11,
+            cluster_version: quire_proto::CLUSTER_VERSION,
             upstream: Some(Enroll::default()),
             heard: (1..=4).map(|node| Heard { node, ..Heard::default() }).collect(),
             ..Meta::default()
@@ -335,7 +334,6 @@ fn printer_with_neither_a_reading_nor_a_failed_poll_is_reported_overdue() {
         claim_at(4, &meta).overdue.unwrap().what,
         "1 printer was not read in time; 1 address range has no node"
     );
-    assert_eq!(claim_at(4, &Meta { cluster_version: VERSION_11 - 1, ..meta }), Claim::default());
 }
 
 #[test]

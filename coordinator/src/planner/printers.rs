@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::IpNet;
 use quire_proto::address;
 use quire_proto::id::NodeId;
-use quire_proto::store::unit_probe::State;
 use quire_proto::store::{NodeReach, PrinterGroup, Reader, UnitRow};
 
 use super::UnitSpec;
@@ -137,8 +136,8 @@ impl PrinterMap {
     }
 }
 
-/// The results of a range that no node has probed, as before cluster version 15: a printer answers the node that read it
-/// last. The range thus stays with that node, or returns to it. Nodes of earlier releases add their own probes.
+/// The results of a range that no node has probed yet: a printer answers the node that read it last. The range thus stays
+/// with that node, or returns to it.
 fn guess(tables: &impl TableRead, unit: &UnitRow, prefix: IpNet) -> Result<Vec<PrinterGroup>, TableError> {
     let mut latest = None;
     rows::devices_in(tables, &unit.zone, prefix, |device| {
@@ -150,11 +149,6 @@ fn guess(tables: &impl TableRead, unit: &UnitRow, prefix: IpNet) -> Result<Vec<P
     })?;
     let Some((_, last_reader, ip)) = latest else { return Ok(Vec::new()) };
 
-    let mut answers = BTreeMap::from([(last_reader, true)]);
-    let probed = unit.probes.iter().filter(|probe| matches!(probe.state(), State::Answered | State::Blocked));
-    answers.extend(probed.map(|probe| (probe.node, probe.state() == State::Answered)));
-
-    let nodes =
-        answers.into_iter().map(|(node, answers)| NodeReach { node, answers, ..NodeReach::default() });
-    Ok(vec![PrinterGroup { hosts: printer_reach::encode_hosts(prefix, [ip]), nodes: nodes.collect() }])
+    let nodes = vec![NodeReach { node: last_reader, answers: true, ..NodeReach::default() }];
+    Ok(vec![PrinterGroup { hosts: printer_reach::encode_hosts(prefix, [ip]), nodes }])
 }

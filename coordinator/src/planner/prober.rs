@@ -34,7 +34,6 @@ use crate::network::printer_reach::{self, result_of};
 use crate::settings::{DiscoverySettings, Settings};
 use crate::store::rows;
 use crate::store::tables::{Table, TableError, TableRead, TableReadExt as _};
-use crate::version::{VERSION_15, VERSION_16, VERSION_17};
 use printer::{NODES_PER_TURN, ReachNews, Retry, Turn};
 pub use printer::{ProbeResult, ProbeTarget};
 use share::{ProbeDuty, ProbeShare};
@@ -488,7 +487,7 @@ impl<T: TableRead> ProbeContext<'_, T> {
     /// `None` if this node does not probe.
     fn basis(&self) -> Result<Option<Basis>, TableError> {
         let meta = rows::meta(self.tables)?;
-        if meta.cluster_version < VERSION_15 || meta.devices == 0 {
+        if meta.devices == 0 {
             return Ok(None);
         }
 
@@ -554,15 +553,13 @@ impl<T: TableRead> ProbeContext<'_, T> {
             let target = ProbeTarget {
                 peer,
                 range,
-                is_thorough: meta.cluster_version >= VERSION_16,
-                may_name_device: meta.cluster_version >= VERSION_17,
                 is_contested: results.iter().any(|result| result.other_device),
                 turn,
                 is_stored: stored.contains_key(&peer.ip()),
                 own: result_of(results, self.me.0),
                 is_reader: reader == self.me.0,
                 is_last_reader: device.node == self.me.0,
-                had_meters: meta.cluster_version >= VERSION_17 && last_complete_reader == self.me.0,
+                had_meters: last_complete_reader == self.me.0,
                 is_last_reader_alive: rows::node_liveness(&meta, device.node).is_some(),
                 is_reader_trusted: results.iter().any(|result| result.node == reader && result.answers)
                     || results.is_empty(),

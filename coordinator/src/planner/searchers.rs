@@ -9,7 +9,6 @@ use super::{NodeView, PlanView, UnitSpec, may_contact, rank};
 use crate::settings::Settings;
 use crate::store::rows;
 use crate::store::tables::{TableError, TableRead};
-use crate::version::VERSION_15;
 
 /// A working node that zones and placements admit to a unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,12 +25,8 @@ pub struct SearchNode {
 pub struct Searchers(PlanView);
 
 impl Searchers {
-    /// The members that can search now. Before cluster version 15 there are none, so only owners search.
+    /// The members that can search now.
     pub fn working_nodes(members: &[Member], meta: &Meta) -> Vec<NodeView> {
-        if meta.cluster_version < VERSION_15 {
-            return Vec::new();
-        }
-
         let is_working = |member: &Member| {
             rows::node_liveness(meta, member.id).is_some_and(|heard| heard.stall() == Stall::None)
         };

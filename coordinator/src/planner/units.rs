@@ -44,9 +44,9 @@ pub(super) struct CutUnits {
 
 /// The units of the configured segments, plus those of discovered segments in the space that is left. A prefix that
 /// the operator refused is in no unit, even if the settings name it or an enclosing prefix.
-pub(super) fn units_with_found(settings: &Settings, found: &SegmentSelection, uses_blocks: bool) -> CutUnits {
+pub(super) fn units_with_found(settings: &Settings, found: &SegmentSelection) -> CutUnits {
     let configured = &settings.discovery.segments;
-    let mut cutter = UnitCutter { uses_blocks, ..UnitCutter::new(&settings.discovery.exclude) };
+    let mut cutter = UnitCutter { uses_blocks: true, ..UnitCutter::new(&settings.discovery.exclude) };
 
     for refused in &found.refused {
         // The units of a segment without a zone may go to any node, including one in the zone of the refusal.
@@ -283,7 +283,7 @@ mod tests {
         };
 
         let cut: Vec<String> =
-            units_with_found(&settings, &found, true).units.keys().map(ToString::to_string).collect();
+            units_with_found(&settings, &found).units.keys().map(ToString::to_string).collect();
         assert_eq!(
             cut,
             [
@@ -295,7 +295,7 @@ mod tests {
                 "b:10.2.0.0/24"
             ]
         );
-        assert_eq!(units_with_found(&settings, &SegmentSelection::default(), true).units, units(&settings));
+        assert_eq!(units_with_found(&settings, &SegmentSelection::default()).units, units(&settings));
     }
 
     #[test]
@@ -313,7 +313,7 @@ mod tests {
             ],
         };
 
-        let cut = units_with_found(&Settings::parse(&text).unwrap(), &found, true).units;
+        let cut = units_with_found(&Settings::parse(&text).unwrap(), &found).units;
         let cut: Vec<String> = cut.keys().map(ToString::to_string).collect();
 
         let any = ["any:10.1.0.0/24", "any:10.1.2.0/24", "any:10.1.3.0/24"];

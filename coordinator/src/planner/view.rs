@@ -14,7 +14,6 @@ use crate::network::topology::with_found_distances;
 use crate::settings::{self, Settings};
 use crate::store::rows;
 use crate::store::tables::{TableError, TableRead};
-use crate::version::VERSION_14;
 
 impl PlanView {
     /// Reads the view at `now` from the tables. The caller supplies the state of the nodes.
@@ -31,8 +30,7 @@ impl PlanView {
         let found = segments::select(&segments, &settings.discovery, &reach, &segments::zones(&members));
         let units = rows::units(tables)?;
 
-        let uses_blocks = rows::meta(tables)?.cluster_version >= VERSION_14;
-        let cut = units_with_found(settings, &found, uses_blocks);
+        let cut = units_with_found(settings, &found);
 
         // A single node has nothing to choose, but may have to take printers back from a former member.
         let has_choice = nodes.len() > 1 || units.iter().any(|unit| !unit.readers.is_empty());

@@ -16,15 +16,16 @@ use crate::state::put_settings::put_settings;
 use crate::store::rows;
 use crate::store::tables::MemoryTables;
 use crate::upstream::alert_updates::to_news;
-use crate::version::VERSION_12;
 
 const NETWORK: &str =
     "discovery.segments = [{ prefix = '10.1.9.0/24', name = 'Oncology', location = 'Q' }]\n";
 
-/// A site of cluster version 12 that has stored these versions of its settings, masks all, and hides 10.1.9.0/24.
+/// A site that has stored these versions of its settings, masks all, and hides 10.1.9.0/24.
 fn site(versions: &[&str]) -> (MemoryTables, Meta) {
     let mut tables = MemoryTables::default();
-    tables.change(|tables| rows::put_meta(tables, &Meta { cluster_version: VERSION_12, ..Meta::default() }));
+    tables.change(|tables| {
+        rows::put_meta(tables, &Meta { cluster_version: quire_proto::CLUSTER_VERSION, ..Meta::default() })
+    });
 
     for (toml, index) in versions.iter().zip(1..) {
         let hide = vec!["10.1.9.0/25".to_owned(), "10.1.9.128/25".to_owned()];

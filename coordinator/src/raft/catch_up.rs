@@ -8,11 +8,8 @@ use std::fmt;
 
 use quire_proto::id::Millis;
 use quire_proto::store::Heard;
-use quire_proto::store::heard::Stall;
 
 use crate::raft::deadlines::RENEW_EVERY_MS;
-use crate::raft::membership::MAX_CAUGHT_UP_LAG;
-use crate::version::VERSION_14;
 
 /// A node has caught up after a round that took no longer. As a voter it would not delay the claim's renewal.
 const QUICK_ROUND_MS: u64 = RENEW_EVERY_MS;
@@ -153,12 +150,8 @@ impl Backlog {
     }
 
     /// That of a member in the latest claim; `None` if it has caught up.
-    pub fn of(heard: &Heard, cluster_version: u32) -> Option<Backlog> {
-        let is_behind = match cluster_version {
-            VERSION_14.. => heard.is_behind,
-            _ => heard.lag > MAX_CAUGHT_UP_LAG || matches!(heard.stall(), Stall::NoPath | Stall::Log),
-        };
-        is_behind.then(|| Backlog::new(heard.acked, heard.lag, heard.snapshot_percent))
+    pub fn of(heard: &Heard) -> Option<Backlog> {
+        heard.is_behind.then(|| Backlog::new(heard.acked, heard.lag, heard.snapshot_percent))
     }
 }
 
@@ -271,16 +264,5 @@ mod tests {
         observe(&mut catch_up, 2, 100, SHRINK_TIMEOUT_MS);
         assert!(!observe(&mut catch_up, 3, 200, 2 * SHRINK_TIMEOUT_MS));
         assert!(catch_up.is_progressing(Millis(2 * SHRINK_TIMEOUT_MS)));
-    }
-
-    #[test]
-    fn backlog_follows_from_lag_and_stall_before_cluster_version_14() {
-        let backlog = |acked, lag, stall: Stall| {
-            Backlog::of(&Heard { acked, lag, stall: stall.into(), ..Heard::default() }, VERSION_14 - 1)
-        };
-
-        assert_eq!(backlog(7, 100, Stall::None), None);
-        assert_eq!(backlog(7, 101, Stall::None), Some(Backlog::Entries(101)));
-        assert_eq!(backlog(0, 5, Stall::NoPath), Some(Backlog::Everything));
     }
 }

@@ -153,11 +153,11 @@ impl RangeFacts {
 
 impl ReachEvidence {
     /// The evidence of these rows.
-    pub fn of_rows<'r>(rows: impl IntoIterator<Item = &'r UnitRow>, cluster_version: u32) -> ReachEvidence {
+    pub fn of_rows<'r>(rows: impl IntoIterator<Item = &'r UnitRow>) -> ReachEvidence {
         let ranges = rows.into_iter().filter_map(|row| Some((row.unit.clone(), RangeFacts::of(row)?)));
         let mut evidence =
             ReachEvidence { ranges: ranges.collect(), is_changed: true, ..ReachEvidence::default() };
-        evidence.summarize(cluster_version);
+        evidence.summarize();
         evidence
     }
 
@@ -190,26 +190,23 @@ impl ReachEvidence {
     }
 
     /// Brings the evidence up to date. True if the turns of other units than the changed ones may be different now.
-    pub fn summarize(&mut self, cluster_version: u32) -> bool {
+    pub fn summarize(&mut self) -> bool {
         if !std::mem::take(&mut self.is_changed) {
             return false;
         }
 
-        // Nodes of an earlier release would disagree on who searches, and its state machine would ignore their sweeps.
-        let knows_differences = cluster_version >= crate::version::VERSION_16;
-        let branches = if knows_differences { self.find_branches() } else { BTreeMap::new() };
+        let branches = self.find_branches();
 
         let mut networks: BTreeMap<(String, String), NetworkEvidence> = BTreeMap::new();
         for facts in self.ranges.values() {
             let network = networks.entry((facts.zone.clone(), facts.segment.clone())).or_default();
-            if knows_differences && !facts.pattern.reach.hearing.is_empty() {
+            if !facts.pattern.reach.hearing.is_empty() {
                 network.add(facts, &branches);
             }
         }
         networks.values_mut().for_each(NetworkEvidence::finish);
 
-        let is_divided = cluster_version >= crate::version::VERSION_17;
-        let unheard = if is_divided { self.find_unheard() } else { BTreeSet::new() };
+        let unheard = self.find_unheard();
         let summary = EvidenceSummary { networks, branches, unheard };
         let has_changed = summary != self.summary;
         self.summary = summary;

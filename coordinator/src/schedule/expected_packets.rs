@@ -181,7 +181,7 @@ pub fn weekly_packets(
         silent_addresses.div_ceil(RANGE_ADDRESSES) as f64 * GATEWAYS_PER_RANGE * packets_per_gateway;
 
     // Only a large network has a period for its silent ranges.
-    let silent_every_ms = SurveySettings::of(discovery, quire_proto::CLUSTER_VERSION).silent_every_ms;
+    let silent_every_ms = SurveySettings::of(discovery).silent_every_ms;
     let paced_every_ms = silent_every_ms.filter(|_| space.is_large);
     let periods_a_week =
         paced_every_ms.map_or(sweeps_a_week, |every_ms| (7 * DAY_MS) as f64 / every_ms as f64);

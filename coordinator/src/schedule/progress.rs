@@ -2,7 +2,7 @@
 //!
 //! A unit waits between its two passes, so its own pace says nothing. Its owner therefore reports how much sending
 //! time the unit takes, and the sweep lasts as long as the node with the most work left needs. For sweeps in one pass,
-//! before cluster version 9, the estimate uses the pace of the running units.
+//! the estimate uses the pace of the running units.
 
 use std::collections::BTreeMap;
 

@@ -30,7 +30,6 @@ use crate::settings::DiscoverySettings;
 use crate::store::rows::DAY_MS;
 use crate::store::search_log;
 use crate::store::unit_view::UnitView;
-use crate::version::{VERSION_15, VERSION_16, VERSION_17};
 
 /// The nodes that sample a later sweep, besides the owner. More would make the traffic grow with the cluster.
 const LATER_SAMPLERS: usize = 3;
@@ -38,26 +37,19 @@ const LATER_SAMPLERS: usize = 3;
 /// How long a node's search of a unit counts. That bounds what the rules repeat at each sweep.
 const SEARCH_VALID_MS: u64 = 28 * DAY_MS;
 
-/// What surveys need from the settings, as far as the cluster's version has it.
+/// What surveys need from the settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SurveySettings {
     /// The period of the paced search; `None` if every sweep probes all addresses.
     pub silent_every_ms: Option<u64>,
     pub between_sweeps: bool,
-    /// The nodes take turns at the probes between sweeps. Otherwise the owner sends them.
-    pub rotates: bool,
 }
 
 impl SurveySettings {
-    pub fn of(discovery: &DiscoverySettings, cluster_version: u32) -> SurveySettings {
-        let silent_every_ms = discovery.silent_every_ms.filter(|_| cluster_version >= VERSION_15);
-        if cluster_version < VERSION_16 {
-            return SurveySettings { silent_every_ms, ..SurveySettings::default() };
-        }
+    pub fn of(discovery: &DiscoverySettings) -> SurveySettings {
         SurveySettings {
-            silent_every_ms: silent_every_ms.map(between_sweeps::drifting),
+            silent_every_ms: discovery.silent_every_ms.map(between_sweeps::drifting),
             between_sweeps: discovery.between_sweeps,
-            rotates: discovery.between_sweeps && cluster_version >= VERSION_17,
         }
     }
 }

@@ -9,7 +9,6 @@ use super::form::{TomlField, TomlTable};
 use super::secrets::{REDACTED, Secret};
 use super::{Settings, duration_within, set_if_some};
 use crate::condition::AlertCondition;
-use crate::version::{VERSION_10, VERSION_13, VERSION_14};
 
 /// One `[[alert]]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,16 +121,12 @@ pub(super) fn rules(entries: &TomlField<'_>) -> Vec<AlertRule> {
     rules
 }
 
-/// Parses a rule's `when`. Also reports fields that the cluster is too old for and, in new settings, texts that can
-/// never match.
+/// Parses a rule's `when`. In new settings, also reports texts that can never match.
 fn read_condition(field: &TomlField<'_>, rule_name: &str) -> Option<AlertCondition> {
     let parse =
         |text: &str| AlertCondition::parse(text).map_err(|error| format!("rule `{rule_name}`, {error}"));
     let condition = field.parsed("'supply.percent < 15'", parse)?;
 
-    if let Some(unknown) = condition.field_unknown_at(field.cluster_version()) {
-        field.reject_until_upgrade(format_args!("`{}`", unknown.name()));
-    }
     if field.is_new()
         && let Some(why) = condition.never_matches()
     {
@@ -149,10 +144,10 @@ pub(super) fn read_section(section: &TomlField<'_>, into: &mut Settings) {
     let Some(mut table) = section.table() else { return };
 
     set_if_some(&mut into.builtin_alerts, table.take("builtin").and_then(|field| field.boolean()));
-    if let Some(field) = table.take_since(VERSION_13, "notify") {
+    if let Some(field) = table.take("notify") {
         into.default_targets = read_targets(&field);
     }
-    if let Some(field) = table.take_since(VERSION_13, "console_url") {
+    if let Some(field) = table.take("console_url") {
         into.console_url = field.parsed("\"https://quire.example.org\"", parse_console_url);
     }
 
@@ -266,14 +261,14 @@ fn parse_mailbox(text: &str) -> Result<String, String> {
 
 pub(super) fn mail(mut table: TomlTable<'_>) -> Option<MailSettings> {
     let relay = table.require("relay", "write relay = \"smtps://mail.example.org\"");
-    let relay = relay.and_then(|field| read_relay(&field));
+    let relay = relay.and_then(|field| field.parsed("\"smtps://mail.example.org\"", parse_relay));
     let from = table.require("from", "write from = \"quire@example.org\"");
     let from = from.and_then(|field| field.parsed("\"quire@example.org\"", parse_mailbox));
 
     let mut user = table.take("user");
     let mut password = table.take("password");
     let mut oauth = None;
-    if let Some(client_id) = table.take_since(VERSION_10, "client_id") {
+    if let Some(client_id) = table.take("client_id") {
         if let Some(password) = password {
             password.reject("is not used with OAuth: remove it, or remove client_id");
         }
@@ -355,14 +350,6 @@ struct Relay {
     port: u16,
     /// Written with `smtp+insecure://`.
     is_insecure: bool,
-}
-
-fn read_relay(field: &TomlField<'_>) -> Option<Relay> {
-    let relay = field.parsed("\"smtps://mail.example.org\"", parse_relay)?;
-    if relay.is_insecure && field.cluster_version() < VERSION_14 {
-        field.reject_until_upgrade("smtp+insecure://");
-    }
-    Some(relay)
 }
 
 /// Parses `smtps://HOST[:465]`, `smtp://HOST[:587]` for STARTTLS, or `smtp+insecure://HOST[:25]`. To a loopback
@@ -530,15 +517,12 @@ mod tests {
     }
 
     #[test]
-    fn default_alert_targets_are_sealed_and_wait_for_their_cluster_version() {
+    fn default_alert_targets_are_sealed() {
         let text = "[alerts]\nnotify = [\"webhook:https://hooks.example/hush\"]\n";
 
         let sealed = seal_secrets(text, &mut |path, _| format!("sealed:{path}")).unwrap();
         assert_eq!(sealed, text.replace("hush", "sealed:alerts[1].notify[1]"));
         assert_eq!(redact(text), text.replace("hush", REDACTED));
-
-        let refused = Settings::parse_new_at(text, VERSION_13 - 1).unwrap_err().to_string();
-        assert!(refused.contains("alerts.notify: the cluster is at version 12"), "{refused}");
     }
 
     #[test]
@@ -550,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn unencrypted_relay_takes_no_login_and_waits_for_its_cluster_version() {
+    fn unencrypted_relay_takes_no_login() {
         let text = "[mail]\nrelay = 'smtp+insecure://relay'\nfrom = 'a@b'\n";
         assert_eq!(Settings::parse_new(text).unwrap().mail.unwrap().tls, MailTls::Plain);
 
@@ -559,9 +543,6 @@ mod tests {
             let refused = refusal(&format!("{text}{login}"));
             assert!(refused.contains("never sent unencrypted") && !refused.contains('\n'), "{refused}");
         }
-
-        let refused = Settings::parse_new_at(text, VERSION_13).unwrap_err().to_string();
-        assert!(refused.contains("mail.relay: the cluster is at version 13"), "{refused}");
     }
 
     #[test]

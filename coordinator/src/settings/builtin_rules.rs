@@ -1,12 +1,9 @@
 //! The table of built-in alerts. A rule in the settings replaces the one with its name.
 //!
-//! A row is in force from the cluster version that has all fields of its condition.
-//!
 //! Invariant: the rules of a released cluster version never change, because `apply` keeps stored timers by their hashes.
 
 use super::Settings;
 use crate::store::rows::DAY_MS;
-use crate::version::{VERSION_11, VERSION_17};
 
 pub(crate) const PRINTER_SILENT: &str = "printer silent";
 pub const METERS_LOST: &str = "meters lost";
@@ -84,8 +81,8 @@ impl BuiltinAlert {
 /// The condition of a built-in alert.
 pub(crate) enum When {
     Fixed(&'static str),
-    /// A function of the settings and the cluster version; `None` where the alert is not in force.
-    Derived(fn(&Settings, u32) -> Option<String>),
+    /// A function of the settings; `None` where the alert is not in force.
+    Derived(fn(&Settings) -> Option<String>),
     /// One rule for each supply, and one for the device's own status. The latter raises no alert while `covered_by` holds
     /// for one of the device's supplies, because that supply has its own alert.
     SupplyOrDevice {
@@ -185,7 +182,9 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
     BuiltinAlert::new(
         "upload overdue",
         "Readings have waited a minute for the Web Admin; shown only at the site",
-        When::Derived(upload_overdue),
+        When::Fixed(
+            r#"cluster.pending > 0 && (cluster.upstream == "connecting" || cluster.upstream == "refused")"#,
+        ),
     )
     .after(OUTAGE_AFTER_MS)
     .only_at_site(),
@@ -224,13 +223,13 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
     BuiltinAlert::new(
         "search slowed",
         "A firewall or an outage has slowed the search down for two minutes, or the packet rate is too low",
-        When::Derived(search_slowed),
+        When::Fixed(r#"cluster.slow_search != """#),
     )
     .after(SEARCH_SLOWED_AFTER_MS)
     .clearing_after(SEARCH_RECOVERED_AFTER_MS),
 ];
 
-fn printer_silent(settings: &Settings, _: u32) -> Option<String> {
+fn printer_silent(settings: &Settings) -> Option<String> {
     let metering = &settings.metering;
 
     // A device that is read once a week is not silent between two reads.
@@ -241,24 +240,13 @@ fn printer_silent(settings: &Settings, _: u32) -> Option<String> {
 }
 
 /// It needs `status_every`: with hourly readings, every short jam would raise it.
-fn cannot_print(settings: &Settings, _: u32) -> Option<String> {
+fn cannot_print(settings: &Settings) -> Option<String> {
     let problems = ["jammed", "door-open", "no-toner", "marker-supply-missing"];
     let has_problem = problems.map(|word| format!(r#"conditions contains "{word}""#)).join(" || ");
 
     let when =
         format!(r#"status == "stopped" || (status != "offline" && status != "printing" && ({has_problem}))"#);
     settings.metering.status_every_ms.map(|_| when)
-}
-
-fn upload_overdue(_: &Settings, cluster_version: u32) -> Option<String> {
-    let when =
-        r#"cluster.pending > 0 && (cluster.upstream == "connecting" || cluster.upstream == "refused")"#;
-    (cluster_version >= VERSION_11).then(|| when.to_owned())
-}
-
-fn search_slowed(_: &Settings, cluster_version: u32) -> Option<String> {
-    let field = if cluster_version >= VERSION_17 { "cluster.slow_search" } else { "node.slow_search" };
-    Some(format!(r#"{field} != """#))
 }
 
 pub(crate) fn is_builtin_rule_name(name: &str) -> bool {

@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use quire_proto::store::FoundBy;
 
 use super::form::{TomlField, TomlTable};
-use crate::version::VERSION_12;
 
 /// The sources that can be turned on, with their names in the settings.
 const SOURCES: [(&str, FoundBy); 4] =
@@ -45,15 +44,15 @@ impl HintSettings {
 
 pub(super) fn read(table: &mut TomlTable<'_>) -> HintSettings {
     let mut hints = HintSettings::default();
-    if let Some(list) = table.take_since(VERSION_12, "hints") {
+    if let Some(list) = table.take("hints") {
         let items = list.list("a list such as [\"routers\", \"traps\"]");
         hints.sources = items.iter().filter_map(|item| item.parsed("\"traps\"", parse_source)).collect();
     }
-    if let Some(list) = table.take_since(VERSION_12, "routers") {
+    if let Some(list) = table.take("routers") {
         hints.routers = read_routers(&list);
     }
 
-    let port = table.take_since(VERSION_12, "trap_port").and_then(|field| field.number(1..=65_535));
+    let port = table.take("trap_port").and_then(|field| field.number(1..=65_535));
     hints.trap_port = port.and_then(|port| u16::try_from(port).ok()).unwrap_or(hints.trap_port);
     hints
 }
@@ -82,30 +81,26 @@ fn read_routers(list: &TomlField<'_>) -> BTreeSet<IpAddr> {
 mod tests {
     use super::*;
     use crate::settings::Settings;
-    use crate::version::VERSION_11;
 
-    fn problem(text: &str, version: u32) -> String {
-        Settings::parse_new_at(text, version).unwrap_err().to_string()
+    fn problem(text: &str) -> String {
+        Settings::parse_new(text).unwrap_err().to_string()
     }
 
     #[test]
-    fn discovery_hints_are_off_by_default_and_need_cluster_version_12() {
+    fn discovery_hints_are_off_by_default() {
         let text = "[discovery]\nhints = ['Traps', 'mdns']\ntrap_port = 1162\n";
         let hints = Settings::parse(text).unwrap().discovery.hints;
 
         assert_eq!((hints.words(), hints.trap_port), (vec!["traps", "mdns"], 1162));
         assert_eq!(Settings::parse("").unwrap().discovery.hints.sources, BTreeSet::new());
-        assert!(problem(text, VERSION_11).contains("discovery.hints"));
-        assert!(
-            problem("[discovery]\nhints = ['dhcp']", VERSION_12).contains("`dhcp` is not a source of hints")
-        );
+        assert!(problem("[discovery]\nhints = ['dhcp']").contains("`dhcp` is not a source of hints"));
     }
 
     #[test]
     fn ipv6_subnet_is_accepted_only_with_discovery_hints_enabled() {
         let network = "[discovery]\nsegments = ['2001:db8:1:2::/64']\n";
 
-        assert!(problem(network, VERSION_12).contains("or turn on `hints`"));
+        assert!(problem(network).contains("or turn on `hints`"));
         assert_eq!(
             Settings::parse(&format!("{network}hints = ['mdns']")).unwrap().discovery.segments.len(),
             1

@@ -30,10 +30,10 @@ pub fn current_version(meta: &Meta) -> u64 {
     if meta.settings_version > 0 { meta.settings_version } else { meta.settings_index }
 }
 
-/// Whether the site had settings before cluster version 9, or is still at an earlier version.
+/// Whether the site had settings before cluster version 9.
 pub fn is_upgraded_site(tables: &impl TableRead, meta: &Meta) -> Result<bool, TableError> {
     let is_new = meta.settings_index == 0 || tables.get(Table::Meta, NEW_SITE_KEY)?.is_some();
-    Ok(meta.cluster_version < VERSION_9 || !is_new)
+    Ok(!is_new)
 }
 
 /// All versions that are kept, oldest first. The last one is in force.

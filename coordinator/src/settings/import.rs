@@ -13,7 +13,6 @@ use toml_edit::{InlineTable, Value};
 use super::labels::{NetworkLabel, written_labels};
 use super::segments::parse_prefixes;
 use crate::network::MIN_V4_PREFIX_LEN;
-use crate::version::VERSION_12;
 
 /// The most rows of each kind that a preview lists. The others are only counted.
 const PREVIEW_ROWS: usize = 500;
@@ -61,10 +60,10 @@ impl NetworkImport {
     ///
     /// Fails with the first mistake if the text is a plain list or not a table. In a table, a row with a mistake is
     /// only left out.
-    pub fn of_text(text: &str, settings: &str, cluster_version: u32) -> Result<NetworkImport, String> {
+    pub fn of_text(text: &str, settings: &str) -> Result<NetworkImport, String> {
         let text = text.replace("\r\n", "\n").replace('\r', "\n");
         let list = parse_network_list(&text, |_| false).map_err(|error| error.to_string())?;
-        let import = NetworkImport::new(list, settings, cluster_version);
+        let import = NetworkImport::new(list, settings);
 
         let is_plain_list = import.columns.is_none();
         if is_plain_list && let Some(row) = import.skipped.first() {
@@ -99,19 +98,10 @@ impl NetworkImport {
     }
 
     /// Compares a list with the text of the settings in force.
-    pub fn new(list: NetworkList, settings: &str, cluster_version: u32) -> NetworkImport {
-        let NetworkList { mut networks, skipped, columns, warning } = list;
+    pub fn new(list: NetworkList, settings: &str) -> NetworkImport {
+        let NetworkList { networks, skipped, columns, warning } = list;
         let mut import =
             NetworkImport { skipped, columns, warnings: Vec::from_iter(warning), ..NetworkImport::default() };
-
-        let has_label = |network: &ListedNetwork| !network.name.is_empty() || !network.location.is_empty();
-        if cluster_version < VERSION_12 && networks.iter().any(has_label) {
-            import.warnings.push("names and locations are left out until all nodes are upgraded".to_owned());
-            for network in &mut networks {
-                network.name.clear();
-                network.location.clear();
-            }
-        }
 
         let stored = written_labels(settings);
         let mut by_addresses: BTreeMap<Vec<IpNet>, Vec<&NetworkLabel>> = BTreeMap::new();
@@ -261,8 +251,8 @@ mod tests {
     const TABLE: &str =
         "Prefix;Name\n10.7.1.0/24;Sales \\ <b>\n10.7.2.0/24;New\n10.7.3.0/24;\n11.0.0.0/8;All";
 
-    fn import(settings: &str, version: u32) -> (NetworkImport, String) {
-        let import = NetworkImport::new(parse_network_list(TABLE, |_| false).unwrap(), settings, version);
+    fn import(settings: &str) -> (NetworkImport, String) {
+        let import = NetworkImport::new(parse_network_list(TABLE, |_| false).unwrap(), settings);
         let addition = format!("[discovery]\n{}", segments_key(&import.segment_items()));
         let merged = merge(settings, &addition).unwrap();
         (import, merged)
@@ -270,7 +260,7 @@ mod tests {
 
     #[test]
     fn network_import_adds_and_renames_networks_and_is_idempotent() {
-        let (first, merged) = import(STORED, VERSION_12);
+        let (first, merged) = import(STORED);
         assert!(matches!(
             &first.networks[..],
             [(_, ImportEffect::Changed(_)), (_, ImportEffect::Changed(_)), (_, ImportEffect::Added)]
@@ -286,15 +276,14 @@ mod tests {
         assert_eq!(described("hq", "10.7.2.5").unwrap(), "New (Oslo)");
         assert_eq!(described("lab", "10.7.2.5"), None);
 
-        let (second, again) = import(&merged, VERSION_12);
+        let (second, again) = import(&merged);
         assert!(!second.has_changes());
         assert_eq!(again, merged);
     }
 
     #[test]
     fn default_label_goes_only_to_networks_without_one() {
-        let import =
-            NetworkImport::of_text("10.7.1.0/24\n10.7.2.0/24\n10.7.3.0/24", STORED, VERSION_12).unwrap();
+        let import = NetworkImport::of_text("10.7.1.0/24\n10.7.2.0/24\n10.7.3.0/24", STORED).unwrap();
 
         let networks = import.with_default_label("Plant", "").networks;
 
@@ -316,18 +305,9 @@ mod tests {
     }
 
     #[test]
-    fn network_import_leaves_out_names_before_cluster_version_12() {
-        let (import, merged) = import("", VERSION_12 - 1);
-
-        assert_eq!(import.warnings.len(), 1);
-        assert!(Settings::parse_new_at(&merged, VERSION_12 - 1).is_ok(), "{merged}");
-        assert!(Settings::parse_new_at(STORED, VERSION_12 - 1).is_err());
-    }
-
-    #[test]
     fn network_import_writes_one_network_a_line() {
         for stored in ["", "[discovery]\nsegments = [\"10.7.9.0/24\"]\n"] {
-            let (_, merged) = import(stored, VERSION_12 - 1);
+            let (_, merged) = import(stored);
             assert_eq!(merged.lines().map(|line| line.matches("/24").count()).max(), Some(1), "{merged}");
         }
     }

@@ -16,7 +16,6 @@ use toml::de::{DeTable, DeValue};
 use super::Segment;
 use super::form::TomlTable;
 use crate::store::rows;
-use crate::version::VERSION_12;
 
 /// The keys of a segment that only describe it.
 pub(super) const LABEL_KEYS: [&str; 2] = ["name", "location"];
@@ -110,7 +109,7 @@ pub(super) fn read(table: &mut TomlTable<'_>) -> NetworkLabel {
         _ => Err(format!("is too long: write at most {MAX_LABEL_CHARS} characters")),
     };
     let [name, location] = LABEL_KEYS.map(|key| {
-        let field = table.take_since(VERSION_12, key);
+        let field = table.take(key);
         field.and_then(|field| field.parsed("\"First floor\"", parse_label)).unwrap_or_default()
     });
 

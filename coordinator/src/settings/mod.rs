@@ -53,9 +53,7 @@ mod targets;
 use crate::calendar::Schedule;
 use crate::calendar::hours::WorkingHours;
 use crate::calendar::local_time::SiteTimeZone;
-use crate::version::{
-    VERSION_9, VERSION_10, VERSION_12, VERSION_13, VERSION_14, VERSION_15, VERSION_16, VERSION_18,
-};
+use crate::version::VERSION_18;
 pub use alerts::{AlertRule, BuiltinRule, MailOAuth, MailSettings, MailTls, NotifyTarget};
 pub use credentials::{
     HttpLogin, ScopeWarning, SnmpCredential, SnmpEntry, SnmpScope, TriedCredential, V3User,
@@ -398,7 +396,7 @@ fn read_settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Se
     if let Some(entries) = root.take("alert") {
         settings.alerts = alerts::rules(&entries);
     }
-    if let Some(section) = root.take_since(VERSION_9, "alerts") {
+    if let Some(section) = root.take("alerts") {
         alerts::read_section(&section, &mut settings);
     }
     if let Some(table) = root.section("mail") {
@@ -412,19 +410,19 @@ fn read_settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Se
     if let Some(table) = root.section("upstream") {
         read_upstream(table, &mut settings.upstream);
     }
-    if let Some(table) = root.take_since(VERSION_9, "remote").and_then(|field| field.table()) {
+    if let Some(table) = root.section("remote") {
         settings.remote = remote::remote(table);
     }
-    if let Some(table) = root.take_since(VERSION_9, "privacy").and_then(|field| field.table()) {
+    if let Some(table) = root.section("privacy") {
         settings.privacy = remote::privacy(table);
     }
-    if let Some(table) = root.take_since(VERSION_10, "update").and_then(|field| field.table()) {
+    if let Some(table) = root.section("update") {
         settings.update = remote::update(table, settings.discovery.schedule.time_zone());
     }
-    if let Some(table) = root.take_since(VERSION_12, "exposure").and_then(|field| field.table()) {
+    if let Some(table) = root.section("exposure") {
         settings.exposure = remote::exposure(table);
     }
-    if let Some(mut table) = root.take_since(VERSION_13, "cluster").and_then(|field| field.table()) {
+    if let Some(mut table) = root.section("cluster") {
         let duration = duration_within(60 * SECOND_MS, 365 * DAY_MS);
         settings.remove_after_ms =
             table.take("remove_after").and_then(|field| field.parsed("\"7d\"", duration));
@@ -477,14 +475,14 @@ fn read_discovery(mut table: TomlTable<'_>, into: &mut DiscoverySettings, proble
     set_if_some(&mut into.exclude, table.take("exclude").map(addresses));
     set_if_some(&mut into.hide, table.take("hide").map(addresses));
 
-    set_if_some(&mut into.paused, table.take_since(VERSION_15, "paused").and_then(|field| field.boolean()));
+    set_if_some(&mut into.paused, table.take("paused").and_then(|field| field.boolean()));
     let schedule =
         table.take("schedule").and_then(|field| field.parsed("\"Mon,Thu 02:00\"", Schedule::parse));
     set_if_some(&mut into.schedule, schedule);
     // A site that has chosen its times may have promised them to its security staff.
-    let between_sweeps = table.take_since(VERSION_16, "between_sweeps").and_then(|field| field.boolean());
+    let between_sweeps = table.take("between_sweeps").and_then(|field| field.boolean());
     into.between_sweeps = between_sweeps.unwrap_or(into.schedule == Schedule::default());
-    let zone = table.take_since(VERSION_9, "time_zone");
+    let zone = table.take("time_zone");
     if let Some(zone) = zone.and_then(|field| field.parsed("\"Europe/Berlin\"", SiteTimeZone::parse)) {
         into.schedule.set_time_zone(zone);
     }
@@ -493,22 +491,22 @@ fn read_discovery(mut table: TomlTable<'_>, into: &mut DiscoverySettings, proble
     into.rules.set_defaults(search_hours.unwrap_or_default(), into.schedule.time_zone());
 
     set_if_some(&mut into.rate, table.take("rate").and_then(|field| field.number(0..=MAX_RATE)));
-    let rate_per = table.take_since(VERSION_10, "rate_per");
+    let rate_per = table.take("rate_per");
     set_if_some(&mut into.rate_per, rate_per.and_then(|field| field.parsed("\"node\"", RatePer::parse)));
-    let dscp = table.take_since(VERSION_15, "dscp").and_then(|field| field.number(0..=63));
+    let dscp = table.take("dscp").and_then(|field| field.number(0..=63));
     set_if_some(&mut into.dscp, dscp.and_then(|dscp| u8::try_from(dscp).ok()));
 
     set_if_some(&mut into.local, table.take("local").and_then(|field| field.boolean()));
     let port = table.take("port").and_then(|field| field.number(1..=65535));
     set_if_some(&mut into.port, port.and_then(|port| u16::try_from(port).ok()));
-    let without_snmp = table.take_since(VERSION_9, "without_snmp").and_then(|field| field.boolean());
+    let without_snmp = table.take("without_snmp").and_then(|field| field.boolean());
     set_if_some(&mut into.without_snmp, without_snmp);
-    let silent_every = table.take_since(VERSION_15, "silent_every");
+    let silent_every = table.take("silent_every");
     set_if_some(
         &mut into.silent_every_ms,
         silent_every.and_then(|field| field.parsed("\"28d\"", parse_silent_every)),
     );
-    set_if_some(&mut into.ping, table.take_since(VERSION_14, "ping").and_then(|field| field.boolean()));
+    set_if_some(&mut into.ping, table.take("ping").and_then(|field| field.boolean()));
 
     table.finish(&[
         "segments",
@@ -614,14 +612,14 @@ fn read_metering(
         );
     }
 
-    let hours = table.take_since(VERSION_9, "hours");
+    let hours = table.take("hours");
     let parse_hours = |text: &str| WorkingHours::parse(text, zone);
     set_if_some(
         &mut into.hours,
         hours.and_then(|field| field.parsed("\"Mon-Fri 07:00-19:00\"", parse_hours)),
     );
 
-    let status = table.take_since(VERSION_12, "status_every");
+    let status = table.take("status_every");
     into.status_every_ms =
         status.and_then(|field| field.parsed("\"2m\"", duration_within(MIN_EVERY_MS, DAY_MS)));
 

@@ -44,7 +44,6 @@ impl Settings {
 mod tests {
     use super::*;
     use crate::settings::{RevisionError, SettingsFile, SettingsInForce, SettingsOrigin};
-    use crate::version::{VERSION_14, VERSION_15};
 
     const DEALER: &str = "web admin (Di)";
     const ANN: &str = "operator, ann";
@@ -63,7 +62,7 @@ mod tests {
                 text: &self.text,
                 settings: &self.settings,
                 version: 1,
-                cluster_version: VERSION_15,
+                cluster_version: quire_proto::CLUSTER_VERSION,
                 is_upgraded_site: true,
             };
             let origin = if by == DEALER { SettingsOrigin::WebAdmin } else { SettingsOrigin::Site };
@@ -105,8 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn pause_needs_cluster_version_15_and_restarts_no_sweep() {
-        assert!(Settings::parse_new_at(settings_text(true), VERSION_14).is_err());
+    fn pause_restarts_no_sweep() {
         assert!(Settings::parse("[discovery]\npaused = 'soon'").is_err());
 
         let paused = Settings::parse(settings_text(true)).unwrap();

@@ -5,7 +5,7 @@ use quire_proto::job_type::JobType;
 use super::form::{TomlField, TomlTable};
 use crate::calendar::hours::WorkingHours;
 use crate::calendar::local_time::SiteTimeZone;
-use crate::version::{VERSION_9, VERSION_10, VERSION_11, VERSION_18};
+use crate::version::VERSION_18;
 
 /// The sections that settings from the Web Admin never change.
 pub(super) const SITE_SECTIONS: [&str; 5] = ["remote", "privacy", "update", "exposure", "cluster"];
@@ -140,17 +140,9 @@ pub(super) fn remote(mut table: TomlTable<'_>) -> RemoteSettings {
     let field = table.take("deny");
     let words = read_words(field.as_ref(), &JobType::DENIABLE.map(JobType::word));
     let deny: Vec<JobType> = words.into_iter().filter_map(JobType::from_word).collect();
-    // The section itself needs version 9, and has its own error.
-    if let Some(field) = field
-        && let Some(kind) =
-            deny.iter().find(|kind| kind.cluster_version() > field.cluster_version().max(VERSION_9))
-    {
-        field.reject_until_upgrade(format!("`{kind}`"));
-    }
 
     let may_lift = read_words(table.take("may_lift").as_ref(), &LIFTABLE_LISTS);
-    let private_targets =
-        table.take_since(VERSION_10, "private_targets").and_then(|field| field.boolean()) == Some(true);
+    let private_targets = table.take("private_targets").and_then(|field| field.boolean()) == Some(true);
     table.finish(&["deny", "may_lift", "private_targets"]);
 
     RemoteSettings {
@@ -164,8 +156,7 @@ pub(super) fn remote(mut table: TomlTable<'_>) -> RemoteSettings {
 
 pub(super) fn privacy(mut table: TomlTable<'_>) -> PrivacySettings {
     let mask = read_words(table.take("mask").as_ref(), &MASKABLE_FIELDS);
-    let send_exposure =
-        table.take_since(VERSION_11, "send_exposure").and_then(|field| field.boolean()) == Some(true);
+    let send_exposure = table.take("send_exposure").and_then(|field| field.boolean()) == Some(true);
     let send_display =
         table.take_since(VERSION_18, "send_display").and_then(|field| field.boolean()) == Some(true);
     table.finish(&["mask", "send_display", "send_exposure"]);

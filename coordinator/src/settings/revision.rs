@@ -24,7 +24,6 @@ use super::{
 };
 use crate::condition::field::Field;
 use crate::settings;
-use crate::version::VERSION_9;
 
 /// The settings in force.
 #[derive(Clone, Copy)]
@@ -73,7 +72,7 @@ pub enum RevisionError {
     /// It has mistakes.
     #[error(transparent)]
     Bad(#[from] BadSettings),
-    /// It is probably an accident, or the cluster is too old for it.
+    /// It is probably an accident.
     #[error("{0}")]
     Refused(String),
     /// The Web Admin may not make this change.
@@ -95,7 +94,6 @@ impl SettingsInForce<'_> {
         Settings::check_encoding(file.text, self.text)?;
 
         let unmasked = unmask(file.text, self.text, self.version)?;
-        self.check_single_author(file, unmasked.has_kept)?;
 
         let mut next = self.validate(&unmasked.text, file.merge)?;
         if file.origin == SettingsOrigin::WebAdmin {
@@ -123,23 +121,6 @@ impl SettingsInForce<'_> {
             Provenance { site: SiteChoices::of(self.settings), ..self.settings.provenance().into_owned() };
         let settings = Settings { provenance: Some(provenance), ..self.settings.clone() };
         SettingsRevision { text: Zeroizing::new(self.text.to_owned()), settings, warnings: Vec::new() }
-    }
-
-    /// Before cluster version 9 origins cannot be stored, so all parts of the settings must have one author.
-    fn check_single_author(&self, file: SettingsFile<'_>, keeps_secrets: bool) -> Result<(), RevisionError> {
-        let is_remote = file.origin == SettingsOrigin::WebAdmin;
-        let has_other_author =
-            is_remote || *self.settings.provenance() != Provenance::all_from_site(self.settings);
-        let keeps_parts = file.merge || keeps_secrets || file.is_edit && !is_remote;
-
-        if self.cluster_version < VERSION_9 && has_other_author && keeps_parts {
-            return Err(RevisionError::Refused(format!(
-                "the cluster is at version {}, which cannot combine settings from the site and from the Web Admin: \
-                 upgrade every node first, or apply a complete file with its secrets",
-                self.cluster_version
-            )));
-        }
-        Ok(())
     }
 
     /// Merges if asked to, and parses. A mistake that only new files are checked for is tolerated if the

@@ -553,36 +553,13 @@ fn placement_rule_errors_in_settings_name_the_key_and_the_reason() {
 }
 
 #[test]
-fn version_9_settings_keys_and_alert_fields_are_refused_at_cluster_version_8() {
-    let rule = "[[alert]]\nname = \"a3\"\nwhen = 'counters.large_color > 5'\nnotify = []\n";
-    for (text, wanted) in [
-        ("[discovery]\nwithout_snmp = true\n", "line 2: discovery.without_snmp: the cluster is at version 8"),
-        (
-            "[discovery]\nwithout_snmp = false\n",
-            "line 2: discovery.without_snmp: the cluster is at version 8",
-        ),
-        (
-            rule,
-            "line 3: alert[1].when: the cluster is at version 8, which does not know `counters.large_color`",
-        ),
-    ] {
-        let message = Settings::parse_new_at(text, 8).unwrap_err().to_string();
-        assert!(message.starts_with(wanted) && message.contains("upgrade every node"), "{message}");
-        assert!(Settings::parse_new_at(text, 9).is_ok(), "{text}");
-    }
-
-    assert!(Settings::parse_new_at("[discovery]\nrate = 5\n", 8).is_ok());
-}
-
-#[test]
-fn ping_is_on_by_default_and_can_be_turned_off_from_cluster_version_14() {
+fn ping_is_on_by_default_and_can_be_turned_off() {
     let text = "[discovery]\nping = false\n";
 
     assert_eq!(
         Settings::default().changes(&Settings::parse(text).unwrap()),
         ["discovery.ping: true -> false"]
     );
-    assert!(Settings::parse_new_at(text, 13).unwrap_err().to_string().contains("upgrade every node"));
 }
 
 #[test]
@@ -600,28 +577,26 @@ fn enabling_discovery_without_snmp_requires_a_new_sweep() {
 }
 
 #[test]
-fn dscp_has_six_bits_and_needs_cluster_version_15() {
+fn dscp_has_six_bits() {
     assert_eq!(Settings::parse("[discovery]\ndscp = 8").unwrap().discovery.dscp, 8);
     assert!(Settings::parse("[discovery]\ndscp = 64").is_err());
-    assert!(Settings::parse_new_at("[discovery]\ndscp = 8", crate::version::VERSION_14).is_err());
 }
 
 #[test]
-fn silent_every_is_a_period_or_sweep_and_needs_cluster_version_15() {
+fn silent_every_is_a_period_or_sweep() {
     let text = |value: &str| format!("[discovery]\nsilent_every = {value}");
     let period = |value: &str| Settings::parse(&text(value)).ok().map(|new| new.discovery.silent_every_ms);
 
     assert_eq!(period("'7d'"), Some(Some(7 * DAY_MS)));
     assert_eq!(period("'sweep'"), Some(None));
     assert_eq!(["'never'", "'0s'", "'400d'", "28"].map(period), [None; 4]);
-    assert!(Settings::parse_new_at(&text("'sweep'"), VERSION_14).is_err());
 
     let every_sweep = Settings::parse(&text("'sweep'")).unwrap();
     assert_eq!(Settings::default().changes(&every_sweep), ["discovery.silent_every: 28d -> sweep"]);
 }
 
 #[test]
-fn between_sweeps_is_on_by_default_only_with_the_default_schedule_and_needs_cluster_version_16() {
+fn between_sweeps_is_on_by_default_only_with_the_default_schedule() {
     let is_on =
         |keys: &str| Settings::parse(&format!("[discovery]\n{keys}")).unwrap().discovery.between_sweeps;
     assert!(is_on("") && is_on("time_zone = 'Asia/Tokyo'") && is_on("schedule = 'Thu,Mon 02:00'"));
@@ -629,5 +604,4 @@ fn between_sweeps_is_on_by_default_only_with_the_default_schedule_and_needs_clus
     assert!(is_on("schedule = 'daily 02:00'\nbetween_sweeps = true"));
 
     assert!(Settings::parse("[discovery]\nbetween_sweeps = 'sometimes'").is_err());
-    assert!(Settings::parse_new_at("[discovery]\nbetween_sweeps = false", VERSION_15).is_err());
 }

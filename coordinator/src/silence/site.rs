@@ -137,7 +137,7 @@ impl<'a> SiteSilence<'a> {
             ranges: Vec::new(),
             printers: Vec::new(),
             losses: loss_list::read(tables)?,
-            expected: AnsweringPrinters::read(tables)?.map_or(0, |printers| printers.expected),
+            expected: AnsweringPrinters::read(tables)?.expected,
         };
 
         let mut units = Vec::new();

@@ -17,7 +17,7 @@ use crate::version::{VERSION_9, VERSION_13};
 use crate::{alert, network};
 
 /// A command with the values that `apply` needs from the settings themselves. The proposer fills in the rest.
-pub fn derived_fields(settings: &Settings, cluster_version: u32) -> PutSettings {
+pub fn derived_fields(settings: &Settings) -> PutSettings {
     let PrivacySettings { name, location, address, mac, send_display, send_exposure: _ } = settings.privacy;
     let to_strings = |prefixes: &[IpNet]| prefixes.iter().map(ToString::to_string).collect::<Vec<_>>();
 
@@ -25,7 +25,7 @@ pub fn derived_fields(settings: &Settings, cluster_version: u32) -> PutSettings 
         hide: to_strings(&settings.discovery.hide),
         exclude: to_strings(&settings.discovery.exclude),
         expire_after_ms: settings.metering.expire_after_ms + settings.metering.hours.longest_pause_ms(),
-        waits: alert::timer_hashes(settings, cluster_version),
+        waits: alert::timer_hashes(settings),
         mask: PrivacyMask { name, location, address, mac, display: false }.bits(),
         sends_display: send_display,
         ..PutSettings::default()

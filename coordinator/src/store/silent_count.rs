@@ -28,21 +28,17 @@ pub struct AnsweringPrinters {
 }
 
 impl AnsweringPrinters {
-    /// `None` before cluster version 16.
-    pub fn read(tables: &(impl TableRead + ?Sized)) -> Result<Option<AnsweringPrinters>, TableError> {
+    pub fn read(tables: &(impl TableRead + ?Sized)) -> Result<AnsweringPrinters, TableError> {
         let meta = rows::meta(tables)?;
-        if meta.cluster_version < VERSION_16 {
-            return Ok(None);
-        }
 
         let counts: SilentCounts = tables.row(Table::Meta, SITE_KEY)?.unwrap_or_default();
         let replaced = u64::from(counts.replaced);
         let expected = rows::active_device_count(&meta).saturating_sub(replaced + u64::from(counts.unread));
-        Ok(Some(AnsweringPrinters {
+        Ok(AnsweringPrinters {
             answering: expected.saturating_sub(counts.offline.into()),
             expected,
             replaced,
-        }))
+        })
     }
 }
 

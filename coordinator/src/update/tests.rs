@@ -275,14 +275,6 @@ fn software_update_needs_the_sites_consent_and_a_release_file_for_every_node() {
 }
 
 #[test]
-fn update_settings_are_refused_before_cluster_version_10() {
-    for text in ["remote.deny = [\"update\"]", "update.rate = 100"] {
-        assert!(Settings::parse_new_at(text, VERSION_10 - 1).is_err(), "{text}");
-        Settings::parse_new_at(text, VERSION_10).unwrap();
-    }
-}
-
-#[test]
 fn post_update_health_check_demands_only_what_worked_before_the_install() {
     let witness = HealthBaseline::default();
     let collector = HealthBaseline { reaches_web_admin: true, devices: vec!["d".into()] };

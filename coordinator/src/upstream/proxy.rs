@@ -1,27 +1,12 @@
 //! The replicated HTTP proxy of the upstream link. Its credentials arrive sealed with the cluster key.
 
 use quire_proto::store::outcome::Result as Answer;
-use quire_proto::store::{Meta, SetUpstreamProxy, UpstreamProxy};
+use quire_proto::store::{SetUpstreamProxy, UpstreamProxy};
 
 use crate::raft::rotation;
 use crate::store::outcome::{audit, refuse};
 use crate::store::rows;
 use crate::store::tables::{Overlay, TableError};
-use crate::version::VERSION_9;
-
-/// Whether all members understand [`SetUpstreamProxy`]. The proposer checks this.
-///
-/// # Errors
-/// A message for the operator while a member has an older release.
-pub fn check_supported(meta: &Meta) -> Result<(), &'static str> {
-    if meta.cluster_version >= VERSION_9 {
-        return Ok(());
-    }
-    Err(
-        "the cluster can store a proxy only when all its nodes are upgraded: upgrade the others first, or set \
-         HTTPS_PROXY in the environment of the upgraded nodes",
-    )
-}
 
 pub(crate) fn apply(
     tables: &mut Overlay<'_>,

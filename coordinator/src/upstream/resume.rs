@@ -19,11 +19,6 @@ pub const MAX_KEPT_BYTES: usize = 8 << 10;
 /// The row's key in [`Table::Meta`]. It is separate from the `Meta` row, which nearly every log entry writes.
 const KEY: &[u8] = b"upstream";
 
-/// Whether all members understand [`UpdateUpstream`]. The proposer checks this.
-pub fn is_supported(meta: &Meta) -> bool {
-    meta.cluster_version >= VERSION_10
-}
-
 pub fn row(tables: &(impl TableRead + ?Sized)) -> Result<UpstreamRow, TableError> {
     Ok(tables.row(Table::Meta, KEY)?.unwrap_or_default())
 }
@@ -34,7 +29,7 @@ pub(crate) fn handle_enroll(
     meta: &Meta,
     enroll: &Enroll,
 ) -> Result<(), TableError> {
-    if !is_supported(meta) {
+    if meta.cluster_version < VERSION_10 {
         return Ok(());
     }
 

@@ -9,7 +9,6 @@ use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::raft::rotation;
 use quire_coordinator::settings::NotifyTarget;
 use quire_coordinator::store::rows;
-use quire_coordinator::upstream::proxy::check_supported;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Meta, SetUpstreamProxy, UpstreamProxy};
 use tokio_util::sync::CancellationToken;
@@ -69,8 +68,6 @@ impl Cluster {
     }
 
     fn proxy_command(&self, proxy: Option<&HttpProxy>, by: &str) -> Result<SetUpstreamProxy, SettingsError> {
-        check_supported(&rows::meta(&self.view())?).map_err(|why| SettingsError::Refused(why.to_owned()))?;
-
         let key_generation = rotation::current_generation(&rotation::row(&self.view())?);
         let credentials_sealed = match proxy.and_then(|proxy| proxy.credentials.as_ref()) {
             Some(credentials) => self.keys().seal(key_generation, credentials, PROXY_PURPOSE)?.into(),

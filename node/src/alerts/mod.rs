@@ -328,7 +328,7 @@ impl EvaluationTask {
         let old_rules = self.rules.take().unwrap_or_default();
         match settings.map(Option::unwrap_or_default) {
             Ok(settings) => {
-                self.rules = Some(rules_in_force(&settings, meta.cluster_version));
+                self.rules = Some(rules_in_force(&settings));
                 self.targets = AlertTargets::from_settings(&settings);
             }
             Err(error) => {

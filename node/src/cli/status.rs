@@ -59,11 +59,13 @@ fn summary(status: &StatusObject) -> String {
     )
 }
 
-/// A line with the printers that answer, if the cluster counts them.
+/// A line with the printers that answer.
 fn format_printers(status: &StatusObject) -> String {
-    let Some(printers) = status.printers.as_ref().filter(|_| status.devices > 0) else {
+    if status.devices == 0 {
         return String::new();
-    };
+    }
+
+    let printers = &status.printers;
     let advice = if printers.tone == "good" { "" } else { "; `quire coverage` has the causes" };
     let replaced = match printers.replaced {
         0 => String::new(),

@@ -20,7 +20,6 @@ use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::schedule::search_tally::SearchCounts;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_13;
 use quire_proto::message;
 use quire_proto::store::ask::What as AskWhat;
 use quire_proto::store::command::Kind;
@@ -179,16 +178,6 @@ impl From<quire_coordinator::store::tables::TableError> for ApiError {
 
 pub(super) fn bad_request(why: impl Into<String>) -> ApiError {
     ApiError(StatusCode::BAD_REQUEST, FormError { text: why.into(), field: None })
-}
-
-/// Refuses a feature until all members can apply it.
-pub(super) fn require_version_13(state: &ConsoleState, feature: &str) -> Result<(), ApiError> {
-    if rows::meta(&state.cluster.view())?.cluster_version < VERSION_13 {
-        return Err(bad_request(format!(
-            "{feature} needs cluster version {VERSION_13}: update all nodes first"
-        )));
-    }
-    Ok(())
 }
 
 pub(super) type JsonResult<T = ChangesReply> = Result<Json<T>, ApiError>;

@@ -30,8 +30,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::api::{DocumentedRoutes, StrictQuery};
 use super::control::messages::{MergeOptions, SettleOptions, SplitOptions, UndoOptions};
 use super::control::{
-    ApiError, JsonResult, audit_actor, bad_request, changes_response, commit, propose, require_version_13,
-    wait_applied,
+    ApiError, JsonResult, audit_actor, bad_request, changes_response, commit, propose, wait_applied,
 };
 use super::guard::Caller;
 use super::listing::{TableListing, list_response};
@@ -231,8 +230,6 @@ async fn retire(State(state): State<Arc<ConsoleState>>, Path(device): Path<Strin
 
 /// Takes a device out of the lists, searches and alerts until it answers again.
 pub(super) async fn retire_device(state: &ConsoleState, device: &str, by: &str) -> Result<String, ApiError> {
-    require_version_13(state, "retiring a device")?;
-
     let device = resolve_device(&state.cluster.view(), device)?;
     commit(state, Kind::RetireDevice(RetireDevice { device, by: by.to_owned(), all_replaced: false })).await
 }
@@ -243,10 +240,6 @@ async fn retire_all_replaced(State(state): State<Arc<ConsoleState>>) -> JsonResu
 
 /// Retires every printer whose address a new one has taken.
 pub(super) async fn retire_replaced(state: &ConsoleState, by: &str) -> Result<String, ApiError> {
-    if rows::meta(&state.cluster.view())?.cluster_version < quire_coordinator::version::VERSION_16 {
-        return Err(bad_request(quire_proto::message::nodes_outdated().text));
-    }
-
     let retire = RetireDevice { device: String::new(), by: by.to_owned(), all_replaced: true };
     commit(state, Kind::RetireDevice(retire)).await
 }
@@ -262,7 +255,6 @@ struct AcceptedLoss {
 #[utoipa::path(post, path = "/api/v1/device/{id}/accept-lost-meters", tag = "devices",
     params(("id" = String, Path, description = "A device's id, address, serial number or MAC address")),
     responses((status = 200, description = "The device has no lost meter now", body = AcceptedLoss),
-              (status = 400, description = "Some nodes have an earlier release", body = ApiErrorBody),
               (status = 403, description = "The role operator is needed", body = ApiErrorBody),
               (status = 404, description = "No such device, or several", body = ApiErrorBody)))]
 async fn accept_loss(
@@ -280,7 +272,6 @@ async fn accept_loss(
 /// Accept the loss of meters for every device with an open alert `meters lost`.
 #[utoipa::path(post, path = "/api/v1/alerts/accept-lost-meters", tag = "devices",
     responses((status = 200, description = "The losses are accepted", body = AcceptedLoss),
-              (status = 400, description = "Some nodes have an earlier release", body = ApiErrorBody),
               (status = 403, description = "The role operator is needed", body = ApiErrorBody)))]
 async fn accept_all_losses(
     State(state): State<Arc<ConsoleState>>,
@@ -298,10 +289,6 @@ pub(super) async fn accept_lost_meters(
     id: Option<String>,
     by: &str,
 ) -> Result<String, ApiError> {
-    if rows::meta(&state.cluster.view())?.cluster_version < quire_coordinator::version::VERSION_17 {
-        return Err(bad_request(quire_proto::message::nodes_outdated().text));
-    }
-
     let all_alerted = id.is_none();
     let accept = AcceptLostMeters { device: id.unwrap_or_default(), by: by.to_owned(), all_alerted };
     commit(state, Kind::AcceptLostMeters(accept)).await

@@ -12,7 +12,6 @@ use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows::{self, DAY_MS};
 use quire_coordinator::store::sent_packets::{self, KEPT_DAYS, day_of};
 use quire_coordinator::store::tables::{TableError, TableRead};
-use quire_coordinator::version::VERSION_17;
 use quire_proto::id::{ANY_ZONE, Millis, NodeId};
 use quire_proto::store::{FoundBy, Member, NodePackets, PacketCounts, UnitRow};
 use quire_web::routes;
@@ -64,7 +63,7 @@ pub(super) struct PacketReport {
     pub(super) ports: Vec<ContactedPort>,
     /// The calculated probes and pings of a week without a first sweep. Reads and checks come on top.
     pub(super) expected_search_packets_per_week: u64,
-    /// False until all nodes have a release that counts packets.
+    /// Always true. Programs that were written for release 0.10.0 may read it.
     pub(super) counting: bool,
     /// The sum of `days`.
     pub(super) sent: SentPackets,
@@ -168,7 +167,7 @@ impl PacketReport {
             rate_per: discovery.rate_per.as_str(),
             ports: contacted_ports(settings),
             expected_search_packets_per_week: expected_per_week(settings, &units, &members),
-            counting: meta.cluster_version >= VERSION_17,
+            counting: true,
             sent,
             days,
             nodes: shown.by_node(&counted, &members, is_alive),

@@ -7,7 +7,6 @@ use axum::extract::{Path, Query, State};
 use data_encoding::HEXLOWER;
 use quire_coordinator::profile::{self, ListedVersion};
 use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_11;
 use quire_device::script::{self as script_runs, Profile, ProfileRegistry};
 use quire_proto::store::RemoveScript;
 use quire_proto::store::command::Kind;
@@ -142,13 +141,6 @@ pub(super) async fn remove(State(state): State<Arc<ConsoleState>>, Path(name): P
 }
 
 pub(super) async fn stop(State(state): State<Arc<ConsoleState>>, Path(name): Path<String>) -> JsonResult {
-    // An earlier release would remove the whole profile.
-    if rows::meta(&state.cluster.view())?.cluster_version < VERSION_11 {
-        return Err(bad_request(
-            "some nodes run an earlier release: upgrade them first, or put the active version again",
-        ));
-    }
-
     let stop = RemoveScript { name, by: audit_actor(), trial_only: true };
     propose_change(&state, Kind::RemoveScript(stop)).await
 }

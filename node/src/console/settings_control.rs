@@ -8,14 +8,13 @@ use quire_cluster::{SettingsChange, SettingsOrigin, SettingsOutcome};
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::settings;
 use quire_coordinator::store::{rows, settings_text};
-use quire_coordinator::version::VERSION_15;
 use quire_proto::store::SettingsVersion;
 use quire_web::api::ApiTime;
 use quire_web::routing::{get, post};
 use serde::{Deserialize, Serialize};
 
 use super::ConsoleState;
-use super::control::{ApiError, JsonResult, audit_actor, bad_request, changes_response};
+use super::control::{ApiError, JsonResult, audit_actor, changes_response};
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
@@ -104,10 +103,6 @@ pub(super) async fn set_paused(
     is_paused: bool,
     by: &str,
 ) -> Result<&'static str, ApiError> {
-    if rows::meta(&state.cluster.view())?.cluster_version < VERSION_15 {
-        return Err(bad_request("a pause needs release 0.8.0: upgrade every node first"));
-    }
-
     let flags = ApplyFlags { merge: true, force: false };
     let change = flags.change(settings::pause::settings_text(is_paused), by, false);
     let outcome = state.cluster.change_settings(change, LONG_COMMIT_TIMEOUT).await?;

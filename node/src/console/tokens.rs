@@ -24,9 +24,7 @@ use super::control::messages::{
     ApiTokenOptions, ApiTokenReply, ClusterSecretOptions, JoinTokenOptions, JoinTokenReply, LoginLinkOptions,
     LoginLinkReply, RevokeOptions,
 };
-use super::control::{
-    ApiError, JsonResult, audit_actor, bad_request, commit, propose_change, require_version_13,
-};
+use super::control::{ApiError, JsonResult, audit_actor, bad_request, commit, propose_change};
 use super::guard::is_expired;
 use super::guard::sessions::{self, LoginReach};
 use super::objects::{self, NodeNames};
@@ -77,11 +75,6 @@ pub(super) async fn create_api_token(
 ) -> Result<String, ApiError> {
     // The audit log puts the name in backticks.
     let name = clean_label(&options.name).replace('`', "'");
-    if !name.is_empty() || options.ttl_ms.is_some() {
-        let field = if name.is_empty() { "days" } else { "name" };
-        require_version_13(state, "a token with a name or an expiry")
-            .map_err(|error| error.in_field(field))?;
-    }
     if options.ttl_ms.is_some_and(|ttl_ms| ttl_ms > MAX_API_TOKEN_DAYS * DAY_MS) {
         return Err(bad_request(format!(
             "a token expires within {MAX_API_TOKEN_DAYS} days, or never: give a shorter lifetime, or none"
@@ -121,17 +114,14 @@ async fn create_login_link(
     let code = state.sessions.create_link(&options.name, options.role, clock::now());
     let code = code.map_err(ApiError::internal)?;
 
-    let until = match state.sessions.replicate().await {
-        LoginReach::AllNodes => None,
-        LoginReach::AwaitsQuorum => Some("it has a quorum"),
-        LoginReach::AwaitsUpgrade => Some("all nodes are updated"),
-    };
+    let awaits_quorum = matches!(state.sessions.replicate().await, LoginReach::AwaitsQuorum);
 
     let url = sessions::console_url(state.doctor.console, &state.cluster.me().address);
     Ok(Json(LoginLinkReply {
         link: format!("{url}/login/link?code={code}"),
         minutes: sessions::LINK_LIFETIME_MINUTES,
-        note: until.map(|until| format!("logins and logouts hold only on this node until {until}")),
+        note: awaits_quorum
+            .then(|| "logins and logouts hold only on this node until it has a quorum".to_owned()),
     }))
 }
 

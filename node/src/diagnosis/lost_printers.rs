@@ -12,7 +12,6 @@ use quire_coordinator::silence::probes::DiagnosisRound;
 use quire_coordinator::silence::site::SiteSilence;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::store::{loss_list, rows};
-use quire_coordinator::version::VERSION_17;
 use quire_proto::id::Epoch;
 use quire_proto::store::RecordDiagnoses;
 use quire_proto::store::command::Kind;
@@ -69,8 +68,7 @@ struct PlannedReview {
 fn plan(cluster: &Cluster, may_probe: bool) -> Result<PlannedReview, TableError> {
     let tables = cluster.view();
     let meta = rows::meta(&tables)?;
-    let settings = cluster.settings_of(&tables, &meta).ok().flatten();
-    let Some(settings) = settings.filter(|_| meta.cluster_version >= VERSION_17) else {
+    let Some(settings) = cluster.settings_of(&tables, &meta).ok().flatten() else {
         return Ok(PlannedReview::default());
     };
 

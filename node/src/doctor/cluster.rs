@@ -21,7 +21,6 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_coordinator::upstream::window::SERVER_BEHIND;
-use quire_coordinator::version::VERSION_14;
 use quire_platform::advice;
 use quire_proto::message::{self, RefusalCode, SiteMessage};
 use quire_proto::store::heard::Stall;
@@ -363,7 +362,7 @@ fn check_liveness(members: &[Member], heard: &[Heard], me: u64) -> Vec<DoctorFin
                 .about(&member.name),
             ),
             Some(heard) if heard.is_progressing => {
-                found.extend(Backlog::of(heard, VERSION_14).map(|it| catching_up(it).about(&member.name)));
+                found.extend(Backlog::of(heard).map(|it| catching_up(it).about(&member.name)));
             }
             Some(heard) if heard.stall() != Stall::None => {
                 let what = message::node_stalled(describe_stall(heard.stall()));

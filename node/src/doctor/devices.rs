@@ -14,15 +14,12 @@ const CHECK: &str = "devices";
 /// The doubts say where and why printers are silent.
 pub(super) fn check(tables: &impl TableRead) -> Vec<DoctorFinding> {
     let read = || -> Result<_, TableError> {
-        let known = rows::active_device_count(&rows::meta(tables)?);
-        Ok(match AnsweringPrinters::read(tables)? {
-            _ if known == 0 => check_empty_sweeps(&rows::units(tables)?),
-            Some(printers) => DoctorFinding::ok(
-                CHECK,
-                format!("answering: {} of {}", printers.answering, printers.expected),
-            ),
-            None => DoctorFinding::ok(CHECK, format!("known: {known}")),
-        })
+        if rows::active_device_count(&rows::meta(tables)?) == 0 {
+            return Ok(check_empty_sweeps(&rows::units(tables)?));
+        }
+
+        let printers = AnsweringPrinters::read(tables)?;
+        Ok(DoctorFinding::ok(CHECK, format!("answering: {} of {}", printers.answering, printers.expected)))
     };
     vec![read().unwrap_or_else(|error| unreadable_tables(&error))]
 }

@@ -9,7 +9,6 @@ use quire_coordinator::hints::{self, HintDestination, HintLane, OutgoingHint, pr
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
-use quire_coordinator::version::VERSION_12;
 use quire_proto::cluster::HintRequest;
 use quire_proto::id::NodeId;
 use quire_proto::store::ReportHeard;
@@ -149,11 +148,7 @@ impl Forwarder<'_> {
     async fn propose_network(&self, outgoing: &OutgoingHint) -> Result<(), TableError> {
         let hint = outgoing.hint;
         let me = self.cluster.me();
-        let is_new = {
-            let tables = self.cluster.view();
-            rows::meta(&tables)?.cluster_version >= VERSION_12
-                && proposal::is_new(&tables, &me.zone, hint.ip, clock::now().0)?
-        };
+        let is_new = proposal::is_new(&self.cluster.view(), &me.zone, hint.ip, clock::now().0)?;
         if !is_new || !self.cluster.health().has_working_leader() {
             return Ok(());
         }

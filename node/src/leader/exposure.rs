@@ -6,7 +6,6 @@ use quire_cluster::{Cluster, clock};
 use quire_coordinator::exposure;
 use quire_coordinator::raft::deadlines::LEADER_COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_11;
 use quire_proto::id::Epoch;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{ExposureChange, NoteExposure};
@@ -47,9 +46,6 @@ async fn commit_changes(cluster: &Cluster, claim: Epoch) -> anyhow::Result<Durat
 fn evaluate(cluster: &Cluster) -> anyhow::Result<Vec<ExposureChange>> {
     let tables = cluster.view();
     let meta = rows::meta(&tables)?;
-    if meta.cluster_version < VERSION_11 {
-        return Ok(Vec::new());
-    }
 
     let settings = cluster.settings_of(&tables, &meta)?.unwrap_or_default();
     Ok(exposure::changes(&tables, &settings, clock::now())?)

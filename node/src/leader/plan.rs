@@ -7,7 +7,6 @@ use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
 use quire_coordinator::update::row as update_row;
-use quire_coordinator::version::VERSION_14;
 use quire_proto::id::{Epoch, Millis, NodeId, UnitId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{ForgetReaches, Member};
@@ -28,7 +27,7 @@ struct PlanInputs {
     plan_epoch: u64,
     /// Without `behind`, which changes often and matters only for lazy moves.
     members: Vec<NodeView>,
-    /// Changes with the routes. Before cluster version 14, it changes with every reported round-trip time too.
+    /// Changes with the routes.
     routes_version: u64,
     /// Changes with the explored routers and the found segments.
     explored_index: u64,
@@ -116,8 +115,6 @@ impl<H: LeaderHost> Leader<'_, H> {
     }
 
     fn plan_inputs(&self, nodes: &[NodeView]) -> Result<PlanInputs, TableError> {
-        // Read before the tables, so that a change in between causes another plan.
-        let reach_version = self.host.feed().reach_version();
         let meta = self.host.read(rows::meta)?;
         let update_turn = self.host.read(update_row)?.turn;
 
@@ -125,11 +122,7 @@ impl<H: LeaderHost> Leader<'_, H> {
             settings_index: meta.settings_index,
             plan_epoch: meta.plan_epoch,
             members: nodes.iter().map(|node| NodeView { behind: false, ..node.clone() }).collect(),
-            routes_version: if meta.cluster_version >= VERSION_14 {
-                meta.routes_index
-            } else {
-                reach_version
-            },
+            routes_version: meta.routes_index,
             explored_index: meta.explored_index,
             trial: update_turn.and_then(|turn| Some((NodeId(turn.node), turn.unit.parse().ok()?))),
         })

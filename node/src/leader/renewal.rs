@@ -7,7 +7,6 @@
 use quire_cluster::ProposeError;
 use quire_coordinator::raft::claim::repeats_last_claim;
 use quire_coordinator::store::rows;
-use quire_coordinator::version::{VERSION_12, VERSION_14};
 use quire_proto::id::{Epoch, NodeId};
 use quire_proto::store::command::Kind;
 use quire_proto::store::outcome::Result as Answer;
@@ -32,7 +31,7 @@ impl<H: LeaderHost> Leader<'_, H> {
 
         let Some(proposal) = self.claim.poll(self.host.now()) else { return Ok(()) };
         claim.renews = proposal.renews;
-        if claim.renews == 0 && meta.cluster_version >= VERSION_12 {
+        if claim.renews == 0 {
             self.explain_new_claim(&mut claim, &meta);
         }
 
@@ -88,9 +87,7 @@ impl<H: LeaderHost> Leader<'_, H> {
             Claim { node: self.host.me().0, heard: heard.collect(), link: Some(link), ..Claim::default() };
 
         self.work.amend_claim(&mut claim, &self.host.health(), &members, meta, self.host.now());
-        if meta.cluster_version >= VERSION_14 {
-            claim.heard.iter_mut().for_each(|heard| self.add_progress(heard));
-        }
+        claim.heard.iter_mut().for_each(|heard| self.add_progress(heard));
         Ok(claim)
     }
 

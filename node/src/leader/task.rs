@@ -307,7 +307,7 @@ impl<'h, H: LeaderHost> Leader<'h, H> {
         let commit_delay_ms = self.host.commit_delay_ms();
         for (id, contact) in contacts.iter().filter(|(id, _)| alive.contains(id) && **id != self.host.me()) {
             let heard = rows::node_liveness(meta, id.0);
-            let was_caught_up = heard.is_some_and(|heard| Backlog::of(heard, meta.cluster_version).is_none());
+            let was_caught_up = heard.is_some_and(|heard| Backlog::of(heard).is_none());
             let catch_up = self.catch_up.entry(*id).or_insert(CatchUp::new(was_caught_up));
 
             // No node has acknowledged anything to a leader that was just elected.

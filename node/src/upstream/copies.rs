@@ -3,19 +3,14 @@
 use quire_cluster::{Cluster, DbView, clock};
 use quire_coordinator::health::ProblemKind;
 use quire_coordinator::raft::admission;
-use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_15;
 use quire_proto::upstream::BannedNodes;
 
 const PROBLEM: &str = "two copies of this cluster have reached the Web Admin, and only one can upload. Stop one, or cut it \
     off from the Web Admin: the other continues by itself";
 
-/// The former members that the Web Admin must not admit even if this cluster falls silent. `None` means all.
-pub(super) fn banned_nodes(tables: &DbView) -> anyhow::Result<Option<BannedNodes>> {
-    if rows::meta(tables)?.cluster_version < VERSION_15 {
-        return Ok(None);
-    }
-    Ok(Some(BannedNodes { ids: admission::row(tables)?.banned }))
+/// The former members that the Web Admin must not admit even if this cluster falls silent.
+pub(super) fn banned_nodes(tables: &DbView) -> anyhow::Result<BannedNodes> {
+    Ok(BannedNodes { ids: admission::row(tables)?.banned })
 }
 
 /// Shows that the Web Admin is refusing another copy.

@@ -10,7 +10,6 @@ use quire_cluster::tls::{Connector, pin};
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::upstream_state::UpstreamState;
-use quire_coordinator::upstream::proxy::check_supported;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Enroll, Meta, UpstreamIdentity};
 use quire_proto::text::sanitize;
@@ -38,7 +37,7 @@ pub(crate) async fn enroll(cluster: Cluster, request: EnrollRequest) -> Result<S
         check_may_switch(&meta, &expected_pin)?;
     }
 
-    let (channel, new_proxy) = connect(&cluster, &meta, &request, &Connector::pinned(expected_pin)).await?;
+    let (channel, new_proxy) = connect(&cluster, &request, &Connector::pinned(expected_pin)).await?;
     let requests = members
         .iter()
         .filter(|member| !member.upstream_csr_der.is_empty())
@@ -87,16 +86,12 @@ pub(crate) async fn enroll(cluster: Cluster, request: EnrollRequest) -> Result<S
 /// Connects to the Web Admin. If that needs a proxy that the cluster has not stored yet, it returns that proxy too.
 async fn connect(
     cluster: &Cluster,
-    meta: &Meta,
     request: &EnrollRequest,
     connector: &Connector,
 ) -> Result<(Channel, Option<HttpProxy>), EnrollError> {
     let url = request.upstream.trim();
     let given = request.proxy.as_deref().filter(|text| !text.trim().is_empty());
     let given = given.map(HttpProxy::parse).transpose().map_err(refused)?;
-    if given.is_some() {
-        check_supported(meta).map_err(refused)?;
-    }
     let proxy = if given.is_some() {
         given.clone()
     } else {
@@ -115,9 +110,7 @@ async fn connect(
     // The last resort is the proxy of the operator's shell, unless the attempt above has used it or another proxy.
     let is_untried = |text: &&String| proxy.is_none() && proxy::from_environment(url).as_ref() != Some(*text);
     let shell = request.shell_proxy.as_ref().filter(is_untried).and_then(|text| HttpProxy::parse(text).ok());
-    if let Some(shell) = shell
-        && check_supported(meta).is_ok()
-    {
+    if let Some(shell) = shell {
         match dial(url, connector, Some(&shell)).await {
             Ok(channel) => return Ok((channel, Some(shell))),
             Err(error) => why = format!("{why}; HTTPS_PROXY of this shell: {error:#}"),

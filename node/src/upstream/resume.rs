@@ -15,7 +15,7 @@ use quire_coordinator::upstream::window::RECEIPT_TIMEOUT_MS;
 use quire_proto::id::Epoch;
 use quire_proto::store::command::Kind;
 use quire_proto::store::update_upstream::What as Update;
-use quire_proto::store::{Enroll, UpdateUpstream, UpstreamIdentity};
+use quire_proto::store::{Enroll, UpdateUpstream};
 use quire_proto::upstream::from_site::What as Up;
 use quire_proto::upstream::to_site::What as Down;
 use quire_proto::upstream::{FromSite, Replay, ResumeState, ToSite};
@@ -45,8 +45,7 @@ pub(super) fn state(cluster: &Cluster, enroll: &Enroll) -> Result<ResumeState, T
         instance: *INSTANCE,
         site: enroll.site.clone(),
         ticket: stored.ticket,
-        removals_sha256: resume::is_supported(&meta)
-            .then(|| digest(&SHA256, &stored.removals).as_ref().to_vec().into()),
+        removals_sha256: Some(digest(&SHA256, &stored.removals).as_ref().to_vec().into()),
         url: enroll.url.clone(),
         next_url: stored.next_url,
     })
@@ -59,9 +58,7 @@ pub(super) async fn commit(cluster: &Cluster, what: Update) -> Result<(), Propos
 
 /// Commits a ticket or a list of removals. If that fails, the Web Admin sends it again on the next stream.
 pub(super) async fn store_note(cluster: &Cluster, note: Update) {
-    let is_supported = rows::meta(&cluster.view()).is_ok_and(|meta| resume::is_supported(&meta));
-    if is_supported
-        && note.encoded_len() <= resume::MAX_KEPT_BYTES
+    if note.encoded_len() <= resume::MAX_KEPT_BYTES
         && let Err(error) = commit(cluster, note).await
     {
         tracing::debug!(%error, "a note of the Web Admin was not committed");
@@ -119,16 +116,5 @@ pub(super) async fn replay(
 
 /// Queues all devices and open alerts in the outbox, because the history has no merges, typed names or alerts.
 async fn resync(cluster: &Cluster) -> anyhow::Result<()> {
-    let meta = rows::meta(&cluster.view())?;
-    if resume::is_supported(&meta) {
-        return Ok(commit(cluster, Update::Resync(true)).await?);
-    }
-
-    // Repeating the enrolment has the same effect, and members of earlier releases know that command.
-    let identities = rows::members(&cluster.view())?
-        .into_iter()
-        .map(|member| UpstreamIdentity { node: member.id, certificate_der: member.upstream_certificate_der })
-        .collect();
-    let enroll = Enroll { identities, by: ACTOR.to_owned(), ..meta.upstream.context("not enrolled")? };
-    Ok(cluster.propose_as_leader(Kind::Enroll(enroll), COMMIT_TIMEOUT).await.map(drop)?)
+    Ok(commit(cluster, Update::Resync(true)).await?)
 }

@@ -387,7 +387,7 @@ impl ActiveSession {
         let read_every_ms = settings(&self.session.cluster).metering.every_ms;
         self.next_ack_at = clock::monotonic() + pacing::until_next_batch(read_every_ms, clock::now());
 
-        let sent_bytes = rows::meta(&self.session.cluster.view()).map_or(0, |meta| traffic::to_commit(&meta));
+        let sent_bytes = traffic::uncommitted();
         let command = Kind::Ack(Ack { claim: self.session.epoch.0, through, sent_bytes });
 
         if let Err(error) = self.session.cluster.propose_as_leader(command, COMMIT_TIMEOUT).await {
@@ -603,7 +603,7 @@ impl ActiveSession {
             units: self.session.cluster.with_unit_totals(UnitTotals::count)?,
             pending: rows::outbox_pending(&meta).saturating_sub(uncommitted_acks),
             nodes,
-            banned: copies::banned_nodes(&tables)?,
+            banned: Some(copies::banned_nodes(&tables)?),
         };
 
         let is_due = self.last_check_in.as_ref().is_none_or(|last| {

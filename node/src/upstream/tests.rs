@@ -455,15 +455,11 @@ async fn web_admin_jobs_accept_a_plain_device_address_and_a_prefix_without_zone(
 
         let mut results = BTreeMap::new();
         while results.len() < 2 {
-            match input.message().await.unwrap().unwrap().what {
-                Some(Up::JobResult(result)) => {
-                    if result.id == "2" {
-                        propose(&context.cluster, reading(2)).await;
-                    }
-                    results.insert(result.id.clone(), result);
+            if let Some(Up::JobResult(result)) = input.message().await.unwrap().unwrap().what {
+                if result.id == "2" {
+                    propose(&context.cluster, reading(2)).await;
                 }
-                Some(Up::Status(_)) => panic!("this Web Admin does not accept reports"),
-                _ => {}
+                results.insert(result.id.clone(), result);
             }
         }
 

@@ -108,10 +108,6 @@ pub struct ProbeTarget {
     pub peer: SocketAddr,
     pub device: DeviceRow,
     pub range: IpNet,
-    /// The probe also checks the device's identity and the sources of its meters. Since cluster version 16.
-    pub is_thorough: bool,
-    /// Reports may name the device that was compared. Since cluster version 17.
-    pub(super) may_name_device: bool,
     /// Some node finds another device at this address.
     pub(super) is_contested: bool,
     pub(super) turn: Turn,
@@ -120,7 +116,7 @@ pub struct ProbeTarget {
     pub(super) own: Option<NodeReach>,
     pub(super) is_reader: bool,
     pub(super) is_last_reader: bool,
-    /// This node has taken the latest reading with all meters. Since cluster version 17.
+    /// This node has taken the latest reading with all meters.
     pub(super) had_meters: bool,
     pub(super) is_last_reader_alive: bool,
     /// The planner takes it that the printer answers its reader.
@@ -139,7 +135,7 @@ impl ProbeTarget {
         let is_needed = finding == Finding::OtherDevice || (is_answer && self.is_contested);
 
         let face = self.device.faces.first().map_or("", String::as_str);
-        (is_needed && self.may_name_device).then(|| fnv1a(self.device.id.bytes().chain(face.bytes())) as u32)
+        is_needed.then(|| fnv1a(self.device.id.bytes().chain(face.bytes())) as u32)
     }
 
     /// Whether this node's own reads lack meters.

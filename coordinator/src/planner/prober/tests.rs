@@ -16,7 +16,6 @@ use crate::alert::{AlertDebouncer, RuleEvaluator, rules_in_force};
 use crate::health::NodeHealth;
 use crate::health::overdue::{WorkWatch, is_only_unassigned_work};
 use crate::planner::{OnlyReaders, Survivors, silent_segments};
-use crate::version::VERSION_14;
 use site::{HOSTS, Paths, ProbedSite, RANGES, address};
 
 const PRINTERS: usize = (RANGES * HOSTS) as usize;
@@ -192,19 +191,6 @@ fn pinned_node_keeps_the_printers_that_answer_it() {
 }
 
 #[test]
-fn range_returns_to_its_last_reader_without_probes_before_cluster_version_15() {
-    let mut site = ProbedSite::new(3, TWO_CLOSED, "");
-    site.edit_meta(|meta| meta.cluster_version = VERSION_14);
-    site.set_dead(Some(3));
-    site.run(1);
-    site.set_dead(None);
-    site.run(1);
-
-    assert_eq!((site.read_all(), site.reports, site.probed.len()), (0, 0, 0));
-    assert!(rows::units(&site.tables).unwrap().iter().all(|unit| unit.readers.is_empty()));
-}
-
-#[test]
 fn survivor_without_a_quorum_reads_the_single_printers_of_a_lost_reader() {
     let site = ProbedSite::settled(|node, _, host| match host {
         1 => (node > 1).then_some(5 - node as u32),
@@ -300,7 +286,7 @@ fn meters_that_only_a_drained_node_gets_are_not_lost_at_once() {
     });
     site.set_dead(Some(3));
 
-    let rules = rules_in_force(&site.settings, quire_proto::CLUSTER_VERSION);
+    let rules = rules_in_force(&site.settings);
     for (draining, opens) in [(false, true), (true, false)] {
         let member = Member { draining, ..rows::member(&site.tables, NodeId(3)).unwrap().unwrap() };
         site.tables.change(|tables| tables.put(Table::Members, &rows::number_key(3), &member));

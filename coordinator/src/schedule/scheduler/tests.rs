@@ -682,7 +682,7 @@ fn sudden_drop_of_a_supply_level_gets_up_to_two_extra_reads() {
                 &mut row.parts,
                 &[supply],
                 now.0,
-                crate::version::VERSION_11,
+                quire_proto::CLUSTER_VERSION,
             );
             row.metered_at_ms = now.0;
             scheduler.set_device(&OwnedDevice::of(&row, unit(0)), now);

@@ -36,7 +36,7 @@ impl UnitTurns<'_> {
     }
 
     fn prober(&self, slot_ms: u64, settings: SurveySettings) -> u64 {
-        let nodes = if settings.rotates { self.probers() } else { Vec::new() };
+        let nodes = if settings.between_sweeps { self.probers() } else { Vec::new() };
         if nodes.is_empty() {
             let owner = SweepTurn { node: self.unit.row.node, reason: SearchReason::Owner };
             return self.better_placed(owner).node;

@@ -182,7 +182,7 @@ impl RangeRules<'_> {
         }
 
         let row = self.turns.unit.row;
-        let is_probed_in_turn = settings.rotates && search_log::is_live(row);
+        let is_probed_in_turn = settings.between_sweeps && search_log::is_live(row);
         let probers = if is_probed_in_turn { self.turns.probers() } else { Vec::new() };
         let pause_ms = if is_probed_in_turn {
             SEARCH_VALID_MS

@@ -50,8 +50,7 @@ impl TestUnit {
         let group = PrinterGroup { hosts: vec![5].into(), nodes: vec![result(1), result(2), result(3)] };
         let neighbour =
             UnitRow { prefix: "10.0.1.0/24".into(), devices: 1, printers: vec![group], ..self.row.clone() };
-        self.evidence =
-            ReachEvidence::of_rows([&neighbour], VERSION_16).around(UnitView::of(&self.row).unwrap());
+        self.evidence = ReachEvidence::of_rows([&neighbour]).around(UnitView::of(&self.row).unwrap());
     }
 
     fn turns(&self) -> UnitTurns<'_> {

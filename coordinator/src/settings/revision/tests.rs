@@ -10,7 +10,6 @@ use crate::settings::{NotifyTarget, check_masked, history, show};
 use crate::state::put_settings::put_settings;
 use crate::store::tables::{MemoryTables, Table};
 use crate::store::{rows, settings_text};
-use crate::version::VERSION_18;
 
 const NETWORK: &str = "[discovery]\nsegments = [\"10.1.0.0/16\"] # head office\nexclude = [\"10.1.0.5\"]\n";
 const LOGIN: &str =
@@ -36,10 +35,7 @@ struct TestSite {
 
 impl TestSite {
     fn new(text: &str) -> TestSite {
-        TestSite::at_version(VERSION_9, text)
-    }
-
-    fn at_version(cluster_version: u32, text: &str) -> TestSite {
+        let cluster_version = quire_proto::CLUSTER_VERSION;
         let mut site = TestSite { tables: MemoryTables::default(), settings: Settings::default() };
         site.tables.change(|tables| {
             rows::put_meta(tables, &Meta { cluster_version, ..Meta::default() });
@@ -295,8 +291,6 @@ fn web_admin_cannot_add_an_alert_rule_on_a_privacy_masked_field() {
         [("[privacy]".to_owned(), true), (format!("{allowed}mask = ['name']"), true), (allowed.into(), false)]
     {
         let mut site = TestSite::new("[privacy]");
-        let meta = Meta { cluster_version: crate::version::VERSION_18, ..site.meta() };
-        site.tables.change(|tables| rows::put_meta(tables, &meta));
         site.merge(Site, &privacy).unwrap();
 
         let refusal = site.merge(WebAdmin, &on_display).err();
@@ -318,8 +312,6 @@ fn web_admin_cannot_add_a_rule_that_reveals_an_address_but_keeps_a_stored_one() 
         let guess =
             format!("[[alert]]\nname = 'guess'\nwhen = '{field} contains \"10.1\"'\nnotify = ['upstream']\n");
         let mut site = TestSite::new(&format!("[privacy]\nmask = ['{mask}']\n"));
-        let meta = Meta { cluster_version: crate::version::VERSION_12, ..site.meta() };
-        site.tables.change(|tables| rows::put_meta(tables, &meta));
 
         let refused = site.merge(WebAdmin, &guess).unwrap_err();
         assert!(refused.contains(&format!("uses {field}, which the site keeps private")), "{refused}");
@@ -372,27 +364,6 @@ fn web_admin_cannot_change_site_only_settings_or_remove_exclusions() {
     assert!(unchosen.settings.discovery.exclude.is_empty(), "an upgraded site without [remote] allows it");
     assert!(unchosen.merge(WebAdmin, "[remote]").is_err());
     assert!(unchosen.apply(Site, "remote.deny = [\"reboot\"]").unwrap_err().contains("one of sweep, read"));
-}
-
-#[test]
-fn remote_and_privacy_keys_and_mixed_settings_authors_need_cluster_version_9() {
-    for text in ["[remote]", "[privacy]", "discovery.time_zone = \"UTC\"", "metering.hours = \"always\""] {
-        assert!(
-            Settings::parse_new_at(text, 8).unwrap_err().to_string().contains("upgrade every node"),
-            "{text}"
-        );
-    }
-
-    let mut site = TestSite::new(&community("a"));
-    let meta = Meta { cluster_version: 8, ..site.meta() };
-    site.tables.change(|tables| rows::put_meta(tables, &meta));
-
-    assert!(site.merge(WebAdmin, NETWORK).unwrap_err().contains("upgrade every node"));
-    assert!(site.apply(WebAdmin, &community("…")).unwrap_err().contains("upgrade every node"));
-
-    site.merge(Site, NETWORK).unwrap();
-    site.apply(WebAdmin, "discovery.segments = [\"10.2.0.0/24\"]").unwrap();
-    assert!(site.merge(Site, &community("b")).unwrap_err().contains("upgrade every node"));
 }
 
 #[test]
@@ -498,8 +469,6 @@ fn settings_that_drop_all_remote_denials_and_privacy_masks_give_warnings() {
 #[test]
 fn only_the_site_can_set_the_update_window() {
     let mut site = TestSite::new("metering.every = \"2h\"");
-    let meta = Meta { cluster_version: crate::version::VERSION_10, ..site.meta() };
-    site.tables.change(|tables| rows::put_meta(tables, &meta));
     let window = "[update]\nwindow = \"Sat 01:00-05:00\"\n";
     site.apply(Site, window).unwrap();
 
@@ -562,7 +531,7 @@ fn web_admin_can_narrow_the_scope_of_a_site_secret_but_not_widen_it() {
     let user = "[[snmp]]\nversion = \"3\"\nuser = \"u\"\nauth = \"sha\"\nauth_pass = \"pass phrase\"\npermission = \"p\"\n";
 
     for credential in [&community("site secret"), user] {
-        let mut site = TestSite::at_version(VERSION_18, &format!("{NETWORK}{credential}{SCOPE}"));
+        let mut site = TestSite::new(&format!("{NETWORK}{credential}{SCOPE}"));
         for (from, to) in [
             (SCOPE, ""),
             ("/20", "/19"),
@@ -589,7 +558,7 @@ fn web_admin_can_narrow_the_scope_of_a_site_secret_but_not_widen_it() {
 fn masked_communities_follow_their_scopes_when_entries_are_reordered() {
     let scoped =
         |secret: &str, third: u8| community(secret) + &format!("segments = [\"10.1.{third}.0/24\"]\n");
-    let mut site = TestSite::at_version(VERSION_18, &[NETWORK, &scoped("a", 1), &scoped("b", 2)].concat());
+    let mut site = TestSite::new(&[NETWORK, &scoped("a", 1), &scoped("b", 2)].concat());
 
     site.apply(Site, &[NETWORK, &scoped("…", 2), &scoped("…", 1)].concat()).unwrap();
     assert_eq!(site.communities(), ["b", "a"]);

@@ -3,7 +3,6 @@
 use quire_proto::reading::Condition;
 
 use super::*;
-use crate::version::VERSION_9;
 
 /// Reads a device with one supply, evaluates the rules, and returns the open alerts as `RULE` or `RULE/supply`.
 fn open_after(
@@ -38,7 +37,7 @@ fn builtin_rules_open_one_alert_per_low_level_or_condition_and_clear_it() {
     use SupplyState::{Empty, Low, Ok, Unknown};
 
     let mut state = StateFixture::new();
-    let rules = alert::rules_in_force(&Settings::default(), VERSION_9);
+    let rules = alert::rules_in_force(&Settings::default());
     let steps: [(_, _, &[Condition], &[&str]); 14] = [
         (Toner, Ok, &[LowPaper], &[]),
         (Toner, Unknown, &[LowToner], &["low toner"]),
@@ -81,7 +80,7 @@ fn local_alert_reaches_the_web_admin_when_a_builtin_rule_takes_it_over() {
     assert_eq!(open_after_low(&mut state, &own, 1), ["low toner/supply"]);
     assert!(state.pending_alert_updates().is_empty());
 
-    let builtin = alert::rules_in_force(&Settings::default(), VERSION_9);
+    let builtin = alert::rules_in_force(&Settings::default());
     open_after_low(&mut state, &builtin, 2);
     assert_eq!(open_after_low(&mut state, &builtin, 3), ["low toner/supply"]);
     assert!(matches!(state.pending_alert_updates()[..], [(_, true)]));

@@ -93,12 +93,9 @@ impl Site {
     }
 
     fn open_alerts(&mut self) -> Vec<AlertRow> {
-        let version = rows::meta(&self.state.tables).unwrap().cluster_version;
-        if version >= VERSION_17 {
-            self.review();
-        }
+        self.review();
 
-        let rules = alert::rules_in_force(&self.settings, version);
+        let rules = alert::rules_in_force(&self.settings);
         let evaluator = RuleEvaluator::new(&rules, &self.state.tables)
             .unwrap()
             .with_settings(self.settings.clone().into());
@@ -153,7 +150,7 @@ impl Site {
     }
 
     fn answering(&self) -> [u64; 3] {
-        let printers = AnsweringPrinters::read(&self.state.tables).unwrap().unwrap();
+        let printers = AnsweringPrinters::read(&self.state.tables).unwrap();
         [printers.answering, printers.expected, printers.replaced]
     }
 
@@ -462,7 +459,7 @@ fn open_loss_of_the_previous_release_keeps_its_alert_through_the_upgrade() {
     };
     site.state.propose(site.now, vec![raise]);
     site.age();
-    let before = site.only_alert();
+    let before = site.state.alerts().remove(0);
 
     site.state.edit_meta(|meta| meta.cluster_version = VERSION_17);
     site.state.tables.change(|tables| crate::migrate::losses::create(tables, site.now)).unwrap();

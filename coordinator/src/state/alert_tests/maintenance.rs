@@ -24,7 +24,7 @@ impl WatchedSite {
     pub(super) fn new(settings: &str) -> WatchedSite {
         let mut state = StateFixture::new();
         let n2 = join_node(&mut state, MINUTE);
-        let rules = alert::rules_in_force(&Settings::parse(settings).unwrap(), quire_proto::CLUSTER_VERSION);
+        let rules = alert::rules_in_force(&Settings::parse(settings).unwrap());
 
         let debouncer = AlertDebouncer::default();
         let mut site = WatchedSite {

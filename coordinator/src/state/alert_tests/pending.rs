@@ -4,7 +4,6 @@ use quire_proto::reading::Status;
 use quire_proto::store::{Enroll, Link, PutSettings, RetireDevice};
 
 use super::*;
-use crate::version::{VERSION_12, VERSION_13};
 
 const HOUR: u64 = 3_600_000;
 
@@ -98,7 +97,7 @@ fn pending_alert_timer_restarts_when_its_rule_is_removed_and_added_again() {
     let rules = low_for(3, 15);
     let put = |state: &mut StateFixture, rules: &[AlertRule]| {
         let settings = Settings { alerts: rules.to_vec(), ..Settings::default() };
-        let waits = alert::timer_hashes(&settings, VERSION_13);
+        let waits = alert::timer_hashes(&settings);
         state.apply_ok(Kind::PutSettings(PutSettings { waits, ..PutSettings::default() }));
     };
     state.record(1, &[read(1, 5, &[Some(3)])]);
@@ -146,8 +145,7 @@ fn new_leader_clears_no_node_or_cluster_alert_during_its_grace_period() {
 fn cannot_print_opens_after_15_minutes_despite_new_leaders_and_new_settings() {
     const MINUTE: u64 = 60_000;
     let settings = Settings::parse("[metering]\nstatus_every = '2m'").unwrap();
-    let rules = alert::rules_in_force(&settings, VERSION_13);
-    assert!(alert::timer_hashes(&settings, VERSION_12).is_empty());
+    let rules = alert::rules_in_force(&settings);
 
     let mut observation = read(1, 5, &[]);
     let Some(What::Reading(stored)) = &mut observation.what else { panic!("no reading") };
@@ -160,7 +158,7 @@ fn cannot_print_opens_after_15_minutes_despite_new_leaders_and_new_settings() {
     assert!(!state.is_open_under_new_leader(0, &rules));
 
     state.add_served_time(14 * MINUTE);
-    let waits = alert::timer_hashes(&settings, VERSION_13);
+    let waits = alert::timer_hashes(&settings);
     state.apply_ok(Kind::PutSettings(PutSettings { waits, ..PutSettings::default() }));
     assert!(!state.is_open_under_new_leader(14 * MINUTE, &rules));
 
@@ -172,7 +170,7 @@ fn cannot_print_opens_after_15_minutes_despite_new_leaders_and_new_settings() {
 #[test]
 fn sixth_leader_change_within_an_hour_opens_an_alert_that_clears_an_hour_later() {
     let mut state = StateFixture::new();
-    let rules = alert::rules_in_force(&Settings::default(), VERSION_13);
+    let rules = alert::rules_in_force(&Settings::default());
 
     for change in 1..=6 {
         let at_ms = change * 60_000;

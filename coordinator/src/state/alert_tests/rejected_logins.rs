@@ -32,7 +32,7 @@ impl StateFixture {
 
     /// Evaluates the built-in rules, and returns the open alerts.
     fn open_alerts(&mut self) -> Vec<AlertRow> {
-        let rules = alert::rules_in_force(&Settings::default(), VERSION_11);
+        let rules = alert::rules_in_force(&Settings::default());
         let evaluator = RuleEvaluator::new(&rules, &self.tables).unwrap();
         let mut debouncer = AlertDebouncer::default();
         let results = evaluator.evaluate(crate::store::alert_keys::NETWORKS).unwrap().into_iter();

@@ -5,7 +5,7 @@ use quire_proto::store::Enroll;
 
 use super::*;
 use crate::store::silent_count::AnsweringPrinters;
-use crate::version::{VERSION_16, VERSION_17};
+use crate::version::VERSION_16;
 
 const HOUR: u64 = 3_600_000;
 
@@ -86,14 +86,14 @@ impl Site {
     }
 
     fn answering(&self) -> [u64; 3] {
-        let printers = AnsweringPrinters::read(&self.state.tables).unwrap().unwrap();
+        let printers = AnsweringPrinters::read(&self.state.tables).unwrap();
         [printers.answering, printers.expected, printers.replaced]
     }
 
     /// Evaluates the built-in rules, and one of the site about devices without an address.
     fn open_alerts(&mut self) -> BTreeSet<String> {
         let text = "[[alert]]\nname = 'unknown'\nwhen = 'status == \"unknown\"'\nnotify = []";
-        let rules = alert::rules_in_force(&Settings::parse(text).unwrap(), VERSION_17);
+        let rules = alert::rules_in_force(&Settings::parse(text).unwrap());
         self.state.evaluate_and_apply(self.now_ms, &rules);
 
         let alerts = self.state.alerts().into_iter();
@@ -200,11 +200,10 @@ fn successor_that_gets_another_silent_printers_address_after_a_week_replaces_no_
 fn replaced_printers_keep_the_former_rules_before_cluster_version_17() {
     let mut site = Site::new();
     site.state.edit_meta(|meta| meta.cluster_version = VERSION_16);
-    site.read_faulty(10, 10);
+    site.read_at(10, 10);
     site.read_at(50, 10);
     site.read_at(51, 51);
     site.read_at(51, 11);
 
     assert_eq!((site.successors(), site.device(50).replaces), (vec![(10, 50)], String::new()));
-    assert!(site.open_alerts().contains("service needed"));
 }

@@ -1,17 +1,17 @@
-//! Tests of blocks: the planner, the state machine and the nodes' searches together. Only owners search here, as before
-//! cluster version 15; `search` has the rest.
+//! Tests of blocks: the planner, the state machine and the nodes' searches together. Only owners search here;
+//! `search` has the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use quire_proto::id::{Epoch, Millis, UnitId};
-use quire_proto::store::{AddressOutcome, PassMark, Trial, Tried};
+use quire_proto::store::{AddressOutcome, PassMark, Trial, Tried, Upgrade};
 
 use super::*;
 use crate::discovery::networks::{self, AddressScope};
 use crate::discovery::order::StepAction;
 use crate::network::block::{self, Block, OctetSet};
-use crate::planner::{self, NodeView, PlanChange, PlanView};
+use crate::planner::{self, NodeView, PlanChange, PlanView, UnitSpec};
 use crate::schedule::block_search::{BlockReport, BlockSearch, BlockStep, SearchRules, StepResult};
 use crate::schedule::evidence::UnitEvidence;
 use crate::schedule::turns::UnitTurns;
@@ -19,7 +19,7 @@ use crate::schedule::unit_totals::UnitTotals;
 use crate::settings::Settings;
 use crate::store::ranges;
 use crate::store::unit_view::UnitView;
-use crate::version::{VERSION_13, VERSION_14};
+use crate::version::VERSION_13;
 
 const START: u64 = 1_000 * rows::DAY_MS;
 const HOUR: u64 = 3_600_000;
@@ -46,7 +46,7 @@ struct Site {
 }
 
 impl Site {
-    fn new(discovery: &str, cluster_version: u32) -> Site {
+    fn new(discovery: &str) -> Site {
         let mut site = Site {
             state: StateFixture::new(),
             settings: Settings::default(),
@@ -60,7 +60,6 @@ impl Site {
             second_passes: BTreeSet::new(),
             repeats: 0,
         };
-        site.set_version(cluster_version);
         site.configure(discovery);
         site
     }
@@ -245,7 +244,7 @@ fn silent_sweep(started_at_ms: u64, finished: bool) -> SweepMark {
 
 #[test]
 fn slash_8_has_256_rows_counts_65536_ranges_and_fails_over_with_86_grants() {
-    let mut site = Site::new(SLASH_8, VERSION_14);
+    let mut site = Site::new(SLASH_8);
     assert_eq!(site.rows().len(), 256);
 
     let totals = site.totals();
@@ -262,19 +261,20 @@ fn slash_8_has_256_rows_counts_65536_ranges_and_fails_over_with_86_grants() {
 
 #[test]
 fn every_node_gets_a_part_of_a_slash_15_and_a_slash_16_keeps_its_ranges() {
-    let site = Site::new(SLASH_15, VERSION_14);
+    let site = Site::new(SLASH_15);
     assert_eq!([1, 2, 3].map(|node| site.totals().of_node(NodeId(node)).units), [172, 170, 170]);
 
-    assert_eq!(Site::new("segments = [\"10.0.0.0/16\"]", VERSION_14).range_rows().len(), 256);
+    assert_eq!(Site::new("segments = [\"10.0.0.0/16\"]").range_rows().len(), 256);
 }
 
 #[test]
 fn reading_or_login_gives_a_range_a_row_under_the_blocks_grant() {
-    let mut site = Site::new(SLASH_15, VERSION_14);
+    let mut site = Site::new(SLASH_15);
     let before = site.range("10.1.7.0/24");
 
     site.read_printer("10.1.7.0/24", "10.1.7.9");
-    assert_eq!(site.range("10.1.7.0/24"), UnitRow { devices: 1, ..before });
+    let after = site.range("10.1.7.0/24");
+    assert_eq!(after, UnitRow { devices: 1, search: after.search.clone(), ..before });
     assert_eq!(site.state.devices()[0].unit, "any:10.1.7.0/24");
     assert!(!site.state.devices()[0].is_reading_late);
 
@@ -291,7 +291,7 @@ fn reading_or_login_gives_a_range_a_row_under_the_blocks_grant() {
 
 #[test]
 fn range_of_a_known_device_gets_a_row_when_its_network_is_cut_into_blocks() {
-    let mut site = Site::new("segments = [\"10.1.7.0/25\", \"10.1.8.0/25\"]", VERSION_14);
+    let mut site = Site::new("segments = [\"10.1.7.0/25\", \"10.1.8.0/25\"]");
     let late = site.range("10.1.8.0/25");
     site.read_printer("10.1.7.0/25", "10.1.7.9");
 
@@ -305,7 +305,7 @@ fn range_of_a_known_device_gets_a_row_when_its_network_is_cut_into_blocks() {
 
 #[test]
 fn placements_links_and_exclusions_apply_to_single_ranges_of_a_block() {
-    let mut site = Site::new(SLASH_8, VERSION_14);
+    let mut site = Site::new(SLASH_8);
     let link = Reach {
         segment: "10.0.0.0/8".into(),
         links: vec!["10.9.3.0/24".into()],
@@ -335,7 +335,9 @@ fn placements_links_and_exclusions_apply_to_single_ranges_of_a_block() {
 
 #[test]
 fn empty_range_gives_its_row_back_unless_a_printer_was_found_since_the_plan() {
-    let mut site = Site::new(SLASH_15, VERSION_14);
+    let mut site = Site::new(SLASH_15);
+    // A network's first answer would repeat its silent ranges.
+    site.read_printer("10.1.0.0/24", "10.1.0.9");
     site.finish_sweep();
 
     site.now += HOUR;
@@ -351,7 +353,8 @@ fn empty_range_gives_its_row_back_unless_a_printer_was_found_since_the_plan() {
     let drops = site.changes();
     site.read_printer("10.1.8.0/24", "10.1.8.9");
     site.commit(&drops);
-    assert_eq!((drops.len(), site.range_rows()), (2, vec!["10.1.8.0/24".to_owned()]));
+    assert_eq!(drops.len(), 2);
+    assert_eq!(site.range_rows(), ["10.1.0.0/24", "10.1.8.0/24"]);
     assert_eq!(site.state.tables.get(Table::Service, b"any:10.1.7.0/24").unwrap(), None);
 
     site.finish_sweep();
@@ -360,7 +363,7 @@ fn empty_range_gives_its_row_back_unless_a_printer_was_found_since_the_plan() {
 
 #[test]
 fn swept_blocks_show_as_silent_addresses_and_wait_for_the_schedule() {
-    let mut site = Site::new(&format!("{SLASH_15}\nexclude = [\"10.1.0.128/25\"]"), VERSION_14);
+    let mut site = Site::new(&format!("{SLASH_15}\nexclude = [\"10.1.0.128/25\"]"));
     site.finish_sweep();
 
     let units = site.rows();
@@ -381,16 +384,29 @@ fn swept_blocks_show_as_silent_addresses_and_wait_for_the_schedule() {
 
 #[test]
 fn upgrade_in_the_middle_of_a_sweep_continues_it() {
-    let mut site = Site::new(SLASH_15, VERSION_13);
+    let mut site = Site::new("");
+    site.set_version(VERSION_13);
+    let grant = |(unit, spec): (UnitId, UnitSpec)| Grant {
+        unit: unit.to_string(),
+        node: 1,
+        zone: spec.zone,
+        prefix: spec.prefix.to_string(),
+        segment: spec.segment.to_string(),
+        ..Grant::default()
+    };
+    let ranges = planner::units(&Settings::parse(&format!("[discovery]\n{SLASH_15}")).unwrap());
+    let grants = ranges.into_iter().map(grant).collect();
+    site.state.apply_at(site.now, Kind::Plan(Plan { claim: site.state.claim, grants, ..Plan::default() }));
     assert_eq!(site.range_rows().len(), 512);
+
     site.read_printer("10.0.0.0/24", "10.0.0.9");
     for third in 0..200 {
         site.mark_range(&format!("10.0.{third}.0/24"), silent_sweep(START + third, third < 51));
     }
 
     site.now += HOUR;
-    site.set_version(VERSION_14);
-    site.plan();
+    site.state.apply_at(site.now, Kind::Upgrade(Upgrade { version: quire_proto::CLUSTER_VERSION }));
+    site.configure(SLASH_15);
     assert_eq!(site.range_rows(), ["10.0.0.0/24"]);
     assert_eq!(site.totals().count(), 512);
 
@@ -401,7 +417,7 @@ fn upgrade_in_the_middle_of_a_sweep_continues_it() {
 
 #[test]
 fn new_settings_continue_a_search_unless_they_request_a_sweep() {
-    let mut site = Site::new(FEW_BLOCKS, VERSION_14);
+    let mut site = Site::new(FEW_BLOCKS);
     site.work(1, 100, true);
 
     site.state.apply_at(site.now, Kind::PutSettings(PutSettings::default()));
@@ -417,7 +433,7 @@ fn new_settings_continue_a_search_unless_they_request_a_sweep() {
 
 #[test]
 fn steps_whose_report_was_lost_are_made_again() {
-    let mut site = Site::new(FEW_BLOCKS, VERSION_14);
+    let mut site = Site::new(FEW_BLOCKS);
     for _ in 0..100 {
         site.work(1, 60_000, false);
     }
@@ -431,7 +447,7 @@ fn steps_whose_report_was_lost_are_made_again() {
 
 #[test]
 fn live_ranges_of_one_node_guide_another_and_the_next_sweep() {
-    let mut site = Site::new(FEW_BLOCKS, VERSION_14);
+    let mut site = Site::new(FEW_BLOCKS);
     site.hosts.extend([1, 10].map(|host| Ipv4Addr::new(10, 1, 77, host)));
     site.finish_sweep();
 
@@ -469,7 +485,7 @@ proptest! {
         hosts in proptest::collection::vec((0u32..32, 0u32..3), 0..20),
         turns in proptest::collection::vec((1u64..=3, 1u32..2_000, any::<bool>(), any::<bool>()), 0..8),
     ) {
-        let mut site = Site::new(FEW_BLOCKS, VERSION_14);
+        let mut site = Site::new(FEW_BLOCKS);
         let address = |offset: u32| Ipv4Addr::from_bits(0x0a01_4000 | offset);
         site.printers.extend(printers.into_iter().map(address));
         site.hosts.extend(hosts.into_iter().map(|(range, kind)| address(range << 8 | [1, 254, 77][kind as usize])));

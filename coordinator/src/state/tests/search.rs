@@ -321,29 +321,6 @@ fn edits_reopen_only_the_ranges_that_they_touch() {
     }
 }
 
-#[test]
-fn upgrade_in_the_middle_of_a_sweep_continues_it_and_adds_the_samples() {
-    let mut site = SearchSite::new(IN_BLOCKS, VERSION_14);
-    (1..=3).for_each(|node| site.add_range(0, node, Some(node.into())));
-    for node in 1..=3 {
-        assert!((0..2).all(|_| site.tick()));
-        site.start(node);
-    }
-    assert!(site.rows().iter().all(|row| row.search.is_none()));
-    assert_eq!((site.missing(), site.is_swept()), (2, false));
-
-    site.apply(Kind::Upgrade(Upgrade { version: VERSION_15 }));
-    site.settle();
-    assert_eq!(site.missing(), 0);
-    assert_eq!(site.traffic[&Ipv4Addr::new(10, 0, 12, 0)].packets, 3 * 256 + 7 + 2 * 4);
-
-    // The nodes differ, so from the next version on, the other two search the silent ranges too.
-    site.apply(Kind::Upgrade(Upgrade { version: VERSION_17 }));
-    site.settle();
-    let completed = &site.traffic[&Ipv4Addr::new(10, 0, 12, 0)].completed;
-    assert_eq!((completed.len(), BTreeSet::from_iter(completed.iter().map(|(_, node)| *node)).len()), (3, 3));
-}
-
 /// Runs eight periods of `week_ms` after the first sweep, each with an outage, a pause and a dead node. Returns the longest time
 /// for which an address went without all its probes.
 fn run_eight_weeks(site: &mut SearchSite, week_ms: u64) -> u64 {

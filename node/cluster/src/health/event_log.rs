@@ -80,7 +80,7 @@ impl Cluster {
         for member in rows::members(&tables)? {
             let state = match rows::node_liveness(&meta, member.id) {
                 None => MemberState::Offline,
-                Some(heard) if Backlog::of(heard, meta.cluster_version).is_some() => MemberState::CatchingUp,
+                Some(heard) if Backlog::of(heard).is_some() => MemberState::CatchingUp,
                 Some(_) => MemberState::Online,
             };
             if voter_ids.contains(&NodeId(member.id)) {

@@ -50,7 +50,7 @@ impl Cluster {
         match health.own_backlog(clock::monotonic_millis()) {
             // What its tables say about the others is out of date.
             Some(own) => (member.id == self.me().id.0).then_some(own),
-            None => Backlog::of(rows::node_liveness(meta, member.id)?, meta.cluster_version),
+            None => Backlog::of(rows::node_liveness(meta, member.id)?),
         }
     }
 

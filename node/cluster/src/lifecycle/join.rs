@@ -13,7 +13,6 @@ use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::raft::{admission, rotation};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt};
-use quire_coordinator::version::VERSION_11;
 use quire_proto::cluster::door_client::DoorClient;
 use quire_proto::cluster::door_server::Door;
 use quire_proto::cluster::{
@@ -174,7 +173,6 @@ impl JoinService {
         certificate: Vec<u8>,
     ) -> Result<u64, Status> {
         let public_key = tls::parse_cert(&certificate).map(|(info, _)| info.public_key).unwrap_or_default();
-        let (meta, _) = self.read_rows()?;
         let join = Join {
             token_id: request.token_id.clone(),
             token_secret_sha256: Bytes::copy_from_slice(&tls::pin(&request.token_secret)),
@@ -185,7 +183,7 @@ impl JoinService {
                 version: request.version.clone(),
                 cluster_version: request.cluster_version,
                 witness: request.witness,
-                vote: if meta.cluster_version >= VERSION_11 { request.vote } else { 0 },
+                vote: request.vote,
                 incarnation: request.incarnation.clone(),
                 upstream_csr_der: request.upstream_csr_der.clone(),
                 // From this entry on, members identify the new node by the key in this certificate. Its other fields

@@ -7,7 +7,6 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
-use quire_coordinator::version::VERSION_9;
 use quire_proto::store::Meta;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -20,18 +19,14 @@ pub fn sent_by_process() -> u64 {
     SENT.load(Ordering::Relaxed)
 }
 
-fn uncommitted() -> u64 {
+/// The bytes to put into the next `Ack`. Call [`mark_committed`] once it is committed.
+pub fn uncommitted() -> u64 {
     sent_by_process().saturating_sub(COMMITTED.load(Ordering::Relaxed))
 }
 
 /// Bytes that the cluster sent, as far as this node knows.
 pub fn sent_by_cluster(meta: &Meta) -> u64 {
     meta.sent_bytes.saturating_add(uncommitted())
-}
-
-/// The bytes to put into the next `Ack`. Call [`mark_committed`] once it is committed.
-pub fn to_commit(meta: &Meta) -> u64 {
-    if meta.cluster_version >= VERSION_9 { uncommitted() } else { 0 }
 }
 
 /// Records that the cluster's count includes these bytes.

@@ -8,8 +8,6 @@
 
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 use quire_coordinator::raft::{admission, rotation};
-use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_13;
 use quire_proto::store::{SealedClusterSecret, SetClusterSecret};
 use ring::hmac;
 use zeroize::Zeroizing;
@@ -105,10 +103,6 @@ impl Cluster {
         by: &str,
     ) -> Result<SetClusterSecret, SettingsError> {
         let tables = self.view();
-        if rows::meta(&tables)?.cluster_version < VERSION_13 {
-            let why = "a cluster secret needs release 0.6.0: upgrade every node first";
-            return Err(SettingsError::Refused(why.to_owned()));
-        }
 
         let key_generation = rotation::current_generation(&rotation::row(&tables)?);
         let secret = secret.map(|secret| secret.seal(&self.keys(), key_generation)).transpose()?;

@@ -7,8 +7,6 @@
 use bytes::Bytes;
 use quire_coordinator::raft::deadlines::LEADER_COMMIT_TIMEOUT;
 use quire_coordinator::raft::rotation;
-use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_9;
 use quire_proto::job_cipher;
 use quire_proto::store::PutJobKeys;
 use quire_proto::store::command::Kind;
@@ -23,8 +21,8 @@ const SEED_BYTES: usize = 32;
 /// A waiting job survives one key rotation fewer than this. Then it fails, and says so.
 const MAX_JOB_KEYS: usize = 8;
 
-/// Puts a new seed before those in `sealed`, and seals them with `generation`. Empty stays empty, because a
-/// cluster before version 9 must not store job keys.
+/// Puts a new seed before those in `sealed`, and seals them with `generation`. Empty stays empty: the leader
+/// commits the first key.
 pub(super) fn rotate(keys: &ClusterKeys, generation: u64, sealed: &[u8]) -> Result<Bytes, KeyError> {
     if sealed.is_empty() {
         return Ok(Bytes::new());
@@ -49,8 +47,7 @@ impl Cluster {
     /// Commits the first job key, unless there is one or the cluster cannot store one now.
     pub async fn ensure_job_key(&self) -> anyhow::Result<()> {
         let row = rotation::row(&self.view())?;
-        let meta = rows::meta(&self.view())?;
-        if !row.job_keys_sealed.is_empty() || row.key.is_some() || meta.cluster_version < VERSION_9 {
+        if !row.job_keys_sealed.is_empty() || row.key.is_some() {
             return Ok(());
         }
 

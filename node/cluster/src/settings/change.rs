@@ -15,7 +15,6 @@ use quire_coordinator::settings::{
 use quire_coordinator::state::put_settings;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_coordinator::store::{rows, settings_text};
-use quire_coordinator::version::{VERSION_9, VERSION_10, VERSION_15};
 use quire_proto::message::settings_note::{ADOPT, ROLLBACK_TO, SWEPT_AGAIN};
 use quire_proto::store::{JobRow, Meta, PutSettings, SettingsVersion, command};
 use zeroize::Zeroizing;
@@ -154,11 +153,6 @@ impl Cluster {
         timeout: Duration,
     ) -> Result<SettingsOutcome, PutSettingsError> {
         self.commit_settings("", timeout, |base| {
-            if base.meta.cluster_version < VERSION_9 {
-                let why = "the cluster keeps no earlier settings before version 9: upgrade every node first";
-                return Err(SettingsError::Refused(why.to_owned()));
-            }
-
             let all = history::versions(&base.tables, &base.meta)?;
             let Some(wanted) = all.iter().find(|row| row.version == version) else {
                 return Err(unknown_version(version, &all));
@@ -384,8 +378,7 @@ impl Cluster {
         let credential_warnings = credential_scope::credential_warnings(tables, new)?;
         let widens_credentials = old.withholds_more_than(new);
         let added = if has_old { old.added_addresses(new) } else { Vec::new() };
-        let cannot_name_ranges = meta.cluster_version < VERSION_15 && !added.is_empty();
-        let finds_more = old.needs_resweep(new) || widens_credentials || cannot_name_ranges;
+        let finds_more = old.needs_resweep(new) || widens_credentials;
         let sweep_again = base.is_unreadable || (has_old && finds_more);
         let mut changes = list_changes(old, new);
         let description = describe(action, &changes);
@@ -406,17 +399,12 @@ impl Cluster {
         };
         let has_same_queries = has_old && old.queries_like(new) && !widens_credentials;
 
-        let derived = put_settings::derived_fields(new, meta.cluster_version);
+        let derived = put_settings::derived_fields(new);
         let pseudonym_key =
             if derived.mask == 0 { Vec::new() } else { cluster_key::random::<32>()?.to_vec() };
 
-        // Fields that the cluster's version does not know yet are left out.
-        let is_version_9 = meta.cluster_version >= VERSION_9;
         let mut origins = new.provenance().encode();
         origins.pause = old.pause_after(new, by, clock::now());
-        if meta.cluster_version < VERSION_10 {
-            origins.remote_targets = None;
-        }
 
         let command = PutSettings {
             toml,
@@ -427,9 +415,9 @@ impl Cluster {
             credentials,
             asks_like: if has_same_queries { meta.settings_index } else { 0 },
             pseudonym_key: pseudonym_key.into(),
-            base_index: is_version_9.then_some(meta.settings_index),
-            what: if is_version_9 { description } else { String::new() },
-            origins: is_version_9.then_some(origins),
+            base_index: Some(meta.settings_index),
+            what: description,
+            origins: Some(origins),
             ..derived
         };
 

@@ -15,7 +15,6 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_15;
 use quire_proto::id::NodeId;
 use quire_proto::store::Observation;
 use rocksdb::WriteBatch;
@@ -59,7 +58,7 @@ pub trait SpoolStore: Send + Sync {
     fn remove(&self, keys: &[Vec<u8>]) -> Result<(), SpoolError>;
     /// A time that has passed for certain, or 0.
     fn cluster_time_ms(&self) -> u64;
-    /// The id of a new run of numbers, or 0 while the cluster knows no runs.
+    /// The id of a new run of numbers; 0 stands for none.
     fn new_run(&self) -> u32 {
         0
     }
@@ -106,11 +105,6 @@ impl SpoolStore for NodeDb {
     }
 
     fn new_run(&self) -> u32 {
-        let meta = self.view().ok().and_then(|view| rows::meta(&view).ok());
-        if meta.is_none_or(|meta| meta.cluster_version < VERSION_15) {
-            return 0;
-        }
-
         // A machine that is reverted with its memory repeats its random numbers.
         let mixed = rand::random::<u64>() ^ clock::now().0;
         u32::try_from(mixed % u64::from(u32::MAX)).unwrap_or(0) + 1

@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use quire_cluster::{Cluster, clock};
 use quire_coordinator::schedule::pacing;
-use quire_coordinator::store::rows;
 use quire_coordinator::store::sent_packets::{self, day_of};
-use quire_coordinator::version::VERSION_17;
 use quire_device::web::connections;
 use quire_proto::id::Millis;
 use quire_proto::store::observation::What;
@@ -65,9 +63,7 @@ impl PacketReporter {
     /// Puts the new packets into the spool, where they may wait for `delay`.
     fn report(&mut self, delay: Duration) -> anyhow::Result<()> {
         let sent = self.unreported();
-        let is_supported = rows::meta(&self.cluster.view())?.cluster_version >= VERSION_17;
-
-        if is_supported && sent != PacketCounts::default() {
+        if sent != PacketCounts::default() {
             let what = Some(What::Packets(sent));
             let observation = Observation { at_ms: clock::now().0, what, ..Observation::default() };
             if let Err(error) = self.cluster.spool().append_deferred(vec![observation], delay) {

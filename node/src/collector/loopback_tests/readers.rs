@@ -58,10 +58,7 @@ async fn reach_probe_of_a_printer_without_snmp_connects_to_its_web_port() {
     let device = DeviceRow { reading: convert::encode(&reading), ..DeviceRow::default() };
     for (host, expected) in [(1, ProbeResult::Answered { hops: None }), (2, ProbeResult::Silent)] {
         let peer = SocketAddr::from(([127, 77, 194, host], net.port));
-        assert_eq!(
-            reach::printers::probe(&collector.work.context, &device, peer, true).await,
-            Some(expected)
-        );
+        assert_eq!(reach::printers::probe(&collector.work.context, &device, peer).await, Some(expected));
     }
     assert!(net.contacted_hosts().is_empty(), "it gets no SNMP request");
 

@@ -341,10 +341,7 @@ async fn reach_probe_of_an_snmpv3_printer_checks_its_engine_id_without_a_login()
         reading.facts.engine_id = Some([&b"\x80\0\x1f\x88"[..], id.as_bytes()].concat());
         device.reading = convert::encode(&reading);
 
-        assert_eq!(
-            reach::printers::probe(&collector.work.context, &device, peer, true).await,
-            Some(expected)
-        );
+        assert_eq!(reach::printers::probe(&collector.work.context, &device, peer).await, Some(expected));
     }
     assert_eq!(attempts_and_refusals(&agent), (0, 0));
 

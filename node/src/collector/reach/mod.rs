@@ -39,7 +39,6 @@ use quire_coordinator::schedule::pacing;
 use quire_coordinator::settings::{DiscoverySettings, Segment, Settings};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
-use quire_coordinator::version::VERSION_15;
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Reach, ReachRow, ReportReach};
@@ -94,7 +93,7 @@ pub(crate) struct ReachMonitor {
     stop_measuring: CancellationToken,
     snmp: Snmp,
     credentials: credentials::CredentialCache,
-    /// Segments whose known devices do not answer this node. `None` before cluster version 15.
+    /// Segments whose known devices do not answer this node. `None` until they are first read.
     silent: Option<BTreeSet<String>>,
     next_silence_at: Instant,
     recent_probes: RecentProbes,
@@ -169,7 +168,7 @@ impl ReachMonitor {
             }
 
             if settings_index > 0 && (is_due || has_new_settings) {
-                self.poll_silence(meta.cluster_version)?;
+                self.poll_silence()?;
                 if self.next_report_at.is_none_or(|at| at <= clock::monotonic()) {
                     self.report().await?;
                 }
@@ -187,9 +186,9 @@ impl ReachMonitor {
     }
 
     /// Makes a report due if the segments have changed in which no printer answers this node.
-    fn poll_silence(&mut self, cluster_version: u32) -> anyhow::Result<()> {
+    fn poll_silence(&mut self) -> anyhow::Result<()> {
         let now = clock::monotonic();
-        if cluster_version < VERSION_15 || now < self.next_silence_at {
+        if now < self.next_silence_at {
             return Ok(());
         }
         self.next_silence_at = now + SILENCE_INTERVAL;
@@ -348,9 +347,7 @@ impl ReachMonitor {
             &reported,
             has_route,
         );
-        if rows::meta(&self.host.view())?.cluster_version >= VERSION_15 {
-            self.mark_partial_routes(&mut paths);
-        }
+        self.mark_partial_routes(&mut paths);
 
         let add_silence = |path: Reach| {
             let before = reported.get(&path.segment);

@@ -166,9 +166,7 @@ async fn probe_all(context: &TaskContext, targets: &[ProbeTarget]) -> ProbeResul
         let spacing = context.snmp.interval() * RATE_DIVISOR;
         let target = target.clone();
 
-        probes.spawn(async move {
-            Some((target.peer, probe(&context, &target.device, target.peer, target.is_thorough).await?))
-        });
+        probes.spawn(async move { Some((target.peer, probe(&context, &target.device, target.peer).await?)) });
         clock::sleep(spacing.min(ROUND_TIME)).await;
     }
 
@@ -182,21 +180,17 @@ async fn probe_all(context: &TaskContext, targets: &[ProbeTarget]) -> ProbeResul
     results
 }
 
-/// `None` if no probe could be sent. `is_thorough` is as in `ProbeTarget`.
+/// `None` if no probe could be sent. The probe also checks the device's identity and the sources of its meters.
 pub(crate) async fn probe(
     context: &TaskContext,
     device: &DeviceRow,
     peer: SocketAddr,
-    is_thorough: bool,
 ) -> Option<ProbeResult> {
-    let reading =
-        if is_thorough { convert::decode(&device.reading).unwrap_or_default() } else { Reading::default() };
+    let reading = convert::decode(&device.reading).unwrap_or_default();
     let result = probe_agent(context, device, peer, &KnownIdentity::of(&reading)).await?;
 
     match result {
-        ProbeResult::Answered { hops }
-            if is_thorough && !reaches_web_meters(context, device, &reading, peer.ip()).await =>
-        {
+        ProbeResult::Answered { hops } if !reaches_web_meters(context, device, &reading, peer.ip()).await => {
             Some(ProbeResult::LacksMeters { hops })
         }
         result => Some(result),

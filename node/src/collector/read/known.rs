@@ -18,8 +18,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quire_cluster::clock;
-use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_16;
 use quire_device::{ReadInterruption, ReadOutcome, ReadPlan, RequestMiss};
 use quire_proto::id::Epoch;
 use quire_proto::reading::{Facts, Reading};
@@ -247,25 +245,6 @@ impl KnownDeviceRead<'_> {
         self.context.reporter.observation(&self.device.unit, self.epoch, self.peer, self.device.hops, what)
     }
 
-    /// The reading under the vendor that is stored, if that differs and the cluster cannot link the two yet. Before
-    /// version 16, the same serial number under another vendor is a second device.
-    fn with_stored_vendor(&self, reading: &Reading) -> Option<Reading> {
-        let meta = rows::meta(&self.context.host.view()).ok()?;
-        if meta.cluster_version >= VERSION_16 {
-            return None;
-        }
-
-        let stored = last_facts(self.device);
-        let is_same_device = stored.serial.is_some() && stored.serial == reading.facts.serial;
-        if !is_same_device || stored.vendor.is_none() || stored.vendor == reading.facts.vendor {
-            return None;
-        }
-
-        let mut reading = reading.clone();
-        reading.facts.vendor.clone_from(&stored.vendor);
-        Some(reading)
-    }
-
     fn report_reading(
         &self,
         running: RunningRead,
@@ -274,9 +253,7 @@ impl KnownDeviceRead<'_> {
         pin: &web::CertPin,
         read_method: u32,
     ) {
-        let held_back = self.with_stored_vendor(reading);
-        let observation =
-            self.observation(What::Reading(convert::encode(held_back.as_ref().unwrap_or(reading))));
+        let observation = self.observation(What::Reading(convert::encode(reading)));
         let observation = Observation {
             credential: self.context.credential_number(credential),
             certificate: pin.newly_pinned(),

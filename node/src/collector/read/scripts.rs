@@ -10,7 +10,7 @@ use quire_cluster::{Cluster, DbView, clock};
 use quire_coordinator::profile;
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
-use quire_coordinator::version::{VERSION_11, VERSION_18};
+use quire_coordinator::version::VERSION_18;
 use quire_device::script::{Profile, ProfileRegistry, ProfileRunStats, matching_devices};
 use quire_proto::id::NodeId;
 use quire_proto::store::command::Kind;
@@ -184,7 +184,7 @@ impl ProfileSync {
     async fn changed_matches(&mut self) -> anyhow::Result<Vec<TrialMatches>> {
         let mut changed = Vec::new();
         let is_due = clock::monotonic().duration_since(self.matched_at) >= MATCH_INTERVAL;
-        if !is_due || rows::meta(&self.cluster.view())?.cluster_version < VERSION_11 {
+        if !is_due {
             return Ok(changed);
         }
         self.matched_at = clock::monotonic();

@@ -20,7 +20,6 @@ use tokio::sync::mpsc;
 
 use crate::collector::shared::context::TaskContext;
 use crate::collector::shared::credentials::CredentialOffer;
-use crate::collector::shared::safeguards::has_version_15;
 
 /// Addresses that may be offered the same credentials.
 pub(super) struct ScopedPeers {
@@ -145,8 +144,7 @@ pub(super) fn has_host(last_octets: OctetSet, peer: SocketAddr) -> bool {
 /// Reports which of the searched ranges of a unit or block have failed the path check, where its row says something else.
 pub(super) fn report_unconfirmed(context: &TaskContext, unit: &UnitId, searched: &BTreeMap<IpNet, bool>) {
     let Ok(Some(row)) = rows::unit(&context.host.view(), unit) else { return };
-    let changes = router_reports::unconfirmed_changes(&row, searched);
-    let Some(reports) = changes.filter(|_| has_version_15(context)) else { return };
+    let Some(reports) = router_reports::unconfirmed_changes(&row, searched) else { return };
 
     let reporter = &context.reporter;
     reporter.report(reporter.unit_observation(unit.as_str(), Epoch(row.epoch), What::Routers(reports)));
@@ -159,7 +157,7 @@ pub(super) fn report_routers(
     searched: &BTreeMap<IpNet, Option<RouterReport>>,
 ) {
     let Ok(Some(row)) = rows::unit(&context.host.view(), unit) else { return };
-    let Some(reports) = router_reports::changes(&row, searched).filter(|_| has_version_15(context)) else {
+    let Some(reports) = router_reports::changes(&row, searched) else {
         return;
     };
 

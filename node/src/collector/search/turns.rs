@@ -28,8 +28,8 @@ use crate::collector::shared::workload::Workload;
 #[derive(Default)]
 pub(super) struct SweepTurns {
     searchers: Searchers,
-    /// The working nodes, the index of the routes and the cluster version when `searchers` was read.
-    read_under: (Vec<NodeView>, u64, u32),
+    /// The working nodes and the index of the routes when `searchers` was read.
+    read_under: (Vec<NodeView>, u64),
     evidence: ReachEvidence,
     /// The earliest time to renew these two, and with them the turns of all units. `None` forces that.
     next_read_at: Option<Instant>,
@@ -85,7 +85,7 @@ impl SweepTurns {
         // The changed rows have added to the evidence.
         if is_due && self.evidence.is_outdated() {
             self.next_read_at = Some(clock::monotonic() + pacing::scan_interval(self.unit_count));
-            if self.evidence.summarize(meta.cluster_version) {
+            if self.evidence.summarize() {
                 self.mark_every_unit(tables, blocks, surveys)?;
                 self.follow_changed(work, tables, blocks, surveys)?;
             }
@@ -170,7 +170,7 @@ impl SweepTurns {
         self.limited_with_quorum = None;
 
         let nodes = Searchers::working_nodes(&members, meta);
-        let inputs = (nodes, meta.routes_index, meta.cluster_version);
+        let inputs = (nodes, meta.routes_index);
         if self.next_read_at.is_some() && inputs == self.read_under {
             return Ok(false);
         }

@@ -9,8 +9,6 @@ use quire_coordinator::discovery::credential_scope::CredentialScope;
 use quire_coordinator::identity::evidence::DeviceEvidence;
 use quire_coordinator::metering::meters;
 use quire_coordinator::settings::Settings;
-use quire_coordinator::store::rows;
-use quire_coordinator::version::{VERSION_9, VERSION_17};
 use quire_device::script::{self, ProfileRegistry};
 use quire_device::{LockoutGuard, ReadOutcome, ReadPlan};
 use quire_proto::id::fnv1a;
@@ -42,7 +40,7 @@ pub(crate) struct TaskContext {
     /// Whether any settings were loaded, even outdated ones. Without them the exclusions are unknown, so no task starts.
     pub(crate) has_settings: bool,
     pub(crate) settings: Arc<Settings>,
-    /// Log index of the settings that sweeps and SNMPv3 attempts run under: see [`rows::query_settings_index`].
+    /// Log index of the settings that sweeps and SNMPv3 attempts run under: see `rows::query_settings_index`.
     pub(crate) settings_index: u64,
     /// All credentials, until the context is narrowed to an address by [`TaskContext::with_offer`].
     pub(crate) credentials: Arc<Vec<Arc<Credential>>>,
@@ -165,8 +163,7 @@ impl TaskContext {
     /// The `read_method` of a reading at `ip`, by which the cluster knows that a meter was removed on purpose.
     /// `profile_failed` says that a profile failed in the SNMP read.
     pub(crate) fn read_method(&self, facts: &Facts, ip: IpAddr, profile_failed: bool) -> u32 {
-        let is_supported = rows::meta(&self.host.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_17);
-        if !is_supported || profile_failed || self.web.has_source_failed(ip, &[]) {
+        if profile_failed || self.web.has_source_failed(ip, &[]) {
             return 0;
         }
 
@@ -177,12 +174,9 @@ impl TaskContext {
         (fnv1a(profiles.chain(ports).chain([u8::from(http.chromium)])) as u32).max(1)
     }
 
-    /// The `web_problem` of a reading at `ip`. Empty while a member may be too old to know the field.
+    /// The `web_problem` of a reading at `ip`. Empty if there is none.
     pub(crate) fn web_problem(&self, ip: IpAddr) -> String {
-        let Some(problem) = self.web.tls_problem(ip) else { return String::new() };
-
-        let is_supported = rows::meta(&self.host.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_9);
-        if is_supported { problem } else { String::new() }
+        self.web.tls_problem(ip).unwrap_or_default()
     }
 }
 

@@ -10,9 +10,8 @@ use quire_coordinator::health::ProblemKind;
 use quire_coordinator::health::slow_search::{SearchDelay, SlowSearchWatch};
 use quire_coordinator::network::ip_set::IpSet;
 use quire_coordinator::planner;
+use quire_coordinator::store::silent_count;
 use quire_coordinator::store::tables::TableError;
-use quire_coordinator::store::{rows, silent_count};
-use quire_coordinator::version::VERSION_15;
 use quire_proto::id::{ANY_ZONE, UnitId};
 use quire_proto::store::UnitRow;
 use quire_snmp::{CanaryFilter, KnownAgent, SearchPolicy, Slowdown, SlowdownCause};
@@ -130,8 +129,7 @@ impl SearchSafeguards {
         if let Some(text) = &text {
             tracing::warn!("{text}");
         }
-        let problem = text.filter(|_| has_version_15(context));
-        context.host.health().set_problem(ProblemKind::SlowSearch, problem.as_deref());
+        context.host.health().set_problem(ProblemKind::SlowSearch, text.as_deref());
     }
 }
 
@@ -207,8 +205,4 @@ fn canary_filter(work: &Workload) -> CanaryFilter {
             && community
                 .is_none_or(|community| allowed.iter().any(|other| other.is_same_community(community)))
     })
-}
-
-pub(crate) fn has_version_15(context: &TaskContext) -> bool {
-    rows::meta(&context.host.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_15)
 }

@@ -10,7 +10,6 @@ use quire_cluster::clock;
 use quire_coordinator::planner::{NodeView, PlanView, Survivors};
 use quire_coordinator::schedule::scheduler::Scheduler;
 use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_12;
 use quire_proto::id::{Millis, NodeId, UnitId};
 use quire_proto::store::{Member, Reader};
 
@@ -84,8 +83,7 @@ fn plan_view(
     survivors: &Survivors,
 ) -> anyhow::Result<Option<PlanView>> {
     let tables = context.host.view();
-    // An earlier version would mistake the readings of two nodes for a counter reset.
-    if !context.has_settings || rows::meta(&tables)?.cluster_version < VERSION_12 {
+    if !context.has_settings {
         return Ok(None);
     }
 

@@ -31,9 +31,7 @@ use quire_coordinator::discovery::sweep_result;
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::schedule::sweep_marks::{self, SweepBitmap};
 use quire_coordinator::schedule::usm_refusals;
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
-use quire_coordinator::version::VERSION_17;
 use quire_device::{RefusalExchange, UsmRejection, UsmRound};
 use quire_proto::id::{Epoch, Millis};
 use quire_proto::store::command::Kind;
@@ -441,10 +439,6 @@ impl UsmAttempts {
 
     /// Records that an attempt has succeeded. The commit goes on if this run is stopped.
     pub(crate) fn commit_success(&self, context: &TaskContext, attempt: &UserAttempt) {
-        if !rows::meta(&context.host.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_17) {
-            return;
-        }
-
         let success = Tried { address: attempt.offset, users: 0, accepted: attempt.user_index + 1 };
         let command = Kind::Trial(Trial { successes: vec![success], ..self.empty_trial(context) });
         let host = context.host.clone();

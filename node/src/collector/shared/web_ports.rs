@@ -5,8 +5,6 @@ use std::net::IpAddr;
 
 use parking_lot::{Mutex, MutexGuard};
 use quire_cluster::tls;
-use quire_coordinator::store::rows;
-use quire_coordinator::version::{VERSION_11, VERSION_12};
 use quire_device::web::http::{PortObserver, PortOutcome};
 use quire_proto::store::WebPort;
 
@@ -65,20 +63,8 @@ impl PortObserver for WebPortLog {
 }
 
 impl TaskContext {
-    /// The `web_ports` of a reading at `ip`. Empty while a member may be too old to know the field.
+    /// The `web_ports` of a reading at `ip`.
     pub(crate) fn web_ports(&self, ip: IpAddr) -> Vec<WebPort> {
-        let ports = self.web.ports.take(ip);
-        if ports.is_empty() {
-            return ports;
-        }
-
-        match rows::meta(&self.host.view()).map_or(0, |meta| meta.cluster_version) {
-            VERSION_12.. => ports,
-            VERSION_11 => ports
-                .into_iter()
-                .map(|port| WebPort { without_tls: false, current_tls: false, ..port })
-                .collect(),
-            _ => Vec::new(),
-        }
+        self.web.ports.take(ip)
     }
 }

@@ -126,7 +126,7 @@ impl Workload {
     }
 
     pub(crate) fn survey_settings(&self) -> SurveySettings {
-        SurveySettings::of(&self.context.settings.discovery, self.cluster_version)
+        SurveySettings::of(&self.context.settings.discovery)
     }
 
     pub(crate) fn may_sweep(&self) -> bool {

@@ -10,7 +10,6 @@ use quire_coordinator::condition::parse_networks;
 use quire_coordinator::doubts::marks;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{TableError, TableRead};
-use quire_coordinator::version::VERSION_15;
 use quire_proto::id::ANY_ZONE;
 use quire_proto::store::MarkNoPrinters;
 use quire_proto::store::command::Kind;
@@ -77,9 +76,6 @@ pub(crate) struct NetworkMarkRequest {
 impl NetworkMarkRequest {
     /// Returns what changed, in words.
     pub(in crate::console) async fn commit(self, state: &ConsoleState, by: &str) -> Result<String, ApiError> {
-        if rows::meta(&state.cluster.view())?.cluster_version < VERSION_15 {
-            return Err(bad_request("a mark needs release 0.8.0: upgrade every node first"));
-        }
         let Some(networks) = parse_networks(&self.networks) else {
             let typed = sanitize(&self.networks);
             return Err(bad_request(format!(

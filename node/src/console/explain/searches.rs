@@ -64,8 +64,7 @@ pub(super) fn of_range(
     let row = unit.row;
 
     let nodes = Searchers::read(tables, settings)?.of(row);
-    let cluster_version = rows::meta(tables)?.cluster_version;
-    let evidence = ReachEvidence::of_rows(&units, cluster_version).around(unit);
+    let evidence = ReachEvidence::of_rows(&units).around(unit);
     let turns = UnitTurns { unit, nodes: &nodes, evidence: &evidence };
 
     let rules = settings.discovery.rules.of_unit(tables, row)?;
@@ -77,7 +76,7 @@ pub(super) fn of_range(
     };
     let mut searches = BTreeMap::from([(sweep.node, vec![explained(work, sweep.reason, None)])]);
 
-    let surveys = SurveySettings::of(&settings.discovery, cluster_version);
+    let surveys = SurveySettings::of(&settings.discovery);
     let slot = rules.schedule(&settings.discovery.schedule).last_slot(clock::now()).unwrap_or_default();
     for node in &nodes {
         let due = match row.block {

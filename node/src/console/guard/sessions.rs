@@ -1,6 +1,6 @@
 //! One-time login links and the browser sessions that they start.
 //!
-//! A change takes effect on this node at once, so an operator can log in without a quorum and below cluster version 14.
+//! A change takes effect on this node at once, so an operator can log in without a quorum.
 //! It holds on the other nodes once it is committed. Only hashes of the secrets are kept.
 
 use std::io;
@@ -12,8 +12,6 @@ use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 use parking_lot::{Mutex, MutexGuard};
 use quire_cluster::{Cluster, ProposeError};
 use quire_coordinator::state::logins;
-use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_14;
 use quire_proto::id::Millis;
 use quire_proto::input::HostPort;
 use quire_proto::store::command::Kind;
@@ -44,8 +42,6 @@ pub(in crate::console) enum LoginReach {
     AllNodes,
     /// This node, until it can commit.
     AwaitsQuorum,
-    /// This node: below cluster version 14, each has its own logins.
-    AwaitsUpgrade,
 }
 
 /// The cluster's links and sessions, as this node knows them.
@@ -160,9 +156,6 @@ impl ConsoleSessions {
         let changes = self.lock().clone();
         if changes == ConsoleLogins::default() {
             return LoginReach::AllNodes;
-        }
-        if !rows::meta(&self.cluster.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_14) {
-            return LoginReach::AwaitsUpgrade;
         }
 
         let committed = tokio::time::timeout(COMMIT_TIMEOUT, self.commit(changes.clone())).await;

@@ -1,14 +1,13 @@
 //! What holds the search back: a pause, and nodes that may not ping.
 
 use quire_coordinator::settings::{DiscoverySettings, Settings, name_list, pause};
-use quire_coordinator::version::VERSION_15;
 use quire_platform::advice;
 use quire_proto::store::Member;
 use quire_web::api::ApiTime;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::doctor::{NO_PING_CAPABILITY, PING_CAPABILITY};
+use crate::doctor::NO_PING_CAPABILITY;
 
 /// A pause of the search.
 #[derive(Deserialize, Serialize, ToSchema)]
@@ -50,34 +49,32 @@ pub(super) fn ping_problem(members: &[Member], discovery: &DiscoverySettings) ->
     ))
 }
 
-/// Release 0.8.0 says only that it may ping, and earlier ones say nothing.
 fn lacks_ping(member: &Member) -> bool {
-    let has = |capability: &str| member.capabilities.iter().any(|name| name == capability);
-    has(NO_PING_CAPABILITY) || (member.cluster_version == VERSION_15 && !has(PING_CAPABILITY))
+    member.capabilities.iter().any(|name| name == NO_PING_CAPABILITY)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::doctor::PING_CAPABILITY;
 
     #[test]
     fn ping_problem_names_only_nodes_that_would_ping_and_may_not() {
-        let node =
-            |name: &str| Member { name: name.into(), cluster_version: VERSION_15, ..Member::default() };
+        let node = |name: &str| Member {
+            name: name.into(),
+            capabilities: vec![NO_PING_CAPABILITY.into()],
+            ..Member::default()
+        };
         let members = [
             node("n1"),
             Member { capabilities: vec![PING_CAPABILITY.into()], ..node("n2") },
             Member { witness: true, ..node("n3") },
-            Member { cluster_version: 14, ..node("n4") },
-            Member { cluster_version: 16, ..node("just-joined") },
+            Member { capabilities: Vec::new(), ..node("just-joined") },
         ];
         let large = Settings::parse("[discovery]\nsegments = ['10.0.0.0/14']").unwrap().discovery;
 
         assert!(ping_problem(&members, &large).unwrap().contains(" on n1, so "));
         assert_eq!(ping_problem(&members[1..], &large), None);
-        let forbidden =
-            Member { cluster_version: 16, capabilities: vec![NO_PING_CAPABILITY.into()], ..node("n5") };
-        assert!(ping_problem(&[forbidden], &large).unwrap().contains(" on n5, so "));
         assert_eq!(ping_problem(&members, &Settings::default().discovery), None);
     }
 }

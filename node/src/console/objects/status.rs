@@ -71,8 +71,7 @@ pub(crate) struct StatusObject {
     /// Devices that went unread for too long. Nodes still poll them, so the `devices` of members and address ranges
     /// include them.
     pub(crate) expired: u64,
-    /// Absent below cluster version 16.
-    pub(crate) printers: Option<PrintersObject>,
+    pub(crate) printers: PrintersObject,
     /// Open alerts.
     pub(crate) alerts: u64,
     pub(crate) plan_epoch: u64,
@@ -81,14 +80,14 @@ pub(crate) struct StatusObject {
     /// The nodes that may not ping although a large network needs it, and the remedy.
     pub(crate) ping_problem: Option<String>,
     pub(crate) upstream: UpstreamObject,
-    /// Absent without a Web Admin, and below cluster version 10.
+    /// Absent without a Web Admin.
     pub(crate) update: Option<UpdateObject>,
     /// What keeps readings from the leader, if anything does.
     pub(crate) overdue: Option<String>,
 }
 
 /// How many printers answer.
-#[derive(Deserialize, Serialize, ToSchema)]
+#[derive(Default, Deserialize, Serialize, ToSchema)]
 #[schema(as = AnsweringPrinters)]
 pub(crate) struct PrintersObject {
     /// Those of `expected` that are not offline.
@@ -269,7 +268,7 @@ impl StatusObject {
             unassigned: totals.of_node(NodeId::UNASSIGNED).units,
             devices,
             expired: meta.expired,
-            printers: AnsweringPrinters::read(&tables)?.map(PrintersObject::new),
+            printers: PrintersObject::new(AnsweringPrinters::read(&tables)?),
             alerts: meta.alerts_open,
             plan_epoch: meta.plan_epoch,
             cluster_version: meta.cluster_version,

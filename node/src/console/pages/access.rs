@@ -150,7 +150,7 @@ async fn end_session(
         Err(error) => Notice::error(format!("The sessions cannot be stored: {error}.")),
         Ok(()) => match state.sessions.replicate().await {
             LoginReach::AwaitsQuorum => Notice::warning(END_AWAITS_QUORUM),
-            LoginReach::AllNodes | LoginReach::AwaitsUpgrade => Notice::success("The session has ended."),
+            LoginReach::AllNodes => Notice::success("The session has ended."),
         },
     };
     notice.redirect("/access")

@@ -123,7 +123,7 @@ fn respond(cluster: &Cluster, head: PageHeader, address: ListAddress) -> PageRes
     };
     let meta = rows::meta(&cluster.view())?;
     let settings = cluster.settings().ok().flatten().unwrap_or_default();
-    let rules = alert::rules_in_force(&settings, meta.cluster_version).len();
+    let rules = alert::rules_in_force(&settings).len();
     let has_targets = settings.targets().next().is_some();
     let is_drop_recent = !Millis(meta.alert_dropped_at_ms).has_lasted(rows::DAY_MS, clock::now());
 

@@ -25,7 +25,6 @@ use quire_web::topology::{TopologyDiagram, TopologyFacts, UplinkCondition};
 use quire_web::{JsonRow, Notice};
 use serde::Deserialize;
 
-use super::web_admin::ConnectPrompt;
 use super::{MessagePage, Operator, PageHeader, PageResult, render_page, show_result};
 use crate::console::control::bad_request;
 use crate::console::objects::{AlertObject, StatusObject};
@@ -63,7 +62,7 @@ struct ClusterPage {
     takeovers: Vec<ReportedTakeover>,
     only_readers: Vec<OnlyReader>,
     now: Millis,
-    connect_prompt: ConnectPrompt,
+    is_connect_prompt_dismissed: bool,
 }
 
 impl ClusterPage {
@@ -129,7 +128,7 @@ async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageR
     let status = JsonRow::of(&status);
     let alerts = first_alerts(&state.cluster)?;
     let takeovers = timeline::takeovers(&state.cluster.view(), &[])?;
-    let connect_prompt = ConnectPrompt::of(&rows::meta(&state.cluster.view())?);
+    let is_connect_prompt_dismissed = rows::meta(&state.cluster.view())?.connect_prompt_dismissed;
     let only_readers = state.only_readers.get(&state.cluster)?;
 
     Ok(render_page(&ClusterPage {
@@ -141,7 +140,7 @@ async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageR
         takeovers,
         only_readers,
         now: clock::now(),
-        connect_prompt,
+        is_connect_prompt_dismissed,
     }))
 }
 
@@ -294,7 +293,7 @@ mod tests {
                 is_working: false,
             }],
             now: Millis::default(),
-            connect_prompt: ConnectPrompt::Dismissed,
+            is_connect_prompt_dismissed: true,
         };
         let html = page.render().unwrap();
 

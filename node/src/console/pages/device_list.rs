@@ -231,7 +231,7 @@ async fn ask(
         return Redirect::to(&path).into_response();
     }
 
-    // Nodes of an earlier release can only sweep. During a pause, this is refused too.
+    // No node can probe it. During a pause, this is refused too.
     let asked = control::request_sweep(&state, &address.to_string(), &caller.by).await;
     show_result(&path, asked.map(|_| format!("The sweep around {address} has started.")))
 }

@@ -16,7 +16,6 @@ use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::settings::{self, history};
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::store::{rows, settings_text};
-use quire_coordinator::version::VERSION_9;
 use quire_proto::id::Millis;
 use quire_proto::store::{Meta, SettingsVersion};
 use quire_proto::upstream::SnmpEntryUse;
@@ -83,7 +82,7 @@ fn editable_text(state: &ConsoleState, tables: &DbView, meta: &Meta) -> Result<S
 
     let lacks_remote =
         matches!(state.cluster.settings_of(tables, meta), Ok(Some(stored)) if !stored.remote.is_set);
-    if lacks_remote && meta.cluster_version >= VERSION_9 && history::is_upgraded_site(tables, meta)? {
+    if lacks_remote && history::is_upgraded_site(tables, meta)? {
         text.push_str("\n[remote]\nmay_lift = [\"exclude\", \"hide\"]\n");
     }
     Ok(text)

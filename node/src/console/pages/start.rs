@@ -15,7 +15,7 @@ use ipnet::IpNet;
 use quire_cluster::{PutSettingsError, SettingsChange, SettingsError, SettingsOrigin, clock};
 use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::settings::{NetworkImport, Settings};
-use quire_coordinator::store::{rows, settings_text};
+use quire_coordinator::store::settings_text;
 use quire_proto::id::Millis;
 use quire_proto::input::MAX_LABEL_CHARS;
 use quire_proto::store::AddressOutcome;
@@ -225,9 +225,8 @@ async fn add(
         return render(&state, head, &uri, fields, error);
     }
 
-    let meta = rows::meta(&state.cluster.view())?;
     let stored = settings_text::toml(&state.cluster.view())?;
-    let import = match NetworkImport::of_text(&fields.typed, &stored, meta.cluster_version) {
+    let import = match NetworkImport::of_text(&fields.typed, &stored) {
         Ok(import) => import.with_default_label(&fields.name, &fields.location),
         Err(why) => {
             let error = FormError::new("networks", format!("Other networks: {why}."));

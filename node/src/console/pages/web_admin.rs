@@ -10,9 +10,8 @@ use axum::response::IntoResponse as _;
 use quire_cluster::net::proxy::HttpProxy;
 use quire_cluster::net::{EnrollError, EnrollRequest};
 use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_14;
+use quire_proto::store::DismissConnectPrompt;
 use quire_proto::store::command::Kind;
-use quire_proto::store::{DismissConnectPrompt, Meta};
 use quire_web::JsonRow;
 use quire_web::routing::{get, post};
 use serde::Deserialize;
@@ -28,32 +27,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/web-admin/dismiss", post(dismiss))
 }
 
-/// The state of the start page's advice to connect to a Web Admin.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ConnectPrompt {
-    /// Not all nodes can store a dismissal.
-    Fixed,
-    Dismissible,
-    Dismissed,
-}
-
-impl ConnectPrompt {
-    pub(super) fn of(meta: &Meta) -> ConnectPrompt {
-        if meta.cluster_version < VERSION_14 {
-            ConnectPrompt::Fixed
-        } else if meta.connect_prompt_dismissed {
-            ConnectPrompt::Dismissed
-        } else {
-            ConnectPrompt::Dismissible
-        }
-    }
-}
-
 async fn dismiss(State(state): State<Arc<ConsoleState>>, Operator(caller): Operator) -> PageResult {
-    if ConnectPrompt::of(&rows::meta(&state.cluster.view())?) == ConnectPrompt::Fixed {
-        return Ok(show_result("/", Err(bad_request("update all nodes first"))));
-    }
-
     let dismissed = commit(&state, Kind::DismissConnectPrompt(DismissConnectPrompt { by: caller.by })).await;
     Ok(show_result("/", dismissed.map(|_| "Dismissed. You can still connect under Web Admin.".to_owned())))
 }

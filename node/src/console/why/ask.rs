@@ -12,9 +12,7 @@ use quire_coordinator::planner::Searchers;
 use quire_coordinator::schedule::search_window::SearchWindow;
 use quire_coordinator::silence::address::SilenceCause;
 use quire_coordinator::silence::batch::{ControlAddresses, DiagnosisTarget};
-use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
-use quire_coordinator::version::VERSION_15;
 use quire_proto::message;
 use quire_proto::store::UnitRow;
 
@@ -51,9 +49,6 @@ pub(in crate::console) async fn start(
 ) -> Result<usize, ApiError> {
     if state.cluster.is_search_paused() {
         return Err(bad_request(message::search_paused().text));
-    }
-    if rows::meta(&state.cluster.view())?.cluster_version < VERSION_15 {
-        return Err(bad_request(message::nodes_outdated().text));
     }
 
     let cluster = state.cluster.clone();

@@ -24,7 +24,6 @@ use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::settings::{SettingsOrigin, UpstreamMode, redact};
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_coordinator::store::{rows, settings_text};
-use quire_coordinator::version::VERSION_9;
 use quire_device::script;
 use quire_proto::job_type::JobType;
 use quire_proto::message::{self, SiteMessage};
@@ -50,16 +49,12 @@ use read::PendingReads;
 /// job.
 const MAX_NAME_BYTES: usize = 256;
 
-/// The kinds of job that this cluster accepts now. They follow the cluster version, so it does not matter which node of a
-/// partly upgraded cluster leads.
+/// The kinds of job that this cluster accepts now.
 pub(super) fn support(cluster: &Cluster) -> Result<JobSupport, TableError> {
-    let meta = rows::meta(&cluster.view())?;
-    let is_upgraded = meta.cluster_version >= VERSION_9;
-
     Ok(JobSupport {
-        kinds: JobType::words_at(meta.cluster_version),
+        kinds: JobType::ALL.map(|kind| kind.to_string()).into(),
         denied: denied_kinds(cluster)?,
-        settings_options: is_upgraded,
+        settings_options: true,
         public_key: cluster.job_public_key().unwrap_or_default().into(),
     })
 }
@@ -288,10 +283,6 @@ impl JobRunner {
             return Err(self.refuse_and_audit(id, by, why).await);
         }
 
-        let needs_options = matches!(what, JobWhat::Settings(job) if job.merge || job.base_version.is_some());
-        if !kind.is_in(&support.kinds) || (needs_options && !support.settings_options) {
-            return Err(refusal(message::nodes_outdated()));
-        }
         Ok(())
     }
 
@@ -425,12 +416,9 @@ impl JobRunner {
 
     /// Records in the audit log that the site's policy refused a job.
     async fn refuse_and_audit(&self, id: &str, by: &str, why: SiteMessage) -> JobFailure {
-        if rows::meta(&self.cluster.view()).is_ok_and(|meta| meta.cluster_version >= VERSION_9) {
-            let ask = Ask { by: by.to_owned(), what: Some(AskWhat::RefuseJob(why.text.clone())) };
-            if let Err(JobFailure::Unknown(why)) = self.commit(&format!("{id}/refused"), Kind::Ask(ask)).await
-            {
-                return JobFailure::Unknown(why);
-            }
+        let ask = Ask { by: by.to_owned(), what: Some(AskWhat::RefuseJob(why.text.clone())) };
+        if let Err(JobFailure::Unknown(why)) = self.commit(&format!("{id}/refused"), Kind::Ask(ask)).await {
+            return JobFailure::Unknown(why);
         }
         JobFailure::Refused(why)
     }

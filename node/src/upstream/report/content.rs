@@ -19,7 +19,6 @@ use quire_coordinator::settings::{DiscoverySettings, history, pause};
 use quire_coordinator::state::timeline;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_coordinator::store::{rows, settings_text};
-use quire_coordinator::version::VERSION_14;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::message::{self, SiteMessage};
 use quire_proto::reading::profile_mark::version_mark;
@@ -269,13 +268,11 @@ fn searched_networks(
     members: &[Member],
     is_due: impl Fn(&UnitRow) -> bool,
 ) -> Result<NetworkMap, TableError> {
-    let units_omit_expired = rows::meta(tables)?.cluster_version >= VERSION_14;
     let mut hidden_devices: BTreeMap<String, u32> = BTreeMap::new();
     for prefix in ipnet::IpNet::aggregate(&hidden.prefixes().to_vec()) {
         for zone in rows::zones_in(tables, Table::Places)? {
             rows::devices_in(tables, &zone, prefix, |device| {
-                let is_omitted = units_omit_expired && device.expired_at_ms > 0;
-                *hidden_devices.entry(device.unit).or_default() += u32::from(!is_omitted);
+                *hidden_devices.entry(device.unit).or_default() += u32::from(device.expired_at_ms == 0);
                 true
             })?;
         }

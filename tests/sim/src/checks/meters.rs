@@ -90,7 +90,7 @@ pub async fn monitor(world: SimWorld) {
 /// Whether the built-in rule holds for a device. The simulation does not run the task that would raise the alert.
 fn is_alert_due(node: &SimNode, device: &DeviceRow) -> bool {
     let settings = node.settings().1;
-    let rules = rules_in_force(&settings, VERSION_17);
+    let rules = rules_in_force(&settings);
     let results = node.setup.disk.inspect(|image| {
         let evaluator = RuleEvaluator::new(&rules, &image.tables)?.with_settings(settings);
         evaluator.evaluate(&format!("device/{}", device.id))

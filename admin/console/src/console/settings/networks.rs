@@ -73,8 +73,7 @@ async fn submit(caller: AdminCaller, Path(site): Path<String>, Form(form): Form<
     };
 
     let settings = target.reported().map_or("", |settings| &settings.toml);
-    let cluster_version = target.status.report.as_ref().map_or(0, |report| report.cluster_version);
-    let import = match NetworkImport::of_text(&page.networks, settings, cluster_version) {
+    let import = match NetworkImport::of_text(&page.networks, settings) {
         Ok(import) if import.networks.is_empty() && import.skipped.is_empty() => {
             return page.refuse("Networks: enter at least one.".to_owned());
         }

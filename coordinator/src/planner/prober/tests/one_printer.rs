@@ -34,8 +34,6 @@ fn printer(own: NodeReach, misses: u32) -> ProbeTarget {
         had_meters: false,
         is_last_reader_alive: true,
         is_reader_trusted: true,
-        is_thorough: true,
-        may_name_device: true,
         is_contested: false,
     }
 }

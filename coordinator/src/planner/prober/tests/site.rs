@@ -73,7 +73,7 @@ impl ProbedSite {
             probed: Vec::new(),
         };
 
-        site.edit_meta(|meta| meta.cluster_version = VERSION_17);
+        site.edit_meta(|meta| meta.cluster_version = quire_proto::CLUSTER_VERSION);
         for id in 1..=nodes {
             let member = Member { id, name: format!("n{id}"), zone: "hq".into(), ..Member::default() };
             site.tables.change(|tables| tables.put(Table::Members, &rows::number_key(id), &member));

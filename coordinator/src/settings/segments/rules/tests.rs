@@ -134,7 +134,7 @@ fn partial_file_changes_only_the_keys_that_it_has() {
 #[test]
 fn import_of_a_network_list_keeps_the_keys_of_its_networks() {
     let table = "network,name\n10.8.4.0/23,Plant\n10.8.9.0/24,Atoll\n10.30.0.0/24,New\n";
-    let import = NetworkImport::of_text(table, TEXT, VERSION_18).unwrap();
+    let import = NetworkImport::of_text(table, TEXT).unwrap();
     let addition = format!("[discovery]\n{}", segments_key(&import.segment_items()));
 
     let merged = Settings::parse_new(&merge(TEXT, &addition).unwrap()).unwrap().discovery;

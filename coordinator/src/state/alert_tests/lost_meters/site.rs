@@ -238,8 +238,7 @@ impl MeteredSite {
 
     /// Evaluates every printer, as the leader's scan does.
     pub(super) fn evaluate(&mut self) {
-        let cluster_version = rows::meta(&self.state.tables).unwrap().cluster_version;
-        let rules = alert::rules_in_force(&self.settings, cluster_version);
+        let rules = alert::rules_in_force(&self.settings);
         let evaluator = RuleEvaluator::new(&rules, &self.state.tables).unwrap();
         let evaluator = evaluator.with_settings(Arc::clone(&self.settings));
 

@@ -88,7 +88,7 @@ impl<'w> LivingSite<'w> {
         let mut site = LivingSite {
             world,
             state: StateFixture::of_three(quire_proto::CLUSTER_VERSION),
-            rules: alert::rules_in_force(&settings, quire_proto::CLUSTER_VERSION),
+            rules: alert::rules_in_force(&settings),
             scheduler: Scheduler::new(
                 settings.discovery.schedule.clone(),
                 settings.metering.every_ms,

@@ -107,7 +107,7 @@ fn probes_between_sweeps_send_only_samples_to_silent_ranges() {
 #[test]
 fn silent_range_moves_through_the_hours_and_the_weekdays_within_its_period() {
     let discovery = crate::settings::Settings::default().discovery;
-    let period_ms = SurveySettings::of(&discovery, VERSION_17).silent_every_ms.unwrap();
+    let period_ms = SurveySettings::of(&discovery).silent_every_ms.unwrap();
     let range = "10.3.7.0/24".parse().unwrap();
 
     let slots = std::iter::successors(Some(0), |after| Some(block::next_slot_ms(range, period_ms, *after)));

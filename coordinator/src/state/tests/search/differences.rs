@@ -22,31 +22,26 @@ impl SearchSite {
 
 #[test]
 fn answer_in_a_range_that_another_node_has_found_is_read_by_the_node_that_heard_it() {
-    for (version, missing) in [(VERSION_15, 1), (VERSION_17, 0)] {
-        let mut site = SearchSite::new(IN_BLOCKS, version);
-        site.add_range(0, 0, None);
-        site.settle();
+    let mut site = SearchSite::new(IN_BLOCKS, VERSION_17);
+    site.add_range(0, 0, None);
+    site.settle();
 
-        let rows = site.rows();
-        let block = rows.iter().find(|row| row.block.is_some() && row.prefix.starts_with("10.0.0.")).unwrap();
-        let other = block.node % 3 + 1;
-        site.add_printer(0, 254, Some(other));
+    let rows = site.rows();
+    let block = rows.iter().find(|row| row.block.is_some() && row.prefix.starts_with("10.0.0.")).unwrap();
+    let other = block.node % 3 + 1;
+    site.add_printer(0, 254, Some(other));
 
-        let hosts = OctetSet::from_iter([254]).encode();
-        let answered = vec![AnsweredRange { hosts, ..AnsweredRange::default() }];
-        site.mark(other, block, What::Block(BlockMark { answered, ..BlockMark::default() }));
-        site.plan();
-        site.tick();
-        assert_eq!(site.missing(), missing);
+    let hosts = OctetSet::from_iter([254]).encode();
+    let answered = vec![AnsweredRange { hosts, ..AnsweredRange::default() }];
+    site.mark(other, block, What::Block(BlockMark { answered, ..BlockMark::default() }));
+    site.plan();
+    site.tick();
+    assert_eq!(site.missing(), 0);
 
-        site.settle();
-        assert!(
-            site.rows()
-                .iter()
-                .flat_map(|row| &search_log::of(row).nodes)
-                .all(|entry| entry.answered.is_empty())
-        );
-    }
+    site.settle();
+    assert!(
+        site.rows().iter().flat_map(|row| &search_log::of(row).nodes).all(|entry| entry.answered.is_empty())
+    );
 }
 
 #[test]

@@ -23,7 +23,7 @@ use crate::schedule::turns::{DueSurvey, SearchReason, SurveyDepth, SurveySetting
 use crate::settings::Settings;
 use crate::store::search_log;
 use crate::store::unit_view::UnitView;
-use crate::version::{VERSION_15, VERSION_17};
+use crate::version::VERSION_17;
 
 pub(super) const RATE: u64 = 500;
 pub(super) const MINUTE: u64 = 60_000;
@@ -199,7 +199,7 @@ impl SearchSite {
 
         self.searchers = Searchers::read(&self.state.tables, &self.settings).unwrap();
         self.rules.schedule = self.settings.discovery.schedule.clone();
-        self.rules.surveys = SurveySettings::of(&self.settings.discovery, meta.cluster_version);
+        self.rules.surveys = SurveySettings::of(&self.settings.discovery);
         self.follow_time();
         self.evidence.invalidate();
         self.follow_evidence();
@@ -208,7 +208,7 @@ impl SearchSite {
 
     /// True if the evidence has changed.
     fn follow_evidence(&mut self) -> bool {
-        self.evidence.summarize(rows::meta(&self.state.tables).unwrap().cluster_version)
+        self.evidence.summarize()
     }
 
     fn follow_all(&mut self) {
@@ -295,10 +295,6 @@ impl SearchSite {
 
     /// Lets every node report the known printers whose answer to it has changed.
     fn probe_printers(&mut self) -> bool {
-        if rows::meta(&self.state.tables).unwrap().cluster_version < VERSION_15 {
-            return false;
-        }
-
         let mut reports = Vec::new();
         for row in self.range_rows.values().filter(|row| row.devices > 0) {
             let range: Ipv4Net = row.prefix.parse().unwrap();

@@ -13,8 +13,6 @@ use openraft::raft::{
 use openraft::{RPCTypes, RaftNetworkV2};
 use prost::Message as _;
 use quire_coordinator::health::HeartbeatContent;
-use quire_coordinator::store::rows;
-use quire_coordinator::version::VERSION_13;
 use quire_proto::cluster as proto;
 use quire_proto::cluster::raft_client::RaftClient;
 use quire_proto::id::NodeId;
@@ -69,10 +67,9 @@ impl PeerClient {
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    /// A client for a request of this size. It compresses a large one, once all members accept that.
+    /// A client for a request of this size. It compresses a large one.
     pub(super) fn client_for_size(&self, bytes: usize) -> RaftClient<Channel> {
-        let cluster_version = || Some(rows::meta(&self.net.0.store.view().ok()?).ok()?.cluster_version);
-        match bytes >= MIN_COMPRESSED_BYTES && cluster_version() >= Some(VERSION_13) {
+        match bytes >= MIN_COMPRESSED_BYTES {
             true => self.client().send_compressed(CompressionEncoding::Zstd),
             false => self.client(),
         }

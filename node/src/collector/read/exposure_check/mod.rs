@@ -21,7 +21,6 @@ use quire_coordinator::raft::deadlines::LONG_COMMIT_TIMEOUT;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::store::rows::{self, DAY_MS};
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
-use quire_coordinator::version::VERSION_12;
 use quire_proto::address;
 use quire_proto::id::Millis;
 use quire_proto::store::command::Kind;
@@ -199,9 +198,6 @@ impl ExposureChecker {
 /// The printers in this node's units that answer reads and whose check is due. Reads every device.
 fn due_devices(cluster: &Cluster, settings: &Settings) -> Result<Vec<DueDevice>, TableError> {
     let tables = cluster.view();
-    if rows::meta(&tables)?.cluster_version < VERSION_12 {
-        return Ok(Vec::new());
-    }
 
     let now = clock::now();
     let mut due = Vec::new();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quire_cluster::{Cluster, ProposeError};
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
-use quire_coordinator::version::{VERSION_12, VERSION_18};
+use quire_coordinator::version::VERSION_18;
 use quire_device::{LockoutGuard, RouterOutcome, UsmPermission, UsmRound};
 use quire_proto::store::command::Kind;
 use quire_proto::store::{Outcome, RouterRow, RouterTrial};
@@ -89,7 +89,7 @@ impl RouterLogin {
         }
     }
 
-    /// The part of a trial that names the accepted user. `None` if the cluster is too old to store it.
+    /// The part of a trial that names the accepted user.
     fn naming(&self, user: &Arc<Credential>) -> Option<RouterTrial> {
         let version = rows::meta(&self.cluster.view()).ok()?.cluster_version;
         let index = self.offered.credentials.iter().position(|offered| Arc::ptr_eq(offered, user))?;
@@ -101,7 +101,7 @@ impl RouterLogin {
             });
         }
         let accepted = u32::try_from(index + 1).ok()?;
-        (version >= VERSION_12).then(|| RouterTrial { accepted, ..RouterTrial::default() })
+        Some(RouterTrial { accepted, ..RouterTrial::default() })
     }
 
     /// Commits the user that `accepted` names, or an attempt if it names none.

@@ -1,7 +1,7 @@
 //! The progress mark of a unit's sweep: its finished addresses, and which of the two passes a run makes.
 //!
 //! Each pass is a task of its own, and the mark is all that the second one knows of the first. It can therefore run on
-//! another node. Before cluster version 9 a mark cannot record passes, so a sweep is a single pass.
+//! another node.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use quire_coordinator::network::block::OctetSet;
 use quire_coordinator::schedule::sweep_marks::{self, SweepBitmap};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
-use quire_coordinator::version::{VERSION_9, VERSION_18};
+use quire_coordinator::version::VERSION_18;
 use quire_proto::id::Millis;
 use quire_proto::router_report::RouterReason;
 use quire_proto::store::observation::What;
@@ -34,7 +34,7 @@ fn initial_mark(
     // bits for them.
     let is_neighbours_only = row.prefix.parse().is_ok_and(network::is_neighbours_only);
     let version = rows::meta(&context.host.view())?.cluster_version;
-    if is_neighbours_only || version < VERSION_9 {
+    if is_neighbours_only {
         return Ok(None);
     }
 
