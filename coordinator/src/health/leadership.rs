@@ -90,8 +90,6 @@ impl HandoverReason {
 pub enum RouteVerdict {
     /// The Web Admin answered.
     Works,
-    /// The node runs a release without this test.
-    Unknown,
     /// The Web Admin or the node did not answer.
     Fails,
 }
@@ -107,17 +105,17 @@ pub struct HandoverPlan {
 impl HandoverPlan {
     /// Picks the successor from the leader's own verdict and those of the candidates. `None` keeps the current leader.
     pub fn choose(&self, own: RouteVerdict, others: &BTreeMap<NodeId, RouteVerdict>) -> Option<NodeId> {
-        let first_with =
-            |verdict| self.candidates.iter().copied().find(|node| others.get(node) == Some(&verdict));
+        let working =
+            self.candidates.iter().copied().find(|node| others.get(node) == Some(&RouteVerdict::Works));
         let own_route_fails = own == RouteVerdict::Fails;
 
         if self.reason == HandoverReason::NoWebAdmin {
-            return if own_route_fails { first_with(RouteVerdict::Works) } else { None };
+            return if own_route_fails { working } else { None };
         }
 
         // Only a leader whose own route fails may hand over to a node whose route fails too.
         let last_resort = if own_route_fails { self.candidates.first().copied() } else { None };
-        first_with(RouteVerdict::Works).or_else(|| first_with(RouteVerdict::Unknown)).or(last_resort)
+        working.or(last_resort)
     }
 }
 

@@ -280,7 +280,6 @@ impl NodeHealth {
             snapshot_percent: self.own.snapshot_percent(now),
             has_unusable_settings: self.settings_unusable.elapsed_ms() >= SETTINGS_GRACE_MS,
             rate_demand: self.rate_demand,
-            rate_discount: 0,
             uptime_ms: self.first_tick.map_or(0, |first| now.0.saturating_sub(first.at.0)),
             is_standing_in: self.is_standing_in,
             hint_problems: self.hint_problems.values().cloned().collect(),

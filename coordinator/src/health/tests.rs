@@ -7,7 +7,7 @@ use quire_proto::store::{Claim, DeviceRow, Enroll, Heard, Link, ServiceRow, Unit
 
 mod steady;
 
-use super::RouteVerdict::{Fails, Unknown, Works};
+use super::RouteVerdict::{Fails, Works};
 use super::overdue::WorkWatch;
 use super::weak_points::{SiteGraph, WeakPoint};
 use super::*;
@@ -200,7 +200,6 @@ fn leadership_transfer_prefers_a_successor_that_reaches_the_web_admin() {
         (Works, Fails, Works, None, Some(3)),
         (Fails, Fails, Fails, None, Some(2)),
         (Works, Fails, Fails, None, None),
-        (Fails, Fails, Unknown, None, Some(3)),
     ] {
         let others = [(NodeId(2), second), (NodeId(3), third)].into();
         let choice = |reason| {

@@ -14,9 +14,9 @@ use super::history::{self, HistoryOrder};
 pub struct MemberAnswer {
     pub cluster_id: Bytes,
     pub has_quorum: bool,
-    /// Release 0.6.0 sends none.
+    /// An answer without one proves nothing.
     pub history: Option<HistorySummary>,
-    /// It founded its cluster, and no node has joined. Of release 0.6.0: it is the only member.
+    /// It founded its cluster, and no node has joined.
     pub is_lone_founder: bool,
     /// One of its members has the caller's key.
     pub knows_caller: bool,
@@ -37,8 +37,6 @@ pub enum MemberStanding {
     Outdated(usize),
     /// A quorum has another history. The node keeps its data until an operator chooses.
     Diverged(usize),
-    /// A quorum of release 0.6.0 does not know this node, and can give no proof.
-    Unproven(usize),
     /// A quorum counts this node as a member, but does not reach it.
     Unreached(usize),
 }
@@ -46,29 +44,29 @@ pub enum MemberStanding {
 /// Judges a node by the `answers` of other members of its cluster.
 pub fn judge_standing(own: &HistorySummary, has_quorum: bool, answers: &[MemberAnswer]) -> MemberStanding {
     let orders: Vec<Option<HistoryOrder>> = answers.iter().map(|answer| answer.order_against(own)).collect();
-    let find_quorum = |order: Option<HistoryOrder>, accept: fn(&MemberAnswer) -> bool| {
+    let find_quorum = |order: HistoryOrder, accept: fn(&MemberAnswer) -> bool| {
         let mut pairs = answers.iter().zip(&orders);
-        pairs.position(|(answer, its)| answer.has_quorum && *its == order && accept(answer))
+        pairs.position(|(answer, its)| answer.has_quorum && *its == Some(order) && accept(answer))
     };
 
     // A node that is alone is its own quorum. It must stop even if the others have none, or empty nodes would join it.
     if let Some(position) = orders.iter().position(|order| *order == Some(HistoryOrder::Supersedes)) {
         return MemberStanding::Outdated(position);
     }
-    if let Some(position) = find_quorum(Some(HistoryOrder::Diverged), |_| true) {
+    if let Some(position) = find_quorum(HistoryOrder::Diverged, |_| true) {
         return MemberStanding::Diverged(position);
     }
     if has_quorum {
         return MemberStanding::Sound;
     }
 
-    let continues = Some(HistoryOrder::Continues);
-    let known_to = |order| find_quorum(order, |answer| answer.knows_caller);
-    let unknown_to = |order| find_quorum(order, |answer| !answer.knows_caller && !answer.is_lone_founder);
-    let unreached = known_to(continues).or(known_to(None)).map(MemberStanding::Unreached);
-    let outdated = unknown_to(continues).map(MemberStanding::Outdated);
-    let unproven = unknown_to(None).map(MemberStanding::Unproven);
-    unreached.or(outdated).or(unproven).unwrap_or(MemberStanding::Sound)
+    let unreached = find_quorum(HistoryOrder::Continues, |answer| answer.knows_caller);
+    let outdated =
+        find_quorum(HistoryOrder::Continues, |answer| !answer.knows_caller && !answer.is_lone_founder);
+    unreached
+        .map(MemberStanding::Unreached)
+        .or(outdated.map(MemberStanding::Outdated))
+        .unwrap_or(MemberStanding::Sound)
 }
 
 #[cfg(test)]
@@ -93,7 +91,7 @@ mod tests {
         assert_eq!(standing(MemberAnswer { knows_caller: true, ..newer }), MemberStanding::Unreached(0));
         assert_eq!(standing(quorum(Some(history(900, &[3, 30], &[5, 6])))), MemberStanding::Diverged(0));
         assert_eq!(standing(quorum(Some(lone_founder(900, &[3, 5])))), MemberStanding::Sound);
-        assert_eq!(standing(quorum(None)), MemberStanding::Unproven(0));
+        assert_eq!(standing(quorum(None)), MemberStanding::Sound);
     }
 
     #[test]

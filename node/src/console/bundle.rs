@@ -131,10 +131,10 @@ pub(crate) fn stream(state: &Arc<ConsoleState>, options: BundleOptions) -> mpsc:
 async fn fetch_logs(cluster: &Cluster) -> Vec<(String, Result<Vec<String>, String>)> {
     let others = rows::members(&cluster.view()).unwrap_or_default().into_iter();
     let fetches = others.filter(|member| member.id != cluster.me().id.0).map(|member| async move {
-        let log = cluster.fetch_log(NodeId(member.id)).await.map_err(|status| match status.code() {
-            tonic::Code::Unimplemented => "it runs an earlier release".to_owned(),
-            _ => format!("it does not answer ({})", status.message()),
-        });
+        let log = cluster
+            .fetch_log(NodeId(member.id))
+            .await
+            .map_err(|status| format!("it does not answer ({})", status.message()));
         (member.name, log)
     });
 

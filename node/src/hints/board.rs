@@ -91,7 +91,7 @@ pub(crate) fn hint_board(cluster: &Cluster) -> &HintBoard {
     cluster.service()
 }
 
-/// Sends hints to a member, which may be this node. An earlier release answers `Unimplemented`.
+/// Sends hints to a member, which may be this node.
 pub(crate) async fn send_hints(
     cluster: &Cluster,
     node: NodeId,

@@ -13,7 +13,6 @@ use quire_proto::cluster::HintRequest;
 use quire_proto::id::NodeId;
 use quire_proto::store::ReportHeard;
 use quire_proto::store::command::Kind;
-use tonic::Code;
 
 use super::settings_of;
 use crate::hints::{count_hint, hint_board, send_hints};
@@ -122,7 +121,6 @@ impl Forwarder<'_> {
         };
         let refused: BTreeSet<u32> = match send_hints(self.cluster, owner, request).await {
             Ok(reply) => reply.refused.into_iter().collect(),
-            Err(status) if status.code() == Code::Unimplemented => return Vec::new(),
             Err(status) => {
                 tracing::debug!(%owner, %status, "hints are not delivered yet");
                 return hints;

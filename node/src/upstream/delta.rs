@@ -14,9 +14,8 @@ use quire_proto::upstream::from_site::What as Up;
 use crate::privacy;
 
 /// Chooses the form of each batch of one stream.
+#[derive(Default)]
 pub(super) struct DeltaSender {
-    /// Whether the Web Admin accepts delta batches.
-    enabled: bool,
     /// The whole form of the delta batch that has no answer yet.
     unanswered: Option<Batch>,
     /// A message that must follow that batch.
@@ -24,16 +23,8 @@ pub(super) struct DeltaSender {
 }
 
 impl DeltaSender {
-    pub(super) fn new(enabled: bool) -> Self {
-        DeltaSender { enabled, unanswered: None, held: None }
-    }
-
     /// Encodes a batch as a delta batch if possible, else whole. Its entries must be masked already.
     pub(super) fn encode(&mut self, tables: &impl TableRead, meta: &Meta, batch: Batch) -> Up {
-        if !self.enabled {
-            return Up::Batch(batch);
-        }
-
         // A reading whose base cannot be loaded is sent whole.
         let base = |row: &ReadingRow| sent_base(tables, meta, row, batch.first_seq).ok().flatten();
         let Some(delta) = delta::encode(&batch, base) else { return Up::Batch(batch) };
@@ -99,7 +90,7 @@ mod tests {
     fn held_upstream_message_is_released_only_after_the_delta_batch_is_answered() {
         let batch = Batch { first_seq: 8, entries: Vec::new() };
         let waiting = || {
-            let mut sender = DeltaSender { unanswered: Some(batch.clone()), ..DeltaSender::new(true) };
+            let mut sender = DeltaSender { unanswered: Some(batch.clone()), ..DeltaSender::default() };
             sender.hold(Up::OpenAlerts(OpenAlerts::default()));
             sender
         };

@@ -8,15 +8,13 @@ use crate::update::ChunkQueue;
 /// Forwards the downloader's requests one at a time, so that each chunk answers the open one.
 pub(super) struct ReleaseRequests {
     queue: ChunkQueue,
-    /// Whether the Web Admin serves releases. An older one would end the stream at a request.
-    is_served: bool,
     /// The reply channel of the request that has no answer yet.
     open: Option<oneshot::Sender<ReleaseChunk>>,
 }
 
 impl ReleaseRequests {
-    pub(super) fn new(queue: ChunkQueue, is_served: bool) -> Self {
-        ReleaseRequests { queue, is_served, open: None }
+    pub(super) fn new(queue: ChunkQueue) -> Self {
+        ReleaseRequests { queue, open: None }
     }
 
     /// The next request to send, if there is one. Cancel safe.
@@ -27,11 +25,6 @@ impl ReleaseRequests {
 
         let queued = self.queue.next().await?;
         self.open = Some(queued.reply);
-        if !self.is_served {
-            let error = "it runs an earlier release".to_owned();
-            self.handle_chunk(ReleaseChunk { error, ..ReleaseChunk::default() });
-            return None;
-        }
         Some(queued.request)
     }
 

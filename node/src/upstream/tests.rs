@@ -69,6 +69,20 @@ async fn accept_and_welcome(streams: &mut mpsc::Receiver<Stream>) -> Stream {
     (input, answers)
 }
 
+/// Confirms delta batches until a job's result arrives, which waits for that.
+async fn next_job_result((input, answers): &mut Stream) -> JobResult {
+    loop {
+        match input.message().await.unwrap().unwrap().what {
+            Some(Up::JobResult(result)) => return result,
+            Some(Up::DeltaBatch(batch)) => {
+                let through = batch.first_seq + batch.entries.len() as u64 - 1;
+                answers.send(to_site(Down::Received(Received { through }))).await.unwrap();
+            }
+            _ => {}
+        }
+    }
+}
+
 async fn propose(cluster: &Cluster, kind: Kind) -> Option<Answer> {
     cluster.propose(kind, Duration::from_secs(20)).await.unwrap().result
 }
@@ -444,23 +458,22 @@ async fn web_admin_jobs_accept_a_plain_device_address_and_a_prefix_without_zone(
         .await;
 
     let admin = async {
-        let (mut input, answers) = accept_and_welcome(&mut streams).await;
+        let mut stream = accept_and_welcome(&mut streams).await;
         for (id, what) in [
             ("1", JobWhat::ReadDevice("127.0.0.9".into())),
             ("2", JobWhat::SweepSegment("10.1.3.0/24".into())),
         ] {
             let job = Job { id: id.into(), what: Some(what), ..Job::default() };
-            answers.send(to_site(Down::Job(job))).await.unwrap();
+            stream.1.send(to_site(Down::Job(job))).await.unwrap();
         }
 
         let mut results = BTreeMap::new();
         while results.len() < 2 {
-            if let Some(Up::JobResult(result)) = input.message().await.unwrap().unwrap().what {
-                if result.id == "2" {
-                    propose(&context.cluster, reading(2)).await;
-                }
-                results.insert(result.id.clone(), result);
+            let result = next_job_result(&mut stream).await;
+            if result.id == "2" {
+                propose(&context.cluster, reading(2)).await;
             }
+            results.insert(result.id.clone(), result);
         }
 
         assert!(results["1"].ok && results["1"].detail.contains("CNB1234567"), "{results:?}");
@@ -492,19 +505,15 @@ async fn read_job(settings: &str, serial: &str, counters: Counters) -> JobResult
     propose(cluster, reading(1)).await;
 
     let admin = async {
-        let (mut input, answers) = accept_and_welcome(&mut streams).await;
+        let mut stream = accept_and_welcome(&mut streams).await;
         let job =
             Job { id: "1".into(), what: Some(JobWhat::ReadDevice("CNB1234567".into())), ..Job::default() };
-        answers.send(to_site(Down::Job(job))).await.unwrap();
+        stream.1.send(to_site(Down::Job(job))).await.unwrap();
 
         let is_asked = |_: &_| cluster.view().get(Table::Jobs, b"1").unwrap().is_some();
         cluster.watch_status().wait_for(is_asked).await.unwrap();
         propose(cluster, reading_of(2, serial, counters)).await;
-        loop {
-            if let Some(Up::JobResult(result)) = input.message().await.unwrap().unwrap().what {
-                return result;
-            }
-        }
+        next_job_result(&mut stream).await
     };
 
     let link = watch::Sender::new(Link::default());

@@ -19,7 +19,7 @@ use quire_proto::cluster::{TestNetworkReply, TestNetworkRequest};
 use quire_proto::id::{Epoch, Millis, NodeId};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::rpc::client::TrafficClass;
 use super::rpc::health_server;
@@ -50,7 +50,7 @@ impl Cluster {
         self.proposer().net.health()
     }
 
-    /// Runs network tests on a member, which may be this node. An earlier release answers `Unimplemented`.
+    /// Runs network tests on a member, which may be this node.
     pub async fn test_network(
         &self,
         node: NodeId,
@@ -71,7 +71,6 @@ impl Cluster {
         let tests = TestNetworkRequest { web_admin: true, ..TestNetworkRequest::default() };
         match self.test_network(node, tests).await {
             Ok(reply) if reply.web_admin_error.is_empty() => RouteVerdict::Works,
-            Err(status) if status.code() == Code::Unimplemented => RouteVerdict::Unknown,
             Ok(_) | Err(_) => RouteVerdict::Fails,
         }
     }

@@ -187,7 +187,7 @@ pub(super) async fn test_candidates(
         match verdict {
             RouteVerdict::Works if candidates.first() == Some(&node) => break,
             RouteVerdict::Works => wait_ms = BETTER_CANDIDATE_WAIT_MS,
-            RouteVerdict::Unknown | RouteVerdict::Fails => {}
+            RouteVerdict::Fails => {}
         }
     }
     verdicts

@@ -22,7 +22,7 @@ use quire_proto::cluster::{
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use super::join::{certificate_names, check_address};
 use super::peers::{DEFAULT_PORT, PeerTarget};
@@ -93,9 +93,7 @@ pub(super) async fn greet_all(
     }
     let greeted = join_all(greetings).await;
 
-    // Release 0.6.0, which sends no history, would ignore the problem.
-    let can_report = |peer: &GreetedPeer| peer.reply.has_quorum && peer.reply.history.is_some();
-    let receiver = greeted.iter().position(|peer| peer.as_ref().is_ok_and(can_report));
+    let receiver = greeted.iter().position(|peer| peer.as_ref().is_ok_and(|peer| peer.reply.has_quorum));
     report.receiver = receiver.map(|position| targets[position].address.clone());
     greeted
 }
@@ -120,10 +118,7 @@ pub(super) fn member_answer(reply: &GreetReply, own_certificate: Option<&[u8]>) 
         cluster_id: reply.cluster_id.clone(),
         has_quorum: reply.has_quorum,
         history: reply.history.clone(),
-        is_lone_founder: reply
-            .history
-            .as_ref()
-            .map_or(reply.certificates.len() == 1, history::is_of_lone_founder),
+        is_lone_founder: reply.history.as_ref().is_some_and(history::is_of_lone_founder),
         knows_caller: own.is_some() && reply.certificates.iter().any(|der| identity(der) == own),
     }
 }
@@ -148,9 +143,6 @@ async fn greet(address: &str, secret: &ClusterSecret, request: GreetRequest) -> 
     match tokio::time::timeout(GREETING_TIMEOUT, call).await {
         Ok(Ok(peer)) if secret.verify(Prover::Server, &binding, &peer.reply.proof) => Ok(peer),
         Ok(Ok(_)) => Err(Status::permission_denied("it answers, but does not know the cluster secret")),
-        Ok(Err(status)) if status.code() == Code::Unimplemented => {
-            Err(Status::unimplemented("it runs a release before 0.6.0: upgrade it"))
-        }
         Ok(Err(status)) => Err(status),
         Err(_) => Err(Status::deadline_exceeded("no answer in time")),
     }
@@ -321,8 +313,8 @@ mod tests {
             checker.check(&secret, Some(&caller), proof, now).err().map(|status| status.code())
         };
 
-        assert_eq!(refusal(1, b"wrong", now), Some(Code::PermissionDenied));
-        assert_eq!(refusal(1, &right, now), Some(Code::ResourceExhausted));
+        assert_eq!(refusal(1, b"wrong", now), Some(tonic::Code::PermissionDenied));
+        assert_eq!(refusal(1, &right, now), Some(tonic::Code::ResourceExhausted));
         assert_eq!(refusal(2, &right, now), None);
         assert_eq!(refusal(1, &right, now + WRONG_PROOF_PAUSE), None);
     }

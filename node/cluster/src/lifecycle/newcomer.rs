@@ -327,6 +327,8 @@ impl Newcomer<'_> {
             )
         } else if greeting::is_withdrawn(reply) {
             PeerAnswer::Unknown(greeting::WAITS_TO_JOIN.into())
+        } else if reply.history.is_none() {
+            PeerAnswer::Unknown("it runs a release before 0.7.0: upgrade it".into())
         } else {
             PeerAnswer::Member(greeting::member_answer(reply, None))
         }

@@ -293,11 +293,6 @@ impl PeerWatch<'_> {
                 "the cluster at {} has gone on from another state, and lacks what this node has. {CHOICE_OF_HISTORY}",
                 addresses[position]
             )),
-            MemberStanding::Unproven(position) => Some(format!(
-                "the cluster at {} does not know this node, and release 0.6.0 cannot prove that it is newer. \
-                 {CHOICE_OF_HISTORY}",
-                addresses[position]
-            )),
             MemberStanding::Unreached(_) if is_newcomer => Some(format!(
                 "the cluster has admitted this node, but does not reach it at {}: open that TCP port in the firewalls, or \
                  correct --advertise",

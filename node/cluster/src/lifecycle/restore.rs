@@ -55,7 +55,6 @@ impl RestoreRound<'_> {
         let mut silent_peers = Vec::new();
         for (target, greeted) in self.targets.iter().zip(self.greeted) {
             match greeted.as_ref().map(|peer| &peer.reply) {
-                // A member of an earlier release does not say which it is, so nothing is proved while one answers.
                 Ok(reply) if reply.cluster_id == self.cluster_id => {
                     answered.insert(target.address.clone());
                     answers.push(DataHolder {

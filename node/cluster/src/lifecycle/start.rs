@@ -356,14 +356,6 @@ impl JoiningNode {
             CloneSigns::default(),
         )
         .await?;
-        if !running.me.vote.is_auto() {
-            // A cluster at an earlier version has not stored the vote option with the join.
-            running.spawn(update_member_row(
-                running.proposer.clone(),
-                running.me.clone(),
-                tuning.cluster_version,
-            ));
-        }
         Ok(running)
     }
 }

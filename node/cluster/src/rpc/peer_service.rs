@@ -24,7 +24,7 @@ impl Cluster {
         service.downcast_ref().expect("a node has one type of peer service")
     }
 
-    /// Calls another member's service. An earlier release answers `Unimplemented`.
+    /// Calls another member's service.
     pub async fn call_service(&self, node: NodeId, request: HintRequest) -> Result<HintReply, Status> {
         self.proposer().net.call_service(node.0, request).await
     }

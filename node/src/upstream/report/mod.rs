@@ -183,12 +183,11 @@ pub(super) struct SiteReporter {
     cluster: Cluster,
     checks: FindingsCache,
     changes: ChangeSubscriber,
-    /// Whether the Web Admin accepts reports.
-    is_accepted: bool,
     /// The job support that the Web Admin was sent last.
     support: JobSupport,
     /// The hash of the report that the Web Admin has.
     report_sha256: Bytes,
+    /// False once the Web Admin could not apply a difference.
     sends_deltas: bool,
     sent_report: Arc<Mutex<Vec<u8>>>,
     /// The inputs of the last build.
@@ -206,10 +205,9 @@ impl SiteReporter {
             cluster: context.cluster.clone(),
             checks: context.checks.clone(),
             changes: context.cluster.changes(),
-            is_accepted: welcome.accepts_reports,
             support,
             report_sha256: welcome.report_sha256.clone(),
-            sends_deltas: welcome.accepts_report_deltas,
+            sends_deltas: true,
             sent_report: Arc::clone(&context.sent_report),
             inputs: ReportInputs::default(),
             last_build: None,
@@ -220,10 +218,6 @@ impl SiteReporter {
 
     /// Whether a check-in may end: a report was built, no checks are running, and no node downloads or installs.
     pub(super) fn is_idle(&self) -> bool {
-        if !self.is_accepted {
-            return true;
-        }
-
         let is_updating = self.inputs.update.as_ref().is_some_and(|update| {
             let mut node_states = update.nodes.iter().filter_map(|node| UpdateState::parse(&node.state));
             matches!(
@@ -266,10 +260,6 @@ impl SiteReporter {
 
     /// Returns what has changed for the Web Admin, if anything. `after_job` builds a report regardless of the pause.
     pub(super) async fn poll(&mut self, after_job: bool) -> anyhow::Result<Option<Up>> {
-        if !self.is_accepted {
-            return Ok(None);
-        }
-
         let changed = self.changes.take();
         let meta = rows::meta(&self.cluster.view())?;
         let shape = ClusterShape::of(&meta);

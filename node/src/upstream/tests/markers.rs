@@ -170,8 +170,7 @@ impl RecordedStream {
 
 /// Returns all that a Web Admin gets which fetches bundles, sends the settings back, and then removes them.
 async fn act_as_web_admin(cluster: &Cluster, stream: Stream) -> Vec<u8> {
-    let welcome = Welcome { accepts_reports: true, ..Welcome::default() };
-    stream.1.send(to_site(Down::Welcome(welcome))).await.unwrap();
+    stream.1.send(to_site(Down::Welcome(Welcome::default()))).await.unwrap();
     let mut admin = RecordedStream { stream, received: bundle_for_web_admin(cluster) };
     let reported = admin.receive_settings().await;
 

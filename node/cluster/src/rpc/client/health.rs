@@ -14,7 +14,7 @@ use quire_proto::cluster::{
 use quire_proto::id::NodeId;
 use quire_proto::store::Member;
 use tokio_util::either::Either;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::connect::handshake;
 use super::{CONNECT_TIMEOUT, RpcClient, TrafficClass, channel_over, server_name};
@@ -77,7 +77,7 @@ impl RpcClient {
                 }
                 true
             }
-            Err(status) => status.code() == Code::Unimplemented,
+            Err(_) => false,
         }
     }
 
@@ -149,7 +149,7 @@ impl RpcClient {
         };
 
         let reply = tokio::time::timeout(LINK_TEST_TIMEOUT, exchange).await;
-        reply.is_ok_and(|reply| reply.err().is_none_or(|status| status.code() == Code::Unimplemented))
+        reply.is_ok_and(|reply| reply.is_ok())
     }
 }
 
