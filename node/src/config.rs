@@ -43,8 +43,6 @@ pub(crate) struct NodeOptions {
     pub witness: bool,
     /// Whether the node should vote. `None` keeps the stored choice.
     pub vote: Option<VoteOption>,
-    /// First make this node the only member of its cluster.
-    pub recover: bool,
 }
 
 /// The values of `--join` and `--token`.
@@ -67,7 +65,7 @@ impl NodeOptions {
 
     /// The options for a restart within the running process.
     pub(crate) fn for_restart(&self) -> NodeOptions {
-        let options = NodeOptions { init: None, join: None, recover: false, ..self.clone() };
+        let options = NodeOptions { init: None, join: None, ..self.clone() };
         match self.needs_setup() {
             // The set-up may choose other values, which the data directory stores.
             true => {

@@ -49,9 +49,7 @@ pub(crate) fn init_for_service(format: LogFormat, default: &str, service: &'stat
 }
 
 fn init_with(format: LogFormat, default: &str, writer: BoxMakeWriter) {
-    let requested = std::env::var(EnvFilter::DEFAULT_ENV).ok();
-    let filter = requested.and_then(|text| EnvFilter::try_new(with_cluster_targets(&text)).ok());
-    let filter = filter.unwrap_or_else(|| EnvFilter::new(default));
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
 
     let output = Lines::new().with_writer(writer);
     let output = match format {
@@ -62,23 +60,6 @@ fn init_with(format: LogFormat, default: &str, writer: BoxMakeWriter) {
     let ring = Lines::new().with_ansi(false).with_writer(recent_log::writer());
     // If logging is already set up in this process, as in tests, the first subscriber stays.
     drop(tracing_subscriber::registry().with(filter).with(output).with(ring).try_init());
-}
-
-/// Extends a filter that names `quire_node` to the modules of `quire_cluster`, which logged under that name up to 0.5.0.
-fn with_cluster_targets(filter: &str) -> String {
-    let renamed = |directive: &str| {
-        let rest = directive.trim().strip_prefix("quire_node")?;
-        let rest = rest.strip_prefix("::cluster").unwrap_or(rest);
-        Some(format!("quire_cluster{rest}"))
-    };
-
-    // Of two directives for one target the later counts, so the more specific ones come last.
-    let mut directives: Vec<&str> = filter.split(',').collect();
-    directives.sort_by_key(|directive| directive.contains("::"));
-
-    let mut extended: Vec<String> = directives.into_iter().filter_map(renamed).collect();
-    extended.push(filter.to_owned());
-    extended.join(",")
 }
 
 /// Writes each line to the system's log.
@@ -92,23 +73,5 @@ impl io::Write for FailureWriter {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn log_filter_of_an_earlier_release_also_selects_the_cluster_crate() {
-        for (filter, added) in [
-            ("info,openraft=off", ""),
-            ("warn,quire_node=debug", "quire_cluster=debug,"),
-            ("quire_node::net::dns", "quire_cluster::net::dns,"),
-            ("quire_node::cluster::raft=trace", "quire_cluster::raft=trace,"),
-            ("quire_node::cluster=off,quire_node=info", "quire_cluster=info,quire_cluster=off,"),
-        ] {
-            assert_eq!(with_cluster_targets(filter), format!("{added}{filter}"));
-        }
     }
 }

@@ -608,9 +608,6 @@ pub(crate) struct NodeArgs {
     pub(super) template: super::template::TemplateArgs,
     #[command(flatten)]
     backups: super::template::NodeBackupArgs,
-    /// First make this node the only member, as `quire recover` does
-    #[arg(long, hide = true, conflicts_with_all = ["init", "join"])]
-    recover: bool,
 }
 
 impl NodeArgs {
@@ -675,7 +672,6 @@ pub(crate) fn node_options(data_dir: Option<PathBuf>, node: NodeArgs) -> anyhow:
         join: node.join.zip(node.token).map(|(seed, token)| JoinOptions { seed, token: token.into_inner() }),
         witness: node.witness,
         vote: node.vote.or(file.vote),
-        recover: node.recover,
     })
 }
 

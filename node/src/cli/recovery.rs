@@ -41,7 +41,7 @@ pub(super) fn run_node(mut options: NodeOptions) -> anyhow::Result<()> {
 }
 
 async fn recover_and_run(options: NodeOptions, reason: AfterStop) -> anyhow::Result<AfterStop> {
-    if options.recover || reason == AfterStop::Recover {
+    if reason == AfterStop::Recover {
         // The command that asked for this has checked the other members.
         let name = Cluster::recover(&options.data_dir, true).await?;
         tracing::warn!(node = %name, "recovered: this node is now the only member of its cluster");

@@ -639,11 +639,7 @@ impl NodeClient {
 
     /// Prints a token alone on the last line, so that scripts can take it.
     async fn create_api_token(&self, options: ApiTokenOptions) -> anyhow::Result<()> {
-        // A node of an earlier release would ignore the name and the expiry. It refuses their route instead.
-        let is_plain = options.name.is_empty() && options.ttl_ms.is_none();
-        let path = if is_plain { "control/api-token" } else { "control/api-token/with-options" };
-
-        let ApiTokenReply { token } = self.post(path, &options).await?;
+        let ApiTokenReply { token } = self.post("control/api-token", &options).await?;
         if output::ResultStream::is_terminal() {
             output::line("Keep this secret; it is not shown again:")?;
         }

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use quire_cluster::SettingsOutcome;
 use quire_coordinator::settings::{self, MAX_SETTINGS_BYTES, SecretSource, Settings, is_blank};
-use serde::de::IgnoredAny;
 use zeroize::Zeroizing;
 
 use super::file::{read_text, rejected_file_error};
@@ -174,13 +173,6 @@ impl SettingsFileArgs {
 
     async fn send(&self, node: &NodeClient, path: &str) -> anyhow::Result<SettingsOutcome> {
         let text = read_with_secrets(&self.file, false)?;
-        if self.merge || is_blank(&text) && !self.force {
-            // A node that still runs release 0.1.0 would ignore the options and replace the settings. That release has
-            // no history, so this request fails first.
-            node.get::<IgnoredAny>("control/settings/history")
-                .await
-                .map_err(|why| rejected_file_error(&self.file, &why))?;
-        }
 
         let path = format!("{path}?merge={}&force={}", self.merge, self.force);
         node.post_text(&path, text.to_string()).await.map_err(|why| rejected_file_error(&self.file, &why))

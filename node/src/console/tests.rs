@@ -524,7 +524,7 @@ async fn every_console_form_refuses_cross_site_requests_and_needs_the_operator_r
 async fn audit_page_names_the_system_user_and_the_token() {
     let dir = TempDir::new().unwrap();
     let state = console_state(&dir, false).await;
-    let request = Request::post("/control/api-token/with-options")
+    let request = Request::post("/control/api-token")
         .header(header::CONTENT_TYPE, "application/json")
         .header(messages::USER_HEADER, "j%C3%B6rg%0A")
         .body(Body::from(r#"{"role": "operator", "name": "<Desk>"}"#))

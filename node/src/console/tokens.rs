@@ -36,7 +36,6 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/control/token", get(list_join_tokens).merge(post(create_join_token)))
         .route("/control/token/revoke", post(revoke))
         .route("/control/api-token", get(list_api_tokens).merge(post(handle_create_api_token)))
-        .route("/control/api-token/with-options", post(handle_create_api_token))
         .route("/control/secret", post(set_cluster_secret))
         .route("/control/login-link", post(create_login_link))
 }

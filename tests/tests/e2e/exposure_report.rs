@@ -142,7 +142,7 @@ fn exposure_findings_open_and_close_and_reach_the_web_admin_only_with_consent() 
     await_findings(|| cluster.list_of("n2", &["exposure"]), &all)?;
     await_findings(|| cluster.list_of("n1", &["exposure"]), &all)?;
     await_events(&cluster, "exposure-opened", all.len())?;
-    let (_, sorted) = http_get(cluster.node("n1")?.console, "/exposure?format=csv&sort=-address")?;
+    let (_, sorted) = http_get(cluster.node("n1")?.console, "/exposure?format=csv&sort=address&desc=true")?;
     ensure!(
         sorted.find("PHC7000003") < sorted.find("PHC7000001") && sorted.contains("PHC7000003"),
         "{sorted}"

@@ -3,14 +3,13 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::os::unix::net::UnixListener;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use quire_tests::cluster::{COMMAND_TIMEOUT, Programs, TRANSITION_TIMEOUT, TestCluster};
+use quire_tests::cluster::{TRANSITION_TIMEOUT, TestCluster};
 use quire_tests::fleet::{Fleet, FleetSpec};
-use quire_tests::process::{CommandOutput, free_udp_port, run, wait};
+use quire_tests::process::{CommandOutput, free_udp_port, wait};
 use serde_json::Value;
 
 const SITE_SECRET: &str = "entered-on-site";
@@ -159,35 +158,6 @@ fn settings_survive_an_empty_file_mangled_secret_placeholders_and_a_restore() ->
     cluster.quire_any(&["settings", "rollback", "1"])?.ok()?;
     ensure_in_force(&cluster, &first)?;
     cluster.finish()
-}
-
-#[test]
-#[ignore = "full tier"]
-fn cli_sends_no_settings_merge_or_empty_file_to_a_node_of_an_earlier_release() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let node = UnixListener::bind(dir.path().join("control.sock"))?;
-    let (requests, received) = std::sync::mpsc::channel();
-
-    std::thread::spawn(move || {
-        for mut stream in node.incoming().take(2).flatten() {
-            let mut request = [0; 4096];
-            let length = stream.read(&mut request).unwrap_or(0);
-            let _ = requests.send(String::from_utf8_lossy(&request[..length]).into_owned());
-            let _ = stream.write_all(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n");
-        }
-    });
-
-    let data_dir = dir.path().display().to_string();
-    let file = dir.path().join("change.toml");
-    for (text, flags) in [("[discovery]\nrate = 5\n", &["--merge"][..]), ("", &[])] {
-        std::fs::write(&file, text)?;
-        let args = ["--data-dir", &data_dir, "settings", "apply", &file.display().to_string()];
-        let refused = run(&Programs::find()?.path("quire"), &[&args, flags].concat(), COMMAND_TIMEOUT)?;
-        ensure!(refused.code == 1 && refused.stderr.contains("restart it"), "{refused:?}");
-        let request = received.recv_timeout(COMMAND_TIMEOUT)?;
-        ensure!(request.starts_with("GET "), "{request}");
-    }
-    Ok(())
 }
 
 #[test]

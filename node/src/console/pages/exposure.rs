@@ -136,14 +136,8 @@ fn respond(
     cluster: &Cluster,
     mut devices: Vec<Arc<DeviceSummary>>,
     head: PageHeader,
-    mut address: ListAddress,
+    address: ListAddress,
 ) -> PageResult {
-    // Links of earlier releases reverse the order with a minus sign.
-    if let Some(column) = address.value("sort").strip_prefix('-').map(str::to_owned) {
-        address.set("sort", &column);
-        address.set("desc", "true");
-    }
-
     let report = evaluate(cluster, &devices)?;
     let progress = check_progress(&devices);
     let mut choices = apply_filters(&mut devices, &address);
