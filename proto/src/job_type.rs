@@ -4,9 +4,9 @@ use std::fmt;
 
 use crate::upstream::job::What;
 
-/// Defines the kinds from rows of the form `Variant: word, cluster version, [denied by], label, noun;`.
+/// Defines the kinds from rows of the form `Variant: word, [denied by], label, noun;`.
 macro_rules! job_types {
-    ($($kind:ident: $word:literal, $version:literal, [$($denier:ident),+], $label:literal, $noun:literal;)*) => {
+    ($($kind:ident: $word:literal, [$($denier:ident),+], $label:literal, $noun:literal;)*) => {
         /// A kind of job, without its arguments.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum JobType {
@@ -22,10 +22,6 @@ macro_rules! job_types {
                 match self { $(JobType::$kind => $word,)* }
             }
 
-            /// The first cluster version that accepts it.
-            pub const fn cluster_version(self) -> u32 {
-                match self { $(JobType::$kind => $version,)* }
-            }
 
             /// The entries of `[remote] deny` of which each refuses it.
             pub const fn denied_by(self) -> &'static [JobType] {
@@ -46,21 +42,21 @@ macro_rules! job_types {
 }
 
 job_types! {
-    Sweep: "sweep", 8, [Sweep], "Sweep the networks", "sweeps";
-    Read: "read", 8, [Read], "Read a printer now", "reading a device";
-    Settings: "settings", 8, [Settings], "Change settings", "changes to its settings";
-    Script: "script", 8, [Script], "Upload profiles", "profile uploads";
-    Bundle: "bundle", 8, [Bundle], "Get a support bundle", "support bundles";
-    ServiceMode: "service-mode", 8, [ServiceMode], "Switch ServiceMode", "switching ServiceMode";
-    Segment: "segment", 9, [Segment], "Accept or refuse found networks", "decisions on found networks";
-    Device: "device", 9, [Device], "Edit devices", "editing devices";
-    Identity: "identity", 9, [Identity], "Merge and split devices", "merging and splitting devices";
-    Update: "update", 10, [Update], "Install new releases", "updates";
-    Node: "node", 10, [Node], "Drain and resume nodes", "draining and resuming collectors";
-    Address: "address", 10, [Settings], "Change the Web Admin's address", "a new address of the Web Admin";
-    Profile: "profile", 11, [Script], "Stop or remove a profile", "stopping and removing profiles";
+    Sweep: "sweep", [Sweep], "Sweep the networks", "sweeps";
+    Read: "read", [Read], "Read a printer now", "reading a device";
+    Settings: "settings", [Settings], "Change settings", "changes to its settings";
+    Script: "script", [Script], "Upload profiles", "profile uploads";
+    Bundle: "bundle", [Bundle], "Get a support bundle", "support bundles";
+    ServiceMode: "service-mode", [ServiceMode], "Switch ServiceMode", "switching ServiceMode";
+    Segment: "segment", [Segment], "Accept or refuse found networks", "decisions on found networks";
+    Device: "device", [Device], "Edit devices", "editing devices";
+    Identity: "identity", [Identity], "Merge and split devices", "merging and splitting devices";
+    Update: "update", [Update], "Install new releases", "updates";
+    Node: "node", [Node], "Drain and resume nodes", "draining and resuming collectors";
+    Address: "address", [Settings], "Change the Web Admin's address", "a new address of the Web Admin";
+    Profile: "profile", [Script], "Stop or remove a profile", "stopping and removing profiles";
     // It reads a printer at once, and its result is a profile.
-    Learn: "learn", 14, [Learn, Script, Read], "Learn the meters of a model", "learning meters";
+    Learn: "learn", [Learn, Script, Read], "Learn the meters of a model", "learning meters";
 }
 
 impl JobType {
@@ -102,7 +98,7 @@ impl JobType {
         match what {
             What::SweepSegment(_) => JobType::Sweep,
             What::ReadDevice(_) => JobType::Read,
-            What::SettingsToml(_) | What::Settings(_) => JobType::Settings,
+            What::Settings(_) => JobType::Settings,
             What::ScriptSource(_) | What::Trial(_) => JobType::Script,
             What::Bundle(_) => JobType::Bundle,
             What::ServiceMode(_) => JobType::ServiceMode,
@@ -117,10 +113,9 @@ impl JobType {
         }
     }
 
-    /// The words of the kinds that a cluster of this version accepts.
-    pub fn words_at(cluster_version: u32) -> Vec<String> {
-        let accepted = JobType::ALL.into_iter().filter(|kind| kind.cluster_version() <= cluster_version);
-        accepted.map(|kind| kind.to_string()).collect()
+    /// The words of all kinds.
+    pub fn words() -> Vec<String> {
+        JobType::ALL.map(|kind| kind.to_string()).into()
     }
 
     /// Whether `words` has this kind's word.
@@ -150,16 +145,5 @@ mod tests {
             let denies_one = JobType::ALL.iter().any(|other| other.denied_by().contains(&kind));
             assert_eq!(JobType::DENIABLE.contains(&kind), denies_one, "{kind}");
         }
-    }
-
-    #[test]
-    fn each_cluster_version_accepts_the_job_kinds_of_its_release() {
-        let added = |version| JobType::words_at(version)[JobType::words_at(version - 1).len()..].join(" ");
-
-        assert_eq!(added(8), "sweep read settings script bundle service-mode");
-        assert_eq!(
-            [9, 10, 11, 12, 13, 14].map(added),
-            ["segment device identity", "update node address", "profile", "", "", "learn"]
-        );
     }
 }

@@ -60,7 +60,7 @@ pub(super) async fn connect_denying(
 ) -> (MockSiteLink, Welcome) {
     let from_site::What::Hello(hello) = cluster.hello(1) else { unreachable!() };
     let jobs = JobSupport {
-        kinds: JobType::words_at(quire_proto::CLUSTER_VERSION),
+        kinds: JobType::words(),
         denied: vec![denied.to_owned()],
         settings_options: true,
         public_key: job_cipher::public_key(&SITE_SEED).into(),

@@ -156,9 +156,7 @@ pub(crate) fn resolve_job(tables: &impl TableRead, job: &mut Job) -> Result<(), 
         Some(JobWhat::Identity(IdentityJob { what: Some(IdentityWhat::Split(split)) })) => {
             return resolve_faces(tables, split);
         }
-        Some(
-            JobWhat::SettingsToml(text) | JobWhat::Settings(SettingsJob { text: Some(Text::Toml(text)), .. }),
-        ) => {
+        Some(JobWhat::Settings(SettingsJob { text: Some(Text::Toml(text)), .. })) => {
             return resolve_settings(tables, text);
         }
         _ => return Ok(()),

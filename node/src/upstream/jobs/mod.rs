@@ -52,7 +52,7 @@ const MAX_NAME_BYTES: usize = 256;
 /// The kinds of job that this cluster accepts now.
 pub(super) fn support(cluster: &Cluster) -> Result<JobSupport, TableError> {
     Ok(JobSupport {
-        kinds: JobType::ALL.map(|kind| kind.to_string()).into(),
+        kinds: JobType::words(),
         denied: denied_kinds(cluster)?,
         settings_options: true,
         public_key: cluster.job_public_key().unwrap_or_default().into(),
@@ -304,11 +304,6 @@ impl JobRunner {
             JobWhat::Bundle(_) => {
                 self.commit(id, Kind::Ask(Ask { by, what: Some(AskWhat::Bundle(true)) })).await?;
                 Ok(Accepted::Bundle)
-            }
-            JobWhat::SettingsToml(text) => {
-                let job =
-                    SettingsJob { text: Some(settings_job::Text::Toml(text)), ..SettingsJob::default() };
-                self.change_settings(id, &by, job, force).await
             }
             JobWhat::Settings(job) => self.change_settings(id, &by, job, force).await,
             JobWhat::Segment(job) => self.decide_segment(id, by, job).await,

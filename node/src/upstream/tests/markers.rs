@@ -157,7 +157,9 @@ impl RecordedStream {
     }
 
     async fn send_settings(&mut self, id: &str, text: &str) -> JobResult {
-        let job = Job { id: id.into(), what: Some(JobWhat::SettingsToml(text.into())), ..Job::default() };
+        let text = Some(quire_proto::upstream::settings_job::Text::Toml(text.into()));
+        let settings = quire_proto::upstream::SettingsJob { text, ..Default::default() };
+        let job = Job { id: id.into(), what: Some(JobWhat::Settings(settings)), ..Job::default() };
         self.stream.1.send(to_site(Down::Job(job))).await.unwrap();
 
         loop {
