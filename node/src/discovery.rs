@@ -19,7 +19,7 @@ mod refusals;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use bytes::Bytes;
@@ -34,8 +34,7 @@ use quire_device::{DeviceClass, LockoutGuard, UsmLoginOutcome, UsmRejection, Usm
 use quire_platform::advice;
 use quire_proto::address::{self, ScanTarget};
 use quire_snmp::{
-    CommunityMap, CommunityPolicy, Credential, SearchPolicy, Snmp, SnmpAnswer, Sweep, SweepEvent, SweepPass,
-    SweepPasses,
+    CommunityMap, CommunityPolicy, Credential, SearchPolicy, Snmp, SnmpAnswer, Sweep, SweepEvent, SweepPasses,
 };
 use serde::Serialize;
 use serde_json::Value;
@@ -119,6 +118,8 @@ pub(crate) enum DiscoverEvent {
     Found(String),
     /// What the scan still waits for, in a sentence for a terminal.
     Waiting(String),
+    /// Every printer that is awake has been found, and the scan waits for those that sleep.
+    AwakeListed,
     /// A message for the operator, sent once.
     Remark(String),
     /// A segment that was found, and whether it is scanned.
@@ -137,6 +138,12 @@ pub(crate) struct DiscoverSummary {
     pub(crate) bytes_sent: u64,
     pub(crate) bytes_received: u64,
     pub(crate) seconds: f64,
+    /// Without a rate limit: when the printers that are awake were listed, if the search then waited for others.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) awake_seconds: Option<f64>,
+    /// The responders at that time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) awake_responders: Option<u64>,
     /// The search ran to its end, and all its silence is confirmed.
     pub(crate) complete: bool,
     /// The prefixes whose silence does not count, because their path was not known to work.
@@ -234,7 +241,7 @@ pub(crate) async fn run(
         ..SearchPolicy::default()
     });
     let browser = if options.http.is_empty() { None } else { ScanBrowser::create() };
-    let mut scan = Scan::new(&options, browser.as_ref(), events);
+    let mut scan = Scan::new(&options, browser.as_ref(), events, started);
 
     let result = tokio::select! {
         biased;
@@ -270,6 +277,7 @@ pub(crate) fn ping_advice() -> String {
 /// State of a running scan.
 struct Scan {
     events: mpsc::Sender<DiscoverEvent>,
+    started: Instant,
     summary: DiscoverSummary,
     doubts: SearchDoubts,
     progress: DiscoverProgress,
@@ -323,11 +331,13 @@ impl Scan {
         options: &DiscoverOptions,
         browser: Option<&ScanBrowser>,
         events: mpsc::Sender<DiscoverEvent>,
+        started: Instant,
     ) -> Scan {
         let users = options.credentials.iter().filter(|credential| credential.user().is_some());
 
         Scan {
             events,
+            started,
             summary: DiscoverSummary::default(),
             doubts: SearchDoubts::default(),
             progress: DiscoverProgress::default(),
@@ -424,8 +434,7 @@ impl Scan {
     ) -> mpsc::Receiver<SweepEvent> {
         let live = singles.iter().flat_map(ScanTarget::hosts).collect();
         let (addresses, _) = count_addresses(&options.targets, options);
-        let pass =
-            if options.packets_in_rounds(addresses).is_some() { SweepPass::Rounds } else { SweepPass::Both };
+        let pass = options.sweep_pass(addresses);
         let communities =
             Some(CommunityPolicy { map: self.communities.clone(), ..options.community_policy() });
         let passes =
@@ -490,7 +499,17 @@ impl Scan {
                 }
                 else => return Ok(true),
             }
+
+            if self.progress.awaits_sleepers && reads.is_empty() && self.summary.awake_seconds.is_none() {
+                self.report_awake_listed().await;
+            }
         }
+    }
+
+    async fn report_awake_listed(&mut self) {
+        self.emit(DiscoverEvent::AwakeListed).await;
+        self.summary.awake_seconds = Some(clock::monotonic().duration_since(self.started).as_secs_f64());
+        self.summary.awake_responders = Some(self.responders.len() as u64);
     }
 
     fn describe_slow_reads(&self) -> String {
@@ -521,6 +540,7 @@ impl Scan {
             SweepEvent::NeedsCredentials { peer, from, .. } if self.is_broadcast_reply(peer, from) => {}
             SweepEvent::Answered { peer, credential, answer } => {
                 self.on_responder(snmp, peer, credential, answer, reads);
+                self.emit_found().await;
             }
             SweepEvent::Progress { work, unconfirmed, reports, .. } => {
                 self.doubts.unconfirmed.extend(unconfirmed);
@@ -730,13 +750,17 @@ impl Scan {
         }
     }
 
-    /// Emits the printers since the last call, and the progress.
-    async fn emit_progress(&mut self) {
+    /// Emits the printers since the last call.
+    async fn emit_found(&mut self) {
         for sighting in &self.sightings[self.progress.printers as usize..] {
             self.emit(DiscoverEvent::Found(sighting.describe())).await;
         }
-
         self.progress.printers = self.sightings.len() as u64;
+    }
+
+    /// Emits the new printers, and the progress.
+    async fn emit_progress(&mut self) {
+        self.emit_found().await;
         self.progress.order = self.order_totals.as_ref().map(|totals| *totals.borrow());
         self.emit(DiscoverEvent::Progress(self.progress)).await;
     }

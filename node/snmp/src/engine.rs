@@ -1,6 +1,6 @@
 //! Sans-IO core of the engine: requests, probes, deadlines and results. It has no socket and no clock.
 //!
-//! [`EngineCore`] has further methods in `icmp`, `fair_queue`, `retransmit`, `exchange` and `guard`.
+//! [`EngineCore`] has further methods in `bursts`, `icmp`, `fair_queue`, `retransmit`, `exchange` and `guard`.
 //!
 //! Bounds: `SnmpOptions::window` slots for requests and as many for probes; `MAX_QUEUED_PER_PEER` requests
 //! waiting for one peer; one in flight to each peer. At a bound, a request fails with `Busy` and a sweep
@@ -9,6 +9,7 @@
 //! Invariant: an excluded address is never contacted. `poll_transmit` and `poll_ping` check every packet, so an
 //! exclusion also stops requests and probes that are already under way.
 
+mod bursts;
 mod icmp;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -19,6 +20,7 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 pub(crate) use quire_platform::IcmpError;
 
+use self::bursts::CommunityResponse;
 pub(crate) use self::icmp::MIN_ARP_TIME;
 use crate::codec::message::{self, ParsedMessage, ResponsePdu};
 use crate::exchange::Exchange;
@@ -220,7 +222,11 @@ impl EngineCore {
 
     /// True if a deadline has passed that `handle_timeout` has not processed yet.
     pub(crate) fn is_overdue(&self, now: Instant) -> bool {
-        self.wheel.next_deadline().is_some_and(|at| at <= self.micros(now))
+        self.wheel
+            .next_deadline()
+            .into_iter()
+            .chain(self.next_burst_deadline())
+            .any(|at| at <= self.micros(now))
     }
 
     /// True while a sweep runs without a rate limit.
@@ -255,9 +261,16 @@ impl EngineCore {
 
         match message::parse(datagram) {
             Err(message::Malformed) => self.counters.malformed.add(1),
-            Ok(ParsedMessage::V3(parsed)) => self.handle_v3(from, &parsed, now),
+            Ok(ParsedMessage::V3(parsed)) => {
+                if !self.handle_burst_response(from, parsed.id, None, now) {
+                    self.handle_v3(from, &parsed, now);
+                }
+            }
             Ok(ParsedMessage::Community { v1, community, pdu }) => {
-                self.handle_community_response(from, v1, community, &pdu, now)
+                let response = CommunityResponse { v1, community, pdu: &pdu };
+                if !self.handle_burst_response(from, pdu.id, Some(response), now) {
+                    self.handle_community_response(from, v1, community, &pdu, now);
+                }
             }
         }
     }
@@ -273,7 +286,9 @@ impl EngineCore {
     /// is retransmitted at its deadline.
     pub(crate) fn handle_queue_full(&mut self, peer: SocketAddr, now: Instant) {
         let now = self.micros(now);
-        let Some(index) = self.active.get(&peer).copied() else { return };
+        let Some(index) = self.active.get(&peer).copied() else {
+            return self.handle_burst_queue_full(peer, now);
+        };
 
         self.on_congestion(index, CongestionSignal::QueueFull, now);
         let slot = self.table.slot(index);
@@ -302,6 +317,7 @@ impl EngineCore {
             }
         }
 
+        self.sweeps.values_mut().for_each(|active_sweep| active_sweep.advance_burst(now));
         self.advance_guard(now);
     }
 
@@ -340,7 +356,7 @@ impl EngineCore {
         }
 
         loop {
-            let next = self.next_to_send(now)?;
+            let Some(next) = self.next_to_send(now) else { return self.poll_burst_transmit(now, out) };
             if !self.table.is_current(next.slot, next.id) || self.drop_if_excluded(next.slot, now) {
                 continue;
             }
@@ -405,10 +421,17 @@ impl EngineCore {
 
     /// When to call `handle_timeout` and `poll_transmit` again.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        let deadline = self.wheel.next_deadline().into_iter().chain(self.guard.tick_at);
+        let deadline = self
+            .wheel
+            .next_deadline()
+            .into_iter()
+            .chain(self.guard.tick_at)
+            .chain(self.next_burst_deadline());
 
         let sweeps_ready_at =
             self.sweeps.values().filter_map(|active_sweep| self.sweep_ready_at(active_sweep));
+        let sweeps_ready_at =
+            sweeps_ready_at.chain(self.sweeps.values().filter_map(ActiveSweep::burst_ready_at));
         let has_packet = !self.requests.is_empty() || !self.pings.is_empty() || self.guard.has_check();
         let requests_ready_at = has_packet.then_some(0);
         let deferred_at = self.paths.next_at().into_iter().chain(self.limited_request_at());
@@ -463,14 +486,7 @@ impl EngineCore {
                     return false;
                 };
 
-                match probe {
-                    ProbeKind::Community { message, id_offset, .. } => {
-                        out.clear();
-                        out.extend_from_slice(message);
-                        out[*id_offset..*id_offset + 4].copy_from_slice(&id.to_be_bytes());
-                    }
-                    ProbeKind::Discover => message::write_discovery(out, id),
-                }
+                probe.write(id, out);
                 true
             }
         }

@@ -99,7 +99,7 @@ pub use packet_kind::{PacketKind, PacketsByKind};
 pub use rate::networks::NetworkLimit;
 pub use rate::path_stats::PathStats;
 pub use stats::Stats;
-pub use sweep::{CommunityMap, CommunityPolicy, RangeStep, StepAnswers, StepSource};
+pub use sweep::{BurstEstimate, CommunityMap, CommunityPolicy, RangeStep, StepAnswers, StepSource};
 pub use trap::{SnmpNotification, parse_notification, sample_notifications};
 
 /// Configuration of an engine.
@@ -247,6 +247,9 @@ pub enum SweepPass {
     Both,
     /// The same with fewer retries and without a pause, where [`Sweep::packets_in_rounds`] allows it.
     Rounds,
+    /// One packet of each method in quick succession, and the retries when sleeping printers are awake. Where
+    /// [`Sweep::estimate_burst`] does not allow that, it is [`SweepPass::Both`]. It is not for an engine with a [`NetworkLimit`].
+    Burst,
     /// Only the first pass. Silent addresses are not finished; [`SweepCounts`] describes them.
     First,
     /// Only the second pass, over the addresses that a first one left open. They are all taken at once.
@@ -293,6 +296,8 @@ pub struct SweepWork {
     pub packets_begun: u64,
     /// Further packets that the probed addresses will get.
     pub packets_left: u64,
+    /// In [`SweepPass::Burst`]: the devices that are awake have been reported, and only the late rounds are left.
+    pub awaits_sleepers: bool,
 }
 
 /// A result or progress report of a sweep.

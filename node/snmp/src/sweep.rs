@@ -11,6 +11,8 @@
 //! down, silence to a single packet proves nothing, so every open address gets all retries. Silent networks are
 //! therefore given up last.
 
+mod burst;
+mod burst_ids;
 mod community_map;
 mod community_order;
 mod learning;
@@ -35,6 +37,9 @@ use crate::rate::pacing::RttEstimator;
 use crate::rate::retransmit;
 use crate::timer_wheel::SlotRef;
 use crate::{SnmpOptions, Sweep, SweepCounts, SweepEvent, SweepPass, SweepPasses, SweepWork};
+use burst::Burst;
+pub use burst::BurstEstimate;
+pub(crate) use burst::{BurstAddress, BurstMatch};
 pub use community_map::CommunityMap;
 pub use community_order::CommunityPolicy;
 use learning::SweepLearning;
@@ -90,7 +95,7 @@ pub(crate) struct ActiveSweep {
     peers: Fuse<Box<dyn Iterator<Item = SocketAddr> + Send>>,
     /// The addresses that follow `peers`.
     steps: Option<StepQueue>,
-    /// `peers` and `steps` have ended.
+    /// `peers` and `steps` have ended, or a burst is taking the addresses.
     exhausted: bool,
     pub(crate) stages: StageTable,
     /// Only with several credentials.
@@ -106,6 +111,7 @@ pub(crate) struct ActiveSweep {
     networks: NetworkTable,
     current: Option<CurrentNetwork>,
     rounds: RoundQueue,
+    pub(crate) burst: Option<Burst>,
     /// Everything else is done, so silent networks are given up.
     is_ending: bool,
     work: SweepWork,
@@ -166,10 +172,18 @@ impl ActiveSweep {
         }
 
         let thorough = passes.thorough || !stages.trusts_silence(is_unlimited);
+        let may_burst =
+            passes.pass == SweepPass::Burst && is_unlimited && steps.is_none() && passes.known.is_empty();
+        let burst = may_burst.then(|| Burst::new(&stages, options)).flatten();
         let pass = match passes.pass {
+            // The ordinary probes of a burst send all their methods in a row.
+            SweepPass::Burst if burst.is_some() => SweepPass::Single,
             // With no packets to save and no rate to share, a single pass is faster. It also prefers new addresses to
             // retries.
-            SweepPass::Both if thorough && is_unlimited && steps.is_none() => SweepPass::Single,
+            SweepPass::Both | SweepPass::Burst if thorough && is_unlimited && steps.is_none() => {
+                SweepPass::Single
+            }
+            SweepPass::Burst => SweepPass::Both,
             SweepPass::Rounds if stages.rounds.start.is_none() || steps.is_some() => SweepPass::Both,
             pass => pass,
         };
@@ -179,9 +193,9 @@ impl ActiveSweep {
         let mut active_sweep = ActiveSweep {
             peers: sweep.peers.fuse(),
             steps: steps.map(StepQueue::new),
-            exhausted: false,
+            exhausted: burst.is_some(),
             thorough,
-            learning: SweepLearning::new(passes, &stages, can_ping),
+            learning: SweepLearning::new(passes, &stages, can_ping).filter(|_| burst.is_none()),
             stages,
             pass,
             kind: crate::PacketKind::Search,
@@ -190,6 +204,7 @@ impl ActiveSweep {
             networks: NetworkTable::new(&passes.live),
             current: None,
             rounds: RoundQueue::default(),
+            burst,
             is_ending: false,
             work: SweepWork::default(),
             fresh: VecDeque::new(),
@@ -544,6 +559,10 @@ impl ActiveSweep {
 
     /// Records silence to the last stage of a sequence.
     pub(crate) fn on_silence(&mut self, peer: SocketAddr, stage: u16, now: u64) {
+        if self.repeat_follow_up(peer) {
+            return;
+        }
+
         match self.stages.get(stage).role {
             StageRole::Full if self.pass == SweepPass::Rounds => self.end_retries(peer, stage, now),
             StageRole::Full | StageRole::Light => self.finish_one(peer, now),
@@ -658,6 +677,9 @@ impl ActiveSweep {
 
     /// The packets of the sequences that have not begun, for the addresses that have had their first probe.
     fn packets_left(&self) -> u64 {
+        if let Some(burst) = &self.burst {
+            return burst.packets_left();
+        }
         if self.pass == SweepPass::Rounds && !self.pace.has_lost() {
             return self.packets_left_in_rounds();
         }
@@ -682,6 +704,7 @@ impl ActiveSweep {
             probed: self.counts.addresses - self.waiting.unprobed,
             packets_begun: self.work.packets_begun - self.waiting.packets,
             packets_left: self.work.packets_left + self.waiting.packets,
+            ..self.work
         };
         self.push_event(SweepEvent::Progress {
             done: self.done,
@@ -695,6 +718,10 @@ impl ActiveSweep {
     }
 
     fn finish_if_done(&mut self) {
+        if self.burst.is_some() {
+            return;
+        }
+
         if self.outstanding == 0 && !self.has_waiting() {
             self.is_ending = true;
             self.networks.release();

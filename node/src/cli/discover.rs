@@ -140,16 +140,18 @@ async fn print_findings(
 ) -> io::Result<()> {
     let bar = display.bar.clone();
     let is_terminal = io::stderr().is_terminal();
+    let lists_found = is_terminal || display.line_at.is_some();
     let mut printed = Ok(());
 
     while let Some(finding) = findings.recv().await {
         match finding {
             DiscoverEvent::Progress(progress) => display.show(&progress),
-            DiscoverEvent::Found(text) if is_terminal => {
+            DiscoverEvent::Found(text) if lists_found => {
                 bar.suspend(|| output::print_note(&format!("found {}", output::strip_control_chars(&text))));
             }
             DiscoverEvent::Waiting(text) if is_terminal => bar.suspend(|| output::print_note(&text)),
-            DiscoverEvent::Found(_) | DiscoverEvent::Waiting(_) => {}
+            DiscoverEvent::AwakeListed if lists_found => bar.suspend(|| output::print_note(SLEEPERS_NOTE)),
+            DiscoverEvent::Found(_) | DiscoverEvent::Waiting(_) | DiscoverEvent::AwakeListed => {}
             DiscoverEvent::Remark(text) => bar.suspend(|| output::warn(&text)),
             DiscoverEvent::Segment(text) => bar.suspend(|| output::print_note(&text)),
             DiscoverEvent::Device(device) => {
@@ -244,6 +246,9 @@ fn normalize_target(target: ScanTarget) -> Result<ScanTarget, UsageError> {
 const RETRIES_NOTE: &str = "Every address has had a probe, which finds most printers. Retries follow, for those that sleep or \
                             need another SNMP version. Ctrl-C is safe: it lists what was found.";
 
+const SLEEPERS_NOTE: &str = "The printers that are awake are listed. Retries follow, for those that sleep or lost a \
+                             packet. Ctrl-C is safe: it lists what was found.";
+
 /// The progress on stderr: a bar on a terminal, or lines with `--progress`. Times count from the start.
 struct ProgressDisplay {
     bar: ProgressBar,
@@ -290,6 +295,8 @@ impl ProgressDisplay {
 
         let left = self.ends_at.saturating_sub(now).max(Duration::from_secs(1));
         if progress.has_only_retries()
+            // Without a rate limit, the retries begin at once, and `SLEEPERS_NOTE` explains the wait.
+            && self.rate > 0
             && !self.bar.is_hidden()
             && !std::mem::replace(&mut self.has_explained_retries, true)
         {

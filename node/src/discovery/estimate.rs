@@ -5,7 +5,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use quire_coordinator::discovery::order::MAX_UNORDERED_ADDRESSES;
 use quire_coordinator::discovery::routers::RouterView;
-use quire_snmp::{CommunityPolicy, Credential, Sweep};
+use quire_snmp::{BurstEstimate, CommunityPolicy, Credential, Sweep, SweepPass};
 use serde::Serialize;
 
 use super::load::{self, NetworkLoad};
@@ -70,6 +70,19 @@ impl DiscoverOptions {
         Sweep::duration_when_silent(&self.credentials, &self.snmp_options()).saturating_sub(self.timeout)
     }
 
+    /// How so many addresses are searched.
+    pub(super) fn sweep_pass(&self, addresses: u64) -> SweepPass {
+        match self.packets_in_rounds(addresses) {
+            Some(_) => SweepPass::Rounds,
+            None if self.estimate_burst(addresses).is_some() => SweepPass::Burst,
+            None => SweepPass::Both,
+        }
+    }
+
+    fn estimate_burst(&self, addresses: u64) -> Option<BurstEstimate> {
+        Sweep::estimate_burst(&self.credentials, &self.snmp_options(), addresses)
+    }
+
     /// The packets to a silent address if so many addresses are searched in rounds; `None` if they get two passes.
     pub(super) fn packets_in_rounds(&self, addresses: u64) -> Option<u32> {
         Sweep::packets_in_rounds(&self.credentials, &self.snmp_options(), addresses)
@@ -97,12 +110,14 @@ pub(super) fn explain_from(
     let packets_per_silent_address =
         in_rounds.unwrap_or_else(|| Sweep::packets_when_silent(&options.credentials, &engine));
     let is_large = targets.iter().all(|target| target.count() > MAX_UNORDERED_ADDRESSES);
-    let packets_in_silent_network = match is_large {
-        true => Sweep::packets_in_large_network(&options.credentials, &engine),
-        false => Sweep::packets_in_silent_network(&options.credentials, &engine, false),
+    let burst = options.estimate_burst(addresses);
+    let packets_in_silent_network = match burst {
+        Some(burst) => burst.packets_in_silent_network,
+        None if is_large => Sweep::packets_in_large_network(&options.credentials, &engine),
+        None => Sweep::packets_in_silent_network(&options.credentials, &engine, false),
     };
     let ordered = OrderedTargets::of(targets, options);
-    let pings_all = in_rounds.is_none() && Credential::are_several(&options.credentials);
+    let pings_all = in_rounds.is_none() && burst.is_none() && Credential::are_several(&options.credentials);
     let pings = if pings_all { addresses } else { ordered.as_ref().map_or(0, OrderedTargets::max_pings) };
     let pings = if pings > 0 && options.ping && ordered::may_ping() { pings } else { 0 };
     let snmp_packets = addresses.saturating_mul(u64::from(packets_per_silent_address)).saturating_add(pings);
@@ -118,6 +133,8 @@ pub(super) fn explain_from(
         Some(_) => (sending + engine.timeout.as_secs_f64()).max(timeout),
         None => sending.max(earlier_timeouts) + last_timeout,
     };
+    // A burst that loses packets goes on like any other sweep, so the longer of both times applies.
+    let snmp_seconds = snmp_seconds.max(burst.map_or(0.0, |burst| burst.duration.as_secs_f64()));
 
     let without_snmp_ports =
         if options.without_snmp { web_probe::probed_ports(&options.web_options()) } else { Vec::new() };

@@ -29,6 +29,8 @@ pub(crate) struct DiscoverProgress {
     pub(crate) length: u64,
     /// Printers read so far. One with several addresses counts for each.
     pub(super) printers: u64,
+    /// As in [`SweepWork`].
+    pub(super) awaits_sleepers: bool,
     /// Set if the search takes likely addresses first.
     pub(super) order: Option<OrderTotals>,
 }
@@ -42,6 +44,7 @@ impl DiscoverProgress {
     pub(super) fn set_sweep(&mut self, work: SweepWork) {
         self.step = if work.probed < self.addresses { SearchStep::FirstPass } else { SearchStep::SecondPass };
         self.handled = work.probed;
+        self.awaits_sleepers = work.awaits_sleepers;
 
         let probed_packets = u128::from(work.packets_begun + work.packets_left);
         let length =
@@ -121,7 +124,12 @@ mod tests {
     fn discover_progress_extrapolates_the_total_work_from_the_probed_addresses() {
         let mut progress = DiscoverProgress { printers: 3, ..DiscoverProgress::new(1_000) };
 
-        progress.set_sweep(SweepWork { probed: 250, packets_begun: 250, packets_left: 500 });
+        progress.set_sweep(SweepWork {
+            probed: 250,
+            packets_begun: 250,
+            packets_left: 500,
+            ..SweepWork::default()
+        });
         assert_eq!((progress.position, progress.length), (250, 3_000));
         assert_eq!(
             [500, 0].map(|rate| progress.sending_time(rate)),
@@ -129,7 +137,12 @@ mod tests {
         );
         assert_eq!(progress.to_string(), "3 printers found; first pass: 250/1000 addresses");
 
-        progress.set_sweep(SweepWork { probed: 1_000, packets_begun: 2_000, packets_left: 1_300 });
+        progress.set_sweep(SweepWork {
+            probed: 1_000,
+            packets_begun: 2_000,
+            packets_left: 1_300,
+            ..SweepWork::default()
+        });
         assert_eq!((progress.position, progress.length), (2_000, 3_300));
         assert_eq!(progress.to_string(), "3 printers found; second pass: 2000/3300 packets");
     }
@@ -140,7 +153,12 @@ mod tests {
             let order =
                 Some(OrderTotals { unsampled_ranges, searched_live_ranges: 212, ..OrderTotals::default() });
             let mut progress = DiscoverProgress { printers: 640, order, ..DiscoverProgress::new(1 << 24) };
-            progress.set_sweep(SweepWork { probed, packets_begun: probed, packets_left: 2 * probed });
+            progress.set_sweep(SweepWork {
+                probed,
+                packets_begun: probed,
+                packets_left: 2 * probed,
+                ..SweepWork::default()
+            });
             let text = progress.describe_ordered(progress.sending_time(500).unwrap()).unwrap();
             text.strip_prefix("212 live networks searched, 640 printers. ").unwrap().to_owned()
         };

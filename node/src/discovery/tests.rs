@@ -185,7 +185,10 @@ async fn discover_retries_an_interrupted_read_once_and_then_marks_it_incomplete(
             }
             DiscoverEvent::Remark(remark) => remarks.push(remark),
             DiscoverEvent::Found(line) => found.push((line, devices.len())),
-            DiscoverEvent::Segment(_) | DiscoverEvent::Progress(_) | DiscoverEvent::Waiting(_) => {}
+            DiscoverEvent::Segment(_)
+            | DiscoverEvent::Progress(_)
+            | DiscoverEvent::Waiting(_)
+            | DiscoverEvent::AwakeListed => {}
         }
     }
 
@@ -196,6 +199,37 @@ async fn discover_retries_an_interrupted_read_once_and_then_marks_it_incomplete(
 
     let is_announced = |serial| found.iter().any(|(line, listed)| line.ends_with(serial) && *listed == 0);
     assert!(found.len() == 2 && is_announced("CNB1001") && is_announced("CNB1002"), "{found:?}");
+}
+
+#[tokio::test]
+async fn discover_without_a_rate_limit_lists_the_awake_printers_before_it_waits_for_others() {
+    let printer = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let addresses = [&printer, &silent].map(|socket| socket.local_addr().unwrap());
+    let targets = addresses.map(|at| ScanTarget::Host(at.ip(), Some(at.port()))).into();
+    let mut answering = JoinSet::new();
+    answering.spawn(answer_as_hp(printer, "CNB1001", 0));
+
+    let credentials =
+        [Credential::v2c("public"), Credential::v1("public")].map(|it| Arc::new(it.unwrap())).into();
+    let options = DiscoverOptions { credentials, retries: 2, find_engines: true, ..options(targets) };
+    assert_eq!(explain(&options).packets_per_address_of_silent_network, 4);
+
+    let (sender, mut events) = mpsc::channel(1_000);
+    let scan = tokio::spawn(run(options, sender, CancellationToken::new()));
+    let mut order = Vec::new();
+    while let Some(event) = events.recv().await {
+        match event {
+            DiscoverEvent::Found(_) => order.push("found"),
+            DiscoverEvent::AwakeListed => order.push("awake"),
+            DiscoverEvent::Device(_) => order.push("device"),
+            _ => {}
+        }
+    }
+
+    let summary = scan.await.unwrap().unwrap();
+    assert_eq!(order, ["found", "awake", "device"]);
+    assert_eq!((summary.awake_responders, summary.complete), (Some(1), true));
 }
 
 #[test]

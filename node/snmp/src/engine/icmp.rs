@@ -17,6 +17,15 @@ use crate::{RetryPolicy, SnmpError};
 /// A host unreachable that takes this many microseconds follows a failed ARP. A prompt one comes from a route.
 pub(crate) const MIN_ARP_TIME: u64 = 900_000;
 
+/// The address of a sweep that an error is about.
+#[derive(Clone, Copy)]
+struct ProbedAddress {
+    sweep: u32,
+    peer: SocketAddr,
+    /// No earlier packet to it can have caused a late error.
+    is_first_probe: bool,
+}
+
 impl EngineCore {
     /// Handles an ICMP error about a peer. An unreachable host or network is retried; a closed port or a
     /// prohibition ends the probe or request, unless the request is waking a sleeping device.
@@ -40,7 +49,7 @@ impl EngineCore {
             self.counters.icmp_history.lock().record_absent_host(peer.ip());
         }
 
-        let Some(index) = index else { return };
+        let Some(index) = index else { return self.handle_burst_icmp(peer, icmp, router, now) };
         self.record_refused_read(index, icmp, router, at);
         self.record_in_sweep(index, icmp, router.filter(|_| !follows_arp), now);
 
@@ -74,6 +83,25 @@ impl EngineCore {
         }
     }
 
+    /// The same for an address without a slot, which may be part of a burst.
+    fn handle_burst_icmp(&mut self, peer: SocketAddr, icmp: IcmpError, router: Option<IpAddr>, now: u64) {
+        let Some((sweep, index, address)) = self.find_in_bursts(peer) else { return };
+        let is_prompt = now < address.first_sent + MIN_ARP_TIME;
+        self.record_about_range(ProbedAddress { sweep, peer, is_first_probe: is_prompt }, icmp, router, now);
+
+        let Some(active_sweep) = self.sweeps.get_mut(&sweep) else { return };
+        match icmp {
+            IcmpError::NoHost | IcmpError::NoNetwork | IcmpError::TimeExceeded => {
+                return active_sweep.pace.on_congestion(CongestionSignal::NoHost, now);
+            }
+            IcmpError::Prohibited => active_sweep.pace.on_congestion(CongestionSignal::Prohibited, now),
+            IcmpError::ClosedPort | IcmpError::Rejected => {}
+        }
+
+        active_sweep.counts.unreachable += 1;
+        active_sweep.finish_in_burst(index, now);
+    }
+
     fn record_refused_read(&mut self, index: u32, icmp: IcmpError, router: Option<IpAddr>, at: Instant) {
         let slot = self.table.slot(index);
         let Some(router) = router.filter(|_| matches!(slot.work, SlotWork::Exchange(_))) else { return };
@@ -93,11 +121,25 @@ impl EngineCore {
         });
     }
 
-    /// Tells a probe's sweep what the error says about the address's range.
     fn record_in_sweep(&mut self, index: u32, icmp: IcmpError, router: Option<IpAddr>, now: u64) {
         let slot = self.table.slot(index);
         let peer = slot.peer;
         let SlotWork::Probe { sweep, stage } = slot.work else { return };
+        let Some(active_sweep) = self.sweeps.get(&sweep) else { return };
+
+        let is_first_probe = active_sweep.stages.get(stage).role == StageRole::First;
+        self.record_about_range(ProbedAddress { sweep, peer, is_first_probe }, icmp, router, now);
+    }
+
+    /// Tells a probe's sweep what the error says about the address's range.
+    fn record_about_range(
+        &mut self,
+        probed: ProbedAddress,
+        icmp: IcmpError,
+        router: Option<IpAddr>,
+        now: u64,
+    ) {
+        let ProbedAddress { sweep, peer, is_first_probe } = probed;
         let Some(active_sweep) = self.sweeps.get_mut(&sweep) else { return };
 
         match icmp {
@@ -117,9 +159,7 @@ impl EngineCore {
             IcmpError::TimeExceeded => RouterReason::Loop,
             IcmpError::NoNetwork => RouterReason::NoRoute,
             // After a retry, the error may be the late one for an earlier packet.
-            IcmpError::NoHost if active_sweep.stages.get(stage).role == StageRole::First => {
-                RouterReason::NoRoute
-            }
+            IcmpError::NoHost if is_first_probe => RouterReason::NoRoute,
             IcmpError::NoHost | IcmpError::ClosedPort => return,
         };
 

@@ -15,9 +15,9 @@ const FIRST_TIMEOUT: u64 = 1_000_000;
 /// Shortest timeout: a printer's agent may need this long for a large request that follows a small one.
 const MIN_TIMEOUT: u64 = 200_000;
 /// Shortest timeout in a sweep without a rate limit, in microseconds: probes are small and are retried.
-const MIN_FAST_PROBE_TIMEOUT: u64 = 100_000;
+pub(crate) const MIN_FAST_PROBE_TIMEOUT: u64 = 100_000;
 /// Timeout in a sweep without a rate limit before anything is measured, except for the last transmission.
-const FIRST_FAST_PROBE_TIMEOUT: u64 = 300_000;
+pub(crate) const FIRST_FAST_PROBE_TIMEOUT: u64 = 300_000;
 /// Shortest timeout in a rate-limited sweep, in microseconds.
 const MIN_PACED_PROBE_TIMEOUT: u64 = 500_000;
 /// Longest random addition to a timeout in rounds, in microseconds. It changes the order of the addresses, so that a policer
@@ -356,7 +356,12 @@ impl EngineCore {
 
 /// Timeout of a probe. Without a rate limit it follows the responders' round trips. With one, the last
 /// transmission always gets the full timeout, since other addresses are probed meanwhile.
-fn probe_timeout(measured: Option<u64>, is_last: bool, is_unlimited: bool, timeout: Duration) -> u64 {
+pub(crate) fn probe_timeout(
+    measured: Option<u64>,
+    is_last: bool,
+    is_unlimited: bool,
+    timeout: Duration,
+) -> u64 {
     let timeout = timeout.as_micros() as u64;
     let wait = match (is_unlimited, measured) {
         (true, Some(measured)) if is_last => (4 * measured).max(2 * MIN_FAST_PROBE_TIMEOUT),

@@ -39,7 +39,11 @@ impl SweepLearning {
         let is_needed = match passes.pass {
             SweepPass::Rounds => false,
             SweepPass::Light { .. } | SweepPass::LightSecond { .. } => order.has_several_communities(),
-            SweepPass::Single | SweepPass::Both | SweepPass::First | SweepPass::Second { .. } => true,
+            SweepPass::Single
+            | SweepPass::Both
+            | SweepPass::Burst
+            | SweepPass::First
+            | SweepPass::Second { .. } => true,
         };
         is_needed.then(|| SweepLearning {
             order,

@@ -41,7 +41,7 @@ const SKIPPED_ROUND: u8 = 3;
 /// The state of a sweep in rounds. Its addresses count as outstanding, and each is in at most one list.
 #[derive(Default)]
 pub(super) struct RoundQueue {
-    /// The addresses that wait for their next round, with its stage.
+    /// The addresses that wait for their next round, with its stage. A burst queues its ordinary probes here, too.
     pub(super) due: VecDeque<(SocketAddr, u16)>,
     /// The addresses that were silent to their last round, and wait for the others.
     silent: Vec<SocketAddr>,

@@ -48,6 +48,20 @@ pub(crate) enum ProbeKind {
     Discover,
 }
 
+impl ProbeKind {
+    /// Writes the message with this request-id into `out`.
+    pub(crate) fn write(&self, id: u32, out: &mut Vec<u8>) {
+        match self {
+            ProbeKind::Community { message, id_offset, .. } => {
+                out.clear();
+                out.extend_from_slice(message);
+                out[*id_offset..*id_offset + 4].copy_from_slice(&id.to_be_bytes());
+            }
+            ProbeKind::Discover => message::write_discovery(out, id),
+        }
+    }
+}
+
 /// The purpose of a stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StageRole {

@@ -60,7 +60,7 @@ pub(crate) struct DiscoverArgs {
     /// End after this time, such as 20m, and print what was found. A number alone means seconds
     #[arg(long, value_parser = parse_duration, value_name = "TIME")]
     pub(crate) max_time: Option<Duration>,
-    /// Print the progress and the number of printers on stderr, a line a second, instead of a bar
+    /// Print each printer found, and the progress once a second, as lines on stderr instead of a bar
     #[arg(long)]
     pub(crate) progress: bool,
     /// Port of the devices' web pages; repeatable. If given, addresses that do not answer SNMP are asked for pages, too

@@ -10,7 +10,7 @@ use sqlx::Connection as _;
 use super::dealer::summary_pages;
 use super::server::AdminProcess;
 use crate::bench::measure::cpu_of;
-use crate::bench::sweep::sparse;
+use crate::bench::sweep::{seconds_after_awake, sparse};
 use crate::bench::{BenchRow, RUN_TIMEOUT, breadth, discover, number};
 use quire_tests::cluster::TestCluster;
 use quire_tests::lab::DirectLab;
@@ -32,13 +32,15 @@ pub fn rows() -> Result<Vec<BenchRow>> {
     let (baseline, summary) =
         discover(&lab, &responder, &network, &["--rate", "0", "--no-http", "--no-ipp"])?;
     ensure!(number(&summary, "devices")? == f64::from(PRINTERS), "a printer was missed: {summary}");
-    let value = format!("{:.1} s; CPU {:.1} s", baseline.seconds, baseline.cpu);
+    // No printer sleeps here, so the wait for those would only flatter the cluster.
+    let baseline_seconds = baseline.seconds - seconds_after_awake(&summary)?;
+    let value = format!("{baseline_seconds:.1} s; CPU {:.1} s", baseline.cpu);
     let mut rows = vec![BenchRow::new(WHAT, "quire discover", value, CONDITIONS)];
 
     let settings =
         breadth::settings(&network, responder.spec.port, 0) + "[http]\nports = []\nchromium = false\n";
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start tokio")?;
-    rows.extend(runtime.block_on(cluster_rows(&settings, baseline.seconds))?);
+    rows.extend(runtime.block_on(cluster_rows(&settings, baseline_seconds))?);
     Ok(rows)
 }
 
