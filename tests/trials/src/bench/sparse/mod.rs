@@ -35,7 +35,7 @@ pub struct SparseSearchOptions {
     /// The clusters that search it.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = ClusterCase::value_variants().to_vec())]
     search_clusters: Vec<ClusterCase>,
-    /// The credentials of its printers. Only one node searches with more than one community.
+    /// The credentials of its printers. Of several nodes, only those that share the rate search with twelve communities, and none with the others.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = CredentialCase::value_variants().to_vec())]
     search_credentials: Vec<CredentialCase>,
     /// The SVG file into which part `sparse` draws its searches.
@@ -64,6 +64,14 @@ impl ClusterCase {
             ClusterCase::One => 1,
             ClusterCase::Three | ClusterCase::ThreePerNode | ClusterCase::Segmented => 3,
             ClusterCase::Six | ClusterCase::SixPerNode => 6,
+        }
+    }
+
+    fn searches_with(self, credentials: CredentialCase) -> bool {
+        match self {
+            ClusterCase::One => true,
+            ClusterCase::Three | ClusterCase::Six if credentials == CredentialCase::Twelve => true,
+            _ => credentials == CredentialCase::One,
         }
     }
 
@@ -152,8 +160,7 @@ pub fn cluster_rows(options: &SparseSearchOptions) -> Result<Vec<BenchRow>> {
     let mut rows = Vec::new();
     let mut times = Vec::new();
     let searches = options.search_credentials.iter().flat_map(|credentials| {
-        let is_wanted =
-            |case: &&ClusterCase| **case == ClusterCase::One || *credentials == CredentialCase::One;
+        let is_wanted = |case: &&ClusterCase| case.searches_with(*credentials);
         options.search_clusters.iter().filter(is_wanted).map(|case| (*case, *credentials))
     });
     for (case, credentials) in searches {
@@ -180,11 +187,13 @@ pub fn cluster_rows(options: &SparseSearchOptions) -> Result<Vec<BenchRow>> {
         rows.push(search_row(&who, &plan, rate, &samples)?);
         cluster.finish()?;
 
-        if let Some(last) = samples.last().filter(|_| !is_segmented && credentials == CredentialCase::One) {
+        let is_drawn = !is_segmented && matches!(credentials, CredentialCase::One | CredentialCase::Twelve);
+        if let Some(last) = samples.last().filter(|_| is_drawn) {
             let minutes = rate.default_minutes(last.packets / f64::from(rate.total));
             times.push(plot::ClusterTime {
                 nodes: case.nodes(),
                 is_rate_per_node: rate.per == "node",
+                has_twelve_communities: credentials == CredentialCase::Twelve,
                 minutes,
             });
         }

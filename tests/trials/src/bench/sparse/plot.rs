@@ -11,6 +11,7 @@ use std::path::Path;
 pub(super) struct ClusterTime {
     pub(super) nodes: u32,
     pub(super) is_rate_per_node: bool,
+    pub(super) has_twelve_communities: bool,
     pub(super) minutes: f64,
 }
 
@@ -34,14 +35,18 @@ pub(super) fn draw_search(
     draw("plot of the search", file, &data, include_str!("plot.gnuplot"))
 }
 
-/// Draws the time against the number of nodes, for both values of `rate_per`.
+/// Draws the time against the number of nodes, for both values of `rate_per`, and with twelve communities.
 pub(super) fn draw_nodes(file: &Path, times: &[ClusterTime]) -> Result<BenchRow> {
     let mut data = String::new();
-    for (title, is_rate_per_node) in [("the nodes share one rate", false), ("each node has that rate", true)]
-    {
+    for (title, is_rate_per_node, has_twelve) in [
+        ("the nodes share one rate", false, false),
+        ("each node has that rate", true, false),
+        ("one rate, twelve communities", false, true),
+    ] {
         writeln!(data, "\"{title}\"")?;
         // For one node, both settings mean the same.
-        for time in times.iter().filter(|time| time.nodes == 1 || time.is_rate_per_node == is_rate_per_node) {
+        let times = times.iter().filter(|time| time.has_twelve_communities == has_twelve);
+        for time in times.filter(|time| time.nodes == 1 || time.is_rate_per_node == is_rate_per_node) {
             writeln!(data, "{} {}", time.nodes, time.minutes)?;
         }
         writeln!(data, "\n")?;
