@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use quire_snmp::sim::{V3TestAgent, community_of, serve_any_community};
 use quire_snmp::simulated::{IncomingPacket, OutgoingPacket, SimulatedDriver};
-use quire_snmp::{SnmpOptions, SnmpResponse, UsmConfig};
+use quire_snmp::{SnmpOptions, SnmpResponse, SweepPass, UsmConfig};
 
 use super::*;
 

@@ -207,7 +207,6 @@ impl TaskContext {
     }
 
     /// Whether the `segments` of the credential with this number name a network of at most a /16 around `ip`.
-    #[allow(dead_code)]
     pub(crate) fn is_given_to(&self, number: u32, ip: IpAddr) -> bool {
         self.configured.find(number).is_some_and(|configured| configured.given.contains(ip))
     }
