@@ -290,6 +290,8 @@ impl ProgressDisplay {
             // Only answers are awaited, so the time counts down.
             Some(sending) if sending.as_secs() == 0 => {}
             Some(sending) => self.ends_at = now + sending + self.final_wait,
+            // The pace of the early rounds says nothing about the wait for the late ones.
+            None if progress.awaits_sleepers => self.ends_at = self.final_wait,
             None => self.ends_at = now.saturating_add(self.bar.eta()),
         }
 

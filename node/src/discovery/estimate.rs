@@ -67,6 +67,9 @@ impl DiscoverOptions {
         if self.hops.is_none() && self.packets_in_rounds(addresses).is_some() {
             return self.timeout;
         }
+        if let Some(burst) = self.estimate_burst(addresses) {
+            return burst.duration;
+        }
         Sweep::duration_when_silent(&self.credentials, &self.snmp_options()).saturating_sub(self.timeout)
     }
 

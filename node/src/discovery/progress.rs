@@ -30,7 +30,7 @@ pub(crate) struct DiscoverProgress {
     /// Printers read so far. One with several addresses counts for each.
     pub(super) printers: u64,
     /// As in [`SweepWork`].
-    pub(super) awaits_sleepers: bool,
+    pub(crate) awaits_sleepers: bool,
     /// Set if the search takes likely addresses first.
     pub(super) order: Option<OrderTotals>,
 }
