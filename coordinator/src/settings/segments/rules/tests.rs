@@ -111,7 +111,7 @@ fn bad_hours_time_zones_rates_and_zones_are_refused_with_their_place() {
 #[test]
 fn keys_of_networks_and_zones_wait_for_cluster_version_18() {
     let problems = Settings::parse_new_at(TEXT, VERSION_18 - 1).unwrap_err().problems;
-    assert_eq!(problems.len(), 10, "{problems:?}");
+    assert_eq!(problems.len(), 13, "one for each key, and one for [[zone]]: {problems:?}");
 }
 
 #[test]

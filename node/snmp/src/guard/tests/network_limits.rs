@@ -64,6 +64,8 @@ fn requests_keep_a_networks_rate_and_go_before_its_probes() {
     }
     site.run(11);
 
-    assert_eq!(times_of_packets(&site, "10.8.5.0/24").len(), 200);
+    // A path check has a port of its own.
+    let requests = site.sent.iter().filter(|packet| packet.port == 0 && printers.contains(&packet.to));
+    assert_eq!(requests.count(), 200);
     assert!(most_in_five_seconds(&times_of_packets(&site, PLANT)) <= 105);
 }
