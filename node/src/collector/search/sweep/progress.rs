@@ -223,7 +223,9 @@ impl PassProgress {
         self.mark.done = if self.mark.finished { total } else { finished };
         let Some(passes) = &mut self.mark.passes else { return };
 
-        let credentials = &context.credentials;
+        // The credentials of one address stand for those of the range.
+        let scoped = self.hosts.first().map(|host| context.at(*host));
+        let credentials = &scoped.as_ref().unwrap_or(context).credentials;
         let options = SnmpOptions::default();
         let packets_per_address = if passes.populated {
             Sweep::packets_when_silent(credentials, &options)
