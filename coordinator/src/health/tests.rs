@@ -333,6 +333,21 @@ fn printer_with_neither_a_reading_nor_a_failed_poll_is_reported_overdue() {
         claim_at(4, &meta).overdue.unwrap().what,
         "1 printer was not read in time; 1 address range has no node"
     );
+
+    // Neither a network's own rate nor the night in its time zone is a node's fault.
+    for (key, is_late) in
+        [("name = 'Plant'", true), ("rate = 20", false), ("time_zone = 'America/Chicago'", false)]
+    {
+        let text = format!(
+            "discovery.segments = [{{ prefix = '10.0.0.0/24', {key} }}]\nmetering.hours = '07:00-19:00'"
+        );
+        let mut watch = WorkWatch::default();
+        watch.scan(&tables, &Settings::parse(&text).unwrap(), Millis(0)).unwrap();
+
+        let mut claim = Claim::default();
+        watch.amend_claim(&mut claim, &leader.health, &[], &meta, leader.now);
+        assert_eq!(claim.overdue.unwrap().what.contains("not read in time"), is_late, "{key}");
+    }
 }
 
 #[test]

@@ -284,6 +284,22 @@ fn loss_in_a_pause_is_a_doubt_at_once_and_an_alert_without_a_cause_within_a_day(
 }
 
 #[test]
+fn silent_printers_are_probed_only_in_the_search_hours_of_their_network() {
+    let mut site = Site::new();
+    let network = site.device(10).unit.parse::<quire_proto::id::UnitId>().unwrap().prefix().unwrap();
+    let text = format!("discovery.segments = [{{ prefix = '{network}', search_hours = '12:00-13:00' }}]");
+    site.settings.discovery = Settings::parse(&text).unwrap().discovery;
+    let is_probed = |site: &Site| site.device(10).silence.is_some_and(|silence| silence.probe.is_some());
+
+    // The reads are at about 10:00, 11:00 and 12:00.
+    (0..2).for_each(|_| site.miss_next_read(10..14, &ignores_snmp()));
+    assert!(!is_probed(&site) && site.open_rules().iter().all(|rule| rule != "printers lost"));
+
+    site.miss_next_read(10..14, &ignores_snmp());
+    assert!(is_probed(&site));
+}
+
+#[test]
 fn phones_at_the_addresses_of_printers_that_were_off_and_a_short_loss_of_the_route_are_no_loss() {
     for later in [Reply::ClosedPort, Reply::NoRoute] {
         let mut site = Site::new();
