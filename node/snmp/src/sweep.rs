@@ -241,6 +241,7 @@ impl ActiveSweep {
             for peer in active_sweep.peers.by_ref() {
                 active_sweep.counts.addresses += 1;
                 active_sweep.networks.begin(peer, false);
+                active_sweep.mark_if_limited(peer);
                 active_sweep.networks.end(peer, true);
             }
             active_sweep.credit_responders(responders, 0);
@@ -308,6 +309,7 @@ impl ActiveSweep {
         }
 
         self.networks.begin(peer, is_sampled);
+        self.mark_if_limited(peer);
         self.begin_sequence(peer, self.stages.first)
     }
 

@@ -115,7 +115,7 @@ impl CommunityOrder {
         self.community_of(method).is_some_and(|community| community.methods.contains(&other))
     }
 
-    fn is_in_large_network(&self, ip: IpAddr) -> bool {
+    pub(super) fn is_in_large_network(&self, ip: IpAddr) -> bool {
         self.policy.large_networks.iter().any(|network| network.contains(&ip))
     }
 

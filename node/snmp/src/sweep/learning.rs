@@ -153,6 +153,15 @@ impl ActiveSweep {
         self.stages.own_sequence(stage.role, planned)
     }
 
+    /// Marks the range of a new address if it lies in a large network. Exclusions and scopes may leave few of its addresses.
+    pub(super) fn mark_if_limited(&mut self, peer: SocketAddr) {
+        let Some(SweepLearning { order, .. }) = &self.learning else { return };
+
+        if order.has_several_communities() && order.is_in_large_network(peer.ip()) {
+            self.networks.containing(peer).into_iter().for_each(|network| network.is_limited = true);
+        }
+    }
+
     /// Whether a sequence that begins with `stage` comes with a ping. If so, the reply is awaited.
     pub(super) fn begin_ping(&mut self, peer: SocketAddr, stage: u16) -> bool {
         let is_first = matches!(self.stages.get(stage).role, StageRole::First | StageRole::Light);

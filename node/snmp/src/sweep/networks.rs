@@ -67,6 +67,8 @@ pub(super) struct SweptNetwork {
     pub(super) has_second: bool,
     /// Further steps may add addresses, so `probed` is not its size.
     pub(super) is_sampled: bool,
+    /// It gets only some of the communities while it is silent, so being small earns it no retries.
+    pub(super) is_limited: bool,
     /// The first method that a host has answered in place of its first probe.
     pub(super) answered_method: Option<u8>,
 }
@@ -80,7 +82,7 @@ impl SweptNetwork {
 
     /// Whether its silent addresses get all retries.
     pub(super) fn is_populated(&self) -> bool {
-        self.has_life || self.probed <= MAX_SMALL_NETWORK && !self.is_sampled
+        self.has_life || self.probed <= MAX_SMALL_NETWORK && !self.is_sampled && !self.is_limited
     }
 
     /// Whether it has open addresses, and no active ones.

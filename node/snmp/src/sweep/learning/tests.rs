@@ -230,6 +230,18 @@ fn silent_range_of_a_large_network_gets_four_packets_and_one_secret() {
 }
 
 #[test]
+fn few_addresses_of_a_silent_range_in_a_large_network_get_no_retries() {
+    let mut site = Site::new(&SECRETS).in_large_network();
+    let peers = Box::new((0..16).map(peer));
+    let sweep = Sweep { peers, credentials: site.credentials.clone(), oids: Vec::new() };
+    let passes = site.passes(SweepPass::Both);
+    let sweep = site.sim.core.sweep_in_passes(sweep, &passes);
+
+    assert_eq!(site.found(sweep), []);
+    assert_eq!(site.sent_to(7), "ping a discovery a1");
+}
+
+#[test]
 fn second_pass_of_a_silent_range_follows_its_first_probe_although_printers_were_found_since() {
     for (communities, expected) in
         [(["a", "b"], "ping a discovery a1"), (["public", "b"], "ping public discovery b")]
