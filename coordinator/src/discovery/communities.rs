@@ -160,7 +160,8 @@ fn searches_of(row: &UnitRow) -> Vec<(IpNet, RangeSearch)> {
     if let Some(block) = Block::of(row) {
         let of_range = |octet| {
             let state = block.states.get(octet);
-            (block.range(octet).into(), search(state.search.is_finished, !state.search.life.is_live()))
+            let is_limited = !state.search.life.is_live() && !state.was_named;
+            (block.range(octet).into(), search(state.search.is_finished, is_limited))
         };
         return block.rowless().iter().map(of_range).collect();
     }

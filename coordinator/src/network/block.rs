@@ -141,6 +141,8 @@ pub struct RangeState {
     pub was_live: bool,
     /// Some sweep has finished the range.
     pub has_result: bool,
+    /// A sweep that named the range has finished it since the block's began, so it has had all communities.
+    pub was_named: bool,
 }
 
 impl RangeState {
@@ -156,7 +158,7 @@ impl RangeState {
     /// The state in which a sweep of the range begins.
     #[must_use]
     pub fn restarted(self) -> RangeState {
-        RangeState { search: RangeProgress::default(), was_live: self.is_live(), ..self }
+        RangeState { search: RangeProgress::default(), was_live: self.is_live(), was_named: false, ..self }
     }
 
     /// Whether the latest sweep that got this far found a sign of life.
@@ -165,7 +167,10 @@ impl RangeState {
     }
 
     fn encode(self) -> u32 {
-        u32::from(self.search.encode()) | u32::from(self.was_live) << 8 | u32::from(self.has_result) << 9
+        u32::from(self.search.encode())
+            | u32::from(self.was_live) << 8
+            | u32::from(self.has_result) << 9
+            | u32::from(self.was_named) << 10
     }
 
     fn decode(bits: u32) -> RangeState {
@@ -173,6 +178,7 @@ impl RangeState {
             search: RangeProgress::decode(bits.to_le_bytes()[0]),
             was_live: bits >> 8 & 1 == 1,
             has_result: bits >> 9 & 1 == 1,
+            was_named: bits >> 10 & 1 == 1,
         }
     }
 }

@@ -14,6 +14,7 @@ use ipnet::{IpNet, Ipv4Net};
 use quire_proto::address;
 use quire_proto::id::{ANY_ZONE, UnitId};
 use quire_proto::store::observation::What;
+use quire_proto::store::search_log::Request;
 use quire_proto::store::{
     AnsweredRange, BlockMark, Grant, Meta, Observation, PassMark, SearchLog, SweepMark, UnitRow,
 };
@@ -27,7 +28,7 @@ use crate::store::projection::UnitGrantView;
 use crate::store::rows::{self, CLOCK_TOLERANCE_MS};
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 use crate::store::{ranges, search_log};
-use crate::version::{VERSION_14, VERSION_15, VERSION_16, VERSION_17};
+use crate::version::{VERSION_14, VERSION_15, VERSION_16, VERSION_17, VERSION_18};
 
 /// Sets the ranges of a block's `row` to those of its grant. Returns the ids of those that need a row for their devices.
 pub(super) fn set_ranges(
@@ -204,12 +205,14 @@ pub(super) fn absorb_row(tables: &mut Overlay<'_>, row: &UnitRow) -> Result<Drop
         return Ok(DroppedRow::Needed);
     }
 
+    let is_named = rows::meta(tables)?.cluster_version >= VERSION_18
+        && search_log::of(row).request() != Request::General;
     for (mut block_row, mut block) in blocks {
         block.with_row.remove(octet);
         if let Some(log) = &mut block_row.search {
             divided_sweeps::forget(log, OctetSet::from_iter([octet]));
         }
-        block.states.set(octet, state_of_row(row, block_row.sweep.as_ref()));
+        block.states.set(octet, state_of_row(row, block_row.sweep.as_ref(), is_named));
         if search_log::current_sweep(row).is_some_and(|sweep| sweep.finished) {
             router_reports::copy_range(row, &mut block_row, range.into());
         }
@@ -220,7 +223,7 @@ pub(super) fn absorb_row(tables: &mut Overlay<'_>, row: &UnitRow) -> Result<Drop
 }
 
 /// The state of a row's range in the block's sweep. The row's sweep counts if it did not begin earlier.
-fn state_of_row(row: &UnitRow, block_sweep: Option<&SweepMark>) -> RangeState {
+fn state_of_row(row: &UnitRow, block_sweep: Option<&SweepMark>, is_named: bool) -> RangeState {
     let sweep = row.sweep.clone().unwrap_or_default();
     let passes = sweep.passes.unwrap_or_default();
 
@@ -239,7 +242,12 @@ fn state_of_row(row: &UnitRow, block_sweep: Option<&SweepMark>) -> RangeState {
         search.life = RangeLife::Hosts;
     }
 
-    RangeState { search, was_live: passes.populated, has_result: row.swept_at_ms > 0 }
+    RangeState {
+        search,
+        was_live: passes.populated,
+        has_result: row.swept_at_ms > 0,
+        was_named: is_named && search.is_finished,
+    }
 }
 
 /// Begins a block's sweep, or adds progress to it, and gives rows to the ranges that have answered. Progress counts under any
