@@ -238,7 +238,7 @@ impl ActiveSweep {
                 retransmit::WAKE_DELAY.saturating_sub(options.timeout).as_micros() as u64;
         }
         if let SweepPass::Second { responders } = passes.pass {
-            for peer in active_sweep.peers.by_ref() {
+            for peer in Vec::from_iter(active_sweep.peers.by_ref()) {
                 active_sweep.counts.addresses += 1;
                 active_sweep.networks.begin(peer, false);
                 active_sweep.mark_if_limited(peer);

@@ -237,7 +237,7 @@ fn few_addresses_of_a_silent_range_in_a_large_network_get_no_retries() {
     let passes = site.passes(SweepPass::Both);
     let sweep = site.sim.core.sweep_in_passes(sweep, &passes);
 
-    assert_eq!(site.found(sweep), []);
+    assert!(site.found(sweep).is_empty());
     assert_eq!(site.sent_to(7), "ping a discovery a1");
 }
 

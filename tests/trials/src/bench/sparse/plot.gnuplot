@@ -1,4 +1,4 @@
-# Each block of $curves has a title, and then rows of minutes and per cent.
+# $curves has `curves` blocks. Each has a title, and then rows of minutes and per cent.
 # The background is transparent, and the colours suit light and dark pages.
 set terminal svg size 820,340 font "sans-serif,14" noenhanced name "Search"
 grey = "#737d88"
@@ -6,9 +6,6 @@ set linetype 1 linecolor rgb "#2f7de1" linewidth 3
 set linetype 2 linecolor rgb "#1d9467" linewidth 3
 set linetype 3 linecolor rgb "#c46a10" linewidth 3
 set linetype 4 linecolor rgb grey linewidth 2
-
-stats $curves using 1:2 nooutput
-curves = STATS_blocks > 4 ? 4 : STATS_blocks
 
 do for [n = 1:curves] {
     stats $curves index n - 1 using 1:2 nooutput

@@ -32,7 +32,8 @@ pub(super) fn draw_search(
         writeln!(data, "\n")?;
     }
 
-    draw("plot of the search", file, &data, include_str!("plot.gnuplot"))
+    let commands = format!("curves = {}\n{}", curves.len(), include_str!("plot.gnuplot"));
+    draw("plot of the search", file, &data, &commands)
 }
 
 /// Draws the time against the number of nodes, for both values of `rate_per`, and with twelve communities.
