@@ -8,6 +8,7 @@ use quire_proto::id::{Epoch, Millis, UnitId};
 use quire_proto::store::{AddressOutcome, PassMark, Trial, Tried, Upgrade};
 
 use super::*;
+use crate::discovery::communities::ranges_lacking_communities;
 use crate::discovery::networks::{self, AddressScope};
 use crate::discovery::order::StepAction;
 use crate::network::block::{self, Block, OctetSet};
@@ -359,6 +360,28 @@ fn empty_range_gives_its_row_back_unless_a_printer_was_found_since_the_plan() {
 
     site.finish_sweep();
     assert_eq!(site.repeats, 0);
+}
+
+#[test]
+fn silent_range_lacks_communities_until_a_person_has_it_swept() {
+    let entries =
+        ["a", "b"].map(|community| format!("\n[[snmp]]\nversion = '2c'\ncommunity = '{community}'"));
+    let mut site = Site::new(&format!("{SLASH_15}{}", entries.concat()));
+    site.read_printer("10.1.0.0/24", "10.1.0.9");
+    site.finish_sweep();
+
+    let lacking =
+        |site: &Site| ranges_lacking_communities(&site.state.tables, &site.settings, &site.rows()).unwrap();
+    let before = lacking(&site);
+
+    site.now += HOUR;
+    let what = Some(AskWhat::SweepSegment("any:10.1.7.0/24".into()));
+    site.state.apply_at(site.now, Kind::Ask(Ask { by: "op".into(), what }));
+    site.mark_range("10.1.7.0/24", silent_sweep(site.now, true));
+    site.plan();
+
+    assert_eq!(site.range_rows(), ["10.1.0.0/24"], "the block stands for the range again");
+    assert_eq!((before, lacking(&site)), (511, 510));
 }
 
 #[test]
