@@ -125,7 +125,7 @@ impl Links {
         let mut links = Vec::new();
         for &LanInterface { index, address } in interfaces {
             match open_link(protocol, index, address) {
-                Ok(link) => links.push((address.into(), link)),
+                Ok(link) => links.push((address, link)),
                 Err(error) => {
                     failure =
                         io::Error::other(format!("UDP port {} cannot be opened: {error}", protocol.port))

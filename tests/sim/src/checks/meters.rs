@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use quire_coordinator::alert::{AlertDebouncer, METERS_LOST, RuleEvaluator, rules_in_force};
-use quire_coordinator::version::VERSION_17;
 use quire_proto::id::Millis;
 use quire_proto::store::observation::What;
 use quire_proto::store::{DeviceRow, Observation};
