@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use quire_coordinator::alert::{BUILTIN_ALERTS, rules_in_force};
 use quire_coordinator::settings::{self, Settings};
+use quire_coordinator::version::MIN_WORKING_VERSION;
 use quire_proto::id::Millis;
 use quire_proto::upstream::SiteReport;
 use serde::{Deserialize, Serialize};
@@ -157,7 +158,9 @@ pub async fn alert_rules(store: &AdminStore) -> Result<Vec<AlertRuleLine>, Admin
         let report = report.and_then(|report| SiteReport::decode(report.as_slice()).ok());
         let rules = ReportedRules::from_report(report.as_ref());
 
-        let in_force = rules.builtin_names();
+        // Only the previous release is known to have the same built-in rules as this one.
+        let is_known = report.is_some_and(|report| report.cluster_version >= MIN_WORKING_VERSION);
+        let in_force = if is_known { rules.builtin_names() } else { Vec::new() };
         let is_in_force =
             |name: &str| name == SITE_OVERDUE || in_force.iter().any(|rule| rule.starts_with(name));
         for line in lines.iter_mut().filter(|line| is_in_force(&line.name)) {

@@ -1,6 +1,7 @@
 //! Tests the list of alert rules, their preview, and the jobs that change them.
 
 use quire_admin::store::accounts::AdminRole;
+use quire_coordinator::alert::BUILTIN_ALERTS;
 use quire_proto::job_cipher;
 use quire_proto::upstream::{
     JobResult, ReportedNode, ReportedSettings, SiteReport, StatusUpdate, from_site, job, settings_job,
@@ -40,7 +41,7 @@ async fn alert_rule_is_previewed_sent_listed_and_removed() {
     let (mut link, _) = connect(&admin, &cluster, 5).await;
 
     let report = SiteReport {
-        cluster_version: 9,
+        cluster_version: quire_proto::CLUSTER_VERSION,
         nodes: vec![ReportedNode { name: "n2".to_owned(), ..ReportedNode::default() }],
         settings: Some(ReportedSettings { version: 3, toml: REPORTED.to_owned() }),
         ..SiteReport::default()
@@ -63,15 +64,9 @@ async fn alert_rule_is_previewed_sent_listed_and_removed() {
         .filter(|rule| rule["site_count"] != 0)
         .map(|rule| json!([rule["name"], rule["builtin"], rule["site_count"]]))
         .collect();
-    let expected = [
-        json!(["low toner", true, 1]),
-        json!(["toner empty", true, 1]),
-        json!(["waste box full", true, 1]),
-        json!(["service needed", true, 1]),
-        json!(["printer silent", true, 1]),
-        json!(["site overdue", true, 2]),
-        json!(["node down", false, 1]),
-    ];
+    let builtin = BUILTIN_ALERTS.iter().filter(|alert| alert.name != "node down");
+    let mut expected: Vec<_> = builtin.map(|alert| json!([alert.name, true, 1])).collect();
+    expected.extend([json!(["site overdue", true, 2]), json!(["node down", false, 1])]);
     assert_eq!(in_force, expected, "the site's rule replaces a built-in one");
 
     let own = rules.iter().find(|rule| rule["builtin"] == false).unwrap();
