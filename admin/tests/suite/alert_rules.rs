@@ -64,7 +64,8 @@ async fn alert_rule_is_previewed_sent_listed_and_removed() {
         .filter(|rule| rule["site_count"] != 0)
         .map(|rule| json!([rule["name"], rule["builtin"], rule["site_count"]]))
         .collect();
-    let builtin = BUILTIN_ALERTS.iter().filter(|alert| alert.name != "node down");
+    // `cannot print` needs a setting that this site lacks.
+    let builtin = BUILTIN_ALERTS.iter().filter(|alert| !["node down", "cannot print"].contains(&alert.name));
     let mut expected: Vec<_> = builtin.map(|alert| json!([alert.name, true, 1])).collect();
     expected.extend([json!(["site overdue", true, 2]), json!(["node down", false, 1])]);
     assert_eq!(in_force, expected, "the site's rule replaces a built-in one");

@@ -381,7 +381,8 @@ fn silent_range_lacks_communities_until_a_person_has_it_swept() {
     site.plan();
 
     assert_eq!(site.range_rows(), ["10.1.0.0/24"], "the block stands for the range again");
-    assert_eq!((before, lacking(&site)), (511, 510));
+    // The printer's range counts too: only the blocks were swept, and it has a row of its own.
+    assert_eq!((before, lacking(&site)), (512, 511));
 }
 
 #[test]
