@@ -15,7 +15,7 @@ use crate::site::SiteStage;
 use crate::{SimReport, faults, plan, run, run_all, run_scenario, runtime, scenario, total_counts};
 
 /// Seeds and their minutes of faults. They must cover [`REQUIRED_EVENTS`]; `make sim` prints the events of any other seed.
-const SEEDS: [(u64, u64); 16] = [
+const SEEDS: [(u64, u64); 17] = [
     (2, 5),
     (5, 5),
     (6, 5),
@@ -30,6 +30,7 @@ const SEEDS: [(u64, u64); 16] = [
     (214, 4),
     (653, 1),
     (2069, 1),
+    (7043, 1),
     (7044, 1),
     (10027, 4),
 ];
