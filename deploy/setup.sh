@@ -14,8 +14,9 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 unavailable=target/unavailable-packages
 
-# A C++ compiler, libclang and RocksDB: linking Debian's takes seconds, compiling the bundled one half an hour.
-build=(make g++ libclang-dev librocksdb-dev jq)
+# A C++ compiler, libclang and RocksDB: linking Debian's takes seconds, compiling the bundled one half an hour. OpenSSL is for
+# printers with old cipher suites.
+build=(make g++ libclang-dev librocksdb-dev libssl-dev pkg-config jq)
 # What makes the packages.
 dist=(dpkg-dev rpm xz-utils python3 gnupg openssl jq)
 # A browser, foreign SNMP and TLS servers, and what opens the data of earlier releases at its own date.
