@@ -78,6 +78,7 @@ pub const VERSION_16: u32 = 16;
 pub const VERSION_17: u32 = 17;
 
 /// Release 0.11.0.
+/// Adds successors that were installed beside the printer that they replace.
 /// Adds `privacy.send_display`.
 /// Profiles are judged by their printers (`PrinterResults`), and their errors name the printer.
 /// Sweeps count the turns of communities (`PassMark.turn`), and blocks record which ranges a person had swept.

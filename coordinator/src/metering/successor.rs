@@ -7,20 +7,25 @@ use quire_proto::store::{DeviceRow, Meta};
 use crate::store::rows::{self, address_key};
 use crate::store::tables::{Overlay, Table, TableError, TableRead as _, TableReadExt as _};
 use crate::upstream::device_updates;
-use crate::version::{VERSION_16, VERSION_17};
+use crate::version::{VERSION_16, VERSION_17, VERSION_18};
 
 /// Two devices that are first read within this time may have been found by one sweep of their range.
 const FOUND_TOGETHER_MS: u64 = 15_000;
 
-/// For this long, the address at which a new device has replaced another may be a temporary one.
+/// The same for devices in different ranges, which one search may reach at very different times.
+const FOUND_IN_ONE_SEARCH_MS: u64 = 3_600_000;
+
+/// For this long, a new device may have a temporary address.
 const INSTALLATION_MS: u64 = 7 * rows::DAY_MS;
 
-/// Handles a device that has just taken the address of `former_id`. Returns whether it has replaced that device.
+/// Handles a device that has just come from `left_unit`, and taken the address of `former_id`. Returns whether it has
+/// replaced that device.
 pub(crate) fn follow_takeover(
     tables: &mut Overlay<'_>,
     meta: &mut Meta,
     former_id: &str,
     device: &mut DeviceRow,
+    left_unit: &str,
     at_ms: u64,
 ) -> Result<bool, TableError> {
     let is_new = device.metered_at_ms == 0;
@@ -30,7 +35,11 @@ pub(crate) fn follow_takeover(
         }
 
         let former: Option<DeviceRow> = tables.row(Table::Devices, former_id.as_bytes())?;
-        let is_later = former.is_some_and(|former| has_arrived_after(device, &former));
+        let is_later = former.is_some_and(|former| {
+            has_arrived_after(device, &former)
+                || (meta.cluster_version >= VERSION_18
+                    && was_installed_beside(device, left_unit, &former, at_ms))
+        });
         if !is_later || !release_predecessor(tables, meta, device, at_ms)? {
             return Ok(false);
         }
@@ -50,6 +59,14 @@ fn has_arrived_after(device: &DeviceRow, former: &DeviceRow) -> bool {
     let margin_ms = if was_asked_once { FOUND_TOGETHER_MS } else { 0 };
 
     device.first_seen_ms > former.last_seen_ms.saturating_add(margin_ms)
+}
+
+/// Whether the device is still being installed, and was found after the former one, which went on printing meanwhile.
+fn was_installed_beside(device: &DeviceRow, left_unit: &str, former: &DeviceRow, at_ms: u64) -> bool {
+    let margin_ms = if left_unit == device.unit { FOUND_TOGETHER_MS } else { FOUND_IN_ONE_SEARCH_MS };
+    let is_newer = device.first_seen_ms > former.first_seen_ms.saturating_add(margin_ms);
+
+    is_newer && at_ms.saturating_sub(device.first_seen_ms) <= INSTALLATION_MS
 }
 
 /// A device replaces only one other. Withdraws a recent replacement, because the device only had that address by DHCP.

@@ -552,12 +552,13 @@ fn update_address(
     if has_moved && device.unit != location.unit && meta.cluster_version >= VERSION_17 {
         monthly::record_move(device, location.at_ms);
     }
+    let left_unit = if has_moved { device.unit.clone() } else { String::new() };
     addresses::move_device(tables, meta, device, location)?;
 
     if let Some(former_id) = former_id
         && former_id != device.id
         && !device.address.is_empty()
-        && successor::follow_takeover(tables, meta, &former_id, device, location.at_ms)?
+        && successor::follow_takeover(tables, meta, &former_id, device, &left_unit, location.at_ms)?
     {
         let event = EventRow {
             at_ms: location.at_ms,

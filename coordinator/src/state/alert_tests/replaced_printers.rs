@@ -5,7 +5,7 @@ use quire_proto::store::Enroll;
 
 use super::*;
 use crate::store::silent_count::AnsweringPrinters;
-use crate::version::VERSION_16;
+use crate::version::{VERSION_16, VERSION_17, VERSION_18};
 
 const HOUR: u64 = 3_600_000;
 
@@ -134,6 +134,33 @@ fn new_printer_that_first_has_a_dhcp_address_succeeds_the_one_whose_address_it_g
     assert_eq!(site.announced(10), (site.device(50).id, site.now_ms));
     let events = rows::events_of(&site.state.tables, &site.device(10).id).unwrap();
     assert_eq!(events.values().filter(|event| event.kind == "replaced").count(), 1);
+}
+
+#[test]
+fn printer_that_works_beside_the_old_one_for_up_to_a_week_succeeds_it() {
+    for (version, hours, expected) in
+        [(VERSION_18, 5, vec![(10, 50)]), (VERSION_18, 8 * 24, vec![]), (VERSION_17, 5, vec![])]
+    {
+        let mut site = Site::new();
+        site.state.edit_meta(|meta| meta.cluster_version = version);
+        site.read_at(50, 50);
+        site.now_ms += hours * HOUR;
+        site.read_all(&[10, 11, 12, 50]);
+
+        site.read_at(50, 10);
+        assert_eq!(site.successors(), expected, "version {version}, after {hours} hours");
+    }
+}
+
+#[test]
+fn old_printer_that_gets_the_new_ones_address_is_neither_replaced_nor_a_successor() {
+    for moves in [[(50, 10), (10, 50)], [(10, 50), (50, 10)]] {
+        let mut site = Site::new();
+        site.read_all(&[50, 10, 50]);
+
+        moves.into_iter().for_each(|(printer, host)| site.read_at(printer, host));
+        assert_eq!(site.successors(), [], "{moves:?}");
+    }
 }
 
 #[test]
