@@ -396,6 +396,9 @@ fn advance_device(
     if meta.cluster_version >= VERSION_12 {
         monthly::record(device, observation.at_ms, monthly_pages_before);
     }
+    if meta.cluster_version >= VERSION_18 {
+        device.profile_error.clone_from(&observation.profile_error);
+    }
     Ok(is_turning_point)
 }
 

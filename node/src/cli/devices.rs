@@ -143,7 +143,7 @@ const EVIDENCE: &[Column] = &[
 
 /// Formats a device's fields, one per line: identity and location first, then each counter with its source.
 fn format_fields(device: &Value) -> String {
-    const LEADING_FIELDS: [&str; 21] = [
+    const LEADING_FIELDS: [&str; 22] = [
         "id",
         "address",
         "addresses",
@@ -165,6 +165,7 @@ fn format_fields(device: &Value) -> String {
         "metered_at",
         "certificate",
         "web_problem",
+        "profile_error",
     ];
 
     let mut fields = Vec::new();

@@ -84,6 +84,7 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
         timeline,
         doubts,
         snmp_uses,
+        profile_errors,
     } = report;
 
     for label in networks.iter_mut().flat_map(|network| [&mut network.name, &mut network.location]) {
@@ -136,6 +137,7 @@ pub(crate) fn mask_report(tables: &impl TableRead, report: &mut SiteReport) -> R
         .chain(update.iter_mut().flat_map(|update| &mut update.nodes).map(|node| &mut node.detail))
         .chain(activity.iter_mut().flat_map(|activity| &mut activity.networks))
         .chain(exposure.iter_mut().flat_map(|exposure| &mut exposure.groups).map(|group| &mut group.detail))
+        .chain(profile_errors.iter_mut().map(|failed| &mut failed.error))
         .chain(profiles.iter_mut().map(|profile| &mut profile.error));
     for text in texts {
         *text = masker.text(text);

@@ -35,6 +35,8 @@ catalogue! {
         "{failures} of {runs} runs failed, of the one before {old_failures} of {old_runs}"
         => Text("{failures} of {runs} runs failed. With the version before, it was {old_failures} of \
                  {old_runs}.");
+    profile_failed_in_read(summary, error): "{summary}, but a profile failed: {error}"
+        => Text("The printer was read, but a profile failed: {error}");
     profile_failing_printers(failing, printers): "it failed on {failing} of {printers} printers"
         => Text("It failed on {failing} of {printers} printers.");
 }

@@ -120,6 +120,10 @@ pub(super) struct TrialProfiles {
 /// tokio's 512 blocking threads.
 const MAX_RUNNING_SCRIPTS: usize = 32;
 
+/// Errors that wait for their printers' readings. An address that gives no reading never takes its error, so the one of
+/// the lowest address is dropped at this limit.
+const MAX_PENDING_ERRORS: usize = 4_096;
+
 /// The active profiles and their run statistics. Cheap to clone; all clones share the same state.
 #[derive(Clone)]
 pub struct ProfileRegistry(Arc<Inner>);
@@ -139,6 +143,8 @@ struct Inner {
     limits: ScriptLimits,
     /// The runs of each version since the last `take_runs`.
     runs: Mutex<BTreeMap<VersionKey, ProfileRunStats>>,
+    /// The errors that no reading has taken yet, by the printer's address and the version's hash.
+    errors: Mutex<BTreeMap<(IpAddr, [u8; 32]), String>>,
     /// The folder of recordings on which new versions are prechecked.
     recordings: Option<PathBuf>,
     /// Reset whenever the profiles change, because the hints request the profiles' objects.
@@ -191,6 +197,7 @@ impl ProfileRegistry {
             running: Arc::new(Semaphore::new(MAX_RUNNING_SCRIPTS)),
             limits,
             runs: Mutex::default(),
+            errors: Mutex::default(),
             recordings,
             model_hints: RwLock::default(),
         };
@@ -254,6 +261,11 @@ impl ProfileRegistry {
 
     /// Counts one run on the printer at `ip`, and stores its error if it failed.
     pub(super) fn count_run(&self, profile: &Profile, ip: IpAddr, error: Option<&str>) {
+        match error {
+            Some(error) => self.note_error(profile, ip, error),
+            None => drop(self.0.errors.lock().remove(&(ip, profile.sha256))),
+        }
+
         let mut runs = self.0.runs.lock();
         let stats = runs.entry((profile.name.clone(), profile.sha256)).or_insert_with(|| ProfileRunStats {
             name: profile.name.clone(),
@@ -267,6 +279,24 @@ impl ProfileRegistry {
             stats.failures += 1;
             stats.error = Some((sanitize(error), ip));
         }
+    }
+
+    /// Keeps a run's error for the next reading of the printer at `ip`.
+    pub(super) fn note_error(&self, profile: &Profile, ip: IpAddr, error: &str) {
+        let text = sanitize(&format!("{}, version {}: {error}", profile.name, profile.version));
+
+        let mut errors = self.0.errors.lock();
+        if errors.len() >= MAX_PENDING_ERRORS {
+            errors.pop_first();
+        }
+        errors.insert((ip, profile.sha256), text);
+    }
+
+    /// The error of a profile that has failed at `ip` since the last call. Empty if none has.
+    pub fn take_error(&self, ip: IpAddr) -> String {
+        let mut errors = self.0.errors.lock();
+        let of_printer = errors.extract_if((ip, [0; 32])..=(ip, [u8::MAX; 32]), |_, _| true);
+        of_printer.fold(String::new(), |_, (_, text)| text)
     }
 
     /// Returns the statistics of each version since the last call, and resets them.
@@ -301,5 +331,25 @@ impl ProfileRegistry {
 
     pub(super) fn run_slots(&self) -> Arc<Semaphore> {
         Arc::clone(&self.0.running)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn profile_error_is_taken_once_by_its_own_printer_and_ends_with_a_good_run() {
+        let profile = Profile::parse("//! name: mine\n//! version: 3\n//! match: family hp\n").unwrap();
+        let registry = ProfileRegistry::built_in();
+        let [failing, mended, working] = [1, 2, 3].map(|host| IpAddr::from([10, 0, 0, host]));
+
+        registry.count_run(&profile, failing, Some("no\ntotal"));
+        registry.count_run(&profile, mended, Some("no total"));
+        registry.count_run(&profile, mended, None);
+        registry.count_run(&profile, working, None);
+
+        let taken = [working, mended, failing, failing].map(|ip| registry.take_error(ip));
+        assert_eq!(taken, ["", "", "mine, version 3: no total", ""]);
     }
 }

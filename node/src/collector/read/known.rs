@@ -259,6 +259,7 @@ impl KnownDeviceRead<'_> {
             certificate: pin.newly_pinned(),
             web_problem: self.context.web_problem(self.peer.ip()),
             web_ports: self.context.web_ports(self.peer.ip()),
+            profile_error: self.context.scripts.take_error(self.peer.ip()),
             read_method,
             ..observation
         };

@@ -132,8 +132,16 @@ pub(crate) async fn read_known(
     let web_ports = context.web_ports(peer.ip());
     let moved_from = moved_from(context, peer, &reading).await;
     let read_method = context.read_method(&reading.facts, peer.ip(), false);
-    let observation =
-        Observation { certificate, web_problem, web_ports, moved_from, read_method, ..observation };
+    let profile_error = context.scripts.take_error(peer.ip());
+    let observation = Observation {
+        certificate,
+        web_problem,
+        web_ports,
+        profile_error,
+        moved_from,
+        read_method,
+        ..observation
+    };
 
     context.reporter.report_read(running, reading.counters.total, observation);
     TaskOutcome::Done

@@ -71,6 +71,8 @@ pub(crate) struct DeviceObject {
     found_by: &'static str,
     /// Why its web server cannot be read over TLS, and what to change on the device.
     web_problem: Option<String>,
+    /// The name, version and error of a profile that failed in its latest read.
+    profile_error: Option<String>,
     /// The counters that it had, and that its latest reading lacks. Those whose loss was accepted are left out.
     lost_meters: Option<Vec<String>>,
     /// When one of them was last read.
@@ -158,6 +160,7 @@ impl DeviceObject {
             last_seen: ApiTime(row.last_seen_ms),
             metered_at: ApiTime::known(row.metered_at_ms),
             web_problem: non_empty(&row.web_problem),
+            profile_error: non_empty(&row.profile_error),
             lost_meters: non_empty_list(row.lost_meters.clone()),
             lost_meters_read_at: lost.map(|meter| meter.at_ms).max().map(ApiTime),
             found_by: found_by(row),

@@ -30,7 +30,7 @@ use quire_proto::upstream::{
 };
 use ring::hmac;
 
-use super::{are_visible, is_hidden_device, settings, visible_devices_of_decision};
+use super::{are_visible, is_hidden_device, profile_errors, settings, visible_devices_of_decision};
 use crate::doctor::{DoctorFinding, FindingState, findings_of_doubts};
 use crate::privacy;
 use crate::upstream::session;
@@ -133,6 +133,11 @@ pub(super) fn build(
         duplicates: bounded("duplicates", duplicates(&tables, &meta, &hidden, &secret)?, &mut truncated),
         decisions: bounded("decisions", decisions(&tables, &meta, &hidden)?, &mut truncated),
         profiles: bounded("profiles", profiles(&tables, &hidden, &members)?, &mut truncated),
+        profile_errors: bounded(
+            "profile_errors",
+            profile_errors::list(&tables, &meta, &hidden)?,
+            &mut truncated,
+        ),
         settings: reported_settings,
         snmp_uses: bounded("snmp_uses", snmp_uses, &mut truncated),
         update: crate::update::status(cluster)?,

@@ -8,6 +8,7 @@
 mod comments;
 mod content;
 mod hidden;
+mod profile_errors;
 mod settings;
 
 use std::sync::Arc;

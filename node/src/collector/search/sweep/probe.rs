@@ -427,6 +427,7 @@ impl UnitProbe {
             certificate: pin.newly_pinned(),
             web_problem: context.web_problem(peer.ip()),
             web_ports: context.web_ports(peer.ip()),
+            profile_error: context.scripts.take_error(peer.ip()),
             read_method: context.read_method(&reading.facts, peer.ip(), false),
             moved_from,
             ..observation
@@ -516,6 +517,7 @@ impl UnitProbe {
                 certificate: pin.newly_pinned(),
                 web_problem: context.web_problem(peer.ip()),
                 web_ports: context.web_ports(peer.ip()),
+                profile_error: context.scripts.take_error(peer.ip()),
                 read_method: context.read_method(&reading.facts, peer.ip(), outcome.profile_failed),
                 ..observation
             };
