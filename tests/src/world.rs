@@ -229,7 +229,7 @@ impl Recordings {
     /// When their `expected.json` cannot be read.
     #[must_use]
     pub fn find() -> Option<Recordings> {
-        let dir = quire_test_support::recordings()?;
+        let dir = quire_test_support::recordings_with(&["recordings", "expected.json", "not-printers"])?;
         let expected = std::fs::read(dir.join("expected.json")).expect("read expected.json");
         Some(Recordings { expected: serde_json::from_slice(&expected).expect("parse expected.json"), dir })
     }

@@ -15,15 +15,18 @@ pub use own_process::passed_in_own_process;
 pub use postgres::Postgres;
 pub use skip::{Need, skip};
 
-/// The folder of device recordings: `QUIRE_DEVICES`, or else `../shared/devices` beside the workspace. Skips the test
-/// if it is missing.
+/// Like [`recordings_with`], for the printers' SNMP recordings and their expected values.
 pub fn recordings() -> Option<PathBuf> {
+    recordings_with(&["recordings", "expected.json"])
+}
+
+/// The folder of device recordings: `QUIRE_DEVICES`, or else `../shared/devices` beside the workspace. Skips the test
+/// if it lacks one of these files or folders.
+pub fn recordings_with(parts: &[&str]) -> Option<PathBuf> {
     let beside = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/devices");
     let folder = std::env::var_os("QUIRE_DEVICES").map_or(beside, PathBuf::from);
-    if folder.join("expected.json").is_file() {
-        return Some(folder);
-    }
+    let Some(missing) = parts.iter().find(|part| !folder.join(part).exists()) else { return Some(folder) };
 
-    skip(Need::Recordings, &format!("no recordings in {}; set QUIRE_DEVICES", folder.display()));
+    skip(Need::Recordings, &format!("no `{missing}` in {}; set QUIRE_DEVICES", folder.display()));
     None
 }

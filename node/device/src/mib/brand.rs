@@ -460,7 +460,9 @@ mod tests {
 
     #[test]
     fn no_known_description_of_a_printer_gives_a_wrong_maker() {
-        let Some(folder) = quire_test_support::recordings() else { return };
+        let Some(folder) = quire_test_support::recordings_with(&["fingerprints.csv", "identify.json"]) else {
+            return;
+        };
 
         let mut rows = csv::Reader::from_path(folder.join("fingerprints.csv")).unwrap();
         let rows = rows.records().map(|row| row.unwrap());

@@ -215,7 +215,7 @@ fn parse_expected(text: &str) -> (BTreeSet<IpNet>, BTreeSet<IpAddr>) {
 
 #[test]
 fn recorded_routers_yield_their_prefixes_and_neighbours() {
-    let Some(devices) = quire_test_support::recordings() else { return };
+    let Some(devices) = quire_test_support::recordings_with(&["routers"]) else { return };
     let files = recordings::files(&devices.join("routers"));
     assert!(!files.is_empty());
 

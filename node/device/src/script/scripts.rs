@@ -18,39 +18,8 @@ use crate::ReadPlan;
 use crate::mib::family::FamilyObjects;
 use crate::prefetch::ModelHints;
 
-/// The sources of the built-in profiles. Tests check that each compiles and that no file is left out.
-pub(super) const BUILT_IN: &[&str] = &[
-    include_str!("../../../profiles/brother.rhai"),
-    include_str!("../../../profiles/canon.rhai"),
-    include_str!("../../../profiles/dell.rhai"),
-    include_str!("../../../profiles/epson.rhai"),
-    include_str!("../../../profiles/honeywell.rhai"),
-    include_str!("../../../profiles/hp.rhai"),
-    include_str!("../../../profiles/konica.rhai"),
-    include_str!("../../../profiles/kyocera.rhai"),
-    include_str!("../../../profiles/lexmark.rhai"),
-    include_str!("../../../profiles/oki.rhai"),
-    include_str!("../../../profiles/panasonic.rhai"),
-    include_str!("../../../profiles/pantum.rhai"),
-    include_str!("../../../profiles/ricoh.rhai"),
-    include_str!("../../../profiles/riso.rhai"),
-    include_str!("../../../profiles/samsung.rhai"),
-    include_str!("../../../profiles/samsung-engine.rhai"),
-    include_str!("../../../profiles/sharp.rhai"),
-    include_str!("../../../profiles/toshiba.rhai"),
-    include_str!("../../../profiles/tsc.rhai"),
-    include_str!("../../../profiles/xerox.rhai"),
-    include_str!("../../../profiles/zebra.rhai"),
-    include_str!("../../../profiles/pages/brother-information.rhai"),
-    include_str!("../../../profiles/pages/fujifilm-home-api.rhai"),
-    include_str!("../../../profiles/pages/hp-cdm.rhai"),
-    include_str!("../../../profiles/pages/hp-futuresmart.rhai"),
-    include_str!("../../../profiles/pages/konica-pagescope.rhai"),
-    include_str!("../../../profiles/pages/lexmark-reports.rhai"),
-    include_str!("../../../profiles/pages/lexmark-webglue.rhai"),
-    include_str!("../../../profiles/pages/samsung-syncthru.rhai"),
-    include_str!("../../../profiles/pages/xerox-centreware.rhai"),
-];
+/// The sources of the built-in profiles: the files in `node/profiles/`, which `build.rs` lists.
+pub(super) const BUILT_IN: &[&str] = include!(concat!(env!("OUT_DIR"), "/profiles.rs"));
 
 static PARSED: LazyLock<Vec<Arc<Profile>>> = LazyLock::new(|| {
     BUILT_IN.iter().filter_map(|source| Profile::parse(source).ok()).map(Arc::new).collect()

@@ -41,7 +41,12 @@ fn profile(name: &str, priority: i64, body: &str) -> Arc<Profile> {
 
 #[test]
 fn built_in_profiles_compile_and_have_unique_names() {
-    assert_eq!(ProfileRegistry::shipped().len(), BUILT_IN.len());
+    for source in BUILT_IN {
+        if let Err(why) = Profile::parse(source) {
+            panic!("{why}, in the profile that begins with `{}`", source.lines().next().unwrap_or_default());
+        }
+    }
+
     let names: std::collections::BTreeSet<_> =
         ProfileRegistry::shipped().iter().map(|profile| &profile.name).collect();
     assert_eq!(names.len(), BUILT_IN.len());

@@ -1,139 +1,43 @@
 //! Reads the devices from public bug reports and compares them with the values in their `case.json`.
 //!
-//! The cases are anywhere below the folder `field` next to the recordings. Those with IPP, several SNMP agents or steps
+//! The cases are anywhere below the folder `field` next to the recordings. Those with several SNMP agents or steps
 //! over time are left to that folder's own scripts.
 
-use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use axum::extract::Request;
-use axum::http::StatusCode;
-use axum::response::{Html, IntoResponse as _};
-use quire_proto::reading::{Reading, Via};
+use quire_proto::reading::Via;
 use serde_json::Value as Json;
 
+use super::case::{Case, folders};
 use super::recordings::files;
-use crate::responder::{MemoryResponder, ResponderQuirk};
-use crate::web::http::tests::serve;
-use crate::web::{WebReadOptions, fill_gaps, read_without_snmp};
-use crate::{DeviceListingInfo, device_json};
+use crate::responder::MemoryResponder;
 
-/// genErr of RFC 3416 section 3.
-const GENERAL_ERROR: u32 = 5;
-
-/// The value of a key such as `counters.mono` or `supplies[name=Drum].percent`; null if it is absent.
-fn look_up(device: &Json, key: &str) -> Json {
-    let at_path = |json: &Json, path: &str| {
-        path.split('.').filter(|step| !step.is_empty()).fold(json, |json, step| &json[step]).clone()
-    };
-    let Some((list, rest)) = key.split_once('[') else { return at_path(device, key) };
-
-    let (selector, rest) = rest.split_once(']').unwrap();
-    let (field, wanted) = selector.split_once('=').unwrap();
-    let is_wanted =
-        |row: &&Json| row[field] == wanted || row[field].as_u64().is_some_and(|n| wanted.parse() == Ok(n));
-
-    let list = at_path(device, list);
-    list.as_array().and_then(|rows| rows.iter().find(is_wanted)).map_or(Json::Null, |row| at_path(row, rest))
-}
-
-/// The folder and `case.json` of every case below `folder` that has no steps.
-fn cases(folder: &Path) -> Vec<(PathBuf, Json)> {
-    let Ok(text) = std::fs::read(folder.join("case.json")) else {
-        let entries = std::fs::read_dir(folder).into_iter().flatten();
-        return entries.flat_map(|entry| cases(&entry.unwrap().path())).collect();
-    };
-
+fn is_single_read(folder: &Path) -> bool {
+    let Ok(text) = std::fs::read(folder.join("case.json")) else { return false };
     let case: Json = serde_json::from_slice(&text).unwrap();
-    if case["steps"][0].is_null() { vec![(folder.to_owned(), case)] } else { Vec::new() }
+    case["steps"][0].is_null() && files(folder).len() <= 1
 }
 
-/// Describes every value of a reading that is not as its case expects.
-fn mismatches(name: &str, case: &Json, reading: Option<&Reading>) -> Vec<String> {
-    let device = reading.map_or(Json::Null, |reading| device_json(&DeviceListingInfo::default(), reading));
-    let describe = |(key, expected): (&String, &Json)| {
-        let found = match key.as_str() {
-            "device" => Json::from(!device.is_null()),
-            "devices" => Json::from(u8::from(!device.is_null())),
-            _ => look_up(&device, key),
-        };
-        (found != *expected).then(|| format!("{name}: {key} is {found}, not {expected}"))
-    };
-    case["expect"].as_object().unwrap().iter().filter_map(describe).collect()
-}
-
-/// Reads a case three times by SNMP, and describes every value that is not as expected.
-fn snmp_mismatches(recording: &Path, case: &Json) -> Vec<String> {
-    let mut responder = MemoryResponder::load(recording);
-    let mut via = Via::SnmpV2c;
-    if case["serve"]["v1_only"] == true {
-        responder.quirk = ResponderQuirk::V1;
-        via = Via::SnmpV1;
-    } else if case["serve"]["getbulk"] == "error" {
-        responder.quirk = ResponderQuirk::Refusing(usize::MAX, GENERAL_ERROR);
-    }
-
-    let mut wrong = Vec::new();
-    let mut plan = None;
-    for read in 1..=3 {
-        let (outcome, _) = responder.read(via, plan);
-        let reading = outcome.reading.filter(|_| outcome.complete);
-        wrong.extend(mismatches(&format!("{}, read {read}", recording.display()), case, reading.as_deref()));
-        plan = Some(outcome.plan);
-    }
-    wrong
-}
-
-#[test]
-fn snmp_recordings_from_bug_reports_yield_the_readings_in_their_case_files() {
-    let Some(folder) = quire_test_support::recordings() else { return };
-
-    let mut tried = 0;
-    let mut wrong = Vec::new();
-    for (folder, case) in cases(&folder.join("field")) {
-        let is_snmp_only = case["pages"].is_null() && case["serve"]["silent"] != true;
-        let recordings = files(&folder);
-        if is_snmp_only && let [recording] = &recordings[..] {
-            tried += 1;
-            wrong.extend(snmp_mismatches(recording, &case));
-        }
-    }
-
-    assert!(tried > 0, "no case was found");
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+async fn faults(folder: &Path) -> Result<Vec<String>, String> {
+    let case = Case::load(folder)?;
+    let mut faults = case.mismatches(case.read().await?.as_ref());
+    faults.extend(case.mismatches_of_repeated_reads());
+    Ok(faults)
 }
 
 #[tokio::test]
-async fn web_pages_from_bug_reports_yield_the_readings_in_their_case_files() {
-    let Some(folder) = quire_test_support::recordings() else { return };
+async fn devices_from_bug_reports_yield_the_readings_in_their_case_files() {
+    let Some(devices) = quire_test_support::recordings_with(&["field"]) else { return };
+    let mut cases = folders(&devices.join("field"));
+    cases.retain(|folder| is_single_read(folder));
+    assert!(!cases.is_empty(), "no case was found");
 
-    let mut tried = 0;
     let mut wrong = Vec::new();
-    for (folder, case) in cases(&folder.join("field")) {
-        let Some(paths) = case["pages"].as_object() else { continue };
-        let text_of = |file: &Json| std::fs::read_to_string(folder.join(file.as_str().unwrap())).unwrap();
-        let pages: BTreeMap<String, String> =
-            paths.iter().map(|(path, file)| (path.clone(), text_of(file))).collect();
-        let port = serve(move |request: Request| match pages.get(&request.uri().to_string()) {
-            Some(page) => Html(page.clone()).into_response(),
-            None => StatusCode::NOT_FOUND.into_response(),
-        });
-
-        let ip = Ipv4Addr::LOCALHOST.into();
-        let options = WebReadOptions { ports: vec![port.await], ..WebReadOptions::default() };
-        let reading = if case["serve"]["silent"] == true {
-            read_without_snmp(ip, &options).await.0
-        } else {
-            let (outcome, _) = MemoryResponder::load(&files(&folder)[0]).read(Via::SnmpV2c, None);
-            Some(fill_gaps(*outcome.reading.unwrap(), ip, &options).await.0)
-        };
-
-        tried += 1;
-        wrong.extend(mismatches(&folder.display().to_string(), &case, reading.as_ref()));
+    for folder in cases {
+        let faults = faults(&folder).await.unwrap_or_else(|why| vec![why]);
+        wrong.extend(faults.iter().map(|fault| format!("{}: {fault}", folder.display())));
     }
 
-    assert!(tried > 0, "no case was found");
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 

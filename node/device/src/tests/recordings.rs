@@ -286,8 +286,8 @@ fn printer_snmp_recordings_yield_readings_with_no_wrong_or_invented_field() {
 
 #[test]
 fn recorded_non_printers_are_not_taken_for_printers() {
-    let Some(folder) = quire_test_support::recordings() else { return };
-    for path in files(&folder.join("not-printers")).into_iter().chain(files(&folder.join("routers"))) {
+    let files_of = |part: &str| Some(files(&quire_test_support::recordings_with(&[part])?.join(part)));
+    for path in ["not-printers", "routers"].into_iter().filter_map(files_of).flatten() {
         let responder = MemoryResponder::load(&path);
         let probe: Vec<VarBind> = probe_oids().iter().map(|oid| responder.get(oid)).collect();
         let verdict = classify_probe(&probe);
@@ -342,7 +342,7 @@ fn recorded_printers_give_the_same_reading_through_non_conforming_snmp_agents() 
 
 #[test]
 fn printer_detection_by_sys_descr_is_97_percent_right_with_no_false_positives() {
-    let Some(folder) = quire_test_support::recordings() else { return };
+    let Some(folder) = quire_test_support::recordings_with(&["fingerprints.csv"]) else { return };
     let mut rows = csv::Reader::from_path(folder.join("fingerprints.csv")).unwrap();
 
     let mut right = 0;

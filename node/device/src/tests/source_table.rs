@@ -17,6 +17,9 @@ use crate::web::ews::PARSERS;
 /// The fixed text of the page, above the generated lists.
 const HEAD: &str = include_str!("source_table_head.txt");
 
+/// The start of the page's last section, which only the recordings of real devices can generate.
+const TESTED_ON: &str = "\n## Tested on\n";
+
 fn header(profile: &Profile) -> Vec<(&str, &str)> {
     let lines = profile.source.lines().map_while(|line| line.strip_prefix("//!"));
     lines.filter_map(|line| line.split_once(':')).map(|(key, value)| (key.trim(), value.trim())).collect()
@@ -75,6 +78,11 @@ fn is_in_header(profile: &Profile, counter: &str) -> bool {
     })
 }
 
+/// Whether the profile's header or script gives any counter.
+pub(super) fn names_a_counter(profile: &Profile) -> bool {
+    CounterField::NAMES.into_iter().any(|name| is_in_header(profile, name) || script_sets(profile, name))
+}
+
 /// The counters that a profile adds to the standard MIBs. A dagger marks those that only web pages give.
 fn counters(profile: &Profile) -> Vec<String> {
     let label = |counter: &str| {
@@ -130,27 +138,39 @@ fn tested_section(folder: &Path) -> String {
     let ipp = brands_in("ipp");
 
     format!(
-        "\n## Tested on\n\nThe tests read recordings of real devices of these makes. The counters of other makes \
-         were tested only on made-up devices.\n\n- SNMP: {snmp}\n- Web pages: {web}\n- IPP: {ipp}\n"
+        "{TESTED_ON}\nEach profile and parser is tested on a made-up device. The tests also read recordings of real \
+         devices of these makes,\nwhich do not have every counter above.\n\n- SNMP: {snmp}\n- Web pages: {web}\n- IPP: {ipp}\n"
     )
+}
+
+/// The page as it should be. Without a `tested` section, it keeps the one of the `written` page.
+fn page(written: &str, tested: Option<&str>) -> String {
+    let mut page = HEAD.to_owned();
+    write_makes(&mut page);
+
+    let kept = written.find(TESTED_ON).map(|at| &written[at..]);
+    page.push_str(tested.or(kept).expect("docs/devices.md has lost its section \"Tested on\": restore it"));
+    page
 }
 
 #[test]
 fn devices_doc_matches_the_built_in_profiles() {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/devices.md");
-    let mut expected = HEAD.to_owned();
-    write_makes(&mut expected);
-    let recorded = quire_test_support::recordings().map(|folder| tested_section(&folder));
+    let written = std::fs::read_to_string(&path).unwrap();
+    let recordings = quire_test_support::recordings_with(&["expected.json", "web", "ipp"]);
+    let expected = page(&written, recordings.map(|folder| tested_section(&folder)).as_deref());
 
     if std::env::var_os("QUIRE_WRITE_DOCS").is_some() {
-        let all = expected.clone() + recorded.as_deref().unwrap_or_default();
-        std::fs::write(&path, all).unwrap();
+        std::fs::write(&path, expected).unwrap();
+        return;
     }
+    assert!(written == expected, "docs/devices.md is behind the code: run this test with QUIRE_WRITE_DOCS=1");
+}
 
-    let written = std::fs::read_to_string(&path).unwrap();
-    let hint = "docs/devices.md is behind the code: run this test with QUIRE_WRITE_DOCS=1";
-    assert!(written.starts_with(&expected), "{hint}");
-    if let Some(recorded) = recorded {
-        assert_eq!(written[expected.len()..], recorded, "{hint}");
-    }
+#[test]
+fn devices_doc_keeps_its_tested_makes_without_recordings() {
+    let tested = format!("{TESTED_ON}\n- SNMP: Acme\n");
+    let rewritten = page(&format!("Outdated text.\n{tested}"), None);
+
+    assert!(rewritten.starts_with(HEAD) && rewritten.ends_with(&tested) && !rewritten.contains("Outdated"));
 }

@@ -173,7 +173,7 @@ async fn device_web_server_that_ignores_one_page_still_gives_the_other_values() 
 
 #[tokio::test]
 async fn device_web_server_outage_gives_the_same_or_an_incomplete_reading() {
-    let Some(devices) = quire_test_support::recordings() else { return };
+    let Some(devices) = quire_test_support::recordings_with(&["web"]) else { return };
     for folder in std::fs::read_dir(devices.join("web")).unwrap().map(|entry| entry.unwrap().path()) {
         let Ok(meta) = std::fs::read(folder.join("meta.json")) else { continue };
         let meta: serde_json::Value = serde_json::from_slice(&meta).unwrap();

@@ -160,7 +160,7 @@ fn compare_supplies(name: &str, expected: &Value, reading: &Reading, score: &mut
 /// Each captured device is read twice: with an unknown brand, and with the brand that SNMP would report.
 #[tokio::test]
 async fn captured_printer_web_pages_yield_readings_with_no_wrong_or_missing_field() {
-    let Some(devices) = quire_test_support::recordings() else { return };
+    let Some(devices) = quire_test_support::recordings_with(&["web"]) else { return };
     let mut score = Score::default();
     let mut folders: Vec<PathBuf> =
         std::fs::read_dir(devices.join("web")).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -256,7 +256,7 @@ fn compare_printer(name: &str, expected: &Value, reading: Option<&Reading>, scor
 
 #[tokio::test]
 async fn captured_ipp_responses_yield_correct_readings_and_malformed_ones_do_not_panic() {
-    let Some(devices) = quire_test_support::recordings() else { return };
+    let Some(devices) = quire_test_support::recordings_with(&["ipp/expected.json"]) else { return };
     let expected: Value =
         serde_json::from_slice(&std::fs::read(devices.join("ipp/expected.json")).unwrap()).unwrap();
     let mut score = Score::default();
