@@ -80,6 +80,7 @@ pub const VERSION_17: u32 = 17;
 /// Release 0.11.0.
 /// Adds successors that were installed beside the printer that they replace.
 /// Adds `privacy.send_display`.
+/// Adds the severity of an alert rule, `[[recipient]]`, and snoozes (`alert::snooze`).
 /// Profiles are judged by their printers (`PrinterResults`), and their errors name the printer. Adds `DeviceRow.profile_error`.
 /// Sweeps count the turns of communities (`PassMark.turn`), and blocks record which ranges a person had swept.
 /// An SNMPv2c community is also tried by SNMPv1, under a number of its own (`settings::tried_credentials`).

@@ -10,6 +10,7 @@ use quire_proto::store::{
     Alert, AlertChange, AlertDelivery, AlertRow, AlertsTold, DeviceRow, EventRow, Meta,
 };
 
+use super::snooze::{self, SnoozeMatcher};
 use super::subject::is_about_cluster;
 use super::{EPISODE_GAP_MS, pending, row};
 use crate::store::alert_keys::{CLEARED, NETWORKS, key};
@@ -48,6 +49,7 @@ pub(crate) fn apply(
     let mut ids = IdAllocator::new(index, at_ms);
     prune(tables, &mut meta, at_ms)?;
 
+    let mut snoozes = SnoozeMatcher::new(&snooze::list(tables)?, index, at_ms);
     let mut dropped = 0u64;
     for change in &alert.changes {
         if change.waits > 0 {
@@ -56,6 +58,7 @@ pub(crate) fn apply(
         }
 
         if let Some(mut row) = updated_row(tables, &meta, &ids, change)? {
+            snoozes.update(tables, &mut row)?;
             queue_upstream(tables, &mut meta, &mut row)?;
             tables.put(Table::Alerts, &key(true, &row.subject, &row.rule), &row);
             continue;
@@ -67,6 +70,7 @@ pub(crate) fn apply(
             continue;
         }
 
+        snoozes.update(tables, &mut row)?;
         remove(tables, &mut meta, change)?;
         queue_upstream(tables, &mut meta, &mut row)?;
         put_device_event(tables, &mut ids, &row);
@@ -112,10 +116,12 @@ fn updated_row(
     let Some(mut row) = open else { return Ok(None) };
 
     let has_new_text = !change.what.is_empty() && (change.what != row.what || change.title != row.title);
-    if !(has_new_text || change.notifies_again) || is_stale(tables, change)? {
+    let has_new_severity = change.severity != row.severity;
+    if !(has_new_text || has_new_severity || change.notifies_again) || is_stale(tables, change)? {
         return Ok(None);
     }
 
+    row.severity = change.severity;
     if has_new_text {
         row.what.clone_from(&change.what);
         row.title.clone_from(&change.title);
@@ -128,6 +134,8 @@ fn updated_row(
         row.serial = ids.index;
         row.changed_at_ms = ids.at_ms;
         row.repeats = row.repeats.saturating_add(1);
+        row.is_reminder = false;
+        row.snooze.take_if(|snooze| snooze.acknowledges);
         add_targets(&mut row, &change.targets);
     }
     row.hidden = is_in_hidden_segment(tables, meta, &row)?;
@@ -171,7 +179,9 @@ fn next_row(
     row.open = change.raised;
     row.serial = ids.index;
     row.changed_at_ms = now_ms;
+    row.is_reminder = false;
     if change.raised {
+        row.severity = change.severity;
         row.raises = row.raises.saturating_add(1);
         row.repeats = 0;
         row.cleared_at_ms = 0;

@@ -59,6 +59,7 @@ fn parse_rule(alert: &BuiltinAlert, when: &str, covered_by: Option<&str>) -> Opt
         name: alert.name.to_owned(),
         condition: AlertCondition::parse(when).ok()?,
         for_ms: alert.for_ms,
+        severity: None,
         notify: if alert.is_upstream { vec![NotifyTarget::Upstream] } else { Vec::new() },
         builtin: Some(BuiltinRule {
             covered_by,

@@ -10,6 +10,7 @@ use quire_proto::convert;
 use quire_proto::id::{Millis, NodeId};
 use quire_proto::input::same_name;
 use quire_proto::message::alert_phrase::SUBJECT_GONE;
+use quire_proto::message::severity::AlertSeverity;
 use quire_proto::reading::{Reading, Supply};
 use quire_proto::store::{AlertChange, AlertRow, AuditRow, DeviceRow, Member, Meta, UnitRow};
 
@@ -405,7 +406,10 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
             .filter(|_| holds == Some(true))
             .filter(|_| has_changing_text(rule, subject))
             .and_then(|alert| Some(describe(rule, subject)).filter(|text| *text != alert.what));
-        let what = new_text.unwrap_or(what);
+        // An open alert follows its rule's severity. A change without a text would not be proposed.
+        let severity = rule.severity.map_or(0, AlertSeverity::number);
+        let reclassified = alert.filter(|alert| alert.severity != severity && holds != Some(false));
+        let what = new_text.or(reclassified.map(|alert| alert.what.clone())).unwrap_or(what);
 
         let waits = if is_open { 0 } else { pending::timer_hash(rule).unwrap_or(0) };
         let change = AlertChange {
@@ -414,6 +418,7 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
             what,
             upstream: rule.notify.contains(&NotifyTarget::Upstream),
             waits,
+            severity,
             ..AlertChange::default()
         };
         let for_ms = self.drained.delay_ms(self.tables, &self.meta, rule, subject);
@@ -563,8 +568,8 @@ impl AlertDebouncer {
 
         match (result.holds, result.open) {
             (Some(true), false) => self.raise_when_due(result, now),
-            // An open alert has a text only if that has changed, or is to be notified again.
-            (Some(true), true) if !result.change.what.is_empty() => {
+            // An open alert has a text only if that or its severity has changed, or it is to be notified again.
+            (Some(true) | None, true) if !result.change.what.is_empty() => {
                 Some(AlertChange { raised: true, ..result.change })
             }
             (Some(true) | None, true) => None,

@@ -3,7 +3,8 @@
 //! The leader evaluates rules against the tables ([`RuleEvaluator`], [`AlertDebouncer`]) and proposes
 //! changes; only `apply` writes them. `apply` never evaluates rules, because another version of the program
 //! may evaluate them differently. `subject` supplies the values of a condition's fields, `pending` stores the
-//! `for` timers, and `builtin` has the rules that need no settings. `maintenance` delays those that a drained node causes.
+//! `for` timers, and `builtin` has the rules that need no settings. `maintenance` delays those that a drained node causes,
+//! and `snooze` holds back the messages that an operator does not want.
 //!
 //! Invariant: open alerts follow from the last readings, not from which node led when. A change names the row
 //! that it was evaluated against, and counts only while that row, the claim and the settings are unchanged.
@@ -24,14 +25,18 @@ mod lost_meters;
 mod lost_printers;
 mod maintenance;
 mod pending;
+pub mod snooze;
 mod subject;
 
 use quire_proto::id::Millis;
+use quire_proto::message::severity::AlertSeverity;
 use quire_proto::store::AlertRow;
 
 use crate::backoff::doubled_ms;
 
-pub use crate::settings::builtin_rules::{BUILTIN_ALERTS, BuiltinAlert, METERS_LOST};
+pub use crate::settings::builtin_rules::{
+    BUILTIN_ALERTS, BuiltinAlert, METERS_LOST, NO_LEADER, severity_or_default,
+};
 pub use apply::CLEARED_RETENTION_MS;
 #[cfg(test)]
 pub(crate) use apply::MAX_ALERTS;
@@ -65,6 +70,11 @@ pub fn row(
     }
 }
 
+/// An alert's severity: the one that its rule sets, or else the default for the rule's name.
+pub fn severity(row: &AlertRow) -> AlertSeverity {
+    severity_or_default(row.severity, &row.rule)
+}
+
 /// Ids of the alerts that the Web Admin shows as open once it has received the whole outbox.
 pub fn open_upstream_ids(tables: &(impl TableRead + ?Sized)) -> Result<Vec<String>, TableError> {
     let mut ids = Vec::new();
@@ -83,6 +93,10 @@ pub fn open_upstream_ids(tables: &(impl TableRead + ?Sized)) -> Result<Vec<Strin
 /// unknown whether an earlier notification arrived. A target that the rule did not name when the alert was
 /// raised is notified only of an open alert, until a delivery to it has been attempted.
 pub fn notification_due_at(row: &AlertRow, target: &str) -> Option<Millis> {
+    if row.snooze.is_some() {
+        return None;
+    }
+
     let Some(last) = row.deliveries.iter().find(|delivery| delivery.target == target) else {
         return row.open.then_some(Millis(row.changed_at_ms));
     };

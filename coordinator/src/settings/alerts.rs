@@ -1,14 +1,16 @@
-//! The `[[alert]]`, `[alerts]` and `[mail]` sections: alert rules, their notification targets, and the mail relay.
+//! The `[[alert]]`, `[[recipient]]`, `[alerts]` and `[mail]` sections: alert rules, their notification targets, and the mail relay.
 //!
 //! The part of a webhook URL after the host is a secret: it is sealed, redacted, and never quoted.
 
 use quire_proto::input::{HostPort, NotifyKind, UrlRanges};
+use quire_proto::message::severity::AlertSeverity;
 
-use super::builtin_rules::DrainExcuse;
+use super::builtin_rules::{BUILTIN_ALERTS, DrainExcuse, NO_LEADER, names_rule, severity_or_default};
 use super::form::{TomlField, TomlTable};
 use super::secrets::{REDACTED, Secret};
 use super::{Settings, duration_within, set_if_some};
 use crate::condition::AlertCondition;
+use crate::version::VERSION_18;
 
 /// One `[[alert]]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,13 +21,44 @@ pub struct AlertRule {
     pub condition: AlertCondition,
     /// How long the condition must hold first, in milliseconds.
     pub for_ms: u64,
+    /// `None` means the default for its name.
+    pub severity: Option<AlertSeverity>,
     /// Who is notified.
     pub notify: Vec<NotifyTarget>,
     /// `None` for a rule that is written in the settings.
     pub builtin: Option<BuiltinRule>,
 }
 
-/// A recipient of an alert's notifications.
+impl AlertRule {
+    /// The severity of its alerts.
+    pub fn severity_in_force(&self) -> AlertSeverity {
+        self.severity.unwrap_or_else(|| severity_or_default(0, &self.name))
+    }
+}
+
+/// One `[[recipient]]`: mailboxes and webhooks that choose their alerts, whatever the rules' `notify` says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AlertRecipient {
+    /// Unique among the recipients.
+    pub name: String,
+    pub notify: Vec<NotifyTarget>,
+    /// The least severity that it gets.
+    pub severity: Option<AlertSeverity>,
+    /// The names of the rules that it gets at any severity.
+    pub rules: Vec<String>,
+    /// Whether its webhooks get several alerts in one request.
+    pub grouped: bool,
+}
+
+impl AlertRecipient {
+    /// Whether it gets the alerts of this rule. A recipient that has chosen nothing gets all.
+    pub fn gets(&self, rule: &str, severity: AlertSeverity) -> bool {
+        self.severity.map_or(self.rules.is_empty(), |least| severity >= least)
+            || self.rules.iter().any(|name| names_rule(name, rule))
+    }
+}
+
+/// Where an alert's notifications go.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotifyTarget {
     /// The Web Admin.
@@ -101,7 +134,8 @@ pub(super) fn rules(entries: &TomlField<'_>) -> Vec<AlertRule> {
             table.take("for").and_then(|field| field.parsed("\"10m\"", duration_within(0, MAX_FOR_MS)));
         let notify =
             table.require("notify", "write notify = [\"upstream\"]").map(|field| read_targets(&field));
-        table.finish(&["name", "when", "for", "notify"]);
+        let severity = table.take_since(VERSION_18, "severity").and_then(|field| read_severity(&field));
+        table.finish(&["name", "when", "for", "severity", "notify"]);
 
         let Some(name_field) = name_field else { continue };
         let Some(name) = name else { continue };
@@ -116,9 +150,20 @@ pub(super) fn rules(entries: &TomlField<'_>) -> Vec<AlertRule> {
             break;
         }
 
-        rules.push(AlertRule { name, condition, for_ms: for_ms.unwrap_or(0), notify, builtin: None });
+        rules.push(AlertRule {
+            name,
+            condition,
+            for_ms: for_ms.unwrap_or(0),
+            severity,
+            notify,
+            builtin: None,
+        });
     }
     rules
+}
+
+fn read_severity(field: &TomlField<'_>) -> Option<AlertSeverity> {
+    field.parsed("\"critical\"", str::parse::<AlertSeverity>)
 }
 
 /// Parses a rule's `when`. In new settings, also reports texts that can never match.
@@ -133,6 +178,64 @@ fn read_condition(field: &TomlField<'_>, rule_name: &str) -> Option<AlertConditi
         field.reject(format_args!("rule `{rule_name}`: {why}"));
     }
     Some(condition)
+}
+
+/// Reads `[[recipient]]`. `settings` has the rules and the default targets.
+pub(super) fn recipients(entries: &TomlField<'_>, settings: &Settings) -> Vec<AlertRecipient> {
+    // An alert's row records the deliveries to this many targets.
+    let lists = settings.alerts.iter().map(|rule| &rule.notify).chain([&settings.default_targets]);
+    let count =
+        |list: &Vec<NotifyTarget>| list.iter().filter(|target| **target != NotifyTarget::Upstream).count();
+    let mut most_targets = lists.map(count).max().unwrap_or(0);
+
+    let mut recipients: Vec<AlertRecipient> = Vec::new();
+    for item in entries.list("a list of tables: write [[recipient]] with two brackets") {
+        let Some(mut table) = item.table() else { continue };
+        let name_field = table.require("name", "write name = \"On call\"");
+        let name = name_field.as_ref().and_then(|field| field.parsed("\"On call\"", parse_rule_name));
+        let notify_field = table.require("notify", "write notify = [\"mailto:NAME@HOST\"]");
+        let notify = notify_field.as_ref().map(read_targets).unwrap_or_default();
+        let severity = table.take("severity").and_then(|field| read_severity(&field));
+        let rules = table.take("rules").map(|field| read_rule_names(&field, settings)).unwrap_or_default();
+        let grouped = table.take("grouped").and_then(|field| field.boolean()).unwrap_or(true);
+        table.finish(&["name", "notify", "severity", "rules", "grouped"]);
+
+        let Some((name_field, name)) = name_field.zip(name) else { continue };
+        let Some(notify_field) = notify_field else { continue };
+        if recipients.iter().any(|recipient| recipient.name == name) {
+            name_field.reject("is the name of an earlier recipient: choose another");
+        }
+        if notify_field.is_empty_list() || notify.contains(&NotifyTarget::Upstream) {
+            notify_field.reject("needs a mailbox or a webhook, and takes nothing else");
+        }
+        most_targets += notify.len().max(1);
+        if most_targets > MAX_TARGETS {
+            notify_field.reject(format_args!(
+                "an alert could have more than {MAX_TARGETS} mailboxes and webhooks: use a mailing list"
+            ));
+            break;
+        }
+
+        recipients.push(AlertRecipient { name, notify, severity, rules, grouped });
+    }
+    recipients
+}
+
+/// In new settings, also reports the names that no rule has.
+fn read_rule_names(field: &TomlField<'_>, settings: &Settings) -> Vec<String> {
+    let own = settings.alerts.iter().map(|rule| rule.name.as_str());
+    let known = Vec::from_iter(BUILTIN_ALERTS.iter().map(|alert| alert.name).chain([NO_LEADER]).chain(own));
+
+    let mut names = Vec::new();
+    for item in field.list("a list such as [\"low toner\"]") {
+        let Some(name) = item.parsed("\"low toner\"", parse_rule_name) else { continue };
+        // The settings into which this text is merged may have the rule.
+        if item.is_new() && !known.iter().any(|rule| names_rule(&name, rule)) {
+            item.report_missing("rules", format_args!("no rule is named `{name}`; use {}", known.join(", ")));
+        }
+        names.push(name);
+    }
+    names
 }
 
 /// Reads `[alerts]`.

@@ -2,11 +2,16 @@
 //!
 //! Invariant: the rules of a released cluster version never change, because `apply` keeps stored timers by their hashes.
 
+use quire_proto::input::same_name;
+use quire_proto::message::severity::AlertSeverity;
+
 use super::Settings;
 use crate::store::rows::DAY_MS;
 
 pub(crate) const PRINTER_SILENT: &str = "printer silent";
 pub const METERS_LOST: &str = "meters lost";
+/// Each node sends this alert by itself, so it has no rule.
+pub const NO_LEADER: &str = "no leader";
 
 /// Follows the name of a built-in rule that stays in force beside a site's rule of that name.
 pub(crate) const BUILTIN_SUFFIX: &str = " (built-in)";
@@ -24,6 +29,7 @@ pub struct BuiltinAlert {
     pub name: &'static str,
     /// What it watches, in the Web Admin's words.
     pub description: &'static str,
+    pub severity: AlertSeverity,
     pub(crate) when: When,
     /// How long the condition must hold.
     pub(crate) for_ms: u64,
@@ -48,17 +54,26 @@ pub(crate) enum DrainExcuse {
 }
 
 impl BuiltinAlert {
-    /// An alert that opens at once, and notifies the Web Admin.
+    /// A warning that opens at once, and notifies the Web Admin.
     const fn new(name: &'static str, description: &'static str, when: When) -> Self {
         BuiltinAlert {
             name,
             description,
+            severity: AlertSeverity::Warning,
             when,
             for_ms: 0,
             clear_after_ms: 0,
             is_upstream: true,
             drain_excuse: None,
         }
+    }
+
+    const fn critical(self) -> Self {
+        BuiltinAlert { severity: AlertSeverity::Critical, ..self }
+    }
+
+    const fn info(self) -> Self {
+        BuiltinAlert { severity: AlertSeverity::Info, ..self }
     }
 
     const fn after(self, for_ms: u64) -> Self {
@@ -102,7 +117,8 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
             device: r#"conditions contains "low-toner" && !(conditions contains "no-toner")"#,
             covered_by: r#"(supply.kind == "toner" || supply.kind == "ink") && (supply.state == "low" || supply.state == "empty")"#,
         },
-    ),
+    )
+    .info(),
     BuiltinAlert::new(
         "toner empty",
         "Toner or ink is empty, by its level or as the printer reports",
@@ -138,6 +154,7 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
         "The printer is read, but without a meter that it had",
         When::Fixed(r#"device.lost_meters != """#),
     )
+    .critical()
     .excused_by(DrainExcuse::OnlyMeters),
     // The people at the site clear a jam.
     BuiltinAlert::new(
@@ -151,17 +168,20 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
         "login rejected",
         "Devices reject the SNMPv3 user",
         When::Fixed(r#"network.rejected != """#),
-    ),
+    )
+    .critical(),
     BuiltinAlert::new(
         "printers lost",
         "Several printers have stopped answering, against their habit",
         When::Fixed(r#"network.lost != """#),
-    ),
+    )
+    .critical(),
     BuiltinAlert::new(
         "node down",
         "A collector has been offline for a minute, or a drained one for four hours",
         When::Fixed("!node.alive"),
     )
+    .critical()
     .after(OUTAGE_AFTER_MS)
     .excused_by(DrainExcuse::OwnNode),
     BuiltinAlert::new(
@@ -169,6 +189,7 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
         "A collector answers, but has done no work for a minute",
         When::Fixed(r#"node.stall != """#),
     )
+    .critical()
     .after(OUTAGE_AFTER_MS)
     .excused_by(DrainExcuse::OwnNode),
     BuiltinAlert::new(
@@ -176,6 +197,7 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
         "Printers were not read for two read intervals, or have no collector",
         When::Fixed(r#"cluster.overdue != """#),
     )
+    .critical()
     .after(OUTAGE_AFTER_MS)
     .excused_by(DrainExcuse::UnassignedWork),
     // The Web Admin would receive it only after the outage, and has its own `site overdue`.
@@ -219,7 +241,8 @@ pub const BUILTIN_ALERTS: &[BuiltinAlert] = &[
         "node waiting",
         "A collector keeps its data, and waits for an operator's choice",
         When::Fixed(r#"node.waiting != """#),
-    ),
+    )
+    .critical(),
     BuiltinAlert::new(
         "search slowed",
         "A firewall or an outage has slowed the search down for two minutes, or the packet rate is too low",
@@ -252,4 +275,20 @@ fn cannot_print(settings: &Settings) -> Option<String> {
 pub(crate) fn is_builtin_rule_name(name: &str) -> bool {
     let name = name.strip_suffix(BUILTIN_SUFFIX).unwrap_or(name);
     BUILTIN_ALERTS.iter().any(|alert| alert.name == name)
+}
+
+/// Whether `name` means this rule: it is the rule's name in any case, or the name that the rule has as a built-in one.
+pub(crate) fn names_rule(name: &str, rule: &str) -> bool {
+    same_name(name, rule) || rule.strip_suffix(BUILTIN_SUFFIX).is_some_and(|rule| same_name(name, rule))
+}
+
+/// The severity with this stored number. Without one, it is that of the built-in rule with this name, or else a warning.
+pub fn severity_or_default(number: u32, rule: &str) -> AlertSeverity {
+    AlertSeverity::from_number(number).unwrap_or_else(|| {
+        // The exact name comes first, because lists ask this for thousands of alerts.
+        let exact = BUILTIN_ALERTS.iter().find(|alert| alert.name == rule);
+        let builtin = exact.or_else(|| BUILTIN_ALERTS.iter().find(|alert| names_rule(alert.name, rule)));
+        let other = if rule == NO_LEADER { AlertSeverity::Critical } else { AlertSeverity::Warning };
+        builtin.map_or(other, |alert| alert.severity)
+    })
 }

@@ -148,6 +148,7 @@ impl Settings {
             alerts,
             builtin_alerts,
             default_targets,
+            recipients,
             console_url,
             placements,
             mail,
@@ -171,6 +172,9 @@ impl Settings {
         diff_value("alerts.builtin", self.builtin_alerts, builtin_alerts, &mut changes);
         if self.default_targets != *default_targets {
             changes.push("alerts: the default targets changed".to_owned());
+        }
+        if self.recipients != *recipients {
+            changes.push("alerts: the recipients changed".to_owned());
         }
         let url = |url: &Option<String>| url.as_deref().unwrap_or("none").to_owned();
         diff_value("alerts.console_url", url(&self.console_url), url(console_url), &mut changes);

@@ -320,6 +320,7 @@ fn identity<'a>(secret: &SecretSpan<'a>, pass: usize) -> Option<Vec<&'a str>> {
         ("snmp", _) => &[&["user", "context", "auth", "priv", "permission"], &["user", "context"], &["user"]],
         ("http_login", _) => &[&["segment", "zone", "user"], &["segment", "user"], &["user"]],
         ("alert", _) => &[&["name"], &["when"], &[]],
+        ("recipient", _) => &[&["name"], &[]],
         _ => &[&[]],
     };
 

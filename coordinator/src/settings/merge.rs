@@ -330,7 +330,7 @@ fn replace_entry(stored: &mut Table, entry: Table, end: isize) {
 /// The key that identifies an entry: an added entry replaces the stored one with the same key.
 fn entry_identity(list: &str, entry: &Table) -> String {
     match list {
-        "alert" | "zone" => text_field(entry, "name").trim().to_owned(),
+        "alert" | "recipient" | "zone" => text_field(entry, "name").trim().to_owned(),
         "http_login" | "placement" => {
             network_identity(text_field(entry, "segment"), text_field(entry, "zone"))
         }

@@ -54,7 +54,7 @@ use crate::calendar::Schedule;
 use crate::calendar::hours::WorkingHours;
 use crate::calendar::local_time::SiteTimeZone;
 use crate::version::VERSION_18;
-pub use alerts::{AlertRule, BuiltinRule, MailOAuth, MailSettings, MailTls, NotifyTarget};
+pub use alerts::{AlertRecipient, AlertRule, BuiltinRule, MailOAuth, MailSettings, MailTls, NotifyTarget};
 pub use credentials::{
     HttpLogin, ScopeWarning, SnmpCredential, SnmpEntry, SnmpScope, TriedCredential, V3User,
     credential_numbers, kept_credential_numbers, tried_credentials,
@@ -102,6 +102,8 @@ pub struct Settings {
     pub builtin_alerts: bool,
     /// `[alerts] notify`: the targets of the rules that have no mailbox or webhook of their own.
     pub default_targets: Vec<NotifyTarget>,
+    /// The mailboxes and webhooks that choose their alerts.
+    pub recipients: Vec<AlertRecipient>,
     /// `[alerts] console_url`: the start of the links in notifications, without a final slash.
     pub console_url: Option<String>,
     /// Which nodes should own which units. The first entry that matches a unit applies.
@@ -343,6 +345,7 @@ impl Default for Settings {
             alerts: Vec::new(),
             builtin_alerts: true,
             default_targets: Vec::new(),
+            recipients: Vec::new(),
             console_url: None,
             placements: Vec::new(),
             mail: None,
@@ -399,6 +402,9 @@ fn read_settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Se
     if let Some(section) = root.take("alerts") {
         alerts::read_section(&section, &mut settings);
     }
+    if let Some(entries) = root.take_since(VERSION_18, "recipient") {
+        settings.recipients = alerts::recipients(&entries, &settings);
+    }
     if let Some(table) = root.section("mail") {
         settings.mail = alerts::mail(table);
     }
@@ -438,6 +444,7 @@ fn read_settings<'a>(mut root: TomlTable<'a>, problems: &ProblemCollector) -> Se
         "[[http_login]]",
         "[[alert]]",
         "[alerts]",
+        "[[recipient]]",
         "[[placement]]",
         "[mail]",
         "[upstream]",

@@ -312,7 +312,7 @@ impl SettingsInForce<'_> {
         unmasked: &UnmaskedText,
         next: &Settings,
     ) -> Result<RemotePositions, BadSettings> {
-        let rules_text = only_sections(&merged.to_string(), &["alert", "alerts"])?.to_string();
+        let rules_text = only_sections(&merged.to_string(), &["alert", "alerts", "recipient"])?.to_string();
         let rules = Settings::parse(&rules_text).unwrap_or_default();
         let is_typed = |url: &str| {
             let after_host = url.splitn(4, ['/', '?', '#']).nth(3);

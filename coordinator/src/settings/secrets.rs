@@ -43,12 +43,13 @@ impl fmt::Debug for Secret {
 }
 
 /// The keys whose values are secrets, by section.
-pub(super) const SECRET_KEYS: [(&str, &[&str]); 5] = [
+pub(super) const SECRET_KEYS: [(&str, &[&str]); 6] = [
     ("snmp", &["community", "auth_pass", "priv_pass"]),
     ("http_login", &["password"]),
     ("mail", &["password", "client_secret"]),
     ("alert", &["notify"]),
     ("alerts", &["notify"]),
+    ("recipient", &["notify"]),
 ];
 
 /// The prefix of a webhook target. The part after its host is the secret.

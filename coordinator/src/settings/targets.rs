@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use quire_proto::message::severity::AlertSeverity;
+
 use super::origins::WEB_ADMIN_ACTOR;
 use super::{AlertRule, NotifyTarget, Provenance, Settings, SettingsOrigin};
 
@@ -12,10 +14,14 @@ use super::{AlertRule, NotifyTarget, Provenance, Settings, SettingsOrigin};
 pub(super) type RemotePositions = Option<BTreeSet<u32>>;
 
 impl Settings {
-    /// The webhooks and mailboxes of all rules in the order of the text, and then the default ones.
+    /// The webhooks and mailboxes of all rules in the order of the text, then the default ones, and then the recipients'.
     pub fn targets(&self) -> impl Iterator<Item = &NotifyTarget> {
         let of_rules = self.alerts.iter().flat_map(|rule| &rule.notify);
-        of_rules.chain(&self.default_targets).filter(|target| **target != NotifyTarget::Upstream)
+        let of_recipients = self.recipients.iter().flat_map(|recipient| &recipient.notify);
+        of_rules
+            .chain(&self.default_targets)
+            .chain(of_recipients)
+            .filter(|target| **target != NotifyTarget::Upstream)
     }
 
     /// The list that has a rule's webhooks and mailboxes. A rule that names only the Web Admin gets the default ones,
@@ -23,6 +29,23 @@ impl Settings {
     pub fn targets_of<'a>(&'a self, rule: &'a AlertRule) -> &'a [NotifyTarget] {
         let uses_defaults = rule.builtin.is_some() || rule.notify == [NotifyTarget::Upstream];
         if uses_defaults { &self.default_targets } else { &rule.notify }
+    }
+
+    /// The targets of the recipients that have chosen this rule.
+    pub fn recipient_targets(&self, rule: &str, severity: AlertSeverity) -> Vec<&NotifyTarget> {
+        let choosing = self.recipients.iter().filter(|recipient| recipient.gets(rule, severity));
+        choosing.flat_map(|recipient| &recipient.notify).collect()
+    }
+
+    /// Whether a rule or `[alerts]` names this target. It then has not chosen its alerts.
+    pub fn is_in_notify_list(&self, target: &NotifyTarget) -> bool {
+        self.default_targets.contains(target) || self.alerts.iter().any(|rule| rule.notify.contains(target))
+    }
+
+    /// Whether a webhook gets many alerts in one request. One that a rule or `[alerts]` names keeps its form.
+    pub fn is_grouped(&self, target: &NotifyTarget) -> bool {
+        !self.is_in_notify_list(target)
+            && self.recipients.iter().any(|recipient| recipient.grouped && recipient.notify.contains(target))
     }
 
     /// The positions of the targets that `selects` picks. `None` if there are no targets.

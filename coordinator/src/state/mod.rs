@@ -181,6 +181,8 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::Upgrade(upgrade)) => apply_upgrade(tables, index, at_ms, upgrade)?,
         Some(Kind::Alert(alert)) => alert::apply(tables, index, at_ms, alert)?,
         Some(Kind::AlertsTold(told)) => alert::record_deliveries(tables, at_ms, told)?,
+        Some(Kind::Snooze(snooze)) => alert::snooze::begin(tables, index, led_at_ms, snooze)?,
+        Some(Kind::EndSnooze(end)) => alert::snooze::end(tables, index, led_at_ms, end)?,
         Some(Kind::ReportCosts(report)) => cost::apply(tables, report)?,
         Some(Kind::RouterTrial(trial)) => segments::apply_router_trial(tables, led_at_ms, trial)?,
         Some(Kind::Rotate(rotate)) => rotation::request(tables, index, at_ms, rotate)?,

@@ -46,6 +46,7 @@ pub(crate) fn to_news(row: &AlertRow) -> AlertNews {
         why: row.why.clone(),
         headline: row.title.clone(),
         repeats: row.repeats,
+        severity: row.severity,
     }
 }
 

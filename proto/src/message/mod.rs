@@ -48,6 +48,7 @@ mod networks;
 mod profiles;
 mod refusal;
 pub mod settings_note;
+pub mod severity;
 pub mod takeover;
 mod updates;
 

@@ -223,6 +223,7 @@ impl Comparison {
             }
             "snmp" => "an SNMP community".to_owned(),
             "alert" => format!("the alert rule “{name}”"),
+            "recipient" => format!("the recipient “{name}”"),
             "http_login" => format!("the web login for {name}{zone}"),
             other => format!("the {other} for {name}{zone}"),
         }

@@ -1,6 +1,7 @@
 //! Every key of the settings with its label, help text and kind of field: the source of the forms, the review and
 //! `docs/settings.md`.
 
+mod recipients;
 mod snmp;
 
 pub(super) use self::snmp::{SCOPE, SNMP};
@@ -246,6 +247,9 @@ const CONDITIONS: Options = &[
     (NODE_DOWN, "A node is offline"),
 ];
 
+const SEVERITIES: Options =
+    &[("", "Default"), ("critical", "Critical"), ("warning", "Warning"), ("info", "Info")];
+
 const ALERTS: SectionSpec = SectionSpec {
     id: "alerts",
     group: CardGroup::Alerts,
@@ -279,13 +283,20 @@ const ALERTS: SectionSpec = SectionSpec {
         .doc("The required [condition](alerts.md#conditions).")
         .suggest(CONDITIONS)
         .wide(),
-        field("notify", "Notify", Set(&[("upstream", "The Web Admin")]), "")
-            .doc(
-                "A required list of 0 to 16 targets: `\"upstream\"`, `\"webhook:https://HOST/PATH\"`, \
+        field("severity", "Severity", Choice(SEVERITIES), "")
+            .doc("By default that of the built-in rule with this name, or else `\"warning\"`."),
+        field(
+            "notify",
+            "Notify",
+            Set(&[("upstream", "The Web Admin")]),
+            "Without a mailbox or webhook below, this also notifies the default ones.",
+        )
+        .doc(
+            "A required list of 0 to 16 targets: `\"upstream\"`, `\"webhook:https://HOST/PATH\"`, \
              `\"mailto:NAME@HOST\"`.",
-            )
-            .or("upstream")
-            .required(),
+        )
+        .or("upstream")
+        .required(),
         field(
             "notify",
             "Send mail to",
@@ -323,16 +334,17 @@ const BUILTIN_ALERTS: SectionSpec = SectionSpec {
             "notify",
             "Default mailboxes",
             Mailboxes,
-            "For built-in rules, and rules that notify only the Web Admin. Needs a mail server.",
+            "They get all alerts of built-in rules, and of rules that notify only the Web Admin. A recipient can choose.",
         )
         .doc("Up to 16 [default targets](alerts.md#notify-the-sites-staff), written as in a rule."),
         field(
             "notify",
             "Default webhooks",
             Webhooks,
-            "One https:// address on each line. What follows the host is kept secret.",
+            "They get one request for each alert, even for hundreds of low cartridges. Prefer a recipient.",
         )
-        .named("webhook"),
+        .named("webhook")
+        .advanced(),
         field("console_url", "Console address for links", Text, "Such as https://quire.example.org.")
             .doc("The start of the links in messages. Unset, it is the address of the leader's console."),
     ],
@@ -594,13 +606,14 @@ const CLUSTER: SectionSpec = SectionSpec {
 };
 
 /// The cards. Each group shows its own in this order.
-pub(super) const SECTIONS: [&SectionSpec; 19] = [
+pub(super) const SECTIONS: [&SectionSpec; 20] = [
     &NETWORKS,
     &EXCLUSIONS,
     &SNMP,
     &SEARCH,
     &HINTS,
     &READINGS,
+    &recipients::RECIPIENTS,
     &BUILTIN_ALERTS,
     &ALERTS,
     &MAIL,
