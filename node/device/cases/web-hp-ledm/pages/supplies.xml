@@ -1,0 +1,22 @@
+<ConsumableConfigDyn>
+  <ConsumableInfo>
+    <ConsumableTypeEnum>toner</ConsumableTypeEnum>
+    <ConsumableLabelCode>K</ConsumableLabelCode>
+    <ConsumablePercentageLevelRemaining>80</ConsumablePercentageLevelRemaining>
+  </ConsumableInfo>
+  <ConsumableInfo>
+    <ConsumableTypeEnum>toner</ConsumableTypeEnum>
+    <ConsumableLabelCode>C</ConsumableLabelCode>
+    <ConsumablePercentageLevelRemaining>70</ConsumablePercentageLevelRemaining>
+  </ConsumableInfo>
+  <ConsumableInfo>
+    <ConsumableTypeEnum>toner</ConsumableTypeEnum>
+    <ConsumableLabelCode>M</ConsumableLabelCode>
+    <ConsumablePercentageLevelRemaining>60</ConsumablePercentageLevelRemaining>
+  </ConsumableInfo>
+  <ConsumableInfo>
+    <ConsumableTypeEnum>toner</ConsumableTypeEnum>
+    <ConsumableLabelCode>Y</ConsumableLabelCode>
+    <ConsumablePercentageLevelRemaining>50</ConsumablePercentageLevelRemaining>
+  </ConsumableInfo>
+</ConsumableConfigDyn>

@@ -1,0 +1,21 @@
+<ProductUsageDyn>
+  <PrinterSubunit>
+    <TotalImpressions>10000</TotalImpressions>
+    <MonochromeImpressions>7000</MonochromeImpressions>
+    <ColorImpressions>3000</ColorImpressions>
+    <DuplexSheets>1300</DuplexSheets>
+  </PrinterSubunit>
+  <PrintApplicationSubunit>
+    <TotalImpressions>6100</TotalImpressions>
+  </PrintApplicationSubunit>
+  <CopyApplicationSubunit>
+    <TotalImpressions>3500</TotalImpressions>
+  </CopyApplicationSubunit>
+  <FaxApplicationSubunit>
+    <TotalImpressions>400</TotalImpressions>
+  </FaxApplicationSubunit>
+  <ScannerEngineSubunit>
+    <AdfImages>1500</AdfImages>
+    <FlatbedImages>700</FlatbedImages>
+  </ScannerEngineSubunit>
+</ProductUsageDyn>

@@ -1,0 +1,1 @@
+_pp.serialNumber = 'MADEUP0001';

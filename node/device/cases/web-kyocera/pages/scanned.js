@@ -1,0 +1,3 @@
+_pp.scanCopy = '1400';
+_pp.scanBlackWhite = '100';
+_pp.scanOther = '700';

@@ -1,0 +1,1 @@
+_pp.f_getPrinterModel = 'ECOSYS M9001cdn';
