@@ -23,8 +23,8 @@ dist=(dpkg-dev rpm xz-utils python3 gnupg openssl jq)
 test=(chromium chromium-headless-shell snmpd openssl iproute2 libfaketime xz-utils curl)
 # More foreign responders, and PostgreSQL, of which the tests start a server of their own.
 full=(snmp cups-daemon cups-client cups-ipp-utils avahi-daemon wsdd postgresql pgbouncer nftables prometheus)
-# Proxies, an ACME server and an OpenID provider.
-full+=(tinyproxy-bin nginx-light pebble glewlwyd dbconfig-sqlite3 sqlite3)
+# Proxies, an ACME server, an OpenID provider and a syslog server.
+full+=(tinyproxy-bin nginx-light pebble glewlwyd dbconfig-sqlite3 sqlite3 rsyslog)
 lint=(shellcheck python3-venv)
 # Network namespaces, and clocks that jump.
 accidents=(iproute2 nftables libfaketime)
@@ -183,6 +183,7 @@ install_packages() {
     not_at_boot pgbouncer pgbouncer pgbouncer.service
     not_at_boot nginx-light nginx nginx.service
     not_at_boot glewlwyd glewlwyd glewlwyd.service
+    not_at_boot rsyslog rsyslog rsyslog.service
     not_at_boot etcd-server etcd etcd.service
 }
 

@@ -16,7 +16,7 @@
 //! 9. `alert_rules billing bundles releases`
 //! 10. `export fleet intake sites`
 //! 11. `delivery import link sso`
-//! 12. `login_throttle sim`
+//! 12. `login_throttle siem_log sim`
 //!
 //! Invariant: whatever is acknowledged to a site is on disk.
 //!
@@ -46,6 +46,7 @@ pub mod privacy;
 pub mod releases;
 pub mod secret;
 pub mod sheet;
+pub mod siem_log;
 pub mod sim;
 pub mod sites;
 pub mod sso;

@@ -14,7 +14,7 @@
 //! 1. `alert_targets read_now routes telemetry work_runtime`
 //! 2. `backups diagnosis doctor hints learn privacy recorder update web_probe`
 //! 3. `collector leader upstream discovery console alerts`
-//! 4. `config cli first_run fuzz sim lib main`
+//! 4. `config cli first_run fuzz siem_log sim lib main`
 
 mod alert_targets;
 mod alerts;
@@ -36,6 +36,7 @@ mod privacy;
 mod read_now;
 mod recorder;
 mod routes;
+mod siem_log;
 #[doc(hidden)]
 pub mod sim;
 mod telemetry;
@@ -201,6 +202,8 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     tasks
         .spawn("notifications", alerts::run_notifier(cluster.clone(), console_url, held_claim, stop.clone()));
     tasks.spawn("outage alert", alerts::run_no_leader_alert(cluster.clone(), data_dir.clone(), stop.clone()));
+    let siem_log = siem_log::run(cluster.clone(), data_dir.clone(), stop.clone());
+    tasks.spawn("SIEM log", after_catch_up(cluster.clone(), stop.clone(), siem_log));
     tasks.spawn("dns", cluster.clone().prefetch_host_names(stop.clone()));
     let packets = collector::PacketReporter::new(cluster.clone(), snmp.clone());
     let packets = packets.run(stop_collecting.clone(), stop.clone());

@@ -9,6 +9,7 @@ use std::sync::Mutex;
 use clap::ValueEnum;
 use quire_cluster::recent_log;
 use quire_platform::ServiceManager;
+use quire_web::siem::{SIEM_TARGET, with_siem_lines};
 use tracing::Level;
 use tracing_subscriber::fmt::Layer as Lines;
 use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt as _};
@@ -49,7 +50,8 @@ pub(crate) fn init_for_service(format: LogFormat, default: &str, service: &'stat
 }
 
 fn init_with(format: LogFormat, default: &str, writer: BoxMakeWriter) {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
+    let directives = std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_else(|_| default.to_owned());
+    let filter = EnvFilter::try_new(with_siem_lines(&directives)).unwrap_or_else(|_| EnvFilter::new(default));
 
     let output = Lines::new().with_writer(writer);
     let output = match format {
@@ -57,7 +59,9 @@ fn init_with(format: LogFormat, default: &str, writer: BoxMakeWriter) {
         LogFormat::Json => output.json().boxed(),
     };
 
-    let ring = Lines::new().with_ansi(false).with_writer(recent_log::writer());
+    // The lines for a SIEM name hidden printers, and a burst of alerts would displace all others.
+    let ring_writer = recent_log::writer().with_filter(|line| line.target() != SIEM_TARGET);
+    let ring = Lines::new().with_ansi(false).with_writer(ring_writer);
     // If logging is already set up in this process, as in tests, the first subscriber stays.
     drop(tracing_subscriber::registry().with(filter).with(output).with(ring).try_init());
 }

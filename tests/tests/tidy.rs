@@ -16,7 +16,7 @@ const NODE_LAYERS: &[&[&str]] = &[
     &["alert_targets", "read_now", "routes", "telemetry", "work_runtime"],
     &["backups", "diagnosis", "doctor", "hints", "learn", "privacy", "recorder", "update", "web_probe"],
     &["collector", "leader", "upstream", "discovery", "console", "alerts"],
-    &["config", "cli", "first_run", "fuzz", "scale_tests", "sim", "lib", "main"],
+    &["config", "cli", "first_run", "fuzz", "scale_tests", "siem_log", "sim", "lib", "main"],
 ];
 
 /// Layers of `node/src/collector`, in the same form. The top one is the loop.
@@ -62,7 +62,7 @@ const ADMIN_LAYERS: &[&[&str]] = &[
     &["alert_rules", "billing", "bundles", "releases"],
     &["export", "fleet", "intake", "sites"],
     &["delivery", "import", "link", "sso"],
-    &["login_throttle", "sim", "lib"],
+    &["login_throttle", "siem_log", "sim", "lib"],
 ];
 
 /// Layers of `admin/console/src`, in the same form.

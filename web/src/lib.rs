@@ -59,6 +59,7 @@ mod server;
 pub mod settings_form;
 pub mod sheet;
 pub mod sidebar;
+pub mod siem;
 pub mod stream_limit;
 pub mod sweep;
 pub mod topology;

@@ -300,6 +300,7 @@ fn spawn_background_tasks(
 
     tasks.spawn(bills::run_finalizing(store.clone(), stop.clone()));
     tasks.spawn(run_maintenance(store.clone(), stop.clone()));
+    tasks.spawn(quire_admin::siem_log::run(store.clone(), options.data_dir.clone(), stop.clone()));
     tasks.spawn(watch_disk(options.data_dir.clone(), stop.clone()));
     tasks.spawn(backup::schedule::run(
         store.clone(),

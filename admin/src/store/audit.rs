@@ -182,6 +182,8 @@ impl AuditLine {
     }
 }
 
+const SELECT_ENTRIES: &str = "SELECT key, at_ms, actor, address, action, target, detail FROM audit";
+
 #[derive(sqlx::FromRow)]
 struct AuditDbRow {
     key: i64,
@@ -191,6 +193,21 @@ struct AuditDbRow {
     action: String,
     target: String,
     detail: String,
+}
+
+impl From<AuditDbRow> for AuditLine {
+    fn from(row: AuditDbRow) -> Self {
+        let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
+        AuditLine {
+            id: row.key,
+            at: format_time(row.at_ms),
+            by: row.actor,
+            address: non_empty(row.address),
+            action: row.action,
+            target: row.target,
+            detail: non_empty(row.detail),
+        }
+    }
 }
 
 impl AdminStore {
@@ -266,22 +283,17 @@ impl AdminStore {
         conditions.and_contains("search", &fold_case(search.trim()));
         let page = limit_sql(ListPage::first(limit), &mut conditions);
 
-        let select = "SELECT key, at_ms, actor, address, action, target, detail";
         let sql =
-            self.scoped(format!("{select} FROM audit WHERE {} ORDER BY key DESC {page}", conditions.sql()));
+            self.scoped(format!("{SELECT_ENTRIES} WHERE {} ORDER BY key DESC {page}", conditions.sql()));
         let rows: Vec<AuditDbRow> = conditions.query(sql).fetch_all(&self.read).await?;
+        Ok(rows.into_iter().map(AuditLine::from).collect())
+    }
 
-        let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
-        let line = |row: AuditDbRow| AuditLine {
-            id: row.key,
-            at: format_time(row.at_ms),
-            by: row.actor,
-            address: non_empty(row.address),
-            action: row.action,
-            target: row.target,
-            detail: non_empty(row.detail),
-        };
-        Ok(rows.into_iter().map(line).collect())
+    /// The entries whose id is above `id`, oldest first.
+    pub(crate) async fn audit_log_after(&self, id: i64) -> Result<Vec<AuditLine>, AdminStoreError> {
+        let sql = self.scoped(format!("{SELECT_ENTRIES} WHERE key > $1 ORDER BY key"));
+        let rows: Vec<AuditDbRow> = sqlx::query_as(sql).bind(id).fetch_all(&self.read).await?;
+        Ok(rows.into_iter().map(AuditLine::from).collect())
     }
 
     /// Passes every entry that contains `search` to `each`, newest first, without holding them all.

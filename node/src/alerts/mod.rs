@@ -17,6 +17,7 @@
 //! Invariant: a secret in a target's address is sent only to that target's host.
 
 mod details;
+mod log_line;
 mod mail;
 mod no_leader;
 mod notifier;
@@ -45,6 +46,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::alert_targets::AlertTargets;
 
+pub(crate) use log_line::log_alert_change;
 pub(crate) use no_leader::run_no_leader_alert;
 use notifier::Notifier;
 pub(crate) use test_message::send_test_message;

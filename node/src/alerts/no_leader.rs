@@ -96,6 +96,7 @@ impl NoLeaderAlert {
         if self.outage != before {
             self.backoff.reset();
             self.retry_at = now;
+            self.log_change();
         }
 
         if now >= self.retry_at && !self.notify().await {
@@ -132,6 +133,12 @@ impl NoLeaderAlert {
             }
             _ => {}
         }
+    }
+
+    fn log_change(&self) {
+        let Some(outage) = &self.outage else { return };
+        // Other code stops the node if a table cannot be read.
+        drop(super::log_alert_change(&self.cluster.view(), &alert_row(&self.cluster, outage)));
     }
 
     /// Sends the alert's state to the targets that do not have it yet. Returns false if any send fails.

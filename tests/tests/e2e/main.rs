@@ -64,6 +64,7 @@ mod scripts;
 mod self_update;
 mod settings;
 mod settings_forms;
+mod siem;
 mod site_buttons;
 mod space;
 mod stuck_work;

@@ -394,7 +394,8 @@ const DEFAULT_LOG_FILTER: &str = "info,sqlx=error";
 /// The filter for a value of `RUST_LOG`.
 pub fn log_filter(directives: Option<&str>) -> EnvFilter {
     let directives = directives.unwrap_or(DEFAULT_LOG_FILTER);
-    EnvFilter::try_new(directives).unwrap_or_else(|_| EnvFilter::new(DEFAULT_LOG_FILTER))
+    EnvFilter::try_new(quire_web::siem::with_siem_lines(directives))
+        .unwrap_or_else(|_| EnvFilter::new(DEFAULT_LOG_FILTER))
 }
 
 fn start_log(format: LogFormat) {

@@ -5,6 +5,7 @@
 
 use ipnet::IpNet;
 use quire_coordinator::identity::lookup;
+use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
 use quire_proto::id::UnitId;
 use quire_proto::store::{AuditRow, DeviceRow};
@@ -12,12 +13,13 @@ use quire_proto::{address, convert};
 use quire_web::JsonRow;
 use quire_web::api::{ApiTime, non_empty};
 use quire_web::list::percent_encode;
+use quire_web::siem::SIEM_TARGET;
 use serde::Serialize;
 use serde_json::json;
 use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
-use super::{NodeNames, apply_overrides};
+use super::{NodeNames, apply_overrides, node_names};
 
 /// Only words of this length are looked up as devices.
 const DEVICE_ID_CHARS: usize = 13;
@@ -48,6 +50,25 @@ impl AuditEntryObject {
         let names = phrases.iter().filter(|phrase| phrase.href.is_some()).map(|phrase| phrase.text.as_str());
         AuditEntryObject { about: non_empty(&Vec::from_iter(names).join("; ")), ..self }
     }
+}
+
+/// Logs the entry of the Raft index `index`, for a SIEM.
+pub(crate) fn log_audit_entry(tables: &impl TableRead, index: u64, row: &AuditRow) -> Result<(), TableError> {
+    let cluster_name = rows::meta(tables)?.cluster_name;
+    let phrases = audit_phrases(tables, &node_names(tables)?, row)?;
+    let entry = AuditEntryObject::new(&rows::number_key(index), row.clone()).with_names(&phrases);
+
+    tracing::info!(
+        target: SIEM_TARGET,
+        event = "audit",
+        id = format!("audit/{index}").as_str(),
+        at = entry.at.to_string().as_str(),
+        cluster = cluster_name.as_str(),
+        by = entry.by.as_str(),
+        what = entry.what.as_str(),
+        about = entry.about.as_deref(),
+    );
+    Ok(())
 }
 
 /// A part of an entry's text.

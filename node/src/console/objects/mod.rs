@@ -21,6 +21,7 @@ use quire_coordinator::store::tables::{Table, TableError, TableRead};
 use quire_proto::id::NodeId;
 
 pub(super) use alerts::AlertObject;
+pub(crate) use audit::log_audit_entry;
 pub(super) use audit::{AuditEntryObject, AuditPhrase, audit_phrases};
 pub(super) use devices::{
     DecisionObject, DeviceObject, EventObject, ReadingObject, ReviewCaseObject, apply_overrides, events_of,
@@ -56,7 +57,7 @@ pub(super) fn node_name(names: &NodeNames, id: u64) -> Option<String> {
 }
 
 /// Decodes a stored row.
-pub(super) fn decode<M: Message + Default>(table: Table, stored: &Bytes) -> Result<M, TableError> {
+pub(crate) fn decode<M: Message + Default>(table: Table, stored: &Bytes) -> Result<M, TableError> {
     M::decode(stored.clone()).map_err(|reason| TableError::Damaged { table, reason })
 }
 
