@@ -2,7 +2,7 @@
 //! expected value.
 //!
 //! The recordings are outside the repository: in `QUIRE_DEVICES`, else in `../shared/devices` next to the workspace.
-//! If they are missing, the tests report that and are skipped. No test may refer to a recording by name.
+//! A test whose part is missing is skipped. No test may refer to a recording by name.
 
 #![expect(clippy::print_stderr, reason = "the tables are read by people, with --nocapture")]
 
