@@ -16,6 +16,7 @@ use quire_proto::store::{DiagnosedRange, LossExtent, LossList, LossMember, LossR
 
 use super::cause::{self, Cause, CauseKind};
 use super::habit::{self, HOUR_MS, SILENT_DAYS};
+use super::loss::Loss;
 use super::range;
 use super::site::{SilentPrinter, SiteSilence};
 use crate::discovery::networks;
@@ -56,7 +57,9 @@ pub fn review(site: &SiteSilence<'_>) -> Option<RecordDiagnoses> {
 
 struct Review<'a> {
     site: &'a SiteSilence<'a>,
-    list: LossList,
+    losses: Vec<Loss>,
+    /// The highest id so far.
+    last_id: u64,
     /// The loss of each of the site's silent printers; 0 for none.
     loss_of: Vec<u64>,
     /// The printers that have just left a loss because the path to them is open again.
@@ -65,13 +68,13 @@ struct Review<'a> {
 
 impl<'a> Review<'a> {
     fn new(site: &'a SiteSilence<'a>) -> Review<'a> {
-        let mut list = site.losses.clone();
-        list.losses.retain(|loss| {
-            loss.ended_at_ms == 0 || !Millis(loss.ended_at_ms).has_lasted(ENDED_RETENTION_MS, site.now)
+        let mut losses = Vec::from_iter(site.losses.losses.iter().cloned().map(Loss));
+        losses.retain(|loss| {
+            !loss.has_ended() || !Millis(loss.ended_at_ms).has_lasted(ENDED_RETENTION_MS, site.now)
         });
 
         let loss_of = site.printers.iter().map(|printer| printer.silence.loss).collect();
-        Review { site, list, loss_of, reached_again: BTreeSet::new() }
+        Review { site, losses, last_id: site.losses.last_id, loss_of, reached_again: BTreeSet::new() }
     }
 
     fn members(&self, id: u64) -> Vec<&'a SilentPrinter> {
@@ -81,7 +84,7 @@ impl<'a> Review<'a> {
 
     /// The positions in the list of the losses that last.
     fn lasting(&self) -> Vec<usize> {
-        (0..self.list.losses.len()).filter(|position| self.list.losses[*position].ended_at_ms == 0).collect()
+        (0..self.losses.len()).filter(|position| !self.losses[*position].has_ended()).collect()
     }
 
     /// The positions of the printers that no alert covers. It omits those in `reached_again`, whose count of days the commit resets.
@@ -95,17 +98,11 @@ impl<'a> Review<'a> {
         positions.iter().map(|at| &self.site.printers[*at]).collect()
     }
 
-    fn is_hidden(&self, printer: &SilentPrinter) -> bool {
-        self.site.ranges[printer.range].is_hidden
-    }
-
     fn release_members(&mut self) {
         for (at, printer) in self.site.printers.iter().enumerate() {
-            let loss =
-                self.list.losses.iter().find(|loss| loss.id == self.loss_of[at] && loss.ended_at_ms == 0);
-            if loss.is_none_or(|loss| self.is_ruled_out(loss, printer)) {
-                let was_behind_fault =
-                    loss.is_some_and(|loss| !CauseKind::of(loss.cause()).shows_open_path());
+            let loss = self.losses.iter().find(|loss| loss.id == self.loss_of[at] && !loss.has_ended());
+            if loss.is_none_or(|loss| loss.is_ruled_out(self.site, printer)) {
+                let was_behind_fault = loss.is_some_and(|loss| !loss.kind().shows_open_path());
                 self.reached_again
                     .extend((was_behind_fault && printer.kind().shows_open_path()).then_some(at));
                 self.loss_of[at] = 0;
@@ -113,78 +110,11 @@ impl<'a> Review<'a> {
         }
     }
 
-    fn is_ruled_out(&self, loss: &LossRow, printer: &SilentPrinter) -> bool {
-        if loss.subject.ends_with(HIDDEN_SUFFIX) != self.is_hidden(printer) {
-            return true;
-        }
-        let kind = CauseKind::of(loss.cause());
-        let is_probed_since =
-            printer.silence.probe.as_ref().is_some_and(|probe| probe.at_ms > loss.onset_to_ms);
-        if printer.kind() == kind
-            || !is_probed_since
-            || !printer.has_missed_since_cause()
-            || loss.cause() == Cause::Unprobed
-        {
-            return false;
-        }
-
-        if !kind.shows_open_path() {
-            return printer.kind().shows_open_path() && printer.kind() != CauseKind::Answers;
-        }
-        if kind == CauseKind::Absent {
-            return self.site.is_proven(printer);
-        }
-
-        let faults: &[Cause] = match kind {
-            CauseKind::ClosedPort => &[Cause::SnmpOff],
-            _ => &[Cause::Credentials, Cause::IgnoresSnmp],
-        };
-        let had_fault = faults.iter().any(|fault| printer.silence.causes & cause::bit(*fault) != 0)
-            || kind == CauseKind::Login;
-
-        // It has joined before its probe, which has then found the port closed.
-        if printer.kind() == CauseKind::ClosedPort {
-            return !had_fault;
-        }
-
-        // A printer with another community is absent at night. It leaves only if it never had the fault, or is gone for good.
-        let absent_ms = printer.silence.missed_at_ms.saturating_sub(printer.silence.cause_since_ms);
-        let is_gone = absent_ms as f64 >= SILENT_DAYS * DAY_MS as f64;
-        printer.kind() == CauseKind::Absent && printer.overdue.is_expected && (!had_fault || is_gone)
-    }
-
     /// Gives each loss the fault that most of its printers show, as long as it is the same incident.
     fn follow_causes(&mut self) {
         for position in self.lasting() {
-            let loss = &self.list.losses[position];
-            let kind = CauseKind::of(loss.cause());
-            let members = self.members(loss.id);
-
-            let is_unprobed = loss.cause() == Cause::Unprobed;
-            let is_on_path = |kind: CauseKind| !kind.shows_open_path();
-            let fits = |printer: &SilentPrinter| {
-                printer.kind() == kind || (is_on_path(kind) && is_on_path(printer.kind()))
-            };
-            let is_witness = |printer: &&SilentPrinter| {
-                if is_unprobed {
-                    printer.cause() != Cause::Unprobed && printer.overdue.is_expected
-                } else {
-                    self.site.is_proven(printer) && fits(printer)
-                }
-            };
-
-            // The rule of a rejected login is another, and would open a second alert.
-            let mut witnesses = Vec::from_iter(members.iter().copied().filter(is_witness));
-            witnesses.retain(|printer| (printer.kind() == CauseKind::Login) == (kind == CauseKind::Login));
-            let awaits_probes = members
-                .iter()
-                .any(|printer| printer.overdue.is_expected && printer.cause() == Cause::Unprobed);
-            let has_enough = if is_unprobed { !awaits_probes } else { witnesses.len() * 2 >= members.len() };
-            let is_outdated =
-                witnesses.iter().all(|printer| printer.cause() != loss.cause() || kind == CauseKind::Login);
-            if is_outdated && has_enough {
-                set_cause(&mut self.list.losses[position], &witnesses);
-            }
+            let members = self.members(self.losses[position].id);
+            self.losses[position].follow_cause(self.site, &members);
         }
     }
 
@@ -195,14 +125,13 @@ impl<'a> Review<'a> {
     }
 
     fn add_members_to(&mut self, position: usize) {
-        let ranges =
-            BTreeSet::from_iter(self.members(self.list.losses[position].id).iter().map(|it| it.range));
+        let ranges = BTreeSet::from_iter(self.members(self.losses[position].id).iter().map(|it| it.range));
         let slack_ms = self.site.onset_slack_ms();
 
         for at in self.untold() {
             let printer = &self.site.printers[at];
-            let loss = &self.list.losses[position];
-            if loss.subject.ends_with(HIDDEN_SUFFIX) != self.is_hidden(printer) {
+            let loss = &self.losses[position];
+            if loss.is_hidden() != self.site.is_hidden(printer) {
                 continue;
             }
 
@@ -210,39 +139,14 @@ impl<'a> Review<'a> {
             let is_together = *onset.start() <= loss.onset_to_ms + slack_ms
                 && *onset.end() + slack_ms >= loss.onset_from_ms;
             let is_in_range = ranges.contains(&printer.range);
-            if !self.fits(loss, printer, is_together, is_in_range) {
+            if !loss.fits(self.site, printer, is_together, is_in_range) {
                 continue;
             }
 
             self.loss_of[at] = loss.id;
             if is_together {
-                self.list.losses[position].onset_to_ms = loss.onset_to_ms.max(printer.last_seen_ms);
+                self.losses[position].onset_to_ms = loss.onset_to_ms.max(printer.last_seen_ms);
             }
-        }
-    }
-
-    /// `is_together` says whether one fault can have silenced the printer and those of the loss.
-    fn fits(&self, loss: &LossRow, printer: &SilentPrinter, is_together: bool, is_in_range: bool) -> bool {
-        let kind = CauseKind::of(loss.cause());
-        let is_late = is_together && printer.is_overdue();
-
-        if printer.kind() == kind {
-            let has_evidence = is_together && printer.shows_fault;
-            // A fault on the path stops all printers of a range, also those that were off when it began.
-            let is_behind_fault =
-                !kind.shows_open_path() && cause::looks_like_fault(printer.cause()) && printer.is_overdue();
-            return has_evidence
-                || is_late
-                || (is_in_range && (is_behind_fault || self.site.is_proven(printer)));
-        }
-
-        match printer.cause() {
-            // The probes are bounded, so the count must not wait for them.
-            Cause::Unprobed => is_late && printer.misses > 1 && (kind != CauseKind::Absent),
-            // The probes carry no user, and a rejection is forgotten while a printer is off.
-            Cause::Credentials => kind == CauseKind::Login && is_together,
-            // Routers limit their errors.
-            _ => printer.kind() == CauseKind::Unknown && !kind.shows_open_path() && is_late && is_in_range,
         }
     }
 
@@ -260,7 +164,7 @@ impl<'a> Review<'a> {
                 let part = founders
                     .iter()
                     .copied()
-                    .filter(|at| self.is_hidden(&self.site.printers[*at]) == is_hidden);
+                    .filter(|at| self.site.is_hidden(&self.site.printers[*at]) == is_hidden);
                 self.open_loss(&Vec::from_iter(part), is_hidden);
             }
         }
@@ -284,9 +188,17 @@ impl<'a> Review<'a> {
             own_days.min((silent_ms + lead_ms) as f64 / DAY_MS as f64)
         };
 
-        let is_unexplained =
-            |group: &[&SilentPrinter]| kind != CauseKind::Absent && self.is_beyond_chance(group);
-        self.cohort(alike, |printer| printer.unexplained_days, UNEXPLAINED_DAYS, is_unexplained)
+        let unexplained = || {
+            self.cohort(
+                alike,
+                |printer| printer.unexplained_days,
+                UNEXPLAINED_DAYS,
+                |group| self.is_beyond_chance(group),
+            )
+        };
+        (kind != CauseKind::Absent)
+            .then(unexplained)
+            .flatten()
             .or_else(|| self.cohort(alike, with_lead, SILENT_DAYS, |group| self.site.is_several(group)))
     }
 
@@ -306,10 +218,19 @@ impl<'a> Review<'a> {
 
         let is_due =
             |(missed, at): &&(f64, usize)| *missed >= min_days && self.site.printers[*at].overdue.is_expected;
-        candidates.iter().filter(is_due).find_map(|(due_days, _)| {
-            let spread = due_days - COHORT_SPREAD_DAYS..=due_days + 1.0;
-            let near = candidates.iter().filter(|(missed, _)| spread.contains(missed));
-            let group = Vec::from_iter(near.map(|(_, at)| *at));
+        let due = Vec::from_iter(candidates.iter().filter(is_due).map(|(missed, _)| *missed));
+
+        candidates.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let mut tried = BTreeSet::new();
+        due.into_iter().find_map(|due_days| {
+            let first = candidates.partition_point(|(missed, _)| *missed < due_days - COHORT_SPREAD_DAYS);
+            let end = candidates.partition_point(|(missed, _)| *missed <= due_days + 1.0);
+            if !tried.insert((first, end)) {
+                return None;
+            }
+
+            let mut group = Vec::from_iter(candidates[first..end].iter().map(|(_, at)| *at));
+            group.sort_unstable();
             is_enough(&self.printers_at(&group)).then_some(group)
         })
     }
@@ -335,25 +256,25 @@ impl<'a> Review<'a> {
         }
 
         let printers = self.printers_at(founders);
-        self.list.last_id += 1;
-        let mut loss = LossRow {
-            id: self.list.last_id,
+        self.last_id += 1;
+        let mut loss = Loss(LossRow {
+            id: self.last_id,
             subject: if is_hidden { HIDDEN_SUFFIX.to_owned() } else { String::new() },
             onset_from_ms: printers.iter().map(|printer| *printer.onset().start()).min().unwrap_or(0),
             onset_to_ms: printers.iter().map(|printer| *printer.onset().end()).max().unwrap_or(0),
             ..LossRow::default()
-        };
-        set_cause(&mut loss, &printers);
+        });
+        loss.take_cause_of(&printers);
 
         founders.iter().for_each(|at| self.loss_of[*at] = loss.id);
-        self.list.losses.push(loss);
-        self.add_members_to(self.list.losses.len() - 1);
+        self.losses.push(loss);
+        self.add_members_to(self.losses.len() - 1);
         self.name_new_loss();
     }
 
     /// Completes the subject of the last loss, now that its networks are known.
     fn name_new_loss(&mut self) {
-        let Some(mut loss) = self.list.losses.pop() else { return };
+        let Some(mut loss) = self.losses.pop() else { return };
         let members = self.members(loss.id);
         let extent = self.extent_of(&members);
 
@@ -365,20 +286,20 @@ impl<'a> Review<'a> {
         let numbered = format!("{plain}/{}{}", loss.id, loss.subject);
         let plain = plain + &loss.subject;
 
-        let is_taken = self.list.losses.iter().any(|other| other.subject == plain);
+        let is_taken = self.losses.iter().any(|other| other.subject == plain);
         loss.subject = if is_taken { numbered } else { plain };
         loss.notified = extent.printers;
-        self.list.losses.push(loss);
+        self.losses.push(loss);
     }
 
     fn update_losses(&mut self) {
         let now = self.site.now;
         for position in self.lasting() {
-            let members = self.members(self.list.losses[position].id);
+            let members = self.members(self.losses[position].id);
             let extent = self.extent_of(&members);
             let count = extent.printers;
 
-            let loss = &mut self.list.losses[position];
+            let loss = &mut self.losses[position];
             if loss.extent.as_ref().is_none_or(|before| before.printers != count) {
                 loss.changed_at_ms = now.0;
             }
@@ -444,7 +365,7 @@ impl<'a> Review<'a> {
             is_path_open: self.reached_again.contains(&at),
         });
 
-        let losses = BTreeMap::from_iter(self.list.losses.iter().map(|loss| (loss.id, loss)));
+        let losses = BTreeMap::from_iter(self.losses.iter().map(|loss| (loss.id, &loss.0)));
         let ranges = site.ranges.iter().filter_map(|range| {
             let of_printers = self.loss_of[range.printers.clone()].iter().map(|id| losses.get(id).copied());
             let diagnosis =
@@ -453,10 +374,15 @@ impl<'a> Review<'a> {
                 .then(|| DiagnosedRange { unit: range.row.unit.clone(), diagnosis })
         });
 
+        let list = LossList {
+            losses: self.losses.iter().map(|loss| loss.0.clone()).collect(),
+            last_id: self.last_id,
+            upgraded_at_ms: site.losses.upgraded_at_ms,
+        };
         let command = RecordDiagnoses {
             members: members.collect(),
             ranges: ranges.take(MAX_CHANGED_ROWS).collect(),
-            losses: (self.list != site.losses).then(|| self.list.clone()),
+            losses: (list != site.losses).then_some(list),
             ..RecordDiagnoses::default()
         };
         (command != RecordDiagnoses::default()).then_some(command)
@@ -475,15 +401,4 @@ fn is_over(site: &SiteSilence<'_>, loss: &LossRow, members: &[&SilentPrinter]) -
         |printer: &&SilentPrinter| loss.recovered == 0 || printer.shows_fault || printer.is_overdue();
     let missed = Vec::from_iter(members.iter().copied().filter(is_missed));
     if loss.cause() == Cause::LoginRejected { missed.is_empty() } else { !site.is_several(&missed) }
-}
-
-/// Gives a loss the cause of most witnesses. Without witnesses, it keeps its own.
-fn set_cause(loss: &mut LossRow, witnesses: &[&SilentPrinter]) {
-    let Some(witness) = range::typical(witnesses) else { return };
-    let probe = witness.silence.probe.clone().unwrap_or_default();
-
-    loss.set_cause(witness.cause());
-    loss.router = probe.router;
-    loss.answers_ping = probe.answers_ping;
-    loss.reason = witness.rejection.clone().unwrap_or_default();
 }

@@ -15,6 +15,7 @@ pub(crate) mod apply;
 pub mod batch;
 pub mod cause;
 pub mod habit;
+mod loss;
 pub mod losses;
 pub mod probes;
 pub mod range;

@@ -40,7 +40,7 @@ pub struct SilentPrinter {
     /// Its own alert has told of it.
     pub(super) is_old: bool,
     /// Replaces the probe's cause if that is outdated, or if another host probably has the printer's address.
-    likelier_cause: Option<Cause>,
+    pub(super) likelier_cause: Option<Cause>,
 }
 
 /// A range with silent printers, or with a diagnosis that is outdated.
@@ -269,6 +269,10 @@ impl<'a> SiteSilence<'a> {
                 printers[at].likelier_cause = Some(cause);
             }
         }
+    }
+
+    pub(super) fn is_hidden(&self, printer: &SilentPrinter) -> bool {
+        self.ranges[printer.range].is_hidden
     }
 
     /// The time after which every printer has had its scheduled read. With rare reads it is an hour, and the count follows.

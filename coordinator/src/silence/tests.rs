@@ -1,5 +1,8 @@
 //! Tests of habits, and of a batch's evidence. `state/alert_tests/lost_printers.rs` follows silent printers to their alerts.
 
+mod fixture;
+mod membership;
+
 use std::net::IpAddr;
 
 use quire_proto::cluster::AddressEvidence;
