@@ -20,6 +20,7 @@ use quire_proto::oid::Oid;
 
 use crate::codec::ber::{EncodedPdu, MIN_REQUEST_ID};
 use crate::codec::message::{self, ParsedMessage};
+use crate::engine::is_truncated_id;
 use crate::ping::PingSocket;
 use crate::socket::{SendBatch, Sockets};
 use crate::{Credential, LINK_SHARE, PacketKind, Snmp, SnmpRequest, VarBind};
@@ -227,8 +228,8 @@ impl Rounds {
             Err(_) => return,
         };
 
-        let index = usize::try_from(id.saturating_sub(first_id.into())).ok();
-        if let Some(target) = index.and_then(|index| self.targets.get_mut(index)) {
+        let is_answered = |sent: u32| id == i64::from(sent) || is_truncated_id(id, sent);
+        if let Some((target, _)) = self.targets.iter_mut().zip(first_id..).find(|(_, sent)| is_answered(*sent)) {
             target.record(reply, None);
         }
     }

@@ -1,6 +1,6 @@
 //! Sans-IO core of the engine: requests, probes, deadlines and results. It has no socket and no clock.
 //!
-//! [`EngineCore`] has further methods in `bursts`, `icmp`, `fair_queue`, `retransmit`, `exchange` and `guard`.
+//! [`EngineCore`] has further methods in `bursts`, `icmp`, `short_ids`, `fair_queue`, `retransmit`, `exchange` and `guard`.
 //!
 //! Bounds: `SnmpOptions::window` slots for requests and as many for probes; `MAX_QUEUED_PER_PEER` requests
 //! waiting for one peer; one in flight to each peer. At a bound, a request fails with `Busy` and a sweep
@@ -11,6 +11,7 @@
 
 mod bursts;
 mod icmp;
+mod short_ids;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -22,6 +23,8 @@ pub(crate) use quire_platform::IcmpError;
 
 use self::bursts::CommunityResponse;
 pub(crate) use self::icmp::MIN_ARP_TIME;
+use self::short_ids::ShortIdPeers;
+pub(crate) use self::short_ids::is_truncated_id;
 use crate::codec::message::{self, ParsedMessage, ResponsePdu};
 use crate::exchange::Exchange;
 use crate::exchange::contexts::ContextCache;
@@ -63,6 +66,7 @@ pub(crate) struct EngineCore {
     pub(crate) paths: PathTable,
     pub(crate) guard: SearchGuard,
     pub(crate) refused_communities: RefusedCommunities,
+    short_id_peers: ShortIdPeers,
     /// The remaining TTL of the datagram that is being handled.
     ttl: Option<u8>,
     /// The active slot of each peer; the peer's other slots are in `waiting`.
@@ -106,6 +110,7 @@ impl EngineCore {
             paths: PathTable::default(),
             guard: SearchGuard::default(),
             refused_communities: RefusedCommunities::default(),
+            short_id_peers: ShortIdPeers::default(),
             ttl: None,
             active: HashMap::default(),
             waiting: HashMap::default(),
@@ -525,7 +530,8 @@ impl EngineCore {
         pdu: &ResponsePdu<'_>,
         now: u64,
     ) {
-        let Some((index, transmission)) = self.match_response(pdu.id) else { return };
+        let id = self.restore_id(from, pdu.id);
+        let Some((index, transmission)) = self.match_response(id) else { return };
 
         let slot = self.table.slot(index);
         let credential = match &slot.work {
@@ -551,6 +557,7 @@ impl EngineCore {
         if from.ip() == self.table.slot(index).peer.ip() {
             self.add_canary(index, || CanaryKind::Community(credential.clone()), now);
         }
+        self.record_id_length(index, pdu.id);
         self.complete(index, transmission, from, &credential, pdu, now);
     }
 

@@ -233,6 +233,8 @@ pub(crate) struct SimAgent {
     /// It ignores every request with sysDescr in it.
     pub(crate) ignores_descr: bool,
     pub(crate) community: String,
+    /// The bits of a request id that its SNMPv1 and SNMPv2c answers keep.
+    pub(crate) id_mask: i64,
 }
 
 impl SimAgent {
@@ -246,6 +248,7 @@ impl SimAgent {
             ttl: 64,
             ignores_descr: false,
             community: "public".to_owned(),
+            id_mask: -1,
         }
     }
 
@@ -285,7 +288,7 @@ impl SimAgent {
 
         let tag = message.peek_byte().unwrap();
         let id = AsnReader::from_bytes(message.read_raw(tag).unwrap()).read_asn_integer().unwrap();
-        let answer = pdu(false, id, self.error_status, &varbind("1.3.6.1.2.1.1.1.0", 4, b"sim"));
+        let answer = pdu(false, id & self.id_mask, self.error_status, &varbind("1.3.6.1.2.1.1.1.0", 4, b"sim"));
         Some(community_message(v1, community, &answer))
     }
 }

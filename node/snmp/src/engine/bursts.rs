@@ -128,6 +128,6 @@ impl EngineCore {
         let Some(active_sweep) = self.sweeps.get_mut(&sweep) else { return };
 
         active_sweep.pace.on_congestion(CongestionSignal::QueueFull, now);
-        active_sweep.on_unsent_in_burst(index);
+        active_sweep.probe_outside_burst(index);
     }
 }

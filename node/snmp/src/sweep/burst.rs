@@ -433,8 +433,8 @@ impl ActiveSweep {
         }
     }
 
-    /// Gives an open address a follow-up, because a full queue of this machine has dropped its packet.
-    pub(crate) fn on_unsent_in_burst(&mut self, address: u32) {
+    /// Gives an open address a follow-up, because this machine has dropped its packet, or its answer names none.
+    pub(crate) fn probe_outside_burst(&mut self, address: u32) {
         if let Some(stage) = self.stages.full.start {
             self.follow_up(address, stage);
         }
