@@ -446,6 +446,7 @@ fn read_supplies(answers: &SnmpAnswers, reading: &mut Reading) {
         reading.sources.insert(format!("supplies.{}.level", supply.index), source);
         reading.supplies.push(supply);
     }
+    supply::color_drums_by_order(&mut reading.supplies);
 }
 
 /// Sets the status from hrPrinterStatus and hrDeviceStatus, and the conditions from hrPrinterDetectedErrorState.

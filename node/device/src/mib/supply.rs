@@ -144,6 +144,28 @@ pub(crate) fn discard_zero_levels(reading: &mut Reading, without_capacity: &[u32
     }
 }
 
+/// Gives the drums the colours of the toners, in order, if nothing else tells them apart: they share one name, have no
+/// colour, and are as many as the toners, whose colours all differ. The same holds for developers.
+pub(crate) fn color_drums_by_order(supplies: &mut [Supply]) {
+    let toners = supplies.iter().filter(|supply| supply.kind == SupplyKind::Toner);
+    let Some(colors) = toners.map(|toner| toner.color.clone()).collect::<Option<Vec<SharedStr>>>() else { return };
+    if colors.len() < 2 || (1..colors.len()).any(|at| colors[..at].contains(&colors[at])) {
+        return;
+    }
+
+    let groups: [fn(&Supply) -> bool; 2] = [
+        |supply| supply.kind == SupplyKind::Drum,
+        |supply| supply.kind == SupplyKind::Other && text::find_ascii(&supply.name, "developer").is_some(),
+    ];
+    for is_member in groups {
+        let parts: Vec<&mut Supply> = supplies.iter_mut().filter(|supply| is_member(supply)).collect();
+        let are_alike = parts.iter().all(|part| part.color.is_none() && part.name == parts[0].name);
+        if are_alike && parts.len() == colors.len() {
+            parts.into_iter().zip(&colors).for_each(|(part, color)| part.color = Some(color.clone()));
+        }
+    }
+}
+
 /// False for a level above 1.5 times the capacity. A cartridge may hold somewhat more than its nominal yield, but
 /// such a number is a placeholder or counts something else.
 pub(crate) fn is_plausible(level: u64, max: u64) -> bool {
@@ -485,6 +507,29 @@ mod tests {
 
         assert_eq!(color_word("Чернила"), None, "ink of any colour");
         assert_eq!(color_word("ライトシアン"), Some("light cyan"));
+    }
+
+    #[test]
+    fn drums_of_one_name_take_the_toners_colours_only_if_each_toner_has_one_drum() {
+        let drum_colors = |toners: &[&str], drums: &[&str]| {
+            let part = |kind, name: &str| {
+                Supply { kind, name: name.into(), color: color_word(name).map(SharedStr::from), ..row(50, 100, 19) }
+            };
+            let mut supplies: Vec<Supply> = toners.iter().map(|name| part(SupplyKind::Toner, name)).collect();
+            supplies.extend(drums.iter().map(|name| part(SupplyKind::Drum, name)));
+
+            color_drums_by_order(&mut supplies);
+            let colors = supplies[toners.len()..].iter().map(|drum| drum.color.as_deref().unwrap_or("-"));
+            colors.collect::<Vec<_>>().join(" ")
+        };
+        let toners = ["Yellow", "Magenta", "Cyan", "Black"];
+
+        assert_eq!(drum_colors(&toners, &["Drum"; 4]), "yellow magenta cyan black");
+        assert_eq!(drum_colors(&toners, &["Drum"; 3]), "- - -");
+        assert_eq!(drum_colors(&toners, &["Drum R1", "Drum R2", "Drum R3", "Drum R4"]), "- - - -");
+        assert_eq!(drum_colors(&["Black", "Black"], &["Drum"; 2]), "- -");
+        assert_eq!(drum_colors(&["Black", "Cyan", "Toner"], &["Drum"; 3]), "- - -");
+        assert_eq!(drum_colors(&["Black"], &["Drum"]), "-");
     }
 
     #[test]

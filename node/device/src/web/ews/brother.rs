@@ -5,7 +5,7 @@
 use quire_proto::reading::SupplyKind;
 
 use super::labels::{self, contains_any};
-use super::{COLOR, COPIES, FAXES, MONO, PRINTS, SCANS, TOTAL};
+use super::{COLOR, COPIES, DUPLEX, FAXES, MONO, PRINTS, SCANS, TOTAL};
 use super::{EwsPage, EwsPageSpec, EwsParser, PageSupply, ReadingBuilder, html, number};
 use crate::mib::supply::color_word;
 
@@ -68,6 +68,7 @@ fn read_csv(text: &str, builder: &mut ReadingBuilder) {
         builder.count(counter, number(value(header)).filter(|part| total.is_none_or(|total| *part <= total)));
     }
     builder.count(SCANS, scans(&counts));
+    builder.count(DUPLEX, total.and_then(|total| duplex(&counts, total)));
 
     for (header, value) in &columns {
         read_supply_column(header, value, builder);
@@ -82,14 +83,35 @@ fn scans(counts: &[(&str, u64)]) -> Option<u64> {
         counts.partition(|(header, _)| header.starts_with("ADF") || is_flatbed(header));
     let sum = parts.iter().map(|(_, count)| *count).reduce(u64::saturating_add)?;
 
-    // A further column of scans is a part that is missing here, unless it is the total.
-    let is_unknown_part =
-        |(header, count): &(&str, u64)| contains_any(header, labels::SCAN) && *count != 0 && *count != sum;
+    let has_flatbed = parts.iter().any(|(header, _)| is_flatbed(header));
+    let has_feeder = parts.iter().any(|(header, _)| !is_flatbed(header));
+    // The scan function has a count of its own, which leaves out the pages that were copied or faxed.
+    let is_scan_function = |header: &str| {
+        matches!(header, "Scan Page Count" | "Scan Count")
+            || has_feeder && has_flatbed && !contains_any(header, labels::TWO_SIDED)
+    };
+    // Any other column of scans is a part that is missing here, unless it is the total.
+    let is_unknown_part = |&(header, count): &(&str, u64)| {
+        let is_included = count == 0 || count == sum || count < sum && is_scan_function(header);
+        contains_any(header, labels::SCAN) && !is_included
+    };
     // In another language, the glass may have a name that is not listed.
     let is_english = others.iter().any(|(header, _)| *header == "Page Counter");
-    let has_flatbed = parts.iter().any(|(header, _)| is_flatbed(header));
 
     (!others.iter().any(is_unknown_part) && (is_english || has_flatbed)).then_some(sum)
+}
+
+/// The two-sided pages of all functions. Their column is named as a total, or follows one that repeats the total.
+fn duplex(counts: &[(&str, u64)], total: u64) -> Option<u64> {
+    let is_duplex = |&(header, count): &(&str, u64)| {
+        let parts = [labels::JAM, labels::SCAN, labels::BLACK, labels::COLOURED, "adf"];
+        let is_part = parts.into_iter().any(|words| contains_any(header, words));
+        contains_any(header, labels::TWO_SIDED) && !is_part && count <= total
+    };
+
+    let named = counts.iter().find(|column| is_duplex(column) && contains_any(column.0, labels::TOTAL_WORDS));
+    let after_total = || counts.windows(2).find(|pair| pair[0].1 == total && is_duplex(&pair[1]));
+    named.map(|column| column.1).or_else(|| after_total().map(|pair| pair[1].1))
 }
 
 /// Adds a supply for a column such as `% of Life Remaining(Drum Unit)`. Some models write `61.00`, others `40`.

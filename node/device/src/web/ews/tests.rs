@@ -264,6 +264,11 @@ fn scans_on_web_pages_are_never_only_a_part() {
     assert_eq!(brother("ADF Scan,Flatbed Scan,Total Paper Jams(ADF)", "157,382,1"), Some(539));
     assert_eq!(brother("ADF(SX),ADF(DX),Flatbed,Scan Count", "1,2,4,7"), Some(7));
     assert_eq!(brother("ADF,Glass Scan", "157,382"), None);
+    assert_eq!(brother("ADF,Glass Scan,Scan Count", "157,82,100"), None);
+    assert_eq!(brother("ADF Scan,Flatbed Scan,2-sided Scan", "157,382,20"), None);
+    assert_eq!(brother("ADF Scan,Flatbed Scan,Scan Page Count", "157,382,600"), None);
+    assert_eq!(brother("ADF Scan,Flatbed Scan,Scan Page Count", "157,382,500"), Some(539));
+    assert_eq!(brother("Flatbed Scan,Scan Page Count", "382,300"), Some(382));
 
     let rows = [
         ("Total Impressions", "90"),
@@ -277,4 +282,18 @@ fn scans_on_web_pages_are_never_only_a_part() {
         read(&xerox::USAGE, 0, &format!("<table class=tableDiv>{rows}</table>")).counters.scans,
         Some(1238)
     );
+}
+
+#[test]
+fn brothers_two_sided_pages_are_those_of_all_functions() {
+    let duplex = |headers: &str, values: &str| {
+        let csv = format!("Model Name,Page Counter,Drum Count,{headers},\nBrother MFC-1,900,70,{values},\n");
+        read(&brother::MAINTENANCE, 0, &csv).counters.duplex
+    };
+
+    assert_eq!(duplex("Copy,Copy 2-sided Print,Total,Total 2-sided Print", "50,4,900,300"), Some(300));
+    assert_eq!(duplex("Total,2-sided Print,Copy,2-sided Print", "900,300,50,4"), Some(300));
+    assert_eq!(duplex("Copy,Copy 2-sided Print", "50,4"), None);
+    assert_eq!(duplex("Total,Total 2-sided Jams,Total Color 2-sided Print", "900,3,80"), None);
+    assert_eq!(duplex("Total 2-sided Print", "901"), None);
 }
