@@ -229,7 +229,9 @@ impl Rounds {
         };
 
         let is_answered = |sent: u32| id == i64::from(sent) || is_truncated_id(id, sent);
-        if let Some((target, _)) = self.targets.iter_mut().zip(first_id..).find(|(_, sent)| is_answered(*sent)) {
+        if let Some((target, _)) =
+            self.targets.iter_mut().zip(first_id..).find(|(_, sent)| is_answered(*sent))
+        {
             target.record(reply, None);
         }
     }

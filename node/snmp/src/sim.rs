@@ -288,7 +288,8 @@ impl SimAgent {
 
         let tag = message.peek_byte().unwrap();
         let id = AsnReader::from_bytes(message.read_raw(tag).unwrap()).read_asn_integer().unwrap();
-        let answer = pdu(false, id & self.id_mask, self.error_status, &varbind("1.3.6.1.2.1.1.1.0", 4, b"sim"));
+        let answer =
+            pdu(false, id & self.id_mask, self.error_status, &varbind("1.3.6.1.2.1.1.1.0", 4, b"sim"));
         Some(community_message(v1, community, &answer))
     }
 }

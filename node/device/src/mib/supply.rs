@@ -148,7 +148,9 @@ pub(crate) fn discard_zero_levels(reading: &mut Reading, without_capacity: &[u32
 /// colour, and are as many as the toners, whose colours all differ. The same holds for developers.
 pub(crate) fn color_drums_by_order(supplies: &mut [Supply]) {
     let toners = supplies.iter().filter(|supply| supply.kind == SupplyKind::Toner);
-    let Some(colors) = toners.map(|toner| toner.color.clone()).collect::<Option<Vec<SharedStr>>>() else { return };
+    let Some(colors) = toners.map(|toner| toner.color.clone()).collect::<Option<Vec<SharedStr>>>() else {
+        return;
+    };
     if colors.len() < 2 || (1..colors.len()).any(|at| colors[..at].contains(&colors[at])) {
         return;
     }
@@ -512,8 +514,11 @@ mod tests {
     #[test]
     fn drums_of_one_name_take_the_toners_colours_only_if_each_toner_has_one_drum() {
         let drum_colors = |toners: &[&str], drums: &[&str]| {
-            let part = |kind, name: &str| {
-                Supply { kind, name: name.into(), color: color_word(name).map(SharedStr::from), ..row(50, 100, 19) }
+            let part = |kind, name: &str| Supply {
+                kind,
+                name: name.into(),
+                color: color_word(name).map(SharedStr::from),
+                ..row(50, 100, 19)
             };
             let mut supplies: Vec<Supply> = toners.iter().map(|name| part(SupplyKind::Toner, name)).collect();
             supplies.extend(drums.iter().map(|name| part(SupplyKind::Drum, name)));

@@ -8,18 +8,21 @@
 //! permitted port), and the only requests are GET and IPP's Get-Printer-Attributes. A login is offered once.
 //! Scripts and the browser use this client, too; there is no second one. `upgrade` moves the login to TLS, and `tls`
 //! describes how it is protected there. `repeat` sends a dropped request again, and `client` sets up the HTTP library and
-//! interprets its errors.
+//! interprets its errors. `handshake` decides when a device gets the system's TLS library (`system_tls`).
 
 mod charset;
 mod client;
 mod digest;
 pub(crate) mod fuzz;
+mod handshake;
 mod hello;
 mod ports;
 mod repeat;
+mod system_tls;
 mod tls;
 mod upgrade;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -35,7 +38,7 @@ pub use tls::Fingerprint;
 
 use super::{RequestLog, RequestPacer};
 pub use charset::decode as decode_page;
-use client::classify_error;
+use client::{DeviceClient, classify_error};
 use digest::AuthChallenge;
 use repeat::Unanswered;
 use upgrade::TlsUpgrade;
@@ -169,12 +172,12 @@ struct Origin {
 /// One read's HTTP session with one device.
 pub struct HttpSession {
     access: HttpAccess,
-    client: reqwest::Client,
+    client: DeviceClient,
     /// If set, `client` completes TLS handshakes only with a server that has this certificate.
     required_cert: Option<Fingerprint>,
     tls_problem: Option<String>,
-    /// The ports whose TLS was probed after a failed handshake. Each is probed once per session.
-    probed_ports: Vec<u16>,
+    /// The ports whose TLS was probed after a failed handshake, and why it is old. Each is probed once per session.
+    probed_ports: BTreeMap<u16, Option<&'static str>>,
     pacer: Option<Arc<dyn RequestPacer>>,
     observer: Option<Arc<dyn PortObserver>>,
     log: Arc<RequestLog>,
@@ -222,10 +225,10 @@ impl HttpSession {
         let new_cert = tls::NewCertSlot::with_pin(access.pin);
         Ok(HttpSession {
             access,
-            client: client::build(&new_cert, None)?,
+            client: DeviceClient::new(&new_cert, None)?,
             required_cert: None,
             tls_problem: None,
-            probed_ports: Vec::new(),
+            probed_ports: BTreeMap::new(),
             pacer: None,
             observer: None,
             log: Arc::default(),
@@ -316,15 +319,19 @@ impl HttpSession {
     }
 
     /// Sends IPP's Get-Printer-Attributes (RFC 8011 section 4.2.5) to `path`, and returns the undecoded response. The
-    /// request body is built here, so that no caller can send another operation.
+    /// request body is built here, so that no caller can send another operation. A refused version of IPP costs one more request.
     pub async fn get_printer_attributes(&mut self, path: &str) -> Result<Vec<u8>, WebError> {
         let host = SocketAddr::new(self.access.ip, self.start_port);
         let body =
             super::ipp::attributes_request(&format!("ipp://{host}{path}")).ok_or(WebError::OffDevice)?;
 
-        let request = Request { method: Method::POST, referer: None, body: Some(body) };
-        let response = require_success(self.send(path, &request).await?)?;
-        Ok(response.bytes)
+        let post = |body: Vec<u8>| Request { method: Method::POST, referer: None, body: Some(body) };
+        let response = require_success(self.send(path, &post(body.clone())).await?)?;
+        let Some(body) = super::ipp::in_other_version(body, &response.bytes) else {
+            return Ok(response.bytes);
+        };
+
+        Ok(require_success(self.send(path, &post(body)).await?)?.bytes)
     }
 
     /// Sets a cookie, as the device's own scripts would have.
@@ -491,7 +498,7 @@ impl HttpSession {
             && self.is_https(url)
         {
             // A new client, because the old one may have open connections whose certificate was not verified.
-            self.client = client::build(&self.new_cert, Some(device_cert))?;
+            self.client = DeviceClient::new(&self.new_cert, Some(device_cert))?;
             self.required_cert = Some(device_cert);
         }
         Ok(())
@@ -574,33 +581,19 @@ impl HttpSession {
         Ok(bytes)
     }
 
-    /// Sends a request, and retries once if the handshake failed on a short key (RSA below 2048 bits), which needs other
-    /// TLS settings.
+    /// Sends a request, and records what it shows of the port and its server.
     async fn execute(&mut self, request: reqwest::Request) -> Result<reqwest::Response, WebError> {
-        if let Some(pacer) = &self.pacer {
-            pacer.wait().await;
-        }
-
         let url = request.url().clone();
-        let retry = request.try_clone();
-        let knew_short_key = self.new_cert.has_short_key();
         let is_page = request.method() == Method::GET;
 
-        let mut sent = self.client.execute(request).await;
-        let has_found_short_key = sent.is_err() && !knew_short_key && self.new_cert.has_short_key();
-        if has_found_short_key && let Some(retry) = retry {
-            self.client = client::build(&self.new_cert, self.required_cert)?;
-            sent = self.client.execute(retry).await;
-        }
+        self.wait_for_pacer().await;
+        let sent = self.execute_with_fallback(request).await;
 
         if let Some(observer) = &self.observer
             && let Some(port) = url.port_or_known_default()
             && let Some(outcome) = ports::outcome(&url, is_page, &sent)
         {
             observer.observe(self.access.ip, port, outcome);
-        }
-        if sent.as_ref().is_err_and(|error| client::is_refused_handshake(error, &url)) {
-            self.probe_tls(url.port_or_known_default().unwrap_or(self.start_port)).await;
         }
 
         self.is_server_known = sent.is_ok() || self.log.knows_server(&url);
@@ -610,25 +603,9 @@ impl HttpSession {
         })
     }
 
-    /// Finds out which TLS a port supports. A failed handshake does not show that, because the device may instead
-    /// require a client certificate, or have a kind of key that the TLS library lacks.
-    async fn probe_tls(&mut self, port: u16) {
-        if self.probed_ports.contains(&port) {
-            return;
-        }
-        self.probed_ports.push(port);
-
-        let Some(offer) = hello::probe(SocketAddr::new(self.access.ip, port), self.pacer.as_deref()).await
-        else {
-            return;
-        };
-
-        if let Some(reason) = offer.old {
-            self.tls_problem.get_or_insert_with(|| client::tls_problem(reason, port));
-        }
-        if let Some(observer) = &self.observer {
-            let outcome = PortOutcome::Tls { old: offer.old, certificate: offer.certificate.as_deref() };
-            observer.observe(self.access.ip, port, outcome);
+    async fn wait_for_pacer(&self) {
+        if let Some(pacer) = &self.pacer {
+            pacer.wait().await;
         }
     }
 

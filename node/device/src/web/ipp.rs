@@ -4,11 +4,12 @@
 //! CUPS' marker attributes. CUPS-Get-Printers, which lists the node's own print queues, is here too.
 //!
 //! Sans-IO: [`attributes_request`] builds the only request that devices get, and [`read`] parses the
-//! response. `counters` has the page counters, which few devices report, and `reasons` the conditions.
+//! response. `identity` has the maker and model, `counters` the page counters, and `reasons` the conditions.
 //! The codec is the `ipp` crate's. Devices send values that make it reject the whole message or panic, so it
 //! gets only the wanted, well-formed attributes.
 
 mod counters;
+mod identity;
 mod reasons;
 
 use std::io::Cursor;
@@ -21,18 +22,18 @@ use quire_proto::reading::{Condition, Reading, Status, Supply, SupplyKind, Suppl
 use quire_proto::shared::SharedStr;
 
 use self::reasons::condition;
-use super::ews::{brand_of_model, is_message};
-use crate::mib::vendor::{VENDORS, maker_name};
+use super::ews::is_message;
 use crate::mib::{supply, text};
 
 /// The attributes that are requested. The others are capabilities, which take 10 to 100 times as much space.
-const WANTED: [&str; 27] = [
+const WANTED: [&str; 28] = [
     "printer-make-and-model",
     "printer-device-id",
     "printer-serial-number",
     "printer-uuid",
     "printer-location",
     "printer-name",
+    "printer-info",
     "printer-state",
     "printer-state-reasons",
     "printer-state-message",
@@ -64,6 +65,23 @@ pub(crate) fn attributes_request(uri: &str) -> Option<Vec<u8>> {
     encode_request(Operation::GetPrinterAttributes, uri, &WANTED)
 }
 
+/// The request in a version that the printer may accept, if `response` refuses its version (RFC 8011 section 4.1.8).
+/// A printer should name its closest version there, but may repeat that of the request.
+pub(crate) fn in_other_version(mut request: Vec<u8>, response: &[u8]) -> Option<Vec<u8>> {
+    const BAD_REQUEST: u16 = 0x0400;
+    const VERSION_NOT_SUPPORTED: u16 = 0x0503;
+
+    let &[major, minor, high, low] = response.first_chunk::<4>()?;
+    let version: [u8; 2] = match (major, minor, u16::from_be_bytes([high, low])) {
+        (2, _, VERSION_NOT_SUPPORTED) => [2, 0],
+        (_, _, VERSION_NOT_SUPPORTED) | (1, 0, BAD_REQUEST) => [1, 0],
+        _ => return None,
+    };
+
+    *request.first_chunk_mut::<2>()? = version;
+    Some(request)
+}
+
 /// Encodes CUPS-Get-Printers, which lists the queues of a print server and their device URIs.
 pub(crate) fn queues_request() -> Option<Vec<u8>> {
     encode_request(Operation::CupsGetPrinters, "ipp://localhost/", &["printer-name", "device-uri"])
@@ -71,7 +89,7 @@ pub(crate) fn queues_request() -> Option<Vec<u8>> {
 
 fn encode_request(operation: Operation, uri: &str, attributes: &[&'static str]) -> Option<Vec<u8>> {
     let uri = uri.parse().ok()?;
-    // Every device speaks IPP/1.1, and some answer 2.0 with server-error-version-not-supported.
+    // Nearly every device speaks IPP/1.1, and some answer 2.0 with server-error-version-not-supported.
     let mut request = IppRequestResponse::new(IppVersion::v1_1(), operation, Some(uri)).ok()?;
 
     let names: Result<Vec<_>, _> =
@@ -314,46 +332,11 @@ impl PrinterAttrs<'_> {
         } else {
             self.fill_marker_levels(&mut reading);
         }
+        supply::color_drums_by_order(&mut reading.supplies);
         apply_waste_reasons(&mut reading);
 
         self.read_counters(&mut reading);
         reading
-    }
-
-    fn read_facts(&self, reading: &mut Reading) {
-        let id = self.text("printer-device-id").unwrap_or_default();
-        let make_and_model = self.text("printer-make-and-model").map(|text| text.replace(['®', '™'], ""));
-        let maker = text::device_id(&id, &["MFG", "MANUFACTURER"]);
-        let model_brand = make_and_model.as_deref().and_then(brand_of_model);
-        let maker_brand =
-            maker.and_then(|maker| VENDORS.brand_by_prefix(maker)).map(|brand| brand.name.as_str());
-        let vendor_source = if maker.is_some() { "printer-device-id" } else { "printer-make-and-model" };
-
-        let serial = self.text("printer-serial-number").and_then(|text| text::serial(&text));
-        let serial_source = if serial.is_some() { "printer-serial-number" } else { "printer-device-id" };
-
-        let facts = &mut reading.facts;
-        facts.vendor = maker_brand.or(model_brand).map(str::to_owned).or_else(|| maker.and_then(maker_name));
-        facts.model = make_and_model.or_else(|| text::device_id(&id, &["MDL", "MODEL"]).map(str::to_owned));
-        facts.serial = serial.or_else(|| serial_in(&id));
-        facts.uuid = self.text("printer-uuid").and_then(|text| unique_uuid(&text));
-        facts.location = self.text("printer-location");
-        facts.name = self.text("printer-name").filter(|name| !name.contains('/'));
-        facts.firmware = self.text("printer-firmware-string-version");
-
-        let sources = [
-            ("vendor", facts.vendor.is_some(), vendor_source),
-            ("model", facts.model.is_some(), "printer-make-and-model"),
-            ("serial", facts.serial.is_some(), serial_source),
-            ("location", facts.location.is_some(), "printer-location"),
-            ("name", facts.name.is_some(), "printer-name"),
-            ("firmware", facts.firmware.is_some(), "printer-firmware-string-version"),
-        ];
-        for (field, is_known, attribute) in sources {
-            if is_known {
-                self.set_source(reading, field, attribute);
-            }
-        }
     }
 
     fn set_source(&self, reading: &mut Reading, field: &str, attribute: &str) {

@@ -70,6 +70,8 @@ struct LogState {
     repeated_ports: BTreeSet<u16>,
     /// The ports that were probed for a login, and whether they speak TLS.
     tls_probes: BTreeMap<u16, bool>,
+    /// The ports on which a handshake failed with rustls, and succeeded with the system's library.
+    system_tls_ports: BTreeSet<u16>,
     gap: Duration,
     last_response: Option<Instant>,
     extra_time: Duration,
@@ -161,6 +163,14 @@ impl RequestLog {
 
     pub(super) fn record_tls_probe(&self, port: u16, speaks_tls: bool) {
         self.lock().tls_probes.insert(port, speaks_tls);
+    }
+
+    pub(super) fn needs_system_tls(&self, port: u16) -> bool {
+        self.lock().system_tls_ports.contains(&port)
+    }
+
+    pub(super) fn record_system_tls(&self, port: u16) {
+        self.lock().system_tls_ports.insert(port);
     }
 
     /// Records a miss by its URL or path.

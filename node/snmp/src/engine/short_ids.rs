@@ -78,7 +78,8 @@ mod tests {
     use super::*;
     use crate::sim::{AgentVersion, SimAgent, SimConditions, SnmpSim, community_message, pdu, varbind};
     use crate::{
-        AnyRequest, Credential, RetryPolicy, SnmpOptions, SnmpRequest, Sweep, SweepEvent, SweepPass, SweepPasses,
+        AnyRequest, Credential, RetryPolicy, SnmpOptions, SnmpRequest, Sweep, SweepEvent, SweepPass,
+        SweepPasses,
     };
 
     fn peer(host: u8) -> SocketAddr {

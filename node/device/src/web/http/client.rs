@@ -5,18 +5,57 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::{Response, Url, header};
+use reqwest::{Request, Response, Url, header};
+use tokio::time::{Instant, timeout_at};
+use tower::BoxError;
 use tower::util::MapRequestLayer;
 
+use super::system_tls::{self, SystemTlsClient};
 use super::{Fingerprint, WebError, is_secure, tls};
 use crate::web::connections;
 
 /// Timeout of one response. A sleeping LaserJet needs 2 to 5 seconds to wake.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const USER_AGENT: &str = "Mozilla/5.0 (compatible; Quire)";
 
-/// Builds a client that accepts any certificate, or only `required_cert` if that is set.
-pub(super) fn build(
+/// The connections of one session. Both TLS libraries apply the same rule to certificates.
+pub(super) struct DeviceClient {
+    with_rustls: reqwest::Client,
+    /// `None` until a device needs it.
+    with_system_tls: Option<SystemTlsClient>,
+    new_cert: tls::NewCertSlot,
+    required_cert: Option<Fingerprint>,
+}
+
+impl DeviceClient {
+    /// A client that accepts any certificate, or only `required_cert` if that is set.
+    pub(super) fn new(
+        new_cert: &tls::NewCertSlot,
+        required_cert: Option<Fingerprint>,
+    ) -> Result<DeviceClient, WebError> {
+        let with_rustls = build(new_cert, required_cert)?;
+        Ok(DeviceClient { with_rustls, with_system_tls: None, new_cert: new_cert.clone(), required_cert })
+    }
+
+    pub(super) fn request(&self, method: reqwest::Method, url: Url) -> reqwest::RequestBuilder {
+        self.with_rustls.request(method, url)
+    }
+
+    pub(super) async fn execute(&self, request: Request) -> Result<Response, SendError> {
+        self.with_rustls.execute(request).await.map_err(SendError::from)
+    }
+
+    pub(super) async fn execute_with_system_tls(&mut self, request: Request) -> Result<Response, SendError> {
+        let client = match self.with_system_tls.take() {
+            Some(client) => client,
+            None => SystemTlsClient::new(self.new_cert.clone(), self.required_cert).await?,
+        };
+        self.with_system_tls.insert(client).execute(request).await
+    }
+}
+
+fn build(
     new_cert: &tls::NewCertSlot,
     required_cert: Option<Fingerprint>,
 ) -> Result<reqwest::Client, WebError> {
@@ -36,7 +75,7 @@ pub(super) fn build(
         .connector_layer(MapRequestLayer::new(count_connection))
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(RESPONSE_TIMEOUT)
-        .user_agent("Mozilla/5.0 (compatible; Quire)")
+        .user_agent(USER_AGENT)
         .build()
         .map_err(|_| WebError::Garbled)
 }
@@ -47,33 +86,78 @@ fn count_connection<Destination>(destination: Destination) -> Destination {
     destination
 }
 
+/// The end of a response's time, as an extension of a response whose library does not enforce it.
+#[derive(Clone, Copy)]
+pub(super) struct BodyDeadline(pub(super) Instant);
+
 /// The next chunk of a body. A body without a length ends with its connection (RFC 9112 section 6.3), which many
 /// devices close without TLS's close_notify.
 pub(super) async fn next_chunk(response: &mut Response) -> Result<Option<Bytes>, WebError> {
     let framing = [header::CONTENT_LENGTH, header::TRANSFER_ENCODING];
     let has_length = framing.iter().any(|name| response.headers().contains_key(name));
 
-    match response.chunk().await {
-        Err(error) if !has_length && has_io_kind(&error, &[io::ErrorKind::UnexpectedEof]) => Ok(None),
+    let chunk = match response.extensions().get::<BodyDeadline>().copied() {
+        Some(BodyDeadline(at)) => timeout_at(at, response.chunk()).await.map_err(|_| WebError::NoAnswer)?,
+        None => response.chunk().await,
+    };
+    match chunk.map_err(SendError::from) {
+        Err(error) if !has_length && is_cut_off(&error) => Ok(None),
         chunk => chunk.map_err(|error| classify_error(&error)),
     }
 }
 
-/// An error and its causes. An `io::Error` leaves the error that it wraps out of its own sources.
-fn causes(error: &reqwest::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
-    std::iter::successors(Some(error as &(dyn Error + 'static)), |&error| {
-        match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
-            Some(inner) => Some(inner as &(dyn Error + 'static)),
-            None => error.source(),
-        }
-    })
+fn is_cut_off(error: &SendError) -> bool {
+    has_io_kind(error, &[io::ErrorKind::UnexpectedEof]) || error.causes().any(system_tls::is_unexpected_eof)
 }
 
-pub(super) fn has_io_kind(error: &reqwest::Error, kinds: &[io::ErrorKind]) -> bool {
-    causes(error).filter_map(|cause| cause.downcast_ref::<io::Error>()).any(|io| kinds.contains(&io.kind()))
+/// A failed request, with either TLS library.
+#[derive(Debug)]
+pub(super) struct SendError {
+    source: BoxError,
+    is_connect: bool,
 }
 
-pub(super) fn classify_error(error: &reqwest::Error) -> WebError {
+impl From<reqwest::Error> for SendError {
+    fn from(error: reqwest::Error) -> SendError {
+        SendError { is_connect: error.is_connect(), source: Box::new(error) }
+    }
+}
+
+impl SendError {
+    pub(super) fn while_connecting<E: Error + Send + Sync + 'static>(error: E) -> SendError {
+        SendError { source: Box::new(error), is_connect: true }
+    }
+
+    pub(super) fn after_connecting<E: Error + Send + Sync + 'static>(error: E) -> SendError {
+        SendError { source: Box::new(error), is_connect: false }
+    }
+
+    /// Whether the connection or its handshake failed, so that the request was not sent.
+    pub(super) fn is_connect(&self) -> bool {
+        self.is_connect
+    }
+
+    pub(super) fn is_timeout(&self) -> bool {
+        self.source.downcast_ref::<reqwest::Error>().is_some_and(reqwest::Error::is_timeout)
+            || has_io_kind(self, &[io::ErrorKind::TimedOut])
+    }
+
+    /// The error and its causes. An `io::Error` leaves the error that it wraps out of its own sources.
+    pub(super) fn causes(&self) -> impl Iterator<Item = &(dyn Error + 'static)> {
+        std::iter::successors(Some(&*self.source as &(dyn Error + 'static)), |&error| {
+            match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+                Some(inner) => Some(inner as &(dyn Error + 'static)),
+                None => error.source(),
+            }
+        })
+    }
+}
+
+pub(super) fn has_io_kind(error: &SendError, kinds: &[io::ErrorKind]) -> bool {
+    error.causes().filter_map(|cause| cause.downcast_ref::<io::Error>()).any(|io| kinds.contains(&io.kind()))
+}
+
+pub(super) fn classify_error(error: &SendError) -> WebError {
     use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
     // A failed handshake is also reported as a failed connection, but there a server exists.
     let absent = [ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut];
@@ -81,19 +165,24 @@ pub(super) fn classify_error(error: &reqwest::Error) -> WebError {
 }
 
 /// Whether a server accepted the connection, and then ended it without a response.
-pub(super) fn is_hang_up(error: &reqwest::Error) -> bool {
+pub(super) fn is_hang_up(error: &SendError) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
     let closed = [BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof];
     !error.is_timeout() && (!error.is_connect() || has_io_kind(error, &closed))
 }
 
+/// Whether rustls ended the connection, or received an alert.
+pub(super) fn is_tls_error(error: &SendError) -> bool {
+    error.causes().any(|cause| cause.is::<rustls::Error>())
+}
+
 /// Whether a server that may speak TLS refused the handshake.
-pub(super) fn is_refused_handshake(error: &reqwest::Error, url: &Url) -> bool {
+pub(super) fn is_refused_handshake(error: &SendError, url: &Url) -> bool {
     use rustls::Error::{AlertReceived, InvalidCertificate, PeerIncompatible, PeerMisbehaved};
     let Some(port) = url.port_or_known_default().filter(|_| url.scheme() == "https") else { return false };
     let closed = [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset];
 
-    match causes(error).find_map(|cause| cause.downcast_ref::<rustls::Error>()) {
+    match error.causes().find_map(|cause| cause.downcast_ref::<rustls::Error>()) {
         Some(AlertReceived(_) | PeerIncompatible(_) | PeerMisbehaved(_)) => true,
         // `ApplicationVerificationFailure` means that the certificate is not the pinned one.
         Some(InvalidCertificate(reason)) => {
@@ -109,8 +198,8 @@ pub(super) fn is_refused_handshake(error: &reqwest::Error, url: &Url) -> bool {
 pub(super) fn tls_problem(reason: &str, port: u16) -> String {
     format!(
         "Quire cannot read this device on port {port}: it {reason}. In the device's security settings, enable \
-         TLS 1.2 with an ECDHE and AES-GCM cipher suite; this may need a firmware update. Or enable SNMP or plain \
-         HTTP on the device."
+         TLS 1.2 with an ECDHE and AES-GCM cipher suite; this may need a firmware update. Or allow plain HTTP \
+         on the device."
     )
 }
 

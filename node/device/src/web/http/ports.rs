@@ -38,13 +38,14 @@ pub trait PortObserver: fmt::Debug + Send + Sync {
 pub(super) fn outcome<'a>(
     url: &Url,
     is_page: bool,
-    sent: &'a Result<Response, reqwest::Error>,
+    sent: &'a Result<Response, client::SendError>,
 ) -> Option<PortOutcome<'a>> {
     match sent {
         Err(error) => {
             client::has_io_kind(error, &[ErrorKind::ConnectionRefused]).then_some(PortOutcome::WithoutTls)
         }
         Ok(response) if url.scheme() == "https" => {
+            // A response through the system's library has none. The probe before it has reported the port.
             let certificate = response.extensions().get::<TlsInfo>()?.peer_certificate();
             Some(PortOutcome::Tls { old: None, certificate })
         }
@@ -86,7 +87,9 @@ pub async fn check_port(peer: SocketAddr, pacer: Arc<dyn RequestPacer>, observer
         match loaded {
             // A TLS port responds to plain HTTP with one of these.
             Ok(page) if scheme == "http" && [400, 403, 426].contains(&page.status) => {}
-            Err(WebError::Garbled) if scheme == "https" => session.probe_tls(peer.port()).await,
+            Err(WebError::Garbled) if scheme == "https" => {
+                session.probe_tls(peer.port()).await;
+            }
             Err(WebError::Garbled) => {}
             Ok(_) | Err(_) => return,
         }

@@ -75,7 +75,7 @@ impl HttpSession {
         response
     }
 
-    pub(super) fn classify_unanswered(&self, url: &Url, error: &reqwest::Error) -> Unanswered {
+    pub(super) fn classify_unanswered(&self, url: &Url, error: &client::SendError) -> Unanswered {
         let has_hung = error.is_timeout() && !error.is_connect();
 
         if self.is_server_known || has_hung && self.log.knows_any_server() {

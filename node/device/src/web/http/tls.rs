@@ -73,10 +73,13 @@ impl NewCertSlot {
         *self.new.lock()
     }
 
-    fn record(&self, fingerprint: Fingerprint) {
-        if self.pin != Some(fingerprint) {
-            self.new.lock().get_or_insert(fingerprint);
+    /// Records a certificate whose key the server has proven to own. Returns false if another one is required.
+    pub(super) fn accept(&self, certificate_der: &[u8], required_cert: Option<Fingerprint>) -> bool {
+        let presented = Fingerprint::of(certificate_der);
+        if self.pin != Some(presented) {
+            self.new.lock().get_or_insert(presented);
         }
+        required_cert.is_none_or(|required| required == presented)
     }
 }
 
@@ -162,9 +165,7 @@ impl RecordingVerifier {
             other => other?,
         };
 
-        let presented = Fingerprint::of(cert);
-        self.new_cert.record(presented);
-        if self.required_cert.is_some_and(|required| required != presented) {
+        if !self.new_cert.accept(cert, self.required_cert) {
             return Err(Error::InvalidCertificate(ApplicationVerificationFailure));
         }
         Ok(valid)

@@ -105,7 +105,8 @@ impl HttpSession {
 
         self.upgrade = TlsUpgrade::Failed(port);
         // A refused handshake would be refused again, so only this page is lost. Any other failure is a miss.
-        let is_refused = self.unanswered == Some(Unanswered::NoServer) && self.probed_ports.contains(&port);
+        let is_refused =
+            self.unanswered == Some(Unanswered::NoServer) && self.probed_ports.contains_key(&port);
         if is_refused || self.tls_problem.is_some() {
             self.unanswered = None;
             return Err(WebError::WantsLogin);

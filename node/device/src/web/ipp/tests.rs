@@ -424,3 +424,79 @@ async fn impressions_of_a_web_page_take_precedence_over_ipp_sheets() {
     let counters = crate::web::read_without_snmp([127, 0, 0, 1].into(), &options).await.0.unwrap().counters;
     assert_eq!((counters.total, counters.unit), (Some(90), None));
 }
+
+/// The vendor, model and serial number of a printer with these texts. Each is `-` if it is unknown.
+fn identity_of(texts: &[(&str, &str)]) -> [String; 3] {
+    let attributes: Vec<_> = texts.iter().map(|(name, value)| (TEXT, *name, value.as_bytes())).collect();
+    let facts = read(&response(0, &attributes), "ipp:/x").unwrap_or_default().facts;
+    [&facts.vendor, &facts.model, &facts.serial].map(|fact| fact.as_deref().unwrap_or("-").to_owned())
+}
+
+#[test]
+fn ipp_device_id_is_found_in_other_attributes_but_not_its_cut_off_end() {
+    let request = attributes_request("ipp://127.0.0.1:631/ipp/print").unwrap();
+    assert!(String::from_utf8_lossy(&request).contains("printer-info"));
+
+    let id = "MFG:Hewlett-Packard;MDL:hp LaserJet 9;SN:CNAB123456;";
+    for attribute in ["printer-info", "printer-make-and-model"] {
+        assert_eq!(identity_of(&[(attribute, id)]), ["HP", "hp LaserJet 9", "CNAB123456"]);
+    }
+
+    let long = format!("MANUFACTURER:Lexmark;MODEL:T9;CMD:{};SN:AB1234567890", "X".repeat(80));
+    assert_eq!(identity_of(&[("printer-info", &long[..127])]), ["Lexmark", "T9", "-"]);
+
+    let own_id = ("printer-device-id", "MFG:Canon;MDL:LBP1;SN:NAB7654321;");
+    assert_eq!(identity_of(&[own_id, ("printer-info", id)]), ["Canon", "LBP1", "NAB7654321"]);
+    assert_eq!(identity_of(&[("printer-info", "Model: ask the front desk")]), ["-"; 3]);
+}
+
+#[test]
+fn ipp_name_gives_the_vendor_only_in_a_form_that_factories_use() {
+    for (model, name, vendor) in [
+        ("C900", "OKI-C900-1A2B3C", "OKI"),
+        ("C900", "OKI C900", "OKI"),
+        ("WF-1", "EPSON1A2B3C", "Epson"),
+        ("QL-1", "BRN0080771A2B3C", "Brother"),
+        ("C900", "Sharp corner", "-"),
+        ("C900", "Okinawa-C900-1A2B3C", "-"),
+        ("C900", "Büro-ÄÄÄÄ1", "-"),
+        ("Canon LBP1", "OKI-C900-1A2B3C", "Canon"),
+    ] {
+        let [found, ..] = identity_of(&[("printer-make-and-model", model), ("printer-name", name)]);
+        assert_eq!(found, vendor, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn ipp_request_is_repeated_once_in_another_version_if_its_own_is_refused() {
+    use crate::web::http::{HttpAccess, HttpSession};
+
+    // The version that the printer accepts, the start of its refusal, and the versions that it must get.
+    let cases: [([u8; 2], [u8; 4], &str); 6] = [
+        ([1, 0], [1, 0, 5, 3], "1.1 1.0"),
+        ([1, 0], [1, 1, 5, 3], "1.1 1.0"),
+        ([1, 0], [1, 0, 4, 0], "1.1 1.0"),
+        ([2, 0], [2, 0, 5, 3], "1.1 2.0"),
+        ([1, 1], [1, 1, 5, 3], "1.1"),
+        ([9, 9], [1, 1, 5, 3], "1.1 1.0"),
+    ];
+    for (accepted, refusal, expected) in cases {
+        let versions = std::sync::Arc::new(parking_lot::Mutex::new(Vec::<String>::new()));
+        let seen = versions.clone();
+        let printer = axum::Router::new().fallback(move |request: bytes::Bytes| {
+            seen.lock().push(format!("{}.{}", request[0], request[1]));
+            let refused = [&refusal[..], &[0, 0, 0, 1, END][..]].concat();
+            std::future::ready(if request.starts_with(&accepted) { response(0, &[MODEL]) } else { refused })
+        });
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(async move { axum::serve(listener, printer).await });
+
+        let access = HttpAccess { ip: address.ip(), ports: vec![address.port()], login: None, pin: None };
+        let mut session = HttpSession::new(access, address.port()).unwrap();
+        let bytes = session.get_printer_attributes("/ipp").await.unwrap();
+
+        assert_eq!(versions.lock().join(" "), expected);
+        assert_eq!(read(&bytes, "ipp:/ipp").is_some(), accepted != [9, 9]);
+    }
+}
