@@ -45,6 +45,10 @@ for name in quire quire-admin; do
     rpm --dbpath "$work/rpm" --query --dump --package "$name"-[0-9]*.rpm >"$work/rpm-files"
     grep -q "^/usr/bin/$name .* $(sha256sum <"$program" | cut -d' ' -f1) " "$work/rpm-files" || fail "the rpm of $name has another program"
 
+    # Only the node may use the system's TLS library, for printers.
+    if grep -q libssl3 "$tree/DEBIAN/control"; then has_openssl=quire; else has_openssl=quire-admin; fi
+    [ "$name" = "$has_openssl" ] || fail "quire must depend on libssl3, and quire-admin must not"
+
     if [ "$name" = quire ]; then
         grep -q '"jemalloc"' quire-[0-9]*.cdx.json || fail "the SBOM of quire lacks jemalloc"
         [ -z "$release" ] || grep -qaF '<jemalloc>' "$program" || fail "quire lacks jemalloc: build it with \`make build\`"
