@@ -233,7 +233,7 @@ async fn stale_mailbox_stops_no_other_alert_mail() {
 }
 
 /// Starts a server with a self-signed certificate. Its task returns whether a client sent data after the
-/// handshake.
+/// handshake. It panics if the client offers a cipher suite that rustls lacks: only printers may get the system's TLS.
 pub(super) async fn untrusted_tls_server() -> (SocketAddr, tokio::task::JoinHandle<bool>) {
     quire_proto::tls::install_provider();
     let certified = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
@@ -247,11 +247,16 @@ pub(super) async fn untrusted_tls_server() -> (SocketAddr, tokio::task::JoinHand
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
 
     let accepting = async move {
         let (stream, _) = listener.accept().await.unwrap();
-        match acceptor.accept(stream).await {
+        let start = tokio_rustls::LazyConfigAcceptor::new(Default::default(), stream).await.unwrap();
+        let offered = start.client_hello().cipher_suites().to_vec();
+        let own = quire_proto::tls::provider().cipher_suites;
+        let mut foreign = offered.into_iter().filter(|suite| own.iter().all(|own| own.suite() != *suite));
+        assert!(foreign.all(|suite| suite == rustls::CipherSuite::TLS_EMPTY_RENEGOTIATION_INFO_SCSV));
+
+        match start.into_stream(Arc::new(config)).await {
             Err(_) => false,
             // In TLS 1.3 the server's handshake can finish before the client has verified it. No request may follow.
             Ok(mut stream) => {
@@ -261,4 +266,15 @@ pub(super) async fn untrusted_tls_server() -> (SocketAddr, tokio::task::JoinHand
         }
     };
     (address, tokio::spawn(accepting))
+}
+
+#[tokio::test]
+async fn link_to_the_web_admin_uses_rustls_like_webhooks_and_mail() {
+    let (address, received) = untrusted_tls_server().await;
+    let connector = quire_cluster::tls::Connector::pinned([0; 32]);
+
+    let opened = quire_cluster::net::route::open(&format!("https://{address}"), &connector, None).await;
+
+    assert!(opened.is_err());
+    assert!(!received.await.unwrap());
 }

@@ -34,7 +34,7 @@ fn outdated_printer_tls_is_reported_once_in_each_view_until_it_is_fixed() -> Res
     let web = free_tcp_port(HOST.into())?;
     let cluster = TestCluster::start(&["n1"])?;
     let certificate = ServerCertificate::create(&cluster)?;
-    let mut old = certificate.serve(&cluster, web, "AES128-SHA")?;
+    let mut old = certificate.serve(&cluster, web, "-tls1", "AES128-SHA:@SECLEVEL=0")?;
 
     let problem = discover_problem(&cluster, agent.address, web)?;
 
@@ -68,7 +68,8 @@ fn outdated_printer_tls_is_reported_once_in_each_view_until_it_is_fixed() -> Res
     ensure!(page.matches(longest).count() == 1, "{page}");
 
     old.kill();
-    let _new = certificate.serve(&cluster, web, "ECDHE-RSA-AES128-GCM-SHA256")?;
+    // Only the system's TLS library has this suite.
+    let _new = certificate.serve(&cluster, web, "-tls1_2", "AES128-GCM-SHA256")?;
     cluster.quire_any(&["read", &id])?.ok()?;
     await_problem(Value::Null)?;
     ensure!(findings()?.is_empty(), "doctor still names it");
@@ -105,11 +106,11 @@ impl ServerCertificate {
         Ok(ServerCertificate { key, certificate })
     }
 
-    /// Starts a TLS 1.2 server that offers only `cipher`, and waits until it listens.
-    fn serve(&self, cluster: &TestCluster, port: u16, cipher: &str) -> Result<ChildProcess> {
+    /// Starts a server that offers only this TLS `version` and `cipher`, and waits until it listens.
+    fn serve(&self, cluster: &TestCluster, port: u16, version: &str, cipher: &str) -> Result<ChildProcess> {
         let address = format!("{HOST}:{port}");
         let listen = ["s_server", "-accept", &address, "-key", &self.key, "-cert", &self.certificate];
-        let args = [&listen[..], &["-www", "-quiet", "-tls1_2", "-cipher", cipher]].concat();
+        let args = [&listen[..], &["-www", "-quiet", version, "-cipher", cipher]].concat();
 
         let server =
             ChildProcess::start("openssl", Path::new(OPENSSL), &args, &cluster.scratch("openssl.log"))?;

@@ -699,4 +699,6 @@ fn schemes(port: u16, has_spoken_only_tls: bool) -> Vec<bool> {
 #[cfg(test)]
 mod login_tests;
 #[cfg(test)]
+mod system_tls_tests;
+#[cfg(test)]
 pub(crate) mod tests;

@@ -83,14 +83,38 @@ async fn https_device_with_a_1024_bit_rsa_key_is_read_and_fingerprinted() {
 }
 
 #[tokio::test]
+async fn https_device_with_only_suites_that_rustls_lacks_is_read_and_fingerprinted() {
+    let cases = [
+        ("rsa:2048", "AES128-GCM-SHA256", true),
+        ("rsa:2048", "AES256-SHA", true),
+        ("rsa:1024", "AES128-SHA256:@SECLEVEL=0", true),
+        ("rsa:2048", "ECDHE-RSA-AES128-SHA256", true),
+        ("rsa:2048", "DHE-RSA-AES128-GCM-SHA256", false),
+    ];
+    for (key, ciphers, is_old) in cases {
+        let Some(server) = OpensslServer::start(key, &["-tls1_2", "-cipher", ciphers]) else { return };
+
+        let (reading, findings) = server.read().await;
+
+        assert_eq!((reading.counters.total, reading.via), (Some(798), vec![Via::Https]), "{ciphers}");
+        assert!(findings.fingerprint.is_some() && findings.tls_problem.is_none(), "{ciphers}: {findings:?}");
+        let reported = Handshake { is_old, has_certificate: true };
+        assert_eq!(checked_handshakes(server.port).await, [reported], "{ciphers}");
+    }
+}
+
+#[tokio::test]
 async fn outdated_tls_is_reported_with_its_reason_and_port() {
     let cases = [
         ("-tls1", "DEFAULT:@SECLEVEL=0", "TLS 1.1 or older"),
-        ("-tls1_2", "AES128-GCM-SHA256", "RSA key exchange"),
-        ("-tls1_2", "ECDHE-RSA-AES128-SHA256", "CBC"),
+        ("-tls1_1", "AES128-SHA:@SECLEVEL=0", "TLS 1.1 or older"),
+        // The system's library fails too, because this server requires a client certificate.
+        ("-tls1_2 -Verify 1", "AES128-GCM-SHA256", "RSA key exchange"),
+        ("-tls1_2 -Verify 1", "ECDHE-RSA-AES128-SHA256", "CBC"),
     ];
-    for (version, ciphers, reason) in cases {
-        let Some(server) = OpensslServer::start("rsa:2048", &[version, "-cipher", ciphers]) else { return };
+    for (options, ciphers, reason) in cases {
+        let options: Vec<&str> = options.split(' ').chain(["-cipher", ciphers]).collect();
+        let Some(server) = OpensslServer::start("rsa:2048", &options) else { return };
 
         let (reading, findings) = server.read().await;
 
