@@ -31,7 +31,11 @@ impl AlertTargets {
         }
         // A rule that the cluster is too old for has no alerts, so its entry is never used.
         for rule in alert::rules_in_force(settings) {
-            let names = settings.targets_of(&rule).iter().filter_map(target_name).collect();
+            let chosen = settings.recipient_targets(&rule.name, rule.severity_in_force());
+            let mut names =
+                Vec::from_iter(settings.targets_of(&rule).iter().chain(chosen).filter_map(target_name));
+            let mut seen = BTreeSet::new();
+            names.retain(|name| seen.insert(name.clone()));
             targets.by_rule.insert(rule.name, names);
         }
 
@@ -137,5 +141,28 @@ mod tests {
         }
         assert_eq!(targets.of_rule("own"), ["mailto:ann@x"]);
         assert!(targets.of_rule("node down").is_empty());
+    }
+
+    #[test]
+    fn recipient_gets_its_least_severity_and_the_rules_that_it_names() {
+        let mut text = "[alerts]\nnotify = ['mailto:all@x']\n\
+                        [[alert]]\nname = 'ward'\nwhen = '!node.alive'\nseverity = 'Critical'\nnotify = []\n"
+            .to_owned();
+        for (name, choice) in [
+            ("pager", "severity = 'critical'"),
+            ("desk", "severity = 'warning'\nrules = ['Low Toner']"),
+            ("toner", "rules = ['low toner']"),
+            ("all", ""),
+        ] {
+            text += &format!("[[recipient]]\nname = '{name}'\nnotify = ['mailto:{name}@x']\n{choice}\n");
+        }
+
+        let targets = AlertTargets::from_settings(&Settings::parse_new(&text).unwrap());
+
+        let of_rule = |rule| targets.of_rule(rule).join(" ").replace("mailto:", "").replace("@x", "");
+        assert_eq!(of_rule("low toner"), "all desk toner");
+        assert_eq!(of_rule("toner empty"), "all desk");
+        assert_eq!(of_rule("meters lost"), "all pager desk");
+        assert_eq!(of_rule("ward"), "pager desk all");
     }
 }

@@ -476,11 +476,19 @@ fn describe(rule: &AlertRule, subject: AlertSubject<'_>) -> String {
         format!("{}: {}", subject.label(), rule.condition.describe_values(&|field| subject.value(field)));
     match subject {
         AlertSubject::Loss(loss) => loss.text.what.clone(),
+        AlertSubject::Device(device) if has_changing_text(rule, subject) && is_loss_accepted(device) => {
+            text.replace("its meters are back", "the loss of its meters was accepted at the site")
+        }
         AlertSubject::Supply(_, Supply { percent: Some(percent), .. }) if rule.builtin.is_some() => {
             format!("{text}, {percent} % left")
         }
         _ => text,
     }
+}
+
+/// Whether the device's latest loss of meters has ended because they were given up.
+fn is_loss_accepted(device: &DeviceSubject<'_>) -> bool {
+    device.row.meters_back_at_ms == 0 && !device.row.given_up_meters.is_empty()
 }
 
 /// The texts of the alerts that a rule about devices or supplies would raise for a device, whatever its `for`.

@@ -70,6 +70,11 @@ pub fn row(
     }
 }
 
+/// All open alerts.
+pub fn open_rows(tables: &impl TableRead) -> Result<Vec<AlertRow>, TableError> {
+    tables.all(Table::Alerts, OPEN)
+}
+
 /// An alert's severity: the one that its rule sets, or else the default for the rule's name.
 pub fn severity(row: &AlertRow) -> AlertSeverity {
     severity_or_default(row.severity, &row.rule)

@@ -18,7 +18,7 @@ use quire_proto::text::counted;
 
 use crate::condition::parse_networks;
 use crate::settings::builtin_rules::names_rule;
-use crate::store::alert_keys::{HIDDEN_SUFFIX, NETWORKS, OPEN, key};
+use crate::store::alert_keys::{HIDDEN_SUFFIX, NETWORKS, key};
 use crate::store::outcome::{audit, refuse};
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
 use crate::store::{loss_list, rows};
@@ -117,10 +117,9 @@ fn changed_rows(
     at_ms: u64,
 ) -> Result<Vec<AlertRow>, TableError> {
     let mut matcher = SnoozeMatcher::new(snoozes, index, at_ms);
-    let open: Vec<AlertRow> = tables.all(Table::Alerts, OPEN)?;
 
     let mut changed = Vec::new();
-    for mut row in open {
+    for mut row in super::open_rows(tables)? {
         if matcher.update(tables, &mut row)? {
             changed.push(row);
         }

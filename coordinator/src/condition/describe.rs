@@ -13,7 +13,7 @@ pub(crate) fn describe_field(field: Field, value: &FieldValue<'_>) -> String {
             format!("{SILENT_FOR}{}", format_duration_ms(ms / 1_000 * 1_000))
         }
         (Field::Device(DeviceField::LostMeters), FieldValue::Text(what)) => {
-            if what.is_empty() { "its meters are back, or their loss was accepted" } else { what }.to_owned()
+            if what.is_empty() { "its meters are back" } else { what }.to_owned()
         }
         (Field::Device(DeviceField::Conditions), FieldValue::Words(words)) if words.is_empty() => {
             "no problem reported".to_owned()

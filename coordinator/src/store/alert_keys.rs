@@ -26,11 +26,6 @@ pub fn subject_rank(subject: &str) -> usize {
     SUBJECTS.iter().position(|start| subject.starts_with(start)).unwrap_or(0)
 }
 
-/// The key prefixes of open alerts, by [`subject_rank`].
-pub fn open_prefixes() -> [Vec<u8>; 5] {
-    SUBJECTS.map(|start| [OPEN, start.as_bytes()].concat())
-}
-
 /// The start of every network's subject. As a subject, it stands for all networks.
 pub const NETWORKS: &str = "network/";
 

@@ -3,17 +3,20 @@
 //! The notifier combines the notifications that are due for one mailbox into one mail.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quire_cluster::net::dns;
+use quire_coordinator::alert::severity;
 use quire_coordinator::settings::{MailSettings, MailTls};
 use quire_coordinator::store::alert_keys::subject_rank;
 use quire_proto::id::Millis;
 use quire_proto::store::AlertRow;
 use quire_proto::text::leading_count;
+use quire_web::list::percent_encode;
 pub(super) use quire_web::outgoing::mail::OutgoingMail;
 use quire_web::outgoing::mail::{LOSS_HAS_GROWN, RelaySecurity, SmtpRelay, subject_with_printers};
+use quire_web::outgoing::many_alerts::{MAX_IN_FULL, short_list};
 use quire_web::outgoing::oauth::ClientCredentials;
 use quire_web::outgoing::{SendFailure, catch_panic};
 use zeroize::Zeroizing;
@@ -24,7 +27,7 @@ use super::webhook::{WebhookClient, resolve};
 /// Timeout for a whole mail.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The rules that a subject names for each state. Those of the widest subjects come first.
+/// The rules that a subject names for each state. The most urgent come first, and then those of the widest subjects.
 const MAX_NAMED_RULES: usize = 2;
 
 /// How the relay and its token endpoint are reached.
@@ -129,7 +132,7 @@ fn shown_title(row: &AlertRow) -> String {
 }
 
 pub(super) fn has_grown(row: &AlertRow) -> bool {
-    row.open && row.repeats > 0
+    row.open && row.repeats > 0 && !row.is_reminder
 }
 
 /// `open: printers lost - 26 printers in Office (10.20.1.0/24)`.
@@ -143,10 +146,51 @@ fn summarize(alerts: &[OutgoingAlert], open: bool) -> Option<String> {
     let rows = Vec::from_iter(alerts.iter().map(|alert| &alert.shown).filter(|row| row.open == open));
     let state = state(rows.first()?);
 
-    let rules = BTreeSet::from_iter(rows.iter().map(|row| (subject_rank(&row.subject), row.rule.as_str())));
-    let named = Vec::from_iter(rules.iter().take(MAX_NAMED_RULES).map(|(_, rule)| *rule)).join(", ");
+    let ranked =
+        rows.iter().map(|row| (Reverse(severity(row)), subject_rank(&row.subject), row.rule.as_str()));
+    let rules = BTreeSet::from_iter(ranked);
+    let named = Vec::from_iter(rules.iter().take(MAX_NAMED_RULES).map(|(.., rule)| *rule)).join(", ");
     let more = if rules.len() > MAX_NAMED_RULES { " and others" } else { "" };
     Some(format!("{} {state}: {named}{more}", rows.len()))
+}
+
+/// The text of a mail: open alerts before cleared ones, and the most urgent first. Many of one kind share a paragraph.
+pub(super) fn text(alerts: &[OutgoingAlert]) -> String {
+    let mut kinds: BTreeMap<_, Vec<&OutgoingAlert>> = BTreeMap::new();
+    for alert in alerts {
+        let row = &alert.shown;
+        let kind = (!row.open, Reverse(severity(row)), subject_rank(&row.subject), &row.rule);
+        kinds.entry(kind).or_default().push(alert);
+    }
+
+    let mut paragraphs = Vec::new();
+    for kind in kinds.into_values() {
+        if kind.len() > MAX_IN_FULL {
+            paragraphs.push(many_paragraph(&kind));
+        } else {
+            paragraphs.extend(kind.into_iter().map(mail_paragraph));
+        }
+    }
+    paragraphs.join("\n")
+}
+
+fn many_paragraph(alerts: &[&OutgoingAlert]) -> String {
+    let OutgoingAlert { shown: row, details, .. } = alerts[0];
+    let heading = format!("{} {}: {} ({})", alerts.len(), state(row), row.rule, severity(row));
+    let link = details
+        .list_link
+        .as_ref()
+        .map(|list| format!("{list}?rule={}&state={}", percent_encode(&row.rule), state(row)));
+
+    short_list(&heading, alerts.iter().map(|alert| one_line(alert)), link.as_deref())
+}
+
+/// An alert's text and its printer's place.
+pub(super) fn one_line(alert: &OutgoingAlert) -> String {
+    let row = &alert.shown;
+    // The text of a loss ends with its remedy, which is of no use once it has ended.
+    let text = if row.open || row.title.is_empty() { &row.what } else { &row.why };
+    format!("{text}{}", alert.details.suffix())
 }
 
 /// The text of one alert in a mail.
@@ -156,13 +200,18 @@ pub(super) fn mail_paragraph(alert: &OutgoingAlert) -> String {
     if has_grown(row) {
         text.push_str(&format!("  {LOSS_HAS_GROWN}\n"));
     }
+    if row.is_reminder {
+        text.push_str("  It is still open, and no longer acknowledged or snoozed.\n");
+    }
+    text.push_str(&format!("  severity: {}\n", severity(row)));
     for detail in alert.details.known() {
         text.push_str(&format!("  {}: {}\n", detail.label, detail.value));
     }
 
-    text.push_str(&format!("  raised {}\n", Millis(row.raised_at_ms).rfc3339()));
+    let time = |at_ms| quire_web::exact(&Millis(at_ms).rfc3339());
+    text.push_str(&format!("  raised {}\n", time(row.raised_at_ms)));
     if !row.open {
-        text.push_str(&format!("  cleared {}: {}\n", Millis(row.cleared_at_ms).rfc3339(), row.why));
+        text.push_str(&format!("  cleared {}: {}\n", time(row.cleared_at_ms), row.why));
     }
     text.push_str(&format!("  alert {}\n", row.id));
     text

@@ -28,7 +28,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_cluster::{ChangeSet, Cluster, DbView, SettingsError, clock, while_claim_held};
-use quire_coordinator::alert::{AlertDebouncer, RuleEvaluator, rules_in_force};
+use quire_coordinator::alert::{AlertDebouncer, RuleEvaluator, rules_in_force, snooze};
 use quire_coordinator::condition::field::RuleScope;
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::schedule::pacing;
@@ -149,6 +149,8 @@ impl EvaluationTask {
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
 
         loop {
+            self.end_snoozes().await?;
+
             let changed = changes.take();
             let proposed = self.evaluate(&changed)?;
             if !self.propose(&proposed).await {
@@ -164,6 +166,18 @@ impl EvaluationTask {
                 }
             }
         }
+    }
+
+    /// Ends the snoozes whose time is over. One whose end is not committed stays due.
+    async fn end_snoozes(&mut self) -> anyhow::Result<()> {
+        let ends = snooze::due_ends(&self.cluster.view(), clock::now())?;
+        for end in ends {
+            if let Err(error) = self.cluster.propose_as_leader(Kind::EndSnooze(end), COMMIT_TIMEOUT).await {
+                tracing::debug!(%error, "the end of a snooze is not committed yet");
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn restart_scan(&mut self) {

@@ -1,6 +1,6 @@
 //! The alert that a node sends by itself while the cluster has no working leader.
 //!
-//! It goes to every webhook and mailbox of the settings, once when it is raised and once when it ends. Nothing
+//! It goes to all webhooks and mailboxes but those of recipients that chose other alerts, once when it is raised and once when it ends. Nothing
 //! can be committed meanwhile, so a file in the data directory records across restarts which targets were notified.
 
 use std::collections::BTreeSet;
@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quire_cluster::{Cluster, clock, write_file_atomically};
+use quire_coordinator::alert::{self, NO_LEADER};
 use quire_coordinator::backoff::Backoff;
 use quire_coordinator::health::ProblemKind;
 use quire_coordinator::raft::deadlines::NO_LEADER_ALERT_AFTER_MS;
@@ -22,7 +23,6 @@ use super::notifier::{
 use super::webhook::WebhookClient;
 use crate::alert_targets::AlertTargets;
 
-const RULE: &str = "no leader";
 const FILE: &str = "no-leader.json";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A node that waits for an operator's choice alerts sooner, because that outage does not end by itself.
@@ -148,7 +148,11 @@ impl NoLeaderAlert {
         let targets = AlertTargets::from_settings(&settings);
         let row = alert_row(&self.cluster, outage);
 
-        let due = targets.deliverable().filter(|(name, _)| outage.notified.contains(*name) != row.open);
+        let chosen = settings.recipient_targets(NO_LEADER, alert::severity(&row));
+        let due = targets.deliverable().filter(|(name, target)| {
+            let wants_it = !row.open || settings.is_in_notify_list(target) || chosen.contains(target);
+            wants_it && outage.notified.contains(*name) != row.open
+        });
         let sends = due.map(|(name, target)| {
             let alerts = vec![OutgoingAlert::plain(row.clone())];
             let sending = send_to_target(&self.cluster, &settings, WebhookClient::new(), target, alerts);
@@ -158,7 +162,7 @@ impl NoLeaderAlert {
         let mut is_complete = true;
         for (name, result) in futures::future::join_all(sends).await {
             if let Some((_, why)) = result.failed.first() {
-                tracing::warn!(to = %name, %why, "the alert `{RULE}` is not delivered yet; retrying");
+                tracing::warn!(to = %name, %why, "the alert `{NO_LEADER}` is not delivered yet; retrying");
                 is_complete = false;
             } else if row.open {
                 outage.notified.insert(name.clone());
@@ -183,7 +187,7 @@ impl NoLeaderAlert {
         if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
             tracing::warn!(
                 %error,
-                "cannot update the file `{FILE}` in the data directory, so the alert `{RULE}` may be \
+                "cannot update the file `{FILE}` in the data directory, so the alert `{NO_LEADER}` may be \
                  repeated after a restart"
             );
         }
@@ -204,7 +208,7 @@ fn alert_row(cluster: &Cluster, outage: &Outage) -> AlertRow {
 
     AlertRow {
         id: format!("no-leader-{}-{}", me.id, outage.raised_at_ms),
-        rule: RULE.to_owned(),
+        rule: NO_LEADER.to_owned(),
         subject: format!("node/{}", me.id),
         open,
         raised_at_ms: outage.raised_at_ms,

@@ -14,6 +14,7 @@
 //!
 //! Invariant: a target that the Web Admin added gets masked text, and no alerts about hidden subjects.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use quire_cluster::{ChangeSet, Cluster, clock};
-use quire_coordinator::alert::notification_id;
+use quire_coordinator::alert::{notification_id, severity};
 use quire_coordinator::backoff::Backoff;
 use quire_coordinator::privacy::entry::EntryMasker;
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
@@ -30,23 +31,27 @@ use quire_coordinator::store::alert_keys::NETWORKS;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_proto::id::{Epoch, Millis};
+use quire_proto::message::severity::AlertSeverity;
 use quire_proto::store::command::Kind;
 use quire_proto::store::{AlertDelivery, AlertRow, AlertTold, AlertsTold, DeviceRow};
 use quire_web::outgoing::catch_panic;
 use quire_web::outgoing::chat::WebhookPayload;
 use quire_web::outgoing::mail::MAX_RELAY_CONNECTIONS;
+use quire_web::outgoing::many_alerts::{MAX_IN_FULL, are_still_arriving};
 use tokio::sync::Semaphore;
 
 use super::MAX_CHANGES_PER_COMMAND;
 use super::details::AlertDetails;
-use super::mail::{self, OutgoingMail, RelayRoute, mail_paragraph};
-use super::webhook::{WebhookClient, WebhookError, request_body, slack_message, teams_card};
+use super::mail::{self, OutgoingMail, RelayRoute};
+use super::webhook::{WebhookClient, WebhookError, grouped_body, request_body, slack_message, teams_card};
 use crate::alert_targets::AlertTargets;
 
 /// Notifications sent to one webhook before they are committed. A crash may repeat this many.
 const WEBHOOK_BATCH: usize = 10;
-/// Alerts in one mail or chat message; more go into the next. A mail then has about 300 KB.
-const MAX_ALERTS_PER_MESSAGE: usize = 1_000;
+/// Alerts in one request to a webhook; more go into the next. It then has about 600 KB.
+const MAX_ALERTS_PER_REQUEST: usize = 1_000;
+/// Alerts in one mail, which names only some. Each takes the leader a read of its device.
+const MAX_ALERTS_PER_MAIL: usize = 5_000;
 /// A burst has ended when no alert has changed for this long.
 const BURST_GAP_MS: u64 = 5_000;
 /// The longest time that an alert waits for the end of a burst.
@@ -59,7 +64,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The first delay after a failure.
 pub(super) const MIN_RETRY_BACKOFF_MS: u64 = 1_000;
 pub(super) const MAX_RETRY_BACKOFF_MS: u64 = 600_000;
-/// A mailbox or chat gets at most one message a minute. Teams accepts and drops cards beyond 25 in 300 seconds.
+/// A mailbox, a chat or a grouped webhook gets at most one message a minute. Teams accepts and drops cards beyond 25 in 300 seconds.
 const BATCH_PAUSE_MS: u64 = 60_000;
 /// A notification is dropped if its target has not accepted it for this long.
 pub(super) const GIVE_UP_MS: u64 = 24 * 3_600_000;
@@ -101,7 +106,7 @@ pub(super) struct Notifier {
     pending_alerts: BTreeSet<Vec<u8>>,
 }
 
-/// The alerts to send, by target, oldest first.
+/// The alerts to send, by target: the most urgent first, and then the oldest.
 type PendingNotifications = BTreeMap<String, Vec<AlertRow>>;
 
 impl Notifier {
@@ -176,21 +181,30 @@ impl Notifier {
         }
         self.pending_alerts.retain(|key| !delivered.contains(key));
 
-        due.retain(|target, rows| !(self.is_batched(target) && is_burst_running(rows, now)));
+        due.retain(|target, rows| !self.is_batched(target) || keep_ready(rows, now));
         for (target, rows) in &mut due {
             let was_refused = |row: &AlertRow| self.refused.contains(&(target.clone(), notification_id(row)));
-            rows.sort_by_key(|row| (was_refused(row), row.serial));
+            rows.sort_by_cached_key(|row| (was_refused(row), Reverse(severity(row)), row.serial));
             // One delivery sends no more than this. The rest stay pending for the next.
-            rows.truncate(if self.is_batched(target) { MAX_ALERTS_PER_MESSAGE } else { WEBHOOK_BATCH });
+            rows.truncate(self.batch_size(target));
         }
         Ok(due)
     }
 
-    /// Whether people read the target, so that it gets several alerts in one message.
+    fn batch_size(&self, name: &str) -> usize {
+        match self.targets.get(name) {
+            Some(NotifyTarget::Mail(_)) => MAX_ALERTS_PER_MAIL,
+            _ if self.is_batched(name) => MAX_ALERTS_PER_REQUEST,
+            _ => WEBHOOK_BATCH,
+        }
+    }
+
+    /// Whether the target gets several alerts in one message.
     fn is_batched(&self, name: &str) -> bool {
         match self.targets.get(name) {
-            Some(NotifyTarget::Webhook { url, .. }) => {
+            Some(target @ NotifyTarget::Webhook { url, .. }) => {
                 WebhookPayload::of_url(url.expose()) != WebhookPayload::Json
+                    || self.settings.as_ref().is_some_and(|settings| settings.is_grouped(target))
             }
             _ => name.starts_with("mailto:"),
         }
@@ -298,6 +312,20 @@ impl Notifier {
     }
 }
 
+/// Removes the kinds of alerts of which many are still arriving, unless they are critical. Returns whether the rest
+/// should be sent now.
+fn keep_ready(rows: &mut Vec<AlertRow>, now: Millis) -> bool {
+    let kind = |row: &AlertRow| (row.rule.clone(), row.open);
+    let mut times: BTreeMap<(String, bool), Vec<u64>> = BTreeMap::new();
+    for row in rows.iter().filter(|row| severity(row) < AlertSeverity::Critical) {
+        times.entry(kind(row)).or_default().push(row.changed_at_ms);
+    }
+
+    times.retain(|_, times| are_still_arriving(times, now));
+    rows.retain(|row| !times.contains_key(&kind(row)));
+    !rows.is_empty() && !is_burst_running(rows, now)
+}
+
 /// Whether more alerts are likely to follow these, and the oldest can still wait for them.
 fn is_burst_running(rows: &[AlertRow], now: Millis) -> bool {
     let is_within = |row: &AlertRow, period_ms: u64| !Millis(row.changed_at_ms).has_lasted(period_ms, now);
@@ -394,7 +422,9 @@ pub(super) async fn send_to_target(
     let rows = Vec::from_iter(alerts.iter().map(|alert| alert.stored.clone()));
     let sending = async {
         Ok(match target {
-            NotifyTarget::Webhook { url, .. } => post_to_webhook(&http, cluster_name, url, alerts).await,
+            NotifyTarget::Webhook { url, .. } => {
+                post_to_webhook(&http, cluster_name, url, settings.is_grouped(target), alerts).await
+            }
             NotifyTarget::Mail(to) => {
                 let route = RelayRoute { http, public_only };
                 send_mail(&route, settings.mail.as_ref(), cluster_name, to, alerts).await
@@ -407,20 +437,26 @@ pub(super) async fn send_to_target(
     catch_panic(sending).await.unwrap_or_else(|failure| DeliveryResult::failure(rows, failure.reason()))
 }
 
-/// Posts one message with several alerts to a chat. Other webhooks get one request per alert, up to [`WEBHOOK_BATCH`].
+/// Posts one message with several alerts to a chat or a grouped webhook. Others get one request per alert, up to [`WEBHOOK_BATCH`].
 async fn post_to_webhook(
     client: &Result<WebhookClient, String>,
     cluster: &str,
     url: &Secret,
+    is_grouped: bool,
     alerts: Vec<OutgoingAlert>,
 ) -> DeliveryResult {
     let payload = WebhookPayload::of_url(url.expose());
     let stored: Vec<AlertRow> = alerts.iter().map(|alert| alert.stored.clone()).collect();
-    let max_requests = if payload == WebhookPayload::Json { WEBHOOK_BATCH } else { 1 };
+    let max_requests = if payload == WebhookPayload::Json && !is_grouped { WEBHOOK_BATCH } else { 1 };
+    let is_digest =
+        is_grouped && alerts.len() > if payload == WebhookPayload::Json { 1 } else { MAX_IN_FULL };
 
     let mut result = DeliveryResult::default();
     for first in 0..max_requests.min(alerts.len()) {
         let (body, count) = match payload {
+            _ if is_digest => {
+                (grouped_body(payload, cluster, &mail_message_id("", &stored), &alerts), alerts.len())
+            }
             WebhookPayload::Teams => teams_card(cluster, &alerts),
             WebhookPayload::Slack => slack_message(cluster, &alerts),
             WebhookPayload::Json => (request_body(payload, cluster, &alerts[first]), 1),
@@ -466,10 +502,10 @@ async fn send_mail(
     }
 
     let subject = mail::subject(cluster, &alerts);
-    let paragraphs: Vec<String> = alerts.iter().map(mail_paragraph).collect();
+    let text = mail::text(&alerts);
     let stored: Vec<AlertRow> = alerts.into_iter().map(|alert| alert.stored).collect();
     let id = mail_message_id(to, &stored);
-    let message = OutgoingMail { to: to.to_owned(), id, subject, text: paragraphs.join("\n") };
+    let message = OutgoingMail { to: to.to_owned(), id, subject, text };
 
     match mail::send(route, settings, message).await {
         Ok(()) => DeliveryResult { accepted: stored, ..DeliveryResult::default() },
@@ -651,5 +687,21 @@ mod tests {
 
         assert_eq!([is_held([0, 3], 7), is_held([0, 3], 8)], [true, false]);
         assert_eq!([is_held([0, 28], 29), is_held([0, 28], 30)], [true, false]);
+    }
+
+    #[test]
+    fn critical_alerts_do_not_wait_for_low_cartridges_that_are_still_arriving() {
+        let row = |rule: &str, at_s: u64| AlertRow {
+            rule: rule.into(),
+            changed_at_ms: at_s * 1_000,
+            ..AlertRow::default()
+        };
+        let ready = |now_s: u64| {
+            let mut rows = Vec::from_iter((0..60).map(|at_s| row("low toner", at_s)));
+            rows.extend((40..50).map(|at_s| row("meters lost", at_s)));
+            keep_ready(&mut rows, Millis(now_s * 1_000)).then_some(rows.len())
+        };
+
+        assert_eq!([ready(60), ready(70)], [Some(10), Some(70)]);
     }
 }

@@ -2,6 +2,7 @@
 
 use quire_cluster::{Cluster, clock};
 use quire_coordinator::settings::{NotifyTarget, Settings};
+use quire_proto::message::severity::AlertSeverity;
 use quire_proto::store::AlertRow;
 
 use super::details::AlertDetails;
@@ -14,9 +15,7 @@ pub(crate) async fn send_test_message(cluster: Cluster, own_console: String) -> 
     let settings = cluster.settings().map_err(|error| error.to_string())?.unwrap_or_default();
     let targets = AlertTargets::from_settings(&settings);
     if targets.all().is_empty() {
-        return Err(
-            "nobody to notify: add a mailbox or webhook to [alerts] notify in the settings".to_owned()
-        );
+        return Err("nobody to notify: add a [[recipient]] to the settings".to_owned());
     }
 
     let client = WebhookClient::new();
@@ -63,6 +62,7 @@ fn test_alert(
         open: true,
         raised_at_ms: now_ms,
         serial: 1,
+        severity: AlertSeverity::Info.number(),
         what: format!("This is a test from node {}. Nothing needs to be done.", me.name),
         ..AlertRow::default()
     });

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quire_cluster::net::dns;
 use quire_cluster::net::proxy::{self, NotificationProxies};
-use quire_coordinator::alert::notification_id;
+use quire_coordinator::alert::{notification_id, severity};
 use quire_coordinator::settings::Secret;
 use quire_proto::id::Millis;
 pub(super) use quire_web::outgoing::SendFailure as WebhookError;
@@ -18,7 +18,7 @@ use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::{Client, Url};
 use serde_json::{Value, json};
 
-use super::mail::{has_grown, headline, mail_paragraph, state, titles};
+use super::mail::{self, has_grown, headline, mail_paragraph, one_line, state, titles};
 use super::notifier::OutgoingAlert;
 
 /// Domains that only a site's own DNS can know.
@@ -202,10 +202,21 @@ pub(super) fn request_body(payload: WebhookPayload, cluster: &str, alert: &Outgo
 
 /// An alert in a chat message that has several.
 fn chat_line(alert: &OutgoingAlert) -> String {
-    let row = &alert.shown;
-    // The text of a loss ends with its remedy, which nobody needs once it has ended.
-    let text = if row.open || row.title.is_empty() { &row.what } else { &row.why };
-    format!("{}: {text}{}", headline(row), alert.details.suffix()).replace('\n', " ")
+    format!("{}: {}", headline(&alert.shown), one_line(alert)).replace('\n', " ")
+}
+
+/// The one request for all these alerts. A chat gets the text of a mail.
+pub(super) fn grouped_body(
+    payload: WebhookPayload,
+    cluster: &str,
+    id: &str,
+    alerts: &[OutgoingAlert],
+) -> Value {
+    let link = alerts.first().and_then(|alert| alert.details.list_link.as_deref());
+    payload.chat_body(&mail::subject(cluster, alerts), &mail::text(alerts), link).unwrap_or_else(|| {
+        let alerts = Vec::from_iter(alerts.iter().map(|alert| webhook_body(cluster, alert)));
+        json!({"id": id, "event": "digest", "cluster": cluster, "alerts": alerts})
+    })
 }
 
 /// The first line of a chat message that has several alerts.
@@ -253,6 +264,7 @@ fn webhook_body(cluster: &str, alert: &OutgoingAlert) -> Value {
         "sequence": row.serial,
         "cluster": cluster,
         "name": row.rule,
+        "severity": severity(row),
         "state": state(row),
         "subject": row.subject,
         "what": row.what,

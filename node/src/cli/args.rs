@@ -211,10 +211,10 @@ pub(crate) enum CliCommand {
         #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_past_time(text, clock::now()))]
         since: Option<Millis>,
     },
-    /// List open alerts, then those that cleared in the last week; or send a test message
+    /// List alerts by severity; acknowledge or snooze them, or send a test message
     Alerts {
         #[command(subcommand)]
-        command: Option<SiteAlertsCommand>,
+        command: Option<super::alerts::SiteAlertsCommand>,
     },
     /// List the audit log: the changes made by operators and by the Web Admin
     Audit,
@@ -396,13 +396,6 @@ pub(crate) enum TokenCommand {
         /// The token's id, from `token list`
         id: String,
     },
-}
-
-/// `quire alerts`.
-#[derive(Debug, Subcommand)]
-pub(crate) enum SiteAlertsCommand {
-    /// Send a test message from this node to every mailbox and webhook; exit status 1 if one fails, or there is none
-    Test,
 }
 
 /// `quire rotate`.

@@ -6,6 +6,7 @@
 //! Commands reach a running node by HTTP over the control socket in its data directory (`remote`). The same
 //! handlers serve the HTTP API, so a listing means the same in both.
 
+mod alerts;
 pub(crate) mod args;
 mod coverage;
 mod devices;

@@ -19,7 +19,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::args::{ApiTokenCommand, CliCommand, SegmentsCommand, SiteAlertsCommand, TokenCommand};
+use super::args::{ApiTokenCommand, CliCommand, SegmentsCommand, TokenCommand};
 use super::file::AtomicFile;
 use super::output::{self, Column, OutputFormat, columns, pluralize};
 use super::{devices, rotate, status};
@@ -79,10 +79,7 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
             let path = format!("readings?since={}", since.rfc3339());
             node.list(&path, columns(READINGS, format), format).await
         }
-        CliCommand::Alerts { command: Some(SiteAlertsCommand::Test) } => {
-            node.change("control/alerts/test", &()).await
-        }
-        CliCommand::Alerts { command: None } => node.list("alerts", ALERTS, format).await,
+        CliCommand::Alerts { command } => super::alerts::run(&node, command, format).await,
         CliCommand::Audit => node.list("audit", AUDIT, format).await,
         CliCommand::Token { command: TokenCommand::Create { ttl, line } } => {
             super::setup::create_token(&node, ttl, line).await
@@ -225,16 +222,6 @@ const TOKENS: &[Column] =
     &[("ID", "id"), ("STATE", "state"), ("EXPIRES", "expires_at"), ("USED BY", "used_by")];
 const API_TOKENS: &[Column] =
     &[("ID", "id"), ("ROLE", "role"), ("NAME", "name"), ("EXPIRES", "expires_at"), ("STATE", "state")];
-const ALERTS: &[Column] = &[
-    ("STATE", "state"),
-    ("NAME", "name"),
-    ("WHAT", "what"),
-    ("RAISED", "raised_at"),
-    ("CLEARED", "cleared_at"),
-    ("NOT TOLD YET", "owed.target"),
-    ("DEVICE", "device"),
-    ("ID", "id"),
-];
 const AUDIT: &[Column] = &[("AT", "at"), ("BY", "by"), ("WHAT", "what"), ("ABOUT", "about")];
 
 async fn explain(node: &NodeClient, address: std::net::IpAddr, format: OutputFormat) -> anyhow::Result<()> {

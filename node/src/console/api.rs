@@ -13,6 +13,7 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
+use quire_cluster::Cluster;
 use quire_coordinator::state::timeline;
 use quire_coordinator::store::packed_readings;
 use quire_coordinator::store::rows;
@@ -38,7 +39,6 @@ use super::objects::{
 };
 use super::segments::{self, SegmentObject};
 use super::{ConsoleState, device_metrics, devices, why};
-use crate::alert_targets::AlertTargets;
 
 /// A router that also collects the OpenAPI declarations of its handlers.
 pub(super) type DocumentedRoutes = OpenApiRouter<Arc<ConsoleState>>;
@@ -92,6 +92,7 @@ fn documented_listings() -> DocumentedRoutes {
         .merge(super::compare::api_routes())
         .merge(super::coverage::listing_routes())
         .merge(super::packets::listing_routes())
+        .merge(super::snoozes::api_routes())
         .merge(devices::listing_routes())
         .merge(super::pages::exposure::listing_routes())
         .merge(super::pages::privacy::listing_routes())
@@ -308,13 +309,15 @@ async fn list_segments(
 
 /// List alerts.
 #[utoipa::path(get, path = "/api/v1/alerts", tag = "alerts",
-    responses((status = 200, description = "Open alerts, then those cleared in the last week", body = [AlertObject])))]
-async fn list_alerts(State(state): State<Arc<ConsoleState>>, headers: HeaderMap) -> Response {
-    let targets = AlertTargets::in_force(&state.cluster);
-    TableListing::new(&state.cluster, Table::Alerts, &headers, move |_, row, _| {
-        AlertObject::listed(&row, &targets)
-    })
-    .respond()
+    responses((status = 200, description = "Open alerts by severity, then snoozed ones, then those cleared in the last week", body = [AlertObject])))]
+async fn list_alerts(
+    State(state): State<Arc<ConsoleState>>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let list = move |cluster: &Cluster, devices: Vec<_>| {
+        Ok(list_response(&headers, AlertObject::all(cluster, &devices)?))
+    };
+    state.devices.with_all(&state.cluster, list).await
 }
 
 /// List the audit log.
@@ -342,7 +345,8 @@ pub(super) fn openapi() -> Value {
     let public = public_routes().into_openapi();
     let declared = documented_listings().merge(public_routes()).into_openapi();
     let role = |_: &str, path: &str| {
-        let role = if path.ends_with("/ask") { "operator" } else { "viewer" };
+        let actions = ["/ask", "/accept-lost-meters", "/acknowledge", "/snooze", "/end"];
+        let role = if actions.iter().any(|action| path.ends_with(action)) { "operator" } else { "viewer" };
         (!public.paths.paths.contains_key(path)).then(|| role.to_owned())
     };
     let mut document = DESCRIPTION.document(&declared, role);

@@ -33,6 +33,7 @@ mod scripts;
 mod segments;
 mod settings_control;
 mod setup;
+pub(crate) mod snoozes;
 mod tokens;
 mod why;
 

@@ -6,6 +6,7 @@ use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadEx
 use quire_proto::id::Millis;
 use quire_proto::message;
 use quire_proto::store::AlertRow;
+use quire_web::outgoing::many_alerts::{MAX_IN_FULL, MAX_WAIT_MS};
 
 use super::cluster::unreadable_tables;
 use super::{DoctorFinding, pluralize};
@@ -27,9 +28,15 @@ struct TargetBacklog {
 /// Checks all alerts against the targets of the current settings.
 pub(super) fn check(tables: &impl TableRead, targets: &AlertTargets, now: Millis) -> Vec<DoctorFinding> {
     let overdue_by = Millis(now.0.saturating_sub(OVERDUE_MS));
+    let waits_for_more = |target: &str, late: &TargetBacklog, all: &BTreeMap<String, TargetBacklog>| {
+        let are_many = all.get(target).is_some_and(|backlog| backlog.alerts > MAX_IN_FULL as u64);
+        let has_failed = !late.why.is_empty() || targets.undeliverable_reason(target).is_some();
+        are_many && !has_failed && !late.since.has_lasted(MAX_WAIT_MS, overdue_by)
+    };
+
     match (backlogs(tables, targets, overdue_by), backlogs(tables, targets, now)) {
         (Err(error), _) | (_, Err(error)) => vec![unreadable_tables(&error)],
-        (Ok(overdue), Ok(all)) if overdue.is_empty() => {
+        (Ok(overdue), Ok(all)) if overdue.iter().all(|(target, late)| waits_for_more(target, late, &all)) => {
             vec![DoctorFinding::ok(CHECK, describe_waiting(&all))]
         }
         (Ok(overdue), Ok(_)) => overdue

@@ -5,6 +5,7 @@
 pub mod chat;
 mod fqdn;
 pub mod mail;
+pub mod many_alerts;
 pub mod oauth;
 pub mod receipt;
 pub mod webhook;

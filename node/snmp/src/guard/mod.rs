@@ -123,12 +123,12 @@ impl fmt::Display for Slowdown {
             ),
             SlowdownCause::SessionLimit => write!(
                 f,
-                "a firewall on the way to {near} refused new sessions: raise its limit for this machine, or lower the rate"
+                "a firewall on the way to {near} refused new sessions: raise its limit for this machine; if you cannot, lower the setting `rate`"
             ),
             SlowdownCause::Loss => {
                 write!(
                     f,
-                    "many packets to {near} were lost: check the line and its firewall, or lower the rate"
+                    "many packets to {near} were lost: check the line and its firewall; if they must stay as they are, lower the setting `rate`"
                 )
             }
             SlowdownCause::Prohibited(router) => {

@@ -1,27 +1,24 @@
-//! Alerts with their notifications.
-//!
-//! Open alerts come first in listings, because their keys sort first.
+//! Alerts with their notifications, and snoozes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use quire_cluster::{Cluster, clock};
-use quire_coordinator::alert::CLEARED_RETENTION_MS;
-use quire_coordinator::store::alert_keys;
-use quire_coordinator::store::tables::{Table, TableError, TableRead as _, prefix_end};
+use quire_coordinator::alert::{self, CLEARED_RETENTION_MS, severity, snooze};
+use quire_coordinator::store::alert_keys::subject_rank;
+use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_proto::id::Millis;
-use quire_proto::store::{AlertDelivery, AlertRow};
+use quire_proto::message::severity::AlertSeverity;
+use quire_proto::store::{AlertDelivery, AlertRow, AlertSnooze};
 use quire_proto::text::leading_count;
 use quire_web::api::{ApiTime, non_empty, non_empty_list};
 use serde::Serialize;
 use serde_with::skip_serializing_none;
 use utoipa::ToSchema;
 
-use super::decode;
 use crate::alert_targets::AlertTargets;
-
-/// How many open alerts of one kind of subject are searched for the largest losses.
-const MAX_RANKED_ALERTS: usize = 200;
+use crate::console::device_index::DeviceSummary;
 
 /// An alert that is open, or was cleared in the last week.
 #[skip_serializing_none]
@@ -31,6 +28,7 @@ pub(crate) struct AlertObject {
     id: String,
     /// The name of its rule.
     pub(crate) name: String,
+    pub(crate) severity: AlertSeverity,
     /// `open` or `cleared`.
     pub(crate) state: &'static str,
     subject: String,
@@ -41,6 +39,10 @@ pub(crate) struct AlertObject {
     /// How often it was raised in this episode.
     raises: u64,
     device: Option<String>,
+    /// That of its device.
+    location: Option<String>,
+    /// What holds back its messages.
+    pub(crate) snooze: Option<SnoozeObject>,
     cleared_at: Option<ApiTime>,
     /// What cleared it.
     why: Option<String>,
@@ -64,54 +66,78 @@ struct NotificationObject {
     failed: Option<String>,
 }
 
-impl AlertObject {
-    /// Returns the alert, with the `targets` that are still to be notified. `None` if it was cleared too long ago; its
-    /// row is deleted when the next alert is raised or cleared.
-    pub(crate) fn listed(row: &AlertRow, targets: &AlertTargets) -> Option<Self> {
-        is_shown(row, clock::now()).then(|| alert_object(row, targets))
+/// A snooze or an acknowledgement.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Snooze)]
+pub(crate) struct SnoozeObject {
+    id: u64,
+    /// `acknowledged` or `snoozed`.
+    kind: &'static str,
+    /// What it covers, in words.
+    about: String,
+    reason: String,
+    /// As in the audit log.
+    by: String,
+    at: ApiTime,
+    until: ApiTime,
+}
+
+impl SnoozeObject {
+    fn new(snooze: &AlertSnooze) -> Self {
+        SnoozeObject {
+            id: snooze.id,
+            kind: snooze::verb(snooze),
+            about: snooze.about.clone(),
+            reason: snooze.reason.clone(),
+            by: snooze.by.clone(),
+            at: ApiTime(snooze.at_ms),
+            until: ApiTime(snooze.until_ms),
+        }
     }
 
-    /// All alerts: open ones first, then faults of the cluster before those of devices, then by rule, newest first.
+    /// All that have not ended, oldest first.
     pub(crate) fn all(cluster: &Cluster) -> Result<Vec<Self>, TableError> {
+        Ok(snooze::list(&cluster.view())?.iter().map(Self::new).collect())
+    }
+}
+
+impl AlertObject {
+    /// All alerts: open ones, then snoozed and then cleared ones. Each part is ordered by severity, then from the cluster
+    /// to devices, then by rule, newest first. A row that was cleared too long ago may not be deleted yet.
+    pub(in crate::console) fn all(
+        cluster: &Cluster,
+        devices: &[Arc<DeviceSummary>],
+    ) -> Result<Vec<Self>, TableError> {
+        let mut rows: Vec<AlertRow> = cluster.view().all(Table::Alerts, &[])?;
+        let now = clock::now();
+        rows.retain(|row| row.waits == 0 && is_shown(row, now));
+        rows.sort_by_cached_key(|row| {
+            let part = (!row.open, row.snooze.is_some());
+            (part, urgency(row), row.rule.clone(), Reverse(row.raised_at_ms))
+        });
+
         let targets = AlertTargets::in_force(cluster);
-        let mut rows = cluster.view().range(Table::Alerts, &[], usize::MAX)?;
-        rows.retain(|(key, _)| alert_keys::is_alert(key));
-
-        let mut groups: BTreeMap<(bool, usize, String), Vec<Self>> = BTreeMap::new();
-        for (_, stored) in &rows {
-            let row: AlertRow = decode(Table::Alerts, stored)?;
-            let Some(alert) = AlertObject::listed(&row, &targets) else { continue };
-            groups
-                .entry((!row.open, alert_keys::subject_rank(&row.subject), row.rule))
-                .or_default()
-                .push(alert);
-        }
-
-        groups.values_mut().for_each(|group| group.sort_by_cached_key(|alert| Reverse(alert.raised_at.0)));
-        Ok(groups.into_values().flatten().collect())
+        let locations = BTreeMap::from_iter(devices.iter().map(|device| (&device.id, device.location())));
+        let located = |row: &AlertRow| AlertObject {
+            location: locations.get(&row.device).and_then(|location| non_empty(location)),
+            ..alert_object(row, &targets)
+        };
+        Ok(rows.iter().map(located).collect())
     }
 
-    /// Returns the first `limit` open alerts, faults of the cluster before those of devices, and larger losses first.
+    /// The first `limit` open alerts that are not snoozed: the most urgent, then the largest losses, then the newest.
     pub(crate) fn most_urgent(cluster: &Cluster, limit: usize) -> Result<Vec<Self>, TableError> {
-        let tables = cluster.view();
+        let mut rows = alert::open_rows(&cluster.view())?;
+        rows.retain(|row| row.snooze.is_none());
+        rows.sort_by_cached_key(|row| (urgency(row), Reverse((leading_count(&row.title), row.raised_at_ms))));
+
         let targets = AlertTargets::in_force(cluster);
-
-        let mut alerts = Vec::new();
-        for prefix in alert_keys::open_prefixes() {
-            let mut rows: Vec<AlertRow> = Vec::new();
-            for (_, stored) in
-                tables.between(Table::Alerts, &prefix, &prefix_end(&prefix), MAX_RANKED_ALERTS)?
-            {
-                rows.push(decode(Table::Alerts, &stored)?);
-            }
-
-            rows.sort_by_key(|row| Reverse(leading_count(&row.title)));
-            alerts.extend(rows.iter().take(limit).map(|row| alert_object(row, &targets)));
-        }
-
-        alerts.truncate(limit);
-        Ok(alerts)
+        Ok(rows.iter().take(limit).map(|row| alert_object(row, &targets)).collect())
     }
+}
+
+fn urgency(row: &AlertRow) -> (Reverse<AlertSeverity>, usize) {
+    (Reverse(severity(row)), subject_rank(&row.subject))
 }
 
 fn is_shown(row: &AlertRow, now: Millis) -> bool {
@@ -125,6 +151,7 @@ fn alert_object(row: &AlertRow, targets: &AlertTargets) -> AlertObject {
     AlertObject {
         id: row.id.clone(),
         name: row.rule.clone(),
+        severity: severity(row),
         state: state_word(row.open),
         subject: row.subject.clone(),
         title: non_empty(&row.title),
@@ -132,6 +159,8 @@ fn alert_object(row: &AlertRow, targets: &AlertTargets) -> AlertObject {
         raised_at: ApiTime(row.raised_at_ms),
         raises: row.raises.into(),
         device: non_empty(&row.device),
+        location: None,
+        snooze: row.snooze.as_ref().map(SnoozeObject::new),
         cleared_at: (!row.open).then_some(ApiTime(row.cleared_at_ms)),
         why: (!row.open).then(|| row.why.clone()),
         hidden: row.hidden.then_some(true),

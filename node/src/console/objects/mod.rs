@@ -20,7 +20,7 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead};
 use quire_proto::id::NodeId;
 
-pub(super) use alerts::AlertObject;
+pub(super) use alerts::{AlertObject, SnoozeObject};
 pub(crate) use audit::log_audit_entry;
 pub(super) use audit::{AuditEntryObject, AuditPhrase, audit_phrases};
 pub(super) use devices::{

@@ -13,10 +13,10 @@ use quire_coordinator::schedule::search_tally::SearchCounts;
 use quire_coordinator::schedule::unit_totals::UnitTotals;
 use quire_coordinator::settings::Settings;
 use quire_coordinator::settings::UpstreamMode;
-use quire_coordinator::store::rows;
 use quire_coordinator::store::silent_count::AnsweringPrinters;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::store::upstream_state::UpstreamState;
+use quire_coordinator::store::{loss_list, rows};
 use quire_proto::id::NodeId;
 use quire_proto::store::{Member, Meta, UnitRow};
 use quire_proto::upstream::ReportedCoverage;
@@ -98,12 +98,12 @@ pub(crate) struct PrintersObject {
     pub(crate) replaced: u64,
     /// Such as `16 of 42 printers answer`.
     pub(crate) summary: String,
-    /// `good` from nine in ten on, `bad` below half, and otherwise `warn`.
+    /// `bad` while printers are lost or fewer than half answer, `good` from nine in ten on, and otherwise `warn`.
     pub(crate) tone: String,
 }
 
 impl PrintersObject {
-    fn new(printers: AnsweringPrinters) -> Self {
+    fn new(printers: AnsweringPrinters, has_loss: bool) -> Self {
         let AnsweringPrinters { answering, expected, replaced } = printers;
         let verb = if answering == 1 { "answers" } else { "answer" };
         let summary = format!(
@@ -112,6 +112,7 @@ impl PrintersObject {
             quire_web::counted(&expected, "printer")
         );
         let tone = match answering * 10 {
+            _ if has_loss => "bad",
             tenths if tenths >= expected * 9 => "good",
             tenths if tenths >= expected * 5 => "warn",
             _ => "bad",
@@ -246,6 +247,7 @@ impl StatusObject {
             waits_until: totals.waits_until(clock::now()).map(|at| ApiTime(at.0)),
             ..SweepsObject::of(totals.progress(clock::now()), &settings, raft.quorum)
         };
+        let has_loss = loss_list::read(&tables)?.losses.iter().any(|loss| loss.ended_at_ms == 0);
         let stale_reason = stale_link_reason(raft.quorum, cluster.health().is_claim_stale());
 
         Ok(StatusObject {
@@ -268,7 +270,7 @@ impl StatusObject {
             unassigned: totals.of_node(NodeId::UNASSIGNED).units,
             devices,
             expired: meta.expired,
-            printers: PrintersObject::new(AnsweringPrinters::read(&tables)?),
+            printers: PrintersObject::new(AnsweringPrinters::read(&tables)?, has_loss),
             alerts: meta.alerts_open,
             plan_epoch: meta.plan_epoch,
             cluster_version: meta.cluster_version,

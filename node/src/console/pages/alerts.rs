@@ -1,5 +1,7 @@
 //! The page of open and recently cleared alerts, grouped by rule.
 
+mod snooze;
+
 use std::sync::Arc;
 
 use askama::Template;
@@ -10,20 +12,21 @@ use quire_cluster::{Cluster, clock};
 use quire_coordinator::alert::{self, METERS_LOST};
 use quire_coordinator::store::rows;
 use quire_proto::id::Millis;
+use quire_proto::message::severity::AlertSeverity;
 use quire_web::JsonRow;
 use quire_web::columns::Column;
 use quire_web::list::{ListAddress, ListTable, csv_response};
 use quire_web::routing::{get, post};
 
 use super::{ListQuery, Operator, PageHeader, PageResult, render_page, sentence, show_result};
-use crate::console::control::{ApiError, bad_request};
-use crate::console::objects::AlertObject;
+use crate::console::control::bad_request;
+use crate::console::objects::{AlertObject, SnoozeObject};
 use crate::console::{ConsoleState, devices};
 
 /// The number of alerts shown for each rule while the list is not filtered.
 const ALERTS_PER_GROUP: usize = 5;
 
-const CSV_COLUMNS: [Column; 7] = [
+const CSV_COLUMNS: [Column; 10] = [
     ("RULE", "name"),
     ("STATE", "state"),
     ("WHAT", "what"),
@@ -31,6 +34,9 @@ const CSV_COLUMNS: [Column; 7] = [
     ("RAISED", "raised_at"),
     ("CLEARED", "cleared_at"),
     ("WHY", "why"),
+    ("SEVERITY", "severity"),
+    ("LOCATION", "location"),
+    ("SNOOZED UNTIL", "snooze.until"),
 ];
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
@@ -38,6 +44,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/alerts", get(list_alerts))
         .route("/alerts/test", post(send_test))
         .route("/alerts/accept-lost-meters", post(accept_lost_meters))
+        .merge(snooze::routes())
 }
 
 async fn send_test(State(state): State<Arc<ConsoleState>>, _: Operator) -> Response {
@@ -50,10 +57,12 @@ async fn accept_lost_meters(State(state): State<Arc<ConsoleState>>, Operator(cal
     show_result("/alerts", accepted.map(|change| sentence(&change)))
 }
 
-/// The open or the cleared alerts of one rule.
+/// The open, the snoozed or the cleared alerts of one rule.
 struct AlertGroup {
     rule: String,
     state: &'static str,
+    severity: AlertSeverity,
+    is_snoozed: bool,
     count: u64,
     shown: Vec<JsonRow>,
 }
@@ -67,11 +76,16 @@ impl AlertGroup {
 
 /// Groups alerts that are in the order of [`AlertObject::all`], and keeps the first `limit` of each group.
 fn group_alerts(alerts: &[AlertObject], limit: usize) -> Vec<AlertGroup> {
-    let chunks = alerts.chunk_by(|one, other| one.name == other.name && one.state == other.state);
+    let chunks = alerts.chunk_by(|one, other| {
+        let part = |alert: &AlertObject| (alert.state, alert.severity, alert.snooze.is_some());
+        one.name == other.name && part(one) == part(other)
+    });
 
     let to_group = |chunk: &[AlertObject]| AlertGroup {
         rule: chunk[0].name.clone(),
         state: chunk[0].state,
+        severity: chunk[0].severity,
+        is_snoozed: chunk[0].snooze.is_some(),
         count: chunk.len() as u64,
         shown: chunk.iter().take(limit).map(JsonRow::of).collect(),
     };
@@ -85,6 +99,7 @@ struct AlertsPage {
     now: Millis,
     table: ListTable<AlertObject>,
     groups: Vec<AlertGroup>,
+    snoozes: Vec<JsonRow>,
     /// The page lists every match, instead of the first few of each rule.
     is_filtered: bool,
     open: u64,
@@ -100,12 +115,18 @@ async fn list_alerts(
     head: PageHeader,
     ListQuery(address): ListQuery,
 ) -> PageResult {
-    let page = tokio::task::spawn_blocking(move || respond(&state.cluster, head, address)).await;
-    page.map_err(ApiError::internal)?
+    let page = move |cluster: &Cluster, devices: Vec<_>| {
+        respond(cluster, AlertObject::all(cluster, &devices)?, head, address)
+    };
+    state.devices.with_all(&state.cluster, page).await
 }
 
-fn respond(cluster: &Cluster, head: PageHeader, address: ListAddress) -> PageResult {
-    let mut alerts = AlertObject::all(cluster)?;
+fn respond(
+    cluster: &Cluster,
+    mut alerts: Vec<AlertObject>,
+    head: PageHeader,
+    address: ListAddress,
+) -> PageResult {
     let allows = |key: &str, value: &str| address.value(key).is_empty() || address.value(key) == value;
     alerts.retain(|alert| allows("rule", &alert.name) && allows("state", alert.state));
 
@@ -132,6 +153,7 @@ fn respond(cluster: &Cluster, head: PageHeader, address: ListAddress) -> PageRes
         now: clock::now(),
         table,
         groups,
+        snoozes: SnoozeObject::all(cluster)?.iter().map(JsonRow::of).collect(),
         is_filtered,
         open: meta.alerts_open,
         dropped: if is_drop_recent { meta.alerts_dropped } else { 0 },

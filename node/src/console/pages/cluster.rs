@@ -17,6 +17,7 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_coordinator::store::upstream_state::UpstreamState;
 use quire_proto::id::{Millis, NodeId};
+use quire_proto::message::severity::AlertSeverity;
 use quire_proto::store::Member;
 use quire_proto::upstream::ReportedTakeover;
 use quire_web::list::{SortKey, percent_encode};
@@ -33,7 +34,7 @@ use crate::console::{ConsoleState, members};
 
 /// The number of alerts that the cluster page shows.
 const MAX_ALERTS: usize = 5;
-/// Some printer always needs toner, and such alerts must not push the cluster's state out of sight.
+/// Of printers' alerts that are not critical. Some printer always needs toner, and that must not hide the cluster's state.
 const MAX_DEVICE_ALERTS: usize = 2;
 /// A longer text of an alert is cut on the cluster page. *Alerts* has all of it.
 const MAX_ALERT_BYTES: usize = 600;
@@ -76,6 +77,11 @@ impl ClusterPage {
         !self.only_readers.is_empty() || self.status.list("members").iter().any(has_note)
     }
 
+    /// The colour of the most urgent alert.
+    fn alerts_tone(&self) -> &'static str {
+        self.alerts.first().map_or("", severity_tone)
+    }
+
     fn nodes_tone(&self) -> &'static str {
         if !self.status.is("quorum") {
             "bad"
@@ -85,6 +91,10 @@ impl ClusterPage {
             "good"
         }
     }
+}
+
+fn severity_tone(alert: &JsonRow) -> &'static str {
+    alert.text("severity").parse().map_or("", AlertSeverity::tone)
 }
 
 /// An alert's text for the cluster page.
@@ -109,14 +119,15 @@ fn remedy_link(alert: &JsonRow) -> (String, &'static str) {
 
     let subject = alert.text("subject");
     let name = alert.text("name");
-    let (href, label) =
-        if subject.starts_with(NETWORKS) || subject.starts_with("unit/") || name == "search slowed" {
-            ("/coverage", "Show what to do")
-        } else if name == "node down" {
-            ("#members", "Show the nodes")
-        } else {
-            ("/support", "Run the checks")
-        };
+    let (href, label) = if subject.starts_with(NETWORKS) || subject.starts_with("unit/") {
+        ("/coverage", "Show what to do")
+    } else if name == "search slowed" {
+        ("/settings#search", "Open the search settings")
+    } else if name == "node down" {
+        ("#members", "Show the nodes")
+    } else {
+        ("/support", "Run the checks")
+    };
     (href.to_owned(), label)
 }
 
@@ -146,8 +157,12 @@ async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageR
 
 fn first_alerts(cluster: &Cluster) -> Result<Vec<JsonRow>, TableError> {
     let mut alerts = Vec::from_iter(AlertObject::most_urgent(cluster, MAX_ALERTS)?.iter().map(JsonRow::of));
-    let wider = alerts.iter().filter(|alert| !alert.known("device")).count();
-    alerts.truncate(wider + MAX_DEVICE_ALERTS);
+    let mut routine = 0;
+    alerts.retain(|alert| {
+        let is_routine = alert.known("device") && severity_tone(alert) != AlertSeverity::Critical.tone();
+        routine += usize::from(is_routine);
+        !is_routine || routine <= MAX_DEVICE_ALERTS
+    });
     Ok(alerts)
 }
 

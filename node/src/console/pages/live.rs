@@ -90,7 +90,8 @@ fn affects_page(path: &str, changes: &ChangeSet, reach_changed: bool) -> bool {
         "/duplicates" => touched(Table::Devices) || touched(Table::Audit),
         // The explanation for a searched address changes as the sweep goes on.
         "/devices" => [Table::Devices, Table::Units, Table::Audit].into_iter().any(touched),
-        "/alerts" => touched(Table::Alerts),
+        // A snooze adds to the audit log.
+        "/alerts" => touched(Table::Alerts) || touched(Table::Audit),
         "/reachability" => reach_changed,
         // A network's state also depends on its distance and on the settings, whose changes add to the audit log.
         "/segments" => {

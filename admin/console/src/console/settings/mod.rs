@@ -127,8 +127,9 @@ fn owner(caller: &AdminCaller) -> &str {
 fn check_text(text: &str, is_addition: bool) -> Result<(), BadSettings> {
     let Err(mut bad) = check_settings(text) else { return Ok(()) };
 
-    let depends_on_site =
-        |problem: &SettingsProblem| problem.key.starts_with("mail") && problem.is_missing_key();
+    let depends_on_site = |problem: &SettingsProblem| {
+        (problem.key.starts_with("mail") || problem.key.ends_with(".rules")) && problem.is_missing_key()
+    };
     bad.problems.retain(|problem| !(is_addition && depends_on_site(problem)));
 
     if bad.problems.is_empty() { Ok(()) } else { Err(bad) }
