@@ -2,6 +2,7 @@
 
 use quire_coordinator::settings::{AlertRule, Settings, SettingsProblem};
 use quire_proto::input::{format_duration_ms, parse_duration_ms};
+use quire_proto::message::severity::AlertSeverity;
 use quire_proto::reading::{Condition, SupplyKind};
 use quire_web::FormError;
 use serde::Deserialize;
@@ -84,6 +85,9 @@ pub struct AlertRuleDraft {
     #[arg(long = "for", value_name = "TIME")]
     #[serde(rename = "for")]
     pub delay: Option<String>,
+    /// critical, warning or info; without it, that of the built-in rule with this name, or else warning
+    #[arg(long)]
+    pub severity: Option<AlertSeverity>,
 }
 
 /// The trimmed text of an optional field, unless it is blank.
@@ -229,9 +233,11 @@ impl AlertRuleDraft {
         let when = quoted(&self.condition()?);
         let delay =
             non_blank(&self.delay).map(|delay| format!("for = {}\n", quoted(delay))).unwrap_or_default();
+        let severity =
+            self.severity.map(|severity| format!("severity = \"{severity}\"\n")).unwrap_or_default();
         let notify = toml::Value::from(notify.to_vec());
 
-        Ok(format!("[[alert]]\nname = {name}\nwhen = {when}\n{delay}notify = {notify}\n"))
+        Ok(format!("[[alert]]\nname = {name}\nwhen = {when}\n{delay}{severity}notify = {notify}\n"))
     }
 
     /// The rule as a site would parse it.

@@ -9,16 +9,17 @@ pub mod preview;
 use std::collections::BTreeMap;
 
 use prost::Message as _;
-use quire_coordinator::alert::{BUILTIN_ALERTS, rules_in_force};
+use quire_coordinator::alert::{BUILTIN_ALERTS, rules_in_force, severity_or_default};
 use quire_coordinator::settings::{self, Settings};
 use quire_coordinator::version::MIN_WORKING_VERSION;
 use quire_proto::id::Millis;
+use quire_proto::message::severity::AlertSeverity;
 use quire_proto::upstream::SiteReport;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::alert_rules::draft::AlertRuleDraft;
-use crate::alerts::overdue::SITE_OVERDUE;
+use crate::alerts::overdue::{OVERDUE_SEVERITY, SITE_OVERDUE};
 use crate::database::{AdminStoreError, fold_case};
 use crate::jobs::{JobKind, JobLine, SettingsUpdate, SiteStatus, add_job, settings_jobs, site_status};
 use crate::list::PAGE_ROWS;
@@ -44,6 +45,7 @@ pub struct AlertRuleLine {
     /// How long the condition must hold.
     #[serde(rename = "for")]
     pub delay: Option<String>,
+    pub severity: AlertSeverity,
     pub builtin: bool,
     /// Whether its alerts reach the Web Admin.
     pub upstream: bool,
@@ -61,6 +63,7 @@ impl AlertRuleLine {
             description: description.to_owned(),
             when: None,
             delay: None,
+            severity: severity_or_default(0, name),
             builtin: true,
             upstream: true,
             sites: Vec::new(),
@@ -88,6 +91,7 @@ struct ReportedRule {
     when: String,
     #[serde(rename = "for")]
     delay: Option<String>,
+    severity: Option<String>,
     notify: Vec<String>,
 }
 
@@ -151,7 +155,10 @@ pub async fn alert_rules(store: &AdminStore) -> Result<Vec<AlertRuleLine>, Admin
 
     let mut lines =
         Vec::from_iter(BUILTIN_ALERTS.iter().map(|alert| AlertRuleLine::new(alert.name, alert.description)));
-    lines.push(AlertRuleLine::new(SITE_OVERDUE, SITE_OVERDUE_DESCRIPTION));
+    lines.push(AlertRuleLine {
+        severity: OVERDUE_SEVERITY,
+        ..AlertRuleLine::new(SITE_OVERDUE, SITE_OVERDUE_DESCRIPTION)
+    });
 
     let mut custom_lines = BTreeMap::new();
     for (site, report) in reports {
@@ -170,11 +177,20 @@ pub async fn alert_rules(store: &AdminStore) -> Result<Vec<AlertRuleLine>, Admin
         for rule in rules.alert {
             let draft = rule.draft();
             let upstream = rule.notify.iter().any(|target| target == UPSTREAM);
-            let key =
-                (fold_case(&draft.name), draft.name.clone(), rule.when.clone(), rule.delay.clone(), upstream);
+            let severity = rule.severity.and_then(|word| word.parse().ok());
+            let severity = severity.unwrap_or_else(|| severity_or_default(0, &draft.name));
+            let key = (
+                fold_case(&draft.name),
+                draft.name.clone(),
+                rule.when.clone(),
+                rule.delay.clone(),
+                upstream,
+                severity,
+            );
             let line = AlertRuleLine {
                 when: Some(rule.when),
                 delay: rule.delay,
+                severity,
                 builtin: false,
                 upstream,
                 ..AlertRuleLine::new(&draft.name, &draft.description())

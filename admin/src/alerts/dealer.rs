@@ -12,6 +12,7 @@ use crate::model::SiteKey;
 use crate::store::AdminStore;
 use crate::store::sites::lock_site_keeping_sums;
 
+pub(crate) const ROLLOUT_STOPPED: &str = "roll-out stopped";
 pub(crate) const BILLING_ON_HOLD: &str = "billing on hold";
 /// How the cause of that alert begins if findings hold the bills, and not a restore.
 pub(crate) const FINDINGS_CAUSE: &str = "findings-";

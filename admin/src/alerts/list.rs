@@ -4,6 +4,7 @@
 //! customers, so such a caller counts the alerts themselves.
 
 use quire_proto::id::Millis;
+use quire_proto::message::severity::AlertSeverity;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -15,8 +16,6 @@ use crate::model::format_time;
 use crate::model::supply_level::{PresentLevel, level_text};
 use crate::store::device_query::whereabouts::{ADDRESS_TAKEN_SQL, NOW_AT_SQL};
 use crate::store::{AdminStore, ListScope};
-
-const PRINTERS_LOST: &str = "printers lost";
 
 /// SQL for the time at which the supply of the open alert `a` was ordered. It is null once that order is closed.
 macro_rules! ordered_sql {
@@ -40,6 +39,7 @@ pub struct AlertLine {
     pub device: String,
     /// The name of its rule.
     pub name: String,
+    pub severity: AlertSeverity,
     /// `open` or `cleared`.
     pub state: &'static str,
     /// What exactly it is about, as the site names it.
@@ -117,7 +117,7 @@ pub struct AlertLine {
 pub struct AlertsToDo {
     /// How many there are.
     pub count: u64,
-    /// Five of them: those about lost printers, and then the newest.
+    /// Five of them: the most urgent, and of those the newest.
     pub first: Vec<AlertLine>,
 }
 
@@ -171,6 +171,10 @@ pub struct AlertFilter {
     /// Only the rule of this name
     #[arg(long, value_name = "NAME")]
     pub rule: Option<String>,
+    /// Only this severity and more urgent ones: critical, warning or info
+    #[arg(long)]
+    #[param(inline)]
+    pub severity: Option<AlertSeverity>,
     /// Words to find in the alert, its notes, its site, its customer and its device
     #[arg(long = "search", value_name = "WORDS")]
     pub q: Option<String>,
@@ -179,7 +183,7 @@ pub struct AlertFilter {
     #[param(inline)]
     pub state: Option<AlertView>,
 
-    /// The column to sort by; without it open alerts come first, newest first
+    /// The column to sort by; without it open alerts come first, by severity and newest first
     #[arg(long, value_enum)]
     #[param(inline)]
     pub sort: Option<AlertOrder>,
@@ -217,6 +221,9 @@ impl AlertFilter {
         }
         conditions.and_if("a.device = ?", non_empty(&self.device));
         conditions.and_if("lower(a.name) = lower(?)", non_empty(&self.rule));
+        if let Some(least) = self.severity {
+            conditions.and(format!("a.severity >= {}", least.number()));
+        }
 
         for term in quire_web::search::terms(non_empty(&self.q).unwrap_or_default()) {
             let notes = notes_sql(scope);
@@ -244,7 +251,7 @@ impl AlertFilter {
 
         let direction = if self.desc { " DESC, " } else { ", " };
         let keys: String = keys.iter().flat_map(|key| [*key, direction]).collect();
-        keys + "a.open DESC, a.raised_at_ms DESC, a.site, a.id"
+        keys + "a.open DESC, (a.open * a.severity) DESC, a.raised_at_ms DESC, a.site, a.id"
     }
 
     /// The query of one page. Only the page's rows are joined with `devices`, whose rows are large.
@@ -259,7 +266,7 @@ impl AlertFilter {
 
         let sql = format!(
             "SELECT s.name AS site, c.name AS customer, a.id, a.name, a.device, a.subject, a.title, a.what, a.why, a.open,
-                    a.raises, a.raised_at_ms, a.cleared_at_ms, a.acknowledged_at_ms, a.snoozed_until_ms, a.handled_by,
+                    a.severity, a.raises, a.raised_at_ms, a.cleared_at_ms, a.acknowledged_at_ms, a.snoozed_until_ms, a.handled_by,
                     {notes} AS notes, d.vendor, d.model, d.serial, nullif(coalesce(t.location, d.location), '') AS location,
                     e.equipment_id, coalesce(e.managed, 1) AS managed, {ordered} AS ordered_at_ms,
                     CASE WHEN a.open = 1 AND a.name LIKE 'printer silent%' THEN coalesce({NOW_AT_SQL}, {ADDRESS_TAKEN_SQL}) END AS whereabouts,
@@ -288,6 +295,7 @@ struct AlertDbRow {
     what: String,
     why: String,
     open: i64,
+    severity: i64,
     raises: i64,
     raised_at_ms: i64,
     cleared_at_ms: i64,
@@ -342,6 +350,7 @@ fn alert_line(store: &AdminStore, row: AlertDbRow, now_ms: i64) -> AlertLine {
         id: row.id,
         device: row.device,
         name: row.name,
+        severity: AlertSeverity::from_number(row.severity).unwrap_or(AlertSeverity::Warning),
         state: if open { "open" } else { "cleared" },
         subject: row.subject,
         title: row.title,
@@ -368,7 +377,7 @@ fn alert_line(store: &AdminStore, row: AlertDbRow, now_ms: i64) -> AlertLine {
     }
 }
 
-/// Lists up to `limit` alerts: open ones before cleared ones, and the newest first in each group.
+/// Lists up to `limit` alerts: open ones by severity, then cleared ones, and the newest first in each group.
 pub async fn alerts(
     store: &AdminStore,
     site: Option<&str>,
@@ -406,7 +415,7 @@ pub async fn count_alert_work(
     now: Millis,
 ) -> Result<[u64; 3], AdminStoreError> {
     let is_narrowed = [&filter.device, &filter.q].into_iter().any(|text| non_empty(text).is_some());
-    if scope.caller.is_unrestricted() && !is_narrowed {
+    if scope.caller.is_unrestricted() && !is_narrowed && filter.severity.is_none() {
         return sum_site_counts(scope, non_empty(&filter.rule), now).await;
     }
 
@@ -452,23 +461,13 @@ async fn sum_site_counts(
     Ok(<[i64; 3]>::from(counts).map(uint))
 }
 
-/// Counts the alerts that wait for a user, and lists the newest of them. Lost printers come first, or a day's toner
-/// alerts would hide them.
+/// Counts the alerts that wait for a user, and lists the first of them.
 pub async fn alerts_to_do(store: &AdminStore, now: Millis) -> Result<AlertsToDo, AdminStoreError> {
     let scope = ListScope { managed: Some(ManagedFilter::Yes), ..ListScope::new(store, None) };
     let filter = AlertFilter { state: Some(AlertView::Todo), ..AlertFilter::default() };
 
     let [count, ..] = count_alert_work(&scope, &filter, now).await?;
-    let page = ListPage::first(SUMMARY_ROWS);
-    let newest = filtered_alerts(&scope, &filter, page, now).await?;
-
-    // Counting is cheap, and spares a search of all open alerts if there is no loss.
-    let losses = AlertFilter { rule: Some(PRINTERS_LOST.to_owned()), ..filter };
-    let [lost, ..] = count_alert_work(&scope, &losses, now).await?;
-    let mut first = if lost > 0 { filtered_alerts(&scope, &losses, page, now).await? } else { Vec::new() };
-
-    first.extend(newest.into_iter().filter(|alert| !alert.name.eq_ignore_ascii_case(PRINTERS_LOST)));
-    first.truncate(SUMMARY_ROWS as usize);
+    let first = filtered_alerts(&scope, &filter, ListPage::first(SUMMARY_ROWS), now).await?;
     Ok(AlertsToDo { count, first })
 }
 

@@ -4,6 +4,7 @@
 //! last message, and the alert stays open until the site sends a later one.
 
 use quire_proto::id::Millis;
+use quire_proto::message::severity::AlertSeverity;
 
 use crate::alerts::announce::{OPENING_DUE, announce};
 use crate::database::{AdminStoreError, int};
@@ -12,6 +13,7 @@ use crate::store::AdminStore;
 use crate::store::sites::lock_site_keeping_sums;
 
 pub(crate) const SITE_OVERDUE: &str = "site overdue";
+pub(crate) const OVERDUE_SEVERITY: AlertSeverity = AlertSeverity::Critical;
 
 /// SQL for the id of the alert about the current absence of site `s`.
 macro_rules! current_id {
@@ -42,17 +44,18 @@ pub async fn raise_overdue_alerts(store: &AdminStore, now: Millis) -> Result<(),
         // revoked since it was listed.
         let insert = sqlx::query_scalar(concat!(
             "INSERT INTO alerts (site, id, name, device, subject, what, why, open, raises, raised_at_ms,
-                                 cleared_at_ms, own, seen_raises, announced)
+                                 cleared_at_ms, own, seen_raises, announced, severity)
              SELECT s.key, ",
             current_id!(),
-            ", $3, '', 'site', $4, '', 1, 1, $5, 0, 1, 1, $6 FROM sites s
+            ", $3, '', 'site', $4, '', 1, 1, $5, 0, 1, 1, $6, $7 FROM sites s
              WHERE s.key = $1 AND s.revoked_at_ms IS NULL AND coalesce(s.last_message_ms, s.enrolled_at_ms) = $2
                AND $2 + s.overdue_after_ms < $5 - coalesce(s.check_in_ms, 0)
              ON CONFLICT (site, id) DO NOTHING RETURNING id"
         ));
         let insert = insert.bind(site).bind(last_contact_ms).bind(SITE_OVERDUE);
         let insert = insert.bind(format!("No contact with the site since {since}")).bind(int(now.0)?);
-        let id: Option<String> = insert.bind(OPENING_DUE).fetch_optional(&mut *tx).await?;
+        let insert = insert.bind(OPENING_DUE).bind(i64::from(OVERDUE_SEVERITY.number()));
+        let id: Option<String> = insert.fetch_optional(&mut *tx).await?;
         if let Some(id) = id {
             announce(&mut tx, site, &id, int(now.0)?).await?;
         }

@@ -172,8 +172,8 @@ impl AlertLine {
         match (&self.cleared_at, &self.snoozed_until, &self.acknowledged_at) {
             (Some(at), ..) => ("good", format!("Cleared {}: {}", date(at), self.in_words(&self.why))),
             (_, Some(until), _) => ("off", format!("Snoozed until {} by {by}", date(until))),
-            (_, _, Some(at)) => ("warn", format!("Acknowledged {} by {by}", date(at))),
-            _ => ("bad", String::new()),
+            (_, _, Some(at)) => ("off", format!("Acknowledged {} by {by}", date(at))),
+            _ => (self.severity.tone(), String::new()),
         }
     }
 }

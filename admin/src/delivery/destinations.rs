@@ -3,6 +3,7 @@
 //! A store handle sees a destination only if all the destination's customers are in the handle's scope.
 
 use clap::ValueEnum;
+use quire_proto::message::severity::AlertSeverity;
 use quire_web::columns::Column;
 use quire_web::outgoing::chat::WebhookPayload;
 use serde::{Deserialize, Serialize};
@@ -10,6 +11,7 @@ use sqlx::{Any, Transaction};
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, fold_case, uint};
+use crate::delivery::alert_choice::AlertChoice;
 use crate::delivery::feed_settings::{FeedChange, FeedSettings, write_feed};
 use crate::delivery::folder::checked_folder;
 use crate::delivery::relay::checked_mailbox;
@@ -43,6 +45,8 @@ pub const DESTINATION_COLUMNS: &[Column] = &[
     ("PENDING", "pending"),
     ("LAST SENT", "last_sent_at"),
     ("LAST ERROR", "last_error"),
+    ("SEVERITY", "severity"),
+    ("RULES", "rules"),
 ];
 
 /// How a destination is reached.
@@ -86,6 +90,8 @@ pub struct DestinationLine {
     pub sends: DeliveryTopic,
     /// Whether alerts that clear are sent, too.
     pub cleared: bool,
+    #[serde(flatten)]
+    pub choice: AlertChoice,
     /// The hour of the daily digest in the server's time zone; left out if alerts are sent at once.
     pub digest_hour: Option<u8>,
     /// Of a bill.
@@ -128,7 +134,8 @@ pub(super) struct EncryptedWebhook {
 impl DestinationLine {
     /// The defaults of a new destination.
     pub fn empty(sends: DeliveryTopic) -> Self {
-        DestinationLine { sends, cleared: true, ..DestinationLine::default() }
+        let choice = AlertChoice { grouped: true, ..AlertChoice::default() };
+        DestinationLine { sends, cleared: true, choice, ..DestinationLine::default() }
     }
 
     /// Whether `last_error` is about single addresses, while the others get their mail.
@@ -142,8 +149,8 @@ impl DestinationLine {
             (DeliveryTopic::Meters, _) => self.feed.clone().unwrap_or_default().summary(),
             (DeliveryTopic::Statements, _) => "Statements of final periods".to_owned(),
             (DeliveryTopic::Bills, _) => format!("Final bills as {}", word_of(&self.format)),
-            (DeliveryTopic::Alerts, None) => "Alerts at once".to_owned(),
-            (DeliveryTopic::Alerts, Some(hour)) => format!("Alerts daily at {hour:02}:00"),
+            (DeliveryTopic::Alerts, None) => format!("{} at once", self.choice.summary()),
+            (DeliveryTopic::Alerts, Some(hour)) => format!("{} daily at {hour:02}:00", self.choice.summary()),
         }
     }
 
@@ -183,6 +190,12 @@ pub struct DestinationChange {
     pub sends: Option<DeliveryTopic>,
     /// Whether alerts that clear are sent, too; true by default.
     pub cleared: Option<bool>,
+    /// The least severity that it gets: `critical`, `warning` or `info`. An empty text removes it.
+    pub severity: Option<String>,
+    /// The names of rules that it gets at any severity. Without these and `severity`, it gets all alerts.
+    pub rules: Option<Vec<String>>,
+    /// Whether a webhook gets many alerts in one request; true by default.
+    pub grouped: Option<bool>,
     /// True for one message a day, false for messages at once.
     pub digest: Option<bool>,
     /// The hour of the digest, from 0 to 23; 7 by default. It implies `digest`.
@@ -206,6 +219,9 @@ struct DestinationRow {
     all_customers: i64,
     sends: String,
     send_cleared: i64,
+    severity: Option<i64>,
+    rules: String,
+    grouped: i64,
     digest_hour: Option<i64>,
     format: String,
     layout: Option<String>,
@@ -239,6 +255,11 @@ impl DestinationRow {
             payload: self.payload.as_deref().and_then(stored_choice),
             sends: stored_choice(&self.sends).unwrap_or_default(),
             cleared: self.send_cleared != 0,
+            choice: AlertChoice {
+                severity: self.severity.and_then(AlertSeverity::from_number),
+                rules: self.rules.lines().map(str::to_owned).collect(),
+                grouped: self.grouped != 0,
+            },
             digest_hour: self.digest_hour.and_then(|hour| u8::try_from(hour).ok()),
             format: stored_choice(&self.format).unwrap_or_default(),
             layout: self.layout,
@@ -285,7 +306,7 @@ pub async fn destinations(
     let rows: Vec<DestinationRow> = sqlx::query_as(store.scoped(
         "SELECT d.id, d.name, d.kind, d.address, d.url, d.secret, d.allow_internal, d.all_customers, d.sends,
                 d.send_cleared, d.digest_hour, d.format, d.layout, d.delimiter, d.failures, d.last_error,
-                d.last_sent_ms, d.payload, d.feed, d.feed_after_ms, d.by_limited_user,
+                d.last_sent_ms, d.payload, d.feed, d.feed_after_ms, d.by_limited_user, d.severity, d.rules, d.grouped,
                 (SELECT count(*) FROM deliveries q WHERE q.destination = d.id AND q.state = 'pending') AS pending
          FROM destinations d WHERE $1 IS NULL OR d.id = $1",
     ))
@@ -493,6 +514,7 @@ async fn apply_content(
     }
 
     line.cleared = change.cleared.unwrap_or(line.cleared);
+    line.choice.apply(store, change).await?;
     line.digest_hour = match (change.digest, change.digest_hour) {
         (_, Some(24..)) => {
             let why = "the hour of the digest is a number from 0 to 23";
@@ -516,6 +538,12 @@ async fn apply_content(
         }
         sends if sends != DeliveryTopic::Alerts && line.digest_hour.is_some() => {
             return Err(ActionError::invalid("a digest is for alerts only: leave out its hour"));
+        }
+        sends
+            if sends != DeliveryTopic::Alerts
+                && (line.choice.severity.is_some() || !line.choice.rules.is_empty()) =>
+        {
+            return Err(ActionError::invalid("a severity and rules are for alerts only: leave them out"));
         }
         DeliveryTopic::Meters => line.feed = Some(line.feed.take().unwrap_or_default().with(&change.feed)?),
         _ if line.kind == DestinationKind::Folder => {
@@ -600,14 +628,16 @@ pub(super) async fn write_destination(
     let scope = line.granted.scope();
     sqlx::query(
         "INSERT INTO destinations (id, name, kind, address, url, secret, allow_internal, all_customers, sends,
-                                   send_cleared, digest_hour, format, layout, delimiter, payload, by_limited_user)
-         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16)
+                                   send_cleared, digest_hour, format, layout, delimiter, payload, by_limited_user,
+                                   severity, rules, grouped)
+         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)
          ON CONFLICT (id) DO UPDATE SET name = excluded.name, address = excluded.address, url = excluded.url,
              secret = excluded.secret, allow_internal = excluded.allow_internal,
              all_customers = excluded.all_customers, send_cleared = excluded.send_cleared,
              digest_hour = excluded.digest_hour, format = excluded.format, layout = excluded.layout,
              delimiter = excluded.delimiter, payload = excluded.payload, not_before_ms = 0,
-             by_limited_user = excluded.by_limited_user,
+             by_limited_user = excluded.by_limited_user, severity = excluded.severity, rules = excluded.rules,
+             grouped = excluded.grouped,
              last_error = CASE WHEN destinations.failures > 0 OR destinations.address = excluded.address
                  THEN destinations.last_error END",
     )
@@ -627,6 +657,9 @@ pub(super) async fn write_destination(
     .bind(line.delimiter.as_ref().map(word_of))
     .bind(line.payload.as_ref().map(word_of))
     .bind(i64::from(line.by_limited_user))
+    .bind(line.choice.severity.map(|least| i64::from(least.number())))
+    .bind(line.choice.rules.join("\n"))
+    .bind(i64::from(line.choice.grouped))
     .execute(&mut **tx)
     .await?;
 

@@ -1,15 +1,17 @@
 //! The content of messages. It is read from the database when the message is sent.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
+use quire_proto::message::severity::AlertSeverity;
 use quire_proto::text::leading_count;
 use quire_web::date;
 use quire_web::outgoing::chat::{WebhookPayload, entries_that_fit};
 use quire_web::outgoing::mail::{LOSS_HAS_GROWN, subject_with_printers};
+use quire_web::outgoing::many_alerts::{MAX_IN_FULL, are_still_arriving, short_list};
 use serde_json::{Value, json};
 
 use crate::alerts::dealer::{BILLING_ON_HOLD, FINDINGS_CAUSE};
@@ -52,6 +54,7 @@ pub(super) struct QueuedRow {
     pub(super) attempts: i64,
     event: String,
     at_ms: i64,
+    queued_at_ms: i64,
     from_ms: Option<i64>,
     /// `None` if the customer was removed, or is not one of the destination's.
     customer: Option<String>,
@@ -61,6 +64,7 @@ pub(super) struct QueuedRow {
     cluster: Option<String>,
     alert: Option<String>,
     rule: Option<String>,
+    severity: Option<i64>,
     device: Option<String>,
     subject: Option<String>,
     title: Option<String>,
@@ -81,7 +85,7 @@ pub(super) struct QueuedRow {
 const QUEUED_SQL: &str = concat!(
     "SELECT q.key, q.kind, q.attempts, q.event, q.at_ms, q.from_ms, c.name AS customer, s.name AS site,
             coalesce(s.short_name, s.name) AS short_site, s.cluster_name AS cluster, a.id AS alert, a.name AS rule, a.device, a.subject, a.what, a.why, a.open,
-            a.title, a.raised_at_ms, v.model, v.serial, coalesce(t.location, v.location) AS location, e.equipment_id, ",
+            a.severity, q.queued_at_ms, a.title, a.raised_at_ms, v.model, v.serial, coalesce(t.location, v.location) AS location, e.equipment_id, ",
     ordered_sql!(),
     " AS ordered_at_ms
      FROM (SELECT * FROM deliveries q WHERE q.destination = $2 AND (q.kind <> 'test' OR $4 = 1) AND ",
@@ -108,6 +112,15 @@ impl QueuedRow {
 
     pub(super) fn is_alert(&self) -> bool {
         self.is(DeliveryKind::Open) || self.is(DeliveryKind::Cleared)
+    }
+
+    fn severity(&self) -> AlertSeverity {
+        self.severity.and_then(AlertSeverity::from_number).unwrap_or(AlertSeverity::Warning)
+    }
+
+    /// The site and the rule. Many alerts that share them are summed up.
+    fn group(&self) -> (Option<String>, Option<String>) {
+        (self.site.clone(), self.rule.clone())
     }
 
     /// Whether the message repeats an opening, because the loss has grown.
@@ -157,6 +170,7 @@ impl QueuedRow {
             "sequence": self.key,
             "cluster": self.cluster,
             "name": self.rule,
+            "severity": self.severity(),
             "state": self.kind,
             "subject": self.subject,
             "title": self.title,
@@ -259,6 +273,7 @@ impl QueuedRow {
             (false, false) => "Opened",
         };
         let fields = [
+            ("Severity", self.severity().to_string()),
             ("Who acts", self.who_acts().unwrap_or_default().to_owned()),
             ("Model", one_line(&self.model)),
             ("Serial number", one_line(&self.serial)),
@@ -326,14 +341,19 @@ async fn may_repeat_bill(store: &AdminStore, row: &QueuedRow) -> Result<bool, sq
     Ok(restored.fetch_optional(&store.read).await?.is_some())
 }
 
-fn is_teams(destination: &DestinationLine) -> bool {
-    destination.payload == Some(WebhookPayload::Teams)
+fn is_chat(destination: &DestinationLine) -> bool {
+    destination.payload.is_some_and(|payload| payload != WebhookPayload::Json)
 }
 
 /// Whether a destination gets its alerts in batches, at most one a minute. Teams posts 25 cards in 300 seconds, and
 /// silently drops the rest.
 pub(super) fn batches_alerts(destination: &DestinationLine) -> bool {
-    destination.kind == DestinationKind::Mail || is_teams(destination)
+    sums_up(destination) || destination.payload == Some(WebhookPayload::Teams)
+}
+
+/// Whether a destination gets many alerts of one kind together, and their text as a short list.
+fn sums_up(destination: &DestinationLine) -> bool {
+    destination.kind == DestinationKind::Mail || destination.choice.grouped
 }
 
 /// The deliveries that form a destination's next message. Empty if nothing is due.
@@ -358,10 +378,34 @@ pub(super) async fn next_message_rows(
     }
 
     let mut rows = query(MAX_ALERTS_PER_MESSAGE, false).fetch_all(&store.read).await?;
-    if is_teams(destination) && !is_digest {
-        rows.truncate(entries_that_fit(rows.iter().map(|row| row.card_line().len())));
+    if is_digest {
+        return Ok(rows);
+    }
+
+    if sums_up(destination) && rows.len() < MAX_ALERTS_PER_MESSAGE as usize {
+        remove_arriving(&mut rows, Millis(uint(now_ms)));
+    }
+    rows.sort_by_key(|row| Reverse(row.severity()));
+
+    if let Some(group) = rows.first().map(QueuedRow::group).filter(|_| is_chat(destination)) {
+        if sums_up(destination) && rows.iter().filter(|row| row.group() == group).count() > MAX_IN_FULL {
+            rows.retain(|row| row.group() == group);
+        } else {
+            rows.truncate(entries_that_fit(rows.iter().map(|row| row.card_line().len())));
+        }
     }
     Ok(rows)
+}
+
+/// Removes the kinds of alerts of which many are still arriving, unless they are critical.
+fn remove_arriving(rows: &mut Vec<QueuedRow>, now: Millis) {
+    let mut times: BTreeMap<_, Vec<u64>> = BTreeMap::new();
+    for row in rows.iter().filter(|row| row.severity() < AlertSeverity::Critical) {
+        times.entry(row.group()).or_default().push(uint(row.queued_at_ms));
+    }
+
+    times.retain(|_, times| are_still_arriving(times, now));
+    rows.retain(|row| !times.contains_key(&row.group()));
 }
 
 /// Composes the message for the result of [`next_message_rows`].
@@ -545,17 +589,51 @@ fn alerts_message(
         }
     };
 
-    let mut by_site: Vec<&QueuedRow> = rows.iter().collect();
-    by_site.sort_by_key(|row| (row.customer.clone(), row.site.clone(), row.key));
-    let is_card = is_teams(destination) && rows.len() > 1;
+    let is_card = is_chat(destination) && rows.len() > 1;
     if is_card {
         json["link"] = json!(format!("{console}/alerts"));
     }
-    let entry = |row: &QueuedRow| if is_card { row.card_line() } else { row.paragraph(console, zone) };
-    let text = by_site.into_iter().map(entry).collect::<Vec<_>>().join("\n");
 
-    let event = if is_digest || is_card { "digest" } else { "alert" };
+    let mut groups: BTreeMap<_, Vec<&QueuedRow>> = BTreeMap::new();
+    for row in rows {
+        groups.entry((Reverse(row.severity()), &row.customer, row.group())).or_default().push(row);
+    }
+    let mut entries = Vec::new();
+    for group in groups.into_values() {
+        if group.len() > MAX_IN_FULL && sums_up(destination) {
+            entries.push(many_paragraph(group, console));
+        } else {
+            let entry =
+                |row: &QueuedRow| if is_card { row.card_line() } else { row.paragraph(console, zone) };
+            entries.extend(group.into_iter().map(entry));
+        }
+    }
+    let text = entries.join("\n");
+
+    let event = if is_digest || rows.len() > 1 { "digest" } else { "alert" };
     OutgoingMessage { id: message_id(destination, rows), event, subject, text, json, file: None }
+}
+
+/// The paragraph for many alerts of one site and rule. It names the opened ones first.
+fn many_paragraph(mut rows: Vec<&QueuedRow>, console: &str) -> String {
+    rows.sort_by_key(|row| row.is(DeliveryKind::Cleared));
+    let first = rows[0];
+    let cleared = rows.iter().filter(|row| row.is(DeliveryKind::Cleared)).count();
+    let rule = one_line(&first.rule);
+    let opened = rows.len() - cleared;
+    let heading =
+        format!("{opened} opened, {cleared} cleared: {rule} ({}) at {}", first.severity(), first.place());
+
+    let line = |row: &&QueuedRow| {
+        let state = if row.open == Some(1) && row.is(DeliveryKind::Open) { "" } else { "Cleared: " };
+        let mut details = Vec::from([&row.serial, &row.equipment_id, &row.location].map(one_line));
+        details.retain(|detail| !detail.is_empty());
+        let details = if details.is_empty() { String::new() } else { format!(" ({})", details.join(", ")) };
+        format!("{state}{}{details}", row.text())
+    };
+    let site = percent_encode(&one_line(&first.site));
+    let link = format!("{console}/alerts?site={site}&rule={}&state=all", percent_encode(&rule));
+    short_list(&heading, rows.iter().map(line), Some(&link))
 }
 
 /// `Alerts: 2 opened, 0 cleared at Acme, Berlin - 26 printers in Office (10.20.1.0/24) and LaserJet M605 (CNB1234)`.
@@ -565,11 +643,11 @@ fn batch_subject(name: &str, rows: &[QueuedRow], names_printers: bool) -> String
     let opened = rows.len() - cleared - grown;
     let grown = if grown > 0 { format!(", {grown} grown") } else { String::new() };
 
-    // A subject has room for few, so the largest open losses come first.
+    // A subject has room for few, so the largest open losses come first, and then the most urgent alerts.
     let mut rows = Vec::from_iter(rows);
     rows.sort_by_cached_key(|row| {
         let count = leading_count(&one_line(&row.title));
-        (count == 0, row.is(DeliveryKind::Cleared), Reverse(count))
+        (count == 0, row.is(DeliveryKind::Cleared), Reverse((count, row.severity())))
     });
 
     let subject = format!("{name}: {opened} opened{grown}, {cleared} cleared at {}", places(&rows));

@@ -18,6 +18,7 @@
 //!
 //! Invariant: passwords, secrets and URLs are stored encrypted, and only `transport` decrypts them.
 
+pub mod alert_choice;
 mod attempts;
 pub mod destinations;
 mod direct;

@@ -10,6 +10,7 @@
 
 use std::collections::BTreeSet;
 
+use quire_coordinator::alert::severity_or_default;
 use quire_proto::id::Millis;
 use quire_proto::store::AlertNews;
 use sqlx::{Any, Transaction};
@@ -56,12 +57,12 @@ pub(crate) async fn put(
 ) -> Result<(), LinkError> {
     let seen_raises = sqlx::query_scalar(
         "INSERT INTO alerts (site, id, name, device, subject, what, why, open, raises, raised_at_ms,
-                             cleared_at_ms, title)
-         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)
+                             cleared_at_ms, title, severity)
+         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)
          ON CONFLICT (site, id) DO UPDATE SET
              what = excluded.what, why = excluded.why, open = excluded.open, raises = excluded.raises,
              name = excluded.name, raised_at_ms = excluded.raised_at_ms, cleared_at_ms = excluded.cleared_at_ms,
-             title = excluded.title
+             title = excluded.title, severity = excluded.severity
          RETURNING seen_raises",
     )
     .bind(site)
@@ -76,6 +77,7 @@ pub(crate) async fn put(
     .bind(int(alert.raised_at_ms)?)
     .bind(int(alert.cleared_at_ms)?)
     .bind(truncate(&alert.headline, MAX_NAME_BYTES))
+    .bind(i64::from(severity_or_default(alert.severity, &alert.rule).number()))
     .fetch_one(&mut **tx)
     .await?;
 

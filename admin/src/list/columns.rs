@@ -172,6 +172,7 @@ pub const ALERT_LIST: &[Column] = &[
     ("ID", "id"),
     ("SERIAL", "serial"),
     ("WORK", "work"),
+    ("SEVERITY", "severity"),
 ];
 pub const ALERT_RULES: &[Column] = &[
     ("NAME", "name"),
@@ -180,6 +181,7 @@ pub const ALERT_RULES: &[Column] = &[
     ("WHEN", "when"),
     ("FOR", "for"),
     ("SITES", "sites"),
+    ("SEVERITY", "severity"),
 ];
 pub const ALERT_PREVIEW: &[Column] = &[
     ("SITE", "site"),
@@ -209,6 +211,7 @@ pub const ALERT_EXPORT: &[Column] = &[
     ("SNOOZED UNTIL", "snoozed_until"),
     ("HANDLED BY", "handled_by"),
     ("NOTE", "note"),
+    ("SEVERITY", "severity"),
 ];
 pub const BUNDLES: &[Column] = &[
     ("SITE", "site"),

@@ -57,7 +57,7 @@ pub(crate) enum AlertEvent {
     Cleared,
 }
 
-/// Queues a message about an alert at `at_ms` for the destinations of the site's customer. `raises` counts
+/// Queues a message about an alert at `at_ms` for the destinations of the site's customer that want it. `raises` counts
 /// its openings, which tells two in the same millisecond apart. A repeated call queues nothing. An alert about the Web
 /// Admin itself has the customer 0, which only destinations for all customers cover.
 pub(crate) async fn queue_alert(
@@ -77,7 +77,12 @@ pub(crate) async fn queue_alert(
     let insert = sqlx::query(concat!(
         "INSERT INTO deliveries (destination, event, kind, site, alert, at_ms, queued_at_ms, due_ms)
          SELECT d.id, $1, $2, $3, $4, $5, $6, CASE WHEN d.digest_hour IS NULL THEN $6 END FROM destinations d
-         WHERE d.sends = 'alerts' AND ($2 = 'open' OR d.send_cleared = 1) AND ",
+         WHERE d.sends = 'alerts' AND ($2 = 'open' OR d.send_cleared = 1)
+             AND (d.severity IS NULL AND d.rules = '' OR EXISTS
+                 (SELECT 1 FROM alerts r WHERE r.site = $3 AND r.id = $4 AND (r.severity >= d.severity OR
+                     replace(lower('\n' || d.rules || '\n'), lower('\n' || replace(r.name, ' (built-in)', '') || '\n'), '')
+                         <> lower('\n' || d.rules || '\n'))))
+             AND ",
         covers_sql!(
             "(SELECT CASE WHEN a.own = 1 AND a.subject = 'web-admin' THEN 0 ELSE s.customer END
               FROM sites s LEFT JOIN alerts a ON a.site = s.key AND a.id = $4 WHERE s.key = $3)"

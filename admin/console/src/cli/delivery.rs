@@ -107,6 +107,15 @@ pub(super) struct DestinationOptions {
     /// Whether alerts that clear are sent, too [default: true]
     #[arg(long, value_name = "BOOL", action = ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
     cleared: Option<bool>,
+    /// Send only alerts of this severity and more urgent ones: critical, warning or info; "" removes the limit
+    #[arg(long)]
+    severity: Option<String>,
+    /// Send the alerts of this rule at any severity, and without --severity only those; may be repeated; "" for none
+    #[arg(long, value_name = "NAME")]
+    rule: Vec<String>,
+    /// Whether a webhook gets many alerts in one request [default: true]
+    #[arg(long, value_name = "BOOL", action = ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
+    grouped: Option<bool>,
     /// The type of a bill's file [default: csv]
     #[arg(long, value_enum, ignore_case = true, value_name = "TYPE")]
     file_type: Option<ExportFormat>,
@@ -237,6 +246,10 @@ impl DestinationOptions {
             all_customers: self.all_customers.then_some(true),
             payload: self.payload,
             cleared: self.cleared,
+            severity: self.severity.clone(),
+            rules: non_empty(&self.rule)
+                .map(|names| names.into_iter().filter(|name| !name.is_empty()).collect()),
+            grouped: self.grouped,
             digest: self.at_once.then_some(false),
             digest_hour: self.digest,
             format: self.file_type,

@@ -7,7 +7,7 @@ use quire_proto::id::Millis;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::alerts::dealer::{DealerAlert, set_dealer_alert};
+use crate::alerts::dealer::{DealerAlert, ROLLOUT_STOPPED, set_dealer_alert};
 use crate::clock;
 use crate::database::{AdminStoreError, uint};
 use crate::jobs::commit_and_signal;
@@ -55,7 +55,7 @@ pub async fn advance_rollout(store: &AdminStore, now: Millis) -> Result<(), Admi
     let Some(record) = step(store, before, now).await? else { return Ok(()) };
 
     let why = "the roll-out was resumed, cancelled or replaced";
-    set_dealer_alert(store, "roll-out stopped", stop_alert(&record), why, now).await
+    set_dealer_alert(store, ROLLOUT_STOPPED, stop_alert(&record), why, now).await
 }
 
 fn stop_alert(record: &RolloutRecord) -> Option<DealerAlert> {

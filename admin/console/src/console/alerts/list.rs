@@ -37,6 +37,8 @@ const COLUMNS: [TableColumn; 7] = [
 ];
 const SNOOZE_CHOICES: [(&str, &str); 5] =
     [("4h", "4 hours"), ("1d", "1 day"), ("3d", "3 days"), ("7d", "1 week"), ("30d", "30 days")];
+const SEVERITY_CHOICES: [(&str, &str); 3] =
+    [("", "All"), ("critical", "Critical"), ("warning", "Warning or critical")];
 const MANAGED_CHOICES: [(&str, &str); 3] = [("all", "All"), ("yes", "Managed"), ("no", "Not managed")];
 
 pub(super) fn routes() -> RouteTable {
@@ -125,7 +127,7 @@ impl AlertListPage<'_> {
     }
 
     fn is_filtered(&self) -> bool {
-        self.address.has_any(["site", "customer", "device", "rule", "q"])
+        self.address.has_any(["site", "customer", "device", "rule", "severity", "q"])
             || self.value("managed") == "no"
             || self.pager.previous.is_some()
     }

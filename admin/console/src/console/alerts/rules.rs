@@ -19,6 +19,7 @@ use quire_admin::list::columns::ALERT_RULES;
 use quire_admin::model::href::{device_href, percent_encode, site_href};
 use quire_admin::model::{ActionError, JobState, SiteLine, SiteState};
 use quire_admin::store::AdminStore;
+use quire_coordinator::alert::severity_or_default;
 use quire_proto::id::Millis;
 use quire_proto::reading::Condition;
 use quire_web::{FormError, Notice, render_marked};
@@ -38,8 +39,14 @@ const NAMED_SITES: usize = 3;
 /// Size limit of the form. It fits the names of 2,000 sites.
 const MAX_FORM_BYTES: usize = 512 << 10;
 
-const COLUMNS: &[TableColumn] =
-    &[("name", "Rule", ""), ("description", "Opens when", ""), ("site_count", "Sites", "")];
+const COLUMNS: &[TableColumn] = &[
+    ("name", "Rule", ""),
+    ("description", "Opens when", ""),
+    ("", "Severity", ""),
+    ("site_count", "Sites", ""),
+];
+const SEVERITY_CHOICES: [(&str, &str); 4] =
+    [("", "Default"), ("critical", "Critical"), ("warning", "Warning"), ("info", "Info")];
 const KIND_CHOICES: [(&str, &str); 7] = [
     ("supply-below", "A supply runs low"),
     ("supply-empty", "A supply must be replaced"),
@@ -146,6 +153,7 @@ fn fields_of(draft: &AlertRuleDraft) -> Vec<(&'static str, String)> {
         ("model", or(&draft.model, "")),
         ("location", or(&draft.location, "")),
         ("for", or(&draft.delay, "")),
+        ("severity", draft.severity.map(|severity| severity.to_string()).unwrap_or_default()),
     ]
 }
 
@@ -166,6 +174,7 @@ fn draft_of(fields: &AlertFields) -> AlertRuleDraft {
         model: text("model"),
         location: text("location"),
         delay: text("for"),
+        severity: fields.get("severity").parse().ok(),
     }
 }
 
@@ -181,6 +190,9 @@ async fn existing_rule_fields(
     let rule = rule.ok_or(PageError::NotFound)?;
 
     let draft = AlertRuleDraft::from_condition(name, &rule.when.unwrap_or_default(), rule.delay.as_deref());
+    // A site of an earlier release refuses a rule that names a severity.
+    let severity = Some(rule.severity).filter(|severity| *severity != severity_or_default(0, name));
+    let draft = AlertRuleDraft { severity, ..draft };
     let sites = rule.sites.into_iter().map(|site| ("site", site));
     Ok(fields_of(&draft).into_iter().chain(sites).chain([("change", "1".to_owned())]).collect())
 }

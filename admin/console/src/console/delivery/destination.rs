@@ -41,6 +41,8 @@ struct DestinationPage {
     fields: PostedFields,
     rights: RightsFields,
     layouts: Vec<(String, String)>,
+    /// The names of the rules that it can choose.
+    rules: Vec<String>,
     /// The choices of when alerts are sent.
     times: Vec<(String, String)>,
     zone: String,
@@ -56,6 +58,12 @@ impl DestinationPage {
         ("teams", "Microsoft Teams"),
         ("json", "Another program (signed JSON or file)"),
     ];
+    const SEVERITIES: [(&str, &str); 4] = [
+        ("", "All alerts, or only the rules below"),
+        ("critical", "Critical alerts"),
+        ("warning", "Warnings and critical alerts"),
+        ("info", "All alerts"),
+    ];
     const TOPICS: [(&str, &str); 4] = [
         ("alerts", "Alerts"),
         ("bills", "Bills, when a period becomes final"),
@@ -69,8 +77,10 @@ impl DestinationPage {
         fields: PostedFields,
     ) -> Result<Self, PageError> {
         let daily = (0..24).map(|hour| (hour.to_string(), format!("Daily digest at {hour:02}:00")));
+        let choice = existing.as_ref().map(|line| line.choice.clone()).unwrap_or_default();
         Ok(DestinationPage {
             frame: caller.frame(),
+            rules: choice.choosable_rules(&caller.store).await?,
             existing,
             rights: RightsFields::posted(caller, &fields).await?,
             fields,
@@ -87,6 +97,14 @@ impl DestinationPage {
 
     fn value(&self, name: &str) -> &str {
         field(&self.fields, name)
+    }
+
+    fn chosen_rules(&self) -> Vec<String> {
+        self.fields.iter().filter(|(key, _)| key == "rule").map(|(_, name)| name.clone()).collect()
+    }
+
+    fn is_chosen(&self, rule: &str) -> bool {
+        self.fields.iter().any(|(key, name)| key == "rule" && name.eq_ignore_ascii_case(rule))
     }
 
     /// The change that the form describes. The form has the fields of all kinds and topics; only those of the chosen
@@ -126,6 +144,9 @@ impl DestinationPage {
             change.layout = Some(text("layout"));
         } else {
             change.cleared = Some(!self.value("cleared").is_empty());
+            change.severity = Some(text("severity"));
+            change.rules = Some(self.chosen_rules());
+            change.grouped = Some(!self.value("grouped").is_empty());
             change.digest_hour = self.value("digest_hour").parse().ok();
             change.digest = Some(change.digest_hour.is_some());
         }
@@ -164,6 +185,8 @@ fn fields_of(line: &DestinationLine) -> PostedFields {
         ("mail", line.address.clone()),
         ("sends", word_of(&line.sends)),
         ("cleared", flag(line.cleared)),
+        ("severity", line.choice.severity.map(|least| least.to_string()).unwrap_or_default()),
+        ("grouped", flag(line.choice.grouped)),
         ("digest_hour", line.digest_hour.map(|hour| hour.to_string()).unwrap_or_default()),
         ("format", word_of(&line.format)),
         ("layout", line.layout.clone().unwrap_or_default()),
@@ -171,7 +194,8 @@ fn fields_of(line: &DestinationLine) -> PostedFields {
         ("all_customers", flag(line.granted.all_customers)),
     ];
     let customers = line.granted.customers.iter().map(|name| ("customer", name.clone()));
-    fields.into_iter().chain(customers).map(|(name, value)| (name.to_owned(), value)).collect()
+    let rules = line.choice.rules.iter().map(|name| ("rule", name.clone()));
+    fields.into_iter().chain(customers).chain(rules).map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
 #[derive(Default, Deserialize)]
