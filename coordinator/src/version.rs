@@ -88,4 +88,5 @@ pub const VERSION_17: u32 = 17;
 /// Adds `segments` and `zone` of `[[snmp]]`, and `RouterTrial::accepted_number`.
 /// Adds `search_hours`, `[[zone]]`, and the `time_zone` and `rate` of a network.
 /// A range that was searched during an outage is swept again (`RouterReports::needs_sweep`).
+/// Adds `ChangeApprovals` and `LoginAttempt`.
 pub const VERSION_18: u32 = 18;

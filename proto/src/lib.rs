@@ -30,6 +30,7 @@ pub mod origin;
 pub mod reading;
 #[cfg(feature = "grpc")]
 pub mod report_delta;
+pub mod request_list;
 pub mod router_report;
 pub mod shared;
 mod sweep_outcome;

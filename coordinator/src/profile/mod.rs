@@ -3,12 +3,15 @@
 //! This module applies the commands that put and remove profiles and report their runs. Every node runs the
 //! same source, identified by hash, after a trial on one node. The proposer checks that a source compiles;
 //! nothing here knows the language. `rollout` has the rules for when and how a trial ends, `printers` the results that
-//! they use, and `host` the choice of the trial's node.
+//! they use, and `host` the choice of the trial's node. `approvals` and `login_attempts` limit what profiles send to
+//! printers' pages.
 //!
 //! Invariant: a trial is decided in `state::apply`, from run counts that the nodes commit. No node's clock or
 //! memory decides alone.
 
+pub mod approvals;
 mod host;
+pub mod login_attempts;
 pub mod printers;
 pub mod rollout;
 

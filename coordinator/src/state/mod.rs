@@ -152,6 +152,8 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::PutScript(script)) => return profile::put(tables, index, led_at_ms, script),
         Some(Kind::RemoveScript(script)) => return profile::remove(tables, index, at_ms, script),
         Some(Kind::ReportScripts(report)) => profile::report(tables, index, led_at_ms, report)?,
+        Some(Kind::ChangeApprovals(change)) => profile::approvals::apply(tables, index, led_at_ms, change)?,
+        Some(Kind::LoginAttempt(attempt)) => profile::login_attempts::apply(tables, led_at_ms, attempt)?,
         Some(Kind::ReportExploration(report)) => segments::apply_report(tables, index, led_at_ms, report)?,
         Some(Kind::DecideSegment(decide)) => {
             return segments::apply_decision(tables, index, at_ms, led_at_ms, decide);

@@ -122,7 +122,9 @@ impl Collector {
         browser: Browser,
     ) -> Self {
         let renderer = Arc::new(PeerRenderer(cluster.clone()));
-        let visits = WebVisits::new(browser, &cluster.me().zone).with_profiles(scripts.clone(), renderer);
+        let gate = Arc::new(shared::login_gate::ClusterLoginGate(cluster.clone()));
+        let visits =
+            WebVisits::new(browser, &cluster.me().zone).with_profiles(scripts.clone(), renderer, gate);
         let context = TaskContext::new(Arc::new(cluster.clone()), snmp, reporter, scripts, visits);
         let requests =
             PeerRequests { renders: cluster.take_render_requests(), walks: cluster.take_learn_requests() };

@@ -4,6 +4,8 @@
 //! that was really queried, and a request is counted before it is sent. Changes go to a draft, which is used
 //! only if the script succeeds.
 
+mod browse;
+
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::ops::Range;
@@ -19,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::pages::{self, Html, Xml};
 use super::sandbox::{ScriptBudget, ScriptCost, ScriptLimits};
 use super::supply_map::{integer_field, string_field, supply_from_map};
-use super::{PriorAnswers, RenderedScriptPage, ScriptDevice, ScriptPage, ScriptPageError, WebPath};
+use super::{PriorAnswers, ScriptDevice, ScriptPage, ScriptPageError, WebPath};
 use crate::mib::color_split::BLACK_ONLY;
 use crate::mib::oids;
 use crate::mib::text;
@@ -463,13 +465,8 @@ impl ScriptHost {
     }
 
     fn render_page(&mut self, path: &str) -> RhaiResult<Map> {
-        let RenderedScriptPage { page, text } = self.load_page(path, ScriptDevice::render)?;
-        self.charge_bytes(page.body.len() + text.len())?;
-
-        let status = ("status".into(), Dynamic::from_int(i64::from(page.status)));
-        let html = ("html".into(), page.body.clone().into());
-        self.record_page(path, page);
-        Ok([status, html, ("text".into(), text.into())].into_iter().collect())
+        let rendered = self.load_page(path, ScriptDevice::render)?;
+        self.page_map(path, rendered)
     }
 
     /// Validates the path, charges a request, and then loads the page with `load`.
@@ -578,6 +575,7 @@ pub(super) fn register(engine: &mut Engine, host: &Shared) {
     register_queries(engine, host);
     register_setters(engine, host);
     register_documents(engine, host);
+    browse::register(engine, host);
 }
 
 fn register_queries(engine: &mut Engine, host: &Shared) {

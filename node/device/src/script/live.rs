@@ -27,7 +27,10 @@ use super::{
 use super::{marks, trial};
 use crate::mib::color_split;
 use crate::read::driver;
-use crate::web::browser::BrowserWait;
+use crate::web::browser::session::{
+    SessionHandle, SessionStep, SessionSubject, SessionTask, StepError, StepPage,
+};
+use crate::web::browser::{BrowserError, BrowserWait};
 use crate::web::http::{HttpResponse, WebError};
 use crate::web::request_log::AttemptVerdict;
 use crate::web::{DevicePages, PageRenderError, WebFindings, WebReadOptions};
@@ -111,9 +114,14 @@ async fn run_matching(
         let (live, stall) = attempt.await;
 
         match &live.run.result {
-            _ if matches!(stall, Some(ReadInterruption::WebServer | ReadInterruption::Browser)) => {}
+            _ if matches!(stall, Some(ReadInterruption::WebServer | ReadInterruption::Browser)) => {
+                registry.note_error(&profile, ip, "the web server or the browser stopped answering");
+            }
             Ok(_) => registry.count_run(&profile, ip, None),
-            // Not the profile's fault, so it is not counted.
+            // Not the profile's fault, so these are not counted.
+            Err(_) if matches!(live.web.miss, Some(ScriptPageError::Site(_))) => {
+                live.web.miss.iter().for_each(|why| registry.note_error(&profile, ip, &why.to_string()));
+            }
             Err(why) if live.browser_busy || matches!(why, ScriptFailure::Unanswered(_)) => {
                 tracing::debug!(profile = %profile.name, device = %ip, %why, "a profile got no answer");
             }
@@ -238,7 +246,10 @@ pub(super) async fn run_live(
     let (agent, prior) = access.map(|access| (access.agent, access.prior)).unzip();
     let (awaits_snmp, mut snmp_wait) = watch::channel(false);
     let handle = Handle::current();
-    let device = LiveDevice { agent, handle, stop: stop.clone(), awaits_snmp, pages, log: Arc::clone(&log) };
+    let (session, session_task) =
+        session_subject(profile, reading).map(|subject| pages.start_session(subject)).unzip();
+    let device =
+        LiveDevice { agent, handle, stop: stop.clone(), awaits_snmp, pages, session, log: Arc::clone(&log) };
 
     let limits = registry.limits();
     let task = {
@@ -251,11 +262,38 @@ pub(super) async fn run_live(
     };
     let time_limit = Duration::from_secs(u64::from(limits.seconds));
     let deadline = run_time_elapsed(time_limit, &mut browser_wait, &mut snmp_wait, &mut slot);
-    let run = with_deadline(task, request_log.extended(deadline), &stop).await;
+    let mut run = with_deadline(task, request_log.extended(deadline), &stop).await;
+    drop(slot);
+
+    let mut web = log.lock().clone();
+    if let Some(task) = session_task {
+        end_session(task, reading, &mut run, &mut web).await;
+    }
 
     let browser_busy = *browser_wait.borrow() == BrowserWait::GaveUp;
-    let web = log.lock().clone();
     LiveRun { run, web, browser_busy }
+}
+
+/// `None` unless the profile has a request list.
+fn session_subject(profile: &Profile, reading: &Reading) -> Option<SessionSubject> {
+    let list = profile.requests.clone()?;
+    let is_built_in = ProfileRegistry::shipped().iter().any(|shipped| shipped.sha256 == profile.sha256);
+    let serial = reading.facts.serial.clone().unwrap_or_default();
+    Some(SessionSubject { profile: profile.name.clone(), list, is_built_in, serial })
+}
+
+/// Waits for the logout, and fails the run if the session has had a problem.
+async fn end_session(task: SessionTask, before: &Reading, run: &mut ScriptRun, web: &mut ScriptWebLog) {
+    let has_read = run.result.as_ref().is_ok_and(|after| after.counters != before.counters);
+    let summary = task.finish(has_read).await;
+    web.findings.add(&summary.findings);
+
+    let Some(problem) = summary.problem else { return };
+    match &mut run.result {
+        Ok(_) => run.result = Err(ScriptFailure::Script(problem)),
+        Err(ScriptFailure::Script(error)) => *error = format!("{problem}; {error}"),
+        Err(_) => {}
+    }
 }
 
 /// Waits for the script's task. If `deadline` resolves first, stops the script and waits for it to end.
@@ -354,6 +392,8 @@ struct LiveDevice {
     stop: CancellationToken,
     awaits_snmp: watch::Sender<bool>,
     pages: DevicePages,
+    /// If the profile has a request list, all its pages come from here.
+    session: Option<SessionHandle>,
     log: Arc<Mutex<ScriptWebLog>>,
 }
 
@@ -413,6 +453,12 @@ impl ScriptDevice for LiveDevice {
     }
 
     fn fetch(&mut self, path: &WebPath, max_bytes: usize) -> Result<ScriptPage, ScriptPageError> {
+        if self.session.is_some() {
+            return self
+                .browse(&SessionStep::Fetch(path.as_str().to_owned()))
+                .map(|(_, fetched)| fetched.page);
+        }
+
         let max_bytes = self.page_limit(max_bytes);
         let pages = &mut self.pages;
         let page = Self::wait(&self.handle, &self.stop, async {
@@ -427,10 +473,17 @@ impl ScriptDevice for LiveDevice {
     }
 
     fn set_cookie(&mut self, name: &str, value: &str) {
-        self.pages.set_cookie(name, value);
+        match &self.session {
+            Some(session) => self.handle.block_on(session.set_cookie(name, value)),
+            None => self.pages.set_cookie(name, value),
+        }
     }
 
     fn render(&mut self, path: &WebPath, max_bytes: usize) -> Result<RenderedScriptPage, ScriptPageError> {
+        if self.session.is_some() {
+            return self.browse(&SessionStep::Open(path.as_str().to_owned())).map(|(_, rendered)| rendered);
+        }
+
         let max_bytes = self.page_limit(max_bytes);
         let pages = &mut self.pages;
         let page = Self::wait(&self.handle, &self.stop, async {
@@ -451,6 +504,36 @@ impl ScriptDevice for LiveDevice {
             page: self.with_source_url(rendered.page, path),
             text: rendered.text,
         })
+    }
+
+    fn browse(&mut self, step: &SessionStep) -> Result<(String, RenderedScriptPage), ScriptPageError> {
+        let Some(session) = &self.session else {
+            let why = "`login` and `click` need a request list: declare each request in an `//! allow:` line";
+            return Err(ScriptPageError::Profile(why.to_owned()));
+        };
+
+        let shown = Self::wait(&self.handle, &self.stop, async { Ok(session.step(step.clone()).await) })?;
+        let shown = shown.map_err(|error| match error {
+            StepError::Web(WebError::LimitExceeded) => ScriptPageError::TooLong,
+            StepError::Web(WebError::OffDevice) => ScriptPageError::OffDevice,
+            StepError::Web(_) => ScriptPageError::NoAnswer,
+            StepError::Browser(error @ (BrowserError::Off | BrowserError::Missing)) => {
+                ScriptPageError::Site(format!("{error}; a request list needs it on the printer's own node"))
+            }
+            StepError::Browser(error) => {
+                self.pages.record_browser_error("session", &error);
+                ScriptPageError::Browser(error.to_string())
+            }
+            StepError::Profile(why) => ScriptPageError::Profile(why),
+            StepError::Site(why) => ScriptPageError::Site(why),
+        });
+        self.save_findings(shown.as_ref().err());
+
+        let StepPage { path, origin, pattern, status, html, text } = shown?;
+        let via = if origin.starts_with("https") { Via::Https } else { Via::Http };
+        // As in `with_source_url`.
+        let url = if self.agent.is_some() { format!("{origin}{pattern}") } else { pattern };
+        Ok((path, RenderedScriptPage { page: ScriptPage { url, status, body: html, via }, text }))
     }
 
     fn via(&self) -> Via {

@@ -9,8 +9,8 @@
 //! `page_readers` has the profiles that `web` runs, with or without SNMP.
 //!
 //! Invariant: a script holds a budget, never a socket. The sandbox has no clock, files or network, and is stopped from
-//! outside. Through `host` it queries the one `ScriptDevice` that it was started for: every request is read-only and
-//! counted, and every value is validated as if the device had reported it. If a script fails in any way, all of its
+//! outside. Through `host` it queries the one `ScriptDevice` that it was started for: every request is a read, or on its
+//! approved list, and is counted, and every value is validated as if the device had reported it. If a script fails in any way, all of its
 //! changes are dropped and the reading stays as it was. The counters that it usually sets are then not taken from any
 //! other source; the coordinator's `metering::meters` enforces that. If the device stops answering or the script runs
 //! out of time, the read is incomplete, unless the caller allows it to skip a stalled profile (`unread_counters`).
@@ -43,6 +43,7 @@ use quire_proto::reading::{Reading, Via};
 use quire_snmp::{SnmpRequest, SnmpResponse};
 
 use crate::read::answers::SnmpAnswers;
+use crate::web::browser::session::SessionStep;
 use crate::{ReadOutcome, RequestMiss};
 
 pub use live::apply_profiles;
@@ -120,6 +121,11 @@ pub(crate) trait ScriptDevice: Send {
         Err(ScriptPageError::Browser("no browser is available".to_owned()))
     }
 
+    /// Logs in or clicks. Returns the path that was opened last, and the page as it is afterwards.
+    fn browse(&mut self, _step: &SessionStep) -> Result<(String, RenderedScriptPage), ScriptPageError> {
+        Err(ScriptPageError::Browser("no browser is available".to_owned()))
+    }
+
     /// Sends a cookie with the pages that are fetched from now on.
     fn set_cookie(&mut self, _name: &str, _value: &str) {}
 
@@ -161,6 +167,12 @@ pub(crate) enum ScriptPageError {
     /// The page exists, but the browser is not available or could not render it.
     #[error("the browser cannot load the page: {0}")]
     Browser(String),
+    /// The profile's request list or selectors do not fit the page.
+    #[error("{0}")]
+    Profile(String),
+    /// No fault of the profile: the site must approve its list or correct the login, or the printer is busy.
+    #[error("{0}")]
+    Site(String),
 }
 
 /// A path on the device, with its query. It is validated so that it cannot name another host.

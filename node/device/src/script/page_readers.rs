@@ -149,7 +149,7 @@ pub(crate) async fn try_versions(
 
 fn requests_pages(profile: &Profile) -> bool {
     let mut code = profile.source.lines().filter(|line| !line.trim_start().starts_with("//"));
-    code.any(|line| line.contains("http_get(") || line.contains("page("))
+    profile.requests.is_some() || code.any(|line| line.contains("http_get(") || line.contains("page("))
 }
 
 /// Runs a profile once. The run counts towards the profile's trial, unless the web server or a busy browser made it
@@ -182,7 +182,12 @@ async fn run(
         }
         (Err(_), Some(ScriptPageError::NoAnswer)) => Err(PageReaderMiss::NoAnswer),
         (Err(_), Some(ScriptPageError::OffDevice | ScriptPageError::TooLong)) => Err(PageReaderMiss::NoData),
-        (Err(failure), None | Some(ScriptPageError::Browser(_))) => {
+        (Err(_), Some(ScriptPageError::Site(why))) => {
+            findings.profile_failed = true;
+            profiles.note_error(profile, ip, &why);
+            Err(PageReaderMiss::NoData)
+        }
+        (Err(failure), None | Some(ScriptPageError::Browser(_) | ScriptPageError::Profile(_))) => {
             findings.profile_failed = true;
             if !live.browser_busy {
                 let family = profile.pages.first().map_or("other", String::as_str);

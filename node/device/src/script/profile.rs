@@ -21,6 +21,7 @@ use std::sync::Arc;
 use quire_coordinator::profile::MAX_SOURCE_BYTES;
 use quire_proto::oid::Oid;
 use quire_proto::reading::Facts;
+use quire_proto::request_list::RequestList;
 use rhai::AST;
 use ring::digest::{SHA256, digest};
 
@@ -152,6 +153,8 @@ pub struct Profile {
     pub(crate) pages: Vec<String>,
     /// The objects that its header names.
     pub(crate) family: Arc<FamilyObjects>,
+    /// The only web requests that it may send. Without a list it sends any GET, and can neither log in nor click.
+    pub requests: Option<Arc<RequestList>>,
     /// False if the profile consists of its header alone.
     pub(crate) has_code: bool,
     pub(super) program: Arc<AST>,
@@ -173,6 +176,7 @@ impl Profile {
         let mut family = FamilyObjects::default();
         let mut pages = Vec::new();
         let mut about = Vec::new();
+        let mut requests = RequestList::default();
         for HeaderLine { line, key, value } in parse_header(text)? {
             let invalid = |reason: String| ProfileParseError::Header { line, reason };
             match key {
@@ -189,9 +193,10 @@ impl Profile {
                 ),
                 "pages" => pages.extend(value.split('|').map(|family| family.trim().to_owned())),
                 "about" => about.push(value),
+                _ if requests.parse_line(key, value).map_err(invalid)? => {}
                 _ if family.parse_line(key, value).map_err(invalid)? => {}
                 _ => {
-                    let known = "expected name, version, priority, match, pages, about, a fact or a counter";
+                    let known = "expected name, version, priority, match, pages, about, allow, login, logout, a fact or a counter";
                     return Err(invalid(format!("`{key}` is unknown: {known}")));
                 }
             }
@@ -218,6 +223,7 @@ impl Profile {
             rules,
             pages,
             family: Arc::new(family),
+            requests: (!requests.is_empty()).then(|| Arc::new(requests)),
             has_code: text.lines().any(is_code),
             program: Arc::new(program),
         })

@@ -20,6 +20,7 @@ use super::{
     PriorAnswers, Profile, ProfileSet, RenderedScriptPage, ScriptDevice, ScriptPage, ScriptPageError, WebPath,
 };
 use crate::mib::color_split;
+use crate::web::browser::session::SessionStep;
 use crate::web::merge::fill_split;
 use crate::{DeviceRead, RequestMiss, has_gaps, lacks_essentials, merge};
 
@@ -146,6 +147,22 @@ impl ScriptDevice for Recording {
         let page = self.fetch(path, max_bytes)?;
         let text = super::pages::text_of(&page.body);
         Ok(RenderedScriptPage { page, text })
+    }
+
+    /// The page after `login` is `/login`, and that after `click("#tab-2")` is `/click/tab-2`.
+    fn browse(&mut self, step: &SessionStep) -> Result<(String, RenderedScriptPage), ScriptPageError> {
+        let path = match step {
+            SessionStep::Fetch(path) | SessionStep::Open(path) => path.clone(),
+            SessionStep::Login(_) => "/login".to_owned(),
+            SessionStep::Click { selector, .. } => {
+                let words =
+                    selector.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+                format!("/click/{}", words.collect::<Vec<_>>().join("-"))
+            }
+        };
+
+        let page = self.render(&WebPath::new(&path).ok_or(ScriptPageError::OffDevice)?, usize::MAX)?;
+        Ok((path, page))
     }
 
     fn via(&self) -> Via {

@@ -7,6 +7,7 @@
 //! name, and WebRTC has no UDP. Each request of a page is paused (DevTools' Fetch domain), passes the URL
 //! check of `web::http` and is answered from the device's session: GET only, with that session's address,
 //! ports, certificate, login and budgets. Chromium therefore has no TLS, no login and no budget of its own.
+//! A profile with a request list gets a `session` instead, which may also POST.
 //! Requests for other hosts are refused and counted. What Fetch does not see (WebSockets, workers,
 //! preconnects) ends at the proxy.
 //!
@@ -20,14 +21,17 @@ mod devtools;
 mod page;
 mod process;
 mod proxy;
+pub(crate) mod session;
 
 #[cfg(test)]
 mod tests;
 
+use std::collections::HashMap;
 use std::fmt;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use chromiumoxide::cdp::browser_protocol::browser::GetVersionParams;
@@ -35,6 +39,7 @@ use reqwest::Url;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, watch};
 
+use super::PageTrace;
 use super::http::{HttpResponse, HttpSession};
 use process::{PageContext, RunningBrowser};
 
@@ -48,6 +53,8 @@ const MAX_MEMORY_BYTES: u64 = 1 << 30;
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time limit for closing a finished page. After that the browser is terminated, too.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node that stops waits for its sessions.
+const LOGOUT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a page may wait for a slot: long enough for sixteen of the slowest pages ahead of it.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the browser waits for another page before it exits.
@@ -128,7 +135,9 @@ pub struct Browser(Option<Arc<Inner>>);
 struct Inner {
     /// Directory in which Chromium's profiles are created and removed.
     profile_dir: PathBuf,
-    pages: Semaphore,
+    pages: Arc<Semaphore>,
+    /// The locks of the printers that have a session.
+    printers: parking_lot::Mutex<HashMap<IpAddr, Weak<Mutex<()>>>>,
     running: Mutex<Option<Arc<RunningBrowser>>>,
     /// Counts finished uses, so that the idle timer can see whether the browser was used while it slept.
     finished_uses: AtomicU64,
@@ -166,7 +175,8 @@ impl Browser {
     fn with_limits(data_dir: &Path, limits: BrowserLimits) -> Browser {
         Browser(Some(Arc::new(Inner {
             profile_dir: data_dir.join("browser"),
-            pages: Semaphore::new(MAX_OPEN_PAGES),
+            pages: Arc::new(Semaphore::new(MAX_OPEN_PAGES)),
+            printers: parking_lot::Mutex::default(),
             running: Mutex::default(),
             finished_uses: AtomicU64::new(0),
             limits,
@@ -186,6 +196,7 @@ impl Browser {
         page: &HttpResponse,
         max_bytes: usize,
         wait_state: &watch::Sender<BrowserWait>,
+        trace: Option<&PageTrace>,
     ) -> Result<BrowserOutput, BrowserError> {
         let inner = self.0.as_ref().ok_or(BrowserError::Off)?;
         let _in_use = UseGuard(Arc::clone(inner));
@@ -205,7 +216,7 @@ impl Browser {
             }
         };
         let outcome = tokio::select! {
-            rendered = tokio::time::timeout(inner.limits.page, page::render(&context, session, page, max_bytes)) => {
+            rendered = tokio::time::timeout(inner.limits.page, page::render(&context, session, page, max_bytes, trace)) => {
                 match running.devtools.has_exceeded_limit() {
                     true => Err(BrowserError::OutOfMemory),
                     false => rendered.unwrap_or(Err(BrowserError::TooSlow)),
@@ -242,9 +253,16 @@ impl Browser {
         }
     }
 
-    /// Terminates the browser if it is running.
+    /// Terminates the browser if it is running. Sessions may first log out.
     pub async fn close(&self) {
         let Some(inner) = &self.0 else { return };
+        let sessions: Vec<Arc<Mutex<()>>> =
+            inner.printers.lock().values().filter_map(Weak::upgrade).collect();
+        let deadline = tokio::time::Instant::now() + LOGOUT_TIMEOUT;
+        for session in sessions {
+            drop(tokio::time::timeout_at(deadline, session.lock_owned()).await);
+        }
+
         if let Some(running) = inner.running.lock().await.take() {
             running.terminate().await;
         }
@@ -283,6 +301,16 @@ fn authority(url: &Url) -> String {
 }
 
 impl Inner {
+    /// The lock that a session with the printer at `ip` holds.
+    fn printer_lock(&self, ip: IpAddr) -> Arc<Mutex<()>> {
+        let mut printers = self.printers.lock();
+        printers.retain(|_, lock| lock.strong_count() > 0);
+
+        let lock = printers.get(&ip).and_then(Weak::upgrade).unwrap_or_default();
+        printers.insert(ip, Arc::downgrade(&lock));
+        lock
+    }
+
     /// Returns the running browser, and starts one if there is none.
     async fn ensure_running(&self) -> Result<Arc<RunningBrowser>, BrowserError> {
         let mut slot = self.running.lock().await;

@@ -5,7 +5,7 @@
 //! caller limits the duration of the whole session. No error ever contains a password.
 //!
 //! Invariant: a session is confined. Every URL, redirects included, passes one check (this address, a
-//! permitted port), and the only requests are GET and IPP's Get-Printer-Attributes. A login is offered once.
+//! permitted port), and the only requests are GET, IPP's Get-Printer-Attributes, and those of `exchange`. A login is offered once.
 //! Scripts and the browser use this client, too; there is no second one. `upgrade` moves the login to TLS, and `tls`
 //! describes how it is protected there. `repeat` sends a dropped request again, and `client` sets up the HTTP library and
 //! interprets its errors. `handshake` decides when a device gets the system's TLS library (`system_tls`).
@@ -13,6 +13,7 @@
 mod charset;
 mod client;
 mod digest;
+mod exchange;
 pub(crate) mod fuzz;
 mod handshake;
 mod hello;
@@ -32,6 +33,7 @@ use reqwest::header::{self, HeaderMap, HeaderValue};
 use reqwest::{Method, StatusCode, Url};
 use zeroize::Zeroizing;
 
+pub(super) use exchange::{ExchangedResponse, OutgoingRequest};
 pub use ports::{PortObserver, PortOutcome, check_port};
 pub(super) use repeat::is_busy;
 pub use tls::Fingerprint;

@@ -36,14 +36,19 @@ use crate::{has_gaps, identity_only};
 use request_log::AttemptVerdict;
 use visit::WebVisit;
 
+mod login_gate;
 mod memory;
 mod pages;
+mod redact;
+mod trace;
 mod visit;
 
+pub use login_gate::{ListApproval, LoginGate};
 pub use memory::WebMemory;
 pub use pages::DevicePages;
 pub use pages::PageRenderError;
 pub use request_log::RequestLog;
+pub use trace::{PageReport, PageRequest, PageTrace, RequestOutcome};
 
 /// Time limit for the pages and IPP requests of one device together.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -80,6 +85,10 @@ pub struct WebReadOptions {
     pub skips_split: bool,
     /// What the earlier visits found out: the last [`WebFindings::memory`].
     pub memory: Arc<WebMemory>,
+    /// Without it, only built-in request lists run, and no password is typed into a form.
+    pub gate: Option<Arc<dyn LoginGate>>,
+    /// Lists the requests of profiles.
+    pub trace: Option<Arc<PageTrace>>,
 }
 
 impl WebReadOptions {

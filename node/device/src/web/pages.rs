@@ -15,7 +15,11 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::{RemoteRenderOutcome, RequestLog, WebFindings, WebReadOptions, open_session, record_findings};
+use super::{
+    RemoteRenderOutcome, RequestLog, RequestOutcome, WebFindings, WebReadOptions, open_session,
+    record_findings, redact,
+};
+use crate::web::browser::session::{SessionHandle, SessionSubject, SessionTask};
 use crate::web::browser::{Browser, BrowserError, BrowserOutput, BrowserWait, BrowserWaitGuard};
 use crate::web::http::{HttpResponse, HttpSession, WebError};
 
@@ -82,8 +86,27 @@ impl DevicePages {
         }
     }
 
+    /// Starts the session of a profile with a request list, which then fetches all its pages there.
+    pub(crate) fn start_session(&self, subject: SessionSubject) -> (SessionHandle, SessionTask) {
+        SessionTask::start(self.ip, &self.options, subject, self.browser_wait.clone())
+    }
+
     /// Fetches the page at `path`, which may have at most `max_bytes`.
     pub(crate) async fn fetch(&mut self, path: &str, max_bytes: usize) -> Result<HttpResponse, WebError> {
+        let fetched = self.fetch_at_any_port(path, max_bytes).await;
+
+        if let Some(trace) = &self.options.trace {
+            let outcome = match &fetched {
+                Ok(response) => RequestOutcome::Answered(response.status),
+                Err(WebError::WantsLogin | WebError::LoginRefused) => RequestOutcome::Answered(401),
+                Err(_) => RequestOutcome::Unanswered,
+            };
+            trace.add(redact::request_line("GET", path, "", &|_| false), outcome);
+        }
+        fetched
+    }
+
+    async fn fetch_at_any_port(&mut self, path: &str, max_bytes: usize) -> Result<HttpResponse, WebError> {
         if self.session.is_some() {
             return self.fetch_in_session(path, max_bytes).await;
         }
@@ -132,7 +155,7 @@ impl DevicePages {
         rendered
     }
 
-    fn record_browser_error(&self, path: &str, error: &BrowserError) {
+    pub(crate) fn record_browser_error(&self, path: &str, error: &BrowserError) {
         if matches!(error, BrowserError::Busy | BrowserError::NoPeerAnswered) {
             self.browser_wait.send_replace(BrowserWait::GaveUp);
         }
@@ -207,7 +230,8 @@ impl DevicePages {
         let session = self.session.as_mut().ok_or(PageRenderError::Web(WebError::NoAnswer))?;
         session.allow_requests(MAX_BROWSER_REQUESTS);
         session.limit_page(usize::MAX);
-        let rendered = browser.render(session, &page, max_bytes, &self.browser_wait).await;
+        let trace = self.options.trace.as_deref();
+        let rendered = browser.render(session, &page, max_bytes, &self.browser_wait, trace).await;
         session.allow_requests(MAX_SCRIPT_REQUESTS);
         record_findings(session, &mut self.findings);
 

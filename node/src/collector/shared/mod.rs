@@ -7,6 +7,7 @@ pub(super) mod credential_trial;
 pub(super) mod credentials;
 pub(super) mod devices;
 pub(super) mod handover;
+pub(super) mod login_gate;
 pub(super) mod multi_device;
 pub(super) mod outage_gaps;
 pub(super) mod rate;

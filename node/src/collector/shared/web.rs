@@ -28,7 +28,9 @@ use quire_coordinator::settings::Settings;
 use quire_device::script::ProfileRegistry;
 use quire_device::web::browser::Browser;
 use quire_device::web::http::{DeviceLogin, Fingerprint, is_secure};
-use quire_device::web::{self, RemoteRenderer, SplitSearch, WebFindings, WebMemory, WebReadOptions};
+use quire_device::web::{
+    self, LoginGate, RemoteRenderer, SplitSearch, WebFindings, WebMemory, WebReadOptions,
+};
 use quire_device::{has_gaps, lacks_essentials, merge};
 use quire_proto::convert;
 use quire_proto::id::Millis;
@@ -265,6 +267,7 @@ pub(crate) struct WebVisits {
     /// `None` means the built-in profiles.
     profiles: Option<ProfileRegistry>,
     renderer: Option<Arc<dyn RemoteRenderer>>,
+    gate: Option<Arc<dyn LoginGate>>,
     /// The engine, which has the rates of single networks.
     pub(super) snmp: Option<quire_snmp::Snmp>,
 }
@@ -282,17 +285,20 @@ impl WebVisits {
             zone: zone.to_owned(),
             profiles: None,
             renderer: None,
+            gate: None,
             snmp: None,
         }
     }
 
-    /// Adds the profiles that read pages, and the renderer for pages that this node cannot render itself.
+    /// Adds the profiles that read pages, the renderer for pages that this node cannot render itself, and the gate for
+    /// request lists.
     pub(crate) fn with_profiles(
         self,
         profiles: ProfileRegistry,
         renderer: Arc<dyn RemoteRenderer>,
+        gate: Arc<dyn LoginGate>,
     ) -> WebVisits {
-        WebVisits { profiles: Some(profiles), renderer: Some(renderer), ..self }
+        WebVisits { profiles: Some(profiles), renderer: Some(renderer), gate: Some(gate), ..self }
     }
 
     /// Shares the limits but starts with an empty cache, so that changed logins are tried. Visits under way
@@ -308,6 +314,7 @@ impl WebVisits {
             zone: self.zone.clone(),
             profiles: self.profiles.clone(),
             renderer: self.renderer.clone(),
+            gate: self.gate.clone(),
             snmp: self.snmp.clone(),
         }
     }
@@ -334,6 +341,7 @@ impl WebVisits {
         WebReadOptions {
             remote_renderer: self.renderer.clone(),
             observer: Some(self.ports.clone()),
+            gate: self.gate.clone(),
             ..self.script_options(settings, ip, pin)
         }
     }

@@ -23,11 +23,12 @@ use super::devtools::{DevToolsError, DevToolsEvents, DevToolsMessage, DevToolsSe
 use super::process::PageContext;
 use super::{BrowserError, BrowserOutput};
 use crate::web::http::{HttpResponse, HttpSession, WebError};
+use crate::web::{PageTrace, RequestOutcome, redact};
 
 /// A page counts as quiet when it has made no request for this long.
-const QUIET_PERIOD: Duration = Duration::from_millis(500);
+pub(super) const QUIET_PERIOD: Duration = Duration::from_millis(500);
 /// A page that never becomes quiet is extracted as it is, this long after it has loaded.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A page that never finishes loading (one of its frames waits for a refused request) is extracted when it
 /// has made no request for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -56,20 +57,29 @@ const EXTRACT_SCRIPT: &str = "(most => {
     return [window.location.href, html.join('\\n').slice(0, most), text.join('\\n').slice(0, most)];
 })";
 
+/// Opens a blank page whose requests are all paused.
+pub(super) async fn prepare_page(
+    context: &PageContext,
+) -> Result<(DevToolsSession, DevToolsEvents), BrowserError> {
+    let (page, events) = context.new_page().await?;
+    page.execute(inspector::EnableParams::default()).await?;
+    page.execute(page::EnableParams::default()).await?;
+    page.execute(fetch::EnableParams::default()).await?;
+    page.execute(AddScriptToEvaluateOnNewDocumentParams::new(PRELOAD_SCRIPT)).await?;
+    Ok((page, events))
+}
+
 /// Renders a page in a context of its own.
 pub(super) async fn render(
     context: &PageContext,
     session: &mut HttpSession,
     document: &HttpResponse,
     max_bytes: usize,
+    trace: Option<&PageTrace>,
 ) -> Result<BrowserOutput, BrowserError> {
-    let (page, events) = context.new_page().await?;
-    page.execute(inspector::EnableParams::default()).await?;
-    page.execute(page::EnableParams::default()).await?;
-    page.execute(fetch::EnableParams::default()).await?;
-    page.execute(AddScriptToEvaluateOnNewDocumentParams::new(PRELOAD_SCRIPT)).await?;
+    let (page, events) = prepare_page(context).await?;
 
-    let requests = RequestHandler { session, document: Some(document), refused: 0 };
+    let requests = RequestHandler { session, document: Some(document), refused: 0, trace };
     let mut open =
         OpenPage { page, events, requests, navigations: 0, loaded_at: None, active_at: Instant::now() };
     open.execute(NavigateParams::new(document.url.as_str())).await?;
@@ -177,6 +187,7 @@ struct RequestHandler<'a> {
     /// The page itself, which was already fetched. The first request for a document takes it.
     document: Option<&'a HttpResponse>,
     refused: u32,
+    trace: Option<&'a PageTrace>,
 }
 
 impl RequestHandler<'_> {
@@ -194,7 +205,13 @@ impl RequestHandler<'_> {
         }
 
         let failed = |reason| FailRequestParams::new(id.clone(), reason);
-        match self.fetch(event).await {
+        let is_prefetched = self.document.is_some();
+        let fetched = self.fetch(event).await;
+        if !is_prefetched {
+            self.trace_request(event, &fetched);
+        }
+
+        match fetched {
             Ok(Some(fetched)) => {
                 ignore_withdrawn(page.execute(fulfill_params(event, &fetched)).await.map(drop))
             }
@@ -206,6 +223,19 @@ impl RequestHandler<'_> {
             }
             Err(_) => ignore_withdrawn(page.execute(failed(ErrorReason::Failed)).await.map(drop)),
         }
+    }
+
+    fn trace_request(&self, event: &EventRequestPaused, fetched: &Result<Option<HttpResponse>, WebError>) {
+        let (Some(trace), Ok(url)) = (self.trace, reqwest::Url::parse(&event.request.url)) else { return };
+        let outcome = match fetched {
+            Ok(Some(response)) => RequestOutcome::Answered(response.status),
+            Ok(None) => return,
+            Err(WebError::OffDevice) => RequestOutcome::Blocked,
+            Err(_) => RequestOutcome::Unanswered,
+        };
+
+        let target = format!("{}?{}", url.path(), url.query().unwrap_or_default());
+        trace.add(redact::request_line(&event.request.method, &target, "", &|_| false), outcome);
     }
 
     /// Fetches a resource from the device. Returns `None` for images, media and fonts, which no script reads.
@@ -239,7 +269,7 @@ impl RequestHandler<'_> {
     }
 }
 
-fn fulfill_params(event: &EventRequestPaused, fetched: &HttpResponse) -> FulfillRequestParams {
+pub(super) fn fulfill_params(event: &EventRequestPaused, fetched: &HttpResponse) -> FulfillRequestParams {
     let content_type =
         fetched.content_type.iter().map(|value| HeaderEntry::new("Content-Type", value.as_str()));
     let location = fetched.location.iter().map(|value| HeaderEntry::new("Location", value.as_str()));
@@ -253,7 +283,7 @@ fn fulfill_params(event: &EventRequestPaused, fetched: &HttpResponse) -> Fulfill
 
 /// Ignores the error for a request or dialog that was withdrawn meanwhile. Any other error means that the browser is
 /// gone.
-fn ignore_withdrawn(outcome: Result<(), DevToolsError>) -> Result<(), BrowserError> {
+pub(super) fn ignore_withdrawn(outcome: Result<(), DevToolsError>) -> Result<(), BrowserError> {
     match outcome {
         Ok(()) | Err(DevToolsError::Refused(_)) => Ok(()),
         Err(error) => Err(error.into()),

@@ -43,7 +43,7 @@ fn new_session(port: u16) -> HttpSession {
 async fn render_page(browser: &Browser, port: u16, path: &str) -> Result<BrowserOutput, BrowserError> {
     let mut session = new_session(port);
     let page = session.fetch(path).await.unwrap();
-    browser.render(&mut session, &page, MAX_PAGE_BYTES, &watch::Sender::default()).await
+    browser.render(&mut session, &page, MAX_PAGE_BYTES, &watch::Sender::default(), None).await
 }
 
 fn page(body: &str) -> Response {
@@ -437,7 +437,7 @@ async fn queued_browser_render_reports_waiting_until_it_is_cancelled() {
     let wait_state = watch::Sender::new(BrowserWait::default());
     let mut changes = wait_state.subscribe();
     tokio::select! {
-        rendered = browser.render(&mut session, &page, MAX_PAGE_BYTES, &wait_state) => panic!("{rendered:?}"),
+        rendered = browser.render(&mut session, &page, MAX_PAGE_BYTES, &wait_state, None) => panic!("{rendered:?}"),
         () = async { drop(changes.wait_for(|state| *state == BrowserWait::Waiting).await.unwrap()) } => {}
     }
 
@@ -476,7 +476,7 @@ async fn run_as_node(file: &Path, port: u16) {
     std::fs::write(file, format!("{}\n{}", running.group(), profile.display())).unwrap();
     std::fs::rename(file, file.with_extension("done")).unwrap();
 
-    drop(browser.render(&mut session, &page, MAX_PAGE_BYTES, &watch::Sender::default()).await);
+    drop(browser.render(&mut session, &page, MAX_PAGE_BYTES, &watch::Sender::default(), None).await);
     std::future::pending::<()>().await;
 }
 

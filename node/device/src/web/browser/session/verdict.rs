@@ -1,0 +1,142 @@
+//! The judgement whether a printer has accepted a login.
+//!
+//! Invariant: only positive evidence accepts. A refusal that is taken for a success would be repeated at every read, until
+//! the printer locks the account.
+
+/// Words that only a refusal has. They outweigh all others.
+const WRONG: [&str; 12] = [
+    "wrong",
+    "incorrect",
+    "invalid",
+    "not correct",
+    "not valid",
+    "locked",
+    "attempts",
+    "falsch",
+    "ungültig",
+    "gesperrt",
+    "erron",
+    "non valid",
+];
+/// Words that a busy printer has, too.
+const FAILED: [&str; 5] = ["fail", "denied", "unable", "cannot", "fehlgeschlagen"];
+const BUSY: [&str; 16] = [
+    "busy",
+    "in use",
+    "too many users",
+    "too many sessions",
+    "another user",
+    "other user",
+    "another admin",
+    "another session",
+    "someone else",
+    "already logged",
+    "already signed",
+    "currently logged",
+    "session limit",
+    "maximum number of",
+    "anderer benutzer",
+    "bereits angemeldet",
+];
+
+/// A longer page is more than a message, and may have any of these words.
+const MAX_MESSAGE_CHARS: usize = 300;
+/// A page with fewer links and buttons has no menu.
+const MIN_MENU_CONTROLS: usize = 3;
+
+/// What the printer showed after the login request.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LoginEvidence {
+    pub(super) status: u16,
+    /// The lines and dialogs that the login page did not have.
+    pub(super) new_text: String,
+    /// The response to a script's login request, if it is short.
+    pub(super) reply: String,
+    pub(super) has_password_field: bool,
+    /// A logout control, or the element of `logged-in`, has appeared.
+    pub(super) has_new_marker: bool,
+    /// The header has `logged-in`.
+    pub(super) needs_marker: bool,
+    pub(super) has_new_cookie: bool,
+    pub(super) controls: usize,
+    /// The page to which the printer led was blocked.
+    pub(super) is_cut_off: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Accepted,
+    /// The form is gone, and nothing more is known. The run goes on, and its counters decide.
+    Probable,
+    Refused,
+    Busy,
+    Unclear,
+}
+
+/// `busy_text` is the header's `login-busy`.
+pub(super) fn judge(evidence: &LoginEvidence, busy_text: Option<&str>) -> Verdict {
+    let has_form = evidence.has_password_field;
+    let is_message = evidence.new_text.chars().count() <= MAX_MESSAGE_CHARS;
+    let is_error = evidence.status >= 400;
+    let said = match (has_form || is_error, is_message) {
+        (true, _) => format!("{} {}", evidence.new_text, evidence.reply).to_lowercase(),
+        (false, true) => evidence.new_text.to_lowercase(),
+        (false, false) => String::new(),
+    };
+    let says = |words: &[&str]| words.iter().any(|word| said.contains(word));
+
+    if evidence.has_new_marker && !is_error && !(has_form && says(&WRONG)) {
+        return Verdict::Accepted;
+    }
+    if says(&WRONG) {
+        return Verdict::Refused;
+    }
+
+    let says_busy = says(&BUSY) || busy_text.is_some_and(|text| said.contains(&text.to_lowercase()));
+    match evidence.status {
+        _ if says_busy => Verdict::Busy,
+        409 | 503 => Verdict::Busy,
+        401 | 403 | 423 | 429 => Verdict::Refused,
+        _ if is_error || evidence.is_cut_off => Verdict::Unclear,
+        _ if has_form || says(&FAILED) => Verdict::Refused,
+        _ if evidence.needs_marker => Verdict::Unclear,
+        _ if evidence.has_new_cookie && evidence.controls >= MIN_MENU_CONTROLS => Verdict::Accepted,
+        _ => Verdict::Probable,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_positive_evidence_accepts_a_login_and_a_busy_printer_is_no_refusal() {
+        let page =
+            |text: &str| LoginEvidence { status: 200, new_text: text.into(), ..LoginEvidence::default() };
+        let form = |text: &str| LoginEvidence { has_password_field: true, ..page(text) };
+
+        let cases = [
+            (LoginEvidence { has_new_marker: true, ..page("Invalid paper size") }, Verdict::Accepted),
+            (LoginEvidence { has_new_marker: true, ..form("Choose a new password") }, Verdict::Accepted),
+            (LoginEvidence { has_new_marker: true, ..form("Wrong password") }, Verdict::Refused),
+            (LoginEvidence { has_new_cookie: true, controls: 5, ..page("Status") }, Verdict::Accepted),
+            (
+                LoginEvidence { has_new_cookie: true, controls: 1, ..page("Väärä salasana") },
+                Verdict::Probable,
+            ),
+            (form(""), Verdict::Refused),
+            (page("Login failed. Back"), Verdict::Refused),
+            (form("Login failed: another user is logged in"), Verdict::Busy),
+            (form("Wrong password, or another user is logged in"), Verdict::Refused),
+            (form("The maximum number of attempts is reached"), Verdict::Refused),
+            (form("Varattu"), Verdict::Busy),
+            (LoginEvidence { reply: r#"{"error":"BUSY"}"#.into(), ..form("") }, Verdict::Busy),
+            (LoginEvidence { status: 500, ..page("") }, Verdict::Unclear),
+            (LoginEvidence { is_cut_off: true, ..form("") }, Verdict::Unclear),
+            (LoginEvidence { needs_marker: true, ..page("Status") }, Verdict::Unclear),
+        ];
+        for (evidence, expected) in cases {
+            assert_eq!(judge(&evidence, Some("varattu")), expected, "{evidence:?}");
+        }
+    }
+}
