@@ -204,6 +204,17 @@ impl JsonRow {
         meters
     }
 
+    /// The labels of the meters that a device had, and that its latest reading lacks.
+    pub fn lacking_meters(&self) -> Vec<&'static str> {
+        let mut labels = Vec::new();
+        for field in CounterField::ALL {
+            if self.known(&format!("meters.{}", field.name())) && !self.known(field.path()) {
+                labels.push(field.label());
+            }
+        }
+        labels
+    }
+
     /// An extra counter's label, or its name if a later release added it.
     pub fn extra_label(&self) -> String {
         let name = self.text("name");

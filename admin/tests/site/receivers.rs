@@ -110,9 +110,12 @@ impl WebhookReceiver {
         self.status.store(status, Ordering::SeqCst);
     }
 
-    /// The JSON that adds it as a destination; `rest` has further keys.
+    /// The JSON that adds it as a destination with one request for each alert; `rest` has further keys.
     pub fn destination(&self, name: &str, rest: &str) -> String {
-        format!(r#"{{"name": "{name}", "url": "{}", "secret": "{WEBHOOK_SECRET}", {rest}}}"#, self.url)
+        format!(
+            r#"{{"name": "{name}", "url": "{}", "secret": "{WEBHOOK_SECRET}", "grouped": false, {rest}}}"#,
+            self.url
+        )
     }
 }
 

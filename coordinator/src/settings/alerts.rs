@@ -613,6 +613,30 @@ mod tests {
     }
 
     #[test]
+    fn wrong_recipient_is_refused_with_its_key_and_a_webhook_of_one_is_sealed() {
+        let recipient = |more: &str| format!("[[recipient]]\nname = 'Desk'\n{more}\n");
+        let mailboxes = Vec::from_iter((0..16).map(|n| format!("mailto:{n}@x")));
+
+        for (text, wanted) in [
+            (recipient("notify = []"), "recipient[1].notify: needs a mailbox"),
+            (recipient("notify = ['upstream']"), "recipient[1].notify: needs a mailbox"),
+            (recipient("notify = ['mailto:a@x']\nseverity = 'high'"), "`high` is not a severity"),
+            (recipient("notify = ['mailto:a@x']\nrules = ['low tonr']"), "no rule is named `low tonr`"),
+            (recipient("notify = ['mailto:a@x']").repeat(2), "is the name of an earlier recipient"),
+            (
+                format!("alerts.notify = {mailboxes:?}\n{}", recipient("notify = ['mailto:a@x']")),
+                "more than 16",
+            ),
+        ] {
+            let refused = Settings::parse_new(&text).unwrap_err().to_string();
+            assert!(refused.contains(wanted), "{text}: {refused}");
+        }
+
+        let hook = recipient("notify = ['webhook:https://hooks.example/hush']");
+        assert!(!redact(&hook).contains("hush") && Settings::parse_new_at(&hook, 17).is_err());
+    }
+
+    #[test]
     fn every_webhook_error_names_the_kind_of_target() {
         for url in ["ftp://x/y", "https://", "https://u:p@x/y", "https://x/…", "http://x/y"] {
             assert!(parse_webhook(url).is_err_and(|why| why.contains("webhook")), "{url}");

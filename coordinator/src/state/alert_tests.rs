@@ -27,6 +27,7 @@ mod pending;
 mod rejected_logins;
 mod replaced_printers;
 mod slow_search;
+mod snooze;
 mod updates;
 
 const HOOK: &str = "webhook:hooks.example#1";

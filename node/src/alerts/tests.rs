@@ -147,6 +147,61 @@ async fn refused_alert_webhook_is_retried_with_the_same_id_and_an_accepted_one_i
     cluster.shutdown().await;
 }
 
+#[test]
+fn many_low_cartridges_are_one_short_paragraph_below_the_lost_meters() {
+    let alert = |rule: &str| {
+        notifier::OutgoingAlert::plain(AlertRow { rule: rule.into(), open: true, ..AlertRow::default() })
+    };
+    let alerts = Vec::from_iter(["low toner"; 426].into_iter().chain(["meters lost"; 3]).map(alert));
+
+    let text = mail::text(&alerts);
+
+    assert!(text.starts_with("open: meters lost") && text.lines().count() < 50, "{text}");
+    assert!(text.contains("426 open: low toner (info)") && text.contains("and 406 more"), "{text}");
+    assert_eq!(mail::subject("hq", &alerts), "[Quire hq] 429 open: meters lost, low toner");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn next_leader_ends_a_snooze_and_only_a_recipients_webhook_gets_its_alerts_in_one_request() {
+    quire_proto::tls::install_provider();
+    let dir = tempfile::TempDir::new().unwrap();
+    let cluster = init(&dir, "n1").await;
+    let (old, single_keys) = start_webhook(0).await;
+    let (new, grouped_keys) = start_webhook(0).await;
+    let mut text = format!(
+        "[[recipient]]\nname = 'New'\nseverity = 'warning'\nnotify = ['webhook:http://{new}/secret']\n"
+    );
+    for name in ["a", "b", "c"] {
+        text += &format!(
+            "[[alert]]\nname = '{name}'\nwhen = 'cluster.upstream == \"disabled\"'\nnotify = ['webhook:http://{old}/secret']\n"
+        );
+    }
+    cluster.put_settings(&text, "test", "", Duration::from_secs(20)).await.unwrap();
+    commit_claim(&cluster).await;
+    let all = quire_proto::store::AlertSnooze { until_ms: clock::now().0 + 1_000, ..Default::default() };
+    cluster.propose(Kind::Snooze(all), Duration::from_secs(20)).await.unwrap();
+
+    let (_held, claims) = watch::channel(Some(commit_claim(&cluster).await));
+    let stop = CancellationToken::new();
+    let evaluator = tokio::spawn(run_evaluator(cluster.clone(), claims.clone(), stop.clone()));
+    let notifier = tokio::spawn(run_notifier(cluster.clone(), String::new(), claims, stop.clone()));
+
+    let counts = || [&single_keys, &grouped_keys].map(|keys| keys.lock().unwrap().len());
+    let delivered = async {
+        while counts().contains(&0) || counts()[0] < 3 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), delivered).await.unwrap();
+    assert_eq!(counts(), [3, 1]);
+    assert_eq!(snooze::list(&cluster.view()).unwrap(), []);
+
+    stop.cancel();
+    evaluator.await.unwrap().unwrap();
+    notifier.await.unwrap().unwrap();
+    cluster.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_mail_relay_does_not_delay_webhooks() {
     quire_proto::tls::install_provider();

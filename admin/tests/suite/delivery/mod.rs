@@ -9,6 +9,7 @@ mod packing;
 mod providers;
 mod recipients;
 mod settings;
+mod severity;
 mod statements;
 
 use prost::Message as _;

@@ -183,6 +183,7 @@ fn accepted_loss_ends_the_alert_until_the_meters_have_returned_and_vanished_agai
     let device = site.alert().device;
     accept(&mut site, &device);
     assert_eq!(site.open_alerts(), []);
+    assert!(site.state.alerts()[0].why.ends_with(": the loss of its meters was accepted at the site"));
     let audit: Vec<AuditRow> = site.state.tables.all(Table::Audit, &[]).unwrap();
     let entry = audit.last().unwrap();
     assert_eq!(entry.by, "ann");

@@ -96,6 +96,50 @@ async fn audit_entries_name_and_link_what_was_changed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn first_page_shows_critical_alerts_first_until_their_network_is_snoozed() {
+    let dir = TempDir::new().unwrap();
+    let console = OperatorConsole::start(&dir).await;
+    let cluster = &console.state.cluster;
+    let row: DeviceRow = cluster.view().all(Table::Devices, &[]).unwrap().remove(0);
+    let raise = |(n, rule): (usize, &str)| AlertChange {
+        rule: rule.to_owned(),
+        subject: format!("device/{}/supply/{n}", row.id),
+        device: row.id.clone(),
+        metered_at_ms: row.metered_at_ms,
+        raised: true,
+        ..AlertChange::default()
+    };
+    let changes = ["low toner"; 426].into_iter().chain(["meters lost"; 3]).enumerate().map(raise).collect();
+    let claim = quire_coordinator::store::rows::meta(&cluster.view()).unwrap().claim_epoch;
+    let alerts = Kind::Alert(Alert { claim, settings_index: 0, changes });
+    cluster.propose(alerts, Duration::from_secs(20)).await.unwrap();
+
+    let page = console.get("/").await;
+    assert_eq!([page.matches("<b>meters lost").count(), page.matches("<b>low toner").count()], [3, 2]);
+    assert!(page.find("<b>meters lost") < page.find("<b>low toner"));
+
+    for (form, refusal) in [
+        ("network=127.9.0.0/24&until=1d&reason=x", "is not searched"),
+        ("network=floor&until=1d&reason=x", "is not a network"),
+        ("network=127.0.0.0/24&until=1y&reason=x", "end"),
+        ("network=127.0.0.0/24&until=1d&reason=+", "Write a reason"),
+    ] {
+        let page = console.post("/alerts/snooze", form).await;
+        assert!(
+            page.split_once("form-error").is_some_and(|(_, rest)| rest.contains(refusal)),
+            "{form}: {page}"
+        );
+    }
+    console.post("/alerts/snooze", "network=127.0.0.0/24&until=2+days&reason=<b>move").await;
+
+    assert!(!console.get("/").await.contains("<b>meters lost"));
+    let page = console.get("/alerts").await;
+    assert!(page.contains("Snoozed: the network 127.0.0.0/24") && !page.contains("<b>move"), "{page}");
+    assert!(console.get("/api/v1/audit").await.contains("(429 open alerts): <b>move"));
+    cluster.clone().shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn lost_meter_is_shown_until_an_operator_accepts_it_on_the_page_or_by_the_api() {
     let dir = TempDir::new().unwrap();
     let console = OperatorConsole::start(&dir).await;
@@ -222,6 +266,11 @@ async fn viewer_can_compare_a_list_but_cannot_have_addresses_asked() {
         ("/api/v1/why/127.0.0.9/ask", json, "", 403),
         ("/api/v1/device/127.0.0.9/accept-lost-meters", json, "", 403),
         ("/api/v1/alerts/accept-lost-meters", json, "", 403),
+        ("/api/v1/alerts/snooze", json, r#"{"rule": "low toner", "until": "1d", "reason": "x"}"#, 403),
+        ("/api/v1/alerts/acknowledge", json, r#"{"rule": "low toner", "reason": "x"}"#, 403),
+        ("/api/v1/alerts/snoozes/1/end", json, "", 403),
+        ("/alerts/snooze", "application/x-www-form-urlencoded", "rule=low+toner&until=1d&reason=x", 403),
+        ("/alerts/snoozes/1/end", "application/x-www-form-urlencoded", "", 403),
         ("/alerts/accept-lost-meters", "application/x-www-form-urlencoded", "", 403),
     ] {
         let request =

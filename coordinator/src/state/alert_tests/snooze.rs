@@ -1,0 +1,224 @@
+//! Tests of severities, snoozes and acknowledgements.
+
+use quire_proto::message::severity::AlertSeverity;
+use quire_proto::store::{AlertSnooze, LossList, LossRow, PrinterSilence};
+
+use super::*;
+use crate::alert::snooze;
+use crate::store::loss_list;
+
+const UNTIL: u64 = 900_000;
+const LOSS: &str = "network/*/refused";
+
+/// A site whose printers have the hosts 10 and 200, and enough toner.
+struct Site {
+    state: StateFixture,
+    seq: u64,
+}
+
+impl Site {
+    fn new() -> Site {
+        let mut site = Site { state: StateFixture::new(), seq: 0 };
+        site.set_level(10, 80);
+        site.set_level(200, 80);
+        site
+    }
+
+    fn set_level(&mut self, host: u8, percent: u8) {
+        self.seq += 1;
+        self.state.record(1, &[read(self.seq, host, &[Some(percent)])]);
+        self.state.evaluate_and_apply(20_000 + self.seq, &low_toner());
+    }
+
+    fn device(&self, host: u8) -> DeviceRow {
+        self.state.devices().into_iter().find(|row| row.address == format!("10.0.0.{host}:161")).unwrap()
+    }
+
+    fn begin(&mut self, snooze: AlertSnooze) -> Answer {
+        self.state.apply_at(30_000, Kind::Snooze(AlertSnooze { by: "ann".into(), until_ms: UNTIL, ..snooze }))
+    }
+
+    /// Does what the leader does at `now_ms`.
+    fn end_due(&mut self, now_ms: u64) {
+        for end in snooze::due_ends(&self.state.tables, Millis(now_ms)).unwrap() {
+            self.state.apply_at(now_ms, Kind::EndSnooze(end));
+        }
+    }
+
+    /// Delivers all that is due, and returns whether each of those alerts is open.
+    fn send(&mut self) -> Vec<bool> {
+        let mut due = self.state.alerts();
+        due.retain(|row| alert::notification_due_at(row, HOOK).is_some());
+        for row in &due {
+            self.state.record_delivery(40_000, row, "");
+        }
+        due.iter().map(|row| row.open).collect()
+    }
+
+    fn is_quiet(&mut self) -> bool {
+        self.send().is_empty()
+    }
+
+    /// Makes the printer a member of the one loss, and raises or updates its alert.
+    fn lose(&mut self, host: u8, notifies_again: bool) {
+        let silence = Some(PrinterSilence { loss: 1, ..PrinterSilence::default() });
+        let device = DeviceRow { silence, ..self.device(host) };
+        let losses = vec![LossRow { id: 1, subject: LOSS.into(), ..LossRow::default() }];
+        self.state.tables.change(|tables| {
+            tables.put(Table::Devices, device.id.as_bytes(), &device);
+            loss_list::put(tables, &LossList { losses: losses.clone(), ..LossList::default() });
+        });
+
+        let change = AlertChange {
+            rule: "printers lost".into(),
+            subject: LOSS.into(),
+            raised: true,
+            title: "printers in a network".into(),
+            what: format!("lost up to {host}"),
+            notifies_again,
+            ..AlertChange::default()
+        };
+        self.state.propose(35_000, vec![change]);
+    }
+}
+
+fn of_network(prefix: &str) -> AlertSnooze {
+    AlertSnooze { networks: vec![prefix.into()], ..AlertSnooze::default() }
+}
+
+#[test]
+fn open_alert_follows_the_severity_of_its_rule_without_a_message() {
+    let mut site = Site::new();
+    site.set_level(10, 5);
+    assert_eq!(alert::severity(&site.state.alerts()[0]), AlertSeverity::Info, "it replaces `low toner`");
+    site.send();
+
+    let mut rules = low_toner();
+    rules[0].severity = Some(AlertSeverity::Critical);
+    site.state.evaluate_and_apply(50_000, &rules);
+
+    assert_eq!(alert::severity(&site.state.alerts()[0]), AlertSeverity::Critical);
+    let news = site.state.outbox().into_iter().filter_map(|entry| entry.alert).next_back().unwrap();
+    assert_eq!(news.severity, AlertSeverity::Critical.number());
+    assert!(site.is_quiet());
+}
+
+#[test]
+fn snoozed_network_sends_only_what_is_still_open_at_the_end() {
+    let mut site = Site::new();
+    site.set_level(11, 80);
+    site.begin(of_network("10.0.0.0/25"));
+
+    for (host, percent) in [(10, 5), (11, 5), (11, 100)] {
+        site.set_level(host, percent);
+        assert!(site.is_quiet(), "{host} at {percent} %");
+    }
+    site.set_level(200, 5);
+    assert_eq!(site.send(), [true], "it is in another network");
+
+    site.end_due(UNTIL - 1);
+    assert!(site.is_quiet());
+    site.end_due(UNTIL);
+    assert_eq!(site.send(), [true]);
+
+    let audit: Vec<AuditRow> = site.state.tables.all(Table::Audit, &[]).unwrap();
+    assert_eq!(Vec::from_iter(audit.iter().rev().take(2).map(|row| row.by.as_str())), ["cluster", "ann"]);
+    assert_eq!(snooze::list(&site.state.tables).unwrap(), []);
+}
+
+#[test]
+fn snoozed_printer_that_flaps_is_cleared_once_for_those_who_had_its_alert() {
+    let mut site = Site::new();
+    site.set_level(10, 5);
+    site.send();
+    let device = site.device(10).id;
+    site.begin(AlertSnooze { device, ..AlertSnooze::default() });
+
+    let mut sent = Vec::new();
+    for percent in [100, 5, 100] {
+        site.set_level(10, percent);
+        sent.extend(site.send());
+    }
+    site.end_due(UNTIL);
+
+    assert_eq!(sent, [false]);
+    assert!(site.is_quiet());
+}
+
+#[test]
+fn acknowledgement_holds_only_open_alerts_and_repeats_them_at_its_end() {
+    let mut site = Site::new();
+    let acknowledge = AlertSnooze { acknowledges: true, ..of_network("10.0.0.0/24") };
+    assert!(matches!(site.begin(acknowledge.clone()), Answer::Rejected(_)), "no alert is open");
+
+    site.set_level(10, 5);
+    site.send();
+    site.begin(acknowledge);
+    site.set_level(200, 5);
+    assert_eq!(site.send(), [true], "it has opened later");
+
+    site.end_due(UNTIL);
+    assert_eq!(site.send(), [true]);
+    let reminded = site.state.alerts().into_iter().filter(|row| row.is_reminder).map(|row| row.device);
+    assert_eq!(Vec::from_iter(reminded), [site.device(10).id]);
+}
+
+#[test]
+fn snooze_of_a_rule_or_a_zone_holds_no_other_alert() {
+    let mut site = Site::new();
+    site.begin(AlertSnooze { rule: "toner empty".into(), ..AlertSnooze::default() });
+    site.begin(AlertSnooze { zone: "lyon".into(), ..of_network("10.0.0.0/24") });
+
+    site.set_level(10, 5);
+
+    assert_eq!(site.send(), [true]);
+}
+
+#[test]
+fn extended_snooze_replaces_the_earlier_one_and_sends_nothing_at_its_old_end() {
+    let mut site = Site::new();
+    site.begin(of_network("10.0.0.0/24"));
+    site.set_level(10, 5);
+
+    site.state
+        .apply_at(50_000, Kind::Snooze(AlertSnooze { until_ms: 2 * UNTIL, ..of_network("10.0.0.0/24") }));
+    assert_eq!(snooze::list(&site.state.tables).unwrap().len(), 1);
+    site.end_due(UNTIL);
+
+    assert!(site.is_quiet());
+}
+
+#[test]
+fn loss_is_held_only_while_all_its_printers_are_snoozed() {
+    let mut site = Site::new();
+    site.begin(of_network("10.0.0.0/25"));
+    site.lose(10, false);
+    assert!(site.is_quiet());
+
+    site.lose(200, false);
+    assert!(site.state.alerts()[0].snooze.is_none());
+    site.begin(of_network("10.0.0.128/25"));
+    assert!(site.is_quiet(), "two snoozes cover it together");
+
+    site.end_due(UNTIL);
+    assert_eq!(site.send(), [true]);
+}
+
+#[test]
+fn acknowledged_loss_is_sent_when_it_has_grown() {
+    let mut site = Site::new();
+    site.lose(10, false);
+    site.send();
+    site.begin(AlertSnooze { acknowledges: true, subject: LOSS.into(), ..AlertSnooze::default() });
+
+    site.lose(200, true);
+
+    assert_eq!(site.send(), [true]);
+}
+
+#[test]
+fn snooze_is_refused_before_version_18() {
+    let mut site = Site::new();
+    site.state.edit_meta(|meta| meta.cluster_version = 17);
+    assert!(matches!(site.begin(of_network("10.0.0.0/24")), Answer::Rejected(_)));
+}
