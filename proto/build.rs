@@ -4,7 +4,7 @@
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=schema");
     let files = protox::compile(
-        ["reading.proto", "store.proto", "cluster.proto", "upstream.proto", "report.proto"],
+        ["reading.proto", "store.proto", "cluster.proto", "upstream.proto", "report.proto", "support.proto"],
         ["schema"],
     )?;
 
@@ -26,6 +26,19 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     builder = builder.field_attribute(".quire.upstream.v1.LearnResult.proof", "#[serde(default)]");
     for field in ["present_mono", "present_color"] {
         let path = format!(".quire.upstream.v1.LearnResult.{field}");
+        builder = builder.field_attribute(path, r#"#[serde(skip_serializing_if = "Option::is_none")]"#);
+    }
+
+    // And the outputs of support jobs.
+    let support = files.file.iter().filter(|file| file.name() == "support.proto");
+    for message in support.flat_map(|file| &file.message_type) {
+        let path = format!(".quire.upstream.v1.{}", message.name());
+        builder = builder.message_attribute(path, format!("{derives} #[serde(default)]"));
+    }
+    for field in
+        ["JobOutput.tried", "JobOutput.recording", "JobOutput.diagnosis", "AddressFinding.credential_works"]
+    {
+        let path = format!(".quire.upstream.v1.{field}");
         builder = builder.field_attribute(path, r#"#[serde(skip_serializing_if = "Option::is_none")]"#);
     }
 

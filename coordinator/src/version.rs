@@ -89,4 +89,5 @@ pub const VERSION_17: u32 = 17;
 /// Adds `search_hours`, `[[zone]]`, and the `time_zone` and `rate` of a network.
 /// A range that was searched during an outage is swept again (`RouterReports::needs_sweep`).
 /// Adds `ChangeApprovals` and `LoginAttempt`.
+/// Adds the audit rows of the jobs `try`, `record`, `diagnose` and `log`, and the first three in `[remote] deny`.
 pub const VERSION_18: u32 = 18;

@@ -70,6 +70,7 @@ impl LearnTarget {
             mono: panel.mono,
             color: panel.color,
             test_page,
+            support: None,
         };
         let reply = cluster.learn_on(self.owner, request).await.map_err(|status| {
             tracing::warn!(node = %self.owner, %status, "a node did not finish learning a device's meters");
@@ -81,13 +82,15 @@ impl LearnTarget {
                 LearnResult::decode(encoded).map_err(message::learning_interrupted)
             }
             Some(learn_reply::Result::Error(why)) => Err(why.into()),
-            None => Err(message::learning_interrupted("an empty answer")),
+            Some(learn_reply::Result::Output(_)) | None => {
+                Err(message::learning_interrupted("an empty answer"))
+            }
         }
     }
 }
 
 /// The node that reads the device.
-fn owner_of(cluster: &Cluster, device: &str) -> Result<Option<NodeId>, TableError> {
+pub(crate) fn owner_of(cluster: &Cluster, device: &str) -> Result<Option<NodeId>, TableError> {
     let tables = cluster.view();
     let Some(row) = tables.row::<DeviceRow>(Table::Devices, device.as_bytes())? else { return Ok(None) };
     let unit = tables.row::<UnitRow>(Table::Units, row.unit.as_bytes())?;

@@ -39,6 +39,7 @@ mod routes;
 mod siem_log;
 #[doc(hidden)]
 pub mod sim;
+mod support;
 mod telemetry;
 mod update;
 mod upstream;
@@ -164,6 +165,8 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
         cluster: cluster.clone(),
         scripts: scripts.clone(),
         bundler: bundle_builder(&console_state),
+        console: console::support::answers(&console_state),
+        tested_credentials: upstream::TestedCredentials::default(),
         checks: findings_cache(&console_state),
         chunks: update::ChunkQueue::new(),
     };

@@ -4,6 +4,9 @@ use std::fmt;
 
 use crate::upstream::job::What;
 
+/// The most pages of one `record` job.
+pub const MAX_RECORDED_PAGES: usize = 8;
+
 /// Defines the kinds from rows of the form `Variant: word, [denied by], label, noun;`.
 macro_rules! job_types {
     ($($kind:ident: $word:literal, [$($denier:ident),+], $label:literal, $noun:literal;)*) => {
@@ -57,11 +60,17 @@ job_types! {
     Profile: "profile", [Script], "Stop or remove a profile", "stopping and removing profiles";
     // It reads a printer at once, and its result is a profile.
     Learn: "learn", [Learn, Script, Read], "Learn the meters of a model", "learning meters";
+    Try: "try", [Try, Script, Read], "Try a profile on a printer", "trying profiles";
+    Record: "record", [Record, Read], "Record a printer's objects", "recording printers";
+    Diagnose: "diagnose", [Diagnose, Read], "Ask an address, or test a credential", "asking addresses";
+    Credential: "credential", [Settings], "Save a tested credential", "saving credentials";
+    // A bundle has the same lines.
+    Log: "log", [Bundle], "Get the last lines of the log", "requests for its log";
 }
 
 impl JobType {
     /// The kinds that `[remote] deny` can name.
-    pub const DENIABLE: [JobType; 12] = [
+    pub const DENIABLE: [JobType; 15] = [
         JobType::Sweep,
         JobType::Read,
         JobType::Settings,
@@ -74,7 +83,14 @@ impl JobType {
         JobType::Update,
         JobType::Node,
         JobType::Learn,
+        JobType::Try,
+        JobType::Record,
+        JobType::Diagnose,
     ];
+
+    /// The kinds that need cluster version 18.
+    pub const SINCE_VERSION_18: [JobType; 5] =
+        [JobType::Try, JobType::Record, JobType::Diagnose, JobType::Credential, JobType::Log];
 
     /// The word and label of each of [`JobType::DENIABLE`].
     pub const DENIABLE_OPTIONS: [(&'static str, &'static str); JobType::DENIABLE.len()] = {
@@ -110,6 +126,11 @@ impl JobType {
             What::Address(_) => JobType::Address,
             What::Profile(_) => JobType::Profile,
             What::Learn(_) => JobType::Learn,
+            What::TryProfile(_) => JobType::Try,
+            What::Record(_) => JobType::Record,
+            What::Diagnose(_) => JobType::Diagnose,
+            What::SaveCredential(_) => JobType::Credential,
+            What::Log(_) => JobType::Log,
         }
     }
 

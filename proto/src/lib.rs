@@ -22,6 +22,7 @@ pub mod id;
 pub mod input;
 #[cfg(feature = "grpc")]
 pub mod job_cipher;
+mod job_output;
 pub mod job_type;
 pub mod learn;
 pub mod message;

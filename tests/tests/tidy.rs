@@ -13,7 +13,7 @@ const FOLDERS: &[&str] = &["proto", "platform", "release", "coordinator", "node"
 
 /// Layers of `node/src`, lowest first. A module imports only from lower layers; the top layer imports from all.
 const NODE_LAYERS: &[&[&str]] = &[
-    &["alert_targets", "read_now", "routes", "telemetry", "work_runtime"],
+    &["alert_targets", "read_now", "routes", "support", "telemetry", "work_runtime"],
     &["backups", "diagnosis", "doctor", "hints", "learn", "privacy", "recorder", "update", "web_probe"],
     &["collector", "leader", "upstream", "discovery", "console", "alerts"],
     &["config", "cli", "first_run", "fuzz", "scale_tests", "siem_log", "sim", "lib", "main"],

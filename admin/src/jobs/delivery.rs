@@ -6,6 +6,8 @@ use quire_web::learn::review::NO_PROOF;
 
 use crate::database::{AdminStoreError, int, strip_nul};
 use crate::jobs::encryption::{ServerJobKey, TO_SERVER};
+use crate::jobs::kind::diagnosis_to_wire;
+use crate::jobs::output::{MAX_OUTPUT_BYTES, delete_old_outputs};
 use crate::jobs::signal::commit_and_signal;
 use crate::jobs::status::job_availability;
 use crate::jobs::update::attach_manifests;
@@ -80,6 +82,10 @@ impl PendingJob {
             (JobKind::Settings(_), None) if self.options.is_some() => {
                 return Err("the settings of this job are missing: send them again".to_owned());
             }
+            (JobKind::Diagnose { address, credential: Some(_) }, encrypted) => diagnosis_to_wire(
+                &address,
+                Some(encrypted.ok_or("the credential of this job is missing: test it again")?),
+            ),
             (kind, _) => kind.into_wire(),
         };
 
@@ -152,9 +158,14 @@ pub(crate) async fn take_jobs(
     Ok(jobs)
 }
 
-/// The meters or the learned profile of a successful job as JSON, and the device's id. `None` if there are none, or if
-/// they are too large.
+/// The output of a job, or the meters or learned profile of a successful one, as JSON, and the device's id. `None` if
+/// there are none, or if they are too large.
 fn storable_result(result: &JobResult, now: Millis) -> Option<(String, String)> {
+    if let Some(output) = &result.output {
+        let json = serde_json::to_string(output).ok()?;
+        return (json.len() <= MAX_OUTPUT_BYTES)
+            .then(|| (json, strip_nul(output.device().unwrap_or_default())));
+    }
     if !result.ok {
         return None;
     }
@@ -212,6 +223,9 @@ pub(crate) async fn close_job(
     let was_open = closed.rows_affected() > 0;
     if was_open {
         jobs::forget_closed(&mut tx, &strip_nul(&result.id)).await?;
+    }
+    if was_open && result.output.is_some() {
+        delete_old_outputs(&mut tx, holder.site, &strip_nul(&result.id)).await?;
     }
     commit_and_signal(store, tx, None).await?;
     Ok(was_open)

@@ -55,6 +55,18 @@ pub(super) async fn encrypt_settings(
     Ok((encrypt_to_server(store, job, text).await?, TO_SERVER))
 }
 
+/// Like [`encrypt_settings`], for a credential that is only tested. The Web Admin must not be able to read it again.
+pub(super) fn encrypt_credential(
+    site: &JobAvailability,
+    job: &str,
+    text: &str,
+) -> Result<(Vec<u8>, &'static str), ActionError> {
+    let encrypted = job_cipher::encrypt(site.public_key(), job, text).map(|encrypted| (encrypted, TO_SITE));
+    encrypted.ok_or_else(|| {
+        ActionError::conflict("the site has not sent its key yet: try again once it has connected")
+    })
+}
+
 /// Encrypts a text to the Web Admin's own key. It can be decrypted only with the same `context`.
 pub async fn encrypt_to_server(
     store: &AdminStore,

@@ -2,12 +2,16 @@
 
 use quire_coordinator::privacy::has_token;
 use quire_coordinator::settings::{self, BadSettings};
-use quire_proto::job_type::JobType;
+use quire_proto::job_type::{JobType, MAX_RECORDED_PAGES};
 use quire_proto::upstream::{
-    DeviceJob, IdentityJob, LearnJob, MergeDevices, NodeJob, ProfileJob, SegmentJob, SettingsJob,
-    SplitDevice, TrialJob, UpdateJob, identity_job, job, settings_job,
+    DeviceJob, DiagnoseJob, IdentityJob, LearnJob, MergeDevices, NodeJob, ProfileJob, RecordJob,
+    SaveCredentialJob, SegmentJob, SettingsJob, SplitDevice, TrialJob, TryJob, UpdateJob, identity_job, job,
+    settings_job,
 };
+use quire_web::sweep::why::searched_address;
 use serde::{Deserialize, Serialize};
+
+use crate::jobs::CredentialText;
 
 /// Size limit of a settings file. The largest customer's has a few KiB.
 pub const MAX_SETTINGS_BYTES: usize = 1 << 20;
@@ -35,6 +39,16 @@ pub enum JobKind {
     /// Find the objects that give the meters on a device's panel, and write a profile for them.
     /// `test_page` is the profile that gave these meters before the user printed a colour page.
     Learn { device: String, mono: u64, color: u64, test_page: Option<String> },
+    /// Read the device once with a profile. The site stores neither.
+    Try { device: String, source: String },
+    /// Record the device's objects, and outline its pages at these paths.
+    Record { device: String, pages: Vec<String> },
+    /// Find out why an address is silent, or else test a credential on it.
+    Diagnose { address: String, credential: Option<CredentialText> },
+    /// Add the credential of the `Diagnose` job with this id to the settings, for its address or its network.
+    SaveCredential { test: String, whole_network: bool },
+    /// Send the last lines of the nodes' logs.
+    Log,
     /// Stop the trial of the profile with this name.
     StopTrial(String),
     /// Remove the uploaded profile with this name.
@@ -181,6 +195,11 @@ impl JobKind {
             JobKind::Update(_) => JobType::Update,
             JobKind::Script(_) | JobKind::Trial { .. } => JobType::Script,
             JobKind::Learn { .. } => JobType::Learn,
+            JobKind::Try { .. } => JobType::Try,
+            JobKind::Record { .. } => JobType::Record,
+            JobKind::Diagnose { .. } => JobType::Diagnose,
+            JobKind::SaveCredential { .. } => JobType::Credential,
+            JobKind::Log => JobType::Log,
             JobKind::StopTrial(_) | JobKind::RemoveProfile(_) => JobType::Profile,
             JobKind::Bundle => JobType::Bundle,
             JobKind::Drain(_) | JobKind::Resume(_) => JobType::Node,
@@ -195,8 +214,12 @@ impl JobKind {
             }
             JobKind::Settings(_) => ENCRYPTED_ARGUMENT.to_owned(),
             JobKind::Trial { source, .. } => source.clone(),
-            JobKind::Learn { device, .. } => device.clone(),
-            JobKind::Bundle => String::new(),
+            JobKind::Learn { device, .. } | JobKind::Try { device, .. } | JobKind::Record { device, .. } => {
+                device.clone()
+            }
+            JobKind::Diagnose { address, .. } => address.clone(),
+            JobKind::SaveCredential { test, .. } => test.clone(),
+            JobKind::Bundle | JobKind::Log => String::new(),
             JobKind::StopTrial(name) => format!("stop {name}"),
             JobKind::RemoveProfile(name) => format!("remove {name}"),
             JobKind::Drain(name) => format!("drain {name}"),
@@ -220,6 +243,10 @@ impl JobKind {
             JobKind::Device(edit) => serde_json::to_string(edit).ok(),
             JobKind::Identity(action) => serde_json::to_string(action).ok(),
             JobKind::Trial { device, .. } => serde_json::to_string(device).ok(),
+            JobKind::Try { source, .. } => serde_json::to_string(source).ok(),
+            JobKind::Record { pages, .. } => serde_json::to_string(pages).ok(),
+            JobKind::Diagnose { credential: Some(_), .. } => Some(true.to_string()),
+            JobKind::SaveCredential { whole_network, .. } => Some(whole_network.to_string()),
             JobKind::Learn { mono, color, test_page: Some(source), .. } => {
                 serde_json::to_string(&(mono, color, source)).ok()
             }
@@ -234,6 +261,8 @@ impl JobKind {
             JobKind::Read(device)
             | JobKind::Trial { device, .. }
             | JobKind::Learn { device, .. }
+            | JobKind::Try { device, .. }
+            | JobKind::Record { device, .. }
             | JobKind::Device(DeviceEdit { device, .. })
             | JobKind::Identity(
                 IdentityAction::Merge { into: device, .. } | IdentityAction::Split { device, .. },
@@ -242,7 +271,7 @@ impl JobKind {
         }
     }
 
-    /// Parses the columns. The text of a settings job is empty, unless the first release stored it.
+    /// Parses the columns. A credential is empty, and so is the text of a settings job, unless the first release stored it.
     pub(super) fn from_row(kind: &str, argument: String, options: Option<&str>) -> Option<Self> {
         match (JobType::from_word(kind)?, options) {
             (JobType::Sweep, _) => Some(JobKind::Sweep(argument)),
@@ -255,6 +284,20 @@ impl JobKind {
                 let LearnOptions(mono, color, test_page) = serde_json::from_str(options).ok()?;
                 Some(JobKind::Learn { device: argument, mono, color, test_page })
             }
+            (JobType::Try, _) => {
+                Some(JobKind::Try { device: argument, source: serde_json::from_str(options?).ok()? })
+            }
+            (JobType::Record, _) => {
+                Some(JobKind::Record { device: argument, pages: serde_json::from_str(options?).ok()? })
+            }
+            (JobType::Diagnose, _) => Some(JobKind::Diagnose {
+                address: argument,
+                credential: options.map(|_| CredentialText::default()),
+            }),
+            (JobType::Credential, _) => {
+                Some(JobKind::SaveCredential { test: argument, whole_network: options?.parse().ok()? })
+            }
+            (JobType::Log, _) => Some(JobKind::Log),
             (JobType::Address, _) => Some(JobKind::Address(argument)),
             (JobType::Update, _) => {
                 Some(JobKind::Update(Some(argument).filter(|version| !version.is_empty())))
@@ -282,7 +325,7 @@ impl JobKind {
         }
     }
 
-    /// Converts to the wire form.
+    /// Converts to the wire form, without a credential.
     pub(super) fn into_wire(self) -> job::What {
         match self {
             JobKind::Sweep(segment) => job::What::SweepSegment(segment),
@@ -296,6 +339,13 @@ impl JobKind {
             JobKind::Learn { device, mono, color, test_page } => {
                 job::What::Learn(LearnJob { device, mono, color, test_page })
             }
+            JobKind::Try { device, source } => job::What::TryProfile(TryJob { device, source }),
+            JobKind::Record { device, pages } => job::What::Record(RecordJob { device, pages }),
+            JobKind::Diagnose { address, .. } => diagnosis_to_wire(&address, None),
+            JobKind::SaveCredential { test, whole_network } => {
+                job::What::SaveCredential(SaveCredentialJob { test, whole_network })
+            }
+            JobKind::Log => job::What::Log(true),
             JobKind::Address(url) => job::What::Address(url),
             JobKind::Update(version) => job::What::Update(UpdateJob {
                 cancel: version.is_none(),
@@ -335,7 +385,7 @@ impl JobKind {
         let argument = self.argument();
         let (what, size, limit) = match self {
             JobKind::Settings(update) => ("settings file", update.text.len(), MAX_SETTINGS_BYTES),
-            JobKind::Script(source) | JobKind::Trial { source, .. } => {
+            JobKind::Script(source) | JobKind::Trial { source, .. } | JobKind::Try { source, .. } => {
                 ("profile", source.len(), MAX_SCRIPT_BYTES)
             }
             _ => ("argument", self.options().map_or(argument.len(), |text| text.len()), MAX_ARGUMENT_BYTES),
@@ -362,7 +412,22 @@ impl JobKind {
                      add --force if you mean that"
                 }
             }
-            JobKind::Script(source) | JobKind::Trial { source, .. } if source.trim().is_empty() => {
+            JobKind::Diagnose { address, .. } if searched_address(address).is_none() => {
+                "name one IP address, such as 10.1.0.5"
+            }
+            JobKind::Diagnose { credential: Some(credential), .. } => return credential.validate(),
+            JobKind::SaveCredential { test, .. } if test.trim().is_empty() => {
+                "name the job that tested the credential"
+            }
+            JobKind::Record { pages, .. } if pages.len() > MAX_RECORDED_PAGES => {
+                return Err(format!("name at most {MAX_RECORDED_PAGES} pages"));
+            }
+            JobKind::Record { pages, .. } if pages.iter().any(|path| !path.starts_with('/')) => {
+                "name a page by its path on the printer, such as /status.html"
+            }
+            JobKind::Script(source) | JobKind::Trial { source, .. } | JobKind::Try { source, .. }
+                if source.trim().is_empty() =>
+            {
                 "the profile is empty"
             }
             JobKind::Drain(name) | JobKind::Resume(name) if name.trim().is_empty() => "name the node",
@@ -385,6 +450,12 @@ impl JobKind {
         };
         Err(problem.to_owned())
     }
+}
+
+/// The wire form of a `diagnose` job, whose credential is encrypted to the site.
+pub(super) fn diagnosis_to_wire(address: &str, credential: Option<Vec<u8>>) -> job::What {
+    let address = searched_address(address).map(|ip| ip.to_string()).unwrap_or_default();
+    job::What::Diagnose(DiagnoseJob { address, credential: credential.map(Into::into) })
 }
 
 /// Checks settings as far as the Web Admin can. Lines with a value that only the site knows are not checked.

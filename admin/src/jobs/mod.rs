@@ -2,18 +2,21 @@
 //!
 //! This file creates, lists, cancels and waits for jobs. `kind` lists all kinds of job, `delivery` sends jobs and
 //! stores results, `encryption` protects the settings in open jobs, `signal` wakes a site's stream from any process,
-//! and `status` stores what each site reports about itself. `update` has the jobs of a roll-out.
+//! and `status` stores what each site reports about itself. `update` has the jobs of a roll-out, and `output`
+//! what the support jobs give.
 //!
 //! A job is sent at most once per stream, and again on each new stream until it is closed. The site uses its
 //! id to run it only once. A job says what to do, never how.
 //!
-//! Invariant: the text of a settings job is encrypted before it is bound to a statement.
+//! Invariant: the text of a settings job, or a credential, is encrypted before it is bound to a statement.
 //!
 //! Invariant: a cancelled job was never sent, and a site is sent only jobs that it knows.
 
+mod credential;
 mod delivery;
 mod encryption;
 mod kind;
+mod output;
 pub mod signal;
 mod status;
 pub(crate) mod update;
@@ -25,13 +28,13 @@ use quire_coordinator::settings::Settings;
 use quire_proto::id::Millis;
 use quire_proto::job_type::JobType;
 use quire_proto::message::CodedMessage;
-use quire_proto::upstream::LearnResult;
+use quire_proto::upstream::{JobOutput, LearnResult};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use crate::database::{AdminStoreError, SqlConditions, fold_case, int, strip_nul};
-use crate::jobs::encryption::encrypt_settings;
+use crate::jobs::encryption::{encrypt_credential, encrypt_settings};
 use crate::jobs::status::job_availability;
 use crate::list::{ListPage, limit_sql};
 use crate::model::{ActionError, JobState, SiteKey, format_time};
@@ -39,12 +42,14 @@ use crate::privacy::jobs;
 use crate::secret;
 use crate::store::{AdminStore, ListScope};
 
+pub use self::credential::CredentialText;
 pub(crate) use self::delivery::{close_job, reopen_jobs, take_jobs};
 pub use self::encryption::{ServerJobKey, encrypt_to_server, prepare_job_encryption};
 pub use self::kind::{
     DeviceEdit, IdentityAction, JobKind, MAX_SCRIPT_BYTES, MAX_SETTINGS_BYTES, SegmentChoice, SegmentVerb,
     SettingsUpdate, check_settings,
 };
+pub use self::output::{job_output, latest_job, tried_source};
 pub(crate) use self::signal::commit_and_signal;
 pub use self::status::{DevicePart, JobAvailability, SiteStatus, device_parts, job_label, site_status};
 pub(crate) use self::status::{assumed_support, put_job_support, put_report_delta, put_status};
@@ -62,7 +67,7 @@ pub struct JobLine {
     /// The site's name.
     pub site: String,
     /// `sweep`, `read`, `settings`, `script`, `bundle`, `service-mode`, `segment`, `device`, `identity`, `address`,
-    /// `update`, `node`, `profile` or `learn`.
+    /// `update`, `node`, `profile`, `learn`, `try`, `record`, `diagnose`, `credential` or `log`.
     pub kind: String,
     /// The job's argument. Absent for settings, which can hold secrets, and for profiles.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -89,11 +94,18 @@ pub struct JobLine {
     pub result: Option<JobMeters>,
     /// The profile of a `learn` job that is done.
     pub learned: Option<LearnResult>,
+    /// What a `try`, `record`, `diagnose` or `log` job gave. Only an operator gets it, and only with the single job.
+    pub output: Option<JobOutput>,
+    /// The id of the device that the job names, once the site has answered.
+    #[serde(skip)]
+    pub device: Option<String>,
     /// The device that a `script` job tries its profile on.
     #[serde(skip)]
     pub trial_device: Option<String>,
     #[serde(skip)]
     merge: bool,
+    #[serde(skip)]
+    tests_credential: bool,
 }
 
 /// The meters that a read job got.
@@ -124,9 +136,15 @@ impl JobLine {
         self.is_open() && self.sent_at.is_none()
     }
 
+    /// Whether the job has read a device on which a profile failed.
+    pub fn has_failed_profile(&self) -> bool {
+        self.coded.as_ref().is_some_and(|coded| coded.code == "profile_failed_in_read")
+    }
+
     /// The state as pages show it.
     pub fn state_label(&self) -> &'static str {
         match self.state {
+            JobState::Done if self.has_failed_profile() => "Profile failed",
             JobState::Done => "Done",
             JobState::Failed => "Failed",
             _ if self.can_cancel() => "Waiting",
@@ -165,6 +183,11 @@ impl JobLine {
             (JobType::Identity, ("undo", _)) => "Undo a decision on duplicates".to_owned(),
             (JobType::Identity, _) => "Mark devices as not the same".to_owned(),
             (JobType::Learn, _) => format!("Learn the meters of {argument}"),
+            (JobType::Try, _) => format!("Try a profile on {argument}"),
+            (JobType::Record, _) => format!("Record {argument}"),
+            (JobType::Diagnose, _) if self.tests_credential => format!("Test a credential on {argument}"),
+            (JobType::Diagnose, _) => format!("Ask {argument}"),
+            (JobType::Credential | JobType::Log, _) => kind.label().to_owned(),
         }
     }
 }
@@ -186,7 +209,9 @@ const MANAGED_SQL: &str =
 
 const SELECT_JOBS: &str = "SELECT j.id, s.name AS site, j.kind,
         CASE WHEN j.kind IN ('settings', 'script') THEN '' ELSE j.argument END AS argument,
-        j.state, j.created_at_ms, j.sent_at_ms, j.closed_at_ms, j.detail, j.coded, j.created_by, j.options, j.result
+        j.state, j.created_at_ms, j.sent_at_ms, j.closed_at_ms, j.detail, j.coded, j.created_by, j.device,
+        CASE WHEN j.kind = 'try' THEN NULL ELSE j.options END AS options,
+        CASE WHEN j.kind IN ('try', 'record', 'diagnose', 'log') THEN NULL ELSE j.result END AS result
     FROM jobs j JOIN sites s ON s.key = j.site";
 
 #[derive(sqlx::FromRow)]
@@ -203,6 +228,7 @@ struct ListedJob {
     detail: Option<String>,
     coded: Option<String>,
     created_by: Option<String>,
+    device: Option<String>,
     options: Option<String>,
     result: Option<String>,
 }
@@ -237,6 +263,9 @@ impl From<ListedJob> for JobLine {
                 _ => None,
             },
             result: row.result.and_then(|result| serde_json::from_str(&result).ok()),
+            output: None,
+            device: row.device,
+            tests_credential: matches!(kind, Some(JobKind::Diagnose { credential: Some(_), .. })),
             merge: matches!(kind, Some(JobKind::Settings(update)) if update.merge),
         }
     }
@@ -278,6 +307,9 @@ pub async fn add_job(
             // A site of an earlier release reads only the canonical spellings.
             let text = Settings::with_canonical_masks(&quire_coordinator::settings::normalize(&update.text));
             Some(encrypt_settings(store, &available, &id, &text).await?)
+        }
+        JobKind::Diagnose { credential: Some(credential), .. } => {
+            Some(encrypt_credential(&available, &id, &credential.normalized())?)
         }
         _ => None,
     };

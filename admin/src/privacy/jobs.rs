@@ -18,13 +18,14 @@ pub(super) fn forgotten_argument(kind: &str, argument: &str) -> String {
 }
 
 /// Removes a closed job's options, and its device unless that is an id. Replaces the argument if one is given.
+/// The profile of a `try` stays, like an uploaded one.
 pub(super) async fn forget_input(
     tx: &mut Transaction<'_, Any>,
     key: i64,
     argument: Option<&str>,
 ) -> Result<(), sqlx::Error> {
     let update = sqlx::query(
-        "UPDATE jobs SET options = CASE kind WHEN 'settings' THEN options END,
+        "UPDATE jobs SET options = CASE WHEN kind IN ('settings', 'try') THEN options END,
              device = (SELECT d.id FROM devices d WHERE d.site = jobs.site AND d.id = jobs.device)
          WHERE key = $1",
     );

@@ -243,7 +243,11 @@ impl Forgetting<'_> {
 
             remove_if_exists(&self.bundles.join(format!("{id}.part")))?;
             jobs::forget_input(self.tx, *key, Some(&jobs::forgotten_argument(kind, argument))).await?;
-            let update = sqlx::query("UPDATE jobs SET detail = $1, coded = NULL WHERE key = $2");
+            let update = sqlx::query(
+                "UPDATE jobs SET detail = $1, coded = NULL,
+                     result = CASE WHEN kind IN ('try', 'record', 'diagnose', 'log') THEN NULL ELSE result END
+                 WHERE key = $2",
+            );
             update.bind(FORGOTTEN_RESULT).bind(*key).execute(&mut **self.tx).await?;
         }
 

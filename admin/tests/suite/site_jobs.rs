@@ -276,10 +276,12 @@ async fn web_admin_warns_of_every_kind_of_job_that_a_denial_covers() {
     let (_dir, admin, cluster) = enrolled().await;
 
     for (epoch, denied, expected) in [
-        (5, "settings", "settings address"),
-        (6, "script", "script profile learn"),
-        (7, "read", "read learn"),
+        (5, "settings", "settings address credential"),
+        (6, "script", "script profile learn try"),
+        (7, "read", "read learn try record diagnose"),
         (8, "learn", "learn"),
+        (9, "record", "record"),
+        (10, "bundle", "bundle log"),
     ] {
         let _link = connect_denying(&admin, &cluster, epoch, denied).await;
         let jobs = site_status(&admin.store, first_site_key()).await.unwrap().unwrap().jobs;

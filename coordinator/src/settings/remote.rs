@@ -140,6 +140,11 @@ pub(super) fn remote(mut table: TomlTable<'_>) -> RemoteSettings {
     let field = table.take("deny");
     let words = read_words(field.as_ref(), &JobType::DENIABLE.map(JobType::word));
     let deny: Vec<JobType> = words.into_iter().filter_map(JobType::from_word).collect();
+    if let Some(field) = field.filter(|field| field.cluster_version() < VERSION_18)
+        && let Some(kind) = deny.iter().find(|kind| JobType::SINCE_VERSION_18.contains(kind))
+    {
+        field.reject_until_upgrade(format_args!("`{kind}`"));
+    }
 
     let may_lift = read_words(table.take("may_lift").as_ref(), &LIFTABLE_LISTS);
     let private_targets = table.take("private_targets").and_then(|field| field.boolean()) == Some(true);

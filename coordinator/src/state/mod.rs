@@ -451,6 +451,7 @@ fn apply_ask(tables: &mut Overlay<'_>, index: u64, at_ms: u64, ask: &Ask) -> Res
         }
         Some(AskWhat::Bundle(_)) => "asked for a support bundle".into(),
         Some(AskWhat::LearnMeters(id)) => format!("asked to learn the meters of device {id}").into(),
+        Some(AskWhat::SupportJob(what)) => what.clone().into(),
         Some(AskWhat::RefuseJob(why)) => {
             audit(tables, index, at_ms, &ask.by, format!("refused a job: {why}"));
             return Ok(rejected(why.as_str()));

@@ -13,6 +13,7 @@
 //! - `script` runs profile scripts, such as those in `node/profiles/`, and `router` reads routers.
 //! - `local` finds printers attached to the node, and has an HTTP client of its own for CUPS.
 //! - `learn` writes a profile from the meters on a printer's panel.
+//! - `disclosure` decides which of a printer's texts may leave the site.
 //!
 //! The read state machines, the MIB interpretation and the page and IPP parsers are sans-IO: they must not
 //! send, sleep or read the clock. `read::driver`, `web` and `script::live` drive them over the network.
@@ -23,6 +24,7 @@
 //! in for an unanswered request: the read is incomplete. A source that is asked only for the mono and colour split adds
 //! counters, and never the total.
 
+pub mod disclosure;
 #[doc(hidden)]
 pub mod fuzz;
 mod json;

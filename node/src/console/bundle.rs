@@ -15,6 +15,7 @@
 mod archive;
 mod content;
 mod mask;
+pub(super) mod site_log;
 
 use std::io;
 use std::sync::Arc;

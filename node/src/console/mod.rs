@@ -34,6 +34,7 @@ mod segments;
 mod settings_control;
 mod setup;
 pub(crate) mod snoozes;
+pub(crate) mod support;
 mod tokens;
 mod why;
 

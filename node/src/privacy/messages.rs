@@ -41,6 +41,9 @@ impl OutboundMask {
                 // its counters, which no mask covers.
                 if let Some(masker) = site_masker(tables, &rows::meta(tables)?)? {
                     message::redact(&mut result.detail, result.coded.as_mut(), &|text| masker.text(text));
+                    if let Some(output) = &mut result.output {
+                        output.redact(&|text| masker.text(text));
+                    }
                 }
             }
             // These are masked where they are built: in `outbox_batch`, `replay`, `mask_report` and the bundle's

@@ -1,13 +1,15 @@
 //! Decides what a recording shows of each object.
 //!
 //! Identifiers are replaced in all objects. Numbers are kept. A text is kept if a standard MIB says that it describes
-//! the product, or if it is a label (`vocabulary`). Every other text is removed, and so is an object whose index looks
+//! the product, if it is a label (`Vocabulary`), or a counter beside one (`text_counters`).
+//! Every other text is removed, and so is an object whose index looks
 //! like a text or an address. Dry runs then find the removed values that the reading depends on, and only those are
 //! restored.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
+use quire_device::disclosure::Vocabulary;
 use quire_device::script::{ProfileRegistry, Recording, ScriptLimits, dry_run};
 use quire_proto::oid::{MAX_ARCS, Oid};
 use quire_proto::reading::{Reading, Supply};
@@ -17,8 +19,7 @@ use zeroize::Zeroizing;
 
 use super::capture::ENTERPRISES;
 use super::identifiers::Identifiers;
-use super::vocabulary::Vocabulary;
-use super::{Objects, RecordOutcome, snmprec, source_oids};
+use super::{Objects, RecordOutcome, snmprec, source_oids, text_counters};
 
 const IF_PHYS_ADDRESS: &[u32] = &[1, 3, 6, 1, 2, 1, 2, 2, 1, 6];
 const IP_ADDR_TABLE: &[u32] = &[1, 3, 6, 1, 2, 1, 4, 20];
@@ -92,6 +93,7 @@ pub(super) fn run(
 
     let mut anonymizer = Anonymizer::new(&original, keep);
     anonymizer.learn(objects, address, secrets);
+    anonymizer.counters = text_counters::find(objects, &anonymizer.vocabulary);
     let entries: Vec<Entry> = objects.iter().map(|(oid, value)| anonymizer.build_entry(oid, value)).collect();
     let restored = find_needed(&entries);
     let written = select(&entries, &restored);
@@ -175,6 +177,8 @@ struct Anonymizer<'a> {
     vocabulary: Vocabulary,
     /// Subtrees whose texts are kept.
     trusted: Vec<Oid>,
+    /// The texts that are counters.
+    counters: BTreeSet<Oid>,
 }
 
 impl<'a> Anonymizer<'a> {
@@ -187,7 +191,13 @@ impl<'a> Anonymizer<'a> {
 
         let mut trusted = source_oids(reading, describes_product);
         trusted.extend(PRODUCT_TEXTS.iter().copied().map(Oid::new).chain(keep.iter().cloned()));
-        Anonymizer { reading, identifiers: Identifiers::default(), vocabulary: Vocabulary::new(), trusted }
+        Anonymizer {
+            reading,
+            identifiers: Identifiers::default(),
+            vocabulary: Vocabulary::default(),
+            trusted,
+            counters: BTreeSet::new(),
+        }
     }
 
     fn firmware(&self) -> &'a str {
@@ -337,7 +347,10 @@ impl<'a> Anonymizer<'a> {
                 }
 
                 let scrubbed = self.identifiers.scrub(bytes, self.firmware());
-                if is_trusted || self.vocabulary.is_label(strip_framing(&scrubbed.rest)) {
+                if is_trusted
+                    || self.counters.contains(oid)
+                    || self.vocabulary.is_label(strip_framing(&scrubbed.rest))
+                {
                     harmless(text(&scrubbed.bytes))
                 } else {
                     (text(&scrubbed.bytes), Some(text(REMOVED)))
@@ -420,7 +433,7 @@ fn trim(bytes: &[u8]) -> &[u8] {
 }
 
 /// Strips the two leading bytes by which HP names the character set, and trailing zeros.
-fn strip_framing(bytes: &[u8]) -> &[u8] {
+pub(super) fn strip_framing(bytes: &[u8]) -> &[u8] {
     let bytes = bytes.strip_prefix(&[0x01, 0x15]).or(bytes.strip_prefix(&[0xfd, 0xe8])).unwrap_or(bytes);
     &bytes[..bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)]
 }

@@ -1,7 +1,7 @@
 //! `quire record`: an anonymised `.snmprec` of one device, for `script test` and for bug reports.
 //!
 //! `capture` reads the device as a node would and then walks it. `anonymize` decides what is written of each
-//! object, with `identifiers` for what is replaced and `vocabulary` for the texts that may stay. `snmprec` writes
+//! object, with `identifiers` for what is replaced and `text_counters` for the digits that may stay. `snmprec` writes
 //! the lines. `learn` searches the same objects for a printer's meters.
 //!
 //! Invariant: text is written only if it is known to be harmless. Lists of the places where devices keep passwords
@@ -12,7 +12,7 @@ mod capture;
 mod identifiers;
 mod learn;
 mod snmprec;
-mod vocabulary;
+mod text_counters;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -55,10 +55,21 @@ pub(crate) struct RecordOutcome {
 /// Records one device. Fails if it does not answer, refuses the credentials, or stops answering during the read.
 pub(crate) async fn run(options: RecordOptions) -> anyhow::Result<RecordOutcome> {
     let (snmp, credential) = connect(&options).await?;
-    let (objects, mut warnings) = capture::run(&snmp, options.peer, &credential).await?;
+    record(&snmp, options.peer, &credential, options.secrets, options.keep).await
+}
+
+/// Records a device whose credential is known. `secrets` and `keep` are as in [`RecordOptions`].
+pub(crate) async fn record(
+    snmp: &Snmp,
+    peer: SocketAddr,
+    credential: &Arc<Credential>,
+    secrets: Vec<Zeroizing<String>>,
+    keep: Vec<Oid>,
+) -> anyhow::Result<RecordOutcome> {
+    let (objects, mut warnings) = capture::run(snmp, peer, credential).await?;
 
     // The anonymiser runs profiles, which block.
-    let anonymize = move || anonymize::run(&objects, options.peer.ip(), &options.secrets, &options.keep);
+    let anonymize = move || anonymize::run(&objects, peer.ip(), &secrets, &keep);
     let mut outcome = tokio::task::spawn_blocking(anonymize).await.context("anonymise the recording")?;
 
     warnings.append(&mut outcome.warnings);

@@ -52,9 +52,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::support::ConsoleAnswers;
 use crate::update::{self, ChunkQueue};
 
 pub(crate) use enroll::enroll;
+pub(crate) use jobs::TestedCredentials;
 pub(crate) use report::FindingsCache;
 pub use session::outbox_batch;
 use session::{UpstreamSession, UpstreamSessionEnd};
@@ -71,6 +73,8 @@ pub(crate) struct UpstreamContext {
     pub(crate) cluster: Cluster,
     pub(crate) scripts: ProfileRegistry,
     pub(crate) bundler: BundleBuilder,
+    pub(crate) console: ConsoleAnswers,
+    pub(crate) tested_credentials: TestedCredentials,
     pub(crate) checks: FindingsCache,
     /// The last encoded site report of any stream, from which the next one is sent as a difference.
     pub(crate) sent_report: std::sync::Arc<parking_lot::Mutex<Vec<u8>>>,

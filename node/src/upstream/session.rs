@@ -538,7 +538,7 @@ impl ActiveSession {
         while let Some(result) =
             self.jobs.take_result(|through| self.window.has_sent(through) && self.deltas.is_final(through))
         {
-            if result.ok && result.read.is_none() {
+            if result.ok && result.read.is_none() && result.output.is_none() {
                 self.send_report(true).await?;
             }
             self.send(Up::JobResult(result)).await?;

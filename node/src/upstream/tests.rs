@@ -133,6 +133,8 @@ async fn start_enrolled_node(dir: &TempDir) -> (UpstreamContext, Epoch, mpsc::Re
         scripts: ProfileRegistry::built_in(),
         chunks: crate::update::ChunkQueue::new(),
         bundler: Arc::new(|| mpsc::channel(1).1),
+        console: Arc::new(|_| Box::pin(async { Err("no console".to_owned()) })),
+        tested_credentials: super::TestedCredentials::default(),
         sent_report: Arc::default(),
         checks: FindingsCache::new(Arc::new(|| Box::pin(async { Vec::new() }))),
     };

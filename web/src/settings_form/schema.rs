@@ -515,7 +515,7 @@ const REMOTE: SectionSpec = SectionSpec {
             "deny",
             "The site refuses to",
             Set(JOB_KINDS),
-            "Refusing reads or profiles also refuses learning meters.",
+            "Refusing reads also refuses the last four. Refusing profiles also refuses learning and trying.",
         ),
         field("may_lift", "The Web Admin may remove the site's entries from", Set(LIFTS), "")
             .doc("The lists from which a job may remove the site's entries; otherwise they are kept."),

@@ -8,8 +8,8 @@ use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand, ValueEnum};
 use quire_admin::clock;
 use quire_admin::jobs::{
-    self, DeviceEdit, IdentityAction, JobKind, MAX_SCRIPT_BYTES, MAX_SETTINGS_BYTES, SegmentChoice,
-    SegmentVerb, SettingsUpdate, SiteStatus, add_job, cancel_job, site_status, wait_for_job,
+    self, CredentialText, DeviceEdit, IdentityAction, JobKind, MAX_SCRIPT_BYTES, MAX_SETTINGS_BYTES,
+    SegmentChoice, SegmentVerb, SettingsUpdate, SiteStatus, add_job, cancel_job, site_status, wait_for_job,
 };
 use quire_admin::link::connect_string::PublicAddress;
 use quire_admin::list::writer::print_line;
@@ -19,6 +19,8 @@ use quire_coordinator::settings::Settings;
 use quire_proto::input::{parse_count, parse_duration};
 use quire_web::input_file::read_text;
 use quire_web::learn::review;
+
+use super::job_output;
 
 /// How long `--wait` waits before it reports that the site has not fetched the job.
 const QUIET_WAIT: Duration = Duration::from_secs(2);
@@ -89,6 +91,39 @@ enum JobCommand {
         #[arg(long, value_name = "FILE")]
         save: Option<PathBuf>,
     },
+    /// Read a device once with a profile, and print what it would give; nothing is stored or billed
+    Try {
+        /// Its id, address or serial number
+        device: String,
+        /// A .rhai file; - for standard input
+        file: PathBuf,
+    },
+    /// Record a device's SNMP objects, anonymised as by `quire record`
+    Record {
+        /// Its id, address or serial number
+        device: String,
+        /// Also list the counters, links and buttons of the web page at this path
+        #[arg(long = "page", value_name = "PATH")]
+        pages: Vec<String>,
+    },
+    /// Find out why an address is silent, or test a credential on it
+    Diagnose {
+        /// An IP address in a searched network
+        address: String,
+        /// Test the one [[snmp]] entry in this TOML file, without storing it; - for standard input
+        #[arg(long, value_name = "FILE")]
+        credential: Option<PathBuf>,
+    },
+    /// Add a credential that `diagnose` has tested to the site's settings, for that address
+    SaveCredential {
+        /// The id of the `diagnose` job
+        job: String,
+        /// For the address's whole network
+        #[arg(long)]
+        network: bool,
+    },
+    /// Get the last 200 lines of the nodes' logs
+    Log,
     /// Stop the trial of a profile's new version; the version in use stays
     StopTrial {
         /// A name under `profiles` in `report SITE`
@@ -222,6 +257,20 @@ pub(super) async fn run(store: &AdminStore, args: &JobArgs) -> anyhow::Result<()
             JobKind::Trial { source: read_text(file, MAX_SCRIPT_BYTES)?, device: device.clone() }
         }
         JobCommand::Script { file, device: None } => JobKind::Script(read_text(file, MAX_SCRIPT_BYTES)?),
+        JobCommand::Try { device, file } => {
+            JobKind::Try { device: device.clone(), source: read_text(file, MAX_SCRIPT_BYTES)? }
+        }
+        JobCommand::Record { device, pages } => {
+            JobKind::Record { device: device.clone(), pages: pages.clone() }
+        }
+        JobCommand::Diagnose { address, credential } => {
+            let text = credential.as_ref().map(|file| read_text(file, MAX_SCRIPT_BYTES)).transpose()?;
+            JobKind::Diagnose { address: address.clone(), credential: text.map(CredentialText) }
+        }
+        JobCommand::SaveCredential { job, network } => {
+            JobKind::SaveCredential { test: job.clone(), whole_network: *network }
+        }
+        JobCommand::Log => JobKind::Log,
         JobCommand::Address { address } => JobKind::Address(address.to_string()),
         JobCommand::Drain { node } => JobKind::Drain(node.clone()),
         JobCommand::Resume { node } => JobKind::Resume(node.clone()),
@@ -249,7 +298,12 @@ pub(super) async fn run(store: &AdminStore, args: &JobArgs) -> anyhow::Result<()
     };
 
     let id = add_job(store, site, &kind, clock::now()).await?;
-    print_line(io::stdout(), &id);
+    // Standard output has nothing but the recording, so that it can be saved as a file.
+    if args.wait && matches!(kind, JobKind::Record { .. }) {
+        print_line(io::stderr(), &id);
+    } else {
+        print_line(io::stdout(), &id);
+    }
 
     let save = match &args.command {
         JobCommand::Learn { save, .. } => save.as_deref(),
@@ -300,8 +354,19 @@ async fn wait(
     let job = wait_for_job(store, id, timeout.saturating_sub(QUIET_WAIT)).await?;
     let job = job.with_context(|| format!("no job `{id}`"))?;
 
+    let output = jobs::job_output(store, id).await?;
+    for line in output.iter().flat_map(job_output::lines) {
+        print_line(io::stdout(), &printable(&line));
+    }
+    for warning in
+        output.iter().flat_map(|output| &output.recording).flat_map(|recording| &recording.warnings)
+    {
+        print_line(io::stderr(), &format!("warning: {}", printable(warning)));
+    }
+
     let detail = printable(&job.detail.unwrap_or_default());
     match job.state {
+        JobState::Done if output.is_some() => print_line(io::stderr(), &format!("done: {detail}")),
         JobState::Done if detail.is_empty() => print_line(io::stdout(), "done"),
         JobState::Done => print_line(io::stdout(), &format!("done: {detail}")),
         JobState::Failed => bail!("the job failed: {detail}"),

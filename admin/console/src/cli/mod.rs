@@ -15,6 +15,7 @@ pub(super) mod equipment;
 mod export;
 mod fleet;
 mod import;
+mod job_output;
 mod jobs;
 mod releases;
 mod sites;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quire_admin::clock;
 use quire_admin::jobs::{self, JobLine, SiteStatus, site_status};
 use quire_admin::model::JobState;
-use quire_admin::model::href::{device_href, percent_encode};
+use quire_admin::model::href::{device_href, percent_encode, site_href};
 use quire_admin::privacy::tables;
 use quire_proto::id::Millis;
 use quire_proto::job_type::JobType;
@@ -54,6 +54,7 @@ impl JobView {
     /// The CSS class of the state.
     pub(super) fn tone(&self) -> &'static str {
         match self.job.state {
+            JobState::Done if self.job.has_failed_profile() => "bad",
             JobState::Done => "good",
             JobState::Failed => "bad",
             _ => "warn",
@@ -64,6 +65,25 @@ impl JobView {
     pub(super) fn preview_href(&self) -> Option<String> {
         let page = device_href(&self.job.site, &self.job.learned.as_ref()?.device);
         Some(with_job(&format!("{page}/learn"), &self.job.id))
+    }
+
+    /// The page that shows the output of a support job that has ended.
+    pub(super) fn output_href(&self) -> Option<String> {
+        let job = &self.job;
+        let page = match job.job_type().filter(|_| !job.is_open())? {
+            JobType::Try | JobType::Record => {
+                format!(
+                    "{}/fix",
+                    device_href(&job.site, job.device.as_deref().filter(|id| is_device_id(id))?)
+                )
+            }
+            JobType::Diagnose => {
+                format!("{}/ask?address={}", site_href(&job.site), percent_encode(&job.argument))
+            }
+            JobType::Log => format!("{}/log", site_href(&job.site)),
+            _ => return None,
+        };
+        Some(with_job(&page, &job.id))
     }
 
     pub(super) fn has_bundle(&self) -> bool {
@@ -144,7 +164,9 @@ pub(super) async fn views(caller: &AdminCaller, jobs: Vec<JobLine>) -> Result<Ve
 /// The devices in a job's argument, as they were given.
 fn named_devices(job: &JobLine) -> Vec<&str> {
     match (job.job_type(), job.argument.split_once(' ')) {
-        (Some(JobType::Read | JobType::Device | JobType::Learn), _) => vec![job.argument.as_str()],
+        (Some(JobType::Read | JobType::Device | JobType::Learn | JobType::Try | JobType::Record), _) => {
+            vec![job.argument.as_str()]
+        }
         (Some(JobType::Identity), Some(("merge" | "split", devices))) => devices.split(" and ").collect(),
         _ => Vec::new(),
     }
@@ -199,11 +221,18 @@ pub(super) fn describe_result(job: &JobLine) -> String {
         let meters = JsonRow::of(meters).meters();
         let named: Vec<String> =
             meters.iter().map(|meter| format!("{} {}", meter.name, meter.value)).collect();
-        return sentence(&named.join(", "));
+        let meters = sentence(&named.join(", "));
+        return if job.has_failed_profile() {
+            format!("{} {meters}", reword(detail, job.coded.as_ref()))
+        } else {
+            meters
+        };
     }
 
     match (job.job_type(), job.state) {
-        (Some(JobType::Settings), JobState::Done) => outcome_in_words(detail, EditorMode::Remote).join("\n"),
+        (Some(JobType::Settings | JobType::Credential), JobState::Done) => {
+            outcome_in_words(detail, EditorMode::Remote).join("\n")
+        }
         (Some(JobType::Bundle), JobState::Done) => "The bundle is ready.".to_owned(),
         (Some(JobType::Device), JobState::Done) => {
             sentence(detail.split_once(": ").map_or(detail, |(_, changes)| changes))

@@ -11,8 +11,8 @@ use axum::response::{IntoResponse, Response};
 use quire_admin::bundles::{BundleDownload, open_bundle};
 use quire_admin::clock;
 use quire_admin::jobs::{
-    self, DeviceEdit, DevicePart, IdentityAction, JobKind, JobLine, MAX_SETTINGS_BYTES, SegmentChoice,
-    SegmentVerb, SettingsUpdate, SiteStatus, add_job, device_parts, site_status, wait_for_job,
+    self, CredentialText, DeviceEdit, DevicePart, IdentityAction, JobKind, JobLine, MAX_SETTINGS_BYTES,
+    SegmentChoice, SegmentVerb, SettingsUpdate, SiteStatus, add_job, device_parts, site_status, wait_for_job,
 };
 use quire_admin::model::{ActionError, SiteKey};
 use quire_web::api::ApiErrorBody;
@@ -57,6 +57,11 @@ enum RequestedKind {
     Node,
     Profile,
     Learn,
+    Try,
+    Record,
+    Diagnose,
+    Credential,
+    Log,
 }
 
 /// What a `segment` job (`accept`, `refuse`, `reset`), a `node` job (`drain`, `resume`), a `profile` job
@@ -84,10 +89,11 @@ struct JobRequest {
     /// The site's name.
     site: String,
     kind: RequestedKind,
-    /// `sweep`: a network, or nothing for all. `read`, `learn`, `device`, and `merge` or `split` of `identity`: a device's
+    /// `sweep`: a network, or nothing for all. `read`, `learn`, `try`, `record`, `device`, and `merge` or `split` of `identity`: a device's
     /// id, address or serial number. `settings`: TOML. `script`: a profile's source. `service-mode`: `on` or
     /// `off`. `segment`: a found network. `undo` and `keep-apart`: an id from the site's report. `node`: a
-    /// node's name. `profile`: an uploaded profile's name.
+    /// node's name. `profile`: an uploaded profile's name. `diagnose`: an IP address. `credential`: the id of the
+    /// `diagnose` job whose credential is saved.
     argument: Option<String>,
     action: Option<RequestedAction>,
     /// `settings`: add to the site's settings instead of replacing them.
@@ -118,6 +124,14 @@ struct JobRequest {
     test_page: Option<String>,
     /// `script`: begin the trial on the node that reads this device, and read it.
     device: Option<String>,
+    /// `try`: the profile's source.
+    source: Option<String>,
+    /// `record`: the paths of web pages to outline.
+    pages: Option<Vec<String>>,
+    /// `diagnose`: one `[[snmp]]` entry as TOML, to test on the address.
+    credential: Option<String>,
+    /// `credential`: save it for the address's network, instead of the address alone.
+    whole_network: Option<bool>,
 }
 
 impl JobRequest {
@@ -137,6 +151,23 @@ impl JobRequest {
                 }
                 None => return Err("a `learn` job needs the panel's meters in `mono` and `color`".to_owned()),
             },
+            RequestedKind::Try => JobKind::Try {
+                device: argument,
+                source: self.source.take().ok_or("a `try` job needs the profile in `source`")?,
+            },
+            RequestedKind::Record => {
+                JobKind::Record { device: argument, pages: self.pages.take().unwrap_or_default() }
+            }
+            RequestedKind::Diagnose => JobKind::Diagnose {
+                address: argument,
+                credential: self.credential.take().map(CredentialText),
+            },
+            RequestedKind::Credential => JobKind::SaveCredential {
+                test: argument,
+                whole_network: self.whole_network.take().unwrap_or_default(),
+            },
+            RequestedKind::Log if argument.is_empty() => JobKind::Log,
+            RequestedKind::Log => return Err("a `log` job takes no `argument`".to_owned()),
             RequestedKind::Bundle if argument.is_empty() => JobKind::Bundle,
             RequestedKind::Bundle => return Err("a `bundle` job takes no `argument`".to_owned()),
             RequestedKind::ServiceMode => match argument.as_str() {
@@ -231,6 +262,10 @@ impl JobRequest {
             ("color", self.color.is_some()),
             ("test_page", self.test_page.is_some()),
             ("device", self.device.is_some()),
+            ("source", self.source.is_some()),
+            ("pages", self.pages.is_some()),
+            ("credential", self.credential.is_some()),
+            ("whole_network", self.whole_network.is_some()),
         ];
         fields.into_iter().find_map(|(name, is_set)| is_set.then_some(name))
     }
@@ -287,7 +322,12 @@ async fn get_job(
     Query(params): Query<WaitParams>,
 ) -> Result<Json<JobLine>, AdminApiError> {
     let timeout = Duration::from_secs(params.wait.unwrap_or(0).min(MAX_WAIT_SECONDS));
-    wait_for_job(&caller.store, &id, timeout).await?.map(Json).ok_or_else(|| not_found("job", &id))
+    let mut job = wait_for_job(&caller.store, &id, timeout).await?.ok_or_else(|| not_found("job", &id))?;
+
+    if caller.can_operate() {
+        job.output = jobs::job_output(&caller.store, &id).await?;
+    }
+    Ok(Json(job))
 }
 
 /// Cancel a waiting job

@@ -171,6 +171,8 @@ pub(super) const PROBES: &[RouteProbe] = &[
     probe(Viewer, "GET /sites/{site}/devices?q=127.0.9.1&location=Berlin"),
     probe(Operator, "GET /sites/{site}/networks/import"),
     probe(Operator, "POST /sites/{site}/networks/import").body("networks=127.0.9.0/24"),
+    probe(Operator, "GET /sites/{site}/ask?address=127.0.9.1"),
+    probe(Operator, "POST /sites/{site}/ask").body("address=127.0.9.1"),
     probe(Viewer, "GET /sites/{site}/duplicates"),
     probe(Viewer, "GET /sites/{site}/profiles"),
     probe(Operator, "POST /sites/{site}/profiles"),

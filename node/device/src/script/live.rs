@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quire_coordinator::privacy::MASK_PLACEHOLDER;
 use quire_proto::reading::{Reading, Via};
 use quire_snmp::{Credential, RetryPolicy, Snmp, SnmpRequest, SnmpResponse};
 use tokio::runtime::Handle;
@@ -18,6 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::attempt::ProfileTrace;
 use super::sandbox::{self, ScriptBudget, ScriptFailure, ScriptRun};
 use super::unread_counters::counters_of;
 use super::{
@@ -25,6 +25,7 @@ use super::{
     ScriptPage, ScriptPageError, WebPath, apply_run,
 };
 use super::{marks, trial};
+use crate::disclosure;
 use crate::mib::color_split;
 use crate::read::driver;
 use crate::web::browser::session::{
@@ -248,8 +249,17 @@ pub(super) async fn run_live(
     let handle = Handle::current();
     let (session, session_task) =
         session_subject(profile, reading).map(|subject| pages.start_session(subject)).unzip();
-    let device =
-        LiveDevice { agent, handle, stop: stop.clone(), awaits_snmp, pages, session, log: Arc::clone(&log) };
+    let trace = registry.trace_of(profile);
+    let device = LiveDevice {
+        agent,
+        handle,
+        stop: stop.clone(),
+        awaits_snmp,
+        pages,
+        session,
+        log: Arc::clone(&log),
+        trace: trace.clone(),
+    };
 
     let limits = registry.limits();
     let task = {
@@ -269,6 +279,7 @@ pub(super) async fn run_live(
     if let Some(task) = session_task {
         end_session(task, reading, &mut run, &mut web).await;
     }
+    trace.finish(&run);
 
     let browser_busy = *browser_wait.borrow() == BrowserWait::GaveUp;
     LiveRun { run, web, browser_busy }
@@ -359,11 +370,8 @@ pub(super) fn report_failure(
     reading: &Reading,
     why: &ScriptFailure,
 ) {
-    // The error reaches the Web Admin, and may quote the panel's text, which must not.
-    let mut error = why.to_string();
-    if let Some(display) = &reading.display {
-        error = error.replace(display, MASK_PLACEHOLDER);
-    }
+    // The error reaches the Web Admin, also as a line of the log.
+    let error = disclosure::shareable_error(profile, reading, why);
 
     registry.count_run(profile, ip, Some(&error));
     log_failure(registry, profile, family, ip, &error);
@@ -376,6 +384,10 @@ fn log_failure(
     ip: IpAddr,
     why: &dyn fmt::Display,
 ) {
+    if registry.is_for_try() {
+        return;
+    }
+
     metrics::counter!("quire_script_failures_total", "profile" => profile.name.clone()).increment(1);
 
     if registry.count_failure(profile, family) {
@@ -395,6 +407,7 @@ struct LiveDevice {
     /// If the profile has a request list, all its pages come from here.
     session: Option<SessionHandle>,
     log: Arc<Mutex<ScriptWebLog>>,
+    trace: ProfileTrace,
 }
 
 impl LiveDevice {
@@ -449,10 +462,12 @@ impl ScriptDevice for LiveDevice {
         });
 
         self.awaits_snmp.send_replace(false);
+        self.trace.snmp(request, answer.as_ref().ok());
         answer
     }
 
     fn fetch(&mut self, path: &WebPath, max_bytes: usize) -> Result<ScriptPage, ScriptPageError> {
+        self.trace.path(path.as_str());
         if self.session.is_some() {
             return self
                 .browse(&SessionStep::Fetch(path.as_str().to_owned()))
@@ -469,6 +484,7 @@ impl ScriptDevice for LiveDevice {
         });
 
         self.save_findings(page.as_ref().err());
+        page.iter().for_each(|page| self.trace.document(path.as_str(), &page.body));
         page.map(|page| self.with_source_url(page, path))
     }
 
@@ -480,6 +496,7 @@ impl ScriptDevice for LiveDevice {
     }
 
     fn render(&mut self, path: &WebPath, max_bytes: usize) -> Result<RenderedScriptPage, ScriptPageError> {
+        self.trace.path(path.as_str());
         if self.session.is_some() {
             return self.browse(&SessionStep::Open(path.as_str().to_owned())).map(|(_, rendered)| rendered);
         }
@@ -500,6 +517,7 @@ impl ScriptDevice for LiveDevice {
         });
 
         self.save_findings(page.as_ref().err());
+        page.iter().for_each(|rendered| self.trace.document(path.as_str(), &rendered.page.body));
         page.map(|rendered| RenderedScriptPage {
             page: self.with_source_url(rendered.page, path),
             text: rendered.text,
@@ -511,6 +529,10 @@ impl ScriptDevice for LiveDevice {
             let why = "`login` and `click` need a request list: declare each request in an `//! allow:` line";
             return Err(ScriptPageError::Profile(why.to_owned()));
         };
+
+        if let SessionStep::Login(login) = step {
+            login.path.iter().for_each(|path| self.trace.path(path));
+        }
 
         let shown = Self::wait(&self.handle, &self.stop, async { Ok(session.step(step.clone()).await) })?;
         let shown = shown.map_err(|error| match error {
@@ -530,6 +552,8 @@ impl ScriptDevice for LiveDevice {
         self.save_findings(shown.as_ref().err());
 
         let StepPage { path, origin, pattern, status, html, text } = shown?;
+        self.trace.document(&path, &html);
+
         let via = if origin.starts_with("https") { Via::Https } else { Via::Http };
         // As in `with_source_url`.
         let url = if self.agent.is_some() { format!("{origin}{pattern}") } else { pattern };

@@ -15,6 +15,7 @@
 //! other source; the coordinator's `metering::meters` enforces that. If the device stops answering or the script runs
 //! out of time, the read is incomplete, unless the caller allows it to skip a stalled profile (`unread_counters`).
 
+mod attempt;
 pub(super) mod fuzz;
 mod host;
 mod live;
@@ -46,6 +47,7 @@ use crate::read::answers::SnmpAnswers;
 use crate::web::browser::session::SessionStep;
 use crate::{ReadOutcome, RequestMiss};
 
+pub use attempt::{ProfileAttempt, SnmpLogin};
 pub use live::apply_profiles;
 pub use matching_devices::matching_devices;
 pub use precheck::{MAX_RECORDING_BYTES, PrecheckError, precheck_profile};

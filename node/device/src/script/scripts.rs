@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
 use quire_coordinator::profile::printers::PrinterSample;
@@ -13,6 +13,7 @@ use quire_proto::text::sanitize;
 use quire_snmp::VarBind;
 use tokio::sync::Semaphore;
 
+use super::attempt::ProfileTrace;
 use super::{MatchSubject, Profile, ScriptLimits};
 use crate::ReadPlan;
 use crate::mib::family::FamilyObjects;
@@ -118,6 +119,8 @@ struct Inner {
     recordings: Option<PathBuf>,
     /// Reset whenever the profiles change, because the hints request the profiles' objects.
     model_hints: RwLock<ModelHints>,
+    /// In the registry of a `try` job: the hash of its profile, and the record of that profile's run.
+    traced: OnceLock<([u8; 32], ProfileTrace)>,
 }
 
 /// Run statistics of one profile version.
@@ -169,8 +172,32 @@ impl ProfileRegistry {
             errors: Mutex::default(),
             recordings,
             model_hints: RwLock::default(),
+            traced: OnceLock::new(),
         };
         ProfileRegistry(Arc::new(inner))
+    }
+
+    /// A separate registry with the active profiles and `candidate`, whose statistics are never read.
+    pub(super) fn for_try(&self, candidate: &Arc<Profile>, trace: &ProfileTrace) -> ProfileRegistry {
+        let mut profiles = self.active();
+        profiles.retain(|other| other.name != candidate.name);
+        profiles.push(Arc::clone(candidate));
+
+        let registry = ProfileRegistry::new(None, self.limits());
+        *registry.0.active.write() = ProfileSet::of(profiles);
+        registry.0.traced.get_or_init(|| (candidate.sha256, trace.clone()));
+        registry
+    }
+
+    /// Whether this is the registry of a `try` job, whose failures are neither counted nor logged.
+    pub(super) fn is_for_try(&self) -> bool {
+        self.0.traced.get().is_some()
+    }
+
+    /// Where a run of this profile is recorded. The trace does nothing outside a `try` job.
+    pub(super) fn trace_of(&self, profile: &Profile) -> ProfileTrace {
+        let traced = self.0.traced.get().filter(|(sha256, _)| *sha256 == profile.sha256);
+        traced.map(|(_, trace)| trace.clone()).unwrap_or_default()
     }
 
     /// The profiles that ship with the program.

@@ -32,6 +32,7 @@ const BATCH_SIZE: usize = 16;
 pub(in crate::console) enum SweepAfter {
     Always,
     IfAnswered,
+    Never,
 }
 
 #[derive(Clone)]
@@ -70,6 +71,20 @@ pub(in crate::console) async fn start(
     let asking = ask_all(Arc::clone(state), targets, by.to_owned(), sweep);
     tokio::spawn(state.stop.clone().run_until_cancelled_owned(asking));
     Ok(count)
+}
+
+/// Whether an address is being asked, in any zone.
+pub(super) fn is_pending(ip: IpAddr) -> bool {
+    BOARD.lock().has_pending(ip)
+}
+
+/// How an address would be asked in each zone, and why not, if that is for its search hours.
+pub(super) fn probes_of(
+    cluster: &Cluster,
+    ip: IpAddr,
+) -> Result<(Vec<DiagnosisTarget>, Option<String>), TableError> {
+    let AskPlan { targets, closed } = plan(cluster, &[ip])?;
+    Ok((targets.into_iter().map(|target| target.probe).collect(), closed))
 }
 
 struct AskPlan {
@@ -135,7 +150,7 @@ async fn ask_all(state: Arc<ConsoleState>, targets: Vec<Target>, by: String, swe
         for (target, evidence) in batch.iter().zip(results) {
             let cause = SilenceCause::of(&evidence.nodes, evidence.neighbours);
             let has_answered = cause.is_some_and(|cause| cause <= SilenceCause::OnlyEngineAnswers);
-            if has_answered || sweep == SweepAfter::Always {
+            if has_answered && sweep == SweepAfter::IfAnswered || sweep == SweepAfter::Always {
                 sweeps.insert(target.probe.unit.clone(), target.address.ip);
             }
             BOARD.lock().finish(target.address.clone(), AskResult { at: clock::now(), evidence });

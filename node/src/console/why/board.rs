@@ -53,6 +53,10 @@ impl AskBoard {
         self.pending.contains(address)
     }
 
+    pub(super) fn has_pending(&self, ip: IpAddr) -> bool {
+        self.pending.iter().any(|address| address.ip == ip)
+    }
+
     pub(super) fn result(&self, address: &AskedAddress, now: Millis) -> Option<AskResult> {
         self.results.get(address).filter(|result| now.0 < result.at.0 + RESULT_LIFETIME_MS).cloned()
     }

@@ -4,6 +4,7 @@
 
 pub(super) mod ask;
 mod board;
+pub(super) mod remote;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,7 +1,8 @@
 //! Execution of the Web Admin's jobs on the leader.
 //!
 //! This file checks `[remote] deny` and runs each kind of job. `read` waits for meters without blocking the link, and
-//! `identity` checks identity decisions against hidden devices. `drain` checks that other nodes can take over.
+//! `identity` checks identity decisions against hidden devices. `drain` checks that other nodes can take over. `support`
+//! has the jobs with which a dealer examines a printer.
 //!
 //! Invariant: a job takes effect once. It is committed under its id, and when the Web Admin sends it again,
 //! because the stream broke or the leader died, the stored outcome is the answer.
@@ -11,6 +12,8 @@
 mod drain;
 mod identity;
 mod read;
+mod support;
+mod tested_credentials;
 mod update;
 
 use std::collections::VecDeque;
@@ -24,6 +27,7 @@ use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::settings::{SettingsOrigin, UpstreamMode, redact};
 use quire_coordinator::store::tables::{Table, TableError, TableReadExt as _};
 use quire_coordinator::store::{rows, settings_text};
+use quire_coordinator::version::VERSION_18;
 use quire_device::script;
 use quire_proto::job_type::JobType;
 use quire_proto::message::{self, SiteMessage};
@@ -44,6 +48,7 @@ use super::report::{keep_comments, restore_withheld};
 use super::{UpstreamContext, enroll, session};
 use crate::learn;
 use read::PendingReads;
+pub(crate) use tested_credentials::TestedCredentials;
 
 /// Length limit of a job's id and of a segment's or device's name, because every node stores them, even for a refused
 /// job.
@@ -51,8 +56,13 @@ const MAX_NAME_BYTES: usize = 256;
 
 /// The kinds of job that this cluster accepts now.
 pub(super) fn support(cluster: &Cluster) -> Result<JobSupport, TableError> {
+    let mut kinds = JobType::ALL.to_vec();
+    if rows::meta(&cluster.view())?.cluster_version < VERSION_18 {
+        kinds.retain(|kind| !JobType::SINCE_VERSION_18.contains(kind));
+    }
+
     Ok(JobSupport {
-        kinds: JobType::words(),
+        kinds: kinds.iter().map(JobType::to_string).collect(),
         denied: denied_kinds(cluster)?,
         settings_options: true,
         public_key: cluster.job_public_key().unwrap_or_default().into(),
@@ -79,6 +89,7 @@ fn denied_kinds(cluster: &Cluster) -> Result<Vec<String>, TableError> {
 fn runs_again(what: &JobWhat) -> bool {
     match JobType::of(what) {
         JobType::Read | JobType::Learn | JobType::Bundle | JobType::Sweep | JobType::ServiceMode => true,
+        JobType::Try | JobType::Record | JobType::Diagnose | JobType::Log => true,
         JobType::Script => matches!(what, JobWhat::Trial(_)),
         JobType::Settings
         | JobType::Segment
@@ -87,6 +98,7 @@ fn runs_again(what: &JobWhat) -> bool {
         | JobType::Update
         | JobType::Node
         | JobType::Address
+        | JobType::Credential
         | JobType::Profile => false,
     }
 }
@@ -273,7 +285,15 @@ impl JobRunner {
         let support = support(&self.cluster)?;
         let kind = JobType::of(what);
 
+        if !kind.is_in(&support.kinds) {
+            return Err(refusal(message::unknown_request("job")));
+        }
+
         let denial = match what {
+            // Like a profile, it requests any path of the printer.
+            JobWhat::Record(job) if !job.pages.is_empty() => {
+                kind.denial_in(&support.denied).or(JobType::Script.denial_in(&support.denied))
+            }
             JobWhat::Update(job) if job.cancel => None,
             JobWhat::Trial(_) => kind.denial_in(&support.denied).or(JobType::Read.denial_in(&support.denied)),
             _ => kind.denial_in(&support.denied),
@@ -313,6 +333,11 @@ impl JobRunner {
             }
             JobWhat::Trial(job) => self.try_profile(id, by, job, is_repeat).await,
             JobWhat::Learn(job) => self.reads.start_learning(id, &by, job).await.map(|()| Accepted::Reading),
+            JobWhat::TryProfile(job) => self.start_try(id, by, job).await,
+            JobWhat::Record(job) => self.start_record(id, by, job).await,
+            JobWhat::Diagnose(job) => self.start_diagnosis(id, by, job, is_repeat).await,
+            JobWhat::SaveCredential(job) => self.save_credential(id, &by, job).await,
+            JobWhat::Log(_) => self.start_log(id, by).await,
             JobWhat::Profile(job) => {
                 let name = checked_name(&job.name)?.to_owned();
                 let remove = RemoveScript { name, by, trial_only: job.trial_only };

@@ -5,6 +5,7 @@
 use quire_cluster::Cluster;
 use quire_coordinator::identity::lookup;
 use quire_coordinator::metering::meters;
+use quire_coordinator::privacy::hidden::HiddenNetworks;
 use quire_coordinator::raft::deadlines::COMMIT_TIMEOUT;
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
@@ -46,7 +47,12 @@ impl PendingReads {
         self.tasks.is_empty()
     }
 
-    fn check_room(&self) -> Result<(), JobFailure> {
+    /// Waits for the result of another kind of job. Call [`Self::check_room`] first.
+    pub(super) fn spawn(&mut self, job: impl Future<Output = JobResult> + Send + 'static) {
+        self.tasks.spawn(job);
+    }
+
+    pub(super) fn check_room(&self) -> Result<(), JobFailure> {
         if self.tasks.len() >= MAX_PENDING_READS {
             return Err(refusal(format!("{MAX_PENDING_READS} reads are waiting already: try again later")));
         }
@@ -97,7 +103,7 @@ impl PendingReads {
                 detail: message.text,
                 coded: message.coded,
                 read,
-                learned: None,
+                ..JobResult::default()
             }
         });
         Ok(())
@@ -126,7 +132,14 @@ impl PendingReads {
                 Err(why) => (why, None),
             };
             let message = uploaded.followed_by(&format!("; {outcome}"));
-            JobResult { id, ok: true, detail: message.text, coded: message.coded, read, learned: None }
+            JobResult {
+                id,
+                ok: true,
+                detail: message.text,
+                coded: message.coded,
+                read,
+                ..JobResult::default()
+            }
         });
         Ok(())
     }
@@ -206,7 +219,10 @@ async fn wait_for_reading(
         return Err(message::device_unknown(device));
     }
 
-    let row = outcome.into_result()?;
+    let mut row = outcome.into_result()?;
+    let hidden = HiddenNetworks::load(&cluster.view(), &meta).map_err(|error| error.to_string())?;
+    row.profile_error = hidden.redact(&row.profile_error);
+
     let reading = convert::decode(&row.reading).map_err(|error| error.to_string())?;
     Ok((row, reading))
 }
@@ -229,6 +245,11 @@ fn describe_reading(row: DeviceRow, reading: &Reading) -> (SiteMessage, ReadResu
         "" => message::device_without_meters(format!("{}{serial}", row.id)),
         meters => format!("read device {}{serial}: {meters}", row.id).into(),
     };
+    let detail = match row.profile_error.as_str() {
+        "" => detail,
+        error => message::profile_failed_in_read(detail.text, error),
+    };
+
     let counters = known_counters(&reading.counters).map(|(name, count)| (name.to_owned(), count)).collect();
     (detail, ReadResult { device: row.id, at_ms: row.metered_at_ms, counters })
 }

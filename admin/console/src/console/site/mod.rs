@@ -8,7 +8,7 @@
 //! - `profiles`: uploaded profiles.
 //! - `actions` turns a button into a job.
 //! - `networks` finds the network of an address.
-//! - `why` explains a missing printer.
+//! - `why` explains a missing printer, and `ask` has the site probe its address.
 //! - `advice` explains why readings do not arrive.
 //! - `wording` rewords a site's messages.
 //!
@@ -16,6 +16,7 @@
 
 mod actions;
 mod advice;
+mod ask;
 mod device;
 mod devices;
 mod identity;
@@ -71,6 +72,8 @@ pub(super) fn routes() -> RouteTable {
         .get("/sites/{site}/devices/{device}/learn", Operator, learn::show)
         .post("/sites/{site}/devices/{device}/learn", Operator, learn::submit)
         .post("/sites/{site}/devices/{device}/learn/trial", Operator, learn::submit_trial)
+        .get("/sites/{site}/ask", Operator, ask::show)
+        .post("/sites/{site}/ask", Operator, ask::submit)
         .get("/sites/{site}/duplicates", Viewer, identity::show_duplicates)
         .get("/sites/{site}/profiles", Viewer, profiles::show)
         .post("/sites/{site}/profiles", Operator, profiles::upload)

@@ -35,6 +35,8 @@ pub(crate) struct SiteAnswer {
     pub(crate) can_operate: bool,
     /// Whether the site accepts a sweep job.
     pub(crate) can_sweep: bool,
+    /// Whether it accepts a `diagnose` job.
+    pub(crate) can_diagnose: bool,
 }
 
 /// The answers for a search.
@@ -111,6 +113,7 @@ async fn site_answer(
         answer,
         now: clock::now(),
         can_operate,
+        can_diagnose: status.jobs.why_not("diagnose").is_none(),
         can_sweep: status.jobs.why_not("sweep").is_none(),
     }))
 }

@@ -2,6 +2,9 @@
 //!
 //! A walk offers only the credential that the device accepted last. It goes through the node's SNMP engine, so the
 //! packet rate and the exclusions apply to each request. Only the profile and the values that it gives are returned.
+//! `support` has the Web Admin's support jobs, which arrive in the same way.
+
+mod support;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,13 +14,14 @@ use quire_cluster::{PeerLearnRequest, clock};
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
 use quire_device::learn::PanelMeters;
 use quire_proto::address;
+use quire_proto::cluster::learn_request::Support;
 use quire_proto::cluster::{LearnReply, LearnRequest, learn_reply};
 use quire_proto::id::DeviceId;
 use quire_proto::store::DeviceRow;
-use quire_proto::upstream::LearnResult;
 use quire_snmp::{Credential, RetryPolicy, SnmpRequest};
 use tokio::sync::mpsc;
 
+use self::support::ExaminedDevice;
 use crate::collector::shared::context::TaskContext;
 use crate::collector::shared::workload::Workload;
 use crate::collector::tasks::TaskSet;
@@ -60,8 +64,9 @@ impl MeterWalks {
     pub(super) fn start_walk(&mut self, work: &Workload, request: PeerLearnRequest) {
         let PeerLearnRequest { message, mut reply } = request;
 
-        let is_owned =
-            work.context.has_settings && work.scheduler.has_device(&DeviceId::from(message.device.clone()));
+        let needs_device = !matches!(message.support, Some(Support::Credential(_)));
+        let has_device = work.scheduler.has_device(&DeviceId::from(message.device.clone()));
+        let is_owned = work.context.has_settings && (has_device || !needs_device);
         if !is_owned || self.tasks.len() >= MAX_CONCURRENT_WALKS {
             let why = if is_owned { BUSY } else { MOVED };
             drop(reply.send(encode_reply(Err(why.to_owned()))));
@@ -73,32 +78,49 @@ impl MeterWalks {
             let learned = tokio::select! {
                 biased;
                 () = reply.closed() => return,
-                learned = Box::pin(walk(&context, &message)) => learned,
+                learned = Box::pin(serve(&context, &message)) => learned,
             };
             drop(reply.send(encode_reply(learned)));
         });
     }
 }
 
-fn encode_reply(learned: Result<LearnResult, String>) -> LearnReply {
-    let result = match learned {
-        Ok(learned) => learn_reply::Result::Learned(learned.encode_to_vec().into()),
-        Err(why) => learn_reply::Result::Error(why),
-    };
-    LearnReply { result: Some(result) }
+fn encode_reply(result: Result<learn_reply::Result, String>) -> LearnReply {
+    LearnReply { result: Some(result.unwrap_or_else(learn_reply::Result::Error)) }
 }
 
-async fn walk(context: &TaskContext, request: &LearnRequest) -> Result<LearnResult, String> {
+async fn serve(context: &TaskContext, request: &LearnRequest) -> Result<learn_reply::Result, String> {
+    let examine = || async {
+        let (device, peer) = find_device(context, request)?;
+        ExaminedDevice::open(context, device, peer).await
+    };
+
+    let output = match &request.support {
+        None => return walk(context, request).await,
+        Some(Support::TrySource(source)) => examine().await?.try_profile(source).await?,
+        Some(Support::Record(pages)) => examine().await?.record(&pages.paths).await?,
+        Some(Support::Credential(test)) => support::test_credential(context, test).await?,
+    };
+    Ok(learn_reply::Result::Output(output.encode_to_vec().into()))
+}
+
+fn find_device(context: &TaskContext, request: &LearnRequest) -> Result<(DeviceRow, SocketAddr), String> {
     let row = context.host.view().row::<DeviceRow>(Table::Devices, request.device.as_bytes());
     let device = row.map_err(|error| error.to_string())?.ok_or(MOVED)?;
     let peer = address::socket(&device.address).ok_or(MOVED)?;
+    Ok((device, peer))
+}
+
+async fn walk(context: &TaskContext, request: &LearnRequest) -> Result<learn_reply::Result, String> {
+    let (device, peer) = find_device(context, request)?;
     let credential = wake(&context.for_read(&device, false), &device, peer).await?;
 
     let panel = PanelMeters { mono: request.mono, color: request.color };
     let test_page = request.test_page.clone();
     let learned =
         recorder::learn_profile(&context.snmp, peer, &credential, &context.scripts, panel, test_page).await;
-    learned.map(|learned| learned.into_result(device.id)).map_err(|error| error.to_string())
+    let learned = learned.map_err(|error| error.to_string())?.into_result(device.id);
+    Ok(learn_reply::Result::Learned(learned.encode_to_vec().into()))
 }
 
 /// Wakes the device with its last credential, and returns that if it still works. A rejection is recorded as for a

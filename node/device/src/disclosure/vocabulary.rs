@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 /// English terms of counters, supplies, paper and status, in lower case.
-const TERMS: &str = "\
+pub(super) const TERMS: &str = "\
     a3 a4 a5 a6 adf agent all and auto automatic b b4 b5 b6 banner belt bin bk black blank blue body bond \
     both bottle bound box brown bw bypass c cardstock cartridge cartridges cassette check cleaner cleaning \
     closed coated color colors colour colours controller copied copier copies copy count counter counters \
@@ -30,25 +30,27 @@ const TERMS: &str = "\
 const SEPARATORS: &[u8] = b" ,.:;/()&+-%";
 
 /// Limits on the numbers in a label, and on the digits of each. More could be a telephone number or a PIN.
-const MAX_NUMBERS: usize = 2;
-const MAX_DIGITS: usize = 3;
+pub(super) const MAX_NUMBERS: usize = 2;
+pub(super) const MAX_DIGITS: usize = 3;
 
 /// A set of harmless words.
-pub(super) struct Vocabulary(BTreeSet<Vec<u8>>);
+pub struct Vocabulary(BTreeSet<Vec<u8>>);
 
-impl Vocabulary {
-    /// Creates the vocabulary of printing terms.
-    pub(super) fn new() -> Vocabulary {
+impl Default for Vocabulary {
+    /// The printing terms.
+    fn default() -> Vocabulary {
         Vocabulary(TERMS.split_whitespace().map(|term| term.as_bytes().to_vec()).collect())
     }
+}
 
+impl Vocabulary {
     /// Adds the words of a text that the recording shows anyway, such as the model.
-    pub(super) fn add(&mut self, text: &str) {
+    pub fn add(&mut self, text: &str) {
         self.0.extend(words(text.as_bytes()).filter(|word| !is_number(word)).map(<[u8]>::to_ascii_lowercase));
     }
 
     /// Whether a text has known words, a few short numbers and nothing else.
-    pub(super) fn covers(&self, text: &[u8]) -> bool {
+    pub fn covers(&self, text: &[u8]) -> bool {
         let (numbers, others): (Vec<&[u8]>, Vec<&[u8]>) = words(text).partition(|word| is_number(word));
         let max_numbers = if others.is_empty() { 0 } else { MAX_NUMBERS };
 
@@ -59,7 +61,7 @@ impl Vocabulary {
     }
 
     /// Whether a text is a label. A single lower-case word is not, because `printer` and `scan` are common logins.
-    pub(super) fn is_label(&self, text: &[u8]) -> bool {
+    pub fn is_label(&self, text: &[u8]) -> bool {
         self.covers(text) && (text.is_empty() || !text.iter().all(u8::is_ascii_lowercase))
     }
 }
@@ -78,7 +80,7 @@ mod tests {
 
     #[test]
     fn anonymizer_treats_only_printing_terms_with_a_few_short_numbers_as_harmless() {
-        let vocabulary = Vocabulary::new();
+        let vocabulary = Vocabulary::default();
 
         for label in
             ["", "Total 1", "Copy (Full Color + Single Color/Large)", "Counter:Print:Black & White", "A3"]
