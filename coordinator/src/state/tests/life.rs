@@ -1,14 +1,16 @@
-//! Eight weeks of a site's life under virtual time, with the default settings.
+//! Up to twelve weeks of a site's life under virtual time. All settings but the read interval are the defaults.
 //!
-//! `scenario` draws a site and its events from a seed, and `world` says what each packet gets. `site` runs the real planner,
-//! scheduler, state machine, review, probes and alert rules. `ledger` knows what needed a person, and compares the mails.
-//! `meters` adds vanishing meters and sleeping web servers to both.
+//! `shape` and `scenario` draw a site and its events from a seed, and `world` says what each packet gets. `site` runs the real
+//! planner, scheduler, state machine, review, probes and alert rules. `ledger` knows what needed a person, and compares the mails
+//! with that and with the printers' `looks`. `meters` adds vanishing meters and sleeping web servers to both.
 //!
 //! `QUIRE_SEED` names the first seed, and `QUIRE_ROUNDS` the number of seeds. `QUIRE_TRACE=1` prints events and mails.
 
 mod ledger;
+mod looks;
 mod meters;
 mod scenario;
+mod shape;
 mod site;
 mod world;
 
@@ -22,9 +24,7 @@ const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 /// A Monday, 00:00 UTC.
 const START: u64 = 20_822 * DAY;
-const DAYS: u64 = 8 * 7;
-const END: u64 = START + DAYS * DAY;
-const FULL_TIER_SEEDS: u64 = 14;
+const FULL_TIER_SEEDS: u64 = 20;
 
 /// A time as the week, the day and the time of day in UTC.
 fn clock(at: u64) -> String {
@@ -52,6 +52,7 @@ fn assert_mails_agree_with_the_ledger(seeds: impl Iterator<Item = u64>, required
         let mut ledger = Ledger::new(&world);
         LivingSite::new(&world).run(&mut ledger);
 
+        trace(|| format!("seed {seed} has counted {:?}", ledger.counts));
         ledger.counts.insert("seeds that fail".to_owned(), (!ledger.failures.is_empty()).into());
         ledger.counts.into_iter().for_each(|(name, count)| *totals.entry(name).or_default() += count);
         failures.extend(ledger.failures.into_iter().take(4).map(|failure| format!("seed {seed}: {failure}")));
@@ -66,8 +67,8 @@ fn assert_mails_agree_with_the_ledger(seeds: impl Iterator<Item = u64>, required
 #[test]
 fn mails_of_a_few_small_sites_agree_with_the_ledger() {
     assert_mails_agree_with_the_ledger(
-        [9, 26].into_iter(),
-        &["told: Password", "told: Reject", "mails about a new habit"],
+        [5, 11].into_iter(),
+        &["told: Community", "told: Drop", "told: NetworkLeft", "told: Unplugged", "told: NodeDead"],
     );
 }
 

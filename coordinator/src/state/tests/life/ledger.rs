@@ -3,38 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quire_proto::store::AlertRow;
+use quire_proto::text::counted;
 
+use super::looks::{self, Look};
 use super::meters::MeterLedger;
-use super::site::TICK;
 use super::world::{Fault, Habit, Incident, Reply, World};
-use super::{DAY, HOUR, clock, trace};
+use super::{DAY, HOUR, MINUTE, clock, trace};
 
-/// The second missed read comes within two intervals. Its retry, the probes and the leader's ticks follow.
-const SECOND_READ: u64 = 2 * HOUR + 3 * TICK;
-/// A printer that was off when a fault began is expected only some time after its usual hour.
-const SAME_MORNING: u64 = 6 * HOUR;
-/// The first and the last missed read each come up to an interval late.
-const READ_SLACK: u64 = 3 * HOUR;
 const RARELY_USED_SILENCE: u64 = 21 * DAY;
 
 /// One notification. The notifier may put several into one mail, so this counts more mails than people get.
 pub(super) struct SentMail {
     pub(super) at: u64,
     pub(super) alert: AlertRow,
-    /// The printers that the alert counts.
+    /// The printers that the alert counts for its cause.
     pub(super) printers: Vec<usize>,
-}
-
-/// What a silent printer looks like on the wire.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Look {
-    RejectsLogin,
-    OnWithoutSnmp,
-    ClosedPort,
-    Absent,
-    NoRoute,
-    Prohibited,
-    Nothing,
 }
 
 /// The reads of one printer.
@@ -63,7 +46,9 @@ struct Deadline {
 /// An alert that was mailed, and has not been cleared.
 struct MailedAlert {
     incident: Option<usize>,
-    count: usize,
+    at: u64,
+    /// Those of its latest mail.
+    latest: BTreeSet<usize>,
     /// Those that it has counted at any time.
     printers: BTreeSet<usize>,
 }
@@ -79,8 +64,10 @@ pub(super) struct Ledger<'w> {
     mailed: BTreeMap<String, MailedAlert>,
     /// The incidents that have had their mail, for each look of their printers.
     told: BTreeSet<(usize, Option<Look>)>,
-    /// The holidays that have cost a mail, by their first day and the printers' look.
-    told_holidays: BTreeSet<(u64, Option<Look>, i64)>,
+    /// How often each excuse for a mail has been used, by its name and occasion.
+    excuses: BTreeMap<(&'static str, String), usize>,
+    /// The alerts whose count has been found false, which is reported once.
+    miscounted: BTreeSet<String>,
 }
 
 impl<'w> Ledger<'w> {
@@ -95,7 +82,8 @@ impl<'w> Ledger<'w> {
             deadlines: Vec::new(),
             mailed: BTreeMap::new(),
             told: BTreeSet::new(),
-            told_holidays: BTreeSet::new(),
+            excuses: BTreeMap::new(),
+            miscounted: BTreeSet::new(),
         }
     }
 
@@ -108,6 +96,22 @@ impl<'w> Ledger<'w> {
         trace(|| format!("FAILED {failure}"));
         self.count(format!("failed: {check}"));
         self.failures.push(failure);
+    }
+
+    /// Accepts a mail that needs no person, or repeats another, up to `limit` times for one occasion.
+    fn excuse(&mut self, name: &'static str, occasion: String, limit: usize, mail: &SentMail) {
+        self.count(format!("mails about {name}"));
+        let used = self.excuses.entry((name, occasion.clone())).or_default();
+        *used += 1;
+
+        if *used > limit {
+            let what = format!("more than {limit} about {name}, {occasion}: {:.200}", mail.alert.what);
+            self.fail("too many excuses", mail.at, &what);
+        }
+    }
+
+    fn zone_of(&self, printer: usize) -> i64 {
+        self.world.subnets[self.world.printers[printer].subnet].zone
     }
 
     fn look(&self, printer: usize, reply: Reply) -> Option<Look> {
@@ -137,10 +141,10 @@ impl<'w> Ledger<'w> {
         if has_successor {
             self.count("replaced printers");
         }
-        if has_successor != (self.world.printers[printer].life.end < super::END) {
+        if has_successor != (self.world.printers[printer].life.end < self.world.ends_at) {
             self.fail(
                 "true cause",
-                super::END,
+                self.world.ends_at,
                 &format!("printer {printer} has a successor: {has_successor}"),
             );
         }
@@ -182,17 +186,20 @@ impl<'w> Ledger<'w> {
             if incident.time.start <= now && self.begun.insert(number) {
                 self.set_deadlines(number, incident);
             }
-            let is_due = (incident.time.start + 3 * TICK..incident.time.start + 4 * TICK).contains(&now);
+            let due_at = incident.time.start + self.world.shape.reaction();
+            let is_due = (due_at..due_at + self.world.shape.tick()).contains(&now);
             if incident.fault == Fault::NodeDead && is_due && !self.told.contains(&(number, None)) {
                 self.fail("told in time", now, "a dead node");
             }
         }
 
         let due = Vec::from_iter(self.deadlines.extract_if(.., |deadline| deadline.at <= now));
+        let all_counted = BTreeSet::from_iter(counted.values().filter(|_| !due.is_empty()).flatten());
+        let mut missed = BTreeSet::new();
         for Deadline { incident, printer, why, .. } in due {
             let fault = self.world.incidents[incident].fault;
             self.count(format!("due {why}"));
-            if !counted.values().any(|printers| printers.contains(&printer)) {
+            if !all_counted.contains(&printer) && missed.insert((incident, why)) {
                 let is_told = self.mailed.values().any(|alert| alert.incident == Some(incident));
                 let check = if is_told { "true count" } else { "told in time" };
                 self.fail(check, now, &format!("{fault:?}: no alert counts printer {printer} {why}"));
@@ -228,7 +235,11 @@ impl<'w> Ledger<'w> {
         let is_counted = |at: &u64| has_weekends || !(is_weekend(*at) || is_near_weekend(*at));
         let hours = (1..).map(|hour| from + hour * HOUR).filter(is_counted);
         // The last read of a printer's third day comes shortly before that day ends, and the next one on the next morning.
-        let slack = if days > 1 && placed.habit != Habit::AlwaysOn { SAME_MORNING } else { READ_SLACK };
+        let slack = if days > 1 && placed.habit != Habit::AlwaysOn {
+            self.world.shape.same_morning()
+        } else {
+            self.world.shape.read_slack()
+        };
         hours.take((days * 24) as usize).last().unwrap() + slack
     }
 
@@ -249,7 +260,11 @@ impl<'w> Ledger<'w> {
         let start = incident.time.start;
         let awake = placed.next_awake(start)?;
         let was_on = awake.start + 2 * HOUR <= start;
-        let due = if was_on { start + SECOND_READ } else { start.max(awake.start) + SAME_MORNING };
+        let due = if was_on {
+            start + self.world.shape.second_read()
+        } else {
+            start.max(awake.start) + self.world.shape.same_morning()
+        };
 
         let look = self.look_of(incident.fault, printer);
         let subnet = &self.world.subnets[placed.subnet];
@@ -269,23 +284,27 @@ impl<'w> Ledger<'w> {
         };
 
         // A restart or a patch delays the confirmation by a read.
-        let is_during = |time: &std::ops::Range<u64>| time.start < due && start < time.end + HOUR;
+        let is_during = |time: &std::ops::Range<u64>| {
+            time.start < due && start < time.end + self.world.shape.every.max(HOUR)
+        };
         let is_disturbed = self.world.router_restarts.iter().any(|(time, _)| is_during(time))
             || self.world.patches.iter().any(|(time, _)| is_during(time));
-        let due = if is_disturbed { due + 2 * HOUR } else { due };
+        let due = if is_disturbed { due + 2 * self.world.shape.every.max(HOUR) } else { due };
 
         let is_paused = look != Look::RejectsLogin && self.world.pauses.iter().any(is_during);
         (is_shown && !is_paused && awake.end > due).then_some(due)
     }
 
     fn set_deadlines(&mut self, number: usize, incident: &Incident) {
+        self.count_circumstances(incident);
+
         let start = incident.time.start;
         let is_unplugged = |printer: usize| {
             let others = self.world.incidents.iter().filter(|other| other.fault == Fault::Unplugged);
             incident.fault != Fault::Unplugged
                 && others
                     .into_iter()
-                    .any(|other| other.victims == [printer] && other.time.start < incident.time.end)
+                    .any(|other| other.victims.contains(&printer) && other.time.start < incident.time.end)
         };
         let is_known =
             |printer: &usize| self.reads[*printer].first_answer.is_some() && !is_unplugged(*printer);
@@ -299,12 +318,16 @@ impl<'w> Ledger<'w> {
             let look = self.look_of(incident.fault, printer);
             shown.entry(look).or_default().extend(self.shown_at(incident, printer).map(|due| (due, printer)));
 
-            // After a long closure, a printer that is new to the site looks as if it were rarely used.
+            // After long holidays on which others are on, a printer that is new to the site looks as if it were rarely used.
             let reads = &self.reads[printer];
             if placed.habit == Habit::RarelyUsed
                 || (reads.has_had_long_gap && self.is_mostly_holiday(printer, start))
             {
-                deadlines.push((start + RARELY_USED_SILENCE + READ_SLACK, printer, "after three weeks"));
+                deadlines.push((
+                    start + RARELY_USED_SILENCE + self.world.shape.read_slack(),
+                    printer,
+                    "after three weeks",
+                ));
                 continue;
             }
 
@@ -329,13 +352,29 @@ impl<'w> Ledger<'w> {
             );
         }
 
-        let lasting = deadlines.into_iter().filter(|(at, ..)| *at + TICK < incident.time.end);
+        let lasting =
+            deadlines.into_iter().filter(|(at, ..)| *at + self.world.shape.tick() < incident.time.end);
         self.deadlines.extend(lasting.map(|(at, printer, why)| Deadline {
             at,
             incident: number,
             printer,
             why,
         }));
+    }
+
+    /// Lets a test require that its seeds have the hard cases.
+    fn count_circumstances(&mut self, incident: &Incident) {
+        let start = incident.time.start;
+        let is_at_once =
+            |other: &Incident| other.fault != incident.fault && other.time.start.abs_diff(start) < MINUTE;
+        let closure = &self.world.closure;
+
+        let circumstances = [
+            ("faults in one minute", self.world.incidents.iter().any(is_at_once)),
+            ("faults on the first day", start < self.world.begins_at + DAY),
+            ("faults after a closure", !closure.is_empty() && start > super::START + closure.end * DAY),
+        ];
+        circumstances.into_iter().filter(|(_, holds)| *holds).for_each(|(name, _)| self.count(name));
     }
 
     /// Another fault at the same printer hides that it is unplugged, until that fault ends.
@@ -351,8 +390,11 @@ impl<'w> Ledger<'w> {
     }
 
     fn is_mostly_holiday(&self, printer: usize, at: u64) -> bool {
-        let known_days = (at - self.reads[printer].first_answer.unwrap_or(at)) / DAY;
-        let is_past = |day: &&u64| super::START + **day * DAY < at;
+        let closure = &self.world.closure;
+        let closed_days = closure.clone().filter(|day| super::START + day * DAY < at).count() as u64;
+        let known_days =
+            ((at - self.reads[printer].first_answer.unwrap_or(at)) / DAY).saturating_sub(closed_days);
+        let is_past = |day: &&u64| super::START + **day * DAY < at && !closure.contains(day);
         let is_past_victim =
             |incident: &&Incident| incident.victims.contains(&printer) && incident.time.end < at;
         let faulty_days: u64 = self
@@ -398,7 +440,7 @@ impl<'w> Ledger<'w> {
         let concerns = |incident: &Incident| {
             incident.victims.contains(&printer)
                 && incident.time.start <= at
-                && at < incident.time.end.saturating_add(HOUR + 2 * TICK)
+                && at < incident.time.end.saturating_add(self.world.shape.next_read())
         };
         let all = self.world.incidents.iter().enumerate().filter(|(_, incident)| concerns(incident));
         all.min_by_key(|(_, incident)| incident.fault == Fault::Unplugged).map(|(number, _)| number)
@@ -410,23 +452,49 @@ impl<'w> Ledger<'w> {
             return;
         }
 
-        if !alert.what.starts_with(&format!("{} printer", printers.len())) {
-            self.fail(
-                "true count",
-                now,
-                &format!("{} printers are meant by: {}", printers.len(), alert.what),
-            );
+        if let Some(what) = self.false_count(&alert.what, printers, now)
+            && self.miscounted.insert(alert.id.clone())
+        {
+            self.fail("counts only its cause", now, &format!("{what}: {:.200}", alert.what));
         }
         if let Some(mailed) = self.mailed.get_mut(&alert.id) {
             mailed.printers.extend(printers);
         }
     }
 
+    /// What is wrong with the number in a text, or with a printer that it counts.
+    fn false_count(&self, text: &str, printers: &[usize], now: u64) -> Option<String> {
+        if !text.starts_with(&format!("{} ", counted(&(printers.len() as u64), "printer"))) {
+            return Some(format!("{} printers are meant", printers.len()));
+        }
+        let Some(claimed) = looks::claimed_by(text) else { return Some("no known cause".to_owned()) };
+
+        let has_shown = |printer: usize| {
+            let placed = &self.world.printers[printer];
+            let ip = World::address(placed.subnet, placed.host_at(now));
+            let node = self.world.subnets[placed.subnet].only_node.unwrap_or(1);
+
+            // A probe may be later than the latest read.
+            self.reads[printer].looks.keys().any(|look| claimed.contains(look))
+                || self
+                    .look(printer, self.world.reply(node, ip, now))
+                    .is_some_and(|look| claimed.contains(&look))
+        };
+        let others = Vec::from_iter(printers.iter().filter(|printer| !has_shown(**printer)));
+        let first = **others.first()?;
+        Some(format!(
+            "{} never showed it, such as {first} with {:?}",
+            others.len(),
+            self.reads[first].looks.keys()
+        ))
+    }
+
     pub(super) fn handle_mail(&mut self, mail: &SentMail) {
         let SentMail { at, alert, printers } = mail;
         let state = if alert.open { "open" } else { "cleared" };
         trace(|| {
-            format!("{} {state}: {} {printers:?}: {:.170} {}", clock(*at), alert.rule, alert.what, alert.why)
+            let first = &printers[..printers.len().min(60)];
+            format!("{} {state}: {} {first:?}: {:.170} {}", clock(*at), alert.rule, alert.what, alert.why)
         });
         self.count("mails");
 
@@ -441,13 +509,8 @@ impl<'w> Ledger<'w> {
         if !alert.open {
             return self.check_cleared(mail);
         }
-        if let Some(mailed) = self.mailed.get_mut(&alert.id) {
-            let before = std::mem::replace(&mut mailed.count, printers.len());
-            self.count("mails about growth");
-            if printers.len() < 2 * before {
-                self.fail("one mail", *at, &format!("repeated after {before} printers: {}", alert.what));
-            }
-            return;
+        if self.mailed.contains_key(&alert.id) {
+            return self.check_growth(mail);
         }
 
         let incident = match alert.rule.as_str() {
@@ -457,16 +520,51 @@ impl<'w> Ledger<'w> {
             "printers lost" | "login rejected" => self.check_loss(mail),
             _ => self.fail_needless(mail),
         };
-        let mailed =
-            MailedAlert { incident, count: printers.len(), printers: printers.iter().copied().collect() };
-        self.mailed.insert(alert.id.clone(), mailed);
+        let latest = BTreeSet::from_iter(printers.iter().copied());
+        self.mailed
+            .insert(alert.id.clone(), MailedAlert { incident, at: *at, printers: latest.clone(), latest });
+    }
+
+    /// An alert is mailed again only if it has doubled, and by printers that its previous mail could not count.
+    fn check_growth(&mut self, mail: &SentMail) {
+        let mailed = self.mailed.get_mut(&mail.alert.id).unwrap();
+        let before = std::mem::replace(&mut mailed.latest, mail.printers.iter().copied().collect());
+        let mailed_at = std::mem::replace(&mut mailed.at, mail.at);
+        let incident = mailed.incident.map(|number| &self.world.incidents[number]);
+
+        let is_new = |printer: &usize| !before.contains(printer);
+        let added = Vec::from_iter(mail.printers.iter().copied().filter(is_new));
+        let was_countable = |printer: &&usize| {
+            incident.is_some_and(|incident| {
+                let awake = self.world.printers[**printer].next_awake(incident.time.start);
+                incident.victims.contains(*printer)
+                    && awake.is_some_and(|awake| awake.start <= incident.time.start && mailed_at < awake.end)
+            })
+        };
+        let is_repeated = 2 * added.iter().filter(was_countable).count() > added.len();
+
+        if mail.printers.len() < 2 * before.len() || is_repeated {
+            self.fail(
+                "one mail",
+                mail.at,
+                &format!("repeated after {}: {:.200}", before.len(), mail.alert.what),
+            );
+        } else {
+            let zones = BTreeSet::from_iter(mail.printers.iter().map(|printer| self.zone_of(*printer)));
+            self.excuse("growth", mail.alert.id.clone(), zones.len(), mail);
+        }
     }
 
     fn fail_needless(&mut self, mail: &SentMail) -> Option<usize> {
         self.fail(
             "needs a person",
             mail.at,
-            &format!("{} {:?}: {}", mail.alert.rule, mail.printers, mail.alert.what),
+            &format!(
+                "{} {:?}: {:.200}",
+                mail.alert.rule,
+                &mail.printers[..mail.printers.len().min(9)],
+                mail.alert.what
+            ),
         );
         None
     }
@@ -503,8 +601,13 @@ impl<'w> Ledger<'w> {
         // Whether it belongs into a loss is checked by its deadline.
         if let Some(incident) = self.incident_of(printer, mail.at) {
             self.count(format!("told: {:?}", self.world.incidents[incident].fault));
-        } else if self.is_first_time(printer, mail.at) || self.holiday_of(printer, mail.at).is_some() {
-            self.count("mails about a printer that is only off");
+        } else if self.world.printers[printer].habit == Habit::RarelyUsed
+            && self.is_first_time(printer, mail.at)
+        {
+            self.excuse("a rarely used printer", format!("printer {printer}"), 1, mail);
+        } else if let Some(holiday) = self.holiday_of(printer, mail.at) {
+            // More would be several, which share an alert.
+            self.excuse("a printer on holiday", format!("{holiday:?} {:?}", reads.latest_look), 2, mail);
         } else {
             self.fail_needless(mail);
         }
@@ -543,11 +646,13 @@ impl<'w> Ledger<'w> {
             Some(main) if !is_habit(&main) => {
                 self.record_told(main.0, look, mail);
                 self.check_cause(mail, self.world.incidents[main.0].fault);
+                self.check_bystanders(mail);
                 Some(main.0)
             }
             // The printers of an incident may be off for the night or a holiday, and then look like that.
-            Some(_) => {
-                self.count("mails about printers that are lost and off");
+            Some((number, _)) => {
+                self.excuse("printers that are lost and off", format!("incident {number} {look:?}"), 1, mail);
+                self.check_bystanders(mail);
                 None
             }
             None => {
@@ -557,9 +662,25 @@ impl<'w> Ledger<'w> {
         }
     }
 
+    /// Beside a fault's printers, a mail counts only those whose silence is new, and so cannot be told from the fault.
+    fn check_bystanders(&mut self, mail: &SentMail) {
+        let is_bystander = |printer: &&usize| {
+            self.incident_of(**printer, mail.at).is_none()
+                && !self.is_first_time(**printer, mail.at)
+                && !self.is_at_home(**printer, mail.at)
+                && self.holiday_of(**printer, mail.at).is_none()
+        };
+        let bystanders = Vec::from_iter(mail.printers.iter().filter(is_bystander));
+
+        if let Some(first) = bystanders.first() {
+            let what =
+                format!("{} are off as usual, such as {first}: {:.200}", bystanders.len(), mail.alert.what);
+            self.fail("counts only its cause", mail.at, &what);
+        }
+    }
+
     fn common_look(&self, printers: &[usize]) -> Option<Look> {
-        let looks = Vec::from_iter(printers.iter().filter_map(|printer| self.reads[*printer].latest_look));
-        looks.iter().copied().max_by_key(|look| looks.iter().filter(|other| *other == look).count())
+        most_common(printers.iter().filter_map(|printer| self.reads[*printer].latest_look))
     }
 
     fn check_cause(&mut self, mail: &SentMail, fault: Fault) {
@@ -578,20 +699,28 @@ impl<'w> Ledger<'w> {
 
     /// Fails a mail about printers without a fault, unless their habit shows for the first time or their holiday looks like a fault.
     fn check_look_alike(&mut self, mail: &SentMail, look: Option<Look>) {
-        let is_long_off = mail
-            .printers
-            .iter()
-            .any(|printer| mail.at > self.reads[*printer].last_answer + 3 * DAY - READ_SLACK);
-        let new_habits =
-            mail.printers.iter().filter(|printer| self.is_first_time(**printer, mail.at)).count();
-        let holiday = mail.printers.iter().find_map(|printer| self.holiday_of(*printer, mail.at));
+        let is_long_off = mail.printers.iter().any(|printer| {
+            mail.at > self.reads[*printer].last_answer + 3 * DAY - self.world.shape.read_slack()
+        });
+        let at = mail.at;
+        let half = mail.printers.len().div_ceil(2);
+        let is_new = |printer: &usize| self.is_first_time(*printer, at) && !self.is_at_home(*printer, at);
+        let new_habits = Vec::from_iter(mail.printers.iter().copied().filter(is_new));
+        let holidays =
+            Vec::from_iter(mail.printers.iter().filter_map(|printer| self.holiday_of(*printer, at)));
 
-        if look == Some(Look::Absent) && !is_long_off && !self.world.is_paused(mail.at) {
+        if look == Some(Look::Absent) && !is_long_off && !self.world.is_paused(at) {
             self.fail_needless(mail);
-        } else if new_habits > 0 {
-            self.count("mails about a new habit");
-        } else if holiday.is_some_and(|(day, zone)| self.told_holidays.insert((day, look, zone))) {
-            self.count("mails about a holiday");
+        } else if holidays.len() >= half {
+            let holiday = most_common(holidays.into_iter());
+            self.excuse("a holiday", format!("{holiday:?} {look:?}"), 1, mail);
+        } else if new_habits.len() >= half {
+            let occasion = |printer: &usize| {
+                let habit = self.world.printers[*printer].habit;
+                (self.zone_of(*printer), self.spans_weekend(*printer, at), habit == Habit::RarelyUsed)
+            };
+            let occasion = most_common(new_habits.iter().map(occasion));
+            self.excuse("a new habit", format!("{occasion:?} {look:?}"), 1, mail);
         } else {
             self.fail_needless(mail);
         }
@@ -609,12 +738,22 @@ impl<'w> Ledger<'w> {
             return !reads.has_had_long_gap;
         }
 
-        let subnet = &self.world.subnets[self.world.printers[printer].subnet];
-        let is_weekend = (subnet.day_at(reads.last_answer)..=subnet.day_at(at)).any(|day| day % 7 >= 5);
         let has_had_weekend = reads.earlier.iter().any(|(_, is_long)| *is_long);
         let is_new_look =
             reads.latest_look.is_some_and(|look| !reads.earlier.iter().any(|(earlier, _)| *earlier == look));
-        is_new_look || (is_weekend && !has_had_weekend)
+        is_new_look || (self.spans_weekend(printer, at) && !has_had_weekend)
+    }
+
+    fn spans_weekend(&self, printer: usize, at: u64) -> bool {
+        let subnet = &self.world.subnets[self.world.printers[printer].subnet];
+        (subnet.day_at(self.reads[printer].last_answer)..=subnet.day_at(at)).any(|day| day % 7 >= 5)
+    }
+
+    /// Whether a printer has not answered since its user went home.
+    fn is_at_home(&self, printer: usize, at: u64) -> bool {
+        let last_answer = self.reads[printer].last_answer;
+        let is_now = |time: &std::ops::Range<u64>| time.start <= at && last_answer < time.end;
+        self.world.at_home.iter().any(|(time, other)| *other == printer && is_now(time))
     }
 
     /// The first holiday since a printer's last answer, and its time zone. It begins on the evening before.
@@ -662,4 +801,10 @@ impl<'w> Ledger<'w> {
             self.mailed.get_mut(&id).unwrap().incident = None;
         }
     }
+}
+
+fn most_common<T: Ord>(items: impl Iterator<Item = T>) -> Option<T> {
+    let mut counts: BTreeMap<T, usize> = BTreeMap::new();
+    items.for_each(|item| *counts.entry(item).or_default() += 1);
+    counts.into_iter().max_by_key(|(_, count)| *count).map(|(item, _)| item)
 }

@@ -5,12 +5,8 @@ use std::ops::Range;
 
 use super::ledger::SentMail;
 use super::scenario::Random;
-use super::site::TICK;
 use super::world::World;
-use super::{DAY, END, HOUR};
-
-/// Alerts that follow another wait for the end of the read interval.
-const BATCH_DELAY: u64 = HOUR + 2 * TICK;
+use super::{DAY, HOUR};
 
 /// Where a printer's mono and colour meters come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,12 +31,13 @@ impl Meters {
         let sources = world.printers.iter().map(|_| random.pick(&kinds)).collect();
 
         let mut losses = Vec::new();
-        for _ in 0..random.within(0..3) {
+        let has_time = world.shape.life > 14 * DAY;
+        for _ in 0..if has_time { random.within(0..3) } else { 0 } {
             let printer = random.within(0..world.printers.len() as u64) as usize;
             let neighbours = &world.subnets[world.printers[printer].subnet].printers;
             let victims = if random.chance(30) { neighbours.clone() } else { vec![printer] };
 
-            let start = random.within(world.begins_at + 7 * DAY..END - 7 * DAY);
+            let start = random.within(world.begins_at + 7 * DAY..world.ends_at - 7 * DAY);
             losses.push((random.span(start, 3 * HOUR..12 * DAY), victims));
         }
         Meters { sources, losses }
@@ -81,10 +78,12 @@ type Failure = (&'static str, String);
 
 impl MeterLedger {
     pub(super) fn handle_reading(&mut self, world: &World, printer: usize, at: u64) {
+        // Alerts that follow another wait for the end of the read interval.
+        let due_at = at + world.shape.next_read();
         if world.gives_split(printer, at) {
             let history = self.0.entry(printer).or_default();
             if !history.lacking.is_empty() {
-                history.due_at = history.is_open.then_some(at + BATCH_DELAY);
+                history.due_at = history.is_open.then_some(due_at);
             }
             return history.lacking.clear();
         }
@@ -96,13 +95,14 @@ impl MeterLedger {
         // The first reading after a night does not count, because the web server may still be starting.
         let is_due = match world.meters.sources[printer] {
             SplitSource::Oid => before.is_some(),
-            _ => before
-                .is_some_and(|before| before >= history.lacking[0] + 3 * DAY && at < before + HOUR + TICK),
+            _ => before.is_some_and(|before| {
+                before >= history.lacking[0] + 3 * DAY && at < before + HOUR + world.shape.tick()
+            }),
         };
         if history.is_open {
             history.due_at = None;
         } else if is_due {
-            history.due_at.get_or_insert(at + BATCH_DELAY);
+            history.due_at.get_or_insert(due_at);
         }
     }
 

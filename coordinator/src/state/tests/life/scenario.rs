@@ -1,13 +1,16 @@
 //! The site and the events of a seed.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::meters::Meters;
+use super::shape::{Shape, SiteKind};
 use super::world::{Fault, Habit, Incident, Printer, Reply, Subnet, World};
-use super::{DAY, DAYS, END, HOUR, MINUTE, START, clock, trace};
+use super::{DAY, HOUR, MINUTE, START, clock, trace};
 
 const ZONES: [i64; 3] = [-8, 1, 9];
 const MAX_SUBNETS: usize = 250;
+const CLOSURE_DAYS: u64 = 40;
 /// Two incidents in one subnet are this far apart, so that the ledger knows which of them a mail is about.
 const INCIDENT_GAP: u64 = 4 * DAY;
 
@@ -37,11 +40,22 @@ impl Random {
 
 pub(super) fn draw(seed: u64) -> World {
     let mut random = Random(seed);
-    let begins_at = START + random.within(DAY..5 * DAY);
-    let mut scenario = Scenario { world: World { seed, begins_at, ..World::default() }, random };
+    let shape = Shape::draw(seed, &mut random);
+    let home_zone = random.pick(&ZONES);
+
+    // A short life begins on a morning from Tuesday to Thursday, so that it has a first evening.
+    let begins_at = if shape.life < 7 * DAY {
+        (START + random.within(1..4) * DAY + random.within(9 * HOUR..11 * HOUR))
+            .saturating_add_signed(-home_zone * HOUR as i64)
+    } else {
+        START + random.within(DAY..5 * DAY)
+    };
+    let world = World { seed, shape, begins_at, ends_at: begins_at + shape.life, ..World::default() };
+    let mut scenario = Scenario { world, random, home_zone };
 
     scenario.draw_holidays();
     scenario.draw_site();
+    scenario.draw_people_at_home();
     scenario.draw_incidents();
     scenario.draw_harmless_events();
 
@@ -54,11 +68,23 @@ pub(super) fn draw(seed: u64) -> World {
 struct Scenario {
     world: World,
     random: Random,
+    home_zone: i64,
 }
 
 impl Scenario {
+    /// The days from [`START`] to the end.
+    fn days(&self) -> u64 {
+        (self.world.ends_at - START) / DAY
+    }
+
     fn draw_holidays(&mut self) {
         let random = &mut self.random;
+        if self.world.shape.kind == SiteKind::Closure {
+            let monday = 7 * random.within(1..4);
+            self.world.closure = monday..monday + CLOSURE_DAYS;
+            return self.world.holidays.extend(self.world.closure.clone());
+        }
+
         for _ in 0..random.within(0..3) {
             let monday = 7 * random.within(1..7);
             let days = match random.within(0..6) {
@@ -71,15 +97,9 @@ impl Scenario {
     }
 
     fn draw_site(&mut self) {
-        let size = match self.random.within(0..100) {
-            0..25 => 2..9,
-            25..72 => 9..41,
-            72..95 => 41..151,
-            _ => 151..501,
-        };
-        let mut left = self.random.within(size);
+        let mut left = self.world.shape.printers;
+        let is_large = self.world.shape.kind == SiteKind::Large;
         let branch_percent = self.random.pick(&[0, 30, 70, 100]);
-        let home_zone = self.random.pick(&ZONES);
         let is_global = self.random.chance(25);
 
         while left > 0 {
@@ -87,10 +107,12 @@ impl Scenario {
             let is_branch = has_room && self.random.chance(branch_percent);
             let count = if is_branch {
                 1
+            } else if is_large {
+                self.random.within(20..100).min(left)
             } else {
                 self.random.within(if has_room { 2..40 } else { 20..40 }).min(left)
             };
-            let zone = if is_global { self.random.pick(&ZONES) } else { home_zone };
+            let zone = if is_global { self.random.pick(&ZONES) } else { self.home_zone };
 
             self.add_subnet(zone, count);
             left -= count;
@@ -108,17 +130,23 @@ impl Scenario {
             has_nat,
             only_node: random.chance(8).then(|| random.within(2..4)),
             printers: Vec::new(),
+            by_host: BTreeMap::new(),
         };
         self.world.subnets.push(subnet);
 
         let common = random.pick(&[AlwaysOn, AlwaysOn, OffAtNight, OffAtNight, OffAtWeekends, DeepSleep]);
         let exception_percent = random.pick(&[0, 25]);
         let v3_percent = random.pick(&[0, 0, 0, 30, 100]);
-        let closes_for_holidays = random.chance(30);
+        let closes_for_holidays = random.chance(30) || !self.world.closure.is_empty();
         for host in 10..10 + count as u8 {
             let is_exception = self.random.chance(exception_percent);
             let exception = self.random.pick(&[AlwaysOn, OffAtNight, OffAtWeekends, DeepSleep, RarelyUsed]);
-            let habit = if is_exception { exception } else { common };
+            let habit = match if is_exception { exception } else { common } {
+                // Reads that are further apart than a printer's hours may never meet it.
+                RarelyUsed if self.world.shape.every > HOUR => OffAtWeekends,
+                OffAtNight | DeepSleep if self.world.shape.every > 4 * HOUR => AlwaysOn,
+                habit => habit,
+            };
 
             let printer = Printer {
                 subnet: self.world.subnets.len() - 1,
@@ -136,12 +164,15 @@ impl Scenario {
     }
 
     fn add_printer(&mut self, printer: Printer) {
-        self.world.subnets[printer.subnet].printers.push(self.world.printers.len());
+        let subnet = &mut self.world.subnets[printer.subnet];
+        subnet.printers.push(self.world.printers.len());
+        subnet.by_host.entry(printer.host).or_default().push(self.world.printers.len());
         self.world.printers.push(printer);
     }
 
     /// The hours of a printer in the latest subnet.
     fn draw_hours(&mut self, habit: Habit, closes_for_holidays: bool) -> Vec<Range<u64>> {
+        let days = self.days();
         let subnet = self.world.subnets.last().unwrap();
         let random = &mut self.random;
         let is_holiday = |day: u64| self.world.holidays.contains(&day);
@@ -149,7 +180,7 @@ impl Scenario {
 
         let mut awake: Vec<Range<u64>> = Vec::new();
         let mut next_use = random.within(1..6);
-        for day in 0..DAYS + 30 {
+        for day in 0..days + 30 {
             let midnight = subnet.midnight(day);
             let morning = midnight + random.within(7 * HOUR..8 * HOUR + 30 * MINUTE);
             let evening = midnight + random.within(16 * HOUR + 30 * MINUTE..19 * HOUR);
@@ -179,8 +210,52 @@ impl Scenario {
         awake
     }
 
+    /// On some days, up to three in a hundred printers are switched off at noon, and stay off on the next day.
+    fn draw_people_at_home(&mut self) {
+        let most = self.world.printers.len() / 30;
+        let weeks = self.days() / 7;
+        for week in (1..weeks).filter(|_| most >= 3) {
+            let day = 7 * week + self.random.within(0..3);
+            if self.random.chance(50) || self.world.holidays.iter().any(|holiday| holiday.abs_diff(day) < 5) {
+                continue;
+            }
+
+            let offices = self.world.subnets.iter().filter(|subnet| subnet.printers.len() >= 8);
+            for subnet in offices.take(most) {
+                let number = self.random.pick(&subnet.printers);
+                let printer = &mut self.world.printers[number];
+                if matches!(printer.habit, Habit::DeepSleep | Habit::RarelyUsed) {
+                    continue;
+                }
+
+                let off = subnet.midnight(day) + 12 * HOUR..subnet.midnight(day + 2) + 7 * HOUR;
+                let parts = |awake: &Range<u64>| {
+                    [awake.start..awake.end.min(off.start), awake.start.max(off.end)..awake.end]
+                };
+                printer.awake =
+                    printer.awake.iter().flat_map(parts).filter(|part| !part.is_empty()).collect();
+                self.world.at_home.push((off, number));
+            }
+        }
+    }
+
     fn any_time(&mut self) -> u64 {
-        self.random.within(self.world.begins_at + 3 * HOUR..END - 3 * DAY)
+        let World { begins_at, ends_at, shape, .. } = self.world;
+        self.random.within(begins_at + shape.read_slack()..ends_at - (shape.life / 4).min(3 * DAY))
+    }
+
+    /// A time at which most printers are being switched off, and none has a habit yet.
+    fn first_evening(&mut self) -> u64 {
+        let earliest = self.world.begins_at + self.world.shape.read_slack();
+        let time_of_day = self.random.within(17 * HOUR..21 * HOUR);
+        let evening =
+            |day: u64| (START + day * DAY + time_of_day).saturating_add_signed(-self.home_zone * HOUR as i64);
+        (0..).map(evening).find(|at| *at >= earliest).unwrap()
+    }
+
+    /// A time that follows the closure and an ordinary week.
+    fn after_closure(&mut self) -> u64 {
+        START + (self.world.closure.end + 9) * DAY + self.random.within(0..3 * DAY)
     }
 
     fn any_subnet(&mut self) -> usize {
@@ -194,8 +269,17 @@ impl Scenario {
 
     fn draw_incidents(&mut self) {
         use Fault::{Community, Drop, NetworkLeft, NodeDead, Password, Reject, Unplugged};
-        for _ in 0..self.random.within(2..8) {
-            let fault = self.random.pick(&[
+        let shape = self.world.shape;
+        let first_faults: &[Fault] = match shape.kind {
+            SiteKind::Large => &[NetworkLeft, Community],
+            SiteKind::Closure => &[Drop, Unplugged],
+            SiteKind::FrequentReads => &[Community, Drop],
+            SiteKind::RareReads => &[Community],
+            SiteKind::Ordinary => &[],
+        };
+
+        for number in 0..self.random.within(2..8) as usize {
+            let any_fault = self.random.pick(&[
                 Community,
                 Community,
                 Password,
@@ -207,21 +291,20 @@ impl Scenario {
                 NodeDead,
             ]);
 
-            // Half of the incidents begin while the previous one lasts.
-            let previous = self
-                .world
-                .incidents
-                .last()
-                .map(|incident| incident.time.start)
-                .filter(|_| self.random.chance(50));
-            let start = match previous {
-                Some(previous) => previous + self.random.within(0..2 * DAY),
-                None => self.any_time(),
-            };
-            let time =
-                if fault == Unplugged { start..u64::MAX } else { self.random.span(start, 3 * HOUR..6 * DAY) };
+            let fault = first_faults.get(number).copied().unwrap_or(any_fault);
 
-            if self.random.chance(15) {
+            let previous = self.world.incidents.last().map(|incident| incident.time.start);
+            let start = match (previous, self.random.within(0..10), shape.kind) {
+                (None, _, SiteKind::Closure) => self.after_closure(),
+                (None, 0..3, _) | (None, _, SiteKind::Large) => self.first_evening(),
+                (Some(previous), 0..3, _) => previous + self.random.within(0..MINUTE),
+                (Some(previous), 3..6, _) => previous + self.random.within(0..(shape.life / 12).min(2 * DAY)),
+                _ => self.any_time(),
+            };
+            let lengths = shape.read_slack()..shape.read_slack() + (shape.life / 2).min(6 * DAY);
+            let time = if fault == Unplugged { start..u64::MAX } else { self.random.span(start, lengths) };
+
+            if self.random.chance(15) && shape.life > 7 * DAY {
                 let pause_start = start - self.random.within(0..HOUR);
                 self.world.pauses.push(self.random.span(pause_start, 12 * HOUR..3 * DAY));
             }
@@ -236,7 +319,12 @@ impl Scenario {
                 && time.start < other.time.end + INCIDENT_GAP
         };
         let near = Vec::from_iter(self.world.incidents.iter().filter(is_near).cloned());
-        let (printer, subnet) = self.any_printer_and_subnet();
+
+        // Most faults meet a printer that is on.
+        let drawn = [(); 3].map(|()| self.any_printer_and_subnet());
+        let is_on =
+            |(printer, _): &(usize, usize)| self.world.printers[*printer].is_awake(time.start + 3 * HOUR);
+        let (printer, subnet) = drawn.into_iter().find(is_on).unwrap_or(drawn[0]);
         let node = if fault == Fault::NodeDead { self.random.within(2..4) } else { 0 };
 
         let all = 0..self.world.subnets.len();
@@ -258,13 +346,17 @@ impl Scenario {
         }
         subnets.retain(|subnet| !is_taken(subnet));
 
-        let mut victims =
-            Vec::from_iter(subnets.iter().flat_map(|subnet| self.world.subnets[*subnet].printers.clone()));
+        let mut victims = BTreeSet::from_iter(
+            subnets.iter().flat_map(|subnet| self.world.subnets[*subnet].printers.clone()),
+        );
         victims.retain(|victim| match fault {
             Fault::Community => !self.world.printers[*victim].uses_v3,
             Fault::Password => self.world.printers[*victim].uses_v3,
             _ => true,
         });
+        if fault == Fault::Community && subnets.len() > 1 && self.random.chance(40) {
+            victims.retain(|_| self.random.chance(25));
+        }
         victims.extend((fault == Fault::Unplugged).then_some(printer));
 
         if !victims.is_empty() || fault == Fault::NodeDead {
@@ -277,7 +369,8 @@ impl Scenario {
         for _ in 0..self.random.within(0..12) {
             let start = self.any_time();
             let behind = self.random.chance(60).then(|| self.any_subnet());
-            self.world.router_restarts.push((self.random.span(start, 48_000..12 * MINUTE), behind));
+            let length = self.world.shape.brief(self.random.within(48_000..12 * MINUTE));
+            self.world.router_restarts.push((start..start + length, behind));
         }
         for _ in 0..self.random.within(0..4) {
             let at = self.any_time();
@@ -302,7 +395,9 @@ impl Scenario {
         }
 
         (0..self.random.within(0..20)).for_each(|_| self.add_phones());
-        (0..self.random.within(0..3)).for_each(|_| self.replace_or_renumber());
+        if self.days() > 14 {
+            (0..self.random.within(0..3)).for_each(|_| self.replace_or_renumber());
+        }
     }
 
     /// DHCP gives the addresses of a few printers to phones, until they are switched on again.
@@ -326,7 +421,8 @@ impl Scenario {
     /// Somebody replaces or renumbers the printers of a subnet that are on.
     fn replace_or_renumber(&mut self) {
         let subnet = self.any_subnet();
-        let day = self.random.within(7..DAYS - 3);
+        let last_day = self.days() - 3;
+        let day = self.random.within(7..last_day);
         let at = self.world.subnets[subnet].midnight(day) + 11 * HOUR;
         let is_replacement = self.random.chance(50);
 
@@ -340,8 +436,9 @@ impl Scenario {
 
         for number in self.world.subnets[subnet].printers.clone() {
             let printer = self.world.printers[number].clone();
-            let is_unplugged =
-                |incident: &Incident| incident.fault == Fault::Unplugged && incident.victims == [number];
+            let is_unplugged = |incident: &Incident| {
+                incident.fault == Fault::Unplugged && incident.victims.contains(&number)
+            };
             let is_untouched = printer.life == (0..u64::MAX) && printer.renumbered.is_none();
             let stays_on = printer.is_awake(at - 2 * HOUR) && printer.is_awake(at + 4 * HOUR);
             if !stays_on || !is_untouched || self.world.incidents.iter().any(is_unplugged) {
@@ -350,41 +447,42 @@ impl Scenario {
 
             if !is_replacement {
                 self.world.printers[number].renumbered = Some((at, printer.host + 100));
+                self.world.subnets[subnet].by_host.entry(printer.host + 100).or_default().push(number);
                 continue;
             }
 
             let successor = self.world.printers.len();
             self.world.printers[number].life.end = at;
-            let delivered_at = at + self.random.within(10 * MINUTE..40 * MINUTE);
+            let delivered_at = at + self.world.shape.brief(self.random.within(10 * MINUTE..40 * MINUTE));
             self.add_printer(Printer { life: delivered_at..u64::MAX, ..printer });
             for incident in self.world.incidents.iter_mut().filter(|incident| incident.time.start > at) {
-                incident
-                    .victims
-                    .iter_mut()
-                    .filter(|victim| **victim == number)
-                    .for_each(|victim| *victim = successor);
+                if incident.victims.remove(&number) {
+                    incident.victims.insert(successor);
+                }
             }
         }
     }
 }
 
 fn describe(world: &World) -> String {
-    let span = |time: &Range<u64>| format!("{} to {}", clock(time.start), clock(time.end.min(END)));
+    let span = |time: &Range<u64>| format!("{} to {}", clock(time.start), clock(time.end.min(world.ends_at)));
     let mut lines = vec![format!(
-        "seed {}: {} printers from {}, holidays {:?}",
+        "seed {}: {:?} from {}, holidays {:?}",
         world.seed,
-        world.printers.len(),
+        world.shape,
         clock(world.begins_at),
         world.holidays
     )];
 
     for (number, subnet) in world.subnets.iter().enumerate() {
         let habits = Vec::from_iter(subnet.printers.iter().map(|printer| world.printers[*printer].habit));
+        let subnet = Subnet { by_host: BTreeMap::new(), ..subnet.clone() };
         lines.push(format!("  {}: {subnet:?} {habits:?}", World::prefix(number)));
     }
     for Incident { fault, time, subnets, victims, .. } in &world.incidents {
         lines.push(format!("  {fault:?} {} in {subnets:?} of {victims:?}", span(time)));
     }
     lines.extend(world.pauses.iter().map(|pause| format!("  pause {}", span(pause))));
+    lines.extend(world.at_home.iter().map(|(time, printer)| format!("  {printer} is off {}", span(time))));
     lines.join("\n")
 }

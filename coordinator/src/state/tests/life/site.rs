@@ -20,12 +20,13 @@ use super::ledger::{Ledger, SentMail};
 use super::meters::SplitSource;
 use super::scenario::Random;
 use super::world::{Reply, World};
-use super::{DAY, END, HOUR, MINUTE};
+use super::{DAY, HOUR, MINUTE};
 use crate::alert::{self, AlertDebouncer, RuleEvaluator};
 use crate::discovery::sweep_result::UnitOutcomes;
 use crate::hints::lost::{LostPrinter, LostPrinters};
 use crate::network::printer_reach;
 use crate::planner::{self, NodeView, PlanView};
+use crate::schedule::pacing;
 use crate::schedule::scheduler::{OwnedDevice, Scheduler, Task, TaskLimits};
 use crate::settings::{AlertRule, Settings};
 use crate::silence::address::NodeEvidence;
@@ -36,10 +37,10 @@ use crate::silence::site::SiteSilence;
 use crate::store::alert_keys::NETWORKS;
 use crate::store::loss_list;
 
-/// Reads keep their own times. The leader acts at the end of each tick.
-pub(super) const TICK: u64 = 10 * MINUTE;
-/// A round of probes takes up to half a minute.
-const ROUNDS_PER_TICK: usize = 20;
+/// A node probes one address after the other.
+const PROBE_TIME: u64 = 2_000;
+/// The leader's shortest pause between two reviews.
+const REVIEW_PAUSE: u64 = 3_000;
 /// The part of their errors that routers hold back.
 const ICMP_LOSS_PERCENT: u64 = 5;
 const NODES: [u64; 3] = [1, 2, 3];
@@ -60,6 +61,9 @@ pub(super) struct LivingSite<'w> {
     rules: Vec<AlertRule>,
     random: Random,
     now: u64,
+    tick: u64,
+    /// When the latest round of probes ends.
+    probes_end_at: u64,
     seq: u64,
     /// For each node, whether it is alive and whether it is drained.
     nodes: Vec<(bool, bool)>,
@@ -82,7 +86,9 @@ pub(super) struct LivingSite<'w> {
 impl<'w> LivingSite<'w> {
     pub(super) fn new(world: &'w World) -> LivingSite<'w> {
         let segments = Vec::from_iter((0..world.subnets.len()).map(World::prefix));
-        let settings = Settings::parse(&format!("[discovery]\nsegments = {segments:?}")).unwrap();
+        let minutes = world.shape.every / MINUTE;
+        let text = format!("[discovery]\nsegments = {segments:?}\n[metering]\nevery = '{minutes}m'");
+        let settings = Settings::parse(&text).unwrap();
         let limits = TaskLimits { sweeps: 0, reads: 1 };
 
         let mut site = LivingSite {
@@ -97,6 +103,8 @@ impl<'w> LivingSite<'w> {
             settings: Arc::new(settings),
             random: Random(!world.seed),
             now: world.begins_at,
+            tick: world.shape.tick(),
+            probes_end_at: 0,
             seq: 0,
             nodes: Vec::new(),
             units: Vec::new(),
@@ -123,14 +131,14 @@ impl<'w> LivingSite<'w> {
     }
 
     pub(super) fn run(mut self, ledger: &mut Ledger<'_>) {
-        while self.now < END {
+        while self.now < self.world.ends_at {
             let tick_start = self.now;
-            self.now += TICK;
+            self.now += self.tick;
             self.follow_events(tick_start);
 
             self.find_new_printers(ledger);
             self.read_printers(tick_start, ledger);
-            if (self.now - self.world.begins_at) % DAY == TICK {
+            if (self.now - self.world.begins_at) % DAY == self.tick {
                 self.sweep();
             }
             self.commit_spools();
@@ -166,9 +174,9 @@ impl<'w> LivingSite<'w> {
         }
 
         // The renewals of a whole tick. Only a few are real, because each reads a page of devices.
-        let now = self.now;
+        let (now, tick) = (self.now, self.tick);
         self.state.edit_meta(|meta| {
-            meta.served_ms += TICK;
+            meta.served_ms += tick;
             meta.claim_renewed_at_ms = now;
         });
         if (now - self.world.begins_at).is_multiple_of(6 * HOUR) {
@@ -217,11 +225,11 @@ impl<'w> LivingSite<'w> {
     }
 
     fn reader_at(&self, ip: Ipv4Addr) -> u64 {
-        printer_reach::reader_at(&self.units[usize::from(ip.octets()[2])], ip.into())
+        printer_reach::reader_at(&self.units[World::subnet_of(ip)], ip.into())
     }
 
     fn observe(&mut self, node: u64, ip: Ipv4Addr, at_ms: u64, what: What) {
-        let unit = &self.units[usize::from(ip.octets()[2])];
+        let unit = &self.units[World::subnet_of(ip)];
         let credential = match (&what, self.world.reply(node, ip, at_ms)) {
             (What::Reading(_), Reply::Printer(printer)) => self.world.credential(printer, at_ms),
             _ => 0,
@@ -430,7 +438,13 @@ impl<'w> LivingSite<'w> {
         // The reviews between the rounds of one tick are left out, which saves reading the tables again.
         let mut probes = Vec::new();
         let mut has_new_confirmation = false;
-        for _ in 0..ROUNDS_PER_TICK {
+        let rows = self.units.len() + site.ranges.iter().map(|it| it.row.devices as usize).sum::<usize>();
+        let pause = REVIEW_PAUSE.max(pacing::scan_interval(rows as u64).as_millis() as u64);
+        let positions =
+            BTreeMap::from_iter(site.printers.iter().enumerate().map(|(at, it)| (it.id.clone(), at)));
+
+        self.probes_end_at = self.probes_end_at.max(self.now - self.tick);
+        while self.probes_end_at < self.now {
             let round = DiagnosisRound::plan(&self.state.tables, &site).unwrap();
             if round.targets.is_empty() {
                 break;
@@ -438,8 +452,11 @@ impl<'w> LivingSite<'w> {
 
             let batch = ProbeBatch::new(&round.targets, self.probe(&round.targets));
             let control_evidence = self.probe(batch.controls());
+            let round_time = probe_time(&round.targets) + probe_time(batch.controls());
+            self.probes_end_at += round_time.next_multiple_of(pause);
+
             for probed in round.judge(&batch.finish(&control_evidence), site.now) {
-                let printer = site.printers.iter_mut().find(|printer| printer.id == probed.device).unwrap();
+                let printer = &mut site.printers[positions[&probed.device]];
                 let was_confirmed = printer.silence.probe.as_ref().is_some_and(|probe| probe.is_confirmed);
                 has_new_confirmation |= !was_confirmed && probed.probe.as_ref().unwrap().is_confirmed;
 
@@ -484,8 +501,9 @@ impl<'w> LivingSite<'w> {
     }
 
     fn evidence(&mut self, node: u64, ip: Ipv4Addr) -> AddressEvidence {
-        let [_, _, number, host] = ip.octets();
-        let subnet = &self.world.subnets[usize::from(number)];
+        let number = World::subnet_of(ip);
+        let host = ip.octets()[3];
+        let subnet = &self.world.subnets[number];
         let got = self.world.reply(node, ip, self.now);
         let is_held_back = self.random.chance(ICMP_LOSS_PERCENT);
 
@@ -499,7 +517,7 @@ impl<'w> LivingSite<'w> {
             _ => Evidence::Nothing,
         };
         let reaches_nat =
-            subnet.has_nat && self.world.stopped_on_the_way(node, number.into(), host, self.now).is_none();
+            subnet.has_nat && self.world.stopped_on_the_way(node, number, host, self.now).is_none();
 
         AddressEvidence {
             reply: reply.into(),
@@ -568,12 +586,14 @@ impl<'w> LivingSite<'w> {
     }
 
     fn count_printers(&mut self) {
-        let devices = self.state.devices();
+        let open = Vec::from_iter(
+            self.alerts().into_iter().filter(|alert| alert.open && alert.rule != alert::METERS_LOST),
+        );
+        let devices = if open.is_empty() { Vec::new() } else { self.state.devices() };
         let losses = loss_list::read(&self.state.tables).unwrap().losses;
 
         self.counted.clear();
-        for alert in self.alerts().into_iter().filter(|alert| alert.open && alert.rule != alert::METERS_LOST)
-        {
+        for alert in open {
             let loss = losses.iter().find(|loss| loss.subject == alert.subject && loss.ended_at_ms == 0);
             let is_counted = |device: &&DeviceRow| {
                 let is_member =
@@ -613,6 +633,12 @@ impl<'w> LivingSite<'w> {
         }
         self.apply(Kind::AlertsTold(AlertsTold { claim: self.state.claim, told }));
     }
+}
+
+/// The nodes probe side by side.
+fn probe_time(targets: &[DiagnosisTarget]) -> u64 {
+    let of_node = |node: u64| targets.iter().filter(|target| target.nodes[0].0 == node).count() as u64;
+    PROBE_TIME * NODES.into_iter().map(of_node).max().unwrap()
 }
 
 fn printer_of(device: &DeviceRow) -> usize {

@@ -1,9 +1,11 @@
 //! The printers, routers and events of a site, and what a packet gets at any time.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::ops::Range;
 
 use super::meters::Meters;
+use super::shape::Shape;
 use super::{DAY, HOUR, START};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +30,8 @@ pub(super) struct Subnet {
     /// A firewall drops the packets of the other nodes.
     pub(super) only_node: Option<u64>,
     pub(super) printers: Vec<usize>,
+    /// The printers that have an address at any time.
+    pub(super) by_host: BTreeMap<u8, Vec<usize>>,
 }
 
 #[derive(Clone, Debug)]
@@ -65,7 +69,7 @@ pub(super) struct Incident {
     pub(super) fault: Fault,
     pub(super) time: Range<u64>,
     pub(super) subnets: Vec<usize>,
-    pub(super) victims: Vec<usize>,
+    pub(super) victims: BTreeSet<usize>,
     /// The dead node.
     pub(super) node: u64,
     /// A firewall that drops lets the gateway answer.
@@ -92,12 +96,18 @@ pub(super) enum Reply {
 #[derive(Debug, Default)]
 pub(super) struct World {
     pub(super) seed: u64,
+    pub(super) shape: Shape,
     pub(super) begins_at: u64,
+    pub(super) ends_at: u64,
     pub(super) subnets: Vec<Subnet>,
     pub(super) printers: Vec<Printer>,
     pub(super) incidents: Vec<Incident>,
     /// Local days, counted from [`START`].
     pub(super) holidays: Vec<u64>,
+    /// Holidays on which no printer of the site is on.
+    pub(super) closure: Range<u64>,
+    /// Printers that are off because their users are at home.
+    pub(super) at_home: Vec<(Range<u64>, usize)>,
     /// With the subnet; `None` for the site's core router.
     pub(super) router_restarts: Vec<(Range<u64>, Option<usize>)>,
     pub(super) pauses: Vec<Range<u64>>,
@@ -137,7 +147,11 @@ impl Printer {
 
 impl World {
     pub(super) fn address(subnet: usize, host: u8) -> Ipv4Addr {
-        Ipv4Addr::new(10, 1, subnet as u8, host)
+        Ipv4Addr::new(10, 1 + (subnet / 256) as u8, subnet as u8, host)
+    }
+
+    pub(super) fn subnet_of(ip: Ipv4Addr) -> usize {
+        usize::from(ip.octets()[1] - 1) * 256 + usize::from(ip.octets()[2])
     }
 
     pub(super) fn prefix(subnet: usize) -> String {
@@ -176,13 +190,19 @@ impl World {
 
     /// What a node gets from an address, without the pings that a NAT answers.
     pub(super) fn reply(&self, node: u64, ip: Ipv4Addr, at: u64) -> Reply {
-        let [_, _, number, host] = ip.octets();
-        let subnet = &self.subnets[usize::from(number)];
-        if let Some(reply) = self.stopped_on_the_way(node, number.into(), host, at) {
+        let number = World::subnet_of(ip);
+        let host = ip.octets()[3];
+        let subnet = &self.subnets[number];
+        if let Some(reply) = self.stopped_on_the_way(node, number, host, at) {
             return reply;
         }
 
-        let there = subnet.printers.iter().filter(|printer| self.printers[**printer].host_at(at) == host);
+        let there = subnet
+            .by_host
+            .get(&host)
+            .into_iter()
+            .flatten()
+            .filter(|printer| self.printers[**printer].host_at(at) == host);
         if let Some(reply) = there.into_iter().find_map(|printer| self.reply_of(*printer, at)) {
             return reply;
         }
