@@ -3,6 +3,7 @@
 
 mod ordinary_life;
 mod site;
+mod two_faults;
 
 use anyhow::{Context as _, Result, ensure};
 use quire_tests::browser::TestBrowser;

@@ -1,4 +1,4 @@
-//! Three nodes with hourly reads, printers behind a Linux router with its default ICMP limits, and a mailbox.
+//! Three nodes, printers behind a Linux router with its default ICMP limits, and a mailbox.
 //!
 //! The nodes' wall clock runs fast while a test waits. Their timeouts keep real time.
 
@@ -20,7 +20,6 @@ const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const FIRST_HOST: usize = 10;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(400);
 /// The clock's steps are rare, because a leader that meets one while it compares the clocks hands over, and ends its probes.
-const STEP_MINUTES: u64 = 60;
 const STEP_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The built-in `printers lost` goes to a mailbox. The printers' supplies do not.
@@ -28,6 +27,9 @@ const SETTINGS: &str = r#"
 [discovery]
 segments = [SEGMENTS]
 local = false
+
+[metering]
+every = "MINUTESm"
 
 [[snmp]]
 version = "2c"
@@ -67,6 +69,10 @@ impl Lan {
 
 pub(super) struct Site {
     pub(super) namespaces: NamespaceSet,
+    /// The read interval, which is also the clock's step.
+    pub(super) read_minutes: u64,
+    /// The networks that a test has built itself, each with its number of printers.
+    pub(super) other_networks: Vec<(&'static str, usize)>,
     lans: Vec<Lan>,
     fleets: BTreeMap<String, Fleet>,
     smtp: SmtpMock,
@@ -96,6 +102,8 @@ impl Site {
         let mut site = Site {
             smtp: in_netns(Some(&namespaces.full_name("router")), || SmtpMock::start("10.61.1.1:0"))??,
             namespaces,
+            read_minutes: 60,
+            other_networks: Vec::new(),
             lans: lans.to_vec(),
             fleets: BTreeMap::new(),
             mails_read: 0,
@@ -153,8 +161,12 @@ impl Site {
 
     pub(super) fn settings(&self) -> String {
         let segment = |lan: &Lan| format!("{{ prefix = '10.61.{}.0/26', name = '{}' }}", lan.third, lan.name);
-        let segments = Vec::from_iter(self.lans.iter().map(segment)).join(", ");
-        SETTINGS.replace("SEGMENTS", &segments).replace("PORT", &self.smtp.port.to_string())
+        let others = self.other_networks.iter().map(|(prefix, _)| format!("'{prefix}'"));
+        let segments = Vec::from_iter(self.lans.iter().map(segment).chain(others)).join(", ");
+        SETTINGS
+            .replace("SEGMENTS", &segments)
+            .replace("MINUTES", &self.read_minutes.to_string())
+            .replace("PORT", &self.smtp.port.to_string())
     }
 
     pub(super) fn start_cluster(&self) -> Result<TestCluster> {
@@ -186,10 +198,14 @@ impl Site {
         cluster.await_all_alive()?;
         cluster.apply(&self.settings())?;
 
-        let printers: usize = self.lans.iter().map(|lan| lan.printers).sum();
-        wait("the first sweep", TIMEOUT, || {
+        let others = self.other_networks.iter().map(|(_, printers)| *printers);
+        let printers: usize = self.lans.iter().map(|lan| lan.printers).chain(others).sum();
+        self.wait_until("the first sweep", || {
             let coverage = cluster.quire("n1", &["coverage"])?.ok()?;
-            ensure!(coverage.starts_with(&format!("{printers} printers in")), "{coverage}");
+            ensure!(
+                coverage.replace('\u{202f}', "").starts_with(&format!("{printers} printers in")),
+                "{coverage}"
+            );
             Ok(())
         })?;
         Ok(cluster)
@@ -204,15 +220,20 @@ impl Site {
         Ok(std::fs::rename(next, self.clock_folder.path().join("offset"))?)
     }
 
+    /// Waits until `check` succeeds, without a step of the clock.
+    pub(super) fn wait_until<T>(&self, what: &str, mut check: impl FnMut() -> Result<T>) -> Result<T> {
+        wait(what, TIMEOUT, || check().inspect_err(|_| std::thread::sleep(Duration::from_secs(1))))
+    }
+
     /// Runs the clock until `check` succeeds.
     pub(super) fn run_until<T>(&self, what: &str, mut check: impl FnMut() -> Result<T>) -> Result<T> {
         let mut stepped_at = Instant::now();
-        wait(what, TIMEOUT, || {
+        self.wait_until(what, || {
             if stepped_at.elapsed() >= STEP_INTERVAL {
-                self.advance_clock(STEP_MINUTES)?;
+                self.advance_clock(self.read_minutes)?;
                 stepped_at = Instant::now();
             }
-            check().inspect_err(|_| std::thread::sleep(Duration::from_secs(1)))
+            check()
         })
     }
 
@@ -256,6 +277,18 @@ impl Site {
         self.mails_read += mails.len();
         ensure!(mails.len() <= words.len() && !mails.concat().contains("open: "), "{mails:?}");
         Ok(())
+    }
+
+    /// Fails unless the new mails open one alert for each of these texts, and no other. Alerts that open together may share a mail.
+    pub(super) fn ensure_opened(&self, texts: &[&str]) -> Result<()> {
+        let mails = Vec::from_iter(self.smtp.mails()[self.mails_read..].iter().map(|mail| mail.text()));
+        let has_text = |text: &&str| mails.iter().filter(|mail| mail.contains(text)).count() == 1;
+        ensure!(mails.len() <= texts.len() && texts.iter().all(has_text), "{mails:?}");
+        Ok(())
+    }
+
+    pub(super) fn skip_mails(&mut self) {
+        self.mails_read = self.smtp.mails().len();
     }
 
     pub(super) fn ensure_no_new_mail(&self) -> Result<()> {
