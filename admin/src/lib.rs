@@ -13,7 +13,7 @@
 //! 6. `alerts backup equipment supplies`
 //! 7. `privacy`
 //! 8. `jobs`
-//! 9. `alert_rules billing bundles releases`
+//! 9. `alert_rules billing bundles profiles releases`
 //! 10. `export fleet intake sites`
 //! 11. `delivery import link sso`
 //! 12. `login_throttle siem_log sim`
@@ -43,6 +43,7 @@ pub mod list;
 pub mod login_throttle;
 pub mod model;
 pub mod privacy;
+pub mod profiles;
 pub mod releases;
 pub mod secret;
 pub mod sheet;

@@ -59,7 +59,7 @@ const ADMIN_LAYERS: &[&[&str]] = &[
     &["alerts", "backup", "equipment", "supplies"],
     &["privacy"],
     &["jobs"],
-    &["alert_rules", "billing", "bundles", "releases"],
+    &["alert_rules", "billing", "bundles", "profiles", "releases"],
     &["export", "fleet", "intake", "sites"],
     &["delivery", "import", "link", "sso"],
     &["login_throttle", "siem_log", "sim", "lib"],

@@ -1,4 +1,4 @@
-// Live refresh, the access check, relative times, row selection and Copy buttons. Every page also works without it.
+// Live refresh, the access check, relative times, row selection, the profile editor and Copy buttons. Every page also works without it.
 //
 // When the server reports a change, the page is fetched again and only the differences are applied, so that typed
 // input, focus, open <details> and the scroll position stay.
@@ -65,6 +65,36 @@
   // Forms that the user has typed in. They are not updated, so their hidden fields keep matching what the user saw.
   const edited = new WeakSet();
   document.addEventListener("input", ({ target }) => target.form && edited.add(target.form));
+
+  // The profile editor. What was typed survives the page's other buttons, as long as the server sends the same text.
+  const editor = document.querySelector("textarea[data-draft]");
+  if (editor) {
+    const draftKey = `draft ${location.pathname}`;
+    const draft = JSON.parse(sessionStorage.getItem(draftKey));
+    if (draft?.base === editor.defaultValue) {
+      editor.value = draft.text;
+      edited.add(editor.form);
+    }
+    editor.addEventListener("input", () => {
+      sessionStorage.setItem(draftKey, JSON.stringify({ base: editor.defaultValue, text: editor.value }));
+    });
+
+    // A button with `data-header-line` adds its line to the header. With `data-replaces`, the lines of the same key go.
+    document.addEventListener("click", ({ target }) => {
+      if (target.hasAttribute("data-drop-draft")) sessionStorage.removeItem(draftKey);
+      if (!target.dataset.headerLine) return;
+      const line = `//! ${target.dataset.headerLine}`;
+      const replaced = target.hasAttribute("data-replaces") && `${line.split(":")[0]}:`;
+      const lines = editor.value.split("\n").filter((old) => old !== line && !(replaced && old.startsWith(replaced)));
+      const end = lines.findIndex((old) => !old.startsWith("//!"));
+      lines.splice(end < 0 ? lines.length : end, 0, line);
+      editor.value = lines.join("\n");
+      editor.dispatchEvent(new Event("input", { bubbles: true }));
+      editor.focus();
+      const start = editor.value.indexOf(line);
+      editor.setSelectionRange(start, start + line.length);
+    });
+  }
 
   // What a form acts on: its address and its hidden fields.
   function formTarget(form) {

@@ -96,6 +96,7 @@ pub const STYLE: &str = concat!(
     include_str!("../assets/billing.css"),
     include_str!("../assets/device.css"),
     include_str!("../assets/site.css"),
+    include_str!("../assets/fix.css"),
     include_str!("../assets/settings.css"),
     include_str!("../assets/topology.css"),
     include_str!("../assets/map.css"),

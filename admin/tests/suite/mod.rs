@@ -13,6 +13,7 @@ mod company;
 mod customers;
 pub(crate) mod delivery;
 mod equipment;
+mod fix_page;
 mod fleet;
 mod identity;
 mod jobs;

@@ -16,7 +16,7 @@ use crate::site::{database, enrolled, entries, first_site_key, now, received};
 const SITE: &str = "/sites/acme-berlin";
 
 /// Posts a form, and returns the page to which it leads.
-async fn post_form(client: &ConsoleClient, path: &str, form: &str) -> String {
+pub(super) async fn post_form(client: &ConsoleClient, path: &str, form: &str) -> String {
     let reply = client.send(&format!("POST {path}"), form).await;
     assert_eq!(reply.status, 303, "{reply:?}");
     let location = reply.headers["location"].to_str().unwrap();
@@ -24,7 +24,7 @@ async fn post_form(client: &ConsoleClient, path: &str, form: &str) -> String {
 }
 
 #[track_caller]
-fn assert_has(page: &str, texts: &[&str]) {
+pub(super) fn assert_has(page: &str, texts: &[&str]) {
     for text in texts {
         assert!(page.contains(text), "{text} is not in {page}");
     }

@@ -189,6 +189,12 @@ fn demo_continues_its_history_and_its_processes_end_when_it_is_killed() -> Resul
     let (_, checks) = http_get(console.parse()?, path)?;
     ensure!(checks.contains(serial) && checks.contains("Learn the meters"), "{checks}");
 
+    keyboard.write_all(b"x")?;
+    let url = await_text(&mut demo, "Open the page http://")?;
+    let printer_path = url[console.len()..].strip_suffix("/fix").context("no page to fix a printer")?;
+    let (_, printer) = http_get(console.parse()?, printer_path)?;
+    ensure!(printer.contains(serial), "{printer}");
+
     demo.signal(Signal::SIGKILL);
     wait("its processes to end", TIMEOUT, || {
         ensure!(processes_using(&demo_dir).is_empty(), "{:?} run", processes_using(&demo_dir));

@@ -27,6 +27,7 @@ mod doctor;
 mod expiry;
 mod exposure;
 mod exposure_report;
+mod fix_printer;
 mod foreign;
 mod hints;
 mod hops;

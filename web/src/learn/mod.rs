@@ -142,8 +142,8 @@ pub fn describe_trial_read(split: Option<(u64, u64)>) -> String {
             )
         }
         None => {
-            "The printer was read, but the new meters do not count yet. Read it again, and if its page still lacks \
-             them, learn them again."
+            "The printer was read, but has no monochrome and colour meters yet. Read it again. If its page still lacks \
+             them, learn them again, or correct the profile."
                 .to_owned()
         }
     }

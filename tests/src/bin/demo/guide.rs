@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result};
-use quire_admin::model::href::percent_encode;
+use quire_admin::model::href::{device_href, percent_encode};
 use quire_tests::cluster::TestCluster;
 use quire_tests::fleet::Fleet;
 use quire_tests::history::demo::DEMO_SITE;
@@ -22,7 +22,8 @@ const KEYS: &str = "  k  kills the leader          s  shows the search for print
   f  freezes it                c  finds out why a printer is missing
   d  destroys its disk         w  opens the dealer's Web Admin
   r  revives all nodes         p  teaches Quire a printer's colour meter
-  ?  repeats this list         q  ends the demo, and deletes its data
+  ?  repeats this list         x  fixes a printer from the dealer's desk
+  q  ends the demo, and deletes its data
 
 To kill, freeze or destroy another node than the leader, first press 1, 2 or 3.
 ";
@@ -53,12 +54,13 @@ impl Guide<'_> {
             b'?' => KEYS.to_owned(),
             b'w' => self.web_admin()?,
             b's' | b'c' if !self.has_branches => "This demo was started without its branches.\n".to_owned(),
-            b's' | b'c' | b'p' if !self.is_ready => {
+            b's' | b'c' | b'p' | b'x' if !self.is_ready => {
                 "Please press that key again when the demo is ready.\n".to_owned()
             }
             b's' => self.search(),
             b'c' => self.compare()?,
             b'p' => self.learn()?,
+            b'x' => self.fix()?,
             _ => return Ok(None),
         };
         Ok(Some(format!("\n{text}")))
@@ -128,6 +130,33 @@ impl Guide<'_> {
             writeln!(text, "  {serial} shows mono {mono} and colour {color}")?;
         }
         Ok(text)
+    }
+
+    fn fix(&self) -> Result<String> {
+        let model = PRINTERS[LEARNABLE_MODEL].model;
+        let printer = self.head_office.printers().find(|printer| printer.model == model);
+        let Some(printer) = printer.filter(|_| !self.cluster.nodes().is_empty()) else {
+            return Ok(format!("This demo was started without a {model}.\n"));
+        };
+
+        let serial = printer.serial.as_deref().unwrap_or_default();
+        let devices = self.cluster.admin_list("devices")?;
+        let device = devices.iter().find(|device| device["site"] == DEMO_SITE && device["serial"] == serial);
+        let id =
+            device.and_then(|device| device["id"].as_str()).context("the Web Admin lacks the printer")?;
+
+        let console = self.cluster.admin().context("no Web Admin runs")?.console;
+        let SimulatedPanel { mono, color } = self.head_office.panel(printer);
+        Ok(format!(
+            "The {model} needs a profile: Quire reads only its total.\n\
+             Its panel shows mono {mono} and colour {color}.\n{}\
+             1. Open the page http://{console}{}/fix\n\
+             2. Choose \"Read the objects\".\n\
+             3. Search for each meter, and choose \"Mono\" or \"Colour\" beside its object.\n\
+             4. Choose \"Try\", and then \"Use at these sites\".\n",
+            self.web_admin()?,
+            device_href(DEMO_SITE, id)
+        ))
     }
 
     /// Prefers the last node, because the first leads at the start and is usually the one that is killed.

@@ -5,7 +5,9 @@
 //! - `device`: one device.
 //! - `identity`: duplicates, merges and splits.
 //! - `learn`: learning a model's meters from a panel.
-//! - `profiles`: uploaded profiles.
+//! - `fix`: writing and trying a profile for one device.
+//! - `profiles`: uploaded profiles. `profile_use` uploads one to several sites.
+//! - `log`: the site's last log lines.
 //! - `actions` turns a button into a job.
 //! - `networks` finds the network of an address.
 //! - `why` explains a missing printer, and `ask` has the site probe its address.
@@ -19,10 +21,13 @@ mod advice;
 mod ask;
 mod device;
 mod devices;
+mod fix;
 mod identity;
 mod learn;
+mod log;
 pub(crate) mod networks;
 mod overview;
+mod profile_use;
 mod profiles;
 pub(crate) mod why;
 pub(crate) mod wording;
@@ -78,7 +83,13 @@ pub(super) fn routes() -> RouteTable {
         .get("/sites/{site}/profiles", Viewer, profiles::show)
         .post("/sites/{site}/profiles", Operator, profiles::upload)
         .body_limit(profiles::MAX_UPLOAD_BYTES)
+        .get("/sites/{site}/profiles/source", Viewer, profiles::show_source)
+        .post("/sites/{site}/profiles/use", Operator, profile_use::submit)
+        .body_limit(profile_use::MAX_FORM_BYTES)
+        .get("/sites/{site}/log", Operator, log::show)
+        .post("/sites/{site}/log", Operator, log::fetch)
         .post("/sites/{site}/jobs", Operator, actions::submit)
+        .merge(fix::routes())
         .merge(advice::routes())
 }
 
@@ -157,6 +168,12 @@ impl SiteHeader {
 
     fn report(&self) -> Option<&SiteReport> {
         self.status.report.as_ref()
+    }
+
+    /// The name, version and error of a profile that failed in the device's last read.
+    pub(super) fn profile_error(&self, device: &str) -> Option<&str> {
+        let mut errors = self.report()?.profile_errors.iter();
+        errors.find(|failed| failed.devices.iter().any(|id| id == device)).map(|failed| failed.error.as_str())
     }
 
     /// The site's networks. Empty if the site masks the addresses or the locations of its devices.
