@@ -4,6 +4,7 @@
 //! `kill -9` included; its children then exit. A node that runs as root starts Chromium as an unprivileged user:
 //! Chromium's sandbox then works, and code that escapes the sandbox owns nothing.
 
+use std::collections::BTreeSet;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -17,6 +18,18 @@ use crate::DevToolsPipes;
 /// Chromium expects its DevTools pipes as descriptors 3 and 4, and `Command` can set only 0 to 2.
 const MOVE_PIPES: &str = r#"exec "$@" 3<&0 4>&1 </dev/null >/dev/null"#;
 
+/// The programs behind the packages' scripts, which would add flags of their own.
+const KNOWN_PATHS: [&str; 3] =
+    ["/usr/lib/chromium/chromium", "/usr/lib64/chromium-browser/chromium-browser", "/opt/google/chrome/chrome"];
+const NAMES: [&str; 4] = ["chromium", "chromium-browser", "google-chrome-stable", "google-chrome"];
+
+/// A larger file is no script.
+const MAX_SCRIPT_BYTES: u64 = 64 << 10;
+
+/// The working directory, which is the browser's home. Chromium puts a socket below `TMPDIR`, and a socket's path holds
+/// only 107 bytes.
+const SHORT_HOME: &str = "/proc/self/cwd";
+
 /// An installed browser.
 pub struct BrowserProgram {
     chromium: PathBuf,
@@ -24,21 +37,17 @@ pub struct BrowserProgram {
 }
 
 impl BrowserProgram {
-    /// Finds Chromium and setpriv, if both are installed. Debian's `chromium` is a script that adds flags of its own,
-    /// so the program behind it is preferred.
+    /// The installed browsers, best first. There are none without setpriv.
     #[must_use]
-    pub fn find() -> Option<BrowserProgram> {
-        let in_path = |name: &str| {
-            let path = std::env::var_os("PATH").unwrap_or_default();
-            std::env::split_paths(&path).map(|folder| folder.join(name)).find(|file| file.is_file())
+    pub fn installed() -> Vec<BrowserProgram> {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let folders: Vec<PathBuf> = std::env::split_paths(&path).collect();
+        let Some(setpriv) = folders.iter().map(|folder| folder.join("setpriv")).find(|file| file.is_file()) else {
+            return Vec::new();
         };
 
-        let known_paths = ["/usr/lib/chromium/chromium", "/usr/lib64/chromium-browser/chromium-browser"];
-        let chromium = known_paths.iter().map(PathBuf::from).find(|file| file.is_file());
-        let chromium = chromium.or_else(|| {
-            ["chromium", "chromium-browser", "google-chrome-stable"].iter().find_map(|name| in_path(name))
-        })?;
-        Some(BrowserProgram { chromium, setpriv: in_path("setpriv")? })
+        let programs = find_programs(&KNOWN_PATHS.map(PathBuf::from), &folders);
+        programs.into_iter().map(|chromium| BrowserProgram { chromium, setpriv: setpriv.clone() }).collect()
     }
 
     /// The command that starts the browser with `home` for its files, and without this node's environment, which may
@@ -56,15 +65,34 @@ impl BrowserProgram {
                 .arg("--clear-groups");
         }
 
-        command.arg("--").arg(&self.chromium).current_dir("/");
+        command.arg("--").arg(&self.chromium).current_dir(home);
         command
             .env_clear()
             .env("PATH", "/usr/bin:/bin")
             .env("LANG", "C.UTF-8")
             .env("HOME", home)
-            .env("TMPDIR", home);
+            .env("TMPDIR", SHORT_HOME);
         Ok(command)
     }
+}
+
+fn find_programs(known: &[PathBuf], folders: &[PathBuf]) -> Vec<PathBuf> {
+    let named = NAMES.iter().flat_map(|name| folders.iter().map(move |folder| folder.join(name)));
+
+    let mut seen = BTreeSet::new();
+    let is_usable = |file: &PathBuf| {
+        fs::canonicalize(file).is_ok_and(|real| real.is_file() && !is_snap(&real) && seen.insert(real))
+    };
+    known.iter().cloned().chain(named).filter(is_usable).collect()
+}
+
+/// Whether a file is snap's launcher, a part of a snap, or a script that starts one, as Ubuntu's `chromium-browser` is. A snap
+/// needs privileges that the service lacks, and cannot use the node's directories.
+fn is_snap(real: &Path) -> bool {
+    let is_small = fs::metadata(real).is_ok_and(|file| file.len() <= MAX_SCRIPT_BYTES);
+    let script = if is_small { fs::read_to_string(real).unwrap_or_default() } else { String::new() };
+
+    real.ends_with("snap") || real.starts_with("/snap") || script.contains("/snap/bin/") || script.contains("snap run")
 }
 
 /// The user that the browser runs as, if that is not the node's.
@@ -74,7 +102,7 @@ fn other_user() -> io::Result<Option<User>> {
 
 /// Where the browser's directories go: in `private`, unless it runs as another user.
 pub fn homes_dir(private: &Path) -> io::Result<PathBuf> {
-    Ok(if other_user()?.is_some() { std::env::temp_dir() } else { private.to_owned() })
+    std::path::absolute(if other_user()?.is_some() { std::env::temp_dir() } else { private.to_owned() })
 }
 
 /// Creates a directory for the browser alone. Fails if it exists, because another user may have prepared it.
@@ -140,5 +168,26 @@ impl ProcessGroup {
         };
 
         self.members().into_iter().map(private_pages).sum::<u64>() * PAGE_BYTES
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snaps_are_skipped_so_that_chrome_is_found_on_ubuntu() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str| dir.path().join(name);
+        fs::write(file("snap"), "launcher").unwrap();
+        std::os::unix::fs::symlink(file("snap"), file("chromium")).unwrap();
+        fs::write(file("chromium-browser"), "#!/bin/sh\nexec /snap/bin/chromium \"$@\"\n").unwrap();
+
+        let find = || find_programs(&[file("absent")], &[dir.path().to_owned()]);
+        assert_eq!(find(), Vec::<PathBuf>::new());
+
+        fs::write(file("google-chrome-stable"), "#!/bin/sh\n").unwrap();
+        std::os::unix::fs::symlink(file("google-chrome-stable"), file("google-chrome")).unwrap();
+        assert_eq!(find(), [file("google-chrome-stable")]);
     }
 }

@@ -177,7 +177,8 @@ pub fn print_system(socket: &Path) -> Diagnosis {
 /// The diagnosis if no browser is installed.
 #[must_use]
 pub fn missing_browser() -> Diagnosis {
-    let fix = "`apt install chromium util-linux`, if profiles read pages that need JavaScript";
+    let fix = "if profiles read pages that need JavaScript: `apt install chromium util-linux`, or on Ubuntu Google \
+               Chrome's .deb, because Ubuntu's Chromium is a snap, which a service cannot start";
     note("Chromium or setpriv is not installed", fix)
 }
 

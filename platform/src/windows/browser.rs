@@ -50,19 +50,19 @@ const MAX_MEMBERS: usize = 256;
 pub struct BrowserProgram(PathBuf);
 
 impl BrowserProgram {
-    /// Finds Edge or Chrome, if one is installed for all users. An elevated process gets none, because a page that
+    /// Edge and Chrome, as far as they are installed for all users. An elevated process gets none, because a page that
     /// escapes the browser's sandbox would gain an administrator's rights.
     #[must_use]
-    pub fn find() -> Option<BrowserProgram> {
+    pub fn installed() -> Vec<BrowserProgram> {
         if super::access::is_elevated() {
-            return None;
+            return Vec::new();
         }
 
         let folders = [FOLDERID_ProgramFilesX86, FOLDERID_ProgramFiles].map(|id| ffi::known_folder(&id).ok());
-        let mut paths = PROGRAMS
+        let paths = PROGRAMS
             .iter()
             .flat_map(|program| folders.iter().flatten().map(move |folder| folder.join(program)));
-        paths.find(|path| path.is_file()).map(BrowserProgram)
+        paths.filter(|path| path.is_file()).map(BrowserProgram).collect()
     }
 
     /// The command that starts the browser with `home` for its files, and without most of this node's environment,

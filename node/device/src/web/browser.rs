@@ -185,7 +185,7 @@ impl Browser {
 
     /// Whether a browser that can be confined is installed on this machine.
     pub fn is_installed() -> bool {
-        quire_platform::browser::BrowserProgram::find().is_some()
+        !quire_platform::browser::BrowserProgram::installed().is_empty()
     }
 
     /// Renders a page that `session` fetched; its subresources are fetched by the same session. Returns at most

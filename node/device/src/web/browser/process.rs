@@ -109,9 +109,20 @@ pub(super) struct RunningBrowser {
 }
 
 impl RunningBrowser {
-    /// Starts a browser with a new profile directory under `parent_dir`.
+    /// Starts the first installed browser that works, with a new profile directory under `parent_dir`. The error is that
+    /// of the preferred one.
     pub(super) async fn start(parent_dir: &Path) -> Result<RunningBrowser, BrowserError> {
-        let program = BrowserProgram::find().ok_or(BrowserError::Missing)?;
+        let mut first_error = None;
+        for program in BrowserProgram::installed() {
+            match RunningBrowser::start_program(&program, parent_dir).await {
+                Ok(running) => return Ok(running),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        Err(first_error.unwrap_or(BrowserError::Missing))
+    }
+
+    async fn start_program(program: &BrowserProgram, parent_dir: &Path) -> Result<RunningBrowser, BrowserError> {
         let broken =
             |what: &str, reason: &dyn std::fmt::Display| BrowserError::Broken(format!("{what}: {reason}"));
         let proxy =
@@ -135,7 +146,7 @@ impl RunningBrowser {
             Process::start(command, profile).await.map_err(|error| broken("cannot start it", &error))?;
         let devtools = connect_devtools(pipes, START_TIMEOUT)
             .await
-            .map_err(|what| broken(&what, &process.last_log_line()))?;
+            .map_err(|what| broken(&what, &process.failure_line()))?;
 
         tracing::info!(pid = process.pid, "started Chromium for pages that need JavaScript");
         Ok(RunningBrowser { devtools, process, _proxy: proxy })
@@ -284,11 +295,9 @@ impl Process {
         Ok((Process { pid, group, exited, profile }, pipes))
     }
 
-    fn last_log_line(&self) -> String {
+    fn failure_line(&self) -> String {
         let log = std::fs::read(self.profile.path.join("log")).unwrap_or_default();
-        let log = String::from_utf8_lossy(&log).into_owned();
-        let line = log.lines().rev().find(|line| !line.trim().is_empty() && !line.contains("dbus"));
-        line.unwrap_or("no message in its log").chars().take(300).collect()
+        failure_line(&String::from_utf8_lossy(&log))
     }
 
     fn kill(&self) {
@@ -316,6 +325,15 @@ impl Drop for Process {
         self.kill();
         remove_profile(&self.profile.path);
     }
+}
+
+/// The line of Chromium's log that says why it ended. Its crash handler and its child processes write further lines.
+pub(super) fn failure_line(log: &str) -> String {
+    let is_cause = |line: &&str| line.contains("FATAL") || line.contains("sandbox!");
+    let is_message = |line: &&str| !line.trim().is_empty() && !line.contains("dbus") && !line.contains("crashpad");
+
+    let line = log.lines().find(is_cause).or_else(|| log.lines().rev().find(is_message));
+    line.unwrap_or("no message in its log").chars().take(300).collect()
 }
 
 /// The directory that a browser writes to.
