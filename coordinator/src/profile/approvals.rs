@@ -3,7 +3,7 @@
 //! Invariant: an approval covers exactly the lines that the operator saw, because a list is stored as its lines and
 //! found by their hash.
 
-use quire_proto::request_list::{hash_of_lines, id_of_hash};
+use quire_proto::request_list::{RequestList, hash_of_lines, id_of_hash};
 use quire_proto::store::change_approvals::What;
 use quire_proto::store::outcome::Result as Answer;
 use quire_proto::store::{ApprovalsRow, ChangeApprovals, OpenPrinter, StoredRequestList};
@@ -31,6 +31,40 @@ pub fn row(tables: &impl TableRead) -> Result<ApprovalsRow, TableError> {
 
 pub fn is_approved(list: &StoredRequestList) -> bool {
     !list.approved_by.is_empty()
+}
+
+/// The lists of the uploaded profiles in use or on trial that are not approved.
+pub fn of_uploaded(tables: &impl TableRead) -> Result<Vec<StoredRequestList>, TableError> {
+    let known = row(tables)?.lists;
+    let mut lists: Vec<StoredRequestList> = Vec::new();
+    for script in rows::scripts(tables)? {
+        let on_trial =
+            script.trial.and_then(|trial| trial.version).map(|version| (version.source, version.put_at_ms));
+        for (source, at_ms) in on_trial.into_iter().chain([(script.source, script.put_at_ms)]) {
+            let Some(lines) = RequestList::of_source(&source).map(|list| list.lines()) else { continue };
+            let mut others = known.iter().filter(|list| is_approved(list)).chain(&lists);
+            if others.all(|other| other.lines != lines) {
+                lists.push(StoredRequestList {
+                    lines,
+                    profile: script.name.clone(),
+                    at_ms,
+                    ..Default::default()
+                });
+            }
+        }
+    }
+    Ok(lists)
+}
+
+/// The approved lists, and those that a run or an upload waits for. The newest comes first.
+pub fn lists(tables: &impl TableRead) -> Result<Vec<StoredRequestList>, TableError> {
+    let mut lists = row(tables)?.lists;
+    let mut uploaded = of_uploaded(tables)?;
+    uploaded.retain(|new| lists.iter().all(|list| list.lines != new.lines));
+
+    lists.extend(uploaded);
+    lists.sort_by_key(|list| std::cmp::Reverse(list.at_ms));
+    Ok(lists)
 }
 
 pub(crate) fn apply(

@@ -229,6 +229,11 @@ pub(crate) enum CliCommand {
         #[command(subcommand)]
         command: ScriptCommand,
     },
+    /// List and approve the web requests of profiles that log in or click, and retry refused logins
+    Approvals {
+        #[command(subcommand)]
+        command: Option<super::script::approvals::ApprovalsCommand>,
+    },
     /// Ask whether a node may stop now; exit status 0 only if the site keeps its quorum without it
     ///
     /// The answer also holds for a machine that is switched off or deleted. It reserves nothing: ask for one node at a time.

@@ -115,6 +115,7 @@ pub(super) async fn run(data_dir: &Path, command: CliCommand, format: OutputForm
         CliCommand::Read { device, wait: false } => {
             node.change("control/read", &ReadOptions { device }).await
         }
+        CliCommand::Approvals { command } => super::script::approvals::run(&node, command, format).await,
         // These never get here: `cli::run` and `dispatch` handle them.
         CliCommand::Discover(_)
         | CliCommand::Record(_)

@@ -2,6 +2,8 @@
 //!
 //! The test needs no cluster.
 
+pub(super) mod approvals;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;

@@ -65,6 +65,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/control/scripts", get(scripts::list).merge(post(scripts::put)))
         .route("/control/scripts/{name}/remove", post(scripts::remove))
         .route("/control/scripts/{name}/stop", post(scripts::stop))
+        .merge(scripts::approvals::control_routes())
         .merge(devices::control_routes())
         .merge(super::settings_control::routes())
         .merge(tokens::routes())

@@ -1,5 +1,7 @@
 //! Control socket handlers that list, put and remove the cluster's profiles, and stop trials.
 
+pub(super) mod approvals;
+
 use std::sync::Arc;
 
 use axum::Json;

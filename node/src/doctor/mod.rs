@@ -7,6 +7,7 @@
 //! send no packet to a device. A stopped node's database is opened read-only, and nothing in its data directory is
 //! locked or written. No finding contains a secret.
 
+mod approvals;
 mod certificate;
 mod clocks;
 mod cluster;
@@ -218,6 +219,7 @@ impl CheckContext {
                     found.extend(doubts::check(&view, &valid_settings.unwrap_or_default(), leaves_site));
                 }
                 found.extend(web_problems::check(&view, for_report));
+                found.extend(approvals::check(&view, clock::now(), for_report || leaves_site));
                 found.extend(notifications::check(&view, &AlertTargets::in_force(&cluster), clock::now()));
             }
             found

@@ -25,8 +25,7 @@ pub const SHOW_SETUP_LINK: &str = "sudo cat /var/lib/quire/setup-link";
 /// The service's data directory.
 pub const SERVICE_DATA_DIR: &str = "/var/lib/quire";
 /// The error for a page that needs a browser, if none is installed.
-pub const NO_BROWSER: &str =
-    "Chromium is not installed on this node (Debian: apt install chromium; Ubuntu: Google Chrome, since a snap \
+pub const NO_BROWSER: &str = "Chromium is not installed on this node (Debian: apt install chromium; Ubuntu: Google Chrome, since a snap \
      cannot be used), or setpriv is not";
 /// The fix if the node cannot list its links.
 pub const ALLOW_LISTING_LINKS: &str =

@@ -19,8 +19,11 @@ use crate::DevToolsPipes;
 const MOVE_PIPES: &str = r#"exec "$@" 3<&0 4>&1 </dev/null >/dev/null"#;
 
 /// The programs behind the packages' scripts, which would add flags of their own.
-const KNOWN_PATHS: [&str; 3] =
-    ["/usr/lib/chromium/chromium", "/usr/lib64/chromium-browser/chromium-browser", "/opt/google/chrome/chrome"];
+const KNOWN_PATHS: [&str; 3] = [
+    "/usr/lib/chromium/chromium",
+    "/usr/lib64/chromium-browser/chromium-browser",
+    "/opt/google/chrome/chrome",
+];
 const NAMES: [&str; 4] = ["chromium", "chromium-browser", "google-chrome-stable", "google-chrome"];
 
 /// A larger file is no script.
@@ -42,7 +45,8 @@ impl BrowserProgram {
     pub fn installed() -> Vec<BrowserProgram> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let folders: Vec<PathBuf> = std::env::split_paths(&path).collect();
-        let Some(setpriv) = folders.iter().map(|folder| folder.join("setpriv")).find(|file| file.is_file()) else {
+        let Some(setpriv) = folders.iter().map(|folder| folder.join("setpriv")).find(|file| file.is_file())
+        else {
             return Vec::new();
         };
 
@@ -92,7 +96,10 @@ fn is_snap(real: &Path) -> bool {
     let is_small = fs::metadata(real).is_ok_and(|file| file.len() <= MAX_SCRIPT_BYTES);
     let script = if is_small { fs::read_to_string(real).unwrap_or_default() } else { String::new() };
 
-    real.ends_with("snap") || real.starts_with("/snap") || script.contains("/snap/bin/") || script.contains("snap run")
+    real.ends_with("snap")
+        || real.starts_with("/snap")
+        || script.contains("/snap/bin/")
+        || script.contains("snap run")
 }
 
 /// The user that the browser runs as, if that is not the node's.

@@ -140,6 +140,18 @@ catalogue! {
             Dealer("Ask the customer's IT which networks have printers, and add them in the site's \
                     settings."),
         );
+    web_logins_failed(printers): "the web login has failed at {printers}, and is not repeated"
+        => Finding(
+            "The web login has failed at {printers}",
+            "It is not repeated, so that the account is not locked. Values behind the login are missing.",
+            Customer("Correct the web login, or allow one more attempt under Approvals in the collector's console."),
+        );
+    request_list_waiting(profile, id): "profile `{profile}` waits for the approval of its request list {id}"
+        => Finding(
+            "The profile “{profile}” waits for the site's approval",
+            "It sends nothing until its request list {id} is approved.",
+            Customer("Review the list under Approvals in the collector's console."),
+        );
     web_pages_unreadable(devices, ids):
         "the web pages of {devices} cannot be read over TLS, so values may be missing: {ids} (`quire \
          device show ID`)"

@@ -17,7 +17,7 @@ pub(crate) const COMMAND_GROUPS: &[CommandGroup] = &[
         "status members timeline token ok-to-stop drain resume remove transfer-leader certificates rotate",
     ),
     ("Diagnose and recover", "doctor bundle audit backup restore recover rejoin"),
-    ("Support more models", "record script"),
+    ("Support more models", "record script approvals"),
 ];
 
 pub(crate) const TIPS: &[UsageTip] = &[

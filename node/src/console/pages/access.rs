@@ -1,5 +1,7 @@
 //! The page for logins: API tokens and browser sessions.
 
+mod approvals;
+
 use std::sync::Arc;
 
 use askama::Template;
@@ -35,6 +37,7 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/access", get(show).merge(post(create_token)))
         .route("/access/revoke", post(revoke_token))
         .route("/access/end-session", post(end_session))
+        .merge(approvals::routes())
 }
 
 #[derive(Template)]

@@ -64,6 +64,8 @@ struct ClusterPage {
     only_readers: Vec<OnlyReader>,
     now: Millis,
     is_connect_prompt_dismissed: bool,
+    /// What waits on the page *Approvals*, or empty.
+    approvals: &'static str,
 }
 
 impl ClusterPage {
@@ -152,6 +154,7 @@ async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageR
         only_readers,
         now: clock::now(),
         is_connect_prompt_dismissed,
+        approvals: crate::console::scripts::approvals::overview(&state)?.headline(),
     }))
 }
 
@@ -295,6 +298,7 @@ mod tests {
         let alerts = vec![JsonRow(json!({"what": "toner, 4 % left", "state": "open"}))];
         let diagram = TopologyDiagram::new(TopologyFacts::default());
         let page = ClusterPage {
+            approvals: "",
             is_joining: false,
             head: PageHeader::default(),
             status,

@@ -181,7 +181,7 @@ fn tab_of(path: &str) -> &'static str {
         "" | "nodes" | "start" => "/",
         "duplicates" | "exposure" | "supplies" | "usage" => "/devices",
         "map" | "coverage" | "packets" | "units" | "reachability" | "credential-test" => "/segments",
-        "audit" => "/access",
+        "audit" | "approvals" => "/access",
         "privacy" => "/web-admin",
         first => TABS.iter().map(|(tab, ..)| *tab).find(|tab| tab[1..] == *first).unwrap_or_default(),
     }

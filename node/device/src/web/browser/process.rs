@@ -122,7 +122,10 @@ impl RunningBrowser {
         Err(first_error.unwrap_or(BrowserError::Missing))
     }
 
-    async fn start_program(program: &BrowserProgram, parent_dir: &Path) -> Result<RunningBrowser, BrowserError> {
+    async fn start_program(
+        program: &BrowserProgram,
+        parent_dir: &Path,
+    ) -> Result<RunningBrowser, BrowserError> {
         let broken =
             |what: &str, reason: &dyn std::fmt::Display| BrowserError::Broken(format!("{what}: {reason}"));
         let proxy =
@@ -330,7 +333,8 @@ impl Drop for Process {
 /// The line of Chromium's log that says why it ended. Its crash handler and its child processes write further lines.
 pub(super) fn failure_line(log: &str) -> String {
     let is_cause = |line: &&str| line.contains("FATAL") || line.contains("sandbox!");
-    let is_message = |line: &&str| !line.trim().is_empty() && !line.contains("dbus") && !line.contains("crashpad");
+    let is_message =
+        |line: &&str| !line.trim().is_empty() && !line.contains("dbus") && !line.contains("crashpad");
 
     let line = log.lines().find(is_cause).or_else(|| log.lines().rev().find(is_message));
     line.unwrap_or("no message in its log").chars().take(300).collect()

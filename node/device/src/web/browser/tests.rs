@@ -523,5 +523,8 @@ fn failed_start_is_explained_by_the_fatal_line() {
     let log = "[1:ERROR:dbus/bus.cc] no bus\n[1:FATAL:socket.cc] Socket path too long\n\
                [2:ERROR:crashpad/file.cc] open cpufreq\n[3:ERROR:zygote.cc] Broken pipe\n";
     assert_eq!(process::failure_line(log), "[1:FATAL:socket.cc] Socket path too long");
-    assert_eq!(process::failure_line("libnss3.so is missing\n[2:ERROR:crashpad/file.cc] x\n"), "libnss3.so is missing");
+    assert_eq!(
+        process::failure_line("libnss3.so is missing\n[2:ERROR:crashpad/file.cc] x\n"),
+        "libnss3.so is missing"
+    );
 }
