@@ -14,6 +14,7 @@ use quire_proto::store::{
 use super::*;
 use crate::store::tables::{MemoryTables, TableRead};
 
+mod approvals;
 mod blocks;
 mod clock_jump;
 mod healing;

@@ -29,6 +29,7 @@ mod exposure;
 mod exposure_report;
 mod fix_printer;
 mod foreign;
+mod form_login;
 mod hints;
 mod hops;
 mod identity;

@@ -35,6 +35,8 @@ mod unread_counters;
 #[cfg(test)]
 mod escape_tests;
 #[cfg(test)]
+mod login_tests;
+#[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;

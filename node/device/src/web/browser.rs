@@ -263,6 +263,11 @@ impl Browser {
             drop(tokio::time::timeout_at(deadline, session.lock_owned()).await);
         }
 
+        self.kill().await;
+    }
+
+    pub(crate) async fn kill(&self) {
+        let Some(inner) = &self.0 else { return };
         if let Some(running) = inner.running.lock().await.take() {
             running.terminate().await;
         }
