@@ -172,7 +172,10 @@ impl<'w> Ledger<'w> {
                 reads.earlier.insert((look, silence > DAY));
             }
         }
-        reads.has_had_long_gap |= reads.first_answer.is_some() && silence > 3 * DAY && !was_mended;
+        let was_closed = !self.world.closure.is_empty()
+            && silence > (self.world.closure.end - self.world.closure.start) * DAY;
+        reads.has_had_long_gap |=
+            reads.first_answer.is_some() && silence > 3 * DAY && !was_mended && !was_closed;
         if silence > 20 * HOUR {
             reads.long_silence_until = at;
         }
@@ -604,7 +607,10 @@ impl<'w> Ledger<'w> {
         } else if self.world.printers[printer].habit == Habit::RarelyUsed
             && self.is_first_time(printer, mail.at)
         {
-            self.excuse("a rarely used printer", format!("printer {printer}"), 1, mail);
+            // A gap that ends with a new credential teaches nothing.
+            let occasion =
+                format!("printer {printer}, credential {}", self.world.credential(printer, mail.at));
+            self.excuse("a rarely used printer", occasion, 1, mail);
         } else if let Some(holiday) = self.holiday_of(printer, mail.at) {
             // More would be several, which share an alert.
             self.excuse("a printer on holiday", format!("{holiday:?} {:?}", reads.latest_look), 2, mail);
@@ -709,11 +715,13 @@ impl<'w> Ledger<'w> {
         let holidays =
             Vec::from_iter(mail.printers.iter().filter_map(|printer| self.holiday_of(*printer, at)));
 
+        let holiday = format!("{:?} {look:?}", most_common(holidays.iter()));
+        let is_holiday_told = self.excuses.contains_key(&("a holiday", holiday.clone()));
+
         if look == Some(Look::Absent) && !is_long_off && !self.world.is_paused(at) {
             self.fail_needless(mail);
-        } else if holidays.len() >= half {
-            let holiday = most_common(holidays.into_iter());
-            self.excuse("a holiday", format!("{holiday:?} {look:?}"), 1, mail);
+        } else if holidays.len() >= half && (!is_holiday_told || new_habits.len() < half) {
+            self.excuse("a holiday", holiday, 1, mail);
         } else if new_habits.len() >= half {
             let occasion = |printer: &usize| {
                 let habit = self.world.printers[*printer].habit;

@@ -78,15 +78,16 @@ impl Scenario {
     }
 
     fn draw_holidays(&mut self) {
+        let weeks = self.days() / 7;
         let random = &mut self.random;
         if self.world.shape.kind == SiteKind::Closure {
-            let monday = 7 * random.within(1..4);
+            let monday = 7 * random.within(1..3);
             self.world.closure = monday..monday + CLOSURE_DAYS;
             return self.world.holidays.extend(self.world.closure.clone());
         }
 
         for _ in 0..random.within(0..3) {
-            let monday = 7 * random.within(1..7);
+            let monday = 7 * random.within(1..weeks.max(2));
             let days = match random.within(0..6) {
                 0 => vec![monday + 4, monday + 7],
                 1 => Vec::from_iter(monday..monday + random.pick(&[5, 12])),
@@ -295,7 +296,7 @@ impl Scenario {
 
             let previous = self.world.incidents.last().map(|incident| incident.time.start);
             let start = match (previous, self.random.within(0..10), shape.kind) {
-                (None, _, SiteKind::Closure) => self.after_closure(),
+                (_, _, SiteKind::Closure) if number < first_faults.len() => self.after_closure(),
                 (None, 0..3, _) | (None, _, SiteKind::Large) => self.first_evening(),
                 (Some(previous), 0..3, _) => previous + self.random.within(0..MINUTE),
                 (Some(previous), 3..6, _) => previous + self.random.within(0..(shape.life / 12).min(2 * DAY)),

@@ -30,33 +30,39 @@ impl Shape {
         let sizes = match random.within(0..100) {
             0..22 => 2..9,
             22..62 => 9..41,
-            62..94 => 41..151,
+            62..96 => 41..151,
             _ => 151..501,
         };
         let printers = random.within(sizes);
-        let ordinary = Shape { kind: SiteKind::Ordinary, printers, every: HOUR, life: 54 * DAY };
+        let life = (2_000 / printers).clamp(16, 54) * DAY;
+        let ordinary = Shape { kind: SiteKind::Ordinary, printers, every: HOUR, life };
 
         match seed % 20 {
             0 => {
-                let printers = if seed.is_multiple_of(100) { 30_000 } else { random.within(1_000..8_001) };
+                let printers = if seed.is_multiple_of(100) { 30_000 } else { random.within(1_000..5_001) };
                 Shape {
                     kind: SiteKind::Large,
                     printers,
                     every: HOUR,
-                    life: (300_000 / printers).max(26) * HOUR,
+                    life: (100_000 / printers).max(26) * HOUR,
                 }
             }
             1..10 => ordinary,
             10..14 => {
                 let every = random.pick(&[4 * HOUR, 12 * HOUR, DAY, DAY]);
-                Shape { kind: SiteKind::RareReads, every, ..ordinary }
+                Shape {
+                    kind: SiteKind::RareReads,
+                    every,
+                    life: (life * every / HOUR).min(54 * DAY),
+                    ..ordinary
+                }
             }
             14..17 => {
-                let (minutes, days) = random.pick(&[(1, 2), (1, 2), (5, 8), (15, 21)]);
+                let (minutes, days) = random.pick(&[(1, 2), (1, 2), (5, 5), (15, 15)]);
                 let printers = random.within(9..91);
                 Shape { kind: SiteKind::FrequentReads, printers, every: minutes * MINUTE, life: days * DAY }
             }
-            _ => Shape { kind: SiteKind::Closure, printers: printers.min(100), life: 82 * DAY, ..ordinary },
+            _ => Shape { kind: SiteKind::Closure, printers: printers.min(40), life: 75 * DAY, ..ordinary },
         }
     }
 
