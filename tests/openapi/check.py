@@ -185,6 +185,10 @@ def run_jobs(admin, node):
     run("identity", argument=str(split["id"]), action="undo")
     failed = run("read", "failed", argument="unknown")
     assert [job["id"] for job in admin.call("GET /jobs", query={"state": "failed"})] == [failed["id"]]
+    assert run("record", argument=first["id"])["output"]["recording"]["snmprec"]
+    assert run("try", "failed", argument=first["id"], source=PROFILE)["output"]["tried"]["values"]
+    assert run("diagnose", argument=first["address"])["output"]["diagnosis"]["device"] == first["id"]
+    assert run("log")["output"]["log"]
     run("learn", "failed", argument=first["id"], mono=1, color=1)
     admin.call("POST /jobs", 400, {"site": site, "kind": "learn", "argument": first["id"], "mono": 1})
     admin.call("GET /jobs", 400, query={"state": "lost"})

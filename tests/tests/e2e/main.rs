@@ -59,6 +59,7 @@ mod recordings;
 mod recovery;
 mod recut;
 mod releases;
+mod remote_support;
 mod resume;
 mod rotation;
 mod router;

@@ -26,7 +26,7 @@ use quire_proto::upstream::{
 use quire_proto::{address, convert};
 use zeroize::Zeroizing;
 
-use super::tested_credentials::AcceptedCredential;
+use super::tested_credentials::{AcceptedCredential, is_used_everywhere};
 use super::{Accepted, JobFailure, JobRunner, checked_name, denied_kinds, refusal};
 use crate::learn;
 use crate::support::{self, ConsoleQuestion};
@@ -168,6 +168,10 @@ impl JobRunner {
         let text = kept.ok_or_else(|| {
             refusal("the site no longer has this credential, because a day has passed or its leader changed: test it again")
         })?;
+
+        if is_used_everywhere(&self.cluster.settings()?.unwrap_or_default(), &text) {
+            return Err(refusal("nothing was saved, because the site has this credential already, for all its networks"));
+        }
 
         let text = Some(settings_job::Text::Toml(text.to_string()));
         self.change_settings(id, by, SettingsJob { text, merge: true, base_version: None }, false).await

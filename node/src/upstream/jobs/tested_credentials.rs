@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quire_coordinator::settings::{Settings, SnmpCredential, SnmpEntry, SnmpScope};
 use quire_proto::id::Millis;
 use toml::{Table, Value};
 use zeroize::Zeroizing;
@@ -62,9 +63,43 @@ impl TestedCredentials {
     }
 }
 
+/// Whether the settings have the credential of `addition` without a scope. Merging would then narrow it, and other printers
+/// would lose it.
+pub(super) fn is_used_everywhere(settings: &Settings, addition: &str) -> bool {
+    use SnmpCredential::{OnlyV2c, V1, V2c, V3};
+
+    let added = Settings::parse(addition).ok().and_then(|added| added.snmp.into_iter().next());
+    let Some(SnmpEntry { credential: added, .. }) = added else { return false };
+    if settings.snmp.is_empty() {
+        return added.community().is_some_and(|community| community.expose() == "public");
+    }
+
+    let mut unscoped = settings.snmp.iter().filter(|entry| entry.scope == SnmpScope::default());
+    unscoped.any(|entry| match (&entry.credential, &added) {
+        (V1(own), V1(other)) | (V2c(own) | OnlyV2c(own), V2c(other) | OnlyV2c(other)) => own == other,
+        (V3(own), V3(other)) => {
+            (&own.user, &own.auth, &own.privacy, &own.context, own.extension)
+                == (&other.user, &other.auth, &other.privacy, &other.context, other.extension)
+        }
+        _ => false,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn credential_that_applies_everywhere_is_not_narrowed_by_saving_it() {
+        let entry = |community: &str, scope: &str| format!("[[snmp]]\nversion = '2c'\ncommunity = '{community}'\n{scope}\n");
+        let is_used = |stored: &str, community: &str| {
+            is_used_everywhere(&Settings::parse(stored).unwrap(), &entry(community, "segments = ['10.1.0.5']"))
+        };
+
+        assert!(is_used("", "public") && is_used(&entry("x", ""), "x"));
+        assert!(!is_used("", "x") && !is_used(&entry("x", ""), "public"));
+        assert!(!is_used(&entry("x", "segments = ['10.2.0.0/24']"), "x"));
+    }
 
     #[test]
     fn tested_credential_is_saved_for_its_address_or_network_within_a_day() {
