@@ -163,7 +163,7 @@ impl JobLine {
             (JobType::Read, _) => format!("Read {argument}"),
             (JobType::Settings, _) if self.merge => "Merge settings".to_owned(),
             (JobType::Settings, _) => "Apply settings".to_owned(),
-            (JobType::Script, _) if self.trial_device.is_some() => "Use the learned meters".to_owned(),
+            (JobType::Script, _) if self.trial_device.is_some() => "Use a profile".to_owned(),
             (JobType::Script, _) => "Upload a profile".to_owned(),
             (JobType::Profile, ("stop", name)) => format!("Stop the trial of profile {name}"),
             (JobType::Profile, (_, name)) => format!("Remove profile {name}"),

@@ -140,12 +140,16 @@ fn dealer_records_a_printer_and_tries_profiles_without_a_reading_or_its_job_log(
     site.ensure_admin_lacks(&PRIVATE)?;
 
     site.cluster.apply(&format!("{}[remote]\ndeny = [\"read\", \"bundle\"]\n", site.settings))?;
-    for job in [&["try", SERIAL, &reads_color][..], &["record", SERIAL], &["diagnose", "127.198.1.1"], &["log"]] {
+    for job in
+        [&["try", SERIAL, &reads_color][..], &["record", SERIAL], &["diagnose", "127.198.1.1"], &["log"]]
+    {
         ensure!(site.failed_job(job)?.contains("den"), "{job:?}");
     }
 
     let audit = format!("{:?}", site.cluster.list(&["audit"])?);
-    for what in ["asked to try profile `acme`", "asked to record device", "last lines of the log", "refused a job"] {
+    for what in
+        ["asked to try profile `acme`", "asked to record device", "last lines of the log", "refused a job"]
+    {
         ensure!(audit.contains(what), "{what}: {audit}");
     }
     site.cluster.finish()
@@ -156,7 +160,9 @@ fn dealer_records_a_printer_and_tries_profiles_without_a_reading_or_its_job_log(
 fn dealer_gets_the_cause_of_silence_and_saves_a_tested_community() -> Result<()> {
     let Some(browser) = TestBrowser::start() else { return Ok(()) };
     let site = Site::start(2)?;
-    let entry = |community: &str| site.file("entry.toml", &format!("[[snmp]]\nversion = '2c'\ncommunity = '{community}'"));
+    let entry = |community: &str| {
+        site.file("entry.toml", &format!("[[snmp]]\nversion = '2c'\ncommunity = '{community}'"))
+    };
 
     ensure!(site.failed_job(&["diagnose", "127.198.9.9"])?.contains("not searched"));
 
@@ -172,7 +178,9 @@ fn dealer_gets_the_cause_of_silence_and_saves_a_tested_community() -> Result<()>
     ensure!(site.printers[1].requested().len() == asked_before, "the hidden printer was asked");
 
     let password = format!("@{}", site.file("password", "correct horse battery")?);
-    site.cluster.quire_admin(&["user", "add", "ann@example.com", "--role", "operator", "--password", &password])?.ok()?;
+    site.cluster
+        .quire_admin(&["user", "add", "ann@example.com", "--role", "operator", "--password", &password])?
+        .ok()?;
     let console = format!("http://{}", site.cluster.admin().context("no Web Admin")?.console);
     browser.goto(&format!("{console}/login"));
     browser.fill("Email", "ann@example.com");

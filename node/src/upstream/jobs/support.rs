@@ -170,7 +170,9 @@ impl JobRunner {
         })?;
 
         if is_used_everywhere(&self.cluster.settings()?.unwrap_or_default(), &text) {
-            return Err(refusal("nothing was saved, because the site has this credential already, for all its networks"));
+            return Err(refusal(
+                "nothing was saved, because the site has this credential already, for all its networks",
+            ));
         }
 
         let text = Some(settings_job::Text::Toml(text.to_string()));

@@ -91,9 +91,14 @@ mod tests {
 
     #[test]
     fn credential_that_applies_everywhere_is_not_narrowed_by_saving_it() {
-        let entry = |community: &str, scope: &str| format!("[[snmp]]\nversion = '2c'\ncommunity = '{community}'\n{scope}\n");
+        let entry = |community: &str, scope: &str| {
+            format!("[[snmp]]\nversion = '2c'\ncommunity = '{community}'\n{scope}\n")
+        };
         let is_used = |stored: &str, community: &str| {
-            is_used_everywhere(&Settings::parse(stored).unwrap(), &entry(community, "segments = ['10.1.0.5']"))
+            is_used_everywhere(
+                &Settings::parse(stored).unwrap(),
+                &entry(community, "segments = ['10.1.0.5']"),
+            )
         };
 
         assert!(is_used("", "public") && is_used(&entry("x", ""), "x"));
