@@ -164,11 +164,12 @@ impl<'w> Ledger<'w> {
         }
 
         let silence = at - reads.last_answer;
+        let late_reads = 2 * self.world.shape.every.saturating_sub(HOUR);
         let was_mended =
             self.world.credential(printer, at) != self.world.credential(printer, reads.last_answer);
         for (look, (from, to)) in std::mem::take(&mut reads.looks) {
             // A holiday, or any other absence of several days, is no habit.
-            if was_probed(from, to) && !was_mended && silence < 3 * DAY {
+            if was_probed(from, to) && !was_mended && silence < 3 * DAY + late_reads {
                 reads.earlier.insert((look, silence > DAY));
             }
         }
@@ -607,9 +608,7 @@ impl<'w> Ledger<'w> {
         } else if self.world.printers[printer].habit == Habit::RarelyUsed
             && self.is_first_time(printer, mail.at)
         {
-            // A gap that ends with a new credential teaches nothing.
-            let occasion =
-                format!("printer {printer}, credential {}", self.world.credential(printer, mail.at));
+            let occasion = format!("printer {printer} after {}", self.fresh_starts(printer, mail.at));
             self.excuse("a rarely used printer", occasion, 1, mail);
         } else if let Some(holiday) = self.holiday_of(printer, mail.at) {
             // More would be several, which share an alert.
@@ -725,7 +724,13 @@ impl<'w> Ledger<'w> {
         } else if new_habits.len() >= half {
             let occasion = |printer: &usize| {
                 let habit = self.world.printers[*printer].habit;
-                (self.zone_of(*printer), self.spans_weekend(*printer, at), habit == Habit::RarelyUsed)
+                let is_weekend = self.spans_weekend(*printer, at);
+                (
+                    self.zone_of(*printer),
+                    is_weekend,
+                    habit == Habit::RarelyUsed,
+                    self.fresh_starts(*printer, at),
+                )
             };
             let occasion = most_common(new_habits.iter().map(occasion));
             self.excuse("a new habit", format!("{occasion:?} {look:?}"), 1, mail);
@@ -750,6 +755,13 @@ impl<'w> Ledger<'w> {
         let is_new_look =
             reads.latest_look.is_some_and(|look| !reads.earlier.iter().any(|(earlier, _)| *earlier == look));
         is_new_look || (self.spans_weekend(printer, at) && !has_had_weekend)
+    }
+
+    /// How often a printer's habit may have gone unlearned: a fault has hidden it, or the printer has replaced another.
+    fn fresh_starts(&self, printer: usize, at: u64) -> usize {
+        let has_hidden = |incident: &&Incident| incident.time.end < at && incident.victims.contains(&printer);
+        let is_successor = self.world.printers[printer].life.start > 0;
+        self.world.incidents.iter().filter(has_hidden).count() + usize::from(is_successor)
     }
 
     fn spans_weekend(&self, printer: usize, at: u64) -> bool {
