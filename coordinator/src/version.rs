@@ -90,4 +90,5 @@ pub const VERSION_17: u32 = 17;
 /// A range that was searched during an outage is swept again (`RouterReports::needs_sweep`).
 /// Adds `ChangeApprovals` and `LoginAttempt`.
 /// Adds the audit rows of the jobs `try`, `record`, `diagnose` and `log`, and the first three in `[remote] deny`.
+/// Adds quick probes, a loss's unexamined printers, and extra reads after a fault. A closure keeps the absences before it.
 pub const VERSION_18: u32 = 18;

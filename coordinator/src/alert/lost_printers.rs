@@ -202,10 +202,14 @@ impl<T: TableRead + ?Sized> RuleEvaluator<'_, T> {
         let unread = WeekHours::outside(hours, now);
 
         let counted_from_ms = device.silence.as_ref().map_or(since_ms, habit::counted_from_ms);
-        let overdue = Habit::of(device, since_ms, &unread).overdue(counted_from_ms..now.0);
+
+        // With rare reads, a printer may have been on for many hours since its latest miss.
+        let rare_miss = device.silence.as_ref().filter(|_| self.settings.metering.every_ms > habit::HOUR_MS);
+        let until_ms = rare_miss.map_or(now.0, |silence| silence.missed_at_ms);
+        let overdue = Habit::of(device, since_ms, &unread).overdue(counted_from_ms..until_ms);
 
         // Without a habit, the rule's own three days count.
-        (device.absences.is_empty() && counted_from_ms == since_ms)
+        (device.absences.is_empty() && counted_from_ms == since_ms && rare_miss.is_none())
             || (overdue.is_expected && overdue.days() >= SILENT_DAYS)
     }
 }

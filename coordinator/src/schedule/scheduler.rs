@@ -127,7 +127,7 @@ impl OwnedDevice {
             unit,
             metered_at: Millis(row.metered_at_ms),
             misses: row.misses,
-            asked_at: Millis(row.asked_at_ms),
+            asked_at: Millis(row.asked_at_ms.max(row.due_at_ms)),
             is_in_dip,
         }
     }

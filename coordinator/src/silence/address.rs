@@ -22,6 +22,8 @@ pub struct NeighbourEvidence {
     pub reports_absent_hosts: bool,
     /// One of them, perhaps its gateway, has answered a probe just now. So the way there works.
     pub has_live_host: bool,
+    /// One that is no gateway has answered. A router answers for itself also where it has no route.
+    pub has_other_host: bool,
 }
 
 /// Of the nodes' causes, the first in this order holds: that node's packets got furthest.
@@ -176,6 +178,8 @@ impl NodeEvidence {
             Reply::NoHost if range.has_live_host => SilenceCause::Absent,
             // The router before a branch reports the branch's own router as absent in the same way.
             Reply::NoHost => SilenceCause::AbsentOrUnreachable,
+            // FreeBSD refuses at once after failed ARP requests, and Linux fails all packets that wait for one together.
+            Reply::NoRoute if evidence.is_host_unreachable && range.has_other_host => SilenceCause::Absent,
             Reply::NoRoute | Reply::Loop => SilenceCause::NoRoute,
             Reply::NotSent => SilenceCause::NotSent,
             Reply::Nothing if !self.hears_icmp => SilenceCause::Unknown,
@@ -201,6 +205,9 @@ impl NodeEvidence {
             Reply::Prohibited => format!("prohibited by {sender}"),
             Reply::NoHost => format!("host unreachable, from {sender}"),
             Reply::Loop => format!("routing loop at {sender}"),
+            Reply::NoRoute if evidence.is_host_unreachable => {
+                format!("host unreachable at once, from {sender}")
+            }
             Reply::NoRoute => format!("no route at {sender}"),
             Reply::NotSent => "its own routes or firewall refuse the packet".to_owned(),
             Reply::Nothing => "no reply to SNMP".to_owned(),
@@ -249,7 +256,12 @@ mod tests {
         let cause = |node, has_agents, reports_absent_hosts| {
             SilenceCause::of(
                 &[node],
-                NeighbourEvidence { has_agents, reports_absent_hosts, has_live_host: true },
+                NeighbourEvidence {
+                    has_agents,
+                    reports_absent_hosts,
+                    has_live_host: true,
+                    has_other_host: false,
+                },
             )
             .map(SilenceCause::word)
         };

@@ -10,7 +10,7 @@ use super::habit;
 use crate::store::outcome::refuse;
 use crate::store::tables::{Overlay, Table, TableError, TableReadExt as _};
 use crate::store::{loss_list, rows, silent_count};
-use crate::version::{VERSION_16, VERSION_17};
+use crate::version::{VERSION_16, VERSION_17, VERSION_18};
 
 /// Follows a missed read.
 pub(crate) fn record_miss(meta: &Meta, device: &mut DeviceRow, at_ms: u64) {
@@ -18,6 +18,7 @@ pub(crate) fn record_miss(meta: &Meta, device: &mut DeviceRow, at_ms: u64) {
         return;
     }
 
+    device.due_at_ms = 0;
     let first =
         PrinterSilence { since_ms: at_ms, credential: device.credential, ..PrinterSilence::default() };
     let silence = device.silence.get_or_insert(first);
@@ -33,6 +34,7 @@ pub(crate) fn record_answer(
     device: &mut DeviceRow,
     observation: &Observation,
 ) -> Result<(), TableError> {
+    device.due_at_ms = 0;
     let Some(silence) = device.silence.take() else { return Ok(()) };
 
     if silence.loss > 0 {
@@ -46,7 +48,8 @@ pub(crate) fn record_answer(
     // A person has ended a silence after which the printer has another credential or range.
     let was_mended = silence.credential != observation.credential || device.unit != observation.unit;
     let causes = if was_mended { silence.causes | cause::bit(Cause::Credentials) } else { silence.causes };
-    habit::remember(&mut device.absences, silence.since_ms..observation.at_ms, causes);
+    let cluster_version = rows::meta(tables)?.cluster_version;
+    habit::remember(&mut device.absences, silence.since_ms..observation.at_ms, causes, cluster_version);
     Ok(())
 }
 
@@ -54,6 +57,7 @@ pub(crate) fn record_answer(
 pub(crate) fn record(
     tables: &mut Overlay<'_>,
     index: u64,
+    at_ms: u64,
     command: &RecordDiagnoses,
 ) -> Result<Answer, TableError> {
     let meta = rows::meta(tables)?;
@@ -91,6 +95,12 @@ pub(crate) fn record(
     }
     if let Some(list) = &command.losses {
         put_losses(tables, index, list.clone())?;
+    }
+
+    for id in command.reads.iter().filter(|_| meta.cluster_version >= VERSION_18) {
+        if let Some(device) = tables.row::<DeviceRow>(Table::Devices, id.as_bytes())? {
+            tables.put(Table::Devices, id.as_bytes(), &DeviceRow { due_at_ms: at_ms, ..device });
+        }
     }
     Ok(Answer::Done(true))
 }

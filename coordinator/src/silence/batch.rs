@@ -13,6 +13,8 @@ use crate::network::ip_set::unit_hosts;
 
 /// The silent addresses of a range that are probed to learn what comes back where no host is.
 const FREE_CONTROLS: usize = 2;
+/// The devices of a range that are probed to learn whether the way there works.
+const AGENT_CONTROLS: usize = 2;
 
 /// An address to probe.
 #[derive(Clone, Debug)]
@@ -22,13 +24,17 @@ pub struct DiagnosisTarget {
     /// The id and name of each node that asks.
     pub nodes: Vec<(u64, String)>,
     pub controls: ControlAddresses,
+    /// It gets no slow round, which takes two seconds and waits for an error that a router has held back.
+    pub is_quick: bool,
 }
 
 /// Other addresses of a target's range, which are probed if the targets leave its silence unexplained.
 #[derive(Clone, Debug, Default)]
 pub struct ControlAddresses {
-    /// Its likely gateways, and a device that answered its sweep.
-    live: Vec<IpAddr>,
+    /// The addresses that gateways usually have.
+    gateways: Vec<IpAddr>,
+    /// Devices that answered its sweep.
+    agents: Vec<IpAddr>,
     free: Vec<IpAddr>,
 }
 
@@ -42,14 +48,20 @@ impl ControlAddresses {
         hosts.retain(|ip| *ip != range.network() && *ip != range.broadcast());
 
         let outcomes = sweep_result::latest_outcomes(unit);
-        let outcome = |ip: &IpAddr| outcomes.get(ip).copied();
-        let gateways = hosts.first().into_iter().chain(hosts.last()).copied().filter(&is_allowed);
-        let allowed = || hosts.iter().rev().skip(1).copied().filter(&is_allowed);
-        let agent = allowed()
-            .find(|ip| matches!(outcome(ip), Some(AddressOutcome::Printer | AddressOutcome::OtherDevice)));
-        let free = allowed().filter(|ip| outcome(ip) == Some(AddressOutcome::Silent)).take(FREE_CONTROLS);
+        let inner = hosts.get(1..hosts.len().saturating_sub(1)).unwrap_or_default();
+        let with_outcome = |wanted: &[AddressOutcome], count: usize| {
+            let found = inner
+                .iter()
+                .rev()
+                .filter(|ip| outcomes.get(ip).is_some_and(|outcome| wanted.contains(outcome)));
+            Vec::from_iter(found.copied().filter(&is_allowed).take(count))
+        };
 
-        ControlAddresses { live: gateways.chain(agent).collect(), free: free.collect() }
+        ControlAddresses {
+            gateways: hosts.first().into_iter().chain(hosts.last()).copied().filter(&is_allowed).collect(),
+            agents: with_outcome(&[AddressOutcome::Printer, AddressOutcome::OtherDevice], AGENT_CONTROLS),
+            free: with_outcome(&[AddressOutcome::Silent], FREE_CONTROLS),
+        }
     }
 }
 
@@ -75,7 +87,8 @@ impl<'a> ProbeBatch<'a> {
         let mut ranges: BTreeMap<&str, RangeReplies> = BTreeMap::new();
         for (target, nodes) in targets.iter().zip(&evidence) {
             let range = ranges.entry(&target.unit).or_default();
-            nodes.iter().for_each(|got| range.add(got));
+            range.has_slow_target |= !target.is_quick;
+            nodes.iter().for_each(|got| range.add(target, got));
         }
 
         let mut controls = Vec::new();
@@ -83,7 +96,14 @@ impl<'a> ProbeBatch<'a> {
         for (target, nodes) in targets.iter().zip(&evidence) {
             let needed = ranges[target.unit.as_str()].controls_for(target, nodes);
             let new = needed.into_iter().filter(|ip| chosen.insert((&target.unit, *ip)));
-            controls.extend(new.map(|ip| DiagnosisTarget { ip, ..target.clone() }));
+
+            // A printer that is off may stay in its router's ARP table, so only a free address shows that no errors come.
+            let slow = target.controls.free.first().filter(|_| ranges[target.unit.as_str()].has_slow_target);
+            controls.extend(new.map(|ip| DiagnosisTarget {
+                ip,
+                is_quick: slow != Some(&ip),
+                ..target.clone()
+            }));
         }
         ProbeBatch { targets, evidence, ranges, controls }
     }
@@ -97,7 +117,7 @@ impl<'a> ProbeBatch<'a> {
     pub fn finish(mut self, control_evidence: &[Vec<NodeEvidence>]) -> Vec<TargetEvidence> {
         for (control, nodes) in self.controls.iter().zip(control_evidence) {
             let Some(range) = self.ranges.get_mut(control.unit.as_str()) else { continue };
-            nodes.iter().for_each(|got| range.add(got));
+            nodes.iter().for_each(|got| range.add(control, got));
             if control.controls.free.contains(&control.ip) && nodes.iter().any(answers_only_ping) {
                 range.pinged_free_addresses += 1;
             }
@@ -119,11 +139,13 @@ struct RangeReplies {
     /// A router's refusal, by the name of the node that got it.
     refusals: BTreeMap<String, NodeEvidence>,
     pinged_free_addresses: usize,
+    has_slow_target: bool,
 }
 
 impl RangeReplies {
-    fn add(&mut self, got: &NodeEvidence) {
+    fn add(&mut self, target: &DiagnosisTarget, got: &NodeEvidence) {
         self.neighbours.has_live_host |= got.is_live();
+        self.neighbours.has_other_host |= got.is_live() && !target.controls.gateways.contains(&target.ip);
         self.neighbours.reports_absent_hosts |= got.reply() == Some(Reply::NoHost);
         if matches!(got.reply(), Some(Reply::Prohibited | Reply::NoRoute | Reply::Loop)) {
             self.refusals.insert(got.node.clone(), got.clone());
@@ -131,7 +153,7 @@ impl RangeReplies {
     }
 
     fn controls_for(&self, target: &DiagnosisTarget, nodes: &[NodeEvidence]) -> Vec<IpAddr> {
-        let ControlAddresses { live, free } = &target.controls;
+        let ControlAddresses { gateways, agents, free } = &target.controls;
         if nodes.iter().any(|got| got.is_live() && !answers_only_ping(got)) {
             return Vec::new();
         }
@@ -139,12 +161,18 @@ impl RangeReplies {
             return free.clone();
         }
 
-        let is_unexplained = match nodes.iter().filter_map(NodeEvidence::reply).max() {
-            Some(Reply::Nothing) => !self.neighbours.reports_absent_hosts,
-            Some(Reply::NoHost) => !self.neighbours.has_live_host,
-            _ => false,
-        };
-        if is_unexplained { [&live[..], &free[..]].concat() } else { Vec::new() }
+        let is_prompt = |got: &NodeEvidence| got.evidence.as_ref().is_ok_and(|got| got.is_host_unreachable);
+        let may_show_more = self.has_slow_target || !self.refusals.is_empty();
+        match nodes.iter().filter_map(NodeEvidence::reply).max() {
+            Some(Reply::Nothing) if may_show_more && !self.neighbours.reports_absent_hosts => {
+                [&gateways[..], agents, free].concat()
+            }
+            Some(Reply::NoHost) if !self.neighbours.has_live_host => [&gateways[..], agents].concat(),
+            Some(Reply::NoRoute) if nodes.iter().any(is_prompt) && !self.neighbours.has_other_host => {
+                agents.clone()
+            }
+            _ => Vec::new(),
+        }
     }
 
     fn explain(&self, mut got: NodeEvidence) -> NodeEvidence {

@@ -11,6 +11,7 @@ pub(super) enum CauseKind {
     ClosedPort,
     Refused,
     NoRoute,
+    ReaderOffline,
     /// Nothing shows whether the printers are on.
     Unknown,
     Absent,
@@ -25,12 +26,12 @@ impl CauseKind {
             Cause::SnmpOff => CauseKind::ClosedPort,
             Cause::Refused => CauseKind::Refused,
             Cause::NoRoute => CauseKind::NoRoute,
+            Cause::ReaderOffline => CauseKind::ReaderOffline,
             Cause::Unprobed
             | Cause::Unexplained
             | Cause::OffOrUnreachable
             | Cause::Dropped
-            | Cause::CutOff
-            | Cause::ReaderOffline => CauseKind::Unknown,
+            | Cause::CutOff => CauseKind::Unknown,
             Cause::SwitchedOff => CauseKind::Absent,
             Cause::Answers => CauseKind::Answers,
         }
@@ -38,7 +39,16 @@ impl CauseKind {
 
     /// Whether the probe has reached the printer's own network.
     pub(super) fn shows_open_path(self) -> bool {
-        !matches!(self, CauseKind::Refused | CauseKind::NoRoute | CauseKind::Unknown)
+        !matches!(
+            self,
+            CauseKind::Refused | CauseKind::NoRoute | CauseKind::ReaderOffline | CauseKind::Unknown
+        )
+    }
+
+    /// Whether a stored set of causes has one of this kind.
+    pub(super) fn is_in(self, causes: u32) -> bool {
+        let found = (0..u32::BITS as i32).filter(|number| causes >> number & 1 == 1);
+        found.filter_map(|number| Cause::try_from(number).ok()).any(|cause| CauseKind::of(cause) == self)
     }
 }
 

@@ -10,9 +10,10 @@ use quire_proto::store::{Absence, DeviceRow, PrinterSilence};
 use super::cause::{self, Cause};
 use crate::calendar::hours::WorkingHours;
 use crate::store::rows::DAY_MS;
+use crate::version::VERSION_18;
 
 pub(super) const MINUTE_MS: u64 = 60_000;
-pub(super) const HOUR_MS: u64 = 60 * MINUTE_MS;
+pub(crate) const HOUR_MS: u64 = 60 * MINUTE_MS;
 const WEEK_HOURS: u64 = 7 * 24;
 const WEEK_MS: u64 = 7 * DAY_MS;
 /// Hours of the week count from Thursday, 00:00, as Unix time does.
@@ -24,7 +25,8 @@ const WEEKEND_CORE: Range<u64> = SATURDAY + 18..SATURDAY + 30;
 /// A shorter absence marks no hours.
 const MIN_ABSENCE_MS: u64 = 2 * HOUR_MS;
 const MAX_NIGHT_MS: u64 = 20 * HOUR_MS;
-const MAX_WEEKEND_MS: u64 = 3 * DAY_MS;
+/// With daily reads, the retry that ends a weekend's silence comes 82 hours after its first miss.
+const MAX_WEEKEND_MS: u64 = 83 * HOUR_MS;
 const MARGIN_HOURS: u64 = 1;
 /// The time in which the next night or weekend follows, also with a holiday in between.
 const NIGHT_RECURS_MS: u64 = WEEK_MS;
@@ -40,6 +42,9 @@ const MIN_DAY_HOURS: u64 = 2;
 /// The usual silence of such a printer, and of one that is away for days more often than not.
 const IRREGULAR_SILENCE_MS: u64 = WEEK_MS;
 const RARELY_USED_SILENCE_MS: u64 = 3 * WEEK_MS;
+
+/// A printer that has been on for this long does not become rarely used by one absence.
+const REGULAR_USE_MS: u64 = 3 * DAY_MS;
 
 /// The leader opens an alert, whatever the cause, once a printer has been silent on this many days on which it usually answers.
 pub const SILENT_DAYS: f64 = 3.0;
@@ -142,8 +147,22 @@ fn has_any(absence: &Absence, causes: &[Cause]) -> bool {
     causes.iter().any(|cause| absence.causes & cause::bit(*cause) != 0)
 }
 
+/// How long an absence is remembered. The longest one does not count, so that a closure erases no habit.
+fn memory_ms(absences: &[Absence], cluster_version: u32) -> u64 {
+    let longest_ms = absences.iter().map(length_ms).max().unwrap_or(0);
+    if cluster_version >= VERSION_18 && longest_ms > WEEK_MS { MEMORY_MS + longest_ms } else { MEMORY_MS }
+}
+
+/// The beginnings of the absences in which a printer has missed a working day or two.
+pub(super) fn days_off(absences: &[Absence]) -> impl Iterator<Item = u64> {
+    let is_day_off = |absence: &&Absence| {
+        length_ms(absence) <= MAX_WEEKEND_MS && AbsenceKind::of(absence) == AbsenceKind::Other
+    };
+    absences.iter().filter(is_day_off).map(from_ms)
+}
+
 /// Adds an absence to a printer's row, unless it says nothing about a habit, and drops the oldest ones.
-pub(super) fn remember(absences: &mut Vec<Absence>, time_ms: Range<u64>, causes: u32) {
+pub(super) fn remember(absences: &mut Vec<Absence>, time_ms: Range<u64>, causes: u32, cluster_version: u32) {
     let minutes = |ms: u64| u32::try_from(ms / MINUTE_MS).unwrap_or(u32::MAX);
     let duration_ms = time_ms.end.saturating_sub(time_ms.start);
     let absence = Absence { from_minute: minutes(time_ms.start), minutes: minutes(duration_ms), causes };
@@ -160,7 +179,8 @@ pub(super) fn remember(absences: &mut Vec<Absence>, time_ms: Range<u64>, causes:
         return;
     }
 
-    absences.retain(|earlier| to_ms(earlier) + MEMORY_MS > time_ms.start);
+    let memory_ms = memory_ms(absences, cluster_version);
+    absences.retain(|earlier| to_ms(earlier) + memory_ms > time_ms.start);
     absences.push(absence);
 
     let is_night = |absence: &Absence| AbsenceKind::of(absence) == AbsenceKind::Night;
@@ -215,7 +235,8 @@ impl Overdue {
 impl Habit {
     /// The habit before the silence that began at `since_ms`. `unread` are the hours without reads.
     pub fn of(device: &DeviceRow, since_ms: u64, unread: &WeekHours) -> Habit {
-        let remembered = device.absences.iter().filter(|absence| to_ms(absence) + MEMORY_MS > since_ms);
+        let memory_ms = memory_ms(&device.absences, VERSION_18);
+        let remembered = device.absences.iter().filter(|absence| to_ms(absence) + memory_ms > since_ms);
         let kinds = Vec::from_iter(remembered.map(|absence| (AbsenceKind::of(absence), absence)));
         let of_kind = |wanted: AbsenceKind| {
             let absences = kinds.iter().filter(|(kind, _)| *kind == wanted).map(|(_, absence)| *absence);
@@ -239,10 +260,9 @@ impl Habit {
         let long_until_ms = long.map(|(_, absence)| to_ms(absence)).max();
         let hidden_until_ms = long_until_ms.filter(|_| silent_hours == without_weekends).unwrap_or(0);
 
-        let known_ms = since_ms.saturating_sub(device.first_seen_ms).min(MEMORY_MS);
-        let total_ms = |kind: AbsenceKind| of_kind(kind).into_iter().map(length_ms).sum::<u64>();
-        let is_rarely_used =
-            total_ms(AbsenceKind::Other) * 2 > known_ms.saturating_sub(total_ms(AbsenceKind::Mended));
+        let mended_ms: u64 = of_kind(AbsenceKind::Mended).into_iter().map(length_ms).sum();
+        let known_ms = since_ms.saturating_sub(device.first_seen_ms).min(memory_ms).saturating_sub(mended_ms);
+        let is_rarely_used = is_rarely_used(&of_kind(AbsenceKind::Other), known_ms);
         let usual_silence_ms = if is_rarely_used {
             Some(RARELY_USED_SILENCE_MS)
         } else {
@@ -292,19 +312,37 @@ impl Habit {
             ..Overdue::default()
         };
 
-        // The limit bounds the loop after a jump of the clock.
-        let hours = (silence_ms.start / HOUR_MS..=silence_ms.end / HOUR_MS).take(4 * WEEK_HOURS as usize);
+        // Whole weeks are alike, so only the last one or two are walked.
+        let skipped_weeks = (silence_ms.end.saturating_sub(silence_ms.start) / WEEK_MS).saturating_sub(1);
+        let skipped_ms = skipped_weeks * WEEK_MS;
+        let silence_ms = silence_ms.start + skipped_ms..silence_ms.end;
+
+        let hours = silence_ms.start / HOUR_MS..=silence_ms.end / HOUR_MS;
         for hour in hours.filter(|hour| !self.silent_hours.contains(*hour)) {
             let from_ms = silence_ms.start.max(hour * HOUR_MS);
             let to_ms = silence_ms.end.min((hour + 1) * HOUR_MS);
-            if overdue.since_ms.is_none() || self.silent_hours.contains(hour + WEEK_HOURS - 1) {
+            if overdue.since_ms.is_none() {
+                overdue.since_ms = Some(from_ms - skipped_ms);
+                overdue.latest_since_ms = from_ms - skipped_ms;
+            } else if self.silent_hours.contains(hour + WEEK_HOURS - 1) {
                 overdue.latest_since_ms = from_ms;
             }
-            overdue.since_ms.get_or_insert(from_ms);
             overdue.expected_ms += to_ms.saturating_sub(from_ms);
         }
+
+        let weekly_hours = self.silent_hours.0.iter().filter(|is_silent| !**is_silent).count() as u64;
+        overdue.expected_ms += skipped_weeks * weekly_hours * HOUR_MS;
         overdue
     }
+}
+
+/// Whether a printer is away for days more often than not. If it has been in regular use, its longest gap counts as a closure,
+/// and teaches nothing.
+fn is_rarely_used(gaps: &[&Absence], known_ms: u64) -> bool {
+    let lengths = gaps.iter().map(|gap| length_ms(gap));
+    let away_ms: u64 = lengths.clone().sum();
+    let closure_ms = lengths.max().filter(|_| known_ms >= away_ms + REGULAR_USE_MS).unwrap_or(0);
+    (away_ms - closure_ms) * 2 > known_ms - closure_ms
 }
 
 /// A printer without regular hours has missed all its days at once, when its usual silence is over.

@@ -5,11 +5,15 @@ use std::ops::{Deref, DerefMut};
 use quire_proto::store::LossRow;
 
 use super::cause::{self, Cause, CauseKind};
+use super::chance;
 use super::habit::SILENT_DAYS;
 use super::range;
 use super::site::{SilentPrinter, SiteSilence};
 use crate::store::alert_keys::HIDDEN_SUFFIX;
 use crate::store::rows::DAY_MS;
+
+/// The part of their day that printers miss before they are told without a cause. It is longer than any night.
+pub(super) const UNEXPLAINED_DAYS: f64 = 0.75;
 
 #[derive(Clone, Debug)]
 pub(super) struct Loss(pub(super) LossRow);
@@ -42,33 +46,70 @@ impl Loss {
         CauseKind::of(self.cause())
     }
 
-    /// Whether a printer joins. `is_together` says whether one fault can have silenced it and those of the loss.
-    pub(super) fn fits(
+    /// Whether one fault can have silenced a printer and those of the loss.
+    pub(super) fn is_together(&self, site: &SiteSilence<'_>, printer: &SilentPrinter) -> bool {
+        self.covers(site, printer) && *printer.onset().end() + site.onset_slack_ms() >= self.onset_from_ms
+    }
+
+    /// Whether a printer has not answered since the loss began.
+    pub(super) fn covers(&self, site: &SiteSilence<'_>, printer: &SilentPrinter) -> bool {
+        self.is_hidden() == site.is_hidden(printer)
+            && printer.last_seen_ms <= self.onset_to_ms + site.onset_slack_ms()
+    }
+
+    /// Whether a printer has shown the cause at any time of its silence.
+    pub(super) fn was_shown_by(&self, printer: &SilentPrinter) -> bool {
+        self.kind() == CauseKind::Login || self.kind().is_in(printer.silence.causes)
+    }
+
+    /// The probes carry no user, and a rejection is forgotten while a printer is off.
+    fn is_shown_by(&self, printer: &SilentPrinter) -> bool {
+        printer.kind() == self.kind()
+            || (self.kind() == CauseKind::Login && printer.cause() == Cause::Credentials)
+    }
+
+    /// Whether a printer joins. `is_in_range` says whether its range has members.
+    pub(super) fn fits(&self, site: &SiteSilence<'_>, printer: &SilentPrinter, is_in_range: bool) -> bool {
+        // To a probe, a printer with SNMPv3 that has just come on looks like one with another community.
+        let may_be_back = printer.cause() == Cause::Credentials && !printer.has_missed_since_cause();
+        if !self.is_shown_by(printer) || may_be_back {
+            return false;
+        }
+
+        let is_together = self.is_together(site, printer);
+        if printer.kind() == CauseKind::Unknown && !cause::looks_like_fault(printer.cause()) {
+            return is_together
+                && printer.is_overdue()
+                && self.is_likelier_than_off(site, printer, is_in_range);
+        }
+        if is_together {
+            return printer.shows_fault || printer.is_overdue();
+        }
+
+        // A fault on the path stops all printers of a range, also those that were off when it began.
+        let is_behind_fault = !self.kind().shows_open_path() && printer.is_overdue();
+        is_in_range && printer.kind() == self.kind() && (is_behind_fault || site.is_proven(printer))
+    }
+
+    /// Whether a printer from which nothing comes back is lost, rather than off for its first night or its user's day at home.
+    fn is_likelier_than_off(
         &self,
         site: &SiteSilence<'_>,
         printer: &SilentPrinter,
-        is_together: bool,
         is_in_range: bool,
     ) -> bool {
-        let kind = self.kind();
-        let is_late = is_together && printer.is_overdue();
-
-        if printer.kind() == kind {
-            let has_evidence = is_together && printer.shows_fault;
-            // A fault on the path stops all printers of a range, also those that were off when it began.
-            let is_behind_fault =
-                !kind.shows_open_path() && cause::looks_like_fault(printer.cause()) && printer.is_overdue();
-            return has_evidence || is_late || (is_in_range && (is_behind_fault || site.is_proven(printer)));
+        let range = &site.ranges[printer.range];
+        if is_in_range && !range.has_agents() {
+            return printer.cause() != Cause::Unprobed || range.is_paused;
         }
 
-        match printer.cause() {
-            // The probes are bounded, so the count must not wait for them.
-            Cause::Unprobed => is_late && printer.misses > 1 && (kind != CauseKind::Absent),
-            // The probes carry no user, and a rejection is forgotten while a printer is off.
-            Cause::Credentials => kind == CauseKind::Login && is_together,
-            // Routers limit their errors.
-            _ => printer.kind() == CauseKind::Unknown && !kind.shows_open_path() && is_late && is_in_range,
-        }
+        let members = self.extent.as_ref().map_or(0, |extent| extent.printers);
+        printer.unexplained_days >= UNEXPLAINED_DAYS
+            && printer.overdue.is_expected
+            && site.is_settled(printer)
+            && (range.is_mostly_silent()
+                || printer.overdue.days() >= SILENT_DAYS - 1.0
+                || chance::is_site_wide(site, members.into()))
     }
 
     /// Whether a member leaves.
@@ -76,69 +117,84 @@ impl Loss {
         if self.is_hidden() != site.is_hidden(printer) {
             return true;
         }
-        let kind = self.kind();
-        let is_probed_since =
-            printer.silence.probe.as_ref().is_some_and(|probe| probe.at_ms > self.onset_to_ms);
-        if printer.kind() == kind
-            || !is_probed_since
-            || !printer.has_missed_since_cause()
-            || self.cause() == Cause::Unprobed
-        {
+        let says_nothing = matches!(printer.cause(), Cause::Unprobed | Cause::Answers);
+        if self.is_shown_by(printer) || says_nothing || self.cause() == Cause::Unprobed {
             return false;
         }
 
-        if !kind.shows_open_path() {
-            return printer.kind().shows_open_path() && printer.kind() != CauseKind::Answers;
+        let kind = self.kind();
+        if !self.was_shown_by(printer) {
+            return true;
         }
-        if kind == CauseKind::Absent {
-            return site.is_proven(printer);
-        }
-
-        let faults: &[Cause] = match kind {
-            CauseKind::ClosedPort => &[Cause::SnmpOff],
-            _ => &[Cause::Credentials, Cause::IgnoresSnmp],
-        };
-        let had_fault = faults.iter().any(|fault| printer.silence.causes & cause::bit(*fault) != 0)
-            || kind == CauseKind::Login;
-
-        // It has joined before its probe, which has then found the port closed.
-        if printer.kind() == CauseKind::ClosedPort {
-            return !had_fault;
+        if !printer.has_missed_since_cause() {
+            return false;
         }
 
-        // A printer with another community is absent at night. It leaves only if it never had the fault, or is gone for good.
-        let absent_ms = printer.silence.missed_at_ms.saturating_sub(printer.silence.cause_since_ms);
-        let is_gone = absent_ms as f64 >= SILENT_DAYS * DAY_MS as f64;
-        printer.kind() == CauseKind::Absent && printer.overdue.is_expected && (!had_fault || is_gone)
+        match kind {
+            CauseKind::Absent => site.is_proven(printer),
+            _ if kind.shows_open_path() => {
+                (cause::is_certain_fault(printer.cause()) && site.is_proven(printer))
+                    || self.has_outlasted(site, printer)
+            }
+            _ => {
+                printer.kind().shows_open_path()
+                    || site.is_proven(printer)
+                    || self.has_outlasted(site, printer)
+            }
+        }
     }
 
-    /// Takes the fault that most members show, as long as it is the same incident.
+    /// A member looks different while it is off for the night. This says whether it has stayed so while others came back, or
+    /// for days.
+    fn has_outlasted(&self, site: &SiteSilence<'_>, printer: &SilentPrinter) -> bool {
+        let since_ms = printer.silence.cause_since_ms;
+        let is_mended = self.recovered > 0 && since_ms < self.changed_at_ms;
+        let is_gone =
+            printer.silence.missed_at_ms.saturating_sub(since_ms) as f64 >= SILENT_DAYS * DAY_MS as f64;
+        printer.overdue.is_expected && site.is_settled(printer) && (is_mended || is_gone)
+    }
+
+    /// Takes the cause that most members show, as long as it is the same incident.
     pub(super) fn follow_cause(&mut self, site: &SiteSilence<'_>, members: &[&SilentPrinter]) {
         let kind = self.kind();
         let is_unprobed = self.cause() == Cause::Unprobed;
-        let is_on_path = |kind: CauseKind| !kind.shows_open_path();
-        let fits = |printer: &SilentPrinter| {
-            printer.kind() == kind || (is_on_path(kind) && is_on_path(printer.kind()))
-        };
         let has_evidence = |printer: &&SilentPrinter| {
             if is_unprobed {
-                printer.cause() != Cause::Unprobed && printer.overdue.is_expected
+                // The rule of a rejected login is another, and would open a second alert.
+                !matches!(printer.cause(), Cause::Unprobed | Cause::LoginRejected)
+                    && printer.overdue.is_expected
             } else {
-                site.is_proven(printer) && fits(printer)
+                let are_on_path = !kind.shows_open_path() && !printer.kind().shows_open_path();
+                site.is_proven(printer) && (printer.kind() == kind || are_on_path)
             }
         };
+        let examined = Vec::from_iter(members.iter().copied().filter(has_evidence));
 
-        // The rule of a rejected login is another, and would open a second alert.
-        let mut examined = Vec::from_iter(members.iter().copied().filter(has_evidence));
-        examined.retain(|printer| (printer.kind() == CauseKind::Login) == (kind == CauseKind::Login));
-
-        let awaits_probes =
-            members.iter().any(|printer| printer.overdue.is_expected && printer.cause() == Cause::Unprobed);
-        let has_enough = if is_unprobed { !awaits_probes } else { examined.len() * 2 >= members.len() };
-        let is_outdated =
-            examined.iter().all(|printer| printer.cause() != self.cause() || kind == CauseKind::Login);
-        if is_outdated && has_enough {
+        let awaits_probe =
+            |printer: &&SilentPrinter| printer.overdue.is_expected && printer.cause() == Cause::Unprobed;
+        let is_outdated = if is_unprobed {
+            !members.iter().any(awaits_probe)
+        } else {
+            kind == CauseKind::Login || examined.iter().all(|printer| printer.cause() != self.cause())
+        };
+        if is_outdated && examined.len() * 2 >= members.len() {
             self.take_cause_of(&examined);
+        }
+    }
+
+    /// Says no more than all members show.
+    pub(super) fn limit_claims(&mut self, members: &[&SilentPrinter]) {
+        let kind = self.kind();
+        for printer in members.iter().filter(|printer| printer.kind() == kind) {
+            let shared = match self.cause() {
+                cause if cause == printer.cause() => cause,
+                Cause::Credentials => Cause::IgnoresSnmp,
+                Cause::CutOff => Cause::Dropped,
+                Cause::OffOrUnreachable => Cause::Unexplained,
+                cause => cause,
+            };
+            self.set_cause(shared);
+            self.answers_ping &= printer.silence.probe.as_ref().is_none_or(|probe| probe.answers_ping);
         }
     }
 

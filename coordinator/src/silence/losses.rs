@@ -6,8 +6,8 @@
 //! - They have missed most of one of their days, and nothing shows that they are switched off.
 //! - They have missed three of their days.
 //!
-//! Further printers join it if their cause fits, and one fault can have silenced them all. A printer leaves it when it answers,
-//! or when a probe rules the loss's cause out.
+//! Further printers join it if they show its cause, and one fault can have silenced them all. A printer leaves it when it
+//! answers, or when a probe rules the loss's cause out.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,19 +15,21 @@ use quire_proto::id::Millis;
 use quire_proto::store::{DiagnosedRange, LossExtent, LossList, LossMember, LossRow, RecordDiagnoses};
 
 use super::cause::{self, Cause, CauseKind};
+use super::chance;
 use super::habit::{self, HOUR_MS, SILENT_DAYS};
-use super::loss::Loss;
+use super::loss::{Loss, UNEXPLAINED_DAYS};
 use super::range;
 use super::site::{SilentPrinter, SiteSilence};
 use crate::discovery::networks;
 use crate::store::alert_keys::{HIDDEN_SUFFIX, NETWORKS};
 use crate::store::rows::DAY_MS;
 use crate::store::silent_count;
+use crate::version::VERSION_18;
 
 /// Beyond this, printers get only their own alerts.
 const MAX_LOSSES: usize = 100;
 /// The changes in one command, about 200 KB. The next review continues.
-const MAX_CHANGED_ROWS: usize = 2_000;
+pub const MAX_CHANGED_ROWS: usize = 2_000;
 /// The ranges that a text names. Others are counted.
 const MAX_NAMED_RANGES: usize = 5;
 /// An ended loss is kept so that its alert can say how it ended.
@@ -35,20 +37,18 @@ const ENDED_RETENTION_MS: u64 = HOUR_MS;
 /// Added to the read interval until every printer has had a read.
 const READ_MARGIN_MS: u64 = 10_000;
 
-/// The part of their day that printers miss before they are told without a cause. It is longer than any night.
-const UNEXPLAINED_DAYS: f64 = 0.75;
 /// Printers that are switched off on one evening differ by less than this.
 const COHORT_SPREAD_DAYS: f64 = 0.25;
-/// In a large site, a few printers stay off on any day. One in this many is more than that.
-const SITE_SHARE: u64 = 20;
+/// Cohorts are tried this far apart, so a printer is in at most twenty of them.
+const COHORT_STEP_DAYS: f64 = 1.0 / 16.0;
 /// A loss is notified again once it has grown by this factor.
 const GROWTH_FACTOR: u32 = 2;
 
 /// The changes to commit, without the claim; `None` if there are none.
 pub fn review(site: &SiteSilence<'_>) -> Option<RecordDiagnoses> {
     let mut review = Review::new(site);
-    review.release_members();
     review.follow_causes();
+    review.release_members();
     review.add_members();
     review.open_losses();
     review.update_losses();
@@ -62,8 +62,8 @@ struct Review<'a> {
     last_id: u64,
     /// The loss of each of the site's silent printers; 0 for none.
     loss_of: Vec<u64>,
-    /// The printers that have just left a loss because the path to them is open again.
-    reached_again: BTreeSet<usize>,
+    /// The printers that have just left a loss, whose cause had hidden their habit.
+    ruled_out: BTreeSet<usize>,
 }
 
 impl<'a> Review<'a> {
@@ -73,253 +73,266 @@ impl<'a> Review<'a> {
             !loss.has_ended() || !Millis(loss.ended_at_ms).has_lasted(ENDED_RETENTION_MS, site.now)
         });
 
-        let loss_of = site.printers.iter().map(|printer| printer.silence.loss).collect();
-        Review { site, losses, last_id: site.losses.last_id, loss_of, reached_again: BTreeSet::new() }
-    }
-
-    fn members(&self, id: u64) -> Vec<&'a SilentPrinter> {
-        let printers = self.site.printers.iter().zip(&self.loss_of);
-        printers.filter(|(_, loss)| **loss == id).map(|(printer, _)| printer).collect()
-    }
-
-    /// The positions in the list of the losses that last.
-    fn lasting(&self) -> Vec<usize> {
-        (0..self.losses.len()).filter(|position| !self.losses[*position].has_ended()).collect()
-    }
-
-    /// The positions of the printers that no alert covers. It omits those in `reached_again`, whose count of days the commit resets.
-    fn untold(&self) -> Vec<usize> {
-        let free =
-            (0..self.loss_of.len()).filter(|at| self.loss_of[*at] == 0 && !self.reached_again.contains(at));
-        free.filter(|at| !self.site.printers[*at].is_old).collect()
-    }
-
-    fn printers_at(&self, positions: &[usize]) -> Vec<&'a SilentPrinter> {
-        positions.iter().map(|at| &self.site.printers[*at]).collect()
-    }
-
-    fn release_members(&mut self) {
-        for (at, printer) in self.site.printers.iter().enumerate() {
-            let loss = self.losses.iter().find(|loss| loss.id == self.loss_of[at] && !loss.has_ended());
-            if loss.is_none_or(|loss| loss.is_ruled_out(self.site, printer)) {
-                let was_behind_fault = loss.is_some_and(|loss| !loss.kind().shows_open_path());
-                self.reached_again
-                    .extend((was_behind_fault && printer.kind().shows_open_path()).then_some(at));
-                self.loss_of[at] = 0;
-            }
+        let lasting = BTreeSet::from_iter(losses.iter().filter(|loss| !loss.has_ended()).map(|loss| loss.id));
+        let loss_of =
+            site.printers.iter().map(|printer| lasting.get(&printer.silence.loss).copied().unwrap_or(0));
+        Review {
+            site,
+            losses,
+            last_id: site.losses.last_id,
+            loss_of: loss_of.collect(),
+            ruled_out: BTreeSet::new(),
         }
     }
 
-    /// Gives each loss the fault that most of its printers show, as long as it is the same incident.
+    /// The position of each loss that lasts, and its members.
+    fn lasting(&self) -> Vec<(usize, Vec<&'a SilentPrinter>)> {
+        let mut by_id: BTreeMap<u64, Vec<&SilentPrinter>> = BTreeMap::new();
+        for (printer, id) in self.site.printers.iter().zip(&self.loss_of).filter(|(_, id)| **id > 0) {
+            by_id.entry(*id).or_default().push(printer);
+        }
+
+        let lasting = self.losses.iter().enumerate().filter(|(_, loss)| !loss.has_ended());
+        lasting.map(|(position, loss)| (position, by_id.remove(&loss.id).unwrap_or_default())).collect()
+    }
+
+    /// The printers that no alert covers. It omits those in `ruled_out`, whose count of days the commit resets.
+    fn untold(&self) -> Vec<&'a SilentPrinter> {
+        let is_untold = |printer: &&SilentPrinter| {
+            self.loss_of[printer.position] == 0
+                && !printer.is_old
+                && !self.ruled_out.contains(&printer.position)
+        };
+        self.site.printers.iter().filter(is_untold).collect()
+    }
+
     fn follow_causes(&mut self) {
-        for position in self.lasting() {
-            let members = self.members(self.losses[position].id);
+        for (position, members) in self.lasting() {
             self.losses[position].follow_cause(self.site, &members);
         }
     }
 
-    fn add_members(&mut self) {
-        for position in self.lasting() {
-            self.add_members_to(position);
+    fn release_members(&mut self) {
+        for (position, members) in self.lasting() {
+            for printer in
+                members.into_iter().filter(|printer| self.losses[position].is_ruled_out(self.site, printer))
+            {
+                self.loss_of[printer.position] = 0;
+                self.ruled_out
+                    .extend(self.losses[position].was_shown_by(printer).then_some(printer.position));
+            }
         }
     }
 
-    fn add_members_to(&mut self, position: usize) {
-        let ranges = BTreeSet::from_iter(self.members(self.losses[position].id).iter().map(|it| it.range));
-        let slack_ms = self.site.onset_slack_ms();
+    fn add_members(&mut self) {
+        let untold = self.untold();
+        for (position, members) in self.lasting() {
+            self.add_members_to(position, &members, &untold);
+        }
+    }
 
-        for at in self.untold() {
-            let printer = &self.site.printers[at];
-            let loss = &self.losses[position];
-            if loss.is_hidden() != self.site.is_hidden(printer) {
-                continue;
-            }
+    fn add_members_to(&mut self, position: usize, members: &[&SilentPrinter], candidates: &[&SilentPrinter]) {
+        let ranges = BTreeSet::from_iter(members.iter().map(|printer| printer.range));
+        let loss = &mut self.losses[position];
 
-            let onset = printer.onset();
-            let is_together = *onset.start() <= loss.onset_to_ms + slack_ms
-                && *onset.end() + slack_ms >= loss.onset_from_ms;
-            let is_in_range = ranges.contains(&printer.range);
-            if !loss.fits(self.site, printer, is_together, is_in_range) {
-                continue;
-            }
-
-            self.loss_of[at] = loss.id;
-            if is_together {
-                self.losses[position].onset_to_ms = loss.onset_to_ms.max(printer.last_seen_ms);
+        for printer in candidates {
+            if self.loss_of[printer.position] == 0
+                && loss.fits(self.site, printer, ranges.contains(&printer.range))
+            {
+                self.loss_of[printer.position] = loss.id;
+                if loss.is_together(self.site, printer) {
+                    loss.onset_to_ms = loss.onset_to_ms.max(printer.last_seen_ms);
+                }
             }
         }
     }
 
     fn open_losses(&mut self) {
-        let kinds =
-            BTreeSet::from_iter(self.printers_at(&self.untold()).into_iter().map(SilentPrinter::kind));
+        let mut by_kind: BTreeMap<CauseKind, Vec<&SilentPrinter>> = BTreeMap::new();
+        for printer in self.untold().into_iter().filter(|printer| printer.kind() != CauseKind::Answers) {
+            by_kind.entry(printer.kind()).or_default().push(printer);
+        }
 
-        for kind in kinds.into_iter().filter(|kind| *kind != CauseKind::Answers) {
-            let mut alike = self.untold();
-            alike.retain(|at| self.site.printers[*at].kind() == kind);
+        for (kind, mut alike) in by_kind {
+            alike.retain(|printer| self.loss_of[printer.position] == 0);
+            let Some(founders) = self.proven(&alike, kind).or_else(|| self.overdue_together(&alike, kind))
+            else {
+                continue;
+            };
 
-            let founders = self.proven(&alike, kind).or_else(|| self.overdue_together(&alike, kind));
-            let Some(founders) = founders else { continue };
-            for is_hidden in [false, true] {
-                let part = founders
-                    .iter()
-                    .copied()
-                    .filter(|at| self.site.is_hidden(&self.site.printers[*at]) == is_hidden);
-                self.open_loss(&Vec::from_iter(part), is_hidden);
-            }
+            let (hidden, shown): (Vec<_>, Vec<_>) =
+                founders.into_iter().partition(|printer| self.site.is_hidden(printer));
+            self.open_loss(&shown);
+            self.open_loss(&hidden);
         }
     }
 
     /// The printers with a proven fault, if they are several. One rejected login is enough, because it needs a person.
-    fn proven(&self, alike: &[usize], kind: CauseKind) -> Option<Vec<usize>> {
-        let proven =
-            Vec::from_iter(alike.iter().copied().filter(|at| self.site.is_proven(&self.site.printers[*at])));
-        let is_enough = self.site.is_several(&self.printers_at(&proven)) || kind == CauseKind::Login;
-        (is_enough && !proven.is_empty()).then_some(proven)
+    fn proven(&self, alike: &[&'a SilentPrinter], kind: CauseKind) -> Option<Vec<&'a SilentPrinter>> {
+        let proven = Vec::from_iter(alike.iter().copied().filter(|printer| self.site.is_proven(printer)));
+        let is_enough = self.site.is_several(&proven) || (kind == CauseKind::Login && !proven.is_empty());
+        is_enough.then_some(proven)
     }
 
     /// Printers that have been overdue for long enough, and for about as long as each other.
-    fn overdue_together(&self, alike: &[usize], kind: CauseKind) -> Option<Vec<usize>> {
+    fn overdue_together(
+        &self,
+        alike: &[&'a SilentPrinter],
+        kind: CauseKind,
+    ) -> Option<Vec<&'a SilentPrinter>> {
         // The group comes two reads before its printers' own alerts would.
         let lead_ms = 2 * self.site.read_round_ms();
         let with_lead = |printer: &SilentPrinter| {
             let silent_ms = printer.silence.missed_at_ms - habit::counted_from_ms(&printer.silence);
             let own_days = (printer.overdue.expected_ms + lead_ms) as f64 / printer.overdue.day_ms as f64;
-            own_days.min((silent_ms + lead_ms) as f64 / DAY_MS as f64)
+            let elapsed_days = (silent_ms + lead_ms) as f64 / DAY_MS as f64;
+
+            // In a closure, printers with different habits miss their third day at different times. They are still one group.
+            let least_days = if printer.is_overdue() { SILENT_DAYS - COHORT_SPREAD_DAYS / 2.0 } else { 0.0 };
+            own_days.max(least_days).min(elapsed_days)
         };
 
-        let unexplained = || {
-            self.cohort(
-                alike,
-                |printer| printer.unexplained_days,
-                UNEXPLAINED_DAYS,
-                |group| self.is_beyond_chance(group),
-            )
+        let if_several =
+            |group: Vec<&'a SilentPrinter>| if self.site.is_several(&group) { group } else { Vec::new() };
+        let unexplained_days = |printer: &SilentPrinter| printer.unexplained_days;
+        let unexplained = match kind {
+            CauseKind::Absent => None,
+            CauseKind::ReaderOffline => self.cohort(alike, unexplained_days, UNEXPLAINED_DAYS, if_several),
+            _ => self.cohort(alike, unexplained_days, UNEXPLAINED_DAYS, |group| {
+                chance::beyond_chance(self.site, group)
+            }),
         };
-        (kind != CauseKind::Absent)
-            .then(unexplained)
-            .flatten()
-            .or_else(|| self.cohort(alike, with_lead, SILENT_DAYS, |group| self.site.is_several(group)))
+        unexplained.or_else(|| self.cohort(alike, with_lead, SILENT_DAYS, if_several))
     }
 
-    /// The first group that `is_enough` accepts. One of its printers has missed `min_days`, and is expected now. The others have
-    /// missed nearly as much, or in another time zone up to a day more.
+    /// What `select` leaves of the first group of which it leaves anything. One printer of a group has missed `min_days`, and
+    /// is expected now. The others have missed nearly as much, or in another time zone up to a day more.
     fn cohort(
         &self,
-        alike: &[usize],
+        alike: &[&'a SilentPrinter],
         days: impl Fn(&SilentPrinter) -> f64,
         min_days: f64,
-        is_enough: impl Fn(&[&SilentPrinter]) -> bool,
-    ) -> Option<Vec<usize>> {
-        let mut candidates = Vec::from_iter(alike.iter().map(|at| (days(&self.site.printers[*at]), *at)));
-        candidates.retain(|(missed, at)| {
-            *missed >= min_days - COHORT_SPREAD_DAYS && self.site.is_settled(&self.site.printers[*at])
+        select: impl Fn(Vec<&'a SilentPrinter>) -> Vec<&'a SilentPrinter>,
+    ) -> Option<Vec<&'a SilentPrinter>> {
+        let mut candidates = Vec::from_iter(alike.iter().map(|printer| (days(printer), *printer)));
+        candidates.retain(|(missed, printer)| {
+            *missed >= min_days - COHORT_SPREAD_DAYS && self.site.is_settled(printer)
         });
-
-        let is_due =
-            |(missed, at): &&(f64, usize)| *missed >= min_days && self.site.printers[*at].overdue.is_expected;
-        let due = Vec::from_iter(candidates.iter().filter(is_due).map(|(missed, _)| *missed));
-
         candidates.sort_by(|one, other| one.0.total_cmp(&other.0));
-        let mut tried = BTreeSet::new();
-        due.into_iter().find_map(|due_days| {
+
+        let mut next_days = min_days;
+        for &(due_days, printer) in &candidates {
+            if due_days < next_days || !printer.overdue.is_expected {
+                continue;
+            }
+            next_days = due_days + COHORT_STEP_DAYS;
+
             let first = candidates.partition_point(|(missed, _)| *missed < due_days - COHORT_SPREAD_DAYS);
             let end = candidates.partition_point(|(missed, _)| *missed <= due_days + 1.0);
-            if !tried.insert((first, end)) {
-                return None;
+            let selected = select(candidates[first..end].iter().map(|(_, printer)| *printer).collect());
+            if !selected.is_empty() {
+                return Some(selected);
             }
-
-            let mut group = Vec::from_iter(candidates[first..end].iter().map(|(_, at)| *at));
-            group.sort_unstable();
-            is_enough(&self.printers_at(&group)).then_some(group)
-        })
+        }
+        None
     }
 
-    /// Whether printers that are silent without a cause are more than a few whose users stayed at home.
-    fn is_beyond_chance(&self, group: &[&SilentPrinter]) -> bool {
-        let stopped_while_expected =
-            |printer: &&SilentPrinter| printer.overdue.since_ms == Some(printer.silence.since_ms);
-        let stopped = Vec::from_iter(group.iter().copied().filter(stopped_while_expected));
-
-        let is_half_of_range = |(range, count): (usize, u32)| {
-            let row = &self.site.ranges[range].row;
-            silent_count::is_several(row, count) && 2 * count >= silent_count::expected_in(row)
+    /// Adds the printers to the loss that began with them, or else opens one.
+    fn open_loss(&mut self, founders: &[&'a SilentPrinter]) {
+        let Some(&first) = founders.first() else { return };
+        let is_same = |loss: &&Loss| {
+            let together = founders.iter().filter(|printer| loss.covers(self.site, printer));
+            !loss.has_ended() && loss.kind() == first.kind() && together.count() * 2 > founders.len()
         };
-        self.site.is_several(&stopped)
-            || SiteSilence::count_by_range(group).into_iter().any(is_half_of_range)
-            || (self.site.is_several(group) && group.len() as u64 * SITE_SHARE >= self.site.expected)
-    }
-
-    fn open_loss(&mut self, founders: &[usize], is_hidden: bool) {
-        if founders.is_empty() || self.lasting().len() >= MAX_LOSSES {
+        if let Some(id) = self.losses.iter().find(is_same).map(|loss| loss.id) {
+            return founders.iter().for_each(|printer| self.loss_of[printer.position] = id);
+        }
+        if self.losses.iter().filter(|loss| !loss.has_ended()).count() >= MAX_LOSSES {
             return;
         }
 
-        let printers = self.printers_at(founders);
+        // Without a fault, all that have fallen silent by now look like one holiday.
+        let proven_until_ms = founders
+            .iter()
+            .filter(|printer| self.site.is_proven(printer))
+            .map(|printer| *printer.onset().end())
+            .max();
+
         self.last_id += 1;
         let mut loss = Loss(LossRow {
             id: self.last_id,
-            subject: if is_hidden { HIDDEN_SUFFIX.to_owned() } else { String::new() },
-            onset_from_ms: printers.iter().map(|printer| *printer.onset().start()).min().unwrap_or(0),
-            onset_to_ms: printers.iter().map(|printer| *printer.onset().end()).max().unwrap_or(0),
+            subject: if self.site.is_hidden(first) { HIDDEN_SUFFIX.to_owned() } else { String::new() },
+            onset_from_ms: founders.iter().map(|printer| *printer.onset().start()).min().unwrap_or(0),
+            onset_to_ms: proven_until_ms.unwrap_or(self.site.now.0),
             ..LossRow::default()
         });
-        loss.take_cause_of(&printers);
+        loss.take_cause_of(founders);
 
-        founders.iter().for_each(|at| self.loss_of[*at] = loss.id);
+        founders.iter().for_each(|printer| self.loss_of[printer.position] = loss.id);
         self.losses.push(loss);
-        self.add_members_to(self.losses.len() - 1);
+        self.add_members_to(self.losses.len() - 1, founders, &self.untold());
         self.name_new_loss();
     }
 
     /// Completes the subject of the last loss, now that its networks are known.
     fn name_new_loss(&mut self) {
-        let Some(mut loss) = self.losses.pop() else { return };
-        let members = self.members(loss.id);
+        let Some((position, members)) = self.lasting().pop() else { return };
         let extent = self.extent_of(&members);
+        let loss = &self.losses[position];
 
         let network = match (&extent.network_names[..], members.first()) {
             ([name], Some(printer)) => format!("{}:{name}", self.site.ranges[printer.range].row.zone),
             _ => "*".to_owned(),
         };
-        let plain = format!("{NETWORKS}{network}/{}", cause::word(loss.cause()));
-        let numbered = format!("{plain}/{}{}", loss.id, loss.subject);
-        let plain = plain + &loss.subject;
-
+        let name = format!("{NETWORKS}{network}/{}", cause::word(loss.cause()));
+        let plain = format!("{name}{}", loss.subject);
         let is_taken = self.losses.iter().any(|other| other.subject == plain);
-        loss.subject = if is_taken { numbered } else { plain };
-        loss.notified = extent.printers;
-        self.losses.push(loss);
+        let subject = if is_taken { format!("{name}/{}{}", loss.id, loss.subject) } else { plain };
+
+        self.losses[position].subject = subject;
+        self.losses[position].notified = extent.printers;
     }
 
     fn update_losses(&mut self) {
-        let now = self.site.now;
-        for position in self.lasting() {
-            let members = self.members(self.losses[position].id);
-            let extent = self.extent_of(&members);
-            let count = extent.printers;
+        let site = self.site;
+        let mut unprobed = self.untold();
+        unprobed.retain(|printer| printer.cause() == Cause::Unprobed && printer.is_overdue());
 
+        for (position, members) in self.lasting() {
+            let mut extent = self.extent_of(&members);
+            let count = extent.printers;
             let loss = &mut self.losses[position];
+            loss.limit_claims(&members);
+
             if loss.extent.as_ref().is_none_or(|before| before.printers != count) {
-                loss.changed_at_ms = now.0;
+                loss.changed_at_ms = site.now.0;
+            }
+            if site.meta.cluster_version >= VERSION_18 {
+                let alike = members.iter().filter(|printer| printer.cause() == loss.cause());
+                extent.has_other_routers = alike
+                    .filter_map(|printer| printer.silence.probe.as_ref())
+                    .any(|probe| probe.router != loss.router);
             }
             if loss.peak.as_ref().is_none_or(|peak| peak.printers <= count) {
                 loss.peak = Some(extent.clone());
             }
+            if site.meta.cluster_version >= VERSION_18 && loss.cause() != Cause::Unprobed {
+                extent.unexamined =
+                    unprobed.iter().filter(|printer| loss.is_together(site, printer)).count() as u32;
+            }
             loss.extent = Some(extent);
 
-            let is_settled =
-                Millis(loss.changed_at_ms).has_lasted(self.site.read_round_ms() + READ_MARGIN_MS, now);
-            if is_settled
-                && count >= (loss.notified * GROWTH_FACTOR).max(loss.notified + silent_count::SEVERAL)
-            {
+            let changed_at = Millis(loss.changed_at_ms);
+            let has_lasted = |ms: u64| changed_at.has_lasted(ms + READ_MARGIN_MS, site.now);
+            let has_grown =
+                count >= (loss.notified * GROWTH_FACTOR).max(loss.notified + silent_count::SEVERAL);
+            if has_grown && has_lasted(site.settings.metering.every_ms.max(HOUR_MS)) {
                 loss.notified = count;
             }
 
-            if members.is_empty() || (is_settled && is_over(self.site, loss, &members)) {
-                loss.ended_at_ms = now.0;
-                let id = loss.id;
-                self.loss_of.iter_mut().filter(|loss| **loss == id).for_each(|loss| *loss = 0);
+            if members.is_empty() || (has_lasted(site.read_round_ms()) && is_over(site, loss, &members)) {
+                loss.ended_at_ms = site.now.0;
+                members.iter().for_each(|printer| self.loss_of[printer.position] = 0);
             }
         }
     }
@@ -353,23 +366,19 @@ impl<'a> Review<'a> {
 
     fn into_command(self) -> Option<RecordDiagnoses> {
         let site = self.site;
-        let moved = site
-            .printers
-            .iter()
-            .enumerate()
-            .filter(|(at, printer)| printer.silence.loss != self.loss_of[*at]);
-        let members = moved.take(MAX_CHANGED_ROWS).map(|(at, printer)| LossMember {
+        let moved =
+            site.printers.iter().filter(|printer| printer.silence.loss != self.loss_of[printer.position]);
+        let members = moved.take(MAX_CHANGED_ROWS).map(|printer| LossMember {
             device: printer.id.clone(),
             since_ms: printer.silence.since_ms,
-            loss: self.loss_of[at],
-            is_path_open: self.reached_again.contains(&at),
+            loss: self.loss_of[printer.position],
+            is_path_open: self.ruled_out.contains(&printer.position),
         });
 
         let losses = BTreeMap::from_iter(self.losses.iter().map(|loss| (loss.id, &loss.0)));
         let ranges = site.ranges.iter().filter_map(|range| {
             let of_printers = self.loss_of[range.printers.clone()].iter().map(|id| losses.get(id).copied());
-            let diagnosis =
-                range::summarize(range, &site.printers[range.printers.clone()], &Vec::from_iter(of_printers));
+            let diagnosis = range::summarize(site, range, &Vec::from_iter(of_printers));
             (diagnosis != range.row.diagnosis)
                 .then(|| DiagnosedRange { unit: range.row.unit.clone(), diagnosis })
         });
@@ -383,6 +392,7 @@ impl<'a> Review<'a> {
             members: members.collect(),
             ranges: ranges.take(MAX_CHANGED_ROWS).collect(),
             losses: (list != site.losses).then_some(list),
+            reads: site.due_reads.clone(),
             ..RecordDiagnoses::default()
         };
         (command != RecordDiagnoses::default()).then_some(command)

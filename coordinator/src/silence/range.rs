@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use quire_proto::store::{DeviceRow, LossRow, RangeDiagnosis, UnitRow};
 
 use super::cause::{self, Cause};
-use super::site::{SilentPrinter, SilentRange};
-use super::wording::Finding;
+use super::site::{SilentPrinter, SilentRange, SiteSilence};
+use super::wording::{self, Finding};
 use crate::store::rows::OFFLINE_AFTER_MISSES;
 use crate::store::silent_count;
+use crate::version::VERSION_18;
 
 /// A printer with the most common cause. A probe outweighs any number of printers without one.
 pub(super) fn typical<'p>(printers: &[&'p SilentPrinter]) -> Option<&'p SilentPrinter> {
@@ -23,19 +24,33 @@ pub(super) fn typical<'p>(printers: &[&'p SilentPrinter]) -> Option<&'p SilentPr
 
 /// `losses` has the loss of each printer. `None` if only a few are silent, and none is lost.
 pub(super) fn summarize(
+    site: &SiteSilence<'_>,
     range: &SilentRange,
-    printers: &[SilentPrinter],
     losses: &[Option<&LossRow>],
 ) -> Option<RangeDiagnosis> {
-    let told = losses.iter().flatten().filter(|loss| loss.cause() != Cause::LoginRejected);
-    if let Some(loss) = told.clone().max_by_key(|loss| loss.id) {
-        let lost = told.filter(|other| other.id == loss.id).count() as u32;
+    let printers = &site.printers[range.printers.clone()];
+    let unexamined = |cause: Cause| {
+        let untold = printers.iter().zip(losses).filter(|(_, loss)| loss.is_none());
+        let count = untold.filter(|(printer, _)| printer.cause() == Cause::Unprobed).count() as u32;
+        if cause != Cause::Unprobed && site.meta.cluster_version >= VERSION_18 { count } else { 0 }
+    };
+
+    let told = printers.iter().zip(losses).filter_map(|(printer, loss)| Some((printer, (*loss)?)));
+    let told = told.filter(|(_, loss)| loss.cause() != Cause::LoginRejected);
+    if let Some((_, loss)) = told.clone().max_by_key(|(_, loss)| loss.id) {
+        let members =
+            Vec::from_iter(told.filter(|(_, other)| other.id == loss.id).map(|(printer, _)| printer));
+        let mut probes = members.iter().filter_map(|printer| printer.silence.probe.as_ref());
+        let router =
+            probes.find(|probe| probe.cause == loss.cause).map_or(&loss.router, |probe| &probe.router);
+
         return Some(RangeDiagnosis {
             cause: loss.cause,
-            router: loss.router.clone(),
+            router: router.clone(),
             answers_ping: loss.answers_ping,
-            missed: lost,
-            lost,
+            missed: members.len() as u32,
+            lost: members.len() as u32,
+            unexamined: unexamined(loss.cause()),
             ..RangeDiagnosis::default()
         });
     }
@@ -47,20 +62,23 @@ pub(super) fn summarize(
         return None;
     }
 
-    let witness = typical(&offline)?;
+    let typical = typical(&offline)?;
     let is_alike = |printer: &&&SilentPrinter| match printer.cause() {
-        Cause::Unprobed => true,
         // Routers limit their errors, and the printer's next probe may be many read intervals away.
-        Cause::Unexplained if witness.cause() == Cause::SwitchedOff => true,
-        _ => printer.kind() == witness.kind(),
+        Cause::Unexplained if typical.cause() == Cause::SwitchedOff => true,
+        // The text of the second holds for the first too.
+        Cause::Credentials if typical.cause() == Cause::IgnoresSnmp => true,
+        cause => cause == typical.cause(),
     };
     let alike = Vec::from_iter(offline.iter().filter(is_alike));
-    let probe = witness.silence.probe.clone().unwrap_or_default();
     Some(RangeDiagnosis {
-        cause: witness.cause().into(),
-        router: probe.router,
-        answers_ping: probe.answers_ping,
+        cause: typical.cause().into(),
+        router: typical.silence.probe.as_ref().map(|probe| probe.router.clone()).unwrap_or_default(),
+        answers_ping: alike
+            .iter()
+            .all(|printer| printer.silence.probe.as_ref().is_some_and(|probe| probe.answers_ping)),
         missed: alike.len() as u32,
+        unexamined: unexamined(typical.cause()),
         is_usual: !alike.iter().any(|printer| printer.is_overdue() || printer.shows_fault),
         ..RangeDiagnosis::default()
     })
@@ -88,6 +106,8 @@ pub(crate) fn fault_at_version_16(row: &UnitRow) -> Option<&RangeDiagnosis> {
 pub struct RangeSilence {
     pub finding: Finding,
     pub printers: u64,
+    /// Further silent ones that have had no probe.
+    unexamined: u32,
     /// They belong to a loss.
     pub is_lost: bool,
     /// Their habits explain it.
@@ -114,6 +134,7 @@ impl RangeSilence {
                 answers_ping: found.answers_ping,
             },
             printers: printers.min(counts.missed.max(counts.offline)).max(1).into(),
+            unexamined: found.unexamined,
             is_lost: counts.missed > 0 && (found.lost > 0 || fault_at_version_16(row).is_some()),
             is_usual: found.is_usual,
         };
@@ -126,12 +147,13 @@ impl RangeSilence {
     /// Whether the printers belong to a loss, or several are silent and neither their habits nor a probe show that this is harmless.
     pub fn is_problem(&self) -> bool {
         let is_harmless = self.is_usual || matches!(self.finding.cause, Cause::SwitchedOff | Cause::Answers);
-        self.is_lost || (self.printers > 1 && !is_harmless)
+        self.is_lost || (self.printers + u64::from(self.unexamined) > 1 && !is_harmless)
     }
 
     /// What was seen, and the causes that fit it. `place` names the range.
     pub fn evidence(&self, place: &str) -> String {
-        let evidence = self.finding.evidence(self.printers, place);
+        let evidence =
+            self.finding.evidence(self.printers, place) + wording::unexamined(self.unexamined).as_str();
         if self.is_usual { format!("{evidence} That is usual at this time.") } else { evidence }
     }
 

@@ -6,10 +6,14 @@ use std::ops::RangeInclusive;
 
 use quire_proto::address;
 use quire_proto::id::Millis;
-use quire_proto::store::{AddressOutcome, DeviceRow, LossList, Meta, PrinterSilence, SilenceProbe, UnitRow};
+use quire_proto::store::{
+    AddressOutcome, DeviceRow, LossList, LossRow, Meta, PrinterSilence, SilenceProbe, UnitRow,
+};
 
 use super::cause::{self, Cause, CauseKind};
+use super::chance::DaysOffRecord;
 use super::habit::{self, HOUR_MS, Habit, Overdue, SILENT_DAYS, WeekHours};
+use super::reads;
 use crate::discovery::sweep_result;
 use crate::network::ip_set::IpSet;
 use crate::settings::builtin_rules::PRINTER_SILENT;
@@ -23,6 +27,8 @@ use crate::store::{alert_keys, loss_list, rows};
 pub struct SilentPrinter {
     pub id: String,
     pub ip: IpAddr,
+    /// Its position in [`SiteSilence::printers`].
+    pub(super) position: usize,
     /// Its position in [`SiteSilence::ranges`].
     pub range: usize,
     /// The node that read it last.
@@ -54,6 +60,10 @@ pub struct SilentRange {
     pub(super) is_paused: bool,
     /// It is within `metering.hours`.
     pub(super) is_read_time: bool,
+    /// The latest read of a printer that still answers.
+    pub(super) answered_at_ms: u64,
+    /// The packets a second of its network, if that has a limit of its own.
+    pub(super) rate: Option<u32>,
 }
 
 pub struct SiteSilence<'a> {
@@ -65,6 +75,21 @@ pub struct SiteSilence<'a> {
     pub(super) losses: LossList,
     /// The printers of the site that should answer.
     pub(super) expected: u64,
+    /// That of all printers in `ranges`.
+    pub(super) days_off: DaysOffRecord,
+    /// The ids of the answering printers to read now.
+    pub(super) due_reads: Vec<String>,
+}
+
+impl SilentRange {
+    /// Whether any of its printers has answered its latest read.
+    pub(super) fn has_agents(&self) -> bool {
+        silent_count::of_unit(&self.row).missed < silent_count::expected_in(&self.row)
+    }
+
+    pub(super) fn is_mostly_silent(&self) -> bool {
+        2 * silent_count::of_unit(&self.row).missed >= silent_count::expected_in(&self.row)
+    }
 }
 
 impl SilentPrinter {
@@ -92,7 +117,8 @@ impl SilentPrinter {
 
     /// The time in which a fault must have begun to explain this silence. It may have begun while the printer was off.
     pub(super) fn onset(&self) -> RangeInclusive<u64> {
-        let latest_ms = self.overdue.since_ms.unwrap_or(self.silence.missed_at_ms);
+        let found_at_ms = if cause::looks_like_fault(self.cause()) { self.silence.cause_since_ms } else { 0 };
+        let latest_ms = self.overdue.since_ms.unwrap_or(self.silence.missed_at_ms).max(found_at_ms);
         self.last_seen_ms.min(latest_ms)..=latest_ms
     }
 
@@ -138,6 +164,8 @@ impl<'a> SiteSilence<'a> {
             printers: Vec::new(),
             losses: loss_list::read(tables)?,
             expected: AnsweringPrinters::read(tables)?.expected,
+            days_off: DaysOffRecord::default(),
+            due_reads: Vec::new(),
         };
 
         let mut units = Vec::new();
@@ -157,6 +185,8 @@ impl<'a> SiteSilence<'a> {
                 .or_insert_with(|| WeekHours::outside(&rules.read_hours(&settings.metering.hours), now));
             site.add_range(tables, row, rules, unread, &hidden)?;
         }
+
+        site.due_reads = reads::due(tables, &site)?;
         Ok(site)
     }
 
@@ -171,7 +201,12 @@ impl<'a> SiteSilence<'a> {
         let Ok(prefix) = row.prefix.parse() else { return Ok(()) };
         let is_paused = self.settings.discovery.paused || !rules.is_open(self.now);
         let mut printers = Vec::new();
+        let mut answered_at_ms = 0;
         rows::devices_in(tables, &row.zone, prefix, |device| {
+            self.days_off.add_printer(&device.absences, self.now);
+            if device.misses == 0 {
+                answered_at_ms = device.last_seen_ms.max(answered_at_ms);
+            }
             printers.extend(self.silent_printer(device, &row, unread, is_paused));
             true
         })?;
@@ -184,6 +219,7 @@ impl<'a> SiteSilence<'a> {
         self.discount_other_hosts(&mut printers);
 
         let first = self.printers.len();
+        printers.iter_mut().zip(first..).for_each(|(printer, position)| printer.position = position);
         self.printers.append(&mut printers);
         self.ranges.push(SilentRange {
             row,
@@ -191,6 +227,8 @@ impl<'a> SiteSilence<'a> {
             is_hidden: hidden.touches(prefix),
             is_paused,
             is_read_time: rules.read_hours(&self.settings.metering.hours).contains(self.now),
+            answered_at_ms,
+            rate: rules.rate.map(|rate| rate.packets_per_second),
         });
         Ok(())
     }
@@ -219,6 +257,7 @@ impl<'a> SiteSilence<'a> {
         let mut printer = SilentPrinter {
             id: device.id,
             ip,
+            position: 0,
             range: self.ranges.len(),
             node: device.node,
             last_seen_ms: device.last_seen_ms,
@@ -234,7 +273,11 @@ impl<'a> SiteSilence<'a> {
         // During a pause, a fault may have begun since the latest probe.
         let is_outdated =
             |probe: &SilenceProbe| probe.at_ms + self.onset_slack_ms() < printer.silence.missed_at_ms;
-        if is_paused && printer.is_overdue() && printer.silence.probe.as_ref().is_some_and(is_outdated) {
+        let was_paused = self.loss_of(&printer).is_some_and(|loss| loss.cause() == Cause::Unprobed);
+        if (is_paused || was_paused)
+            && printer.is_overdue()
+            && printer.silence.probe.as_ref().is_some_and(is_outdated)
+        {
             printer.likelier_cause = Some(Cause::Unprobed);
         }
 
@@ -243,32 +286,30 @@ impl<'a> SiteSilence<'a> {
     }
 
     /// Takes the hosts at printers' addresses for phones, or for printers in deep sleep, if many printers of the range that fell
-    /// silent with them seem to be off.
+    /// silent with them are off.
     fn discount_other_hosts(&self, printers: &mut [SilentPrinter]) {
         let is_lost_while_on = |printer: &SilentPrinter| {
-            let loss = self.losses.losses.iter().find(|loss| loss.id == printer.silence.loss);
-            loss.is_some_and(|loss| CauseKind::of(loss.cause()) == printer.kind())
+            self.loss_of(printer).is_some_and(|loss| CauseKind::of(loss.cause()) == printer.kind())
         };
         let is_suspect = |printer: &SilentPrinter| printer.may_be_other_host() && !is_lost_while_on(printer);
         let suspects = Vec::from_iter((0..printers.len()).filter(|at| is_suspect(&printers[*at])));
         let Some(first_ms) = suspects.iter().map(|at| printers[*at].silence.since_ms).min() else { return };
 
-        let is_companion = |printer: &&SilentPrinter| {
-            printer.is_overdue() && printer.silence.since_ms + self.onset_slack_ms() >= first_ms
+        let is_off = |printer: &&SilentPrinter| {
+            printer.cause() == Cause::SwitchedOff
+                && printer.is_overdue()
+                && printer.silence.since_ms + self.onset_slack_ms() >= first_ms
         };
-        let are_many = |cause: &Cause| {
-            printers.iter().filter(is_companion).filter(|it| it.cause() == *cause).count() * 2
-                >= suspects.len()
-        };
-        let Some(cause) = [Cause::SwitchedOff, Cause::Unexplained].into_iter().find(are_many) else { return };
-
-        // Companions that give no reply may be on, and ignore ping. They outweigh no evidence.
-        for at in suspects {
-            if cause == Cause::SwitchedOff || !printers[at].shows_fault {
+        if printers.iter().filter(is_off).count() * 2 >= suspects.len() {
+            for at in suspects {
                 printers[at].shows_fault = false;
-                printers[at].likelier_cause = Some(cause);
+                printers[at].likelier_cause = Some(Cause::SwitchedOff);
             }
         }
+    }
+
+    fn loss_of(&self, printer: &SilentPrinter) -> Option<&LossRow> {
+        self.losses.losses.iter().find(|loss| loss.id == printer.silence.loss)
     }
 
     pub(super) fn is_hidden(&self, printer: &SilentPrinter) -> bool {

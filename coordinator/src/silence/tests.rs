@@ -2,6 +2,8 @@
 
 mod fixture;
 mod membership;
+mod review;
+mod rounds;
 
 use std::net::IpAddr;
 
@@ -10,12 +12,13 @@ use quire_proto::cluster::address_evidence::Reply;
 use quire_proto::id::Millis;
 use quire_proto::store::{AddressOutcome, DeviceRow, UnitRow};
 
-use super::address::NodeEvidence;
+use super::address::{NodeEvidence, SilenceCause};
 use super::batch::{ControlAddresses, DiagnosisTarget, ProbeBatch};
 use super::habit::{self, HOUR_MS, Habit, WeekHours};
 use crate::discovery::sweep_result::UnitOutcomes;
 use crate::settings::Settings;
 use crate::store::rows::DAY_MS;
+use crate::version::VERSION_18;
 
 /// An hour of a day, counted from a Monday.
 fn at(day: u64, hour: u64) -> u64 {
@@ -26,7 +29,7 @@ fn at(day: u64, hour: u64) -> u64 {
 fn printer(absences: impl IntoIterator<Item = (u64, u64)>) -> DeviceRow {
     let mut device = DeviceRow { first_seen_ms: at(0, 9), ..DeviceRow::default() };
     for (from_ms, to_ms) in absences {
-        habit::remember(&mut device.absences, from_ms..to_ms, 0);
+        habit::remember(&mut device.absences, from_ms..to_ms, 0, VERSION_18);
     }
     device
 }
@@ -73,6 +76,39 @@ fn printer_that_is_away_more_often_than_not_is_overdue_after_three_weeks() {
 }
 
 #[test]
+fn closure_neither_teaches_nor_erases_a_habit() {
+    // The last Friday, the first Monday, and the days that are missed in the week after.
+    for (weeks, friday, monday) in [(1, 11, 56), (1, 11, 28), (0, 4, 70)] {
+        let before = office_absences(weeks + 1).filter(|(from_ms, _)| *from_ms < at(friday, 0));
+        let school =
+            printer(before.chain([(at(friday, 18), at(monday, 8)), (at(monday, 18), at(monday + 1, 8))]));
+        assert_eq!(missed_days(&school, "always", at(monday + 1, 18), at(monday + 2, 18)), 1.0, "{monday}");
+        assert_eq!(school.absences.len() as u64, 5 * weeks + 6);
+    }
+
+    let rarely_used = printer([(at(0, 15), at(6, 9)), (at(6, 15), at(56, 9))]);
+    assert_eq!(missed_days(&rarely_used, "always", at(56, 15), at(66, 15)), 0.0);
+}
+
+#[test]
+fn silence_of_months_counts_every_working_day() {
+    let settings = Settings::default();
+    let unread = WeekHours::outside(&settings.metering.hours, Millis(at(84, 18)));
+    let overdue =
+        Habit::of(&printer(office_absences(2)), at(14, 18), &unread).overdue(at(14, 18)..at(84, 12));
+    assert_eq!(
+        (overdue.days(), overdue.since_ms, overdue.latest_since_ms),
+        (49.375, Some(at(15, 9)), at(84, 9))
+    );
+}
+
+#[test]
+fn weekend_between_daily_reads_is_a_habit() {
+    let weekends = (0..3).map(|week| (at(7 * week + 4, 19), at(7 * week + 8, 5)));
+    assert_eq!(missed_days(&printer(weekends), "always", at(25, 19), at(28, 5)), 0.0);
+}
+
+#[test]
 fn row_keeps_ten_nights_and_the_weekends_of_six_weeks() {
     assert_eq!(printer(office_absences(52)).absences.len(), 10 + 7);
 }
@@ -81,11 +117,18 @@ fn target() -> DiagnosisTarget {
     let prefix = "10.0.0.0/24".to_owned();
     let mut outcomes = UnitOutcomes::default();
     (1..255).for_each(|host| outcomes.set([10, 0, 0, host].into(), AddressOutcome::Silent, ""));
+    outcomes.set([10, 0, 0, 20].into(), AddressOutcome::Printer, "");
 
     let last_sweep = Some(outcomes.encode(prefix.parse().unwrap()));
     let row = UnitRow { segment: prefix.clone(), prefix, last_sweep, ..UnitRow::default() };
     let controls = ControlAddresses::of(&row, |_| true);
-    DiagnosisTarget { ip: [10, 0, 0, 10].into(), unit: String::new(), nodes: Vec::new(), controls }
+    DiagnosisTarget {
+        ip: [10, 0, 0, 10].into(),
+        unit: String::new(),
+        nodes: Vec::new(),
+        controls,
+        is_quick: false,
+    }
 }
 
 /// The last octets of the controls, and the target's evidence after them.
@@ -117,6 +160,46 @@ fn ping_proves_nothing_where_free_addresses_answer_it_too() {
 #[test]
 fn refusal_at_another_address_explains_a_silent_one() {
     let refusal = AddressEvidence { reply: Reply::Prohibited.into(), ..AddressEvidence::default() };
-    assert_eq!(explain(&AddressEvidence::default(), &refusal), (vec![1, 254, 253, 252], refusal.clone()));
+    assert_eq!(explain(&AddressEvidence::default(), &refusal), (vec![1, 254, 20, 253, 252], refusal.clone()));
     assert_eq!(explain(&refusal, &refusal).0, [0; 0]);
+}
+
+fn nodes_with(reply: Reply) -> Vec<NodeEvidence> {
+    let is_host_unreachable = reply == Reply::NoRoute;
+    let evidence =
+        Ok(AddressEvidence { reply: reply.into(), is_host_unreachable, ..AddressEvidence::default() });
+    vec![NodeEvidence { node: "n1".into(), evidence, hears_icmp: true }]
+}
+
+#[test]
+fn range_gets_only_the_controls_that_can_explain_its_replies() {
+    // The quick and the slow controls.
+    let cases: [(&[Reply], bool, [usize; 2]); 9] = [
+        (&[Reply::Nothing], false, [4, 1]),
+        (&[Reply::Nothing], true, [0, 0]),
+        (&[Reply::Nothing, Reply::Prohibited], true, [5, 0]),
+        (&[Reply::NoHost], true, [3, 0]),
+        (&[Reply::NoHost, Reply::Nothing], false, [3, 0]),
+        (&[Reply::NoHost, Reply::ClosedPort], true, [0, 0]),
+        (&[Reply::NoRoute], true, [1, 0]),
+        (&[Reply::NoRoute, Reply::ClosedPort], true, [0, 0]),
+        (&[Reply::Engine], false, [0, 0]),
+    ];
+    for (replies, is_quick, expected) in cases {
+        let targets = vec![DiagnosisTarget { is_quick, ..target() }; replies.len()];
+        let batch = ProbeBatch::new(&targets, replies.iter().copied().map(nodes_with).collect());
+        let count = |is_quick| batch.controls().iter().filter(|control| control.is_quick == is_quick).count();
+        assert_eq!([true, false].map(count), expected, "{replies:?}");
+    }
+}
+
+#[test]
+fn prompt_host_unreachable_is_no_missing_route_if_a_host_other_than_the_gateway_answers() {
+    for (live, expected) in [(1, SilenceCause::NoRoute), (20, SilenceCause::Absent)] {
+        let targets = [target(), DiagnosisTarget { ip: [10, 0, 0, live].into(), ..target() }];
+        let batch =
+            ProbeBatch::new(&targets, vec![nodes_with(Reply::NoRoute), nodes_with(Reply::ClosedPort)]);
+        let got = batch.finish(&[]).remove(0);
+        assert_eq!(SilenceCause::of(&got.nodes, got.neighbours), Some(expected));
+    }
 }

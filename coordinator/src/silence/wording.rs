@@ -138,8 +138,9 @@ impl LossText {
         };
         let title = format!("{} in {network}", counted(&count, "printer"));
 
-        let finding =
-            Finding { cause: loss.cause(), router: loss.router.clone(), answers_ping: loss.answers_ping };
+        let others = if extent.has_other_routers { " or another router" } else { "" };
+        let router = if loss.router.is_empty() { String::new() } else { format!("{}{others}", loss.router) };
+        let finding = Finding { cause: loss.cause(), router, answers_ping: loss.answers_ping };
         let evidence = finding.evidence(count, &place(extent, name));
         let what = match loss.cause() {
             Cause::LoginRejected => format!(
@@ -150,7 +151,16 @@ impl LossText {
             ),
             _ => format!("{evidence} {}", finding.remedy()),
         };
-        LossText { title, what }
+        LossText { title, what: what + unexamined(extent.unexamined).as_str() }
+    }
+}
+
+/// A sentence to append, about printers that are silent too but have had no probe.
+pub(super) fn unexamined(count: u32) -> String {
+    match count {
+        0 => String::new(),
+        1 => " 1 more is silent, and not yet examined.".to_owned(),
+        _ => format!(" {} more are silent, and not yet examined.", grouped(&count.into())),
     }
 }
 

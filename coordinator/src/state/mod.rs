@@ -174,7 +174,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::MergeLogins(changes)) => logins::apply(tables, changes)?,
         Some(Kind::DismissConnectPrompt(dismiss)) => dismiss_connect_prompt(tables, index, at_ms, dismiss)?,
         Some(Kind::MarkNoPrinters(mark)) => crate::doubts::marks::apply(tables, index, led_at_ms, mark)?,
-        Some(Kind::RecordDiagnoses(found)) => crate::silence::apply::record(tables, index, found)?,
+        Some(Kind::RecordDiagnoses(found)) => crate::silence::apply::record(tables, index, at_ms, found)?,
         Some(Kind::Trial(trial)) => {
             plan::ensure_row(tables, &trial.unit, led_at_ms)?;
             sweep_marks::apply_trial(tables, trial)?

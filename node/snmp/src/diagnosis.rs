@@ -46,6 +46,8 @@ pub struct AddressDiagnosis {
     pub ping: bool,
     /// Sends only the slow round, which asks the routers and not the hosts.
     pub only_slow: bool,
+    /// The last so many peers get no slow round, and nothing more once an error has explained their silence.
+    pub quick: usize,
     pub dscp: u8,
     pub may_send: Box<dyn Fn(IpAddr) -> bool + Send + Sync>,
 }
@@ -72,6 +74,7 @@ struct Target {
     peer: SocketAddr,
     /// One for each community, and then engine discovery.
     requests: Vec<Vec<u8>>,
+    is_quick: bool,
     sent_at: Duration,
     evidence: AddressEvidence,
 }
@@ -97,7 +100,13 @@ impl Target {
         let mut discovery = Vec::new();
         message::write_discovery(&mut discovery, id);
         requests.push(discovery);
-        Target { peer, requests, sent_at: Duration::ZERO, evidence: AddressEvidence::default() }
+        Target {
+            peer,
+            requests,
+            is_quick: false,
+            sent_at: Duration::ZERO,
+            evidence: AddressEvidence::default(),
+        }
     }
 
     fn has_answered(&self) -> bool {
@@ -113,11 +122,13 @@ impl Target {
             _ if self.has_answered() => Vec::new(),
             Round::First => vec![Packet::Snmp(0)],
             Round::Full if is_unexplained => requests.chain([Packet::ToClosedPort, Packet::Ping]).collect(),
+            Round::Full if self.is_quick && self.evidence.reply() != Reply::Prohibited => Vec::new(),
             // A gateway may report its own closed port from another address.
             Round::Full if self.evidence.reply() == Reply::Prohibited => {
                 requests.chain([Packet::Ping]).collect()
             }
             Round::Full => requests.collect(),
+            Round::Slow if self.is_quick => Vec::new(),
             Round::Slow if is_on => requests.chain([Packet::ToClosedPort]).collect(),
             Round::Slow if is_unexplained => vec![Packet::Snmp(0)],
             Round::Slow => Vec::new(),
@@ -153,7 +164,7 @@ impl Rounds {
         Rounds { targets, round: None, queue: VecDeque::new(), next_at: Duration::ZERO }
     }
 
-    fn poll(&mut self, now: Duration, packet_interval: Duration) -> Step {
+    fn poll(&mut self, now: Duration, packet_interval: impl Fn(IpAddr) -> Duration) -> Step {
         if self.targets.iter().all(Target::has_answered) {
             return Step::Done;
         }
@@ -171,7 +182,7 @@ impl Rounds {
             Some((next, _)) if *next != index && self.round == Some(Round::Slow) => ICMP_INTERVAL,
             Some(_) => Duration::ZERO,
         };
-        self.next_at = now + pause.max(packet_interval);
+        self.next_at = now + pause.max(packet_interval(self.targets[index].peer.ip()));
         self.targets[index].sent_at = now;
         Step::Send(index, packet)
     }
@@ -208,6 +219,9 @@ impl Rounds {
             IcmpError::NoHost | IcmpError::NoNetwork => Reply::NoRoute,
             IcmpError::TimeExceeded => Reply::Loop,
         };
+        if reply > target.evidence.reply() {
+            target.evidence.is_host_unreachable = reply == Reply::NoRoute && icmp.error == IcmpError::NoHost;
+        }
         target.record(reply, icmp.sender);
     }
 
@@ -238,7 +252,8 @@ impl Rounds {
 }
 
 impl AddressDiagnosis {
-    /// Returns the evidence for each peer, in their order. It takes up to 15 seconds, and two more for each silent peer.
+    /// Returns the evidence for each peer, in their order. It takes up to 15 seconds, and two more for each silent peer
+    /// that is not quick.
     pub async fn run(self, snmp: &Snmp) -> io::Result<Vec<AddressEvidence>> {
         let mut sockets = Sockets::open(RECEIVE_BUFFER)?;
         let ping = if self.ping { PingSocket::open(RECEIVE_BUFFER).ok() } else { None };
@@ -265,9 +280,8 @@ impl AddressDiagnosis {
                 ping.receive(|from| rounds.handle_echo_reply(from.into()));
             }
 
-            // The rounds time their packets, so they keep the pace of the slowest network themselves.
-            let intervals = self.peers.iter().map(|(peer, _)| snmp.network_interval(peer.ip()));
-            let interval = intervals.fold(snmp.interval() * LINK_SHARE, Duration::max);
+            // The rounds time their packets, so they keep the pace of each network themselves.
+            let interval = |ip| snmp.network_interval(ip).max(snmp.interval() * LINK_SHARE);
             match rounds.poll(now, interval) {
                 Step::Done => break,
                 Step::Send(index, packet) => {
@@ -305,7 +319,11 @@ impl AddressDiagnosis {
     fn targets(&self, first_id: u32) -> Vec<Target> {
         let request = SnmpRequest::Get(self.oids.clone());
         let numbered = self.peers.iter().zip(first_id..);
-        numbered.map(|((peer, credentials), id)| Target::new(*peer, credentials, &request, id)).collect()
+        let mut targets = Vec::from_iter(
+            numbered.map(|((peer, credentials), id)| Target::new(*peer, credentials, &request, id)),
+        );
+        targets.iter_mut().rev().take(self.quick).for_each(|target| target.is_quick = true);
+        targets
     }
 }
 
@@ -358,7 +376,7 @@ mod tests {
                 rounds.handle_icmp(IcmpMessage { peer, error, sender: None }, now);
             }
 
-            match rounds.poll(now, tick) {
+            match rounds.poll(now, |_| tick) {
                 Step::Send(index, packet) if tokens >= cost => {
                     tokens -= cost;
                     if tokens >= cost && matches!(packet, Packet::Snmp(_)) {
@@ -380,6 +398,20 @@ mod tests {
         assert_eq!(replies_behind_router(IcmpError::Rejected, Duration::ZERO), [Reply::Prohibited; 16]);
     }
 
+    #[test]
+    fn quick_target_gets_no_slow_round_and_nothing_after_an_error() {
+        let peer = SocketAddr::from(([10, 1, 0, 1], 161));
+        let target = Target::new(peer, &[], &SnmpRequest::Get(Vec::new()), MIN_REQUEST_ID);
+        let mut rounds = Rounds::new(vec![Target { is_quick: true, ..target }]);
+        let counts =
+            |rounds: &Rounds| [Round::Full, Round::Slow].map(|round| rounds.targets[0].packets(round).len());
+        assert_eq!(counts(&rounds), [3, 0]);
+
+        rounds.handle_icmp(IcmpMessage { peer, error: IcmpError::NoHost, sender: None }, Duration::ZERO);
+        assert_eq!(counts(&rounds), [0, 0]);
+        assert!(rounds.targets[0].evidence.is_host_unreachable);
+    }
+
     #[tokio::test]
     async fn diagnosis_sends_nothing_to_a_forbidden_address() {
         let device = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -391,6 +423,7 @@ mod tests {
             is_printer: |_| true,
             ping: false,
             only_slow: false,
+            quick: 0,
             dscp: 0,
             may_send: Box::new(|_| false),
         };

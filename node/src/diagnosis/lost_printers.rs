@@ -1,6 +1,7 @@
 //! The leader's review and probes of silent printers. `quire_coordinator::silence` decides which probes are due, what the
 //! replies mean, and which printers are lost.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quire_cluster::{Cluster, clock, while_claim_held};
@@ -19,9 +20,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::probe_batch;
+use super::probe_with_controls;
 
-/// The shortest pause between two reviews, and so between two rounds of probes.
+/// The shortest pause between two reviews, and so between two rounds of a node's probes.
 const REVIEW_PAUSE: Duration = Duration::from_secs(3);
 
 /// Reviews the silent printers while `held_claim` has an epoch, until `stop` is cancelled.
@@ -34,25 +35,34 @@ pub(crate) async fn run(
 }
 
 async fn run_reviews(cluster: Cluster, claim: Epoch) -> anyhow::Result<()> {
-    // At most one round. It may take a minute, in which the reviews continue.
-    let mut running_round = JoinSet::new();
+    // At most one round for each node. It may take minutes, in which the reviews continue.
+    let mut rounds = JoinSet::new();
+    let mut busy = BTreeSet::new();
+    let mut has_more_changes = false;
 
     loop {
         let units = cluster.with_unit_totals(UnitTotals::row_count)?;
         let devices = cluster.with_unit_totals(UnitTotals::devices_in_silent_ranges)?;
-        tokio::time::sleep(REVIEW_PAUSE.max(pacing::scan_interval(units + devices.unwrap_or(0)))).await;
+        let rows = if has_more_changes { 0 } else { units + devices.unwrap_or(0) };
+        tokio::time::sleep(REVIEW_PAUSE.max(pacing::scan_interval(rows))).await;
         if devices.is_none() && loss_list::read(&cluster.view())?.losses.is_empty() {
+            has_more_changes = false;
             continue;
         }
 
-        running_round.try_join_next().transpose()?;
-        let may_probe = running_round.is_empty();
-        let reader = cluster.clone();
-        let planned = tokio::task::spawn_blocking(move || plan(&reader, may_probe)).await??;
-
-        if !planned.round.targets.is_empty() {
-            running_round.spawn(run_round(cluster.clone(), claim, planned.round));
+        while let Some(node) = rounds.try_join_next().transpose()? {
+            busy.remove(&node);
         }
+        let reader = cluster.clone();
+        let busy_nodes = busy.clone();
+        let planned = tokio::task::spawn_blocking(move || plan(&reader, &busy_nodes)).await??;
+
+        for round in planned.rounds {
+            busy.insert(round.node);
+            rounds.spawn(run_round(cluster.clone(), claim, round));
+        }
+        has_more_changes =
+            planned.changes.as_ref().is_some_and(|changes| changes.members.len() >= losses::MAX_CHANGED_ROWS);
         if let Some(changes) = planned.changes {
             commit(&cluster, claim, changes).await;
         }
@@ -62,10 +72,10 @@ async fn run_reviews(cluster: Cluster, claim: Epoch) -> anyhow::Result<()> {
 #[derive(Default)]
 struct PlannedReview {
     changes: Option<RecordDiagnoses>,
-    round: DiagnosisRound,
+    rounds: Vec<DiagnosisRound>,
 }
 
-fn plan(cluster: &Cluster, may_probe: bool) -> Result<PlannedReview, TableError> {
+fn plan(cluster: &Cluster, busy: &BTreeSet<u64>) -> Result<PlannedReview, TableError> {
     let tables = cluster.view();
     let meta = rows::meta(&tables)?;
     let Some(settings) = cluster.settings_of(&tables, &meta).ok().flatten() else {
@@ -73,18 +83,19 @@ fn plan(cluster: &Cluster, may_probe: bool) -> Result<PlannedReview, TableError>
     };
 
     let site = SiteSilence::read(&tables, &settings, clock::now())?;
-    let round = if may_probe { DiagnosisRound::plan(&tables, &site)? } else { DiagnosisRound::default() };
-    Ok(PlannedReview { changes: losses::review(&site), round })
+    Ok(PlannedReview { changes: losses::review(&site), rounds: DiagnosisRound::plan(&tables, &site, busy)? })
 }
 
-async fn run_round(cluster: Cluster, claim: Epoch, round: DiagnosisRound) {
-    let evidence = probe_batch(&cluster, &round.targets).await;
+/// Returns the round's node.
+async fn run_round(cluster: Cluster, claim: Epoch, round: DiagnosisRound) -> u64 {
+    let evidence = probe_with_controls(&cluster, &round.targets).await;
     let probes = round.judge(&evidence, clock::now());
     tracing::debug!(?probes, "probed silent printers");
 
     if !probes.is_empty() {
         commit(&cluster, claim, RecordDiagnoses { probes, ..RecordDiagnoses::default() }).await;
     }
+    round.node
 }
 
 async fn commit(cluster: &Cluster, claim: Epoch, findings: RecordDiagnoses) {

@@ -4,7 +4,7 @@
 
 pub(crate) mod lost_printers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use quire_cluster::Cluster;
@@ -13,13 +13,17 @@ use quire_coordinator::silence::batch::{DiagnosisTarget, ProbeBatch, TargetEvide
 use quire_proto::cluster::DiagnoseRequest;
 use quire_proto::id::NodeId;
 
-/// Lets one batch run at a time, in the order of arrival.
+/// Lets one of the operators' batches run at a time, in the order of arrival.
 static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-/// Probes the targets, and then the controls of the ranges in which silence is still unexplained.
+/// Like [`probe_with_controls`], after the operators' earlier batches.
 pub(crate) async fn probe_batch(cluster: &Cluster, targets: &[DiagnosisTarget]) -> Vec<TargetEvidence> {
     let _turn = TURN.lock().await;
+    probe_with_controls(cluster, targets).await
+}
 
+/// Probes the targets, and then the controls of the ranges in which silence is still unexplained.
+async fn probe_with_controls(cluster: &Cluster, targets: &[DiagnosisTarget]) -> Vec<TargetEvidence> {
     let batch = ProbeBatch::new(targets, probe(cluster, targets).await);
     let control_evidence = probe(cluster, batch.controls()).await;
     batch.finish(&control_evidence)
@@ -27,10 +31,10 @@ pub(crate) async fn probe_batch(cluster: &Cluster, targets: &[DiagnosisTarget]) 
 
 /// What each target's nodes got, in the order of the targets.
 async fn probe(cluster: &Cluster, targets: &[DiagnosisTarget]) -> Vec<Vec<NodeEvidence>> {
-    let mut by_node: BTreeMap<(u64, String), BTreeSet<IpAddr>> = BTreeMap::new();
+    let mut by_node: BTreeMap<(u64, String), BTreeMap<IpAddr, bool>> = BTreeMap::new();
     for target in targets {
         for node in &target.nodes {
-            by_node.entry(node.clone()).or_default().insert(target.ip);
+            by_node.entry(node.clone()).or_default().insert(target.ip, target.is_quick);
         }
     }
 
@@ -46,14 +50,21 @@ async fn probe(cluster: &Cluster, targets: &[DiagnosisTarget]) -> Vec<Vec<NodeEv
     targets.iter().map(of_target).collect()
 }
 
+/// `addresses` says of each whether its probe is quick.
 async fn probe_from(
     cluster: &Cluster,
     id: u64,
     name: String,
-    addresses: BTreeSet<IpAddr>,
+    addresses: BTreeMap<IpAddr, bool>,
 ) -> BTreeMap<(u64, IpAddr), NodeEvidence> {
-    let request =
-        DiagnoseRequest { envelope: None, addresses: addresses.iter().map(IpAddr::to_string).collect() };
+    let mut addresses = Vec::from_iter(addresses);
+    addresses.sort_by_key(|(_, is_quick)| *is_quick);
+
+    let request = DiagnoseRequest {
+        envelope: None,
+        addresses: addresses.iter().map(|(ip, _)| ip.to_string()).collect(),
+        quick: addresses.iter().filter(|(_, is_quick)| *is_quick).count() as u32,
+    };
     let reply = cluster.diagnose_on(NodeId(id), request).await;
     let reply = reply
         .inspect_err(|status| tracing::warn!(node = %name, %status, "a node did not probe addresses"))
@@ -61,7 +72,7 @@ async fn probe_from(
 
     let error = reply.error.as_deref().unwrap_or("the node is busy or cannot be reached");
     let mut got = BTreeMap::new();
-    for (position, ip) in addresses.into_iter().enumerate() {
+    for (position, (ip, _)) in addresses.into_iter().enumerate() {
         let evidence = reply.evidence.get(position).cloned().ok_or_else(|| error.to_owned());
         got.insert((id, ip), NodeEvidence { node: name.clone(), evidence, hears_icmp: reply.hears_icmp });
     }

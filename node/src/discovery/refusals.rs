@@ -60,6 +60,7 @@ pub(super) async fn probe(
         is_printer: |_| false,
         ping: false,
         only_slow: true,
+        quick: 0,
         dscp: options.dscp,
         may_send: Box::new(|_| true),
     };

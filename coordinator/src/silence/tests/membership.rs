@@ -1,16 +1,22 @@
 //! Tables of a loss's cause against a printer's: who joins, who leaves, and when the loss takes another cause.
 
+use quire_proto::store::LossExtent;
+
 use super::super::cause::Cause::{self, *};
-use super::fixture::{loss, showing, site};
+use super::super::cause::bit;
+use super::super::habit::HOUR_MS;
+use super::fixture::*;
+use crate::store::rows::DAY_MS;
 
 /// The columns of each table.
-const PRINTERS: [Cause; 11] = [
+const PRINTERS: [Cause; 12] = [
     LoginRejected,
     Credentials,
     IgnoresSnmp,
     SnmpOff,
     Refused,
     NoRoute,
+    ReaderOffline,
     Dropped,
     Unexplained,
     Unprobed,
@@ -27,50 +33,186 @@ fn assert_table(rows: &[(Cause, &str)], holds: impl Fn(Cause, Cause) -> bool) {
 }
 
 #[test]
-fn printer_that_fell_silent_with_a_loss_joins_it_by_its_cause() {
+fn printer_that_fell_silent_with_a_loss_joins_it_only_if_it_shows_its_cause() {
     let rows = [
-        (LoginRejected, "xx......x.."),
-        (IgnoresSnmp, ".xx.....x.."),
-        (SnmpOff, "...x....x.."),
-        (Refused, "....x.xxx.."),
-        (NoRoute, ".....xxxx.."),
-        (Dropped, "......xxx.."),
-        (Unprobed, "......xxx.."),
-        (SwitchedOff, ".........x."),
+        (LoginRejected, "xx.........."),
+        (IgnoresSnmp, ".xx........."),
+        (SnmpOff, "...x........"),
+        (Refused, "....x......."),
+        (NoRoute, ".....x......"),
+        (ReaderOffline, "......x....."),
+        (Dropped, ".......x...."),
+        (SwitchedOff, "..........x."),
     ];
-    assert_table(&rows, |lost, shown| loss(lost).fits(&site(), &showing(shown), true, true));
+    assert_table(&rows, |lost, shown| loss(lost).fits(&site(), &showing(shown), true));
 }
 
 #[test]
-fn member_leaves_when_a_probe_rules_the_cause_out() {
+fn printer_with_the_cause_joins_by_its_time_and_its_range() {
+    let cases: [(Cause, &[Edit], [bool; 2]); 10] = [
+        (Credentials, &[|it| it.silence.cause_since_ms = NOW], [false, false]),
+        (Refused, &[EARLIER, |it| it.silence.cause_since_ms = NOW], [true, true]),
+        (IgnoresSnmp, &[OFF_BY_HABIT], [true, true]),
+        (IgnoresSnmp, &[NO_FAULT], [true, true]),
+        (IgnoresSnmp, &[OFF_BY_HABIT, NO_FAULT], [false, false]),
+        (IgnoresSnmp, &[EARLIER], [false, true]),
+        (IgnoresSnmp, &[EARLIER, UNCONFIRMED], [false, false]),
+        (NoRoute, &[EARLIER, UNCONFIRMED], [false, true]),
+        (NoRoute, &[OFF_BY_HABIT, NO_FAULT, |it| it.last_seen_ms = ONSET + 2 * HOUR_MS + 1], [false, false]),
+        (NoRoute, &[OFF_BY_HABIT, |it| it.last_seen_ms = ONSET + 2 * HOUR_MS], [true, true]),
+    ];
+    for (case, (cause, edits, expected)) in cases.into_iter().enumerate() {
+        let printer = edited(cause, edits);
+        assert_eq!(
+            [false, true].map(|is_in_range| loss(cause).fits(&site(), &printer, is_in_range)),
+            expected,
+            "{case}"
+        );
+    }
+
+    assert!(!loss(LoginRejected).fits(&site(), &edited(Credentials, &[EARLIER]), true));
+    let mut hidden = site();
+    hidden.ranges[0].is_hidden = true;
+    assert!(!loss(Refused).fits(&hidden, &showing(Refused), false));
+    assert!(loss(Refused).is_ruled_out(&hidden, &showing(Refused)));
+}
+
+#[test]
+fn printer_from_which_nothing_comes_back_joins_only_if_it_is_unlikely_to_be_off() {
+    // The silent printers of its range of ten, whether that has members, and the loss's size among 1,000.
+    let cases: [(Cause, &[Edit], usize, bool, u32, bool); 13] = [
+        (Unexplained, &[], 10, true, 3, true),
+        (Unprobed, &[], 10, true, 3, false),
+        (Unexplained, &[OFF_BY_HABIT], 10, true, 3, false),
+        (Unexplained, &[EARLIER], 10, true, 3, false),
+        (Unexplained, &[], 9, true, 3, false),
+        (Unexplained, &[], 10, false, 3, false),
+        (Unexplained, &[MISSED_A_DAY], 5, false, 3, true),
+        (Unexplained, &[MISSED_A_DAY, UNCONFIRMED], 5, false, 3, false),
+        (Unexplained, &[MISSED_A_DAY, NOT_EXPECTED], 5, false, 3, false),
+        (Unexplained, &[MISSED_A_DAY], 4, false, 49, false),
+        (Unexplained, &[MISSED_A_DAY], 4, false, 50, true),
+        (Unexplained, &[MISSED_A_DAY, |it| it.overdue.expected_ms = 2 * DAY_MS], 4, false, 3, true),
+        (Unexplained, &[MISSED_A_DAY, |it| it.overdue.expected_ms = 2 * DAY_MS - 1], 4, false, 3, false),
+    ];
+    for (case, (cause, edits, silent, is_in_range, printers, joins)) in cases.into_iter().enumerate() {
+        let site = site_of([(10, vec![edited(cause, edits); silent]), (990, Vec::new())]);
+        let mut loss = loss(Dropped);
+        loss.extent = Some(LossExtent { printers, ..LossExtent::default() });
+        assert_eq!(loss.fits(&site, &site.printers[0], is_in_range), joins, "{case}");
+    }
+
+    let mut paused = site_of([(1, vec![showing(Unprobed)])]);
+    paused.ranges[0].is_paused = true;
+    assert!(loss(Unprobed).fits(&paused, &paused.printers[0], true));
+}
+
+#[test]
+fn member_that_never_showed_the_cause_leaves_at_its_first_other_one() {
     let rows = [
-        (LoginRejected, "..........."),
-        (IgnoresSnmp, "...x.....x."),
-        (SnmpOff, ".........x."),
-        (Refused, ".xxx.....x."),
-        (NoRoute, ".xxx.....x."),
-        (Dropped, ".xxx.....x."),
-        (Unprobed, "..........."),
-        (SwitchedOff, ".xxxxxx...."),
+        (IgnoresSnmp, "x..xxxxxx.x."),
+        (NoRoute, "xxxxx.xxx.x."),
+        (Dropped, "xxxxxxx...x."),
+        (Unprobed, "............"),
     ];
     assert_table(&rows, |lost, shown| loss(lost).is_ruled_out(&site(), &showing(shown)));
 }
 
 #[test]
+fn member_that_showed_the_cause_stays_while_it_may_only_be_off() {
+    let rows = [
+        (LoginRejected, "....x......."),
+        (IgnoresSnmp, "x...x......."),
+        (SnmpOff, "xx..x......."),
+        (Refused, "xxxx.x.x..x."),
+        (NoRoute, "xxxxx..x..x."),
+        (ReaderOffline, "xxxxxx.x..x."),
+        (Dropped, "xxxxxx....x."),
+        (SwitchedOff, "xxxxxx.x...."),
+    ];
+    assert_table(&rows, |lost, shown| {
+        let mut printer = showing(shown);
+        printer.silence.causes |= bit(lost);
+        loss(lost).is_ruled_out(&site(), &printer)
+    });
+}
+
+#[test]
+fn member_with_another_look_leaves_once_others_have_come_back_or_after_three_days() {
+    const HAD_FAULT: Edit = |it| it.silence.causes |= bit(IgnoresSnmp);
+    let cases: [(Cause, &[Edit], u32, bool); 10] = [
+        (Unexplained, &[], 0, false),
+        (Unexplained, &[], 1, true),
+        (Unexplained, &[NOT_EXPECTED], 1, false),
+        (Unexplained, &[UNCONFIRMED], 1, false),
+        (Unexplained, &[|it| it.silence.cause_since_ms = NOW - HOUR_MS], 1, false),
+        (SwitchedOff, &[UNCONFIRMED], 1, true),
+        (SwitchedOff, &[|it| it.silence.cause_since_ms = NOW - 3 * DAY_MS], 0, true),
+        (SwitchedOff, &[|it| it.silence.cause_since_ms = NOW - 3 * DAY_MS + 1], 0, false),
+        (Refused, &[UNCONFIRMED], 0, false),
+        (Refused, &[|it| it.silence.cause_since_ms = NOW], 0, false),
+    ];
+    for (case, (cause, edits, recovered, leaves)) in cases.into_iter().enumerate() {
+        let mut loss = loss(IgnoresSnmp);
+        loss.recovered = recovered;
+        loss.changed_at_ms = NOW - HOUR_MS;
+        assert_eq!(
+            loss.is_ruled_out(&site(), &edited(cause, &[edits, &[HAD_FAULT]].concat())),
+            leaves,
+            "{case}"
+        );
+    }
+}
+
+#[test]
 fn loss_takes_the_cause_of_its_members_if_it_is_the_same_incident() {
     let rows = [
-        (LoginRejected, "x.........."),
-        (IgnoresSnmp, ".xx........"),
-        (SnmpOff, "...x......."),
-        (Refused, "....xxx...."),
-        (NoRoute, "....xxx...."),
-        (Dropped, "....xxx...."),
-        (Unprobed, ".xxxxxxxxxx"),
-        (SwitchedOff, ".........x."),
+        (LoginRejected, "x..........."),
+        (IgnoresSnmp, ".xx........."),
+        (SnmpOff, "...x........"),
+        (Refused, "....xx.x...."),
+        (NoRoute, "....xx.x...."),
+        (Dropped, "....xx.x...."),
+        (Unprobed, ".xxxxxxxxxxx"),
+        (SwitchedOff, "..........x."),
     ];
     assert_table(&rows, |lost, shown| {
         let mut loss = loss(lost);
         loss.follow_cause(&site(), &[&showing(shown)]);
         loss.cause() == shown
     });
+}
+
+#[test]
+fn loss_keeps_its_cause_until_half_of_its_members_show_another_and_none_its_own() {
+    let cases = [
+        (Dropped, vec![showing(Refused), showing(Unexplained)], Refused),
+        (Dropped, vec![showing(Refused), showing(Unexplained), showing(Unexplained)], Dropped),
+        (Dropped, vec![showing(Refused), showing(Refused), showing(Dropped)], Dropped),
+        (Unprobed, vec![showing(Refused), showing(Unprobed)], Unprobed),
+        (Unprobed, vec![showing(Refused), edited(Unprobed, &[NOT_EXPECTED])], Refused),
+        (Unprobed, vec![edited(SwitchedOff, &[NOT_EXPECTED])], Unprobed),
+    ];
+    for (case, (before, members, after)) in cases.into_iter().enumerate() {
+        let mut loss = loss(before);
+        loss.follow_cause(&site(), &Vec::from_iter(&members));
+        assert_eq!(loss.cause(), after, "{case}");
+    }
+}
+
+#[test]
+fn loss_says_no_more_than_all_its_members_show() {
+    for (before, shown, after, answers_ping) in [
+        (Credentials, Credentials, Credentials, false),
+        (Credentials, IgnoresSnmp, IgnoresSnmp, false),
+        (Credentials, SwitchedOff, Credentials, true),
+        (CutOff, Unexplained, Dropped, false),
+        (OffOrUnreachable, Unexplained, Unexplained, false),
+        (Unprobed, Unprobed, Unprobed, true),
+    ] {
+        let mut loss = loss(before);
+        loss.answers_ping = true;
+        loss.limit_claims(&[&showing(shown)]);
+        assert_eq!((loss.cause(), loss.answers_ping), (after, answers_ping), "{before:?} {shown:?}");
+    }
 }

@@ -1,6 +1,8 @@
 //! Tests of a site that loses printers or replaces them: its counts, its doubts and its alerts. `state/tests/life.rs` compares
 //! the mails of whole sites with a ledger.
 
+mod causes;
+
 use quire_proto::cluster::AddressEvidence;
 use quire_proto::cluster::address_evidence::Reply;
 use quire_proto::store::{Grant, RangeDiagnosis, Record, RecordDiagnoses, Refusal, RetireDevice, UnitRow};
@@ -61,13 +63,25 @@ impl Site {
 
     /// Runs one round of probes that all get `got`, and returns the addresses.
     fn probe(&mut self, got: &AddressEvidence) -> Vec<std::net::IpAddr> {
-        let site = SiteSilence::read(&self.state.tables, &self.settings, Millis(self.now)).unwrap();
-        let round = DiagnosisRound::plan(&self.state.tables, &site).unwrap();
+        self.probe_each(|_| got.clone())
+    }
 
-        let nodes = vec![NodeEvidence { node: "n1".into(), evidence: Ok(got.clone()), hears_icmp: true }];
-        let neighbours = NeighbourEvidence { has_live_host: true, ..NeighbourEvidence::default() };
-        let evidence = vec![TargetEvidence { nodes, neighbours }; round.targets.len()];
-        let probes = round.judge(&evidence, Millis(self.now));
+    /// `got` gives the evidence for an address's last octet.
+    fn probe_each(&mut self, got: impl Fn(u8) -> AddressEvidence) -> Vec<std::net::IpAddr> {
+        let site = SiteSilence::read(&self.state.tables, &self.settings, Millis(self.now)).unwrap();
+        let round =
+            DiagnosisRound::plan(&self.state.tables, &site, &[].into()).unwrap().pop().unwrap_or_default();
+
+        let evidence = round.targets.iter().map(|target| {
+            let std::net::IpAddr::V4(ip) = target.ip else { unreachable!() };
+            let nodes =
+                vec![NodeEvidence { node: "n1".into(), evidence: Ok(got(ip.octets()[3])), hears_icmp: true }];
+            TargetEvidence {
+                nodes,
+                neighbours: NeighbourEvidence { has_live_host: true, ..NeighbourEvidence::default() },
+            }
+        });
+        let probes = round.judge(&Vec::from_iter(evidence), Millis(self.now));
 
         self.apply(Kind::RecordDiagnoses(RecordDiagnoses {
             claim: self.state.claim,
@@ -208,8 +222,10 @@ fn printer_whose_probe_got_no_error_is_counted_with_its_neighbours_that_are_swit
     let mut site = Site::new();
     site.now += HOUR;
     (0..2).for_each(|_| site.miss(ALL));
-    assert_eq!(site.probe(&reply(Reply::NoHost)).len(), 5);
-    assert_eq!(site.probe(&reply(Reply::Nothing)).len(), 1);
+    assert_eq!(
+        site.probe_each(|host| reply(if host == 15 { Reply::Nothing } else { Reply::NoHost })).len(),
+        6
+    );
     site.review();
 
     let diagnosis = site.state.unit().diagnosis.unwrap();
@@ -406,12 +422,12 @@ fn lose_branches(site: &mut Site, count: u8, got: &AddressEvidence) {
                 ..at_branch(branch)
             });
         }
-        (0..2).for_each(|_| assert_eq!(site.probe(got).len(), 5, "a round has five ranges"));
+        assert_eq!(site.probe(got).len(), usize::from(count));
     }
 }
 
 #[test]
-fn branches_with_one_printer_each_are_one_alert_that_counts_those_without_a_probe_too() {
+fn branches_with_one_printer_each_are_probed_in_one_round_and_are_one_alert() {
     let mut site = Site::new();
     lose_branches(&mut site, 200, &ignores_snmp());
 

@@ -46,7 +46,7 @@ impl EngineCore {
             && index.is_none_or(|index| now >= self.table.slot(index).last_sent + MIN_ARP_TIME);
         if follows_arp && let Some(router) = router {
             self.guard.on_absent_host(peer.ip(), router, now);
-            self.counters.icmp_history.lock().record_absent_host(peer.ip());
+            self.counters.icmp_history.lock().record_absent_host(peer.ip(), router, at);
         }
 
         let Some(index) = index else { return self.handle_burst_icmp(peer, icmp, router, now) };

@@ -77,6 +77,7 @@ async fn diagnose(
         is_printer: |varbinds| quire_device::classify_probe(varbinds) == DeviceClass::Printer,
         ping: settings.discovery.ping,
         only_slow: false,
+        quick: request.quick as usize,
         dscp: settings.discovery.dscp,
         may_send: Box::new(move |ip| may_send(&cluster, ip)),
     };

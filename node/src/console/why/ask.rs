@@ -118,10 +118,18 @@ fn plan(cluster: &Cluster, addresses: &[IpAddr]) -> Result<AskPlan, TableError> 
                 continue;
             }
 
-            let is_control =
-                |other: &IpAddr| !addresses.contains(other) && explainer.exclusion_of(*other).is_none();
+            let is_silent_printer = |other: IpAddr| {
+                explainer
+                    .device_at(&unit.zone, other)
+                    .is_ok_and(|device| device.is_some_and(|device| device.misses > 0))
+            };
+            let is_control = |other: &IpAddr| {
+                !addresses.contains(other)
+                    && explainer.exclusion_of(*other).is_none()
+                    && !is_silent_printer(*other)
+            };
             let controls = ControlAddresses::of(&unit, is_control);
-            let probe = DiagnosisTarget { ip, unit: unit.unit, nodes, controls };
+            let probe = DiagnosisTarget { ip, unit: unit.unit, nodes, controls, is_quick: false };
             targets.push(Target { address: AskedAddress { zone: unit.zone, ip }, probe });
         }
         if targets.len() >= MAX_ADDRESSES {

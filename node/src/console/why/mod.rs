@@ -345,7 +345,10 @@ fn with_probes(mut answer: AddressAnswer, unit: &UnitRow, ip: IpAddr, last_seen_
         answer.outcome,
         WhyOutcome::Silent | WhyOutcome::NotSwept | WhyOutcome::NotAsked | WhyOutcome::Expired
     );
-    if !is_silent || result.at.0 < last_seen_ms || answer.cause == Some(WhyCause::Retired) {
+    if !(is_silent || answer.outcome == WhyOutcome::Printer)
+        || result.at.0 < last_seen_ms
+        || answer.cause == Some(WhyCause::Retired)
+    {
         return answer;
     }
 
@@ -354,6 +357,11 @@ fn with_probes(mut answer: AddressAnswer, unit: &UnitRow, ip: IpAddr, last_seen_
         rows::active_devices_in(unit) > 0 || groups.any(|group| group.outcome() != AddressOutcome::Silent);
     let range = NeighbourEvidence { has_agents, ..result.evidence.neighbours };
     let Some(cause) = SilenceCause::of(&result.evidence.nodes, range) else { return answer };
+
+    // A listed printer that has missed no read yet may be off already. The probes carry no SNMPv3 user.
+    if !is_silent && cause <= SilenceCause::OnlyEngineAnswers {
+        return answer;
+    }
 
     let names_router =
         matches!(cause, SilenceCause::Rejected | SilenceCause::NoRoute | SilenceCause::AbsentOrUnreachable);
@@ -428,6 +436,30 @@ mod tests {
             ip,
         );
         assert_eq!((beside_printers.what.as_str(), beside_printers.cause), ("Nothing answered.", None));
+    }
+
+    #[test]
+    fn failed_probe_that_is_newer_than_the_last_read_explains_a_listed_printer() {
+        use quire_coordinator::silence::address::NodeEvidence;
+        use quire_coordinator::silence::batch::TargetEvidence;
+        use quire_proto::cluster::AddressEvidence;
+        use quire_proto::cluster::address_evidence::Reply;
+
+        let ip = IpAddr::from([10, 2, 9, 7]);
+        let at = clock::now();
+        let cause = |reply: Reply, last_seen_ms: u64| {
+            let evidence = Ok(AddressEvidence { reply: reply.into(), ..AddressEvidence::default() });
+            let evidence = TargetEvidence {
+                nodes: vec![NodeEvidence { node: "n1".into(), evidence, hears_icmp: true }],
+                neighbours: NeighbourEvidence { has_live_host: true, ..NeighbourEvidence::default() },
+            };
+            BOARD.lock().finish(AskedAddress { zone: String::new(), ip }, board::AskResult { at, evidence });
+            with_probes(AddressAnswer::new(ip, WhyOutcome::Printer), &UnitRow::default(), ip, last_seen_ms)
+                .cause
+        };
+
+        assert_eq!(cause(Reply::NoHost, at.0 - 1), Some(WhyCause::SwitchedOff));
+        assert_eq!((cause(Reply::NoHost, at.0 + 1), cause(Reply::Engine, at.0 - 1)), (None, None));
     }
 
     #[test]

@@ -37,8 +37,10 @@ use crate::silence::site::SiteSilence;
 use crate::store::alert_keys::NETWORKS;
 use crate::store::loss_list;
 
-/// A node probes one address after the other.
-const PROBE_TIME: u64 = 2_000;
+/// The times of `AddressDiagnosis`: between two packets at the default rate, after each round, and between slow repeats.
+const PACKET_TIME: u64 = 30;
+const REPLY_TIMEOUT: u64 = 5_000;
+const SLOW_PROBE_TIME: u64 = 2_100;
 /// The leader's shortest pause between two reviews.
 const REVIEW_PAUSE: u64 = 3_000;
 /// The part of their errors that routers hold back.
@@ -62,8 +64,8 @@ pub(super) struct LivingSite<'w> {
     random: Random,
     now: u64,
     tick: u64,
-    /// When the latest round of probes ends.
-    probes_end_at: u64,
+    /// When each node's latest round of probes ends.
+    probes_end_at: BTreeMap<u64, u64>,
     seq: u64,
     /// For each node, whether it is alive and whether it is drained.
     nodes: Vec<(bool, bool)>,
@@ -104,7 +106,7 @@ impl<'w> LivingSite<'w> {
             random: Random(!world.seed),
             now: world.begins_at,
             tick: world.shape.tick(),
-            probes_end_at: 0,
+            probes_end_at: BTreeMap::new(),
             seq: 0,
             nodes: Vec::new(),
             units: Vec::new(),
@@ -443,25 +445,32 @@ impl<'w> LivingSite<'w> {
         let positions =
             BTreeMap::from_iter(site.printers.iter().enumerate().map(|(at, it)| (it.id.clone(), at)));
 
-        self.probes_end_at = self.probes_end_at.max(self.now - self.tick);
-        while self.probes_end_at < self.now {
-            let round = DiagnosisRound::plan(&self.state.tables, &site).unwrap();
-            if round.targets.is_empty() {
+        loop {
+            let busy = self.probes_end_at.iter().filter(|(_, at)| **at >= self.now).map(|(node, _)| *node);
+            let rounds = DiagnosisRound::plan(&self.state.tables, &site, &busy.collect()).unwrap();
+            if rounds.is_empty() {
                 break;
             }
 
-            let batch = ProbeBatch::new(&round.targets, self.probe(&round.targets));
-            let control_evidence = self.probe(batch.controls());
-            let round_time = probe_time(&round.targets) + probe_time(batch.controls());
-            self.probes_end_at += round_time.next_multiple_of(pause);
+            for round in rounds {
+                let evidence = self.probe(&round.targets);
+                let target_time = probe_time(&round.targets, &evidence);
+                let batch = ProbeBatch::new(&round.targets, evidence);
+                let control_evidence = self.probe(batch.controls());
 
-            for probed in round.judge(&batch.finish(&control_evidence), site.now) {
-                let printer = &mut site.printers[positions[&probed.device]];
-                let was_confirmed = printer.silence.probe.as_ref().is_some_and(|probe| probe.is_confirmed);
-                has_new_confirmation |= !was_confirmed && probed.probe.as_ref().unwrap().is_confirmed;
+                let round_time = target_time + probe_time(batch.controls(), &control_evidence);
+                let end_at = self.probes_end_at.entry(round.node).or_default();
+                *end_at = (*end_at).max(self.now - self.tick) + round_time.next_multiple_of(pause);
 
-                printer.silence.probe.clone_from(&probed.probe);
-                probes.push(probed);
+                for probed in round.judge(&batch.finish(&control_evidence), site.now) {
+                    let printer = &mut site.printers[positions[&probed.device]];
+                    let was_confirmed =
+                        printer.silence.probe.as_ref().is_some_and(|probe| probe.is_confirmed);
+                    has_new_confirmation |= !was_confirmed && probed.probe.as_ref().unwrap().is_confirmed;
+
+                    printer.silence.probe.clone_from(&probed.probe);
+                    probes.push(probed);
+                }
             }
         }
 
@@ -482,8 +491,21 @@ impl<'w> LivingSite<'w> {
     fn review(&mut self, site: &SiteSilence<'_>) -> bool {
         let Some(findings) = losses::review(site) else { return false };
         let has_changed = findings.losses.is_some() || !findings.members.is_empty();
+        let has_more = findings.members.len() >= losses::MAX_CHANGED_ROWS;
+        let reads = findings.reads.clone();
         self.apply(Kind::RecordDiagnoses(RecordDiagnoses { claim: self.state.claim, ..findings }));
 
+        for id in reads {
+            let row: DeviceRow = self.state.tables.row(Table::Devices, id.as_bytes()).unwrap().unwrap();
+            let device = self.devices.get_mut(&DeviceId::from(id)).unwrap();
+            device.scheduled = OwnedDevice::of(&row, row.unit.parse().unwrap());
+            self.scheduler.set_foreign_device(&device.scheduled, site.now);
+        }
+
+        // The leader continues after its shortest pause.
+        if has_more {
+            self.review(&SiteSilence::read(&self.state.tables, site.settings, site.now).unwrap());
+        }
         if has_changed {
             self.changed.insert(NETWORKS.to_owned());
         }
@@ -528,6 +550,7 @@ impl<'w> LivingSite<'w> {
             had_absent_neighbour: subnet.reports_absent_hosts
                 && subnet.only_node.is_none_or(|only| only == node),
             earlier_refusal: None,
+            is_host_unreachable: false,
         }
     }
 
@@ -635,10 +658,23 @@ impl<'w> LivingSite<'w> {
     }
 }
 
-/// The nodes probe side by side.
-fn probe_time(targets: &[DiagnosisTarget]) -> u64 {
-    let of_node = |node: u64| targets.iter().filter(|target| target.nodes[0].0 == node).count() as u64;
-    PROBE_TIME * NODES.into_iter().map(of_node).max().unwrap()
+/// How long a node takes for these probes, with one community.
+fn probe_time(targets: &[DiagnosisTarget], evidence: &[Vec<NodeEvidence>]) -> u64 {
+    let mut packets = targets.len() as u64;
+    let mut slow_probes = 0;
+    for (target, nodes) in targets.iter().zip(evidence) {
+        let is_unexplained = matches!(nodes[0].reply(), Some(Evidence::Nothing | Evidence::Engine));
+        packets += match nodes[0].reply() {
+            _ if is_unexplained => 4,
+            Some(Evidence::Prohibited) => 3,
+            _ => 2 * u64::from(!target.is_quick),
+        };
+        slow_probes += u64::from(is_unexplained && !target.is_quick);
+    }
+
+    let rounds =
+        u64::from(packets > 0) + u64::from(packets > targets.len() as u64) + u64::from(slow_probes > 0);
+    packets * PACKET_TIME + slow_probes * SLOW_PROBE_TIME + rounds * REPLY_TIMEOUT
 }
 
 fn printer_of(device: &DeviceRow) -> usize {

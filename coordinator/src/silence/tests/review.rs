@@ -1,0 +1,308 @@
+//! Which losses a review opens, notifies again and ends, and what it says about each range.
+
+use quire_proto::id::Millis;
+use quire_proto::store::{Absence, LossExtent, LossRow};
+
+use super::super::cause::Cause::{self, *};
+use super::super::habit::HOUR_MS;
+use super::super::losses::review;
+use super::super::site::{SilentPrinter, SiteSilence};
+use super::super::wording::{LossText, ending};
+use super::fixture::*;
+use crate::store::rows::DAY_MS;
+use crate::version::VERSION_17;
+
+fn losses(site: &SiteSilence<'_>) -> Vec<LossRow> {
+    review(site).and_then(|changes| changes.losses).map_or(site.losses.losses.clone(), |list| list.losses)
+}
+
+/// The cause and the count of each loss.
+fn counts(site: &SiteSilence<'_>) -> Vec<(Cause, u32)> {
+    losses(site).iter().map(|loss| (loss.cause(), loss.extent.as_ref().unwrap().printers)).collect()
+}
+
+fn text(loss: &LossRow) -> String {
+    LossText::new(loss, loss.extent.as_ref().unwrap()).what
+}
+
+#[test]
+fn loss_opens_for_several_printers_with_a_proven_fault_or_enough_missed_days() {
+    const THREE_DAYS: Edit = |it| {
+        it.overdue.expected_ms = 3 * DAY_MS - 2 * HOUR_MS;
+        it.silence.since_ms = NOW - 3 * DAY_MS + 2 * HOUR_MS;
+    };
+    // The silent printers, and all of their range.
+    let cases: [(Cause, &[Edit], usize, u32, bool); 18] = [
+        (Refused, &[], 3, 30, true),
+        (Refused, &[], 2, 30, false),
+        (Refused, &[], 2, 2, true),
+        (Refused, &[], 1, 1, false),
+        (Refused, &[UNCONFIRMED], 3, 30, false),
+        (Refused, &[|it| it.is_old = true], 3, 30, false),
+        (LoginRejected, &[], 1, 30, true),
+        (LoginRejected, &[|it| it.silence.since_ms = NOW - HOUR_MS / 2], 1, 30, false),
+        (Unexplained, &[MISSED_A_DAY], 3, 6, true),
+        (Unexplained, &[|it| it.unexplained_days = 0.74], 3, 6, false),
+        (Unexplained, &[MISSED_A_DAY, NOT_EXPECTED], 3, 6, false),
+        (Unexplained, &[MISSED_A_DAY, UNCONFIRMED], 3, 6, false),
+        (ReaderOffline, &[MISSED_A_DAY], 3, 30, true),
+        (SwitchedOff, &[MISSED_A_DAY], 6, 6, false),
+        (SwitchedOff, &[THREE_DAYS], 3, 30, true),
+        (SwitchedOff, &[THREE_DAYS, |it| it.silence.since_ms += 1], 3, 30, false),
+        (SwitchedOff, &[THREE_DAYS], 2, 30, false),
+        (Answers, &[THREE_DAYS], 3, 30, false),
+    ];
+    for (case, (cause, edits, silent, all, opens)) in cases.into_iter().enumerate() {
+        let site = site_of([(all, vec![edited(cause, edits); silent]), (200, Vec::new())]);
+        assert_eq!(counts(&site), Vec::from_iter(opens.then_some((cause, silent as u32))), "{case}");
+    }
+}
+
+#[test]
+fn printers_with_different_habits_are_one_loss_in_a_closure() {
+    const SINCE_THREE_DAYS: Edit = |it| it.silence.since_ms = NOW - 3 * DAY_MS;
+    let due = edited(SwitchedOff, &[SINCE_THREE_DAYS, |it| it.overdue.expected_ms = 3 * DAY_MS]);
+    let cases: [(&[Edit], usize); 3] =
+        [(&[SINCE_THREE_DAYS], 1), (&[SINCE_THREE_DAYS, OFF_BY_HABIT], 0), (&[], 0)];
+    for (edits, expected) in cases {
+        let other = edited(SwitchedOff, edits);
+        assert_eq!(counts(&site_of([(30, vec![due.clone(), other.clone(), other])])).len(), expected);
+    }
+
+    let since_sunday = edited(SwitchedOff, &[|it| it.last_seen_ms = NOW]);
+    assert_eq!(counts(&site_of([(30, [vec![due; 3], vec![since_sunday]].concat())])), [(SwitchedOff, 4)]);
+}
+
+#[test]
+fn printers_are_one_cohort_only_if_they_have_missed_about_as_much() {
+    for (days, opens) in [
+        ([0.5, 0.5, 0.75], true),
+        ([0.49, 0.75, 0.75], false),
+        ([0.75, 0.75, 1.75], true),
+        ([0.75, 0.75, 1.76], false),
+        ([0.6, 0.9, 0.9], false),
+    ] {
+        let printers =
+            days.map(|unexplained_days| SilentPrinter { unexplained_days, ..showing(Unexplained) });
+        assert_eq!(!counts(&site_of([(6, printers.to_vec())])).is_empty(), opens, "{days:?}");
+    }
+}
+
+/// Says that this many of 100 printers have stayed off on each of so many days.
+fn record_days_off(site: &mut SiteSilence<'_>, printers: usize, days: u64) {
+    let day_off = |day: u64| Absence {
+        // Monday to Wednesday of the weeks before.
+        from_minute: ((ONSET - (7 * (day / 3 + 1) - day % 3) * DAY_MS) / 60_000) as u32,
+        minutes: 38 * 60,
+        causes: 0,
+    };
+    let absences = Vec::from_iter((0..days).map(day_off));
+    for printer in 0..100 {
+        site.days_off.add_printer(if printer < printers { &absences[..] } else { &[] }, Millis(NOW));
+    }
+}
+
+#[test]
+fn printers_without_a_cause_are_told_within_a_day_only_beyond_chance() {
+    const STAYED_OFF: Edit = |it| it.silence.since_ms -= HOUR_MS;
+    // The offices with silent printers, their size and those in each, the size of the site, and its days with 5 % off.
+    let cases: [(&[Edit], usize, u32, usize, u32, u64, u32); 14] = [
+        (&[], 3, 25, 1, 100, 0, 0),
+        (&[], 3, 1, 1, 100, 0, 0),
+        (&[], 5, 20, 1, 100, 0, 5),
+        (&[], 2, 10, 1, 20, 0, 0),
+        (&[], 5, 20, 1, 100, 4, 5),
+        (&[], 5, 20, 1, 100, 5, 0),
+        (&[], 5, 20, 3, 100, 5, 15),
+        (&[], 1, 30, 3, 1_000, 0, 0),
+        (&[], 1, 30, 6, 1_000, 0, 6),
+        (&[STAYED_OFF], 1, 30, 14, 1_000, 0, 0),
+        (&[STAYED_OFF], 1, 30, 15, 1_000, 0, 15),
+        (&[STAYED_OFF], 1, 30, 15, 30_000, 5, 15),
+        (&[STAYED_OFF], 1, 2, 2, 30_000, 0, 2),
+        (&[STAYED_OFF], 1, 2, 2, 30_000, 5, 0),
+    ];
+    for (case, (edits, offices, size, silent, all, days, told)) in cases.into_iter().enumerate() {
+        let printer = edited(Unexplained, &[edits, &[MISSED_A_DAY]].concat());
+        let mut site = site_of(vec![(size, vec![printer; silent]); offices]);
+        site.expected = all.into();
+        record_days_off(&mut site, 5, days);
+        assert_eq!(counts(&site).first().map_or(0, |(_, count)| *count), told, "{case}");
+    }
+}
+
+#[test]
+fn dropped_office_takes_no_printer_of_a_user_who_is_at_home() {
+    let silent = |count| vec![edited(Unexplained, &[MISSED_A_DAY]); count];
+    let site = site_of([(20, silent(20)), (30, silent(1)), (950, Vec::new())]);
+    assert_eq!(counts(&site), [(Unexplained, 20)]);
+}
+
+#[test]
+fn first_evening_adds_only_a_second_number_to_a_loss_and_only_from_version_18() {
+    let evening = [Unprobed, Unexplained, SwitchedOff].map(|cause| (200, vec![showing(cause); 100]));
+    let others = vec![edited(Unprobed, &[OFF_BY_HABIT]), edited(Unprobed, &[EARLIER])];
+    let branch = [vec![showing(NoRoute); 31], vec![showing(Unprobed)]].concat();
+    let mut site = site_of([(32, branch), (30, others)].into_iter().chain(evening));
+
+    let what = text(&losses(&site)[0]);
+    assert!(
+        what.starts_with("31 printers in 10.0.0.0/24")
+            && what.ends_with(" 101 more are silent, and not yet examined."),
+        "{what}"
+    );
+    let branch = review(&site).unwrap().ranges.remove(0).diagnosis.unwrap();
+    assert_eq!((branch.lost, branch.unexamined), (31, 1));
+
+    site.meta.cluster_version = VERSION_17;
+    let branch = review(&site).unwrap().ranges.remove(0).diagnosis.unwrap();
+    assert_eq!((counts(&site), branch.unexamined), (vec![(NoRoute, 31)], 0));
+    assert!(text(&losses(&site)[0]).ends_with("restored."));
+}
+
+#[test]
+fn loss_behind_two_routers_says_so_and_each_range_names_its_own() {
+    let behind = |router: &str| {
+        let mut printer = showing(Refused);
+        probe_of(&mut printer).router = router.to_owned();
+        (30, vec![printer; 3])
+    };
+
+    let site = site_of([behind("10.9.0.1"), behind("10.9.0.2")]);
+    assert!(text(&losses(&site)[0]).contains("at 10.9.0.1 or another router refuses"));
+    let routers = review(&site).unwrap().ranges.into_iter().map(|range| range.diagnosis.unwrap().router);
+    assert_eq!(Vec::from_iter(routers), ["10.9.0.1", "10.9.0.2"]);
+    assert!(text(&losses(&site_of([behind("10.9.0.1")]))[0]).contains("at 10.9.0.1 refuses"));
+}
+
+#[test]
+fn range_without_a_loss_counts_only_the_printers_with_its_cause() {
+    let quiet = |cause| edited(cause, &[NO_FAULT, OFF_BY_HABIT]);
+    let cases: [(&[Cause], _); 5] = [
+        (&[SwitchedOff, SwitchedOff], None),
+        (&[Unprobed, Unprobed, Unprobed], Some((Unprobed, 3, 0))),
+        (&[Unprobed, Unprobed, SwitchedOff], Some((SwitchedOff, 1, 2))),
+        (&[IgnoresSnmp, IgnoresSnmp, Credentials, Unexplained], Some((IgnoresSnmp, 3, 0))),
+        (&[SwitchedOff, SwitchedOff, Unexplained, Credentials], Some((SwitchedOff, 3, 0))),
+    ];
+    for (causes, expected) in cases {
+        let site = site_of([(30, causes.iter().copied().map(quiet).collect())]);
+        let found = review(&site).map(|mut changes| changes.ranges.remove(0).diagnosis.unwrap());
+        assert!(found.as_ref().is_none_or(|found| found.is_usual && !found.answers_ping));
+        assert_eq!(found.map(|found| (found.cause(), found.missed, found.unexamined)), expected);
+    }
+}
+
+/// A site with a loss that has had `peak` printers, and whose count last changed so long ago.
+fn site_with_loss(
+    cause: Cause,
+    printers: Vec<SilentPrinter>,
+    peak: u32,
+    unchanged_ms: u64,
+) -> SiteSilence<'static> {
+    let extent = |printers| Some(LossExtent { printers, ..LossExtent::default() });
+    let members = printers.iter().filter(|printer| printer.silence.loss > 0).count() as u32;
+    let row = LossRow {
+        extent: extent(members),
+        peak: extent(peak),
+        changed_at_ms: NOW - unchanged_ms,
+        ..loss(cause).0
+    };
+
+    let mut site = site_of([(30, printers)]);
+    site.losses.losses.push(row);
+    site.losses.last_id = 1;
+    site
+}
+
+#[test]
+fn loss_is_notified_again_once_it_has_doubled_and_stopped_growing() {
+    for (notified, members, unchanged_ms, expected) in [
+        (4, 8, 2 * HOUR_MS, 8),
+        (4, 7, 2 * HOUR_MS, 4),
+        (4, 8, HOUR_MS, 4),
+        (2, 4, 2 * HOUR_MS, 2),
+        (2, 5, 2 * HOUR_MS, 5),
+    ] {
+        let mut site =
+            site_with_loss(Refused, vec![edited(Refused, &[MEMBER]); members], notified, unchanged_ms);
+        site.losses.losses[0].notified = notified;
+        assert_eq!(losses(&site)[0].notified, expected, "{notified} {members}");
+    }
+}
+
+#[test]
+fn loss_ends_when_it_has_shrunk_to_fewer_than_several_that_are_missed() {
+    // The members, the peak, those that have come back, and the hours since the last change.
+    let cases: [(Cause, &[Edit], usize, u32, u32, u64, bool); 10] = [
+        (Refused, &[], 0, 5, 5, 0, true),
+        (Refused, &[], 2, 5, 3, 2, true),
+        (Refused, &[], 2, 5, 3, 1, false),
+        (Refused, &[], 2, 2, 0, 2, false),
+        (Refused, &[OFF_BY_HABIT], 3, 5, 2, 2, false),
+        (Refused, &[NO_FAULT], 3, 5, 2, 2, false),
+        (Refused, &[NO_FAULT, OFF_BY_HABIT], 3, 5, 2, 2, true),
+        (Refused, &[NO_FAULT, OFF_BY_HABIT], 3, 5, 0, 2, false),
+        (LoginRejected, &[], 1, 5, 4, 2, false),
+        (LoginRejected, &[NO_FAULT, OFF_BY_HABIT], 1, 5, 4, 2, true),
+    ];
+    for (case, (cause, edits, members, peak, recovered, hours, ends)) in cases.into_iter().enumerate() {
+        let printer = edited(cause, &[edits, &[MEMBER]].concat());
+        let mut site = site_with_loss(cause, vec![printer; members], peak, hours * HOUR_MS);
+        site.losses.losses[0].recovered = recovered;
+
+        assert_eq!(losses(&site)[0].ended_at_ms > 0, ends, "{case}");
+        assert_eq!(
+            review(&site).map_or(0, |changes| changes.members.len()),
+            if ends { members } else { 0 },
+            "{case}"
+        );
+    }
+}
+
+#[test]
+fn ended_loss_is_kept_for_an_hour_and_a_new_one_gets_another_subject() {
+    let mut site = site_with_loss(Refused, vec![showing(Refused); 3], 3, 0);
+    site.losses.losses[0].subject = "network/hq:10.0.0.0/24/refused".into();
+    let mut subjects = |ended_at_ms| {
+        site.losses.losses[0].ended_at_ms = ended_at_ms;
+        Vec::from_iter(losses(&site).into_iter().map(|loss| loss.subject))
+    };
+
+    assert_eq!(
+        subjects(NOW - HOUR_MS / 2),
+        ["network/hq:10.0.0.0/24/refused", "network/hq:10.0.0.0/24/refused/2"]
+    );
+    assert_eq!(subjects(NOW - 2 * HOUR_MS), ["network/hq:10.0.0.0/24/refused"]);
+}
+
+#[test]
+fn cohort_joins_the_loss_since_whose_beginning_it_is_silent() {
+    let cases: [(&[Edit], &[(Cause, u32)]); 3] = [
+        (&[MISSED_A_DAY], &[(Dropped, 9)]),
+        (&[MISSED_A_DAY, EARLIER], &[(Dropped, 9)]),
+        (&[MISSED_A_DAY, |it| it.last_seen_ms = NOW], &[(Dropped, 3), (Unexplained, 6)]),
+    ];
+    for (edits, expected) in cases {
+        let printers = [vec![edited(Dropped, &[MEMBER]); 3], vec![edited(Unexplained, edits); 6]].concat();
+        let mut site = site_with_loss(Dropped, printers, 3, 0);
+        site.expected = 1_000;
+        assert_eq!(counts(&site), expected);
+    }
+}
+
+#[test]
+fn ending_says_how_many_answer_again() {
+    for (peak, recovered, left, expected) in [
+        (5, 0, 0, "this cause has ended"),
+        (5, 4, 0, "4 of 5 answer again"),
+        (5, 5, 1, "4 of 5 answer again"),
+        (5, 5, 0, "all 5 answer again"),
+        (1, 1, 0, "it answers again"),
+    ] {
+        let extent = |printers| Some(LossExtent { printers, ..LossExtent::default() });
+        let text =
+            ending(&LossRow { peak: extent(peak), extent: extent(left), recovered, ..LossRow::default() });
+        assert!(text.starts_with(expected), "{text}");
+    }
+}
