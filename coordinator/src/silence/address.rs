@@ -26,6 +26,13 @@ pub struct NeighbourEvidence {
     pub has_other_host: bool,
 }
 
+impl NeighbourEvidence {
+    /// Whether packets get past the range's router, or it asks for hosts there by ARP.
+    pub(super) fn has_route(self) -> bool {
+        self.has_other_host || self.reports_absent_hosts
+    }
+}
+
 /// Of the nodes' causes, the first in this order holds: that node's packets got furthest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SilenceCause {
@@ -179,7 +186,7 @@ impl NodeEvidence {
             // The router before a branch reports the branch's own router as absent in the same way.
             Reply::NoHost => SilenceCause::AbsentOrUnreachable,
             // FreeBSD refuses at once after failed ARP requests, and Linux fails all packets that wait for one together.
-            Reply::NoRoute if evidence.is_host_unreachable && range.has_other_host => SilenceCause::Absent,
+            Reply::NoRoute if evidence.is_host_unreachable && range.has_route() => SilenceCause::Absent,
             Reply::NoRoute | Reply::Loop => SilenceCause::NoRoute,
             Reply::NotSent => SilenceCause::NotSent,
             Reply::Nothing if !self.hears_icmp => SilenceCause::Unknown,

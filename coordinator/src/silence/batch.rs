@@ -168,8 +168,8 @@ impl RangeReplies {
                 [&gateways[..], agents, free].concat()
             }
             Some(Reply::NoHost) if !self.neighbours.has_live_host => [&gateways[..], agents].concat(),
-            Some(Reply::NoRoute) if nodes.iter().any(is_prompt) && !self.neighbours.has_other_host => {
-                agents.clone()
+            Some(Reply::NoRoute) if nodes.iter().any(is_prompt) && !self.neighbours.has_route() => {
+                agents.iter().chain(free.first()).copied().collect()
             }
             _ => Vec::new(),
         }

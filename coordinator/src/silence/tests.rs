@@ -181,7 +181,7 @@ fn range_gets_only_the_controls_that_can_explain_its_replies() {
         (&[Reply::NoHost], true, [3, 0]),
         (&[Reply::NoHost, Reply::Nothing], false, [3, 0]),
         (&[Reply::NoHost, Reply::ClosedPort], true, [0, 0]),
-        (&[Reply::NoRoute], true, [1, 0]),
+        (&[Reply::NoRoute], true, [2, 0]),
         (&[Reply::NoRoute, Reply::ClosedPort], true, [0, 0]),
         (&[Reply::Engine], false, [0, 0]),
     ];
@@ -194,11 +194,14 @@ fn range_gets_only_the_controls_that_can_explain_its_replies() {
 }
 
 #[test]
-fn prompt_host_unreachable_is_no_missing_route_if_a_host_other_than_the_gateway_answers() {
-    for (live, expected) in [(1, SilenceCause::NoRoute), (20, SilenceCause::Absent)] {
-        let targets = [target(), DiagnosisTarget { ip: [10, 0, 0, live].into(), ..target() }];
-        let batch =
-            ProbeBatch::new(&targets, vec![nodes_with(Reply::NoRoute), nodes_with(Reply::ClosedPort)]);
+fn prompt_host_unreachable_is_no_missing_route_if_a_host_behind_the_gateway_answers_or_is_absent() {
+    for (other, reply, expected) in [
+        (1, Reply::ClosedPort, SilenceCause::NoRoute),
+        (20, Reply::ClosedPort, SilenceCause::Absent),
+        (253, Reply::NoHost, SilenceCause::Absent),
+    ] {
+        let targets = [target(), DiagnosisTarget { ip: [10, 0, 0, other].into(), ..target() }];
+        let batch = ProbeBatch::new(&targets, vec![nodes_with(Reply::NoRoute), nodes_with(reply)]);
         let got = batch.finish(&[]).remove(0);
         assert_eq!(SilenceCause::of(&got.nodes, got.neighbours), Some(expected));
     }
