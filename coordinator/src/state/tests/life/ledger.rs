@@ -11,6 +11,8 @@ use super::world::{Fault, Habit, Incident, Reply, World};
 use super::{DAY, HOUR, MINUTE, clock, trace};
 
 const RARELY_USED_SILENCE: u64 = 21 * DAY;
+/// A printer that is silent for this long leaves the reports, as one does that is removed during a closure.
+const EXPIRY: u64 = 42 * DAY;
 
 /// One notification. The notifier may put several into one mail, so this counts more mails than people get.
 pub(super) struct SentMail {
@@ -203,7 +205,8 @@ impl<'w> Ledger<'w> {
         for Deadline { incident, printer, why, .. } in due {
             let fault = self.world.incidents[incident].fault;
             self.count(format!("due {why}"));
-            if !all_counted.contains(&printer) && missed.insert((incident, why)) {
+            let has_expired = now > self.reads[printer].last_answer + EXPIRY;
+            if !all_counted.contains(&printer) && !has_expired && missed.insert((incident, why)) {
                 let is_told = self.mailed.values().any(|alert| alert.incident == Some(incident));
                 let check = if is_told { "true count" } else { "told in time" };
                 self.fail(check, now, &format!("{fault:?}: no alert counts printer {printer} {why}"));
