@@ -247,13 +247,14 @@ async fn session_is_logged_out_after_an_error_a_timeout_and_the_browsers_death()
 
     site.limits.seconds = 120;
     let kill = async {
-        while site.gate.results.lock().len() < 3 {
+        // Each run so far has sent five requests. The fifth of this one shows the header that the logout needs.
+        while site.printer.lock().requests.len() < 15 {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
         site.options.browser.as_ref().unwrap().kill().await;
     };
     let kill = tokio::time::timeout(std::time::Duration::from_secs(120), kill);
-    let (tried, killed) = tokio::join!(site.run(SINGLE_PAGE, "login(); loop { click(`#wipe`); }"), kill);
+    let (tried, killed) = tokio::join!(site.run(SINGLE_PAGE, "login(); loop { click(`#meters`); }"), kill);
     killed.unwrap();
     tried.assert_error("browser");
     site.finish(3, 0).await;

@@ -28,6 +28,8 @@ use super::{BrowserError, CLOSE_TIMEOUT, MEMORY_POLL_INTERVAL};
 
 /// Time limit for Chromium to answer its first command. A first start on a busy machine was seen to take 9 s.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time limit for opening a context. A browser that has just started on a busy machine was seen to take over 2 s.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 const REMOVE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// JavaScript heap limit of a page, in megabytes. The process of a page that needs more is terminated.
 const MAX_HEAP_MB: u32 = 128;
@@ -215,7 +217,7 @@ impl PageContext {
             .proxy_server(format!("http://{}", proxy.address))
             .proxy_bypass_list(NO_PROXY_BYPASS)
             .build();
-        match tokio::time::timeout(CLOSE_TIMEOUT, running.devtools.execute(params)).await {
+        match tokio::time::timeout(OPEN_TIMEOUT, running.devtools.execute(params)).await {
             Ok(Ok(created)) => {
                 let id = created.browser_context_id;
                 Ok(PageContext { running: Arc::clone(running), id, proxy, traffic, is_open: true })

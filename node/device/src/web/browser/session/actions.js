@@ -22,6 +22,9 @@
     const label = element => (element.textContent.trim() || element.value || element.title || element.alt
         || element.getAttribute('aria-label') || (element.querySelector('img') || {}).alt || '').toString().trim();
     const fileOf = element => (element.getAttribute('href') || '').split('?')[0].split('/').pop();
+    // An HTML parser drops all that follows a frameset, which would be its frames' documents.
+    const markupOf = page => page.documentElement.outerHTML
+        .replace(/<(\/?)frameset\b/g, '<$1div').replace(/<frame\b([^>]*)>/g, '<iframe$1></iframe>');
     const passwordFields = () => all('input[type=password]').filter(isShown);
 
     const logoutControls = () => {
@@ -96,7 +99,7 @@
             const values = selector => all(selector).slice(0, 500);
             return {
                 url: window.location.href,
-                html: documents.map(page => page.documentElement.outerHTML).join('\n').slice(0, args.most).toWellFormed(),
+                html: documents.map(markupOf).join('\n').slice(0, args.most).toWellFormed(),
                 text: documents.map(page => page.body ? page.body.innerText : '').join('\n').slice(0, args.most).toWellFormed(),
                 isLoaded: documents.length > 0 && documents.every(page => page.readyState == 'complete'),
                 passwordFields: passwordFields().length,

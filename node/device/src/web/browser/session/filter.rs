@@ -82,6 +82,11 @@ pub(super) struct RequestFilter {
     pub(super) missing_lines: Vec<String>,
     /// The line of the last POST that was blocked in this step.
     pub(super) blocked_post: Option<String>,
+    /// The line of the last request that was blocked for the first time.
+    pub(super) newly_blocked: Option<String>,
+    blocked_lines: BTreeSet<String>,
+    /// The line of the request that the logout button of an open printer sends, if no word in it shows that.
+    pub(super) guessed_logout: Option<String>,
 
     pub(super) password: PasswordForms,
     /// The login is protected, and so must all further requests be.
@@ -117,6 +122,9 @@ impl RequestFilter {
             logout_status: None,
             missing_lines: Vec::new(),
             blocked_post: None,
+            newly_blocked: None,
+            blocked_lines: BTreeSet::new(),
+            guessed_logout: None,
             password: password.unwrap_or_default(),
             needs_protection: false,
             typed: BTreeSet::new(),
@@ -240,9 +248,11 @@ impl RequestFilter {
             return None;
         }
 
-        let names_logout = || {
+        let is_logout = || {
             let text = format!("{target} {body}").to_lowercase().replace(['_', '-'], "");
-            matches!(method, "GET" | "POST") && LOGOUT_WORDS.iter().any(|word| text.contains(word))
+            let is_named = LOGOUT_WORDS.iter().any(|word| text.contains(word));
+            let is_guessed = self.guessed_logout.as_ref().is_some_and(|line| *line == self.line_of(request));
+            matches!(method, "GET" | "POST") && (is_named || is_guessed)
         };
         if self.list.logout.as_ref().is_some_and(fits) {
             Some(Permit::Logout)
@@ -251,7 +261,7 @@ impl RequestFilter {
         } else if is_asset && method == "GET" {
             Some(Permit::Asset)
         } else {
-            (self.is_open && self.phase == Phase::LoggingOut && names_logout()).then_some(Permit::Unlisted)
+            (self.is_open && self.phase == Phase::LoggingOut && is_logout()).then_some(Permit::Unlisted)
         }
     }
 
@@ -280,6 +290,9 @@ impl RequestFilter {
         if request.method != "GET" {
             self.may_have_sent_password = false;
             self.blocked_post = Some(line.clone());
+        }
+        if self.blocked_lines.len() < MAX_TOKENS && self.blocked_lines.insert(line.clone()) {
+            self.newly_blocked = Some(line.clone());
         }
         self.trace(line.clone(), RequestOutcome::Blocked);
         line
@@ -422,7 +435,10 @@ impl RequestFilter {
 
     fn line_of(&self, request: &OutgoingRequest) -> String {
         let is_private = |value: &str| {
-            self.typed.contains(value) || self.phase == Phase::Typed && !self.sources.contains(value)
+            let is_user = self.options.login.as_ref().is_some_and(|login| login.user() == value);
+            is_user
+                || self.typed.contains(value)
+                || self.phase == Phase::Typed && !self.sources.contains(value)
         };
         let target = self.password.remove_from(&request.target());
         let body = self.password.remove_from(&body_text(request));

@@ -152,18 +152,30 @@ impl Session {
         let filter = &mut self.filter;
         tab.block_held(filter).await?;
 
-        let arguments = json!({"logout": filter.list.logout_control});
-        if tab.act(filter, "logOut", &arguments).await?.problem.is_some() {
-            return Ok(());
-        }
+        filter.newly_blocked = None;
+        press_logout(tab, filter).await?;
 
-        filter.logout_status = None;
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
-        while filter.logout_status.is_none() && Instant::now() < deadline {
-            tab.serve_for(filter, POLL_INTERVAL).await?;
+        // The button's last request is the logout. It may have tried to save something before.
+        if filter.is_open && !filter.is_logged_out() && filter.newly_blocked.is_some() {
+            filter.guessed_logout = filter.newly_blocked.take();
+            press_logout(tab, filter).await?;
         }
         Ok(())
     }
+}
+
+async fn press_logout(tab: &mut Tab, filter: &mut RequestFilter) -> Result<(), BrowserError> {
+    let arguments = json!({"logout": filter.list.logout_control});
+    filter.logout_status = None;
+    if tab.act(filter, "logOut", &arguments).await?.problem.is_some() {
+        return Ok(());
+    }
+
+    let deadline = Instant::now() + REQUEST_TIMEOUT;
+    while filter.logout_status.is_none() && Instant::now() < deadline {
+        tab.serve_for(filter, POLL_INTERVAL).await?;
+    }
+    Ok(())
 }
 
 /// Fills in the form and submits it. Returns the verdict, and the page that it rests on.
