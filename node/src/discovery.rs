@@ -157,9 +157,12 @@ pub(crate) struct DiscoverSummary {
     /// Packets that this host could not send: it has no route, or blocks them itself.
     #[serde(skip)]
     pub(crate) packets_unsent: u64,
-    /// Received packets that are not SNMP, or match no request.
+    /// Received packets that are not SNMP, or do not fit their request.
     #[serde(skip)]
     pub(crate) packets_odd: u64,
+    /// Received answers with an id that no open request has.
+    #[serde(skip)]
+    pub(crate) packets_unmatched: u64,
 }
 
 /// Devices read concurrently. Each has one request in flight, so memory stays at a few megabytes and a slow
@@ -215,6 +218,7 @@ pub(crate) async fn run(
         seconds: clock::monotonic().duration_since(started).as_secs_f64(),
         packets_unsent: stats.send_errors,
         packets_odd: stats.malformed + stats.mismatched,
+        packets_unmatched: stats.unmatched,
         ..scan.summary
     })
 }

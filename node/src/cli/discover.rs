@@ -188,6 +188,10 @@ fn explain_empty_result(summary: &DiscoverSummary) -> String {
         1 => "1 address was".to_owned(),
         many => format!("{many} addresses were"),
     };
+    let others = match summary.addresses {
+        0 | 1 => String::new(),
+        _ => format!(". If others are silent: {NO_ANSWER_HINT}"),
+    };
 
     match summary.responders {
         0 if summary.addresses == 0 => "no printer: no address was asked".to_owned(),
@@ -196,17 +200,14 @@ fn explain_empty_result(summary: &DiscoverSummary) -> String {
              own firewall forbids it",
             advice::SHOW_ROUTE
         ),
-        0 if summary.packets_odd > 0 => {
-            let others = if summary.addresses > 1 {
-                format!(". If others are silent: {NO_ANSWER_HINT}")
-            } else {
-                String::new()
-            };
-            format!(
-                "no valid answer: {asked} asked, and what came back is not valid SNMP: something else may have that port \
-                 (--port){others}"
-            )
-        }
+        0 if summary.packets_odd > 0 => format!(
+            "no valid answer: {asked} asked, and what came back is not valid SNMP: something else may have that port \
+             (--port){others}"
+        ),
+        0 if summary.packets_unmatched > 0 => format!(
+            "no valid answer: {asked} asked, and the answers came too late or with other request ids. Try a longer \
+             --timeout, another SNMP version, or newer firmware{others}"
+        ),
         0 => format!("no answer: {asked} asked. {NO_ANSWER_HINT}"),
         some => format!("no printer among {some} that answered: {asked} asked"),
     }
@@ -540,6 +541,10 @@ mod tests {
         let message = explain_empty_result(&odd);
         assert!(message.contains("not valid SNMP") && !message.contains("--community"), "{message}");
         assert!(explain_empty_result(&DiscoverSummary { addresses: 2, ..odd }).contains("--community"));
+
+        let unmatched = DiscoverSummary { addresses: 1, packets_unmatched: 2, ..DiscoverSummary::default() };
+        let message = explain_empty_result(&unmatched);
+        assert!(message.contains("other request ids") && !message.contains("--community"), "{message}");
     }
 
     #[test]
