@@ -50,6 +50,7 @@ pub(crate) fn apply(
     prune(tables, &mut meta, at_ms)?;
 
     let mut snoozes = SnoozeMatcher::new(&snooze::list(tables)?, index, at_ms);
+    let mut may_end_acknowledgement = false;
     let mut dropped = 0u64;
     for change in &alert.changes {
         if change.waits > 0 {
@@ -58,7 +59,7 @@ pub(crate) fn apply(
         }
 
         if let Some(mut row) = updated_row(tables, &meta, &ids, change)? {
-            snoozes.update(tables, &mut row)?;
+            may_end_acknowledgement |= snoozes.update(tables, &mut row)? || change.notifies_again;
             queue_upstream(tables, &mut meta, &mut row)?;
             tables.put(Table::Alerts, &key(true, &row.subject, &row.rule), &row);
             continue;
@@ -70,13 +71,16 @@ pub(crate) fn apply(
             continue;
         }
 
-        snoozes.update(tables, &mut row)?;
+        may_end_acknowledgement |= snoozes.update(tables, &mut row)? && !row.open;
         remove(tables, &mut meta, change)?;
         queue_upstream(tables, &mut meta, &mut row)?;
         put_device_event(tables, &mut ids, &row);
         put(tables, &mut meta, &row);
     }
 
+    if may_end_acknowledgement {
+        snooze::remove_unused_acknowledgements(tables)?;
+    }
     if dropped > 0 && meta.cluster_version >= VERSION_13 {
         meta.alerts_dropped += dropped;
         meta.alert_dropped_at_ms = at_ms;

@@ -279,6 +279,10 @@ impl<'a, T: TableRead + ?Sized> RuleEvaluator<'a, T> {
     pub fn add_unread_printers(&self, change: &mut AlertChange) -> Result<(), TableError> {
         let node = change.subject.strip_prefix("node/").and_then(|id| id.parse().ok());
         let Some(node) = node.filter(|_| change.raised && change.waits == 0) else { return Ok(()) };
+        // An open alert that gets another severity has the sentence already.
+        if self.open_of(&change.subject)?.iter().any(|alert| alert.rule == change.rule) {
+            return Ok(());
+        }
 
         let reader = OnlyReaders::count_for(self.tables, &self.settings, NodeId(node))?;
         if let Some(reader) = reader.filter(|reader| !reader.is_working) {

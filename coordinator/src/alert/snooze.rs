@@ -7,7 +7,8 @@
 //!
 //! Invariant: a loss is held only while all its printers are covered, so a snooze hides no fault of another network.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use quire_proto::address;
@@ -18,7 +19,7 @@ use quire_proto::text::counted;
 
 use crate::condition::parse_networks;
 use crate::settings::builtin_rules::names_rule;
-use crate::store::alert_keys::{HIDDEN_SUFFIX, NETWORKS, key};
+use crate::store::alert_keys::{HIDDEN_SUFFIX, NETWORKS, OPEN, key};
 use crate::store::outcome::{audit, refuse};
 use crate::store::tables::{Overlay, Table, TableError, TableRead, TableReadExt as _};
 use crate::store::{loss_list, rows};
@@ -63,14 +64,19 @@ pub(crate) fn begin(
     if snoozes.len() >= MAX_SNOOZES {
         return Ok(refuse(format!("there are {MAX_SNOOZES} snoozes: end some, or snooze a whole network")));
     }
-    snoozes.push(AlertSnooze { id: index, at_ms, ..asked.clone() });
 
-    let changed = changed_rows(tables, &snoozes, index, at_ms)?;
-    let held = changed.iter().filter(|row| row.snooze.as_ref().is_some_and(|by| by.id == index)).count();
+    // The count includes the alerts that another snooze holds for longer.
+    let snooze = AlertSnooze { id: index, at_ms, ..asked.clone() };
+    let covered = changed_rows(tables, std::slice::from_ref(&snooze), index, at_ms)?;
+    let held = covered.iter().filter(|row| row.snooze.is_some()).count();
     if held == 0 && asked.acknowledges {
         return Ok(refuse(format!("no alert is open for {}: a snooze also holds later ones", asked.about)));
     }
+
+    snoozes.push(snooze);
+    let changed = changed_rows(tables, &snoozes, index, at_ms)?;
     store(tables, snoozes, &changed);
+    remove_unused_acknowledgements(tables)?;
 
     let until = Millis(asked.until_ms).rfc3339();
     let held = counted(&(held as u64), "open alert");
@@ -101,6 +107,29 @@ pub(crate) fn end(
     let by = if command.by.is_empty() { CLUSTER_ACTOR } else { command.by.as_str() };
     audit(tables, index, at_ms, by, what.clone());
     Ok(Answer::Changes(what))
+}
+
+/// Removes the acknowledgements that hold no alert. They never hold a later one, and would fill the list until their ends.
+pub(super) fn remove_unused_acknowledgements(tables: &mut Overlay<'_>) -> Result<(), TableError> {
+    let mut snoozes = list(tables)?;
+    let mut unused =
+        BTreeSet::from_iter(snoozes.iter().filter(|snooze| snooze.acknowledges).map(|snooze| snooze.id));
+    if unused.is_empty() {
+        return Ok(());
+    }
+
+    tables.each(Table::Alerts, OPEN, |_, row: AlertRow| {
+        if let Some(holder) = &row.snooze {
+            unused.remove(&holder.id);
+        }
+        !unused.is_empty()
+    })?;
+
+    if !unused.is_empty() {
+        snoozes.retain(|snooze| !unused.contains(&snooze.id));
+        store(tables, snoozes, &[]);
+    }
+    Ok(())
 }
 
 fn is_same_scope(one: &AlertSnooze, other: &AlertSnooze) -> bool {
@@ -153,7 +182,7 @@ impl Place {
 
 /// Finds the snoozes of alerts, within one log entry.
 pub(super) struct SnoozeMatcher {
-    /// Newest first, each with its networks.
+    /// Each with its networks, in the order of precedence.
     snoozes: Vec<(AlertSnooze, Vec<IpNet>)>,
     index: u64,
     at_ms: u64,
@@ -169,7 +198,11 @@ impl SnoozeMatcher {
                 Vec::from_iter(snooze.networks.iter().filter_map(|text| text.parse::<IpNet>().ok())),
             )
         };
-        SnoozeMatcher { snoozes: snoozes.iter().rev().map(with_networks).collect(), index, at_ms, lost: None }
+        let mut snoozes = Vec::from_iter(snoozes.iter().rev().map(with_networks));
+
+        // The newest acknowledgement comes first, because it could not take an alert back. The longest snooze follows.
+        snoozes.sort_by_key(|(snooze, _)| (!snooze.acknowledges).then_some(Reverse(snooze.until_ms)));
+        SnoozeMatcher { snoozes, index, at_ms, lost: None }
     }
 
     /// Gives an alert the snooze that holds it now. Returns whether that has changed.
@@ -203,16 +236,16 @@ impl SnoozeMatcher {
             return Ok(None);
         }
 
-        let mut newest: Option<&AlertSnooze> = None;
+        let mut first_to_end: Option<&AlertSnooze> = None;
         for place in self.places(tables, row)? {
             let covering = self
                 .snoozes
                 .iter()
                 .find(|(snooze, networks)| covers(snooze, networks, &place) && applies(snooze));
             let Some((snooze, _)) = covering else { return Ok(None) };
-            newest = newest.filter(|newest| newest.id > snooze.id).or(Some(snooze));
+            first_to_end = first_to_end.filter(|first| first.until_ms <= snooze.until_ms).or(Some(snooze));
         }
-        Ok(newest.cloned())
+        Ok(first_to_end.cloned())
     }
 
     /// At least one place. That of an alert about a node or the cluster is in no network.

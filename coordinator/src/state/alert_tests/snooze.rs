@@ -164,6 +164,27 @@ fn acknowledgement_holds_only_open_alerts_and_repeats_them_at_its_end() {
 }
 
 #[test]
+fn acknowledgement_outlasts_a_shorter_snooze_and_is_removed_with_its_last_alert() {
+    let mut site = Site::new();
+    site.set_level(10, 5);
+    site.set_level(200, 5);
+    site.send();
+    let acknowledge = AlertSnooze { acknowledges: true, until_ms: 2 * UNTIL, ..of_network("10.0.0.0/24") };
+    site.state.apply_at(30_000, Kind::Snooze(acknowledge));
+
+    let answer = site.begin(of_network("10.0.0.0/24"));
+    assert!(matches!(&answer, Answer::Changes(what) if what.contains("(2 open alerts)")), "{answer:?}");
+    site.end_due(UNTIL);
+    assert!(site.is_quiet());
+
+    let remaining = [10, 200].map(|host| {
+        site.set_level(host, 100);
+        snooze::list(&site.state.tables).unwrap().len()
+    });
+    assert_eq!(remaining, [1, 0]);
+}
+
+#[test]
 fn snooze_of_a_rule_or_a_zone_holds_no_other_alert() {
     let mut site = Site::new();
     site.begin(AlertSnooze { rule: "toner empty".into(), ..AlertSnooze::default() });
