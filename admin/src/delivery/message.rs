@@ -79,30 +79,42 @@ pub(super) struct QueuedRow {
     ordered_at_ms: Option<i64>,
 }
 
-/// Up to `$3` deliveries of destination `$2` that are due at `$1`. Tests come first if `$4` is 1, and not at all otherwise.
-/// An alert that opened or cleared before its site was sold is not joined, unless the destination also covers the
-/// seller.
-const QUEUED_SQL: &str = concat!(
-    "SELECT q.key, q.kind, q.attempts, q.event, q.at_ms, q.from_ms, c.name AS customer, s.name AS site,
-            coalesce(s.short_name, s.name) AS short_site, s.cluster_name AS cluster, a.id AS alert, a.name AS rule, a.device, a.subject, a.what, a.why, a.open,
-            a.severity, q.queued_at_ms, a.title, a.raised_at_ms, v.model, v.serial, coalesce(t.location, v.location) AS location, e.equipment_id, ",
-    ordered_sql!(),
-    " AS ordered_at_ms
-     FROM (SELECT * FROM deliveries q WHERE q.destination = $2 AND (q.kind <> 'test' OR $4 = 1) AND ",
-    due_sql!(),
-    " ORDER BY q.due_ms, q.key LIMIT $3) q
-     JOIN destinations d ON d.id = q.destination
-     LEFT JOIN sites s ON s.key = q.site
-     LEFT JOIN customers c ON c.key = coalesce(q.customer, s.customer) AND ",
-    covers_sql!("c.key"),
-    " LEFT JOIN alerts a ON a.site = q.site AND a.id = q.alert AND NOT EXISTS (SELECT 1 FROM site_moves m
-         WHERE m.site = q.site AND m.until_ms >= q.at_ms AND m.entered_ms >= q.at_ms AND NOT (",
-    covers_sql!("m.customer"),
-    "))
-     LEFT JOIN devices v ON v.site = a.site AND v.id = a.device
-     LEFT JOIN typed t ON t.site = a.site AND t.device = a.device
-     LEFT JOIN equipment e ON e.site = a.site AND e.device = a.device
-     ORDER BY q.due_ms, q.key"
+/// The first `$3` deliveries of destination `$2` in this order that are due at `$1`. Tests come first if `$4` is 1, and not
+/// at all otherwise. An alert that opened or cleared before its site was sold is not joined, unless the destination also
+/// covers the seller.
+macro_rules! queued_sql {
+    ($order:literal) => {
+        concat!(
+            "SELECT q.key, q.kind, q.attempts, q.event, q.at_ms, q.from_ms, c.name AS customer, s.name AS site,
+                    coalesce(s.short_name, s.name) AS short_site, s.cluster_name AS cluster, a.id AS alert, a.name AS rule, a.device, a.subject, a.what, a.why, a.open,
+                    a.severity, q.queued_at_ms, a.title, a.raised_at_ms, v.model, v.serial, coalesce(t.location, v.location) AS location, e.equipment_id, ",
+            ordered_sql!(),
+            " AS ordered_at_ms
+             FROM (SELECT * FROM deliveries q WHERE q.destination = $2 AND (q.kind <> 'test' OR $4 = 1) AND ",
+            due_sql!(),
+            " ORDER BY ",
+            $order,
+            " LIMIT $3) q
+             JOIN destinations d ON d.id = q.destination
+             LEFT JOIN sites s ON s.key = q.site
+             LEFT JOIN customers c ON c.key = coalesce(q.customer, s.customer) AND ",
+            covers_sql!("c.key"),
+            " LEFT JOIN alerts a ON a.site = q.site AND a.id = q.alert AND NOT EXISTS (SELECT 1 FROM site_moves m
+                 WHERE m.site = q.site AND m.until_ms >= q.at_ms AND m.entered_ms >= q.at_ms AND NOT (",
+            covers_sql!("m.customer"),
+            "))
+             LEFT JOIN devices v ON v.site = a.site AND v.id = a.device
+             LEFT JOIN typed t ON t.site = a.site AND t.device = a.device
+             LEFT JOIN equipment e ON e.site = a.site AND e.device = a.device
+             ORDER BY q.due_ms, q.key"
+        )
+    };
+}
+
+const OLDEST_SQL: &str = queued_sql!("q.due_ms, q.key");
+/// Lost printers must not wait behind thousands of low cartridges.
+const MOST_URGENT_SQL: &str = queued_sql!(
+    "coalesce((SELECT r.severity FROM alerts r WHERE r.site = q.site AND r.id = q.alert), 0) DESC, q.due_ms, q.key"
 );
 
 impl QueuedRow {
@@ -362,22 +374,22 @@ pub(super) async fn next_message_rows(
     destination: &DestinationLine,
     now_ms: i64,
 ) -> Result<Vec<QueuedRow>, AdminStoreError> {
-    let query = |limit: i64, with_tests: bool| {
-        sqlx::query_as::<_, QueuedRow>(QUEUED_SQL)
+    let query = |sql: &'static str, limit: i64, with_tests: bool| {
+        sqlx::query_as::<_, QueuedRow>(sql)
             .bind(now_ms)
             .bind(destination.id.clone())
             .bind(limit)
             .bind(i64::from(with_tests))
     };
 
-    let first = query(1, true).fetch_all(&store.read).await?;
+    let first = query(OLDEST_SQL, 1, true).fetch_all(&store.read).await?;
     let is_digest = destination.digest_hour.is_some();
     let is_batch = (is_digest || batches_alerts(destination)) && first.iter().any(QueuedRow::is_alert);
     if !is_batch {
         return Ok(first);
     }
 
-    let mut rows = query(MAX_ALERTS_PER_MESSAGE, false).fetch_all(&store.read).await?;
+    let mut rows = query(MOST_URGENT_SQL, MAX_ALERTS_PER_MESSAGE, false).fetch_all(&store.read).await?;
     if is_digest {
         return Ok(rows);
     }
@@ -589,7 +601,7 @@ fn alerts_message(
         }
     };
 
-    let is_card = is_chat(destination) && rows.len() > 1;
+    let is_card = is_chat(destination) && batches_alerts(destination) && rows.len() > 1;
     if is_card {
         json["link"] = json!(format!("{console}/alerts"));
     }

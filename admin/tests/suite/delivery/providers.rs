@@ -131,7 +131,7 @@ async fn webhook_is_paused_by_429_and_stopped_by_410() {
 #[apply(test_on_both)]
 async fn teams_gets_one_card_a_minute_and_no_alert_is_left_out() {
     let mut world = DeliveryWorld::new().await;
-    let teams = json!({"name": "Teams", "url": world.hook.url, "payload": "teams", "all_customers": true});
+    let teams = json!({"name": "Teams", "url": world.hook.url, "payload": "teams", "all_customers": true, "grouped": false});
     world.add(&teams.to_string()).await;
     world.raise("first").await;
     world.log_when("state=sent", |log| log.len() == 1).await;

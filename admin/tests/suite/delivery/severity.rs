@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{DeliveryWorld, EPOCH};
 use crate::site::receivers::{WEBHOOK_SECRET, WebhookReceiver};
-use crate::site::{now, received};
+use crate::site::{database, now, received};
 
 /// Opens `count` alerts of a rule in one batch.
 async fn raise_many(world: &mut DeliveryWorld, rule: &str, count: u64, severity: u32) {
@@ -97,5 +97,25 @@ async fn many_low_cartridges_are_one_short_mail_and_one_request_for_a_new_webhoo
         "{mail}"
     );
     assert!(mail.lines().count() < 60, "{mail}");
+    world.admin.stop().await;
+}
+
+#[apply(test_on_both)]
+async fn critical_alert_is_in_the_first_mail_behind_more_low_cartridges_than_one_holds() {
+    let mut world = DeliveryWorld::new().await;
+    world.set_relay().await;
+    world.add(r#"{"name": "Desk", "mail": ["a@example.com"], "all_customers": true}"#).await;
+    database::execute(world.dir.path(), "UPDATE destinations SET not_before_ms = 99999999999999").await;
+
+    raise_many(&mut world, "low toner", 250, 0).await;
+    raise_many(&mut world, "toner empty", 250, 0).await;
+    raise_many(&mut world, "meters lost", 1, 0).await;
+    world.skip_waiting().await;
+
+    let mail = world.relay.wait_for_mails(1).await[0].text();
+    assert!(
+        mail.contains("meters lost number 1") && mail.contains("249 opened, 0 cleared: low toner"),
+        "{mail}"
+    );
     world.admin.stop().await;
 }
