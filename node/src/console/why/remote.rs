@@ -1,13 +1,16 @@
 //! *Ask it now* and the test of a credential, for the Web Admin's `diagnose` job.
 //!
-//! Invariant: a hidden address gets no packet, and the answer of a silent one. No text names the address that was
-//! asked, because a hidden one would be redacted there, which would give it away.
+//! Invariant: a hidden address is not asked. An empty address of its range is probed instead, so that neither the cause nor
+//! the duration gives it away. No text names the address that was asked, because a hidden one would be redacted there.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipnet::IpNet;
+use quire_coordinator::discovery::sweep_result;
 use quire_coordinator::identity::lookup;
+use quire_coordinator::network::ip_set::unit_hosts;
 use quire_coordinator::privacy::hidden::HiddenNetworks;
 use quire_coordinator::silence::address::{NeighbourEvidence, NodeEvidence, SilenceCause};
 use quire_coordinator::silence::batch::DiagnosisTarget;
@@ -15,6 +18,7 @@ use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::TableError;
 use quire_proto::cluster::{AddressEvidence, CredentialTest, learn_request};
 use quire_proto::id::NodeId;
+use quire_proto::store::{AddressOutcome, UnitRow};
 use quire_proto::upstream::AddressFinding;
 use quire_web::sweep::why::{AddressAnswer, NodeProbeAnswer, WhyCause, WhyOutcome};
 
@@ -38,6 +42,18 @@ struct Place {
     owner: NodeId,
     /// The answer if nothing has ever answered there.
     silent: AddressAnswer,
+    /// What is probed if the address is hidden.
+    substitute: Option<IpAddr>,
+}
+
+/// The last address of an IPv4 range that was silent in its sweep, and that `is_allowed` accepts.
+fn empty_address(unit: &UnitRow, is_allowed: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
+    let range = unit.prefix.parse::<IpNet>().ok().filter(|range| range.addr().is_ipv4())?;
+    let is_silent = |ip: IpAddr| matches!(sweep_result::outcome_at(unit, ip), Some((AddressOutcome::Silent, _)));
+
+    // A gateway often has the very last one.
+    let hosts = Vec::from_iter(unit_hosts(range, &unit.segment).filter(|ip| *ip != range.broadcast()));
+    hosts.into_iter().rev().skip(1).find(|ip| is_silent(*ip) && is_allowed(*ip))
 }
 
 /// Where an address is searched, and whether it is hidden. A network that is hidden as a whole counts as not searched.
@@ -63,7 +79,12 @@ fn locate(state: &ConsoleState, ip: IpAddr) -> Result<(Vec<Place>, bool), String
                 zone: Some(unit.zone.clone()),
                 ..AddressAnswer::new(ip, WhyOutcome::Silent)
             };
-            places.push(Place { probe, owner: NodeId(unit.node), silent });
+            let substitute = empty_address(unit, |other| {
+                !hidden.covers_network(&other.to_string())
+                    && explainer.exclusion_of(other).is_none()
+                    && matches!(explainer.device_at(&unit.zone, other), Ok(None))
+            });
+            places.push(Place { probe, owner: NodeId(unit.node), silent, substitute });
         }
 
         if places.is_empty() {
@@ -85,24 +106,33 @@ pub(in crate::console) async fn explain(
 ) -> Result<AddressFinding, String> {
     let (mut places, is_hidden) = locate(state, ip)?;
     let place = places.swap_remove(0);
-    if is_hidden {
+    let Some(ip) = (if is_hidden { place.substitute } else { Some(ip) }) else {
         return Ok(to_finding(as_unanswered(place)));
-    }
+    };
 
     ask::start(state, vec![ip], by, SweepAfter::Never).await.map_err(|error| error.message().to_owned())?;
     let asked = tokio::time::timeout(ASK_TIMEOUT, wait_for_answer(state, ip)).await;
     let mut asked = asked.map_err(|_| "the collectors did not finish in time: try again")??;
 
+    let has_answered = asked.cause == Some(WhyCause::Answers);
+    if is_hidden && has_answered {
+        return Ok(to_finding(as_unanswered(place)));
+    }
+
     // Only a sweep lists a new printer.
     if may_sweep
-        && asked.cause == Some(WhyCause::Answers)
+        && has_answered
         && let Err(error) = control::request_sweep(state, &ip.to_string(), by).await
     {
         asked.remedy =
             format!("It is not listed yet, because its range cannot be swept: {}.", error.message());
     }
 
-    // A network's name may be that of a hidden part, and the hidden answer has none.
+    if asked.device.as_deref().is_some_and(|id| !is_visible(state, id)) && !has_answered {
+        return Ok(to_finding(as_unanswered(place)));
+    }
+
+    // A network's name may be that of a hidden part.
     asked.network_name = None;
     asked.network = place.silent.network;
     asked.device = asked.device.take().filter(|id| is_visible(state, id));
