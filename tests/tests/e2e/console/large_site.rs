@@ -223,7 +223,7 @@ fn work_at_the_web_admin(browser: &TestBrowser, cluster: &TestCluster) -> Result
 
     browser.goto(&format!("http://{admin}/sites/plant/devices?q=127.91.0.9"));
     browser.click("Ask it now");
-    browser.wait_for_text("The sweep has started.");
+    browser.wait_for_text("n1: port unreachable, from the device");
     browser.inspect("why-admin");
 
     browser.goto(&format!("http://{admin}/sites/plant/networks"));
