@@ -39,11 +39,19 @@ impl OutboundMask {
             Up::JobResult(result) => {
                 // The result may quote a value that was typed a moment ago. A learned profile has only the model and
                 // its counters, which no mask covers.
-                if let Some(masker) = site_masker(tables, &rows::meta(tables)?)? {
+                let meta = rows::meta(tables)?;
+                if let Some(masker) = site_masker(tables, &meta)? {
                     message::redact(&mut result.detail, result.coded.as_mut(), &|text| masker.text(text));
                     if let Some(output) = &mut result.output {
                         output.redact(&|text| masker.text(text));
                     }
+                }
+
+                // The Web Admin knows the address that it asked, and would learn whose it is.
+                if PrivacyMask::of_site(&meta).address
+                    && let Some(finding) = result.output.as_mut().and_then(|output| output.diagnosis.as_mut())
+                {
+                    finding.device.clear();
                 }
             }
             // These are masked where they are built: in `outbox_batch`, `replay`, `mask_report` and the bundle's

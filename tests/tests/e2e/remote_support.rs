@@ -12,8 +12,8 @@ const SITE: &str = "Office";
 const SERIAL: &str = "LM7730291";
 const HIDDEN_SERIAL: &str = "LM5518842";
 const SECRET: &str = "lyon-7391";
-/// The user, document and user code of a job log.
-const PRIVATE: [&str; 3] = ["jsmith", "dismissal", "739155"];
+/// The user, document and user code of a job log, and the panel's text.
+const PRIVATE: [&str; 4] = ["jsmith", "dismissal", "739155", "Printing report"];
 
 const HEADER: &str = "//! name: acme\n//! version: 1\n//! match: object-id E.32473\n";
 const READS_COLOR: &str = r#"const COLOR = "1.3.6.1.4.1.32473.2.1.3.1";
@@ -33,6 +33,7 @@ fn printer(address: SocketAddr, community: &str, serial: &str) -> Result<Snmprec
          1.3.6.1.2.1.43.10.2.1.3.1.1|2|7\n1.3.6.1.2.1.43.10.2.1.4.1.1|65|60000\n\
          1.3.6.1.2.1.43.11.1.1.5.1.1|2|3\n1.3.6.1.2.1.43.11.1.1.6.1.1|4|Cyan Toner\n\
          1.3.6.1.2.1.43.11.1.1.8.1.1|2|100\n1.3.6.1.2.1.43.11.1.1.9.1.1|2|80\n\
+         1.3.6.1.2.1.43.16.5.1.2.1.1|4|Printing report\n\
          1.3.6.1.4.1.32473.2.1.2.1|4|Color Total\n1.3.6.1.4.1.32473.2.1.3.1|4|12294\n\
          1.3.6.1.4.1.32473.7.1.2.1|4|jsmith\n1.3.6.1.4.1.32473.7.1.3.1|4|Dismissal.docx\n\
          1.3.6.1.4.1.32473.7.1.4.1|4|Color\n1.3.6.1.4.1.32473.7.1.5.1|4|739155\n"
@@ -168,7 +169,9 @@ fn dealer_gets_the_cause_of_silence_and_saves_a_tested_community() -> Result<()>
 
     let asked_before = site.printers[1].requested().len();
     let hidden = site.job(&["diagnose", "127.198.2.2"])?.ok()?;
-    ensure!(hidden.contains("Cause: ") && !hidden.contains("Device") && !hidden.contains('…'), "{hidden}");
+    let empty = site.job(&["diagnose", "127.198.2.4"])?.ok()?;
+    // The first line is the job's id.
+    ensure!(hidden.contains("Cause: ") && hidden.lines().skip(1).eq(empty.lines().skip(1)), "{hidden}{empty}");
     for _ in 0..3 {
         let tested = site.failed_job(&["diagnose", "127.198.2.2", "--credential", &entry("public")?])?;
         ensure!(tested.contains("Nothing answered"), "{tested}");

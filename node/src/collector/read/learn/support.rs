@@ -23,6 +23,9 @@ use crate::collector::shared::devices::is_excluded;
 use crate::collector::shared::web::CertPin;
 use crate::recorder;
 
+/// prtConsoleDisplayBufferTable.
+const PANEL_LINES: &str = "1.3.6.1.2.1.43.16.";
+
 /// A device of this node that has just answered, or that has no SNMP.
 pub(super) struct ExaminedDevice {
     /// Has only the credentials that the device may be offered.
@@ -92,7 +95,7 @@ impl ExaminedDevice {
 
             recording.object_id =
                 self.before.facts.sys_object_id.as_ref().map(ToString::to_string).unwrap_or_default();
-            recording.snmprec = outcome.text;
+            recording.snmprec = without_panel_text(&outcome.text, &self.before);
             recording.removed = outcome.removed as u64;
             recording.warnings = outcome.warnings;
         } else if paths.is_empty() {
@@ -125,6 +128,16 @@ impl ExaminedDevice {
 
         secrets.into_iter().map(|secret| Zeroizing::new(secret.to_owned())).collect()
     }
+}
+
+/// A panel's text stays on site even if it has only printing terms, which the anonymiser keeps.
+fn without_panel_text(snmprec: &str, reading: &Reading) -> String {
+    let source = reading.sources.get("display").map_or("", String::as_str);
+    let is_panel_text = |line: &str| {
+        let oid = line.split('|').next().unwrap_or_default();
+        oid.starts_with(PANEL_LINES) || source.split('+').any(|named| named == oid)
+    };
+    snmprec.split_inclusive('\n').filter(|line| !is_panel_text(line)).collect()
 }
 
 /// Sends one credential to one address. The node keeps nothing of it.
