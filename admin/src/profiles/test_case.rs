@@ -38,14 +38,18 @@ impl ProfileTestCase<'_> {
         Ok(archive.finish()?.into_inner())
     }
 
-    /// It expects every counter, and nothing that tells one printer from another.
+    /// It expects every counter that the case can give, and nothing that tells one printer from another.
     fn case_json(&self) -> Value {
         let objects = objects::parse(self.snmprec);
         let numbers: HashMap<&str, u64> =
             objects.iter().filter_map(|object| Some((object.oid.as_str(), object.number?))).collect();
 
+        // The case has no pages, unless its author must add them for the profile's sake.
+        let needs_pages = self.tried.requests.iter().any(|request| !request.method.starts_with("SNMP"));
+        let is_in_case = |value: &&TriedValue| needs_pages || !value.source.contains('/');
+
         let mut expect = Map::new();
-        let known = self.tried.values.iter().filter(|value| !value.value.is_empty());
+        let known = self.tried.values.iter().filter(|value| !value.value.is_empty()).filter(is_in_case);
         for value in known.filter(|value| !value.value.contains(MASK_PLACEHOLDER)) {
             let field = value.field.as_str();
             if ["vendor", "model", "counters.unit"].contains(&field) {
@@ -96,7 +100,8 @@ mod tests {
             ("counters.mono", "7010", "1.3.1+1.3.2-1.3.2"),
             ("counters.scans", "6000", "1.3.2"),
             ("counters.faxes", "", ""),
-            ("extra_counters.contract_1", "5", "/usage.html"),
+            ("counters.copies", "9", "/usage.html"),
+            ("extra_counters.contract_1", "5", "1.3.9"),
         ];
         let values = values.map(|(field, value, source)| TriedValue {
             field: field.to_owned(),

@@ -171,7 +171,10 @@ fn dealer_gets_the_cause_of_silence_and_saves_a_tested_community() -> Result<()>
     let hidden = site.job(&["diagnose", "127.198.2.2"])?.ok()?;
     let empty = site.job(&["diagnose", "127.198.2.4"])?.ok()?;
     // The first line is the job's id.
-    ensure!(hidden.contains("Cause: ") && hidden.lines().skip(1).eq(empty.lines().skip(1)), "{hidden}{empty}");
+    ensure!(
+        hidden.contains("Cause: ") && hidden.lines().skip(1).eq(empty.lines().skip(1)),
+        "{hidden}{empty}"
+    );
     for _ in 0..3 {
         let tested = site.failed_job(&["diagnose", "127.198.2.2", "--credential", &entry("public")?])?;
         ensure!(tested.contains("Nothing answered"), "{tested}");

@@ -102,7 +102,7 @@ impl TextFilter {
 
     fn is_harmless(&self, part: &str) -> bool {
         if part.starts_with("1.3.6.1.") {
-            return part.split('+').all(is_plain_oid);
+            return part.split(['+', '-']).all(is_plain_oid);
         }
         if ews::number(part).is_some_and(|count| self.counts.contains(&count)) {
             return true;

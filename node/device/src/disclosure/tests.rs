@@ -22,6 +22,9 @@ fn error_keeps_the_words_of_its_source_and_of_quire_but_not_the_printers() {
 
     let message = "meter mono: `1.3.6.1.4.1.9.1.0` is not a valid source: this read got no value from it";
     assert_eq!(filter().text(message), message);
+
+    let difference = "1.3.6.1.2.1.43.10.2.1.4.1.1-1.3.6.1.4.1.9.1.0";
+    assert_eq!(filter().text(difference), difference);
 }
 
 #[test]

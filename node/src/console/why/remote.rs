@@ -49,7 +49,8 @@ struct Place {
 /// The last address of an IPv4 range that was silent in its sweep, and that `is_allowed` accepts.
 fn empty_address(unit: &UnitRow, is_allowed: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
     let range = unit.prefix.parse::<IpNet>().ok().filter(|range| range.addr().is_ipv4())?;
-    let is_silent = |ip: IpAddr| matches!(sweep_result::outcome_at(unit, ip), Some((AddressOutcome::Silent, _)));
+    let is_silent =
+        |ip: IpAddr| matches!(sweep_result::outcome_at(unit, ip), Some((AddressOutcome::Silent, _)));
 
     // A gateway often has the very last one.
     let hosts = Vec::from_iter(unit_hosts(range, &unit.segment).filter(|ip| *ip != range.broadcast()));

@@ -174,7 +174,7 @@ fn values(before: &Reading, after: &Reading, shown: &dyn Fn(&str) -> String) -> 
         values.push(TriedValue {
             value: value_of(&field),
             before: old.as_ref().map(value_of).unwrap_or_default(),
-            source: shown(without_origin(&field.source)),
+            source: shown_source(&field.source, shown),
             field: field.name,
         });
     }
@@ -227,6 +227,12 @@ fn fields(reading: &Reading) -> Vec<Field> {
         );
     }
     fields
+}
+
+/// A page's source begins with a slash also if its path stays on site, so that it can be told from an object.
+fn shown_source(source: &str, shown: &dyn Fn(&str) -> String) -> String {
+    let text = shown(without_origin(source));
+    if source.contains('/') && !text.contains('/') { format!("/{text}") } else { text }
 }
 
 /// A source without the scheme and address of a URL.
