@@ -295,7 +295,11 @@ fn session_subject(profile: &Profile, reading: &Reading) -> Option<SessionSubjec
 
 /// Waits for the logout, and fails the run if the session has had a problem.
 async fn end_session(task: SessionTask, before: &Reading, run: &mut ScriptRun, web: &mut ScriptWebLog) {
-    let has_read = run.result.as_ref().is_ok_and(|after| after.counters != before.counters);
+    let has_read = run.result.as_ref().is_ok_and(|after| {
+        after.counters != before.counters
+            || after.supplies != before.supplies
+            || after.others != before.others
+    });
     let summary = task.finish(has_read).await;
     web.findings.add(&summary.findings);
 

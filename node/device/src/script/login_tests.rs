@@ -34,6 +34,8 @@ const FRAMES_AFTER_LOGIN: &str = "//! allow: GET /s/*/top.html\n//! allow: GET /
                                   //! allow: GET /s/*/usage.html\n//! logout: POST /leave.cgi ticket=*\n";
 const GUEST: &str = "//! allow: GET /\n//! allow: GET /meters\n//! allow: GET /moved\n//! allow: GET /password\n\
                      //! login: POST /enter as=guest\n";
+const WINDOWS: &str = "//! allow: GET /\n//! allow: GET /home?k=*\n//! allow: GET /ask?k=*\n//! allow: GET /report\n\
+                       //! allow: GET /help\n//! login: POST /in\n//! logout: POST /quit k=*\n";
 const SET_TOTAL: &str = "meter(`total`, count(html(p.html).select(`#total`)[0].text), p.path);";
 
 /// Bars the login after any attempt that the cluster would keep.
@@ -225,12 +227,24 @@ async fn refusal_without_a_form_or_a_known_word_is_not_repeated() {
 async fn first_try_on_an_open_printer_names_the_missing_lines_and_logs_out() {
     let Some(site) = Site::start(printers::frames, OPEN, PASSWORD).await else { return };
 
+    let first_draft = site.run("//! allow: GET /\n//! allow: GET /entry.html\n", "login();").await;
+    first_draft.assert_error("`POST /check.cgi once=*&account=*&word=*` is blocked");
+
     let tried = site.run(FRAMES, "login();").await;
     for line in ["allow: GET /s/*/top.html", "allow: GET /s/*/menu.html", "logout: POST /leave.cgi ticket=*"]
     {
         tried.assert_error(line);
     }
     assert_eq!(tried.blocked(), ["GET /s/*/jobs.html"]);
+    site.finish(1, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_window_is_read_and_a_logout_that_asks_again_is_found_from_another_page() {
+    let Some(site) = Site::start(printers::windows, APPROVED, PASSWORD).await else { return };
+    let code = format!("login(); click(`#report`); let p = click(`#all`); {SET_TOTAL} page(`/help`);");
+
+    assert_eq!(site.run(WINDOWS, &code).await.total(), Some(4711));
     site.finish(1, 0).await;
 }
 

@@ -156,6 +156,34 @@ pub(super) fn frames(log: &mut PrinterLog, request: &Received) -> Response {
     }
 }
 
+/// Its login page ends any earlier session, its report opens in a second window, and its logout asks again.
+pub(super) fn windows(log: &mut PrinterLog, request: &Received) -> Response {
+    match request.line.replace(TOKEN, "TOKEN").as_str() {
+        "GET /" => page(
+            "<script>fetch('/quit', {method: 'POST', body: 'k=0'})</script>\
+             <form method=post action=/in><input type=password name=word><button>OK</button></form>",
+        ),
+        "POST /in" if log.log_in(request.body.starts_with("word=p%26ss")) => {
+            Redirect::to(&format!("/home?k={TOKEN}")).into_response()
+        }
+        "GET /home?k=TOKEN" => {
+            page("<a href=/ask?k=TOKEN>Log out</a> <a id=report target=_blank href=/report>Report</a>")
+        }
+        "GET /report" => page(
+            "<select onchange='total.textContent = this.value'><option>0<option id=all value=4711>All</select>\
+             <b id=total></b>",
+        ),
+        "GET /help" => page("Help"),
+        "GET /ask?k=TOKEN" => page(
+            "<form method=post action=/quit onsubmit='this.k.value = 6 * 7'><input type=hidden name=k>\
+             <button>Yes</button></form>",
+        ),
+        "POST /quit" if request.body == "k=42" => log.log_out(),
+        "POST /quit" => page("No session"),
+        _ => log.change(),
+    }
+}
+
 /// A guest login by POST, which sets a cookie.
 pub(super) fn guest(log: &mut PrinterLog, request: &Received) -> Response {
     let is_known =

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_proto::request_list::RequestList;
-use quire_proto::store::LoginAttempt;
+use quire_proto::store::{LoginAttempt, LoginProgress};
 use reqwest::Url;
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -27,13 +27,13 @@ use super::process::{PageContext, RunningBrowser};
 use super::{BrowserError, BrowserWait, BrowserWaitGuard, Inner, QUEUE_TIMEOUT, UseGuard};
 use crate::web::http::{HttpResponse, WebError};
 use crate::web::{ListApproval, RequestOutcome, WebFindings, WebReadOptions, redact};
-use filter::{Phase, RequestFilter};
+use filter::{Phase, RequestFilter, logout_is_plain};
 use tab::{MAX_PAGE_CHARS, PageState, Tab};
 use verdict::Verdict;
 
 /// Time limit of one step. It exceeds the profile's own, so that a login's result is known even if the profile is stopped.
 const STEP_TIMEOUT: Duration = Duration::from_secs(40);
-const LOGOUT_CLICK_TIMEOUT: Duration = Duration::from_secs(15);
+const LOGOUT_CLICK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The arguments of `login()`. The texts are a path and CSS selectors.
 #[derive(Clone, Debug, Default)]
@@ -160,6 +160,7 @@ impl SessionTask {
             seat: None,
             tab: None,
             path: String::new(),
+            page_with_logout: None,
             attempt: None,
             verdict: None,
             is_locked: false,
@@ -167,7 +168,7 @@ impl SessionTask {
         (SessionHandle(commands), SessionTask { has_read, task: tokio::spawn(session.run(queue, end)) })
     }
 
-    /// Waits for the logout. `has_read` says that the profile has found counters, which proves the login.
+    /// Waits for the logout. `has_read` says that the profile has found values, which proves the login.
     pub(crate) async fn finish(self, has_read: bool) -> SessionSummary {
         // The task has ended only if it has panicked.
         let _ = self.has_read.send(has_read);
@@ -200,6 +201,8 @@ struct Session {
     tab: Option<Tab>,
     /// The path that was opened last.
     path: String,
+    /// The page to which the login has led, if it has a logout button.
+    page_with_logout: Option<Url>,
     /// The committed attempt whose result is not committed yet.
     attempt: Option<LoginAttempt>,
     verdict: Option<Verdict>,
@@ -224,6 +227,7 @@ impl Session {
             self.verdict = Some(Verdict::Accepted);
         }
         let has_session = matches!(self.verdict, Some(Verdict::Accepted | Verdict::Probable));
+        let is_unproven = self.verdict == Some(Verdict::Probable) && self.attempt.is_some();
         Box::pin(self.log_out()).await;
         self.end_attempt().await;
         self.leave_browser(false).await;
@@ -237,6 +241,11 @@ impl Session {
         } else if has_session && self.needs_logout() {
             tracing::warn!(ip = %self.ip, profile = %self.profile, "the printer did not confirm the logout");
             Some("the printer did not confirm the logout: check the `logout` line".to_owned())
+        } else if is_unproven {
+            let barred = self.barred(LoginProgress::Unclear);
+            Some(format!(
+                "{barred}; if it was accepted, name an element of the next page in a `logged-in` line"
+            ))
         } else {
             None
         };
@@ -248,9 +257,7 @@ impl Session {
         self.filter.begin_step();
 
         let list = Arc::clone(&self.filter.list);
-        let is_plain =
-            list.logout.as_ref().is_some_and(|logout| !logout.is_post && !logout.target.contains('*'));
-        if self.needs_logout() && is_plain && list.logout_control.is_none() {
+        if self.needs_logout() && logout_is_plain(&list) && list.logout_control.is_none() {
             self.filter.send_logout().await;
         }
         if self.needs_logout() {

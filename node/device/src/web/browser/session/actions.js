@@ -1,6 +1,6 @@
 // What Quire does in a printer's page. The expression is called with an action's name and its arguments.
 ((action, args) => {
-    const LOGOUT = /^(log ?(out|off)|sign ?(out|off)|abmelden|ausloggen|(se )?d[ée]conne\S+|cerrar sesi[oó]n|disconnetti|uitloggen|afmelden|logga ut|ログアウト|注销|登出|로그아웃|выход)(?![a-z])/i;
+    const LOGOUT = /^(log ?(out|off)|sign ?(out|off)|(end|close) session|abmelden|ausloggen|(se )?d[ée]conne\S+|cerrar sesi[oó]n|disconnetti|uitloggen|afmelden|logga ut|ログアウト|注销|登出|로그아웃|выход)(?![a-z])/i;
     const LOGOUT_NAME = /^\W*((btn|button|link|lnk|nav|menu|do)\W?_?)?(log|sign)[-_]?(out|off)[-_]?(btn|button|link|form)?(\.\w+)?$/i;
     const LOGIN = /log[ _-]?(in|on)|sign[ _-]?in|anmeld|connex|connect|iniciar|accedi|ログイン|登录|^ok$|^submit$/i;
     const CONTROLS = 'a, button, input[type=submit], input[type=button], input[type=image], [onclick], [role=button], [role=menuitem]';
@@ -21,25 +21,61 @@
     const find = selector => { const found = all(selector); return found.find(isShown) || found[0]; };
     const label = element => (element.textContent.trim() || element.value || element.title || element.alt
         || element.getAttribute('aria-label') || (element.querySelector('img') || {}).alt || '').toString().trim();
-    const fileOf = element => (element.getAttribute('href') || '').split('?')[0].split('/').pop();
+    const fileOf = link => (link || '').split('?')[0].split('/').pop();
+    const calledBy = code => ((code || '').match(/(\w+)\s*\(/) || [])[1];
     // An HTML parser drops all that follows a frameset, which would be its frames' documents.
     const markupOf = page => page.documentElement.outerHTML
         .replace(/<(\/?)frameset\b/g, '<$1div').replace(/<frame\b([^>]*)>/g, '<iframe$1></iframe>');
     const passwordFields = () => all('input[type=password]').filter(isShown);
 
+    const logoutRequest = args.request
+        && new RegExp(`^${args.request.replace(/[^\w*]/g, '\\$&').replace(/\*+/g, '[^&]*')}$`);
+    const sendsLogout = element => {
+        const form = ['submit', 'image'].includes(element.type) && element.form;
+        const link = form ? form.getAttribute('action') : element.getAttribute('href');
+        if (!logoutRequest || !link) return false;
+
+        try {
+            const url = new URL(link, element.baseURI);
+            const method = form && form.getAttribute('method') || 'GET';
+            return logoutRequest.test(`${method.toUpperCase()} ${url.pathname}${url.search}`);
+        } catch (e) {
+            return false;
+        }
+    };
+
     const logoutControls = () => {
         if (args.logout) return all(args.logout);
-        const named = element => [element.id, element.name, fileOf(element)].some(name => LOGOUT_NAME.test(name || ''));
-        const controls = all(CONTROLS).filter(element => LOGOUT.test(label(element)) || named(element));
+
+        const isNamed = element => {
+            const [link, code, image] = ['href', 'onclick', 'src'].map(name => element.getAttribute(name));
+            const names = [element.id, element.name, fileOf(link), fileOf(image), calledBy(link), calledBy(code)];
+            return names.some(name => LOGOUT_NAME.test(name || ''));
+        };
+        const controls = all(CONTROLS);
+        const labelled = controls.filter(element => LOGOUT.test(label(element)));
         const texts = all('span, div, li, td').filter(element => !element.children.length && LOGOUT.test(label(element)));
-        return controls.concat(texts.filter(element => label(element).length < 16));
+        return [
+            ...controls.filter(sendsLogout),
+            // "Logout" comes before "Logout timer".
+            ...labelled.sort((one, other) => label(one).length - label(other).length),
+            ...controls.filter(isNamed),
+            ...texts.filter(element => label(element).length < 16),
+        ];
     };
 
     // The click comes after this script has returned, because it may open a dialog or end the document.
     const click = element => setTimeout(() => {
         const view = element.ownerDocument.defaultView;
-        for (const name of ['mousedown', 'mouseup', 'click']) {
-            element.dispatchEvent(new view.MouseEvent(name, { bubbles: true, cancelable: true, view }));
+        const list = element.tagName == 'OPTION' && element.closest('select');
+        if (list) {
+            element.selected = true;
+            return ['input', 'change'].forEach(name => list.dispatchEvent(new view.Event(name, { bubbles: true })));
+        }
+
+        for (const name of ['mouseover', 'pointerdown', 'mousedown', 'pointerup', 'mouseup', 'click']) {
+            const Kind = name.startsWith('pointer') ? view.PointerEvent : view.MouseEvent;
+            element.dispatchEvent(new Kind(name, { bubbles: true, cancelable: true, view }));
         }
     });
 
@@ -52,7 +88,7 @@
             field.focus();
             Object.getOwnPropertyDescriptor(field.ownerDocument.defaultView.HTMLInputElement.prototype, 'value').set.call(field, text);
         }
-        for (const name of ['input', 'keyup', 'change']) field.dispatchEvent(new Event(name, { bubbles: true }));
+        for (const name of ['input', 'keyup', 'change', 'blur']) field.dispatchEvent(new Event(name, { bubbles: true }));
     };
 
     const loginForm = () => {
@@ -103,7 +139,8 @@
                 text: documents.map(page => page.body ? page.body.innerText : '').join('\n').slice(0, args.most).toWellFormed(),
                 isLoaded: documents.length > 0 && documents.every(page => page.readyState == 'complete'),
                 passwordFields: passwordFields().length,
-                controls: all(CONTROLS).filter(isShown).length,
+                controls: all(`${CONTROLS}, li, td, div, span`)
+                    .filter(element => (element.onclick || element.matches(CONTROLS)) && isShown(element)).length,
                 logoutLevel: logout.some(isShown) ? 2 : Math.min(logout.length, 1),
                 hasMarker: !!args.marker && all(args.marker).some(isShown),
                 typed: values('input:not([type=hidden], [type=submit], [type=button], [type=radio], [type=checkbox]), textarea')

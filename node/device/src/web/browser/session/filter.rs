@@ -23,6 +23,7 @@ const MAX_TOKENS: usize = 2000;
 /// Further text is not remembered, so its words are masked.
 const MAX_SOURCE_BYTES: usize = 4 << 20;
 const MAX_REPLY_BYTES: usize = 500;
+const MIN_TOKEN_CHARS: usize = 8;
 
 const LOGOUT_WORDS: [&str; 4] = ["logout", "logoff", "signout", "signoff"];
 
@@ -54,6 +55,8 @@ pub(super) struct LoginReply {
     pub(super) status: u16,
     /// The body, if it is short and no page.
     pub(super) text: String,
+    /// That body or the redirect has a token that the printer has not sent before.
+    pub(super) has_new_token: bool,
 }
 
 pub(super) struct RequestFilter {
@@ -82,6 +85,8 @@ pub(super) struct RequestFilter {
     pub(super) missing_lines: Vec<String>,
     /// The line of the last POST that was blocked in this step.
     pub(super) blocked_post: Option<String>,
+    /// The line of the first request that was blocked while the login's result was unknown.
+    pub(super) blocked_after_login: Option<String>,
     /// The line of the last request that was blocked for the first time.
     pub(super) newly_blocked: Option<String>,
     blocked_lines: BTreeSet<String>,
@@ -122,6 +127,7 @@ impl RequestFilter {
             logout_status: None,
             missing_lines: Vec::new(),
             blocked_post: None,
+            blocked_after_login: None,
             newly_blocked: None,
             blocked_lines: BTreeSet::new(),
             guessed_logout: None,
@@ -170,6 +176,11 @@ impl RequestFilter {
         self.tokens.truncate(MAX_TOKENS);
     }
 
+    /// Whether `login()` may run. Only on an open printer may the header leave out how to log out.
+    pub(super) fn may_log_in(&self) -> bool {
+        self.list.logout.is_some() || self.list.has_no_logout || self.is_open
+    }
+
     /// The `allow` line for a GET of `path`.
     pub(super) fn pattern_of(&self, path: &str) -> Option<&RequestPattern> {
         self.list.allowed.iter().find(|pattern| pattern.matches("GET", path, ""))
@@ -211,7 +222,7 @@ impl RequestFilter {
         path: &str,
     ) -> Result<Option<ExchangedResponse>, WebError> {
         for mut url in http.start_urls(path) {
-            if self.options.login.is_some() && self.list.login.is_some() {
+            if self.options.login.is_some() && self.may_log_in() {
                 url = http.prefer_tls(&url).await;
             }
 
@@ -291,6 +302,9 @@ impl RequestFilter {
             self.may_have_sent_password = false;
             self.blocked_post = Some(line.clone());
         }
+        if self.phase == Phase::Landing && is_on_device {
+            self.blocked_after_login.get_or_insert_with(|| line.clone());
+        }
         if self.blocked_lines.len() < MAX_TOKENS && self.blocked_lines.insert(line.clone()) {
             self.newly_blocked = Some(line.clone());
         }
@@ -337,6 +351,8 @@ impl RequestFilter {
             Permit::Login => {
                 self.has_sent_login = true;
                 self.phase = Phase::Landing;
+                // Some login pages begin by ending an earlier session.
+                self.logout_status = None;
             }
             Permit::Unlisted => {
                 let key = if self.phase == Phase::LoggingOut { "logout" } else { "allow" };
@@ -360,17 +376,20 @@ impl RequestFilter {
         if self.phase == Phase::Browsing && !self.has_sent_login && self.sources.len() < MAX_SOURCE_BYTES {
             self.sources.push_str(&response.text());
         }
-        if let Some(location) = &response.location {
-            self.add_token(location.clone());
-        }
 
         if permit == Permit::Login {
             let text = response.text();
             let is_short =
                 text.len() <= MAX_REPLY_BYTES && !text.contains("<script") && !text.contains("<form");
             let text = if is_short { text } else { String::new() };
+            let location = response.location.as_deref().unwrap_or_default();
+            let has_new_token = self.has_new_token(&text) || self.has_new_token(location);
+
             self.add_token(text.clone());
-            self.login_reply = Some(LoginReply { status, text });
+            self.login_reply = Some(LoginReply { status, text, has_new_token });
+        }
+        if let Some(location) = &response.location {
+            self.add_token(location.clone());
         }
         if permit == Permit::Logout || permit == Permit::Unlisted && self.phase == Phase::LoggingOut {
             self.logout_status = Some(status);
@@ -381,6 +400,13 @@ impl RequestFilter {
         } else {
             RequestOutcome::Answered(status)
         }
+    }
+
+    fn has_new_token(&self, text: &str) -> bool {
+        text.split(|c: char| !c.is_ascii_alphanumeric()).any(|word| {
+            let is_token = word.len() >= MIN_TOKEN_CHARS && word.contains(|c: char| c.is_ascii_digit());
+            is_token && !self.sources.contains(word) && !self.tokens.iter().any(|known| known.contains(word))
+        })
     }
 
     /// Gets a URL without the browser, and follows the redirects that the list allows. The inner error is the line of a
@@ -450,6 +476,11 @@ impl RequestFilter {
             trace.add(line, outcome);
         }
     }
+}
+
+/// Whether the logout is a GET without a token, which needs no page.
+pub(super) fn logout_is_plain(list: &RequestList) -> bool {
+    list.logout.as_ref().is_some_and(|logout| !logout.is_post && !logout.target.contains('*'))
 }
 
 /// The body as patterns see it. A multipart form is written like a query, because its boundary is random.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::filter::{Phase, RequestFilter};
-use super::tab::{POLL_INTERVAL, PageState, Tab};
+use super::tab::{POLL_INTERVAL, PageState, Tab, logout_arguments};
 use super::verdict::{self, LoginEvidence, Verdict};
 use super::{LoginStep, Session, StepError};
 use crate::web::browser::BrowserError;
@@ -21,7 +21,9 @@ use crate::web::http::WebError;
 /// How long a page may take to send its login or logout request. It may have to encrypt the password first.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a page without a sign of success is looked at again, because it may still lead on by a timer.
-const MAX_FURTHER_LOOKS: usize = 5;
+const MAX_FURTHER_LOOKS: usize = 8;
+/// The logout button may lead to a page that asks again.
+const MAX_LOGOUT_CLICKS: usize = 2;
 
 const NO_LOGIN: &str = "login: no [[http_login]] applies to this printer, or the printer has refused it";
 const NO_LOGOUT: &str =
@@ -31,8 +33,7 @@ const UNPROTECTED: &str = "login: the password is not sent, because the printer 
 
 impl Session {
     pub(super) async fn log_in(&mut self, step: &LoginStep) -> Result<PageState, StepError> {
-        let list = &self.filter.list;
-        if list.logout.is_none() && !list.has_no_logout && !self.filter.is_open {
+        if !self.filter.may_log_in() {
             return Err(StepError::Profile(NO_LOGOUT.to_owned()));
         }
         if self.filter.has_sent_login {
@@ -71,6 +72,7 @@ impl Session {
         let Some(tab) = &mut self.tab else { return Err(super::no_page()) };
         let (verdict, after) = submit(tab, &mut self.filter, &arguments, &before).await?;
         self.verdict = Some(verdict);
+        self.page_with_logout = Url::parse(&after.url).ok().filter(|_| after.logout_level > 0);
         self.conclude(verdict).await.map(|()| after)
     }
 
@@ -88,6 +90,7 @@ impl Session {
         }
 
         let blocked = self.tab.as_ref().and_then(|tab| tab.blocked_page.clone());
+        let blocked = blocked.or_else(|| self.filter.blocked_after_login.clone());
         let problem = match (verdict, blocked) {
             (Verdict::Accepted | Verdict::Probable, _) => {
                 self.is_locked = false;
@@ -103,7 +106,7 @@ impl Session {
         Err(StepError::Site(format!("login: {problem}")))
     }
 
-    fn barred(&self, progress: LoginProgress) -> String {
+    pub(super) fn barred(&self, progress: LoginProgress) -> String {
         let attempt = LoginAttempt { progress: progress.into(), ..LoginAttempt::default() };
         if self.filter.needs_protection {
             quire_coordinator::profile::login_attempts::refusal(&attempt)
@@ -152,20 +155,27 @@ impl Session {
         let filter = &mut self.filter;
         tab.block_held(filter).await?;
 
-        filter.newly_blocked = None;
-        press_logout(tab, filter).await?;
+        let has_button = tab.look(filter).await?.logout_level > 0;
+        if !has_button && let Some(url) = &self.page_with_logout {
+            tab.navigate(filter, url).await?;
+            tab.settle(filter).await?;
+        }
 
-        // The button's last request is the logout. It may have tried to save something before.
-        if filter.is_open && !filter.is_logged_out() && filter.newly_blocked.is_some() {
-            filter.guessed_logout = filter.newly_blocked.take();
+        for _ in 0..MAX_LOGOUT_CLICKS {
+            filter.newly_blocked = None;
             press_logout(tab, filter).await?;
+            if filter.is_logged_out() {
+                break;
+            }
+            // The button's last request is the logout. It may have tried to save something before.
+            filter.guessed_logout = filter.newly_blocked.take();
         }
         Ok(())
     }
 }
 
 async fn press_logout(tab: &mut Tab, filter: &mut RequestFilter) -> Result<(), BrowserError> {
-    let arguments = json!({"logout": filter.list.logout_control});
+    let arguments = logout_arguments(&filter.list);
     filter.logout_status = None;
     if tab.act(filter, "logOut", &arguments).await?.problem.is_some() {
         return Ok(());
@@ -199,9 +209,14 @@ async fn submit(
     if !filter.has_sent_login {
         filter.phase = Phase::Browsing;
         let problem = match tab.blocked_page.as_ref().or(filter.blocked_post.as_ref()) {
-            Some(line) => format!("the page's request `{line}` is blocked: declare it in a `login` line"),
-            None => problem
-                .unwrap_or_else(|| "the page sent no request that the `login` line declares".to_owned()),
+            Some(line) => format!(
+                "the page's request `{line}` is blocked: declare it in a `login` line if it has the password, or else \
+                 in an `allow` line"
+            ),
+            None => problem.unwrap_or_else(|| {
+                "the page sent no request that the `login` line declares: check the blocked requests"
+                    .to_owned()
+            }),
         };
         return Err(StepError::Profile(format!("login: {problem}")));
     }
@@ -227,9 +242,10 @@ async fn submit(
                 has_new_logout
             },
             needs_marker,
-            has_new_cookie: filter.cookie_values().iter().any(is_new_cookie),
+            has_new_session: reply.has_new_token || filter.cookie_values().iter().any(is_new_cookie),
             controls: after.controls,
             is_cut_off: tab.blocked_page.is_some() || tab.failed_page.is_some() || after.problem.is_some(),
+            has_blocked_request: filter.blocked_after_login.is_some(),
         };
         let verdict = verdict::judge(&evidence, filter.list.busy_text.as_deref());
 

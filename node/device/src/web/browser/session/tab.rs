@@ -10,16 +10,19 @@ use chromiumoxide::cdp::browser_protocol::fetch::{
 use chromiumoxide::cdp::browser_protocol::inspector::EventTargetCrashed;
 use chromiumoxide::cdp::browser_protocol::network::{ErrorReason, ResourceType};
 use chromiumoxide::cdp::browser_protocol::page::{
-    EventJavascriptDialogOpening, FrameId, HandleJavaScriptDialogParams, NavigateParams,
+    AddScriptToEvaluateOnNewDocumentParams, EventJavascriptDialogOpening, FrameId,
+    HandleJavaScriptDialogParams, NavigateParams,
 };
 use chromiumoxide::cdp::js_protocol::runtime::EvaluateParams;
 use data_encoding::BASE64;
+use quire_proto::request_list::RequestList;
 use reqwest::Url;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::filter::{Permit, Phase, RequestFilter};
+use super::filter::{Permit, Phase, RequestFilter, logout_is_plain};
+use crate::web::RequestOutcome;
 use crate::web::browser::BrowserError;
 use crate::web::browser::devtools::{DevToolsError, DevToolsEvents, DevToolsMessage, DevToolsSession};
 use crate::web::browser::page::{
@@ -29,6 +32,7 @@ use crate::web::browser::process::PageContext;
 use crate::web::http::{OutgoingRequest, WebError};
 
 const ACTIONS: &str = include_str!("actions.js");
+const WINDOWS_AS_FRAMES: &str = include_str!("windows.js");
 
 /// How often a condition is tested while the page works.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -79,6 +83,8 @@ pub(super) struct Tab {
 impl Tab {
     pub(super) async fn open(context: &PageContext) -> Result<Tab, BrowserError> {
         let (page, events) = prepare_page(context).await?;
+        page.execute(AddScriptToEvaluateOnNewDocumentParams::new(WINDOWS_AS_FRAMES)).await?;
+
         Ok(Tab {
             page,
             events,
@@ -139,9 +145,9 @@ impl Tab {
 
     /// Returns the page's state now.
     pub(super) async fn look(&mut self, filter: &mut RequestFilter) -> Result<PageState, BrowserError> {
-        let list = &filter.list;
-        let arguments =
-            json!({"most": MAX_PAGE_CHARS + 1, "logout": list.logout_control, "marker": list.logged_in});
+        let mut arguments = logout_arguments(&filter.list);
+        arguments["most"] = json!(MAX_PAGE_CHARS + 1);
+        arguments["marker"] = json!(filter.list.logged_in);
 
         let mut state = self.act(filter, "look", &arguments).await?;
         filter.typed.extend(std::mem::take(&mut state.typed));
@@ -260,7 +266,10 @@ impl Tab {
             let go_on = ContinueRequestParams::new(event.request_id.clone());
             return ignore_withdrawn(self.page.execute(go_on).await.map(drop));
         }
-        let Some(request) = outgoing_request(&event) else { return self.abort(&event).await };
+        let Some(request) = outgoing_request(&event) else {
+            filter.trace(format!("{} (a file)", event.request.method), RequestOutcome::Blocked);
+            return self.abort(&event).await;
+        };
 
         // The first request is that for the main frame's document.
         self.main_frame.get_or_insert_with(|| event.frame_id.clone());
@@ -328,6 +337,18 @@ impl Tab {
         let failure = FailRequestParams::new(event.request_id.clone(), ErrorReason::Aborted);
         ignore_withdrawn(self.page.execute(failure).await.map(drop))
     }
+}
+
+/// How `actions.js` recognises the logout button, apart from its label: by the header's selector, or by its request.
+pub(super) fn logout_arguments(list: &RequestList) -> Value {
+    // The page of a refusal may link to a plain path, or to one that other requests have too.
+    let distinct = list.logout.as_ref().filter(|logout| {
+        let mut others = list.allowed.iter().chain(&list.login);
+        !logout_is_plain(list) && !others.any(|other| other.matches_target(logout.method(), &logout.target))
+    });
+
+    let request = distinct.map(|logout| format!("{} {}", logout.method(), logout.target));
+    json!({"logout": list.logout_control, "request": request})
 }
 
 /// `None` if Chromium does not show the whole request, such as an upload.

@@ -4,12 +4,15 @@
 //! the printer locks the account.
 
 /// Words that only a refusal has. They outweigh all others.
-const WRONG: [&str; 12] = [
+const WRONG: [&str; 15] = [
     "wrong",
     "incorrect",
     "invalid",
     "not correct",
     "not valid",
+    "not match",
+    "mismatch",
+    "bad password",
     "locked",
     "attempts",
     "falsch",
@@ -19,8 +22,9 @@ const WRONG: [&str; 12] = [
     "non valid",
 ];
 /// Words that a busy printer has, too.
-const FAILED: [&str; 5] = ["fail", "denied", "unable", "cannot", "fehlgeschlagen"];
-const BUSY: [&str; 16] = [
+const FAILED: [&str; 9] =
+    ["fail", "denied", "refused", "rejected", "unauthori", "unable", "cannot", "try again", "fehlgeschlagen"];
+const BUSY: [&str; 18] = [
     "busy",
     "in use",
     "too many users",
@@ -34,7 +38,9 @@ const BUSY: [&str; 16] = [
     "already signed",
     "currently logged",
     "session limit",
-    "maximum number of",
+    "maximum number of users",
+    "maximum number of sessions",
+    "maximum number of connections",
     "anderer benutzer",
     "bereits angemeldet",
 ];
@@ -57,10 +63,13 @@ pub(super) struct LoginEvidence {
     pub(super) has_new_marker: bool,
     /// The header has `logged-in`.
     pub(super) needs_marker: bool,
-    pub(super) has_new_cookie: bool,
+    /// The printer has sent a new cookie or token.
+    pub(super) has_new_session: bool,
     pub(super) controls: usize,
     /// The page to which the printer led was blocked.
     pub(super) is_cut_off: bool,
+    /// Any request was blocked, such as that of a frame or a script.
+    pub(super) has_blocked_request: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,22 +94,28 @@ pub(super) fn judge(evidence: &LoginEvidence, busy_text: Option<&str>) -> Verdic
     };
     let says = |words: &[&str]| words.iter().any(|word| said.contains(word));
 
-    if evidence.has_new_marker && !is_error && !(has_form && says(&WRONG)) {
+    if evidence.has_new_marker && !is_error && !(says(&WRONG) && (has_form || says(&["passw"]))) {
         return Verdict::Accepted;
     }
     if says(&WRONG) {
         return Verdict::Refused;
     }
 
-    let says_busy = says(&BUSY) || busy_text.is_some_and(|text| said.contains(&text.to_lowercase()));
+    // The first page after a login may say that the printer is busy with a job.
+    let has_menu =
+        !has_form && !is_error && evidence.has_new_session && evidence.controls >= MIN_MENU_CONTROLS;
+    let says_busy = says(&BUSY) && (!has_menu || says(&FAILED))
+        || busy_text.is_some_and(|text| said.contains(&text.to_lowercase()));
     match evidence.status {
         _ if says_busy => Verdict::Busy,
         409 | 503 => Verdict::Busy,
         401 | 403 | 423 | 429 => Verdict::Refused,
         _ if is_error || evidence.is_cut_off => Verdict::Unclear,
-        _ if has_form || says(&FAILED) => Verdict::Refused,
+        _ if says(&FAILED) => Verdict::Refused,
+        _ if has_form && evidence.has_blocked_request => Verdict::Unclear,
+        _ if has_form => Verdict::Refused,
         _ if evidence.needs_marker => Verdict::Unclear,
-        _ if evidence.has_new_cookie && evidence.controls >= MIN_MENU_CONTROLS => Verdict::Accepted,
+        _ if has_menu => Verdict::Accepted,
         _ => Verdict::Probable,
     }
 }
@@ -119,9 +134,12 @@ mod tests {
             (LoginEvidence { has_new_marker: true, ..page("Invalid paper size") }, Verdict::Accepted),
             (LoginEvidence { has_new_marker: true, ..form("Choose a new password") }, Verdict::Accepted),
             (LoginEvidence { has_new_marker: true, ..form("Wrong password") }, Verdict::Refused),
-            (LoginEvidence { has_new_cookie: true, controls: 5, ..page("Status") }, Verdict::Accepted),
+            (LoginEvidence { has_new_session: true, controls: 5, ..page("Status: busy") }, Verdict::Accepted),
+            (LoginEvidence { has_new_marker: true, ..page("Wrong password") }, Verdict::Refused),
+            (LoginEvidence { has_blocked_request: true, ..form("") }, Verdict::Unclear),
+            (form("The maximum number of tries is reached"), Verdict::Refused),
             (
-                LoginEvidence { has_new_cookie: true, controls: 1, ..page("Väärä salasana") },
+                LoginEvidence { has_new_session: true, controls: 1, ..page("Väärä salasana") },
                 Verdict::Probable,
             ),
             (form(""), Verdict::Refused),
