@@ -91,4 +91,5 @@ pub const VERSION_17: u32 = 17;
 /// Adds `ChangeApprovals` and `LoginAttempt`.
 /// Adds the audit rows of the jobs `try`, `record`, `diagnose` and `log`, and the first three in `[remote] deny`.
 /// Adds quick probes, a loss's unexamined printers, and extra reads after a fault. A closure keeps the absences before it.
+/// Adds `monthly_mail` of `[[recipient]]`, and `MonthlyMailResult`.
 pub const VERSION_18: u32 = 18;

@@ -24,6 +24,7 @@ mod evaluate;
 mod lost_meters;
 mod lost_printers;
 mod maintenance;
+pub mod monthly_mail;
 mod pending;
 pub mod snooze;
 mod subject;

@@ -18,7 +18,12 @@ pub const FIELDS: [&str; 3] = ["name", "location", "asset"];
 const CERTIFICATE: &str = "certificate";
 
 /// Size limit of a value, the same as for sysLocation (RFC 3418).
-const MAX_VALUE_BYTES: usize = 255;
+pub const MAX_VALUE_BYTES: usize = 255;
+
+/// Whether a text may be a name, a location or an asset number.
+pub fn is_valid_value(value: &str) -> bool {
+    value.len() <= MAX_VALUE_BYTES && !value.chars().any(char::is_control)
+}
 
 /// Applies a `SetDevice` command.
 pub(crate) fn set(
@@ -98,7 +103,7 @@ fn validation_error(values: &[Typed]) -> Option<String> {
         other if !FIELDS.contains(&other) => {
             Some(format!("`{field}` cannot be typed: use {}", FIELDS.join(", ")))
         }
-        _ => (value.len() > MAX_VALUE_BYTES || value.chars().any(char::is_control))
+        _ => (!is_valid_value(value))
             .then(|| format!("{field} is longer than {MAX_VALUE_BYTES} octets or not plain text")),
     })
 }

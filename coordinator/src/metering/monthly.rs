@@ -3,7 +3,7 @@
 //! Pages count in the month of the reading that shows them, in UTC. Billing is left to the Web Admin, which has the
 //! customer's time zone and billing day.
 
-use quire_proto::store::{DeviceRow, FormerAddress, MonthPages};
+use quire_proto::store::{DeviceRow, FormerAddress, Meter, MonthPages};
 
 use crate::metering::meters;
 use crate::store::rows;
@@ -22,12 +22,28 @@ pub fn month_of(at_ms: u64) -> u32 {
     u32::from(date.year().unsigned_abs()) * 100 + u32::from(date.month().unsigned_abs())
 }
 
+/// The month before one that [`month_of`] has returned.
+pub fn month_before(month: u32) -> u32 {
+    if month % 100 > 1 { month - 1 } else { month.saturating_sub(89) }
+}
+
+/// The first day of a month that [`month_of`] has returned.
+pub fn first_day(month: u32) -> jiff::civil::Date {
+    let date = || jiff::civil::Date::new((month / 100).try_into().ok()?, (month % 100).try_into().ok()?, 1).ok();
+    date().unwrap_or_default()
+}
+
+/// Whether a meter counts pages, and not lengths or hours.
+pub fn is_in_pages(meter: &Meter) -> bool {
+    matches!(meter.unit.as_str(), "" | "impressions" | "sheets")
+}
+
 /// The usage of the total, mono and colour meters since the device was first seen. A meter that counts lengths or
 /// hours gives 0.
 pub(crate) fn pages_used(device: &DeviceRow) -> Pages {
     ["total", "mono", "color"].map(|field| {
         let meter = device.meters.iter().find(|meter| meter.field == field);
-        let in_pages = meter.filter(|meter| matches!(meter.unit.as_str(), "" | "impressions" | "sheets"));
+        let in_pages = meter.filter(|meter| is_in_pages(meter));
         in_pages.map_or(0, meters::usage)
     })
 }

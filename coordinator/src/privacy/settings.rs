@@ -57,7 +57,7 @@ pub(super) const KEYS: &[(&str, KeyClass, &[&str])] = &[
     ("alerts", KeyClass::Url, &["notify", "console_url"]),
     ("alerts", KeyClass::Text, &["builtin"]),
     ("recipient", KeyClass::Url, &["notify"]),
-    ("recipient", KeyClass::Text, &["name", "severity", "rules", "grouped"]),
+    ("recipient", KeyClass::Text, &["name", "severity", "rules", "grouped", "monthly_mail"]),
     ("placement", KeyClass::Addresses, &["segment"]),
     ("placement", KeyClass::Text, &["zone", "pin", "forbid"]),
     ("mail", KeyClass::Url, &["relay", "token_url", "scope"]),

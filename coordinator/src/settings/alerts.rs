@@ -2,9 +2,12 @@
 //!
 //! The part of a webhook URL after the host is a secret: it is sealed, redacted, and never quoted.
 
+pub(super) mod monthly_mail;
+
 use quire_proto::input::{HostPort, NotifyKind, UrlRanges};
 use quire_proto::message::severity::AlertSeverity;
 
+use self::monthly_mail::MonthlyMailChoice;
 use super::builtin_rules::{BUILTIN_ALERTS, DrainExcuse, NO_LEADER, names_rule, severity_or_default};
 use super::form::{TomlField, TomlTable};
 use super::secrets::{REDACTED, Secret};
@@ -48,11 +51,17 @@ pub struct AlertRecipient {
     pub rules: Vec<String>,
     /// Whether its webhooks get several alerts in one request.
     pub grouped: bool,
+    /// `None` unless it has asked for that mail.
+    pub monthly_mail: Option<MonthlyMailChoice>,
 }
 
 impl AlertRecipient {
     /// Whether it gets the alerts of this rule. A recipient that has chosen nothing gets all.
     pub fn gets(&self, rule: &str, severity: AlertSeverity) -> bool {
+        if self.monthly_mail == Some(MonthlyMailChoice::Only) {
+            return false;
+        }
+
         self.severity.map_or(self.rules.is_empty(), |least| severity >= least)
             || self.rules.iter().any(|name| names_rule(name, rule))
     }
@@ -198,7 +207,10 @@ pub(super) fn recipients(entries: &TomlField<'_>, settings: &Settings) -> Vec<Al
         let severity = table.take("severity").and_then(|field| read_severity(&field));
         let rules = table.take("rules").map(|field| read_rule_names(&field, settings)).unwrap_or_default();
         let grouped = table.take("grouped").and_then(|field| field.boolean()).unwrap_or(true);
-        table.finish(&["name", "notify", "severity", "rules", "grouped"]);
+        let has_chosen_alerts = severity.is_some() || !rules.is_empty();
+        let monthly_mail =
+            table.take("monthly_mail").and_then(|field| monthly_mail::read(&field, &notify, has_chosen_alerts));
+        table.finish(&["name", "notify", "severity", "rules", "grouped", "monthly_mail"]);
 
         let Some((name_field, name)) = name_field.zip(name) else { continue };
         let Some(notify_field) = notify_field else { continue };
@@ -216,7 +228,7 @@ pub(super) fn recipients(entries: &TomlField<'_>, settings: &Settings) -> Vec<Al
             break;
         }
 
-        recipients.push(AlertRecipient { name, notify, severity, rules, grouped });
+        recipients.push(AlertRecipient { name, notify, severity, rules, grouped, monthly_mail });
     }
     recipients
 }

@@ -54,6 +54,7 @@ use crate::calendar::Schedule;
 use crate::calendar::hours::WorkingHours;
 use crate::calendar::local_time::SiteTimeZone;
 use crate::version::VERSION_18;
+pub use alerts::monthly_mail::MonthlyMailChoice;
 pub use alerts::{AlertRecipient, AlertRule, BuiltinRule, MailOAuth, MailSettings, MailTls, NotifyTarget};
 pub use credentials::{
     HttpLogin, ScopeWarning, SnmpCredential, SnmpEntry, SnmpScope, TriedCredential, V3User,

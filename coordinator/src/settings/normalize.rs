@@ -70,6 +70,7 @@ const KEYS: &[(&str, &str, Shape)] = &[
     ("alert", "severity", Shape::Text(keyword)),
     ("alerts", "builtin", Shape::Bare(boolean)),
     ("recipient", "severity", Shape::Text(keyword)),
+    ("recipient", "monthly_mail", Shape::Text(keyword)),
     ("recipient", "grouped", Shape::Bare(boolean)),
     ("upstream", "mode", Shape::Text(keyword)),
     ("upstream", "check_in", Shape::Text(duration)),

@@ -185,6 +185,7 @@ fn dispatch(tables: &mut Overlay<'_>, index: u64, command: &Command) -> Result<O
         Some(Kind::AlertsTold(told)) => alert::record_deliveries(tables, at_ms, told)?,
         Some(Kind::Snooze(snooze)) => alert::snooze::begin(tables, index, led_at_ms, snooze)?,
         Some(Kind::EndSnooze(end)) => alert::snooze::end(tables, index, led_at_ms, end)?,
+        Some(Kind::MonthlyMail(result)) => alert::monthly_mail::record(tables, led_at_ms, result)?,
         Some(Kind::ReportCosts(report)) => cost::apply(tables, report)?,
         Some(Kind::RouterTrial(trial)) => segments::apply_router_trial(tables, led_at_ms, trial)?,
         Some(Kind::Rotate(rotate)) => rotation::request(tables, index, at_ms, rotate)?,

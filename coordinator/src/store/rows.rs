@@ -436,7 +436,7 @@ pub(crate) fn put_recorded_through(tables: &mut Overlay<'_>, node: NodeId, seq: 
 }
 
 /// Whether a device must be hidden from the Web Admin. The row's `hidden` flag says whether that has taken effect.
-pub(crate) fn is_hidden(meta: &Meta, device: &DeviceRow) -> bool {
+pub fn is_hidden(meta: &Meta, device: &DeviceRow) -> bool {
     is_hidden_address(meta, last_address(device))
 }
 

@@ -89,7 +89,7 @@ impl AlertDetails {
     }
 }
 
-fn typed_or_reported(device: &DeviceRow, field: &str, reported: Option<&str>) -> Option<String> {
+pub(super) fn typed_or_reported(device: &DeviceRow, field: &str, reported: Option<&str>) -> Option<String> {
     let typed = device.typed.iter().find(|typed| typed.field == field);
     typed.and_then(|typed| one_line(&typed.value)).or_else(|| one_line(reported?))
 }

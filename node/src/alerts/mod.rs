@@ -19,6 +19,7 @@
 mod details;
 mod log_line;
 mod mail;
+mod monthly_mail;
 mod no_leader;
 mod notifier;
 mod test_message;
@@ -47,6 +48,7 @@ use tokio_util::sync::CancellationToken;
 use crate::alert_targets::AlertTargets;
 
 pub(crate) use log_line::log_alert_change;
+pub(crate) use monthly_mail::run_monthly_mail;
 pub(crate) use no_leader::run_no_leader_alert;
 use notifier::Notifier;
 pub(crate) use test_message::send_test_message;

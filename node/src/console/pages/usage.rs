@@ -7,7 +7,11 @@ use std::sync::Arc;
 use askama::Template;
 use axum::Router;
 use axum::extract::State;
+use quire_cluster::Cluster;
+use quire_coordinator::alert::monthly_mail;
+use quire_coordinator::metering::monthly;
 use quire_coordinator::settings::NetworkLabel;
+use quire_coordinator::store::tables::TableError;
 use quire_proto::store::MonthPages;
 use quire_web::columns::{Column, NETWORK_LABELS};
 use quire_web::list::{ListAddress, ListTable, SortKey, TableColumn, csv_response, filter_options};
@@ -125,6 +129,30 @@ fn sum_up(devices: &[Arc<DeviceSummary>]) -> (Vec<MonthSum>, Vec<UsageRow>) {
     (months.0.into_values().collect(), rows)
 }
 
+/// A mailbox that has asked for the monthly mail.
+struct MailboxState {
+    address: String,
+    tone: &'static str,
+    text: String,
+}
+
+fn mailbox_states(cluster: &Cluster) -> Result<Vec<MailboxState>, TableError> {
+    let settings = cluster.settings().ok().flatten().unwrap_or_default();
+    let results = monthly_mail::results(&cluster.view())?;
+
+    let state = |address: &str| {
+        let month = |month: u32| quire_web::date::month(monthly::first_day(month));
+        let (tone, text) = match results.iter().find(|result| result.mailbox == address) {
+            _ if settings.mail.is_none() => ("bad", "Cannot be sent: the settings have no mail server".to_owned()),
+            None => ("off", "None sent yet".to_owned()),
+            Some(result) if result.failed.is_empty() => ("good", format!("Sent for {}", month(result.month))),
+            Some(result) => ("bad", format!("Not yet sent for {}: {}", month(result.month), result.failed)),
+        };
+        MailboxState { address: address.to_owned(), tone, text }
+    };
+    Ok(settings.monthly_mailboxes().into_iter().map(state).collect())
+}
+
 #[derive(Template)]
 #[template(path = "usage.html")]
 struct UsagePage {
@@ -132,6 +160,7 @@ struct UsagePage {
     months: Vec<MonthSum>,
     table: ListTable<UsageRow>,
     choices: Vec<FilterChoice>,
+    mailboxes: Vec<MailboxState>,
 }
 
 async fn list(
@@ -139,11 +168,13 @@ async fn list(
     head: PageHeader,
     ListQuery(address): ListQuery,
 ) -> PageResult {
+    let mailboxes = mailbox_states(&state.cluster)?;
+
     // Expired devices are included, because their pages were still printed.
-    state.devices.with_all(&state.cluster, |_, devices| respond(devices, head, address)).await
+    state.devices.with_all(&state.cluster, |_, devices| respond(devices, head, address, mailboxes)).await
 }
 
-fn respond(mut devices: Vec<Arc<DeviceSummary>>, head: PageHeader, address: ListAddress) -> PageResult {
+fn respond(mut devices: Vec<Arc<DeviceSummary>>, head: PageHeader, address: ListAddress, mailboxes: Vec<MailboxState>) -> PageResult {
     let mut choices = apply_filters(&mut devices, &address);
     choices.retain(|choice| choice.name != "status");
     let terms = search::device_terms(address.value("q"));
@@ -169,7 +200,7 @@ fn respond(mut devices: Vec<Arc<DeviceSummary>>, head: PageHeader, address: List
             table.into_rows().into_iter().map(|row| Ok(row.to_json())),
         ));
     }
-    Ok(render_page(&UsagePage { head, months, table, choices }))
+    Ok(render_page(&UsagePage { head, months, table, choices, mailboxes }))
 }
 
 #[cfg(test)]

@@ -10,6 +10,8 @@ const LEAST_SEVERITIES: Options = &[
     ("info", "All alerts"),
 ];
 
+const MONTHLY_MAIL: Options = &[("", "No"), ("also", "Yes, beside the alerts"), ("only", "Yes, and no alerts")];
+
 pub(super) const RECIPIENTS: SectionSpec = SectionSpec {
     id: "recipients",
     group: CardGroup::Alerts,
@@ -36,6 +38,8 @@ pub(super) const RECIPIENTS: SectionSpec = SectionSpec {
         field("severity", "Gets", Choice(LEAST_SEVERITIES), "").doc("The least severity that it gets."),
         field("rules", "And these rules", Names, "Names with commas between them, such as: low toner, toner empty.")
             .doc("The names of rules that it gets at any severity. Without `severity`, it gets only these."),
+        field("monthly_mail", "Monthly mail", Choice(MONTHLY_MAIL), "Pages, new and lost printers, and what needs a look.")
+            .doc("Its mailboxes get the [monthly mail](console.md#the-monthly-mail), beside its alerts or in their place."),
         field("grouped", "Send a webhook many alerts in one request", Flag, "")
             .doc("Send a [webhook](alerts.md#webhooks) many alerts in one request.")
             .or("true")
