@@ -202,7 +202,8 @@ pub(crate) async fn run(options: NodeOptions) -> anyhow::Result<AfterStop> {
     tasks.spawn("alerts", alerts::run_evaluator(cluster.clone(), held_claim.clone(), stop.clone()));
     let lost_printers = diagnosis::lost_printers::run(cluster.clone(), held_claim.clone(), stop.clone());
     tasks.spawn("lost printers", lost_printers);
-    let monthly_mail = alerts::run_monthly_mail(cluster.clone(), console_url.clone(), held_claim.clone(), stop.clone());
+    let monthly_mail =
+        alerts::run_monthly_mail(cluster.clone(), console_url.clone(), held_claim.clone(), stop.clone());
     tasks.spawn("monthly mail", monthly_mail);
     tasks
         .spawn("notifications", alerts::run_notifier(cluster.clone(), console_url, held_claim, stop.clone()));

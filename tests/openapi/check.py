@@ -425,6 +425,7 @@ def main():
     node.names = {"id": device, "device": device, "address": node.call("GET /devices")[0]["address"]}
     assert "no lost meter" in node.call("POST /device/{id}/accept-lost-meters")["changes"]
     node.call("POST /alerts/accept-lost-meters")
+    assert node.call("POST /devices/edit", 200, {"edits": [{"device": device, "asset": "A-1"}], "preview": True})["changes"]
     node.call("POST /alerts/acknowledge", 200, {"alert": node.call("GET /alerts")[0]["id"], "reason": "Ordered"})
     node.call("POST /alerts/snooze", 200, {"device": device, "until": "2d", "reason": "It moves"})
     node.call("POST /alerts/snoozes/{snooze}/end", snooze=node.call("GET /alerts/snoozes")[0]["id"])

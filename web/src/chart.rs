@@ -3,6 +3,8 @@
 //! All positions are percentages of the plot, from its top left. The plot can therefore have any size while the
 //! labels keep theirs.
 
+pub(crate) mod pages;
+
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use quire_proto::id::Millis;

@@ -65,6 +65,7 @@ pub mod sweep;
 pub mod topology;
 pub mod usage_tip;
 
+pub use chart::pages::{PagesBar, PagesChart};
 pub use chart::{Chart, ChartBar, ChartColumn, ChartTick, TimeAxis};
 pub use date::exact;
 pub use escape::PageEscaper;

@@ -34,7 +34,9 @@ pub fn results(tables: &(impl TableRead + ?Sized)) -> Result<Vec<MonthlyMailResu
 /// behind. A later one does not, so that a clock that was years ahead does not end the mails.
 pub fn is_sent(results: &[MonthlyMailResult], mailbox: &str, month: u32) -> bool {
     let mut own = results.iter().filter(|result| result.mailbox.eq_ignore_ascii_case(mailbox));
-    own.any(|result| (result.month == month && result.failed.is_empty()) || month_before(result.month) == month)
+    own.any(|result| {
+        (result.month == month && result.failed.is_empty()) || month_before(result.month) == month
+    })
 }
 
 /// Applies a `MonthlyMailResult` command.
@@ -80,7 +82,9 @@ mod tests {
     #[test]
     fn sent_monthly_mail_stays_sent_after_a_late_failure_or_under_a_slow_clock() {
         let mut tables = MemoryTables::default();
-        tables.change(|tables| rows::put_meta(tables, &Meta { cluster_version: VERSION_18, ..Meta::default() }));
+        tables.change(|tables| {
+            rows::put_meta(tables, &Meta { cluster_version: VERSION_18, ..Meta::default() })
+        });
 
         for (failed, expected) in [("refused", false), ("", true), ("timed out", true)] {
             let result =

@@ -29,7 +29,8 @@ pub fn month_before(month: u32) -> u32 {
 
 /// The first day of a month that [`month_of`] has returned.
 pub fn first_day(month: u32) -> jiff::civil::Date {
-    let date = || jiff::civil::Date::new((month / 100).try_into().ok()?, (month % 100).try_into().ok()?, 1).ok();
+    let date =
+        || jiff::civil::Date::new((month / 100).try_into().ok()?, (month % 100).try_into().ok()?, 1).ok();
     date().unwrap_or_default()
 }
 

@@ -208,8 +208,9 @@ pub(super) fn recipients(entries: &TomlField<'_>, settings: &Settings) -> Vec<Al
         let rules = table.take("rules").map(|field| read_rule_names(&field, settings)).unwrap_or_default();
         let grouped = table.take("grouped").and_then(|field| field.boolean()).unwrap_or(true);
         let has_chosen_alerts = severity.is_some() || !rules.is_empty();
-        let monthly_mail =
-            table.take("monthly_mail").and_then(|field| monthly_mail::read(&field, &notify, has_chosen_alerts));
+        let monthly_mail = table
+            .take("monthly_mail")
+            .and_then(|field| monthly_mail::read(&field, &notify, has_chosen_alerts));
         table.finish(&["name", "notify", "severity", "rules", "grouped", "monthly_mail"]);
 
         let Some((name_field, name)) = name_field.zip(name) else { continue };

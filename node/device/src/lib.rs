@@ -46,6 +46,7 @@ mod tests;
 
 pub use json::{DeviceListingInfo, device_json};
 pub use mib::classify::{DeviceClass, classify_probe, probe_oids, reading_from_probe};
+pub use mib::colorants::may_print_color;
 pub use read::driver::{
     RouterOutcome, UsmPermission, find_router_credential, protocol_of, read, read_additional, read_router,
     read_router_with, usm_rejection,

@@ -46,7 +46,8 @@ pub(crate) async fn run_monthly_mail(
     held_claim: watch::Receiver<Option<Epoch>>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
-    while_claim_held(held_claim, &stop, |_| MonthlyMailer::new(cluster.clone(), own_console.clone()).run()).await
+    while_claim_held(held_claim, &stop, |_| MonthlyMailer::new(cluster.clone(), own_console.clone()).run())
+        .await
 }
 
 /// A mailbox's attempts for one month.
@@ -95,13 +96,16 @@ impl MonthlyMailer {
         let settings = self.cluster.settings().ok().flatten().unwrap_or_default();
         for mailbox in settings.monthly_mailboxes() {
             let before = self.attempts.get(mailbox).copied();
-            let is_waiting = before.is_some_and(|before| before.next_at.is_none_or(|at| clock::monotonic() < at));
+            let is_waiting =
+                before.is_some_and(|before| before.next_at.is_none_or(|at| clock::monotonic() < at));
             if is_waiting || is_sent(&results(&self.cluster.view())?, mailbox, month) {
                 continue;
             }
 
             let is_done = match self.write(&settings, mailbox).await? {
-                Some(mail) => tokio::spawn(deliver(self.cluster.clone(), Arc::clone(&settings), month, mail)).await?,
+                Some(mail) => {
+                    tokio::spawn(deliver(self.cluster.clone(), Arc::clone(&settings), month, mail)).await?
+                }
                 None => true,
             };
 
@@ -164,6 +168,9 @@ async fn deliver(cluster: Cluster, settings: Arc<Settings>, month: u32, mail: Ou
         tokio::time::sleep(COMMIT_PAUSE).await;
     }
 
-    tracing::warn!(month, "the result of a monthly mail is not committed, so another leader may send it again");
+    tracing::warn!(
+        month,
+        "the result of a monthly mail is not committed, so another leader may send it again"
+    );
     is_accepted
 }

@@ -345,7 +345,7 @@ pub(super) fn openapi() -> Value {
     let public = public_routes().into_openapi();
     let declared = documented_listings().merge(public_routes()).into_openapi();
     let role = |_: &str, path: &str| {
-        let actions = ["/ask", "/accept-lost-meters", "/acknowledge", "/snooze", "/end"];
+        let actions = ["/ask", "/accept-lost-meters", "/acknowledge", "/snooze", "/end", "/edit"];
         let role = if actions.iter().any(|action| path.ends_with(action)) { "operator" } else { "viewer" };
         (!public.paths.paths.contains_key(path)).then(|| role.to_owned())
     };

@@ -151,6 +151,11 @@ impl ApiError {
         self.1.field.as_deref()
     }
 
+    /// Appends a clause to the message.
+    pub(super) fn followed_by(self, clause: &str) -> ApiError {
+        ApiError(self.0, format!("{}; {clause}", self.1.text).into())
+    }
+
     pub(super) fn in_field(self, field: &str) -> ApiError {
         ApiError(self.0, FormError::new(field, self.1.text))
     }

@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quire_cluster::{ChangeSet, ChangeSubscriber, Cluster};
 use quire_coordinator::exposure::ExposureInputs;
-use quire_coordinator::metering::meters;
+use quire_coordinator::metering::{meters, monthly};
 use quire_coordinator::settings::{NetworkLabel, Settings};
 use quire_coordinator::store::rows;
 use quire_coordinator::store::tables::{Table, TableError, TableRead, TableReadExt as _};
@@ -46,6 +47,23 @@ fn counted_usage(stored: &[Meter]) -> Box<[CountedUsage]> {
     usage.collect()
 }
 
+/// The months from a device's first reading to the latest one with its total. `None` if it has no total in pages.
+pub(super) fn counted_months(row: &DeviceRow) -> Option<RangeInclusive<u32>> {
+    let total =
+        row.meters.iter().find(|meter| meter.field == "total").filter(|meter| monthly::is_in_pages(meter))?;
+    Some(monthly::month_of(row.first_seen_ms)..=monthly::month_of(total.at_ms))
+}
+
+/// A device's pages in a month; `None` if they were not counted.
+pub(super) fn month_pages(
+    months: &[MonthPages],
+    counted: Option<&RangeInclusive<u32>>,
+    month: u32,
+) -> Option<MonthPages> {
+    let printed = months.iter().rev().find(|pages| pages.month == month).copied();
+    printed.or_else(|| counted?.contains(&month).then(|| MonthPages { month, ..MonthPages::default() }))
+}
+
 /// A device without its history.
 pub(super) struct DeviceSummary {
     pub(super) id: String,
@@ -59,7 +77,11 @@ pub(super) struct DeviceSummary {
     pub(super) metered_at_ms: u64,
     pub(super) is_expired: bool,
     pub(super) is_replaced: bool,
+    /// `None` if it reports nothing that tells.
+    pub(super) prints_color: Option<bool>,
     pub(super) months: Vec<MonthPages>,
+    /// See [`counted_months`].
+    pub(super) counted_months: Option<RangeInclusive<u32>>,
     /// The networks of the settings that it has left, each with the month of the move, oldest first.
     pub(super) former_networks: Vec<(u32, Arc<NetworkLabel>)>,
     pub(super) usage: Box<[CountedUsage]>,
@@ -71,6 +93,7 @@ impl DeviceSummary {
     fn new(row: DeviceRow, network: Arc<NetworkLabel>) -> Self {
         let mut reading = convert::decode(&row.reading).unwrap_or_default();
         apply_overrides(&row, &mut reading);
+        let may_print_color = quire_device::may_print_color(&reading);
 
         DeviceSummary {
             ip: address::socket(&row.address).map(|at| at.ip()),
@@ -79,6 +102,8 @@ impl DeviceSummary {
             metered_at_ms: row.metered_at_ms,
             is_expired: row.expired_at_ms > 0,
             is_replaced: row.replaced_at_ms > 0,
+            prints_color: (may_print_color || !reading.supplies.is_empty()).then_some(may_print_color),
+            counted_months: counted_months(&row),
             usage: counted_usage(&row.meters),
             exposure: ExposureInputs::new(&row, &reading),
             reading: Reading { sources: Default::default(), others: Vec::new(), ..reading },
@@ -87,6 +112,20 @@ impl DeviceSummary {
             zone: row.zone,
             months: row.months,
             former_networks: Vec::new(),
+        }
+    }
+
+    /// Its pages in a month; `None` if they were not counted.
+    pub(super) fn pages_in(&self, month: u32) -> Option<MonthPages> {
+        month_pages(&self.months, self.counted_months.as_ref(), month)
+    }
+
+    /// Returns the value by which lists filter colour printers.
+    pub(super) fn color_word(&self) -> &'static str {
+        match self.prints_color {
+            Some(true) => "colour",
+            Some(false) => "monochrome",
+            None => "not reported",
         }
     }
 
@@ -119,6 +158,10 @@ impl DeviceSummary {
         [&self.id, &self.network.name, &self.network.location].into_iter().for_each(|value| text.add(value));
         if self.zone != ANY_ZONE {
             text.add(&self.zone);
+        }
+
+        if self.prints_color == Some(true) {
+            text.add("colour color");
         }
 
         // Its last status and supplies are out of date.

@@ -3,6 +3,8 @@
 //! They serve the review list, operators' identity decisions, manual overrides, events, and a single device
 //! with all its evidence.
 
+pub(super) mod bulk_edit;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -46,6 +48,7 @@ pub(super) fn listing_routes() -> DocumentedRoutes {
         .routes(routes!(show))
         .routes(routes!(accept_loss))
         .routes(routes!(accept_all_losses))
+        .merge(bulk_edit::api_routes())
 }
 
 pub(super) fn control_routes() -> Router<Arc<ConsoleState>> {

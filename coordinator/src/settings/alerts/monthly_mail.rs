@@ -24,7 +24,9 @@ pub(super) fn read(
 
     field.parsed("\"also\" or \"only\"", |text: &str| match text.trim().to_lowercase().as_str() {
         "also" | "only" if !has_mailbox => Err("needs a mail address among the recipient's addresses"),
-        "only" if has_chosen_alerts => Err("allows no alerts: remove `severity` and `rules`, or write \"also\""),
+        "only" if has_chosen_alerts => {
+            Err("allows no alerts: remove `severity` and `rules`, or write \"also\"")
+        }
         "also" => Ok(MonthlyMailChoice::Also),
         "only" => Ok(MonthlyMailChoice::Only),
         _ => Err("is not a choice: write \"also\" for this mail and alerts, or \"only\" for this mail alone"),

@@ -88,7 +88,7 @@ pub(crate) fn is_confirmed_black(answers: &SnmpAnswers, reading: &Reading) -> bo
 }
 
 /// True if a reading's supplies, model or counters point to a device that prints colour.
-pub(crate) fn may_print_color(reading: &Reading) -> bool {
+pub fn may_print_color(reading: &Reading) -> bool {
     let colorants = reading.supplies.iter().filter(|supply| is_colorant(supply));
     has_color_supply(&reading.supplies)
         || reading.counters.color.is_some_and(|pages| pages > 0)

@@ -45,7 +45,8 @@ pub(super) struct MonthReport {
 
 /// When a printer that is not read now was lost, and how.
 fn loss(device: &DeviceRow) -> Option<(u64, &'static str)> {
-    let is_unread = device.misses > 0 || device.unasked || device.expired_at_ms > 0 || device.replaced_at_ms > 0;
+    let is_unread =
+        device.misses > 0 || device.unasked || device.expired_at_ms > 0 || device.replaced_at_ms > 0;
     let silent_at_ms = device.metered_at_ms.max(device.first_seen_ms).saturating_add(LOST_AFTER_MS);
     let times = [silent_at_ms, device.expired_at_ms, device.replaced_at_ms];
     let at_ms = times.into_iter().filter(|at_ms| is_unread && *at_ms > 0).min()?;
@@ -125,7 +126,8 @@ impl MonthReport {
         }
 
         let Some(pages) = pages_in(month) else {
-            let mut totals = device.meters.iter().filter(|meter| meter.field == "total" && is_in_pages(meter));
+            let mut totals =
+                device.meters.iter().filter(|meter| meter.field == "total" && is_in_pages(meter));
             let is_counted = totals.any(|meter| month_of(meter.at_ms) >= month);
             self.idle += u64::from(is_counted && first_month < month && lost.is_none());
             return;

@@ -101,7 +101,8 @@ async fn monthly_mail_is_retried_and_a_new_leader_does_not_repeat_it() {
     send_as_new_leader(next_month).await;
     assert_eq!(results(&cluster.view()).unwrap()[0].failed, "the settings have no [mail]");
 
-    let relay = format!("[mail]\nrelay = 'smtp+insecure://127.0.0.1:{}'\nfrom = 'quire@example.org'\n", smtp.port);
+    let relay =
+        format!("[mail]\nrelay = 'smtp+insecure://127.0.0.1:{}'\nfrom = 'quire@example.org'\n", smtp.port);
     configure(&relay).await;
     for _ in 0..2 {
         send_as_new_leader(next_month).await;

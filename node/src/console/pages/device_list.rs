@@ -1,4 +1,6 @@
-//! The device list with its filters and CSV download. A search for an address also explains what was found there.
+//! The device list with its filters, last month's pages and CSV download. A search for an address also explains what was found there.
+
+mod last_month;
 
 use std::io;
 use std::net::IpAddr;
@@ -19,7 +21,9 @@ use quire_web::sweep::why::{AddressAnswer, searched_address};
 use quire_web::{JsonRow, search};
 use serde::Deserialize;
 
+use self::last_month::{LAST_MONTH_COLUMNS, LastMonth};
 use super::{ListQuery, Operator, PageHeader, PageResult, render_page, sentence, show_result};
+use crate::console::control::ApiError;
 use crate::console::device_index::DeviceSummary;
 use crate::console::listing::order;
 use crate::console::why::ask::SweepAfter;
@@ -31,7 +35,8 @@ const COLUMNS: &[TableColumn] = &[
     ("serial", "Serial number", "extra"),
     ("location", "Location", "extra"),
     ("status", "Status", ""),
-    ("supplies", "Supplies", ""),
+    ("supplies", "Supplies", "supplies-column"),
+    ("last_month", "Last month", "number use-column"),
     ("total", "Total pages", "number extra"),
     ("read", "Last read", "extra"),
 ];
@@ -46,10 +51,11 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
 /// A filter on one value of a device: the query parameter, the label, and the function that gets the value.
 type DeviceFilter = (&'static str, &'static str, fn(&DeviceSummary) -> &str);
 
-const FILTERS: [DeviceFilter; 4] = [
+const FILTERS: [DeviceFilter; 5] = [
     ("location", "Location", |device| &device.network.location),
     ("network", "Network", |device| device.network.title()),
     ("vendor", "Make", |device| device.vendor()),
+    ("color", "Prints", |device| device.color_word()),
     ("status", "Status", |device| device.status_word()),
 ];
 
@@ -84,6 +90,36 @@ pub(super) fn apply_filters(
     choices
 }
 
+/// Only a search finds retired and expired devices.
+pub(super) fn drop_expired(devices: &mut Vec<Arc<DeviceSummary>>, address: &ListAddress) {
+    if address.value("q").trim().is_empty() {
+        devices.retain(|device| !device.is_expired);
+    }
+}
+
+/// Keeps the devices that match all filters and the search of the list at `address`.
+pub(super) fn keep_matching(
+    cluster: &Cluster,
+    devices: &mut Vec<Arc<DeviceSummary>>,
+    address: &ListAddress,
+) -> Result<Vec<FilterChoice>, ApiError> {
+    if address.has_any(["only_node"]) {
+        let ids = members::printers_only_of(cluster, address.value("only_node"))?;
+        devices.retain(|device| ids.contains(&device.id));
+    }
+    let choices = apply_filters(devices, address);
+
+    let ip = searched_address(address.value("q"));
+    let terms = search::device_terms(address.value("q"));
+    let matches = search::matcher(&terms);
+    match ip {
+        // 10.1.0.5 must not find 10.1.0.50.
+        Some(_) => devices.retain(|device| device.ip == ip),
+        None => devices.retain(|device| terms.is_empty() || matches(device.search_text())),
+    }
+    Ok(choices)
+}
+
 /// Returns a device's sort key for a column.
 pub(super) fn sort_key(device: &DeviceSummary, column: &str) -> SortKey {
     let reading = &device.reading;
@@ -109,6 +145,8 @@ pub(super) fn sort_key(device: &DeviceSummary, column: &str) -> SortKey {
 struct DevicesPage {
     head: PageHeader,
     now: Millis,
+    /// Last month: `Dec 2026`.
+    month_name: String,
     table: ListTable<Arc<DeviceSummary>>,
     /// The rows of this page.
     devices: Vec<JsonRow>,
@@ -121,6 +159,30 @@ struct DevicesPage {
     to_review: usize,
     /// One for each zone, if the search is for an address.
     answers: Vec<AddressAnswer>,
+}
+
+impl DevicesPage {
+    fn is_by_use(&self) -> bool {
+        self.table.address.value("sort") == "last_month"
+    }
+
+    /// The link of the navigation that leads here.
+    fn subpage(&self) -> &'static str {
+        if self.is_by_use() && !self.table.address.is_descending() {
+            "/devices?sort=last_month"
+        } else {
+            "/devices"
+        }
+    }
+
+    /// The list's search and filters, by which all its pages are selected.
+    fn selection_href(&self) -> String {
+        self.table.address.href(&[])
+    }
+
+    fn matching_count(&self) -> String {
+        quire_web::grouped(&(self.table.all_rows().len() as u64))
+    }
 }
 
 async fn list(
@@ -145,28 +207,20 @@ fn respond(
     address: ListAddress,
     has_networks: bool,
 ) -> PageResult {
-    // Only a search finds retired and expired devices.
-    if address.value("q").trim().is_empty() {
-        devices.retain(|device| !device.is_expired);
-    }
+    drop_expired(&mut devices, &address);
     let all = devices.len();
     let replaced = devices.iter().filter(|device| device.is_replaced && !device.is_expired).count() as u64;
 
-    if address.has_any(["only_node"]) {
-        let ids = members::printers_only_of(cluster, address.value("only_node"))?;
-        devices.retain(|device| ids.contains(&device.id));
-    }
-    let choices = apply_filters(&mut devices, &address);
-
+    let choices = keep_matching(cluster, &mut devices, &address)?;
     let ip = searched_address(address.value("q"));
-    let terms = search::device_terms(address.value("q"));
-    let matches = search::matcher(&terms);
-    match ip {
-        // 10.1.0.5 must not find 10.1.0.50.
-        Some(_) => devices.retain(|device| device.ip == ip),
-        None => devices.retain(|device| terms.is_empty() || matches(device.search_text())),
-    }
-    let table = ListTable::sorted(devices, address, COLUMNS, |device, column| sort_key(device, column));
+
+    let now = clock::now();
+    let last_month = LastMonth::at(now);
+    let is_descending = address.is_descending();
+    let table = ListTable::sorted(devices, address, COLUMNS, |device, column| match column {
+        "last_month" => last_month.sort_key(device, is_descending),
+        _ => sort_key(device, column),
+    });
 
     let tables = cluster.view();
     let names = objects::node_names(&tables)?;
@@ -174,14 +228,14 @@ fn respond(
         let rows = table
             .into_rows()
             .into_iter()
-            .filter_map(move |device| device.to_json(&tables, &names).transpose());
-        let columns = [DEVICES.csv, &NETWORK_LABELS].concat();
+            .filter_map(move |device| last_month.device_json(&device, &tables, &names).transpose());
+        let columns = [DEVICES.csv, &NETWORK_LABELS, &LAST_MONTH_COLUMNS].concat();
         return Ok(csv_response("devices", &columns, rows.map(|row| row.map_err(io::Error::other))));
     }
 
     let mut shown = Vec::new();
     for device in table.rows() {
-        shown.extend(device.to_json(&tables, &names)?.map(JsonRow));
+        shown.extend(last_month.device_json(device, &tables, &names)?.map(JsonRow));
     }
 
     let mut answers = Vec::new();
@@ -195,10 +249,10 @@ fn respond(
     let mut to_review = 0;
     order::scan(&tables, Table::Review, &[], |_, _| to_review += 1)?;
 
-    let now = clock::now();
     Ok(render_page(&DevicesPage {
         head,
         now,
+        month_name: last_month.name(),
         table,
         devices: shown,
         choices,

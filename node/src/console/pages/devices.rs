@@ -1,5 +1,8 @@
 //! The page of one device, with "Read now", "Retire" and the form for its name and location.
 
+mod bulk_edit;
+mod history;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -9,7 +12,7 @@ use axum::extract::{Form, Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use quire_cluster::clock;
-use quire_coordinator::identity::lookup;
+use quire_coordinator::identity::{lookup, overrides};
 use quire_coordinator::planner::{ExplainedReader, ReaderExplainer};
 use quire_coordinator::store::reading_index;
 use quire_coordinator::store::tables::{Table, TableReadExt as _};
@@ -20,14 +23,12 @@ use quire_web::routing::{get, post};
 use quire_web::{Chart, FormError, JsonRow, ReadingPager};
 use serde::Deserialize;
 
+use self::history::HistoryCards;
 use super::{MessagePage, Operator, PageHeader, PageResult, render_form, render_page, sentence, show_result};
 use crate::console::control::{ApiError, bad_request};
 use crate::console::objects::{self, DeviceObject, ReadingObject};
 use crate::console::{ConsoleState, devices};
 use crate::read_now::{self, READ_TIMEOUT};
-
-/// The size limit that the cluster sets for a name, a location and an asset number.
-const MAX_VALUE_BYTES: usize = 255;
 
 pub(super) fn routes() -> Router<Arc<ConsoleState>> {
     Router::new()
@@ -36,6 +37,8 @@ pub(super) fn routes() -> Router<Arc<ConsoleState>> {
         .route("/devices/{id}/retire", post(retire))
         .route("/devices/{id}/accept-lost-meters", post(accept_lost_meters))
         .route("/devices/{id}/edit", get(edit).merge(post(save)))
+        .merge(history::routes())
+        .merge(bulk_edit::routes())
 }
 
 /// Returns the row of the device that `text` names. The lookup is the API's, so an id that a merge retired still
@@ -73,6 +76,7 @@ struct DevicePage {
     readings: Vec<JsonRow>,
     pager: ReadingPager,
     chart: Option<Chart>,
+    history: HistoryCards,
 }
 
 #[derive(Deserialize)]
@@ -109,7 +113,9 @@ async fn show(
 
     let successor = as_json(&state, &row.replaced_by)?.successor_name();
     let chart = Chart::from_readings(&readings);
-    Ok(render_page(&DevicePage { head, now: clock::now(), device, successor, chart, readings, pager }))
+    let now = clock::now();
+    let history = HistoryCards::read(&tables, &row, now)?;
+    Ok(render_page(&DevicePage { head, now, device, successor, chart, history, readings, pager }))
 }
 
 /// `None` for a device that no node reads over the network.
@@ -271,8 +277,8 @@ async fn save(
     }
 
     // The cluster checks the values, but its refusal is only a text.
-    let is_wrong = |value: &str| value.len() > MAX_VALUE_BYTES || value.contains(char::is_control);
-    let field = values.iter().find(|(_, value)| is_wrong(value)).map(|(field, _)| field.clone());
+    let field =
+        values.iter().find(|(_, value)| !overrides::is_valid_value(value)).map(|(field, _)| field.clone());
     match devices::set_values(&state, &row.id, values, &caller.by).await {
         Ok(_) => Ok(show_result(&path, Ok("The changes are saved.".to_owned()))),
         Err(error) => {
@@ -304,6 +310,7 @@ mod tests {
             readings,
             pager: ReadingPager::default(),
             chart: None,
+            history: HistoryCards::default(),
         };
 
         let html = page.render().unwrap();
@@ -332,6 +339,7 @@ mod tests {
             readings: Vec::new(),
             pager: ReadingPager::default(),
             chart: None,
+            history: HistoryCards::default(),
         };
 
         let html = page.render().unwrap();

@@ -143,7 +143,9 @@ fn mailbox_states(cluster: &Cluster) -> Result<Vec<MailboxState>, TableError> {
     let state = |address: &str| {
         let month = |month: u32| quire_web::date::month(monthly::first_day(month));
         let (tone, text) = match results.iter().find(|result| result.mailbox == address) {
-            _ if settings.mail.is_none() => ("bad", "Cannot be sent: the settings have no mail server".to_owned()),
+            _ if settings.mail.is_none() => {
+                ("bad", "Cannot be sent: the settings have no mail server".to_owned())
+            }
             None => ("off", "None sent yet".to_owned()),
             Some(result) if result.failed.is_empty() => ("good", format!("Sent for {}", month(result.month))),
             Some(result) => ("bad", format!("Not yet sent for {}: {}", month(result.month), result.failed)),
@@ -174,7 +176,12 @@ async fn list(
     state.devices.with_all(&state.cluster, |_, devices| respond(devices, head, address, mailboxes)).await
 }
 
-fn respond(mut devices: Vec<Arc<DeviceSummary>>, head: PageHeader, address: ListAddress, mailboxes: Vec<MailboxState>) -> PageResult {
+fn respond(
+    mut devices: Vec<Arc<DeviceSummary>>,
+    head: PageHeader,
+    address: ListAddress,
+    mailboxes: Vec<MailboxState>,
+) -> PageResult {
     let mut choices = apply_filters(&mut devices, &address);
     choices.retain(|choice| choice.name != "status");
     let terms = search::device_terms(address.value("q"));

@@ -43,6 +43,7 @@ fn console_imports_a_network_table_and_explains_why_a_printer_is_missing() -> Re
     import_the_export(&browser, port);
     find_the_missing_printer(&browser, &cluster)?;
     download_a_filtered_list(&browser)?;
+    edit_many_printers(&browser, &cluster)?;
     scrape_the_devices(&cluster)?;
     ask_the_web_admin(&browser, &mut cluster)?;
     cluster.finish()
@@ -129,12 +130,38 @@ fn download_a_filtered_list(browser: &TestBrowser) -> Result<()> {
     let file = String::from_utf8(browser.download().1)?;
     let addresses = Vec::from_iter(file.lines().skip(1).filter_map(|line| line.split(',').next()));
     ensure!(addresses == ["127.91.1.3", "127.91.1.2", "127.91.1.1"], "{file}");
-    ensure!(file.lines().skip(1).all(|line| line.ends_with("127.91.1.0/28,'=Depot,Hamburg")), "{file}");
+    ensure!(file.lines().skip(1).all(|line| line.contains(",127.91.1.0/28,'=Depot,Hamburg,")), "{file}");
 
     for (page, name) in [("Low supplies", "supplies-node"), ("Pages by month", "usage-node")] {
         browser.click(page);
         browser.inspect(name);
     }
+    Ok(())
+}
+
+fn edit_many_printers(browser: &TestBrowser, cluster: &TestCluster) -> Result<()> {
+    browser.click("Cluster");
+    browser.click("Least used printers");
+    browser.fill("Location", "Hamburg");
+    browser.wait_for_text("3 devices");
+    browser.check("Select all on this page", true);
+    browser.fill("New value", "Loading bay");
+    browser.inspect("devices-selected");
+
+    browser.click("Preview");
+    browser.inspect("devices-preview");
+    browser.click("Save 3 changes");
+    browser.wait_for_text("Saved the changes of 3 printers.");
+
+    browser.click("Download as CSV");
+    let file = cluster.scratch("edited.csv");
+    std::fs::write(&file, String::from_utf8(browser.download().1)?.replacen("Loading bay", "Gate 2", 1))?;
+    browser.click("Upload edits");
+    browser.upload("Spreadsheet", &file);
+    browser.click("Preview");
+    browser.click("Save 1 change");
+    browser.wait_for_text("Saved the changes of 1 printer.");
+    browser.wait_for_text("Gate 2");
     Ok(())
 }
 

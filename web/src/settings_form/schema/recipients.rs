@@ -10,7 +10,8 @@ const LEAST_SEVERITIES: Options = &[
     ("info", "All alerts"),
 ];
 
-const MONTHLY_MAIL: Options = &[("", "No"), ("also", "Yes, beside the alerts"), ("only", "Yes, and no alerts")];
+const MONTHLY_MAIL: Options =
+    &[("", "No"), ("also", "Yes, beside the alerts"), ("only", "Yes, and no alerts")];
 
 pub(super) const RECIPIENTS: SectionSpec = SectionSpec {
     id: "recipients",

@@ -6,22 +6,14 @@ use jiff::tz::TimeZone;
 use quire_admin::fleet::history::{DeviceHistory, HISTORY_PERIODS, LevelHistory, PagesUsed};
 use quire_admin::model::period::local_time;
 use quire_proto::id::Millis;
-use quire_web::{Chart, ChartColumn, TimeAxis, date, grouped};
+pub(in crate::console) use quire_web::PagesChart;
+use quire_web::{Chart, PagesBar, TimeAxis, date};
 
 use crate::console;
 use crate::console::machine::MachineTab;
 
 /// How many events the template shows. The API and the command line list all.
 const EVENTS_SHOWN: usize = 50;
-/// The CSS class and the label of each part of a bar.
-const PARTS: [(&str, &str); 3] = [("mono", "Mono"), ("color", "Colour"), ("unclassified", "Unclassified")];
-
-pub(in crate::console) struct PagesChart {
-    pub(in crate::console) title: String,
-    /// The CSS class of each part that occurs, and its label with its sum.
-    pub(in crate::console) legend: Vec<(&'static str, String)>,
-    pub(in crate::console) chart: Chart,
-}
 
 struct LevelChart {
     name: String,
@@ -52,7 +44,7 @@ pub(crate) struct DeviceCharts {
     pub(crate) href: String,
 }
 
-/// The pages of each of [`PARTS`].
+/// The monochrome, colour and unclassified pages.
 fn amounts(used: &PagesUsed) -> [u64; 3] {
     let unclassified = used.unclassified.and_then(|pages| u64::try_from(pages).ok());
     [used.mono, used.color, unclassified].map(|pages| pages.unwrap_or(0))
@@ -66,31 +58,13 @@ pub(in crate::console) fn pages_chart(
     axis_format: fn(Date) -> String,
     title_format: fn(Date) -> String,
 ) -> Option<PagesChart> {
-    if periods.iter().all(|used| used.total.is_none()) {
-        return None;
-    }
-
-    let column = |used: &PagesUsed| {
-        let parts = PARTS.iter().zip(amounts(used)).filter(|(_, pages)| *pages > 0);
-        let named = parts.clone().map(|((_, label), pages)| format!(", {label} {}", grouped(&pages)));
-        let total = used.total.map_or_else(|| "not read".to_owned(), |total| grouped(&total));
-        ChartColumn {
-            label: axis_format(used.first_day),
-            title: format!("{}: {total}{}", title_format(used.first_day), named.collect::<String>()),
-            parts: parts.map(|((class, _), pages)| (*class, pages)).collect(),
-        }
+    let bar = |used: &PagesUsed| PagesBar {
+        label: axis_format(used.first_day),
+        title: title_format(used.first_day),
+        total: used.total,
+        parts: amounts(used),
     };
-
-    let sum = |part: usize| periods.iter().fold(0, |sum: u64, used| sum.saturating_add(amounts(used)[part]));
-    let parts = PARTS.iter().enumerate().filter(|(part, _)| sum(*part) > 0);
-    let legend =
-        parts.map(|(part, (class, label))| (*class, format!("{label} {}", grouped(&sum(part))))).collect();
-
-    Some(PagesChart {
-        chart: Chart::bars(title.clone(), periods.iter().map(column).collect()),
-        title,
-        legend,
-    })
+    PagesChart::of(title, &Vec::from_iter(periods.iter().map(bar)))
 }
 
 impl DeviceCharts {
