@@ -27,6 +27,11 @@ files=$work/files tree=$work/$name
 deploy/dist/symbols.sh "$programs"/quire{,-admin,-updater}
 deploy/dist/deb.sh "${options[@]}" "$programs" "$files" "$tree" >/dev/null
 for package in "$files"/*.deb; do deploy/dist/rpm.sh "${options[@]}" "$package" "$files"; done
+# GitHub would store the ~ in a release candidate's file names as a dot, and SHA256SUMS would name missing files.
+for package in "$files"/*~*; do
+    base=${package##*/}
+    [ ! -e "$package" ] || mv -- "$package" "$files/${base//\~/-}"
+done
 if [ -n "${RELEASE_KEY:-}" ]; then
     deploy/dist/manifest.sh "$version" "$(uname -m)-linux" "$files" "$tree/bin/quire" "$files"/quire_*.deb
 fi
