@@ -274,6 +274,10 @@ fn apply(view: &mut MembershipView, change: MembershipChange) {
     }
 }
 
+fn has_removed_voter(view: &MembershipView) -> bool {
+    view.voters.iter().any(|id| view.members.iter().all(|member| member.id != *id))
+}
+
 proptest! {
     #[test]
     fn raft_membership_changes_keep_a_live_quorum_and_terminate(mut view in views()) {
@@ -294,13 +298,24 @@ proptest! {
             apply(&mut view, change);
         }
 
-        // A removed node has lost its vote, if a majority was alive to decide that. The other two of three voters
-        // keep theirs until its replacement is ready.
-        let known = view.voters.iter().all(|id| members.contains_key(id));
+        // A removed node loses its vote only if a majority is alive to decide that.
         let alive = view.voters.iter().filter(|id| members.get(id).is_some_and(|m| m.alive)).count();
-        let by_id = members.iter().map(|(id, member)| (*id, member)).collect();
-        let is_waiting = awaits_replacement(&view) && desired_voters(&view, &by_id).len() == 1;
-        prop_assert!(known || is_waiting || alive * 2 <= view.voters.len(), "{:?}", view);
+        if !has_removed_voter(&view) || alive * 2 <= view.voters.len() {
+            return Ok(());
+        }
+
+        // Otherwise it is one of three voters, and waits for a learner that is alive or has only just died.
+        prop_assert_eq!(view.voters.len(), 3, "{:?}", view);
+        let voters = view.voters.clone();
+        let replacement = view.members.iter_mut().find(|m| {
+            !voters.contains(&m.id) && !m.draining && (m.alive || m.since > Millis(0))
+        });
+        let replacement = replacement.expect("a learner that can replace the removed voter");
+        *replacement = MemberView { alive: true, caught_up: true, since: Millis(0), ..replacement.clone() };
+
+        let change = next_change(&view).expect("a change once the replacement is ready");
+        apply(&mut view, change);
+        prop_assert!(!has_removed_voter(&view), "{:?}", view);
     }
 }
 
