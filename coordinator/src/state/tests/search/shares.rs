@@ -71,6 +71,7 @@ fn sweep_that_one_node_has_begun_is_divided_after_the_upgrade_and_nothing_is_rep
     site.apply(Kind::Upgrade(Upgrade { version: VERSION_17 }));
     assert!(site.rows().iter().all(|row| search_log::of(row).division.is_some()));
     site.settle();
+    assert_eq!(site.traffic.len(), 128);
     assert!(site.is_swept() && site.traffic.values().all(|range| range.completed.len() == 1));
 }
 
@@ -84,6 +85,7 @@ fn node_that_gives_away_ranges_at_the_upgrade_still_samples_them() {
 
     site.apply(Kind::Upgrade(Upgrade { version: VERSION_17 }));
     site.settle();
+    assert_eq!(site.traffic.len(), 16);
     assert!(site.traffic.values().all(|range| range.packets == 3 * 256 + 7 + 2 * 4));
 }
 
