@@ -90,6 +90,8 @@ const BILLING_LAYERS: &[&[&str]] = &[
     // Reports.
     &["machine/list", "missing_meters", "report"],
     &["feed", "lost_meters", "prices/book"],
+    &["overview/reasons"],
+    &["overview/comparison", "overview/months"],
     &["checks", "effect", "statement"],
     // Changes, and final bills.
     &["adjustments", "changes", "contracts", "holds", "month_end", "prices/plans", "split/correction"],
@@ -431,6 +433,7 @@ const TABLE_WRITERS: &[(&str, &str)] = &[
     ("machine_sources", "store/machine_sources"),
     ("manual_devices", "billing/manual_devices"),
     ("meter_accounts", "billing/ledger/accounts"),
+    ("month_totals", "billing/overview/months"),
     ("placements", "billing/machine"),
     ("price_plans", "billing/prices/plans"),
     ("service_notes", "billing/machine/notes"),

@@ -17,6 +17,7 @@ use crate::billing::holds::{find_holds, store_holds};
 use crate::billing::ledger::rows::{DeviceLabels, LedgerRow, all_rows};
 use crate::billing::ledger::{accounts, marks, sums};
 use crate::billing::machine::refresh::{begin_due_terms, refresh_and_record};
+use crate::billing::overview::months::store_month_totals;
 use crate::billing::prices::bill::{LineToPrice, store_final};
 use crate::billing::report::{UsagePeriod, UsageQuery, usage_report};
 use crate::billing::statement::store_statements;
@@ -88,6 +89,7 @@ async fn run_pass(
 }
 
 /// Stores the changed sums of the periods that end last month, this month or next month. Deletes older sums.
+/// Then it stores the totals of the last twelve months.
 pub(crate) async fn store_recent_sums(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {
     let zone = store.zone();
     let last_month = Month::last_complete(&zone, now);
@@ -104,7 +106,13 @@ pub(crate) async fn store_recent_sums(store: &AdminStore, now: Millis) -> Result
         sums::store_outdated(store, &periods, now).await?;
     }
 
-    sums::delete_before(store, last_month.period(&zone).from).await
+    sums::delete_before(store, last_month.period(&zone).from).await?;
+
+    // Only the database can fail, because no customer or site is named.
+    match Box::pin(store_month_totals(store, now)).await {
+        Err(ActionError::Store(error)) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 async fn update_machines(store: &AdminStore, now: Millis) -> Result<(), AdminStoreError> {

@@ -6,6 +6,7 @@
 //! - `usage`, `pages`: a ledger entry as a line of a bill. `report` selects periods and lines.
 //! - `bills`: the lines of final periods. `statement`: the meters behind a line. `feed`: the meters for an accounting system.
 //! - `prices/`: price plans, and what the lines of a bill cost, in the exact amounts of `money`.
+//! - `overview/`: pages and amounts by month, and why a period differs from the one before.
 //! - `typed_*`, `manual_devices`: meters that users type in, and devices that no site reports. `merges` moves them when devices merge.
 //! - `changes`, `adjustments`: what users record about a machine. `effect` previews any change.
 //! - `replacements/`: the successors that sites report, and their confirmation.
@@ -42,6 +43,7 @@ pub(crate) mod merges;
 pub mod missing_meters;
 pub mod money;
 pub mod month_end;
+pub mod overview;
 pub mod pages;
 pub mod percent;
 pub mod prices;

@@ -104,6 +104,11 @@ impl Money {
         Money(i64::try_from(millionths).unwrap_or(if millionths < 0 { -i64::MAX } else { i64::MAX }))
     }
 
+    /// The amount as a number, for sorting.
+    pub fn millionths(self) -> i64 {
+        self.0
+    }
+
     pub fn negated(self) -> Self {
         Money(self.0.saturating_neg())
     }

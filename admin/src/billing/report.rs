@@ -180,10 +180,12 @@ pub async fn usage_report(
     query: &UsageQuery,
     now: Millis,
 ) -> Result<UsageReport, ActionError> {
-    let customer = match &query.customer {
-        Some(name) => Some(store.customer(name).await?.name),
+    let chosen = match &query.customer {
+        Some(name) => Some(store.customer(name).await?),
         None => None,
     };
+    let customer_key = chosen.as_ref().map(|chosen| chosen.key);
+    let customer = chosen.map(|chosen| chosen.name);
 
     let permit = store.report_permit().await?;
     if !store.has_snapshot() && !matches!(query.period, UsagePeriod::Billed(_)) {
@@ -192,8 +194,10 @@ pub async fn usage_report(
 
     let store = &store.with_snapshot(permit).await?;
     let mut sites = every_site(store, &mut *store.reader().await?).await?;
-    let mut billed = final_periods(store, query.period).await?;
+    let only = customer_key.filter(|_| query.site.is_none());
+    let mut billed = final_periods(store, query.period, only.map(|key| customer_sql(key, &sites))).await?;
     retain_selected_sites(store, query, &billed, &mut sites)?;
+    sites.retain(|site| only.is_none_or(|key| site.is_paid_by(key) || billed.contains_key(&site.key)));
 
     let resolve = |site: SiteBilling| {
         resolve_periods(store, billed.remove(&site.key).unwrap_or_default(), &site, query.period, now)
@@ -256,12 +260,24 @@ fn retain_selected_sites(
     Ok(())
 }
 
-/// The final periods that a selection may mean, by site.
+/// The condition for the final periods `p` that decide a customer's report: its own, and all of the sites that it has or had.
+fn customer_sql(customer: CustomerKey, sites: &[SiteBilling]) -> String {
+    let own = sites.iter().filter(|site| site.is_paid_by(customer));
+    let keys = own.fold("0".to_owned(), |list, site| format!("{list}, {}", site.key));
+
+    format!("(p.customer = {customer} OR p.site IN ({keys}))")
+}
+
+/// The final periods that a selection may mean, by site. `only` is a further condition.
 async fn final_periods(
     store: &AdminStore,
     period: UsagePeriod,
+    only: Option<String>,
 ) -> Result<BTreeMap<SiteKey, Vec<FinalPeriodRow>>, AdminStoreError> {
     let mut conditions = database::SqlConditions::new(store.kind);
+    if let Some(only) = only {
+        conditions.and(only);
+    }
     match period {
         UsagePeriod::Open => return Ok(BTreeMap::new()),
         UsagePeriod::Month(month) => conditions.and_if("p.month = ?", Some(month.short().as_str())),
@@ -385,6 +401,11 @@ pub async fn usage_sums(
 }
 
 impl UsageReport {
+    /// The same selection and snapshot with other periods.
+    pub(super) fn with_periods(&self, sites: Vec<SitePeriod>) -> UsageReport {
+        UsageReport { store: self.store.clone(), query: self.query.clone(), terms: self.terms.clone(), sites }
+    }
+
     /// The periods of the sites whose billing has begun, or all periods if there is no such site.
     pub fn billed_sites(&self) -> impl Iterator<Item = &SitePeriod> {
         let any_began = self.sites.iter().any(|site_period| site_period.site.ended_ms.is_some());

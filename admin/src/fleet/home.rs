@@ -1,6 +1,7 @@
 //! The home page's summary of what needs attention: for each kind of work, its count and its first rows.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use quire_proto::id::Millis;
 use serde::Serialize;
@@ -9,11 +10,18 @@ use utoipa::ToSchema;
 use crate::alerts::{AlertsToDo, alerts_to_do};
 use crate::billing::missing_meters::{MissingMeters, meters_missing};
 use crate::billing::month_end::{UndeliveredBill, undelivered_bills};
+use crate::billing::overview::months::{MonthTotal, month_totals, stored_month_totals};
 use crate::list::{ManagedFilter, SUMMARY_ROWS};
+use crate::model::period::Month;
 use crate::model::{ActionError, DeviceLine, SiteLine};
 use crate::store::AdminStore;
 use crate::store::device_query::{DeviceOrder, DeviceQuery};
 use crate::supplies::{DueSupplies, supplies_due};
+
+/// A fleet of up to this many devices gets its monthly totals with the latest readings.
+const MAX_DIRECT_DEVICES: u64 = 500;
+/// How long a request waits for those, for example behind its user's other reports.
+const DIRECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The sites that have a problem.
 #[derive(Debug, Serialize, ToSchema)]
@@ -83,6 +91,27 @@ pub async fn home(store: &AdminStore, now: Millis) -> Result<HomeSummary, Action
 
     let undelivered_bills = undelivered_bills(store).await?;
     Ok(HomeSummary { undelivered_bills, sites, silent, supplies, alerts, meters, new, all_sites })
+}
+
+/// The pages and amounts of the months up to the current one, for a scope that has this many `devices`. A large fleet
+/// gets the stored totals.
+pub async fn home_months(
+    store: &AdminStore,
+    devices: u64,
+    now: Millis,
+) -> Result<Vec<MonthTotal>, ActionError> {
+    let mut direct = None;
+    if devices <= MAX_DIRECT_DEVICES {
+        direct = tokio::time::timeout(DIRECT_TIMEOUT, Box::pin(month_totals(store, None, now))).await.ok();
+    }
+    let mut totals = match direct {
+        Some(totals) => totals?,
+        None => stored_month_totals(store).await?,
+    };
+
+    let current = Month::last_complete(&store.zone(), now).add_months(1).short();
+    totals.retain(|total| total.month <= current);
+    Ok(totals)
 }
 
 async fn devices_to_check(store: &AdminStore, query: DeviceQuery) -> Result<DevicesToCheck, ActionError> {

@@ -8,6 +8,7 @@ mod lost_meters;
 mod migration;
 mod notes;
 mod opening;
+mod overview;
 mod prices;
 mod replacements;
 mod splits;

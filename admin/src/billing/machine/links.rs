@@ -54,6 +54,18 @@ impl MachineLinks {
         self.0.entry(machine.to_owned()).or_default().push(link);
     }
 
+    /// Each replacement as its day, the new machine and the old one, the earliest first.
+    pub(crate) fn replacements(&self) -> Vec<(Date, &str, &str)> {
+        let mut all = Vec::new();
+        for (machine, links) in &self.0 {
+            for link in links.iter().filter(|link| !link.predecessor.is_empty()) {
+                all.extend(link.first_day.map(|day| (day, machine.as_str(), link.predecessor.as_str())));
+            }
+        }
+        all.sort_unstable();
+        all
+    }
+
     /// A machine and its predecessors on a day, the nearest first. Only those links of a predecessor count that it had when it was
     /// replaced.
     pub(crate) fn chain<'a>(&'a self, mut machine: &'a str, day: Date) -> Vec<LinkedMachine<'a>> {

@@ -103,10 +103,10 @@ impl BilledLine {
 }
 
 /// The machine of each device of some sites, also of those that were merged into another.
-struct DeviceMachines(BTreeMap<SiteKey, BTreeMap<String, String>>);
+pub(crate) struct DeviceMachines(BTreeMap<SiteKey, BTreeMap<String, String>>);
 
 impl DeviceMachines {
-    async fn load(db: &mut AnyConnection, sites: BTreeSet<SiteKey>) -> Result<Self, sqlx::Error> {
+    pub(crate) async fn load(db: &mut AnyConnection, sites: BTreeSet<SiteKey>) -> Result<Self, sqlx::Error> {
         let mut machines = BTreeMap::new();
         for site in sites {
             // If a device has two rows, the later one wins, which is that of its own source.
@@ -120,7 +120,7 @@ impl DeviceMachines {
         Ok(DeviceMachines(machines))
     }
 
-    fn machine_of(&self, site: SiteKey, device: &str) -> String {
+    pub(crate) fn machine_of(&self, site: SiteKey, device: &str) -> String {
         let machine = self.0.get(&site).and_then(|machines| machines.get(device));
 
         machine.map_or(device, String::as_str).to_owned()

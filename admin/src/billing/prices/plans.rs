@@ -24,6 +24,7 @@ use crate::secret;
 use crate::store::audit::AuditEvent;
 use crate::store::customers::CustomerLine;
 use crate::store::scope::CustomerScope;
+use crate::store::sites::lock_site;
 use crate::store::{AdminStore, ListScope};
 
 /// The months of the longest period.
@@ -383,6 +384,12 @@ pub async fn remove_plan(store: &AdminStore, customer: &str, id: &str) -> Result
 
     let mut tx = store.begin().await?;
     lock_billing(&mut tx).await?;
+    // This marks the stored totals of its open bills as invalid.
+    for site in every_site(store, &mut tx).await? {
+        if site.is_paid_by(customer.key) {
+            lock_site(&mut tx, site.key).await?;
+        }
+    }
     sqlx::query("DELETE FROM price_plans WHERE id = $1").bind(&line.id).execute(&mut *tx).await?;
     require_currency_of_adjustments(&mut tx, &customer, &line.terms.currency).await?;
 

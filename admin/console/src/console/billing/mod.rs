@@ -3,7 +3,7 @@
 //! `usage` shows a period's usage, `checks` what to settle before it is final, `meters` the typed meters and manual
 //! devices, and `periods` each customer's schedule. `machines`, `divide`, `correct`, `replacements`, `contracts` and `identity` have the forms that change bills, and
 //! `month_end` and `statement` summarise them. `api` and `machines_api` have the same in JSON. `prices` and `prices_api` have
-//! price plans, cost centres and amounts.
+//! price plans, cost centres and amounts. `overview` has the bills over time.
 
 mod api;
 mod checks;
@@ -16,6 +16,7 @@ mod machines;
 mod machines_api;
 mod meters;
 mod month_end;
+pub(super) mod overview;
 mod periods;
 mod prices;
 mod prices_api;
@@ -64,6 +65,7 @@ pub(super) fn routes() -> RouteTable {
         .merge(identity::routes())
         .merge(machines::routes())
         .merge(month_end::routes())
+        .merge(overview::routes())
         .merge(prices::routes())
         .merge(prices_api::routes())
         .merge(statement::routes())

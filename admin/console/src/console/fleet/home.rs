@@ -1,4 +1,4 @@
-//! The first page: what needs attention, with links to the lists where that work is done.
+//! The first page: pages and amounts by month, and then what needs attention, with links to the lists where that work is done.
 
 use askama::Template;
 use axum::extract::State;
@@ -15,6 +15,7 @@ use quire_admin::sites::recovery::{self, RecoveryState};
 use quire_admin::store::device_query::DeviceQuery;
 use quire_proto::id::Millis;
 
+use crate::console::billing::overview::months::MonthsView;
 use crate::console::pages::{DeviceOnPage, PageResult};
 use crate::console::{AdminCaller, AdminConsoleState, PageFrame};
 
@@ -44,6 +45,7 @@ struct HomePage {
     now: Millis,
     zone: TimeZone,
     home: HomeSummary,
+    months: MonthsView,
     /// `None` while they are first counted.
     checks: Option<OpenChecks>,
     /// The length of the device list, which includes the devices of revoked sites, without those that are `replaced`.
@@ -113,13 +115,17 @@ pub(super) async fn show(State(console): State<AdminConsoleState>, caller: Admin
     };
     let stopped = stopped_version(&caller.store).await?;
     let devices = caller.store.count_devices(&DeviceQuery::default()).await?;
-    let checks = console.check_counts.get(&caller.store, devices, now, &console.stop).await?;
+    let (checks, totals) = tokio::try_join!(
+        console.check_counts.get(&caller.store, devices, now, &console.stop),
+        home::home_months(&caller.store, devices, now),
+    )?;
 
     let replaced: u64 = home.all_sites.iter().map(|site| site.replaced).sum();
     let devices = devices.saturating_sub(replaced);
 
     let zone = caller.store.zone();
     let page = HomePage {
+        months: MonthsView::new(&totals, &zone, now),
         stopped,
         frame: caller.frame(),
         now,

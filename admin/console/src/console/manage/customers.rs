@@ -1,7 +1,8 @@
-//! The pages of customers: their list, and one customer with its sites.
+//! The pages of customers: their list, and one customer with its months and its sites.
 
 use askama::Template;
 use axum::extract::{Form, Path};
+use quire_admin::billing::overview::months::month_totals;
 use quire_admin::clock;
 use quire_admin::list::columns::CUSTOMERS;
 use quire_admin::model::SiteLine;
@@ -11,7 +12,8 @@ use quire_admin::store::details::AccountDetails;
 use quire_web::Notice;
 use serde::Deserialize;
 
-use crate::console::list::{ListRequest, TableColumn, TableView};
+use crate::console::billing::overview::months::{MONTH_CSV_COLUMNS, MonthsView};
+use crate::console::list::{CsvDownload, ListRequest, TableColumn, TableView};
 use crate::console::manage::customer_href;
 use crate::console::manage::details::visible_details;
 use crate::console::pages::{FormResult, refuse_at, render, render_again};
@@ -84,6 +86,7 @@ struct CustomerPage {
     customer: CustomerLine,
     details: AccountDetails,
     href: String,
+    months: MonthsView,
     /// Revoked ones last.
     sites: Vec<SiteLine>,
     typed: String,
@@ -92,12 +95,15 @@ struct CustomerPage {
 
 async fn customer_page(caller: &AdminCaller, name: &str) -> Result<CustomerPage, PageError> {
     let customer = caller.store.customer(name).await?;
-    let mut sites = caller.store.sites(clock::now()).await?;
+    let now = clock::now();
+    let totals = Box::pin(month_totals(&caller.store, Some(name), now)).await?;
+    let mut sites = caller.store.sites(now).await?;
     sites.retain(|site| site.customer == customer.name);
 
     Ok(CustomerPage {
         frame: caller.frame(),
         href: customer_href(&customer.name),
+        months: MonthsView::new(&totals, &customer.zone, now),
         sites,
         details: visible_details(caller, caller.store.customer_details(name).await?),
         typed: customer.name.clone(),
@@ -106,7 +112,12 @@ async fn customer_page(caller: &AdminCaller, name: &str) -> Result<CustomerPage,
     })
 }
 
-async fn show(caller: AdminCaller, Path(name): Path<String>) -> FormResult {
+async fn show(caller: AdminCaller, Path(name): Path<String>, list: ListRequest) -> FormResult {
+    if list.address.is_csv() {
+        let totals = Box::pin(month_totals(&caller.store, Some(&name), clock::now())).await?;
+        return CsvDownload::of(&caller.store, "months", MONTH_CSV_COLUMNS, &totals);
+    }
+
     render(&customer_page(&caller, &name).await?)
 }
 
