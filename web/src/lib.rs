@@ -102,6 +102,8 @@ pub const STYLE: &str = concat!(
     include_str!("../assets/topology.css"),
     include_str!("../assets/map.css"),
 );
+/// The part of [`STYLE`] that a statement in a mail needs.
+pub const STATEMENT_STYLE: &str = concat!(include_str!("../assets/style.css"), include_str!("../assets/billing.css"));
 /// The favicon.
 pub const ICON: &str = include_str!("../assets/icon.svg");
 /// The script of every page. It applies live updates and keeps the displayed ages current.
@@ -160,6 +162,11 @@ pub fn format_clock_offset(ahead_ms: i64) -> String {
 /// Like [`grouped`], for a number that may be negative.
 pub fn grouped_signed(number: &i64) -> String {
     format!("{}{}", if *number < 0 { "−" } else { "" }, grouped(&number.unsigned_abs()))
+}
+
+/// Like [`counted`], for a number that may be negative.
+pub fn counted_signed(number: &i64, thing: &str) -> String {
+    format!("{}{}", if *number < 0 { "−" } else { "" }, counted(&number.unsigned_abs(), thing))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use quire_admin::billing::schedule::set_time_zone;
 use quire_admin::bundles::clear_bundle_parts;
 use quire_admin::data_dir::{self, DataDiskSpace, EXTERNAL_DATABASE_MARKER, check_database_location, lock};
 use quire_admin::database::{AdminStoreError, DatabaseUrl, QUICK_QUERY_TIMEOUT};
-use quire_admin::delivery::sender;
+use quire_admin::delivery::{sender, statement_mails};
 use quire_admin::intake::compact;
 use quire_admin::jobs::{self, prepare_job_encryption, signal};
 use quire_admin::link::enroll::{self, EnrollmentService};
@@ -316,6 +316,12 @@ fn spawn_background_tasks(
         store.clone(),
         jobs::ServerJobKey::of(authority),
         options.feed_dir.clone(),
+        stop.clone(),
+    ));
+    tasks.spawn(statement_mails::task::run(
+        store.clone(),
+        jobs::ServerJobKey::of(authority),
+        console::statement_file,
         stop.clone(),
     ));
     tasks.spawn(privacy::run_forgetting(store.clone(), stop.clone()));

@@ -92,6 +92,9 @@ pub struct MonthEndLine {
     pub check_stage: CheckStage,
     #[serde(skip)]
     pub accepted_checks: u64,
+    /// The mail of its statement to the customer's contact has failed.
+    #[serde(skip)]
+    pub has_failed_statement: bool,
 }
 
 /// The final bills to mark as done.
@@ -117,11 +120,13 @@ pub struct UndeliveredBill {
 
 const BILL_DELIVERIES_SQL: &str = "FROM deliveries d JOIN customers c ON c.key = d.customer
      JOIN bill_periods p ON p.until_ms = d.at_ms AND (p.customer = d.customer OR p.site = d.site) WHERE d.kind = 'bill'";
+const STATEMENT_MAILS_SQL: &str = "FROM statement_mails m JOIN customers c ON c.key = m.customer";
 
 /// The bills in scope that could not be delivered, the oldest first.
 pub(crate) async fn undelivered_bills(store: &AdminStore) -> Result<Vec<UndeliveredBill>, sqlx::Error> {
     let sql = format!(
-        "SELECT DISTINCT c.name AS customer, p.month {BILL_DELIVERIES_SQL} AND d.state <> 'sent' AND d.last_error IS NOT NULL ORDER BY 2, 1"
+        "SELECT DISTINCT c.name AS customer, p.month {BILL_DELIVERIES_SQL} AND d.state <> 'sent' AND d.last_error IS NOT NULL
+         UNION SELECT c.name, m.month {STATEMENT_MAILS_SQL} WHERE m.last_error IS NOT NULL ORDER BY 2, 1"
     );
     sqlx::query_as(store.scoped(sql)).fetch_all(&store.read).await
 }
@@ -255,25 +260,30 @@ async fn add_previous_totals(
     Ok(())
 }
 
-/// Raises each line's state to the worst state among its bill's deliveries.
+/// Raises each line's state to the worst state among its bill's deliveries and the mail of its statement.
 async fn add_delivery_states(
     store: &AdminStore,
     lines: &mut LinesByCustomer,
     month: Month,
 ) -> Result<(), sqlx::Error> {
     let deliveries = store.scoped(format!(
-        "SELECT DISTINCT c.name, d.state, d.last_error {BILL_DELIVERIES_SQL} AND p.month = $1"
+        "SELECT c.name, d.state, d.last_error, CAST(0 AS BIGINT) {BILL_DELIVERIES_SQL} AND p.month = $1
+         UNION SELECT c.name, m.state, m.last_error, 1 {STATEMENT_MAILS_SQL} WHERE m.month = $1 AND NOT EXISTS
+             (SELECT 1 FROM bill_periods p WHERE p.customer = m.customer AND p.month = m.month AND p.until_ms > m.until_ms)"
     ));
-    let deliveries: Vec<(String, String, Option<String>)> =
+    let deliveries: Vec<(String, String, Option<String>, i64)> =
         sqlx::query_as(deliveries).bind(month.short()).fetch_all(&mut *store.reader().await?).await?;
 
-    for (customer, state, error) in deliveries {
+    for (customer, state, error, is_statement) in deliveries {
         let state = match (state.as_str(), error) {
             ("sent", _) => BillState::Sent,
             ("pending", None) => BillState::Sending,
             _ => BillState::Failed,
         };
-        lines.entry(customer).and_modify(|line| line.bill = line.bill.max(state));
+        if let Some(line) = lines.get_mut(&customer) {
+            line.bill = line.bill.max(state);
+            line.has_failed_statement |= is_statement == 1 && state == BillState::Failed;
+        }
     }
     Ok(())
 }

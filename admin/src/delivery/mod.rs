@@ -6,7 +6,7 @@
 //! - `message` composes an `outgoing` message, `transport` sends it, and `webhook_url` decides which URLs a webhook may have.
 //! - `recipients` remembers who has a mail of which the relay refused some addresses.
 //! - `feed` schedules meter feeds by their `feed_settings`, and `folder` writes them to disk.
-//! - `statement` and `meter_requests` are mail for customers.
+//! - `statement`, `statement_mails` and `meter_requests` are mail for customers.
 //! - `direct` sends single mails without the queue, for `install_links`, `invitation` and `totp_notice`.
 //! - `quota` limits the mail of users who see only some customers.
 //!
@@ -37,6 +37,7 @@ mod recipients;
 pub mod relay;
 pub mod sender;
 pub mod statement;
+pub mod statement_mails;
 pub mod totp_notice;
 mod transport;
 mod webhook_url;

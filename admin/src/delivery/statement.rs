@@ -45,7 +45,10 @@ fn machine_text(line: &UsageLine, sites: &ShortSiteNames) -> String {
     let names = names.into_iter().flatten().collect::<Vec<_>>().join(", ").replace(char::is_control, " ");
     let used = match line.used.total {
         _ if line.silent && line.adjusted.is_none() => "not read in this period".to_owned(),
-        Some(total) => format!("{} {}", grouped_signed(&total), line.used.unit.as_deref().unwrap_or("pages")),
+        Some(total) => match &line.used.unit {
+            Some(unit) => format!("{} {unit}", grouped_signed(&total)),
+            None => quire_web::counted_signed(&total, "page"),
+        },
         None => "no total reported".to_owned(),
     };
     let price = line

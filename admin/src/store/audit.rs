@@ -138,6 +138,7 @@ const ACTION_LABELS: &[(&str, &str)] = &[
     ("billing.schedule", "Changed a billing period"),
     ("billing.adjust", "Adjusted a bill"),
     ("billing.done", "Marked a bill as done"),
+    ("billing.send", "Sent a statement"),
     ("billing.reopen", "Marked a bill as not done"),
     ("price.set", "Saved a price plan"),
     ("price.remove", "Removed a price plan"),

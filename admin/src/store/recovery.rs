@@ -96,7 +96,7 @@ pub(crate) async fn notice_restore(
 }
 
 /// Ends invitations, reset links, meter links and enrolment codes: each may have been used or cancelled after the backup.
-/// The first admin's link is left alone, because every start of a server replaces it.
+/// Queued statements wait for a user, likewise. The first admin's link is left alone, because every start of a server replaces it.
 pub(crate) async fn end_restored_links(
     tx: &mut Transaction<'_, Any>,
     now: Millis,
@@ -110,6 +110,9 @@ pub(crate) async fn end_restored_links(
     ] {
         sqlx::query(statement).bind(past_ms).execute(&mut **tx).await?;
     }
+
+    let hold = sqlx::query("UPDATE statement_mails SET state = 'failed', last_error = $1 WHERE state = 'pending'");
+    hold.bind("it may have been sent before the restore: ask the customer, or send it again").execute(&mut **tx).await?;
     Ok(())
 }
 

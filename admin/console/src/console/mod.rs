@@ -46,6 +46,7 @@ pub use self::access::routes::{RouteAccess, RouteInfo};
 pub use self::access::{AdminConsoleState, LoginRequirement};
 pub use self::acme::AcmeOptions;
 pub(crate) use self::acme::AcmeRenewal;
+pub(crate) use self::billing::statement::statement_file;
 pub(crate) use self::error::{PageError, sentence};
 pub(crate) use self::frame::{PageFrame, TabLink};
 pub use self::https::{ConsoleOptions, ConsoleTlsFiles};

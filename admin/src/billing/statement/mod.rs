@@ -5,6 +5,7 @@
 //! Invariant: a final line's statement is stored, so it stays the same when readings arrive late, are merged or are thinned out.
 
 pub mod charges;
+pub mod replaced;
 
 use std::collections::BTreeMap;
 

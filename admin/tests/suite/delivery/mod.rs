@@ -10,6 +10,7 @@ mod providers;
 mod recipients;
 mod settings;
 mod severity;
+mod statement_mails;
 mod statements;
 
 use prost::Message as _;

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::prices::{amounts, client, save_plan};
 use crate::site::AdminFixture;
 use crate::site::http::ConsoleClient;
+use crate::site::receivers::{MockRelay, RELAY_PASSWORD, attachment};
 use crate::suite::bills::{BillingFixture, at};
 
 impl BillingFixture {
@@ -288,4 +289,36 @@ async fn replaced_printer_that_another_site_reads_is_no_finding() {
     world.read_at(&mut annex, &[("2023-12-12", 1_100), ("2023-12-13", 1_120)]).await;
 
     assert_eq!(world.open_findings("2023-12-14").await, "");
+}
+
+#[apply(test_on_both)]
+async fn mailed_statement_has_the_prices_and_names_both_machines_of_a_replacement() {
+    let mut world = BillingFixture::new().await;
+    world.read_mono("2023-12-01T09:00", "d", 1_000).await;
+    world.read_mono("2023-12-10T09:00", "d", 1_400).await;
+    world.read_mono("2023-12-11T12:00", "n", 50).await;
+    world.send_successor("2023-12-11T12:00", "d", "n", false).await;
+    let admin = world.serve().await;
+    let clerk = client(&admin, &[]).await;
+    save_plan(&clerk, "31").await;
+    assert_eq!(world.confirm("2023-12-22", &[]).await, ["d", ""]);
+    assert!(world.end_month("2024-01-05").await);
+
+    let relay = MockRelay::start();
+    clerk.expect(200, "PUT /api/v1/mail-relay", &relay.settings(RELAY_PASSWORD)).await;
+    let details = serde_json::from_str(r#"{"contacts": [{"email": "ida@example.com"}]}"#).unwrap();
+    admin.store.set_customer_details("Default", details).await.unwrap();
+    clerk.expect(200, "POST /api/v1/billing/statement-mails", r#"{"month": "2023-12"}"#).await;
+
+    let mailed = String::from_utf8(attachment(&relay.wait_for_mails(1).await[0])).unwrap();
+    let shown = clerk.send("GET /usage/statement?month=2023-12&customer=Default", "").await.text;
+    for page in [&mailed, &shown] {
+        for text in ["<h2>Charges</h2>", "31.00", "Replaced by ", "(N) as of 11 Dec 2023", "(D) as of 11 Dec 2023"] {
+            assert!(page.contains(text), "{text} in {page}");
+        }
+    }
+
+    let january = clerk.send("GET /usage/statement?month=2024-01&customer=Default", "").await.text;
+    assert!(!january.contains("as of 11 Dec 2023") && !january.contains("/usage/send-statements?"), "{january}");
+    admin.stop().await;
 }

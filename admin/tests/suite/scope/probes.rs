@@ -298,6 +298,14 @@ pub(super) const PROBES: &[RouteProbe] = &[
     probe(Viewer, "GET /usage/amounts?month={month}"),
     probe(Viewer, "GET /usage/amounts?month={month}&customer={customer}&by=cost-centre"),
     probe(Operator, "POST /usage/month-end").body("month={month}&customer={customer}"),
+    probe(Operator, "GET /usage/send-statements?month={month}"),
+    probe(Operator, "GET /usage/send-statements?month={month}&format=csv"),
+    probe(Operator, "GET /usage/send-statements?month={month}&customer={customer}"),
+    probe(Operator, "POST /usage/send-statements").body("month={month}&customer={customer}"),
+    probe(Operator, "GET /api/v1/billing/statement-mails?month={month}"),
+    probe(Operator, "GET /api/v1/billing/statement-mails?month={month}&customer={customer}"),
+    probe(Operator, "POST /api/v1/billing/statement-mails")
+        .body(r#"{"month": "{month}", "customer": "{customer}"}"#),
     probe(Viewer, "GET /api/v1/billing/prices"),
     probe(Operator, "POST /api/v1/billing/prices")
         .body(r#"{"customer": "{customer}", "terms": {"currency": "EUR"}}"#),
@@ -446,6 +454,8 @@ pub(super) const PROBES: &[RouteProbe] = &[
     probe(Admin, "PUT /api/v1/meter-requests/schedule").body(r#"{"days_before_end": 3}"#),
     probe(Operator, "POST /supplies/packing-list").body("supply={site}/{device}/1"),
     probe(Operator, "POST /api/v1/supplies/packing-list")
+        .body(r#"{"supplies": [{"site": "{site}", "device": "{device}", "index": 1}]}"#),
+    probe(Operator, "POST /api/v1/supplies/part-sums")
         .body(r#"{"supplies": [{"site": "{site}", "device": "{device}", "index": 1}]}"#),
     probe(Viewer, "GET /supplies/parts"),
     probe(Operator, "POST /supplies/parts").body("model=m&index=1&kind=toner&part_number=p"),

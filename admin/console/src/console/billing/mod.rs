@@ -3,7 +3,7 @@
 //! `usage` shows a period's usage, `checks` what to settle before it is final, `meters` the typed meters and manual
 //! devices, and `periods` each customer's schedule. `machines`, `divide`, `correct`, `replacements`, `contracts` and `identity` have the forms that change bills, and
 //! `month_end` and `statement` summarise them. `api` and `machines_api` have the same in JSON. `prices` and `prices_api` have
-//! price plans, cost centres and amounts. `overview` has the bills over time.
+//! price plans, cost centres and amounts. `overview` has the bills over time. `statement_mails` sends statements.
 
 mod api;
 mod checks;
@@ -22,7 +22,8 @@ mod prices;
 mod prices_api;
 mod replacements;
 mod requests;
-mod statement;
+pub(super) mod statement;
+mod statement_mails;
 pub(crate) mod tabs;
 mod usage;
 
@@ -69,6 +70,7 @@ pub(super) fn routes() -> RouteTable {
         .merge(prices::routes())
         .merge(prices_api::routes())
         .merge(statement::routes())
+        .merge(statement_mails::routes())
         .merge(replacements::routes())
         .merge(requests::routes())
         .merge(machines_api::routes())

@@ -1,12 +1,14 @@
-//! The statement of a machine or a customer, as a page to print and as CSV.
+//! The statement of a machine or a customer, as a page to print, as a file for a mail, and as CSV.
 
 use askama::Template;
 use axum::extract::Form;
-use jiff::civil::Date;
+use data_encoding::BASE64;
+use futures::future::BoxFuture;
 use quire_admin::billing::pages::AdjustedPages;
 use quire_admin::billing::prices::book::{AmountGroup, AmountSum, PriceBook};
 use quire_admin::billing::report::{UsageCursor, UsageReport};
 use quire_admin::billing::statement::charges::charge_rows;
+use quire_admin::billing::statement::replaced::ReplacedMachines;
 use quire_admin::billing::statement::{
     StatementEntryKind, StatementLine, StatementMeter, final_day, with_meters,
 };
@@ -16,11 +18,11 @@ use quire_admin::database::AdminStoreError;
 use quire_admin::delivery::statement::{is_subscribed, set_subscribed};
 use quire_admin::list::PAGE_ROWS;
 use quire_admin::model::ActionError;
+use quire_admin::model::href::percent_encode;
 use quire_admin::model::period::{Month, long_day};
 use quire_admin::store::AdminStore;
-use quire_admin::store::brand::DealerBrand;
+use quire_admin::store::brand::{DealerBrand, logo_type};
 use quire_admin::store::details::AccountDetails;
-use quire_proto::id::Millis;
 use quire_web::Notice;
 use quire_web::columns::Column;
 use serde::{Deserialize, Serialize};
@@ -46,6 +48,9 @@ const COLUMNS: &[Column] = &[
     ("NOTE", "note"),
 ];
 
+/// More lines would not fit into a mail.
+const MAX_FILE_LINES: usize = 10_000;
+
 pub(super) fn routes() -> RouteTable {
     RouteTable::default().get("/usage/statement", RouteAccess::Viewer, show).post(
         "/account/statements",
@@ -63,8 +68,40 @@ struct StatementPage {
     address: ListAddress,
     month: Month,
     customers: Vec<(String, String)>,
+    body: StatementBody,
+    next_href: Option<String>,
+}
+
+impl StatementPage {
+    /// The page that sends this statement, if it is a customer's whole and final one.
+    fn send_href(&self) -> Option<String> {
+        let customer = self.body.sum.customer.as_ref()?;
+        let is_whole = !self.address.has_any(["site", "device", "from", "to", "q", "only"])
+            && self.address.value("managed") == "yes";
+
+        (self.frame.can_operate && self.body.is_final && is_whole).then(|| {
+            format!("/usage/send-statements?month={}&customer={}", self.month.short(), percent_encode(customer))
+        })
+    }
+}
+
+/// A statement as a file for a mail. It needs no other file.
+#[derive(Template)]
+#[template(path = "billing/statement_file.html")]
+struct StatementFile {
+    dealer: String,
+    /// A `data:` URL.
+    logo: Option<String>,
+    body: StatementBody,
+}
+
+/// What the page and the file share. The default is for a month that has not begun.
+#[derive(Default, Template)]
+#[template(path = "billing/statement_body.html")]
+struct StatementBody {
     /// The days of the period, and whether it is final.
     status: String,
+    is_final: bool,
     sum: SiteUsage,
     /// Empty for several customers.
     recipient: AccountDetails,
@@ -73,10 +110,52 @@ struct StatementPage {
     /// The amounts of the customers that have lines on this page.
     amounts: Vec<AmountSum>,
     lines: Vec<StatementLine>,
-    next_href: Option<String>,
+    replaced: ReplacedMachines,
 }
 
-impl StatementPage {
+impl StatementBody {
+    /// Adds all else to some lines of a report.
+    async fn load(
+        store: &AdminStore,
+        report: &UsageReport,
+        prices: &PriceBook,
+        mut lines: Vec<StatementLine>,
+    ) -> Result<Self, ActionError> {
+        let now = clock::now();
+        let sum = report.sums().await?.pop().unwrap_or_default();
+        let final_day = final_day(report).await?;
+        let mut amounts = prices.sums(report, AmountGroup::Customer).await?;
+        amounts.retain(|sum| lines.iter().any(|line| line.usage.customer.as_ref() == Some(&sum.customer)));
+
+        let usage: Vec<&UsageLine> = lines.iter().map(|line| &line.usage).collect();
+        let replaced = ReplacedMachines::load(report, &usage).await?;
+
+        let sites = store.short_site_names().await?;
+        for line in &mut lines {
+            line.usage.site = sites.of(&line.usage.site);
+        }
+
+        let recipient = match &sum.customer {
+            Some(customer) => store.customer_details(customer).await?,
+            None => AccountDetails::default(),
+        };
+
+        Ok(StatementBody {
+            status: report.status_text(now).unwrap_or_default(),
+            is_final: final_day.is_some(),
+            date: final_day.map_or_else(|| long_day(now, &store.zone()), quire_web::date::civil),
+            sum,
+            recipient,
+            amounts,
+            lines,
+            replaced,
+        })
+    }
+
+    fn remarks(&self, line: &StatementLine) -> Vec<String> {
+        self.replaced.remarks(&line.usage)
+    }
+
     fn has_unclassified(&self) -> bool {
         self.lines.iter().any(|line| line.usage.unclassified_reason.is_some())
     }
@@ -193,28 +272,21 @@ async fn download(store: &AdminStore, report: &UsageReport) -> FormResult {
     file.finish("statement")
 }
 
-/// The parts of the page that come from the usage report. The default is for a month that has not begun.
-#[derive(Default)]
-struct StatementContent {
-    /// One line more than a page holds, if there is a next page.
-    lines: Vec<StatementLine>,
-    status: Option<String>,
-    sum: Option<SiteUsage>,
-    amounts: Vec<AmountSum>,
-    final_day: Option<Date>,
-}
+/// The lines that a request asks for, and the address of the next ones.
+async fn load_page(
+    store: &AdminStore,
+    report: &UsageReport,
+    list: &ListRequest,
+) -> Result<(StatementBody, Option<String>), PageError> {
+    let prices = PriceBook::load(report).await?;
+    let mut lines = load_lines(report, &prices, list.cursor(parse_cursor)?, PAGE_ROWS + 1).await?;
 
-impl StatementContent {
-    async fn load(report: &UsageReport, list: &ListRequest, now: Millis) -> Result<Self, PageError> {
-        let prices = PriceBook::load(report).await?;
-        Ok(StatementContent {
-            lines: load_lines(report, &prices, list.cursor(parse_cursor)?, PAGE_ROWS + 1).await?,
-            status: report.status_text(now),
-            sum: report.sums().await?.pop(),
-            amounts: prices.sums(report, AmountGroup::Customer).await?,
-            final_day: final_day(report).await?,
-        })
-    }
+    let has_next = list.address.cut(&mut lines).next.is_some();
+    let next_href = match lines.last() {
+        Some(last) if has_next => Some(list.address.href(&[("after", &cursor_of(&last.usage))])),
+        _ => None,
+    };
+    Ok((StatementBody::load(store, report, &prices, lines).await?, next_href))
 }
 
 async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
@@ -226,47 +298,62 @@ async fn show(caller: AdminCaller, mut list: ListRequest) -> FormResult {
 
     let month = list.address.parse::<UsageParams>()?.month(store)?;
     let now = clock::now();
-    let content = match pinned_report(store, &mut list).await {
-        Ok(report) => StatementContent::load(&report, &list, now).await?,
+    let (body, next_href) = match pinned_report(store, &mut list).await {
+        Ok(report) => Box::pin(load_page(store, &report, &list)).await?,
         Err(ActionError::Invalid(_)) if !month.period(&store.zone()).has_begun(now) => {
-            StatementContent::default()
+            (StatementBody { date: long_day(now, &store.zone()), ..StatementBody::default() }, None)
         }
         Err(error) => return Err(error.into()),
     };
-    let StatementContent { mut lines, status, sum, mut amounts, final_day } = content;
-
-    let has_next = list.address.cut(&mut lines).next.is_some();
-    let next_href = match lines.last() {
-        Some(last) if has_next => Some(list.address.href(&[("after", &cursor_of(&last.usage))])),
-        _ => None,
-    };
-    amounts.retain(|sum| lines.iter().any(|line| line.usage.customer.as_ref() == Some(&sum.customer)));
-
-    let sites = store.short_site_names().await?;
-    for line in &mut lines {
-        line.usage.site = sites.of(&line.usage.site);
-    }
-
-    let recipient = match sum.as_ref().and_then(|sum| sum.customer.as_deref()) {
-        Some(customer) => store.customer_details(customer).await?,
-        None => AccountDetails::default(),
-    };
 
     render(&StatementPage {
-        recipient,
         frame: caller.frame(),
         brand: store.brand().await?,
         is_subscribed: is_subscribed(store).await?,
         month,
         customers: customer_choices(store).await?,
-        status: status.unwrap_or_default(),
-        sum: sum.unwrap_or_default(),
-        date: final_day.map_or_else(|| long_day(now, &store.zone()), quire_web::date::civil),
-        amounts,
+        body,
         next_href,
-        lines,
         address: list.address,
     })
+}
+
+/// Leaves out the daily readings that a printed statement hides.
+fn keep_printed_meters(line: &mut StatementLine) {
+    let last = line.meters.len().saturating_sub(1);
+    let has_resets = line.usage.resets > 0;
+    let meters = std::mem::take(&mut line.meters).into_iter().enumerate();
+    let printed = meters.filter(|(n, meter)| *n == 0 || *n == last || has_resets || meter.source != "read");
+    line.meters = printed.map(|(_, meter)| meter).collect();
+}
+
+async fn render_file(store: &AdminStore, report: &UsageReport) -> anyhow::Result<Option<String>> {
+    let prices = PriceBook::load(report).await?;
+    let mut lines = Vec::new();
+    let mut page = load_lines(report, &prices, None, PAGE_ROWS).await?;
+    while let Some(last) = page.last() {
+        let after = (last.usage.id.clone(), last.usage.position);
+        page.iter_mut().for_each(keep_printed_meters);
+        lines.append(&mut page);
+        if lines.len() > MAX_FILE_LINES {
+            return Ok(None);
+        }
+        page = load_lines(report, &prices, Some(after), PAGE_ROWS).await?;
+    }
+
+    let as_url = |image: Vec<u8>| Some(format!("data:{};base64,{}", logo_type(&image)?, BASE64.encode(&image)));
+    let logo = store.logo().await?.and_then(as_url);
+    let dealer = store.brand().await?.name;
+    let body = StatementBody::load(store, report, &prices, lines).await?;
+    Ok(Some(StatementFile { dealer, logo, body }.render()?))
+}
+
+/// Renders a report's whole statement for a mail; `None` if it has too many lines.
+pub(crate) fn statement_file<'a>(
+    store: &'a AdminStore,
+    report: &'a UsageReport,
+) -> BoxFuture<'a, anyhow::Result<Option<String>>> {
+    Box::pin(render_file(store, report))
 }
 
 #[derive(Deserialize)]
