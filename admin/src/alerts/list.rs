@@ -8,6 +8,7 @@ use quire_proto::message::severity::AlertSeverity;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use crate::alerts::dispatch::{STOPPED_SQL, is_ordered_sql};
 use crate::alerts::work::{AlertNote, parse_notes};
 use crate::clock;
 use crate::database::{AdminStoreError, SqlConditions, int, uint};
@@ -83,7 +84,7 @@ pub struct AlertLine {
     pub whereabouts: Option<String>,
     /// False for an alert about a device that is not managed.
     pub managed: bool,
-    /// Of an open alert: `todo`, `acknowledged` or `snoozed`.
+    /// Of an open alert: `todo`, `ordered`, `acknowledged` or `snoozed`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub work: Option<&'static str>,
     /// RFC 3339.
@@ -112,7 +113,7 @@ pub struct AlertLine {
     pub level: Option<PresentLevel>,
 }
 
-/// The open alerts that are neither acknowledged nor snoozed, without those of unmanaged devices.
+/// The open alerts that are not ordered, acknowledged or snoozed, without those of unmanaged devices.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct AlertsToDo {
     /// How many there are.
@@ -121,11 +122,12 @@ pub struct AlertsToDo {
     pub first: Vec<AlertLine>,
 }
 
-/// A part of the list. `open` is `todo`, `acknowledged` and `snoozed` together.
+/// A part of the list. `open` is `todo`, `ordered`, `acknowledged` and `snoozed` together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ToSchema, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum AlertView {
     Todo,
+    Ordered,
     Acknowledged,
     Snoozed,
     Open,
@@ -133,11 +135,18 @@ pub enum AlertView {
     All,
 }
 
+/// The condition that the alert `a` is open, and neither acknowledged nor snoozed.
+fn unhandled_sql(now: &str) -> String {
+    format!("a.open = 1 AND a.acknowledged_at_ms = 0 AND a.snoozed_until_ms <= {now}")
+}
+
 impl AlertView {
     /// The SQL condition of this view. `now` is the placeholder of the current time.
     fn sql(self, now: &str) -> String {
+        let unhandled = unhandled_sql(now);
         let condition = match self {
-            AlertView::Todo => "a.open = 1 AND a.acknowledged_at_ms = 0 AND a.snoozed_until_ms <= ?",
+            AlertView::Todo => return format!("{unhandled} AND {} IS FALSE", is_ordered_sql()),
+            AlertView::Ordered => return format!("{unhandled} AND {}", is_ordered_sql()),
             AlertView::Acknowledged => "a.open = 1 AND a.acknowledged_at_ms > 0",
             AlertView::Snoozed => "a.open = 1 AND a.snoozed_until_ms > ?",
             AlertView::Open => "a.open = 1",
@@ -178,12 +187,12 @@ pub struct AlertFilter {
     /// Words to find in the alert, its notes, its site, its customer and its device
     #[arg(long = "search", value_name = "WORDS")]
     pub q: Option<String>,
-    /// Only this part of the list; `open` is the first three together
+    /// Only this part of the list; `open` is the first four together
     #[arg(long, value_enum)]
     #[param(inline)]
     pub state: Option<AlertView>,
 
-    /// The column to sort by; without it open alerts come first, by severity and newest first
+    /// The column to sort by; without it open alerts come first, by severity, stopped machines first, then the newest
     #[arg(long, value_enum)]
     #[param(inline)]
     pub sort: Option<AlertOrder>,
@@ -251,7 +260,7 @@ impl AlertFilter {
 
         let direction = if self.desc { " DESC, " } else { ", " };
         let keys: String = keys.iter().flat_map(|key| [*key, direction]).collect();
-        keys + "a.open DESC, (a.open * a.severity) DESC, a.raised_at_ms DESC, a.site, a.id"
+        format!("{keys}a.open DESC, (a.open * a.severity) DESC, {STOPPED_SQL} DESC, a.raised_at_ms DESC, a.site, a.id")
     }
 
     /// The query of one page. Only the page's rows are joined with `devices`, whose rows are large.
@@ -262,6 +271,7 @@ impl AlertFilter {
         let condition = conditions.sql();
         let page = limit_sql(page, &mut conditions);
         let ordered = ordered_sql!();
+        let is_ordered = is_ordered_sql();
         let notes = notes_sql(scope);
 
         let sql = format!(
@@ -269,6 +279,7 @@ impl AlertFilter {
                     a.severity, a.raises, a.raised_at_ms, a.cleared_at_ms, a.acknowledged_at_ms, a.snoozed_until_ms, a.handled_by,
                     {notes} AS notes, d.vendor, d.model, d.serial, nullif(coalesce(t.location, d.location), '') AS location,
                     e.equipment_id, coalesce(e.managed, 1) AS managed, {ordered} AS ordered_at_ms,
+                    CAST(CASE WHEN {is_ordered} THEN 1 ELSE 0 END AS BIGINT) AS is_ordered,
                     CASE WHEN a.open = 1 AND a.name LIKE 'printer silent%' THEN coalesce({NOW_AT_SQL}, {ADDRESS_TAKEN_SQL}) END AS whereabouts,
                     v.name AS supply, v.kind, v.color, v.percent, v.fills, v.state AS supply_state
              FROM (SELECT a.* FROM alerts a {JOINS} WHERE {state} AND {condition}
@@ -311,6 +322,7 @@ struct AlertDbRow {
     whereabouts: Option<String>,
     managed: i64,
     ordered_at_ms: Option<i64>,
+    is_ordered: i64,
     supply: Option<String>,
     kind: Option<String>,
     color: Option<String>,
@@ -335,6 +347,8 @@ fn alert_line(store: &AdminStore, row: AlertDbRow, now_ms: i64) -> AlertLine {
         "snoozed"
     } else if is_acknowledged {
         "acknowledged"
+    } else if row.is_ordered == 1 {
+        "ordered"
     } else {
         "todo"
     };
@@ -408,26 +422,46 @@ pub async fn filtered_alerts(
     Ok(rows.into_iter().map(|row| alert_line(store, row, now_ms)).collect())
 }
 
-/// Counts the alerts that match a filter, ignoring its `state`, as `[to do, acknowledged, snoozed]`.
+/// Counts the alerts that match a filter, ignoring its `state`, as `[to do, ordered, acknowledged, snoozed]`.
 pub async fn count_alert_work(
     scope: &ListScope,
     filter: &AlertFilter,
     now: Millis,
-) -> Result<[u64; 3], AdminStoreError> {
+) -> Result<[u64; 4], AdminStoreError> {
     let is_narrowed = [&filter.device, &filter.q].into_iter().any(|text| non_empty(text).is_some());
-    if scope.caller.is_unrestricted() && !is_narrowed && filter.severity.is_none() {
-        return sum_site_counts(scope, non_empty(&filter.rule), now).await;
-    }
+    let [unhandled, acknowledged, snoozed] =
+        if scope.caller.is_unrestricted() && !is_narrowed && filter.severity.is_none() {
+            sum_site_counts(scope, non_empty(&filter.rule), now).await?
+        } else {
+            count_by_handling(scope, filter, now).await?
+        };
 
     let (conditions, now) = filter.conditions(scope, int(now.0)?);
-    let counts = [AlertView::Todo, AlertView::Acknowledged, AlertView::Snoozed]
-        .map(|view| format!("count(CASE WHEN {} THEN 1 END)", view.sql(&now)));
+    let view = AlertView::Ordered.sql(&now);
+    let sql = format!("SELECT count(*) FROM alerts a {} WHERE {view} AND {}", count_joins(filter), conditions.sql());
+    let (ordered,): (i64,) = conditions.query(scope.store.scoped(sql)).fetch_one(&scope.store.read).await?;
 
-    // In an aggregate, SQLite looks up each alert's device even if no condition needs it.
-    let joins = if non_empty(&filter.q).is_some() { JOINS } else { "JOIN sites s ON s.key = a.site" };
+    Ok([unhandled.saturating_sub(uint(ordered)), uint(ordered), acknowledged, snoozed])
+}
+
+/// In an aggregate, SQLite looks up each alert's device even if no condition needs it.
+fn count_joins(filter: &AlertFilter) -> &'static str {
+    if non_empty(&filter.q).is_some() { JOINS } else { "JOIN sites s ON s.key = a.site" }
+}
+
+/// Counts the open alerts that match a filter, as `[to do or ordered, acknowledged, snoozed]`.
+async fn count_by_handling(
+    scope: &ListScope,
+    filter: &AlertFilter,
+    now: Millis,
+) -> Result<[u64; 3], AdminStoreError> {
+    let (conditions, now) = filter.conditions(scope, int(now.0)?);
+    let counts = [unhandled_sql(&now), AlertView::Acknowledged.sql(&now), AlertView::Snoozed.sql(&now)]
+        .map(|view| format!("count(CASE WHEN {view} THEN 1 END)"));
     let sql = format!(
-        "SELECT {} FROM alerts a {joins} WHERE a.open = 1 AND {}",
+        "SELECT {} FROM alerts a {} WHERE a.open = 1 AND {}",
         counts.join(", "),
+        count_joins(filter),
         conditions.sql()
     );
 
@@ -436,7 +470,7 @@ pub async fn count_alert_work(
     Ok(<[i64; 3]>::from(counts).map(uint))
 }
 
-/// [`count_alert_work`] from the stored counts, for one rule or for all.
+/// [`count_by_handling`] from the stored counts, for one rule or for all.
 async fn sum_site_counts(
     scope: &ListScope,
     rule: Option<&str>,

@@ -1,6 +1,6 @@
 //! Alerts as a work list.
 //!
-//! `crate::intake` keeps what sites report. Here, `list` selects alerts with their devices, `wording` describes them, `work`
+//! `crate::intake` keeps what sites report. Here, `list` selects alerts with their devices by the rules of `dispatch`, `wording` describes them, `work`
 //! acknowledges, snoozes and annotates them, `overdue` raises "site overdue" after `overdue_delay`, `dealer` keeps the alerts
 //! about the Web Admin itself, and `announce` decides which changes are sent by mail and webhook.
 //!
@@ -8,6 +8,7 @@
 
 pub(crate) mod announce;
 pub(crate) mod dealer;
+mod dispatch;
 pub(crate) mod list;
 pub(crate) mod overdue;
 mod overdue_delay;

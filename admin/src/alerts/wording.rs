@@ -173,6 +173,9 @@ impl AlertLine {
             (Some(at), ..) => ("good", format!("Cleared {}: {}", date(at), self.in_words(&self.why))),
             (_, Some(until), _) => ("off", format!("Snoozed until {} by {by}", date(until))),
             (_, _, Some(at)) => ("off", format!("Acknowledged {} by {by}", date(at))),
+            _ if self.work == Some("ordered") => {
+                ("off", format!("Ordered {}", self.ordered_at.as_ref().map(date).unwrap_or_default()))
+            }
             _ => (self.severity.tone(), String::new()),
         }
     }

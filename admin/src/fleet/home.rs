@@ -48,7 +48,7 @@ pub struct HomeSummary {
     pub silent: DevicesToCheck,
     /// Running out soon, and not ordered.
     pub supplies: DueSupplies,
-    /// Open, and neither acknowledged nor snoozed.
+    /// Open, and not ordered, acknowledged or snoozed.
     pub alerts: AlertsToDo,
     /// Missing for the next bill.
     pub meters: MissingMeters,

@@ -152,7 +152,7 @@ impl PastFilter {
     fn alert_columns(&self) -> String {
         let hides = |at| self.hides(SaleCutoff::Access, at);
         format!(
-            "site, id, name, device, subject, title, what, why, open, raises, raised_at_ms, cleared_at_ms, snoozed_until_ms,
+            "site, id, name, device, subject, title, what, why, open, severity, raises, raised_at_ms, cleared_at_ms, snoozed_until_ms,
              CASE WHEN acknowledged_at_ms > 0 AND {} THEN 0 ELSE acknowledged_at_ms END AS acknowledged_at_ms,
              CASE WHEN {} THEN '' ELSE handled_by END AS handled_by,
              CASE WHEN notes <> '' AND {} THEN {} ELSE notes END AS notes",

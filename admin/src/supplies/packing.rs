@@ -43,6 +43,45 @@ pub struct ShipmentItem {
     pub supplies: Vec<SupplyLine>,
 }
 
+/// How many of one part all shipments need together.
+#[serde_with::skip_serializing_none]
+#[derive(Debug, Serialize, ToSchema)]
+pub struct PartSum {
+    pub part_number: Option<String>,
+    /// The description of the first supply.
+    pub name: String,
+    /// The make and model, for a part without a number.
+    pub model: Option<String>,
+    pub quantity: u32,
+}
+
+impl PartSum {
+    /// The sum as a line of a mail.
+    pub fn text(&self) -> String {
+        format!("  {} x {}\n", self.quantity, join_known([&self.part_number, &Some(self.name.clone()), &self.model]))
+    }
+}
+
+/// Sums shipments by part, for whoever takes them from the shelves. Parts without a number come last.
+pub fn part_sums(shipments: &[SupplyShipment]) -> Vec<PartSum> {
+    let mut parts: Vec<(&ShipmentItem, u32)> = Vec::new();
+    for item in shipments.iter().flat_map(|shipment| &shipment.items) {
+        let Some(line) = item.supplies.first() else { continue };
+        match parts.iter_mut().find(|(known, _)| known.is_for(line)) {
+            Some((_, quantity)) => *quantity += item.quantity,
+            None => parts.push((item, item.quantity)),
+        }
+    }
+
+    let mut sums = Vec::new();
+    for (item, quantity) in parts {
+        let model = item.supplies.first().filter(|_| item.part_number.is_none()).map(|line| line.place.title());
+        sums.push(PartSum { part_number: item.part_number.clone(), name: item.name.clone(), model, quantity });
+    }
+    sums.sort_by_cached_key(|sum| (sum.model.clone(), sum.part_number.clone(), sum.name.clone()));
+    sums
+}
+
 /// Joins the texts that are present into one line.
 fn join_known<'t>(texts: impl IntoIterator<Item = &'t Option<String>>) -> String {
     texts

@@ -82,8 +82,8 @@ struct AlertListPage<'a> {
     zone: &'a TimeZone,
     address: ListAddress,
     view: AlertView,
-    /// The numbers of alerts that are to do, acknowledged and snoozed.
-    counts: [u64; 3],
+    /// The numbers of alerts that are to do, ordered, acknowledged and snoozed.
+    counts: [u64; 4],
     /// Value and label of each option.
     customers: Vec<(String, String)>,
     rules: Vec<(String, String)>,
@@ -107,11 +107,12 @@ impl AlertListPage<'_> {
         };
         let counted = |label: &str, count: u64| format!("{label} ({})", quire_web::grouped(&count));
 
-        let [to_do, acknowledged, snoozed] = self.counts;
+        let [to_do, ordered, acknowledged, snoozed] = self.counts;
         vec![
             link(AlertView::Todo, "", counted("To do", to_do)),
             link(AlertView::Acknowledged, "acknowledged", counted("Acknowledged", acknowledged)),
             link(AlertView::Snoozed, "snoozed", counted("Snoozed", snoozed)),
+            link(AlertView::Ordered, "ordered", counted("Ordered", ordered)),
             link(AlertView::Open, "open", "All open".to_owned()),
             link(AlertView::Cleared, "cleared", "Cleared".to_owned()),
             link(AlertView::All, "all", "All".to_owned()),
@@ -134,9 +135,10 @@ impl AlertListPage<'_> {
 
     /// The number of alerts on all pages, if there are several pages and one action can take them all.
     fn selectable(&self) -> Option<u64> {
-        let [to_do, acknowledged, snoozed] = self.counts;
+        let [to_do, ordered, acknowledged, snoozed] = self.counts;
         let count = match self.view {
             AlertView::Todo => to_do,
+            AlertView::Ordered => ordered,
             AlertView::Acknowledged => acknowledged,
             AlertView::Snoozed => snoozed,
             AlertView::Open => self.counts.iter().sum(),

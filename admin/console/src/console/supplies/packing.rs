@@ -9,7 +9,7 @@ use quire_admin::model::href::percent_encode;
 use quire_admin::model::{ActionError, period};
 use quire_admin::store::AdminStore;
 use quire_admin::store::brand::DealerBrand;
-use quire_admin::supplies::packing::{SupplyShipment, audit_packing_list, packing_list};
+use quire_admin::supplies::packing::{PartSum, SupplyShipment, audit_packing_list, packing_list, part_sums};
 use quire_admin::supplies::{OrderAction, SupplyLine, SupplyName, change_orders};
 use quire_web::Notice;
 use quire_web::api::ApiErrorBody;
@@ -37,10 +37,14 @@ const COLUMNS: &[Column] = &[
     ("MACHINES", "machines"),
 ];
 
+const SUM_COLUMNS: &[Column] =
+    &[("PART NUMBER", "part_number"), ("NAME", "name"), ("MODEL", "model"), ("QUANTITY", "quantity")];
+
 pub(super) fn routes() -> RouteTable {
     RouteTable::default()
         .post("/supplies/packing-list", RouteAccess::Operator, show)
         .api(RouteAccess::Operator, routes!(make_packing_list))
+        .api(RouteAccess::Operator, routes!(sum_parts))
 }
 
 #[derive(Template)]
@@ -56,6 +60,10 @@ struct PackingPage {
 }
 
 impl PackingPage {
+    fn sums(&self) -> Vec<PartSum> {
+        part_sums(&self.shipments)
+    }
+
     fn supplies(&self) -> impl Iterator<Item = &SupplyLine> {
         self.shipments.iter().flat_map(|shipment| &shipment.items).flat_map(|item| &item.supplies)
     }
@@ -103,12 +111,22 @@ fn download(store: &AdminStore, shipments: &[SupplyShipment]) -> FormResult {
     file.finish("packing-list")
 }
 
+fn download_sums(store: &AdminStore, shipments: &[SupplyShipment]) -> FormResult {
+    let mut file = CsvDownload::new(store, SUM_COLUMNS)?;
+    for sum in part_sums(shipments) {
+        file.line(&sum)?;
+    }
+
+    file.finish("parts")
+}
+
 /// Mails the packing list, and records that in the audit log of each site on it.
 async fn send(store: &AdminStore, shipments: &[SupplyShipment], to: &str) -> Result<(), ActionError> {
     let dealer = store.brand().await?.name;
     let subject = format!("[{dealer}] Packing list of {}", period::long_day(clock::now(), &store.zone()));
+    let sums: String = part_sums(shipments).iter().map(PartSum::text).collect();
     let text = shipments.iter().map(SupplyShipment::text).collect::<Vec<_>>().join("\n\n");
-    mail_now(store, to, &subject, &format!("{text}\n-- \n{dealer}\n"))
+    mail_now(store, to, &subject, &format!("Sum by part\n\n{sums}\n\n{text}\n-- \n{dealer}\n"))
         .await
         .map_err(|error| error.in_field("mail_to"))?;
 
@@ -135,6 +153,7 @@ async fn show(caller: AdminCaller, list: ListRequest, Form(fields): PostedSuppli
 
     let result = match field(&fields, "do") {
         "csv" => return download(store, &page.shipments),
+        "sums" => return download_sums(store, &page.shipments),
         "send" => send(store, &page.shipments, &page.mail_to)
             .await
             .map(|()| format!("Sent the packing list to {}.", page.mail_to)),
@@ -179,4 +198,21 @@ async fn make_packing_list(
     }
 
     Ok(Json(shipments))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct PartSumRequest {
+    /// Between 1 and 500.
+    supplies: Vec<SupplyName>,
+}
+
+/// Sum supplies by part, across all addresses. This marks nothing as ordered.
+#[utoipa::path(post, path = "/api/v1/supplies/part-sums", tag = "supplies", request_body = PartSumRequest,
+    responses((status = 200, description = "By part number", body = [PartSum]),
+              (status = 404, description = "One of the supplies does not exist", body = ApiErrorBody),
+              (status = 409, description = "A serial number is not unique", body = ApiErrorBody)))]
+async fn sum_parts(caller: AdminCaller, Json(body): Json<PartSumRequest>) -> ManageResult<Json<Vec<PartSum>>> {
+    let shipments = packing_list(&caller.store, &body.supplies, clock::now()).await?;
+    Ok(Json(part_sums(&shipments)))
 }
