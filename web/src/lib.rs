@@ -25,7 +25,7 @@
 //! - `escape`: the escaping of text in pages.
 //! - `input_file`: the reader for text files that users pass to a command.
 //! - `sheet`: the reader of CSV and xlsx files.
-//! - `outgoing`: sending of one mail or one webhook request.
+//! - `outgoing`: sending of one mail or one webhook request, and the wording of alerts.
 //! - `usage_tip`: what to type instead of a command or option that users often guess.
 //! - `options`: environment variables that stand in for command-line options.
 //! - `packaging`: the groups of `--help`, shell completions, man pages and the service's data directory.
@@ -77,6 +77,7 @@ pub use http_security::{
 pub use notice::Notice;
 pub use notice::form_error::{FormError, render_marked};
 pub use options::{is_turned_off, with_environment};
+pub use outgoing::alert_text::plain_alert_text;
 pub use quire_platform::conn_limit::{ConnLimit, LimitedListener, LimitedStream};
 pub use quire_proto::text::{counted, format_duration, grouped};
 pub use reading_pager::ReadingPager;

@@ -117,6 +117,7 @@ impl AlertLine {
             return "the rule no longer applies".to_owned();
         }
 
+        let text = &quire_web::plain_alert_text(text);
         let text = if self.device.is_empty() {
             let in_any_zone = format!("{}{ANY_ZONE}:", phrase::UNIT);
             replace_prefix(&for_dealer(text).replacen(&in_any_zone, phrase::UNIT, 1), &SUBJECT_WORDS)

@@ -240,7 +240,7 @@ impl QueuedRow {
             return "Bills were waiting for their findings under Billing > Checks".to_owned();
         }
 
-        let what = one_line(&self.what);
+        let what = quire_web::plain_alert_text(one_line(&self.what));
         let text = if one_line(&self.device).is_empty() { for_dealer(&what) } else { what };
         if self.has_grown() { format!("{text} {LOSS_HAS_GROWN}") } else { text }
     }
@@ -293,7 +293,7 @@ impl QueuedRow {
             ("Location", one_line(&self.location)),
             ("Supply ordered", ordered),
             (time_label, date::time_and_zone(&format_time(self.at_ms), zone)),
-            ("Reason", if is_cleared { one_line(&self.why) } else { String::new() }),
+            ("Reason", if is_cleared { quire_web::plain_alert_text(one_line(&self.why)) } else { String::new() }),
         ];
 
         let mut text = format!("{}\n  {}\n", self.headline(), self.text());

@@ -190,13 +190,13 @@ pub(super) fn one_line(alert: &OutgoingAlert) -> String {
     let row = &alert.shown;
     // The text of a loss ends with its remedy, which is of no use once it has ended.
     let text = if row.open || row.title.is_empty() { &row.what } else { &row.why };
-    format!("{text}{}", alert.details.suffix())
+    format!("{}{}", quire_web::plain_alert_text(text), alert.details.suffix())
 }
 
 /// The text of one alert in a mail.
 pub(super) fn mail_paragraph(alert: &OutgoingAlert) -> String {
     let row = &alert.shown;
-    let mut text = format!("{}\n  {}\n", headline(row), row.what);
+    let mut text = format!("{}\n  {}\n", headline(row), quire_web::plain_alert_text(&row.what));
     if has_grown(row) {
         text.push_str(&format!("  {LOSS_HAS_GROWN}\n"));
     }
@@ -211,7 +211,7 @@ pub(super) fn mail_paragraph(alert: &OutgoingAlert) -> String {
     let time = |at_ms| quire_web::exact(&Millis(at_ms).rfc3339());
     text.push_str(&format!("  raised {}\n", time(row.raised_at_ms)));
     if !row.open {
-        text.push_str(&format!("  cleared {}: {}\n", time(row.cleared_at_ms), row.why));
+        text.push_str(&format!("  cleared {}: {}\n", time(row.cleared_at_ms), quire_web::plain_alert_text(&row.why)));
     }
     text.push_str(&format!("  alert {}\n", row.id));
     text

@@ -217,6 +217,10 @@ async fn console_pages_need_a_login_except_on_loopback_and_forms_check_role_and_
     let (_, headers, page) =
         send(&router, "/", &[local_host, ("via", "1.1 proxy"), ("cookie", cookie.as_str())], None).await;
     assert!(page.contains(r#"action="/logout""#), "{page}");
+    for tab in ["/settings", "/support", "/access"] {
+        assert!(!page.contains(&format!(r#"<a href="{tab}"><svg"#)), "{tab} would refuse a viewer");
+    }
+    assert!(page.contains(r#"<a href="/devices"><svg"#), "{page}");
     assert!(!headers[header::CONTENT_SECURITY_POLICY].to_str().unwrap().contains("unsafe"));
     assert!(!send(&router, "/", &[local_host], None).await.2.contains("/logout"), "nobody logged in");
 

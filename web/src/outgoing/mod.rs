@@ -2,6 +2,7 @@
 //!
 //! Invariant: no error contains a password or a webhook's URL.
 
+pub(crate) mod alert_text;
 pub mod chat;
 mod fqdn;
 pub mod mail;

@@ -454,8 +454,11 @@ async fn usage_findings(
         let duplicate = duplicate_finding(&line, is_site_case, &shared_serials);
         let unpriced = unpriced_pages(&line, &prices);
         let price_finding = unpriced.map(|(pages, _)| {
-            let pages = quire_web::grouped_signed(&pages);
-            (CheckKind::Unpriced, format!("{pages} pages have no price, so the amount lacks them."))
+            let what = match pages {
+                1 => "1 page has no price, so the amount lacks it.".to_owned(),
+                _ => format!("{} pages have no price, so the amount lacks them.", quire_web::grouped_signed(&pages)),
+            };
+            (CheckKind::Unpriced, what)
         });
 
         // A machine with several lines gets each machine or price finding only once.
@@ -673,6 +676,8 @@ fn counter_finding(line: &UsageLine) -> Option<(CheckKind, String)> {
     let from = grouped(&start);
     let to = grouped(&end);
     let billed = grouped(&used);
+    let are_billed =
+        if used == 1 { "1 page is billed".to_owned() } else { format!("{billed} pages are billed") };
 
     if line.is_removed {
         let what = format!(
@@ -689,9 +694,7 @@ fn counter_finding(line: &UsageLine) -> Option<(CheckKind, String)> {
         return Some((CheckKind::Jump, what));
     }
     if line.resets > 0 {
-        let what = format!(
-            "A counter started over. The total went from {from} to {to}, and {billed} pages are billed."
-        );
+        let what = format!("A counter started over. The total went from {from} to {to}, and {are_billed}.");
         return Some((CheckKind::Reset, what));
     }
     if line.start.typed && end < start {
@@ -701,6 +704,6 @@ fn counter_finding(line: &UsageLine) -> Option<(CheckKind, String)> {
     }
 
     let expected = line.expected_total.filter(|expected| is_unusual(used, *expected))?;
-    let what = format!("{billed} pages are billed, where about {} would be usual.", grouped(&expected));
+    let what = format!("{are_billed}, where about {} would be usual.", grouped(&expected));
     Some((CheckKind::Jump, what))
 }

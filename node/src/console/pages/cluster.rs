@@ -101,7 +101,7 @@ fn severity_tone(alert: &JsonRow) -> &'static str {
 
 /// An alert's text for the cluster page.
 fn alert_words(alert: &JsonRow) -> String {
-    let mut text = alert.text("what");
+    let mut text = quire_web::plain_alert_text(alert.text("what"));
     if let Some(range) = text.strip_prefix("unit ") {
         text = format!("Address range {}", range.strip_prefix("any:").unwrap_or(range));
     }

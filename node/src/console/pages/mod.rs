@@ -72,6 +72,9 @@ const TABS: &[NavigationLink] = &[
     ("/access", "Access", "M3.5 7h9v7h-9zM5.5 7V4.5a2.5 2.5 0 0 1 5 0V7M8 9.8v1.4"),
 ];
 
+/// [`TABS`] without the pages that refuse a viewer.
+const VIEWER_TABS: &[NavigationLink] = &[TABS[0], TABS[1], TABS[2], TABS[3], TABS[4]];
+
 pub(super) fn routes(state: &Arc<ConsoleState>) -> Router<Arc<ConsoleState>> {
     let guarded = Router::new()
         .merge(access::routes())
@@ -167,7 +170,8 @@ impl PageHeader {
 
     fn sidebar(&self) -> Sidebar<'static> {
         Sidebar {
-            links: TABS,
+            // Without a login, the other tabs lead to the login page.
+            links: if self.login && !self.operator { VIEWER_TABS } else { TABS },
             here: self.tab,
             check_href: self.login.then_some("/login/check"),
             login_href: quire_web::login_href(&self.page),

@@ -17,6 +17,8 @@ pub(super) fn morning(office: &mut Office) -> Result<()> {
     browser.press("/");
     ensure!(browser.eval("document.activeElement.id") == "header-search");
     browser.fill("Search everything", "4400912");
+    let suggested = browser.eval("document.querySelector('#suggestions a').textContent");
+    ensure!(suggested.as_str().is_some_and(|text| text.contains("KX4400912")), "{suggested}");
     browser.press("Enter");
     browser.wait_for_text("KX4400912");
 

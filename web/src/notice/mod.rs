@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn page_frame_template_has_the_placeholder_for_flash_messages() {
-        assert!(include_str!("../templates/frame.html").contains(SLOT));
+        assert!(include_str!("../../templates/frame.html").contains(SLOT));
     }
 
     #[test]
