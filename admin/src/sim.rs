@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use jiff::tz::TimeZone;
 use quire_proto::id::Millis;
+use quire_proto::store::DeviceNews;
 use quire_proto::upstream::{CheckIn, Hello};
 use sqlx::Any;
 use sqlx::any::AnyArguments;
@@ -13,7 +14,7 @@ use sqlx::query::Query;
 
 use crate::billing::prices::plans::{NewPricePlan, save_plan};
 use crate::billing::prices::terms::{PagePrices, PlanTerms};
-use crate::intake::{admit, check_in, store_batch};
+use crate::intake::{admit, apply_news, check_in, store_batch};
 pub use crate::link::{LOG_CONFLICTS, LOG_DUPLICATES};
 use crate::model::{LinkError, SiteState};
 use crate::secret;
@@ -21,7 +22,7 @@ use crate::sites::enrolment::SiteRegistration;
 use crate::sites::{add_site_to, register};
 use crate::store::AdminStore;
 use crate::store::links::AdmittedLink;
-use crate::store::sites::AuthorizedSite;
+use crate::store::sites::{AuthorizedSite, lock_site};
 
 /// The same store, with months that begin at midnight in `zone`.
 pub fn with_time_zone(mut store: AdminStore, zone: TimeZone) -> AdminStore {
@@ -135,6 +136,26 @@ impl EnrolledSite {
             store.execute(sqlx::query(statement).bind(key)).await?;
         }
         Ok(())
+    }
+
+    /// Each device that shares its address with another, and that other one.
+    pub async fn devices_at_one_address(&self) -> anyhow::Result<Vec<(String, String)>> {
+        let query = sqlx::query_as(
+            "SELECT d.id, o.id FROM devices d JOIN devices o ON o.site = d.site AND o.address = d.address AND o.id <> d.id
+             WHERE d.site = $1",
+        );
+        Ok(query.bind(self.site.key).fetch_all(&self.store.read).await?)
+    }
+
+    /// Applies an update of a device beside the site's stream, which a real cluster may hold.
+    pub async fn update_device(&self, news: &DeviceNews, now: Millis) -> anyhow::Result<()> {
+        let mut tx = self.store.begin().await?;
+        lock_site(&mut tx, self.site.key).await?;
+        let applied = apply_news(&mut tx, self.site.key, news, now).await?;
+
+        let count = sqlx::query("UPDATE sites SET device_count = device_count + $1 WHERE key = $2");
+        count.bind(applied.listed).bind(self.site.key).execute(&mut *tx).await?;
+        Ok(tx.commit().await?)
     }
 
     /// Opens the stream of the leader `node`, whose claim has this `epoch`, and ends the previous stream.

@@ -75,6 +75,9 @@ pub struct FleetSpec {
     /// The printers' models in turn, as indices into [`PRINTERS`]; empty for all.
     #[arg(skip)]
     pub models: &'static [usize],
+    /// Gives each device a room as its location, and no building. The site's networks then name the buildings.
+    #[arg(skip)]
+    pub in_rooms: bool,
     /// Printers with faults.
     #[command(flatten)]
     pub faults: FleetFaults,
@@ -117,6 +120,7 @@ impl Default for FleetSpec {
             seed: 1,
             any_address: false,
             models: &[],
+            in_rooms: false,
             faults: FleetFaults::default(),
         }
     }
@@ -173,6 +177,10 @@ impl FleetSpec {
                     &config,
                 )
             });
+        }
+
+        if self.in_rooms {
+            devices = devices.into_iter().map(FleetDevice::in_room).collect();
         }
 
         let Some(network) = self.moved_to else { return Ok(devices) };

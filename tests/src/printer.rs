@@ -258,6 +258,13 @@ impl FleetDevice {
         }
     }
 
+    /// The same device, with a room as its location.
+    #[must_use]
+    pub fn in_room(mut self) -> FleetDevice {
+        self.location = format!("Room {}", 100 + u32::from(self.truth.address.octets()[3]));
+        self
+    }
+
     /// The same device at another address.
     #[must_use]
     pub fn moved_to(mut self, address: Ipv4Addr) -> FleetDevice {

@@ -104,7 +104,8 @@ pub const STYLE: &str = concat!(
     include_str!("../assets/map.css"),
 );
 /// The part of [`STYLE`] that a statement in a mail needs.
-pub const STATEMENT_STYLE: &str = concat!(include_str!("../assets/style.css"), include_str!("../assets/billing.css"));
+pub const STATEMENT_STYLE: &str =
+    concat!(include_str!("../assets/style.css"), include_str!("../assets/billing.css"));
 /// The favicon.
 pub const ICON: &str = include_str!("../assets/icon.svg");
 /// The script of every page. It applies live updates and keeps the displayed ages current.

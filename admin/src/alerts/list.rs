@@ -260,7 +260,9 @@ impl AlertFilter {
 
         let direction = if self.desc { " DESC, " } else { ", " };
         let keys: String = keys.iter().flat_map(|key| [*key, direction]).collect();
-        format!("{keys}a.open DESC, (a.open * a.severity) DESC, {STOPPED_SQL} DESC, a.raised_at_ms DESC, a.site, a.id")
+        format!(
+            "{keys}a.open DESC, (a.open * a.severity) DESC, {STOPPED_SQL} DESC, a.raised_at_ms DESC, a.site, a.id"
+        )
     }
 
     /// The query of one page. Only the page's rows are joined with `devices`, whose rows are large.
@@ -438,7 +440,11 @@ pub async fn count_alert_work(
 
     let (conditions, now) = filter.conditions(scope, int(now.0)?);
     let view = AlertView::Ordered.sql(&now);
-    let sql = format!("SELECT count(*) FROM alerts a {} WHERE {view} AND {}", count_joins(filter), conditions.sql());
+    let sql = format!(
+        "SELECT count(*) FROM alerts a {} WHERE {view} AND {}",
+        count_joins(filter),
+        conditions.sql()
+    );
     let (ordered,): (i64,) = conditions.query(scope.store.scoped(sql)).fetch_one(&scope.store.read).await?;
 
     Ok([unhandled.saturating_sub(uint(ordered)), uint(ordered), acknowledged, snoozed])

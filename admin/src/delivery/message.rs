@@ -293,7 +293,10 @@ impl QueuedRow {
             ("Location", one_line(&self.location)),
             ("Supply ordered", ordered),
             (time_label, date::time_and_zone(&format_time(self.at_ms), zone)),
-            ("Reason", if is_cleared { quire_web::plain_alert_text(one_line(&self.why)) } else { String::new() }),
+            (
+                "Reason",
+                if is_cleared { quire_web::plain_alert_text(one_line(&self.why)) } else { String::new() },
+            ),
         ];
 
         let mut text = format!("{}\n  {}\n", self.headline(), self.text());

@@ -34,5 +34,6 @@ pub(crate) use self::alerts::reconcile_alerts;
 pub(crate) use self::batch::store_batch;
 pub(crate) use self::delta::delta_bases;
 pub use self::history::compact;
+pub(crate) use self::identity::apply_news;
 pub use self::preview::{DecisionEffect, decision_code, preview_merge, preview_split, preview_undo};
 pub(crate) use self::resume::store_history;

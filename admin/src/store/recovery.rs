@@ -111,8 +111,11 @@ pub(crate) async fn end_restored_links(
         sqlx::query(statement).bind(past_ms).execute(&mut **tx).await?;
     }
 
-    let hold = sqlx::query("UPDATE statement_mails SET state = 'failed', last_error = $1 WHERE state = 'pending'");
-    hold.bind("it may have been sent before the restore: ask the customer, or send it again").execute(&mut **tx).await?;
+    let hold =
+        sqlx::query("UPDATE statement_mails SET state = 'failed', last_error = $1 WHERE state = 'pending'");
+    hold.bind("it may have been sent before the restore: ask the customer, or send it again")
+        .execute(&mut **tx)
+        .await?;
     Ok(())
 }
 

@@ -58,7 +58,11 @@ pub struct PartSum {
 impl PartSum {
     /// The sum as a line of a mail.
     pub fn text(&self) -> String {
-        format!("  {} x {}\n", self.quantity, join_known([&self.part_number, &Some(self.name.clone()), &self.model]))
+        format!(
+            "  {} x {}\n",
+            self.quantity,
+            join_known([&self.part_number, &Some(self.name.clone()), &self.model])
+        )
     }
 }
 
@@ -75,8 +79,14 @@ pub fn part_sums(shipments: &[SupplyShipment]) -> Vec<PartSum> {
 
     let mut sums = Vec::new();
     for (item, quantity) in parts {
-        let model = item.supplies.first().filter(|_| item.part_number.is_none()).map(|line| line.place.title());
-        sums.push(PartSum { part_number: item.part_number.clone(), name: item.name.clone(), model, quantity });
+        let model =
+            item.supplies.first().filter(|_| item.part_number.is_none()).map(|line| line.place.title());
+        sums.push(PartSum {
+            part_number: item.part_number.clone(),
+            name: item.name.clone(),
+            model,
+            quantity,
+        });
     }
     sums.sort_by_cached_key(|sum| (sum.model.clone(), sum.part_number.clone(), sum.name.clone()));
     sums

@@ -211,7 +211,11 @@ pub(super) fn mail_paragraph(alert: &OutgoingAlert) -> String {
     let time = |at_ms| quire_web::exact(&Millis(at_ms).rfc3339());
     text.push_str(&format!("  raised {}\n", time(row.raised_at_ms)));
     if !row.open {
-        text.push_str(&format!("  cleared {}: {}\n", time(row.cleared_at_ms), quire_web::plain_alert_text(&row.why)));
+        text.push_str(&format!(
+            "  cleared {}: {}\n",
+            time(row.cleared_at_ms),
+            quire_web::plain_alert_text(&row.why)
+        ));
     }
     text.push_str(&format!("  alert {}\n", row.id));
     text

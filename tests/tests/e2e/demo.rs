@@ -239,6 +239,28 @@ fn demo_finds_branches_in_a_slash_8_and_heals_a_destroyed_disk() -> Result<()> {
     })?;
     await_page("/coverage", "Only n3 reaches")?;
 
+    let admin_data = directory(&demo.log())?.join("admin").display().to_string();
+    wait("the warehouse's printers to continue their history", TIMEOUT, || {
+        let on_site = Programs::find()?.quire(&[
+            "devices",
+            "--only-node",
+            "n3",
+            "--format",
+            "json",
+            "--data-dir",
+            data,
+        ])?;
+        let command = ["--data-dir", &admin_data, "devices", "--site", DEMO_SITE, "--format", "json"];
+        let at_dealer = run(&Programs::find()?.path("quire-admin"), &command, TIMEOUT)?.json()?;
+        for printer in on_site.json()? {
+            let same =
+                Vec::from_iter(at_dealer.iter().filter(|device| device["address"] == printer["address"]));
+            let is_joined = same.len() == 1 && same[0]["id"] == printer["id"];
+            ensure!(is_joined && same[0]["first_seen"].as_str() < printer["first_seen"].as_str(), "{same:?}");
+        }
+        Ok(())
+    })?;
+
     let warehouse =
         Programs::find()?.quire(&["devices", "--only-node", "n3", "--format", "json", "--data-dir", data])?;
     let printer = warehouse.json()?.pop().context("the warehouse has no printer")?;

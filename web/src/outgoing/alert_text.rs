@@ -71,7 +71,10 @@ mod tests {
         for (stored, plain) in [
             ("Black of M605: toner, low, 4 % left", "Black of M605: toner is low, 4 % left"),
             ("it no longer reports the meter total. Ask", "it no longer reports the total meter. Ask"),
-            ("lacks the meters mono, color, or this node", "lacks the monochrome and colour meters, or this node"),
+            (
+                "lacks the meters mono, color, or this node",
+                "lacks the monochrome and colour meters, or this node",
+            ),
             ("the meters total, mono, large_color", "the total, monochrome and large format colour meters"),
             ("the meters are back, total 5", "the meters are back, total 5"),
         ] {

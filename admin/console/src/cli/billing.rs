@@ -284,7 +284,10 @@ fn replacement_text(outcome: &ReplacementOutcome, is_preview: bool) -> String {
 
 fn effect_line(effect: &BillEffect) -> String {
     let pages = |pages: Option<BilledPages>| {
-        pages.map_or_else(|| "no bill".to_owned(), |pages| format!("{} page{}", pages.total, if pages.total == 1 { "" } else { "s" }))
+        pages.map_or_else(
+            || "no bill".to_owned(),
+            |pages| format!("{} page{}", pages.total, if pages.total == 1 { "" } else { "s" }),
+        )
     };
     let amount =
         |amount: Option<&BilledAmount>| amount.map_or_else(|| "no amount".to_owned(), BilledAmount::shown);

@@ -456,7 +456,10 @@ async fn usage_findings(
         let price_finding = unpriced.map(|(pages, _)| {
             let what = match pages {
                 1 => "1 page has no price, so the amount lacks it.".to_owned(),
-                _ => format!("{} pages have no price, so the amount lacks them.", quire_web::grouped_signed(&pages)),
+                _ => format!(
+                    "{} pages have no price, so the amount lacks them.",
+                    quire_web::grouped_signed(&pages)
+                ),
             };
             (CheckKind::Unpriced, what)
         });

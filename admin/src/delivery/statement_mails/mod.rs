@@ -148,7 +148,9 @@ async fn month_report(
 }
 
 /// A line for each customer that has something on a report, without its contact and its mail.
-async fn billed_customers(report: &UsageReport) -> Result<BTreeMap<String, StatementMailLine>, AdminStoreError> {
+async fn billed_customers(
+    report: &UsageReport,
+) -> Result<BTreeMap<String, StatementMailLine>, AdminStoreError> {
     let mut lines = BTreeMap::<String, StatementMailLine>::new();
     for site_period in report.billed_sites() {
         let Some(customer) = &site_period.customer else { continue };
@@ -224,7 +226,10 @@ fn check_single(line: Option<&StatementMailLine>, month: Month) -> Result<(), Ac
             format!("only a final statement can be sent: wait until {month} is final")
         }
         Some(line) if line.contact.is_none() => {
-            format!("`{}` has no contact with an email address: add one on the customer's page", line.customer)
+            format!(
+                "`{}` has no contact with an email address: add one on the customer's page",
+                line.customer
+            )
         }
         Some(_) => return Ok(()),
     };
@@ -233,7 +238,8 @@ fn check_single(line: Option<&StatementMailLine>, month: Month) -> Result<(), Ac
 
 /// Stores a mail. A stored one is replaced only if it is of an earlier statement, has failed, or was sent and `$7` is 1. So
 /// of two requests at once, only one has an effect.
-const QUEUE_SQL: &str = "INSERT INTO statement_mails (customer, month, until_ms, email, message_id, state, queued_at_ms, due_ms)
+const QUEUE_SQL: &str =
+    "INSERT INTO statement_mails (customer, month, until_ms, email, message_id, state, queued_at_ms, due_ms)
      VALUES ($1, $2, $3, $4, $5, 'pending', $6, $6)
      ON CONFLICT (month, customer) DO UPDATE SET until_ms = excluded.until_ms, email = excluded.email,
          message_id = excluded.message_id, state = 'pending', queued_at_ms = excluded.queued_at_ms,

@@ -36,7 +36,8 @@ const RETRY_MS: i64 = 600_000;
 /// A mail is given up after failing for this long, which outlasts a weekend.
 const GIVE_UP_MS: i64 = 72 * 3_600_000;
 const MAX_ERROR_BYTES: usize = 500;
-const TOO_LARGE: &str = "the statement is too large for a mail: send its CSV file, or give the customer a login";
+const TOO_LARGE: &str =
+    "the statement is too large for a mail: send its CSV file, or give the customer a login";
 
 /// The longest due mail. It waits while the masked fields of one of its customer's sites are being erased.
 const DUE_SQL: &str = "SELECT c.name AS customer, m.month, m.until_ms, m.email, m.message_id, m.queued_at_ms, m.due_ms
@@ -129,7 +130,9 @@ impl StatementSender {
                 customer = due.customer,
                 "cannot compose a statement's mail: it is tried again for three days"
             );
-            SendFailure::Unreachable("the mail could not be written: the server's log has the cause".to_owned())
+            SendFailure::Unreachable(
+                "the mail could not be written: the server's log has the cause".to_owned(),
+            )
         };
 
         let store = &self.store;
@@ -147,12 +150,15 @@ impl StatementSender {
     async fn compose(&self, due: &DueMail) -> anyhow::Result<Option<(OutgoingMail, MailAttachment)>> {
         let store = &self.store;
         let month: Month = due.month.parse().map_err(anyhow::Error::msg)?;
-        let mut report = month_report(store, month, Some(due.customer.as_str()), Millis(uint(now_ms()))).await?;
+        let mut report =
+            month_report(store, month, Some(due.customer.as_str()), Millis(uint(now_ms()))).await?;
         report.sites.retain(|billed| billed.is_final && billed.period.to.0 <= uint(due.until_ms));
         anyhow::ensure!(!report.sites.is_empty(), "{} has no final period", month.long());
 
         let page = (self.render)(store, &report).await?;
-        let Some(page) = page.filter(|page| page.len() as u64 <= MAX_ATTACHMENT_BYTES) else { return Ok(None) };
+        let Some(page) = page.filter(|page| page.len() as u64 <= MAX_ATTACHMENT_BYTES) else {
+            return Ok(None);
+        };
         let name = quire_web::file_stem(&["statement", due.customer.as_str(), due.month.as_str()]);
         let file = MailAttachment {
             name: format!("{name}.html"),
@@ -190,7 +196,11 @@ impl StatementSender {
         let outcome = if result.is_ok() { "sent" } else { "failed" };
         metrics::counter!("quire_admin_delivery_attempts_total", "result" => outcome).increment(1);
         if let Some(why) = reason {
-            tracing::warn!(customer = due.customer, why, "a statement was not delivered: see Billing > Month end");
+            tracing::warn!(
+                customer = due.customer,
+                why,
+                "a statement was not delivered: see Billing > Month end"
+            );
         }
 
         let update = sqlx::query(

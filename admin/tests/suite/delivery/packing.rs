@@ -55,7 +55,9 @@ async fn packing_list_counts_parts_by_the_part_numbers_of_their_model() {
     assert_eq!((list.as_array().unwrap().len(), items), (1, json!([[null, 1], ["CF281X", 2]])));
     let mail = world.relay.mails()[0].text();
     assert!(
-        ["1 Main Street", "Contact: Gate, 555", "Sum by part", "2 x CF281X"].iter().all(|text| mail.contains(text)),
+        ["1 Main Street", "Contact: Gate, 555", "Sum by part", "2 x CF281X"]
+            .iter()
+            .all(|text| mail.contains(text)),
         "{mail}"
     );
 
@@ -83,7 +85,8 @@ async fn alert_of_an_ordered_toner_is_marked_as_ordered() {
     world.raise("supply/1").await;
     assert!(world.hook.requests.wait_for(1).await[0].json()["ordered_at"].is_string());
     world.raise("supply/11").await;
-    let marked = async || world.root.send("GET /alerts?state=open", "").await.text.matches(">Ordered<").count();
+    let marked =
+        async || world.root.send("GET /alerts?state=open", "").await.text.matches(">Ordered<").count();
     assert_eq!(marked().await, 1);
 
     world.root.expect(200, "POST /api/v1/supplies/undo-order", &toner).await;
@@ -131,7 +134,9 @@ async fn part_sums_add_up_the_shipments_of_all_customers() {
 /// The ids of the alerts to do, in order. The list, its tab and Home must agree on their number.
 async fn ids_to_do(client: &ConsoleClient) -> Vec<String> {
     let alerts = client.expect(200, "GET /api/v1/alerts?state=todo", "").await;
-    let ids = Vec::from_iter(alerts.as_array().unwrap().iter().map(|alert| alert["id"].as_str().unwrap().to_owned()));
+    let ids = Vec::from_iter(
+        alerts.as_array().unwrap().iter().map(|alert| alert["id"].as_str().unwrap().to_owned()),
+    );
 
     assert_eq!(client.expect(200, "GET /api/v1/home", "").await["alerts"]["count"], ids.len());
     let page = client.send("GET /alerts", "").await.text;

@@ -313,12 +313,17 @@ async fn mailed_statement_has_the_prices_and_names_both_machines_of_a_replacemen
     let mailed = String::from_utf8(attachment(&relay.wait_for_mails(1).await[0])).unwrap();
     let shown = clerk.send("GET /usage/statement?month=2023-12&customer=Default", "").await.text;
     for page in [&mailed, &shown] {
-        for text in ["<h2>Charges</h2>", "31.00", "Replaced by ", "(N) as of 11 Dec 2023", "(D) as of 11 Dec 2023"] {
+        for text in
+            ["<h2>Charges</h2>", "31.00", "Replaced by ", "(N) as of 11 Dec 2023", "(D) as of 11 Dec 2023"]
+        {
             assert!(page.contains(text), "{text} in {page}");
         }
     }
 
     let january = clerk.send("GET /usage/statement?month=2024-01&customer=Default", "").await.text;
-    assert!(!january.contains("as of 11 Dec 2023") && !january.contains("/usage/send-statements?"), "{january}");
+    assert!(
+        !january.contains("as of 11 Dec 2023") && !january.contains("/usage/send-statements?"),
+        "{january}"
+    );
     admin.stop().await;
 }

@@ -79,6 +79,11 @@ impl ClusterPage {
         !self.only_readers.is_empty() || self.status.list("members").iter().any(has_note)
     }
 
+    /// Whether the alerts come before the nodes. Mere information, such as low toner, follows them.
+    fn has_urgent_alerts(&self) -> bool {
+        !self.alerts.iter().all(is_information)
+    }
+
     /// The colour of the most urgent alert.
     fn alerts_tone(&self) -> &'static str {
         self.alerts.first().map_or("", severity_tone)
@@ -97,6 +102,10 @@ impl ClusterPage {
 
 fn severity_tone(alert: &JsonRow) -> &'static str {
     alert.text("severity").parse().map_or("", AlertSeverity::tone)
+}
+
+fn is_information(alert: &JsonRow) -> bool {
+    alert.text("severity") == AlertSeverity::Info.word()
 }
 
 /// An alert's text for the cluster page.
@@ -160,6 +169,10 @@ async fn show(State(state): State<Arc<ConsoleState>>, head: PageHeader) -> PageR
 
 fn first_alerts(cluster: &Cluster) -> Result<Vec<JsonRow>, TableError> {
     let mut alerts = Vec::from_iter(AlertObject::most_urgent(cluster, MAX_ALERTS)?.iter().map(JsonRow::of));
+    if !alerts.iter().all(is_information) {
+        alerts.retain(|alert| !is_information(alert));
+    }
+
     let mut routine = 0;
     alerts.retain(|alert| {
         let is_routine = alert.known("device") && severity_tone(alert) != AlertSeverity::Critical.tone();

@@ -51,7 +51,7 @@ const USER: &str = "demo@example.com";
 const PASSWORD_FILE: &str = "demo-password";
 /// The company's list of printers, in the demo's directory.
 const SAMPLE_LIST_FILE: &str = "printers.csv";
-/// Limits the time until the demo is ready. Further printers have no history and are new to the Web Admin.
+/// Limits the time until the demo is ready. The head office's further printers have no history and are new to the Web Admin.
 const MAX_PRINTERS_WITH_HISTORY: usize = 200;
 
 /// A whole cluster on this machine: simulated printers, three nodes, a Web Admin. Ctrl-C ends it.
@@ -160,6 +160,7 @@ fn demo(options: &Options) -> Result<()> {
         others: options.others.into(),
         per_net: 16,
         models: DEALER_MODELS,
+        in_rooms: true,
         ..FleetSpec::default()
     };
     let fleet = Fleet::start(&spec).context("start the simulated devices (is another demo running?)")?;
@@ -179,16 +180,21 @@ fn run(
     options: &Options,
     started: Instant,
 ) -> Result<()> {
-    let supervision = Supervision::begin();
-    let history = start(cluster, fleet, spec, options).map_err(|error| summarize_failure(cluster, error))?;
-    // From here on, the user may kill nodes.
-    drop(supervision);
-
-    let branches = options.has_branches().then(|| Fleet::start(&branches::fleet_spec(spec))).transpose();
-    let _branches = branches.context("start the simulated devices of the branches")?;
+    let branch_spec = branches::fleet_spec(spec);
+    let branches = options.has_branches().then(|| Fleet::start(&branch_spec)).transpose();
+    let branches = branches.context("start the simulated devices of the branches")?;
 
     let warehouse = options.has_branches().then(|| Warehouse::start(spec)).transpose();
     let warehouse = warehouse.context("start the simulated devices of the warehouse")?;
+
+    let mut elsewhere = Vec::from_iter(branches.iter().map(|branches| (branches, &branch_spec)));
+    elsewhere.extend(warehouse.iter().map(|warehouse| (&warehouse.fleet, &warehouse.spec)));
+
+    let supervision = Supervision::begin();
+    let history = start(cluster, fleet, spec, &elsewhere, options)
+        .map_err(|error| summarize_failure(cluster, error))?;
+    // From here on, the user may kill nodes.
+    drop(supervision);
 
     watch(cluster, fleet, history, count_printers(spec, options), warehouse.as_ref(), options, started)
 }
@@ -236,11 +242,12 @@ fn repeat_command<T>(what: &str, mut command: impl FnMut() -> Result<T>) -> Resu
     })
 }
 
-/// Starts all programs, and begins to store the history.
+/// Starts all programs, and begins to store the history. The cluster searches for the fleets in `elsewhere` only later.
 fn start(
     cluster: &mut TestCluster,
     fleet: &Fleet,
     spec: &FleetSpec,
+    elsewhere: &[(&Fleet, &FleetSpec)],
     options: &Options,
 ) -> Result<HistoryLoader> {
     if !options.history_only {
@@ -256,6 +263,10 @@ fn start(
     // Read before any node does, so that no counter in the history is above the nodes' first reading.
     let mut printers = runtime.block_on(read_fleet(fleet, spec, options.days))?;
     printers.truncate(MAX_PRINTERS_WITH_HISTORY);
+    let mut unfound = Vec::new();
+    for (fleet, spec) in elsewhere {
+        unfound.extend(runtime.block_on(read_fleet(fleet, spec, options.days))?);
+    }
 
     if !options.history_only {
         let networks = format!("segments = [{}]", named_networks(fleet).join(", "));
@@ -265,7 +276,7 @@ fn start(
         adopt_device_ids(cluster, &mut printers)?;
     }
 
-    HistoryLoader::start(runtime, &cluster.scratch("admin"), printers, options)
+    HistoryLoader::start(runtime, &cluster.scratch("admin"), printers, unfound, options)
 }
 
 fn form_cluster(cluster: &mut TestCluster) -> Result<()> {
@@ -442,6 +453,11 @@ fn watch(
                 format!("The demo is ready after {seconds} s: the Web Admin has its simulated history.");
             bar.suspend(|| print_line(&line))?;
             ready_at = Some(Instant::now());
+        }
+
+        // On a busy machine, the Web Admin can hold the database for too long.
+        if let Err(error) = history.join_found_printers() {
+            bar.suspend(|| print_stderr(&format!("A printer lacks its history; trying again: {error:#}")));
         }
 
         if let Some(status) = front.follow(cluster, &faults) {

@@ -21,6 +21,7 @@ const MISSING_HOST: u32 = 50;
 
 pub(crate) struct Warehouse {
     pub(crate) fleet: Fleet,
+    pub(crate) spec: FleetSpec,
     network: Ipv4Addr,
     admitted_process: Arc<Mutex<Option<u32>>>,
 }
@@ -38,12 +39,13 @@ impl Warehouse {
             ..head_office.clone()
         };
 
-        let admitted_process = Arc::new(Mutex::new(None));
+        // The demo itself reads the printers first, for their history.
+        let admitted_process = Arc::new(Mutex::new(Some(std::process::id())));
         let process = Arc::clone(&admitted_process);
         let fleet = Fleet::start_filtered(&spec, move |peer| {
             process.lock().is_some_and(|process| has_udp_port(process, peer.port()))
         })?;
-        Ok(Warehouse { fleet, network, admitted_process })
+        Ok(Warehouse { fleet, spec, network, admitted_process })
     }
 
     /// Admits the node's current process, which changes with each restart.

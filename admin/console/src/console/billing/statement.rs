@@ -80,7 +80,11 @@ impl StatementPage {
             && self.address.value("managed") == "yes";
 
         (self.frame.can_operate && self.body.is_final && is_whole).then(|| {
-            format!("/usage/send-statements?month={}&customer={}", self.month.short(), percent_encode(customer))
+            format!(
+                "/usage/send-statements?month={}&customer={}",
+                self.month.short(),
+                percent_encode(customer)
+            )
         })
     }
 }
@@ -341,7 +345,8 @@ async fn render_file(store: &AdminStore, report: &UsageReport) -> anyhow::Result
         page = load_lines(report, &prices, Some(after), PAGE_ROWS).await?;
     }
 
-    let as_url = |image: Vec<u8>| Some(format!("data:{};base64,{}", logo_type(&image)?, BASE64.encode(&image)));
+    let as_url =
+        |image: Vec<u8>| Some(format!("data:{};base64,{}", logo_type(&image)?, BASE64.encode(&image)));
     let logo = store.logo().await?.and_then(as_url);
     let dealer = store.brand().await?.name;
     let body = StatementBody::load(store, report, &prices, lines).await?;

@@ -7,7 +7,8 @@ use jiff::tz::TimeZone;
 use quire_admin::clock;
 use quire_admin::delivery::has_relay;
 use quire_admin::delivery::statement_mails::{
-    NewStatementMails, QueuedStatements, StatementMailLine, StatementMailState, send_statements, statement_mails,
+    NewStatementMails, QueuedStatements, StatementMailLine, StatementMailState, send_statements,
+    statement_mails,
 };
 use quire_admin::model::ActionError;
 use quire_admin::model::href::{customer_href, percent_encode};
@@ -120,7 +121,9 @@ fn result_notice(done: &QueuedStatements) -> Notice {
     match done.without_contact.len() as u64 {
         0 if done.queued.is_empty() => Notice::warning(sending),
         0 => Notice::success(sending),
-        count => Notice::warning(format!("{sending} Left out: {} without a contact.", counted(&count, "customer"))),
+        count => {
+            Notice::warning(format!("{sending} Left out: {} without a contact.", counted(&count, "customer")))
+        }
     }
 }
 

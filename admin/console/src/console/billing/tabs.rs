@@ -27,7 +27,10 @@ const TABS: &[Tab] = &[
         label: "Month end",
         pages: &[
             page("/usage/month-end", "Bills", &["month"]),
-            TabPage { is_for_operators: true, ..page("/usage/send-statements", "Send statements", &["month"]) },
+            TabPage {
+                is_for_operators: true,
+                ..page("/usage/send-statements", "Send statements", &["month"])
+            },
             page("/usage/amounts", "Amounts", &["month"]),
             page("/usage/periods", "Periods", &[]),
         ],

@@ -212,7 +212,10 @@ struct PartSumRequest {
     responses((status = 200, description = "By part number", body = [PartSum]),
               (status = 404, description = "One of the supplies does not exist", body = ApiErrorBody),
               (status = 409, description = "A serial number is not unique", body = ApiErrorBody)))]
-async fn sum_parts(caller: AdminCaller, Json(body): Json<PartSumRequest>) -> ManageResult<Json<Vec<PartSum>>> {
+async fn sum_parts(
+    caller: AdminCaller,
+    Json(body): Json<PartSumRequest>,
+) -> ManageResult<Json<Vec<PartSum>>> {
     let shipments = packing_list(&caller.store, &body.supplies, clock::now()).await?;
     Ok(Json(part_sums(&shipments)))
 }
