@@ -139,7 +139,7 @@ pub async fn load_demo(
 }
 
 /// Finalises the months that are due, and accepts the findings that hold them, as a clerk would have done.
-async fn close_past_months(store: &AdminStore, now: Millis) -> Result<()> {
+pub async fn close_past_months(store: &AdminStore, now: Millis) -> Result<()> {
     loop {
         for line in billing_checks(store, None, None, now).await?.into_iter().filter(|line| line.on_hold) {
             let acceptance = CheckAcceptance {

@@ -22,6 +22,10 @@ const KEYED_TABLES: [&str; 3] = ["sites", "reading_series", "reading_origins"];
 /// The offset between the keys of two sites' series and origins.
 const KEY_STEP: u32 = 100_000;
 const FIRST_AND_LAST_SQL: &str = "AND key IN (SELECT min(key) FROM readings GROUP BY series UNION SELECT max(key) FROM readings GROUP BY series) ORDER BY key";
+/// Gives the other customers the price plans of the first.
+const COPY_PLANS_SQL: &str = "INSERT INTO price_plans (id, customer, machine, first_day, last_day, terms)
+    SELECT p.id || '-' || c.customer, c.customer, p.machine, p.first_day, p.last_day, p.terms
+    FROM price_plans p, (SELECT DISTINCT customer FROM copies) c WHERE c.customer <> p.customer";
 
 /// The SQL that differs between the two databases.
 struct DialectSql {
@@ -49,7 +53,7 @@ const POSTGRES: DialectSql = DialectSql {
             AND conindid NOT IN (SELECT conindid FROM pg_constraint WHERE contype = 'f')",
     bytes_type: "BYTEA",
     overriding: "OVERRIDING SYSTEM VALUE",
-    after_copy: "ANALYZE customers, clusters, placements, machine_meters; CHECKPOINT",
+    after_copy: "ANALYZE customers, price_plans, clusters, placements, machine_meters; CHECKPOINT",
 };
 
 const SQLITE: DialectSql = DialectSql {
@@ -152,6 +156,9 @@ impl SiteCopier {
             format!("INSERT INTO device_list SELECT * FROM device_list_source WHERE site <> {ORIGINAL}");
         self.fill_table("device_list", &list).await?;
         self.execute("UPDATE supply_progress SET through_key = (SELECT max(key) FROM readings)").await?;
+        // Daily readings cannot be thinned out, so the server need not examine them.
+        self.execute("UPDATE history SET compacted_through = (SELECT max(key) FROM readings)").await?;
+        self.execute(COPY_PLANS_SQL).await?;
         self.execute(self.dialect.after_copy).await
     }
 

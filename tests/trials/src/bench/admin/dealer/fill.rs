@@ -5,19 +5,22 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow};
-use quire_admin::billing::bills::finalize_month;
 use quire_admin::database::DatabaseUrl;
 use quire_admin::store::AdminStore;
 use quire_admin::supplies::refresh_supplies;
 
 use super::DealerBenchSizes;
 use super::copy::{ORIGINAL, copy_original_site, site_name};
+use quire_tests::history::demo::close_past_months;
 use quire_tests::history::{HistoryPrinter, HistorySite, days_before, import_contracts, now, past_printers};
 
 /// One printer in this many stopped answering five days ago.
 const SILENT_EVERY: usize = 50;
 /// One printer in this many was found three days ago.
 pub(super) const NEW_EVERY: usize = 100;
+
+/// The base fee, and the prices of a monochrome and of a colour page.
+const PRICES: [&str; 3] = ["12", "0.0085", "0.0650"];
 
 /// What the measurements need to know about the database.
 pub(super) struct FilledDatabase {
@@ -27,6 +30,8 @@ pub(super) struct FilledDatabase {
     pub(super) printers: Vec<HistoryPrinter>,
     /// Seconds for the first forecasts of one site.
     pub(super) forecast_seconds: f64,
+    /// Seconds for the monthly totals of all customers, as after an upgrade.
+    pub(super) totals_seconds: f64,
 }
 
 /// Fills a new database: the PostgreSQL database at `url`, or else SQLite in `data`.
@@ -37,9 +42,11 @@ pub(super) async fn fill(data: &Path, url: Option<&str>, sizes: DealerBenchSizes
     let now = original.last_check_in_at;
 
     store.add_customer(&original.customer, original.enrolled_at).await?;
+    let priced_since = days_before(original.enrolled_at, 31);
+    quire_admin::sim::add_price_plan(&store, &original.customer, priced_since, PRICES).await?;
     original.load(&store).await?;
     import_contracts(&store, &original.printers.iter().collect::<Vec<_>>()).await?;
-    while finalize_month(&store, now).await? {}
+    close_past_months(&store, now).await?;
     quire_admin::sim::store_sums(&store, now).await?;
 
     let forecast_began = Instant::now();
@@ -50,11 +57,18 @@ pub(super) async fn fill(data: &Path, url: Option<&str>, sizes: DealerBenchSizes
     let sqlite_url = format!("sqlite://{}", data.join("admin.db").display());
     copy_original_site(url.unwrap_or(&sqlite_url), sizes).await?;
 
+    // The monthly totals belong to customers, so they cannot be copied with a site.
+    let store = AdminStore::open(data, server.as_ref()).await?;
+    let totals_began = Instant::now();
+    quire_admin::sim::store_sums(&store, now).await?;
+    let totals_seconds = totals_began.elapsed().as_secs_f64();
+    store.close().await;
+
     let mut printers = original.printers;
     printers.retain(|printer| printer.last_read_at > days_before(now, 1));
     let serial = printers[0].latest.facts.serial.as_deref().context("a printer has no serial number")?;
     let serial = format!("{serial}-{}x", sizes.dealer_sites);
-    Ok(FilledDatabase { serial, printers, forecast_seconds })
+    Ok(FilledDatabase { serial, printers, forecast_seconds, totals_seconds })
 }
 
 async fn original_site(sizes: DealerBenchSizes) -> Result<HistorySite> {

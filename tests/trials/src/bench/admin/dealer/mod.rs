@@ -45,8 +45,8 @@ pub struct DealerBenchSizes {
     /// Devices at each of them.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(10..=2_000))]
     pub dealer_site_devices: u32,
-    /// Days with one reading of each device. A final month needs 40.
-    #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u32).range(10..=90))]
+    /// Days with one reading of each device. A final month needs 40, and a comparison of two 70.
+    #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u32).range(10..=400))]
     pub dealer_days: u32,
     /// Only this database [default: both]
     #[arg(long, value_enum)]
@@ -124,6 +124,7 @@ async fn rows_on(postgres: Option<&Postgres>, sizes: DealerBenchSizes) -> Result
         .map(|row| BenchRow { who: who.to_owned(), conditions: conditions.clone(), ..row })
         .collect();
 
+    rows.push(BenchRow::new("first monthly totals", who, format!("{:.0} s", filled.totals_seconds), "all customers"));
     let per_device = filled.forecast_seconds * 1e3 / f64::from(sizes.dealer_site_devices);
     rows.push(BenchRow::new(
         "first forecasts",
@@ -155,6 +156,7 @@ async fn page_rows(admin: &AdminProcess, serial: &str, sizes: DealerBenchSizes) 
     ] {
         rows.push(page_row(what, time_page(admin, path, shown, text).await, sizes.goal_ms()));
     }
+    rows.extend(billing_pages(admin, sizes).await);
     if sizes.dealer_short {
         return rows;
     }
@@ -168,6 +170,30 @@ async fn page_rows(admin: &AdminProcess, serial: &str, sizes: DealerBenchSizes) 
             Ok(measured) => rows.extend(measured.map(printed)),
             Err(error) => rows.push(failed_row(what, &error)),
         }
+    }
+    rows
+}
+
+/// Times the pages of one customer and those of billing, the slowest last. They have twice the time of the daily pages.
+async fn billing_pages(admin: &AdminProcess, sizes: DealerBenchSizes) -> Vec<BenchRow> {
+    let day = |days_ago: u32| days_before(now(), days_ago).rfc3339()[..10].to_owned();
+    let customer = "/customers/Customer%201";
+    let days = format!("{customer}/changes?first_day={}&last_day={}", day(8), day(4));
+    let month_end = |days_ago: u32| format!("/usage/month-end?month={}", &day(days_ago)[..7]);
+    let final_days_ago = FINAL_AFTER_DAYS.min(sizes.dealer_days);
+
+    let mut rows = Vec::new();
+    for (what, path, shown, text) in [
+        ("customers", "/customers".to_owned(), 0..=0, "Customer 1"),
+        ("a customer's months", customer.to_owned(), 0..=0, "EUR"),
+        ("a customer's changes", format!("{customer}/changes"), 1..=usize::MAX, "EUR"),
+        ("a customer's changes in any days", days, 1..=usize::MAX, "not whole billing periods"),
+        ("an earlier month's end", month_end(final_days_ago), 0..=0, "EUR"),
+        ("this month's end", month_end(0), 0..=0, "EUR"),
+        ("a customer's checks", "/usage/checks?customer=Customer%201".to_owned(), 0..=usize::MAX, "Checks"),
+        ("all checks", "/usage/checks".to_owned(), 0..=usize::MAX, "Checks"),
+    ] {
+        rows.push(page_row(what, time_page(admin, &path, shown, text).await, 2.0 * sizes.goal_ms()));
     }
     rows
 }
